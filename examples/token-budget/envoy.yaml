@@ -11,6 +11,13 @@ admin:
       address: 127.0.0.1
       port_value: 9901 # port: envoy-admin
 
+# Makes Envoy fill in the values of generic_key.
+layered_runtime:
+  layers:
+    - name: static
+      static_layer:
+        envoy.reloadable_features.enable_formatter_for_ratelimit_action_descriptor_value: true
+
 static_resources:
   listeners:
     - name: edge
@@ -56,13 +63,17 @@ static_resources:
                                     - request_headers: { header_name: x-user, descriptor_key: user }
                                   hits_addend: { number: 300 }
                                 # After it: release both. A denied request has no slot, so no call is made.
-                                - actions: &slot
-                                    - metadata:
+                                # The status and the upstream tell whether the estimate is due.
+                                - actions:
+                                    - generic_key: { descriptor_key: status, descriptor_value: "%RESPONSE_CODE%" }
+                                    - generic_key: { descriptor_key: upstream, descriptor_value: "%UPSTREAM_LOCAL_ADDRESS%", default_value: "-" }
+                                    - &slot
+                                      metadata:
                                         descriptor_key: gabion_slot
                                         metadata_key: { key: envoy.filters.http.ratelimit, path: [{ key: slot }] }
                                   apply_on_stream_done: true
                                 # In the same call: the real cost, if the upstream reported one.
-                                - actions: *slot
+                                - actions: [*slot]
                                   hits_addend: { format: "%RESP(x-tokens-used)%" }
                                   apply_on_stream_done: true
                         - match: { prefix: / }

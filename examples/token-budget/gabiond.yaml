@@ -8,7 +8,7 @@ limits:
     domain: edge
     descriptors: [{key: user}]
     concurrency: 2
-    # Above the longest request. A slot whose release is lost comes back after this time.
+    # Above the longest request. A slot that is never released comes back after this time.
     expiry: 10m
   - name: reserved
     domain: edge

@@ -7,8 +7,14 @@
 extern crate self as gabion;
 use gabion_rule as rule;
 
-#[path = "../../rust/gabiond/src/http_request.rs"]
-mod http_request;
+#[path = "../../rust/gabion/src/internal/http/path.rs"]
+mod path;
+
+mod internal {
+    pub(crate) mod http {
+        pub(crate) use crate::path::normalized as normalized_path;
+    }
+}
 
 #[path = "../../rust/gabiond/src/replay"]
 mod replay {

@@ -5,12 +5,13 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use gabion::config::{address, file_of, response_headers, unknown, When};
+use gabion::internal::http::Field;
 use gabion::rule::policy::yaml::{self, Node, Value};
 use gabion::rule::policy::{MapReader, PolicyError, Problems};
 use gabion::{proxy, Families};
 
 use crate::admin::Admin;
-use crate::source::{Purpose, Source, STANDARD};
+use crate::source::{Purpose, Source};
 
 /// The keys in which the filters of one member may differ.
 const OWN_KEYS: [&str; 7] = [
@@ -148,7 +149,7 @@ impl Config {
         let mut notices = Vec::new();
         for (domain, attributes) in self.member.domains() {
             let is_bound =
-                |name: &str| STANDARD.contains(&name) || self.route.bind.contains_key(name);
+                |name: &str| Field::named(name).is_some() || self.route.bind.contains_key(name);
             for name in attributes.iter().filter(|name| !is_bound(name)) {
                 let text = format!(
                     "the rules of {domain} read {name}, which is not bound; write bind: {{{name}: \

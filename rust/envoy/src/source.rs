@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use gabion::internal::http::{without_port, Field, Router};
 use gabion::rule::policy::yaml::Node;
 use gabion::rule::policy::{MapReader, Problems};
 
@@ -118,39 +119,17 @@ fn header(map: &mut MapReader<'_, '_>, key: &'static str) -> Option<String> {
     Some(name.to_ascii_lowercase())
 }
 
-/// The attributes that need no binding.
-pub(crate) const STANDARD: [&str; 6] = [
-    "path",
-    "method",
-    "host",
-    "peer",
-    "forwarded",
-    "remote_address",
-];
-
+/// An attribute that needs no binding.
 pub(crate) fn standard<'s>(name: &str, host: &'s HostStream<'_>) -> Value<'s> {
     let header = |name| host.header(Headers::Request, name);
-    Some(match name {
-        "path" => header(":path")?.into(),
-        "method" => header(":method")?.into(),
-        "forwarded" => header("x-forwarded-for")?.into(),
-        "peer" => without_port(host.peer()?).into(),
-        "remote_address" => without_port(host.remote_address()?).into(),
-        "host" => {
-            let name = without_port(header(":authority")?);
-            name.strip_suffix(b".")
-                .unwrap_or(name)
-                .to_ascii_lowercase()
-                .into()
-        }
-        _ => return None,
-    })
-}
-
-/// The host of `host:port` or `[host]:port`.
-fn without_port(address: &[u8]) -> &[u8] {
-    let (rest, end) = address
-        .strip_prefix(b"[")
-        .map_or((address, b':'), |rest| (rest, b']'));
-    rest.split(|byte| *byte == end).next().unwrap_or(rest)
+    let field = Field::named(name)?;
+    let text = match field {
+        Field::Path => header(":path")?,
+        Field::Method => header(":method")?,
+        Field::Forwarded => header("x-forwarded-for")?,
+        Field::Peer => without_port(host.peer()?),
+        Field::RemoteAddress => without_port(host.remote_address()?),
+        Field::Host => header(":authority")?,
+    };
+    Some(field.value(text, Router::Envoy))
 }

@@ -7,7 +7,10 @@ use std::sync::Arc;
 
 use gabion::config::{When, FAMILIES};
 use gabion::driver::monotonic_ns;
+use gabion::internal::http::{is_grpc, outcome, outcome_in_trailers, CLIENT_CLOSED};
+use gabion::internal::{awaits_status, end_request};
 use gabion::proxy::{Attempt, Member, Parked, Request};
+use gabion::rule::internal::in_flight::Report;
 use gabion::runtime::Throttle;
 use gabion::stats::Cause;
 use gabion::{Decision, Guard};
@@ -21,9 +24,6 @@ use crate::source::{standard, Source};
 
 /// The namespace of the dynamic metadata.
 const METADATA: &str = "gabion";
-
-/// The status that is charged for a request that ended without a response.
-const CLIENT_CLOSED: u16 = 499;
 
 /// What Envoy does with the request next.
 pub(crate) enum Step {
@@ -41,7 +41,10 @@ pub(crate) struct Stream {
 
 struct Admitted {
     guard: Guard,
-    charges_response: bool,
+    /// Whether a rule has yet to learn the status.
+    awaits_status: bool,
+    /// That status, once it is known.
+    status: Option<u16>,
     cost: Option<Arc<Source>>,
     headers: Vec<(&'static str, Vec<u8>)>,
 }
@@ -128,9 +131,11 @@ impl Stream {
         if !decision.is_allowed() {
             return reject(host, &decision, status, headers);
         }
+        let guard = admission.into_guard();
         self.admitted.set(Some(Admitted {
-            guard: admission.into_guard(),
-            charges_response: decision.charges_response(),
+            awaits_status: awaits_status(&guard),
+            guard,
+            status: None,
             cost,
             headers,
         }));
@@ -164,10 +169,21 @@ impl Stream {
         for (name, value) in admitted.headers.drain(..) {
             host.set_response_header(name, &value);
         }
-        if admitted.charges_response {
-            admitted.guard.respond(status(host).unwrap_or(500));
+        if admitted.awaits_status {
+            let header = |name: &str| host.header(Headers::Response, name);
+            let status = header(":status").and_then(parse).unwrap_or(500);
+            outcome(status, header).inspect(|status| admitted.respond(*status));
         }
         self.admitted.set(Some(admitted));
+    }
+
+    pub(crate) fn on_trailers(&self, host: &HostStream<'_>) {
+        let mut admitted = self.admitted.take();
+        if let Some(admitted) = admitted.as_mut().filter(|own| own.awaits_status) {
+            let code = host.header(Headers::ResponseTrailers, "grpc-status");
+            admitted.respond(outcome_in_trailers(code));
+        }
+        self.admitted.set(admitted);
     }
 
     pub(crate) fn complete(&self, host: &HostStream<'_>) {
@@ -175,26 +191,31 @@ impl Stream {
         let Some(mut admitted) = self.admitted.take() else {
             return;
         };
-        // Without a cost, the guard's drop charges the estimate.
-        let holds = admitted.guard.respond(CLIENT_CLOSED);
-        let source = admitted.cost.filter(|_| holds);
-        if let Some(cost) = source.and_then(|source| number(&source, host, "cost")) {
-            admitted.guard.settle(cost);
+        let status = admitted.status.unwrap_or(CLIENT_CLOSED);
+        if !admitted.guard.respond(status) {
+            return;
         }
+        let is_unserved = status >= 400 && !host.has_reached_upstream();
+        // Nobody has sent the cost of such a request, which is no fault of the configuration.
+        let cost = admitted.cost.and_then(|source| match is_unserved {
+            true => parse(&source.read(host)?),
+            false => number(&source, host, "cost"),
+        });
+        let report = Report {
+            cost,
+            status: Some(status),
+            is_unserved,
+        };
+        end_request(admitted.guard, report);
     }
 }
 
-/// Envoy answers a request that claims to be gRPC with 200 and a `grpc-status`, even if a filter
-/// has refused it. That must not hide a failed login.
-fn status(host: &HostStream<'_>) -> Option<u16> {
-    const OF_GRPC: [u16; 17] = [
-        200, 499, 500, 400, 504, 404, 409, 403, 429, 400, 409, 400, 501, 500, 503, 500, 401,
-    ];
-    let header = |name| host.header(Headers::Response, name);
-    let status = parse(header(":status")?)?;
-    let grpc = header("grpc-status").filter(|_| status == 200);
-    let grpc = grpc.and_then(|code| OF_GRPC.get(parse::<usize>(code)?));
-    Some(grpc.copied().unwrap_or(status))
+impl Admitted {
+    fn respond(&mut self, status: u16) {
+        self.awaits_status = false;
+        self.status = Some(status);
+        self.guard.respond(status);
+    }
 }
 
 fn parse<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
@@ -258,7 +279,7 @@ fn reject<'d>(
     // An Envoy in front of this one does not retry a response that has this header.
     headers.push(("x-envoy-ratelimited", "true".into()));
     let content_type = host.header(Headers::Request, "content-type");
-    if content_type.is_some_and(|kind| kind.starts_with(b"application/grpc")) {
+    if content_type.is_some_and(is_grpc) {
         headers.push(("grpc-status", "8".into()));
     } else if let Some(kind) = denial.and_then(|denial| denial.content_type.clone()) {
         headers.push(("content-type", kind.into_bytes()));

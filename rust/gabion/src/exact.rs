@@ -1,6 +1,6 @@
 //! `pace: exact` for adapters: parks requests until their keys' owners answer, and reports on that.
 //!
-//! [`crate::pipeline::exact`] describes the steps of such a decision.
+//! The life cycle in [`crate::pipeline`] has the steps of such a decision.
 
 #[cfg(feature = "exact")]
 mod parked;
@@ -12,10 +12,14 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 pub use gabion_admit::exact::{Claim, Counter, Ending, Hold, Lapse, Ruling, Timeout};
+use gabion_driver::internal::Instructs as _;
 use gabion_driver::{monotonic_ns, ExactLink};
 pub use gabion_pipeline::exact::{ending, endings, Names, Waited};
+use gabion_pipeline::internal::lifecycle::Ended;
+use gabion_pump::internal::Instruction;
 use gabion_pump::{Command, InFlight};
 use gabion_rule::{RuleIdx, RuleTable};
+use gabion_table::in_flight::Slot;
 use serde_json::Value;
 
 use crate::pipeline::{Batch, Store, Summary};
@@ -31,7 +35,9 @@ pub fn names(rules: &RuleTable) -> BTreeSet<u64> {
 /// need a driver, which counts the requests in flight.
 pub fn holds_grants(rules: &RuleTable) -> bool {
     let mut all = (0..=RuleIdx::MAX).zip(rules.rules());
-    all.any(|(at, rule)| rule.charge.is_some() && rules.exact_name(at).is_some())
+    all.any(|(at, rule)| {
+        rule.charge.is_some() && !rules.holds(at) && rules.exact_name(at).is_some()
+    })
 }
 
 /// What to log, as the event `exact_lapsed`, when a request was decided without an owner.
@@ -176,6 +182,23 @@ impl Permit {
             let may_wait = has_room && matches!(how, Ending::Charged(_));
             link.queue(Command::End(self.ticket, index, how), may_wait);
         }
+    }
+
+    /// Ends a claim. Returns the slot of its attempt if no driver will free that.
+    pub(crate) fn end_attempt(&mut self, ended: Ended) -> Option<Slot> {
+        let run = |(attempt, link): (Slot, &ExactLink)| {
+            link.instruct(Instruction::Run(
+                (self.ticket, ended.index),
+                ended.claim,
+                attempt,
+            ))
+        };
+        if ended.attempt.zip(self.link.as_ref()).is_some_and(run) {
+            self.open[ended.index] = false;
+            return None;
+        }
+        self.end(ended.index, ended.how);
+        ended.attempt
     }
 
     /// Ends the claims that the request's decision at `now_ns` settles.

@@ -1,21 +1,29 @@
 //! What requests in flight hold in one process: slots, reservations and their release.
 //! See `docs/spec/slots.md`.
 
+pub(crate) mod flight;
 #[cfg(feature = "exact")]
-mod leases;
+pub(crate) mod leases;
+#[cfg(feature = "exact")]
+mod lessor;
+#[cfg(feature = "exact")]
+mod saved;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use gabion_pipeline::internal::lifecycle::{Catalog, Host, Lifecycle};
+use gabion_rule::internal::in_flight::Report;
 use gabion_rule::{Holds, Key, RuleIdx, RuleTable};
-use gabion_table::in_flight::{Slot, SlotTable, Slots};
+use gabion_table::in_flight::{SlotTable, Slots};
 use gabion_table::RawMem;
 #[cfg(feature = "exact")]
 pub use leases::LeaseId;
-#[cfg(feature = "exact")]
-pub(crate) use leases::{Leases, Lessor};
 use serde_json::{json, Value};
+#[cfg(feature = "exact")]
+pub(crate) use {leases::Leases, lessor::Lessor};
 
+use self::flight::Flight;
 use crate::exact::Permit;
 use crate::pipeline::{Batch, Check, Store};
 use crate::runtime::{Counters, Engine, Policy, Ruleset};
@@ -53,94 +61,49 @@ impl SlotMemory {
 
 /// What an admitted request holds until it is passed to [`Engine::release`].
 #[derive(Default)]
-pub struct Held {
-    slot: Option<Slot>,
-    /// Most requests hold one slot and nothing else.
-    rest: Option<Box<Rest>>,
-}
+pub struct Held(Flight);
 
-#[derive(Default)]
-struct Rest {
-    slots: Vec<Slot>,
-    reserved: Vec<Check>,
-    permit: Option<Permit>,
+impl From<Flight> for Held {
+    fn from(flight: Flight) -> Self {
+        Held(flight)
+    }
 }
 
 impl Held {
     /// Takes the slots and reservations of a batch that was admitted.
     pub fn of(batch: &mut Batch) -> Self {
-        let mut held = Held {
-            slot: batch.slots.pop(),
-            rest: None,
-        };
-        let reserved = Vec::from_iter(batch.reservations());
-        if !reserved.is_empty() || !batch.slots.is_empty() {
-            let rest = held.rest.get_or_insert_default();
-            (rest.slots, rest.reserved) = (batch.slots.drain(..).collect(), reserved);
-        }
-        held
+        Held(Flight::of(Lifecycle::of_admitted(batch)))
     }
 
     /// Keeps the grants that last until the response.
     pub fn keep(&mut self, permit: Permit) {
         if permit.is_open() {
-            self.rest.get_or_insert_default().permit = Some(permit);
+            let claims = Vec::from_iter(permit.rulings().iter().map(|(claim, _)| *claim));
+            self.0.life.hold(&claims);
+            self.0.permit = Some(permit.into());
         }
     }
 
     /// See [`Held::keep`].
     pub fn permit(&mut self) -> Option<&mut Permit> {
-        self.rest.as_mut()?.permit.as_mut()
+        self.0.permit.as_deref_mut()
     }
 
     /// Whether it has slots or reservations, and not only grants.
     pub fn outlasts_response(&self) -> bool {
-        self.slot.is_some() || self.rest.iter().any(|rest| !rest.reserved.is_empty())
+        !self.0.life.parts().is_empty()
     }
 
     /// Whether there is nothing to release.
     pub fn is_empty(&self) -> bool {
-        self.slot.is_none() && self.rest.is_none()
+        self.0.is_over()
     }
 }
 
 impl<P: Policy> Engine<P> {
     /// Ends a request: charges each reservation `cost`, or else its estimate, and frees the slots.
-    // spec: slt-8
-    pub fn release(&self, held: Held, cost: Option<u64>) {
-        let mut rest = held.rest.map_or_else(Rest::default, |rest| *rest);
-        self.decide(|policy, weight| {
-            let (ruleset, mut batch) = (policy.ruleset(), Batch::default());
-            // A reload may have moved or removed the rules.
-            batch.checks.extend(rest.reserved.iter().filter_map(|held| {
-                let (mut check, rule) = (
-                    held.settled(cost),
-                    ruleset.rules.metered(held.meter().name)?,
-                );
-                (check.rule, check.index) = (rule, rule);
-                Some(check)
-            }));
-            if !batch.checks.is_empty() {
-                let now_ns = self.clock.now_ns();
-                let summary = batch.decide(ruleset, now_ns, |finding, denied| {
-                    let stats = policy.stats(finding.check.rule.into());
-                    finding.count(denied, |counter, n| {
-                        _ = stats.inspect(|s| s.add(counter, n))
-                    });
-                    if let Some(why) = finding.charge.fail_open {
-                        self.warnings.fail_open(why.into(), 1);
-                    }
-                    weight.include(finding.weight(denied), &finding.charge.verdict.reading);
-                });
-                let names = &|check: &Check| ruleset.rules.exact_name(check.rule);
-                if let Some(permit) = &mut rest.permit {
-                    permit.settle_response(names, &summary, now_ns);
-                }
-            }
-            for slot in held.slot.iter().chain(&rest.slots) {
-                ruleset.slots().inspect(|table| table.release(*slot));
-            }
-        });
+    pub fn release(&self, mut held: Held, cost: Option<u64>) {
+        self.settle(&mut held.0, Report::costing(cost));
     }
 }
 
@@ -158,6 +121,12 @@ impl Store for Ruleset {
 
     fn slots(&self) -> Option<&dyn Slots> {
         Some(&**self.slot_memory.table()?)
+    }
+}
+
+impl Host for Ruleset {
+    fn catalog(&self) -> &impl Catalog {
+        self
     }
 }
 

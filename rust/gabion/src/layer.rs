@@ -25,6 +25,7 @@ use body::FromString;
 pub use body::ResponseBody;
 use request::{Described, Passed, Settings};
 
+use crate::internal::http::is_grpc;
 use crate::limiter::{Decision, Limiter};
 
 type Attributes = Vec<(&'static str, Vec<u8>)>;
@@ -35,7 +36,8 @@ type PeerKey = fn(&Parts) -> Option<(&'static str, String)>;
 /// Answers requests over a limit with 429, or gRPC calls with `RESOURCE_EXHAUSTED`, and adds
 /// rate-limit headers to responses. `M` is inferred from the service's [`ResponseBody`].
 ///
-/// A request holds its `concurrency` slots until its response's body is dropped.
+/// A request holds its `concurrency` slots until its response's body is dropped. Rules with
+/// `charge` see a failed gRPC call as the corresponding HTTP status, such as 401.
 ///
 /// A request that waits, for a `delay` or for the owner of an exact key, is passed to the service's
 /// `call` at once, and its future is polled afterwards or dropped. axum and tonic do nothing until
@@ -176,7 +178,7 @@ where
         };
         let response = self.inner.call(Request::from_parts(parts, body));
         Box::pin(async move {
-            let admitted = match passed {
+            let mut admitted = match passed {
                 Passed::Admitted(admitted) => admitted,
                 Passed::Parked(parked) => match Box::pin(parked.wait()).await {
                     Ok(admitted) => admitted,
@@ -184,7 +186,7 @@ where
                 },
             };
             if let Some(delay) = admitted.delay {
-                tokio::time::sleep(delay).await;
+                admitted.sleep(delay).await;
             }
             admitted.finish(response.await)
         })
@@ -198,7 +200,7 @@ fn rejection(decision: &Decision<'_>, request: &Parts) -> Response<String> {
         insert(headers, name, value.as_bytes());
     }
     let content_type = request.headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
-    if let Some(grpc) = content_type.filter(|kind| kind.starts_with(b"application/grpc")) {
+    if let Some(grpc) = content_type.filter(|kind| is_grpc(kind)) {
         insert(headers, "content-type", grpc);
         insert(headers, "grpc-status", b"8");
         insert(headers, "grpc-message", b"rate limit exceeded");

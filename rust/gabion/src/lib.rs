@@ -37,6 +37,8 @@
 
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod internal;
 #[cfg(feature = "tower")]
 mod layer;
 mod limiter;

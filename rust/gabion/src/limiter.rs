@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use smallvec::{smallvec, SmallVec};
+use smallvec::SmallVec;
 
 use crate::instance::State;
 use crate::pipeline::Entry;
@@ -14,7 +14,7 @@ use crate::runtime::{Error, Policy as _};
 use crate::stats::RuleCounts;
 
 #[cfg(feature = "exact")]
-mod admission;
+pub(crate) mod admission;
 mod builder;
 mod decision;
 mod inner;
@@ -31,9 +31,9 @@ pub use admission::{Admission, Guard};
 pub use builder::Builder;
 pub use decision::Decision;
 pub(crate) use inner::Inner;
+pub(crate) use request::Attributes;
 #[cfg(feature = "exact")]
-pub(crate) use request::Flight;
-pub(crate) use request::{Attributes, Pass};
+pub(crate) use request::Open;
 use settings::Source;
 
 /// A rate limiter, alone or as a member of a cluster. Clones share their counters.
@@ -79,7 +79,7 @@ impl Limiter {
     pub fn check_n(&self, attributes: &[(&str, impl AsRef<[u8]>)], hits: u64) -> Decision<'_> {
         match (attributes, hits) {
             ([(name, value)], 1) => self.0.decide_one((name.as_bytes(), value.as_ref())),
-            _ => (self.0).decide_in(&[Attributes::of(&entries(attributes))], hits, Pass::Local),
+            _ => (self.0).decide_in(&[Attributes::of(&entries(attributes))], hits, None),
         }
     }
 
@@ -102,12 +102,23 @@ impl Limiter {
     ) -> Decision<'_> {
         let all: SmallVec<[_; 4]> = descriptors.iter().map(|each| entries(each)).collect();
         let all: SmallVec<[_; 4]> = all.iter().map(|each| Attributes::of(each)).collect();
-        self.0.decide_in(&all, hits, Pass::Local)
+        self.0.decide_in(&all, hits, None)
     }
 
     /// Charges the rules with `charge: {after: response}` for an allowed request.
     pub fn charge_response(&self, attributes: &[(&str, impl AsRef<[u8]>)], status: u16) {
-        (self.0).charge_response(None, smallvec![entries(attributes)], status, None);
+        let status = status.to_string();
+        let all = &[
+            &[(&b"status"[..], status.as_bytes())],
+            &*entries(attributes),
+        ]
+        .concat();
+        let attributes = Attributes {
+            domain: None,
+            all,
+            own: None,
+        };
+        let _ = self.0.decide_in(&[attributes], 1, None);
     }
 
     /// Replaces the policy with the YAML text `policy`. Rules that count the same thing keep their

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use gabion::driver::{monotonic_ns, ClusterClock, HitWeight};
+use gabion::pipeline::internal::lifecycle::Decided;
 use gabion::pipeline::{Batch, Check, Descriptor, Finding, Rules as _};
 use gabion::rule::{Dropped, Mode, RuleIdx, Scan};
 use gabion::runtime::{self, Throttle, Warnings};
@@ -22,16 +23,16 @@ use crate::protocol::{RateLimitDescriptor, RateLimitRequest, RateLimitResponse};
 use crate::reference::Process;
 use crate::tally::{Cause, Said, Tally};
 
-mod exact;
 pub mod explain;
 mod forwarded;
 mod gather;
+mod open;
 mod overdraft;
 mod returns;
 
-pub(crate) use exact::{Parked, Pass};
 use gather::{bytes_of, counted_by, keys_and_values, Call};
-pub(crate) use returns::{gives_back, lease_of};
+pub(crate) use open::Open;
+pub(crate) use returns::{gives_back, lease_of, time_until};
 
 /// Everything a decision needs, shared by all connections.
 #[derive(Debug)]
@@ -133,20 +134,20 @@ impl Engine {
     /// Decides one request from this member's counts, without asking the owners of exact keys. It
     /// neither takes nor releases slots.
     pub fn answer(&self, request: &RateLimitRequest) -> RateLimitResponse {
-        self.answer_in(request, &mut Pass::Local)
+        self.answer_in(request, None)
     }
 
     pub(crate) fn answer_in(
         &self,
         request: &RateLimitRequest,
-        pass: &mut Pass<'_>,
+        mut open: Option<&mut Open>,
     ) -> RateLimitResponse {
-        let mut watch = match pass {
-            Pass::Second(_, is_sampled) => Watch::new(*is_sampled),
+        let mut watch = match &open {
+            Some(open) if open.flight.is_resumed() => Watch::new(open.is_sampled),
             _ => self.observer.begin(),
         };
         self.core.decide(|policy, weight| {
-            let answer = self.decide(Call { policy, request }, pass, &mut watch, weight);
+            let answer = self.decide(Call { policy, request }, open.take(), &mut watch, weight);
             self.observer.end(watch);
             answer
         })
@@ -155,11 +156,12 @@ impl Engine {
     fn decide(
         &self,
         call @ Call { policy, request }: Call<'_>,
-        pass: &mut Pass<'_>,
+        mut open: Option<&mut Open>,
         watch: &mut Watch,
         weight: &mut HitWeight,
     ) -> RateLimitResponse {
-        let (descriptors, is_first) = (&request.descriptors, !matches!(pass, Pass::Second(..)));
+        let descriptors = &request.descriptors;
+        let is_first = open.as_ref().is_none_or(|open| !open.flight.is_resumed());
         let warnings = match is_first {
             true => &self.core.warnings,
             false => &self.silent,
@@ -185,8 +187,15 @@ impl Engine {
             false => call.gather(warnings, &mut batch, Scan::Indexed, skipped),
         }
         let now_ns = self.now_ns();
-        if policy.may_park && self.parks(call, &mut batch, pass, watch, now_ns) {
-            return RateLimitResponse::default();
+        match &mut open {
+            _ if !policy.may_park => {}
+            Some(open) => {
+                self.begin(call, &mut batch, open, watch, now_ns);
+                if open.flight.is_parked() {
+                    return RateLimitResponse::default();
+                }
+            }
+            None => batch.apply(&|check| policy.exact_name(check.rule), &[]),
         }
         let shows_all = watch.looks() || decision_log_enabled();
         let summary = batch.decide_in(call.mode(), &call, now_ns, |finding, withheld| {
@@ -197,16 +206,14 @@ impl Engine {
                 self.show(call, watch, finding, now_ns);
             }
         });
-        if policy.may_park {
-            self.settle(call, &summary, pass, now_ns);
-        }
         let mut response = policy.respond(request, &summary);
         if let Some(reference) = &policy.reference {
             reference.adapt(policy.active(), (request, &summary), now_ns, &mut response);
         }
         self.tally().requests(summary.denied).add(1);
-        if !summary.denied && batch.takes_slots {
-            self.lease(policy, &mut batch, pass, &mut response);
+        if let Some(open) = open.filter(|_| policy.may_park) {
+            let decided = Decided::of(&summary, now_ns);
+            self.conclude(call, &mut batch, open, decided, &mut response);
         }
         response
     }

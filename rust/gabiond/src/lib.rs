@@ -18,7 +18,6 @@ mod environment;
 mod forward_auth;
 mod grpc;
 mod guard;
-mod http_request;
 pub mod json;
 pub mod limits;
 pub mod logging;

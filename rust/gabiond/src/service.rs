@@ -5,6 +5,7 @@ use std::mem::take;
 use std::ops::ControlFlow;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::Arc;
+use std::time::Instant;
 
 use futures_util::future::{BoxFuture, FutureExt as _};
 use gabion::in_flight::LeaseId;
@@ -12,7 +13,8 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use crate::answer::uniform;
-use crate::engine::{gives_back, Engine, Parked, Pass};
+use crate::engine::{gives_back, time_until, Engine, Open};
+use crate::grpc::deadline;
 use crate::protocol::{Code, RateLimitRequest, RateLimitResponse, RateLimitService};
 use crate::tally::Cause;
 use crate::{observe, reference};
@@ -42,7 +44,7 @@ impl Service {
     /// The request has no domain or no descriptors.
     pub fn decide(&self, request: &RateLimitRequest) -> Result<RateLimitResponse, &'static str> {
         self.validate(request)?;
-        Ok(self.answer(request, &mut Pass::Local))
+        Ok(self.answer(request, None))
     }
 
     /// Decides one JSON request.
@@ -52,28 +54,37 @@ impl Service {
     ) -> Result<RateLimitResponse, &'static str> {
         self.validate(&request)?;
         Ok(match gives_back(&request) {
-            true => self.take_back(request, (None, None)).await,
-            false => self.answer_async(request).await,
+            true => self.take_back(request, None, (None, None)).await,
+            false => self.answer_async(request, None).await,
         })
     }
 
-    async fn answer_async(&self, request: RateLimitRequest) -> RateLimitResponse {
-        let mut parked = None;
-        let answer = self.answer(&request, &mut Pass::First(&mut parked));
-        match parked {
-            Some(parked) => self.park(parked, request, (None, None)).await,
-            None => answer,
+    async fn answer_async(
+        &self,
+        request: RateLimitRequest,
+        deadline: Option<Instant>,
+    ) -> RateLimitResponse {
+        let mut open = Open::default();
+        let answer = self.answer(&request, Some(&mut open));
+        match open.flight.is_parked() {
+            true => self.park(open, request, deadline, (None, None)).await,
+            false => answer,
         }
     }
 
     /// Decides a request that has a release or a refund.
     #[cold]
-    fn take_back(&self, request: RateLimitRequest, (span, timed): Timing) -> Waiting {
+    fn take_back(
+        &self,
+        request: RateLimitRequest,
+        deadline: Option<Instant>,
+        (span, timed): Timing,
+    ) -> Waiting {
         let (service, descriptors) = (self.clone(), request.descriptors.len());
         self.detach(descriptors, async move {
-            let unknown = service.engine.take_back(&request).await;
+            let unknown = service.engine.take_back(&request, deadline).await;
             let traced = span.map(|span| (span, request.clone()));
-            let mut answer = service.answer_async(request).await;
+            let mut answer = service.answer_async(request, deadline).await;
             if unknown > 0 {
                 let fields = &mut answer.dynamic_metadata.get_or_insert_default().fields;
                 fields.insert("slots_unknown".to_owned(), unknown.into());
@@ -115,8 +126,8 @@ impl Service {
         Ok(())
     }
 
-    fn answer(&self, request: &RateLimitRequest, pass: &mut Pass<'_>) -> RateLimitResponse {
-        let answer = catch_unwind(AssertUnwindSafe(|| self.engine.answer_in(request, pass)));
+    fn answer(&self, request: &RateLimitRequest, open: Option<&mut Open>) -> RateLimitResponse {
+        let answer = catch_unwind(AssertUnwindSafe(|| self.engine.answer_in(request, open)));
         answer.unwrap_or_else(|_panic| self.admit(request.descriptors.len()))
     }
 
@@ -135,14 +146,24 @@ impl Service {
     ) -> ControlFlow<Waiting, Result<RateLimitResponse, Status>> {
         let timed = reference::Call::start(self.engine.process.and_then(|p| p.stats.as_ref()));
         let traces = self.engine.observer().traces();
-        let (span, mut parked) = (traces.map(|traces| traces.begin(metadata)), None);
+        let span = traces.map(|traces| traces.begin(metadata));
         let valid = self.validate(request);
         if valid.is_ok() && gives_back(request) {
-            return ControlFlow::Break(self.take_back(take(request), (span, timed)));
+            return ControlFlow::Break(self.take_back(
+                take(request),
+                deadline(metadata),
+                (span, timed),
+            ));
         }
-        let answer = valid.map(|()| self.answer(request, &mut Pass::First(&mut parked)));
-        if let Some(parked) = parked {
-            return ControlFlow::Break(self.park(parked, take(request), (span, timed)));
+        let mut open = Open::default();
+        let answer = valid.map(|()| self.answer(request, Some(&mut open)));
+        if open.flight.is_parked() {
+            return ControlFlow::Break(self.park(
+                open,
+                take(request),
+                deadline(metadata),
+                (span, timed),
+            ));
         }
         if let Some(span) = span {
             span.end(request, answer.as_ref().map_err(|refused| *refused));
@@ -152,14 +173,21 @@ impl Service {
 
     /// Decides a request once its keys' owners have ruled.
     #[cold]
-    fn park(&self, parked: Parked, request: RateLimitRequest, (span, timed): Timing) -> Waiting {
+    fn park(
+        &self,
+        mut open: Open,
+        request: RateLimitRequest,
+        deadline: Option<Instant>,
+        (span, timed): Timing,
+    ) -> Waiting {
         let (service, descriptors) = (self.clone(), request.descriptors.len());
+        let has_overdraft = open.has_overdraft;
         let decision = async move {
-            let acquire = AssertUnwindSafe(service.engine.owners().acquire(parked.claims));
-            let answer = match acquire.catch_unwind().await {
-                Ok(mut permit) => {
-                    service.answer(&request, &mut Pass::Second(&mut permit, parked.is_sampled))
-                }
+            let wait = open
+                .flight
+                .wait(service.engine.owners(), time_until(deadline));
+            let answer = match AssertUnwindSafe(wait).catch_unwind().await {
+                Ok(()) => service.answer(&request, Some(&mut open)),
                 Err(_panic) => service.admit(descriptors),
             };
             if let Some(span) = span {
@@ -168,7 +196,7 @@ impl Service {
             drop(timed);
             answer
         };
-        if !parked.has_overdraft {
+        if !has_overdraft {
             return decision.boxed();
         }
         // The cost may have been incurred already, so it is charged even if the caller leaves.

@@ -256,6 +256,14 @@ impl Catalog {
         rules.any(|rule| self.table.extensions(rule).reserve)
     }
 
+    /// A rule's zone, and its index in that zone's table.
+    #[cfg(feature = "ngx-module")]
+    #[inline]
+    pub(crate) fn locate(&self, rule: u16) -> (u16, u16) {
+        let bound = &self.rules[usize::from(rule)];
+        (u16::try_from(bound.zone).unwrap_or(u16::MAX), bound.index)
+    }
+
     /// Whether a rule depends only on its bindings and does not affect other rules.
     pub fn is_plain(&self, at: u16) -> bool {
         let rule = self.table.rule(at);

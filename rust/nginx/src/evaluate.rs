@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use gabion::pipeline::bans::Ban;
-use gabion::pipeline::{Batch, Check, Finding, Rules, Store, Summary};
+use gabion::pipeline::internal::lifecycle;
+use gabion::pipeline::{Batch, Check, Finding, Rules, Store};
 use gabion::rule::{Counted, FlagIdx, Key, KeyHasher, Mode, RuleIdx, RuleTable, Share};
 use gabion::stats::{Cause, Counter};
 use gabion::table::in_flight::Slots;
@@ -19,6 +20,7 @@ use crate::zone::Zone;
 
 mod buckets;
 mod connections;
+mod late;
 mod prepared;
 mod redirect;
 mod sample;
@@ -72,13 +74,25 @@ pub(crate) trait Host {
     fn is_shared(&self, rule: RuleIdx) -> bool;
     /// Whether no location or stage has seen the request yet.
     fn is_first_evaluation(&self) -> bool;
-    /// Parks the request if it must wait for owners, and returns whether it did. The stage is then
-    /// evaluated again, and this gives their rulings to the batch.
-    fn parks(&self, stage: Stage, batch: &mut Batch, store: &impl Store, now_ns: u64) -> bool;
+    /// Begins a life cycle, and returns whether the batch can be decided. Otherwise the request is
+    /// parked, and the stage is evaluated again once the owners have ruled.
+    fn begin(
+        &self,
+        stage: Stage,
+        batch: &mut Batch,
+        host: &impl lifecycle::Host,
+        now_ns: u64,
+    ) -> bool;
     /// Whether the request was parked, so that it is selected for the second time.
     fn is_resumed(&self) -> bool;
-    /// Ends the claims that a stage's decision settles, or with `None` those of a late charge.
-    fn settle(&self, stage: Option<Stage>, summary: Summary<'_>, now_ns: u64);
+    /// Concludes the stage's life cycle, and keeps it until the request ends.
+    fn conclude(
+        &self,
+        stage: Stage,
+        batch: &mut Batch,
+        host: &impl lifecycle::Host,
+        decided: lifecycle::Decided,
+    );
 }
 
 /// The rules of a location.
@@ -90,8 +104,8 @@ pub(crate) struct Scope<'a> {
     pub(crate) is_plain: bool,
     /// Whether any rule has `cost=` or `reserve=`.
     pub(crate) has_costs: bool,
-    /// The stage, if any rule may wait for other members.
-    pub(crate) exact: Option<Stage>,
+    /// The stage, if any rule may wait for other members or outlasts the decision.
+    pub(crate) flight: Option<Stage>,
 }
 
 /// A worker's buffers for one decision. They have capacity for every rule, so they never grow.
@@ -99,7 +113,8 @@ pub(crate) struct Scratch {
     pub(crate) batch: Batch,
     /// The rules that were skipped. [`Scratch::retained`] adds the others.
     outcomes: Vec<(RuleIdx, Counter)>,
-    late: Vec<Check>,
+    /// The checks whose limit exceeds 32 bits.
+    wide: Vec<Check>,
 }
 
 impl Scratch {
@@ -109,7 +124,7 @@ impl Scratch {
         Scratch {
             batch,
             outcomes: Vec::with_capacity(rules),
-            late: Vec::with_capacity(rules),
+            wide: Vec::with_capacity(rules),
         }
     }
 }
@@ -160,8 +175,7 @@ impl<H: Host> Rules for Evaluator<'_, H> {
     }
 
     fn locate(&self, rule: RuleIdx) -> (u16, RuleIdx) {
-        let bound = self.bound(rule);
-        (u16::try_from(bound.zone).unwrap_or(u16::MAX), bound.index)
+        self.catalog.locate(rule)
     }
 }
 
@@ -215,13 +229,13 @@ impl<'a, H: Host> Evaluator<'a, H> {
         let Scratch {
             batch,
             outcomes,
-            late,
+            wide,
         } = scratch;
         if scope.has_costs {
             self.read_costs(batch);
         }
         let now_ns = self.now_ns(batch);
-        if (scope.exact).is_some_and(|stage| self.host.parks(stage, batch, self, now_ns)) {
+        if (scope.flight).is_some_and(|stage| !self.host.begin(stage, batch, self, now_ns)) {
             return None;
         }
         let (mut status, mut is_final) = (Status::Exempted, false);
@@ -231,20 +245,17 @@ impl<'a, H: Host> Evaluator<'a, H> {
                 status = Status::Bypassed;
             }
         }
-        late.clear();
+        wide.clear();
         let summary = batch.decide(self, now_ns, |finding, denied| {
             self.record(finding, denied, Counter::Denied);
             status = status.after(finding);
             let Finding { check, charge, .. } = finding;
             is_final |= denied
                 || charge.hits > 0 && check.mode == Mode::Enforce && charge.fail_open.is_none();
-            if check.counted == Counted::Read || check.meter().unit > 1 {
-                late.push(*check);
+            if check.meter().unit > 1 {
+                wide.push(*check);
             }
         });
-        if scope.exact.is_some() {
-            self.host.settle(scope.exact, summary, now_ns);
-        }
         if let Some(zone) = self
             .first_zone()
             .filter(|_| self.host.is_first_evaluation() || summary.denied)
@@ -253,6 +264,10 @@ impl<'a, H: Host> Evaluator<'a, H> {
         }
         self.finish_sample(start, &summary);
         let (answer, in_headers) = Answer::new(status, &summary);
+        if let Some(stage) = scope.flight {
+            let decided = lifecycle::Decided::of(&summary, now_ns);
+            self.host.conclude(stage, batch, self, decided);
+        }
         Some(Decided {
             answer,
             in_headers,
@@ -280,30 +295,6 @@ impl<'a, H: Host> Evaluator<'a, H> {
             self.host.warn(Warning::NotANumber(self.bound(rule), text));
         }
         hits
-    }
-
-    /// Settles reservations, and charges the rules that count the response's status.
-    // spec: pol-16, slt-8
-    pub(crate) fn charge_late(&self, evaluation: &Evaluation<'_>, scratch: &mut Scratch) {
-        let batch = &mut scratch.batch;
-        batch.checks.clear();
-        for check in evaluation.pending() {
-            let charge = self.bound(check.rule).rule.charge.as_ref();
-            match charge.map(|charge| Some(charge.fits(self.host.value(Variable::Status)?))) {
-                Some(None) => self.count_outcome(check.rule, Counter::Unreadable),
-                Some(Some(false)) => {}
-                _ => batch
-                    .checks
-                    .push(check.settled(self.cost(check.rule, Variable::Cost(check.rule)))),
-            }
-        }
-        let now_ns = self.now_ns(batch);
-        let summary = batch.decide(self, now_ns, |finding, denied| {
-            self.record(finding, denied, Counter::Denied)
-        });
-        if self.table().any_exact() {
-            self.host.settle(None, summary, now_ns);
-        }
     }
 
     /// Counts a delay for the rule that causes it.

@@ -1,20 +1,19 @@
 //! The gossip thread of a worker. One worker at a time, the leader, runs the driver.
 //!
 //! Each worker's thread polls a lease in the first zone. The holder starts the driver and publishes
-//! its status there. It stops the driver if it loses the lease, and releases the lease as soon as
-//! the worker begins to shut down. Requests never wait for this thread, and are decided on local
+//! its status there. It stops the driver if it loses the lease, and releases the lease once a
+//! worker that shuts down has a successor. Requests never wait for this thread, and are decided on local
 //! counts if gossip fails. This module does not call nginx.
 
 mod fence;
+mod peers;
 mod renewal;
 
-use std::net::SocketAddr;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use gabion::cluster::{self, Cluster, Host, Peers};
-use gabion::discovery::{KubernetesPeers, PeerAddress, PeerSet};
+use gabion::cluster::{self, Cluster, Host};
 use gabion::driver::{monotonic_ns, ClusterClock, DriverHandle};
 use gabion::exact::Owners;
 use gabion::node::LimiterSpec;
@@ -22,6 +21,7 @@ use gabion::specs::TableSpecs;
 use gabion::table::{Mem, SubSpec};
 
 use self::fence::Fence;
+use self::peers::{peers, previous_peers, vacate_port};
 use self::renewal::keeping_lease;
 use crate::exact::server;
 use crate::health::Monitor;
@@ -105,11 +105,21 @@ pub struct Leader<M: Mem> {
     pub me: u32,
 }
 
+/// What a worker does about gossip.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Duty {
+    Serve,
+    /// It only drains, while another instance needs the configured port. spec: slt-14
+    Drain,
+    Resign,
+}
+
 /// A running driver, and when its status was last published.
 struct Running<M: Mem> {
     driver: Arc<DriverHandle>,
     fence: Arc<Fence<M>>,
     owners: Option<Arc<Owners>>,
+    duty: Duty,
     /// Whether it started with the previous driver's peers. Their published list is not overwritten
     /// until this driver has a peer set.
     inherited_peers: bool,
@@ -120,8 +130,8 @@ struct Running<M: Mem> {
 }
 
 impl<M: Mem + Send + Sync + 'static> Leader<M> {
-    /// Runs until `stop` is signalled. `leaving` returns true once the worker takes no new
-    /// requests; the lease is then released at once, even if requests are still open. `say`
+    /// Runs until `stop` is signalled. `leaving` returns true once the worker must leave gossip to
+    /// others; the lease is then released at once, even if requests are still open. `say`
     /// receives log messages. After a panic, it logs an error, releases the lease and retries.
     pub fn run(
         &self,
@@ -142,7 +152,8 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         say: &dyn Fn(&Say<'_>),
         execute: &mut Executor<'_>,
     ) {
-        self.run_with_events(settings, stop, leaving, &|what, _| say(what), execute);
+        let duty = || if leaving() { Duty::Resign } else { Duty::Serve };
+        self.run_with_events(settings, stop, &duty, &|what, _| say(what), execute);
     }
 
     /// As [`Leader::run_with`], and also passes each message's event name to `say`.
@@ -150,7 +161,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         &self,
         settings: &Settings,
         stop: &Stop,
-        leaving: &dyn Fn() -> bool,
+        duty: &dyn Fn() -> Duty,
         say: &Logger<'_>,
         execute: &mut Executor<'_>,
     ) {
@@ -160,8 +171,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         loop {
             // A panic leaves no broken state: dropping the driver stops it, and the zone consists
             // of atomics.
-            let life =
-                || self.run_until_stopped(&first.zone, settings, stop, leaving, say, execute);
+            let life = || self.run_until_stopped(&first.zone, settings, stop, duty, say, execute);
             let ended = catch_unwind(AssertUnwindSafe(life));
             first.zone.give_lease_up(self.me);
             if ended.is_ok() {
@@ -182,16 +192,15 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         lead: &Zone<M>,
         settings: &Settings,
         stop: &Stop,
-        leaving: &dyn Fn() -> bool,
+        duty: &dyn Fn() -> Duty,
         say: &Logger<'_>,
         execute: &mut Executor<'_>,
     ) {
         let mut running: Option<Running<M>> = None;
         loop {
-            if leaving() {
-                self.resign(lead, running.take());
-            } else {
-                self.poll_lease(lead, &mut running, settings, say);
+            match duty() {
+                Duty::Resign => self.resign(lead, running.take()),
+                duty => self.poll_lease(lead, &mut running, duty, settings, say),
             }
             if let Some(running) = &mut running {
                 publish_status(lead, running);
@@ -235,7 +244,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         std::thread::sleep(Duration::from_millis(2 * LEASE_LOOK_MS));
         if has_unsaved(&self.parts) {
             let mut running = None;
-            self.poll_lease(lead, &mut running, settings, say);
+            self.poll_lease(lead, &mut running, Duty::Serve, settings, say);
             self.resign(lead, running);
         }
     }
@@ -244,6 +253,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         &self,
         lead: &Zone<M>,
         running: &mut Option<Running<M>>,
+        duty: Duty,
         settings: &Settings,
         say: &Logger<'_>,
     ) {
@@ -255,12 +265,13 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
                 "lease_acquired",
             );
         }
-        if is_holder && running.as_ref().is_some_and(|r| r.fence.has_ended()) {
-            // Another worker had the lease in between.
+        // The fence has ended if another worker had the lease in between.
+        let is_outdated = |r: &Running<M>| r.fence.has_ended() || r.duty != duty;
+        if is_holder && running.as_ref().is_some_and(is_outdated) {
             keeping_lease(lead, self.me, || stop_driver(running));
         }
         match (is_holder, running.is_some()) {
-            (true, false) => match keeping_lease(lead, self.me, || self.start(settings)) {
+            (true, false) => match keeping_lease(lead, self.me, || self.start(settings, duty)) {
                 Ok(started) => *running = Some(started),
                 Err(error) => {
                     let text = format!("gossip could not start, next try soon: {error}");
@@ -280,7 +291,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         }
     }
 
-    fn start(&self, settings: &Settings) -> Result<Running<M>, String> {
+    fn start(&self, settings: &Settings, duty: Duty) -> Result<Running<M>, String> {
         // Without an address the driver binds no socket.
         let bind = settings.bind.unwrap_or(cluster::STANDALONE);
         let lead = &self.parts.first().ok_or("no zone")?.zone;
@@ -290,7 +301,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         let zones: Vec<Arc<Zone<M>>> = self.parts.iter().map(|p| Arc::clone(&p.zone)).collect();
         let parts = self.parts.iter();
         let named = parts.map(|part| (Arc::clone(&part.zone), part.order_names.clone()));
-        let cluster = Cluster {
+        let mut cluster = Cluster {
             bind,
             self_addr: settings.self_addr,
             id: settings.cluster(),
@@ -301,6 +312,9 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             node_id_seed: settings.node_id_seed.clone(),
             rng_seed: settings.rng_seed,
         };
+        if duty == Duty::Drain {
+            vacate_port(&mut cluster);
+        }
         let host = Host {
             node: kept.node,
             incarnation: kept.incarnation,
@@ -325,6 +339,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             owners: server::start(&driver, &settings.exact).map_err(|error| error.to_string())?,
             driver: Arc::new(driver),
             fence,
+            duty,
             inherited_peers,
             ready: lead.posted(false).is_ok_and(|state| state["ready"] == true),
             posted_mono_ns: 0,
@@ -400,34 +415,6 @@ fn stop_driver<M: Mem>(running: &mut Option<Running<M>>) -> Option<Arc<DriverHan
     let driver = running.take()?.driver;
     driver.shutdown(Duration::from_millis(LEAVE_PATIENCE_MS));
     Some(driver)
-}
-
-/// The discovered peers of the previous driver, as far as it published them.
-fn previous_peers<M: Mem>(lead: &Zone<M>) -> PeerSet {
-    let state = lead.posted(true).unwrap_or_default();
-    let peers = state["peers"].as_array().into_iter().flatten();
-    let named = peers.filter(|peer| peer["configured"] == true);
-    named
-        .filter_map(|peer| peer["address"].as_str()?.parse().ok())
-        .collect()
-}
-
-/// The peer sources that the settings name.
-fn peers(settings: &Settings, bind: SocketAddr, remembered: PeerSet) -> Peers {
-    let first = settings
-        .dns
-        .iter()
-        .map(|(name, port)| PeerAddress::new(name, *port));
-    Peers {
-        listed: settings.listed_peers(),
-        dns: first.chain(settings.more_dns.clone()).collect(),
-        file: settings.peers_file.clone(),
-        other: settings.kubernetes.wanted().map(|(watched, place, max)| {
-            let pods = KubernetesPeers::new(watched, place, bind, settings.self_addr);
-            Box::new(pods.capacity(max)) as _
-        }),
-        remembered,
-    }
 }
 
 #[cfg(test)]

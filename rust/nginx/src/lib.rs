@@ -16,6 +16,8 @@ pub mod board;
 pub mod body;
 pub mod catalog;
 mod cost;
+#[cfg(feature = "ngx-module")]
+mod drain;
 pub mod error;
 #[cfg(feature = "ngx-module")]
 mod evaluate;
@@ -40,7 +42,11 @@ pub mod mailbox;
 #[cfg(feature = "ngx-module")]
 mod network;
 pub mod orders;
+#[cfg(feature = "ngx-module")]
+mod presence;
 pub mod prometheus;
+#[cfg(feature = "ngx-module")]
+mod relay;
 pub mod report;
 #[cfg(feature = "ngx-module")]
 mod retention;

@@ -74,4 +74,4 @@ pub(crate) const SLOT_BYTES_MIN: u64 = 2 << 20;
 pub(crate) const SLOT_ZONE_FRACTION: u64 = 8;
 /// How often a worker looks for the slots of workers that have crashed.
 #[cfg(feature = "ngx-module")]
-pub(crate) const SLOT_REAP_MS: usize = 250;
+pub(crate) const SLOT_REAP_MS: u64 = 250;

@@ -72,9 +72,10 @@ impl SlotZone {
         free.pop()
     }
 
-    /// Releases the slots of processes that have ended, and returns how many there were.
-    pub(crate) fn reap(&self, has_ended: impl Fn(u32) -> bool) -> usize {
+    /// Releases the slots of processes that have ended, and returns their number and weight.
+    pub(crate) fn reap(&self, has_ended: impl Fn(u32) -> bool) -> (usize, u64) {
         let (me, mut released) = (std::process::id().into(), 0);
+        let mut weight = 0;
         let mut alive = Vec::new();
         let used = self.owners.load(AT_USED).min(self.owners.len() as u64 - 1);
         for chunk in (0..).take_while(|chunk| u64::from(*chunk) < used) {
@@ -87,11 +88,15 @@ impl SlotZone {
                 alive.push(pid);
             } else if self.owners.cas(at, pid, me).is_ok() {
                 let slots = (chunk * CHUNK..(chunk + 1) * CHUNK).filter_map(|r| self.recorded(r));
-                released += slots.map(|slot| self.end(slot)).count();
+                for slot in slots {
+                    self.end(slot);
+                    released += 1;
+                    weight += u64::from(slot.weight);
+                }
                 self.owners.swap(at, 0);
             }
         }
-        released
+        (released, weight)
     }
 
     /// Gives this process's unused chunks to the others, if it has several.

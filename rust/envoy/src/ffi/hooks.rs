@@ -163,6 +163,16 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_response_headers(
 }
 
 #[no_mangle]
+unsafe extern "C" fn envoy_dynamic_module_on_http_filter_response_trailers(
+    host: Object,
+    stream: *const Bound,
+) -> u32 {
+    // SAFETY: as in the module's comment.
+    unsafe { on_stream((host, stream), |stream, _, host| stream.on_trailers(host)) };
+    CONTINUE
+}
+
+#[no_mangle]
 unsafe extern "C" fn envoy_dynamic_module_on_http_filter_stream_complete(
     host: Object,
     stream: *const Bound,
@@ -191,7 +201,7 @@ macro_rules! unused {
 }
 
 unused! {
-    "request_body" "request_trailers" "response_body" "response_trailers" "local_reply"
+    "request_body" "request_trailers" "response_body" "local_reply"
     "http_callout_done" "http_stream_headers" "http_stream_data" "http_stream_trailers"
     "http_stream_complete" "http_stream_reset"
     "downstream_above_write_buffer_high_watermark" "downstream_below_write_buffer_low_watermark"

@@ -20,6 +20,7 @@ macro_rules! call {
 
 const ATTRIBUTE_RESPONSE_SIZE: u32 = 21;
 const ATTRIBUTE_SOURCE_ADDRESS: u32 = 24;
+const ATTRIBUTE_UPSTREAM_LOCAL_ADDRESS: u32 = 51;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Headers {
@@ -122,6 +123,13 @@ impl HostStream<'_> {
     pub(crate) fn remote_address(&self) -> Option<&[u8]> {
         let id = ATTRIBUTE_SOURCE_ADDRESS;
         self.get(|to| call!(http_filter_get_attribute_string(self.0, id, to)))
+    }
+
+    /// Whether the request was given a connection to an upstream.
+    pub(crate) fn has_reached_upstream(&self) -> bool {
+        let id = ATTRIBUTE_UPSTREAM_LOCAL_ADDRESS;
+        let address = self.get(|to| call!(http_filter_get_attribute_string(self.0, id, to)));
+        address.is_some_and(|address| !address.is_empty())
     }
 
     pub(crate) fn response_bytes(&self) -> Option<u64> {

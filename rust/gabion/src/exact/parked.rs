@@ -7,8 +7,11 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use dashmap::DashMap;
+use gabion_driver::internal::Instructs as _;
 use gabion_driver::ExactLink;
+use gabion_pump::internal::Instruction;
 use gabion_pump::Command;
+use gabion_wire::internal::Release;
 
 use super::{Claim, Lapse, Owners, Permit, Ruling, Waited};
 
@@ -46,16 +49,16 @@ impl Parked {
         }
     }
 
-    /// Sends a command, and waits for the rulings under its ticket.
+    /// Sends an instruction, and waits for the rulings under its ticket.
     async fn ask(
         &self,
         link: &ExactLink,
-        (ticket, command): (u64, Command),
+        (ticket, instruction): (u64, Instruction),
         timeout_ns: u64,
     ) -> Result<Vec<Ruling>, Lapse> {
         self.requests.insert(ticket, Request::default());
         let _waiting = Waiting(self, ticket);
-        if !link.send(command) {
+        if !link.instruct(instruction) {
             return Err(Lapse::NoOwner);
         }
         let rulings = poll_fn(|cx| self.poll(ticket, cx.waker()));
@@ -73,8 +76,17 @@ impl Parked {
 impl Owners {
     /// Waits for the rulings on these claims. Needs a tokio runtime with timers.
     pub async fn acquire(&self, claims: Vec<Claim>) -> Permit {
+        self.acquire_within(claims, None).await
+    }
+
+    /// The same, for a caller that needs its verdict within `patience`. spec: exa-17
+    pub(crate) async fn acquire_within(
+        &self,
+        claims: Vec<Claim>,
+        patience: Option<Duration>,
+    ) -> Permit {
         let mut permit = self.permit(&claims);
-        let rulings = self.wait(&claims, &mut permit).await;
+        let rulings = self.wait(&claims, &mut permit, nanoseconds(patience)).await;
         let rulings = rulings.unwrap_or_else(|lapse| vec![Ruling::Local(lapse); claims.len()]);
         permit.rulings = claims.into_iter().zip(rulings).collect();
         self.count(Waited::of(&permit.rulings));
@@ -102,7 +114,12 @@ impl Owners {
         }
     }
 
-    async fn wait(&self, claims: &[Claim], permit: &mut Permit) -> Result<Vec<Ruling>, Lapse> {
+    async fn wait(
+        &self,
+        claims: &[Claim],
+        permit: &mut Permit,
+        patience_ns: u64,
+    ) -> Result<Vec<Ruling>, Lapse> {
         let link = self.link.get().ok_or(Lapse::NoOwner)?;
         if link.is_overloaded() {
             return Err(Lapse::Overloaded);
@@ -110,8 +127,9 @@ impl Owners {
         permit.link = Some(link.clone());
         // The driver keeps the deadline. This one is for a driver that is paused or stalled.
         let timeout_ns = (self.timeout.load()).backstop_ns(claims, link.round_trip_ns());
-        let command = Command::Ask(permit.ticket, claims.to_vec());
-        (self.parked.ask(link, (permit.ticket, command), timeout_ns)).await
+        let timeout_ns = timeout_ns.min(patience_ns);
+        let ask = Instruction::AskWithin(permit.ticket, claims.to_vec(), patience_ns / 4 * 3);
+        (self.parked.ask(link, (permit.ticket, ask), timeout_ns)).await
     }
 
     /// This member's id among its peers.
@@ -119,19 +137,26 @@ impl Owners {
         self.link.get().map_or(0, ExactLink::member)
     }
 
-    /// Has a peer end one of its leases, and returns whether that was open.
-    pub(crate) async fn settle(&self, lease: (u64, u64), cost: Option<u64>) -> bool {
-        let Some(link) = self
-            .link
-            .get()
-            .filter(|link| self.is_asking() && !link.is_overloaded())
-        else {
-            return false;
-        };
+    /// Has the driver deliver a release, and waits a while for whether some member had the lease.
+    /// `None` if there is no driver.
+    pub(crate) async fn deliver(
+        &self,
+        release: Release,
+        patience: Option<Duration>,
+    ) -> Option<Option<bool>> {
+        let link = self.link.get().filter(|link| !link.is_overloaded())?;
         let ticket = self.parked.tickets.fetch_add(1, Ordering::Relaxed);
-        let command = (ticket, Command::Settle(ticket, lease, cost));
-        let timeout_ns = self.timeout.load().max_ns;
-        let rulings = self.parked.ask(link, command, timeout_ns).await;
-        rulings.is_ok_and(|rulings| rulings == [Ruling::Unasked])
+        let instruction = (ticket, Instruction::Release(ticket, release));
+        let timeout_ns = self.timeout.load().max_ns.min(nanoseconds(patience));
+        match self.parked.ask(link, instruction, timeout_ns).await {
+            Ok(rulings) => Some(Some(rulings == [Ruling::Unasked])),
+            Err(Lapse::Timeout) => Some(None),
+            Err(_) => None,
+        }
     }
+}
+
+fn nanoseconds(patience: Option<Duration>) -> u64 {
+    let patience_ns = patience.and_then(|patience| patience.as_nanos().try_into().ok());
+    patience_ns.unwrap_or(u64::MAX)
 }

@@ -1,19 +1,27 @@
 //! Gives an id and an expiry to what a request holds, for callers in other processes. spec: slt-9
 
 use std::fmt;
-use std::hash::BuildHasher as _;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
-use std::sync::Weak;
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
 
-use dashmap::DashMap;
 use gabion_driver::monotonic_ns;
+use gabion_pipeline::internal::leases::{Lease, LeaseBook};
+use gabion_rule::internal::in_flight::Report;
+use gabion_wire::internal::Release;
 
+use super::flight::Flight;
 use super::{Held, LEASE_RESULTS};
-use crate::runtime::{Engine, Policy, Throttle};
+use crate::pipeline::Store as _;
+use crate::runtime::{lock, Engine, Policy, Throttle};
 use crate::stats::Cause;
 
 /// The most open leases of a member. Further requests are admitted, and hold nothing.
-const LEASES_MAX: u64 = 1 << 20;
+const LEASES_MAX: usize = 1 << 20;
+/// The most leases that hold nothing but still take a cost.
+const RECORDS_MAX: usize = 1 << 17;
+const SHARDS: usize = 16;
 
 /// Names a lease in the whole cluster. It is written as 32 hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,18 +46,29 @@ impl fmt::Display for LeaseId {
     }
 }
 
-/// The open leases of a member.
-#[derive(Default)]
+/// The leases of a member. Their times are monotonic.
 pub(crate) struct Leases {
-    /// Each with its monotonic expiry.
-    open: DashMap<u64, (Held, u64)>,
-    /// `DashMap::len` would lock every shard.
-    count: AtomicU64,
+    shards: [Mutex<LeaseBook<Flight>>; SHARDS],
+    /// Keyed at random, so that one id does not reveal the next.
+    numbers: RandomState,
     serial: AtomicU64,
-    /// No lease expires before this.
-    expiry_ns: AtomicU64,
     /// By [`LEASE_RESULTS`].
     ended: [(AtomicU64, Throttle); LEASE_RESULTS.len()],
+    /// The sum of the costs in releases that found no lease.
+    missed_cost: AtomicU64,
+}
+
+impl Default for Leases {
+    fn default() -> Self {
+        let shard = |_| LeaseBook::new(LEASES_MAX / SHARDS, RECORDS_MAX / SHARDS).into();
+        Leases {
+            shards: std::array::from_fn(shard),
+            numbers: RandomState::new(),
+            serial: 0.into(),
+            ended: Default::default(),
+            missed_cost: 0.into(),
+        }
+    }
 }
 
 impl fmt::Debug for Leases {
@@ -70,6 +89,26 @@ impl Leases {
         self.ended.each_ref().map(|(count, _)| count.load(Relaxed))
     }
 
+    pub(super) fn shard(&self, lease: u64) -> MutexGuard<'_, LeaseBook<Flight>> {
+        lock(&self.shards[usize::from(lease.to_le_bytes()[0]) % SHARDS])
+    }
+
+    pub(super) fn shards(&self) -> impl Iterator<Item = MutexGuard<'_, LeaseBook<Flight>>> {
+        self.shards.iter().map(lock)
+    }
+
+    fn next_number(&self) -> u64 {
+        self.numbers.hash_one(self.serial.fetch_add(1, Relaxed))
+    }
+
+    /// Counts and logs a release that found no lease.
+    pub(super) fn miss(&self, report: Report) {
+        let cost = report.cost.unwrap_or(0);
+        let add = |sum: u64| Some(sum.saturating_add(cost));
+        let _ = self.missed_cost.fetch_update(Relaxed, Relaxed, add);
+        self.count(End::Unknown);
+    }
+
     fn count(&self, end: End) {
         let (count, throttle) = &self.ended[end as usize];
         let total = count.fetch_add(1, Relaxed) + 1;
@@ -83,8 +122,9 @@ impl Leases {
             End::Unknown if throttle.pass(monotonic_ns()) => tracing::warn!(
                 event = "slot_unknown",
                 total,
+                total_cost = self.missed_cost.load(Relaxed),
                 "a release changed nothing: its slot is unknown, already released or expired, or \
-                 its member did not answer"
+                 its member has crashed"
             ),
             _ => {}
         }
@@ -92,79 +132,82 @@ impl Leases {
 }
 
 impl<P: Policy> Engine<P> {
-    /// Keeps what a request holds for at most `life_ns`.
-    pub fn lease(&self, held: Held, life_ns: u64) -> Option<LeaseId> {
-        let leases = &self.leases;
-        if leases.count.fetch_add(1, Relaxed) >= LEASES_MAX {
-            leases.count.fetch_sub(1, Relaxed);
+    /// Keeps what a request holds for at most `life_ns`. Its cost is taken after that too.
+    pub fn lease(&self, Held(mut flight): Held, life_ns: u64) -> Option<LeaseId> {
+        let lease = self.leases.next_number();
+        let mut shard = self.leases.shard(lease);
+        if !shard.has_room(lease) {
+            drop(shard);
             self.warnings.fail_open(Cause::TableFull, 1);
-            self.release(held, None);
+            self.settle(&mut flight, Report::default());
             return None;
         }
-        // Keyed at random, so that one id does not reveal the next.
-        let lease = (leases.open.hasher()).hash_one(leases.serial.fetch_add(1, Relaxed));
-        let (member, expiry_ns) = (self.owners.member(), monotonic_ns() + life_ns);
-        leases.open.insert(lease, (held, expiry_ns));
-        leases.expiry_ns.fetch_min(expiry_ns, SeqCst);
+        let entry = Lease {
+            is_record: !flight.life.holds_any(),
+            request: flight,
+            expiry_ns: monotonic_ns().saturating_add(life_ns),
+        };
+        shard.insert(lease, entry);
+        let member = self.owners.member();
         Some(LeaseId { member, lease })
     }
 
-    /// Ends a lease of this member as [`Engine::release`] does, and returns whether it was open.
+    /// Ends a lease of this member as [`Engine::release`] does, and returns whether it had it.
     pub fn end_own_lease(&self, id: LeaseId, cost: Option<u64>) -> bool {
-        self.end(id.lease, cost, End::Released)
+        self.end_here(id.lease, Report::costing(cost))
     }
 
-    /// Ends a lease at whichever member gave it out. Reports one that is not open.
+    /// Ends a lease at whichever member has it, and returns whether one has confirmed that in time.
+    /// Reports a lease that none has.
     pub async fn end_lease(&self, id: Option<LeaseId>, cost: Option<u64>) -> bool {
-        let was_open = match id {
-            Some(id) if self.end_own_lease(id, cost) => true,
-            Some(id) => self.owners.settle((id.member, id.lease), cost).await,
-            None => false,
-        };
-        if !was_open {
-            self.leases.count(End::Unknown);
-        }
-        was_open
+        release_lease(self, id, Report::costing(cost), None).await == Some(true)
     }
 
-    fn end(&self, lease: u64, cost: Option<u64>, end: End) -> bool {
-        let Some((_, (held, _))) = self.leases.open.remove(&lease) else {
+    pub(super) fn end_here(&self, lease: u64, report: Report) -> bool {
+        let Some(mut entry) = self.leases.shard(lease).remove(lease) else {
             return false;
         };
-        self.release(held, cost);
-        self.leases.count(end);
-        self.leases.count.fetch_sub(1, Relaxed);
+        self.settle(&mut entry.request, report);
+        self.leases.count(End::Released);
         true
+    }
+
+    pub(super) fn expire_leases(&self, mono_ns: u64) {
+        let policy = self.policy();
+        let slots = policy.ruleset().slots();
+        for mut shard in self.leases.shards() {
+            shard.expire(mono_ns, |_, flight| {
+                flight.life.expire(slots);
+                flight.tell(slots);
+                self.leases.count(End::Expired);
+                flight.life.awaits_cost()
+            });
+        }
     }
 }
 
-/// The driver's access to an engine's leases.
-pub(crate) struct Lessor<P>(pub(crate) Weak<Engine<P>>);
-
-impl<P: Policy> gabion_pump::Leases for Lessor<P> {
-    fn settle(&self, lease: u64, cost: Option<u64>) -> bool {
-        (self.0.upgrade()).is_some_and(|engine| engine.end(lease, cost, End::Released))
+/// Ends a lease at whichever member has it, and returns whether one had. `None` if that is not known
+/// within `patience` or the exact timeout; the release is still delivered. spec: slt-11
+pub async fn release_lease<P: Policy>(
+    engine: &Engine<P>,
+    id: Option<LeaseId>,
+    report: Report,
+    patience: Option<Duration>,
+) -> Option<bool> {
+    if id.is_some_and(|id| engine.end_here(id.lease, report)) {
+        return Some(true);
     }
-
-    fn expire(&self, mono_ns: u64) {
-        let engine = self.0.upgrade();
-        let Some(engine) = engine.filter(|e| e.leases.expiry_ns.load(SeqCst) <= mono_ns) else {
-            return;
+    if let Some(id) = id.filter(|_| P::HAS_LEASES) {
+        let release = Release {
+            issuer: id.member,
+            lease: id.lease,
+            token: engine.leases.next_number(),
+            report,
         };
-        let (leases, mut due, mut next_ns) = (&engine.leases, Vec::new(), u64::MAX);
-        leases.expiry_ns.store(u64::MAX, SeqCst);
-        for lease in &leases.open {
-            match lease.value().1 {
-                expiry_ns if expiry_ns <= mono_ns => due.push(*lease.key()),
-                expiry_ns => next_ns = next_ns.min(expiry_ns),
-            }
+        if let Some(result) = engine.owners.deliver(release, patience).await {
+            return result;
         }
-        leases.expiry_ns.fetch_min(next_ns, SeqCst);
-        due.into_iter()
-            .for_each(|lease| _ = engine.end(lease, Some(0), End::Expired));
     }
-
-    fn is_empty(&self) -> bool {
-        (self.0.upgrade()).is_none_or(|engine| engine.leases.count.load(Relaxed) == 0)
-    }
+    engine.leases.miss(report);
+    Some(false)
 }

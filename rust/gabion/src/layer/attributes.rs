@@ -6,6 +6,8 @@ use http::header::{HeaderValue, HOST};
 use http::request::Parts;
 use http::uri::{Authority, Uri};
 
+use crate::internal::http::{Field, Router};
+
 /// The client's address, from axum's `ConnectInfo`, tonic's connection, or a `SocketAddr` in the
 /// request's extensions. Forwarded headers are not read.
 pub fn peer_ip(parts: &Parts) -> Option<IpAddr> {
@@ -25,21 +27,16 @@ pub fn peer_ip(parts: &Parts) -> Option<IpAddr> {
 pub(super) fn standard(parts: &Parts) -> impl Iterator<Item = (&'static str, Vec<u8>)> {
     let header = || Authority::try_from(parts.headers.get(HOST)?.as_bytes()).ok();
     let authority = parts.uri.authority().cloned().or_else(header);
-    let host = authority
-        .as_ref()
-        .map_or("", Authority::host)
-        .trim_end_matches('.');
-    let forwarded = parts
-        .headers
-        .get_all("x-forwarded-for")
-        .iter()
-        .map(HeaderValue::as_bytes);
+    let host = authority.as_ref().map_or("", Authority::host);
+    let forwarded = parts.headers.get_all("x-forwarded-for").iter();
+    let forwarded = Vec::from_iter(forwarded.map(HeaderValue::as_bytes)).join(&b',');
+    let value = |field: Field, text: &str| field.value(text.as_bytes(), Router::Library).into();
     let peer = peer_ip(parts).map(|ip| ("peer", ip.to_string().into()));
     let always = [
-        ("method", parts.method.as_str().into()),
-        ("path", decoded(full_uri(parts).path().as_bytes())),
-        ("host", host.to_ascii_lowercase().into()),
-        ("forwarded", Vec::from_iter(forwarded).join(&b',')),
+        ("method", value(Field::Method, parts.method.as_str())),
+        ("path", value(Field::Path, full_uri(parts).path())),
+        ("host", value(Field::Host, host)),
+        ("forwarded", forwarded),
     ];
     always.into_iter().chain(peer)
 }
@@ -51,21 +48,4 @@ fn full_uri(parts: &Parts) -> &Uri {
         return original;
     }
     &parts.uri
-}
-
-/// Decodes percent-escapes, so that respelling a path does not evade a rule. Delimiters stay
-/// encoded, because routers do not split on them.
-fn decoded(mut path: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(path.len());
-    while let [first, rest @ ..] = path {
-        let digit = |at: usize| char::from(*rest.get(at)?).to_digit(16);
-        let escaped = || u8::try_from(digit(0)? * 16 + digit(1)?).ok();
-        let byte = (*first == b'%').then(escaped).flatten();
-        match byte {
-            Some(b'/' | b'?' | b'#') => out.extend(path[..3].to_ascii_uppercase()),
-            byte => out.push(byte.unwrap_or(*first)),
-        }
-        path = if byte.is_some() { &rest[2..] } else { rest };
-    }
-    out
 }

@@ -6,9 +6,12 @@
 use std::any::Any;
 
 use bytes::Bytes;
-use http_body_util::combinators::{BoxBody, MapErr, UnsyncBoxBody};
+use http_body::Frame;
+use http_body_util::combinators::{BoxBody, MapErr, MapFrame, UnsyncBoxBody};
 use http_body_util::{BodyExt, Either, Empty, Full, Limited, StreamBody};
 
+use crate::internal::awaits_status;
+use crate::internal::http::outcome_in_trailers;
 use crate::limiter::Guard;
 
 /// The body of a wrapped service's responses. It is implemented for every type that has
@@ -16,6 +19,7 @@ use crate::limiter::Guard;
 /// tracing. Map any other body to one of these with `tower`'s `map_response`.
 ///
 /// A `From<String>` body other than axum's holds slots only until the response's head is sent.
+/// Only axum's, tonic's and boxed bodies show the layer a gRPC status that comes in the trailers.
 #[diagnostic::on_unimplemented(
     note = "map the response's body to one that has `From<String>`, such as `axum::body::Body`"
 )]
@@ -47,9 +51,24 @@ pub trait Keeps {
 impl<B: BodyExt> Keeps for B {
     type Keeping = MapErr<B, Box<dyn FnMut(B::Error) -> B::Error + Send + Sync>>;
 
-    fn keeping(self, guard: Option<Guard>) -> Self::Keeping {
+    fn keeping(self, mut guard: Option<Guard>) -> Self::Keeping {
+        guard.iter_mut().for_each(|guard| _ = guard.respond(200)); // this type shows no trailers
         self.map_err(Box::new(move |error| (&guard, error).1))
     }
+}
+
+/// Keeps the guard of a gRPC call, and gives it the status in the trailers.
+fn watching<B: BodyExt<Data = Bytes>>(
+    body: B,
+    mut guard: Guard,
+) -> MapFrame<B, impl FnMut(Frame<Bytes>) -> Frame<Bytes> + Send + Sync> {
+    body.map_frame(move |frame| {
+        if let Some(trailers) = frame.trailers_ref() {
+            let code = trailers.get("grpc-status").map(|code| code.as_bytes());
+            guard.respond(outcome_in_trailers(code));
+        }
+        frame
+    })
 }
 
 macro_rules! body {
@@ -69,6 +88,7 @@ macro_rules! body {
     ([$($params:tt)*] $body:ty, $erase:expr) => {
         body!([$($params)*] $body => Self, |body: Self, guard: Option<Guard>| match guard {
             None => body,
+            Some(guard) if awaits_status(&guard) => $erase(watching(body, guard)),
             guard => $erase(body.map_err(move |error| (&guard, error).1)),
         }, |text| $erase(full(text).map_err(|no| match no {})));
     };
@@ -90,8 +110,13 @@ impl<B: From<String> + Any> ResponseBody<FromString> for B {
     fn allowed(mut self, guard: &mut Option<Guard>) -> B {
         #[cfg(feature = "axum")]
         if let Some(body) = (&mut self as &mut dyn Any).downcast_mut::<axum::body::Body>() {
-            if guard.is_some() {
-                *body = axum::body::Body::new(std::mem::take(body).keeping(guard.take()));
+            use axum::body::Body;
+            match guard.take() {
+                None => {}
+                Some(guard) if awaits_status(&guard) => {
+                    *body = Body::new(watching(std::mem::take(body), guard));
+                }
+                guard => *body = Body::new(std::mem::take(body).keeping(guard)),
             }
         }
         self
@@ -113,6 +138,7 @@ body!([] hyper::body::Incoming);
 #[cfg(feature = "tonic")]
 body!([] tonic::body::Body => Self, |body: Self, guard: Option<Guard>| match guard {
     None => body,
+    Some(guard) if awaits_status(&guard) => Self::new(watching(body, guard)),
     guard => Self::new(body.keeping(guard)),
 }, |text| Self::new(full(text)));
 #[cfg(feature = "tower-http")]

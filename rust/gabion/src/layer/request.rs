@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use gabion_admit::headers::Families;
 use http::request::Parts;
-use http::{HeaderMap, Response};
+use http::{HeaderMap, HeaderValue, Response};
 
 use super::{insert, Attributes, Handler, ResponseBody};
-use crate::limiter::{entries, Attributes as Descriptor, Decision, Flight, Guard, Limiter, Pass};
+use crate::internal::http::outcome;
+use crate::limiter::{entries, Attributes as Descriptor, Decision, Guard, Limiter, Open};
 
 /// The settings of a layer that do not depend on its types.
 #[derive(Clone)]
@@ -36,7 +37,7 @@ pub(super) struct Parked {
     settings: Settings,
     request: Described,
     parts: Parts,
-    flight: Flight,
+    open: Open,
 }
 
 /// What is left to do for an admitted request.
@@ -61,24 +62,24 @@ struct Guards(Vec<Arc<Guard>>);
 
 impl Settings {
     pub(super) fn check(&self, request: Described, parts: &Parts) -> Result<Passed, Denial> {
-        let mut flight = Flight::default();
-        let decision = self.decide(&request, &mut flight);
-        if flight.claims.is_empty() {
-            let admitted = self.admit(&decision, request, parts, flight);
+        let mut open = Open::default();
+        let decision = self.decide(&request, &mut open);
+        if !open.flight.is_parked() {
+            let admitted = self.admit(&decision, request, parts, open);
             return admitted.map(Passed::Admitted);
         }
         Ok(Passed::Parked(Box::new(Parked {
             settings: self.clone(),
             request,
             parts: parts.clone(),
-            flight,
+            open,
         })))
     }
 
-    fn decide(&self, request: &Described, flight: &mut Flight) -> Decision<'_> {
+    fn decide(&self, request: &Described, open: &mut Open) -> Decision<'_> {
         let all = &*entries(&request.attributes);
         let (domain, own) = (None, Some(&all[..request.own]));
-        (self.limiter.0).decide_in(&[Descriptor { domain, all, own }], 1, Pass::Async(flight))
+        (self.limiter.0).decide_in(&[Descriptor { domain, all, own }], 1, Some(open))
     }
 
     fn admit(
@@ -86,7 +87,7 @@ impl Settings {
         decision: &Decision<'_>,
         request: Described,
         parts: &Parts,
-        flight: Flight,
+        open: Open,
     ) -> Result<Admitted, Denial> {
         let mut headers = HeaderMap::new();
         decision.headers(self.families, |name, value| {
@@ -99,12 +100,16 @@ impl Settings {
             response.extensions_mut().insert(Remaining(None));
             return Err(Box::new(response));
         }
-        let owned = request.attributes.into_iter();
-        let owned = owned.map(|(key, value)| (key.into(), value));
-        let late = decision.charges_response().then(|| owned.collect());
+        let guard = Guard::new(&self.limiter, open.flight, || {
+            let owned = request.attributes.into_iter();
+            (
+                None,
+                vec![owned.map(|(key, value)| (key.into(), value)).collect()],
+            )
+        });
         Ok(Admitted {
             headers,
-            guard: Guard::new(&self.limiter, (None, Vec::from_iter(late)), flight.held),
+            guard,
             delay: decision.delay(),
             remaining: decision.remaining(),
         })
@@ -114,25 +119,39 @@ impl Settings {
 impl Parked {
     pub(super) async fn wait(mut self: Box<Self>) -> Result<Admitted, Denial> {
         let settings = &self.settings;
-        settings.limiter.0.acquire(&mut self.flight).await;
-        let decision = settings.decide(&self.request, &mut self.flight);
-        settings.admit(&decision, self.request, &self.parts, self.flight)
+        settings.limiter.0.wait(&mut self.open).await;
+        let decision = settings.decide(&self.request, &mut self.open);
+        settings.admit(&decision, self.request, &self.parts, self.open)
     }
 }
 
 impl Admitted {
+    /// Holds the request back. A client that leaves meanwhile has used nothing.
+    pub(super) async fn sleep(&mut self, delay: Duration) {
+        self.guard.set_unserved(true);
+        tokio::time::sleep(delay).await;
+        self.guard.set_unserved(false);
+    }
+
     /// Charges for the response, adds its headers, and ties the request's slots to its body.
     pub(super) fn finish<B: ResponseBody<M>, M, E>(
         mut self,
         response: Result<Response<B>, E>,
     ) -> Result<Response<B::Output>, E> {
-        let status = response.as_ref().map_or(500, |ok| ok.status().as_u16());
-        let mut guard = self.guard.respond(status).then_some(self.guard);
+        let is_held = self.guard.is_running() && {
+            let status = response.as_ref().map_or(Some(500), |ok| {
+                let header = |name: &str| ok.headers().get(name).map(HeaderValue::as_bytes);
+                outcome(ok.status().as_u16(), header)
+            });
+            status.is_none_or(|status| self.guard.respond(status))
+        };
+        let mut guard = is_held.then_some(self.guard);
         let (mut response, remaining) = (
             response?.map(|body| body.allowed(&mut guard)),
             self.remaining,
         );
-        if let Some(guard) = guard {
+        if let Some(mut guard) = guard {
+            guard.respond(200); // its body shows no trailers
             let outer = response.extensions_mut().get_or_insert_default::<Guards>();
             outer.0.push(Arc::new(guard));
         }

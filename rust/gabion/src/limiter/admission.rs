@@ -2,15 +2,15 @@
 
 use std::ops::Deref;
 
+use gabion_pipeline::internal::lifecycle::Estimate;
+use gabion_rule::internal::in_flight::Report;
 use smallvec::SmallVec;
 
-use super::request::{Attributes, Flight, Pass};
+use super::request::{Attributes, Open, Request};
 use super::{entries, Decision, Limiter};
-use crate::in_flight::Held;
+use crate::internal::http::CLIENT_CLOSED;
+use crate::internal::Flight;
 use crate::pipeline::Entry;
-
-/// The status that is charged for a request whose client hung up, as nginx logs it.
-const CLIENT_CLOSED: u16 = 499;
 
 /// Names and values that outlive the caller's.
 pub(crate) type Owned = Vec<(Vec<u8>, Vec<u8>)>;
@@ -59,27 +59,35 @@ impl std::fmt::Debug for Admission<'_> {
 /// What an admitted request holds. Dropping it frees the slots, charges each reservation its
 /// estimate, and charges `charge: {after: response}` rules for status 499, a client that hung up.
 #[must_use = "dropping a guard ends its request"]
-pub struct Guard(Option<Open>);
+pub struct Guard(Option<Running>);
 
-struct Open {
+struct Running {
     limiter: Limiter,
-    domain: Option<Box<[u8]>>,
-    /// Empty unless the response has yet to be charged.
-    descriptors: Vec<Owned>,
-    held: Held,
+    flight: Flight,
+    /// The domain and the descriptors, if a rule may have a condition on the status.
+    described: Option<Box<Described>>,
+    is_unserved: bool,
 }
 
+type Described = (Option<Vec<u8>>, Vec<Owned>);
+
 impl Guard {
+    /// `describe` returns the request's domain and descriptors.
+    #[inline]
     pub(crate) fn new(
         limiter: &Limiter,
-        (domain, descriptors): (Option<&[u8]>, Vec<Owned>),
-        held: Held,
+        flight: Flight,
+        describe: impl FnOnce() -> Described,
     ) -> Self {
-        Guard((!descriptors.is_empty() || !held.is_empty()).then(|| Open {
-            limiter: limiter.clone(),
-            domain: domain.filter(|_| !descriptors.is_empty()).map(Box::from),
-            descriptors,
-            held,
+        Guard((!flight.is_over()).then(|| {
+            let tests_status = || limiter.0.runtime.engine().policy().tests_status;
+            let is_needed = flight.life.awaits_status() && tests_status();
+            Running {
+                limiter: limiter.clone(),
+                flight,
+                described: is_needed.then(|| Box::new(describe())),
+                is_unserved: false,
+            }
         }))
     }
 
@@ -90,41 +98,103 @@ impl Guard {
 
     /// Ends a request that succeeded, and charges its reservations the real cost, even if that
     /// exceeds the limit. Rules with `charge: {after: response}` see status 200.
-    pub fn settle(mut self, cost: u64) {
-        self.end(200, Some(cost));
+    pub fn settle(self, cost: u64) {
+        let report = Report {
+            status: Some(200),
+            ..Report::costing(Some(cost))
+        };
+        end_request(self, report);
     }
 
     /// Charges for the response, and returns whether the request still holds anything.
     #[doc(hidden)]
+    #[inline]
     pub fn respond(&mut self, status: u16) -> bool {
-        let Some(open) = &mut self.0 else {
-            return false;
-        };
-        let descriptors = std::mem::take(&mut open.descriptors);
-        if !descriptors.is_empty() {
-            let all = descriptors.iter();
-            let all = all.map(|each| each.iter().map(|(key, value)| (&**key, &**value)).collect());
-            (open.limiter.0).charge_response(
-                open.domain.as_deref(),
-                all.collect(),
-                status,
-                open.held.permit(),
-            );
-        }
-        open.held.outlasts_response()
+        self.0.as_mut().is_some_and(|running| {
+            running.respond(status);
+            !running.flight.is_over()
+        })
     }
 
-    fn end(&mut self, status: u16, cost: Option<u64>) {
-        self.respond(status);
-        if let Some(open) = self.0.take().filter(|open| open.held.outlasts_response()) {
-            open.limiter.0.runtime.engine().release(open.held, cost);
+    #[cfg(feature = "tower")]
+    #[inline]
+    pub(crate) fn is_running(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Says whether the request is still held back, so that a hang-up costs no estimate.
+    #[cfg(feature = "tower")]
+    pub(crate) fn set_unserved(&mut self, is_unserved: bool) {
+        self.0
+            .iter_mut()
+            .for_each(|own| own.is_unserved = is_unserved);
+    }
+}
+
+/// Whether a rule has yet to learn the status of a request.
+#[inline]
+pub fn awaits_status(guard: &Guard) -> bool {
+    guard.0.iter().any(|own| own.flight.life.awaits_status())
+}
+
+/// Ends a request as the report says. One without a status is a hang-up, unless it has responded.
+pub fn end_request(mut guard: Guard, report: Report) {
+    guard
+        .0
+        .take()
+        .into_iter()
+        .for_each(|mut own| own.end(report));
+}
+
+impl Running {
+    fn respond(&mut self, status: u16) {
+        if !self.flight.life.awaits_status() {
+            return;
+        }
+        let (domain, descriptors) = self.described.take().map(|all| *all).unwrap_or_default();
+        let text = descriptors.first().map(|_| status.to_string());
+        let with_status = |own| with_status(own, text.as_deref().unwrap_or_default());
+        let all = Vec::from_iter(descriptors.iter().map(with_status));
+        let descriptors = &Vec::from_iter(all.iter().map(|all| Attributes {
+            domain: domain.as_deref(),
+            all,
+            own: None,
+        }));
+        let engine = self.limiter.0.runtime.engine();
+        engine.step(&mut self.flight, |life, policy, charging| {
+            let request = Request {
+                policy,
+                descriptors,
+                hits: 1,
+                is_sampled: false,
+            };
+            life.respond_with(&request, status, charging);
+        });
+    }
+
+    fn end(&mut self, report: Report) {
+        self.respond(report.status.unwrap_or(CLIENT_CLOSED));
+        if !self.flight.is_over() {
+            (self.limiter.0.runtime.engine()).settle(&mut self.flight, report);
         }
     }
 }
 
+fn with_status<'e>(own: &'e Owned, status: &'e str) -> Vec<Entry<'e>> {
+    let status = (&b"status"[..], status.as_bytes());
+    let own = own.iter().map(|(key, value)| (&**key, &**value));
+    [status].into_iter().chain(own).collect()
+}
+
 impl Drop for Guard {
+    #[inline]
     fn drop(&mut self) {
-        self.end(CLIENT_CLOSED, None);
+        if let Some(running) = &mut self.0 {
+            running.end(Report {
+                is_unserved: running.is_unserved,
+                ..Report::default()
+            });
+        }
     }
 }
 
@@ -164,7 +234,7 @@ impl Limiter {
         descriptors: &[&[(&str, impl AsRef<[u8]>)]],
         hits: u64,
     ) -> Admission<'_> {
-        self.admit(descriptors, hits, None).await
+        self.admit(descriptors, hits, Estimate::Hits).await
     }
 
     /// As [`Limiter::check_async`], for a request whose cost is not known yet. Rules with
@@ -189,33 +259,38 @@ impl Limiter {
         attributes: &[(&str, impl AsRef<[u8]>)],
         estimate: u64,
     ) -> Admission<'_> {
-        self.admit(&[attributes], 1, Some(estimate)).await
+        self.admit(&[attributes], 1, Estimate::All(estimate)).await
     }
 
     async fn admit(
         &self,
         descriptors: &[&[(&str, impl AsRef<[u8]>)]],
         hits: u64,
-        estimate: Option<u64>,
+        estimate: Estimate,
     ) -> Admission<'_> {
-        let decide = |flight: &mut Flight| {
+        let decide = |open: &mut Open| {
             let all: SmallVec<[_; 4]> = descriptors.iter().map(|each| entries(each)).collect();
             let all: SmallVec<[_; 4]> = all.iter().map(|each| Attributes::of(each)).collect();
-            self.0.decide_in(&all, hits, Pass::Async(flight))
+            self.0.decide_in(&all, hits, Some(open))
         };
-        let mut flight = Flight {
+        let mut open = Open {
             estimate,
-            ..Flight::default()
+            ..Open::default()
         };
-        let mut decision = decide(&mut flight);
-        if !flight.claims.is_empty() {
-            self.0.acquire(&mut flight).await;
-            decision = decide(&mut flight);
+        let mut decision = decide(&mut open);
+        if open.flight.is_parked() {
+            self.0.wait(&mut open).await;
+            decision = decide(&mut open);
         }
-        let own = |(key, value): Entry<'_>| (key.to_vec(), value.to_vec());
-        let late = descriptors.iter().filter(|_| decision.charges_response());
-        let late = late.map(|each| entries(each).into_iter().map(own).collect());
-        let guard = Guard::new(self, (None, late.collect()), flight.held);
+        let guard = Guard::new(self, open.flight, || {
+            let own = |(key, value): Entry<'_>| (key.to_vec(), value.to_vec());
+            let all = descriptors.iter();
+            (
+                None,
+                all.map(|each| entries(each).into_iter().map(own).collect())
+                    .collect(),
+            )
+        });
         Admission { decision, guard }
     }
 }

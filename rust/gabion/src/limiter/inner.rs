@@ -5,15 +5,13 @@ use std::time::{Duration, Instant};
 
 use gabion_rule::Rule;
 use serde_json::Value;
-use smallvec::SmallVec;
 
 use super::decision::Decision;
 use super::lanes::Lanes;
 use super::policy::{Labels, Policy};
-use super::request::{Attributes, Pass, Reporter, Request};
+use super::request::{Attributes, Open, Reporter, Request};
 use super::settings::{Loaded, Loader, Settings, Source};
 use crate::admin::{Descriptor, Response};
-use crate::exact::Permit;
 use crate::instance::Instance;
 use crate::metrics::Scrape;
 use crate::pipeline::Entry;
@@ -74,7 +72,7 @@ impl Inner {
                 return decision;
             }
         }
-        self.run(&[Attributes::of(&[entry])], 1, is_sampled, Pass::Local)
+        self.run(&[Attributes::of(&[entry])], 1, is_sampled, None)
     }
 
     /// Without [`Attributes::own`], it charges for a response and counts no request.
@@ -82,32 +80,15 @@ impl Inner {
         &self,
         descriptors: &[Attributes<'_>],
         hits: u64,
-        pass: Pass<'_>,
+        open: Option<&mut Open>,
     ) -> Decision<'_> {
-        self.run(descriptors, hits, self.is_sampled(), pass)
-    }
-
-    /// Charges the rules with `charge: {after: response}`, and ends the grants that this uses.
-    pub(super) fn charge_response(
-        &self,
-        domain: Option<&[u8]>,
-        descriptors: SmallVec<[SmallVec<[Entry<'_>; 32]>; 1]>,
-        status: u16,
-        permit: Option<&mut Permit>,
-    ) {
-        let status = status.to_string();
-        let with_status = |each: &[_]| [&[(&b"status"[..], status.as_bytes())], each].concat();
-        let all = Vec::from_iter(descriptors.iter().map(|each| with_status(each)));
-        let own = None;
-        let all = Vec::from_iter(all.iter().map(|all| Attributes { domain, all, own }));
-        let _ = self.decide_in(&all, 1, Pass::Response(permit));
+        self.run(descriptors, hits, self.is_sampled(), open)
     }
 
     /// Waits for the rulings on a check's claims.
     #[cfg(feature = "exact")]
-    pub(crate) async fn acquire(&self, flight: &mut super::Flight) {
-        let claims = std::mem::take(&mut flight.claims);
-        flight.permit = Some(self.runtime.engine().owners.acquire(claims).await);
+    pub(crate) async fn wait(&self, open: &mut Open) {
+        open.flight.wait(&self.runtime.engine().owners, None).await;
     }
 
     #[inline]
@@ -122,7 +103,7 @@ impl Inner {
         descriptors: &[Attributes<'_>],
         hits: u64,
         is_sampled: bool,
-        mut pass: Pass<'_>,
+        mut open: Option<&mut Open>,
     ) -> Decision<'_> {
         let (engine, started) = (self.runtime.engine(), is_sampled.then(Instant::now));
         let decision = engine.decide(|policy, weight| {
@@ -132,9 +113,9 @@ impl Inner {
                 hits,
                 is_sampled,
             };
-            request.decide(engine, &self.reporter, weight, &mut pass)
+            request.decide(engine, &self.reporter, weight, open.as_deref_mut())
         });
-        if matches!(pass, Pass::Async(flight) if !flight.claims.is_empty()) {
+        if open.is_some_and(|open| open.flight.is_parked()) {
             return decision;
         }
         if descriptors.iter().all(|each| each.own.is_some()) {

@@ -8,16 +8,9 @@ use gabion_admit::Plan;
 use gabion_rule::policy::FlagSpec;
 use gabion_rule::{Denial, Rule, RuleTable};
 
+use crate::internal::http::Needs;
 use crate::runtime::{self, Gate, Resources, Ruleset};
 use crate::stats::RuleStats;
-
-/// What a proxy reads from a request for the rules of one domain.
-#[cfg_attr(not(all(feature = "exact", feature = "kubernetes")), allow(dead_code))]
-pub(super) struct Needs {
-    pub(super) attributes: Vec<String>,
-    /// For the rules that match whole descriptors: each set of keys, as indices of `attributes`.
-    pub(super) descriptors: Vec<Vec<usize>>,
-}
 
 /// A policy as it was read.
 pub(super) struct Rules {
@@ -37,6 +30,9 @@ pub(crate) struct Policy {
     pub(super) states: Vec<Arc<RuleState>>,
     /// Indices into [`Labels`].
     pub(super) labels: Vec<usize>,
+    /// Whether a rule with `charge` may have a condition on the status.
+    #[cfg_attr(not(feature = "exact"), allow(dead_code))]
+    pub(super) tests_status: bool,
 }
 
 /// What a rule keeps over reloads.
@@ -55,6 +51,7 @@ impl Policy {
     ) -> Self {
         let ruleset = Ruleset::new(rules.table, rules.flags, resources);
         Self {
+            tests_status: tests_status(&ruleset.rules),
             domain: rules.domain,
             needs: rules.needs,
             plans: rules.plans,
@@ -63,6 +60,15 @@ impl Policy {
             ruleset,
         }
     }
+}
+
+fn tests_status(table: &RuleTable) -> bool {
+    let late = table.rules().iter().filter(|rule| rule.charge.is_some());
+    let conditions = late.flat_map(|rule| rule.only_if.iter().chain(&rule.except_if));
+    let mut clauses = conditions.flat_map(|alternative| &alternative.clauses);
+    let mut derived = table.attributes().attributes().iter();
+    clauses.any(|clause| clause.key == b"status")
+        || derived.any(|each| each.derivation.inputs().any(|name| name == "status"))
 }
 
 impl runtime::Policy for Policy {
@@ -82,6 +88,7 @@ impl runtime::Policy for Policy {
             plans: self.plans.clone(),
             states: self.states.clone(),
             labels: self.labels.clone(),
+            tests_status: self.tests_status,
         }
     }
 }

@@ -10,11 +10,12 @@ use std::sync::{Arc, Mutex};
 
 pub use config::Config;
 use config::Started;
+use gabion_pipeline::internal::lifecycle::Estimate;
 use smallvec::SmallVec;
 
 use super::inner::Inner;
 use super::settings::{Loader, Settings};
-use super::{Admission, Attributes, Flight, Guard, Limiter, Pass};
+use super::{Admission, Attributes, Guard, Limiter, Open};
 use crate::pipeline::Entry;
 use crate::runtime::{lock, Error, Options, Policy as _, Warnings};
 use crate::sampling::{Samples, EVERY_DEFAULT};
@@ -44,7 +45,7 @@ pub struct Request<'r> {
 }
 
 /// A request that needs an answer from other members.
-pub struct Parked(Flight);
+pub struct Parked(Open);
 
 /// The result of [`Member::attempt`].
 #[allow(clippy::large_enum_variant)] // boxing would allocate for every request
@@ -138,23 +139,22 @@ impl Member {
             own: Some(own),
         };
         let descriptors: SmallVec<[_; 9]> = parts.map(descriptor).collect();
-        let mut flight = parked.map_or_else(Flight::default, |parked| parked.0);
-        flight.estimate = request.estimate;
-        let decision = (self.0).decide_in(&descriptors, request.hits, Pass::Async(&mut flight));
-        if !flight.claims.is_empty() {
-            return Attempt::Parked(Parked(flight));
+        let mut open = parked.map_or_else(Open::default, |parked| parked.0);
+        open.estimate = request.estimate.map_or(Estimate::Hits, Estimate::All);
+        let decision = (self.0).decide_in(&descriptors, request.hits, Some(&mut open));
+        if open.flight.is_parked() {
+            return Attempt::Parked(Parked(open));
         }
-        let own = |(key, value): &Entry<'_>| (key.to_vec(), value.to_vec());
-        let late = decision
-            .charges_response()
-            .then(|| all.iter().map(own).collect());
-        let guard = Guard::new(self, (domain, Vec::from_iter(late)), flight.held);
+        let guard = Guard::new(self, open.flight, || {
+            let own = |(key, value): &Entry<'_>| (key.to_vec(), value.to_vec());
+            (domain.map(Vec::from), vec![all.iter().map(own).collect()])
+        });
         Attempt::Decided(Admission { decision, guard })
     }
 
     /// Waits for the other members. Needs a tokio runtime with timers.
     pub async fn wait(&self, mut parked: Parked) -> Parked {
-        self.0.acquire(&mut parked.0).await;
+        self.0.wait(&mut parked.0).await;
         parked
     }
 

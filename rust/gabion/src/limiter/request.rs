@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use gabion_admit::headers::Families;
 use gabion_driver::HitWeight;
+use gabion_pipeline::internal::lifecycle::{Catalog, Decided, End, Estimate, Host};
 use gabion_rule::{Dropped, Key, Matching, Rule, RuleIdx, Scan};
 use gabion_table::in_flight::Slots;
 use gabion_table::RawMem;
@@ -12,9 +13,8 @@ use serde_json::Value;
 
 use super::decision::Decision;
 use super::policy::{Labels, Policy};
-use crate::exact::{Claim, Hold, Permit};
 use crate::explain::Explanation;
-use crate::in_flight::Held;
+use crate::internal::Flight;
 use crate::pipeline::bans::Ban;
 use crate::pipeline::{
     Batch, Check, Descriptor, Entry, Finding, Matched, Rules as _, Store, Summary,
@@ -45,26 +45,11 @@ impl<'r> Attributes<'r> {
     }
 }
 
-/// Which step of a request a decision is.
-#[cfg_attr(not(feature = "exact"), allow(dead_code))] // only async checks take two passes
-pub(crate) enum Pass<'p> {
-    /// The only one, of a check that cannot wait.
-    Local,
-    /// One of a check that can wait. If it leaves any claims, it has decided nothing, and must be
-    /// repeated with the permit.
-    Async(&'p mut Flight),
-    /// The charge for the response.
-    Response(Option<&'p mut Permit>),
-}
-
-/// The state of a check that can wait.
+/// A request that can wait, and that its caller will end.
 #[derive(Default)]
-pub(crate) struct Flight {
-    /// What rules with `reserve` count instead of the request's hits.
-    pub(crate) estimate: Option<u64>,
-    pub(crate) claims: Vec<Claim>,
-    pub(crate) permit: Option<Permit>,
-    pub(crate) held: Held,
+pub(crate) struct Open {
+    pub(crate) flight: Flight,
+    pub(crate) estimate: Estimate,
 }
 
 /// What a limiter needs to describe its decisions. It outlives reloads.
@@ -93,9 +78,9 @@ impl Request<'_> {
         engine: &Engine<Policy>,
         reporter: &'l Reporter,
         weight: &mut HitWeight,
-        pass: &mut Pass<'_>,
+        mut open: Option<&mut Open>,
     ) -> Decision<'l> {
-        let is_first = !matches!(pass, Pass::Async(flight) if flight.permit.is_some());
+        let is_first = open.as_ref().is_none_or(|open| !open.flight.is_resumed());
         let (policy, warnings, mut batch) = (self.policy, &engine.warnings, Batch::default());
         let stats = |rule: RuleIdx| &policy.states[usize::from(rule)].stats;
         let skipped = |at: usize, rule, why| {
@@ -112,8 +97,15 @@ impl Request<'_> {
         });
         let (now_ns, rules) = (engine.clock.now_ns(), &policy.ruleset.rules);
         let may_wait = rules.any_exact() || rules.any_holds();
-        if may_wait && self.parks((engine, reporter), &mut batch, pass, now_ns) {
-            return Decision::new(policy, &reporter.labels, &Summary::default());
+        match &mut open {
+            Some(open) if may_wait => {
+                self.begin(engine, &mut batch, open, now_ns);
+                if open.flight.is_parked() {
+                    return Decision::new(policy, &reporter.labels, &Summary::default());
+                }
+            }
+            None if may_wait => self.warn_if_inexact(engine, &batch, reporter, now_ns),
+            _ => {}
         }
         let summary = batch.decide(self, now_ns, |finding, denied| {
             let add = |counter, n| stats(finding.check.rule).add(counter, n);
@@ -127,54 +119,24 @@ impl Request<'_> {
         }
         let decision =
             Decision::new(policy, &reporter.labels, &summary).with_options(policy, &summary);
-        let names = &|check: &Check| rules.exact_name(check.rule);
-        match pass {
-            Pass::Async(flight) if may_wait => {
-                let mut permit = flight.permit.take();
-                permit
-                    .iter_mut()
-                    .for_each(|permit| permit.settle(names, &summary, now_ns));
-                if decision.is_allowed() {
-                    flight.held = Held::of(&mut batch);
-                    permit
-                        .into_iter()
-                        .for_each(|permit| flight.held.keep(permit));
-                }
-            }
-            Pass::Response(Some(permit)) => permit.settle_response(names, &summary, now_ns),
-            _ => {}
+        // A reload may have removed the rules that a resumed request has claims for.
+        if let Some(open) = open.filter(|_| may_wait || !is_first || decision.charges_response()) {
+            let decided = Decided::of(&summary, now_ns);
+            self.conclude(&mut batch, open, decided);
         }
         decision
     }
 
-    /// Prepares the batch for its decision, or leaves claims. Returns whether it did that.
     #[cold]
-    fn parks(
-        &self,
-        (engine, reporter): (&Engine<Policy>, &Reporter),
-        batch: &mut Batch,
-        pass: &mut Pass<'_>,
-        now_ns: u64,
-    ) -> bool {
-        let names = &|check: &Check| self.policy.ruleset.rules.exact_name(check.rule);
-        match pass {
-            Pass::Local => self.warn_if_inexact(engine, batch, reporter, now_ns),
-            Pass::Async(flight) => {
-                let reserving = batch.checks.iter_mut().filter(|check| check.reserves());
-                reserving.for_each(|check| check.hits = flight.estimate.unwrap_or(check.hits));
-                batch.takes_slots = true;
-                match &flight.permit {
-                    Some(permit) => batch.apply(names, permit.rulings()),
-                    None => {
-                        flight.claims =
-                            (engine.owners).claims(batch, (names, Hold::Response), self, now_ns)
-                    }
-                }
-                return !flight.claims.is_empty();
-            }
-            Pass::Response(_) => {}
-        }
-        false
+    fn begin(&self, engine: &Engine<Policy>, batch: &mut Batch, open: &mut Open, now_ns: u64) {
+        let terms = (End::Seen, open.estimate);
+        open.flight
+            .begin(&engine.owners, batch, self, terms, now_ns);
+    }
+
+    #[cold]
+    fn conclude(&self, batch: &mut Batch, open: &mut Open, decided: Decided) {
+        open.flight.conclude(batch, self, decided);
     }
 
     /// Warns about a synchronous check under an exact, a concurrency or a small paced rule.
@@ -349,6 +311,23 @@ impl Store for Request<'_> {
 
     fn ban(&self, check: &Check) -> Option<Ban> {
         Ban::of(&self.policy.ruleset, check)
+    }
+}
+
+impl Host for Request<'_> {
+    fn catalog(&self) -> &impl Catalog {
+        &self.policy.ruleset
+    }
+
+    /// The descriptors then have the status.
+    fn is_exempt(&self, check: &Check) -> bool {
+        if self.descriptors.is_empty() {
+            return false;
+        }
+        let mut batch = Batch::default();
+        let domain = (self.policy.domain.as_bytes(), Scan::Indexed);
+        self.select(&mut batch, domain, |_, _, _| {}, |_, _| {});
+        batch.checks.iter().all(|late| late.rule != check.rule)
     }
 }
 

@@ -52,6 +52,9 @@ pub struct Runtime<P> {
     /// Whether there is no cluster.
     is_alone: bool,
     persistence: Option<Persistence>,
+    /// Leases are saved beside it.
+    #[cfg(feature = "exact")]
+    state_path: Option<std::path::PathBuf>,
     has_predecessor: bool,
     /// Locked for the whole of a reload.
     installed: Mutex<Installed>,

@@ -83,7 +83,7 @@ pub struct Ruleset {
 impl Ruleset {
     /// Binds rules to a runtime.
     pub fn new(rules: Arc<RuleTable>, flags: Vec<FlagSpec>, resources: Resources) -> Self {
-        if rules.any_holds() {
+        if rules.any_holds() || crate::exact::holds_grants(&rules) {
             resources.slot_memory.allocate();
         }
         if let Some((counters, keys)) = resources

@@ -16,6 +16,8 @@ use super::warnings::Remedy;
 use super::{lock, Counters, Engine, Installed, Link, Policy, Resources, Runtime, Warnings};
 use crate::cluster::{key_secret, Cluster, Host, STANDALONE};
 use crate::exact::{holds_grants, Timeout};
+#[cfg(feature = "exact")]
+use crate::in_flight::Lessor;
 use crate::in_flight::SlotMemory;
 use crate::specs::TableSpecs;
 
@@ -120,6 +122,8 @@ impl<P: Policy> Runtime<P> {
             registry,
             driver: None.into(),
             is_alone: matches!(secret, KeySecret::Generated(_)),
+            #[cfg(feature = "exact")]
+            state_path: options.state_file.as_ref().map(|file| file.path.clone()),
             persistence: persistence(options.state_file, secret),
             has_predecessor: options.has_predecessor,
             installed: Mutex::new(Installed {
@@ -169,15 +173,20 @@ impl<P: Policy> Runtime<P> {
             let slots = slots.filter(|_| is_needed);
             let slots = slots.map(|table| InFlight::new(Arc::clone(table), self.leases()));
             (self.engine.owners).configure(driver.exact(), (names, slots), timeout);
+            #[cfg(feature = "exact")]
+            if P::HAS_LEASES {
+                use gabion_driver::internal::Instructs as _;
+                let mut lessor = Lessor::new(&self.engine, self.state_path.clone());
+                lessor.adopt_saved();
+                driver.exact().lend(Box::new(lessor));
+            }
         }
     }
 
     fn leases(&self) -> Option<Arc<dyn Leases>> {
         #[cfg(feature = "exact")]
         if P::HAS_LEASES {
-            return Some(Arc::new(crate::in_flight::Lessor(Arc::downgrade(
-                &self.engine,
-            ))));
+            return Some(Arc::new(Lessor::new(&self.engine, None)));
         }
         None
     }

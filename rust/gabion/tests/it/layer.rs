@@ -209,3 +209,53 @@ async fn the_tightest_of_stacked_layers_sets_the_headers() {
         }
     }
 }
+
+/// The failures that a rule has counted for the key `k`.
+fn failures(limiter: &Limiter) -> u32 {
+    10 - limiter.check_n(&[("key", "k")], 0).remaining().unwrap()
+}
+
+// spec: pol-22
+#[tokio::test]
+async fn a_failed_grpc_call_is_charged_by_its_header_or_trailer() {
+    let limiter =
+        limiter("rate: 1r/d, burst: 10, match: request, charge: {after: response, status: [401]}");
+    let answer = |in_trailers: bool, code: &'static str| async move {
+        let status =
+            http::HeaderMap::from_iter([("grpc-status".parse().unwrap(), code.parse().unwrap())]);
+        let trailers = in_trailers.then(|| Ok(status.clone()));
+        let body = Full::<Bytes>::from("x").with_trailers(ready(trailers));
+        let mut response = Response::new(axum::body::Body::new(body));
+        response
+            .headers_mut()
+            .insert("content-type", "application/grpc".parse().unwrap());
+        response
+            .headers_mut()
+            .extend((!in_trailers).then_some(status).unwrap_or_default());
+        response
+    };
+    for (in_trailers, code, counted) in [
+        (false, "16", 1),
+        (true, "0", 1),
+        (true, "16", 2),
+        (false, "5", 2),
+    ] {
+        let layer = RateLimitLayer::new(limiter.clone(), |_| [("key", "k")]);
+        let mut app = Router::new()
+            .route("/", get(move || answer(in_trailers, code)))
+            .layer(layer);
+        let body = app.call(request("/")).await.unwrap().into_body();
+        body.collect().await.unwrap();
+        assert_eq!(failures(&limiter), counted, "{in_trailers} {code}");
+    }
+}
+
+#[tokio::test]
+async fn a_condition_on_the_status_exempts_a_response() {
+    let options = "except_if: [{status: '200'}], charge: {after: response}";
+    let limiter = limiter(&format!("rate: 1r/d, burst: 10, match: request, {options}"));
+    for (status, counted) in [(200, 0), (404, 1)] {
+        limiter.check_async(&[("key", "k")]).await.finish(status);
+        assert_eq!(failures(&limiter), counted);
+    }
+}

@@ -5,23 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::http::{HeaderName, StatusCode};
 use bytes::Bytes;
 use gabion::config::unknown;
+use gabion::internal::http::{descriptors, Field, Needs};
 use gabion::rule::attributes::Networks;
 use gabion::rule::policy::yaml::Node;
 use gabion::rule::policy::{MapReader, Problems};
-use gabion::rule::{Matching, Mode, Rule, RuleTable};
+use gabion::rule::{Mode, Rule, RuleTable};
 
 use super::{listen, Bind, Tls, WARNING};
-use crate::http_request::descriptors;
 
-/// The attributes that every request has.
-pub(crate) const STANDARD: [&str; 6] = [
-    "peer",
-    "remote_address",
-    "forwarded",
-    "method",
-    "host",
-    "path",
-];
 /// The statuses by which gabiond or a proxy says that there is no verdict.
 const NO_VERDICT: [u16; 5] = [403, 422, 500, 502, 504];
 
@@ -143,8 +134,8 @@ fn unsupported<'r>(table: &'r RuleTable, rules: &'r [&Rule]) -> impl Iterator<It
         let options = table.extensions(table.by_name(&rule.domain, &rule.name)?);
         let what = match () {
             () if rule.is_concurrency() => "never sees the end of a request, so it skips this rule",
-            () if rule.charge.is_some() => "never sees the response, so it only reads this rule",
             () if options.reserve => "never sees the real cost, so it charges this rule one hit",
+            () if rule.charge.is_some() => "never sees the response, so it only reads this rule",
             () if options.delay.is_some() => "does not delay, so it admits a burst at once",
             () => return None,
         };
@@ -158,19 +149,16 @@ fn unsupported<'r>(table: &'r RuleTable, rules: &'r [&Rule]) -> impl Iterator<It
 fn missing(table: &RuleTable, rules: &[&Rule], known: &BTreeMap<Bytes, HeaderName>) -> Vec<String> {
     let own = rules.iter().map(|rule| (*rule).clone()).collect();
     let own = RuleTable::with_attributes(own, table.attributes().attributes()).ok();
-    let sources = own.iter().filter(|own| own.any_requests());
-    let sources = sources.flat_map(|own| own.sources().iter().filter(|name| name != b"status"));
-    let whole = rules.iter().filter(|r| r.matching != Matching::Request);
-    let keys = whole.flat_map(|rule| rule.descriptors.iter().map(|part| &*part.key));
-    let mut names = BTreeSet::from_iter(sources.chain(keys));
-    names.retain(|name| !known.contains_key(*name));
-    let names = names.into_iter().map(String::from_utf8_lossy);
+    let mut names = BTreeSet::from_iter(own.iter().flat_map(|own| Needs::of(own).attributes));
+    names.retain(|name| !known.contains_key(name.as_bytes()));
     let warning = |name| {
         format!(
             "forward auth has no attribute {name}, so it skips the rules that need it; name its \
              header in forward_auth.headers. A derived attribute needs match: request"
         )
     };
-    let unknown = names.filter(|name| !STANDARD.contains(&&**name));
+    let unknown = names
+        .into_iter()
+        .filter(|name| Field::named(name).is_none());
     unknown.map(warning).collect()
 }

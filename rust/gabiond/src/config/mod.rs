@@ -34,7 +34,7 @@ pub use env::Variables;
 pub(crate) use error::lines;
 pub use error::ConfigError;
 pub(crate) use files::read_bounded;
-pub(crate) use forward_auth::{ForwardAuth, STANDARD as STANDARD_ATTRIBUTES};
+pub(crate) use forward_auth::ForwardAuth;
 pub use gabion::config::{Discovery, Gossip, Kubernetes, When};
 pub(crate) use gabion::files::without_bom;
 pub use gabion::files::AdminToken;

@@ -1,6 +1,7 @@
 //! Translates the descriptors of a protobuf request for [`gabion::pipeline`].
 
 use gabion::pipeline::bans::Ban;
+use gabion::pipeline::internal::lifecycle::{Catalog, Host};
 use gabion::pipeline::{Batch, Check, Cost, Descriptor, Entry, ReferenceMode, Selector, Store};
 use gabion::rule::{Applies, Counted, Dropped, Key, OverrideUnit, RuleIdx, Scan};
 use gabion::runtime::{Ruleset, Warnings};
@@ -42,6 +43,16 @@ impl Store for Call<'_> {
 
     fn ban(&self, check: &Check) -> Option<Ban> {
         Ban::of(&self.policy.ruleset, check)
+    }
+}
+
+impl Host for Call<'_> {
+    fn catalog(&self) -> &impl Catalog {
+        &self.policy.ruleset
+    }
+
+    fn exact_name(&self, check: &Check) -> Option<u64> {
+        self.policy.exact_name(check.rule)
     }
 }
 

@@ -2,16 +2,18 @@
 //! spec: slt-9, bud-5
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use gabion::in_flight::{Held, LeaseId};
+use gabion::internal::release_lease;
 use gabion::pipeline::{Batch, Check, Finding};
+use gabion::rule::internal::in_flight::Report;
 use gabion::rule::Scan;
 use prost_types::value::Kind;
 
 use super::gather::Call;
-use super::{Engine, Pass};
+use super::Engine;
 use crate::limits::{DESCRIPTORS_MAX, REFUND_WAITS_MS, SLOT_EXPIRY_NS};
 use crate::policy::Policy;
 use crate::protocol::{RateLimitDescriptor, RateLimitRequest, RateLimitResponse};
@@ -26,6 +28,21 @@ const SLOT_FIELD: &str = "slot";
 pub(super) fn released_by(descriptor: &RateLimitDescriptor) -> Option<&[u8]> {
     let entry = descriptor.entries.last()?;
     (entry.key == RELEASE_KEY).then_some(&entry.value)
+}
+
+/// Adds what a descriptor that releases a slot says about the request's end. spec: slt-13
+fn describe(descriptor: &RateLimitDescriptor, report: &mut Report) {
+    let value = |key: &str| {
+        let entry = descriptor.entries.iter().find(|entry| entry.key == key)?;
+        Some(entry.value.trim_ascii())
+    };
+    let status = value("status").and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
+    // Envoy writes `-` for a value that it does not have, and status 0 if there was no response.
+    let has_no_upstream = matches!(value("upstream"), Some(b"" | b"-"));
+    let cost = (descriptor.hits_addend).filter(|_| !descriptor.is_negative_hits);
+    report.cost = cost.max(report.cost);
+    report.status = status.or(report.status);
+    report.is_unserved |= has_no_upstream && status.is_none_or(|code| code == 0 || code >= 400);
 }
 
 /// Whether a request has a release or a refund, and so needs [`Engine::take_back`].
@@ -44,23 +61,21 @@ pub(crate) fn lease_of(response: &RateLimitResponse) -> Option<LeaseId> {
     }
 }
 
+/// What is left of a caller's time.
+pub(crate) fn time_until(deadline: Option<Instant>) -> Option<Duration> {
+    deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()))
+}
+
 impl Engine {
     /// Keeps what an admitted request holds, and puts its id in the response.
     #[cold]
     pub(super) fn lease(
         &self,
         policy: &Policy,
-        batch: &mut Batch,
-        pass: &mut Pass<'_>,
+        batch: &Batch,
+        held: Held,
         response: &mut RateLimitResponse,
     ) {
-        let mut held = Held::of(batch);
-        if held.is_empty() {
-            return;
-        }
-        if let Pass::Second(permit, _) = pass {
-            held.keep(std::mem::take(*permit));
-        }
         if self.is_forward_auth {
             return self.core.release(held, None);
         }
@@ -82,27 +97,26 @@ impl Engine {
 
     /// Releases the request's slots, and waits for the hits that it refunds if peers may not have
     /// sent them yet. Returns how many releases changed nothing.
-    pub(crate) async fn take_back(&self, request: &RateLimitRequest) -> u32 {
+    pub(crate) async fn take_back(
+        &self,
+        request: &RateLimitRequest,
+        deadline: Option<Instant>,
+    ) -> u32 {
         // Envoy names a slot twice, since it omits a descriptor whose cost is missing.
-        let mut costs = BTreeMap::<_, Option<u64>>::new();
+        let mut reports = BTreeMap::<_, Report>::new();
         for descriptor in request.descriptors.iter().take(DESCRIPTORS_MAX as usize) {
             if let Some(id) = released_by(descriptor) {
-                let cost = costs.entry(LeaseId::parse(id)).or_default();
-                let own = descriptor
-                    .hits_addend
-                    .filter(|_| !descriptor.is_negative_hits);
-                *cost = own.max(*cost);
+                describe(descriptor, reports.entry(LeaseId::parse(id)).or_default());
             }
         }
         // Envoy's calls have a `hits_addend` of 1 by default.
         let of_call = Some(request.hits_addend.into()).filter(|hits| *hits > 1);
-        let ends = costs
-            .into_iter()
-            .map(|(id, cost)| self.core.end_lease(id, cost.or(of_call)));
-        let unknown = join_all(ends)
-            .await
-            .into_iter()
-            .map(|was_open| u32::from(!was_open));
+        let ends = reports.into_iter().map(|(id, mut report)| {
+            report.cost = report.cost.or(of_call);
+            release_lease(&self.core, id, report, time_until(deadline))
+        });
+        let results = join_all(ends).await.into_iter();
+        let unknown = results.map(|was_known| u32::from(was_known == Some(false)));
         for ms in REFUND_WAITS_MS {
             if !self.refunds_unseen_hits(request) {
                 break;

@@ -4,9 +4,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use axum::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
+use gabion::internal::http::{Field, Router};
 
-use crate::config::{ForwardAuth, STANDARD_ATTRIBUTES};
-use crate::http_request::path;
+use crate::config::ForwardAuth;
 use crate::protocol::{Entry, RateLimitDescriptor, RateLimitRequest};
 
 pub(super) const FORWARDED_FOR: &str = "x-forwarded-for";
@@ -17,8 +17,7 @@ pub(super) fn translate(
     settings: &ForwardAuth,
     headers: &HeaderMap,
 ) -> Result<RateLimitRequest, &'static str> {
-    let names = STANDARD_ATTRIBUTES.map(|name| Bytes::from_static(name.as_bytes()));
-    let standard = names.into_iter().zip(standard(headers)?);
+    let standard = standard(headers)?.into_iter();
     let standard = standard.filter(|(key, _)| !settings.headers.contains_key(key));
     let named = settings.headers.iter().filter_map(|(key, name)| {
         let value = headers.get(name)?;
@@ -41,9 +40,9 @@ pub(super) fn translate(
     })
 }
 
-/// The values of [`STANDARD_ATTRIBUTES`]. Where a header is repeated or is a list, the proxy's own
+/// The attributes that every request has. Where a header is repeated or is a list, the proxy's own
 /// value is the last; those before it may be the client's.
-fn standard(headers: &HeaderMap) -> Result<[Bytes; 6], &'static str> {
+fn standard(headers: &HeaderMap) -> Result<[(Bytes, Bytes); 6], &'static str> {
     let all = |name| headers.get_all(name).iter().map(HeaderValue::as_bytes);
     let last = |name| all(name).next_back();
     let hops = Vec::from_iter(all(FORWARDED_FOR)).join(&b',');
@@ -52,16 +51,20 @@ fn standard(headers: &HeaderMap) -> Result<[Bytes; 6], &'static str> {
     let peer = peer.ok_or("the proxy must end X-Forwarded-For with its client's address")?;
     let method = last("x-forwarded-method").ok_or("the proxy must send X-Forwarded-Method")?;
     let uri = last("x-forwarded-uri").ok_or("the proxy must send X-Forwarded-Uri")?;
-    let peer = Bytes::from(peer.to_string());
-    Ok([
-        peer.clone(),
-        peer,
-        Bytes::copy_from_slice(hops.next().unwrap_or_default()),
-        method.to_ascii_uppercase().into(),
-        // A client can omit the host, so a call without one must still get a verdict.
-        host(last("x-forwarded-host").unwrap_or_default()).into(),
-        path(uri).into_owned().into(),
-    ])
+    let peer = peer.to_string();
+    let forwarded = hops.next().unwrap_or_default();
+    Ok(Field::ALL.map(|(field, name)| {
+        let text = match field {
+            Field::Peer | Field::RemoteAddress => peer.as_bytes(),
+            Field::Forwarded => forwarded,
+            Field::Method => method,
+            // A client can omit the host, so a call without one must still get a verdict.
+            Field::Host => last("x-forwarded-host").unwrap_or_default(),
+            Field::Path => uri,
+        };
+        let value = field.value(text, Router::Unknown).into_owned();
+        (Bytes::from_static(name.as_bytes()), value.into())
+    }))
 }
 
 /// An address, with or without a port or zone.
@@ -72,24 +75,12 @@ fn address(hop: &[u8]) -> Option<IpAddr> {
     Some(address.ok()?.to_canonical())
 }
 
-/// The host in lower case, without its port and final dot.
-fn host(authority: &[u8]) -> Vec<u8> {
-    let (rest, end) = match authority.strip_prefix(b"[") {
-        Some(rest) => (rest, b']'),
-        None => (authority, b':'),
-    };
-    let name = rest.split(|byte| *byte == end).next().unwrap_or(rest);
-    name.strip_suffix(b".").unwrap_or(name).to_ascii_lowercase()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn hosts_and_addresses_lose_their_ports() {
-        assert_eq!(host(b"Shop.Example.:8443"), b"shop.example");
-        assert_eq!(host(b"[2001:DB8::1]:80"), b"2001:db8::1");
+    fn addresses_lose_their_ports() {
         for (hop, expected) in [
             (" 192.0.2.1", "192.0.2.1"),
             ("192.0.2.1:80", "192.0.2.1"),

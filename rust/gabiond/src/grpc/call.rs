@@ -15,6 +15,7 @@ use prost::Message as _;
 use tonic::metadata::{MetadataMap, MetadataValue, GRPC_CONTENT_TYPE};
 use tonic::Status;
 
+use super::deadline::TIMEOUT;
 use super::{Client, Server};
 use crate::engine::lease_of;
 use crate::limits::METADATA_VALUE_BYTES;
@@ -116,7 +117,7 @@ impl Call {
     pub(super) fn drop_unused_headers(&mut self) {
         let headers = self.metadata.as_ref();
         let is_envoy = Service::is_envoy(&self.metadata);
-        let used = ["traceparent", "tracestate", ENCODING].map(HeaderName::from_static);
+        let used = ["traceparent", "tracestate", ENCODING, TIMEOUT].map(HeaderName::from_static);
         let kept = used.into_iter().filter_map(|name| {
             let value = headers.get(&name)?;
             (value.len() <= METADATA_VALUE_BYTES).then(|| (name, value.clone()))

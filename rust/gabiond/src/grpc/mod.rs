@@ -7,6 +7,7 @@
 mod bridge;
 mod call;
 mod connection;
+mod deadline;
 mod handed;
 mod metered;
 mod repoll;
@@ -17,6 +18,8 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+
+pub(crate) use self::deadline::deadline;
 use tonic::service::Routes;
 
 use crate::config;

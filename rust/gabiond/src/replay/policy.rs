@@ -133,7 +133,7 @@ impl Policy {
         }
         let table = RuleTable::with_attributes(rules, derived).map_err(lines)?;
         let mut names = BTreeSet::from_iter(table.sources().iter());
-        let descriptors = crate::http_request::descriptors(written.iter());
+        let descriptors = gabion::internal::http::descriptors(written.iter());
         names.extend(descriptors.iter().flatten().map(|key| &key[..]));
         names.remove(&b"status"[..]);
         let names = names.into_iter().map(String::from_utf8_lossy);

@@ -82,10 +82,11 @@ fn a_release_that_is_unknown_or_repeated_frees_nothing() {
 }
 
 #[test]
-fn a_request_that_reserves_0_takes_its_slot_and_shows_on_the_admin_pages() {
+fn a_call_with_0_hits_holds_nothing_and_can_still_report_a_cost() {
     let member = Member::start(&format!("{RULES}observe: {{sample: 1}}\n"));
     let id = slot(&member.hit("d both=a*0")).unwrap();
-    assert_eq!(member.code("d both=a*0"), OVER);
+    assert_eq!(member.snapshot()["rules"][2]["in_flight"], 0);
+    assert_eq!([0; 2].map(|_| member.code("d both=a")), [OK, OVER]);
     assert_eq!(
         member.json("GET /keys?rule=few", 200)["rules"][0]["keys"][0]["used"],
         1
@@ -95,21 +96,79 @@ fn a_request_that_reserves_0_takes_its_slot_and_shows_on_the_admin_pages() {
     member.hit(&format!("d*30 gabion_slot={id}"));
     assert_eq!(
         member.json("GET /keys?rule=late", 200)["rules"][0]["keys"][0]["used"],
-        30
+        30 + 1
     );
 }
 
 #[test]
-fn what_is_not_released_expires_and_charges_nothing() {
+fn a_slot_expires_uncharged_and_its_cost_is_taken_later_once() {
     let member = Member::start(RULES);
     let ids = ["d brief=a", "d guess=a*100"].map(|text| slot(&member.hit(text)).unwrap());
     member.wait_state("/slots/leases/expired", 2);
     member.log_line("a slot was not released before its expiry");
-    assert!(!release(&member, &ids[1], "*50"));
     assert_eq!(
-        (member.code("d brief=a"), member.code("d guess=a*100")),
-        (OK, OK)
+        (member.code("d brief=a"), member.left("d guess=a*0")),
+        (OK, 100)
     );
+    assert_eq!(
+        [0; 2].map(|_| release(&member, &ids[1], "*50")),
+        [true, false]
+    );
+    assert_eq!(member.left("d guess=a*0"), 50);
+    member
+        .log_line("slot_unknown")
+        .assert_contains("total_cost=50");
+}
+
+// spec: slt-12, state-11
+#[test]
+fn a_lone_member_keeps_its_leases_over_a_restart() {
+    let disk = Scratch::new();
+    let config = format!(
+        "storage: {{state_file: {:?}}}\n{RULES}",
+        disk.0.join("state")
+    );
+    let mut member = Member::start(&config);
+    let id = slot(&member.hit("d both=a*60")).unwrap();
+    member.shut_down();
+    let member = Member::start(&config);
+    assert_eq!(member.code("d both=a"), OVER);
+    assert_eq!([0; 2].map(|_| release(&member, &id, "*70")), [true, false]);
+    assert_eq!(
+        [31, 30].map(|hits| member.code(&format!("d both=a*{hits}"))),
+        [OVER, OK]
+    );
+}
+
+// spec: slt-12
+#[test]
+fn a_lease_that_nobody_can_take_over_is_charged_its_estimate() {
+    let mut holder = Member::start_gossiping(RULES);
+    let peer = Member::start_gossiping(
+        "limits: [{name: late, domain: d, rate: 100r/mo, descriptors: [{key: both}]}]",
+    );
+    introduce(&[&holder, &peer]);
+    slot(&holder.hit("d both=a*60")).unwrap();
+    holder.shut_down();
+    holder
+        .log_line("slots_abandoned")
+        .assert_contains("requests=1");
+    all_see([&peer], "d both=a", 40);
+}
+
+// spec: exa-17
+#[test]
+fn a_call_that_waits_is_decided_before_its_deadline() {
+    let member = Member::start(&format!("exact_timeout_min: 2m\n{RULES}"));
+    slot(&member.hit("d one=a")).unwrap();
+    let answer = block_on(async {
+        let channel = tonic::transport::Endpoint::try_from(format!("http://{}", member.envoy));
+        let mut request = tonic::Request::new(call("d one=a"));
+        request.set_timeout(std::time::Duration::from_secs(8));
+        let mut client = client_of(channel.unwrap().connect().await.unwrap());
+        client.should_rate_limit(request).await
+    });
+    assert_eq!(answer.unwrap().into_inner().overall_code(), OVER);
 }
 
 // spec: slt-6, slt-9

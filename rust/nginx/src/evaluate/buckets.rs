@@ -3,6 +3,7 @@
 use gabion::admit::headers::Shown;
 use gabion::admit::{Reading, Verdict};
 use gabion::pipeline::bans::BanState;
+use gabion::pipeline::internal::lifecycle::Decided;
 use gabion::pipeline::{Check, Cost, Finding, Rules, Summary};
 use gabion::rule::{Applies, Counted, Mode, RuleIdx};
 use gabion::stats::{Counter, Said};
@@ -123,21 +124,23 @@ impl<H: Host> Evaluator<'_, H> {
             Counter::Denied
         };
         let (matched, now_ns) = (!batch.checks.is_empty(), self.now_ns(batch));
-        if exact.is_some_and(|stage| self.host.parks(stage, batch, self, now_ns)) {
+        if exact.is_some_and(|stage| !self.host.begin(stage, batch, self, now_ns)) {
             return None;
         }
         let summary = batch.decide(self, now_ns, |finding, denied| {
             self.record(finding, denied, denial)
         });
-        if exact.is_some() {
-            self.host.settle(exact, summary, now_ns);
-        }
         self.finish_sample(start, &summary);
         let rejected = summary.denied && !dry_run;
         if let Some(zone) = self.first_zone().filter(|_| is_first || rejected) {
             zone.note_request(rejected, matched);
         }
-        Limited::new(buckets, dry_run, &summary).filter(|_| matched)
+        let limited = Limited::new(buckets, dry_run, &summary).filter(|_| matched);
+        if let Some(stage) = exact {
+            let decided = Decided::of(&summary, now_ns);
+            self.host.conclude(stage, batch, self, decided);
+        }
+        limited
     }
 
     #[inline(always)]

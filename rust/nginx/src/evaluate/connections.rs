@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 
+use gabion::pipeline::internal::lifecycle::Decided;
 use gabion::pipeline::{Check, Cost, Finding};
 use gabion::rule::{Applies, Counted, Key, Mode, RuleIdx, ValueHasher};
 use gabion::stats::{Counter, Said};
@@ -42,7 +43,7 @@ impl Cap {
 }
 
 impl<H: Host> Evaluator<'_, H> {
-    /// `None` if every key is empty or the request is parked. The slots that it takes are left in
+    /// `None` if every key is empty or the request is parked. The short path leaves its slots in
     /// the batch. `is_exact` if any zone asks owners.
     #[inline(always)]
     pub(crate) fn limit_conn(
@@ -88,13 +89,14 @@ impl<H: Host> Evaluator<'_, H> {
                 .findings()
                 .for_each(|found| self.record(found, true, Counter::WouldDeny));
             Status::RejectedDryRun
-        } else if !dry_run && self.host.parks(Stage::LimitConn, batch, self, now_ns) {
+        } else if !dry_run && !self.host.begin(Stage::LimitConn, batch, self, now_ns) {
             return None;
         } else {
             let summary = batch.decide(self, now_ns, |found, denied| {
                 self.record(found, denied, Counter::Denied)
             });
-            self.host.settle(Some(Stage::LimitConn), summary, now_ns);
+            let decided = Decided::of(&summary, now_ns);
+            self.host.conclude(Stage::LimitConn, batch, self, decided);
             if dry_run {
                 Status::RejectedDryRun
             } else {

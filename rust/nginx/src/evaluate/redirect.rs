@@ -1,10 +1,10 @@
-//! What a request carries across internal redirects and into the log phase.
+//! What a request carries across internal redirects.
 
 use std::iter;
 
 use gabion::admit::headers::Shown;
 use gabion::pipeline::Check;
-use gabion::rule::{Counted, Matching, RuleIdx, RuleTable};
+use gabion::rule::{Matching, RuleIdx, RuleTable};
 use gabion::stats::Counter;
 
 use super::{Delay, Scratch, Stage, State};
@@ -16,8 +16,8 @@ pub(crate) struct Evaluation<'r> {
     pub(crate) delay: Option<Delay>,
     /// See [`super::Decided::is_final`].
     pub(crate) is_final: bool,
-    /// What is charged once the response is known, and checks whose limit exceeds 32 bits.
-    pub(crate) late: &'r [Check],
+    /// The checks whose limit exceeds 32 bits.
+    pub(crate) wide: &'r [Check],
     /// What happened to each rule, sorted by rule; empty when final.
     pub(crate) outcomes: &'r [(RuleIdx, Counter)],
     /// The evaluation in the location that redirected here.
@@ -25,29 +25,29 @@ pub(crate) struct Evaluation<'r> {
 }
 
 impl Scratch {
-    /// The `late` and `outcomes` of an [`Evaluation`].
+    /// The `wide` and `outcomes` of an [`Evaluation`].
     #[inline]
     pub(crate) fn retained(&mut self, is_final: bool) -> (&[Check], &[(RuleIdx, Counter)]) {
         if is_final {
-            return (&self.late, &[]);
+            return (&self.wide, &[]);
         }
         let findings = self.batch.findings();
         self.outcomes
             .extend(findings.map(|finding| (finding.check.rule, finding.counter())));
         self.outcomes.sort_unstable_by_key(|outcome| outcome.0);
-        (&self.late, &self.outcomes)
+        (&self.wide, &self.outcomes)
     }
 }
 
 impl Evaluation<'_> {
-    /// A first evaluation that leaves nothing to charge later.
+    /// A first evaluation with limits of 32 bits.
     #[inline(always)]
     pub(crate) fn new(answer: Answer, delay: Option<Delay>) -> Self {
         Evaluation {
             answer,
             delay,
             is_final: answer.status != Status::Bypassed,
-            late: &[],
+            wide: &[],
             outcomes: &[],
             previous: None,
         }
@@ -64,13 +64,6 @@ impl Evaluation<'_> {
         self.history()
             .filter(objects)
             .chain([applied.unwrap_or(self)])
-    }
-
-    /// The checks that wait for the response.
-    pub(super) fn pending(&self) -> impl Iterator<Item = Check> + '_ {
-        let all = self.history().flat_map(|evaluation| evaluation.late);
-        all.copied()
-            .filter(|check| check.mode.counts() && check.counted == Counted::Read)
     }
 
     /// Whether a rule had such an outcome here or in an earlier location.
@@ -106,7 +99,7 @@ impl State<'_> {
     pub(crate) fn full_limit(&self, rule: RuleIdx, shown: &Shown) -> u64 {
         let wide = || {
             let all = Stage::ALL.iter().filter_map(|stage| self.latest(*stage));
-            let mut checks = all.flat_map(Evaluation::history).flat_map(|each| each.late);
+            let mut checks = all.flat_map(Evaluation::history).flat_map(|each| each.wide);
             checks.find(|check| check.rule == rule)?.full_limit()
         };
         let limit = shown.reading.limit;

@@ -72,6 +72,8 @@ pub(crate) struct State<'r> {
     pub(crate) connection: Cell<Option<Status>>,
     /// The response headers so far.
     pub(crate) in_headers: Cell<Option<Sent<'r>>>,
+    /// Whether it has passed all checks, and was about to get the content of its location.
+    pub(crate) has_reached_content: Cell<bool>,
     /// The last dry run of `gabion_limit_req`.
     pub(crate) trial: Cell<Option<&'r Trial<'r>>>,
 }

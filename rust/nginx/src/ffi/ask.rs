@@ -3,7 +3,8 @@
 use std::cell::{Cell, RefCell};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use gabion::pipeline::{Batch, Prepared, Store, Summary};
+use gabion::pipeline::internal::lifecycle;
+use gabion::pipeline::{Batch, Prepared};
 use gabion::table::in_flight::Slots;
 use gabion::Families;
 use ngx::ffi::ngx_int_t;
@@ -75,8 +76,14 @@ impl<'r, R: Subject<'r>> Host for Asked<'r, R> {
 
     #[cold]
     #[inline(never)]
-    fn parks(&self, stage: Stage, batch: &mut Batch, store: &impl Store, now_ns: u64) -> bool {
-        self.consult(stage, batch, store, now_ns)
+    fn begin(
+        &self,
+        stage: Stage,
+        batch: &mut Batch,
+        host: &impl lifecycle::Host,
+        now_ns: u64,
+    ) -> bool {
+        self.begin_flight(stage, batch, host, now_ns)
     }
 
     fn is_resumed(&self) -> bool {
@@ -85,8 +92,14 @@ impl<'r, R: Subject<'r>> Host for Asked<'r, R> {
 
     #[cold]
     #[inline(never)]
-    fn settle(&self, stage: Option<Stage>, summary: Summary<'_>, now_ns: u64) {
-        self.end_claims(stage, &summary, now_ns);
+    fn conclude(
+        &self,
+        stage: Stage,
+        batch: &mut Batch,
+        host: &impl lifecycle::Host,
+        decided: lifecycle::Decided,
+    ) {
+        self.keep_flight(stage, batch, host, decided);
     }
 
     #[cold]
@@ -119,6 +132,11 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
         })
     }
 
+    /// As many evaluators as are needed.
+    pub(super) fn evaluators(&self) -> impl Iterator<Item = Evaluator<'_, Self>> {
+        std::iter::from_fn(|| self.evaluator())
+    }
+
     /// Keeps an evaluation; `None` if nginx is out of memory.
     #[inline(always)]
     pub(super) fn remember(&self, stage: Stage, evaluation: Evaluation<'r>) -> Option<&'r Answer> {
@@ -130,7 +148,7 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
         Some(&evaluation.answer)
     }
 
-    /// Keeps the answer, and what is to be charged when the response is known.
+    /// Keeps the answer, and what a redirect needs to know of each rule.
     #[inline(always)]
     fn remember_all(
         &self,
@@ -140,12 +158,12 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
         scratch: &mut Scratch,
     ) -> Option<()> {
         let (r, (state, _)) = (self.r, self.r.pool().state_with(())?);
-        let (late, outcomes) = scratch.retained(decided.is_final);
+        let (wide, outcomes) = scratch.retained(decided.is_final);
         let evaluation = Evaluation {
             answer: decided.answer,
             delay,
             is_final: decided.is_final,
-            late: r.pool().copy(late)?,
+            wide: r.pool().copy(wide)?,
             outcomes: r.pool().copy(outcomes)?,
             previous: state.latest(stage),
         };
@@ -167,7 +185,7 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
             domain: limits.domain.as_deref(),
             is_plain: limits.is_plain,
             has_costs: limits.has_costs,
-            exact: limits.may_park.then_some(stage),
+            flight: limits.has_flight.then_some(stage),
         };
         let mut scratch = self.ready.scratch.borrow_mut();
         let Some(decided) = evaluator.evaluate(scope, earlier, &mut scratch) else {
@@ -177,9 +195,6 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
             self.report_too_large();
             return Err(TOO_LARGE);
         };
-        if limits.may_park {
-            self.hold_slots(&mut scratch);
-        }
         let may_delay = self.ready.has_delays && decided.answer.status != Status::Rejected;
         let mut delay = may_delay.then(|| evaluator.delay(&scratch)).flatten();
         if self

@@ -9,6 +9,7 @@ use gabion::driver::monotonic_ns;
 
 use super::body::Body;
 use super::conf::{Compiled, Draft, Plan, Ready};
+use super::cycle::Cycle;
 use super::parser::Conf;
 use super::text::Text;
 use super::{lint, log, resolve, shm};
@@ -23,6 +24,7 @@ use crate::settings::Settings;
 use crate::stock::Family;
 
 const DIRECTIVE: &str = "gabion_limit_rule";
+const SENT_UPSTREAM: &str = "$upstream_bytes_sent";
 const NO_RULES: &str = "there are no rules, so every request is admitted. An nginx that starts \
                         without any does not gossip, and cannot keep counts for its peers";
 
@@ -41,7 +43,7 @@ pub(super) fn finish(cf: &mut Conf<'_>) -> Result<(), ConfError> {
     let Some(mut plan) = draft.plan.take() else {
         return Ok(());
     };
-    let previous = shm::active(cf);
+    let previous = Cycle::active().and_then(Cycle::ready);
     let retention = draft.finish_catalog(cf, &mut plan.catalog, previous);
     // nginx has closed the files, so it no longer adds a place.
     let retention = retention.map_err(|mut error| {
@@ -55,7 +57,7 @@ pub(super) fn finish(cf: &mut Conf<'_>) -> Result<(), ConfError> {
         // SAFETY: the level is in the configuration's pool, and nginx has finished merging.
         resolve::finish(unsafe { &mut **level }, (&draft, &plan), &shortcuts)?;
     }
-    let ready = draft.into_ready(plan.catalog, retention, previous);
+    let ready = draft.into_ready(plan, retention, previous);
     cf.main_mut().ready = Some(Box::new(ready));
     shm::add_zones(cf)
 }
@@ -83,7 +85,14 @@ impl Draft {
         let names = catalog.rules.iter().map(|bound| &bound.rule.name).zip(0..);
         let named = names.filter(|(name, _)| self.settings.named.rules.contains(*name));
         let named = named.map(|(name, at)| (name.clone(), at)).collect();
-        self.plan = Some(Plan { catalog, named });
+        self.plan = Some(Plan {
+            charges_status: catalog
+                .rules
+                .iter()
+                .any(|bound| bound.rule.charge.is_some()),
+            catalog,
+            named,
+        });
         Ok(())
     }
 
@@ -170,6 +179,9 @@ impl Draft {
                 "it cannot be compiled",
             ));
         }
+        if catalog.reserves() {
+            compile(&SENT_UPSTREAM.to_owned());
+        }
         self.texts[usize::from(cf.is_stream())] = texts;
         Ok(())
     }
@@ -206,7 +218,8 @@ impl Draft {
         Ok(retention)
     }
 
-    fn into_ready(self, catalog: Catalog, retention: Retention, previous: Option<&Ready>) -> Ready {
+    fn into_ready(self, plan: Plan, retention: Retention, previous: Option<&Ready>) -> Ready {
+        let catalog = plan.catalog;
         let mut rules = (0..=u16::MAX).take(catalog.rules.len());
         let source = |template: &String| self.texts[0][template].clone();
         let status = catalog.sources.iter().find(|source| source.is_status);
@@ -231,6 +244,9 @@ impl Draft {
                 .map(|each| source(&each.template))
                 .collect(),
             status: status.map(|status| source(&status.template)),
+            rebinds_status: status.is_some_and(|status| status.template != "$status"),
+            charges_late: plan.charges_status || catalog.reserves(),
+            sent_upstream: (self.texts.each_ref()).map(|texts| texts.get(SENT_UPSTREAM).cloned()),
             shared: OnceLock::new(),
             stock: self.stock,
             settings: Arc::new(self.settings),
@@ -251,7 +267,7 @@ impl Draft {
             .filter(|zone| zone.rules.iter().any(holds));
         let native: u64 = native.map(|zone| zone.bytes / SLOT_ZONE_FRACTION).sum();
         match SLOT_BYTES_MIN.max(native + self.stock[Family::Conn as usize].bytes()) {
-            _ if !catalog.table.any_holds() => 0,
+            _ if !catalog.table.any_holds() && !self.settings.exact.holds_grants => 0,
             needed if needed > 2 * before => needed,
             _ => before,
         }

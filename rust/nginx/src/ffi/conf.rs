@@ -68,6 +68,12 @@ pub(super) struct Ready {
     pub(super) sources: Vec<Text>,
     /// The status, for rules that are charged once it is known.
     pub(super) status: Option<Text>,
+    /// Whether that is another variable than `$status`, and so is read when the request ends.
+    pub(super) rebinds_status: bool,
+    /// Whether any rule has `charge` or `reserve`.
+    pub(super) charges_late: bool,
+    /// `$upstream_bytes_sent` in `http` and in `stream`, if any rule reserves.
+    pub(super) sent_upstream: [Option<Text>; 2],
     /// What new zones are given; set with the first of them.
     pub(super) identity: OnceLock<Kept>,
     /// Set when nginx has mapped the memory; by index of the catalog's zones.
@@ -142,6 +148,8 @@ pub(super) struct Plan {
     pub(super) catalog: Catalog,
     /// Indices of the rules that levels name.
     pub(super) named: BTreeMap<String, usize>,
+    /// Whether any rule has `charge`.
+    pub(super) charges_status: bool,
 }
 
 /// The module's part of a location, or of a server in `stream`.
@@ -176,8 +184,8 @@ pub(super) struct Limits {
     pub(super) has_costs: bool,
     /// Whether any of the rules has `except_if=` or `only_if=`.
     pub(super) has_conditions: bool,
-    /// Whether any of the rules may wait for other members.
-    pub(super) may_park: bool,
+    /// Whether any of the rules may wait for other members, or outlasts the decision.
+    pub(super) has_flight: bool,
     /// Whether any of the buckets asks owners.
     pub(super) has_exact_buckets: bool,
     /// Whether any of the caps does.

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use super::cycle::symbol;
 use crate::flavour::{configured, mismatch, of, Flavour};
 
 const BUILT_FOR: &str = env!("GABION_NGINX_BUILD");
@@ -15,9 +16,7 @@ pub(super) fn built_for() -> &'static str {
 /// Why this process's structures are not those that the module was built for.
 pub(super) fn other_layout() -> Option<String> {
     let built = of(BUILT_FOR, CONFIGURED);
-    // SAFETY: a look-up of a symbol by name in what is loaded; the address is only compared.
-    let symbol = unsafe { libc::dlsym(libc::RTLD_DEFAULT, c"ngx_is_privileged_agent".as_ptr()) };
-    let running = if !symbol.is_null() {
+    let running = if !symbol(c"ngx_is_privileged_agent").is_null() {
         Flavour::OpenResty // only its patches export the symbol
     } else {
         // A binary that cannot be read is taken for what we were built for: nginx itself has

@@ -1,19 +1,21 @@
 //! Response headers: adding and restoring the module's own, and hiding
 //! an upstream's of the same names.
 
-use std::{iter, ptr};
+use std::iter;
+use std::ptr::NonNull;
 
 use gabion::admit::headers::full_headers;
 use ngx::ffi::{
-    ngx_http_output_header_filter_pt, ngx_http_top_header_filter, ngx_int_t, ngx_list_part_t,
-    ngx_list_push, ngx_table_elt_t, ngx_uint_t,
+    ngx_http_output_header_filter_pt, ngx_http_top_header_filter, ngx_int_t, ngx_list_push,
+    ngx_list_t, ngx_table_elt_t, ngx_uint_t,
 };
 
-use super::code;
+use super::handle::{raw, Handle, Zeroed as _};
 use super::parser::Conf;
 use super::pool::ngx_str;
-use super::request::{raw_handler, Request};
+use super::request::{Handler, Request};
 use super::subject::Subject as _;
+use super::{code, outcome};
 use crate::evaluate::{Sent, Stage};
 
 /// The `hash` that marks this module's headers. nginx sends every header whose hash is not 0.
@@ -23,52 +25,66 @@ const HAS_EARLY_HINTS: bool = ngx::ffi::nginx_version >= 1_029_000;
 
 static mut NEXT_FILTER: ngx_http_output_header_filter_pt = None;
 
+type Header<'r> = Handle<'r, ngx_table_elt_t>;
+
+/// The entries of a request's list of headers, including hidden ones.
+fn entries<'r>(list: &'r ngx_list_t) -> impl Iterator<Item = Header<'r>> + Clone {
+    // SAFETY: each part of the list holds `nelts` entries, in the request's pool.
+    unsafe {
+        let parts = iter::successors(Some(&list.part), |part| part.next.as_ref());
+        parts.flat_map(|part| {
+            let all = part.elts.cast::<ngx_table_elt_t>();
+            (0..part.nelts).filter_map(move |at| Handle::new(all.add(at)))
+        })
+    }
+}
+
+/// The value of the first header called `name` that is not hidden.
+pub(super) fn find<'r>(list: &'r ngx_list_t, name: &str) -> Option<&'r [u8]> {
+    let mut shown = entries(list)
+        .map(Header::get)
+        .filter(|entry| entry.hash != 0);
+    let found = shown.find(|entry| entry.key.as_bytes().eq_ignore_ascii_case(name.as_bytes()));
+    found.map(|entry| entry.value.as_bytes())
+}
+
 impl<'r> Request<'r> {
     /// Adds a response header. Fails when nginx is out of memory.
     pub(super) fn add_header(self, name: &'r str, value: &[u8]) -> Result<(), ()> {
-        let value = self.pool().copy(value).ok_or(())?;
-        // SAFETY: the list returns room for one entry. It is zeroed because newer versions of
-        // nginx have an extra field.
+        // Newer versions of nginx have an extra field.
+        let header = ngx_table_elt_t {
+            key: ngx_str(name.as_bytes()),
+            value: ngx_str(self.pool().copy(value).ok_or(())?),
+            hash: OURS,
+            ..ngx_table_elt_t::zeroed()
+        };
+        // SAFETY: the list returns room for one entry, or null.
         unsafe {
-            let entry =
-                ngx_list_push(&mut (*self.as_ptr()).headers_out.headers).cast::<ngx_table_elt_t>();
-            if entry.is_null() {
-                return Err(());
-            }
-            ptr::write_bytes(entry, 0, 1);
-            (*entry).key = ngx_str(name.as_bytes());
-            (*entry).value = ngx_str(value);
-            (*entry).hash = OURS;
+            let room = ngx_list_push(&raw mut (*self.as_ptr()).headers_out.headers);
+            NonNull::new(room).ok_or(())?.cast().write(header);
         }
         Ok(())
     }
 
-    /// The entries of the list of response headers, including hidden ones.
-    fn entries(self) -> impl Iterator<Item = *mut ngx_table_elt_t> + Clone + 'r {
-        // SAFETY: each part of the list holds `nelts` entries.
-        unsafe {
-            let first = &raw const (*self.as_ptr()).headers_out.headers.part;
-            let next = |part: &*const ngx_list_part_t| Some(ptr::from_ref((**part).next.as_ref()?));
-            iter::successors(Some(first), next).flat_map(|part| {
-                (0..(*part).nelts).map(move |at| (*part).elts.cast::<ngx_table_elt_t>().add(at))
-            })
-        }
+    fn entries(self) -> impl Iterator<Item = Header<'r>> + Clone {
+        entries(&self.get().headers_out.headers)
     }
 
     /// For each name that the module has set, hides all headers but the one it set last. Returns
     /// whether there are any.
     pub(super) fn deduplicate_headers(self) -> bool {
         let (entries, mut any) = (self.entries().enumerate(), false);
-        // SAFETY: the entries are valid, and those with a hash have a name.
-        unsafe {
-            for (position, ours) in entries.clone().filter(|(_, entry)| (**entry).hash == OURS) {
-                any = true;
-                let name = (*ours).key.as_bytes();
-                for (at, other) in entries.clone() {
-                    let loses = (*other).hash != 0 && ((*other).hash != OURS || at < position);
-                    if loses && (*other).key.as_bytes().eq_ignore_ascii_case(name) {
-                        (*other).hash = 0;
-                    }
+        for (position, ours) in entries
+            .clone()
+            .filter(|(_, entry)| entry.get().hash == OURS)
+        {
+            any = true;
+            let name = ours.get().key;
+            for (at, other) in entries.clone() {
+                let ngx_table_elt_t { hash, key, .. } = *other.get();
+                let loses = hash != 0 && (hash != OURS || at < position);
+                if loses && key.as_bytes().eq_ignore_ascii_case(name.as_bytes()) {
+                    other.edit(|other| other.hash = 0);
                 }
             }
         }
@@ -79,8 +95,7 @@ impl<'r> Request<'r> {
     /// XSLT filter. nginx has a bit for this, but the bindings misplace it in newer versions.
     #[inline(always)]
     fn may_be_replaced(self) -> bool {
-        // SAFETY: the request is valid, and the reference ends here.
-        let r = unsafe { &*self.as_ptr() };
+        let r = self.get();
         let conditions = r.headers_in.if_match.addr() | r.headers_in.if_unmodified_since.addr();
         conditions != 0 || matches!(r.err_status, 415 | 500)
     }
@@ -91,9 +106,9 @@ impl<'r> Request<'r> {
     fn restore_headers(self) -> Option<()> {
         let state = self.state().filter(|_| self.is_main())?;
         let add = |name: &'r str, value: &[u8]| {
-            // SAFETY: the entries are valid. A hidden one keeps its name, or has an empty one.
-            let is_hidden = |entry: *mut ngx_table_elt_t| unsafe {
-                (*entry).hash == 0 && (*entry).key.as_bytes() == name.as_bytes()
+            // A hidden entry keeps its name, or has an empty one.
+            let is_hidden = |entry: Header<'r>| {
+                entry.get().hash == 0 && entry.get().key.as_bytes() == name.as_bytes()
             };
             match self.entries().any(is_hidden) {
                 true => Ok(()),
@@ -132,12 +147,30 @@ impl<'r> Request<'r> {
 
 /// Puts the module's filter at the head of nginx's chain of header filters.
 /// Called once for each configuration, from postconfiguration.
-pub(super) fn install_filter(_: &mut Conf<'_>) {
+pub(super) fn install_filter(cf: &mut Conf<'_>) {
+    let filter: Handler = match cf
+        .draft()
+        .plan
+        .as_ref()
+        .is_some_and(|plan| plan.charges_status)
+    {
+        true => charging_filter,
+        false => filter,
+    };
     // SAFETY: only nginx's main thread, which has the parser, uses these two variables.
     unsafe {
         NEXT_FILTER = ngx_http_top_header_filter;
-        ngx_http_top_header_filter = raw_handler(filter);
+        ngx_http_top_header_filter = raw(filter);
     }
+}
+
+/// The other filters can still change the status, for example to 304.
+extern "C" fn charging_filter(r: Request<'_>) -> ngx_int_t {
+    let result = filter(r);
+    if r.is_main() && result != code::ERROR {
+        outcome::on_head(r);
+    }
+    result
 }
 
 extern "C" fn filter(r: Request<'_>) -> ngx_int_t {

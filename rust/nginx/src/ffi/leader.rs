@@ -5,25 +5,25 @@
 
 use std::cell::RefCell;
 use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::mem::zeroed;
-use std::os::fd::{AsRawFd as _, FromRawFd as _};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::net::UnixStream;
 
-use ngx::ffi::{
-    ngx_add_timer, ngx_connection_t, ngx_cycle, ngx_event_t, ngx_handle_read_event,
-    ngx_handle_write_event, ngx_post_event, ngx_posted_events,
-};
+use ngx::ffi::{ngx_connection_t, ngx_event_t};
+use socket2::{Domain, SockRef, Socket, Type};
 
+use super::caught;
+use super::cycle::Cycle;
+use super::event::{Direction, Event};
+use super::handle::{Handle, Owned};
 use super::request::monotonic_ns;
-use super::{caught, code};
 use crate::exact::listener;
 use crate::exact::tickets::Tickets;
 use crate::limits::{EXACT_READ_BYTES, EXACT_RETRY_MS};
 
-// SAFETY: all zeros is the initial state of a connection and of an event.
-static mut EVENTS: (ngx_connection_t, [ngx_event_t; 2]) = unsafe { zeroed() };
+type Connection = Handle<'static, ngx_connection_t>;
 
 thread_local! {
+    static CONNECTION: Connection = new_connection();
     static LEADER: RefCell<Leader> = const {
         RefCell::new(Leader { tickets: Tickets::new(), socket: None, heard_ns: 0 })
     };
@@ -41,80 +41,70 @@ pub(super) struct Leader {
 pub(super) fn with_leader<T>(body: impl FnOnce(&mut Leader) -> T) -> T {
     LEADER.with_borrow_mut(|leader| {
         let result = body(leader);
-        let (_, _, write) = events();
-        // SAFETY: the event is static, and this is nginx's thread.
-        unsafe {
-            if !leader.tickets.output.is_empty() && (*write).timer_set() == 0 {
-                ngx_post_event(write, &raw mut ngx_posted_events);
-            }
+        if !leader.tickets.output.is_empty() && !connection().write().is_armed() {
+            connection().write().post();
         }
         result
     })
 }
 
-/// The connection with its read and write events.
-fn events() -> (*mut ngx_connection_t, *mut ngx_event_t, *mut ngx_event_t) {
-    // SAFETY: only nginx's thread uses them. The log is that of the cycle in force.
-    unsafe {
-        let connection = &raw mut EVENTS.0;
-        let (read, write) = (&raw mut EVENTS.1[0], &raw mut EVENTS.1[1]);
-        if (*connection).log != (*ngx_cycle).log {
-            ((*connection).read, (*connection).write) = (read, write);
-            (*connection).log = (*ngx_cycle).log;
-            for event in [read, write] {
-                ((*event).data, (*event).log) = (connection.cast(), (*ngx_cycle).log);
-                (*event).handler = Some(on_event);
-            }
-            (*write).set_write(1);
-            (*write).set_cancelable(1);
-        }
-        (connection, read, write)
-    }
+fn new_connection() -> Connection {
+    let [read, write] = [(); 2].map(|()| Owned::<ngx_event_t>::leak());
+    write.edit(|event| {
+        event.set_write(1);
+        event.set_cancelable(1);
+    });
+    let connection = Owned::<ngx_connection_t>::leak();
+    connection.edit(|own| (own.read, own.write) = (read.as_ptr(), write.as_ptr()));
+    connection
 }
 
-extern "C" fn on_event(event: *mut ngx_event_t) {
+/// The connection, with the log of the cycle in force.
+fn connection() -> Connection {
+    let connection = CONNECTION.with(|connection| *connection);
+    let log = Cycle::active().map(|cycle| cycle.error_log().as_ptr());
+    if let Some(log) = log.filter(|log| *log != connection.get().log) {
+        connection.edit(|own| own.log = log);
+        for event in [connection.read(), connection.write()] {
+            event.bind(on_event, connection.as_ptr(), log);
+        }
+    }
+    connection
+}
+
+extern "C" fn on_event(event: Event<'_>) {
     let exchange = |leader: &mut Leader| {
-        if leader.exchange(event == events().1).is_err() {
+        if leader.exchange(event.get().write() == 0).is_err() {
             leader.disconnect();
         }
     };
     caught((), || LEADER.with_borrow_mut(exchange));
 }
 
-/// Connects to the master's socket without blocking.
+/// Connects to the master's socket without blocking, and gives the socket to the connection.
 fn connect() -> io::Result<UnixStream> {
-    let listener = listener().ok_or(ErrorKind::NotConnected)?.as_raw_fd();
-    let checked = |result| match result {
-        -1 => Err(io::Error::last_os_error()),
-        result => Ok(result),
-    };
-    let kind = libc::SOCK_STREAM | libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;
-    // SAFETY: `length` is the size of `address`, and the new descriptor has no other owner.
-    unsafe {
-        let mut address: libc::sockaddr_un = zeroed();
-        let mut length = libc::socklen_t::try_from(size_of_val(&address)).unwrap_or(0);
-        let address = (&raw mut address).cast();
-        checked(libc::getsockname(listener, address, &mut length))?;
-        let socket = UnixStream::from_raw_fd(checked(libc::socket(libc::AF_UNIX, kind, 0))?);
-        checked(libc::connect(socket.as_raw_fd(), address, length))?;
-        Ok(socket)
+    let listener = SockRef::from(listener().ok_or(ErrorKind::NotConnected)?);
+    let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None)?;
+    socket.connect(&listener.local_addr()?)?;
+    let fd = socket.as_raw_fd();
+    connection().edit(|own| own.fd = fd);
+    let at = fd.unsigned_abs() as usize;
+    if let Some(cycle) = Cycle::active().filter(|cycle| at < cycle.get().files_n) {
+        // SAFETY: with `use poll`, `files` has `files_n` entries, one for each descriptor.
+        unsafe { cycle.get().files.add(at).write(connection().as_ptr()) };
     }
+    Ok(socket.into())
 }
 
 /// Sets which events are ready, and has nginx watch the others.
 fn watch(is_readable: bool, is_writable: bool) -> io::Result<()> {
-    let (_, read, write) = events();
-    // SAFETY: the events are static, and their connection has an open socket.
-    let results = unsafe {
-        (*read).set_ready(is_readable.into());
-        (*write).set_ready(is_writable.into());
-        [
-            ngx_handle_read_event(read, 0),
-            ngx_handle_write_event(write, 0),
-        ]
-    };
-    let is_watched = results == [code::OK; 2];
-    is_watched.then_some(()).ok_or(ErrorKind::Other.into())
+    let (read, write) = (connection().read(), connection().write());
+    read.edit(|event| event.set_ready(is_readable.into()));
+    write.edit(|event| event.set_ready(is_writable.into()));
+    let watched = read
+        .watch(Direction::Read)
+        .and(write.watch(Direction::Write));
+    watched.ok_or(ErrorKind::Other.into())
 }
 
 impl Leader {
@@ -132,20 +122,14 @@ impl Leader {
             None => {
                 self.tickets.restart();
                 self.heard_ns = monotonic_ns();
-                let socket = self.socket.insert(connect()?);
-                let (connection, fd) = (events().0, socket.as_raw_fd());
-                // SAFETY: with `use poll`, `files` has an entry for every possible descriptor.
-                unsafe {
-                    (*connection).fd = fd;
-                    if (fd.unsigned_abs() as usize) < (*ngx_cycle).files_n {
-                        *(*ngx_cycle).files.add(fd.unsigned_abs() as usize) = connection;
-                    }
-                }
-                socket
+                self.socket.insert(connect()?)
             }
         };
-        // SAFETY: the event belongs to an open ticket.
-        let wake = |event| unsafe { ngx_post_event(event, &raw mut ngx_posted_events) };
+        let wake = |event| {
+            // SAFETY: the event belongs to an open ticket.
+            let event = unsafe { Event::new(event) };
+            event.into_iter().for_each(Event::post);
+        };
         if is_readable {
             let mut buffer = [0; EXACT_READ_BYTES];
             while let Some(read) = unless_blocked(socket.read(&mut buffer))? {
@@ -171,15 +155,13 @@ impl Leader {
             drop(socket);
         }
         self.tickets.output.clear();
-        let (connection, read, write) = events();
-        // SAFETY: these are static, and this is nginx's thread.
-        unsafe {
-            (*connection).fd = -1;
-            (*read).set_active(0);
-            (*write).set_active(0);
-            if !self.tickets.is_empty() {
-                ngx_add_timer(write, EXACT_RETRY_MS.try_into().unwrap_or(1));
-            }
+        let connection = connection();
+        connection.edit(|own| own.fd = -1);
+        for event in [connection.read(), connection.write()] {
+            event.edit(|event| event.set_active(0));
+        }
+        if !self.tickets.is_empty() {
+            connection.write().arm(EXACT_RETRY_MS);
         }
     }
 }

@@ -22,7 +22,7 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
         if answer.is_none() && self.r.is_parked() {
             return Err(code::AGAIN);
         }
-        self.hold_slots(&mut scratch);
+        self.hold_slots(&mut scratch.batch);
         let (state, _) = self
             .r
             .pool()

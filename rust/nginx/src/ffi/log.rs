@@ -1,7 +1,6 @@
 //! nginx's error log, for this module and for the driver's thread.
 
 use std::fmt::{Arguments, Write as _};
-use std::marker::PhantomData;
 use std::ptr;
 use std::sync::atomic::{AtomicPtr, AtomicU64, Ordering};
 
@@ -14,6 +13,8 @@ use ngx::ffi::{
 use tracing::field::{Field, Visit};
 use tracing::span;
 
+use super::cycle::Cycle;
+use super::handle::{Handle, Owned};
 use crate::health::is_routine;
 use crate::level::Severity;
 use crate::lines::Line;
@@ -42,41 +43,39 @@ pub(super) fn milder(level: ngx_uint_t) -> ngx_uint_t {
     (level + 1).min(INFO)
 }
 
-/// From now on lines that belong to no request go to `log`.
-///
-/// # Safety
-/// `log` stays valid until the next call.
-pub(super) unsafe fn use_log(log: *mut ngx_log_t) {
-    // Release: pairs with the acquire in `say`, so that a thread sees the log's content.
-    LOG.store(log, Ordering::Release);
+/// From now on lines that belong to no request go to the log of this cycle. It is the one in force,
+/// or is about to be, and so stays until the next call.
+pub(super) fn use_log(cycle: Cycle<'_>) {
+    // Release: pairs with the acquire in `Log::shared`, so that a thread sees the log's content.
+    LOG.store(cycle.error_log().as_ptr(), Ordering::Release);
 }
 
 /// A line that belongs to no request.
 pub(super) fn say(level: ngx_uint_t, text: &str, event: &str) {
-    // Acquire: pairs with `use_log`.
-    let log = LOG.load(Ordering::Acquire);
-    // SAFETY: null, or a cycle's log, which outlives the worker and its threads.
-    unsafe { Log::new(log) }.line(level, text, event);
+    Log::shared().line(level, text, event);
 }
 
-/// An error log.
+/// An error log, or none.
 #[derive(Clone, Copy)]
-pub(super) struct Log<'l>(*mut ngx_log_t, PhantomData<&'l ()>);
+pub(super) struct Log<'l>(Option<Handle<'l, ngx_log_t>>);
 
-impl Log<'_> {
-    /// # Safety
-    /// `log` is null or outlives the result.
-    pub(super) unsafe fn new(log: *mut ngx_log_t) -> Self {
-        Log(log, PhantomData)
+impl<'l> Log<'l> {
+    #[inline(always)]
+    pub(super) fn of(log: impl Into<Option<Handle<'l, ngx_log_t>>>) -> Self {
+        Log(log.into())
+    }
+
+    fn shared() -> Self {
+        // SAFETY: null, or a cycle's log, which outlives the worker and its threads.
+        Log(unsafe { Handle::new(LOG.load(Ordering::Acquire)) })
     }
 
     pub(super) fn as_ptr(self) -> *mut ngx_log_t {
-        self.0
+        self.0.map_or(ptr::null_mut(), Handle::as_ptr)
     }
 
     pub(super) fn enabled(self, level: ngx_uint_t) -> bool {
-        // SAFETY: null or valid, as `new` requires.
-        unsafe { self.0.as_ref() }.is_some_and(|log| log.log_level >= level)
+        self.0.is_some_and(|log| log.get().log_level >= level)
     }
 
     /// Logs `text` between the module's name and the line's stable name, `event`.
@@ -86,8 +85,8 @@ impl Log<'_> {
 
     /// Logs `text` as it is, without allocating.
     pub(super) fn write(self, level: ngx_uint_t, text: Arguments<'_>) {
-        if !self.0.is_null() {
-            ngx::ngx_log_error!(level, self.0, "{text}");
+        if let Some(log) = self.0 {
+            ngx::ngx_log_error!(level, log.as_ptr(), "{text}");
         }
     }
 }
@@ -122,19 +121,16 @@ impl LineThrottle {
 /// nginx dates a line by a clock that stands still while the worker is idle, and that only its own
 /// thread may advance safely. So the line passes through a log that corrects its date.
 pub(super) fn say_from_thread(level: ngx_uint_t, text: &str, event: &str) {
-    // Acquire: pairs with `use_log`.
-    let target = LOG.load(Ordering::Acquire);
-    // SAFETY: as in `say`. A log with a writer needs no file, so all else can be zero.
-    unsafe {
-        if Log::new(target).enabled(level) {
-            let mut log = ngx_log_t {
-                log_level: level,
-                writer: Some(write_redated),
-                wdata: target.cast(),
-                ..std::mem::zeroed()
-            };
-            Log::new(&mut log).line(level, text, event);
-        }
+    let target = Log::shared();
+    if target.enabled(level) {
+        // A log with a writer needs no file.
+        let redating = Owned::<ngx_log_t>::new();
+        redating.handle().edit(|log| {
+            log.log_level = level;
+            log.writer = Some(write_redated);
+            log.wdata = target.as_ptr().cast();
+        });
+        Log::of(redating.handle()).line(level, text, event);
     }
 }
 
@@ -156,7 +152,7 @@ unsafe extern "C" fn write_redated(
             line.copy_from(date.as_ptr().cast(), DATE_BYTES.min(len));
         }
         let mut next = (*log).wdata.cast::<ngx_log_t>();
-        while Log::new(next).enabled(level) {
+        while Log::of(Handle::new(next)).enabled(level) {
             match (*next).writer {
                 Some(writer) => writer(next, level, line, len),
                 None => _ = libc::write((*(*next).file).fd, line.cast(), len),

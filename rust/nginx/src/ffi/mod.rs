@@ -1,6 +1,6 @@
 //! The interface to nginx, built on the `ngx` crate. This is the crate's only unsafe code.
 //!
-//! `Request`, `Conf`, `Pool` and `Log` wrap nginx's pointers, so handlers and directives are safe
+//! `Handle` wraps nginx's pointers for HTTP and stream, so handlers and directives are safe
 //! code. A panic stops at the callback: the request is admitted, or the directive is refused. The
 //! gossip thread uses nothing of nginx but atomics, its exit flags and its log.
 
@@ -9,15 +9,19 @@ mod ask;
 mod body;
 mod build;
 mod conf;
+mod cycle;
 mod delay;
-mod exact;
+mod event;
+mod flight;
 mod guard;
+mod handle;
 mod headers;
 mod leader;
 mod limit_conn;
 mod limit_req;
 mod lint;
 mod log;
+mod outcome;
 mod parser;
 mod phase;
 mod pool;
@@ -26,7 +30,6 @@ mod reloads;
 mod request;
 mod resolve;
 mod shm;
-mod slots;
 mod status;
 #[cfg(ngx_stream)]
 mod stream;
@@ -34,6 +37,7 @@ mod subject;
 mod tables;
 mod tell;
 mod text;
+mod upkeep;
 mod vars;
 mod warnings;
 

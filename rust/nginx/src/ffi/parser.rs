@@ -1,7 +1,6 @@
 //! A safe handle to nginx's configuration parser.
 
 use std::ffi::CStr;
-use std::marker::PhantomData;
 
 use gabion::rule::Place;
 use ngx::core::CoreModuleMainConf as _;
@@ -12,14 +11,18 @@ use ngx::ffi::{
 use ngx::http::{HttpModuleConfExt, HttpModuleLocationConf, HttpModuleMainConf, NgxHttpCoreModule};
 
 use super::conf::{Draft, LocConf, MainConf, Ready};
+use super::handle::{raw, Handle};
 use super::log;
 use super::pool::Pool;
-use super::request::{raw_handler, Handler};
+use super::request::Handler;
 use super::tables::{Module, Root};
 use crate::error::ConfError;
 
+/// The parser as nginx passes it.
+pub(super) type Parser<'c> = Handle<'c, ngx_conf_t>;
+
 /// The parser during one callback. `'c` is within the configuration's lifetime.
-pub(super) struct Conf<'c>(*mut ngx_conf_t, PhantomData<&'c ()>);
+pub(super) struct Conf<'c>(Parser<'c>);
 
 /// The names of the variables in a configuration.
 pub(super) struct Variables {
@@ -37,15 +40,12 @@ impl Variables {
 
 impl<'c> Conf<'c> {
     /// Runs the body of a callback. Errors and panics are logged, and return `failure`.
-    ///
-    /// # Safety
-    /// `cf` is the argument that nginx passed to a callback of this module.
-    pub(super) unsafe fn run<T: Copy>(
-        cf: *mut ngx_conf_t,
+    pub(super) fn run<T: Copy>(
+        cf: Parser<'c>,
         [failure, success]: [T; 2],
         body: impl FnOnce(&mut Conf<'_>) -> Result<(), ConfError>,
     ) -> T {
-        let mut cf = Conf(cf, PhantomData);
+        let mut cf = Conf(cf);
         super::caught(failure, || {
             let result = body(&mut cf);
             let report = |error: ConfError| cf.report(log::EMERG, &error.to_string());
@@ -54,22 +54,20 @@ impl<'c> Conf<'c> {
     }
 
     pub(super) fn as_ptr(&self) -> *mut ngx_conf_t {
-        self.0
+        self.0.as_ptr()
     }
 
-    fn raw(&self) -> &ngx_conf_t {
-        // SAFETY: valid during the callback, as `run` requires.
-        unsafe { &*self.0 }
+    pub(super) fn raw(&self) -> &ngx_conf_t {
+        self.0.get()
     }
 
     pub(super) fn pool(&self) -> Pool<'c> {
-        // SAFETY: the pool is destroyed with the configuration.
-        unsafe { Pool::new(ngx::core::Pool::from_ngx_pool(self.raw().pool)) }
+        Pool::of(self.0.memory())
     }
 
     /// Logs a line with the current file and line number.
     pub(super) fn report(&self, level: ngx_uint_t, text: &str) {
-        ngx::ngx_conf_log_error!(level, self.0, "gabion: {text}");
+        ngx::ngx_conf_log_error!(level, self.as_ptr(), "gabion: {text}");
     }
 
     pub(super) fn main_mut(&mut self) -> &mut MainConf {
@@ -93,14 +91,15 @@ impl<'c> Conf<'c> {
         Module::location_conf_mut(self.raw()).expect("nginx creates it on entering a block")
     }
 
-    pub(super) fn ready(&self) -> Option<&Ready> {
+    pub(super) fn ready(&self) -> Option<&'c Ready> {
         Root::main_conf(self.raw())?.ready.as_deref()
     }
 
     /// The words of the current directive, and its file and line.
     pub(super) fn directive(&self) -> Result<(Vec<String>, Place), ConfError> {
-        // SAFETY: `args` is an array of strings.
-        let args = unsafe { (*self.raw().args).as_slice::<ngx_str_t>() };
+        let args = self.0.args().ok_or_else(out_of_memory)?;
+        // SAFETY: it is an array of strings.
+        let args = unsafe { args.get().as_slice::<ngx_str_t>() };
         let word = |arg: &ngx_str_t| {
             let invalid = |_| ConfError::new(&text(&args[0]), text(arg), "it is not valid UTF-8");
             arg.to_str().map(str::to_owned).map_err(invalid)
@@ -113,8 +112,7 @@ impl<'c> Conf<'c> {
 
     /// The current file and line.
     pub(super) fn place(&self) -> Place {
-        // SAFETY: `conf_file` is null or the file being read.
-        match unsafe { self.raw().conf_file.as_ref() } {
+        match self.0.file().map(Handle::get) {
             Some(at) => Place::new(text(&at.file.name), u32::try_from(at.line).unwrap_or(0), 0),
             None => Place::new("command line", 0, 0),
         }
@@ -125,14 +123,12 @@ impl<'c> Conf<'c> {
         if path.is_empty() || path.starts_with('/') {
             return path.to_owned();
         }
-        // SAFETY: a parser always has a cycle.
-        text(unsafe { &(*self.raw().cycle).conf_prefix }) + path
+        text(&self.0.cycle().get().conf_prefix) + path
     }
 
     /// The main configuration file, as [`Conf::path`] takes it.
     pub(super) fn main_file(&self) -> String {
-        // SAFETY: a parser always has a cycle.
-        let cycle = unsafe { &*self.raw().cycle };
+        let cycle = self.0.cycle().get();
         let path = text(&cycle.conf_file);
         path.strip_prefix(&text(&cycle.conf_prefix))
             .unwrap_or(&path)
@@ -146,7 +142,7 @@ impl<'c> Conf<'c> {
 
     pub(super) fn set_content_handler(&mut self, handler: Handler) {
         if let Some(core) = NgxHttpCoreModule::location_conf_mut(self.raw()) {
-            core.handler = raw_handler(handler);
+            core.handler = raw(handler);
         }
     }
 
@@ -163,7 +159,7 @@ impl<'c> Conf<'c> {
         unsafe {
             for handler in added {
                 let slot = std::ptr::NonNull::new(ngx_array_push(array))?;
-                slot.cast().write(raw_handler(*handler));
+                slot.cast().write(raw(*handler));
             }
             Some(array.as_slice_mut())
         }
@@ -178,12 +174,10 @@ impl<'c> Conf<'c> {
             /// Each element starts with a variable's index.
             assignments: *const ngx_array_t,
         }
-        // SAFETY: a cycle lists its modules, which have names. auth_request is always linked
+        // SAFETY: modules have names. auth_request is always linked
         // statically, so it has merged this level already and the array is valid or null.
         let indices: Vec<usize> = unsafe {
-            let cycle = &*self.raw().cycle;
-            let modules = std::slice::from_raw_parts(cycle.modules, cycle.modules_n);
-            let mut modules = modules.iter().map(|module| &**module);
+            let mut modules = self.0.cycle().modules().iter();
             let module =
                 modules.find(|m| CStr::from_ptr(m.name) == c"ngx_http_auth_request_module")?;
             let conf: &AuthRequest = self.raw().http_location_conf_unchecked(module)?.as_ref();

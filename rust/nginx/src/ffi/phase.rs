@@ -13,11 +13,11 @@ use ngx::ffi::{
 };
 
 use super::ask::Asked;
-use super::code;
 use super::conf::Limits;
 use super::parser::Conf;
 use super::request::Request;
 use super::subject::Subject;
+use super::{code, outcome};
 use crate::evaluate::Stage;
 
 /// Runs `body`. A panic is reported, and the request goes on.
@@ -44,25 +44,17 @@ pub(super) fn guarded<'r, R: Subject<'r>>(
 
 extern "C" fn log_handler(r: Request<'_>) -> ngx_int_t {
     match r.is_main() {
-        true => charge_late(r),
+        true => outcome::on_end(r),
         false => code::OK,
     }
 }
 
-/// The response is known, or there will be none.
-pub(super) fn charge_late<'r>(r: impl Subject<'r>) -> ngx_int_t {
-    // spec: pol-16. A rejected request is never charged.
-    let Some(state) = r.pool().state().filter(|state| !state.is_rejected()) else {
-        return code::OK;
-    };
-    guarded(r, false, |asked| {
-        for stage in [Stage::Rules, Stage::RulesAfterAccess] {
-            if let (Some(latest), Some(evaluator)) = (state.latest(stage), asked.evaluator()) {
-                evaluator.charge_late(latest, &mut asked.ready.scratch.borrow_mut());
-            }
-        }
-        code::OK
-    })
+/// Notes that nothing has refused the request. An error page passes through here too.
+extern "C" fn content_marker(r: Request<'_>) -> ngx_int_t {
+    if let Some(state) = r.state().filter(|_| r.is_main() && r.get().err_status == 0) {
+        state.has_reached_content.set(true);
+    }
+    code::DECLINED
 }
 
 extern "C" fn preaccess_handler(r: Request<'_>) -> ngx_int_t {
@@ -111,13 +103,17 @@ fn apply<'r>(r: Request<'r>, limits: &'r Limits, [rules, limit_req]: [Stage; 2])
 
 /// Registers the phase handlers.
 pub(super) fn install(cf: &mut Conf<'_>) -> Option<()> {
-    let catalog = &cf.draft().plan.as_ref()?.catalog;
-    let charges_late = catalog.reserves() || catalog.sources.iter().any(|s| s.is_status);
+    let plan = cf.draft().plan.as_ref()?;
+    let reserves = plan.catalog.reserves();
+    let charges_late = reserves || plan.charges_status;
     if cf.draft().settings.serves_admin {
         cf.phase(PRECONTENT, &[super::admin::handler])?;
     }
     if charges_late {
         cf.phase(LOG, &[log_handler])?;
+    }
+    if reserves {
+        cf.phase(PRECONTENT, &[content_marker])?;
     }
     if cf.draft().defers_limits {
         // Added last, so it runs before `try_files` and `mirror`.

@@ -3,15 +3,19 @@
 use std::alloc::Layout;
 use std::ffi::c_void;
 use std::marker::PhantomData;
+use std::mem::MaybeUninit;
 use std::{iter, ptr, slice};
 
 use ngx::allocator::{Allocator, Box};
 use ngx::collections::Vec;
-use ngx::ffi::{ngx_pool_cleanup_t, ngx_str_t};
+use ngx::ffi::{ngx_pool_cleanup_t, ngx_pool_t, ngx_str_t};
 
+use super::caught;
+use super::flight::Flight;
+use super::handle::Handle;
 use crate::evaluate::State;
 
-pub(super) type Cleanup = unsafe extern "C" fn(*mut c_void);
+type Cleanup = unsafe extern "C" fn(*mut c_void);
 
 /// Identifies the pool cleanup that holds a [`State`].
 static STATE_MARKER: Cleanup = {
@@ -19,14 +23,30 @@ static STATE_MARKER: Cleanup = {
     marker
 };
 
+/// Identifies the pool cleanups that hold a [`Flight`].
+static DROP_FLIGHT: Cleanup = drop_kept::<Flight<'static>>;
+
+unsafe extern "C" fn drop_kept<T>(kept: *mut c_void) {
+    // SAFETY: nginx passes what `keep_as` has stored, once, before it frees the pool.
+    caught((), || unsafe { kept.cast::<T>().drop_in_place() });
+}
+
 /// A pool whose allocations live for `'p`. Methods return `None` when nginx is out of memory.
 pub(super) struct Pool<'p>(ngx::core::Pool, PhantomData<std::cell::Cell<&'p ()>>);
 
 impl<'p> Pool<'p> {
-    /// # Safety
-    /// The pool is not destroyed during `'p`.
-    pub(super) unsafe fn new(pool: ngx::core::Pool) -> Self {
-        Pool(pool, PhantomData)
+    #[inline(always)]
+    pub(super) fn of(pool: Handle<'p, ngx_pool_t>) -> Self {
+        // SAFETY: a handle is valid.
+        Pool(
+            unsafe { ngx::core::Pool::from_ngx_pool(pool.as_ptr()) },
+            PhantomData,
+        )
+    }
+
+    /// Moves a value into the pool of a cycle, which drops it. Null if there is no memory.
+    pub(super) fn allocate<T>(self, value: T) -> *mut T {
+        self.0.allocate(value)
     }
 
     /// Moves a value without a destructor into the pool.
@@ -59,56 +79,70 @@ impl<'p> Pool<'p> {
         Some(all.leak())
     }
 
-    /// The data of the cleanups with this handler, newest first.
+    /// The data of the cleanups with this handler, newest first. `T` is the type that goes with it.
     #[inline(always)]
-    pub(super) fn cleanups(self, handler: Cleanup) -> impl Iterator<Item = *mut c_void> + 'p {
-        // SAFETY: the cleanups form a valid list.
-        let all =
-            unsafe { iter::successors(self.0.as_ref().cleanup.as_ref(), |e| e.next.as_ref()) };
-        let own =
-            all.filter(move |entry| entry.handler.is_some_and(|h| ptr::fn_addr_eq(h, handler)));
-        own.map(|entry| entry.data)
+    fn cleanups<T: 'p>(self, handler: Cleanup) -> impl Iterator<Item = &'p T> {
+        // SAFETY: the cleanups form a valid list, and only this file uses the handlers.
+        unsafe {
+            let all = iter::successors(self.0.as_ref().cleanup.as_ref(), |e| e.next.as_ref());
+            let own =
+                all.filter(move |entry| entry.handler.is_some_and(|h| ptr::fn_addr_eq(h, handler)));
+            own.map(|entry| &*entry.data.cast())
+        }
     }
 
-    /// As `ngx_pool_cleanup_add`, with one allocation for the entry and its data.
+    /// As `ngx_pool_cleanup_add`, with one allocation for the entry and its data. `make` runs only
+    /// if there is memory.
     #[inline(always)]
-    pub(super) fn add_cleanup<T>(self, handler: Cleanup, data: T) -> Option<&'p mut T> {
+    fn keep_as<T: 'p>(self, handler: Cleanup, make: impl FnOnce() -> Option<T>) -> Option<&'p T> {
         #[repr(C)]
-        struct Entry<T>(ngx_pool_cleanup_t, T);
-        let mut pool = self.0.clone();
+        struct Entry<T>(ngx_pool_cleanup_t, MaybeUninit<T>);
         let entry = ngx_pool_cleanup_t {
             handler: Some(handler),
             data: ptr::null_mut(),
-            next: pool.as_ref().cleanup,
+            next: ptr::null_mut(),
         };
-        let Entry(entry, data) = self.store(Entry(entry, data))?;
+        let mut pool = self.0.clone();
+        let Entry(entry, data) = self.store(Entry(entry, MaybeUninit::uninit()))?;
+        let data = data.write(make()?);
         entry.data = ptr::from_mut(data).cast();
-        pool.as_mut().cleanup = entry;
+        entry.next = std::mem::replace(&mut pool.as_mut().cleanup, entry);
         Some(data)
+    }
+
+    /// Keeps what `make` returns, and drops it with the pool.
+    #[inline(always)]
+    pub(super) fn keep_with<T: 'p>(self, make: impl FnOnce() -> Option<T>) -> Option<&'p T> {
+        self.keep_as(drop_kept::<T>, make)
+    }
+
+    /// The same for a value that [`Pool::flights`] finds again.
+    pub(super) fn keep_flight(self, flight: Flight<'p>) -> Option<&'p Flight<'p>> {
+        self.keep_as(DROP_FLIGHT, || Some(flight))
+    }
+
+    pub(super) fn flights(self) -> impl Iterator<Item = &'p Flight<'p>> {
+        self.cleanups(DROP_FLIGHT)
     }
 
     /// The module's state, which subrequests share. It hangs off a cleanup because internal
     /// redirects clear module contexts.
     #[inline(always)]
     pub(super) fn state(self) -> Option<&'p State<'p>> {
-        // SAFETY: only `state_with` uses the marker, and its data starts with a state.
-        unsafe {
-            self.cleanups(STATE_MARKER)
-                .next()?
-                .cast::<State<'p>>()
-                .as_ref()
-        }
+        self.cleanups(STATE_MARKER).next()
     }
 
     /// Moves `value` into the pool, and creates the state if needed.
     #[inline(always)]
-    pub(super) fn state_with<T>(self, value: T) -> Option<(&'p State<'p>, &'p T)> {
+    pub(super) fn state_with<T: 'p>(self, value: T) -> Option<(&'p State<'p>, &'p T)> {
+        /// It starts with the state, which is all that [`Pool::state`] reads.
         #[repr(C)]
         struct Both<'p, T>(State<'p>, T);
         if let Some(state) = Pool(self.0.clone(), PhantomData).state() {
             return Some((state, self.store(value)?));
         }
-        let Both(state, value) = self.add_cleanup(STATE_MARKER, Both(State::default(), value))?;
+        let Both(state, value) =
+            self.keep_as(STATE_MARKER, || Some(Both(State::default(), value)))?;
         Some((state, value))
     }
 

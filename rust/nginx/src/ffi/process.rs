@@ -3,31 +3,40 @@
 use std::ptr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use ngx::core::{CoreModuleMainConf as _, NgxCoreModule};
-use ngx::ffi::{
-    ngx_cycle_t, ngx_exiting, ngx_int_t, ngx_process, ngx_quit, ngx_terminate, NGX_PROCESS_SINGLE,
-    NGX_PROCESS_WORKER,
-};
+use ngx::ffi::ngx_int_t;
 
 use super::conf::Ready;
-use super::{ask, caught, code, log, planted, shm, slots};
-use crate::gossip::{Leader, Part, Say, Stop};
+use super::cycle::{Cycle, Process};
+use super::{ask, caught, code, log, planted, upkeep};
+use crate::drain::Drain;
+use crate::gossip::{Duty, Leader, Part, Say, Stop};
+use crate::presence::{self, Role};
+use crate::relay;
+use crate::settings::Settings;
+
+/// How often a leader that has finished its requests looks whether the other workers have.
+const LINGER: Duration = Duration::from_millis(10);
 
 /// The gossip thread of this process.
-static RUNNING: Mutex<Option<(Arc<Stop>, JoinHandle<()>)>> = Mutex::new(None);
+struct Running {
+    stop: Arc<Stop>,
+    drain: Arc<Drain>,
+    thread: JoinHandle<()>,
+}
 
-/// A new configuration is in force in this process.
-pub(super) unsafe extern "C" fn init_module(cycle: *mut ngx_cycle_t) -> ngx_int_t {
+static RUNNING: Mutex<Option<Running>> = Mutex::new(None);
+
+/// A new configuration is in force in this process. The one before is dropped, and its memory
+/// unmapped, only after this.
+pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
     caught(code::OK, || {
-        // SAFETY: nginx hands a valid cycle; its log outlives it in every process. The cycle before
-        // is dropped, and its memory unmapped, only after this.
-        let (old, ready) = unsafe {
-            log::use_log((*cycle).log);
-            (shm::ready_in((*cycle).old_cycle), shm::ready_in(cycle))
-        };
-        // SAFETY: as above.
-        if let Some((ready, core)) = ready.zip(NgxCoreModule::main_conf(unsafe { &*cycle })) {
+        log::use_log(cycle);
+        let old = cycle.previous().and_then(Cycle::ready);
+        let ready = cycle.ready();
+        if let Some((ready, core)) = ready.zip(NgxCoreModule::main_conf(cycle.get())) {
             let path = String::from_utf8_lossy(core.oldpid.as_bytes());
             // nginx counts the terminating zero of this name.
             let path = path.trim_end_matches('\0').into();
@@ -46,37 +55,50 @@ pub(super) unsafe extern "C" fn init_module(cycle: *mut ngx_cycle_t) -> ngx_int_
                 "handoff_unavailable",
             );
         }
+        if let Err(error) = presence::open().and_then(|()| relay::open()) {
+            let text = format!("workers that drain may lose the costs of their requests: {error}");
+            log::say(log::ERROR, &text, "drain_unavailable");
+        }
         // A single process has no worker that ends with the old configuration, whose memory is
         // about to be unmapped: its thread must not outlive it.
-        if stop() {
+        if stop(|_| {}) {
             ready.inspect(|ready| start(ready));
         }
         code::OK
     })
 }
 
-pub(super) unsafe extern "C" fn init_process(cycle: *mut ngx_cycle_t) -> ngx_int_t {
+pub(super) extern "C" fn init_process(cycle: Cycle<'_>) -> ngx_int_t {
     caught(code::OK, || {
-        // SAFETY: nginx hands a valid cycle and has set what this process is.
-        let (process, ready) = unsafe {
-            log::use_log((*cycle).log);
-            (ngx_process, shm::ready_in(cycle))
-        };
+        log::use_log(cycle);
         // Not in the cache's helpers, which have number 0 as well.
-        if let Ok(NGX_PROCESS_WORKER | NGX_PROCESS_SINGLE) = u32::try_from(process) {
-            ready.inspect(|ready| slots::release_own(ready));
-            ready.inspect(|ready| slots::watch(ready));
-            ready.inspect(|ready| start(ready));
+        if Process::now().is_worker {
+            Role::Running.take();
+            Role::Serving.take();
+            if let Some(ready) = cycle.ready() {
+                upkeep::release_own(ready);
+                upkeep::start(cycle, ready);
+                start(ready);
+            }
         }
         code::OK
     })
 }
 
-pub(super) unsafe extern "C" fn exit_process(cycle: *mut ngx_cycle_t) {
+pub(super) extern "C" fn exit_process(cycle: Cycle<'_>) {
     caught((), || {
-        // SAFETY: nginx hands a valid cycle.
-        unsafe { shm::ready_in(cycle) }.inspect(|ready| slots::release_own(ready));
-        stop();
+        let ready = cycle.ready().filter(|_| Process::now().is_worker);
+        ready.inspect(|ready| upkeep::release_own(ready));
+        Role::Serving.give_up();
+        let collect = || ready.into_iter().for_each(upkeep::collect);
+        collect();
+        stop(|drain| {
+            while !Process::now().is_terminating && drain.is_needed() {
+                std::thread::sleep(LINGER);
+                collect();
+            }
+            collect();
+        });
         if let late @ 1.. = ask::counted_late() {
             let text = format!(
                 "{late} requests were counted in memory that a reload had replaced; their hits may \
@@ -125,6 +147,8 @@ fn start(ready: &Ready) {
         .settings
         .state_file()
         .map(|_| crate::state::status(&parts[0].zone));
+    let drain = Arc::new(Drain::new(Arc::clone(&parts[0].zone)));
+    let draining = Arc::clone(&drain);
     let random = gabion::driver::random_node_id();
     let leader = Leader {
         parts,
@@ -144,13 +168,18 @@ fn start(ready: &Ready) {
                     Say::Notice(text) => log::say_from_thread(log::NOTICE, text, event),
                     Say::Failure(text) => log::say_from_thread(log::ERROR, text, event),
                 };
-                leader.run_with_events(&site.settings, &told, &leaving, &say, &mut site.executor());
+                let duty = || duty(&draining, &site.settings);
+                leader.run_with_events(&site.settings, &told, &duty, &say, &mut site.executor());
             })
     });
     match thread {
         Ok(thread) => {
             let mut running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
-            *running = Some((stop, thread));
+            *running = Some(Running {
+                stop,
+                drain,
+                thread,
+            });
             // Connections wait in the listen queue meanwhile.
             state.inspect(gabion::driver::StateStatus::wait_until_loaded);
         }
@@ -164,28 +193,31 @@ fn start(ready: &Ready) {
     }
 }
 
-/// Whether the worker takes no new requests any more. Called by the gossip thread.
-fn leaving() -> bool {
+/// Called by the gossip thread.
+fn duty(drain: &Drain, settings: &Settings) -> Duty {
     planted("gossip");
-    // SAFETY: flags that nginx's main thread sets once; a stale look only delays the hand-over.
-    unsafe {
-        ptr::read_volatile(ptr::addr_of!(ngx_exiting)) != 0
-            || ptr::read_volatile(ptr::addr_of!(ngx_quit)) != 0
-            || ptr::read_volatile(ptr::addr_of!(ngx_terminate)) != 0
+    let process = Process::now();
+    if process.is_terminating || process.is_leaving && drain.has_successor() {
+        Duty::Resign
+    } else if process.is_leaving && settings.bind.is_some() && settings.is_upgrading() {
+        Duty::Drain
+    } else {
+        Duty::Serve
     }
 }
 
-/// Ends the thread and waits for it; returns whether there was one.
-fn stop() -> bool {
+/// Runs `linger`, then ends the thread and waits for it. Returns whether there was one.
+fn stop(linger: impl FnOnce(&Drain)) -> bool {
     let running = RUNNING
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
         .take();
-    let Some((stop, thread)) = running else {
+    let Some(running) = running else {
         return false;
     };
-    stop.ask();
-    let _ = thread.join(); // a panic ended it: there is nothing more to end
+    linger(&running.drain);
+    running.stop.ask();
+    let _ = running.thread.join(); // a panic ended it: there is nothing more to end
     true
 }
 

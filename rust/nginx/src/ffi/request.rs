@@ -1,41 +1,29 @@
 //! A safe handle to an HTTP request.
 
-use std::cell::Cell;
-use std::ffi::c_void;
-use std::marker::PhantomData;
 use std::{mem, ptr};
 
 use ngx::ffi::{
-    ngx_handle_read_event, ngx_http_block_reading, ngx_http_complex_value_t,
-    ngx_http_core_run_phases, ngx_http_post_request, ngx_http_request_t,
-    ngx_http_run_posted_requests, ngx_http_send_response, ngx_int_t, ngx_worker,
+    ngx_connection_t, ngx_http_complex_value_t, ngx_http_core_run_phases, ngx_http_post_request,
+    ngx_http_posted_request_t, ngx_http_request_t, ngx_http_run_posted_requests,
+    ngx_http_send_response, ngx_int_t, ngx_worker,
 };
 use ngx::http::{HttpModuleLocationConf, HttpModuleMainConf, NgxHttpCoreModule};
 
 use super::code;
 use super::conf::{LocConf, Ready};
-use super::log::Log;
+use super::handle::{Handle, Hook, Owned, Zeroed as _};
+use super::headers::find;
 use super::pool::{ngx_str, Pool};
-use super::subject::{Spare, Subject, Wake};
+use super::subject::Subject;
 use super::tables::Module;
 use super::text::Text;
 use crate::evaluate::State;
 
-/// A request during one callback. It has the ABI of `ngx_http_request_t *`, so handlers take it
-/// directly. `'r` is invariant: what lives for `'r` outlives the request.
-#[derive(Clone, Copy)]
-#[repr(transparent)]
-pub(super) struct Request<'r>(*mut ngx_http_request_t, PhantomData<Cell<&'r ()>>);
+/// A request during one callback. What lives for `'r` outlives it.
+pub(super) type Request<'r> = Handle<'r, ngx_http_request_t>;
 
 /// A phase handler, content handler, filter or event handler.
-pub(super) type Handler<T = ngx_int_t> = extern "C" fn(Request<'_>) -> T;
-type RawHandler<T> = unsafe extern "C" fn(*mut ngx_http_request_t) -> T;
-
-/// A handler with the type that nginx declares.
-pub(super) fn raw_handler<T>(handler: Handler<T>) -> Option<RawHandler<T>> {
-    // SAFETY: a `Request` is ABI-compatible with the pointer, and nginx passes valid requests.
-    Some(unsafe { mem::transmute::<Handler<T>, RawHandler<T>>(handler) })
-}
+pub(super) type Handler<T = ngx_int_t> = Hook<ngx_http_request_t, T>;
 
 /// The ordinal of this worker process.
 pub(super) fn worker() -> usize {
@@ -55,7 +43,7 @@ pub(super) fn monotonic_ns() -> u64 {
 }
 
 /// Identifies a parked request, as its write handler.
-static STAY_PARKED: RawHandler<()> = {
+static STAY_PARKED: unsafe extern "C" fn(*mut ngx_http_request_t) = {
     extern "C" fn stay_parked(_: *mut ngx_http_request_t) {}
     stay_parked
 };
@@ -63,23 +51,20 @@ static STAY_PARKED: RawHandler<()> = {
 impl<'r> Subject<'r> for Request<'r> {
     const LIMITING: &'static str = "limiting requests";
 
-    fn address(self) -> *mut c_void {
-        self.0.cast()
+    type Suspended = Handle<'r, ngx_http_posted_request_t>;
+
+    fn address(self) -> usize {
+        self.as_ptr().addr()
     }
 
+    #[inline(always)]
+    fn client(self) -> Handle<'r, ngx_connection_t> {
+        self.connection()
+    }
+
+    #[inline(always)]
     fn pool(self) -> Pool<'r> {
-        // SAFETY: the pool is destroyed with the main request.
-        unsafe { Pool::new(self.inner().pool()) }
-    }
-
-    fn log(self) -> Log<'r> {
-        // SAFETY: a connection's log outlives its requests.
-        unsafe { Log::new(self.inner().log()) }
-    }
-
-    fn peer(self) -> &'r [u8] {
-        // SAFETY: a connection and its address outlive its requests.
-        unsafe { (*self.inner().connection()).addr_text.as_bytes() }
+        Pool::of(self.memory())
     }
 
     fn ready(self) -> Option<&'r Ready> {
@@ -95,52 +80,67 @@ impl<'r> Subject<'r> for Request<'r> {
         text.in_request(self)
     }
 
-    fn suspend(self, _: &mut Spare) -> Option<Wake> {
-        self.watch_client()?;
-        // SAFETY: the request is valid.
-        unsafe { (*self.0).write_event_handler = Some(STAY_PARKED) };
-        Some(wake)
+    /// The connection is not watched meanwhile. The wait is short, and nginx serves some requests
+    /// whose client has closed its side.
+    fn suspend(self) -> Option<Self::Suspended> {
+        let posted = self.pool().store(Owned::new())?;
+        self.edit(|r| r.write_event_handler = Some(STAY_PARKED));
+        Some(Owned::handle(posted))
+    }
+
+    fn wake(self, posted: Self::Suspended) {
+        // A request that nginx is terminating has another handler.
+        if self.is_parked() {
+            self.edit(|r| r.write_event_handler = Some(ngx_http_core_run_phases));
+            // SAFETY: the request is not used after the last call, which may free it.
+            unsafe {
+                ngx_http_post_request(self.as_ptr(), posted.as_ptr());
+                ngx_http_run_posted_requests(self.connection().as_ptr());
+            }
+        }
     }
 
     fn is_parked(self) -> bool {
-        let handler = self.inner().as_ref().write_event_handler;
+        let handler = self.get().write_event_handler;
         handler.is_some_and(|handler| ptr::fn_addr_eq(handler, STAY_PARKED))
     }
-}
 
-unsafe fn wake(r: *mut c_void, spare: *mut Spare) {
-    // SAFETY: the request is valid, and is not used after the last call, which may free it.
-    unsafe {
-        let r = r.cast::<ngx_http_request_t>();
-        let connection = (*r).connection;
-        // A request that nginx is terminating has another handler.
-        if Request::new(r).is_parked() {
-            // A failure only means that a client which leaves is noticed later.
-            ngx_handle_read_event((*connection).read, 0);
-            (*r).read_event_handler = Some(ngx_http_block_reading);
-            (*r).write_event_handler = Some(ngx_http_core_run_phases);
-            ngx_http_post_request(r, &raw mut (*spare).posted);
-            ngx_http_run_posted_requests(connection);
-        }
+    /// Content without an upstream, such as Lua's, may have used what the estimate stands for.
+    fn has_failed_early(self) -> bool {
+        let has_content = self
+            .state()
+            .is_some_and(|state| state.has_reached_content.get());
+        self.status() >= 400 && (self.has_upstream() || !has_content)
     }
 }
 
 impl<'r> Request<'r> {
-    /// # Safety
-    /// `r` is the request of the current callback, and the result goes to code that is generic
-    /// over `'r`.
-    pub(super) unsafe fn new(r: *mut ngx_http_request_t) -> Self {
-        Request(r, PhantomData)
-    }
-
-    pub(super) fn as_ptr(self) -> *mut ngx_http_request_t {
-        self.0
-    }
-
     fn inner(self) -> &'r ngx::http::Request {
         // SAFETY: ngx's type is a transparent wrapper. Callers read a field and drop the reference
         // before nginx runs again.
-        unsafe { &*self.0.cast() }
+        unsafe { &*self.as_ptr().cast() }
+    }
+
+    /// `$status`.
+    pub(super) fn status(self) -> u16 {
+        let status = match self.get().err_status {
+            0 => self.get().headers_out.status,
+            error => error,
+        };
+        status.try_into().unwrap_or(u16::MAX)
+    }
+
+    /// The first response header called `name`.
+    pub(super) fn response_header(self, name: &str) -> Option<&'r [u8]> {
+        match name {
+            "content-type" => Some(self.get().headers_out.content_type.as_bytes()),
+            _ => find(&self.get().headers_out.headers, name),
+        }
+    }
+
+    /// The first trailer called `name`.
+    pub(super) fn response_trailer(self, name: &str) -> Option<&'r [u8]> {
+        find(&self.get().headers_out.trailers, name)
     }
 
     pub(super) fn is_main(self) -> bool {
@@ -149,12 +149,6 @@ impl<'r> Request<'r> {
 
     pub(super) fn has_upstream(self) -> bool {
         self.inner().upstream().is_some()
-    }
-
-    /// The client's address as text, after realip.
-    pub(super) fn client(self) -> &'r [u8] {
-        // SAFETY: a connection outlives its requests, and the text is in its pool.
-        unsafe { (*self.inner().connection()).addr_text.as_bytes() }
     }
 
     pub(super) fn method(self) -> &'r [u8] {
@@ -199,14 +193,14 @@ impl<'r> Request<'r> {
         else {
             return code::ERROR;
         };
+        // The body is discarded, so the client gets no 100 Continue.
+        self.edit(|r| r.headers_in.expect = ptr::null_mut());
+        let mut body = ngx_http_complex_value_t {
+            value,
+            ..ngx_http_complex_value_t::zeroed()
+        };
         // SAFETY: both strings are in the pool. A zeroed complex value evaluates to its text.
         unsafe {
-            // The body is discarded, so the client gets no 100 Continue.
-            (*self.0).headers_in.expect = ptr::null_mut();
-            let mut body = ngx_http_complex_value_t {
-                value,
-                ..mem::zeroed()
-            };
             ngx_http_send_response(self.as_ptr(), status.into(), &mut content_type, &mut body)
         }
     }

@@ -49,6 +49,7 @@ pub(super) fn finish(
     shortcuts: &Shortcuts,
 ) -> Result<(), ConfError> {
     let (catalog, mut phases) = (&plan.catalog, select(loc, (draft, plan))?);
+    let has_flights = catalog.table.any_exact() || catalog.table.any_holds() || plan.charges_status;
     for limits in &mut phases {
         let is_exact = |rule: &u16| catalog.table.exact_name(*rule).is_some();
         let domain = limits.domain.iter();
@@ -58,8 +59,9 @@ pub(super) fn finish(
         let (table, costs) = (&catalog.table, &draft.settings.costs);
         limits.has_costs =
             !costs.is_empty() && all.clone().any(|rule| costs.contains_key(name(rule)));
-        limits.may_park = (table.any_exact() || table.any_holds())
-            && all.any(|rule| is_exact(rule) || table.holds(*rule));
+        let is_late = |rule: &u16| catalog.rules[usize::from(*rule)].rule.charge.is_some();
+        limits.has_flight =
+            has_flights && all.any(|rule| is_exact(rule) || is_late(rule) || table.holds(*rule));
         limits.has_exact_buckets =
             !loc.limit_req.is_dry_run() && limits.buckets.iter().any(|b| is_exact(&b.rule));
         limits.has_exact_caps = limits.caps.iter().any(|cap| is_exact(&cap.rule));

@@ -12,17 +12,17 @@ use gabion::exact::Waited;
 use gabion::rule::{CounterIdentity, KeyHasher};
 use gabion::table::denied::DeniedKeys;
 use gabion::table::{carry, RawMem, SubSpec, Table};
-use ngx::core::CoreModuleMainConf as _;
 use ngx::ffi::{
-    ngx_cycle, ngx_cycle_t, ngx_inherited, ngx_int_t, ngx_pagesize, ngx_shared_memory_add,
-    ngx_shm_zone_t, ngx_slab_alloc, ngx_slab_pool_t,
+    ngx_int_t, ngx_pagesize, ngx_shared_memory_add, ngx_shm_zone_t, ngx_slab_alloc, ngx_slab_pool_t,
 };
 
 use super::conf::{Ready, SharedZone};
+use super::cycle::{Cycle, Process};
+use super::handle::Handle;
 use super::log::{self, Log};
 use super::parser::{out_of_memory, Conf};
 use super::pool::ngx_str;
-use super::tables::{ngx_http_gabion_module, Root};
+use super::tables::ngx_http_gabion_module;
 use super::{caught, code};
 use crate::catalog::ZonePlan;
 use crate::error::ConfError;
@@ -55,12 +55,6 @@ const WAITS_ZONE: &str = "gabion-waits-1";
 const DENIED_ZONE: &str = "gabion-denied-1";
 /// For the slab pool's own pages, which can have 64 KiB each.
 const SLAB_BYTES: u64 = 512 << 10;
-
-/// The configuration that is in force while `cf` reads the next one.
-pub(super) fn active<'c>(_: &'c Conf<'_>) -> Option<&'c Ready> {
-    // SAFETY: the active cycle stays while another is built.
-    unsafe { ready_in(ngx_cycle) }
-}
 
 /// An index of the previous configuration, so that a reload takes time linear in the rules.
 pub(super) struct Inherited {
@@ -202,19 +196,13 @@ impl Region {
 
 unsafe extern "C" fn init(zone: *mut ngx_shm_zone_t, old: *mut c_void) -> ngx_int_t {
     // SAFETY: nginx passes a mapped zone with the data that `add_zones` stored. A configuration
-    // stops using its zones before they are unmapped. The active cycle stays while one is built.
-    let (&Place { ready, content }, region, log, previous, is_upgrade) = unsafe {
+    // stops using its zones before they are unmapped.
+    let (&Place { ready, content }, region, log) = unsafe {
         let zone = &*zone;
-        let (place, log) = (&*zone.data.cast::<Place<'_>>(), Log::new(zone.shm.log));
-        // Listening sockets are inherited in a binary upgrade.
-        (
-            place,
-            Region::of(zone),
-            log,
-            ready_in(ngx_cycle),
-            ngx_inherited != 0,
-        )
+        let place = &*zone.data.cast::<Place<'_>>();
+        (place, Region::of(zone), Log::of(Handle::new(zone.shm.log)))
     };
+    let previous = Cycle::active().and_then(Cycle::ready);
     caught(code::ERROR, || {
         let Content::Counters(index) = content else {
             let opened = open_own(content, &region, ready);
@@ -248,7 +236,7 @@ unsafe extern "C" fn init(zone: *mut ngx_shm_zone_t, old: *mut c_void) -> ngx_in
             .hasher
             .get_or_init(|| KeyHasher::new(zone.kept().secret));
         if is_first && previous.is_none() && ready.settings.state_file().is_some() {
-            crate::state::status(&zone).expect_load(is_upgrade);
+            crate::state::status(&zone).expect_load(Process::now().is_upgrade);
         }
         // Set once: nginx calls once for each configuration.
         let _ = ready.zones[index].set(zone);
@@ -404,27 +392,5 @@ fn fresh(ready: &Ready) -> Kept {
         offset_ns: ClusterClock::from_wall_clock().offset_ns(),
         secret: stored.unwrap_or((u128::from(a) << 64 | u128::from(b)).to_be_bytes()),
         session: 0,
-    }
-}
-
-/// Our part of a cycle's configuration; `None` when it has none.
-///
-/// # Safety
-/// `cycle` is null or valid.
-pub(super) unsafe fn ready_in<'a>(cycle: *const ngx_cycle_t) -> Option<&'a Ready> {
-    // SAFETY: the caller's promise. The first cycle of a process has no modules and no contexts. A
-    // cycle that does not list us was read before we were loaded, and has no place for us.
-    unsafe {
-        let cycle = cycle.as_ref()?;
-        if cycle.modules.is_null() || cycle.conf_ctx.is_null() {
-            return None;
-        }
-        let ours = ptr::addr_of_mut!(ngx_http_gabion_module);
-        let modules = std::slice::from_raw_parts(cycle.modules, cycle.modules_n);
-        modules
-            .contains(&ours)
-            .then(|| Root::main_conf(cycle))??
-            .ready
-            .as_deref()
     }
 }

@@ -3,16 +3,15 @@
 //! nginx may lack the stream module, or load it later. Its functions are therefore looked up when
 //! they are needed, so that this library links to none of them.
 
-use std::cell::Cell;
 use std::ffi::{c_void, CStr};
 use std::marker::PhantomData;
 use std::{mem, ptr};
 
 use ngx::ffi::{
-    ngx_array_push, ngx_command_t, ngx_conf_t, ngx_connection_t, ngx_event_t, ngx_int_t,
-    ngx_module_t, ngx_str_t, ngx_stream_compile_complex_value_t, ngx_stream_complex_value_t,
-    ngx_stream_conf_ctx_t, ngx_stream_core_main_conf_t, ngx_stream_module_t,
-    ngx_stream_phases_NGX_STREAM_LOG_PHASE as LOG,
+    ngx_array_push, ngx_command_t, ngx_conf_t, ngx_connection_t, ngx_event_handler_pt, ngx_event_t,
+    ngx_int_t, ngx_module_t, ngx_str_t, ngx_stream_compile_complex_value_t,
+    ngx_stream_complex_value_t, ngx_stream_conf_ctx_t, ngx_stream_core_main_conf_t,
+    ngx_stream_module_t, ngx_stream_phases_NGX_STREAM_LOG_PHASE as LOG,
     ngx_stream_phases_NGX_STREAM_PREACCESS_PHASE as PREACCESS, ngx_stream_session_t,
     ngx_stream_variable_t, ngx_stream_variable_value_t, ngx_uint_t, NGX_CONF_1MORE, NGX_CONF_ANY,
     NGX_STREAM_MAIN_CONF, NGX_STREAM_MODULE, NGX_STREAM_SERVICE_UNAVAILABLE, NGX_STREAM_SRV_CONF,
@@ -21,14 +20,14 @@ use ngx::ffi::{
 use ngx::http::HttpModule as _;
 
 use super::conf::{LocConf, MainConf, Ready};
-use super::log::Log;
-use super::parser::{out_of_memory, Conf};
-use super::phase::{charge_late, guarded};
+use super::handle::{raw, ConfHook, Handle, Hook, Hook3};
+use super::parser::{out_of_memory, Conf, Parser};
+use super::phase::guarded;
 use super::pool::{ngx_str, Pool};
-use super::subject::{Spare, Subject, Wake};
+use super::subject::Subject;
 use super::tables::{self, commands, count, names, Groups, CODES};
 use super::text::{Form, Text};
-use super::{code, vars};
+use super::{code, cycle, outcome, vars};
 use crate::answer::Status;
 use crate::evaluate::Stage;
 use crate::settings;
@@ -62,12 +61,12 @@ static NAMES: [[u8; 48]; count(GROUPS)] = names(GROUPS);
 static mut COMMANDS: [ngx_command_t; count(GROUPS)] = commands(GROUPS, &NAMES);
 
 static CONTEXT: ngx_stream_module_t = ngx_stream_module_t {
-    preconfiguration: Some(preconfiguration),
-    postconfiguration: Some(postconfiguration),
-    create_main_conf: Some(tables::share_main_conf),
-    init_main_conf: Some(tables::end_block),
+    preconfiguration: raw::<Hook<_, _>>(preconfiguration),
+    postconfiguration: raw::<Hook<_, _>>(postconfiguration),
+    create_main_conf: raw::<Hook<_, _>>(tables::share_main_conf),
+    init_main_conf: raw::<ConfHook<_, _>>(tables::end_block),
     create_srv_conf: Some(tables::Module::create_loc_conf),
-    merge_srv_conf: Some(tables::merge),
+    merge_srv_conf: raw(tables::MERGE),
 };
 
 pub(super) static mut MODULE: ngx_module_t = ngx_module_t {
@@ -87,24 +86,27 @@ type Evaluate = unsafe extern "C" fn(
 ) -> ngx_int_t;
 type RunPhases = unsafe extern "C" fn(*mut ngx_stream_session_t);
 
-/// A function of the stream module, or the address of one of its variables.
-///
-/// # Safety
-/// `T` is the matching pointer type.
-unsafe fn symbol<T>(name: &CStr) -> Option<T> {
-    // SAFETY: the caller's promise.
-    unsafe {
-        let address = libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr());
-        (!address.is_null()).then(|| mem::transmute_copy(&address))
+/// The name of a function or variable of the stream module, whose address has type `T`.
+struct Symbol<T>(&'static CStr, PhantomData<T>);
+
+const ADD_VARIABLE: Symbol<AddVariable> = Symbol(c"ngx_stream_add_variable", PhantomData);
+const COMPILE: Symbol<Compile> = Symbol(c"ngx_stream_compile_complex_value", PhantomData);
+const EVALUATE: Symbol<Evaluate> = Symbol(c"ngx_stream_complex_value", PhantomData);
+const RUN_PHASES: Symbol<RunPhases> = Symbol(c"ngx_stream_core_run_phases", PhantomData);
+const CORE: Symbol<&ngx_module_t> = Symbol(c"ngx_stream_core_module", PhantomData);
+
+impl<T> Symbol<T> {
+    fn find(&self) -> Option<T> {
+        let address = cycle::symbol(self.0);
+        // SAFETY: the constants above have the types of nginx's declarations.
+        (!address.is_null()).then(|| unsafe { mem::transmute_copy(&address) })
     }
 }
 
-/// This module's entry in an array of main or server configurations.
-///
-/// # Safety
-/// `all` is such an array, whose entry has type `T`.
-unsafe fn own<'c, T>(all: *mut *mut c_void) -> &'c mut T {
-    // SAFETY: the caller's promise. nginx sets the index before it creates the arrays.
+/// This module's entry in nginx's array of main configurations, which is a [`MainConf`], or of
+/// server configurations, which is a [`LocConf`].
+fn own<'c, T>(all: *mut *mut c_void) -> &'c mut T {
+    // SAFETY: `CONTEXT` creates the entries with these types, after nginx has set the index.
     unsafe { &mut *(*all.add(MODULE.ctx_index)).cast() }
 }
 
@@ -116,29 +118,25 @@ impl Conf<'_> {
     fn stream(&self) -> &ngx_stream_conf_ctx_t {
         assert!(self.is_stream());
         // SAFETY: that is the type of the context inside `stream`.
-        unsafe { &*(*self.as_ptr()).ctx.cast() }
+        unsafe { &*self.raw().ctx.cast() }
     }
 
     pub(super) fn server_mut(&mut self) -> &mut LocConf {
-        // SAFETY: `CONTEXT` creates server configurations with this type.
-        unsafe { own(self.stream().srv_conf) }
+        own(self.stream().srv_conf)
     }
 
     pub(super) fn compile_script(&self, template: &str) -> Option<Script> {
         let mut source = ngx_str(self.pool().copy(template.as_bytes())?);
         // SAFETY: the source lives in the configuration's pool. Both structures start zeroed.
         unsafe {
-            let mut script = Script(
-                Box::new(mem::zeroed()),
-                symbol(c"ngx_stream_complex_value")?,
-            );
+            let mut script = Script(Box::new(mem::zeroed()), EVALUATE.find()?);
             let mut job = ngx_stream_compile_complex_value_t {
                 cf: self.as_ptr(),
                 value: &mut source,
                 complex_value: &mut *script.0,
                 ..mem::zeroed()
             };
-            let compile: Compile = symbol(c"ngx_stream_compile_complex_value")?;
+            let compile = COMPILE.find()?;
             (compile(&mut job) == code::OK).then_some(script)
         }
     }
@@ -151,7 +149,7 @@ impl Conf<'_> {
         // SAFETY: the core module's configuration has this type, and its phases hold handlers,
         // which a `Session` is ABI-compatible with.
         unsafe {
-            let core: &ngx_module_t = symbol(c"ngx_stream_core_module")?;
+            let core = CORE.find()?;
             let core = (*self.stream().main_conf.add(core.ctx_index))
                 .cast::<ngx_stream_core_main_conf_t>();
             let slot = ngx_array_push(&raw mut (*core).phases[phase as usize].handlers);
@@ -161,12 +159,11 @@ impl Conf<'_> {
     }
 }
 
-unsafe extern "C" fn preconfiguration(cf: *mut ngx_conf_t) -> ngx_int_t {
-    // SAFETY: `cf` comes from nginx.
-    unsafe { tables::begin_block(cf, |_| Some(())) }
+extern "C" fn preconfiguration(cf: Parser<'_>) -> ngx_int_t {
+    tables::begin_block(cf, |_| Some(()))
 }
 
-unsafe extern "C" fn postconfiguration(cf: *mut ngx_conf_t) -> ngx_int_t {
+extern "C" fn postconfiguration(cf: Parser<'_>) -> ngx_int_t {
     let install = |cf: &mut Conf<'_>| {
         add_variables(cf)?;
         if cf
@@ -179,8 +176,7 @@ unsafe extern "C" fn postconfiguration(cf: *mut ngx_conf_t) -> ngx_int_t {
         }
         cf.add_stream_handler(PREACCESS, preaccess_handler)
     };
-    // SAFETY: `cf` comes from nginx.
-    unsafe { Conf::run(cf, CODES, |cf| install(cf).ok_or_else(out_of_memory)) }
+    Conf::run(cf, CODES, |cf| install(cf).ok_or_else(out_of_memory))
 }
 
 /// The stream core has no table of variables before its own preconfiguration, which may follow this
@@ -189,7 +185,7 @@ fn add_variables(cf: &mut Conf<'_>) -> Option<()> {
     for name in vars::SHARED_NAMES {
         // SAFETY: nginx copies the name, and returns a variable in its pool or null.
         let variable = unsafe {
-            let add: AddVariable = symbol(c"ngx_stream_add_variable")?;
+            let add = ADD_VARIABLE.find()?;
             add(
                 cf.as_ptr(),
                 &mut ngx_str(name.as_bytes()),
@@ -197,30 +193,18 @@ fn add_variables(cf: &mut Conf<'_>) -> Option<()> {
             )
             .as_mut()?
         };
-        variable.get_handler = Some(get);
+        variable.get_handler = raw::<Hook3<_, _, _, _>>(get);
         variable.data = &raw const variable.name as usize;
     }
     Some(())
 }
 
-unsafe extern "C" fn get(
-    s: *mut ngx_stream_session_t,
-    out: *mut ngx_stream_variable_value_t,
-    name: usize,
-) -> ngx_int_t {
-    // SAFETY: nginx passes a valid session, and what `answer` needs.
-    unsafe {
-        let s = Session(s, PhantomData);
-        vars::answer(out, name, |name| {
-            vars::shared_value(s, s.connection().addr_text.as_bytes(), name)
-        })
-    }
+extern "C" fn get(s: Session<'_>, out: *mut ngx_stream_variable_value_t, name: usize) -> ngx_int_t {
+    vars::answer(out, name, |name| vars::shared_value(s, name))
 }
 
-/// A session during one callback. It has the ABI of `ngx_stream_session_t *`.
-#[derive(Clone, Copy)]
-#[repr(transparent)]
-struct Session<'s>(*mut ngx_stream_session_t, PhantomData<Cell<&'s ()>>);
+/// A session during one callback. It lives in its connection's pool.
+type Session<'s> = Handle<'s, ngx_stream_session_t>;
 
 /// Identifies a parked session, as its read handler.
 static STAY_PARKED: unsafe extern "C" fn(*mut ngx_event_t) = {
@@ -228,44 +212,30 @@ static STAY_PARKED: unsafe extern "C" fn(*mut ngx_event_t) = {
     stay_parked
 };
 
-impl<'s> Session<'s> {
-    fn connection(self) -> &'s ngx_connection_t {
-        // SAFETY: a session lives in its connection's pool.
-        unsafe { &*(*self.0).connection }
-    }
-}
-
 impl<'s> Subject<'s> for Session<'s> {
     const LIMITING: &'static str = "limiting connections";
 
-    fn address(self) -> *mut c_void {
-        self.0.cast()
+    /// The handler that its read event had.
+    type Suspended = ngx_event_handler_pt;
+
+    fn address(self) -> usize {
+        self.as_ptr().addr()
+    }
+
+    fn client(self) -> Handle<'s, ngx_connection_t> {
+        self.connection()
     }
 
     fn pool(self) -> Pool<'s> {
-        // SAFETY: the pool is destroyed with the session.
-        unsafe { Pool::new(ngx::core::Pool::from_ngx_pool(self.connection().pool)) }
-    }
-
-    fn log(self) -> Log<'s> {
-        // SAFETY: likewise.
-        unsafe { Log::new(self.connection().log) }
-    }
-
-    fn peer(self) -> &'s [u8] {
-        self.connection().addr_text.as_bytes()
+        Pool::of(self.connection().memory())
     }
 
     fn ready(self) -> Option<&'s Ready> {
-        // SAFETY: the session is valid, and `CONTEXT` shares the main configuration.
-        unsafe { own::<MainConf>((*self.0).main_conf) }
-            .ready
-            .as_deref()
+        own::<MainConf>(self.get().main_conf).ready.as_deref()
     }
 
     fn loc(self) -> Option<&'s LocConf> {
-        // SAFETY: as in `server_mut`.
-        Some(unsafe { own((*self.0).srv_conf) })
+        Some(own(self.get().srv_conf))
     }
 
     fn evaluate(self, text: &'s Text) -> Option<&'s [u8]> {
@@ -275,29 +245,31 @@ impl<'s> Subject<'s> for Session<'s> {
         };
         // SAFETY: nginx only reads the script. The result is in the configuration or the pool.
         unsafe {
-            (evaluate(self.0, &**script, &mut value) == code::OK)
+            (evaluate(self.as_ptr(), &**script, &mut value) == code::OK)
                 .then(|| &*ptr::from_ref(value.as_bytes()))
         }
     }
 
-    fn suspend(self, spare: &mut Spare) -> Option<Wake> {
-        // SAFETY: the connection has a read event.
-        spare.read_handler = unsafe { (*self.connection().read).handler.replace(STAY_PARKED) };
-        Some(wake)
+    fn suspend(self) -> Option<Self::Suspended> {
+        let read = self.connection().read();
+        Some(read.edit(|event| event.handler.replace(STAY_PARKED)))
+    }
+
+    fn wake(self, handler: Self::Suspended) {
+        (self.connection().read()).edit(|event| event.handler = handler);
+        // SAFETY: the session is not used after the call, which may free it.
+        RUN_PHASES
+            .find()
+            .inspect(|run| unsafe { run(self.as_ptr()) });
     }
 
     fn is_parked(self) -> bool {
-        // SAFETY: likewise.
-        let handler = unsafe { (*self.connection().read).handler };
+        let handler = self.connection().read().get().handler;
         handler.is_some_and(|handler| ptr::fn_addr_eq(handler, STAY_PARKED))
     }
-}
 
-unsafe fn wake(s: *mut c_void, spare: *mut Spare) {
-    // SAFETY: the session is valid, and is not used after the last call, which may free it.
-    unsafe {
-        (*(*(*s.cast::<ngx_stream_session_t>()).connection).read).handler = (*spare).read_handler;
-        symbol::<RunPhases>(c"ngx_stream_core_run_phases").inspect(|run| run(s.cast()));
+    fn has_failed_early(self) -> bool {
+        self.get().status >= 400
     }
 }
 
@@ -334,5 +306,5 @@ extern "C" fn preaccess_handler(s: Session<'_>) -> ngx_int_t {
 }
 
 extern "C" fn log_handler(s: Session<'_>) -> ngx_int_t {
-    charge_late(s)
+    outcome::on_close(s)
 }

@@ -7,16 +7,18 @@ use std::ptr;
 
 use ngx::core::{CoreModule, CoreModuleMainConf, NGX_CONF_ERROR, NGX_CONF_OK};
 use ngx::ffi::{
-    ngx_command_t, ngx_conf_t, ngx_core_module_t, ngx_cycle_t, ngx_http_module_t, ngx_int_t,
-    ngx_module_t, ngx_uint_t, NGX_ALIGNMENT, NGX_CONF_1MORE, NGX_CONF_ANY, NGX_CONF_NOARGS,
-    NGX_CONF_TAKE1, NGX_CONF_TAKE123, NGX_CORE_MODULE, NGX_HTTP_LOC_CONF, NGX_HTTP_MAIN_CONF,
-    NGX_HTTP_MODULE, NGX_HTTP_SRV_CONF,
+    ngx_command_t, ngx_conf_t, ngx_core_module_t, ngx_http_module_t, ngx_int_t, ngx_module_t,
+    ngx_uint_t, NGX_ALIGNMENT, NGX_CONF_1MORE, NGX_CONF_ANY, NGX_CONF_NOARGS, NGX_CONF_TAKE1,
+    NGX_CONF_TAKE123, NGX_CORE_MODULE, NGX_HTTP_LOC_CONF, NGX_HTTP_MAIN_CONF, NGX_HTTP_MODULE,
+    NGX_HTTP_SRV_CONF,
 };
 use ngx::http::{HttpModule, HttpModuleLocationConf, HttpModuleMainConf};
 
 use super::conf::{self, LocConf, MainConf};
-use super::parser::{out_of_memory, Conf};
-use super::pool::ngx_str;
+use super::cycle::Cycle;
+use super::handle::{raw, Callback, ConfHook, Hook, Hook3, Owned};
+use super::parser::{out_of_memory, Conf, Parser};
+use super::pool::{ngx_str, Pool};
 #[cfg(ngx_stream)]
 use super::stream::MODULE as STREAM_MODULE;
 use super::{build, code, guard, headers, log, phase, process, resolve, vars};
@@ -90,7 +92,7 @@ pub(super) const fn commands<const N: usize>(
         all[n].name = ngx_str(&names[n]);
         all[n].name.len = name.len();
         all[n].type_ = flags as ngx_uint_t;
-        all[n].set = Some(directive);
+        all[n].set = raw::<Hook3<_, _, _, _>>(directive);
         n += 1;
     }
     all
@@ -103,18 +105,13 @@ static mut COMMANDS: [ngx_command_t; count(GROUPS)] = commands(GROUPS, &NAMES);
 const CONF_RESULTS: [*mut c_char; 2] = [NGX_CONF_ERROR, NGX_CONF_OK];
 pub(super) const CODES: [ngx_int_t; 2] = [code::ERROR, code::OK];
 
-unsafe extern "C" fn directive(
-    cf: *mut ngx_conf_t,
-    _: *mut ngx_command_t,
-    _: *mut c_void,
-) -> *mut c_char {
+extern "C" fn directive(cf: Parser<'_>, _: *mut ngx_command_t, _: *mut c_void) -> *mut c_char {
     let apply = |cf: &mut Conf<'_>| {
         let (words, place) = cf.directive()?;
         let args: Vec<&str> = words[1..].iter().map(String::as_str).collect();
         conf::apply(cf, &words[0], &args, place)
     };
-    // SAFETY: `cf` comes from nginx.
-    unsafe { Conf::run(cf, CONF_RESULTS, apply) }
+    Conf::run(cf, CONF_RESULTS, apply)
 }
 
 pub(super) struct Module;
@@ -137,76 +134,67 @@ impl HttpModule for Module {
         // SAFETY: nginx writes to it only between callbacks, when it loads a configuration.
         unsafe { &*ptr::addr_of!(ngx_http_gabion_module) }
     }
+}
 
-    unsafe extern "C" fn preconfiguration(cf: *mut ngx_conf_t) -> ngx_int_t {
-        // SAFETY: `cf` comes from nginx.
-        unsafe { begin_block(cf, vars::add) }
-    }
+extern "C" fn preconfiguration(cf: Parser<'_>) -> ngx_int_t {
+    begin_block(cf, vars::add)
+}
 
-    unsafe extern "C" fn postconfiguration(cf: *mut ngx_conf_t) -> ngx_int_t {
-        let install = |cf: &mut Conf<'_>| {
-            vars::name_unknown(cf);
-            headers::install_filter(cf);
-            phase::install(cf).ok_or_else(out_of_memory)
-        };
-        // SAFETY: `cf` comes from nginx.
-        unsafe { Conf::run(cf, CODES, install) }
-    }
+extern "C" fn postconfiguration(cf: Parser<'_>) -> ngx_int_t {
+    Conf::run(cf, CODES, |cf| {
+        vars::name_unknown(cf);
+        headers::install_filter(cf);
+        phase::install(cf).ok_or_else(out_of_memory)
+    })
 }
 
 /// Checks that this is the nginx that the module was built for, and defines its variables.
-///
-/// # Safety
-/// `cf` is the argument of a preconfiguration callback.
-pub(super) unsafe fn begin_block(
-    cf: *mut ngx_conf_t,
+pub(super) fn begin_block(
+    cf: Parser<'_>,
     add_variables: fn(&mut Conf<'_>) -> Option<()>,
 ) -> ngx_int_t {
-    let prepare = |cf: &mut Conf<'_>| match guard::other_layout() {
+    Cycle::active().into_iter().for_each(log::use_log);
+    Conf::run(cf, CODES, |cf| match guard::other_layout() {
         Some(why) => Err(ConfError::new("load_module", "", why)),
         None => add_variables(cf).ok_or_else(out_of_memory),
-    };
-    // SAFETY: the caller's promise. The log is the active cycle's, until `init_module`.
-    unsafe {
-        log::use_log((*cf).log);
-        Conf::run(cf, CODES, prepare)
-    }
+    })
 }
 
-pub(super) unsafe extern "C" fn share_main_conf(cf: *mut ngx_conf_t) -> *mut c_void {
-    // SAFETY: `cf` comes from nginx.
-    let main = Root::main_conf_mut(unsafe { &*cf });
+pub(super) extern "C" fn share_main_conf(cf: Parser<'_>) -> *mut c_void {
+    let main = Root::main_conf_mut(cf.get());
     main.map_or(ptr::null_mut(), |main| ptr::from_mut(main).cast())
 }
 
-pub(super) unsafe extern "C" fn end_block(cf: *mut ngx_conf_t, _: *mut c_void) -> *mut c_char {
-    // SAFETY: `cf` comes from nginx.
-    unsafe { Conf::run(cf, CONF_RESULTS, build::end_block) }
+pub(super) extern "C" fn end_block(cf: Parser<'_>, _: *mut c_void) -> *mut c_char {
+    Conf::run(cf, CONF_RESULTS, build::end_block)
 }
 
 /// ngx's `Merge` trait has no access to the parser, which resolving names needs.
-pub(super) unsafe extern "C" fn merge(
-    cf: *mut ngx_conf_t,
-    above: *mut c_void,
-    loc: *mut c_void,
-) -> *mut c_char {
-    // SAFETY: nginx passes its parser and two distinct location configurations of this module.
-    unsafe {
-        Conf::run(cf, CONF_RESULTS, |cf| {
-            resolve::merge(cf, &*above.cast(), &mut *loc.cast())
-        })
-    }
+#[derive(Clone, Copy)]
+#[repr(transparent)]
+pub(super) struct Merge(extern "C" fn(Parser<'_>, &LocConf, &mut LocConf) -> *mut c_char);
+
+// SAFETY: nginx passes its parser and two distinct location configurations of this module.
+unsafe impl Callback for Merge {
+    type Raw = unsafe extern "C" fn(*mut ngx_conf_t, *mut c_void, *mut c_void) -> *mut c_char;
 }
 
+pub(super) const MERGE: Merge = {
+    extern "C" fn merge(cf: Parser<'_>, above: &LocConf, loc: &mut LocConf) -> *mut c_char {
+        Conf::run(cf, CONF_RESULTS, |cf| resolve::merge(cf, above, loc))
+    }
+    Merge(merge)
+};
+
 static CONTEXT: ngx_http_module_t = ngx_http_module_t {
-    preconfiguration: Some(Module::preconfiguration),
-    postconfiguration: Some(Module::postconfiguration),
-    create_main_conf: Some(share_main_conf),
-    init_main_conf: Some(end_block),
+    preconfiguration: raw::<Hook<_, _>>(preconfiguration),
+    postconfiguration: raw::<Hook<_, _>>(postconfiguration),
+    create_main_conf: raw::<Hook<_, _>>(share_main_conf),
+    init_main_conf: raw::<ConfHook<_, _>>(end_block),
     create_srv_conf: None,
     merge_srv_conf: None,
     create_loc_conf: Some(Module::create_loc_conf),
-    merge_loc_conf: Some(merge),
+    merge_loc_conf: raw(MERGE),
 };
 
 #[no_mangle]
@@ -214,9 +202,9 @@ pub static mut ngx_http_gabion_module: ngx_module_t = ngx_module_t {
     ctx: ptr::addr_of!(CONTEXT).cast_mut().cast(),
     commands: ptr::addr_of_mut!(COMMANDS).cast(),
     type_: NGX_HTTP_MODULE as ngx_uint_t,
-    init_module: Some(process::init_module),
-    init_process: Some(process::init_process),
-    exit_process: Some(process::exit_process),
+    init_module: raw::<Hook<_, _>>(process::init_module),
+    init_process: raw::<Hook<_, _>>(process::init_process),
+    exit_process: raw::<Hook<_, _>>(process::exit_process),
     ..ngx_module_t::default()
 };
 
@@ -235,30 +223,27 @@ unsafe impl CoreModuleMainConf for Root {
     type MainConf = MainConf;
 }
 
-unsafe extern "C" fn create_root(cycle: *mut ngx_cycle_t) -> *mut c_void {
-    // SAFETY: nginx passes the cycle that it is building, whose pool drops the value.
-    let pool = unsafe { ngx::core::Pool::from_ngx_pool((*cycle).pool) };
-    pool.allocate(MainConf::default()).cast()
+extern "C" fn create_root(cycle: Cycle<'_>) -> *mut c_void {
+    Pool::of(cycle.memory())
+        .allocate(MainConf::default())
+        .cast()
 }
 
-unsafe extern "C" fn finish_root(cycle: *mut ngx_cycle_t, _: *mut c_void) -> *mut c_char {
-    // SAFETY: declaring zones and logging errors use only these fields of a parser.
-    unsafe {
-        let (pool, log) = ((*cycle).pool, (*cycle).log);
-        let mut cf = ngx_conf_t {
-            cycle,
-            pool,
-            log,
-            ..std::mem::zeroed()
-        };
-        Conf::run(&mut cf, CONF_RESULTS, build::finish)
-    }
+extern "C" fn finish_root(cycle: Cycle<'_>, _: *mut c_void) -> *mut c_char {
+    // Declaring zones and logging errors use only these fields of a parser.
+    let cf = Owned::<ngx_conf_t>::new();
+    cf.handle().edit(|cf| {
+        cf.cycle = cycle.as_ptr();
+        cf.pool = cycle.get().pool;
+        cf.log = cycle.get().log;
+    });
+    Conf::run(cf.handle(), CONF_RESULTS, build::finish)
 }
 
 static mut ROOT_CONTEXT: ngx_core_module_t = ngx_core_module_t {
     name: ngx_str(b"gabion"),
-    create_conf: Some(create_root),
-    init_conf: Some(finish_root),
+    create_conf: raw::<Hook<_, _>>(create_root),
+    init_conf: raw::<ConfHook<_, _>>(finish_root),
 };
 
 static mut ROOT_MODULE: ngx_module_t = ngx_module_t {

@@ -2,7 +2,7 @@
 
 use arrayvec::ArrayString;
 use ngx::ffi::{
-    ngx_http_add_variable, ngx_http_request_t, ngx_http_variable_value_t, ngx_int_t, ngx_str_t,
+    ngx_http_add_variable, ngx_http_variable_value_t, ngx_int_t, ngx_str_t,
     NGX_HTTP_VAR_NOCACHEABLE, NGX_HTTP_VAR_PREFIX,
 };
 use std::collections::BTreeSet;
@@ -11,6 +11,7 @@ use std::fmt::Write as _;
 use gabion::rule::policy::yaml::nearest;
 
 use super::ask::Asked;
+use super::handle::{raw, Hook3};
 use super::parser::Conf;
 use super::pool::ngx_str;
 use super::request::Request;
@@ -47,7 +48,7 @@ pub(super) fn add(cf: &mut Conf<'_>) -> Option<()> {
         // SAFETY: nginx copies the name, and returns a variable in its pool or null.
         let variable =
             unsafe { ngx_http_add_variable(cf.as_ptr(), &mut name, flags as _).as_mut() }?;
-        variable.get_handler = Some(get);
+        variable.get_handler = raw::<Hook3<_, _, _, _>>(get);
         // For a prefix, nginx replaces this with the address of the full name.
         variable.data = &raw const variable.name as usize;
     }
@@ -126,28 +127,17 @@ fn name_unknown_attributes(catalog: &Catalog, used: &[String]) {
     }
 }
 
-unsafe extern "C" fn get(
-    r: *mut ngx_http_request_t,
-    out: *mut ngx_http_variable_value_t,
-    name: usize,
-) -> ngx_int_t {
-    // SAFETY: nginx passes a valid request, and what `answer` needs.
-    unsafe {
-        let r = Request::new(r);
-        answer(out, name, |name| value(r, name))
-    }
+extern "C" fn get(r: Request<'_>, out: *mut ngx_http_variable_value_t, name: usize) -> ngx_int_t {
+    answer(out, name, |name| value(r, name))
 }
 
-/// Sets a variable's value.
-///
-/// # Safety
-/// `out` has room for a value, and `name` is the address of the variable's name.
-pub(super) unsafe fn answer<'r>(
+/// Sets a variable's value. `out` and `name` are the arguments of its getter.
+pub(super) fn answer<'r>(
     out: *mut ngx_http_variable_value_t,
     name: usize,
     value: impl FnOnce(&[u8]) -> Option<&'r [u8]>,
 ) -> ngx_int_t {
-    // SAFETY: the caller's promise.
+    // SAFETY: nginx passes room for a value, and the variable's data, which points to its name.
     let (out, name) = unsafe {
         out.write_bytes(0, 1);
         (&mut *out, &*(name as *const ngx_str_t))
@@ -177,16 +167,13 @@ fn value<'r>(r: Request<'r>, name: &[u8]) -> Option<&'r [u8]> {
         .with_attribute(attribute, |value| copy = r.pool().copy(value));
         return copy;
     }
-    shared_value(r, r.client(), name)
+    shared_value(r, name)
 }
 
-/// The value of a variable that is not an attribute. `client` is the client's address.
-pub(super) fn shared_value<'r>(
-    r: impl Subject<'r>,
-    client: &'r [u8],
-    name: &[u8],
-) -> Option<&'r [u8]> {
+/// The value of a variable that is not an attribute.
+pub(super) fn shared_value<'r>(r: impl Subject<'r>, name: &[u8]) -> Option<&'r [u8]> {
     if name == b"gabion_client_network" {
+        let client = r.peer();
         let network = network::of_ipv6(client);
         return network.map_or(Some(client), |text| r.pool().copy(text.as_bytes()));
     }

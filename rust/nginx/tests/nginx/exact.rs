@@ -112,11 +112,14 @@ impl Cluster {
 
     /// The next request at the backend, and the worker that sent it.
     fn login(&self) -> (TcpStream, u32) {
-        let (stream, _) = until("a login", || self.backend.accept().ok());
-        let lines = BufReader::new(&stream).lines().map(Result::unwrap);
-        let head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
-        let pid = head[0].split(['/', ' ']).nth(2).unwrap().parse().unwrap();
-        (stream, pid)
+        until("a login", || {
+            let (stream, _) = self.backend.accept().ok()?;
+            let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+            let head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
+            // nginx connects, and sends nothing, for a client that left while it was parked.
+            let pid = head.first()?.split(['/', ' ']).nth(2).unwrap();
+            Some((stream, pid.parse().unwrap()))
+        })
     }
 
     fn logins(&self, count: usize) -> Vec<TcpStream> {
@@ -275,9 +278,8 @@ fn logins_in_flight_count_until_their_response() {
                 log.matches("499 ").count()
             };
             drop(cluster.send("/login?k=a", 4));
-            wait_for("aborts while parked", || aborts() == 4);
             drop(at_backend.0);
-            wait_for("aborts at the backend", || aborts() == 9);
+            wait_for("the aborts", || aborts() == 9);
 
             let guesses = cluster.send("/login?k=a", 24);
             respond(cluster.logins(5), 401);

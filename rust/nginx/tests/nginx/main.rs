@@ -34,6 +34,7 @@ mod local;
 mod lua;
 mod migration;
 mod monitoring;
+mod outcomes;
 mod overdraft;
 mod pacing;
 mod peer;

@@ -1,5 +1,7 @@
 //! Binary upgrades (USR2): the new instance has new memory and recovers the counts by gossip.
 
+use gabion_testkit::wait::until;
+
 use crate::peer::Gabiond;
 use crate::server::{children, signal_to, udp_port, wait_for, wait_for_remaining, Nginx};
 
@@ -59,6 +61,32 @@ fn counts_come_back_from_the_old_instance_while_it_still_runs() {
     end(&nginx, new_master);
 }
 
+// spec: slt-14
+#[test]
+fn an_instance_that_drains_frees_the_gossip_port_and_still_shares_its_hits() {
+    let own = udp_port();
+    let nginx = Nginx::start("daemon", &member(own, ""));
+    wait_for("the socket", || nginx.log().contains("socket is bound"));
+    let mut slow = nginx.slow_client("/?k=x");
+    let old = nginx.workers();
+    signal_to(nginx.master_pid(), "USR2");
+    let is_new = |pid: &u32| !old.contains(pid) && !children(*pid).is_empty();
+    let new_master = until("the new master", || {
+        nginx.workers().into_iter().find(is_new)
+    });
+    signal_to(nginx.master_pid(), "WINCH");
+    nginx.log_line("gracefully shutting down");
+    wait_for("the port, and the old instance as a peer", || {
+        let gossip = nginx.state()["gossip"].take();
+        let mut peers = gossip["peers"].as_array().into_iter().flatten();
+        gossip["bound"] == format!("127.0.0.1:{own}") && peers.any(|peer| peer["up"] == true)
+    });
+    slow.send_raw("Connection: close\r\n\r\n").expect("sent");
+    wait_for("the old worker's end", || nginx.workers() == [new_master]);
+    nginx.wait_for_remaining("/?k=x", 99);
+    end(&nginx, new_master);
+}
+
 #[test]
 fn counts_come_back_from_a_peer() {
     let (own, other) = (udp_port(), udp_port());
@@ -83,7 +111,7 @@ fn hits_counted_in_replaced_memory_are_logged_when_the_worker_exits() {
     let nginx = Nginx::start("1", &member(old_port, ""));
     assert_eq!(nginx.statuses("/?k=x", 4), [200; 4]);
     let session = || nginx.state()["gossip"]["session"].as_u64();
-    let first = gabion_testkit::wait::until("a driver", session);
+    let first = until("a driver", session);
     let mut slow = nginx.slow_client("/?k=x");
     let old = nginx.workers();
     nginx.change(&member(udp_port(), "").replace("zone=z:1m", "zone=z:2m"));

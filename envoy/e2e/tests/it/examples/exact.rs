@@ -45,7 +45,6 @@ fn start_envoy(dir: &RunDir, members: &[Member], upstream: SocketAddr) -> Envoy 
         let address = format!("{{socket_address: {{address: 127.0.0.1, port_value: {port}}}}}");
         text += &format!("{:14}- endpoint: {{address: {address}}}\n", "");
     }
-    text += &from_guide("layered_runtime");
     let prefix = "stat_prefix: edge\n";
     let text = replaced(
         text,

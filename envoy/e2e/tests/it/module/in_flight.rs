@@ -130,3 +130,27 @@ fn a_client_that_claims_to_speak_grpc_is_still_charged_for_failures() {
     let codes = answers.each_ref().map(|each| each.number("grpc-status"));
     assert_eq!(codes, [16, 16, 8]);
 }
+
+// spec: pol-22
+#[test]
+fn a_grpc_status_in_the_trailers_is_charged() {
+    let rule = per_user("rate: 1r/d, burst: 1, charge: {after: response, status: [401]}");
+    let upstream = TcpListener::bind(ANY_PORT).unwrap();
+    let mut cluster = cluster("upstream", upstream.local_addr().unwrap(), false);
+    cluster["http_protocol_options"] = json!({"enable_trailers": true});
+    let held = Held(
+        Proxy::start(&bootstrap(&[plain_listener(ANY_PORT, &rule)], &[cluster])),
+        upstream,
+    );
+    for code in [0, 5, 16] {
+        let (mut client, mut server) = held.open();
+        let head = "content-type: application/grpc\r\ntransfer-encoding: chunked";
+        write!(
+            server,
+            "{HEAD}{head}\r\n\r\n1\r\na\r\n0\r\ngrpc-status: {code}\r\n\r\n"
+        )
+        .unwrap();
+        assert_eq!(client.receive().unwrap().status, 200);
+    }
+    assert_eq!(held.0.as_user("ann").status, 429);
+}

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use gabion_driver::StateFile;
 use gabion_rule::policy::{MapReader, Policy, Problems};
-use gabion_rule::{Matching, Rule, RuleTable};
+use gabion_rule::{Rule, RuleTable};
 
 use crate::cluster::{Cluster, STANDALONE};
 use crate::config::{self, Discovery, Gossip};
 use crate::exact::Timeout;
-use crate::limiter::policy::Needs;
+use crate::internal::http::Needs;
 use crate::limiter::settings::{Loaded, Settings};
 use crate::runtime::{Counters, Error};
 use crate::settings::Tuning;
@@ -187,42 +187,7 @@ fn needs(policy: &Policy) -> BTreeMap<String, Needs> {
     }
     let of = |(domain, rules): (&str, _)| {
         let table = RuleTable::with_attributes(rules, &policy.attributes).ok()?;
-        Some((domain.to_owned(), needs_of(&table)))
+        Some((domain.to_owned(), Needs::of(&table)))
     };
     domains.into_iter().filter_map(of).collect()
-}
-
-fn needs_of(table: &RuleTable) -> Needs {
-    let (mut attributes, mut descriptors) = (Vec::new(), BTreeMap::new());
-    let mut index = |name: &[u8]| {
-        let name = String::from_utf8_lossy(name);
-        let known = attributes.iter().position(|known| *known == name);
-        known.unwrap_or_else(|| {
-            attributes.push(name.into_owned());
-            attributes.len() - 1
-        })
-    };
-    if table.any_requests() {
-        let sources = table.sources().iter();
-        sources
-            .filter(|name| name != b"status")
-            .for_each(|name| _ = index(name));
-    }
-    for rule in table
-        .rules()
-        .iter()
-        .filter(|r| r.matching != Matching::Request)
-    {
-        let keys = Vec::from_iter(rule.descriptors.iter().map(|part| index(&part.key)));
-        let mut set = keys.clone();
-        set.sort_unstable();
-        // One descriptor serves all rules with these keys, and only a path cares about their order.
-        if rule.matching == Matching::Path || !descriptors.contains_key(&set) {
-            descriptors.insert(set, keys);
-        }
-    }
-    Needs {
-        attributes,
-        descriptors: descriptors.into_values().collect(),
-    }
 }

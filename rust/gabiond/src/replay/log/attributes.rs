@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::net::SocketAddr;
 
-use crate::http_request::path;
+use gabion::internal::http::normalized_path as path;
 
 /// The usual names of one attribute, and of the fields that hold it, best first. The first field is
 /// an nginx variable.

@@ -1,27 +1,12 @@
-//! How forward auth and replay both present an HTTP request to the rules.
+//! Brings the spellings of a path into one form, so that respelling it does not evade a rule.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
 
-use gabion::rule::{without_query, Matching, Rule};
+use gabion_rule::without_query;
 
-/// The keys of each descriptor for the rules without `match: request`. One descriptor serves all
-/// rules with the same keys, and only a path cares about their order.
-pub(crate) fn descriptors<'r>(rules: impl Iterator<Item = &'r Rule>) -> Vec<Vec<Vec<u8>>> {
-    let mut found = BTreeMap::new();
-    for rule in rules.filter(|rule| rule.matching != Matching::Request) {
-        let keys = Vec::from_iter(rule.descriptors.iter().map(|part| part.key.clone()));
-        let set = BTreeSet::from_iter(keys.clone());
-        if rule.matching == Matching::Path || !found.contains_key(&set) {
-            found.insert(set, keys);
-        }
-    }
-    found.into_values().collect()
-}
-
-/// The path as nginx normalizes it, so that respelling a path does not evade a rule: decoded,
-/// without dot segments or repeated slashes. `?` and `#` stay encoded, or rules would stop there.
-pub(crate) fn path(target: &[u8]) -> Cow<'_, [u8]> {
+/// The path as nginx normalizes it: decoded, without dot segments or repeated slashes. `?` and `#`
+/// stay encoded, or rules would stop there.
+pub fn normalized(target: &[u8]) -> Cow<'_, [u8]> {
     let target = without_query(target);
     let is_odd = |two: &[u8]| matches!(two, b"//" | b"/.");
     if target.starts_with(b"/") && !target.contains(&b'%') && !target.windows(2).any(is_odd) {
@@ -51,6 +36,22 @@ pub(crate) fn path(target: &[u8]) -> Cow<'_, [u8]> {
     path.into()
 }
 
+/// Decodes percent-escapes. Delimiters stay encoded, because routers do not split on them.
+pub(super) fn decoded(mut path: &[u8]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(path.len());
+    while let [first, rest @ ..] = path {
+        let digit = |at: usize| char::from(*rest.get(at)?).to_digit(16);
+        let escaped = || u8::try_from(digit(0)? * 16 + digit(1)?).ok();
+        let byte = (*first == b'%').then(escaped).flatten();
+        match byte {
+            Some(b'/' | b'?' | b'#') => out.extend(path[..3].to_ascii_uppercase()),
+            byte => out.push(byte.unwrap_or(*first)),
+        }
+        path = if byte.is_some() { &rest[2..] } else { rest };
+    }
+    out
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -73,8 +74,12 @@ mod tests {
             ("http://a:80?/b", "/"),
             ("/to/http://a/b", "/to/http:/a/b"),
         ] {
-            assert_eq!(&*path(target.as_bytes()), expected.as_bytes(), "{target}");
+            assert_eq!(
+                &*normalized(target.as_bytes()),
+                expected.as_bytes(),
+                "{target}"
+            );
         }
-        assert_eq!(&*path(b"/\xff%fe%00"), b"/\xff\xfe\0");
+        assert_eq!(&*normalized(b"/\xff%fe%00"), b"/\xff\xfe\0");
     }
 }

@@ -1,0 +1,163 @@
+//! The driver's access to an engine's leases: it ends them for peers, and moves them. spec: slt-12
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+
+use gabion_driver::monotonic_ns;
+use gabion_pipeline::internal::leases::Lease;
+use gabion_pump::internal::Fate;
+use gabion_rule::internal::in_flight::{Report, Transfer};
+
+use super::flight::Flight;
+use super::saved;
+use crate::pipeline::Store as _;
+use crate::runtime::{Engine, Policy};
+
+/// How often unknown releases cause a look for leases that a predecessor has saved since.
+const LOOK_NS: u64 = 250_000_000;
+
+pub(crate) struct Lessor<P> {
+    engine: Weak<Engine<P>>,
+    state_file: Option<PathBuf>,
+    looked_ns: u64,
+    packed: HashMap<u64, Lease<Flight>>,
+}
+
+impl<P: Policy> Lessor<P> {
+    pub(crate) fn new(engine: &Arc<Engine<P>>, state_file: Option<PathBuf>) -> Self {
+        Lessor {
+            engine: Arc::downgrade(engine),
+            state_file,
+            looked_ns: 0,
+            packed: HashMap::new(),
+        }
+    }
+
+    /// Takes over the leases that earlier processes have saved beside the state file.
+    pub(crate) fn adopt_saved(&mut self) {
+        use gabion_pump::internal::Lessor as _;
+        self.looked_ns = monotonic_ns();
+        let transfers = self.state_file.as_deref().map(saved::take);
+        for transfer in transfers.into_iter().flatten() {
+            self.adopt(&transfer);
+        }
+    }
+
+    /// Saves leases that no peer has taken, and returns whether that worked.
+    fn save(&self, transfers: &[Transfer]) -> bool {
+        let path = self.state_file.as_deref();
+        path.is_some_and(|path| saved::write(path, transfers))
+    }
+}
+
+impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
+    fn release(&mut self, lease: u64, report: Report) -> bool {
+        let Some(engine) = self.engine.upgrade() else {
+            return false;
+        };
+        if engine.end_here(lease, report) {
+            return true;
+        }
+        if monotonic_ns() >= self.looked_ns + LOOK_NS {
+            self.adopt_saved();
+        }
+        engine.end_here(lease, report)
+    }
+
+    fn miss(&mut self, report: Report) {
+        (self.engine.upgrade()).inspect(|engine| engine.leases.miss(report));
+    }
+
+    fn adopt(&mut self, transfer: &Transfer) -> bool {
+        let Some(engine) = self.engine.upgrade() else {
+            return false;
+        };
+        let mut shard = engine.leases.shard(transfer.lease);
+        if !shard.has_room(transfer.lease) {
+            return false;
+        }
+        let now_ns = engine.clock.now_ns();
+        let (adopted, claims) = Lease::adopt(transfer, engine.policy().ruleset(), now_ns);
+        let mut flight = Flight::of(adopted.request);
+        flight.permit = (!claims.is_empty()).then(|| engine.owners.hold(claims).into());
+        let entry = Lease {
+            request: flight,
+            expiry_ns: monotonic_ns().saturating_add(adopted.expiry_ns - now_ns),
+            is_record: adopted.is_record,
+        };
+        shard.insert(transfer.lease, entry);
+        true
+    }
+
+    fn is_idle(&self) -> bool {
+        gabion_pump::Leases::is_empty(self)
+    }
+
+    fn pack(&mut self) -> Vec<Transfer> {
+        let Some(engine) = self.engine.upgrade() else {
+            return Vec::new();
+        };
+        for mut shard in engine.leases.shards() {
+            self.packed.extend(shard.drain());
+        }
+        let mono_ns = monotonic_ns();
+        let now_ns = engine.clock.now_ns();
+        let transfer = |(lease, entry): (&u64, &Lease<Flight>)| Transfer {
+            lease: *lease,
+            expiry_ns: match entry.expiry_ns.checked_sub(mono_ns) {
+                Some(left_ns) => now_ns.saturating_add(left_ns),
+                None => 0,
+            },
+            parts: entry.request.life.parts(),
+        };
+        self.packed.iter().map(transfer).collect()
+    }
+
+    fn unpack(&mut self, transfers: &[Transfer], fate: Fate) {
+        let Some(engine) = self.engine.upgrade().filter(|_| !transfers.is_empty()) else {
+            return;
+        };
+        let is_kept = fate == Fate::Moved || fate == Fate::Stranded && self.save(transfers);
+        let policy = engine.policy();
+        let slots = policy.ruleset().slots();
+        let mut requests = 0_u64;
+        for transfer in transfers {
+            let Some(mut entry) = self.packed.remove(&transfer.lease) else {
+                continue;
+            };
+            requests += u64::from(!entry.is_record);
+            if !is_kept && fate == Fate::Stranded && !entry.is_record {
+                engine.settle(&mut entry.request, Report::default());
+            }
+            entry.request.life.abandon(slots);
+            entry.request.tell(slots);
+        }
+        let consequence = match fate {
+            _ if is_kept || requests == 0 => return,
+            Fate::Stranded => "no peer or state file took them, so their estimates were charged",
+            _ => "the peer that was to take them did not answer, so their costs may be lost",
+        };
+        tracing::warn!(
+            event = "slots_abandoned",
+            requests,
+            "{requests} requests were still in flight at the stop; {consequence}"
+        );
+    }
+}
+
+impl<P: Policy> gabion_pump::Leases for Lessor<P> {
+    fn settle(&self, lease: u64, cost: Option<u64>) -> bool {
+        let engine = self.engine.upgrade();
+        engine.is_some_and(|engine| engine.end_here(lease, Report::costing(cost)))
+    }
+
+    fn expire(&self, mono_ns: u64) {
+        (self.engine.upgrade()).inspect(|engine| engine.expire_leases(mono_ns));
+    }
+
+    fn is_empty(&self) -> bool {
+        let engine = self.engine.upgrade();
+        engine.is_none_or(|engine| engine.leases.shards().all(|shard| shard.is_idle()))
+    }
+}

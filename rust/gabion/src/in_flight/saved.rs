@@ -1,0 +1,116 @@
+//! The leases that a member leaves beside its state file when no peer takes them. spec: state-11
+//!
+//! A file is named after the state file, with `.leases-` and 16 hexadecimal digits appended. Whoever
+//! removes it owns its leases, so they are taken once even while two processes overlap.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use gabion_driver::random_node_id;
+use gabion_rule::internal::in_flight::Transfer;
+use gabion_wire::internal::Parcel;
+
+const MAGIC: &[u8] = b"gabion leases 1\n";
+const INFIX: &str = ".leases-";
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = OsString::from(path);
+    name.push(suffix);
+    name.into()
+}
+
+/// Returns whether the leases were saved, and logs why if not.
+pub(super) fn write(state_file: &Path, transfers: &[Transfer]) -> bool {
+    let path = with_suffix(state_file, &format!("{INFIX}{:016x}", random_node_id()));
+    let unfinished = with_suffix(&path, ".tmp");
+    let write = || {
+        let mut bytes = MAGIC.to_vec();
+        for transfer in transfers {
+            bytes.extend(Parcel::Offer(transfer.clone()).encode());
+        }
+        let mut options = File::options();
+        let mut file = options
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&unfinished)?;
+        file.write_all(&bytes)?;
+        file.sync_all()?;
+        fs::rename(&unfinished, &path)
+    };
+    let report = |error: &io::Error| {
+        let _ = fs::remove_file(&unfinished);
+        let path = path.display();
+        tracing::error!(event = "slots_save_failed", "cannot write {path}: {error}");
+    };
+    write().inspect_err(report).is_ok()
+}
+
+/// Removes the files beside `state_file`, and returns their leases.
+pub(super) fn take(state_file: &Path) -> Vec<Transfer> {
+    let prefix = with_suffix(Path::new(state_file.file_name().unwrap_or_default()), INFIX);
+    let is_ours = |entry: &fs::DirEntry| {
+        let name = entry.file_name();
+        let digits = (name.as_encoded_bytes()).strip_prefix(prefix.as_os_str().as_encoded_bytes());
+        digits.is_some_and(|all| all.len() == 16 && all.iter().all(u8::is_ascii_hexdigit))
+    };
+    let directory = state_file.parent().filter(|path| *path != Path::new(""));
+    let entries = fs::read_dir(directory.unwrap_or(Path::new("."))).into_iter();
+    let files = entries.flatten().flatten().filter(is_ours);
+    files.flat_map(|file| take_one(&file.path())).collect()
+}
+
+fn take_one(path: &Path) -> Vec<Transfer> {
+    let read = || {
+        let bytes = fs::read(path)?;
+        let parcels = bytes.strip_prefix(MAGIC).map(Parcel::decode_all);
+        let parcels = parcels.and_then(Result::ok);
+        let parcels = parcels.ok_or(io::Error::other("it is damaged, or from a later release"))?;
+        fs::remove_file(path).map(|()| parcels)
+    };
+    let parcels = read().unwrap_or_else(|error: io::Error| {
+        if error.kind() != io::ErrorKind::NotFound {
+            let _ = fs::rename(path, with_suffix(path, ".rejected"));
+            tracing::error!(
+                event = "slots_load_failed",
+                "{} is set aside, and the costs of its requests are lost: {error}",
+                path.display()
+            );
+        }
+        Vec::new()
+    });
+    let offer = |parcel| match parcel {
+        Parcel::Offer(transfer) => Some(transfer),
+        _ => None,
+    };
+    parcels.into_iter().filter_map(offer).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leases_are_taken_once_and_a_damaged_file_is_kept() {
+        let directory = std::env::temp_dir().join(format!("gabion-{:x}", random_node_id()));
+        fs::create_dir(&directory).unwrap();
+        let state = directory.join("state");
+        let transfers = [Transfer {
+            lease: 7,
+            expiry_ns: 9,
+            parts: Vec::new(),
+        }];
+        assert!(write(&state, &transfers));
+        let damaged = with_suffix(&state, ".leases-0123456789abcdef");
+        fs::write(&damaged, [MAGIC, &[3]].concat()).unwrap();
+        assert_eq!(take(&directory.join("stat")), []);
+        assert_eq!(take(&state), transfers);
+        assert_eq!(take(&state), []);
+        assert!(with_suffix(&damaged, ".rejected").exists());
+        assert!(!write(&directory.join("missing/state"), &transfers));
+        fs::remove_dir_all(directory).unwrap();
+    }
+}

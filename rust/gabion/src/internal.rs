@@ -1,0 +1,9 @@
+//! Items that only Gabion's own crates use. They are unstable: any release may change them.
+
+pub mod http;
+
+pub use crate::in_flight::flight::Flight;
+#[cfg(feature = "exact")]
+pub use crate::in_flight::leases::release_lease;
+#[cfg(feature = "exact")]
+pub use crate::limiter::admission::{awaits_status, end_request};

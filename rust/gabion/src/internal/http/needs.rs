@@ -1,0 +1,54 @@
+//! What an adapter reads from a request for a set of rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gabion_rule::{Matching, Rule, RuleTable};
+
+/// The attributes and descriptors of the rules in one table.
+#[derive(Debug)]
+pub struct Needs {
+    /// Their names, without `status`.
+    pub attributes: Vec<String>,
+    /// The keys of each of the [`descriptors`], as indices of `attributes`.
+    pub descriptors: Vec<Vec<usize>>,
+}
+
+impl Needs {
+    /// Those of all rules in `table`.
+    pub fn of(table: &RuleTable) -> Needs {
+        let mut attributes = Vec::new();
+        let mut index = |name: &[u8]| {
+            let name = String::from_utf8_lossy(name);
+            let known = attributes.iter().position(|known| *known == name);
+            known.unwrap_or_else(|| {
+                attributes.push(name.into_owned());
+                attributes.len() - 1
+            })
+        };
+        let sources = table.sources().iter().filter(|_| table.any_requests());
+        for name in sources.filter(|name| name != b"status") {
+            index(name);
+        }
+        let mut indices = |keys: Vec<Vec<u8>>| Vec::from_iter(keys.iter().map(|key| index(key)));
+        let all = descriptors(table.rules().iter());
+        let descriptors = all.into_iter().map(&mut indices).collect();
+        Needs {
+            attributes,
+            descriptors,
+        }
+    }
+}
+
+/// The keys of each descriptor for the rules without `match: request`. One descriptor serves all
+/// rules with the same keys, and only a path cares about their order.
+pub fn descriptors<'r>(rules: impl Iterator<Item = &'r Rule>) -> Vec<Vec<Vec<u8>>> {
+    let mut found = BTreeMap::new();
+    for rule in rules.filter(|rule| rule.matching != Matching::Request) {
+        let keys = Vec::from_iter(rule.descriptors.iter().map(|part| part.key.clone()));
+        let set = BTreeSet::from_iter(keys.clone());
+        if rule.matching == Matching::Path || !found.contains_key(&set) {
+            found.insert(set, keys);
+        }
+    }
+    found.into_values().collect()
+}

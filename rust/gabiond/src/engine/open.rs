@@ -1,0 +1,102 @@
+//! Takes a call through the life cycle: its wait for owners, and what it leaves in flight.
+
+use std::mem::replace;
+
+use gabion::exact::Owners;
+use gabion::internal::Flight;
+use gabion::pipeline::internal::lifecycle::{reports, Decided, End, Estimate};
+use gabion::pipeline::Batch;
+use gabion::rule::Scan;
+
+use super::gather::Call;
+use super::Engine;
+use crate::observe::Watch;
+use crate::protocol::{Entry, RateLimitDescriptor, RateLimitRequest, RateLimitResponse};
+
+/// The statuses that Envoy reports for a request that it denied, or whose client left. Such a
+/// request may hold no grant, and its report would then end that of another.
+const MAYBE_NOT_ADMITTED: [&[u8]; 2] = [b"429", b"0"];
+
+/// A call that can wait for other members.
+#[derive(Default)]
+pub(crate) struct Open {
+    pub(crate) flight: Flight,
+    /// Set when it is parked, as is the next.
+    pub(super) is_sampled: bool,
+    /// Whether it has a cost that is recorded whatever the verdict.
+    pub(crate) has_overdraft: bool,
+}
+
+impl Engine {
+    pub(crate) fn owners(&self) -> &Owners {
+        &self.core.owners
+    }
+
+    /// Prepares the batch for its decision, or parks the request.
+    #[cold]
+    pub(super) fn begin(
+        &self,
+        call: Call<'_>,
+        batch: &mut Batch,
+        open: &mut Open,
+        watch: &mut Watch,
+        now_ns: u64,
+    ) {
+        let end = match self.is_forward_auth {
+            true => End::Unseen,
+            false => End::Reported,
+        };
+        (open.flight).begin(self.owners(), batch, &call, (end, Estimate::Hits), now_ns);
+        if open.flight.is_parked() {
+            let mut checks = batch.checks.iter();
+            open.has_overdraft = checks.any(|check| check.overdraft.is_some() && check.hits > 0);
+            open.is_sampled = replace(watch, Watch::new(false)).looks();
+        }
+    }
+
+    /// Tells the owners what the decision did, and keeps what the request holds.
+    #[cold]
+    pub(super) fn conclude(
+        &self,
+        call: Call<'_>,
+        batch: &mut Batch,
+        open: &mut Open,
+        decided: Decided,
+        response: &mut RateLimitResponse,
+    ) {
+        open.flight.conclude(batch, &call, decided);
+        let request = call.policy.holds_grants.then(|| admitted(call.request));
+        if let Some(request) = &request.flatten() {
+            let mut before = Batch::default();
+            Call { request, ..call }.gather(&self.silent, &mut before, Scan::Indexed, |_, _, _| {});
+            for (counter, how) in reports(&before, batch, &call, decided) {
+                self.owners().report(counter, how);
+            }
+        }
+        if !open.flight.is_over() {
+            let held = std::mem::take(&mut open.flight).into();
+            self.lease(call.policy, batch, held, response);
+        }
+    }
+}
+
+/// The admitted request whose response a call reports, if any: its descriptors without `status`.
+/// These select the rules that hold grants, including those that do not charge this status.
+fn admitted(call: &RateLimitRequest) -> Option<RateLimitRequest> {
+    let is_status = |entry: &Entry| entry.key == "status";
+    let before = |descriptor: &RateLimitDescriptor| {
+        let status = descriptor.entries.iter().find(|entry| is_status(entry));
+        let status = status.filter(|status| !status.value.is_empty())?; // as rules read it
+        (!MAYBE_NOT_ADMITTED.contains(&&*status.value)).then(|| {
+            let mut descriptor = descriptor.clone();
+            descriptor.entries.retain(|entry| !is_status(entry));
+            descriptor
+        })
+    };
+    let descriptors = Vec::from_iter(call.descriptors.iter().filter_map(before));
+    (!descriptors.is_empty()).then(|| RateLimitRequest {
+        domain: call.domain.clone(),
+        descriptors,
+        ..RateLimitRequest::default()
+    })
+}

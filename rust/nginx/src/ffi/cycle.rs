@@ -1,0 +1,84 @@
+//! A cycle, which is one configuration of nginx, and the state of this process.
+
+use std::ffi::{c_void, CStr};
+use std::ptr;
+
+use ngx::core::CoreModuleMainConf as _;
+use ngx::ffi::{
+    ngx_cycle, ngx_cycle_t, ngx_exiting, ngx_inherited, ngx_module_t, ngx_process, ngx_quit,
+    ngx_terminate, NGX_PROCESS_SINGLE, NGX_PROCESS_WORKER,
+};
+
+use super::conf::Ready;
+use super::handle::Handle;
+use super::tables::{ngx_http_gabion_module, Root};
+
+pub(super) type Cycle<'c> = Handle<'c, ngx_cycle_t>;
+
+impl<'c> Cycle<'c> {
+    /// The cycle in force. It stays until the current callback returns, also while one is built.
+    pub(super) fn active() -> Option<Self> {
+        // SAFETY: as the comment says.
+        unsafe { Handle::new(ngx_cycle) }
+    }
+
+    /// The loaded modules. The first cycle of a process has none.
+    pub(super) fn modules(self) -> &'c [&'c ngx_module_t] {
+        let cycle = self.get();
+        match cycle.modules.is_null() {
+            true => &[],
+            // SAFETY: that is the array's length, and its entries point to static modules.
+            false => unsafe { std::slice::from_raw_parts(cycle.modules.cast(), cycle.modules_n) },
+        }
+    }
+
+    /// The module's part of it. A cycle that was read before the module was loaded has none.
+    pub(super) fn ready(self) -> Option<&'c Ready> {
+        let is_ours = |module: &&ngx_module_t| ptr::eq(*module, &raw const ngx_http_gabion_module);
+        let is_listed = !self.get().conf_ctx.is_null() && self.modules().iter().any(is_ours);
+        is_listed
+            .then(|| Root::main_conf(self.get()))??
+            .ready
+            .as_deref()
+    }
+}
+
+/// What nginx has noted about this process.
+#[derive(Clone, Copy)]
+pub(super) struct Process {
+    /// False in the master and in the cache's helpers.
+    pub(super) is_worker: bool,
+    /// Whether its listening sockets come from the master that it replaces.
+    pub(super) is_upgrade: bool,
+    /// Whether it takes no new requests.
+    pub(super) is_leaving: bool,
+    /// Whether it does not finish the open ones either.
+    pub(super) is_terminating: bool,
+}
+
+impl Process {
+    /// For any thread.
+    pub(super) fn now() -> Self {
+        // SAFETY: nginx's main thread sets each of these once. A stale value only delays a hand-over.
+        let (kind, inherited, flags) = unsafe {
+            let flags = [
+                (&raw const ngx_terminate).read_volatile() != 0,
+                (&raw const ngx_quit).read_volatile() != 0,
+                (&raw const ngx_exiting).read_volatile() != 0,
+            ];
+            (ngx_process, ngx_inherited, flags)
+        };
+        Process {
+            is_worker: matches!(kind.try_into(), Ok(NGX_PROCESS_WORKER | NGX_PROCESS_SINGLE)),
+            is_upgrade: inherited != 0,
+            is_leaving: flags.contains(&true),
+            is_terminating: flags[0],
+        }
+    }
+}
+
+/// The address of a function or variable in what is loaded; null if there is none.
+pub(super) fn symbol(name: &CStr) -> *mut c_void {
+    // SAFETY: the name ends in a zero.
+    unsafe { libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr()) }
+}

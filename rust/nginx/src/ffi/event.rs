@@ -1,0 +1,83 @@
+//! nginx's events: timers, posted events, and watching a socket.
+//!
+//! nginx takes the events of its connections off its lists when it closes them. The module's own
+//! events last as long as the process, or are [disarmed](Event::disarm) when they are dropped.
+
+use ngx::ffi::{
+    ngx_add_timer, ngx_del_timer, ngx_delete_posted_event, ngx_event_t, ngx_handle_read_event,
+    ngx_handle_write_event, ngx_log_t, ngx_post_event, ngx_posted_events,
+};
+
+use super::code;
+use super::handle::{raw, Handle, Hook};
+
+/// nginx compares timers as signed numbers, which have 32 bits on some platforms.
+const TIMER_MAX_MS: u64 = i32::MAX as u64;
+
+pub(super) type Event<'e> = Handle<'e, ngx_event_t>;
+
+/// Which of a connection's two events it is.
+#[derive(Clone, Copy)]
+pub(super) enum Direction {
+    Read,
+    Write,
+}
+
+impl Event<'_> {
+    /// Sets the handler of one of the module's own events. Debug builds of nginx read a descriptor
+    /// through `data`, so it points to at least a few words.
+    pub(super) fn bind<T>(
+        self,
+        handler: Hook<ngx_event_t, ()>,
+        data: *const T,
+        log: *mut ngx_log_t,
+    ) {
+        self.edit(|event| {
+            event.handler = raw(handler);
+            event.data = data.cast_mut().cast();
+            event.log = log;
+        });
+    }
+
+    pub(super) fn is_armed(self) -> bool {
+        self.get().timer_set() != 0
+    }
+
+    /// Runs the handler after `ms`.
+    pub(super) fn arm(self, ms: u64) {
+        let ms = usize::try_from(ms.min(TIMER_MAX_MS)).unwrap_or(0);
+        // SAFETY: see the module's comment.
+        unsafe { ngx_add_timer(self.as_ptr(), ms) };
+    }
+
+    /// Runs the handler once nginx has handled the current events.
+    pub(super) fn post(self) {
+        // SAFETY: see the module's comment.
+        unsafe { ngx_post_event(self.as_ptr(), &raw mut ngx_posted_events) };
+    }
+
+    /// Undoes [`Event::arm`] and [`Event::post`].
+    pub(super) fn disarm(self) {
+        // SAFETY: the event is on each list that it is taken off.
+        unsafe {
+            if self.is_armed() {
+                ngx_del_timer(self.as_ptr());
+            }
+            if self.get().posted() != 0 {
+                ngx_delete_posted_event(self.as_ptr());
+            }
+        }
+    }
+
+    /// Has nginx watch the socket of a connection's event, unless that is ready. `None` on failure.
+    pub(super) fn watch(self, direction: Direction) -> Option<()> {
+        // SAFETY: the event's data is its connection.
+        let result = unsafe {
+            match direction {
+                Direction::Read => ngx_handle_read_event(self.as_ptr(), 0),
+                Direction::Write => ngx_handle_write_event(self.as_ptr(), 0),
+            }
+        };
+        (result == code::OK).then_some(())
+    }
+}

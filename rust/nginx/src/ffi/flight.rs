@@ -1,0 +1,257 @@
+//! Runs the life cycles of a request or session, one for each stage and location that decides it.
+//!
+//! A request that must wait is suspended until the leader answers. Its phase handler then runs
+//! again, selects the same rules, and decides by the rulings. What it holds afterwards lives in its
+//! pool, which frees that however the request ends. spec: exa-7, slt-6
+
+use std::cell::{Cell, RefCell};
+use std::iter;
+
+use gabion::exact::{self, Claim, Lapse, Ruling, Waited};
+use gabion::pipeline::internal::lifecycle::{Decided, Ended, Estimate, Host, Lifecycle, Terms};
+use gabion::pipeline::{Batch, Check};
+use gabion::rule::Counted;
+use gabion::table::in_flight::{Slot, Slots};
+use ngx::ffi::ngx_event_t;
+
+use super::ask::Asked;
+use super::caught;
+use super::event::Event;
+use super::handle::Owned;
+use super::leader::with_leader;
+use super::log::{self, LineThrottle};
+use super::subject::Subject;
+use crate::evaluate::Stage;
+use crate::slots::SlotZone;
+
+/// A life cycle, with its ticket at the leader. Dropping it returns its grants.
+#[derive(Default)]
+struct Open {
+    life: Lifecycle,
+    ticket: Option<u64>,
+}
+
+impl Open {
+    /// Passes the endings to the leader.
+    fn tell(&mut self) {
+        let Some(ticket) = self.ticket else {
+            return;
+        };
+        let endings: Vec<Ended> = self.life.endings().collect();
+        let of = |_, claim: &Claim| Some(endings.iter().find(|own| own.claim == *claim)?.how);
+        if !endings.is_empty() {
+            with_leader(|leader| leader.tickets.end(ticket, &of));
+        }
+    }
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        self.life.abandon(None);
+        self.tell();
+    }
+}
+
+/// The life cycle of a request that was admitted.
+pub(super) struct Flight<'r> {
+    open: RefCell<Open>,
+    slots: Option<&'r SlotZone>,
+    /// Whether a rule that counts the status has a `cost=`, which may need the whole response.
+    pub(super) has_late_cost: bool,
+}
+
+impl Flight<'_> {
+    /// Runs a step of the life cycle.
+    pub(super) fn step(&self, step: impl FnOnce(&mut Lifecycle)) {
+        let mut open = self.open.borrow_mut();
+        step(&mut open.life);
+        open.tell();
+    }
+}
+
+impl Drop for Flight<'_> {
+    fn drop(&mut self) {
+        (self.open.get_mut().life).abandon(self.slots.map(|zone| zone as _));
+    }
+}
+
+/// A slot that [`Batch::take_if_free`] has taken.
+struct Taken<'r>(&'r SlotZone, Slot);
+
+impl Drop for Taken<'_> {
+    fn drop(&mut self) {
+        self.0.release(self.1);
+    }
+}
+
+/// One wait of a request. It lives in the request's pool.
+struct Wait<'r, R: Subject<'r>> {
+    /// Posted by the leader's answer. Its timer is for a leader that does not answer.
+    event: Owned<ngx_event_t>,
+    subject: R,
+    suspended: R::Suspended,
+    stage: Stage,
+    timeout_ns: u64,
+    open: Cell<Open>,
+}
+
+impl<'r, R: Subject<'r>> Drop for Wait<'r, R> {
+    fn drop(&mut self) {
+        self.event.handle().disarm();
+    }
+}
+
+thread_local! {
+    /// The address and stage of the request that has its rulings, until it is decided.
+    static RESUMED: Cell<Option<(usize, Stage)>> = const { Cell::new(None) };
+    /// Its life cycle.
+    static RULED: Cell<Option<Open>> = const { Cell::new(None) };
+}
+
+static LAPSES: LineThrottle = LineThrottle::new();
+
+extern "C" fn resume<'r, R: Subject<'r>>(event: Event<'_>) {
+    event.disarm();
+    // SAFETY: `park` has bound the event to its `Wait`, which disarms it when it is dropped.
+    let wait = unsafe { &*event.get().data.cast::<Wait<'r, R>>() };
+    let (subject, suspended) = (wait.subject, wait.suspended);
+    caught((), || {
+        let mut open = wait.open.take();
+        let ticket = open.ticket.unwrap_or_default();
+        with_leader(|leader| {
+            if leader.tickets.stop_waiting(ticket) {
+                leader.leave_if_silent(wait.timeout_ns);
+            }
+            (open.life).resume(leader.tickets.rulings(ticket).iter().map(|own| own.1));
+        });
+        RESUMED.set(Some((subject.address(), wait.stage)));
+        RULED.set(Some(open));
+    });
+    subject.wake(suspended);
+    // It may not have been decided, for example because a parallel subrequest was counted instead.
+    RESUMED.set(None);
+    caught((), || RULED.set(None));
+}
+
+impl<'r, R: Subject<'r>> Asked<'r, R> {
+    /// The stage in which this request was parked, until it is decided.
+    #[inline]
+    pub(super) fn resumed(&self) -> Option<Stage> {
+        let own = RESUMED.get().filter(|own| own.0 == self.r.address());
+        own.map(|(_, stage)| stage)
+    }
+
+    /// See [`crate::evaluate::Host::begin`].
+    pub(super) fn begin_flight(
+        &self,
+        stage: Stage,
+        batch: &mut Batch,
+        host: &impl Host,
+        now_ns: u64,
+    ) -> bool {
+        let terms = Terms {
+            // The handler repeats an earlier stage on its way to the one that resumes.
+            can_ask: self.ready.settings.exact.is_asking() && self.resumed().is_none(),
+            estimate: Estimate::Each,
+            ..Terms::default()
+        };
+        let ruled = (self.resumed() == Some(stage)).then(|| RULED.take());
+        let mut open = ruled.flatten().unwrap_or_default();
+        if let Some(ticket) = open.ticket {
+            self.count_wait(with_leader(|leader| {
+                Waited::of(leader.tickets.rulings(ticket))
+            }));
+        }
+        if let Some(claims) = open.life.begin(batch, host, terms, now_ns) {
+            if self.park(stage, &mut open, claims).is_some() {
+                return false;
+            }
+            self.count_wait(Waited::Local(Lapse::Overloaded));
+            open.life
+                .resume(iter::repeat(Ruling::Local(Lapse::Overloaded)));
+            let _ = open.life.begin(batch, host, terms, now_ns);
+        }
+        if open.life.is_resumed() {
+            RESUMED.set(Some((self.r.address(), stage)));
+            RULED.set(Some(open));
+        }
+        true
+    }
+
+    /// Takes the life cycle, asks the leader, and waits. `None` if there is no room for that.
+    fn park(&self, stage: Stage, open: &mut Open, claims: Vec<Claim>) -> Option<()> {
+        if with_leader(|leader| leader.tickets.is_full()) {
+            return None;
+        }
+        let timeout = self.ready.settings.exact.timeout;
+        let wait = self.r.pool().keep_with(|| {
+            Some(Wait {
+                event: Owned::new(),
+                subject: self.r,
+                suspended: self.r.suspend()?,
+                stage,
+                timeout_ns: timeout.max_ns,
+                open: Cell::default(),
+            })
+        })?;
+        let event = wait.event.handle();
+        event.bind(resume::<R>, wait, self.r.log().as_ptr());
+        // The driver keeps the deadline. spec: exa-9
+        event.arm(timeout.backstop_ns(&claims, u64::MAX).div_ceil(1_000_000));
+        open.ticket = Some(with_leader(|leader| {
+            leader.tickets.ask(claims, event.as_ptr())
+        }));
+        wait.open.set(std::mem::take(open));
+        Some(())
+    }
+
+    fn count_wait(&self, waited: Waited) {
+        let lead = self.ready.zones.iter().find_map(|zone| zone.get());
+        lead.inspect(|zone| zone.note_wait(waited));
+        if let Waited::Local(lapse) = waited {
+            let cause = Waited::ALL[waited.index()].1;
+            self.throttled(&LAPSES, log::ERROR, "exact_lapsed", &|| {
+                format!("{}, cause={cause}", exact::describe(lapse))
+            });
+        }
+    }
+
+    /// See [`crate::evaluate::Host::conclude`].
+    pub(super) fn keep_flight(
+        &self,
+        stage: Stage,
+        batch: &mut Batch,
+        host: &impl Host,
+        decided: Decided,
+    ) {
+        let ruled = (self.resumed() == Some(stage)).then(|| {
+            RESUMED.set(None);
+            RULED.take()
+        });
+        let has_late_cost = |check: &Check| {
+            let compiled = &self.ready.compiled[usize::from(check.rule)];
+            check.counted == Counted::Read && !check.holds() && compiled.cost.is_some()
+        };
+        let flight = Flight {
+            open: ruled.flatten().unwrap_or_default().into(),
+            slots: self.ready.slots.get(),
+            has_late_cost: batch.checks.iter().any(has_late_cost),
+        };
+        flight.step(|life| life.conclude(batch, host, decided));
+        let is_over = flight.open.borrow().life.is_over();
+        if !is_over && self.r.pool().keep_flight(flight).is_none() {
+            self.report_internal_error();
+        }
+    }
+
+    /// Keeps the slots of the short path until the request's pool is destroyed.
+    #[inline]
+    pub(super) fn hold_slots(&self, batch: &mut Batch) {
+        while let Some((zone, slot)) = self.ready.slots.get().zip(batch.slots.pop()) {
+            let taken = Taken(zone, slot);
+            if self.r.pool().keep_with(|| Some(taken)).is_none() {
+                self.report_internal_error();
+            }
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! What each worker does regularly for the others: it frees the slots of those that have crashed,
+//! and counts the late charges of those whose zones a reload has replaced. spec: slt-10, slt-14
+
+use ngx::ffi::ngx_event_t;
+use rustix::io::Errno;
+use rustix::process::{test_kill_process, Pid};
+
+use super::conf::Ready;
+use super::cycle::Cycle;
+use super::event::Event;
+use super::handle::Owned;
+use super::request::worker;
+use super::{caught, log};
+use crate::limits::SLOT_REAP_MS;
+use crate::relay::{self, Collector};
+
+thread_local! {
+    static TIMER: Event<'static> = Owned::<ngx_event_t>::leak();
+}
+
+/// Releases what is recorded under this process id, at the start or the end of a worker.
+pub(super) fn release_own(ready: &Ready) {
+    let zone = ready.slots.get();
+    zone.inspect(|zone| _ = zone.reap(|pid| pid == std::process::id()));
+}
+
+/// Starts the timer, unless it runs or has nothing to do.
+pub(super) fn start(cycle: Cycle<'_>, ready: &Ready) {
+    let timer = TIMER.with(|timer| *timer);
+    timer.bind(on_timer, timer.as_ptr(), cycle.error_log().as_ptr());
+    timer.edit(|event| event.set_cancelable(1));
+    if (ready.slots.get().is_some() || ready.charges_late) && !timer.is_armed() {
+        timer.arm(SLOT_REAP_MS);
+    }
+}
+
+/// Counts what older workers have relayed, unless a newer worker will.
+pub(super) fn collect(ready: &Ready) {
+    let mut zones = ready.zones.iter().filter_map(|zone| zone.get());
+    let Some(hasher) = ready
+        .hasher
+        .get()
+        .filter(|_| !zones.any(|zone| zone.is_retired()))
+    else {
+        return;
+    };
+    let collector = Collector {
+        catalog: &ready.catalog,
+        hasher,
+        zones: &ready.zones,
+        worker: worker(),
+        slots: ready.slots.get().map(|zone| zone as _),
+    };
+    relay::receive(|part| collector.charge(&part));
+}
+
+fn has_ended(pid: u32) -> bool {
+    let pid = pid.try_into().ok().and_then(Pid::from_raw);
+    pid.is_some_and(|pid| test_kill_process(pid) == Err(Errno::SRCH))
+}
+
+extern "C" fn on_timer(_: Event<'_>) {
+    let Some((cycle, ready)) = Cycle::active().and_then(|cycle| Some((cycle, cycle.ready()?)))
+    else {
+        return;
+    };
+    start(cycle, ready);
+    caught((), || {
+        collect(ready);
+        let Some(zone) = ready.slots.get() else {
+            return;
+        };
+        zone.shrink();
+        if let (slots @ 1.., weight) = zone.reap(has_ended) {
+            let text = format!(
+                "released {slots} slots of a worker that has crashed; they weighed {weight}, and \
+                 the costs of their requests are lost"
+            );
+            log::say(log::WARN, &text, "slots_recovered");
+        }
+    });
+}

@@ -1,0 +1,55 @@
+//! Which other workers of this instance exist, and whether any still takes new requests.
+//!
+//! Each worker holds a shared lock on two anonymous files of the master. The kernel drops its locks
+//! when it ends, so a crash leaves nothing behind.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::OnceLock;
+
+use rustix::fs::{fcntl_lock, memfd_create, FlockOperation, MemfdFlags};
+use rustix::process::{fcntl_getlk, FlockType};
+
+static FILES: OnceLock<[OwnedFd; 2]> = OnceLock::new();
+
+/// What a worker can be doing.
+#[derive(Clone, Copy)]
+pub(crate) enum Role {
+    /// It has not exited.
+    Running,
+    /// It has not begun to drain either.
+    Serving,
+}
+
+/// Makes the files, once. For the master.
+pub(crate) fn open() -> io::Result<()> {
+    if FILES.get().is_none() {
+        let make = |name| memfd_create(name, MemfdFlags::CLOEXEC);
+        let files = [make("gabion-running")?, make("gabion-serving")?];
+        FILES.get_or_init(|| files);
+    }
+    Ok(())
+}
+
+impl Role {
+    fn lock(self, operation: FlockOperation) {
+        // A worker without its lock only makes others hand gossip over sooner or later.
+        let _ = FILES
+            .get()
+            .map(|all| fcntl_lock(&all[self as usize], operation));
+    }
+
+    pub(crate) fn take(self) {
+        self.lock(FlockOperation::NonBlockingLockShared);
+    }
+
+    pub(crate) fn give_up(self) {
+        self.lock(FlockOperation::NonBlockingUnlock);
+    }
+
+    /// Whether another process has this role. `None` if that cannot be told.
+    pub(crate) fn has_other(self) -> Option<bool> {
+        let holder = fcntl_getlk(&FILES.get()?[self as usize], &FlockType::WriteLock.into());
+        Some(holder.ok()?.is_some())
+    }
+}

@@ -1,0 +1,130 @@
+//! Carries late charges from workers whose zones a reload has replaced to the workers that have the
+//! new zones. spec: slt-14
+//!
+//! The master opens a pipe, which all workers inherit. Each record is written and read whole.
+
+use std::io::{self, PipeReader, PipeWriter, Read as _, Write as _};
+use std::sync::{Arc, OnceLock};
+
+use gabion::driver::monotonic_ns;
+use gabion::pipeline::internal::lifecycle::Catalog as _;
+use gabion::pipeline::{Batch, Check, Rules, Store};
+use gabion::rule::internal::in_flight::Part;
+use gabion::rule::{FlagIdx, Key, KeyHasher, RuleIdx, RuleTable, Share};
+use gabion::table::in_flight::Slots;
+use gabion::table::{RawMem, Table};
+use rustix::io::ioctl_fionbio;
+
+use crate::catalog::Catalog;
+use crate::zone::Zone;
+
+/// The name of a rule's counters, a key and the hits.
+type Record = [[u8; 8]; 4];
+
+static PIPE: OnceLock<(PipeReader, PipeWriter)> = OnceLock::new();
+
+/// Opens the pipe, once. For the master.
+pub(crate) fn open() -> io::Result<()> {
+    if PIPE.get().is_none() {
+        let (reader, writer) = io::pipe()?;
+        ioctl_fionbio(&reader, true)?;
+        ioctl_fionbio(&writer, true)?;
+        PIPE.get_or_init(|| (reader, writer));
+    }
+    Ok(())
+}
+
+/// Returns whether the pipe had room for a charge.
+pub(crate) fn send(name: u64, key: Key, hits: u64) -> bool {
+    let record: Record = [name, key.a, key.b, hits].map(u64::to_ne_bytes);
+    let write = |(_, writer): &(_, PipeWriter)| { writer }.write(record.as_flattened()).is_ok();
+    PIPE.get().is_some_and(write)
+}
+
+/// Calls `take` with each charge that is waiting.
+pub(crate) fn receive(mut take: impl FnMut(Part)) {
+    let Some((reader, _)) = PIPE.get() else {
+        return;
+    };
+    let mut record = Record::default();
+    while { reader }.read_exact(record.as_flattened_mut()).is_ok() {
+        let [name, a, b, hits] = record.map(u64::from_ne_bytes);
+        take(Part {
+            name,
+            key: Key::new(a, b),
+            hits,
+            limit: None,
+        });
+    }
+}
+
+/// A worker's configuration, without a request.
+pub(crate) struct Collector<'c> {
+    pub(crate) catalog: &'c Catalog,
+    pub(crate) hasher: &'c KeyHasher,
+    pub(crate) zones: &'c [OnceLock<Arc<Zone<RawMem>>>],
+    pub(crate) worker: usize,
+    pub(crate) slots: Option<&'c dyn Slots>,
+}
+
+impl Collector<'_> {
+    fn zone(&self, zone: u16) -> Option<&Zone<RawMem>> {
+        Some(self.zones.get(usize::from(zone))?.get()?)
+    }
+
+    /// Counts a charge, unless the reload has removed its rule.
+    pub(crate) fn charge(&self, part: &Part) {
+        let check = self.check_of(part, 0);
+        let Some((check, zone)) = check.and_then(|check| Some((check, self.zone(check.zone)?)))
+        else {
+            return;
+        };
+        let mut batch = Batch::default();
+        batch.checks.push(check.settled(None));
+        let now_ns = monotonic_ns().saturating_add_signed(zone.offset_ns());
+        batch.decide(self, now_ns, |finding, denied| {
+            if let Some(add) = zone.counters(self.worker, check.index.into()) {
+                finding.count(denied, add);
+            }
+        });
+    }
+}
+
+impl Rules for Collector<'_> {
+    fn table(&self) -> &RuleTable {
+        &self.catalog.table
+    }
+
+    fn hasher(&self) -> &KeyHasher {
+        self.hasher
+    }
+
+    /// A relayed key already has its generation.
+    fn generation(&self, _rule: RuleIdx) -> u32 {
+        0
+    }
+
+    fn flag(&self, _flag: FlagIdx) -> Option<Share> {
+        None
+    }
+
+    fn locate(&self, rule: RuleIdx) -> (u16, RuleIdx) {
+        self.catalog.locate(rule)
+    }
+}
+
+impl Store for Collector<'_> {
+    type Mem = RawMem;
+
+    fn counters(&self, zone: u16) -> Option<&Table<RawMem>> {
+        Some(&self.zone(zone)?.table)
+    }
+
+    fn legacy_key(&self, _check: &Check) -> Option<Key> {
+        None
+    }
+
+    fn slots(&self) -> Option<&dyn Slots> {
+        self.slots
+    }
+}
