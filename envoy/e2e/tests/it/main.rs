@@ -9,3 +9,4 @@ mod operations;
 mod overrides;
 mod ports;
 mod service;
+mod whole;

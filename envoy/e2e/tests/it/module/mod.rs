@@ -3,7 +3,7 @@
 mod cluster;
 mod configuration;
 mod in_flight;
-mod proxy;
+pub(crate) mod proxy;
 mod recipes;
 mod requests;
 mod restarts;
