@@ -424,9 +424,11 @@ mod tests {
     use crate::zone::{words_before_table, Kept};
     use futures_util::stream::StreamExt;
     use gabion::admit::Plan;
+    use gabion::discovery::PeerSet;
     use gabion::rule::{Algorithm, CounterIdentity, Sliding};
     use gabion::table::{RawMem, Table};
     use std::cell::{Cell, RefCell};
+    use std::net::SocketAddr;
     use std::time::Instant;
 
     pub(super) fn part(name: u8) -> Part<RawMem> {

@@ -229,9 +229,11 @@ async fn a_failed_grpc_call_is_charged_by_its_header_or_trailer() {
         response
             .headers_mut()
             .insert("content-type", "application/grpc".parse().unwrap());
-        response
-            .headers_mut()
-            .extend((!in_trailers).then_some(status).unwrap_or_default());
+        response.headers_mut().extend(if in_trailers {
+            Default::default()
+        } else {
+            status
+        });
         response
     };
     for (in_trailers, code, counted) in [
