@@ -25,13 +25,13 @@ pub(super) fn limits(version: usize) -> String {
     let rules = [
         (
             "parallel",
-            "work",
+            "task",
             format!("concurrency: {SLOTS}, pace: exact"),
         ),
-        ("tokens", "work", format!("{reserve}, pace: exact")),
+        ("tokens", "task", format!("{reserve}, pace: exact")),
         (
             "billed",
-            "work",
+            "task",
             format!("{reserve}, charge: {{after: response, status: [200]}}"),
         ),
         ("login", "login", format!("rate: 1000r/y, {failures}")),
@@ -57,9 +57,9 @@ pub(super) fn limits(version: usize) -> String {
     format!("limits:\n{}", rules.map(rule).concat())
 }
 
-/// Routes `/work/down` to a cluster whose port is closed. `settings` gets each other prefix.
+/// Routes `/task/down` to a cluster whose port is closed. `settings` gets each other prefix.
 fn routes(settings: impl Fn(&str) -> Value) -> Vec<Value> {
-    let routes = ["/work/down", "/work", "/"].map(|prefix| {
+    let routes = ["/task/down", "/task", "/"].map(|prefix| {
         let mut route = route(prefix, "");
         route["typed_per_filter_config"] = settings(prefix);
         route

@@ -40,7 +40,8 @@ impl Service {
         let settings = format!(
             "envoy_bind: {grpc}\nadmin_bind: 127.0.0.1:0\njson_bind: {json}\n\
              forward_auth_bind: {forward_auth}\ndrain_timeout: 2m\n{TIMEOUTS}\
-             forward_auth: {{trusted_proxies: [127.0.0.1], domain: edge, headers: {{user: x-user}}}}\n\
+             forward_auth: {{trusted_proxies: [127.0.0.1], domain: edge, \
+             headers: {{user: x-user}}}}\n\
              gossip: {{bind: {own}}}\ndiscovery: {{static: {}}}\n",
             json!(peers)
         );

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// What a request under `/work` reserves, unless its adapter cannot be told.
+/// What a request under `/task` reserves, unless its adapter cannot be told.
 pub(super) const ESTIMATE: u64 = 100;
 /// A stream session's estimate and cost.
 pub(super) const SESSION: (u64, u64) = (10, 7);
@@ -26,7 +26,7 @@ pub(super) enum Adapter {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {
     /// A slot, and the reservations `tokens` and `billed`. The second charges only status 200.
-    Work,
+    Task,
     /// The same, with an upstream that is down.
     Outage,
     /// Counts failures and hang-ups.
@@ -85,11 +85,11 @@ impl Ideal {
                 *self.used("sessions", request) += 1;
                 *self.used("traffic", request) += SESSION.0;
             }
-            Route::Work | Route::Outage => {
+            Route::Task | Route::Outage => {
                 if has_slot && *self.used("parallel", request) == SLOTS {
                     return false;
                 }
-                if request.route == Route::Work {
+                if request.route == Route::Task {
                     *self.used("parallel", request) += u64::from(has_slot);
                     *self.used("tokens", request) += request.estimate();
                     *self.used("billed", request) += request.estimate();
@@ -114,7 +114,7 @@ impl Ideal {
         if request.adapter == Adapter::Stream {
             *self.used("sessions", request) -= 1;
             *self.used("traffic", request) -= SESSION.0 - SESSION.1;
-        } else if request.route == Route::Work {
+        } else if request.route == Route::Task {
             let tokens = request.head.and_then(|head| head.tokens);
             let cost = tokens.filter(|_| request.adapter != Adapter::Layer);
             let cost = cost.unwrap_or(request.estimate());

@@ -60,8 +60,8 @@ impl Nginx {
                 server {{
                     listen {http}; gabion_domain edge;
                     location /admin/ {{ gabion off; gabion_admin; }}
-                    location /work/down {{ proxy_pass http://{down}; }}
-                    location /work/beacon {{
+                    location /task/down {{ proxy_pass http://{down}; }}
+                    location /task/beacon {{
                         proxy_ignore_client_abort on; proxy_pass http://{upstream};
                     }}
                     location / {{ proxy_pass http://{upstream}; }}
@@ -129,6 +129,14 @@ impl Nginx {
         self.folder().file("limits.yaml", &limits(self.version));
         let (pid, workers) = self.current();
         Self::drain(pid, "HUP", &workers);
+    }
+
+    /// Reloads with a timeout so short that a silent owner causes lapses, or with the long one.
+    pub(super) fn set_hasty(&mut self, is_hasty: bool) {
+        let max = if is_hasty { "max=100ms" } else { "max=60s" };
+        self.folder()
+            .file("nginx.conf", &self.text.replace("max=60s", max));
+        self.reload(false);
     }
 
     pub(super) fn stop_and_start(&mut self) {

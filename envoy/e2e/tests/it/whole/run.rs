@@ -13,8 +13,8 @@ use super::fleet::{admin_json, Fleet};
 use super::ideal::{Adapter, Head, Ideal, Request, Route, GUESSES};
 
 const USERS: [&str; 4] = ["ann", "bob", "cy", "dee"];
-/// Spellings that every adapter takes for `/work`.
-const WORK: [&str; 3] = ["/work", "/%77ork/a", "/work/../work?next=/login"];
+/// Spellings that every adapter takes for `/task`.
+const TASK: [&str; 3] = ["/task", "/%74ask/a", "/task/../task?next=/login"];
 /// The user of a stream session.
 const LOOPBACK: &str = "127.0.0.1";
 
@@ -55,6 +55,14 @@ fn status_of(client: TcpStream) -> u16 {
         .status
 }
 
+/// A client that left before the end would be a hang-up.
+fn read_to_end(clients: Vec<TcpStream>) {
+    for mut client in clients {
+        client.set_read_timeout(Some(PATIENCE)).unwrap();
+        std::io::copy(&mut client, &mut std::io::sink()).unwrap();
+    }
+}
+
 impl Run {
     pub(super) fn start(seed: u64) -> Self {
         Run {
@@ -88,6 +96,10 @@ impl Run {
         while !operations.is_empty() {
             let at = self.below(operations.len());
             let operation = operations.swap_remove(at);
+            // Two instances on temporary gossip ports would not find each other.
+            if matches!(operation, NginxStop | NginxUpgrade) {
+                self.end_all();
+            }
             (0..14).for_each(|_| self.begin());
             self.read_quota();
             self.respond_to_some();
@@ -95,17 +107,29 @@ impl Run {
             self.operate(operation);
             self.await_agreement(&format!("{operation:?}"));
         }
-        while !self.open.is_empty() {
-            self.end_some();
-        }
-        self.await_agreement("the end");
-        self.fleet.nginx.await_drained();
+        self.end_all();
         let mut slots = self.ideal.0.iter().filter(|(key, _)| key.0 == "parallel");
         assert!(slots.all(|(_, used)| *used == 0));
     }
 
+    fn end_all(&mut self) {
+        while !self.open.is_empty() {
+            read_to_end(self.end_some());
+        }
+        self.fleet.nginx.await_drained();
+        self.await_agreement("the end of all requests");
+    }
+
     fn operate(&mut self, operation: Operation) {
         println!("{operation:?}");
+        let is_pause = matches!(
+            operation,
+            Operation::ServicePause(_) | Operation::ModulePause
+        );
+        if is_pause {
+            self.fleet.nginx.set_hasty(true);
+            self.await_agreement("a shorter timeout");
+        }
         let fleet = &mut self.fleet;
         match operation {
             Operation::NginxReload => fleet.nginx.reload(false),
@@ -130,11 +154,10 @@ impl Run {
             }
             _ => {}
         }
-        // A client that left before the end would be a hang-up.
-        for mut client in clients {
-            client.set_read_timeout(Some(PATIENCE)).unwrap();
-            std::io::copy(&mut client, &mut std::io::sink()).unwrap();
+        if is_pause {
+            self.fleet.nginx.set_hasty(false);
         }
+        read_to_end(clients);
     }
 
     fn send(&mut self, adapter: Adapter, user: &str, path: &str) -> (u64, TcpStream) {
@@ -143,7 +166,8 @@ impl Run {
         let mut client = TcpStream::connect(self.fleet.address(adapter)).unwrap();
         let forwarded = match adapter {
             Adapter::ForwardAuth => format!(
-                "x-forwarded-for: 192.0.2.1\r\nx-forwarded-method: GET\r\nx-forwarded-uri: {path}\r\n"
+                "x-forwarded-for: 192.0.2.1\r\nx-forwarded-method: GET\r\n\
+                 x-forwarded-uri: {path}\r\n"
             ),
             _ => String::new(),
         };
@@ -185,9 +209,9 @@ impl Run {
             Layer,
         ]);
         let route = match adapter {
-            Stream | ForwardAuth => Work,
-            Layer => self.pick(&[Work, Work, Login, Once, Slow]),
-            _ => self.pick(&[Work, Work, Work, Outage, Login, Login, Once, Slow]),
+            Stream | ForwardAuth => Task,
+            Layer => self.pick(&[Task, Task, Login, Once, Slow]),
+            _ => self.pick(&[Task, Task, Task, Outage, Login, Login, Once, Slow]),
         };
         let user = if adapter == Stream {
             LOOPBACK
@@ -206,15 +230,15 @@ impl Run {
         let request = self.draw();
         let is_beacon = request.adapter == Adapter::Nginx && self.below(4) == 0;
         let path = match request.route {
-            Route::Work if is_beacon => "/work/beacon",
-            Route::Work => self.pick(&WORK),
-            Route::Outage => "/work/down",
+            Route::Task if is_beacon => "/task/beacon",
+            Route::Task => self.pick(&TASK),
+            Route::Outage => "/task/down",
             Route::Login => "/login",
             Route::Once => "/once",
             Route::Slow => "/slow",
         };
         let (id, client) = self.send(request.adapter, &request.user, path);
-        if path == "/work/beacon" {
+        if path == "/task/beacon" {
             client.shutdown(Shutdown::Write).unwrap();
         }
         let is_admitted = self.ideal.begin(&request);
@@ -237,7 +261,7 @@ impl Run {
             client,
             server,
         };
-        if path == "/work/beacon" {
+        if path == "/task/beacon" {
             self.respond(&mut open);
         }
         let is_counted = open.request.route == Route::Once;
@@ -250,7 +274,7 @@ impl Run {
     /// A dashboard reads each user's quota. That changes nothing.
     fn read_quota(&mut self) {
         let entries =
-            json!([{"key": "user", "value": self.pick(&USERS)}, {"key": "path", "value": "/work"}]);
+            json!([{"key": "user", "value": self.pick(&USERS)}, {"key": "path", "value": "/task"}]);
         let body =
             json!({"domain": "edge", "descriptors": [{"entries": entries, "hitsAddend": 0}]});
         block_on(post(
@@ -351,7 +375,7 @@ impl Run {
     fn disagreements(&self) -> Vec<String> {
         let mut found = Vec::new();
         let users = USERS.iter().flat_map(|user| {
-            ["/work", "/login", "/once"].map(|path| ("edge", *user, format!(",path={path}")))
+            ["/task", "/login", "/once"].map(|path| ("edge", *user, format!(",path={path}")))
         });
         let all = Vec::from_iter(users.chain([("tcp", LOOPBACK, String::new())]));
         for (name, address, prefix) in self.fleet.admins() {
