@@ -8,7 +8,7 @@ use std::sync::Arc;
 use gabion::config::{When, FAMILIES};
 use gabion::driver::monotonic_ns;
 use gabion::internal::http::{is_grpc, outcome, outcome_in_trailers, CLIENT_CLOSED};
-use gabion::internal::{awaits_status, end_request};
+use gabion::internal::{awaits_status, cost, end_request};
 use gabion::proxy::{Attempt, Member, Parked, Request};
 use gabion::rule::internal::in_flight::Report;
 use gabion::runtime::Throttle;
@@ -225,10 +225,10 @@ fn parse<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
 fn number(source: &Source, host: &HostStream<'_>, key: &str) -> Option<u64> {
     static THROTTLE: Throttle = Throttle::new();
     let text = source.read(host).unwrap_or(Cow::Borrowed(b""));
-    let number = parse(&text);
+    let number = parse(&text).or_else(|| cost::parse(&text));
     if number.is_none() && THROTTLE.pass(monotonic_ns()) {
         let value = &*String::from_utf8_lossy(&text[..text.len().min(64)]);
-        let text = "a cost is missing or not a whole number, so the estimate or 1 was used";
+        let text = "a cost is missing or not a number, so the estimate or 1 was used";
         tracing::warn!(event = "cost_invalid", key, value, "{text}");
     }
     number

@@ -1,5 +1,6 @@
 //! Items that only Gabion's own crates use. They are unstable: any release may change them.
 
+pub mod cost;
 pub mod http;
 
 pub use crate::in_flight::flight::Flight;

@@ -1,5 +1,6 @@
 //! The `cost=`, `reserve=` and `charge=` options of `gabion_limit_rule`.
 
+use gabion::internal::cost;
 use gabion::rule::{Holds, Meter, Rule};
 
 use crate::error::ConfError;
@@ -39,7 +40,7 @@ impl Costs {
             Some(("charge", _)) => return bad("write charge=response, or leave it out"),
             _ => return Ok(false),
         };
-        if !value.contains('$') && parse(value.as_bytes()).is_none() {
+        if !value.contains('$') && cost::parse(value.as_bytes()).is_none() {
             return bad("write a number of hits in digits, or a variable");
         }
         match option.replace(value.to_owned()) {
@@ -74,42 +75,5 @@ impl Costs {
             _ => return Ok(()),
         };
         Err(ConfError::new(DIRECTIVE, &rule.name, why))
-    }
-}
-
-/// A number of hits. A fraction is rounded up, and the lists of `$upstream_*` variables are summed.
-pub(crate) fn parse(text: &[u8]) -> Option<u64> {
-    let is_digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-    let one = |text: &str| {
-        let (whole, fraction) = text.trim().split_once('.').unwrap_or((text.trim(), ""));
-        let is_number = !whole.is_empty() && is_digits(whole) && is_digits(fraction);
-        let part = u64::from(fraction.bytes().any(|digit| digit != b'0'));
-        is_number.then(|| whole.parse().unwrap_or(u64::MAX).saturating_add(part))
-    };
-    let parts = std::str::from_utf8(text).ok()?.split(", ");
-    let mut parts = parts.flat_map(|part| part.split(" : "));
-    parts.try_fold(0u64, |sum, part| Some(sum.saturating_add(one(part)?)))
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn ordinary_spellings_are_numbers_and_nothing_else_is() {
-        let parse = |text: &str| super::parse(text.as_bytes());
-        let numbers = [
-            ("0", 0),
-            (" 12 ", 12),
-            ("007", 7),
-            ("3.0", 3),
-            ("0.004", 1),
-            ("1, 20 : 300", 321),
-        ];
-        for (text, hits) in numbers {
-            assert_eq!(parse(text), Some(hits), "{text}");
-        }
-        assert_eq!(parse("99999999999999999999999"), Some(u64::MAX));
-        for text in ["", "-", "-5", "1e3", "1,000", "12abc", ".5", "1.2.3", "NaN"] {
-            assert_eq!(parse(text), None, "{text}");
-        }
     }
 }

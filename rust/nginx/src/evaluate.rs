@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
+use gabion::internal::cost;
 use gabion::pipeline::bans::Ban;
 use gabion::pipeline::internal::lifecycle;
 use gabion::pipeline::{Batch, Check, Finding, Rules, Store};
@@ -14,7 +15,6 @@ use gabion::table::{RawMem, Table};
 
 use crate::answer::{Answer, InHeaders, Status};
 use crate::catalog::{Bound, Catalog};
-use crate::cost;
 use crate::settings::Settings;
 use crate::zone::Zone;
 

@@ -26,8 +26,8 @@ const SLOT_FIELD: &str = "slot";
 /// The id in a descriptor that releases a slot.
 #[inline]
 pub(super) fn released_by(descriptor: &RateLimitDescriptor) -> Option<&[u8]> {
-    let entry = descriptor.entries.last()?;
-    (entry.key == RELEASE_KEY).then_some(&entry.value)
+    let mut entries = descriptor.entries.iter();
+    Some(&entries.find(|entry| entry.key == RELEASE_KEY)?.value)
 }
 
 /// Adds what a descriptor that releases a slot says about the request's end. spec: slt-13

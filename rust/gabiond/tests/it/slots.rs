@@ -82,6 +82,16 @@ fn a_release_that_is_unknown_or_repeated_frees_nothing() {
 }
 
 #[test]
+fn the_entries_of_a_release_may_come_in_any_order() {
+    let member = Member::start(RULES);
+    for entries in ["status=200,gabion_slot=ID", "gabion_slot=ID,status=200"] {
+        let id = slot(&member.hit("d one=a")).unwrap();
+        member.hit(&format!("d {}", entries.replace("ID", &id)));
+        assert_eq!(member.snapshot()["rules"][0]["in_flight"], 0, "{entries}");
+    }
+}
+
+#[test]
 fn a_call_with_0_hits_holds_nothing_and_can_still_report_a_cost() {
     let member = Member::start(&format!("{RULES}observe: {{sample: 1}}\n"));
     let id = slot(&member.hit("d both=a*0")).unwrap();

@@ -1,11 +1,12 @@
 //! Charges a request once its status and its cost are known.
 
+use gabion::internal::cost;
 use gabion::pipeline::internal::lifecycle::{self, Catalog, Charging, Lifecycle};
 use gabion::pipeline::{Check, Finding};
 use gabion::stats::Counter;
 
 use super::{Evaluator, Host, Variable};
-use crate::{cost, relay};
+use crate::relay;
 
 impl<H: Host> lifecycle::Host for Evaluator<'_, H> {
     fn catalog(&self) -> &impl Catalog {

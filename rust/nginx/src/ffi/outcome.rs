@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 
 use arrayvec::ArrayString;
+use gabion::internal::cost;
 use gabion::internal::http::{outcome, outcome_in_trailers, CLIENT_CLOSED};
 use ngx::ffi::ngx_int_t;
 
@@ -12,7 +13,6 @@ use super::code;
 use super::phase::guarded;
 use super::request::Request;
 use super::subject::Subject;
-use crate::cost;
 use crate::evaluate::{Host as _, Variable};
 
 /// A status as rules match it.

@@ -177,10 +177,7 @@ pub(super) fn read_charge(
     let after = match charge.has("after") {
         true => charge.word("after", &["request", "response"]),
         false => {
-            charge.problem(
-                "after",
-                "this key is required: request (the default) or response",
-            );
+            charge.problem("after", "this key is required: request or response");
             None
         }
     };

@@ -65,7 +65,7 @@ impl Validator<'_> {
             self.errors.push(RuleError::Conflict {
                 first: "match",
                 second: "charge",
-                why: "only match: request can wait for the response; write it, or leave charge out",
+                why: "charge needs match: request; add that, or remove charge",
             });
         }
         if let Some(part) = parts.iter().find(|part| part.fallback.is_some()) {

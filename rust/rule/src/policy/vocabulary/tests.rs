@@ -74,7 +74,7 @@ last: maybe
 charge: late
   4:65: charge: expected a mapping, found a single value
 charge: {}
-  4:65: charge.after: this key is required: request (the default) or response
+  4:65: charge.after: this key is required: request or response
 charge: {after: reply}
   4:73: charge.after: reply is not one of: request, response
 charge: {after: response, status: [[1]]}
@@ -138,8 +138,8 @@ tiers: {by: plan, rates: {a: 5r/s}}
 last: 7
   4:47: last: 7 is neither true nor false
 charge: {after: response}
-  4:49: charge: match and charge cannot be combined: only match: request can wait for the response;
-    write it, or leave charge out
+  4:49: charge: match and charge cannot be combined: charge needs match: request; add that, or
+    remove charge
 log: {fields: [path]}
   4:56: log: log names path, which this rule can never see: with match: all its descriptor has the
     keys k and no other; write match: request to look at all attributes of a request
