@@ -163,8 +163,8 @@ impl Exact {
             tracing::warn!(
                 event = "peer_slots_dropped",
                 weight,
-                "gossip: a silent peer's slots and reserved hits, {weight} in all, no longer count. \
-                 If it has crashed, the costs of those requests are lost"
+                "gossip: a silent peer's slots and reserved hits, {weight} in all, no longer \
+                 count. If it has crashed, the costs of those requests are lost"
             );
         }
     }

@@ -1,7 +1,7 @@
 //! When a worker that takes no new requests gives up gossip. spec: slt-14
 //!
-//! After a reload it leaves gossip to the new workers. In a stop or a binary upgrade there are none,
-//! so the leader stays until every other worker has finished its requests.
+//! After a reload it leaves gossip to the new workers. In a stop or a binary upgrade there are
+//! none, so the leader stays until every other worker has finished its requests.
 
 use std::sync::Arc;
 use std::sync::OnceLock;

@@ -2,8 +2,8 @@
 //!
 //! Each worker's thread polls a lease in the first zone. The holder starts the driver and publishes
 //! its status there. It stops the driver if it loses the lease, and releases the lease once a
-//! worker that shuts down has a successor. Requests never wait for this thread, and are decided on local
-//! counts if gossip fails. This module does not call nginx.
+//! worker that shuts down has a successor. Requests never wait for this thread, and are decided
+//! on local counts if gossip fails. This module does not call nginx.
 
 mod fence;
 mod peers;

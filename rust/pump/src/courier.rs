@@ -24,7 +24,7 @@ const MS: u64 = 1_000_000;
 const EXPECTED_NS: u64 = 10_000 * MS;
 /// How often the peers are listed while no parcel needs them.
 const ROLL_CALL_NS: u64 = 100 * MS;
-/// How long a member stays after it has accepted a lease, so that its answer can be asked for again.
+/// How long a member stays after it has accepted a lease, so that it can repeat its answer.
 const LINGER_NS: u64 = 500 * MS;
 
 /// The leases of an adapter.

@@ -147,6 +147,15 @@ impl Grants {
             self.ping_ns = now.mono_ns + PING_NS;
             node.ping_successor();
         }
+        rulings.extend(ownership.take_rulings());
+        self.release_deferred(node, now);
+        self.recent = recent;
+        self.follow_attempts();
+        rulings
+    }
+
+    /// Sends the messages whose counts have arrived, and prompts the other peers when that is due.
+    fn release_deferred(&mut self, node: &mut Node, now: Now) {
         if let Some(prompt_ns) = self.prompt_ns {
             let is_due = now.mono_ns >= prompt_ns;
             let next_ns = match is_due {
@@ -155,10 +164,6 @@ impl Grants {
             };
             self.prompt_ns = node.release_deferred(is_due).then_some(next_ns);
         }
-        rulings.extend(ownership.take_rulings());
-        self.recent = recent;
-        self.follow_attempts();
-        rulings
     }
 
     fn is_enabled(&self) -> bool {

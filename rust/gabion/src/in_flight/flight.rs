@@ -10,7 +10,7 @@ use crate::exact::{Claim, Owners, Permit};
 use crate::pipeline::{Batch, Finding};
 use crate::runtime::{Engine, Policy};
 
-/// A [`Lifecycle`] whose claims go to the driver. Dropping it returns its grants, but not its slots.
+/// A [`Lifecycle`] whose claims go to the driver. Dropping it returns its grants, not its slots.
 #[derive(Default)]
 pub struct Flight {
     pub(crate) life: Lifecycle,

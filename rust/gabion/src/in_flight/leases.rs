@@ -186,8 +186,8 @@ impl<P: Policy> Engine<P> {
     }
 }
 
-/// Ends a lease at whichever member has it, and returns whether one had. `None` if that is not known
-/// within `patience` or the exact timeout; the release is still delivered. spec: slt-11
+/// Ends a lease at whichever member has it, and returns whether one had. `None` if that is not
+/// known within `patience` or the exact timeout; the release is still delivered. spec: slt-11
 pub async fn release_lease<P: Policy>(
     engine: &Engine<P>,
     id: Option<LeaseId>,

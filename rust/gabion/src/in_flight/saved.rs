@@ -1,7 +1,7 @@
 //! The leases that a member leaves beside its state file when no peer takes them. spec: state-11
 //!
-//! A file is named after the state file, with `.leases-` and 16 hexadecimal digits appended. Whoever
-//! removes it owns its leases, so they are taken once even while two processes overlap.
+//! A file is named after the state file, with `.leases-` and 16 hexadecimal digits appended.
+//! Whoever removes it owns its leases, so they are taken once even while two processes overlap.
 
 use std::ffi::OsString;
 use std::fs::{self, File};

@@ -59,7 +59,7 @@ pub(super) struct Process {
 impl Process {
     /// For any thread.
     pub(super) fn now() -> Self {
-        // SAFETY: nginx's main thread sets each of these once. A stale value only delays a hand-over.
+        // SAFETY: nginx's main thread sets each once. A stale value only delays a hand-over.
         let (kind, inherited, flags) = unsafe {
             let flags = [
                 (&raw const ngx_terminate).read_volatile() != 0,

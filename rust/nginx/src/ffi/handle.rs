@@ -75,7 +75,8 @@ macro_rules! links {
 }
 
 links! {
-    ngx_http_request_t: always {connection = connection: ngx_connection_t, memory = pool: ngx_pool_t}
+    ngx_http_request_t:
+        always {connection = connection: ngx_connection_t, memory = pool: ngx_pool_t}
         maybe {}
     ngx_connection_t: always {
         read = read: ngx_event_t,

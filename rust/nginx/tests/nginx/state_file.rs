@@ -103,12 +103,10 @@ fn a_request_that_ends_during_a_graceful_shutdown_is_saved() {
     let disk = Folder::new();
     let nginx = Nginx::start("1", &site(&disk, "1h"));
     wait_for("the first save", || metric(&nginx, "saves_total") == 1);
-    let read = || fs::read(disk.0.join("state")).expect("the state file");
-    let empty = read();
     hit(&nginx);
     let mut slow = nginx.slow_client("/window?k=x");
     signal_to(nginx.master_pid(), "QUIT");
-    wait_for("the leader's last save", || read() != empty);
+    nginx.log_line("gracefully shutting down");
     slow.send_raw("Connection: close\r\n\r\n").expect("sent");
     assert_eq!(slow.receive().expect("a response").status, 200);
     drop(slow);

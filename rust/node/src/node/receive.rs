@@ -72,34 +72,11 @@ impl Node {
         if h.version < gabion_wire::VERSION_WITH_STATUS {
             self.membership.on_legacy_frame(&mut self.cx);
         }
-        let (status, tombstones, segment) = (frame.status(), frame.tombstones(), frame.grants());
-        let denials = frame.denials();
-        let parcels = read_parcels(frame);
         let sender = origin_weight(Origin {
             node: h.node,
             incarnation: h.incarnation,
         });
-        self.cx.stats.sections_unknown += frame.unknown_sections() as u64
-            - u64::from(status.is_some())
-            - u64::from(tombstones.is_some())
-            - u64::from(segment.is_some())
-            - u64::from(denials.is_some())
-            - u64::from(parcels.is_some());
-        for parcel in parcels.into_iter().flatten() {
-            self.parcels.receive(Arrival::Parcel(sender, parcel));
-        }
-        if let Some(tombstones) = tombstones {
-            self.on_tombstones(at, &tombstones);
-        }
-        if let Some(status) = status {
-            self.on_status(at, h, status);
-        }
-        if let Some(segment) = segment {
-            self.on_segment(at, segment);
-        }
-        if let Some(denials) = denials {
-            self.on_denials(at, denials);
-        }
+        self.take_later_sections(at, h, frame, sender);
         for section in frame.sections() {
             let (membership, repair, cx) = (&mut self.membership, &mut self.repair, &mut self.cx);
             match section {
@@ -127,6 +104,34 @@ impl Node {
             self.dispatch_events();
         }
         Ok(())
+    }
+
+    /// Takes the sections that [`Section`] has no variant for.
+    fn take_later_sections(&mut self, at: usize, h: &Header, frame: &Frame<'_>, sender: u64) {
+        let (status, tombstones, segment) = (frame.status(), frame.tombstones(), frame.grants());
+        let denials = frame.denials();
+        let parcels = read_parcels(frame);
+        self.cx.stats.sections_unknown += frame.unknown_sections() as u64
+            - u64::from(status.is_some())
+            - u64::from(tombstones.is_some())
+            - u64::from(segment.is_some())
+            - u64::from(denials.is_some())
+            - u64::from(parcels.is_some());
+        for parcel in parcels.into_iter().flatten() {
+            self.parcels.receive(Arrival::Parcel(sender, parcel));
+        }
+        if let Some(tombstones) = tombstones {
+            self.on_tombstones(at, &tombstones);
+        }
+        if let Some(status) = status {
+            self.on_status(at, h, status);
+        }
+        if let Some(segment) = segment {
+            self.on_segment(at, segment);
+        }
+        if let Some(denials) = denials {
+            self.on_denials(at, denials);
+        }
     }
 
     fn on_ack(&mut self, at: usize, h: &Header, ack: &Ack) {

@@ -29,7 +29,7 @@ struct Pending {
     due_ns: u64,
     /// Whether its issuer has said that it hands its leases over.
     has_moved: bool,
-    /// The peers that have yet to deny having the lease, once all were asked and its issuer is gone.
+    /// The peers that have yet to deny having the lease, once all were asked and its issuer left.
     unsure: Option<BTreeSet<u64>>,
     /// Whether it has been reported as unknown. A member that joins may still have the lease.
     is_missed: bool,
