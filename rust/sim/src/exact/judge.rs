@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use gabion_admit::exact::{Hold, Ruling, Timeout};
+use gabion_admit::exact::{Hold, Timeout};
 use gabion_oracle::exact::{Attempt, Demand, ExactHistory, Reply};
 use gabion_oracle::{Charge, Finding, History, Kind as Wrong, Request, Rule};
 
@@ -223,14 +223,10 @@ impl Run {
                 is_reported: at == 0 && passage.is_reported(),
             }
         };
-        let is_crowded = passage.rulings.iter().any(|(_, ruling)| {
-            matches!(ruling, Ruling::Denied(verdict)
-                if (verdict.retry_after_ns, verdict.reading.reset_ns) == (SECOND, SECOND))
-        });
         let reply = match passage.answer {
             None => Reply::Lost,
             Some((_, true)) => Reply::Admitted,
-            Some(_) if is_crowded => Reply::CrowdedOut,
+            Some(_) if passage.is_crowded_out => Reply::CrowdedOut,
             Some(_) => Reply::Denied,
         };
         let (calm, excuse) = (self.world.config.calm, self.excuse(passage));

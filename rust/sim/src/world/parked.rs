@@ -16,6 +16,7 @@ use gabion_rule::{Counted, RuleIdx};
 use super::{Answer, Event, World, BATCH_NS};
 use crate::adapter::check;
 use crate::clock::WORLD_UNIX_NS;
+use crate::config::SECOND;
 use crate::exact::Bug;
 use crate::member::asking::CHARGED;
 use crate::member::{self, Member};
@@ -51,6 +52,8 @@ pub(crate) struct Passage {
     pub(crate) rulings: Vec<(Claim, Ruling)>,
     /// Whether the adapter gave up on its driver, and not just because the round trip has grown.
     pub(crate) is_overdue: bool,
+    /// Whether it was denied for requests in flight, by an owner or its member. spec: exa-9, exa-16
+    pub(crate) is_crowded_out: bool,
     /// The adapter's patience at the longest round trip that the driver has seen since it was sent.
     peak_patience_ns: u64,
     /// When it was answered, and whether it was admitted.
@@ -142,6 +145,7 @@ impl World {
             sent_ns: self.now_ns,
             rulings: Vec::new(),
             is_overdue: false,
+            is_crowded_out: false,
             peak_patience_ns: 0,
             answer: None,
             responded_ns: None,
@@ -258,6 +262,11 @@ impl World {
             answers.push(Answer { verdict, fail_open });
         });
         let is_admitted = !summary.denied;
+        let waits =
+            |Answer { verdict, .. }: &Answer| (verdict.retry_after_ns, verdict.reading.reset_ns);
+        passage.is_crowded_out = answers
+            .iter()
+            .any(|answer| waits(answer) == (SECOND, SECOND));
         let decided = Decided::of(&summary, now_ns);
         life.conclude(&mut batch, adapter, decided);
         self.tell(index, ticket, &mut life);
