@@ -41,6 +41,10 @@ pub trait Lessor {
     fn pack(&mut self) -> Vec<Transfer>;
     /// Lets go of leases that were set aside.
     fn unpack(&mut self, transfers: &[Transfer], fate: Fate);
+    /// Keeps releases that a member stops too soon to deliver, for the process that follows it.
+    fn save_releases(&mut self, releases: &[Release]);
+    /// Removes those that an earlier process has left.
+    fn take_saved_releases(&mut self) -> Vec<Release>;
 }
 
 /// What became of a lease when its member stopped.
@@ -132,6 +136,9 @@ impl Courier {
                 }
             }
         }
+        for release in round.lessor.take_saved_releases() {
+            self.releases.add(release, None);
+        }
         while let Some(release) = self.releases.next_due(round) {
             match self.end_here(&release, round) {
                 Answer::Ended => self.releases.close(release.lease, true),
@@ -146,6 +153,12 @@ impl Courier {
             let is_up = |member: &u64| round.peers().iter().any(|peer| peer.member == *member);
             let expects_peer = !self.seen.keys().all(is_up);
             handover.turn(expects_peer, round);
+            // When all members stop, a lease may be in the state file of one that has left.
+            if handover.is_done() && self.releases.is_idle() {
+                round
+                    .lessor
+                    .save_releases(&self.releases.take_undelivered());
+            }
         }
     }
 
@@ -161,7 +174,7 @@ impl Courier {
                 };
                 (release.lease, answer)
             }
-            Parcel::Offer(transfer) => (transfer.lease, self.consider(&transfer, round)),
+            Parcel::Offer(transfer) => (transfer.lease, self.consider(from, &transfer, round)),
             Parcel::Answer(lease, answer @ (Answer::Accepted | Answer::Refused)) => {
                 let handover = self.handover.iter_mut();
                 return handover.for_each(|own| own.on_answer(from, lease, answer, round));
@@ -187,14 +200,16 @@ impl Courier {
         Answer::Ended
     }
 
-    fn consider(&mut self, transfer: &Transfer, round: &mut Round<'_>) -> Answer {
-        let answer = self.offered.get(transfer.lease).unwrap_or_else(|| {
+    fn consider(&mut self, from: u64, transfer: &Transfer, round: &mut Round<'_>) -> Answer {
+        // A lease that this member has passed on can come back, and that offer is a new one.
+        let offer = from ^ transfer.lease;
+        let answer = self.offered.get(offer).unwrap_or_else(|| {
             match self.handover.is_none() && round.lessor.adopt(transfer) {
                 true => Answer::Accepted,
                 false => Answer::Refused,
             }
         });
-        self.offered.insert(transfer.lease, answer);
+        self.offered.insert(offer, answer);
         if answer == Answer::Accepted {
             self.stays_until_ns = round.now_ns + LINGER_NS;
         }

@@ -8,6 +8,7 @@ use gabion_driver::monotonic_ns;
 use gabion_pipeline::internal::leases::Lease;
 use gabion_pump::internal::Fate;
 use gabion_rule::internal::in_flight::{Report, Transfer};
+use gabion_wire::internal::{Parcel, Release};
 
 use super::flight::Flight;
 use super::saved;
@@ -22,6 +23,8 @@ pub(crate) struct Lessor<P> {
     state_file: Option<PathBuf>,
     looked_ns: u64,
     packed: HashMap<u64, Lease<Flight>>,
+    /// Read from a file, and not yet given to the courier.
+    releases: Vec<Release>,
 }
 
 impl<P: Policy> Lessor<P> {
@@ -31,23 +34,28 @@ impl<P: Policy> Lessor<P> {
             state_file,
             looked_ns: 0,
             packed: HashMap::new(),
+            releases: Vec::new(),
         }
     }
 
-    /// Takes over the leases that earlier processes have saved beside the state file.
+    /// Takes over what earlier processes have saved beside the state file.
     pub(crate) fn adopt_saved(&mut self) {
         use gabion_pump::internal::Lessor as _;
         self.looked_ns = monotonic_ns();
-        let transfers = self.state_file.as_deref().map(saved::take);
-        for transfer in transfers.into_iter().flatten() {
-            self.adopt(&transfer);
+        let parcels = self.state_file.as_deref().map(saved::take);
+        for parcel in parcels.into_iter().flatten() {
+            match parcel {
+                Parcel::Offer(transfer) => _ = self.adopt(&transfer),
+                Parcel::Entrust(release) => self.releases.push(release),
+                Parcel::Release(_) | Parcel::Answer(..) => {}
+            }
         }
     }
 
-    /// Saves leases that no peer has taken, and returns whether that worked.
-    fn save(&self, transfers: &[Transfer]) -> bool {
+    /// Saves what no peer has taken, and returns whether that worked.
+    fn save(&self, parcels: impl Iterator<Item = Parcel>) -> bool {
         let path = self.state_file.as_deref();
-        path.is_some_and(|path| saved::write(path, transfers))
+        path.is_some_and(|path| saved::write(path, &Vec::from_iter(parcels)))
     }
 }
 
@@ -118,7 +126,8 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
         let Some(engine) = self.engine.upgrade().filter(|_| !transfers.is_empty()) else {
             return;
         };
-        let is_kept = fate == Fate::Moved || fate == Fate::Stranded && self.save(transfers);
+        let offers = transfers.iter().cloned().map(Parcel::Offer);
+        let is_kept = fate == Fate::Moved || fate == Fate::Stranded && self.save(offers);
         let policy = engine.policy();
         let slots = policy.ruleset().slots();
         let mut requests = 0_u64;
@@ -143,6 +152,16 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
             requests,
             "{requests} requests were still in flight at the stop; {consequence}"
         );
+    }
+
+    fn save_releases(&mut self, releases: &[Release]) {
+        if !releases.is_empty() {
+            self.save(releases.iter().copied().map(Parcel::Entrust));
+        }
+    }
+
+    fn take_saved_releases(&mut self) -> Vec<Release> {
+        std::mem::take(&mut self.releases)
     }
 }
 

@@ -1,4 +1,4 @@
-//! The leases that a member leaves beside its state file when no peer takes them. spec: state-11
+//! The leases and releases that no peer takes, beside a member's state file. spec: state-11
 //!
 //! A file is named after the state file, with `.leases-` and 16 hexadecimal digits appended.
 //! Whoever removes it owns its leases, so they are taken once even while two processes overlap.
@@ -10,7 +10,6 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use gabion_driver::random_node_id;
-use gabion_rule::internal::in_flight::Transfer;
 use gabion_wire::internal::Parcel;
 
 const MAGIC: &[u8] = b"gabion leases 1\n";
@@ -22,15 +21,13 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-/// Returns whether the leases were saved, and logs why if not.
-pub(super) fn write(state_file: &Path, transfers: &[Transfer]) -> bool {
+/// Returns whether the parcels were saved, and logs why if not.
+pub(super) fn write(state_file: &Path, parcels: &[Parcel]) -> bool {
     let path = with_suffix(state_file, &format!("{INFIX}{:016x}", random_node_id()));
     let unfinished = with_suffix(&path, ".tmp");
     let write = || {
         let mut bytes = MAGIC.to_vec();
-        for transfer in transfers {
-            bytes.extend(Parcel::Offer(transfer.clone()).encode());
-        }
+        bytes.extend(parcels.iter().flat_map(Parcel::encode));
         let mut options = File::options();
         let mut file = options
             .write(true)
@@ -49,8 +46,8 @@ pub(super) fn write(state_file: &Path, transfers: &[Transfer]) -> bool {
     write().inspect_err(report).is_ok()
 }
 
-/// Removes the files beside `state_file`, and returns their leases.
-pub(super) fn take(state_file: &Path) -> Vec<Transfer> {
+/// Removes the files beside `state_file`, and returns their parcels.
+pub(super) fn take(state_file: &Path) -> Vec<Parcel> {
     let prefix = with_suffix(Path::new(state_file.file_name().unwrap_or_default()), INFIX);
     let is_ours = |entry: &fs::DirEntry| {
         let name = entry.file_name();
@@ -63,7 +60,7 @@ pub(super) fn take(state_file: &Path) -> Vec<Transfer> {
     files.flat_map(|file| take_one(&file.path())).collect()
 }
 
-fn take_one(path: &Path) -> Vec<Transfer> {
+fn take_one(path: &Path) -> Vec<Parcel> {
     let read = || {
         let bytes = fs::read(path)?;
         let parcels = bytes.strip_prefix(MAGIC).map(Parcel::decode_all);
@@ -71,7 +68,7 @@ fn take_one(path: &Path) -> Vec<Transfer> {
         let parcels = parcels.ok_or(io::Error::other("it is damaged, or from a later release"))?;
         fs::remove_file(path).map(|()| parcels)
     };
-    let parcels = read().unwrap_or_else(|error: io::Error| {
+    read().unwrap_or_else(|error: io::Error| {
         if error.kind() != io::ErrorKind::NotFound {
             let _ = fs::rename(path, with_suffix(path, ".rejected"));
             tracing::error!(
@@ -81,16 +78,14 @@ fn take_one(path: &Path) -> Vec<Transfer> {
             );
         }
         Vec::new()
-    });
-    let offer = |parcel| match parcel {
-        Parcel::Offer(transfer) => Some(transfer),
-        _ => None,
-    };
-    parcels.into_iter().filter_map(offer).collect()
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use gabion_rule::internal::in_flight::{Report, Transfer};
+    use gabion_wire::internal::Release;
+
     use super::*;
 
     #[test]
@@ -98,19 +93,26 @@ mod tests {
         let directory = std::env::temp_dir().join(format!("gabion-{:x}", random_node_id()));
         fs::create_dir(&directory).unwrap();
         let state = directory.join("state");
-        let transfers = [Transfer {
+        let transfer = Transfer {
             lease: 7,
             expiry_ns: 9,
             parts: Vec::new(),
-        }];
-        assert!(write(&state, &transfers));
+        };
+        let release = Release {
+            issuer: 1,
+            lease: 8,
+            token: 2,
+            report: Report::costing(Some(3)),
+        };
+        let parcels = [Parcel::Offer(transfer), Parcel::Entrust(release)];
+        assert!(write(&state, &parcels));
         let damaged = with_suffix(&state, ".leases-0123456789abcdef");
         fs::write(&damaged, [MAGIC, &[3]].concat()).unwrap();
         assert_eq!(take(&directory.join("stat")), []);
-        assert_eq!(take(&state), transfers);
+        assert_eq!(take(&state), parcels);
         assert_eq!(take(&state), []);
         assert!(with_suffix(&damaged, ".rejected").exists());
-        assert!(!write(&directory.join("missing/state"), &transfers));
+        assert!(!write(&directory.join("missing/state"), &parcels));
         fs::remove_dir_all(directory).unwrap();
     }
 }

@@ -150,6 +150,28 @@ fn a_lone_member_keeps_its_leases_over_a_restart() {
     );
 }
 
+// spec: slt-12, state-11
+#[test]
+fn a_release_finds_its_lease_after_all_members_have_stopped() {
+    let disk = Scratch::new();
+    let start = |name: &str| {
+        let path = disk.0.join(name);
+        Member::start_gossiping(&format!("storage: {{state_file: {path:?}}}\n{RULES}"))
+    };
+    let [mut issuer, mut other] = ["issuer", "other"].map(start);
+    let id = slot(&issuer.hit("d both=a*60")).unwrap();
+    issuer.shut_down();
+    assert!(!release(&other, &id, "*70"));
+    other.shut_down();
+    let [issuer, other] = ["issuer", "other"].map(start);
+    introduce(&[&issuer, &other]);
+    issuer.wait_state("/slots/leases/released", 1);
+    assert_eq!(
+        [31, 30].map(|hits| issuer.code(&format!("d both=a*{hits}"))),
+        [OVER, OK]
+    );
+}
+
 // spec: slt-12
 #[test]
 fn a_lease_that_nobody_can_take_over_is_charged_its_estimate() {

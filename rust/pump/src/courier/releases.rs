@@ -51,6 +51,8 @@ pub(crate) struct Releases {
     from_channels: Vec<(u64, bool)>,
     /// The releases that there was no room for, or that repeat a pending one.
     refused: Vec<Release>,
+    /// Those that were given up because this member stops.
+    cut_short: Vec<Release>,
 }
 
 impl Releases {
@@ -103,7 +105,10 @@ impl Releases {
             let pending = self.pending.get_mut(&lease)?;
             let is_first = pending.started_ns.is_none();
             let age_ns = now_ns - *pending.started_ns.get_or_insert(now_ns);
-            if age_ns >= PATIENCE_NS || !is_first && self.last_ns.is_some_and(|ns| now_ns >= ns) {
+            let is_cut_short = !is_first && self.last_ns.is_some_and(|ns| now_ns >= ns);
+            if age_ns >= PATIENCE_NS || is_cut_short {
+                self.cut_short
+                    .extend(is_cut_short.then_some(pending.release));
                 self.give_up(lease, round);
                 continue;
             }
@@ -242,6 +247,15 @@ impl Releases {
         for lease in Vec::from_iter(self.pending.keys().copied()) {
             self.postpone(lease, 0);
         }
+    }
+
+    /// Removes the releases that no member has taken.
+    pub(super) fn take_undelivered(&mut self) -> Vec<Release> {
+        let pending = Vec::from_iter(self.pending.values().map(|pending| pending.release));
+        for release in &pending {
+            self.close(release.lease, false);
+        }
+        [std::mem::take(&mut self.cut_short), pending].concat()
     }
 
     /// Whether each release has been delivered or reported.

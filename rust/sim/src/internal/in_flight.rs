@@ -331,8 +331,9 @@ impl Run {
         self.equip(index);
         (0..self.serving.len()).for_each(|other| self.world.update_peers(other));
         let member = &mut self.world.members[index];
-        let saved = leases.map(|leases| leases.saved).unwrap_or_default();
-        member.deliver(member.now(self.world.now_ns), &saved);
+        let before = leases.unwrap_or_default();
+        member.leases.get_or_insert_default().loaded_releases = before.saved_releases;
+        member.deliver(member.now(self.world.now_ns), &before.saved);
         self.serving[index] = true;
         true
     }

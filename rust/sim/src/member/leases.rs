@@ -10,6 +10,7 @@ use gabion_pump::internal::{Fate, Instruction, Lessor, Requests as _};
 use gabion_pump::Command;
 use gabion_rule::internal::in_flight::{Report, Transfer};
 use gabion_rule::Key;
+use gabion_wire::internal::Release;
 
 use super::asking::{instruction, Adapter};
 use super::Member;
@@ -21,6 +22,9 @@ pub(crate) struct Leases {
     packed: BTreeMap<u64, Lease<Lifecycle>>,
     /// What no peer took, as a state file would keep it.
     pub(crate) saved: Vec<Transfer>,
+    pub(crate) saved_releases: Vec<Release>,
+    /// Those of the process before.
+    pub(crate) loaded_releases: Vec<Release>,
     /// Every late charge, until the campaign takes it.
     pub(crate) charges: Vec<(Key, u64)>,
     /// The releases that found no lease.
@@ -35,6 +39,8 @@ impl Default for Leases {
             book: LeaseBook::new(usize::MAX, usize::MAX),
             packed: BTreeMap::new(),
             saved: Vec::new(),
+            saved_releases: Vec::new(),
+            loaded_releases: Vec::new(),
             charges: Vec::new(),
             misses: 0,
             adopted: 0,
@@ -134,5 +140,13 @@ impl Lessor for Desk<'_> {
             }
             (self.leases.saved).extend((fate == Fate::Stranded).then(|| transfer.clone()));
         }
+    }
+
+    fn save_releases(&mut self, releases: &[Release]) {
+        self.leases.saved_releases.extend(releases);
+    }
+
+    fn take_saved_releases(&mut self) -> Vec<Release> {
+        std::mem::take(&mut self.leases.loaded_releases)
     }
 }
