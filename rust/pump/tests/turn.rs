@@ -303,6 +303,22 @@ fn an_evicted_row_is_neither_forgotten_nor_counted_twice() {
     assert!(pair.members[0].pump.bases() > 0);
 }
 
+// spec: pmp-6
+#[test]
+fn a_row_that_a_remote_total_claimed_again_gets_every_later_hit() {
+    let mut pair = Pair::new(&rules(10_000, HOUR, HOUR, 32));
+    assert!(pair.members[0].hit(1, 40));
+    pair.run(SECOND);
+    evict(&mut pair, 0, 1);
+    let mut hits = 40;
+    for (member, more) in [(1, 3_000), (1, 7), (0, 2), (1, 50)] {
+        assert!(pair.members[member].hit(1, more));
+        hits += u64::from(more);
+        pair.run(SECOND);
+        assert_eq!(pair.members.each_ref().map(|m| m.used(1)), [hits; 2]);
+    }
+}
+
 #[test]
 fn bases_expire_with_their_epoch() {
     let mut pair = Pair::new(&rules(10_000, SECOND, SECOND, 32));

@@ -146,8 +146,8 @@ impl Pump {
     }
 
     /// Tries to claim a row for a key that has none. The new row has no local count, so the
-    /// announced local hits are published as part of the remote total. A key with at most
-    /// `limit / (2 * members)` hits only takes a free row; others may evict one. spec: pmp-6
+    /// announced local hits become its base. A key with at most `limit / (2 * members)` hits only
+    /// takes a free row; others may evict one. spec: pmp-6
     pub(super) fn claim<T: Counters + ?Sized>(
         &mut self,
         table: &T,
@@ -194,6 +194,10 @@ impl Pump {
             if total > 0 {
                 let answer = publish(table, rule, key, epoch, total, now.cluster_ns);
                 claimed |= answer == Publish::Published;
+                let own = node.own_count(rule, key, epoch);
+                if answer == Publish::Published && own > 0 {
+                    self.bases.set(rule, epoch, key, own);
+                }
             }
         }
         if claimed {

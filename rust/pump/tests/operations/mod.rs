@@ -121,6 +121,24 @@ fn bucket(hits_per_hour: u64) -> Vec<SubSpec> {
     rules
 }
 
+// spec: bkt-9
+#[test]
+fn the_first_local_hit_in_a_reclaimed_row_does_not_fold_old_remote_hits() {
+    let mut rules = rules(64, HOUR, HOUR, 100);
+    rules[0].plan = Plan::Gcra(GcraPlan::new(2, SECOND, 64, HOUR));
+    let mut pair = Pair::new(&rules);
+    assert!(pair.members[0].hit(1, 10));
+    pair.run(10 * SECOND);
+    pair.members[0].table.forget(0, key(1));
+    for _ in 0..2 {
+        assert!(pair.members[1].hit(1, 5));
+        pair.run(4 * SECOND);
+    }
+    assert!(pair.members[0].hit(1, 9));
+    pair.run(100 * MS);
+    assert_eq!(pair.members[0].used(1), 9);
+}
+
 /// Resets key 1 after 30 hits, and then gives it 14.
 fn reset_and_hit_again(pair: &mut Pair) {
     assert!(pair.members[1].hit(1, 30));
