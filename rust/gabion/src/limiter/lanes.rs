@@ -6,17 +6,18 @@
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use gabion_driver::HitWeight;
 use gabion_rule::{RuleIdx, ValueHasher};
+use try_lock::{Locked, TryLock};
 
 use super::decision::Decision;
 use super::policy::Policy;
 use super::request::{count, Reporter};
 use crate::pipeline::internal::activity::Activity as _;
 use crate::pipeline::{Check, Entry, Finding, Prepared, Rules as _};
-use crate::runtime::{lock, Engine};
+use crate::runtime::Engine;
 use crate::stats::{RuleStats, Said, Tally};
 
 /// A power of two.
@@ -33,10 +34,22 @@ thread_local! {
 
 pub(super) struct Lanes(Box<[Slot; LANES]>);
 
-/// On cache lines of its own.
+/// On cache lines of its own. Unlike a mutex, its lock is released by a plain store.
 #[derive(Default)]
 #[repr(align(128))]
-struct Slot(Mutex<Open>);
+struct Slot(TryLock<Open>);
+
+impl Slot {
+    /// Waits for the check that is using it.
+    fn lock(&self) -> Locked<'_, Open> {
+        loop {
+            match self.0.try_lock() {
+                Some(open) => return open,
+                None => std::thread::yield_now(),
+            }
+        }
+    }
+}
 
 /// The lanes of one thread.
 #[derive(Default)]
@@ -213,9 +226,9 @@ impl Lanes {
     }
 
     #[inline(always)]
-    fn enter(&self) -> Option<MutexGuard<'_, Open>> {
+    fn enter(&self) -> Option<Locked<'_, Open>> {
         let slot = &self.0[LANE.try_with(|lane| *lane).ok()? % LANES];
-        slot.0.try_lock().ok()
+        slot.0.try_lock()
     }
 
     /// Charges one hit; `None` if the check must take the general path.
@@ -259,7 +272,7 @@ impl Lanes {
     /// Adds the statistics of the lanes to the shared ones.
     pub(super) fn flush(&self, tally: &Tally) {
         for slot in &*self.0 {
-            lock(&slot.0).flush(tally);
+            slot.lock().flush(tally);
         }
     }
 
@@ -270,7 +283,7 @@ impl Lanes {
         for slot in &*self.0 {
             let next = policy.map(Open::new).unwrap_or_default();
             policy = policy.filter(|_| !next.is_closed());
-            let mut before = std::mem::replace(&mut *lock(&slot.0), next);
+            let mut before = std::mem::replace(&mut *slot.lock(), next);
             before.flush(tally);
         }
     }
