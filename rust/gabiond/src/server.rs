@@ -43,6 +43,8 @@ use readiness::Readiness;
 const GOSSIP_BIND_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often to check whether the gossip socket is bound.
 const BIND_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// The longest that a denial waits for its log line.
+const QUIET_DRAIN_EVERY: Duration = Duration::from_secs(1);
 
 /// The names of the ports, in metrics and in the ports file.
 const PORTS: [&str; 4] = ["envoy", "admin", "json", "forward_auth"];
@@ -261,12 +263,18 @@ fn start_reloads(
     Ok(reloads)
 }
 
-/// Periodically logs queued denials and evictions. Never returns.
+/// Periodically logs queued denials and evictions, and less often while there are no denials.
+/// Never returns.
 async fn write_logs(member: Arc<Member>) {
-    let mut ticks = tokio::time::interval(DRAIN_EVERY);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut pause = DRAIN_EVERY;
+    let mut logged = 0;
     loop {
-        ticks.tick().await;
+        tokio::time::sleep(pause).await;
+        let before = std::mem::replace(&mut logged, member.observer().denials_logged().0);
+        pause = match logged == before {
+            true => (pause + DRAIN_EVERY).min(QUIET_DRAIN_EVERY),
+            false => DRAIN_EVERY,
+        };
         member.observer().drain();
         if let Some(counters) = member.engine().policy().counters() {
             member.runtime.engine().warnings.report_evictions(counters);

@@ -51,8 +51,12 @@ impl<'m> Readiness<'m> {
     /// Reports every change. A ready member reverts to starting when its first rules start gossip.
     pub(super) async fn follow(&mut self) -> Infallible {
         loop {
-            let is_ready = self.reported == Some(State::Ready);
-            tokio::time::sleep(Duration::from_millis(if is_ready { 250 } else { 5 })).await;
+            let pause_ms = match self.reported {
+                Some(State::Ready) if self.member.has_gossip() => 1_000,
+                Some(State::Ready) => 250,
+                _ => 5,
+            };
+            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
             self.update().await;
         }
     }
