@@ -132,7 +132,7 @@ impl DriverHandle {
     /// Lets the driver poll the table less often. From now on the caller must pass every decision
     /// to [`HitWaker::report`].
     pub fn attach_waker(&self) -> Arc<HitWaker> {
-        self.shared.waker.attach();
+        self.shared.waker.allowance.attach();
         Arc::clone(&self.shared.waker)
     }
 

@@ -2,11 +2,10 @@
 
 use std::future::{poll_fn, Future};
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::OnceLock;
 use std::task::Poll;
 
-use gabion_pipeline::internal::idle::Idle;
+use gabion_pipeline::internal::idle::{Attached as _, Idle};
 use gabion_pipeline::wake::{Allowance, HitWeight};
 use tokio::sync::Notify;
 
@@ -17,8 +16,6 @@ use crate::clock::monotonic_ns;
 pub struct HitWaker {
     pub(crate) allowance: Allowance,
     spent: Notify,
-    /// Whether an adapter in this process reports all its requests.
-    is_attached: AtomicBool,
     idle: Idle,
     /// Set instead if the requests are in other processes.
     pub(crate) shared_idle: OnceLock<&'static Idle>,
@@ -38,16 +35,10 @@ impl HitWaker {
         }
     }
 
-    pub(crate) fn attach(&self) {
-        self.allowance.attach();
-        self.is_attached.store(true, Ordering::Relaxed);
-    }
-
     /// `None` if no request would end a rest.
     pub(crate) fn idle(&self) -> Option<&Idle> {
-        let is_attached = self.is_attached.load(Ordering::Relaxed);
         let shared = self.shared_idle.get().copied();
-        shared.or(is_attached.then_some(&self.idle))
+        shared.or(self.allowance.is_attached().then_some(&self.idle))
     }
 
     /// Ends the driver's rest, or its next sleep.

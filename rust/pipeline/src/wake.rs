@@ -39,7 +39,7 @@ impl HitWeight {
 /// The weight of hits that may wait for the next poll. Shared by the adapter and the driver.
 #[derive(Debug, Default)]
 pub struct Allowance {
-    attached: AtomicBool,
+    pub(crate) attached: AtomicBool,
     left: AtomicI64,
 }
 

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
-use crate::wake::{Sleep, POLL_MIN_NS};
+use crate::wake::{Allowance, Sleep, POLL_MIN_NS};
 
 /// How long a driver keeps polling after the last request.
 const QUIET_NS: u64 = 100_000_000;
@@ -16,6 +16,18 @@ pub const REST_MAX_NS: u64 = 100_000_000;
 const ACTIVE: u64 = 0;
 const QUIET: u64 = 1;
 const RESTING: u64 = 2;
+
+/// Tells whether a request would end a rest.
+pub trait Attached {
+    /// Whether an adapter in this process reports all its requests.
+    fn is_attached(&self) -> bool;
+}
+
+impl Attached for Allowance {
+    fn is_attached(&self) -> bool {
+        self.attached.load(SeqCst)
+    }
+}
 
 /// What an adapter and its driver share. Zeroed memory is a valid value, so processes can share it.
 #[derive(Debug, Default)]
