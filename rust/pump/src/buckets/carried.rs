@@ -82,13 +82,14 @@ impl Carried {
         tat.unwrap_or(0).max(0).unsigned_abs()
     }
 
-    /// Updates a key's carried debt, given the `tat` that its history and that debt give now.
+    /// Updates a key's carried debt, given the `tat` that its history and that debt give now, and
+    /// the oldest slot that the history's part depends on.
     pub(super) fn update(
         &mut self,
         at: (RuleIdx, Key),
         replay: &Replay<'_>,
         history: &[Entry],
-        tat: i64,
+        (tat, anchor): (i64, Option<Slot>),
     ) -> Missing {
         let mut missing = Missing::default();
         let known = self.all.get(&at).copied();
@@ -100,9 +101,12 @@ impl Carried {
             missing.wake_ns = Some(replay.now_ns + 1);
             return missing;
         }
-        let narrow = history
-            .iter()
-            .filter(|(slot, _)| slot.width_ns < replay.series.width_ns);
+        // A carry takes the bucket never to have been full since its slot began. Made for a debt
+        // that is paid, it would charge a peer's earlier hit as if that had only just happened.
+        let since_ns = anchor.filter(|_| known.is_none()).map_or(0, |a| a.start_ns);
+        let narrow = history.iter().filter(|(slot, _)| {
+            slot.width_ns < replay.series.width_ns && slot.after_ns(1) > since_ns
+        });
         let expiry_ns = narrow.map(|(slot, _)| slot.after_ns(Slot::LIVE)).min();
         let outlasts = |expiry_ns: &u64| tat > replay.ticks(*expiry_ns).max(0);
         let Some(expiry_ns) = expiry_ns.filter(|ns| known.is_some() || outlasts(ns)) else {

@@ -58,7 +58,7 @@ impl Buckets {
             m.table.lower_level(rule, key, debt, &announced, now_ns);
         }
         let level = m.table.merge_net_level(rule, key, debt, &announced, now_ns);
-        self.carry_debt(m, (rule, key), &replay, debt);
+        self.carry_debt(m, (rule, key), &replay, (debt, replayed.anchor));
         // spec: bkt-6
         if let Some(level) = level.filter(|level| own_row && level.debt_ticks > debt + tolerance) {
             let slot = series.at(level.through_ns);
@@ -148,7 +148,7 @@ impl Buckets {
         m: &mut Member<'_, T>,
         (rule, key): (RuleIdx, Key),
         replay: &Replay<'_>,
-        debt: u64,
+        (debt, anchor): (u64, Option<Slot>),
     ) {
         if self.catch_up.holds_keys(m.node) {
             let is_narrow = |(slot, _): &(Slot, Record)| slot.width_ns < replay.series.width_ns;
@@ -157,7 +157,8 @@ impl Buckets {
             }
             return;
         }
-        let missing = (self.carried).update((rule, key), replay, &self.history, debt.cast_signed());
+        let owed = (debt.cast_signed(), anchor);
+        let missing = (self.carried).update((rule, key), replay, &self.history, owed);
         if let Some((slot, tat)) = missing.checkpoint {
             let checkpoint = replay.gross_checkpoint(slot, tat, &self.refunds);
             m.node.record(rule, key, slot, checkpoint, m.now);

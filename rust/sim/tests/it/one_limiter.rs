@@ -308,6 +308,11 @@ fn hits_that_wait_for_the_flush_survive_a_change_of_burst() {
 }
 
 #[test]
+fn a_late_hit_is_not_added_to_a_debt_that_began_after_a_change_of_rate() {
+    assert_eq!(Workload::new(9_216).run().findings.first(), None);
+}
+
+#[test]
 fn a_small_burst_holds_in_a_bucket_whose_own_is_large() {
     for (seed, own) in (0..12).zip([7, 60, 6_000, 1_000_000].into_iter().cycle()) {
         let rng = &mut Rng::new(seed);
