@@ -122,6 +122,8 @@ impl World {
         if cluster_ns >= before_ns {
             return;
         }
+        let lowest_ns = &mut self.members[member].stepped_back_to_ns;
+        *lowest_ns = Some(lowest_ns.map_or(cluster_ns, |ns| ns.min(cluster_ns)));
         let firsts = self.config.rules.iter().map(|rule| {
             let plan = rule.plan();
             let ahead = self
@@ -137,9 +139,22 @@ impl World {
 
     fn change_leader(&mut self, member: usize) {
         if self.members[member].here(self.now_ns) {
+            self.lose_counts_held_back(member);
             self.members[member].change_leader(&self.config, self.now_ns);
             self.update_peers(member);
         }
+    }
+
+    /// After a step back, the hits of later epochs are only bases, which end with their pump.
+    /// spec: pmp-10
+    fn lose_counts_held_back(&mut self, member: usize) {
+        let state = &mut self.members[member];
+        let Some(lowest_ns) = state.stepped_back_to_ns.take() else {
+            return;
+        };
+        let rules = self.config.rules.iter();
+        let firsts = Vec::from_iter(rules.map(|rule| rule.plan().epoch_of(lowest_ns) + 1));
+        self.truth.void_from(&firsts, state.life);
     }
 
     fn stop_driver(&mut self, member: usize, for_ns: u64) {

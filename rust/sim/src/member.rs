@@ -85,6 +85,8 @@ pub struct Member {
     /// The highest cluster time that its clock has shown. Rows keep their epoch if the clock goes
     /// back.
     pub peak_cluster_ns: u64,
+    /// The lowest cluster time to which its clock has stepped back under this driver.
+    pub(crate) stepped_back_to_ns: Option<u64>,
     /// Clock steps so far.
     pub steps: u64,
     /// Whether discovery returns no peers.
@@ -310,6 +312,7 @@ impl Member {
             received: false,
             notes: BTreeMap::new(),
             peak_cluster_ns: now.cluster_ns,
+            stepped_back_to_ns: None,
             steps: 0,
             no_peers: config.no_peers.contains(&start.index),
             unlisted: false,
