@@ -107,7 +107,8 @@ test('log text stays text, and the page loads nothing', async () => {
 test('a suggestion is shown for nginx and as YAML', async () => {
   const { page } = await open([...RULE, '--suggest', '--spare', '99%']);
   const [nginx, yaml] = await page.locator('pre').allInnerTexts();
-  assert.match(nginx, /^gabion_limit_rule per_client user:\$remote_user rate=10r\/s burst=30;$/m);
+  const rule = 'gabion_limit_rule per_client user:$remote_user rate=10r/s burst=30';
+  assert.ok(nginx.includes(`\n${rule} domain=edge mode=dry_run;\n`), nginx);
   assert.match(yaml, /^ {2}burst: 30$/m);
 });
 
