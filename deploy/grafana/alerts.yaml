@@ -188,6 +188,27 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} has no room for more bans"
       description: Further keys are limited but not banned. Shorten ban, or ban networks instead of addresses.
+  - alert: GabionLookupMissing
+    expr: gabion_lookup_loaded == 0
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.instance }} has no copy of lookup {{ $labels.lookup }}"
+      description: The rules that depend on it limit nobody. The log and the status have the reason.
+  - alert: GabionLookupStale
+    expr: gabion_lookup_age_seconds > 600 and gabion_lookup_failing == 1
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }} cannot refresh lookup {{ $labels.lookup }}"
+      description: The last good copy stays in force. The log and the status have the reason.
+  - alert: GabionLookupsDiffer
+    expr: gabion_lookup_differing_peers > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }} and its peers differ in lookup {{ $labels.lookup }}"
+      description: They can limit a client differently. Check that all can read the source.
   - alert: GabionGossipRestarts
     expr: increase(gabion_gossip_errors_total{kind="restart"}[30m]) > 0
     labels: {severity: warning}

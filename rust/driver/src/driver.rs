@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use gabion_node::{LimiterSpec, Reach};
 use gabion_pump::Counters;
+use gabion_rule::attributes::Attributes;
 use gabion_rule::{CounterIdentity, Key, KeyHasher, RuleIdx, Share};
 use gabion_table::SubSpec;
 use tokio::runtime::{Builder, Runtime};
@@ -23,6 +24,7 @@ use crate::discovery::Discovery;
 use crate::error::DriverError;
 use crate::exact::{self, ExactLink};
 use crate::limits::{ORDERS_WAITING, RESTART_MAX_NS, RESTART_MIN_NS};
+use crate::lookups::Compares;
 use crate::monitor::{Hosting, Monitored};
 use crate::orders::{Command, CommandQueue, OrderError, Registers, Reset};
 use crate::replace::{pair, Replacer};
@@ -202,6 +204,24 @@ impl Monitored for DriverHandle {
 
     fn is_warm(&self) -> bool {
         self.shared.warm.load(Ordering::Acquire)
+    }
+}
+
+impl Compares for DriverHandle {
+    fn set_attributes(&self, attributes: Attributes) {
+        self.shared.attributes.store(Arc::new(attributes));
+    }
+
+    fn lookup_differences(&self) -> Arc<serde_json::Value> {
+        self.shared.lookup_differences.load_full()
+    }
+
+    fn is_signed(&self) -> bool {
+        self.shared.is_signed.load(Ordering::Relaxed)
+    }
+
+    fn rouse(&self) {
+        self.shared.waker.rouse();
     }
 }
 

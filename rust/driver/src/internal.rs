@@ -2,5 +2,6 @@
 
 pub use crate::bell::{Bell, Listens};
 pub use crate::exact::Instructs;
+pub use crate::lookups::Compares;
 pub use crate::monitor::{Hosting, Monitored, Terms};
 pub use crate::replace::Switches;

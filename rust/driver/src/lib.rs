@@ -20,6 +20,7 @@ mod exact;
 mod health;
 pub mod internal;
 pub mod limits;
+mod lookups;
 mod memory;
 mod monitor;
 mod orders;

@@ -4,6 +4,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use gabion_rule::attributes::Attributes;
+use serde_json::Value;
 
 use crate::monitor::Hosting;
 use crate::orders::Registers;
@@ -14,6 +16,9 @@ pub(crate) struct Shared {
     pub(crate) snapshot: ArcSwap<DriverSnapshot>,
     pub(crate) registers: ArcSwap<Registers>,
     pub(crate) hosting: ArcSwap<Hosting>,
+    pub(crate) attributes: ArcSwap<Attributes>,
+    pub(crate) lookup_differences: ArcSwap<Value>,
+    pub(crate) is_signed: AtomicBool,
     pub(crate) turns: AtomicU64,
     pub(crate) warm: AtomicBool,
     pub(crate) ready: AtomicBool,
@@ -29,6 +34,9 @@ impl Shared {
             snapshot: ArcSwap::from_pointee(snapshot),
             registers: ArcSwap::from_pointee(registers),
             hosting: ArcSwap::default(),
+            attributes: ArcSwap::default(),
+            lookup_differences: ArcSwap::from_pointee(Value::Array(Vec::new())),
+            is_signed: AtomicBool::new(false),
             turns: AtomicU64::new(0),
             warm: AtomicBool::new(false),
             ready: AtomicBool::new(false),

@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
 use gabion_discovery::{Health, SelfAddress};
+use gabion_node::internal::ManualOrders as _;
 use gabion_node::{Effect, Input, Node, Now};
 use gabion_pipeline::internal::idle::Rest;
 use gabion_pipeline::wake::PollSchedule;
@@ -32,6 +33,7 @@ use crate::health::{log_note, log_peer, log_readiness, log_renewal, Warnings};
 use crate::limits::{
     EFFECTS_PER_TURN, RECEIVES_PER_TURN, SENDS_PER_TURN, SNAPSHOT_EVERY_NS, SNAPSHOT_PER_RULE_NS,
 };
+use crate::lookups::Comparison;
 use crate::monitor::Monitor;
 use crate::orders::{CommandCursor, CommandQueue};
 use crate::port::{Port, Step};
@@ -80,6 +82,7 @@ pub(crate) struct Loop<'a, T: Counters, B> {
     clock_offset_ns: i64,
     warnings: Warnings,
     monitor: Monitor,
+    lookups: Comparison,
     state: Option<Jobs>,
 }
 
@@ -116,6 +119,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             clock_offset_ns: 0,
             warnings: Warnings::default(),
             monitor: Monitor::default(),
+            lookups: Comparison::default(),
             state,
             table,
             blueprint,
@@ -434,6 +438,16 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             .check_capacities(&self.node, &self.pump.stats(), mono_ns);
     }
 
+    fn compare_with_peers(&mut self, mono_ns: u64) {
+        let (shared, node) = (self.shared, &mut self.node);
+        let differences = self.lookups.run(&shared.attributes.load(), node, mono_ns);
+        if **shared.lookup_differences.load() != differences {
+            shared.lookup_differences.store(Arc::new(differences));
+        }
+        // Relaxed: the flag publishes no other memory.
+        shared.is_signed.store(node.is_signed(), Ordering::Relaxed);
+    }
+
     fn publish_if_due(&mut self, mono_ns: u64) {
         if mono_ns < self.snapshot_due_ns {
             return;
@@ -441,6 +455,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         let interval_ns = SNAPSHOT_PER_RULE_NS * self.blueprint.names.len() as u64;
         self.snapshot_due_ns = mono_ns.saturating_add(interval_ns.max(SNAPSHOT_EVERY_NS));
         self.check_health(mono_ns);
+        self.compare_with_peers(mono_ns);
         self.kept.exact.publish(&self.node, self.now());
         let Origin { node, incarnation } = self.node.origin();
         let bounds = self.node.bounds(self.now());

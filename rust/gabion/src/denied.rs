@@ -11,8 +11,7 @@ use crate::pipeline::bans::BanState;
 use crate::pipeline::{Finding, Rules};
 use crate::runtime::{Gate, Throttle, DENIALS_TARGET};
 use crate::sampling::text::Text;
-use seal::seal;
-pub(crate) use seal::unseal;
+pub(crate) use seal::{seal, unseal};
 
 /// The most bans that a process logs in a second.
 const LINES_PER_SECOND: u16 = 100;

@@ -7,6 +7,7 @@ use gabion_rule::{Counted, Dropped, Matching, Miss, Mode, Rule, RuleIdx, RuleTab
 use serde_json::{json, Value};
 
 use crate::pipeline::bans::BanState;
+use crate::pipeline::internal::standing_of;
 use crate::pipeline::{Descriptor, Entry, Finding, Summary};
 use crate::stats::Said;
 
@@ -102,6 +103,11 @@ impl Explanation<'_> {
         let over = finding.said() != Said::Allowed;
         let on_share = finding.shown().is_on_share() && check.mode.counts();
         let overdraft = check.overdraft.is_some() && check.mode.counts();
+        let standing = standing_of(check).map(|why| match (over, check.mode) {
+            (false, _) => format!("allows: {why}"),
+            (true, Mode::DryRun) => format!("would deny: {why}, in a dry run"),
+            (true, _) => format!("denies: {why}"),
+        });
         let verdict = match (check.mode, over) {
             (Mode::Unlimited, _) => "allows: unlimited",
             (Mode::DryRun, _) if check.ban == BanState::Banned => {
@@ -127,7 +133,7 @@ impl Explanation<'_> {
             }
             (_, false) => "allows",
         };
-        let tier = rule.tiers.as_ref().filter(|_| check.limit.is_some());
+        let tier = rule.tiers.as_ref();
         let tier = tier.map(|tiers| String::from_utf8_lossy(tiers.by()));
         let counts = descriptor.with_key(self.rules, check.rule, text);
         json!({
@@ -144,7 +150,7 @@ impl Explanation<'_> {
             "reset_seconds": reading.reset_ns.div_ceil(1_000_000_000),
             "on_share": on_share,
             "overdraft": overdraft,
-            "verdict": verdict,
+            "verdict": standing.as_deref().unwrap_or(verdict),
             "over_admission": (self.bound)(usize::from(check.rule), rule),
         })
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use gabion_driver::StateStatus;
 use gabion_node::RuleBound;
 use gabion_rule::denied::Scope;
+use gabion_rule::internal::own_limits;
 use gabion_rule::policy::FlagSpec;
 use gabion_rule::{CounterIdentity, OverrideUnit, Pace, Rule, RuleIdx, RuleTable, Share};
 use gabion_table::denied::DeniedKeys;
@@ -186,6 +187,17 @@ impl FlagState {
     }
 }
 
+/// The bound of a token bucket that counts parts, for a key at the rule's own rate.
+fn in_hits(bound: RuleBound, scale: u64) -> RuleBound {
+    RuleBound {
+        bound_hits: bound.bound_hits.div_ceil(scale),
+        held_back_hits: bound.held_back_hits / scale,
+        under_way_hits: bound.under_way_hits.div_ceil(scale),
+        unreachable_hits: bound.unreachable_hits / scale,
+        ..bound
+    }
+}
+
 /// A rule or a unit of limit overrides, with its state.
 pub(crate) struct Limit<'a, M: Mem> {
     pub(crate) index: usize,
@@ -220,6 +232,9 @@ impl<'a, M: Mem> Limit<'a, M> {
         let mut state = instance.rule_state(index);
         if rule.is_some_and(|rule| matches!(rule.pace, Pace::Strict { .. })) {
             state.bound = state.bound.map(|bound| bound.strict());
+        }
+        if let Some(scale @ 2..) = rule.map(own_limits::default_scale) {
+            state.bound = state.bound.map(|bound| in_hits(bound, scale.into()));
         }
         Some(Self {
             index,

@@ -3,9 +3,12 @@
 pub mod cost;
 pub mod explain;
 pub mod http;
+pub mod lookups;
 #[cfg(feature = "kubernetes")]
 pub mod member;
+pub mod overrides;
 pub mod unmatched;
+pub mod usage_csv;
 pub mod watch;
 
 pub use crate::in_flight::flight::Flight;

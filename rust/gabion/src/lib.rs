@@ -34,6 +34,7 @@
 //! | `axum`, `tonic`, `tower-http` | On | Their bodies; axum's full path and peer address |
 //! | `tonic-server` | Off | tonic's peer address |
 //! | `kubernetes` | Off | `KubernetesPeers` |
+//! | `lookup-url` | Off | An HTTP client, for a `lookup` with a `url` |
 
 #![forbid(unsafe_code)]
 

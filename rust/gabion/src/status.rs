@@ -8,6 +8,7 @@ use serde_json::{json, Value};
 
 use crate::exact::report::Exactness;
 use crate::instance::{FlagState, Instance, Limit};
+use crate::internal::lookups;
 use crate::metrics::table_counters;
 use crate::stats::{Cause, RuleCounts, Tally, LEFT_OUT};
 
@@ -73,6 +74,7 @@ pub fn snapshot(instance: &impl Instance, extra: Value) -> impl Serialize + '_ {
         "flags": summary.flags.iter().map(flag).collect::<Value>(),
         "overrides": (!instance.overrides().is_empty()).then(|| overrides.collect::<Value>()),
         "table": tables(summary.tables.iter().map(|(_, stats)| stats)),
+        "lookups": lookups::json(instance.rules(), &summary.gossip),
         "gossip": summary.gossip,
         "exact": instance.exact(),
         "slots": instance.slots().map(|slots| slots.json()),

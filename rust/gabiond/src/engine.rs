@@ -92,6 +92,11 @@ impl Engine {
         Self::on(Arc::new(core), Arc::default())
     }
 
+    /// What a selection needs that must not be counted.
+    fn silently(&self) -> (&Warnings, &ClusterClock) {
+        (&self.silent, &self.core.clock)
+    }
+
     pub(crate) fn on(core: Arc<runtime::Engine<Policy>>, observer: Arc<Observer>) -> Self {
         let process = core.policy().settings.process;
         Self {
@@ -162,7 +167,7 @@ impl Engine {
         watch: &mut Watch,
         weight: &mut HitWeight,
     ) -> RateLimitResponse {
-        let descriptors = &request.descriptors;
+        let (descriptors, clock) = (&request.descriptors, &self.core.clock);
         let is_first = open.as_ref().is_none_or(|open| !open.flight.is_resumed());
         let warnings = match is_first {
             true => &self.core.warnings,
@@ -186,7 +191,7 @@ impl Engine {
         };
         match self.is_forward_auth {
             true => call.gather_forwarded(warnings, &mut batch, skipped),
-            false => call.gather(warnings, &mut batch, Scan::Indexed, skipped),
+            false => call.gather((warnings, clock), &mut batch, Scan::Indexed, skipped),
         }
         let now_ns = self.now_ns();
         match &mut open {

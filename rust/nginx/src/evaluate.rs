@@ -181,6 +181,10 @@ impl<H: Host> Rules for Evaluator<'_, H> {
     fn locate(&self, rule: RuleIdx) -> (u16, RuleIdx) {
         self.catalog.locate(rule)
     }
+
+    fn report_invalid_limit(&self, rule: RuleIdx, error: &gabion::rule::RuleError) {
+        gabion::internal::lookups::report_invalid_limit(self.table(), rule, error);
+    }
 }
 
 impl<H: Host> Store for Evaluator<'_, H> {

@@ -14,7 +14,7 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use gabion::cluster::{self, Cluster, Host};
-use gabion::driver::internal::{Bell, Listens as _, Monitored as _};
+use gabion::driver::internal::{Bell, Compares as _, Listens as _, Monitored as _};
 use gabion::driver::{monotonic_ns, ClusterClock, DriverHandle};
 use gabion::exact::Owners;
 use gabion::node::LimiterSpec;
@@ -348,6 +348,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         let started = cluster.start(tables, &specs, host);
         let (driver, _) = started.map_err(|error| error.to_string())?;
         driver.set_hosting(hosting(settings));
+        driver.set_attributes(settings.attributes.clone());
         BELL.get().inspect(|bell| driver.listen_to(bell));
         Ok(Running {
             owners: server::start(&driver, &settings.exact).map_err(|error| error.to_string())?,
@@ -416,6 +417,9 @@ fn publish_status<M: Mem>(lead: &Zone<M>, running: &mut Running<M>) {
         state["bounds"] = snapshot.packed_bounds(max);
         if let (Some(owners), 1..) = (&running.owners, max) {
             state["exact"] = owners.json();
+        }
+        if max > 0 {
+            state["lookup_differences"] = (*running.driver.lookup_differences()).clone();
         }
         state["ready"] = running.ready.into();
         state["taken_mono_ns"] = snapshot.taken_mono_ns.into();

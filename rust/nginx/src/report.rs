@@ -6,6 +6,7 @@ use gabion::driver::{memory_bound, unpacked};
 use gabion::exact::report as exact;
 use gabion::in_flight::Usage;
 use gabion::instance::{FlagState, Instance, RuleState, State, Summary};
+use gabion::internal::lookups;
 use gabion::node::ownership::ExactStatus;
 use gabion::rule::policy::FlagSpec;
 use gabion::rule::{KeyHasher, RuleTable};
@@ -42,6 +43,7 @@ impl<M: Mem> View<'_, M> {
         let member = Member::new(self, None, None);
         let summary = member.summary();
         let mut report = member.own_fields(true);
+        report["lookups"] = lookups::json(&self.catalog.table, &summary.gossip);
         report["gossip"] = summary.gossip;
         report["exact"] = member.exact.clone();
         report["fail_open"] = status::fail_open(&summary.tally);
@@ -54,11 +56,13 @@ impl<M: Mem> View<'_, M> {
         text
     }
 
-    /// Whether this instance has caught up with its peers, or has no gossip to wait for.
+    /// Whether this instance has its lookups and its peers' counts, or has stopped waiting.
     pub fn is_ready(&self) -> bool {
         let idle = self.catalog.zones.iter().all(|zone| zone.rules.is_empty());
         let posted = || self.zones.iter().flatten().next()?.posted(false).ok();
-        self.settings.bind.is_none() || idle || posted().is_some_and(|state| state["ready"] == true)
+        let is_caught_up = || posted().is_some_and(|state| state["ready"] == true);
+        (self.settings.bind.is_none() || idle || is_caught_up())
+            && !lookups::is_awaited(&self.catalog.table)
     }
 
     /// The upper bound of the memory for counters: the zones, plus the heap of the one worker that

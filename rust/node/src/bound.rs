@@ -207,6 +207,12 @@ impl Estimate<'_> {
         reach
     }
 
+    /// Keys with a larger limit of their own hold back more. spec: rep-26
+    fn at_largest_limit(&self, limiter: RuleIdx, spec: &LimiterSpec) -> LimiterSpec {
+        let limit = spec.limit.max(self.cx.key_limits.largest(limiter));
+        LimiterSpec { limit, ..*spec }
+    }
+
     fn bound_of(
         &self,
         limiter: RuleIdx,
@@ -214,8 +220,9 @@ impl Estimate<'_> {
         reach: &Reach,
         now_ns: u64,
     ) -> RuleBound {
-        let limit = u64::from(spec.limit);
         let series = self.cx.limiters.series(limiter);
+        let spec = &self.at_largest_limit(limiter, spec);
+        let limit = u64::from(spec.limit);
         let refill = |ns| series.map_or(0, |series| series.refill_milli(ns)); // spec: bnd-11
         let share = share_hits(limit, spec.error_budget_ppm, self.cx.members);
         let lately_ns = now_ns.saturating_sub(self.cx.t.heartbeat_ns + reach.unacknowledged_ns);

@@ -8,6 +8,7 @@ use gabion_wire::Origin;
 
 use crate::api::{Config, Effect, LimiterSpec, Note, Now};
 use crate::due::Due;
+use crate::key_limits::KeyLimits;
 use crate::limiters::Limiters;
 use crate::limits::{Tunables, FUTURE_EPOCHS_MAX};
 use crate::outbox::Outbox;
@@ -28,6 +29,7 @@ pub(crate) struct Context {
     /// The member is stopping: each peer gets its last frames, then nothing.
     pub(crate) leaving: bool,
     pub(crate) cells: Cells,
+    pub(crate) key_limits: KeyLimits,
     /// Each link's next deadline, cached so that idle links cost little.
     pub(crate) due: Due,
     pub(crate) outbox: Outbox,
@@ -58,6 +60,7 @@ impl Context {
             peers_left_out: 0,
             leaving: false,
             cells: Cells::new(&t, &limiters),
+            key_limits: KeyLimits::default(),
             due: Due::default(),
             outbox: Outbox::new(t.max_cells),
             stats: NodeStats::default(),

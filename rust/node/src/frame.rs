@@ -4,7 +4,7 @@
 //! size. The plan is then written, and yields what to resend if the frame is lost.
 
 use gabion_rule::denied::Denials;
-use gabion_wire::internal::write_parcels;
+use gabion_wire::internal::{write_lookups, write_parcels, LookupDigest};
 use gabion_wire::{
     Digest, FrameWriter, LimitEntry, NotKept, Scope, Segment, Status, WriteError, MAX_FRAME_BYTES,
 };
@@ -126,6 +126,8 @@ pub(crate) struct Plan {
     pub(crate) unreached: Option<Vec<u64>>,
     pub(crate) ordinal: Option<u32>,
     pub(crate) status: Option<Status>,
+    /// They go with the status.
+    pub(crate) lookups: Vec<LookupDigest>,
     pub(crate) segment: Option<Segment>,
     /// Encoded, one after the other.
     pub(crate) parcels: Vec<u8>,
@@ -181,6 +183,7 @@ impl Plan {
         }
         complete &= self.ordinal.is_none_or(|ordinal| w.place(ordinal).is_ok());
         complete &= self.status.is_none_or(|status| w.status(&status).is_ok());
+        complete &= self.lookups.is_empty() || write_lookups(w, &self.lookups).is_ok();
         complete &= self.segment.iter().all(|s| w.grants(s).is_ok());
         complete &= self.parcels.is_empty() || write_parcels(w, &self.parcels).is_ok();
         complete &= self.denials.is_empty() || w.denials(&self.denials).is_ok();

@@ -47,6 +47,7 @@ mod forwarding;
 mod frame;
 mod incarnation;
 pub mod internal;
+mod key_limits;
 mod limiters;
 pub mod limits;
 mod membership;

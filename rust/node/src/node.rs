@@ -10,6 +10,8 @@ mod commands;
 pub(crate) mod corrections;
 mod counts;
 mod exactness;
+pub(crate) mod lookups;
+pub(crate) mod manual;
 pub(crate) mod parcels;
 mod receive;
 pub(crate) mod reload;
@@ -68,6 +70,7 @@ pub struct Node {
     configured_ns: u64,
     /// Tells peers that the limiters have changed. spec: link-20
     revision: u8,
+    lookups: Vec<gabion_wire::internal::LookupDigest>,
 }
 
 impl std::fmt::Debug for Node {
@@ -108,6 +111,7 @@ impl Node {
             handing_over: false,
             started_ns: now_ns,
             configured_ns: now_ns,
+            lookups: Vec::new(),
             revision: 0,
             cx,
         }

@@ -1,4 +1,5 @@
-//! Registers: the replicated reset generations (eras), flags and tombstones.
+//! Registers: the replicated reset generations (eras), flags and tombstones, and the bans and
+//! exemptions that were given by hand.
 //!
 //! Merging keeps the higher value, so the result does not depend on arrival order. A changed
 //! register moves to the end of a log with one entry per register, and each link sends the entries
@@ -6,11 +7,14 @@
 
 use std::collections::BTreeMap;
 
-use gabion_rule::{Order, Share};
+use gabion_rule::internal::manual::Kind;
+use gabion_rule::{Key, Order, Share};
+use gabion_wire::internal::{write_manual, ManualEntry};
 use gabion_wire::limits::MAX_FLAG_VERSION;
 use gabion_wire::{EraEntry, FlagEntry, FrameWriter, Tombstone};
 use thiserror::Error;
 
+mod manual;
 mod tombstones;
 
 use crate::denials::ban_of;
@@ -29,6 +33,7 @@ pub(crate) struct Changes {
     flags: Vec<FlagEntry>,
     /// Already encoded.
     tombstones: Vec<u8>,
+    manual: Vec<u8>,
 }
 
 impl Changes {
@@ -39,6 +44,7 @@ impl Changes {
             + ERA_BYTES * self.eras.len()
             + FLAG_BYTES * self.flags.len()
             + self.tombstones.len()
+            + (SECTION_HEAD_BYTES + self.manual.len()) * usize::from(!self.manual.is_empty())
     }
 
     pub(crate) fn eras_and_flags(&self) -> usize {
@@ -46,7 +52,7 @@ impl Changes {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.eras_and_flags() == 0 && self.tombstones.is_empty()
+        self.eras_and_flags() == 0 && self.tombstones.is_empty() && self.manual.is_empty()
     }
 
     /// Writes the sections, and returns whether all of them fitted.
@@ -54,6 +60,7 @@ impl Changes {
         (self.eras.is_empty() || w.eras(&self.eras).is_ok())
             && (self.flags.is_empty() || w.flags(&self.flags).is_ok())
             && (self.tombstones.is_empty() || w.tombstones(&self.tombstones).is_ok())
+            && (self.manual.is_empty() || write_manual(w, &self.manual).is_ok())
     }
 }
 
@@ -111,6 +118,7 @@ enum Name {
     Era(u64),
     Flag(u64),
     Tombstone(Tombstone),
+    Manual((Kind, Key)),
 }
 
 /// All registers of a member.
@@ -121,6 +129,7 @@ pub(crate) struct Registers {
     eras: BTreeMap<u64, (u32, u64)>,
     flags: BTreeMap<u64, (FlagValue, u64)>,
     tombstones: Tombstones,
+    manual: BTreeMap<(Kind, Key), (ManualEntry, u64)>,
     /// The register whose latest change is at each position.
     log: BTreeMap<u64, Name>,
     head: u64,
@@ -135,6 +144,7 @@ impl Registers {
             eras: BTreeMap::new(),
             flags: BTreeMap::new(),
             tombstones: Tombstones::new(max),
+            manual: BTreeMap::new(),
             log: BTreeMap::new(),
             head: 0,
             head_before_bans: 0,
@@ -275,8 +285,10 @@ impl Registers {
         }
         self.head += 1;
         self.log.insert(self.head, name);
-        if !matches!(&name, Name::Tombstone(tombstone) if ban_of(tombstone).is_some()) {
-            self.head_before_bans = self.head;
+        match &name {
+            Name::Tombstone(tombstone) if ban_of(tombstone).is_some() => {}
+            Name::Manual(_) => {}
+            _ => self.head_before_bans = self.head,
         }
         self.head
     }
@@ -307,7 +319,7 @@ impl Registers {
     }
 
     /// One frame's worth of the registers that changed after `cursor`, and the next cursor. Flags
-    /// are included only on `signed` links. spec: ord-8
+    /// and exemptions are included only on `signed` links. spec: ord-8, ban-14
     pub(crate) fn changes_after(
         &self,
         cursor: u64,
@@ -316,7 +328,11 @@ impl Registers {
     ) -> (Changes, u64) {
         let (mut changes, mut end) = (Changes::default(), self.head);
         for (pos, name) in self.log.range(cursor + 1..).take(REGISTERS_PER_FRAME) {
-            let is_full = changes.bytes() + Tombstone::MAX_BYTES > Changes::MAX_BYTES;
+            let most_bytes = match name {
+                Name::Manual(_) => SECTION_HEAD_BYTES + ManualEntry::MAX_BYTES,
+                _ => Tombstone::MAX_BYTES,
+            };
+            let is_full = changes.bytes() + most_bytes > Changes::MAX_BYTES;
             if is_full || self.awaits_reset(name, cursor, is_lacked) {
                 break;
             }
@@ -328,6 +344,10 @@ impl Registers {
                 }),
                 Name::Flag(flag) => changes.flags.extend(self.flag(*flag).filter(|_| signed)),
                 Name::Tombstone(tombstone) => tombstone.encode(&mut changes.tombstones),
+                Name::Manual((Kind::Exemption, _)) if !signed => {}
+                Name::Manual(name) => {
+                    (self.manual(name)).inspect(|entry| entry.encode(&mut changes.manual));
+                }
             }
         }
         (changes, end)
@@ -337,7 +357,7 @@ impl Registers {
     pub(crate) fn commands_after(&self, cursor: u64) -> impl Iterator<Item = Order> + '_ {
         self.log.range(cursor + 1..).filter_map(|(_, name)| {
             Some(match *name {
-                Name::Tombstone(_) => return None,
+                Name::Tombstone(_) | Name::Manual(_) => return None,
                 Name::Era(limiter) => Order::Era {
                     limiter,
                     era: self.era(limiter),

@@ -8,13 +8,17 @@ use gabion_admit::{Outcome, Reading, Verdict};
 use gabion_rule::denied::Scope;
 use gabion_rule::{Holds, Mode};
 use gabion_table::denied::{DeniedKeys, Struck};
+use gabion_table::internal::ManualKeys as _;
 use gabion_table::Charge;
 use smallvec::SmallVec;
 
 use super::metered::HELD_WAIT_NS;
+use super::own_limit::Standing;
 use super::{Batch, Check, Rules, Store};
 
-const MS_NS: u64 = 1_000_000;
+pub(super) const MS_NS: u64 = 1_000_000;
+/// The wait under a limit of 0, since nothing tells when that changes.
+const CLOSED_WAIT_NS: u64 = 60_000 * MS_NS;
 
 /// What `ban` has meant for one check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +66,19 @@ impl Check {
         self.mode == Mode::DryRun || self.is_trial
     }
 
+    /// Whether it is denied whatever its counter shows.
+    #[inline]
+    pub(super) fn is_refused(&self) -> bool {
+        matches!(self.standing, Standing::Closed | Standing::Banned { .. })
+    }
+
+    /// The end of its ban by hand; `None` under a limit of 0.
+    fn banned_until_ms(&self, store: &impl Store, now_ms: u64) -> Option<u64> {
+        let keys = store.counters(self.zone)?.denied_keys()?;
+        let term = (self.standing != Standing::Closed).then(|| keys.manual(self.key, now_ms))?;
+        Some(term.map_or(now_ms, |(_, until_ms)| until_ms))
+    }
+
     fn ban_in<'s>(&self, store: &'s impl Store) -> Option<(&'s DeniedKeys, Ban)> {
         let can_overflow = matches!(self.mode, Mode::Enforce | Mode::DryRun) && !self.is_passive();
         let mut ban = (self.ban != BanState::Off && can_overflow).then(|| store.ban(self))??;
@@ -70,15 +87,23 @@ impl Check {
     }
 }
 
-/// The positions of the checks whose keys are banned, with the end of each ban.
+/// The positions of the checks whose keys are banned, with the end of each ban, and of those whose
+/// limit is 0.
 #[derive(Default)]
-pub(super) struct Banned(SmallVec<[(usize, u64); 8]>);
+pub(super) struct Banned(SmallVec<[(usize, Option<u64>); 8]>);
 
 impl Batch {
     /// Finds the banned keys, and whether any of them denies the request.
     pub(super) fn find_bans(&mut self, store: &impl Store, now_ns: u64) -> (Banned, bool) {
         let (mut banned, mut denies, now_ms) = (Banned::default(), false, now_ns / MS_NS);
         for (at, check) in self.checks.iter_mut().enumerate() {
+            if check.is_refused() && !check.is_passive() {
+                let until_ms = check.banned_until_ms(store, now_ms);
+                check.ban = until_ms.map_or(BanState::Off, |_| BanState::Banned);
+                denies |= check.mode == Mode::Enforce;
+                banned.0.push((at, until_ms));
+                continue;
+            }
             let Some((keys, ban)) = check.ban_in(store) else {
                 continue;
             };
@@ -87,7 +112,7 @@ impl Batch {
             if until_ms > now_ms {
                 check.ban = BanState::Banned;
                 denies |= check.mode == Mode::Enforce;
-                banned.0.push((at, until_ms));
+                banned.0.push((at, Some(until_ms)));
             }
         }
         (banned, denies)
@@ -131,7 +156,9 @@ impl Batch {
                     Struck::Full => (BanState::Dropped, None),
                 };
             self.checks[at].ban = state;
-            banned.0.extend(until_ms.map(|until_ms| (at, until_ms)));
+            banned
+                .0
+                .extend(until_ms.map(|until_ms| (at, Some(until_ms))));
         }
     }
 }
@@ -142,12 +169,14 @@ impl Banned {
         for &(at, until_ms) in &self.0 {
             let found = charges[at].verdict;
             let limit_ns = found.retry_after_ns * u64::from(found.outcome == Outcome::Denied);
-            let reset_ns = (until_ms * MS_NS).saturating_sub(now_ns).max(limit_ns);
+            let wait_ns = |until_ms: u64| (until_ms * MS_NS).saturating_sub(now_ns).max(limit_ns);
+            let reset_ns = until_ms.map_or(CLOSED_WAIT_NS, wait_ns);
+            let limit = until_ms.map_or(0, |_| found.reading.limit);
             let reading = Reading {
+                limit,
                 remaining: 0,
-                used: found.reading.used.max(found.reading.limit.into()),
+                used: found.reading.used.max(limit.into()),
                 reset_ns,
-                ..found.reading
             };
             charges[at].verdict = Verdict::denied(reading, reset_ns);
             charges[at].fail_open = None;

@@ -10,13 +10,14 @@ use std::collections::BTreeMap;
 use gabion_admit::exact::Ruling;
 use gabion_admit::{Outcome, Verdict};
 use gabion_rule::{Counted, Holds, Key, Mode};
+use gabion_table::internal::{KeyLimits as _, ManualKeys as _};
 use gabion_table::limits::CHARGES_MAX;
 use gabion_table::{Charge, FailOpen, Table};
 
-use super::bans::BanState;
+use super::bans::{BanState, MS_NS};
 use super::exact::overrule;
-use super::metered::{self, Action, Sight};
-use super::{Batch, Check, Finding, Store, Summary};
+use super::metered::{Action, Sight};
+use super::{scaled, Batch, Check, Finding, Store, Summary};
 
 impl Check {
     /// Whether it is denied because no counter can hold its hits.
@@ -92,7 +93,7 @@ impl Batch {
         let denied = merged(&self.checks, &mut self.charges, &mut |checks, charges| {
             let slots = slots.as_deref_mut();
             let action = Action::Decide { refused, slots };
-            metered::run(store, checks, charges, action, now_ns)
+            scaled::run(store, checks, charges, action, now_ns)
         });
         self.strike(store, &rulings, &mut banned, now_ns);
         overrule(&rulings, &self.checks, &mut self.charges, denied);
@@ -115,7 +116,7 @@ impl Batch {
         self.prepare(store, now_ns);
         let (banned, is_banned) = self.find_bans(store, now_ns);
         let denied = merged(&self.checks, &mut self.charges, &mut |checks, charges| {
-            metered::run(store, checks, charges, Action::Preview(sight), now_ns)
+            scaled::run(store, checks, charges, Action::Preview(sight), now_ns)
         });
         banned.apply(&mut self.charges, now_ns);
         let mut summary = Summary::new(denied || is_banned, &self.checks, &self.charges);
@@ -129,12 +130,22 @@ impl Batch {
     // spec: bkt-9
     #[inline(always)]
     fn prepare(&mut self, store: &impl Store, now_ns: u64) -> (bool, bool) {
-        let checks = &*self.checks;
+        let checks = &mut *self.checks;
         let (mut one_call, mut upgrading) = (checks.len() <= CHARGES_MAX, false);
+        let zone = checks.first().map_or(0, |first| first.zone);
         self.charges.clear();
         for check in checks {
+            if let Some(keys) = store.counters(check.zone).and_then(Table::denied_keys) {
+                if keys.may_be_manual(check.key) {
+                    check.follow_manual(keys, now_ns / MS_NS);
+                }
+                if let Some(limit) = check.limit {
+                    keys.note_limit(check.key, limit);
+                }
+            }
             self.charges.push(check.charge());
-            one_call &= check.zone == checks[0].zone && !check.is_impossible();
+            one_call &= check.zone == zone && !check.is_impossible();
+            one_call &= !check.is_refused();
             one_call &= !check.is_metered(store) && check.ban == BanState::Off;
             if let Some((table, key)) = legacy(store, check) {
                 table.import_legacy(check.index, check.key, key, now_ns);
@@ -186,7 +197,7 @@ fn merged(checks: &[Check], charges: &mut [Charge], pass: &mut Pass<'_>) -> bool
     if checks.iter().all(|check| check.descriptor == 0) {
         return pass(checks, charges);
     }
-    let counter = |c: &Check| (c.rule, c.key, c.limit, c.refund, c.counted as u8);
+    let counter = |c: &Check| (c.rule, c.key, c.kept_limit(), c.refund, c.counted as u8);
     let (mut positions, mut sums) = (BTreeMap::new(), Vec::<Check>::new());
     for check in checks {
         let at = *positions.entry(counter(check)).or_insert(sums.len());

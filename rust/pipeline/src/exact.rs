@@ -124,8 +124,8 @@ pub(super) fn overrule(
     for (at, ruling) in rulings {
         let charge = &mut charges[*at];
         let local = charge.verdict.reading;
-        // An owner's reading is in units, and leaves out slots.
-        let is_plain = checks[*at].meter.is_plain();
+        // An owner's reading is in units or parts, and leaves out slots.
+        let is_plain = checks[*at].meter.is_plain() && checks[*at].scale == 0;
         match *ruling {
             Ruling::Denied(verdict) if charge.verdict.outcome == Outcome::Allowed => {
                 let reset_ns = verdict.retry_after_ns;

@@ -8,6 +8,7 @@ use gabion_rule::{Counted, Mode};
 use gabion_table::{Charge, FailOpen};
 
 use super::bans::BanState;
+use super::own_limit::Standing;
 use super::Check;
 use crate::stats::{is_near, Counter, Said};
 
@@ -63,7 +64,10 @@ impl<'b> Finding<'b> {
     #[inline]
     pub fn limit(self) -> u64 {
         let saturated = self.charge.verdict.reading.limit.into();
-        self.check.full_limit().unwrap_or(saturated)
+        match self.check.standing {
+            Standing::Closed | Standing::Banned { has_limit: false } => 0,
+            _ => self.check.full_limit().unwrap_or(saturated),
+        }
     }
 
     /// As [`Finding::recorded_hits`], with the weight of a slot instead if it holds one. A new ban
@@ -72,7 +76,7 @@ impl<'b> Finding<'b> {
     #[inline]
     pub fn weight(self, denied: bool) -> u32 {
         match denied {
-            false if self.check.holds() => self.check.weight(),
+            false if self.check.holds() => self.check.weight() / self.check.scale.max(1),
             true if self.check.ban == BanState::Began => 1,
             _ => self.recorded_hits(denied),
         }

@@ -4,3 +4,5 @@ pub mod activity;
 pub mod idle;
 pub mod leases;
 pub mod lifecycle;
+
+pub use crate::own_limit::standing_of;

@@ -15,7 +15,8 @@
 
 use gabion_admit::exact::Ruling;
 use gabion_rule::{
-    Applies, Counted, FlagIdx, Holds, Key, KeyHasher, Meter, Mode, RuleIdx, RuleTable, Share,
+    Applies, Counted, FlagIdx, Holds, Key, KeyHasher, Meter, Mode, RuleError, RuleIdx, RuleTable,
+    Share,
 };
 use gabion_table::in_flight::{Slot, Slots};
 use gabion_table::{Charge, Mem, Overdraft, Table};
@@ -29,9 +30,12 @@ mod descriptor;
 pub mod exact;
 mod finding;
 pub mod internal;
+mod manual;
 mod metered;
+mod own_limit;
 mod prepared;
 mod reference;
+mod scaled;
 mod select;
 pub mod stats;
 pub mod wake;
@@ -39,6 +43,7 @@ pub mod wake;
 use bans::{Ban, BanState};
 pub use descriptor::{Descriptor, Entry};
 pub use finding::{Finding, Summary};
+use own_limit::Standing;
 pub use prepared::Prepared;
 pub use reference::{InOrder, ReferenceMode, ReferenceRule};
 pub use select::{Cost, Matched, Selector};
@@ -59,6 +64,9 @@ pub trait Rules {
     fn locate(&self, rule: RuleIdx) -> (u16, RuleIdx) {
         (0, rule)
     }
+    /// Reports that a request's `limit_from` is no limit, so that the rule's own applies.
+    #[doc(hidden)]
+    fn report_invalid_limit(&self, _rule: RuleIdx, _error: &RuleError) {}
 }
 
 /// The counters that one request is charged to.
@@ -122,8 +130,11 @@ pub struct Check {
     is_exact: bool,
     /// See [`Check::metered`].
     meter: Meter,
-    /// The limit in hits if the rule has a meter that is not plain, and otherwise 0.
+    /// The limit in hits if the rule has a meter that is not plain or a scale, and otherwise 0.
     full_limit: u64,
+    /// The parts that a hit takes of a token bucket with tiers; 0 in any other rule.
+    scale: u32,
+    standing: Standing,
 }
 
 impl Check {
@@ -147,6 +158,8 @@ impl Check {
             is_exact: false,
             meter: Meter::PLAIN,
             full_limit: 0,
+            scale: 0,
+            standing: Standing::Counted,
         }
     }
 

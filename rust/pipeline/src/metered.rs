@@ -13,6 +13,7 @@ use smallvec::SmallVec;
 
 use super::charge::{in_two_passes, peek};
 use super::finding::count_outcome;
+use super::manual::has_manual;
 use super::stats::{is_near, Counter};
 use super::{Batch, Check, Store};
 
@@ -38,7 +39,7 @@ pub(super) enum Action<'a> {
     },
 }
 
-fn narrow(value: impl TryInto<u32>) -> u32 {
+pub(super) fn narrow(value: impl TryInto<u32>) -> u32 {
     value.try_into().unwrap_or(u32::MAX)
 }
 
@@ -49,17 +50,17 @@ impl Check {
         self.full_limit > 0 || self.refund || store.counters(self.zone).is_some_and(has_refunds)
     }
 
-    /// Its hits in units, rounded up.
+    /// Its hits in the counter's units or parts, rounded up.
     #[inline]
     pub(super) fn weight(&self) -> u32 {
         match self.meter.unit {
-            1 => narrow(self.hits),
+            1 => narrow(self.hits.saturating_mul(self.scale.max(1).into())),
             unit => narrow(self.hits.div_ceil(unit.into())),
         }
     }
 
     pub(super) fn limit_in_units(&self) -> u32 {
-        narrow(self.full_limit.div_ceil(self.meter.unit.into()))
+        narrow(self.full_limit.div_ceil(self.meter.unit.into()) * u64::from(self.scale.max(1)))
     }
 
     /// A rule that counts alone must not see the slots of peers that share it.
@@ -94,6 +95,14 @@ impl Batch {
         let (Some(table), mut near) = (store.slots(), SmallVec::<[bool; 16]>::new()) else {
             return false;
         };
+        // All tables of a member share its denied keys.
+        let counters = self
+            .checks
+            .first()
+            .and_then(|first| store.counters(first.zone));
+        if counters.is_some_and(|counters| has_manual(counters, &self.checks)) {
+            return false;
+        }
         let is_free = self.checks.iter().all(|check| {
             let taken = table.take(&check.want(store, check.full_limit));
             taken.is_ok_and(|(slot, InUse { own, remote })| {

@@ -10,6 +10,8 @@ use gabion_table::{Charge, Mem, Table};
 
 use super::bans::BanState;
 use super::finding::count_outcome;
+use super::manual::has_manual;
+use super::own_limit::Standing;
 use super::{Check, Cost, Finding, Summary};
 use crate::stats::{is_near, Counter};
 
@@ -77,8 +79,9 @@ impl Prepared {
     }
 
     /// As [`super::Batch::decide`]. Charges nothing and returns `None` if `key` returns `None`, a
-    /// rule has refunds, or a token bucket is shared with release 0.1; the caller then uses a
-    /// [`super::Batch`]. `ONE` compiles the loops away, and gives `None` unless there is one rule.
+    /// rule has refunds, a key is banned or exempted by hand, or a token bucket is shared with
+    /// release 0.1; the caller then uses a [`super::Batch`].
+    /// `ONE` compiles the loops away, and gives `None` unless there is one rule.
     #[inline(always)]
     pub fn decide<const ONE: bool>(
         &mut self,
@@ -116,6 +119,9 @@ impl Prepared {
             let key = key(&checks[at], hasher.as_mut())?;
             (checks[at].key, charges[at].key) = (key, key);
         }
+        if has_manual(table, checks) {
+            return None;
+        }
         let denied = table.denies(charges, now_ns());
         let mut summary = Summary::new(denied, checks, charges);
         let (mut all_counted, mut least) = (!denied, (u64::MAX, Reverse(0)));
@@ -129,6 +135,8 @@ impl Prepared {
                 ban: BanState::Off,
                 meter: Meter::PLAIN,
                 full_limit: 0,
+                scale: 0,
+                standing: Standing::Counted,
                 ..*finding.check
             };
             let is_counted = finding.charge.fail_open.is_none();

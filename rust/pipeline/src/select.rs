@@ -2,7 +2,9 @@
 
 use std::net::IpAddr;
 
+use gabion_rule::internal::lists::is_awaited_by;
 use gabion_rule::internal::normal_form::displaces;
+use gabion_rule::internal::own_limits::{self, is_deferred, OwnLimit};
 use gabion_rule::{
     Applies, Aside, Context, Dropped, Entries, FlagStates, Meter, RuleIdx, RuleTable, Scan, Values,
 };
@@ -145,7 +147,7 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
             any |= matches!(result, Ok(_) | Err(Dropped::Phase | Dropped::Status));
             match result {
                 _ if except.contains(&rule) => {}
-                Ok(applies) => self.batch.push(self.rules, applies, self.cost),
+                Ok(applies) => self.batch.push_with(self.rules, applies, self.cost, values),
                 Err(why) => (self.skipped)(self.cost.descriptor, rule, why),
             }
         };
@@ -159,19 +161,35 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         let table = self.rules.table();
         match table.ask(rule, values, &self.context) {
             Ok(applies) if !displaces(table, rule, values) => {
-                self.batch.push(self.rules, applies, self.cost);
+                self.batch.push_with(self.rules, applies, self.cost, values);
             }
-            result => self.add(rule, result),
+            result => self.add_with(rule, result, values),
         }
     }
 
     /// Selects a rule whose descriptor matches `entries`, if its flag and conditions allow it.
     #[inline(always)]
     pub fn rule_by_entries(&mut self, rule: RuleIdx, entries: Entries<'_>) {
-        self.add(
-            rule,
-            self.rules.table().ask_entries(rule, entries, &self.context),
-        );
+        let result = self.rules.table().ask_entries(rule, entries, &self.context);
+        self.add_with(rule, result, &entries);
+    }
+
+    #[inline(always)]
+    fn add_with(&mut self, rule: RuleIdx, result: Result<Applies, Dropped>, values: &impl Values) {
+        let table = self.rules.table();
+        match result {
+            Ok(applies) => {
+                self.aside.note(table, rule);
+                self.batch.push_with(self.rules, applies, self.cost, values);
+            }
+            Err(why) => {
+                // The rules that it replaces must not limit in its place. spec: lkp-6
+                if why == Dropped::Unreadable && is_awaited_by(table, rule) {
+                    self.aside.note(table, rule);
+                }
+                (self.skipped)(self.cost.descriptor, rule, why);
+            }
+        }
     }
 
     /// Adds the result of a rule that the adapter evaluated. An index beyond the configured rules
@@ -181,7 +199,8 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         match result {
             Ok(applies) => {
                 self.aside.note(self.rules.table(), rule);
-                self.batch.push(self.rules, applies, self.cost);
+                let check = Check::recalled(self.rules, applies, self.cost);
+                self.batch.checks.push(check);
             }
             Err(why) => (self.skipped)(self.cost.descriptor, rule, why),
         }
@@ -199,16 +218,48 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
 
 impl Batch {
     #[inline(always)]
-    fn push(&mut self, rules: &impl Rules, applies: Applies, cost: Cost) {
+    fn push_with(
+        &mut self,
+        rules: &impl Rules,
+        applies: Applies,
+        cost: Cost,
+        values: &impl Values,
+    ) {
         self.checks.push(Check::under(rules, applies, cost));
+        if is_deferred(rules.table(), applies.rule) {
+            self.limit_last(rules, values);
+        }
+    }
+
+    /// Gives the last check the limit of its request.
+    #[inline(never)]
+    fn limit_last(&mut self, rules: &impl Rules, values: &impl Values) -> Option<()> {
+        let (table, check) = (rules.table(), self.checks.last_mut()?);
+        let invalid = |error: &_| rules.report_invalid_limit(check.rule, error);
+        let own = own_limits::of_request(table, check.rule, values, invalid);
+        let default = own_limits::default_of(table.rule(check.rule)?);
+        *check = check.limited(own.unwrap_or(OwnLimit::Unlimited), default);
+        Some(())
     }
 }
 
 impl Check {
+    /// As [`Check::under`], with the limit that [`Check::kept_limit`] gave.
+    pub(super) fn recalled(rules: &impl Rules, applies: Applies, cost: Cost) -> Check {
+        let (table, check) = (rules.table(), Check::under(rules, applies, cost));
+        let deferred = table
+            .rule(check.rule)
+            .filter(|_| is_deferred(table, check.rule));
+        deferred.map_or(check, |rule| {
+            let own = own_limits::recall(rule, applies.limit);
+            check.limited(own, own_limits::default_of(rule))
+        })
+    }
+
     /// A check with the options of its rule.
     // spec: rule-34
     #[inline(always)]
-    pub(super) fn under(rules: &impl Rules, applies: Applies, cost: Cost) -> Check {
+    fn under(rules: &impl Rules, applies: Applies, cost: Cost) -> Check {
         let (table, rule) = (rules.table(), applies.rule);
         let mode = table
             .rule(rule)

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use gabion_node::internal::Corrections as _;
+use gabion_node::internal::{Corrections as _, Lookups as _, ManualOrders as _};
 use gabion_node::{Node, Now};
 use gabion_rule::denied::{Dated, Denials, Scope, RECENT_MS};
 use gabion_rule::internal::secret::UNSENT;
 use gabion_rule::Key;
 use gabion_table::denied::{DeniedKeys, Entry, Subject};
+use gabion_table::internal::{manual_of, KeyLimits as _, ManualKeys as _};
 use gabion_wire::{KeyReset, Tombstone};
 
 /// The interval between rounds, for every [`PEERS_PER_ROUND`] peers.
@@ -64,7 +65,13 @@ impl Exchange {
             keys.mark_all(now_ms);
             self.started_ms = now_ms;
         }
+        keys.set_earlier_peer(node.has_earlier_peer());
         for entry in keys.take_urgent(&mut self.urgent_cursor, URGENT_PER_TURN) {
+            if let Some(mut manual) = manual_of(&entry) {
+                withhold_credential(&mut manual.sealed);
+                node.publish_manual(manual);
+                continue;
+            }
             self.note_ban(&entry);
             publish(entry, node, now_ms);
         }
@@ -86,7 +93,9 @@ impl Exchange {
             self.begun.retain(|_, ban| ban.until_ms() > now_ms);
         }
         for (member, denials) in node.take_denials() {
-            self.receive(keys, member, &denials, now_ms);
+            if denials.scope.is_shared() {
+                self.receive(keys, member, &denials, now_ms);
+            }
         }
         has_changed
     }
@@ -125,7 +134,13 @@ impl Exchange {
     fn merge_bans(&mut self, keys: &DeniedKeys, node: &Node, waits: bool, now_ms: u64) -> bool {
         let (mut has_changed, head) = (false, node.orders_head());
         if self.register_cursor < head {
-            for (subject, ban) in node.bans_since(self.register_cursor) {
+            for entry in node.manual_since(self.register_cursor) {
+                keys.merge_manual(&entry.manual, now_ms);
+                has_changed = true;
+            }
+            // An unsigned frame could otherwise forge an exemption. spec: ban-14
+            let bans = node.bans_since(self.register_cursor);
+            for (subject, ban) in bans.filter(|((scope, _), _)| scope.is_shared()) {
                 match ban.reset_ms() {
                     0 => keys.merge_ban(subject, ban, now_ms),
                     _ => _ = self.lifts.insert(subject, ban),
@@ -183,9 +198,14 @@ fn publish(Entry { mut own, ban, .. }: Entry, node: &mut Node, now_ms: u64) {
         if ban.until_ms().max(ban.reset_ms() + RECENT_MS) > now_ms && ban.0 != 0 {
             node.publish_ban((own.scope, own.key), ban);
         }
-        if own.sealed.starts_with(UNSENT) {
-            own.sealed.clear(); // spec: ban-11
-        }
+        withhold_credential(&mut own.sealed);
         node.publish_denials(own, ban);
+    }
+}
+
+// spec: ban-11
+fn withhold_credential(sealed: &mut Vec<u8>) {
+    if sealed.starts_with(UNSENT) {
+        sealed.clear();
     }
 }

@@ -1,11 +1,10 @@
-//! The rate-limiting algorithms: their parameters, printed form, identity and valid options.
+//! The rate-limiting algorithms: their parameters, printed form and identity.
 //!
 //! This is the only module of the crate that names the variants of [`Algorithm`].
 
 use std::fmt;
 
 use crate::duration::DurationText;
-use crate::error::RuleError;
 use crate::limits::{MAX_WINDOW_NS, MIN_BUCKET_NS, MIN_TOKEN_EPOCH_NS};
 use crate::rate::Rate;
 
@@ -104,6 +103,23 @@ impl Algorithm {
         })
     }
 
+    /// A token bucket that fills in the same time, but holds `parts`.
+    pub(crate) fn with_burst_in(self, parts: u32) -> Self {
+        match self {
+            Algorithm::Window { .. } => self,
+            Algorithm::TokenBucket { epoch_ns, .. } => {
+                let (hits, per_ns) = (parts.into(), self.period_ns());
+                let Rate { hits, per_ns } = Rate { hits, per_ns }.reduced();
+                Algorithm::TokenBucket {
+                    hits,
+                    per_ns,
+                    burst: parts,
+                    epoch_ns,
+                }
+            }
+        }
+    }
+
     pub(crate) fn window(limit: u32, window_ns: u64, bucket_ns: u64, sliding: Sliding) -> Self {
         Algorithm::Window {
             limit,
@@ -159,9 +175,9 @@ impl Algorithm {
         }
     }
 
-    /// The tag and the numbers that go into the identity of a rule's counters. Tags 5 and 6 are
-    /// taken by the key order of a path and by a unit. A token bucket's rate and burst enter only
-    /// through its epoch, and not at all without `with_epoch`.
+    /// The tag and the numbers that go into the identity of a rule's counters. Tags 5 to 7 are
+    /// taken by the key order of a path, a unit, and a bucket with tiers. A token bucket's rate and
+    /// burst enter only through its epoch, and not at all without `with_epoch`.
     // spec: rule-11, bkt-1
     pub(crate) fn identity_fields(&self, with_epoch: bool) -> (u8, Vec<u64>) {
         match *self {
@@ -195,26 +211,6 @@ impl Algorithm {
                 ..
             } => vec![hits, per_ns, burst.into()],
         }
-    }
-
-    /// Checks that the algorithm supports the option `key`.
-    pub(crate) fn check_option(&self, key: &'static str) -> Result<(), RuleError> {
-        let (first, why) = match (self, key) {
-            (Algorithm::Window { .. }, "delay") => {
-                ("window", "only a token bucket delays requests; add burst=")
-            }
-            (Algorithm::TokenBucket { .. }, "tiers") => (
-                "burst",
-                "tiers are limits of a window, and burst makes a token bucket; leave burst out, \
-                 or write a rule for each tier with only_if",
-            ),
-            _ => return Ok(()),
-        };
-        Err(RuleError::Conflict {
-            first,
-            second: key,
-            why,
-        })
     }
 
     /// Writes the settings that follow the rate in a rule's one-line description.

@@ -21,6 +21,7 @@ pub(crate) struct Bindings {
     pub(crate) only_if: ClauseRefs,
     pub(crate) except_if: ClauseRefs,
     pub(crate) tier: AttributeRef,
+    pub(crate) limit_from: AttributeRef,
     pub(crate) flag_by: AttributeRef,
     pub(crate) charge_flag_by: AttributeRef,
     /// In the order of the log's fields.
@@ -59,6 +60,7 @@ impl Bindings {
             only_if: binder.refs(&rule.only_if)?,
             except_if: binder.refs(&rule.except_if)?,
             tier: binder.bind(rule.tiers.as_ref().map(Tiers::by))?,
+            limit_from: binder.bind(rule.limit_from())?,
             flag_by: binder.bind(by(rule.switch.as_ref()))?,
             charge_flag_by: binder.bind(by(charge_switch))?,
             log: {

@@ -2,11 +2,15 @@
 //! and the entries whose values share a counter.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use crate::attributes::{BoundAttributes, SourceNames};
+use crate::attributes::{Attributes, BoundAttributes, SourceNames};
 use crate::bindings::Bindings;
 use crate::control::{Flag, Switch};
 use crate::error::RuleError;
+use crate::internal::dependencies;
+use crate::internal::lists::{followed, List};
+use crate::internal::own_limits::is_scaled;
 use crate::rule::{Matching, Mode, Rule};
 
 /// An index into [`crate::RuleTable::flags`].
@@ -23,6 +27,10 @@ pub(crate) struct CompiledRule {
     pub(crate) charge_flag: FlagIdx,
     /// The attributes that it reads; `None` if it depends only on its descriptor.
     pub(crate) bindings: Option<Box<Bindings>>,
+    /// The lookups that it depends on, if they follow a source.
+    pub(crate) lists: Box<[Arc<List>]>,
+    /// See [`crate::internal::own_limits::is_deferred`].
+    pub(crate) defers_limit: bool,
 }
 
 /// The precomputed data of all rules, with the flags and attributes that it refers to.
@@ -35,6 +43,7 @@ pub(crate) struct CompiledRules {
     pub(crate) sources: SourceNames,
     /// Whether any rule has `replaces` or `last`.
     pub(crate) any_displaces: bool,
+    pub(crate) any_deferred_limits: bool,
 }
 
 impl CompiledRules {
@@ -73,7 +82,11 @@ impl CompiledRules {
                 let found = Bindings::of(rule, &mut compiled.attributes, &mut compiled.sources);
                 bindings = Some(Box::new(found.map_err(|error| vec![error])?));
             }
+            let defers_limit = defers_limit(rule);
+            compiled.any_deferred_limits |= defers_limit;
             compiled.rules.push(CompiledRule {
+                lists: lists_of(rule, compiled.attributes.attributes()),
+                defers_limit,
                 shared: shared_positions(rule),
                 flag,
                 charge_flag,
@@ -82,6 +95,20 @@ impl CompiledRules {
         }
         Ok(compiled)
     }
+}
+
+fn defers_limit(rule: &Rule) -> bool {
+    let mut tiers = rule.tiers.iter().flat_map(|tiers| tiers.all());
+    is_scaled(rule) || rule.limit_from().is_some() || tiers.any(|tier| !tier.is_finite())
+}
+
+fn lists_of(rule: &Rule, attributes: &Attributes) -> Box<[Arc<List>]> {
+    if followed(attributes).next().is_none() {
+        return Box::default();
+    }
+    let derived = dependencies::derived(rule, attributes);
+    let read = followed(attributes).filter(|lookup| derived.contains_key(lookup.name));
+    read.map(|lookup| Arc::clone(lookup.list)).collect()
 }
 
 // spec: rule-22

@@ -5,6 +5,8 @@
 
 use std::fmt;
 
+use arrayvec::ArrayString;
+
 use crate::error::RuleError;
 use crate::limits::{CALENDAR_MONTH_NS, IN_FLIGHT_NS};
 use crate::scalar::Decimal;
@@ -34,7 +36,9 @@ const HINT: &str = "a duration like 500ms, 30s or 2h30m";
 
 /// The length of a unit in nanoseconds, by any of its usual names.
 pub(crate) fn unit_ns(name: &str) -> Option<u64> {
-    let (times, unit) = match name.to_ascii_lowercase().as_str() {
+    let mut lowercase = ArrayString::<12>::from(name).ok()?;
+    lowercase.make_ascii_lowercase();
+    let (times, unit) = match lowercase.as_str() {
         // `M` is rejected as ambiguous: a month in nginx and a minute elsewhere.
         "m" if name == "M" => return None,
         "y" | "yr" | "yrs" | "year" | "years" => (365, "d"),

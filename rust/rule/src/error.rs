@@ -300,8 +300,11 @@ impl Notice {
     /// Whether the rule probably never matches what its author meant. Adapters log these as
     /// warnings.
     pub fn is_warning(&self) -> bool {
-        use NoticeKind::{NeedsStatus, PlainText, SharedBan};
-        matches!(self.kind, PlainText { .. } | NeedsStatus | SharedBan)
+        use NoticeKind::{MisspeltLookup, NeedsStatus, PlainText, SharedBan};
+        matches!(
+            self.kind,
+            PlainText { .. } | MisspeltLookup { .. } | NeedsStatus | SharedBan
+        )
     }
 }
 
@@ -369,4 +372,11 @@ pub enum NoticeKind {
     NeedsStatus,
     /// It bans a counter that many clients share.
     SharedBan,
+    /// Its limit depends on an attribute whose name is close to that of an unused lookup.
+    MisspeltLookup {
+        /// The name as written.
+        written: String,
+        /// The lookup's name.
+        lookup: String,
+    },
 }

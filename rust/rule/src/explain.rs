@@ -267,6 +267,9 @@ impl RuleTable {
                     None => "a value does not match".to_owned(),
                 }
             }
+            Dropped::Unreadable if crate::internal::lists::is_awaited_by(self, index) => {
+                "a lookup that it needs has never been loaded".to_owned()
+            }
             Dropped::Unreadable => "an attribute that it needs could not be read".to_owned(),
             Dropped::Phase => {
                 "the response is known, and the rule was charged before it".to_owned()

@@ -78,7 +78,7 @@ impl Extensions {
             });
         }
         if self.delay.is_some() {
-            rule.algorithm.check_option("delay")?;
+            check_delay(rule)?;
         }
         self.check_holds(rule)
     }
@@ -137,4 +137,17 @@ impl Extensions {
             rule.error_budget_ppm = ppm;
         }
     }
+}
+
+fn check_delay(rule: &Rule) -> Result<(), RuleError> {
+    let (first, why) = match (rule.algorithm.burst(), &rule.tiers) {
+        (None, _) => ("window", "only a token bucket delays requests; add burst="),
+        (_, Some(_)) => (
+            "tiers",
+            "a delay needs one rate for all keys; write a rule for each tier with only_if",
+        ),
+        _ => return Ok(()),
+    };
+    let second = "delay";
+    Err(RuleError::Conflict { first, second, why })
 }

@@ -16,6 +16,7 @@ use crate::attributes::{Attributes, Derivation, Glob};
 use crate::condition::{Clause, Test};
 use crate::extensions::Extensions;
 use crate::internal::dependencies;
+use crate::internal::own_limits::is_scaled;
 use crate::overdraft::Overdraft;
 use crate::rule::{DescriptorPattern, Matching, Rule, ValuePattern};
 
@@ -158,6 +159,9 @@ fn encode_identity(rule: &Rule, with_epoch: bool) -> Encoder {
         out.byte(6);
         out.number(unit.into());
     }
+    if is_scaled(rule) {
+        out.byte(7);
+    }
     out
 }
 
@@ -254,7 +258,14 @@ fn encode_optional(rule: &Rule, out: &mut Encoder) {
     if let Some(tiers) = &rule.tiers {
         part("tiers", &[tiers.by().to_vec()]);
         for tier in tiers.all() {
-            part(&tier.limit.to_string(), std::slice::from_ref(&tier.value));
+            let limit = match rule.algorithm.burst() {
+                Some(_) => tier.rate.reduced().to_string(),
+                None => tier.limit.to_string(),
+            };
+            part(&limit, std::slice::from_ref(&tier.value));
+        }
+        if let Some(name) = tiers.limit_from() {
+            part("limit_from", &[name.to_vec()]);
         }
     }
     if let Some(charge) = &rule.charge {
@@ -341,6 +352,10 @@ fn derivation_digest(derivation: &Derivation) -> u64 {
             out.text(b"lookup");
             let texts = values.pairs().flat_map(|(key, value)| [key, value]);
             texts.for_each(|text| out.text(text.as_bytes()));
+            // Members compare the entries of a source apart, and may name it differently.
+            values
+                .list()
+                .inspect(|list| out.byte(list.has_networks.into()));
         }
     }
     out.0.finish128().h1

@@ -1,7 +1,12 @@
 //! Items that only Gabion's own crates use. They are unstable: any release may change them.
 
+pub mod attributes;
 pub mod dependencies;
 pub mod in_flight;
+pub mod lists;
+pub mod manual;
 pub mod normal_form;
+pub mod overrides;
+pub mod own_limits;
 pub mod secret;
 pub mod shared_ban;

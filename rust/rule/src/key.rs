@@ -184,9 +184,19 @@ impl KeyHasher {
         domain: &[u8],
         entries: &[(&[u8], &[u8])],
     ) -> Key {
+        self.key_of_override(unit, hits.into(), domain, entries)
+    }
+
+    pub(crate) fn key_of_override(
+        &self,
+        unit: OverrideUnit,
+        hits: u64,
+        domain: &[u8],
+        entries: &[(&[u8], &[u8])],
+    ) -> Key {
         let mut hasher = SipHasher24::new_with_key(&self.secret);
         hasher.write(&unit.identity().0);
-        hasher.write(&u64::from(hits).to_le_bytes());
+        hasher.write(&hits.to_le_bytes());
         hasher.write(&(entries.len() as u64).to_le_bytes());
         let mut write = |text: &[u8]| {
             hasher.write(&(text.len() as u64).to_le_bytes());

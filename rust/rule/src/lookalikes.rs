@@ -10,6 +10,7 @@ use crate::attributes::{Attributes, Derivation};
 use crate::bindings::STATUS;
 use crate::condition::Test;
 use crate::error::{Notice, NoticeKind};
+use crate::internal::dependencies::derived;
 use crate::rule::{Matching, Rule, ValuePattern};
 use crate::scalar::nearest;
 
@@ -91,6 +92,7 @@ pub(crate) fn of_attributes(attributes: &Attributes) -> Vec<Notice> {
             Derivation::Capture { from, pattern } => {
                 Vec::from_iter(warning(from.as_bytes(), &pattern.text(), Position::Pattern))
             }
+            Derivation::Lookup { values, .. } if values.list().is_some() => continue,
             Derivation::Lookup { from, values } => values
                 .pairs()
                 .filter_map(|(key, _)| warning(from.as_bytes(), key.as_bytes(), Position::Exact))
@@ -101,6 +103,34 @@ pub(crate) fn of_attributes(attributes: &Attributes) -> Vec<Notice> {
             rule: format!("attributes.{}", attribute.name),
             place: attribute.place.clone(),
             kind,
+        }));
+    }
+    found
+}
+
+/// The warnings about tiers and limits that seem meant to read a lookup, and do not.
+pub(crate) fn of_limits(rules: &[Rule], attributes: &Attributes) -> Vec<Notice> {
+    let is_used = |name| {
+        rules
+            .iter()
+            .any(|rule| derived(rule, attributes).contains_key(name))
+    };
+    let lookups = attributes
+        .iter()
+        .filter(|own| matches!(own.derivation, Derivation::Lookup { .. }));
+    let mut found = Vec::new();
+    for lookup in lookups.map(|own| &*own.name).filter(|name| !is_used(*name)) {
+        found.extend(rules.iter().filter_map(|rule| {
+            let tiers = rule.tiers.as_ref()?;
+            let names = [Some(tiers.by()), tiers.limit_from()].into_iter().flatten();
+            let mut names = names.map(|name| String::from_utf8_lossy(name).into_owned());
+            let written = names.find(|name| name != lookup && nearest(name, [lookup]).is_some())?;
+            let lookup = lookup.to_owned();
+            Some(Notice {
+                rule: rule.name.clone(),
+                place: rule.place.clone(),
+                kind: NoticeKind::MisspeltLookup { written, lookup },
+            })
         }));
     }
     found

@@ -91,13 +91,13 @@ pub(crate) fn unit_for(rates: impl Iterator<Item = Rate>, window_ns: u64) -> u32
 // spec: rule-3, bud-1
 pub(crate) fn limit_of(rate: Rate, window_ns: u64, unit: u32) -> Result<u32, RuleError> {
     let limit = rate.limit_over(nominal_ns(rate, window_ns)?);
-    let (text, window) = (rate.to_string(), crate::DurationText(window_ns).to_string());
+    let window = || crate::DurationText(window_ns).to_string();
     let units = limit.div_ceil(unit.into());
     if limit == 0 {
         let least = crate::DurationText(rate.least_window_ns()).to_string();
         return Err(RuleError::LimitBelowOne {
-            rate: text,
-            window,
+            rate: rate.to_string(),
+            window: window(),
             least,
         });
     }
@@ -106,14 +106,14 @@ pub(crate) fn limit_of(rate: Rate, window_ns: u64, unit: u32) -> Result<u32, Rul
             "the rule's largest limit makes members share counts in units of {unit} hits, which is \
              too coarse for this one; give it a rule of its own with only_if"
         );
-        let setting = "rate";
+        let (setting, text) = ("rate", rate.to_string());
         return Err(RuleError::OutOfRange { setting, text, why });
     }
     let fitting = u32::try_from(units).ok();
     let fitting = fitting.filter(|_| unit == 1 || units <= UNITS_MAX);
-    fitting.ok_or(RuleError::LimitTooLarge {
-        rate: text,
-        window,
+    fitting.ok_or_else(|| RuleError::LimitTooLarge {
+        rate: rate.to_string(),
+        window: window(),
         limit,
     })
 }
@@ -127,6 +127,7 @@ impl Rule {
     /// The rule's own rate with its limit, then those of its tiers.
     fn limits(&self) -> impl Iterator<Item = (Rate, u32)> + '_ {
         let tiers = self.tiers.iter().flat_map(|tiers| tiers.all());
+        let tiers = tiers.filter(|tier| tier.is_finite());
         let own = (self.rate, self.algorithm.limit());
         std::iter::once(own).chain(tiers.map(|tier| (tier.rate, tier.limit)))
     }

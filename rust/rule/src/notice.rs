@@ -78,6 +78,11 @@ impl fmt::Display for NoticeKind {
                 f,
                 "{key}: {value:?} looks like {what} and may never match; {advice}"
             ),
+            NoticeKind::MisspeltLookup { written, lookup } => write!(
+                f,
+                "its limit depends on {written}, and no rule uses the lookup {lookup}; did you \
+                 mean {lookup}?"
+            ),
             NoticeKind::SharedBan => f.write_str(
                 "its ban is on a counter that clients share, so one client can lock out all \
                  others; add a key that identifies the client, or remove ban",

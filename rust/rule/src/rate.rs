@@ -6,6 +6,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use arrayvec::ArrayString;
+
 use crate::duration::{parse_duration_ns, shorten, unit_ns, DurationText};
 use crate::error::RuleError;
 use crate::limits::{MAX_ERROR_BUDGET_PPM, MAX_RATE_DIGITS, MAX_WINDOW_NS, MIN_BUCKET_NS};
@@ -138,13 +140,27 @@ impl Rate {
             .map_err(|_| out_of_range("too many digits after the point for this unit"))?;
         Ok((Rate { hits, per_ns }, period_ns))
     }
+
+    /// Parses a rate, or a whole number of hits in `per_ns`. Either may be 0.
+    pub(crate) fn parse_or_count(text: &str, per_ns: u64) -> Result<Rate, RuleError> {
+        let (count, has_period) = split_rate(text).map_or((text, false), |(n, _)| (n, true));
+        let whole = parse_count(count).filter(|count| count.scale == 1);
+        let hits = whole.and_then(|count| u64::try_from(count.digits).ok());
+        let is_short = |hits: &u64| *hits == 0 || (hits.ilog10() as usize) < MAX_RATE_DIGITS;
+        match hits.filter(is_short) {
+            Some(hits) if hits == 0 || !has_period => Ok(Rate { hits, per_ns }),
+            _ => text.parse(),
+        }
+    }
 }
 
 /// Splits `100r/s`, `100 per second` or `100rps` into count and period.
 fn split_rate(text: &str) -> Option<(&str, &str)> {
     let abbreviated = || {
         let (count, suffix) = text.split_at_checked(text.len().checked_sub(3)?)?;
-        match suffix.to_ascii_lowercase().as_str() {
+        let mut suffix = ArrayString::<3>::from(suffix).ok()?;
+        suffix.make_ascii_lowercase();
+        match suffix.as_str() {
             "rps" | "qps" => Some((count, "s")),
             "rpm" | "qpm" => Some((count, "m")),
             "rph" => Some((count, "h")),
@@ -163,8 +179,8 @@ fn parse_count(text: &str) -> Option<Decimal> {
     const PREFIXES: [(char, u32); 5] = [('k', 3), ('K', 3), ('M', 6), ('G', 9), ('T', 12)];
     let (mut count, mut noun) = Decimal::split(text)?;
     let is_noun = |word: &str| {
-        let word = word.trim().to_ascii_lowercase();
-        word.is_empty() || NOUNS.split(' ').any(|noun| noun == word)
+        let word = word.trim();
+        word.is_empty() || NOUNS.split(' ').any(|noun| noun.eq_ignore_ascii_case(word))
     };
     let prefix = |&(letter, power): &(char, u32)| Some((noun.strip_prefix(letter)?, power));
     if let Some((rest, power)) = PREFIXES.iter().find_map(prefix).filter(|_| !is_noun(noun)) {

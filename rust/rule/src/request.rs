@@ -16,7 +16,7 @@ use crate::bindings::{Bindings, STATUS};
 use crate::compiled::CompiledRule;
 use crate::condition::{any_holds, Forms};
 use crate::control::{Flag, Share, Switch};
-use crate::internal::normal_form;
+use crate::internal::{lists, normal_form};
 use crate::key::{flag_key, Key, KeyHasher};
 use crate::limits::{MAX_DESCRIPTOR_ENTRIES, MAX_FLAGS, MAX_MATCHED_RULES, MAX_STANDING};
 use crate::request_index::Scan;
@@ -121,7 +121,8 @@ pub struct Applies {
     /// The counter's key in the current reset generation.
     pub key: Key,
     /// The limit for this request: its tier's, or else the rule's own. `None` if the rule has no
-    /// tiers.
+    /// tiers. It is also `None` with `limit_from`, `burst`, or a tier of 0 or `unlimited`; the
+    /// pipeline then finds the limit.
     pub limit: Option<u32>,
     /// When the request is charged.
     pub counted: Counted,
@@ -249,7 +250,10 @@ impl RuleTable {
         if self.any_aside() {
             rules.for_each(scan, values, |index| {
                 let applies = || self.evaluation(index, values, context)?.fits();
-                if normal_form::displaces(self, index, values) && applies().is_ok() {
+                let may_apply =
+                    || lists::is_awaited_by(self, index) && applies() == Err(Dropped::Unreadable);
+                // spec: lkp-6
+                if normal_form::displaces(self, index, values) && applies().is_ok() || may_apply() {
                     aside.note(self, index);
                 }
             });
@@ -508,10 +512,15 @@ impl<V: Values> Evaluation<'_, V> {
             return Ok(None);
         };
         let own = Some(self.rule.algorithm.limit());
+        let has_failed = |name| self.values.value(name, self.bindings.limit_from) == Found::Failed;
         match self.values.value(tiers.by(), self.bindings.tier) {
+            Found::Failed => Err(Dropped::Unreadable),
+            _ if self.compiled.defers_limit => match tiers.limit_from().is_some_and(has_failed) {
+                true => Err(Dropped::Unreadable),
+                false => Ok(None),
+            },
             Found::Value(value) => Ok(tiers.limit_for(value).or(own)),
             Found::Absent => Ok(own),
-            Found::Failed => Err(Dropped::Unreadable),
         }
     }
 

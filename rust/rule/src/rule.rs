@@ -274,11 +274,17 @@ impl Rule {
         (limiter_name(&self.domain, &self.limiter), flag)
     }
 
-    /// The smallest limit among the rule and its tiers.
+    /// The smallest limit above 0 among the rule and its tiers; 1 with `limit_from`.
     pub fn limit_min(&self) -> u32 {
         let tiers = self.tiers.as_ref().map_or(&[][..], Tiers::all);
-        let limits = tiers.iter().map(|tier| tier.limit);
+        let limits = tiers.iter().map(|tier| tier.limit).filter(|n| *n > 0);
+        let limits = limits.chain(self.limit_from().map(|_| 1));
         limits.fold(self.algorithm.limit(), u32::min)
+    }
+
+    /// The attribute whose value is a request's limit.
+    pub(crate) fn limit_from(&self) -> Option<&[u8]> {
+        self.tiers.as_ref()?.limit_from()
     }
 
     /// Whether the rule has no conditions, flag or tiers.
@@ -361,12 +367,15 @@ impl Rule {
         if !self.except_if.is_empty() {
             write!(f, " except_if({})", Shown(&self.except_if))?;
         }
-        if let Some(tiers) = self.tiers_spec() {
+        if let Some(tiers) = self.listed_tiers() {
             write!(f, " tiers({}:", String::from_utf8_lossy(&tiers.by))?;
             for (value, rate) in &tiers.rates {
                 write!(f, " {}={rate}", String::from_utf8_lossy(value))?;
             }
             f.write_str(")")?;
+        }
+        if let Some(name) = self.limit_from() {
+            write!(f, " limit_from={}", String::from_utf8_lossy(name))?;
         }
         if let Some(switch) = &self.switch {
             write!(f, " {}={}", switch.word(), switch.flag.name)?;

@@ -52,9 +52,11 @@ impl Decimal {
             return None;
         }
         let fraction = fraction.trim_end_matches('0');
-        let digits = whole.replace('_', "") + fraction;
+        let digits = whole.bytes().chain(fraction.bytes());
+        let append =
+            |sum: u128, digit: u8| sum.saturating_mul(10).saturating_add((digit - b'0').into());
         let decimal = Decimal {
-            digits: digits.parse().unwrap_or(u128::MAX),
+            digits: digits.filter(u8::is_ascii_digit).fold(0, append),
             scale: 10u128.checked_pow(u32::try_from(fraction.len()).ok()?)?,
         };
         Some((decimal, rest.trim_start()))

@@ -84,7 +84,7 @@ pub struct RuleSpec {
     pub only_if: Vec<Alternative>,
     /// The rule does not apply if one of these holds.
     pub except_if: Vec<Alternative>,
-    /// Limits by the value of an attribute; not with `burst`.
+    /// Limits by the value of an attribute.
     pub tiers: Option<TiersSpec>,
     /// When the rule applies, later ones of its domain do not.
     pub last: bool,
@@ -141,7 +141,7 @@ impl RuleSpec {
             algorithm,
         ));
         check.pace_of_units(pace.unwrap_or_default());
-        let tiers = check.tiers(algorithm);
+        let tiers = check.tiers(limit);
         let (errors, mut notices) = (check.errors, check.notices);
         match (name, domain, limiter, limit) {
             (Some(name), Some(domain), Some(limiter), Some((rate, algorithm)))
@@ -512,7 +512,8 @@ impl Validator<'_> {
         }
         self.keep(calendar::check(window_ns, bucket_ns, sliding))?;
         let tiers = spec.tiers.iter().flat_map(|tiers| &tiers.rates);
-        let tiers = tiers.filter_map(|(_, rate)| rate.parse().ok());
+        let tiers = tiers.filter(|(value, _)| !value.is_empty());
+        let tiers = tiers.filter_map(|(_, text)| Rate::parse_or_count(text, rate.unit_ns()).ok());
         self.unit = unit_for(tiers.chain([rate]), window_ns);
         let checked = limit_of(rate, window_ns, self.unit);
         let limit = self.keep(checked)?;

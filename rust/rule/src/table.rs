@@ -17,6 +17,7 @@ use crate::identity::{
     digests_of, fingerprint_of, stable_identities, CounterIdentity, LimitDigest,
 };
 use crate::index::Index;
+use crate::internal::own_limits::check_lookups;
 use crate::key::{Key, KeyHasher, ValueHasher};
 use crate::limits::MAX_MATCHED_RULES;
 use crate::log_line::LogValues;
@@ -77,7 +78,8 @@ impl RuleTable {
         rules: Vec<Rule>,
         attributes: &Attributes,
     ) -> Result<RuleTable, Vec<RuleError>> {
-        let errors = check_conflicts(&rules);
+        let mut errors = check_conflicts(&rules);
+        errors.extend(check_lookups(&rules, attributes));
         if !errors.is_empty() {
             return Err(errors);
         }
@@ -307,6 +309,11 @@ impl RuleTable {
     #[inline]
     pub fn any_aside(&self) -> bool {
         self.compiled.any_displaces
+    }
+
+    #[inline]
+    pub(crate) fn any_deferred_limits(&self) -> bool {
+        self.compiled.any_deferred_limits
     }
 
     /// Whether a rule depends only on its descriptor: it has no flag, condition or tier, and is not

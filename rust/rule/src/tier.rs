@@ -1,10 +1,15 @@
-//! The `tiers` and `charge` options: limits that depend on an attribute, and deferred charges.
+//! The `tiers`, `limit_from` and `charge` options: limits that depend on an attribute, and
+//! deferred charges.
 //!
 //! All tiers of a rule share its counters. Only the limit differs.
 
 use crate::attributes::glob::Glob;
 use crate::control::Switch;
 use crate::rate::Rate;
+
+/// The word for no limit, and the hits of its [`Tier::rate`].
+pub(crate) const UNLIMITED: &str = "unlimited";
+pub(crate) const UNLIMITED_HITS: u64 = u64::MAX;
 
 /// Limits selected by the value of one attribute. If the attribute is absent or its value is not
 /// listed, the rule's own limit applies.
@@ -14,6 +19,8 @@ pub struct Tiers {
     by: Vec<u8>,
     /// Sorted by value; values are unique.
     tiers: Vec<Tier>,
+    /// The attribute whose value is itself a limit.
+    limit_from: Option<Vec<u8>>,
 }
 
 /// One value and its limit.
@@ -21,18 +28,38 @@ pub struct Tiers {
 pub struct Tier {
     /// The attribute's exact value.
     pub value: Vec<u8>,
-    /// The rate as written.
+    /// The rate as written. Its hits are `u64::MAX` for `unlimited`.
     pub rate: Rate,
-    /// Hits in the rule's window, at least 1.
+    /// Hits in the rule's window, or a token bucket's burst; `u32::MAX` for `unlimited`.
     pub limit: u32,
+}
+
+impl Tier {
+    /// Whether it is neither 0 nor `unlimited`.
+    pub(crate) fn is_finite(&self) -> bool {
+        ![0, UNLIMITED_HITS].contains(&self.rate.hits)
+    }
+
+    /// Its limit as it is written: a rate, or a plain number in a `concurrency` rule.
+    pub(crate) fn text(&self, is_concurrency: bool) -> String {
+        match self.rate.hits {
+            UNLIMITED_HITS => UNLIMITED.to_owned(),
+            hits if hits == 0 || is_concurrency => hits.to_string(),
+            _ => self.rate.to_string(),
+        }
+    }
 }
 
 impl Tiers {
     /// Creates tiers selected by the attribute `by`. The first of any duplicate values wins.
-    pub(crate) fn new(by: Vec<u8>, mut tiers: Vec<Tier>) -> Self {
+    pub(crate) fn new(by: Vec<u8>, mut tiers: Vec<Tier>, limit_from: Option<Vec<u8>>) -> Self {
         tiers.sort_by(|a, b| a.value.cmp(&b.value));
         tiers.dedup_by(|later, first| later.value == first.value);
-        Tiers { by, tiers }
+        Tiers {
+            by,
+            tiers,
+            limit_from,
+        }
     }
 
     /// Name of the attribute.
@@ -47,10 +74,23 @@ impl Tiers {
 
     /// The limit for a value, or `None` to use the rule's own. Does not allocate.
     pub fn limit_for(&self, value: &[u8]) -> Option<u32> {
+        Some(self.find(value)?.limit)
+    }
+
+    pub(crate) fn find(&self, value: &[u8]) -> Option<&Tier> {
         let found = self
             .tiers
             .binary_search_by(|t| t.value.as_slice().cmp(value));
-        Some(self.tiers.get(found.ok()?)?.limit)
+        self.tiers.get(found.ok()?)
+    }
+
+    pub(crate) fn limit_from(&self) -> Option<&[u8]> {
+        self.limit_from.as_deref()
+    }
+
+    /// Whether a value of `limit_from` names a tier, as it can if both read one attribute.
+    pub(crate) fn is_tier_in_limit_from(&self, value: &[u8]) -> bool {
+        self.limit_from() == Some(&self.by) && self.find(value).is_some()
     }
 }
 

@@ -11,10 +11,13 @@
 //! urgent   a bit per row with a ban or strikes that peers lack
 //! tags     16 words a set
 //! rows     way 0 of every set, then way 1, and so on, so that few keys touch few pages
+//! limits   a cache of the limits of keys, if the memory has room
 //! ```
 
 mod bans;
 mod export;
+pub(crate) mod key_limits;
+pub(crate) mod manual;
 
 use std::ops::Range;
 
@@ -41,6 +44,10 @@ const SPINS: usize = 256;
 const AT_USED: usize = 0;
 const AT_ANY_URGENT: usize = 1;
 const AT_DROPPED: usize = 2;
+/// A filter of the keys that have had a ban or an exemption by hand.
+const AT_MANUAL: usize = 3;
+const AT_ANY_LIMIT: usize = 4;
+const AT_EARLIER_PEER: usize = 5;
 const AT_TOTALS: usize = 8;
 const AT_CHANGED: usize = AT_TOTALS + 2 * TOTALS;
 const AT_URGENT: usize = AT_CHANGED + ROWS / 64;
@@ -119,7 +126,7 @@ impl DeniedKeys {
     /// # Errors
     /// There is no memory.
     pub fn private() -> Result<Self, TableError> {
-        RawMem::private(Self::BYTES).map(Self)
+        RawMem::private(key_limits::BYTES_WITH_LIMITS).map(Self)
     }
 
     #[inline]
@@ -324,10 +331,10 @@ impl DeniedKeys {
         0..ROWS * usize::from(self.0.load(AT_USED) != 0)
     }
 
-    /// The keys that are banned or were denied recently.
+    /// The keys that a rule has banned, or that were denied recently.
     pub fn entries(&self, now_ms: u64) -> impl Iterator<Item = Entry> + '_ {
         let all = self.rows().filter_map(|row| self.read(row));
-        all.filter(move |entry| entry.is_listed(now_ms))
+        all.filter(move |entry| entry.is_listed(now_ms) && manual::manual_of(entry).is_none())
     }
 }
 

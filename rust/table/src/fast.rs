@@ -5,6 +5,7 @@
 
 use crate::charge::Act;
 use crate::decide::position;
+use crate::internal::ManualKeys as _;
 use crate::layout::{Sub, HEAD, LINE, NARROW_LIMIT, RING, TAG_LINE};
 use crate::limits::NOW_MAX_NS;
 use crate::mem::{Fault, Mem};
@@ -164,7 +165,8 @@ impl<M: Mem> Table<M> {
     }
 
     /// Admits one hit on a replayed token bucket that has a row, under a burst of at most `limit`.
-    /// Otherwise, or if the rule has refunds or legacy keys, it charges nothing.
+    /// Otherwise, or if the rule has refunds or legacy keys, or the key a ban or an exemption by
+    /// hand, it charges nothing.
     #[doc(hidden)]
     #[inline(never)]
     pub fn admit_hit(
@@ -177,6 +179,9 @@ impl<M: Mem> Table<M> {
         let has_time = now_ns.wrapping_sub(1) < NOW_MAX_NS;
         let sub = self.sub(rule)?;
         if !has_time || self.needs_legacy_key(rule) || self.has_refunds(rule) {
+            return None;
+        }
+        if (self.denied_keys()).is_some_and(|keys| keys.may_be_manual(key)) {
             return None;
         }
         let mut charge = Charge::new(rule, key, 1, Mode::Enforce, 0);

@@ -34,6 +34,7 @@ mod forget;
 #[doc(hidden)]
 pub mod in_flight;
 mod inspect;
+pub mod internal;
 mod layout;
 mod legacy;
 pub mod limits;

@@ -2,6 +2,7 @@
 
 use crate::limits::OPEN_LIMIT;
 use gabion_admit::{GcraPlan, Outcome, Pacing, Plan, Reading, Verdict};
+use gabion_rule::internal::own_limits::counted_algorithm;
 use gabion_rule::{CounterIdentity, Key, Mode, Rule, RuleIdx};
 
 /// The specification of one rule's counters.
@@ -27,9 +28,9 @@ impl SubSpec {
     }
 
     /// The specification for replication. A rule with tiers gets its smallest limit, which sets
-    /// when an update is urgent.
+    /// when an update is urgent unless the key's own limit is known.
     pub fn least(rule: &Rule) -> SubSpec {
-        let mut plan = Plan::new(&rule.algorithm).map_window(|w| w.with_unit(rule.unit()));
+        let mut plan = Plan::new(&counted_algorithm(rule)).map_window(|w| w.with_unit(rule.unit()));
         if rule.tiers.is_some() {
             plan = plan.map_window(|w| w.with_limit(rule.limit_min()));
         }

@@ -65,6 +65,7 @@ impl Process {
         dir: &Path,
         fix: &'static str,
     ) -> Result<Process, LocalError> {
+        command.env("STATE_DIRECTORY", dir); // or copies of lookups would outlast the test
         let log = dir.join(format!("{name}.log"));
         let out = File::create(&log).map_err(LocalError::file(&log))?;
         let err = out.try_clone().map_err(LocalError::file(&log))?;

@@ -1,4 +1,6 @@
 //! Items that only Gabion's own crates use. They are unstable: any release may change them.
 
+pub use crate::lookups::{read_lookups, write_lookups, LookupDigest};
+pub use crate::manual::{read_manual, write_manual, ManualEntry};
 pub use crate::parcels::{read_parcels, write_parcels, Answer, Parcel, Release};
-pub use crate::status::{LeaseRole, WithLeaseRole, WithRevision};
+pub use crate::status::{LeaseRole, WithLeaseRole, WithRelease, WithRevision, RELEASE};

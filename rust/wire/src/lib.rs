@@ -23,6 +23,8 @@ mod grants;
 mod header;
 pub mod internal;
 pub mod limits;
+mod lookups;
+mod manual;
 mod parcels;
 mod register;
 mod replay;

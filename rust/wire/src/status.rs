@@ -37,6 +37,28 @@ pub struct Status {
     lease_role: LeaseRole,
     /// Changes when a reload changes the sender's limiters; 0 until the first.
     revision: u8,
+    release: u8,
+}
+
+/// What this release sends as [`WithRelease::release`].
+pub const RELEASE: u8 = 1;
+
+/// The sender's release in a status. spec: rule-37
+pub trait WithRelease {
+    /// It is 0 for release 0.2.
+    fn release(&self) -> u8;
+    /// Sets it.
+    fn set_release(&mut self, release: u8);
+}
+
+impl WithRelease for Status {
+    fn release(&self) -> u8 {
+        self.release
+    }
+
+    fn set_release(&mut self, release: u8) {
+        self.release = release;
+    }
 }
 
 /// What a member does with the leases of requests in flight. spec: slt-9
@@ -89,7 +111,7 @@ impl WithRevision for Status {
 
 impl Status {
     /// The longest encoding, section header included.
-    pub const MAX_BYTES: usize = 3 + 4 + 3 * 10 + 3 * 5 + 4;
+    pub const MAX_BYTES: usize = 3 + 4 + 3 * 10 + 3 * 5 + 5;
 
     /// Bytes after the known fields belong to a later release and are ignored.
     pub(crate) fn read(body: &[u8]) -> Result<Status, WireError> {
@@ -111,6 +133,7 @@ impl Status {
                 _ => LeaseRole::Earlier,
             },
             revision: body.u8(WireError::BadSection).unwrap_or(0),
+            release: body.u8(WireError::BadSection).unwrap_or(0),
         })
     }
 }
@@ -138,6 +161,7 @@ impl FrameWriter<'_> {
                 status.exact.into(),
                 role as u8,
                 status.revision,
+                status.release,
             ];
             // Zeros at the end are left out.
             let last = optional.iter().rposition(|byte| *byte != 0);
@@ -171,6 +195,7 @@ mod tests {
                     _ => LeaseRole::Earlier,
                 },
                 revision: u8::from(host_offset_ms.unsigned_abs() > 1),
+                release: u8::from(host_offset_ms > 0),
             };
             let mut buf = [0; MAX_FRAME_BYTES];
             let mut writer = FrameWriter::new(&mut buf, &Header::new(1, 2, 3, 4), None).unwrap();

@@ -121,6 +121,9 @@ impl Doors {
             .ok_or("the example has no policy")?;
         let mut launcher = runtime.block_on(Launcher::new(dir.path(), 2))?;
         launcher.write(policy, &read(policy)?)?;
+        for list in ["groups.txt"].iter().filter(|n| folder.join(n).is_file()) {
+            launcher.write(list, &read(list)?)?;
+        }
         launcher.write("gossip.keys", KEYS)?;
         let modules = dir.path().join("modules");
         std::fs::create_dir(&modules)?;

@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 #![allow(clippy::unwrap_used)] // a test fails by panicking
 
+mod changes;
 mod clients;
 mod examples;
 mod guides;

@@ -1,13 +1,15 @@
 //! Encodes and decodes version 1 of the state file. spec: state-2
 //!
-//! A file is a header, tagged records (counts, tombstones, reset generations and flags), an end tag
-//! and an 8-byte checksum of all that. The checksum detects corruption, not tampering.
+//! A file is a header, tagged records (counts, tombstones, reset generations and flags), an end
+//! tag, the bans and exemptions that were given by hand, and an 8-byte checksum of all that.
+//! Release 0.2 stops reading at the end tag. The checksum detects corruption, not tampering.
 
 use std::hash::Hasher as _;
 use std::io::{self, BufRead, Read, Seek, Write};
 
 use gabion_node::Count;
 use gabion_rule::{CounterIdentity, Key};
+use gabion_wire::internal::ManualEntry;
 use gabion_wire::limits::MAX_FLAG_VERSION;
 use gabion_wire::{EraEntry, FlagEntry, Origin, Tombstone};
 use siphasher::sip::SipHasher13;
@@ -23,6 +25,7 @@ const COUNTS: u8 = 1;
 const RESET: u8 = 2;
 const FLAG: u8 = 3;
 const TOMBSTONES: u8 = 4;
+const MANUAL: u8 = 5;
 const DEFAULT_SHARE: u8 = 255;
 
 /// Why a file is not used.
@@ -209,6 +212,20 @@ impl Batch {
     }
 }
 
+/// Reads what follows the end tag.
+pub(super) fn read_manual(input: &mut impl Read) -> Result<Vec<ManualEntry>, Rejection> {
+    let mut rest = Vec::new();
+    input.read_to_end(&mut rest)?;
+    let Some(([MANUAL, record @ ..], _checksum)) = rest.split_last_chunk::<8>() else {
+        return Ok(Vec::new());
+    };
+    let mut record = record;
+    let length = usize::try_from(read_u64(&mut record)?).ok();
+    let bytes = length.and_then(|length| record.get(..length));
+    let entries = bytes.and_then(|bytes| ManualEntry::decode_all(bytes).ok());
+    entries.ok_or(Rejection::Corrupt)
+}
+
 fn read_flag(input: &mut impl Read) -> Result<FlagEntry, Rejection> {
     let flag = FlagEntry {
         flag: read_u64(input)?,
@@ -228,6 +245,7 @@ fn read_flag(input: &mut impl Read) -> Result<FlagEntry, Rejection> {
 pub(super) struct Encoder<W> {
     output: W,
     pending: Vec<u8>,
+    manual: Vec<u8>,
     checksum: SipHasher13,
 }
 
@@ -245,6 +263,7 @@ impl<W: Write> Encoder<W> {
         Self {
             output,
             pending: fields.concat(),
+            manual: Vec::new(),
             checksum: SipHasher13::new(),
         }
     }
@@ -271,6 +290,10 @@ impl<W: Write> Encoder<W> {
         }
     }
 
+    pub(super) fn manual(&mut self, entries: &[ManualEntry]) {
+        (entries.iter()).for_each(|entry| entry.encode(&mut self.manual));
+    }
+
     pub(super) fn counts(&mut self, counts: &mut [Count]) -> io::Result<()> {
         let scope = |c: &Count| [c.limiter, c.epoch, c.origin.node, c.origin.incarnation];
         counts.sort_by_key(scope);
@@ -295,6 +318,9 @@ impl<W: Write> Encoder<W> {
             self.record(FLAG, &[flag.flag, flag.version, flag.node], &[share]);
         }
         self.record(END, &[], &[]);
+        if let bytes @ [_, ..] = &*std::mem::take(&mut self.manual) {
+            self.record(MANUAL, &[bytes.len() as u64], bytes);
+        }
         self.flush()?;
         self.output.write_all(&self.checksum.finish().to_le_bytes())
     }

@@ -4,10 +4,11 @@ use std::fs::File;
 use std::io::{self, BufReader, Seek as _, SeekFrom};
 use std::time::Duration;
 
+use gabion_node::internal::ManualOrders as _;
 use gabion_wire::Tombstone;
 
 use super::access::Access;
-use super::format::{verify, Batch, Encoder, Header, Rejection};
+use super::format::{read_manual, verify, Batch, Encoder, Header, Rejection};
 use crate::orders::Registers;
 
 /// Counts per job, which bounds how long the driver's loop is occupied.
@@ -39,6 +40,8 @@ pub(super) fn read(
             live
         })?;
     }
+    let manual = read_manual(&mut input)?;
+    node.call(move |node, _| node.merge_manual(manual))?;
     Ok((header, counts, live))
 }
 
@@ -73,5 +76,6 @@ pub(super) fn write(file: &File, header: &Header, node: &mut Access) -> io::Resu
         (cursor, saved) = (next, head);
     }
     encoder.tombstones(&node.call(|node, _| node.file_tombstones())?);
+    encoder.manual(&node.call(|node, _| Vec::from_iter(node.manual_since(0).cloned()))?);
     encoder.finish(&node.call(|node, _| Registers::new(node.eras(), node.flags()))?)
 }

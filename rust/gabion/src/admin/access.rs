@@ -1,4 +1,5 @@
-//! Access control. Writes need the token, unless none is set and only this host can connect.
+//! Access control. Writes and usage need the token, unless none is set and only this host can
+//! connect.
 
 use std::net::IpAddr;
 
@@ -41,7 +42,9 @@ impl Access<'_> {
                          set the Host header accordingly";
             return Some(Response::error(421, error));
         }
-        if ["GET", "HEAD", "OPTIONS"].contains(&&*request.method) {
+        let is_read = ["GET", "HEAD", "OPTIONS"].contains(&&*request.method);
+        // That page lists keys in full, and they can be credentials.
+        if is_read && request.route() != ("usage", None) {
             return None;
         }
         // Browsers send an origin with every write; other clients send none.
@@ -56,6 +59,7 @@ impl Access<'_> {
         ) {
             (None, _) if self.exposure != Exposure::Network => return None,
             (Some(token), Some(given)) if token.is(given.as_bytes()) => return None,
+            (None, _) if is_read => format!("this page needs a token; set {setting}"),
             (None, _) => format!("a change from the network needs a token; set {setting}"),
             (Some(_), _) => format!(
                 "the token is missing or wrong; send `Authorization: Bearer TOKEN` with the first \

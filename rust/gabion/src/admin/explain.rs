@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use gabion_admit::Outcome;
+use gabion_rule::internal::own_limits;
 use gabion_rule::{
     Applies, Counted, FlagIdx, Key, KeyHasher, Matching, Rule, RuleIdx, RuleTable, Share,
 };
@@ -154,7 +155,12 @@ fn preview<A: Admin>(
     let applies = Applies {
         rule: limit.index.try_into().ok()?,
         key: known.key,
-        limit: Some(known.limit).filter(|own| *own > 0 && has_own_limit && rule.unit() == 1),
+        limit: Some(own_limits::kept_of(rule, known.limit))
+            .filter(|own| *own > 0 && has_own_limit && rule.unit() == 1)
+            .or(rule
+                .tiers
+                .as_ref()
+                .map(|_| own_limits::kept_of(rule, rule.algorithm.limit()))),
         counted: (rule.charge.as_ref()).map_or(Counted::Now, |_| Counted::Read),
     };
     let mut batch = Batch::default();

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use gabion_rule::denied::{Scope, RECENT_MS};
+use gabion_rule::internal::own_limits;
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{Key, Rule};
 use gabion_table::Mem;
@@ -10,6 +11,7 @@ use serde_json::{json, Value};
 
 use super::known::{Known, Listed};
 use super::query::Query;
+use super::usage::most_of_listed;
 use super::{Admin, Request, Response};
 use crate::in_flight::Usage;
 use crate::instance::{Instance, Limit};
@@ -27,7 +29,7 @@ fn parse(request: &Request) -> Result<Query, Response> {
 }
 
 /// The limits that a query selects. Overrides belong to every domain, and are selected by name.
-fn select<'a, I: Instance>(
+pub(super) fn select<'a, I: Instance>(
     instance: &'a I,
     query: &'a Query,
     overrides: bool,
@@ -43,7 +45,7 @@ fn select<'a, I: Instance>(
         return Ok(selected);
     }
     let names = instance.rules().rules().iter().map(|rule| &*rule.name);
-    let hint = name.and_then(|name| nearest(name, names));
+    let hint = name.and_then(|name| nearest(name, names).filter(|near| *near != name));
     let hint = hint.map_or(String::new(), |name| format!(", did you mean `{name}`?"));
     let advice = match name.is_some_and(|name| name.starts_with("override:")) {
         true => "limit overrides are under `overrides` in GET /snapshot",
@@ -68,15 +70,23 @@ pub(super) fn rules(instance: &impl Instance, request: &Request) -> Result<Respo
     Ok(Response::json(200, &rules))
 }
 
-/// A key's hits after refunds, plus what requests in flight hold.
-fn used(limit: &Limit<'_, impl Mem>, slots: Option<&Usage>, key: Key, now_ns: u64) -> Option<u64> {
+/// A key's hits after refunds, plus what requests in flight hold. `scale` is that of its rate, if
+/// its bucket counts parts.
+pub(super) fn used(
+    limit: &Limit<'_, impl Mem>,
+    slots: Option<&Usage>,
+    (key, scale): (Key, Option<u32>),
+    now_ns: u64,
+) -> Option<u64> {
     let ((table, at), unit) = (limit.state.table?, limit.rule.map_or(1, Rule::unit));
     let charged = table.read(at, key, now_ns).used;
     let units = charged.saturating_sub(table.refunded(at, key, now_ns));
     let units = units + slots.map_or(0, |slots| slots.of_key(key));
     let [rest, refunded] =
         [key, key.refunds()].map(|key| u64::from(table.remainder(at, key, now_ns)));
-    Some((units * u64::from(unit) + rest).saturating_sub(refunded))
+    let scale = scale.or(limit.rule.map(own_limits::default_scale));
+    let used = (units * u64::from(unit) + rest).saturating_sub(refunded);
+    Some(used.div_ceil(scale.unwrap_or(1).max(1).into()))
 }
 
 /// Which keys a page lists.
@@ -86,6 +96,7 @@ pub(super) enum Listing {
     Busiest,
     Denied,
     Banned,
+    Exempt,
 }
 
 impl Listing {
@@ -98,6 +109,7 @@ impl Listing {
         let rank = |known: &Known| Some(known.sampled.as_ref()?.0).filter(|rank| *rank < busiest);
         keys.retain(|known| match self {
             Listing::Banned => known.banned_for_ms.is_some(),
+            Listing::Exempt => known.exempt_for_ms.is_some(),
             _ => rank(known).is_some() || known.scope.is_some(),
         });
         keys.sort_by_cached_key(|known| {
@@ -120,6 +132,8 @@ fn item<M: Mem>(limit: &Limit<'_, M>, known: &Known, used: Option<u64>, now_ms: 
         "over_limit": known.denials,
         "last_denied_s": (known.denials > 0).then_some(age_s),
         "banned_s": known.banned_for_ms.map(|ms| ms.div_ceil(1_000)),
+        "exempt_s": known.exempt_for_ms.map(|ms| ms.div_ceil(1_000)),
+        "by_hand": known.is_manual,
         "dry_run": known.scope.is_some_and(Scope::is_dry_run),
         "used": used,
         "limit": own.map_or(known.limit.into(), Rule::full_limit),
@@ -153,8 +167,16 @@ pub(super) fn keys(
         let is_wanted = named || listing == Listing::Busiest && !keys.is_empty();
         listing.arrange(&mut keys, top);
         let items = keys.iter().map(|known| {
-            let used = used(&limit, slots.as_ref(), known.key, now_ns);
-            item(&limit, known, used, listed.now_ms)
+            let scaled = limit
+                .rule
+                .filter(|rule| known.limit > 0 && own_limits::is_scaled(rule));
+            let scale = scaled.map(|rule| own_limits::kept_of(rule, known.limit));
+            let own = most_of_listed(admin, &limit, known);
+            let scale = own.map_or(scale, |(_, scale)| scale);
+            let used = used(&limit, slots.as_ref(), (known.key, scale), now_ns);
+            let mut item = item(&limit, known, used, listed.now_ms);
+            own.inspect(|(most, _)| item["limit"] = (*most).into());
+            item
         });
         rule["keys"] = items.collect();
         (is_wanted || !keys.is_empty()).then_some(rule)

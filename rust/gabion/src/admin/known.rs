@@ -4,8 +4,10 @@
 use std::collections::btree_map::{BTreeMap, Entry as Slot};
 
 use gabion_rule::denied::Scope;
+use gabion_rule::internal::manual::{Kind, Manual};
 use gabion_rule::{Key, Mode};
 use gabion_table::denied::Entry;
+use gabion_table::internal::ManualKeys as _;
 
 use super::Admin;
 use crate::denied::unseal;
@@ -24,6 +26,9 @@ pub(super) struct Known {
     pub(super) denials: u64,
     pub(super) denied_ms: u64,
     pub(super) banned_for_ms: Option<u64>,
+    pub(super) exempt_for_ms: Option<u64>,
+    /// Whether that ban or exemption was given by hand.
+    pub(super) is_manual: bool,
     /// The scope of its denials; that of real ones if a dry run has reported others.
     pub(super) scope: Option<Scope>,
 }
@@ -38,6 +43,8 @@ impl Known {
             denials: 0,
             denied_ms: 0,
             banned_for_ms: None,
+            exempt_for_ms: None,
+            is_manual: false,
             scope: None,
         }
     }
@@ -49,6 +56,19 @@ impl Known {
             self.banned_for_ms = entry.banned_for_ms(now_ms).filter(|_| is_in_force);
         }
     }
+
+    /// Call it in the order in which they were given.
+    fn add_manual(&mut self, manual: &Manual, is_dry_run: bool, now_ms: u64) {
+        let left_ms = Some(manual.term.until_ms().saturating_sub(now_ms));
+        (self.banned_for_ms, self.exempt_for_ms) = match manual.kind {
+            Kind::Ban => (left_ms.max(self.banned_for_ms), None),
+            Kind::Exemption => (None, left_ms),
+        };
+        if manual.kind == Kind::Ban {
+            (self.scope).get_or_insert(manual.scope.with(is_dry_run, true));
+        }
+        self.is_manual = true;
+    }
 }
 
 /// A key in hexadecimal.
@@ -59,6 +79,8 @@ pub(crate) fn id(key: Key) -> String {
 /// The denied and banned keys of all rules at one moment.
 pub(crate) struct Listed {
     by_scope: BTreeMap<Scope, Vec<Entry>>,
+    /// What was given by hand, earliest first.
+    manual: Vec<Manual>,
     pub(super) now_ms: u64,
 }
 
@@ -71,7 +93,26 @@ impl Listed {
             let of_rule: &mut Vec<_> = by_scope.entry(entry.own.scope.base()).or_default();
             of_rule.push(entry);
         }
-        Listed { by_scope, now_ms }
+        let mut manual = keys.map_or_else(Vec::new, |keys| keys.all_manual(now_ms));
+        manual.sort_by_key(|manual| manual.term);
+        Listed {
+            by_scope,
+            manual,
+            now_ms,
+        }
+    }
+
+    /// Lists nothing, and costs nothing.
+    pub(super) fn empty(instance: &impl Instance) -> Self {
+        Listed {
+            by_scope: BTreeMap::new(),
+            manual: Vec::new(),
+            now_ms: instance.now_ns() / 1_000_000,
+        }
+    }
+
+    pub(super) fn manual_count(&self) -> usize {
+        self.manual.len()
     }
 
     fn entries(&self, scope: Scope) -> impl Iterator<Item = &Entry> {
@@ -106,6 +147,13 @@ impl Listed {
             let known = || Known::new(own.key, text().unwrap_or_default(), own.limit);
             let known = all.entry(own.key).or_insert_with(known);
             known.add(entry, is_in_force, self.now_ms);
+        }
+        let is_dry_run = limit.rule.is_some_and(|rule| rule.mode == Mode::DryRun);
+        for manual in self.manual.iter().filter(|own| own.scope == limit.scope()) {
+            let text = || unseal(hasher.as_ref()?, manual.key, &manual.sealed);
+            let known = || Known::new(manual.key, text().unwrap_or_default(), 0);
+            let known = all.entry(manual.key).or_insert_with(known);
+            known.add_manual(manual, is_dry_run, self.now_ms);
         }
         let mut all = Vec::from_iter(all.into_values());
         make_unique(&mut all);

@@ -6,8 +6,11 @@ pub mod commands;
 mod explain;
 mod keys;
 pub(crate) mod known;
+mod manual;
 mod query;
 mod reset;
+mod target;
+mod usage;
 mod writes;
 
 use gabion_rule::{KeyHasher, RuleIdx};
@@ -34,10 +37,14 @@ GET  /rules     its rules with their counts as JSON; ?domain=D&rule=NAME for som
 GET  /keys      the most used and the denied keys as JSON; ?rule=NAME, &domain=D, &top=N
 GET  /denied    the keys that any member has denied lately; the same parameters
 GET  /bans      the banned keys; the same parameters
+GET  /exemptions    the keys that are exempted by hand; the same parameters
+GET  /usage     used, limit and reset time; ?rule=NAME&entry=KEY=VALUE or ?lookup=NAME, &format=csv
 GET  /explain   what would happen to a request; ?domain=D&descriptor=key=value,key=value&hits=N
 GET  /flags     the declared flags as JSON; /flags/NAME for one
 POST /flags/NAME?value=on|off|25%|default    sets a flag
 POST /reset?limiter=NAME    resets its counters; &domain=D, &entry=KEY=VALUE
+POST /ban?limiter=NAME&entry=KEY=VALUE&for=1h    bans a key; for=0 lifts that
+POST /exempt?limiter=NAME&entry=KEY=VALUE&for=1h    exempts a key; for=0 lifts that
 ";
 
 /// What the admin API needs from an adapter.
@@ -108,10 +115,10 @@ impl Request {
     pub fn allowed_methods(&self) -> Option<&'static str> {
         match self.route() {
             ("flags", Some(_)) => Some("GET,HEAD,POST"),
-            ("reset", None) => Some("POST"),
+            ("reset" | "ban" | "exempt", None) => Some("POST"),
             ("" | "healthz" | "readyz" | "metrics" | "snapshot", None) => Some("GET,HEAD"),
             ("rules" | "explain" | "flags", None) => Some("GET,HEAD"),
-            ("keys" | "denied" | "bans", None) => Some("GET,HEAD"),
+            ("keys" | "denied" | "bans" | "exemptions" | "usage", None) => Some("GET,HEAD"),
             _ => None,
         }
     }
@@ -205,6 +212,8 @@ pub fn read(admin: &impl Admin, request: &Request) -> Response {
         ("keys", None) => keys::keys(admin, request, Listing::Busiest),
         ("denied", None) => keys::keys(admin, request, Listing::Denied),
         ("bans", None) => keys::keys(admin, request, Listing::Banned),
+        ("exemptions", None) => keys::keys(admin, request, Listing::Exempt),
+        ("usage", None) => usage::page(admin, request),
         ("explain", None) => explain::page(admin, request),
         ("flags", name) => Ok(flags(admin, name)),
         _ => Err(request.unrouted()),

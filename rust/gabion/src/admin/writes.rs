@@ -1,13 +1,15 @@
-//! The POST routes: resets and flags. Each response says whether the change is cluster-wide.
+//! The POST routes: resets, bans, exemptions and flags. Each response says whether the change
+//! is cluster-wide.
 
 use gabion_driver::OrderError;
 use gabion_node::Reach;
+use gabion_rule::internal::manual::Kind;
 use gabion_rule::Share;
 use serde_json::{json, Value};
 
 use super::commands::{describe, CommandError, Controller};
 use super::query::Query;
-use super::{Admin, Request, Response};
+use super::{manual, Admin, Request, Response};
 
 const FLAG: &str = "POST /flags/NAME?value=on, off, 25% or default";
 
@@ -26,6 +28,8 @@ impl From<CommandError> for Response {
 pub async fn write(admin: &impl Admin, controller: Controller<'_>, request: &Request) -> Response {
     let done = match request.route() {
         ("reset", None) => super::reset::reset(admin, controller, request).await,
+        ("ban", None) => manual::give(admin, controller, Kind::Ban, request),
+        ("exempt", None) => manual::give(admin, controller, Kind::Exemption, request),
         ("flags", Some(name)) => set_flag(admin, controller, name, request).await,
         _ => Err(request.unrouted()),
     };

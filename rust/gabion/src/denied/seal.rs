@@ -28,7 +28,7 @@ fn cipher(hasher: &KeyHasher) -> Option<Aes128GcmSiv> {
 }
 
 /// Seals a text, which is shortened to fit. Does not allocate.
-pub(super) fn seal(hasher: &KeyHasher, key: Key, text: &str) -> Option<Sealed> {
+pub(crate) fn seal(hasher: &KeyHasher, key: Key, text: &str) -> Option<Sealed> {
     let mut sealed = Sealed::new();
     if secret::is_public(hasher) && may_be_credential(text) {
         sealed.try_extend_from_slice(UNSENT).ok()?;

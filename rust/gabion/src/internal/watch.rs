@@ -123,7 +123,7 @@ fn poll(paths: &[PathBuf]) -> Vec<Fingerprint> {
     fingerprints
 }
 
-fn fingerprint(metadata: &Metadata) -> [u64; 6] {
+pub(crate) fn fingerprint(metadata: &Metadata) -> [u64; 6] {
     // A directory's size and times also change with files outside the configuration.
     if metadata.is_dir() {
         return [metadata.dev(), metadata.ino(), 1, 0, 0, 0];

@@ -8,6 +8,7 @@ pub(crate) mod follows;
 use std::borrow::Cow;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 pub use config::Config;
 use config::Started;
@@ -22,6 +23,9 @@ use crate::pipeline::Entry;
 use crate::runtime::{lock, Error, Options, Policy as _, Warnings};
 use crate::sampling::{Samples, EVERY_DEFAULT};
 use crate::stats::{Cause, RuleCounts};
+
+/// A start runs on the proxy's main thread, so it waits only for a lookup that loads at once.
+const LOOKUP_PATIENCE: Duration = Duration::from_millis(100);
 
 /// Reads a member's configuration, again for each reload.
 pub type Source = Arc<dyn Fn() -> Result<Config, String> + Send + Sync>;
@@ -87,6 +91,7 @@ impl Member {
             state_file: config.state_file.clone(),
             has_predecessor,
             remedy: Some(remedy),
+            lookup_patience: Some(LOOKUP_PATIENCE),
             ..Options::default()
         };
         let started = Arc::new(Mutex::new(config.started()));

@@ -14,6 +14,7 @@ use super::policy::Rules;
 use crate::cluster::Cluster;
 use crate::exact::Timeout;
 use crate::files;
+use crate::internal::lookups;
 use crate::runtime::{Error, Setup};
 use crate::specs::TableSpecs;
 
@@ -100,6 +101,7 @@ impl Settings {
             let cells = Some(tunables.max_cells).filter(|n| *n != Tunables::default().max_cells);
             size_tunables(tunables, self.memory as u64, &specs.pump, cells);
         }
+        lookups::check_support(&table).map_err(Error::Policy)?;
         let rules = Rules {
             table: Arc::new(table),
             flags: policy.flags,

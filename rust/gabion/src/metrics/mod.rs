@@ -16,6 +16,7 @@ pub use page::Page;
 pub use rules::{RuleCounter, RULE_COUNTERS};
 
 use crate::instance::{Instance, Limit, State, Summary};
+use crate::internal::lookups;
 use crate::sampling::{Samples, BOUNDS_NS};
 use crate::stats::Cause;
 
@@ -66,6 +67,7 @@ impl Scrape {
         let dropped = keys.map_or(0, |keys| keys.bans_dropped());
         let count = instance.rules().rules().len();
         let (repeat, exact) = (I::REPEATS_GOSSIP_EVENTS, instance.exact().clone());
+        let lookups = lookups::json(instance.rules(), &summary.gossip);
         Self(vec![samples(instance.samples())]).with(move |page| {
             lifecycle(&summary, page)?;
             requests(&summary, rules_max, page)?;
@@ -75,6 +77,7 @@ impl Scrape {
                 .try_for_each(|slots| rules::write_slots(&series, slots, page))?;
             rules::write_bans(&series, dropped, page)?;
             rules::write_exact(&series, &exact, page)?;
+            lookups::report::write_metrics(&lookups, page)?;
             tables(&summary.tables, page)?;
             state_file(&summary, page)?;
             gossip::write(&summary.gossip, peers_max, page)?;

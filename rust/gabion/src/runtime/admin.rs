@@ -4,6 +4,7 @@ use std::future::Future;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
+use gabion_driver::internal::Compares as _;
 use gabion_driver::DriverSnapshot;
 use gabion_rule::{KeyHasher, OverrideUnit, Rule, RuleIdx, RuleTable};
 use gabion_table::RawMem;
@@ -130,6 +131,12 @@ impl<R: Deref<Target: Adapter>> Instance for View<R> {
     fn summary(&self) -> Summary {
         let (runtime, table) = (self.adapter.runtime(), &self.policy.ruleset().counters);
         let state_file = runtime.persistence.as_ref().map(|p| p.status.clone());
+        let gossip = self.gossip.as_ref().zip(runtime.gossip());
+        let gossip = gossip.map(|(snapshot, driver)| {
+            let mut json = snapshot.json(usize::MAX);
+            json["lookup_differences"] = (*driver.lookup_differences()).clone();
+            json
+        });
         Summary {
             state: self.adapter.state(),
             uptime: runtime.uptime(),
@@ -139,7 +146,7 @@ impl<R: Deref<Target: Adapter>> Instance for View<R> {
             flags: runtime.flags(),
             tables: table.iter().map(|table| (None, table.stats())).collect(),
             state_file: state_file.unwrap_or_default(),
-            gossip: self.gossip.as_ref().map(|g| g.json(usize::MAX)).into(),
+            gossip: gossip.into(),
         }
     }
 

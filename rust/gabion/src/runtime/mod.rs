@@ -40,6 +40,7 @@ pub use warnings::{Throttle, Warnings, LOG_WINDOW};
 use crate::admin::commands::Controller;
 use crate::control::Registry;
 use crate::instance::{FlagState, ReloadRecord, State};
+use crate::internal::lookups::{self, Followers};
 use crate::specs::{Retained, TableSpecs};
 
 /// A running member: its policy, counters, clock and gossip.
@@ -56,6 +57,7 @@ pub struct Runtime<P> {
     #[cfg(feature = "exact")]
     state_path: Option<std::path::PathBuf>,
     has_predecessor: bool,
+    lookup_patience: Duration,
     /// Locked for the whole of a reload.
     installed: Mutex<Installed>,
     reloads: Mutex<ReloadRecord>,
@@ -72,6 +74,7 @@ struct Installed {
     retained: Retained,
     table_bytes: usize,
     link: Option<Link>,
+    followers: Followers,
 }
 
 /// A running driver, and those of its settings that a reload can change.
@@ -149,11 +152,12 @@ impl<P: Policy> Runtime<P> {
         self.started.elapsed()
     }
 
-    /// A member is ready once it has its peers' counts, or has stopped waiting for them.
+    /// A member is ready once it has its peers' counts and its lookups, or has stopped waiting.
     pub fn state(&self) -> State {
         match self.gossip() {
             _ if self.draining.load(Ordering::Relaxed) => State::Draining,
             Some(driver) if !driver.is_caught_up() => State::Starting,
+            _ if lookups::is_awaited(&self.engine.policy().ruleset().rules) => State::Starting,
             _ => State::Ready,
         }
     }

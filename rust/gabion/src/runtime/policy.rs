@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use gabion_rule::policy::FlagSpec;
-use gabion_rule::{FlagIdx, KeyHasher, OverrideUnit, RuleIdx, RuleTable, Share};
+use gabion_rule::{FlagIdx, KeyHasher, OverrideUnit, RuleError, RuleIdx, RuleTable, Share};
 use gabion_table::denied::DeniedKeys;
 use gabion_table::{RawMem, Table};
 
 use crate::control::{Registry, Switches};
 use crate::in_flight::SlotMemory;
+use crate::internal::lookups::report_invalid_limit;
 use crate::pipeline::Rules;
 use crate::stats::{RuleCounts, RuleStats};
 
@@ -144,5 +145,9 @@ impl Rules for Ruleset {
     #[inline]
     fn flag(&self, flag: FlagIdx) -> Option<Share> {
         self.switches.flag(flag)
+    }
+
+    fn report_invalid_limit(&self, rule: RuleIdx, error: &RuleError) {
+        report_invalid_limit(&self.rules, rule, error);
     }
 }

@@ -15,6 +15,7 @@ use gabion_table::{Carried, Mem as _, SubSpec, Table, TableError};
 use super::{changes, lock, Change, Counters, Error, Installed, Link, Policy};
 use super::{Resources, Runtime, Setup};
 use crate::cluster::Cluster;
+use crate::internal::lookups::{Followers, Occasion};
 use crate::specs::{Retained, TableSpecs};
 
 /// The longest wait of a reload for the gossip thread to take the new rules.
@@ -150,6 +151,8 @@ impl<P: Policy> Runtime<P> {
         (installed.specs, installed.retained, installed.table_bytes) = (specs, retained, bytes);
         let policy = policy(self.resources(&table), &before);
         let rules = &policy.ruleset().rules;
+        let occasion = Occasion::Reload(Some(&before.ruleset().rules));
+        installed.followers = Followers::start(rules, occasion, self.lookup_patience);
         let (changes, rules) = (changes(&before.ruleset().rules, rules), rules.rules().len());
         drop(before);
         let gossip_rested = self.switch(&installed, policy, &table, next);

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use gabion_driver::internal::{Hosting, Monitored as _};
+use gabion_driver::internal::{Compares as _, Hosting, Monitored as _};
 use gabion_driver::{ClusterClock, DriverError, KeySecret, Persistence, StateFile, StateStatus};
 use gabion_pump::{InFlight, Leases};
 use gabion_rule::KeyHasher;
@@ -20,6 +20,7 @@ use crate::exact::{holds_grants, Timeout};
 #[cfg(feature = "exact")]
 use crate::in_flight::Lessor;
 use crate::in_flight::SlotMemory;
+use crate::internal::lookups::{self, Followers, Occasion};
 use crate::specs::TableSpecs;
 
 /// Why a limiter could not be built or reloaded.
@@ -67,6 +68,8 @@ pub struct Options {
     pub clock_ahead_ns: u64,
     /// See [`Warnings::new`].
     pub remedy: Option<Remedy>,
+    /// How long a start or a reload waits for lookups, if not [`lookups::PATIENCE`].
+    pub(crate) lookup_patience: Option<Duration>,
 }
 
 /// The settings that a reload changes.
@@ -116,6 +119,9 @@ impl<P: Policy> Runtime<P> {
             slot_memory: SlotMemory::new(setup.table_bytes).into(),
             denied_keys: Some(DeniedKeys::private()?.into()),
         }));
+        let rules = &policy.ruleset().rules;
+        let lookup_patience = options.lookup_patience.unwrap_or(lookups::PATIENCE);
+        let followers = Followers::start(rules, Occasion::Start, lookup_patience);
         let warnings = Warnings::new(options.remedy.unwrap_or(|_| None));
         let is_alone = matches!(secret, KeySecret::Generated(_));
         let runtime = Self {
@@ -129,7 +135,9 @@ impl<P: Policy> Runtime<P> {
             persistence: (options.state_file)
                 .map(|file| Persistence::new(file, secret, StateStatus::default(), is_alone)),
             has_predecessor: options.has_predecessor,
+            lookup_patience,
             installed: Mutex::new(Installed {
+                followers,
                 specs: setup.specs,
                 table_bytes: setup.table_bytes,
                 ..Installed::default()
@@ -148,7 +156,8 @@ impl<P: Policy> Runtime<P> {
         Ok(runtime)
     }
 
-    /// Tells the driver which rules of the active policy are exact, and where the slots are.
+    /// Tells the driver which rules of the active policy are exact, where the slots are, and which
+    /// lookups to compare.
     pub(super) fn configure_owners(&self, installed: &mut Installed, timeout: Timeout) {
         let policy = self.engine.policy();
         let slots = policy.ruleset().slot_memory.table();
@@ -169,6 +178,7 @@ impl<P: Policy> Runtime<P> {
                 .ok();
         }
         if let Some(driver) = self.driver() {
+            driver.set_attributes(policy.ruleset().rules.attributes().attributes().clone());
             let names = match is_needed {
                 true => policy.exact_names(),
                 false => BTreeSet::new(),

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use gabion::internal::lookups::{load_once, Sources};
 use gabion::rule::policy::{policy_to_yaml, Policy};
 use gabion::rule::RuleIdx;
 
@@ -92,12 +93,21 @@ impl Check {
         let last = format!("{}: ok, {} {noun}", checked.display(), rules.len());
         let lines: Vec<String> = notes
             .chain(never)
+            .chain(lookups(&config))
             .chain(missing_directories(&config, state.forward_auth.as_deref()))
             .chain(rule_lines)
             .chain([memory.to_string(), last])
             .collect();
         Ok(lines.join("\n") + "\n")
     }
+}
+
+/// Only warnings: a member starts with a bad source, on its last good copy.
+fn lookups(config: &Config) -> impl Iterator<Item = String> {
+    let results = load_once(&config.rules, Sources::Files).into_iter();
+    results.map(|result| {
+        result.map_or_else(|why| format!("warning: {why}"), |ok| format!("note: {ok}"))
+    })
 }
 
 /// Only warnings: a service manager may create a socket's directory when it starts gabiond.

@@ -99,7 +99,7 @@ pub struct Member {
         default_value = "127.0.0.1:9090"
     )]
     url: Url,
-    /// File containing the admin token; needed only for writes.
+    /// File containing the admin token; needed for writes and for usage.
     #[arg(long, value_name = "FILE", env = "GABION_TOKEN_FILE")]
     token_file: Option<PathBuf>,
     #[command(flatten)]
@@ -147,6 +147,13 @@ pub enum ClientError {
     },
 }
 
+/// A route with the parameters that have a value.
+pub(super) fn query(route: &str, pairs: Vec<(&str, Option<String>)>) -> String {
+    let given = pairs.into_iter();
+    let given = given.filter_map(|(name, value)| Some(format!("{name}={}", escaped(&value?))));
+    format!("/{route}?{}", Vec::from_iter(given).join("&"))
+}
+
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
@@ -176,6 +183,19 @@ impl Member {
         serde_json::from_str(&text).map_err(|_| self.refused(200, &text))
     }
 
+    /// Posts a command, and parses the response. `usage` replaces the API's advice on syntax.
+    pub(super) fn command(&self, path: &str, usage: &str) -> Result<serde_json::Value, String> {
+        let reply = self
+            .post(path)
+            .and_then(|text| serde_json::from_str(&text).map_err(|_| self.refused(200, &text)));
+        reply.map_err(
+            |error| match error.to_string().split_once("; write POST ") {
+                Some((problem, _)) => format!("{problem}\n{usage}"),
+                None => error.to_string(),
+            },
+        )
+    }
+
     fn no_answer(&self, what: &dyn std::fmt::Display) -> ClientError {
         ClientError::NoAnswer {
             target: self.url.target.clone(),
@@ -190,10 +210,15 @@ impl Member {
                     admin_bind, or a gabion_admin location that allows this client";
         let is_plain = !matches!(status, 200 | 404) && !body.is_empty() && !body.starts_with('<');
         let other = if is_plain { body.trim_end() } else { hint };
+        let option = if status == 401 {
+            " (here: --token-file)"
+        } else {
+            ""
+        };
         ClientError::Refused {
             target: self.url.target.clone(),
             status,
-            text: json["error"].as_str().unwrap_or(other).to_owned(),
+            text: json["error"].as_str().unwrap_or(other).to_owned() + option,
         }
     }
 

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
+use gabion::internal::lookups::{load_once, Sources};
 use gabion::rule::Rule;
 use serde_json::Value;
 
@@ -51,6 +52,9 @@ impl Explain {
             Some(_) => {
                 let mut config =
                     load(file, directory, None, &ReferenceArgs::default())?.without_state();
+                for loaded in load_once(&config.rules, Sources::All) {
+                    loaded?;
+                }
                 let members = members_of(config.gossip.take().as_ref());
                 let member = crate::member::Member::start(config).map_err(|e| e.to_string())?;
                 let request = request_costing(&self.domain, descriptors?, self.hits);
@@ -151,6 +155,15 @@ fn over_admission(bound: &Value) -> String {
     )
 }
 
+fn usage(rule: &Value) -> String {
+    let [used, limit, left, reset] =
+        ["used", "limit", "remaining", "reset_seconds"].map(|at| &rule[at]);
+    match *limit == u32::MAX {
+        true => "no limit".to_owned(),
+        false => format!("{used} of {limit} used, {left} left, reset in {reset} s"),
+    }
+}
+
 fn render(explanation: &Value) -> String {
     let mut text = String::new();
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
@@ -170,13 +183,9 @@ fn render(explanation: &Value) -> String {
             if rule["applies"] == true {
                 let _ = writeln!(
                     text,
-                    "  {name}: {} ({} of {} used, {} left, reset in {} s{})\n    {}\n    \
-                     {}, key {}",
+                    "  {name}: {} ({}{})\n    {}\n    {}, key {}",
                     field(rule, "verdict"),
-                    rule["used"],
-                    rule["limit"],
-                    rule["remaining"],
-                    rule["reset_seconds"],
+                    usage(rule),
                     cost_note(rule),
                     field(rule, "as"),
                     counter_note(rule),

@@ -14,14 +14,17 @@ use crate::config::{FullConfig, LogFormat, Variables};
 
 pub mod check;
 pub mod client;
+mod columns;
 mod denied;
 pub mod explain;
 mod keygen;
+mod manual;
 mod reference;
 mod reset;
 mod swap;
 mod tls;
 pub mod top;
+mod usage;
 
 use crate::config::Config;
 use crate::reference::{Alias, Process};
@@ -89,6 +92,12 @@ enum Command {
     Denied(denied::Denied),
     /// Reset one key, or all of a limiter's counters, on every member of the cluster.
     Reset(reset::Reset),
+    /// Deny one key under a rule for some time, on every member of the cluster.
+    Ban(manual::Manual),
+    /// Spare one key from a rule for some time, on every member of the cluster.
+    Exempt(manual::Manual),
+    /// Show what one key, or every key of a lookup, has used; nothing is charged.
+    Usage(usage::Usage),
     /// Create a gossip signing key and a counter secret; existing ones are kept.
     Keygen(keygen::Keygen),
     /// Print the licence notices of gabiond and its dependencies.
@@ -161,6 +170,9 @@ pub fn main() -> ExitCode {
         Some(Command::Top(top)) => top.run(),
         Some(Command::Denied(denied)) => denied.run(),
         Some(Command::Reset(reset)) => reset.run(),
+        Some(Command::Ban(ban)) => ban.run(&manual::BAN),
+        Some(Command::Exempt(exempt)) => exempt.run(&manual::EXEMPT),
+        Some(Command::Usage(usage)) => usage.run(),
         Some(Command::Keygen(keygen)) => keygen.run(),
         Some(Command::Licenses) => Ok([
             include_str!("../../../../LICENSE"),

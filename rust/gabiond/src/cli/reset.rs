@@ -1,8 +1,10 @@
 //! `gabiond reset`: clears the counters of a limiter or of one key, and lifts their bans.
 
 use std::fmt::Write as _;
+use std::io::{IsTerminal as _, Write as _};
 
-use super::{client, Member};
+use super::client::query;
+use super::Member;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Reset {
@@ -18,51 +20,58 @@ pub(super) struct Reset {
     /// its entries.
     #[arg(long = "entry", value_name = "KEY=VALUE")]
     entries: Vec<String>,
-    /// With a limiter like override:minute: the override's requests per unit.
+    /// With a limiter like override:minute: the override's requests per unit, to also reset what
+    /// release 0.2 has counted.
     #[arg(long, value_name = "N", requires = "entries", requires = "domain")]
     requests: Option<u32>,
+    /// Reset a whole limiter without asking, even on a terminal.
+    #[arg(long, short)]
+    yes: bool,
     #[command(flatten)]
     member: Member,
 }
 
 const RESET_USAGE: &str =
     "usage: gabiond reset LIMITER [--domain DOMAIN] [KEY | --entry KEY=VALUE...]
-       gabiond reset override:UNIT --requests N --domain DOMAIN --entry KEY=VALUE...";
+       gabiond reset override:UNIT --domain DOMAIN --entry KEY=VALUE...";
 
 impl Reset {
     pub(super) fn run(self) -> Result<String, String> {
-        let mut path = format!("/reset?limiter={}", client::escaped(&self.limiter));
-        if let Some(domain) = &self.domain {
-            path.push_str(&format!("&domain={}", client::escaped(domain)));
+        let entries = Vec::from_iter(self.entries.iter().chain(&self.key));
+        if entries.is_empty() && !self.yes && std::io::stdin().is_terminal() {
+            confirm(&self.limiter)?;
         }
-        for entry in self.entries.iter().chain(&self.key) {
-            path.push_str(&format!("&entry={}", client::escaped(entry)));
-        }
-        if let Some(requests) = self.requests {
-            path.push_str(&format!("&requests={requests}"));
-        }
-        let reply = self.member.post(&path).map_err(|error| {
-            // The API's advice is in HTTP syntax.
-            match error.to_string().split_once("; write POST ") {
-                Some((problem, _)) => format!("{problem}\n{RESET_USAGE}"),
-                None => error.to_string(),
-            }
-        })?;
-        let json: Option<serde_json::Value> = serde_json::from_str(&reply).ok();
-        let message = json.as_ref().and_then(|json| json["message"].as_str());
+        let mut pairs = vec![
+            ("limiter", Some(self.limiter.clone())),
+            ("domain", self.domain.clone()),
+            ("requests", self.requests.map(|n| n.to_string())),
+        ];
+        pairs.extend(entries.into_iter().map(|e| ("entry", Some(e.clone()))));
+        let reply = self.member.command(&query("reset", pairs), RESET_USAGE)?;
         let mut text = String::new();
-        let counters = json.as_ref().and_then(|json| json["counters"].as_array());
-        for counter in counters.into_iter().flatten() {
+        for counter in reply["counters"].as_array().into_iter().flatten() {
             let word = |name: &str| counter[name].as_str().unwrap_or("?").to_owned();
             let (domain, rule) = (word("domain"), word("rule"));
             let ban = (counter["was_banned"] == true).then_some(", and its ban lifted");
             let (result, ban) = (word("result"), ban.unwrap_or_default());
             let _ = writeln!(text, "{rule} of domain {domain}: {result}{ban}");
         }
-        text += message.unwrap_or(&reply).trim_end();
-        match json.is_some_and(|json| json["found"] == false) {
+        text += reply["message"].as_str().unwrap_or("done");
+        match reply["found"] == false {
             true => Err(text),
             false => Ok(text + "\n"),
         }
     }
+}
+
+fn confirm(limiter: &str) -> Result<(), String> {
+    let _ = write!(
+        std::io::stderr(),
+        "This resets every key of {limiter} on every member, and ends its bans and exemptions. \
+         Go on? [y/N] "
+    );
+    let mut answer = String::new();
+    let _ = std::io::stdin().read_line(&mut answer);
+    let is_yes = ["y", "yes"].contains(&&*answer.trim().to_ascii_lowercase());
+    is_yes.then_some(()).ok_or("nothing was reset".to_owned())
 }

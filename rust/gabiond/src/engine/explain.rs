@@ -51,7 +51,7 @@ impl Previewed for Preview<'_> {
 
     fn select(&self, batch: &mut Batch, skip: Skip<'_>) {
         self.call
-            .gather(&self.engine.silent, batch, Scan::All, skip);
+            .gather(self.engine.silently(), batch, Scan::All, skip);
     }
 
     fn preview<'b>(&self, batch: &'b mut Batch) -> Summary<'b> {

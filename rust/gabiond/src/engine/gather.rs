@@ -1,10 +1,12 @@
 //! Translates the descriptors of a protobuf request for [`gabion::pipeline`].
 
+use gabion::driver::ClusterClock;
+use gabion::internal::overrides::Override;
 use gabion::internal::unmatched::{Sender, Unmatched};
 use gabion::pipeline::bans::Ban;
 use gabion::pipeline::internal::lifecycle::{Catalog, Host};
 use gabion::pipeline::{Batch, Check, Cost, Descriptor, Entry, ReferenceMode, Selector, Store};
-use gabion::rule::{Applies, Counted, Dropped, Key, OverrideUnit, RuleIdx, Scan};
+use gabion::rule::{Applies, Counted, Dropped, Key, RuleIdx, Scan};
 use gabion::runtime::{Ruleset, Warnings};
 use gabion::table::in_flight::Slots;
 use gabion::table::RawMem;
@@ -69,7 +71,7 @@ impl<'c> Call<'c> {
     #[inline]
     pub(super) fn gather(
         self,
-        warnings: &Warnings,
+        (warnings, clock): (&Warnings, &ClusterClock),
         batch: &mut Batch,
         scan: Scan,
         skipped: impl FnMut(usize, RuleIdx, Dropped),
@@ -87,7 +89,7 @@ impl<'c> Call<'c> {
                     hits: self.hits_of(descriptor),
                     refund: descriptor.is_negative_hits,
                 };
-                self.gather_one(warnings, descriptor, selector);
+                self.gather_one((warnings, clock), descriptor, selector);
             }
         });
         if policy.any_overdraft {
@@ -104,10 +106,10 @@ impl<'c> Call<'c> {
     /// The counter of a descriptor's limit override; `None` if it has none, or it is ignored.
     fn override_of(
         self,
-        warnings: &Warnings,
+        (warnings, clock): (&Warnings, &ClusterClock),
         descriptor: &RateLimitDescriptor,
         entries: &[Entry<'_>],
-    ) -> Option<(OverrideUnit, u32, Key)> {
+    ) -> Option<Applies> {
         let (policy, domain) = (self.policy, &*self.request.domain);
         let wanted = descriptor.limit.as_ref()?;
         let is_known = policy.reference.as_ref().is_none_or(|r| r.knows(domain));
@@ -116,17 +118,25 @@ impl<'c> Call<'c> {
             warnings.fail_open(Cause::OverrideIgnored, 1);
             return None;
         };
-        let (limit, hasher) = (wanted.requests_per_unit, &policy.ruleset.hasher);
-        Some((
+        let call = Override {
             unit,
-            limit,
-            hasher.override_key(unit, limit, domain, entries),
-        ))
+            limit: Some(wanted.requests_per_unit),
+            domain,
+            entries,
+        };
+        let rule = overrides::index(policy.rules().rules().len(), unit);
+        let table = (policy.ruleset.counters.as_deref()?, rule);
+        Some(Applies {
+            rule,
+            key: call.keys(&policy.ruleset.hasher, table, clock.now_ns()).0,
+            limit: call.limit,
+            counted: Counted::Now,
+        })
     }
 
     fn gather_one(
         self,
-        warnings: &Warnings,
+        (warnings, clock): (&Warnings, &ClusterClock),
         descriptor: &RateLimitDescriptor,
         selector: &mut Selector<'_, Ruleset, impl FnMut(usize, RuleIdx, Dropped)>,
     ) {
@@ -137,15 +147,8 @@ impl<'c> Call<'c> {
         // Filled in place, since returning it copies a kilobyte.
         let mut entries = SmallVec::<[Entry<'_>; ENTRIES_MAX]>::new();
         entries.extend(descriptor.entries.iter().map(|e| (&*e.key, &*e.value)));
-        if let Some((unit, limit, key)) = self.override_of(warnings, descriptor, &entries) {
-            let rule = overrides::index(policy.rules().rules().len(), unit);
-            let applies = Applies {
-                rule,
-                key,
-                limit: Some(limit),
-                counted: Counted::Now,
-            };
-            return selector.add(rule, Ok(applies));
+        if let Some(applies) = self.override_of((warnings, clock), descriptor, &entries) {
+            return selector.add(applies.rule, Ok(applies));
         }
         if released_by(descriptor).is_none() {
             let matched = selector.descriptor(domain, Descriptor(&entries));

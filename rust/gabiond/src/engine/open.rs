@@ -68,7 +68,12 @@ impl Engine {
         let request = call.policy.holds_grants.then(|| admitted(call.request));
         if let Some(request) = &request.flatten() {
             let mut before = Batch::default();
-            Call { request, ..call }.gather(&self.silent, &mut before, Scan::Indexed, |_, _, _| {});
+            Call { request, ..call }.gather(
+                self.silently(),
+                &mut before,
+                Scan::Indexed,
+                |_, _, _| {},
+            );
             for (counter, how) in reports(&before, batch, &call, decided) {
                 self.owners().report(counter, how);
             }

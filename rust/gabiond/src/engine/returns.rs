@@ -136,7 +136,7 @@ impl Engine {
             return false;
         }
         let (call, mut batch) = (Call { policy, request }, Batch::default());
-        call.gather(&self.silent, &mut batch, Scan::Indexed, |_, _, _| {});
+        call.gather(self.silently(), &mut batch, Scan::Indexed, |_, _, _| {});
         let mut findings = batch.preview(&call, self.now_ns()).findings();
         findings.any(Finding::is_short_refund)
     }

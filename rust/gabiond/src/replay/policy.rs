@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use gabion::internal::lookups::{load_once, Sources};
 use gabion::pipeline::Rules;
 use gabion::rule::attributes::{Attributes, Derivation};
+use gabion::rule::internal::own_limits;
 use gabion::rule::policy::parse_limits;
 use gabion::rule::{FlagIdx, KeyHasher, Matching, Mode, Pace, Rule, RuleIdx, RuleTable, Share};
 use serde_json::json;
@@ -159,6 +161,9 @@ impl Policy {
             return Err(format!("{path}: choose with --domain one of: {domains}"));
         }
         let mut policy = Self::new(rules, config.rules.attributes().attributes())?;
+        for loaded in load_once(&policy.table, Sources::All) {
+            loaded?;
+        }
         let warnings = config
             .notices
             .iter()
@@ -200,6 +205,7 @@ impl Policy {
         let names = (rule.descriptors.iter().map(|part| &part.key[..]))
             .chain(clauses.map(|clause| &clause.key[..]))
             .chain(rule.tiers.iter().map(|tiers| tiers.by()))
+            .chain(own_limits::limit_from(rule))
             .chain(rule.switch.iter().filter_map(|s| s.flag.by.as_deref()))
             .chain(rule.charge.iter().map(|_| &b"status"[..]));
         let mut open = Vec::from_iter(names.map(|name| String::from_utf8_lossy(name).into_owned()));

@@ -72,11 +72,17 @@ fn documented_metrics() -> Vec<(String, Vec<String>)> {
 
 #[test]
 fn the_manual_lists_the_metrics_that_there_are_and_no_others() {
-    let members = cluster::<2>(RULES);
+    let files = directory(&[("list", "a")]);
+    let lookup = format!(
+        "attributes: {{a: {{lookup: {{from: b, file: '{0}/list', copy_dir: '{0}'}}}}}}\n",
+        files.0.display()
+    );
+    let members = cluster::<2>(&(lookup + RULES));
     let documented = documented_metrics();
-    // These appear only after a frame from the peer, or a discovery result.
+    // These appear only after a frame from the peer, a discovery result, or a load.
     let late = [
         "gabion_discovery_age_seconds",
+        "gabion_lookup_age_seconds",
         "gabion_peer_clock_offset_seconds",
         "gabion_peer_round_trip_seconds",
     ];

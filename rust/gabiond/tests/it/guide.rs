@@ -11,8 +11,9 @@ use rcgen::{generate_simple_self_signed, CertifiedKey};
 
 /// Directories under `docs` whose pages are all run, except for those in `NOT_RUN`.
 const DIRECTORIES: [&str; 4] = ["guides", "reference", "operations", "design"];
-/// Pages whose commands need nginx or Kubernetes; their own suites check them.
-const NOT_RUN: [&str; 4] = [
+/// Pages whose commands need nginx, Kubernetes or a billing server; they have their own tests.
+const NOT_RUN: [&str; 5] = [
+    "guides/plans.md",
     "guides/nginx.md",
     "guides/kubernetes.md",
     "guides/migrate-ingress-nginx.md",
@@ -31,7 +32,10 @@ const STARTS: [&str; 9] = [
     "POST ",
 ];
 /// gabiond's subcommands.
-const COMMANDS: [&str; 11] = [
+const COMMANDS: [&str; 14] = [
+    "ban",
+    "exempt",
+    "usage",
     "denied",
     "keygen",
     "check",
@@ -47,6 +51,8 @@ const COMMANDS: [&str; 11] = [
 const RULES: &str = "limits:
 - {name: ip, domain: edge, rate: 100r/m, descriptors: [{key: ip}], if_flag: some}
 - {name: per_tenant, domain: edge, rate: 100r/h, descriptors: [{key: tenant}]}
+- {name: per_ip, domain: edge, rate: 100r/h, descriptors: [{key: remote_address}]}
+attributes: {plan: {lookup: {from: ip, values: {1.2.3.4: pro}}}}
 flags: {some: {default: on}}
 json_bind: 127.0.0.1:0
 ";
@@ -122,7 +128,7 @@ fn commands(document: &str) -> BTreeSet<String> {
     }
     let is_command = |span: &&str| STARTS.iter().any(|start| span.starts_with(start));
     found.extend(spans(&text).filter(is_command).map(str::to_owned));
-    found.retain(|command| !command.trim().is_empty());
+    found.retain(|command| !command.trim().is_empty() && !command.starts_with('#'));
     found
 }
 
@@ -198,7 +204,8 @@ impl World {
             "FILE" => self.path("ports.json"),
             "FOLDER" => self.path("man"),
             "LEVEL" => "debug".to_owned(),
-            "LIMITER" => "ip".to_owned(),
+            "LIMITER" | "RULE" => "ip".to_owned(),
+            "KEY" => "1.2.3.5".to_owned(),
             "DOMAIN" => "edge".to_owned(),
             "KEY=VALUE" | "key=value,key=value..." => "ip=1.2.3.4".to_owned(),
             plain => {
@@ -227,7 +234,7 @@ impl World {
         }
         match &*first {
             "top" => words.extend(["-n".to_owned(), "1".to_owned()]),
-            "explain" | "denied" => {}
+            "explain" | "denied" | "ban" | "exempt" | "usage" => {}
             "reset" => _ = self.member.hit("edge ip=1.2.3.4 tenant=acme"),
             "keygen" => return self.runs(form, &[first.clone(), self.path("keys")]),
             "check" | "replay" | "import" | "licenses" | "completions" | "man" => {
@@ -284,6 +291,7 @@ impl World {
         let (method, path) = span.split_once(' ').unwrap();
         let path = [
             ("rule=NAME", "rule=ip"),
+            ("lookup=NAME", "lookup=plan"),
             ("/flags/NAME", "/flags/some"),
             ("value=V", "value=on"),
             ("limiter=L", "limiter=ip"),
@@ -414,6 +422,8 @@ fn files(scratch: &Scratch) -> Vec<(&'static str, String)> {
             signing_key.serialize_pem(),
         ),
         ("/etc/gabion/tls/ca.crt", "ca.crt", cert.pem()),
+        ("plans.txt", "plans.txt", "ann 5r/m\n".to_owned()),
+        ("blocked.txt", "blocked.txt", String::new()),
     ]
     .map(|(path, name, content)| (path, text(&scratch.file(name, &content)).to_owned()))
     .to_vec()

@@ -36,8 +36,9 @@ fn an_override_replaces_the_rule_and_has_its_own_counter() {
         member.expect("edge ip=a@5/DAY", &format!("override:day {left}"));
     }
     member.expect("edge ip=a@5/DAY", "override:day 0 OVER");
-    member.expect("edge ip=a@6/DAY", "override:day 5");
-    member.expect("edge ip=a@10/DAY*11", "override:day 10 OVER");
+    // Its usage is kept when its limit changes.
+    member.expect("edge ip=a@6/DAY", "override:day 0");
+    member.expect("edge ip=a@10/DAY*11", "override:day 4 OVER");
     // The rule's counter is untouched so far, and a denial spares it.
     member.expect("edge user=a@1/DAY ip=a", "override:day 0, ip 2");
     member.expect("edge user=a@1/DAY ip=a", "override:day 0 OVER, ip 2");
@@ -101,7 +102,8 @@ async fn a_hundred_thousand_different_limits_stay_in_their_bounds() {
     member.expect("edge held=x@1/DAY", "override:day 0");
     let mut client = member.client().await;
     for round in 0..2_000u32 {
-        let many = String::from_iter((2..52).map(|n| format!(" user=u@{}/DAY", round * 50 + n)));
+        let limits = (2..52).map(|n| round * 50 + n);
+        let many = String::from_iter(limits.map(|n| format!(" user=u{n}@{n}/DAY")));
         let answer = client.should_rate_limit(call(&format!("edge{many}"))).await;
         assert_eq!(answer.unwrap().into_inner().overall_code(), OK);
         if round % 100 == 0 {

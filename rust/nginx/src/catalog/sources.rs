@@ -2,6 +2,7 @@
 //!
 //! The template comes from `gabion_bind`, a built-in default, or the variable of the same name.
 
+use gabion::rule::internal::lists::list_of;
 use gabion::rule::policy::yaml::nearest;
 use gabion::rule::{Matching, RuleTable};
 
@@ -45,8 +46,11 @@ pub(super) fn resolve(
         .rules()
         .iter()
         .filter(|r| r.matching == Matching::Request);
-    let uses_attributes =
-        !named.domains.is_empty() || requests.any(|r| named.rules.contains(&r.name));
+    // A lookup may be there only for its variable.
+    let mut derived = table.attributes().attributes().iter();
+    let uses_attributes = !named.domains.is_empty()
+        || requests.any(|r| named.rules.contains(&r.name))
+        || derived.any(|attribute| list_of(attribute).is_some());
     let names = table.sources();
     let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
     for bind in &settings.binds {

@@ -12,7 +12,7 @@ use super::conf::{Compiled, Draft, Plan, Ready};
 use super::cycle::Cycle;
 use super::parser::Conf;
 use super::text::Text;
-use super::{lint, log, resolve, shm};
+use super::{lint, log, lookups, resolve, shm};
 use crate::catalog::{Bound, Catalog, REMOTE_ADDRESS};
 use crate::error::ConfError;
 use crate::evaluate::{Scratch, Shortcuts};
@@ -210,6 +210,7 @@ impl Draft {
             self.warn(warnings);
         }
         self.warn(shared_bans(catalog));
+        self.warn(lookups::test(&catalog.table));
         self.warn(unused_rules_file(&self.settings));
         let settings = &mut self.settings;
         let retention = previous.map_or_else(Retention::default, |old| {
@@ -237,6 +238,7 @@ impl Draft {
         let status = catalog.sources.iter().find(|source| source.is_status);
         Ready {
             retention,
+            is_reload: previous.is_some(),
             has_delays: rules.any(|rule| catalog.table.extensions(rule).delay.is_some()),
             slot_bytes: self.slot_bytes(&catalog, previous.map_or(0, |old| old.slot_bytes)),
             slots: OnceLock::new(),

@@ -59,6 +59,8 @@ pub(super) struct Ready {
     /// Set when nginx has mapped it.
     pub(super) slots: OnceLock<SlotZone>,
     pub(super) retention: Retention,
+    /// Whether it replaces a running configuration.
+    pub(super) is_reload: bool,
     /// Whether any rule has `delay`.
     pub(super) has_delays: bool,
     /// What new zones take over from the previous configuration; set with the first of them.

@@ -54,25 +54,28 @@ pub(super) struct Process {
     pub(super) is_leaving: bool,
     /// Whether it does not finish the open ones either.
     pub(super) is_terminating: bool,
+    /// Whether it only tests the configuration.
+    pub(super) is_testing: bool,
 }
 
 impl Process {
     /// For any thread.
     pub(super) fn now() -> Self {
         // SAFETY: nginx's main thread sets each once. A stale value only delays a hand-over.
-        let (kind, inherited, flags) = unsafe {
+        let (kind, inherited, testing, flags) = unsafe {
             let flags = [
                 (&raw const ngx_terminate).read_volatile() != 0,
                 (&raw const ngx_quit).read_volatile() != 0,
                 (&raw const ngx_exiting).read_volatile() != 0,
             ];
-            (ngx_process, ngx_inherited, flags)
+            (ngx_process, ngx_inherited, ngx::ffi::ngx_test_config, flags)
         };
         Process {
             is_worker: matches!(kind.try_into(), Ok(NGX_PROCESS_WORKER | NGX_PROCESS_SINGLE)),
             is_upgrade: inherited != 0,
             is_leaving: flags.contains(&true),
             is_terminating: flags[0],
+            is_testing: testing != 0,
         }
     }
 }

@@ -22,6 +22,7 @@ mod limit_conn;
 mod limit_req;
 mod lint;
 mod log;
+mod lookups;
 mod outcome;
 mod parser;
 mod phase;

@@ -10,7 +10,7 @@ use ngx::ffi::ngx_int_t;
 
 use super::conf::Ready;
 use super::cycle::{Cycle, Process};
-use super::{ask, bell, caught, code, log, planted, upkeep};
+use super::{ask, bell, caught, code, log, lookups, planted, upkeep};
 use crate::drain::Drain;
 use crate::gossip::{Duty, Leader, Part, Say, Stop};
 use crate::presence::{self, Role};
@@ -67,6 +67,9 @@ pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
         }
         // A single process has no worker that ends with the old configuration, whose memory is
         // about to be unmapped: its thread must not outlive it.
+        if let Some(ready) = ready.filter(|_| lookups::is_following()) {
+            without_signals(|| lookups::follow(ready));
+        }
         if stop(|_| {}) {
             ready.inspect(|ready| start(ready));
         }
@@ -85,6 +88,7 @@ pub(super) extern "C" fn init_process(cycle: Cycle<'_>) -> ngx_int_t {
                 upkeep::release_own(ready);
                 upkeep::start(cycle, ready);
                 start(ready);
+                without_signals(|| lookups::follow(ready));
             }
         }
         code::OK

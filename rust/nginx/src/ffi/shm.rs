@@ -12,6 +12,7 @@ use gabion::exact::Waited;
 use gabion::rule::{CounterIdentity, KeyHasher};
 use gabion::sampling::text::Formatter;
 use gabion::table::denied::DeniedKeys;
+use gabion::table::internal::BYTES_WITH_LIMITS;
 use gabion::table::{carry, RawMem, SubSpec, Table};
 use ngx::ffi::{
     ngx_int_t, ngx_pagesize, ngx_shared_memory_add, ngx_shm_zone_t, ngx_slab_alloc, ngx_slab_pool_t,
@@ -256,7 +257,9 @@ fn open_own(content: Content, region: &Region, ready: &Ready) -> Result<(), Stri
         (ready.settings.exact.slots).get_or_init(|| Arc::clone(&zone.table));
         ready.slots.get_or_init(|| zone);
     } else if let Content::DeniedKeys = content {
-        let keys = Arc::new(DeniedKeys::open(region.slice(0, DeniedKeys::BYTES / 8)?));
+        // The cache of limits is in what the slab pool leaves of `SLAB_BYTES`.
+        let words = (BYTES_WITH_LIMITS / 8).min(region.words.max(DeniedKeys::BYTES / 8));
+        let keys = Arc::new(DeniedKeys::open(region.slice(0, words)?));
         let zones = ready.zones.iter().filter_map(|zone| zone.get());
         zones.for_each(|zone| zone.table.set_denied_keys(Arc::clone(&keys)));
     } else if let Some(lead) = ready.zones.iter().find_map(|zone| zone.get()) {

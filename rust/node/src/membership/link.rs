@@ -76,6 +76,8 @@ pub(crate) struct Exchange {
     pub(super) owed: bool,
     pub(super) received: Option<Status>,
     pub(super) received_seq: u64,
+    /// The digests that came with that status.
+    pub(crate) lookups: Vec<gabion_wire::internal::LookupDigest>,
 }
 
 impl Exchange {

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use gabion_wire::internal::WithRevision as _;
+use gabion_wire::internal::{LookupDigest, WithRevision as _};
 use gabion_wire::{LimitEntry, Origin, Status};
 
 use crate::api::{LimiterSpec, Note};
@@ -73,17 +73,17 @@ impl Membership {
         }
     }
 
-    /// Starts a status with membership's fields, if one is due on the link and fits the frame.
+    /// Starts a status with membership's fields, if one is due on the link and `bytes` fit.
     pub(crate) fn take_status(
         &mut self,
         at: usize,
-        plan: &mut Plan,
+        (plan, bytes): (&mut Plan, usize),
         cx: &Context,
     ) -> Option<Status> {
         let link = self
             .links
             .get_mut(at)
-            .filter(|link| link.status.owed && plan.take(Status::MAX_BYTES))?;
+            .filter(|link| link.status.owed && plan.take(bytes))?;
         link.status.owed = false;
         let mut status = Status::default();
         status.key_fingerprint = self.key_fingerprint;
@@ -156,12 +156,13 @@ impl Membership {
         &mut self,
         at: usize,
         seq: u64,
-        status: Status,
+        (status, lookups): (Status, Vec<LookupDigest>),
         cx: &Context,
     ) -> Option<StatusChange> {
         let link = self.links.get_mut(at)?;
         let revision = link.status.peer().map(|last| last.revision());
         link.status.receive(seq, status).then_some(())?;
+        link.status.lookups = lookups;
         let change = StatusChange {
             is_first: revision.is_none(),
             has_reloaded: revision.is_some_and(|last| last != status.revision()),

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use gabion_wire::internal::read_parcels;
+use gabion_wire::internal::{read_lookups, read_manual, read_parcels, LookupDigest};
 use gabion_wire::{
     origin_weight, peek_header, Ack, Frame, Header, Origin, Section, Status, WireError,
 };
@@ -111,20 +111,26 @@ impl Node {
         let (status, tombstones, segment) = (frame.status(), frame.tombstones(), frame.grants());
         let denials = frame.denials();
         let parcels = read_parcels(frame);
+        let (manual, lookups) = (read_manual(frame), read_lookups(frame));
         self.cx.stats.sections_unknown += frame.unknown_sections() as u64
             - u64::from(status.is_some())
             - u64::from(tombstones.is_some())
             - u64::from(segment.is_some())
             - u64::from(denials.is_some())
-            - u64::from(parcels.is_some());
+            - u64::from(parcels.is_some())
+            - u64::from(manual.is_some())
+            - u64::from(lookups.is_some());
         for parcel in parcels.into_iter().flatten() {
             self.parcels.receive(Arrival::Parcel(sender, parcel));
         }
         if let Some(tombstones) = tombstones {
             self.on_tombstones(at, &tombstones);
         }
+        if let Some(entries) = manual {
+            self.on_manual(at, entries);
+        }
         if let Some(status) = status {
-            self.on_status(at, h, status);
+            self.on_status(at, h, status, lookups.unwrap_or_default());
         }
         if let Some(segment) = segment {
             self.on_segment(at, segment);
@@ -173,10 +179,16 @@ impl Node {
         }
     }
 
-    fn on_status(&mut self, at: usize, header: &Header, status: Status) {
+    fn on_status(
+        &mut self,
+        at: usize,
+        header: &Header,
+        status: Status,
+        lookups: Vec<LookupDigest>,
+    ) {
         let Some(change) = self
             .membership
-            .keep_status(at, header.seq, status, &self.cx)
+            .keep_status(at, header.seq, (status, lookups), &self.cx)
         else {
             return;
         };

@@ -95,6 +95,7 @@ impl Node {
         };
         self.cx.cells.renumber(new, renumbering, stays);
         self.cx.outbox.renumber(renumbering);
+        self.cx.key_limits = Default::default();
         self.flows.renumber(renumbering);
         self.bases.renumber(renumbering);
         self.repair.renumber(renumbering);

@@ -81,6 +81,8 @@ impl Node {
                 }
             }
         }
+        self.registers
+            .expire_manual(self.cx.now.cluster_ns / crate::limits::MS);
         self.retire_departed();
     }
 

@@ -3,7 +3,9 @@
 
 use std::net::SocketAddr;
 
-use gabion_wire::internal::{LeaseRole, WithLeaseRole as _, WithRevision as _};
+use gabion_wire::internal::{LeaseRole, LookupDigest, RELEASE};
+use gabion_wire::internal::{WithLeaseRole as _, WithRelease as _, WithRevision as _};
+use gabion_wire::Status;
 
 use crate::api::Now;
 use crate::frame::Plan;
@@ -185,13 +187,16 @@ impl Node {
     }
 
     fn plan_status(&mut self, at: usize, plan: &mut Plan) {
-        if let Some(mut status) = self.membership.take_status(at, plan, &self.cx) {
+        let bytes = Status::MAX_BYTES + LookupDigest::section_bytes(self.lookups.len());
+        if let Some(mut status) = self.membership.take_status(at, (plan, bytes), &self.cx) {
             (status.host_offset_ms, status.clock_age_ms) = self.clock.report(self.cx.now);
             self.replication.fill_status(at, &mut status, &self.cx);
             (status.leaving, status.exact) = (self.handing_over, self.channels.is_enabled);
             status.set_lease_role(self.parcels.role.unwrap_or(LeaseRole::Without));
             status.set_revision(self.revision);
+            status.set_release(RELEASE);
             plan.status = Some(status);
+            plan.lookups.clone_from(&self.lookups);
         }
     }
 }

@@ -205,6 +205,12 @@ impl Replication {
                 hits => urgency(spec, hits.into(), owed, cx.members),
             };
         }
+        // spec: rep-26
+        let limit = cx.key_limits.get(cx.cells.cell(id).key());
+        let spec = &LimiterSpec {
+            limit: limit.unwrap_or(spec.limit),
+            ..*spec
+        };
         let by = |used| urgency(spec, pending, used, cx.members);
         let here = cx.cells.total(id);
         match by(here) {

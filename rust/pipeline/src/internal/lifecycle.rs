@@ -257,7 +257,7 @@ impl Pending {
                 name,
                 key: check.key,
                 hits: if check.holds() { check.hits } else { 1 },
-                limit: check.limit,
+                limit: check.kept_limit(),
             },
             rule: check.rule,
             holds: check.meter.holds,

@@ -1,8 +1,9 @@
 //! Moves local counts from the table's rows into the node. spec: pmp-1 to pmp-3, pmp-12
 
-use gabion_node::internal::Corrections as _;
+use gabion_node::internal::{Corrections as _, Lookups as _};
 use gabion_node::{Input, Node, Now};
 use gabion_rule::{Key, RuleIdx};
+use gabion_table::internal::KeyLimits as _;
 use gabion_table::DirtyRow;
 
 use super::{in_runs, Pump};
@@ -68,6 +69,8 @@ impl Pump {
         if change != RowChange::Same {
             self.adopt(table, node, now, row, claimed);
         }
+        let limit = table.denied_keys().and_then(|keys| keys.limit_of(row.key));
+        node.set_key_limit(row.rule, row.key, limit);
         let mut is_new = false;
         let counts = row.counts.iter().take(usize::from(row.n));
         for &(epoch, count) in counts.filter(|(epoch, _)| *epoch >= rule.shared_from) {

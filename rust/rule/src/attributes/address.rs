@@ -132,16 +132,6 @@ impl AddressText {
         Ok(())
     }
 
-    /// Copies a substring of an address's text.
-    pub(crate) fn part(of: &[u8]) -> Option<Self> {
-        let mut text = AddressText {
-            bytes: [0; MAX_TEXT_BYTES],
-            len: 0,
-        };
-        text.write_str(std::str::from_utf8(of).ok()?).ok()?;
-        Some(text)
-    }
-
     pub(crate) fn bytes(&self) -> &[u8] {
         &self.bytes[..usize::from(self.len)]
     }

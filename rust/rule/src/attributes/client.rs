@@ -7,7 +7,6 @@
 use std::net::IpAddr;
 
 use super::address::{is_private, parse_hop, trim};
-use super::networks::Networks;
 
 /// The outcome of looking for the client's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,14 +24,14 @@ pub(crate) enum Client {
 // spec: attr-6, attr-7
 pub(crate) fn client<'f, E>(
     peer: &[u8],
-    trusted: &Networks,
+    is_trusted: impl Fn(IpAddr) -> bool,
     forwarded: impl FnOnce() -> Result<&'f [u8], E>,
 ) -> Result<Client, E> {
     let Some(peer) = parse_hop(peer) else {
         return Ok(Client::Unknown);
     };
-    if trusted.contains(peer) {
-        return Ok(Client::Address(walk(peer, trusted, forwarded()?)));
+    if is_trusted(peer) {
+        return Ok(Client::Address(walk(peer, is_trusted, forwarded()?)));
     }
     let from_private = is_private(peer) && forwarded().is_ok_and(|text| !trim(text).is_empty());
     Ok(match from_private {
@@ -43,7 +42,7 @@ pub(crate) fn client<'f, E>(
 
 /// Returns the rightmost untrusted address. If the scan reaches an invalid element or the start of
 /// the header first, returns the last valid address seen.
-fn walk(peer: IpAddr, trusted: &Networks, forwarded: &[u8]) -> IpAddr {
+fn walk(peer: IpAddr, is_trusted: impl Fn(IpAddr) -> bool, forwarded: &[u8]) -> IpAddr {
     let mut client = peer;
     for element in forwarded.rsplit(|b| *b == b',') {
         // Empty list elements are ignored (RFC 9110, 5.6.1).
@@ -54,7 +53,7 @@ fn walk(peer: IpAddr, trusted: &Networks, forwarded: &[u8]) -> IpAddr {
             break;
         };
         client = hop;
-        if !trusted.contains(hop) {
+        if !is_trusted(hop) {
             break;
         }
     }
@@ -64,6 +63,7 @@ fn walk(peer: IpAddr, trusted: &Networks, forwarded: &[u8]) -> IpAddr {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::attributes::Networks;
     use proptest::prelude::*;
 
     const TRUSTED: [&str; 4] = ["127.0.0.1", "::1", "10.0.0.0/8", "2001:db8:f::/48"];
@@ -72,9 +72,14 @@ mod tests {
         Networks::parse("trusted_proxies", &TRUSTED).unwrap()
     }
 
+    fn is_trusted(address: IpAddr) -> bool {
+        static ALL: std::sync::LazyLock<Networks> = std::sync::LazyLock::new(trusted);
+        ALL.contains(address)
+    }
+
     fn of(peer: &str, forwarded: &str) -> Client {
         let forwarded = forwarded.as_bytes();
-        client(peer.as_bytes(), &trusted(), || Ok::<_, ()>(forwarded)).unwrap()
+        client(peer.as_bytes(), is_trusted, || Ok::<_, ()>(forwarded)).unwrap()
     }
 
     fn address(text: &str) -> Client {
@@ -126,11 +131,11 @@ mod tests {
 
     #[test]
     fn the_header_is_not_read_when_it_does_not_matter() {
-        let found = client(b"203.0.113.1", &trusted(), || Err::<&[u8], _>("read"));
+        let found = client(b"203.0.113.1", is_trusted, || Err::<&[u8], _>("read"));
         assert_eq!(found, Ok(address("203.0.113.1")));
-        let found = client(b"192.168.0.1", &trusted(), || Err::<&[u8], _>("read"));
+        let found = client(b"192.168.0.1", is_trusted, || Err::<&[u8], _>("read"));
         assert_eq!(found, Ok(address("192.168.0.1")));
-        let found = client(b"10.0.0.1", &trusted(), || Err::<&[u8], _>("read"));
+        let found = client(b"10.0.0.1", is_trusted, || Err::<&[u8], _>("read"));
         assert_eq!(found, Err("read"));
     }
 
@@ -233,8 +238,8 @@ mod tests {
             peer in proptest::collection::vec(any::<u8>(), 0..50),
             forwarded in proptest::collection::vec(any::<u8>(), 0..300)
         ) {
-            let _ = client(&peer, &trusted(), || Ok::<_, ()>(&forwarded[..]));
-            let _ = client(b"10.0.0.1", &trusted(), || Ok::<_, ()>(&forwarded[..]));
+            let _ = client(&peer, is_trusted, || Ok::<_, ()>(&forwarded[..]));
+            let _ = client(b"10.0.0.1", is_trusted, || Ok::<_, ()>(&forwarded[..]));
         }
     }
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::glob::Glob;
+use super::list::List;
 use super::networks::Networks;
 use super::notation::Subject;
 use crate::duration::shorten;
@@ -66,11 +67,27 @@ impl Derivation {
         };
         std::iter::once(first.as_str()).chain(second)
     }
+
+    /// The names of the lookups whose networks are trusted proxies.
+    pub(crate) fn trusted_lookups(&self) -> impl Iterator<Item = &str> {
+        let trusted = match self {
+            Derivation::ClientAddress {
+                trusted_proxies, ..
+            } => Some(trusted_proxies),
+            _ => None,
+        };
+        trusted.into_iter().flat_map(Networks::lookups)
+    }
 }
 
-/// An immutable map from string to string, sorted for binary search and cheap to clone.
+/// An immutable map from string to string, sorted for binary search and cheap to clone. That of
+/// a lookup with a `file` or a `url` has no pairs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LookupTable(Arc<[(Box<str>, Box<str>)]>);
+pub struct LookupTable {
+    pairs: Arc<[(Box<str>, Box<str>)]>,
+    /// Set if the lookup follows a source or has networks. Requests then read this instead.
+    list: Option<Arc<List>>,
+}
 
 impl LookupTable {
     /// Builds a table from key-value pairs.
@@ -104,7 +121,26 @@ impl LookupTable {
                 hint: "each value once",
             });
         }
-        Ok(LookupTable(all.into()))
+        Ok(LookupTable {
+            pairs: all.into(),
+            list: None,
+        })
+    }
+
+    pub(crate) fn of_list(list: List) -> LookupTable {
+        LookupTable {
+            pairs: Arc::default(),
+            list: Some(Arc::new(list)),
+        }
+    }
+
+    pub(crate) fn with_list(self, list: List) -> LookupTable {
+        let list = Some(Arc::new(list));
+        LookupTable { list, ..self }
+    }
+
+    pub(crate) fn list(&self) -> Option<&Arc<List>> {
+        self.list.as_ref()
     }
 
     /// Checks the lengths of a key and its value.
@@ -122,13 +158,15 @@ impl LookupTable {
 
     /// Looks up a key.
     pub fn get(&self, value: &[u8]) -> Option<&str> {
-        let found = self.0.binary_search_by(|pair| pair.0.as_bytes().cmp(value));
-        found.ok().map(|at| &*self.0[at].1)
+        let found = self
+            .pairs
+            .binary_search_by(|pair| pair.0.as_bytes().cmp(value));
+        found.ok().map(|at| &*self.pairs[at].1)
     }
 
     /// The pairs in the order of their keys.
     pub fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.0.iter().map(|(key, value)| (&**key, &**value))
+        self.pairs.iter().map(|(key, value)| (&**key, &**value))
     }
 }
 
@@ -172,6 +210,15 @@ impl Attributes {
                 let why = "another derived attribute has this name".to_owned();
                 errors.push((index, malformed(&attribute.name, why, "another name")));
             }
+        }
+        for (index, attribute) in list.iter().enumerate() {
+            let unknown = attribute.derivation.trusted_lookups();
+            let unknown = unknown.filter(|name| networks_named(&list, name).is_none());
+            errors.extend(unknown.map(|name| {
+                let why = "trusted_proxies names it, but this file has no such lookup".to_owned();
+                let hint = "the name of a lookup with networks: true";
+                (index, malformed(name, why, hint))
+            }));
         }
         if list.len() > MAX_DERIVED_ATTRIBUTES {
             let error = RuleError::OutOfRange {
@@ -272,6 +319,15 @@ impl Attributes {
             .iter()
             .position(|attribute| attribute.name == name)
     }
+}
+
+/// The list of the lookup called `name`, if its keys are networks.
+pub(super) fn networks_named<'a>(
+    all: impl IntoIterator<Item = &'a Attribute>,
+    name: &str,
+) -> Option<&'a Arc<List>> {
+    let named = all.into_iter().find(|attribute| attribute.name == name)?;
+    crate::internal::lists::list_of(named).filter(|list| list.has_networks)
 }
 
 fn malformed(name: &str, why: String, hint: &'static str) -> RuleError {

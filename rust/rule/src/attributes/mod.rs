@@ -10,6 +10,7 @@ mod address;
 mod client;
 mod derived;
 pub(crate) mod glob;
+pub(crate) mod list;
 pub(crate) mod networks;
 pub(crate) mod notation;
 mod presets;

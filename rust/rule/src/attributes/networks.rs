@@ -14,6 +14,8 @@ use crate::limits::MAX_NETWORKS;
 use crate::scalar::nearest;
 
 const HINT: &str = "an address (192.0.2.1, 2001:db8::1), a network (10.0.0.0/8) or preset:NAME";
+/// Starts an entry of `trusted_proxies` that names a lookup. spec: lkp-4
+const LOOKUP: &str = "lookup:";
 const PRESET_WORDS: &str = "preset:private, preset:loopback, preset:link-local, preset:cloudflare";
 
 /// A set of networks.
@@ -68,6 +70,11 @@ impl Networks {
     /// The entries as they were written.
     pub fn entries(&self) -> &[String] {
         &self.entries
+    }
+
+    /// The names of the lookups in the list. [`Networks::contains`] leaves their networks out.
+    pub(crate) fn lookups(&self) -> impl Iterator<Item = &str> {
+        (self.entries.iter()).filter_map(|entry| entry.strip_prefix(LOOKUP))
     }
 
     /// The name and publication date of each preset in the list that can become outdated.
@@ -176,6 +183,9 @@ fn parse_block(address: &[u8], length: &[u8]) -> Option<(IpAddr, u8)> {
 
 /// The first and last address of each network in an entry.
 fn networks_of(setting: &'static str, entry: &str) -> Result<Vec<(IpAddr, IpAddr)>, RuleError> {
+    if setting == "trusted_proxies" && entry.starts_with(LOOKUP) {
+        return Ok(Vec::new());
+    }
     if let Some(name) = entry.strip_prefix("preset:") {
         let Some(preset) = preset(name) else {
             let near = nearest(name, PRESETS.iter().map(|preset| preset.name));
@@ -194,7 +204,10 @@ fn networks_of(setting: &'static str, entry: &str) -> Result<Vec<(IpAddr, IpAddr
     Ok(vec![parse_network(setting, entry)?])
 }
 
-fn parse_network(setting: &'static str, entry: &str) -> Result<(IpAddr, IpAddr), RuleError> {
+pub(super) fn parse_network(
+    setting: &'static str,
+    entry: &str,
+) -> Result<(IpAddr, IpAddr), RuleError> {
     let malformed = |why: String| RuleError::Malformed {
         setting,
         text: shorten(entry),

@@ -5,13 +5,16 @@
 
 use std::cell::{Cell, OnceCell};
 use std::net::IpAddr;
+use std::ops::Range;
+use std::sync::Arc;
 
 use arrayvec::ArrayVec;
 
 use super::address::AddressText;
 use super::client::{client, Client};
-use super::derived::{Attributes, Derivation, LookupTable};
+use super::derived::{networks_named, Attributes, Derivation, LookupTable};
 use super::glob::Glob;
+use super::list::{List, Listed};
 use super::networks::Networks;
 use super::value::{AttributeRef, Found, Values};
 use crate::error::RuleError;
@@ -92,11 +95,25 @@ enum Step {
     Client {
         peer: AttributeRef,
         forwarded: AttributeRef,
-        trusted: Networks,
+        trusted: Trusted,
         ipv6_prefix: u8,
     },
     Capture(AttributeRef, Glob),
     Lookup(AttributeRef, LookupTable),
+    List(AttributeRef, Arc<List>),
+}
+
+/// The trusted proxies: those that are written, and those of lookups.
+#[derive(Clone, Debug)]
+struct Trusted {
+    networks: Networks,
+    lists: Vec<Arc<List>>,
+}
+
+impl Trusted {
+    fn contains(&self, address: IpAddr) -> bool {
+        self.networks.contains(address) || self.lists.iter().any(|list| list.contains(address))
+    }
 }
 
 impl BoundAttributes {
@@ -120,13 +137,21 @@ impl BoundAttributes {
                 } => Step::Client {
                     peer: input(peer)?,
                     forwarded: input(forwarded)?,
-                    trusted: trusted_proxies.clone(),
+                    trusted: Trusted {
+                        networks: trusted_proxies.clone(),
+                        lists: (trusted_proxies.lookups())
+                            .filter_map(|name| networks_named(attributes.iter(), name).cloned())
+                            .collect(),
+                    },
                     ipv6_prefix: *ipv6_prefix,
                 },
                 Derivation::Capture { from, pattern } => {
                     Step::Capture(input(from)?, pattern.clone())
                 }
-                Derivation::Lookup { from, values } => Step::Lookup(input(from)?, values.clone()),
+                Derivation::Lookup { from, values } => match values.list() {
+                    Some(list) => Step::List(input(from)?, Arc::clone(list)),
+                    None => Step::Lookup(input(from)?, values.clone()),
+                },
             };
             bound.steps.push(step);
         }
@@ -164,6 +189,9 @@ impl BoundAttributes {
 enum Derived<'r> {
     Bytes(Found<'r>),
     Address(AddressText),
+    Listed(Listed),
+    /// A part of another attribute's value.
+    Part(AttributeRef, Range<usize>),
 }
 
 /// Computes and caches the attributes of one request.
@@ -199,6 +227,8 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
             AttributeRef::Derived(index) => match self.derived(index) {
                 Some(Derived::Bytes(found)) => *found,
                 Some(Derived::Address(text)) => Found::of(text.bytes()),
+                Some(Derived::Listed(listed)) => Found::of(listed.bytes()),
+                Some(Derived::Part(whole, range)) => self.part(*whole, range.clone()),
                 None => Found::Failed,
             },
         }
@@ -209,6 +239,19 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
     // spec: attr-7
     pub fn untrusted_peer(&self) -> Option<IpAddr> {
         self.untrusted_peer.get()
+    }
+
+    /// Gives a derived attribute a value, unless it has been computed.
+    pub(crate) fn assume(&self, index: usize, value: &'r [u8]) {
+        if let Some(cell) = self.derived.get(index) {
+            let _ = cell.set(Derived::Bytes(Found::of(value)));
+        }
+    }
+
+    #[inline(never)]
+    fn part(&self, whole: AttributeRef, range: Range<usize>) -> Found<'_> {
+        let part = self.value(whole).value().and_then(|value| value.get(range));
+        part.map_or(Found::Absent, Found::of)
     }
 
     fn raw(&self, slot: u16) -> Found<'r> {
@@ -254,6 +297,11 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
                 Found::Absent => Found::Absent,
                 Found::Failed => Found::Failed,
             }),
+            Step::List(from, list) => match self.value(*from) {
+                Found::Value(key) => list.get(key).map_or_else(Derived::Bytes, Derived::Listed),
+                Found::Absent => Derived::Bytes(Found::Absent),
+                Found::Failed => Derived::Bytes(Found::Failed),
+            },
         }
     }
 
@@ -262,13 +310,14 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
             AttributeRef::Source(slot) => self.raw(slot),
             AttributeRef::Derived(index) => match self.derived(index) {
                 Some(Derived::Bytes(found)) => *found,
-                // The address's text does not live for `'r`, so copy the captured part.
-                Some(Derived::Address(text)) => {
-                    let part = pattern.capture(text.bytes());
-                    return match part.and_then(AddressText::part) {
-                        Some(part) => Derived::Address(part),
-                        None => Derived::Bytes(Found::Absent),
+                // The value does not live for `'r`, so the part is found by its position.
+                Some(_) => {
+                    let whole = self.value(from).value().unwrap_or_default();
+                    let Some(part) = pattern.capture(whole).filter(|part| !part.is_empty()) else {
+                        return Derived::Bytes(Found::Absent);
                     };
+                    let start = part.as_ptr().addr() - whole.as_ptr().addr();
+                    return Derived::Part(from, start..start + part.len());
                 }
                 None => Found::Failed,
             },
@@ -283,14 +332,19 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         &self,
         peer: AttributeRef,
         forwarded: AttributeRef,
-        trusted: &Networks,
+        trusted: &Trusted,
     ) -> Result<IpAddr, Missing> {
+        // Without the list, all clients behind a proxy would count as one.
+        if trusted.lists.iter().any(|list| list.is_missing()) {
+            return Err(Missing::Failed);
+        }
         let peer = match self.value(peer) {
             Found::Value(peer) => peer,
             Found::Absent => return Err(Missing::Absent),
             Found::Failed => return Err(Missing::Failed),
         };
-        let found = client(peer, trusted, || match self.value(forwarded) {
+        let is_trusted = |address| trusted.contains(address);
+        let found = client(peer, is_trusted, || match self.value(forwarded) {
             Found::Value(text) => Ok(text),
             Found::Absent => Ok(&[][..]),
             Found::Failed => Err(Missing::Failed),

@@ -29,6 +29,7 @@ fn named(rule: &Rule) -> impl Iterator<Item = &[u8]> {
     (rule.descriptors.iter().map(|part| &*part.key))
         .chain(clauses.map(|clause| &*clause.key))
         .chain(rule.tiers.iter().map(|tiers| tiers.by()))
+        .chain(rule.tiers.iter().filter_map(|tiers| tiers.limit_from()))
         .chain(flags(rule).filter_map(|flag| flag.by.as_deref()))
 }
 
@@ -42,10 +43,7 @@ pub fn raw<'a>(rule: &'a Rule, attributes: &'a Attributes) -> BTreeSet<&'a [u8]>
 }
 
 /// The derived attributes that a rule reads, directly or through others, by name.
-pub(crate) fn derived<'a>(
-    rule: &Rule,
-    attributes: &'a Attributes,
-) -> BTreeMap<&'a str, &'a Attribute> {
+pub fn derived<'a>(rule: &Rule, attributes: &'a Attributes) -> BTreeMap<&'a str, &'a Attribute> {
     let mut found = BTreeMap::new();
     if attributes.is_empty() || rule.matching != Matching::Request {
         return found;
@@ -57,6 +55,7 @@ pub(crate) fn derived<'a>(
         };
         if found.insert(&*attribute.name, attribute).is_none() {
             open.extend(attribute.derivation.inputs().map(str::as_bytes));
+            open.extend(attribute.derivation.trusted_lookups().map(str::as_bytes));
         }
     }
     found
@@ -124,7 +123,11 @@ fn compare(name: &str, was: Option<&Derivation>, is: Option<&Derivation>) -> Vec
         ));
     }
     match was.zip(is) {
-        Some((Derivation::Lookup { values: old, .. }, Derivation::Lookup { values: new, .. })) => {
+        Some((Derivation::Lookup { values: old, .. }, Derivation::Lookup { values: new, .. }))
+            if [old, new]
+                .iter()
+                .all(|table| table.pairs().next().is_some()) =>
+        {
             all.extend(compare_lookups(name, old, new));
         }
         Some((
@@ -153,7 +156,20 @@ fn compare(name: &str, was: Option<&Derivation>, is: Option<&Derivation>) -> Vec
 fn outline(derivation: Option<&Derivation>) -> String {
     match derivation {
         None => "not derived".to_owned(),
-        Some(Derivation::Lookup { from, .. }) => format!("lookup of {from}"),
+        Some(Derivation::Lookup { from, values }) => {
+            let list = values.list();
+            let networks = list
+                .filter(|list| list.has_networks)
+                .map(|_| " in networks");
+            let mut text = format!("lookup of {from}{}", networks.unwrap_or_default());
+            if let Some(source) = list.and_then(|list| list.source.as_ref()) {
+                for (key, value) in crate::policy::lookup::settings(source) {
+                    let value = if key == "url" { source.shown() } else { value };
+                    text += &format!(", {key} {value}");
+                }
+            }
+            text
+        }
         Some(Derivation::Capture { from, pattern }) => {
             format!("capture {} of {from}", pattern.text().escape_ascii())
         }

@@ -4,10 +4,11 @@
 
 use std::fmt::Write as _;
 
+use super::lookup;
 use super::print::scalar;
 use super::reader::{MapReader, Problems};
-use super::yaml::{Entry, Node, Pos};
-use crate::attributes::{Attribute, Attributes, Derivation, LookupTable, Networks};
+use super::yaml::{Node, Pos};
+use crate::attributes::{Attribute, Attributes, Derivation, Networks};
 use crate::duration::shorten;
 use crate::error::RuleError;
 
@@ -68,7 +69,7 @@ fn read_derivation(node: &Node, path: &str, problems: &Problems) -> Option<Deriv
             inner.and_then(|inner| match kind {
                 "client_address" => read_client_address(inner, problems),
                 "capture" => read_capture(inner, problems),
-                _ => read_lookup(inner, problems),
+                _ => lookup::read(inner, problems),
             })
         }
         [] => {
@@ -145,56 +146,8 @@ fn read_capture(mut map: MapReader<'_, '_>, problems: &Problems) -> Option<Deriv
     }
 }
 
-// spec: attr-10
-fn read_lookup(mut map: MapReader<'_, '_>, problems: &Problems) -> Option<Derivation> {
-    let from = map.required_text("from");
-    let path = map.path_of("values");
-    let node = map.node("values");
-    if node.is_none() {
-        map.problem("values", "this key is required");
-    }
-    map.finish();
-    let node = node?;
-    let Some(entries) = node.as_map() else {
-        let message = format!("expected a mapping of values, found {}", node.kind());
-        problems.at(node.pos, &path, message);
-        return None;
-    };
-    let pairs: Vec<Option<(&str, &str)>> = entries
-        .iter()
-        .map(|entry| pair(entry, &path, problems))
-        .collect();
-    let pairs = pairs.into_iter().collect::<Option<Vec<_>>>()?;
-    match LookupTable::new(pairs) {
-        Ok(values) => Some(Derivation::Lookup {
-            from: from?.to_owned(),
-            values,
-        }),
-        Err(error) => {
-            report(problems, node.pos, &path, &error);
-            None
-        }
-    }
-}
-
-fn pair<'e>(entry: &'e Entry, path: &str, problems: &Problems) -> Option<(&'e str, &'e str)> {
-    let path = || format!("{path}.{}", shorten(&entry.key));
-    let Some(value) = entry.value.as_text() else {
-        let message = format!("expected a single value, found {}", entry.value.kind());
-        problems.at(entry.value.pos, &path(), message);
-        return None;
-    };
-    match LookupTable::check_pair(&entry.key, value) {
-        Ok(()) => Some((&entry.key, value)),
-        Err(error) => {
-            report(problems, entry.pos, &path(), &error);
-            None
-        }
-    }
-}
-
 /// Reports a [`RuleError`] at a position, keeping its spelling suggestion.
-fn report(problems: &Problems, pos: Pos, path: &str, error: &RuleError) {
+pub(super) fn report(problems: &Problems, pos: Pos, path: &str, error: &RuleError) {
     let (message, suggestion) = match error {
         RuleError::UnknownWord {
             text,
@@ -242,13 +195,7 @@ pub fn attributes_to_yaml(attributes: &Attributes) -> String {
                 let (from, pattern) = (scalar(from), scalar(&pattern));
                 let _ = writeln!(out, "    capture: {{from: {from}, pattern: {pattern}}}");
             }
-            Derivation::Lookup { from, values } => {
-                let _ = writeln!(out, "    lookup:\n      from: {}", scalar(from));
-                let _ = writeln!(out, "      values:");
-                for (key, value) in values.pairs() {
-                    let _ = writeln!(out, "        {}: {}", scalar(key), scalar(value));
-                }
-            }
+            Derivation::Lookup { from, values } => lookup::print(&mut out, from, values),
         }
     }
     out
@@ -414,7 +361,7 @@ limits: []
             let Ok(capture) = Derivation::capture(&from, &pattern) else { return Ok(()) };
             let lookup = Derivation::Lookup {
                 from: from.clone(),
-                values: LookupTable::new([(&*key, &*value)]).unwrap(),
+                values: crate::attributes::LookupTable::new([(&*key, &*value)]).unwrap(),
             };
             let list = [(name.clone(), capture), (format!("{name}2"), lookup)]
                 .map(|(name, derivation)| Attribute { name, derivation, place: None })

@@ -18,6 +18,7 @@ pub(crate) mod document;
 pub(crate) mod error;
 mod export;
 mod flags;
+pub(crate) mod lookup;
 pub(crate) mod print;
 pub(crate) mod reader;
 pub mod toml;
@@ -104,6 +105,7 @@ pub fn read_limits(map: &mut MapReader<'_, '_>, problems: &Problems) -> Policy {
             .unwrap_or_else(|| problems.place(nowhere));
         problems.report(place, &path, error.to_string(), None);
     }
+    notices.extend(crate::lookalikes::of_limits(&rules, &attributes));
     for (later, earlier) in never_match(&rules) {
         notices.push(Notice::never_matches(&rules[later], &rules[earlier]));
     }

@@ -129,9 +129,28 @@ fn read_within(node: &Node, path: &str, problems: &Problems) -> Option<Networks>
     networks
 }
 
+/// Reads `tiers` and `limit_from: ATTRIBUTE`.
+// spec: pol-24
+pub(super) fn read_tiers(map: &mut MapReader<'_, '_>, problems: &Problems) -> Option<TiersSpec> {
+    let listed = read_listed_tiers(map, problems);
+    let Some(name) = map.text("limit_from") else {
+        return listed;
+    };
+    if name.is_empty() {
+        map.problem("limit_from", "it is empty; name an attribute");
+        return listed;
+    }
+    let mut tiers = listed.unwrap_or_else(|| TiersSpec {
+        by: name.into(),
+        rates: Vec::new(),
+    });
+    tiers.rates.push((Vec::new(), name.to_owned()));
+    Some(tiers)
+}
+
 /// Reads `tiers: {by: ATTRIBUTE, rates: {VALUE: RATE}}`.
 // spec: pol-14
-pub(super) fn read_tiers(map: &mut MapReader<'_, '_>, problems: &Problems) -> Option<TiersSpec> {
+fn read_listed_tiers(map: &mut MapReader<'_, '_>, problems: &Problems) -> Option<TiersSpec> {
     let mut tiers = map.map("tiers")?;
     let by = tiers.required_text("by").unwrap_or_default().to_owned();
     let path = tiers.path_of("rates");
@@ -140,6 +159,11 @@ pub(super) fn read_tiers(map: &mut MapReader<'_, '_>, problems: &Problems) -> Op
         Some((_, Some(entries))) => {
             for entry in entries {
                 match entry.value.as_text() {
+                    Some(_) if entry.key.is_empty() => problems.at(
+                        entry.pos,
+                        &path,
+                        "a tier's value is empty; the rule's own rate applies to such requests",
+                    ),
                     Some(rate) => rates.push((entry.key.clone().into_bytes(), rate.to_owned())),
                     None => problems.at(
                         entry.value.pos,

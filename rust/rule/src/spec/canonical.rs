@@ -5,16 +5,18 @@ use crate::duration::DurationText;
 use crate::rule::{Rule, ValuePattern};
 
 impl Rule {
-    /// The tiers as they are written: rates, or plain numbers in a `concurrency` rule.
-    pub(crate) fn tiers_spec(&self) -> Option<TiersSpec> {
-        let tiers = self.tiers.as_ref()?;
-        let mut spec = TiersSpec::of(tiers);
-        for ((_, text), tier) in spec.rates.iter_mut().zip(tiers.all()) {
-            if self.is_concurrency() {
-                *text = tier.limit.to_string();
-            }
-        }
-        Some(spec)
+    /// The tiers as they are written, without `limit_from`.
+    pub(crate) fn listed_tiers(&self) -> Option<TiersSpec> {
+        let mut spec = self.tiers_spec()?;
+        spec.rates.retain(|(value, _)| !value.is_empty());
+        Some(spec).filter(|spec| !spec.rates.is_empty())
+    }
+
+    fn tiers_spec(&self) -> Option<TiersSpec> {
+        Some(TiersSpec::written(
+            self.tiers.as_ref()?,
+            self.is_concurrency(),
+        ))
     }
 
     /// The settings that build this rule again, in canonical form.

@@ -4,14 +4,13 @@
 
 use std::collections::BTreeSet;
 
-use super::{limit_of, Validator};
+use super::Validator;
 use crate::condition::{Alternative, Test};
 use crate::control::Switch;
 use crate::duration::shorten;
 use crate::error::RuleError;
-use crate::limits::{
-    IN_FLIGHT_NS, MAX_ALTERNATIVES, MAX_CLAUSES, MAX_PATTERNS, MAX_TIERS, MAX_VALUE_BYTES,
-};
+use crate::internal::own_limits::{Basis, OwnLimit};
+use crate::limits::{MAX_ALTERNATIVES, MAX_CLAUSES, MAX_PATTERNS, MAX_TIERS, MAX_VALUE_BYTES};
 use crate::rate::Rate;
 use crate::rule::{Algorithm, DescriptorPattern, Matching, Mode, ValuePattern};
 use crate::tier::{Tier, Tiers};
@@ -21,20 +20,30 @@ use crate::tier::{Tier, Tiers};
 pub struct TiersSpec {
     /// Name of the attribute.
     pub by: Vec<u8>,
-    /// Values with their rates, like `100r/s`.
+    /// Values with their limits, like `100r/s`, `0` or `unlimited`. An entry with an empty value
+    /// instead has the name of the attribute of `limit_from`.
     pub rates: Vec<(Vec<u8>, String)>,
 }
 
 impl TiersSpec {
     /// The settings that build these tiers again.
     pub fn of(tiers: &Tiers) -> Self {
+        Self::written(tiers, false)
+    }
+
+    pub(super) fn written(tiers: &Tiers, is_concurrency: bool) -> Self {
         let rates = tiers.all().iter();
+        let rates = rates.map(|tier| (tier.value.clone(), tier.text(is_concurrency)));
+        let name = tiers.limit_from().map(String::from_utf8_lossy);
         TiersSpec {
             by: tiers.by().to_vec(),
-            rates: rates
-                .map(|tier| (tier.value.clone(), tier.rate.to_string()))
-                .collect(),
+            rates: (rates.chain(name.map(|name| (Vec::new(), name.into())))).collect(),
         }
+    }
+
+    fn limit_from(&self) -> Option<Vec<u8>> {
+        let entry = self.rates.iter().find(|(value, _)| value.is_empty());
+        entry.map(|(_, name)| name.clone().into_bytes())
     }
 }
 
@@ -82,8 +91,11 @@ impl Validator<'_> {
         };
         self.sees("only_if", clauses(&spec.only_if), matching, parts);
         self.sees("except_if", clauses(&spec.except_if), matching, parts);
+        let from = spec.tiers.as_ref().and_then(TiersSpec::limit_from);
         let by = spec.tiers.iter().map(|tiers| tiers.by.clone());
+        let by = by.filter(|by| Some(by) != from.as_ref());
         self.sees("tiers", by.collect(), matching, parts);
+        self.sees("limit_from", Vec::from_iter(from), matching, parts);
         let switch = spec.switch.as_ref();
         let by = switch.and_then(|switch| switch.flag.by.clone());
         let word = switch.map_or("if_flag", Switch::word);
@@ -180,14 +192,19 @@ impl Validator<'_> {
         }
     }
 
-    /// Validates the tiers and computes each one's limit in the rule's window.
+    /// Validates the tiers and computes each one's limit, given the rule's own.
     // spec: pol-14
-    pub(super) fn tiers(&mut self, algorithm: Option<&Algorithm>) -> Option<Tiers> {
+    pub(super) fn tiers(&mut self, own: Option<(Rate, Algorithm)>) -> Option<Tiers> {
         let given = self.spec.tiers.as_ref()?;
         let setting = "tiers";
-        let unsupported = algorithm.and_then(|algorithm| algorithm.check_option(setting).err());
-        self.errors.extend(unsupported);
-        let window_ns = algorithm.and_then(Algorithm::window_ns);
+        let basis = own.map(|(rate, algorithm)| Basis {
+            rate,
+            algorithm,
+            unit: self.unit,
+        });
+        if let Some(basis) = basis.filter(|basis| basis.algorithm.burst().is_some()) {
+            self.keep(basis.limit(basis.rate));
+        }
         if given.by.is_empty() || given.rates.is_empty() {
             self.errors.push(RuleError::Missing {
                 setting,
@@ -202,36 +219,32 @@ impl Validator<'_> {
             });
         }
         let mut tiers = Vec::new();
-        for (value, rate) in &given.rates {
-            if value.is_empty() || value.len() > MAX_VALUE_BYTES {
+        for (value, rate) in given.rates.iter().filter(|(value, _)| !value.is_empty()) {
+            if value.len() > MAX_VALUE_BYTES {
                 self.errors.push(RuleError::OutOfRange {
                     setting,
                     text: text(value),
                     why: format!("a tier's value has 1 to {MAX_VALUE_BYTES} bytes"),
                 });
             }
-            // The tiers of a `concurrency` rule are plain numbers.
-            let parsed = match (window_ns, rate.trim().parse::<u32>()) {
-                (Some(IN_FLIGHT_NS), Ok(slots)) => format!("{slots}r/s").parse(),
-                (Some(IN_FLIGHT_NS), Err(_)) => Err(crate::options::not_slots(rate)),
-                _ => rate.parse::<Rate>(),
-            };
-            let Some(rate) = self.keep(parsed.map_err(|error| in_tier(value, &error))) else {
-                continue;
-            };
-            let Some(window_ns) = window_ns else { continue };
-            let limit =
-                limit_of(rate, window_ns, self.unit).map_err(|error| in_tier(value, &error));
-            if let Some(limit) = self.keep(limit) {
-                tiers.push(Tier {
-                    value: value.clone(),
-                    rate,
-                    limit,
-                });
-            }
+            let tier = basis.map(|basis| tier(&basis, value, rate));
+            let tier = tier.map(|tier| tier.map_err(|error| in_tier(value, &error)));
+            tiers.extend(tier.and_then(|tier| self.keep(tier)));
         }
-        Some(Tiers::new(given.by.clone(), tiers))
+        Some(Tiers::new(given.by.clone(), tiers, given.limit_from()))
     }
+}
+
+fn tier(basis: &Basis, value: &[u8], text: &str) -> Result<Tier, RuleError> {
+    let rate = basis.parse(text)?;
+    let limit = match basis.limit(rate)? {
+        OwnLimit::Zero => 0,
+        OwnLimit::Unlimited => u32::MAX,
+        OwnLimit::Window { units, .. } => units,
+        OwnLimit::Bucket { burst, .. } => burst,
+    };
+    let value = value.to_vec();
+    Ok(Tier { value, rate, limit })
 }
 
 /// Wraps an error in a tier's rate, so that it points at `tiers`.

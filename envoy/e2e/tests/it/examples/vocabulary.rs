@@ -318,10 +318,6 @@ fn mistakes_in_a_policy_give_location_and_advice() {
             "except_if: [{client_ip: {networks: [\"preset:cloudfare\"]}}]",
             "cloudflare",
         ),
-        (
-            "burst: 5\n  tiers: {by: plan, rates: {free: 1r/m}}",
-            "tiers",
-        ),
         ("tiers: {by: plan, rates: {free: fast}}", "fast"),
         ("charge: {after: answer}", "response"),
         ("replaces: [nobody]", "nobody"),

@@ -23,7 +23,7 @@ blocks! {
     TIMEOUTS: "envoy", "max_stream_duration";
     MODULE: "envoy-module", "http_filters:";
     MODULE_ROUTE: "envoy-module", "typed_per_filter_config:";
-    BAN: "bans", "limits:";
+    BAN: "bans", "ban_after: 20";
     IN_FLIGHT: "in-flight", "name: parallel";
     IN_FLIGHT_ROUTE: "in-flight", "typed_per_filter_config:";
     LOGIN_POLICY: "login", "login_account";

@@ -40,7 +40,7 @@ impl<R: Rules> Catalog for R {
             hits: part.hits,
             ..Cost::ONE
         };
-        Some(Check::under(self, applies, cost))
+        Some(Check::recalled(self, applies, cost))
     }
 
     fn charges(&self, rule: RuleIdx, status: &[u8]) -> bool {

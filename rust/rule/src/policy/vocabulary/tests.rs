@@ -55,17 +55,11 @@ tiers: {by: plan, rates: {a: [b]}}
 tiers: {by: plan, rates: {a: fast}}
   4:83: tiers: tiers=a: rate=fast: no period; write a rate like 100r/s, 0.5r/m, 10/h (units s m h d
     w mo y); write a rate that gives at least one hit in the rule's window
-tiers: {by: plan, rates: {a: 0r/s}}
-  4:83: tiers: tiers=a: 0r/s admits nothing; write mode=disabled to switch the rule off, mode=deny
-    to deny all; write a rate that gives at least one hit in the rule's window
 tiers: {by: plan, rates: {a: 1r/m}}
   4:83: tiers: tiers=a: 1r/m over 1s is less than one hit; write window=1m or longer; write a rate
     that gives at least one hit in the rule's window
 tiers: {by: plan, rates: {"": 1r/s}}
-  4:64: tiers: tiers= is out of range: a tier's value has 1 to 65536 bytes
-burst: 5, tiers: {by: plan, rates: {a: 5r/s}}
-  4:74: tiers: burst and tiers cannot be combined: tiers are limits of a window, and burst makes a
-    token bucket; leave burst out, or write a rule for each tier with only_if
+  4:83: tiers.rates: a tier's value is empty; the rule's own rate applies to such requests
 tiers: {by: plan, rate: {a: 1r/s}}
   4:64: tiers.rates: this key is required: a rate for each value
   4:75: tiers.rate: unknown key; did you mean rates?

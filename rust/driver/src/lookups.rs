@@ -1,0 +1,104 @@
+//! Compares this member's lookups with its peers', and reports the differences that last.
+//! spec: lkp-7
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use gabion_node::internal::Lookups as _;
+use gabion_node::Node;
+use gabion_rule::attributes::Attributes;
+use gabion_rule::flag_name;
+use gabion_rule::internal::lists::{followed, Followed};
+use gabion_wire::internal::LookupDigest;
+use serde_json::{json, Value};
+
+use crate::view::hex;
+
+const SECOND_NS: u64 = 1_000_000_000;
+/// Members may differ for this long, and for two polls of a URL.
+const GRACE_NS: u64 = 10 * SECOND_NS;
+const REPEAT_NS: u64 = 60 * SECOND_NS;
+const SHOWN_MAX: usize = 64;
+
+/// What an adapter and its driver tell each other about lookups and commands.
+pub trait Compares {
+    /// Has the driver compare the lookups among these attributes.
+    fn set_attributes(&self, attributes: Attributes);
+    /// The lasting differences, as the status shows them.
+    fn lookup_differences(&self) -> Arc<Value>;
+    /// Whether gossip is authenticated.
+    fn is_signed(&self) -> bool;
+    /// Has the driver read the table now.
+    fn rouse(&self);
+}
+
+#[derive(Clone, Copy)]
+struct Difference {
+    /// The digests when it began.
+    ours: u64,
+    theirs: u64,
+    since_ns: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct Comparison {
+    differences: BTreeMap<(u32, SocketAddr), Difference>,
+    quiet_until_ns: u64,
+}
+
+/// A lookup without a copy has the digest 0.
+fn digest_of(lookup: &Followed<'_>) -> LookupDigest {
+    LookupDigest {
+        name: u32::try_from(flag_name(lookup.name) >> 32).unwrap_or(0),
+        digest: lookup.list.snapshot().map_or(0, |copy| copy.digest()),
+    }
+}
+
+impl Comparison {
+    /// Gives the node this member's digests, and returns the differences that have lasted.
+    pub(crate) fn run(&mut self, attributes: &Attributes, node: &mut Node, now_ns: u64) -> Value {
+        let own = Vec::from_iter(followed(attributes).map(|lookup| (digest_of(&lookup), lookup)));
+        node.set_lookups(own.iter().map(|(digest, _)| *digest).collect());
+        let (before, mut lasting) = (std::mem::take(&mut self.differences), Vec::new());
+        for (peer, LookupDigest { name, digest }) in node.lookups_of_peers() {
+            let differs = |(own, _): &&(LookupDigest, _)| own.name == name && own.digest != digest;
+            let Some((own, lookup)) = own.iter().find(differs) else {
+                continue;
+            };
+            let new = Difference {
+                ours: own.digest,
+                theirs: digest,
+                since_ns: now_ns,
+            };
+            // Members that both move on are only following a source that keeps changing.
+            let goes_on = |old: &&Difference| old.ours == new.ours || old.theirs == new.theirs;
+            let difference = *before.get(&(name, peer)).filter(goes_on).unwrap_or(&new);
+            self.differences.insert((name, peer), difference);
+            let for_ns = now_ns - difference.since_ns;
+            if for_ns >= GRACE_NS + 2 * lookup.source.every_ns().unwrap_or(0) {
+                self.log(lookup, peer, now_ns);
+                lasting.push(json!({
+                    "lookup": lookup.name,
+                    "digest": hex(own.digest),
+                    "peer": peer,
+                    "peer_digest": hex(digest),
+                    "for_s": for_ns / SECOND_NS,
+                }));
+            }
+        }
+        lasting.into_iter().take(SHOWN_MAX).collect()
+    }
+
+    fn log(&mut self, Followed { name, source, .. }: &Followed<'_>, peer: SocketAddr, now_ns: u64) {
+        if now_ns >= self.quiet_until_ns {
+            self.quiet_until_ns = now_ns + REPEAT_NS;
+            tracing::error!(
+                event = "lookup_differs",
+                "lookup {name} has had other entries at {peer} for some time, so the two members \
+                 can limit a client differently; check that both can read {}, and get the same",
+                source.shown()
+            );
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! The `ban` and `exempt` routes. spec: ban-12
+
+use std::net::IpAddr;
+
+use gabion_driver::internal::Compares as _;
+use gabion_node::Reach;
+use gabion_rule::denied::Dated;
+use gabion_rule::internal::manual::{Kind, Manual, IN_FORCE_MAX, SECONDS_MAX};
+use gabion_rule::{parse_duration_ns, DurationText};
+use gabion_table::internal::ManualKeys as _;
+use gabion_table::Mem;
+use serde_json::{json, Value};
+
+use super::commands::{describe, Controller};
+use super::known::Listed;
+use super::query::Query;
+use super::target::{counted_by, has_manual, is_banned, is_counted, Counter, Target};
+use super::{Admin, Request, Response};
+use crate::denied::seal;
+
+const SECOND_NS: u64 = 1_000_000_000;
+const USAGE: &str = "POST /ban or /exempt?limiter=NAME&entry=KEY=VALUE&for=1h, with entry once \
+                     per entry, &domain=D for one domain, and for=0 to lift it";
+const TOO_MANY: &str = "too many keys are banned or exempted by hand, so nothing was changed; put \
+                        them in a lookup instead";
+
+/// The length of the term; 0 lifts it.
+fn seconds_of(query: &Query) -> Result<u32, Response> {
+    let text = query
+        .one("for")?
+        .ok_or_else(|| query.error("for how long?"))?;
+    if text.trim_end_matches(char::is_alphabetic) == "0" {
+        return Ok(0);
+    }
+    let ns = parse_duration_ns("for", text).map_err(|error| query.error(&error.to_string()))?;
+    let seconds = u32::try_from(ns.div_ceil(SECOND_NS)).ok();
+    let too_long = || query.error("for is at most 30d; a lookup can hold a key for longer");
+    (seconds.filter(|seconds| *seconds <= SECONDS_MAX)).ok_or_else(too_long)
+}
+
+impl<M: Mem> Counter<'_, M> {
+    /// Gives its key a ban or an exemption, or lifts it with a term of 0. Returns whether it could.
+    pub(super) fn give(&self, kind: Kind, term: Dated) -> bool {
+        let sealed = seal(&self.hasher, self.key, &self.text);
+        let manual = Manual {
+            kind,
+            key: self.key,
+            scope: self.limit.scope(),
+            term,
+            sealed: sealed.map(|sealed| sealed.to_vec()).unwrap_or_default(),
+        };
+        (self.limit.denied_keys()).is_some_and(|keys| keys.give(&manual))
+    }
+
+    /// Lifts the ban that its rule has given, and forgets its denials.
+    pub(super) fn lift_automatic(&self, may_ban: bool, now_ms: u64) {
+        let (base, keys) = (self.limit.scope(), self.limit.denied_keys());
+        for scope in base.variants() {
+            keys.inspect(|keys| keys.lift((scope, self.key), may_ban && scope == base, now_ms));
+        }
+    }
+
+    pub(super) fn is_banned(&self, now_ms: u64) -> bool {
+        is_banned(&self.limit, self.key, now_ms)
+    }
+
+    /// Why a decision about this counter would affect other clients than those named, or none.
+    fn mistake(&self, admin: &impl Admin<Mem = M>) -> Option<String> {
+        let (rules, index) = (admin.rules(), self.limit.index.try_into().ok()?);
+        let counted = counted_by(rules, index, &self.entries)?;
+        let is_ignored = |at: &usize| {
+            let mut others = self.entries.clone();
+            others.remove(*at);
+            counted_by(rules, index, &others).as_ref() == Some(&counted)
+        };
+        if let Some(at) = (0..self.entries.len()).find(is_ignored) {
+            let (rule, name) = (&self.limit.name, self.entries[at].0.escape_ascii());
+            return Some(format!(
+                "rule {rule} does not count by this {name}, so other clients would be affected too"
+            ));
+        }
+        let mut values = self
+            .entries
+            .iter()
+            .filter(|(name, _)| !name.starts_with(b"masked"));
+        let is_quiet = !is_counted(admin, &self.limit, self.key);
+        values.find_map(|(_, value)| {
+            address_mistake(str::from_utf8(value).ok()?).filter(|_| is_quiet)
+        })
+    }
+
+    fn log(&self, kind: Kind, seconds: u32) {
+        let (event, message) = match (kind, seconds) {
+            (Kind::Ban, 0) => ("ban_lifted", "a key's ban was lifted"),
+            (Kind::Ban, _) => ("banned_by_hand", "a key was banned by hand"),
+            (Kind::Exemption, 0) => ("exemption_lifted", "a key's exemption was lifted"),
+            (Kind::Exemption, _) => ("exempted", "a key was exempted by hand"),
+        };
+        let (rule, key) = (&*self.limit.name, &*self.text);
+        tracing::warn!(event, rule, key, seconds, "{message}");
+    }
+}
+
+/// With `ipv6_prefix`, a client's address is itself written as a network.
+fn address_mistake(value: &str) -> Option<String> {
+    let is_dotted = value.split('.').count() == 4
+        && value
+            .trim()
+            .split('.')
+            .all(|part| part.parse::<u16>().is_ok());
+    match value
+        .split_once('/')
+        .map(|(first, length)| (first.parse(), length))
+    {
+        Some((Ok(IpAddr::V6(_)), "48" | "56" | "64")) => None,
+        Some((Ok(_), _)) => Some(format!(
+            "{value} is a network, and a key is one address; use a lookup with networks: true"
+        )),
+        _ => (is_dotted && value.parse::<IpAddr>().is_err())
+            .then(|| format!("{value:?} is not an address")),
+    }
+}
+
+fn summary(kind: Kind, seconds: u32, was_in_force: bool) -> String {
+    let term = DurationText(u64::from(seconds) * SECOND_NS);
+    match (kind, seconds, was_in_force) {
+        (Kind::Ban, 0, true) => "its hits count until a reset, but the ban was lifted".to_owned(),
+        (Kind::Ban, 0, false) => {
+            "this member knows no ban of that key. The lift applies".to_owned()
+        }
+        (Kind::Ban, ..) => format!("the key is banned for {term}"),
+        (Kind::Exemption, 0, true) => "the exemption was lifted".to_owned(),
+        (Kind::Exemption, 0, false) => {
+            "this member knows no exemption of that key. The lift applies".to_owned()
+        }
+        (Kind::Exemption, ..) => format!("the key is exempt for {term}"),
+    }
+}
+
+pub(super) fn give(
+    admin: &impl Admin,
+    controller: Controller<'_>,
+    kind: Kind,
+    request: &Request,
+) -> Result<Value, Response> {
+    let known = ["limiter", "rule", "domain", "entry", "requests", "for"];
+    let query = Query::parse(request, &known, USAGE)?;
+    if query.all("entry").next().is_none() {
+        return Err(query.error("which key?"));
+    }
+    let (target, seconds) = (
+        Target::parse(&query, admin.overrides())?,
+        seconds_of(&query)?,
+    );
+    let listed = Listed::of(admin);
+    let (counters, now_ms) = (target.counters(admin, &listed)?, listed.now_ms);
+    if seconds > 0 && listed.manual_count() + counters.len() > IN_FORCE_MAX {
+        return Err(Response::error(409, TOO_MANY));
+    }
+    let mut checked = counters.iter().filter(|_| seconds > 0);
+    if let Some(mistake) = checked.find_map(|counter| counter.mistake(admin)) {
+        return Err(Response::error(400, mistake));
+    }
+    let (mut shown, mut was_in_force) = (Vec::new(), false);
+    for counter in &counters {
+        let (limit, key) = (&counter.limit, counter.key);
+        let was_counted = is_counted(admin, limit, key);
+        was_in_force |= match kind {
+            Kind::Ban => counter.is_banned(now_ms),
+            Kind::Exemption => has_manual(limit, kind, key, now_ms),
+        };
+        if !counter.give(kind, Dated::new(now_ms, seconds)) {
+            return Err(Response::error(409, TOO_MANY));
+        } else if (kind, seconds) == (Kind::Ban, 0) {
+            counter.lift_automatic(limit.may_ban(admin.rules()), now_ms);
+        }
+        counter.log(kind, seconds);
+        shown.push(json!({
+            "domain": target.domain.unwrap_or(limit.domain),
+            "rule": limit.name,
+            "key": counter.text,
+            "was_counted": was_counted,
+            "dry_run": limit.rule.is_some_and(|rule| rule.mode == gabion_rule::Mode::DryRun),
+        }));
+    }
+    controller.driver.inspect(|driver| driver.rouse());
+    let is_unsigned = kind == Kind::Exemption && !controller.driver.is_some_and(|d| d.is_signed());
+    let ((reach, scope), reason) = match controller.reach {
+        Reach::Cluster if is_unsigned => (describe(Reach::Local), ": gossip has no auth_key_file"),
+        reach => (describe(reach), ""),
+    };
+    Ok(json!({
+        "limiter": target.limiter,
+        "for_s": seconds,
+        "reach": reach,
+        "counters": shown,
+        "found": seconds > 0 || was_in_force,
+        "message": format!("{} {scope}{reason}", summary(kind, seconds, was_in_force)),
+    }))
+}

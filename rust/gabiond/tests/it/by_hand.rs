@@ -1,0 +1,230 @@
+//! Bans and exemptions that an operator gives.
+
+use crate::common::*;
+
+const RULES: &str = "exact_timeout_min: 1m
+attributes:
+  client: {client_address: {ipv6_prefix: 64}}
+limits:
+- {name: window, domain: d, rate: 2r/h, descriptors: [{key: window}]}
+- {name: bucket, domain: d, rate: 2r/d, burst: 2, descriptors: [{key: bucket}]}
+- {name: exact, domain: d, rate: 2r/h, pace: exact, descriptors: [{key: exact}]}
+- {name: strict, domain: d, rate: 2r/h, ban: 1h, descriptors: [{key: strict}]}
+- {name: slots, domain: d, concurrency: 2, descriptors: [{key: slots}]}
+- {name: free, domain: d, rate: 2r/h, mode: unlimited, descriptors: [{key: free}]}
+- {name: tier, domain: d, match: request, rate: 2r/h, descriptors: [{key: tier}],
+   tiers: {by: tier, rates: {a: unlimited}}}
+- {name: per_client, domain: d, match: request, rate: 2r/h, descriptors: [{key: client}]}
+";
+
+fn cli(member: &Member, line: &str) -> String {
+    let at = member.admin.to_string();
+    stdout(&Vec::from_iter(line.split(' ').chain(["--member", &at])))
+}
+
+fn all_list(members: &[Member], route: &str, count: usize) {
+    for member in members {
+        wait_for(route, || {
+            let (_, page) = member.get(route);
+            page.matches("\"by_hand\":true").count() == count
+        });
+    }
+}
+
+fn signed_cluster<const N: usize>(keys: &Scratch) -> [Member; N] {
+    stdout(&["keygen", text(&keys.0)]);
+    let key_file = keys.0.join("gossip.keys");
+    let members = [(); N].map(|()| {
+        let scratch = directory(&[("peers", "")]);
+        let config = format!(
+            "{PORTS}gossip: {{bind: '127.0.0.1:0', auth_key_file: '{}'}}\n\
+             discovery: {{file: '{}'}}\n{RULES}",
+            key_file.display(),
+            scratch.0.join("peers").display()
+        );
+        let mut command = gabiond();
+        command.arg(scratch.file("gabiond.yaml", &config));
+        Member::spawn(command, scratch)
+    });
+    introduce(&members.each_ref());
+    members
+}
+
+#[test]
+fn a_ban_holds_under_any_rule_at_every_member_until_it_is_lifted() {
+    let members = cluster::<3>(RULES);
+    for rule in [
+        "window", "bucket", "exact", "strict", "slots", "free", "tier",
+    ] {
+        let call = format!("d {rule}=a");
+        cli(&members[0], &format!("ban {rule} a --for 2d")).assert_contains("banned for 2d");
+        all_list(&members, "/bans", 1);
+        for member in &members {
+            let answer = member.hit(&call);
+            assert_eq!(answer.overall_code(), OVER, "{rule}");
+            let wait: i64 = headers(&answer)["retry-after"].parse().unwrap();
+            assert!((2 * 86_400 - 600..=2 * 86_400).contains(&wait), "{wait}");
+        }
+        assert_eq!(members[1].code(&format!("d {rule}=b")), OK);
+        cli(&members[1], "ban --list").assert_contains(&format!("hand  {rule}=a\n"));
+        cli(&members[1], &format!("explain d {rule}=a")).assert_contains("banned by hand");
+        match rule {
+            "window" => cli(&members[2], "reset window a"),
+            _ => cli(&members[2], &format!("ban {rule} {rule}=a --lift")),
+        };
+        all_list(&members, "/bans", 0);
+        assert_eq!(members[0].code(&call), OK, "{rule}");
+    }
+    members[0]
+        .log_line("banned_by_hand")
+        .assert_contains("window=a");
+    members[2].log_line("ban_lifted");
+}
+
+#[test]
+fn an_exemption_spares_a_key_and_counts_nothing() {
+    let keys = Scratch::new();
+    let members = signed_cluster::<2>(&keys);
+    for rule in ["window", "bucket", "exact", "strict", "slots"] {
+        let call = format!("d {rule}=a");
+        members[0].hit(&call);
+        cli(&members[0], &format!("exempt {rule} a --for 1h")).assert_contains("every member");
+        all_list(&members, "/exemptions", 1);
+        assert_eq!(members[1].admits(&call), 100, "{rule}");
+        cli(&members[1], "exempt --list").assert_contains(&format!("{rule}=a"));
+        cli(&members[1], &format!("exempt {rule} a --lift"));
+        all_list(&members, "/exemptions", 0);
+        members[0].expect(&call, &format!("{rule} 0"));
+    }
+    // The rule bans this key. Of two decisions by hand, the later holds.
+    assert_eq!(members[0].code("d strict=a"), OVER);
+    for (command, code) in [("exempt", OK), ("ban", OVER), ("exempt", OK)] {
+        cli(&members[0], &format!("{command} strict a --for 1h"));
+        assert_eq!(members[0].code("d strict=a"), code);
+    }
+}
+
+#[test]
+fn an_exemption_stays_on_its_member_without_authentication() {
+    let members = cluster::<2>(RULES);
+    let answer = members[0].post("/exempt?limiter=window&entry=window=a&for=1h");
+    assert_eq!(answer["reach"], "local");
+    // Registers travel in order, so the exemption would have arrived before this ban.
+    members[0].post("/ban?limiter=window&entry=b&for=1h");
+    all_list(&members, "/bans", 1);
+    assert_eq!(members.each_ref().map(|m| m.admits("d window=a")), [100, 2]);
+}
+
+#[test]
+fn they_expire_and_outlast_restarts() {
+    let files = Scratch::new();
+    let config = format!(
+        "storage: {{state_file: '{}/state'}}\n{RULES}",
+        files.0.display()
+    );
+    let mut member = Member::start(&config);
+    for line in [
+        "ban window a --for 1d",
+        "exempt window b --for 1d",
+        "ban window c --for 1d",
+        "ban window c --lift",
+        "ban window d --for 1s",
+    ] {
+        cli(&member, line);
+    }
+    wait_for("the ban to end", || member.code("d window=d") == OK);
+    member.shut_down();
+    let member = Member::start(&config);
+    let admitted = ["a", "b", "c"].map(|key| member.admits(&format!("d window={key}")));
+    assert_eq!(admitted, [0, 100, 2]);
+    cli(&member, "ban --list").assert_contains("window=a");
+    let members = cluster::<1>(RULES);
+    cli(&members[0], "ban window a --for 1d");
+    let joining = Member::start_gossiping(RULES);
+    introduce(&[&members[0], &joining]);
+    all_list(&[joining], "/bans", 1);
+}
+
+#[test]
+fn a_key_is_understood_as_an_operator_writes_it() {
+    let member = Member::start(RULES);
+    for (command, call) in [
+        ("ban per_client 192.0.2.1", "d peer=192.0.2.1"),
+        ("ban per_client 2001:db8::1", "d peer=2001:db8::2"),
+        (
+            "ban per_client client=2001:db8:1::/64",
+            "d peer=2001:db8:1::9",
+        ),
+        ("ban window YQ==", "d window=YQ=="),
+    ] {
+        cli(&member, &format!("{command} --for 90m"));
+        assert_eq!(member.code(call), OVER, "{command}");
+    }
+    for (query, status, error) in [
+        ("limiter=window&entry=a", 400, "for how long?"),
+        ("limiter=window&for=1h", 400, "which key?"),
+        ("limiter=window&entry=a&for=31d", 400, "at most 30d"),
+        ("limiter=window&entry=a&for=soon", 400, "soon"),
+        ("limiter=window&entry=user=a&for=1h", 404, "window=VALUE"),
+        ("limiter=nope&entry=a&for=1h", 404, "GET /rules"),
+    ] {
+        let answer = member.json(&format!("POST /ban?{query}"), status);
+        answer["error"].to_string().assert_contains(error);
+    }
+}
+
+#[test]
+fn they_need_the_admin_token() {
+    let token = directory(&[("token", "0123456789abcdef")]);
+    let member = Member::start(&format!(
+        "admin_token_file: '{}/token'\n{RULES}",
+        token.0.display()
+    ));
+    for line in [
+        "POST /ban?limiter=window&entry=a&for=1h",
+        "POST /exempt?limiter=window&entry=a&for=1h",
+        "GET /usage?rule=window&entry=a",
+    ] {
+        member.json(line, 401);
+    }
+    assert_eq!(member.admits("d window=a"), 2);
+}
+
+#[test]
+fn a_key_that_would_affect_others_or_nobody_is_refused() {
+    let member = Member::start(&format!(
+        "{RULES}- {{name: all, domain: e, match: request, rate: 9r/h, descriptors: []}}\n"
+    ));
+    for (query, status, says) in [
+        ("all&entry=192.0.2.1", 404, "one counter for all requests"),
+        ("all&entry=ip=192.0.2.1", 400, "does not count by this ip"),
+        (
+            "tier&entry=tier=b&entry=user=c",
+            400,
+            "does not count by this user",
+        ),
+        ("window&entry=192.0.2.0/24", 400, "is a network"),
+        ("window&entry=192.0.2.999", 400, "is not an address"),
+        ("window&entry=192.0.2.1%20", 400, "is not an address"),
+        ("windwo&entry=a", 404, "did you mean window?"),
+    ] {
+        for route in ["ban", "exempt"] {
+            let line = format!("POST /{route}?for=1h&rule={query}");
+            member.json(&line, status)["error"].assert_contains(says);
+        }
+    }
+    assert_eq!(member.code("e ip=192.0.2.1"), OK);
+    cli(&member, "ban window 2001:DB8:0::1 --for 1h");
+    assert_eq!(member.code("d window=2001:db8::1"), OVER);
+    cli(&member, "usage window 2001:db8::1").assert_contains("banned");
+}
+
+#[test]
+fn a_banned_key_without_a_limit_is_told_a_limit_of_zero() {
+    let member = Member::start(RULES);
+    for rule in ["free", "tier"] {
+        cli(&member, &format!("ban {rule} a --for 1h"));
+        let answer = member.hit(&format!("d {rule}=a"));
+        assert_eq!(headers(&answer)["x-ratelimit-limit"], "0", "{rule}");
+    }
+}

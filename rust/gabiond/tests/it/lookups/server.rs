@@ -1,0 +1,92 @@
+//! A server on loopback that gives any bytes as its answer, and keeps the requests.
+
+use std::io::{BufRead as _, BufReader, Read, Write};
+use std::net::TcpListener;
+use std::sync::{Arc, Mutex};
+
+use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
+use tokio_rustls::rustls::{crypto, ServerConfig, ServerConnection, StreamOwned};
+
+use crate::common::until;
+
+#[derive(Default)]
+struct Shared {
+    answer: String,
+    requests: Vec<String>,
+}
+
+pub(super) struct Server {
+    url: String,
+    shared: Arc<Mutex<Shared>>,
+    /// In PEM; empty without TLS.
+    pub(super) certificate: String,
+}
+
+fn serve(stream: impl Read + Write, shared: &Mutex<Shared>) -> std::io::Result<()> {
+    let (mut stream, mut request) = (BufReader::new(stream), String::new());
+    while stream.read_line(&mut request)? > 2 {}
+    let answer = {
+        let mut shared = shared.lock().unwrap();
+        shared.requests.push(request);
+        shared.answer.clone()
+    };
+    if answer.is_empty() {
+        stream.read_line(&mut String::new())?;
+    }
+    stream.get_mut().write_all(answer.as_bytes())?;
+    stream.get_mut().flush()
+}
+
+impl Server {
+    pub(super) fn start() -> Server {
+        Self::listen(None, String::new())
+    }
+
+    pub(super) fn start_tls() -> Server {
+        let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der());
+        let config = ServerConfig::builder_with_provider(crypto::ring::default_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![own.cert.der().clone()], key.into());
+        Self::listen(Some(config.unwrap().into()), own.cert.pem())
+    }
+
+    fn listen(tls: Option<Arc<ServerConfig>>, certificate: String) -> Server {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let scheme = tls.as_ref().map_or("http", |_| "https");
+        let server = Server {
+            url: format!("{scheme}://{}", listener.local_addr().unwrap()),
+            shared: Arc::default(),
+            certificate,
+        };
+        let shared = Arc::clone(&server.shared);
+        std::thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                let _ = match tls.clone().map(|tls| ServerConnection::new(tls).unwrap()) {
+                    Some(session) => serve(StreamOwned::new(session, stream), &shared),
+                    None => serve(stream, &shared),
+                };
+            }
+        });
+        server
+    }
+
+    pub(super) fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// With an empty answer it hangs until the client leaves.
+    pub(super) fn answer(&self, answer: &str) {
+        answer.clone_into(&mut self.shared.lock().unwrap().answer);
+    }
+
+    /// The first request with this text.
+    pub(super) fn wait_for_request(&self, part: &str) -> String {
+        until(part, || {
+            let shared = self.shared.lock().unwrap();
+            shared.requests.iter().find(|r| r.contains(part)).cloned()
+        })
+    }
+}

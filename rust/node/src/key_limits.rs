@@ -1,0 +1,45 @@
+//! The limits of recently charged keys that have one of their own. spec: rep-26
+//!
+//! A key that is missing here is treated as if it had its limiter's smallest limit.
+
+use std::collections::BTreeMap;
+
+use gabion_rule::{Key, RuleIdx};
+
+use crate::limits::KEY_LIMIT_SLOTS;
+
+#[derive(Debug, Default)]
+pub(crate) struct KeyLimits {
+    /// A direct-mapped cache, which is allocated at its first use.
+    slots: Vec<Option<(Key, u32)>>,
+    /// By limiter, leaving out keys without a limit.
+    largest: BTreeMap<RuleIdx, u32>,
+}
+
+fn slot_of(key: Key) -> usize {
+    usize::try_from(key.b % KEY_LIMIT_SLOTS as u64).unwrap_or(0)
+}
+
+impl KeyLimits {
+    pub(crate) fn set(&mut self, limiter: RuleIdx, key: Key, limit: Option<u32>) {
+        if let Some(limit) = limit {
+            self.slots.resize(KEY_LIMIT_SLOTS, None);
+            self.slots[slot_of(key)] = Some((key, limit));
+            if limit < u32::MAX {
+                let largest = self.largest.entry(limiter).or_default();
+                *largest = limit.max(*largest);
+            }
+        } else if self.get(key).is_some() {
+            self.slots[slot_of(key)] = None;
+        }
+    }
+
+    pub(crate) fn get(&self, key: Key) -> Option<u32> {
+        let (own, limit) = (*self.slots.get(slot_of(key))?)?;
+        (own == key).then_some(limit)
+    }
+
+    pub(crate) fn largest(&self, limiter: RuleIdx) -> u32 {
+        self.largest.get(&limiter).copied().unwrap_or(0)
+    }
+}

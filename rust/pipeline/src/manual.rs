@@ -1,0 +1,44 @@
+//! Applies the bans and exemptions that were given by hand. spec: ban-12
+
+use gabion_rule::internal::manual::Kind;
+use gabion_rule::Mode;
+use gabion_table::denied::DeniedKeys;
+use gabion_table::internal::ManualKeys as _;
+use gabion_table::{Mem, Table};
+
+use super::own_limit::Standing;
+use super::Check;
+
+/// Whether any of the checks needs [`Check::follow_manual`], which no short path calls.
+#[inline(always)]
+pub(super) fn has_manual(table: &Table<impl Mem>, checks: &[Check]) -> bool {
+    let keys = table.denied_keys();
+    keys.is_some_and(|keys| keys.has_any_manual() && any_may_be_manual(keys, checks))
+}
+
+#[cold]
+fn any_may_be_manual(keys: &DeniedKeys, checks: &[Check]) -> bool {
+    checks.iter().any(|check| keys.may_be_manual(check.key))
+}
+
+impl Check {
+    /// A refund, or the cost of a request that was admitted before, is counted as ever.
+    #[cold]
+    pub(super) fn follow_manual(&mut self, keys: &DeniedKeys, now_ms: u64) {
+        match keys.manual(self.key, now_ms) {
+            _ if self.is_passive() || self.mode == Mode::Disabled => {}
+            Some((Kind::Exemption, _)) => self.waive(Standing::Exempt),
+            Some((Kind::Ban, _)) => {
+                let (mode, has_limit) = match (self.standing, self.mode) {
+                    (Standing::Unlimited(mode), _) => (mode, false),
+                    (_, Mode::Unlimited) => (Mode::Enforce, false),
+                    (Standing::Banned { has_limit }, mode) => (mode, has_limit),
+                    (standing, mode) => (mode, standing != Standing::Closed),
+                };
+                (self.mode, self.overdraft) = (mode, None);
+                self.standing = Standing::Banned { has_limit };
+            }
+            None => {}
+        }
+    }
+}

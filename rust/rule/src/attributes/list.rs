@@ -1,0 +1,117 @@
+//! The entries of a lookup that follows a file or a URL, or whose keys are networks. spec: lkp-1
+//!
+//! A request reads the current [`Snapshot`] without a lock. The follower replaces it whole.
+
+mod builder;
+mod snapshot;
+mod source;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use arc_swap::{ArcSwap, ArcSwapOption, Guard};
+
+pub use builder::{BadLine, Builder, BARE_VALUE};
+pub use snapshot::{Bytes, Snapshot};
+pub use source::{Location, Remote, Source};
+
+use super::value::Found;
+
+/// One lookup's entries, and where they come from.
+#[derive(Debug)]
+pub struct List {
+    /// `None` if the entries are written in the policy.
+    pub source: Option<Source>,
+    /// Whether its keys are networks.
+    pub has_networks: bool,
+    snapshot: ArcSwapOption<Snapshot>,
+    status: ArcSwap<Status>,
+}
+
+/// How following a source has gone.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Status {
+    /// When the source was last found good, in seconds since 1970.
+    pub confirmed_unix_s: Option<u64>,
+    /// Why the last attempt failed, if it did.
+    pub error: Option<String>,
+    /// Whether the member is not ready, because it still waits for the first copy.
+    pub is_awaited: bool,
+    /// Whether a command has loaded it once, so that it is not followed.
+    pub is_final: bool,
+}
+
+/// Lists are equal if they are declared alike, whatever they hold at the moment.
+impl PartialEq for List {
+    fn eq(&self, other: &List) -> bool {
+        (&self.source, self.has_networks) == (&other.source, other.has_networks)
+    }
+}
+
+impl Eq for List {}
+
+/// A value, which stays readable when its snapshot is replaced.
+#[derive(Debug)]
+pub(crate) struct Listed {
+    snapshot: Guard<Option<Arc<Snapshot>>>,
+    offset: u32,
+}
+
+impl Listed {
+    #[inline]
+    pub(crate) fn bytes(&self) -> &[u8] {
+        (self.snapshot.as_ref()).map_or(&[], |snapshot| snapshot.value_at(self.offset))
+    }
+}
+
+impl List {
+    /// A list that has no entries yet.
+    pub(crate) fn new(source: Option<Source>, has_networks: bool) -> List {
+        List {
+            source,
+            has_networks,
+            snapshot: ArcSwapOption::empty(),
+            status: ArcSwap::default(),
+        }
+    }
+
+    /// The entries in force; `None` until there has been a good copy.
+    pub fn snapshot(&self) -> Option<Arc<Snapshot>> {
+        self.snapshot.load_full()
+    }
+
+    /// Puts other entries in force.
+    pub fn replace(&self, snapshot: Arc<Snapshot>) {
+        self.snapshot.store(Some(snapshot));
+    }
+
+    /// Whether there has never been a good copy.
+    pub fn is_missing(&self) -> bool {
+        self.snapshot.load().is_none()
+    }
+
+    /// See [`Status`].
+    pub fn status(&self) -> Arc<Status> {
+        self.status.load_full()
+    }
+
+    /// Records how following has gone.
+    pub fn set_status(&self, status: Status) {
+        self.status.store(Arc::new(status));
+    }
+
+    /// The value of a key. Without a copy it is unknown, rather than absent. spec: lkp-6
+    #[inline]
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Listed, Found<'static>> {
+        let snapshot = self.snapshot.load();
+        let offset = snapshot.as_ref().ok_or(Found::Failed)?.find(key);
+        let offset = offset.ok_or(Found::Absent)?;
+        Ok(Listed { snapshot, offset })
+    }
+
+    /// Whether one of its networks has the address.
+    pub(crate) fn contains(&self, address: IpAddr) -> bool {
+        let snapshot = self.snapshot.load();
+        (snapshot.as_ref()).is_some_and(|snapshot| snapshot.find_address(address).is_some())
+    }
+}

@@ -1,0 +1,372 @@
+//! Builds a [`Snapshot`] from keys and values.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::Hasher as _;
+use std::net::IpAddr;
+
+use siphasher::sip::SipHasher13;
+
+use super::snapshot::{bucket_of, text_at, Snapshot, HEADER_BYTES, MAGIC, NO_VALUE, VERSION};
+use crate::attributes::networks::parse_network;
+use crate::error::RuleError;
+
+/// The value of a key that is listed without one.
+pub const BARE_VALUE: &str = "1";
+
+const DIGEST_KEY: &[u8; 16] = b"gabion lookup  1";
+/// This many distinct values are stored once each. Further ones are stored for each key.
+const SHARED_VALUES_MAX: usize = 4_096;
+const KEYS_PER_BUCKET: usize = 3;
+
+/// Why a line cannot be used. The text never has its key, which can be a credential.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("line {line}: {why}")]
+pub struct BadLine {
+    /// Its number, from 1.
+    pub line: u32,
+    /// What is wrong.
+    pub why: String,
+}
+
+#[derive(Clone, Copy)]
+struct Entry<K> {
+    key: K,
+    /// An offset into the values.
+    value: u32,
+    line: u32,
+}
+
+/// The first and the last address. In this order a network comes before those inside it.
+type Network = (u128, Reverse<u128>);
+
+/// Collects the entries of one snapshot.
+pub struct Builder {
+    has_networks: bool,
+    secret: [u8; 16],
+    digest: u64,
+    hashed: Vec<Entry<u64>>,
+    ipv4: Vec<Entry<Network>>,
+    ipv6: Vec<Entry<Network>>,
+    values: Vec<u8>,
+    offsets: BTreeMap<Box<[u8]>, u32>,
+    keys: Vec<u8>,
+}
+
+fn push_text(out: &mut Vec<u8>, text: &[u8]) -> Result<(), String> {
+    let length = u16::try_from(text.len()).map_err(|_| "a field has more than 65,535 bytes")?;
+    out.extend(length.to_le_bytes());
+    out.extend_from_slice(text);
+    Ok(())
+}
+
+impl Builder {
+    /// Keys are hashed under `secret`, so that a client cannot find one that passes for another.
+    pub fn new(has_networks: bool, secret: [u8; 16]) -> Builder {
+        Builder {
+            has_networks,
+            secret,
+            digest: 0,
+            hashed: Vec::new(),
+            ipv4: Vec::new(),
+            ipv6: Vec::new(),
+            values: Vec::new(),
+            offsets: BTreeMap::new(),
+            keys: Vec::new(),
+        }
+    }
+
+    /// Adds an entry. `check` sees each value at least once.
+    ///
+    /// # Errors
+    /// A field is too long, the key is not a network, or `check` refuses the value.
+    pub fn add(
+        &mut self,
+        line: u32,
+        key: &[u8],
+        value: &[u8],
+        check: &dyn Fn(&[u8]) -> Result<(), String>,
+    ) -> Result<(), BadLine> {
+        let bad = |why| BadLine { line, why };
+        let mut digest = SipHasher13::new_with_key(DIGEST_KEY);
+        digest.write(key);
+        digest.write(&[0]);
+        digest.write(value);
+        self.digest = self.digest.wrapping_add(digest.finish());
+        let value = self.offset_of(value, check).map_err(bad)?;
+        push_text(&mut self.keys, key).map_err(bad)?;
+        if !self.has_networks {
+            let key = SipHasher13::new_with_key(&self.secret).hash(key);
+            self.hashed.push(Entry { key, value, line });
+            return Ok(());
+        }
+        let range = parse_network("networks", &String::from_utf8_lossy(key));
+        let (first, last) = range.map_err(|error| bad(reason(&error)))?;
+        let bits = |address| match address {
+            IpAddr::V4(address) => u128::from(address.to_bits()),
+            IpAddr::V6(address) => address.to_bits(),
+        };
+        let key = (bits(first), Reverse(bits(last)));
+        match first {
+            IpAddr::V4(_) => self.ipv4.push(Entry { key, value, line }),
+            IpAddr::V6(_) => self.ipv6.push(Entry { key, value, line }),
+        }
+        Ok(())
+    }
+
+    fn offset_of(
+        &mut self,
+        value: &[u8],
+        check: &dyn Fn(&[u8]) -> Result<(), String>,
+    ) -> Result<u32, String> {
+        if let Some(offset) = self.offsets.get(value) {
+            return Ok(*offset);
+        }
+        check(value)?;
+        let offset = u32::try_from(self.values.len()).ok();
+        let offset = offset.filter(|offset| *offset != NO_VALUE);
+        let offset = offset.ok_or("the values take more than 4 GB")?;
+        push_text(&mut self.values, value)?;
+        if self.offsets.len() < SHARED_VALUES_MAX {
+            self.offsets.insert(value.into(), offset);
+        }
+        Ok(offset)
+    }
+
+    /// Sorts the entries and lays them out.
+    ///
+    /// # Errors
+    /// A key has two values.
+    pub fn finish(mut self) -> Result<Snapshot, BadLine> {
+        let added = self.hashed.len();
+        sort_distinct(&mut self.hashed, &self.values)?;
+        if self.hashed.len() < added {
+            self.keys = without_repeats(&self.keys);
+        }
+        sort_distinct(&mut self.ipv4, &self.values)?;
+        sort_distinct(&mut self.ipv6, &self.values)?;
+        let count = self.hashed.len() + self.ipv4.len() + self.ipv6.len();
+        let index = index_of(&self.hashed);
+        let ipv4 = ranges_of(&self.ipv4, u32::MAX.into());
+        let ipv6 = ranges_of(&self.ipv6, u128::MAX);
+        let lengths = [
+            4 * index.len(),
+            12 * self.hashed.len(),
+            8 * ipv4.len(),
+            20 * ipv6.len(),
+            self.values.len(),
+            self.keys.len(),
+        ];
+        let mut out = Vec::with_capacity(HEADER_BYTES + lengths.iter().sum::<usize>());
+        out.extend(MAGIC);
+        out.extend(VERSION.to_le_bytes());
+        out.extend(u32::from(self.has_networks).to_le_bytes());
+        out.extend(self.secret);
+        out.extend(self.digest.to_le_bytes());
+        for number in [count].into_iter().chain(lengths) {
+            out.extend((number as u64).to_le_bytes());
+        }
+        out.extend(index.into_iter().flat_map(u32::to_le_bytes));
+        for entry in self.hashed {
+            out.extend(entry.key.to_le_bytes());
+            out.extend(entry.value.to_le_bytes());
+        }
+        for (ranges, address_bytes) in [(ipv4, 4), (ipv6, 16)] {
+            for (first, value) in ranges {
+                out.extend_from_slice(&first.to_le_bytes()[..address_bytes]);
+                out.extend(value.to_le_bytes());
+            }
+        }
+        out.extend(self.values);
+        out.extend(self.keys);
+        Ok(Snapshot::open(Box::new(out)).expect("it was just written"))
+    }
+}
+
+/// Keeps the first of equal texts, so that no key is listed twice.
+fn without_repeats(mut texts: &[u8]) -> Vec<u8> {
+    let (mut seen, mut kept) = (BTreeSet::new(), Vec::new());
+    while let Some(text) = text_at(texts) {
+        let (whole, rest) = texts.split_at(2 + text.len());
+        if seen.insert(text) {
+            kept.extend_from_slice(whole);
+        }
+        texts = rest;
+    }
+    kept
+}
+
+/// An error in a network, without the setting and the text.
+fn reason(error: &RuleError) -> String {
+    match error {
+        RuleError::Malformed { why, .. } => why.clone(),
+        other => other.to_string(),
+    }
+}
+
+/// Sorts by key, and drops repeated entries.
+fn sort_distinct<K: Copy + Ord>(entries: &mut Vec<Entry<K>>, values: &[u8]) -> Result<(), BadLine> {
+    entries.sort_unstable_by_key(|entry| entry.key);
+    let value = |entry: &Entry<K>| text_at(&values[entry.value as usize..]);
+    for pair in entries.windows(2) {
+        if pair[0].key == pair[1].key && value(&pair[0]) != value(&pair[1]) {
+            let first = pair[0].line.min(pair[1].line);
+            return Err(BadLine {
+                line: pair[0].line.max(pair[1].line),
+                why: format!("line {first} gives the same key another value"),
+            });
+        }
+    }
+    entries.dedup_by_key(|entry| entry.key);
+    Ok(())
+}
+
+/// For each bucket the position of its first hash, and then the number of hashes.
+fn index_of(hashed: &[Entry<u64>]) -> Vec<u32> {
+    let buckets = hashed.len() / KEYS_PER_BUCKET + 1;
+    let mut index = vec![0; buckets + 1];
+    for entry in hashed {
+        index[bucket_of(entry.key, buckets) + 1] += 1;
+    }
+    for bucket in 1..=buckets {
+        index[bucket] += index[bucket - 1];
+    }
+    index
+}
+
+/// Divides the addresses up to `highest` into ranges that each have the value of the longest
+/// network around them. Returns where each range begins, with that value.
+fn ranges_of(networks: &[Entry<Network>], highest: u128) -> Vec<(u128, u32)> {
+    let mut ranges: Vec<(u128, u32)> = Vec::new();
+    let mut begin = |first: u128, value: u32| {
+        ranges.pop_if(|(empty, _)| *empty == first);
+        if ranges.last().map_or(NO_VALUE, |(_, last)| *last) != value {
+            ranges.push((first, value));
+        }
+    };
+    // The last address and the value of the networks around the current one, outermost first.
+    let mut open: Vec<(u128, u32)> = Vec::new();
+    for next in networks.iter().map(Some).chain([None]) {
+        let has_ended = |(last, _): &mut (u128, u32)| next.is_none_or(|next| *last < next.key.0);
+        while let Some((last, _)) = open.pop_if(has_ended) {
+            if last < highest {
+                begin(last + 1, open.last().map_or(NO_VALUE, |(_, value)| *value));
+            }
+        }
+        if let Some(&Entry { key, value, .. }) = next {
+            let (first, Reverse(last)) = key;
+            begin(first, value);
+            open.push((last, value));
+        }
+    }
+    ranges
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, Ipv6Addr};
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn build(has_networks: bool, entries: &[(String, String)]) -> Result<Snapshot, BadLine> {
+        let mut builder = Builder::new(has_networks, [7; 16]);
+        for ((key, value), line) in entries.iter().zip(1..) {
+            builder.add(line, key.as_bytes(), value.as_bytes(), &|_| Ok(()))?;
+        }
+        builder.finish()
+    }
+
+    fn pairs(all: &[(&str, &str)]) -> Vec<(String, String)> {
+        all.iter()
+            .map(|(k, v)| ((*k).into(), (*v).into()))
+            .collect()
+    }
+
+    #[test]
+    fn a_key_may_repeat_only_with_the_same_value() {
+        let same = build(false, &pairs(&[("a", "x"), ("b", "y"), ("a", "x")])).unwrap();
+        assert_eq!((same.count(), same.get(b"a")), (2, Some(&b"x"[..])));
+        for (has_networks, key, again) in [(false, "a", "a"), (true, "10.0.0.1", "10.0.0.1/32")] {
+            let error = build(has_networks, &pairs(&[(key, "x"), (again, "y")])).unwrap_err();
+            assert_eq!(
+                error.to_string(),
+                "line 2: line 1 gives the same key another value"
+            );
+        }
+    }
+
+    #[test]
+    fn every_key_can_have_a_value_of_its_own() {
+        let entries = Vec::from_iter((0..10_000).map(|n| (format!("k{n}"), format!("{n}r/s"))));
+        let snapshot = build(false, &entries).unwrap();
+        for (key, value) in &entries {
+            assert_eq!(snapshot.get(key.as_bytes()), Some(value.as_bytes()));
+        }
+    }
+
+    #[test]
+    fn the_digest_ignores_the_order_and_the_secret() {
+        let digest = |all: &[(&str, &str)]| build(false, &pairs(all)).unwrap().digest();
+        let mut other = Builder::new(false, [8; 16]);
+        other.add(1, b"b", b"y", &|_| Ok(())).unwrap();
+        other.add(2, b"a", b"x", &|_| Ok(())).unwrap();
+        let expected = digest(&[("a", "x"), ("b", "y")]);
+        assert_eq!(other.finish().unwrap().digest(), expected);
+        assert_ne!(digest(&[("a", "y"), ("b", "x")]), expected);
+    }
+
+    proptest! {
+        #[test]
+        fn a_snapshot_agrees_with_a_map(
+            map in prop::collection::btree_map("[a-c]{1,4}", "[x-z]{1,2}", 0..60),
+            key in "[a-c]{0,4}",
+        ) {
+            let snapshot = build(false, &Vec::from_iter(map.clone())).unwrap();
+            prop_assert_eq!(snapshot.get(key.as_bytes()), map.get(&key).map(String::as_bytes));
+            let listed = snapshot.keys(0).map(|(key, _)| key);
+            prop_assert!(listed.eq(map.keys().map(String::as_bytes)));
+        }
+
+        /// Networks and addresses differ only in their first five bits, so that many nest.
+        #[test]
+        fn the_longest_network_wins(
+            all in prop::collection::vec((0..32u8, 0..=5u32, "[x-z]"), 0..12),
+            is_ipv6 in any::<bool>(),
+        ) {
+            let address = |top: u8, rest: u128| match is_ipv6 {
+                true => Ipv6Addr::from(u128::from(top) << 123 | rest >> 5).to_string(),
+                false => Ipv4Addr::from(u32::from(top) << 27 | (rest >> 101) as u32).to_string(),
+            };
+            let masked = |top: u8, length: u32| top >> (5 - length) << (5 - length);
+            let map = BTreeMap::from_iter(
+                all.into_iter().map(|(top, length, value)| ((length, masked(top, length)), value)),
+            );
+            let entry = |((length, top), value): (&(u32, u8), &String)| {
+                (format!("{}/{length}", address(*top, 0)), value.clone())
+            };
+            let snapshot = build(true, &Vec::from_iter(map.iter().map(entry))).unwrap();
+            for top in 0..32 {
+                let listed = |length| map.get(&(length, masked(top, length)));
+                let longest = (0..=5).rev().find_map(listed);
+                for rest in [0, u128::MAX] {
+                    let found = snapshot.get(address(top, rest).as_bytes());
+                    prop_assert_eq!(found, longest.map(String::as_bytes));
+                }
+            }
+        }
+
+        #[test]
+        fn damage_never_panics(at in 0..200usize, byte: u8, has_networks: bool) {
+            let whole = build(has_networks, &pairs(&[("10.0.0.1", "x"), ("::1", "y")])).unwrap();
+            let mut bytes = whole.bytes().to_vec();
+            let at = at % bytes.len();
+            prop_assert!(Snapshot::open(Box::new(bytes[..at].to_vec())).is_none());
+            bytes[at] = byte;
+            if let Some(damaged) = Snapshot::open(Box::new(bytes)) {
+                damaged.keys(0).for_each(|(key, _)| _ = damaged.get(key));
+            }
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! One version of a list, as a flat array of bytes that processes can map. spec: lkp-2
+//!
+//! ```text
+//! header  magic, version, whether keys are networks, secret, digest, keys, six section lengths
+//! index   u32 per bucket, and one more: the first hash whose leading bits select that bucket
+//! hashes  u64 keyed hash of a key, u32 offset of its value; sorted
+//! ipv4    u32 first address of a range, u32 offset of its value or NO_VALUE; sorted
+//! ipv6    the same with u128 addresses
+//! values  u16 length, then the bytes
+//! keys    the same; read only to list them
+//! ```
+//!
+//! Numbers are little-endian. Every read is bounds-checked, so damage cannot crash a request.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::ops::Range;
+
+use siphasher::sip::SipHasher13;
+
+use crate::attributes::address::parse_hop;
+
+pub(super) const MAGIC: [u8; 8] = *b"gabionlk";
+pub(super) const VERSION: u32 = 1;
+pub(super) const HEADER_BYTES: usize = 96;
+/// Marks the addresses between two networks.
+pub(super) const NO_VALUE: u32 = u32::MAX;
+
+/// The memory of a snapshot: a vector or a mapped file.
+pub type Bytes =
+    Box<dyn AsRef<[u8]> + Send + Sync + std::panic::RefUnwindSafe + std::panic::UnwindSafe>;
+
+/// An immutable map from keys, or from networks, to values.
+pub struct Snapshot {
+    bytes: Bytes,
+    has_networks: bool,
+    hasher: SipHasher13,
+    digest: u64,
+    count: u64,
+    index: Range<usize>,
+    hashes: Range<usize>,
+    ipv4: Range<usize>,
+    ipv6: Range<usize>,
+    values: Range<usize>,
+    keys: Range<usize>,
+}
+
+/// Keys can be credentials, so they are left out.
+impl fmt::Debug for Snapshot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Snapshot({} keys, {:016x})", self.count, self.digest)
+    }
+}
+
+fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    let (first, rest) = bytes.split_first_chunk()?;
+    *bytes = rest;
+    Some(*first)
+}
+
+/// The text at the start of `bytes`, after its length.
+#[inline]
+pub(super) fn text_at(mut bytes: &[u8]) -> Option<&[u8]> {
+    let length = u16::from_le_bytes(take(&mut bytes)?);
+    bytes.get(..length.into())
+}
+
+/// Maps the range of hashes evenly onto `0..buckets`, keeping their order.
+#[inline]
+pub(super) fn bucket_of(hash: u64, buckets: usize) -> usize {
+    usize::try_from((u128::from(hash) * buckets as u128) >> 64).unwrap_or(0)
+}
+
+/// The offset at the end of a record.
+#[inline]
+fn offset_of(record: &[u8]) -> Option<u32> {
+    Some(u32::from_le_bytes(*record.last_chunk()?)).filter(|offset| *offset != NO_VALUE)
+}
+
+impl Snapshot {
+    /// Opens what [`super::Builder::finish`] made; `None` for anything else.
+    pub fn open(bytes: Bytes) -> Option<Snapshot> {
+        let all = (*bytes).as_ref();
+        let header = &mut all.get(..HEADER_BYTES)?;
+        if take(header)? != MAGIC || u32::from_le_bytes(take(header)?) != VERSION {
+            return None;
+        }
+        let has_networks = u32::from_le_bytes(take(header)?) != 0;
+        let hasher = SipHasher13::new_with_key(&take(header)?);
+        let digest = u64::from_le_bytes(take(header)?);
+        let count = u64::from_le_bytes(take(header)?);
+        let mut end = HEADER_BYTES;
+        let mut section = || {
+            let start = end;
+            end = end.checked_add(u64::from_le_bytes(take(header)?).try_into().ok()?)?;
+            Some(start..end)
+        };
+        let [index, hashes, ipv4, ipv6, values, keys] = std::array::from_fn(|_| section());
+        (end == all.len()).then_some(())?;
+        Some(Snapshot {
+            has_networks,
+            hasher,
+            digest,
+            count,
+            index: index?,
+            hashes: hashes?,
+            ipv4: ipv4?,
+            ipv6: ipv6?,
+            values: values?,
+            keys: keys?,
+            bytes,
+        })
+    }
+
+    /// All its bytes, to be saved.
+    #[inline]
+    pub fn bytes(&self) -> &[u8] {
+        (*self.bytes).as_ref()
+    }
+
+    /// Reads each page that lookups need, so that no request waits for the disk.
+    pub fn prefault(&self) {
+        let pages = self.bytes()[..self.keys.start].iter().step_by(4_096);
+        std::hint::black_box(pages.fold(0, |all, byte| all ^ byte));
+    }
+
+    /// The same for equal entries in any order, at every member.
+    pub fn digest(&self) -> u64 {
+        self.digest
+    }
+
+    /// The number of distinct keys.
+    pub fn count(&self) -> u64 {
+        self.count
+    }
+
+    /// The value of a key.
+    pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
+        Some(self.value_at(self.find(key)?))
+    }
+
+    /// The keys from the position `from`, in the order of the source, each with the position of the
+    /// next. The first is at 0.
+    pub fn keys(&self, from: usize) -> impl Iterator<Item = (&[u8], usize)> {
+        let all = &self.bytes()[self.keys.clone()];
+        let at = move |at: usize| text_at(all.get(at..)?).map(|key| (key, at + 2 + key.len()));
+        std::iter::successors(at(from), move |(_, next)| at(*next))
+    }
+
+    #[inline]
+    pub(super) fn value_at(&self, offset: u32) -> &[u8] {
+        let start = self.values.start.saturating_add(offset as usize);
+        let rest = self.bytes().get(start..self.values.end);
+        rest.and_then(text_at).unwrap_or_default()
+    }
+
+    /// The offset of a key's value. A key such as `2001:db8::/64` stands for its first address.
+    #[inline]
+    pub(super) fn find(&self, key: &[u8]) -> Option<u32> {
+        if self.has_networks {
+            return self.find_address(parse_hop(key.split(|byte| *byte == b'/').next()?)?);
+        }
+        let (hash, all) = (self.hasher.hash(key), self.bytes());
+        let (index, _) = all.get(self.index.clone())?.as_chunks::<4>();
+        let bucket = bucket_of(hash, index.len().checked_sub(1)?);
+        let start_of = |bucket: usize| Some(u32::from_le_bytes(*index.get(bucket)?) as usize);
+        let (hashes, _) = all.get(self.hashes.clone())?.as_chunks::<12>();
+        let candidates = hashes.get(start_of(bucket)?..start_of(bucket + 1)?)?;
+        let is_key = |record: &&[u8; 12]| record[..8] == hash.to_le_bytes();
+        offset_of(candidates.iter().find(is_key)?)
+    }
+
+    pub(super) fn find_address(&self, address: IpAddr) -> Option<u32> {
+        match address.to_canonical() {
+            IpAddr::V4(address) => self.find_range::<8>(&self.ipv4, |record| {
+                record.first_chunk().map(|first| u32::from_le_bytes(*first)) <= Some(address.into())
+            }),
+            IpAddr::V6(address) => self.find_range::<20>(&self.ipv6, |record| {
+                record
+                    .first_chunk()
+                    .map(|first| u128::from_le_bytes(*first))
+                    <= Some(address.into())
+            }),
+        }
+    }
+
+    /// The value of the last range that `has_begun` at the address.
+    fn find_range<const N: usize>(
+        &self,
+        section: &Range<usize>,
+        has_begun: impl FnMut(&[u8; N]) -> bool,
+    ) -> Option<u32> {
+        let (ranges, _) = self.bytes().get(section.clone())?.as_chunks::<N>();
+        offset_of(ranges[..ranges.partition_point(has_begun)].last()?)
+    }
+}

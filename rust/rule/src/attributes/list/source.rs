@@ -1,0 +1,62 @@
+//! Where a lookup's entries come from.
+
+use std::path::PathBuf;
+
+/// A file or a URL, and how to read it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Source {
+    /// Where it is.
+    pub location: Location,
+    /// The header of the column with the values; `None` for the second.
+    pub column: Option<String>,
+    /// A copy with fewer keys is refused.
+    pub min_keys: u64,
+    /// So is a larger one.
+    pub max_bytes: u64,
+    /// Where the last good copy is kept; `None` for the default.
+    pub copy_dir: Option<PathBuf>,
+}
+
+/// The kinds of source.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Location {
+    /// A file, which is watched.
+    File(PathBuf),
+    /// A URL, which is polled.
+    Url(Remote),
+}
+
+/// The settings of a URL.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Remote {
+    /// It starts with `http://` or `https://`, and names no user.
+    pub url: String,
+    /// The time between two polls.
+    pub every_ns: u64,
+    /// The longest that a download may take.
+    pub timeout_ns: u64,
+    /// A file whose first line is a bearer token.
+    pub token_file: Option<PathBuf>,
+    /// The certificates to trust instead of the system's.
+    pub ca_file: Option<PathBuf>,
+}
+
+impl Source {
+    /// Its path, or its URL without the query, which can hold a signature.
+    pub fn shown(&self) -> String {
+        match &self.location {
+            Location::File(path) => path.display().to_string(),
+            Location::Url(Remote { url, .. }) => {
+                url[..url.find(['?', '#']).unwrap_or(url.len())].to_owned()
+            }
+        }
+    }
+
+    /// The time between two polls; `None` for a file.
+    pub fn every_ns(&self) -> Option<u64> {
+        match &self.location {
+            Location::File(_) => None,
+            Location::Url(remote) => Some(remote.every_ns),
+        }
+    }
+}

@@ -1,0 +1,347 @@
+//! The limit of one request under a rule with `tiers` or `limit_from`. spec: pol-14, pol-24
+//!
+//! A token bucket refills all its keys alike, so such a rule's bucket counts *parts* of its burst,
+//! and a key's rate sets how many parts a hit takes. With `rate: 10r/s, burst: 20` there are 2^28
+//! parts, which refill in 2 s. A key of 50r/s gets a burst of 100, and pays 2^28 / 100 parts a hit.
+
+use crate::attributes::list::BARE_VALUE;
+use crate::attributes::{Attributes, Derivation};
+use crate::duration::shorten;
+use crate::error::RuleError;
+use crate::meter::limit_of;
+use crate::rate::Rate;
+use crate::request::Values;
+use crate::rule::{Algorithm, Rule};
+use crate::spec::calendar::nominal_ns;
+use crate::table::{RuleIdx, RuleTable};
+use crate::tier::{UNLIMITED, UNLIMITED_HITS};
+
+/// The parts of a burst. A debt of 16 bursts fits a counter.
+const PARTS_MAX: u64 = 1 << 28;
+/// Fewer parts are used if they would refill faster than this.
+const PARTS_PER_NS_MAX: u64 = 2;
+/// The fewest parts in a hit. Their number is rounded down, so this keeps a rate within 1 %.
+const PARTS_PER_HIT_MIN: u128 = 100;
+
+/// What one request may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OwnLimit {
+    /// Nothing.
+    Zero,
+    /// Any amount.
+    Unlimited,
+    /// Hits in the rule's window, or requests in flight.
+    Window {
+        /// In [`Rule::unit`]s, rounded up.
+        units: u32,
+        /// In hits.
+        hits: u64,
+    },
+    /// A token bucket.
+    Bucket {
+        /// In hits.
+        burst: u32,
+        /// The parts that one hit takes.
+        scale: u32,
+    },
+}
+
+/// What a rule's other limits are measured by.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Basis {
+    pub(crate) rate: Rate,
+    pub(crate) algorithm: Algorithm,
+    pub(crate) unit: u32,
+}
+
+fn parts_of(algorithm: &Algorithm) -> u32 {
+    let most = algorithm.period_ns().saturating_mul(PARTS_PER_NS_MAX);
+    u32::try_from(most.min(PARTS_MAX)).unwrap_or(u32::MAX)
+}
+
+impl Basis {
+    fn of(rule: &Rule, unit: u32) -> Basis {
+        Basis {
+            rate: rule.rate,
+            algorithm: rule.algorithm,
+            unit,
+        }
+    }
+
+    fn is_concurrency(&self) -> bool {
+        self.algorithm.window_ns() == Some(crate::limits::IN_FLIGHT_NS)
+    }
+
+    /// Reads `100r/m`, a number that takes the place of the rule's own, `0` or `unlimited`.
+    /// Allocates only for an error.
+    pub(crate) fn parse(&self, text: &str) -> Result<Rate, RuleError> {
+        let (text, per_ns) = (text.trim(), self.rate.unit_ns());
+        if text.eq_ignore_ascii_case(UNLIMITED) {
+            let hits = UNLIMITED_HITS;
+            return Ok(Rate { hits, per_ns });
+        }
+        match (self.is_concurrency(), text.parse::<u32>()) {
+            (true, Ok(slots)) => Ok(Rate {
+                hits: slots.into(),
+                per_ns,
+            }),
+            (true, Err(_)) => Err(crate::options::not_slots(text)),
+            (false, _) => Rate::parse_or_count(text, per_ns),
+        }
+    }
+
+    /// The limit that a rate gives. Allocates only for an error.
+    pub(crate) fn limit(&self, rate: Rate) -> Result<OwnLimit, RuleError> {
+        match (rate.hits, self.algorithm.window_ns()) {
+            (0, _) => Ok(OwnLimit::Zero),
+            (UNLIMITED_HITS, _) => Ok(OwnLimit::Unlimited),
+            (_, Some(window_ns)) => Ok(OwnLimit::Window {
+                units: limit_of(rate, window_ns, self.unit)?,
+                hits: (rate.limit_over(nominal_ns(rate, window_ns)?))
+                    .try_into()
+                    .unwrap_or(u64::MAX),
+            }),
+            (_, None) => self.bucket(rate),
+        }
+    }
+
+    /// The burst grows with the rate, so that every key's bucket fills in the same time.
+    fn bucket(&self, rate: Rate) -> Result<OwnLimit, RuleError> {
+        let (own, rate_of_key) = (self.rate.reduced(), rate.reduced());
+        // The key's burst is `over / under`.
+        let over = (u128::from(rate_of_key.hits) * u128::from(own.per_ns))
+            .saturating_mul(self.algorithm.limit().into());
+        let under = u128::from(own.hits) * u128::from(rate_of_key.per_ns);
+        let scale = under.saturating_mul(parts_of(&self.algorithm).into()) / over;
+        let why = match (u32::try_from(over / under), u32::try_from(scale)) {
+            (Ok(burst @ 1..), Ok(parts)) if scale >= PARTS_PER_HIT_MIN => {
+                return Ok(OwnLimit::Bucket {
+                    burst,
+                    scale: parts,
+                });
+            }
+            (Ok(0), _) => "its bucket would hold less than one hit; raise the rule's burst",
+            _ => "its bucket would be too large to count; lower the rule's burst, or use a window",
+        };
+        Err(RuleError::OutOfRange {
+            setting: "rate",
+            text: rate.to_string(),
+            why: why.to_owned(),
+        })
+    }
+
+    fn read(&self, value: &[u8]) -> Result<OwnLimit, RuleError> {
+        self.limit(self.parse(&String::from_utf8_lossy(value))?)
+    }
+}
+
+/// Whether a rule is a token bucket that counts parts of its burst.
+pub fn is_scaled(rule: &Rule) -> bool {
+    rule.tiers.is_some() && rule.algorithm.burst().is_some()
+}
+
+/// The attribute whose value is a request's limit.
+pub fn limit_from(rule: &Rule) -> Option<&[u8]> {
+    rule.limit_from()
+}
+
+/// The algorithm that a rule's counters follow.
+pub fn counted_algorithm(rule: &Rule) -> Algorithm {
+    match is_scaled(rule) {
+        true => rule.algorithm.with_burst_in(parts_of(&rule.algorithm)),
+        false => rule.algorithm,
+    }
+}
+
+/// The limit of requests that have none of their own.
+pub fn default_of(rule: &Rule) -> OwnLimit {
+    let unit = rule.unit();
+    let scaled = is_scaled(rule).then(|| Basis::of(rule, unit).bucket(rule.rate).ok());
+    scaled.flatten().unwrap_or_else(|| OwnLimit::Window {
+        units: rule.algorithm.limit(),
+        hits: rule.limit_in_hits(rule.algorithm.limit(), unit),
+    })
+}
+
+/// The limit that a check has kept as one number: a window's units, or a bucket's scale.
+pub fn recall(rule: &Rule, kept: Option<u32>) -> OwnLimit {
+    match kept {
+        None | Some(0) => default_of(rule),
+        Some(u32::MAX) => OwnLimit::Unlimited,
+        Some(scale) if is_scaled(rule) => OwnLimit::Bucket {
+            burst: parts_of(&rule.algorithm) / scale,
+            scale,
+        },
+        Some(units) => OwnLimit::Window {
+            units,
+            hits: rule.limit_in_hits(units, rule.unit()),
+        },
+    }
+}
+
+/// The parts that a hit takes at the rule's own rate; 1 unless it [`is_scaled`].
+pub fn default_scale(rule: &Rule) -> u32 {
+    match default_of(rule) {
+        OwnLimit::Bucket { scale, .. } => scale,
+        _ => 1,
+    }
+}
+
+/// The number for [`recall`] that stands for the limit in a reading.
+pub fn kept_of(rule: &Rule, limit: u32) -> u32 {
+    match is_scaled(rule) && limit < u32::MAX {
+        true => parts_of(&rule.algorithm).checked_div(limit).unwrap_or(0),
+        false => limit,
+    }
+}
+
+/// Whether [`crate::Applies::limit`] leaves a rule's limit to [`of_request`].
+#[inline]
+pub fn is_deferred(table: &RuleTable, rule: RuleIdx) -> bool {
+    table.any_deferred_limits() && table.compiled(rule).is_some_and(|rule| rule.defers_limit)
+}
+
+/// The limit of a request: that in its `limit_from`, or else its tier's, or else the rule's.
+/// `None` if an attribute cannot be read. `invalid` gets the reason if its `limit_from` has a
+/// value that is no limit.
+pub fn of_request(
+    table: &RuleTable,
+    index: RuleIdx,
+    values: &impl Values,
+    invalid: impl FnOnce(&RuleError),
+) -> Option<OwnLimit> {
+    let rule = table.rule(index)?;
+    let Some(tiers) = &rule.tiers else {
+        return Some(default_of(rule));
+    };
+    let bindings = table.compiled(index)?.bindings.as_ref()?;
+    let basis = Basis::of(rule, table.meter(index).map_or(1, |meter| meter.unit));
+    let read = |name, at| match values.value(name, at) {
+        crate::attributes::Found::Failed => None,
+        found => Some(found.value()),
+    };
+    let own = match tiers.limit_from() {
+        Some(name) => read(name, bindings.limit_from)?,
+        None => None,
+    };
+    if let Some(value) = own.filter(|value| !tiers.is_tier_in_limit_from(value)) {
+        match basis.read(value) {
+            Ok(limit) => return Some(limit),
+            Err(error) => invalid(&error),
+        }
+    }
+    let tier = read(tiers.by(), bindings.tier)?.and_then(|value| tiers.find(value));
+    let limit = tier.and_then(|tier| basis.limit(tier.rate).ok());
+    Some(limit.unwrap_or_else(|| default_of(rule)))
+}
+
+/// Checks the values of one attribute against the rules that take their limit or tier from it.
+#[derive(Clone, Debug, Default)]
+pub struct Checker(Vec<Reader>);
+
+#[derive(Clone, Debug)]
+struct Reader {
+    rule: String,
+    /// The tiers that a value can name.
+    tiers: Vec<Vec<u8>>,
+    /// Present if a value can also be a limit.
+    basis: Option<Basis>,
+}
+
+impl Reader {
+    fn has_tier(&self, value: &[u8]) -> bool {
+        self.tiers
+            .binary_search_by(|own| own[..].cmp(value))
+            .is_ok()
+    }
+
+    fn check(&self, value: &[u8]) -> Result<(), String> {
+        let rule = &self.rule;
+        let other_case = || {
+            self.tiers
+                .iter()
+                .find(|own| own.eq_ignore_ascii_case(value))
+        };
+        let error = match self.basis.map(|basis| basis.read(value)) {
+            _ if self.has_tier(value) => return Ok(()),
+            Some(Ok(_)) => return Ok(()),
+            read => read.and_then(Result::err),
+        };
+        let is_word = !value.first().is_some_and(u8::is_ascii_digit) && !self.tiers.is_empty();
+        let shown = shorten(&String::from_utf8_lossy(value));
+        match (other_case(), error) {
+            (Some(tier), _) => Err(format!(
+                "rule {rule} spells the tier {shown:?} as \"{}\"",
+                tier.escape_ascii()
+            )),
+            (None, Some(_)) if is_word => Err(format!(
+                "{shown:?} is neither a rate nor a tier of rule {rule}; add it to the rule's tiers"
+            )),
+            (None, Some(error)) => Err(format!(
+                "rule {rule} cannot take its limit from it: {error}"
+            )),
+            (None, None) => Ok(()),
+        }
+    }
+}
+
+impl Checker {
+    /// For the derived attribute called `name`.
+    pub fn new(rules: &[Rule], name: &str) -> Checker {
+        let reading = rules.iter().filter_map(|rule| {
+            let tiers = rule.tiers.as_ref()?;
+            let named = tiers.all().iter().filter(|_| tiers.by() == name.as_bytes());
+            let is_limit = tiers.limit_from() == Some(name.as_bytes());
+            let reader = Reader {
+                rule: rule.name.clone(),
+                tiers: named.map(|tier| tier.value.clone()).collect(),
+                basis: is_limit.then(|| Basis::of(rule, rule.unit())),
+            };
+            let is_read = is_limit || !reader.tiers.is_empty();
+            (is_read && rule.matching == crate::Matching::Request).then_some(reader)
+        });
+        Checker(reading.collect())
+    }
+
+    /// Whether the values are limits.
+    pub fn has_limits(&self) -> bool {
+        self.0.iter().any(|reader| reader.basis.is_some())
+    }
+
+    /// # Errors
+    /// The first rule that cannot use the value, and why.
+    pub fn check(&self, value: &[u8]) -> Result<(), String> {
+        self.0.iter().try_for_each(|reader| reader.check(value))
+    }
+
+    /// A bare key is more likely a line that was cut off, or an error message, than a limit of 1.
+    ///
+    /// # Errors
+    /// The first rule that needs a value.
+    pub fn check_bare(&self) -> Result<(), String> {
+        let needs_value = |reader: &&Reader| !reader.has_tier(BARE_VALUE.as_bytes());
+        let reader = self.0.iter().find(needs_value);
+        reader.map_or(Ok(()), |Reader { rule, .. }| {
+            Err(format!("it has no value, and rule {rule} needs one"))
+        })
+    }
+}
+
+/// Checks the values that are written in the policy.
+pub(crate) fn check_lookups(rules: &[Rule], attributes: &Attributes) -> Vec<RuleError> {
+    let check = |attribute: &crate::attributes::Attribute| {
+        let Derivation::Lookup { values, .. } = &attribute.derivation else {
+            return None;
+        };
+        let checker = Checker::new(rules, &attribute.name);
+        let mut all = values.pairs().take_while(|_| checker.has_limits());
+        all.find_map(|(_, value)| {
+            Some(RuleError::OutOfRange {
+                why: checker.check(value.as_bytes()).err()?,
+                setting: "values",
+                text: shorten(value),
+            })
+        })
+    };
+    attributes.iter().filter_map(check).collect()
+}

@@ -1,0 +1,120 @@
+//! Bans and exemptions that were given by hand. spec: ban-12
+//!
+//! Each has a row under a fixed local scope, which an earlier release neither applies nor sends.
+//! The row's ban word has the term, and its settings word the scope of the rule.
+
+use gabion_rule::denied::{Dated, Scope};
+use gabion_rule::internal::manual::{Kind, Manual};
+use gabion_rule::Key;
+
+use super::{DeniedKeys, Entry, Row, AT_DROPPED, AT_MANUAL, BAN, LAST_MS, SETTINGS};
+use crate::mem::Mem;
+
+fn scope_of(kind: Kind) -> Scope {
+    let name = match kind {
+        Kind::Ban => b"\0by hand",
+        Kind::Exemption => b"\0exempt ",
+    };
+    Scope(u64::from_le_bytes(*name)).with(false, false)
+}
+
+/// The key's bit in the filter, which spares most keys the search. Bits are never cleared.
+#[inline(always)]
+fn bit_of(key: Key) -> u64 {
+    1 << (key.a % 64)
+}
+
+/// What an entry stands for, if it was given by hand.
+pub fn manual_of(Entry { own, ban, .. }: &Entry) -> Option<Manual> {
+    Some(Manual {
+        kind: (Kind::ALL.into_iter()).find(|kind| scope_of(*kind) == own.scope)?,
+        key: own.key,
+        scope: Scope(u64::from(own.ban_seconds) << 32 | u64::from(own.limit)),
+        term: *ban,
+        sealed: own.sealed.clone(),
+    })
+}
+
+/// Reads and changes what was given by hand.
+pub trait ManualKeys {
+    /// Whether anything was ever given.
+    fn has_any_manual(&self) -> bool;
+    /// Whether a key has had a ban or an exemption lately.
+    fn may_be_manual(&self, key: Key) -> bool;
+    /// The end of a key's ban or exemption, if it is in force.
+    fn manual_term(&self, kind: Kind, key: Key, now_ms: u64) -> Option<Dated>;
+    /// All that are in force.
+    fn all_manual(&self, now_ms: u64) -> Vec<Manual>;
+    /// Stores one that was given here, after any that is known. Returns whether it found a row.
+    fn give(&self, manual: &Manual) -> bool;
+    /// Stores one from a peer or a file, unless a later one is known.
+    fn merge_manual(&self, manual: &Manual, now_ms: u64);
+
+    /// What holds for a key, and until when. Of a ban and an exemption, that is the later one.
+    fn manual(&self, key: Key, now_ms: u64) -> Option<(Kind, u64)> {
+        let terms = Kind::ALL.map(|kind| Some((self.manual_term(kind, key, now_ms)?, kind)));
+        let (term, kind) = (terms.into_iter().flatten()).max_by_key(|(term, _)| term.at_ms())?;
+        Some((kind, term.until_ms()))
+    }
+}
+
+impl DeniedKeys {
+    #[cold]
+    fn has_manual_row(&self, key: Key) -> bool {
+        (Kind::ALL.iter()).any(|kind| self.find((scope_of(*kind), key)).is_some())
+    }
+
+    fn manual_row(&self, manual: &Manual, now_ms: u64) -> Option<Row> {
+        let row = self.claim((scope_of(manual.kind), manual.key), false, now_ms)?;
+        self.0.swap(row.word(SETTINGS), manual.scope.0);
+        self.0.swap(row.word(LAST_MS), now_ms);
+        self.store_text(row, || Some(&manual.sealed));
+        self.raise(AT_MANUAL, bit_of(manual.key));
+        Some(row)
+    }
+}
+
+impl ManualKeys for DeniedKeys {
+    #[inline(always)]
+    fn has_any_manual(&self) -> bool {
+        self.0.load(AT_MANUAL) != 0
+    }
+
+    #[inline(always)]
+    fn may_be_manual(&self, key: Key) -> bool {
+        self.0.load(AT_MANUAL) & bit_of(key) != 0 && self.has_manual_row(key)
+    }
+
+    fn manual_term(&self, kind: Kind, key: Key, now_ms: u64) -> Option<Dated> {
+        Some(self.ban((scope_of(kind), key), now_ms)).filter(|term| term.until_ms() > now_ms)
+    }
+
+    fn all_manual(&self, now_ms: u64) -> Vec<Manual> {
+        let rows = self.rows().filter(|_| self.has_any_manual());
+        let entries = rows.filter_map(|row| self.read(row));
+        let in_force = entries.filter(|entry| entry.banned_for_ms(now_ms).is_some());
+        in_force.filter_map(|entry| manual_of(&entry)).collect()
+    }
+
+    fn give(&self, manual: &Manual) -> bool {
+        let (now_ms, seconds) = (manual.term.at_ms(), manual.term.value());
+        let known = Kind::ALL.map(|kind| self.ban((scope_of(kind), manual.key), now_ms).at_ms());
+        let term = Dated::new(now_ms.max(known[0] + 1).max(known[1] + 1), seconds);
+        let row = self.manual_row(manual, now_ms);
+        let stored = row.filter(|row| self.update(*row, BAN, &|_| Some(term)).is_some());
+        stored.inspect(|row| self.mark_urgent(*row)).is_some()
+    }
+
+    fn merge_manual(&self, manual: &Manual, now_ms: u64) {
+        let term = manual.term.credible(now_ms);
+        let row = match term.until_ms() > now_ms {
+            true => self.manual_row(manual, now_ms).or_else(|| {
+                self.0.fetch_add(AT_DROPPED, 1);
+                None
+            }),
+            false => self.find((scope_of(manual.kind), manual.key)),
+        };
+        let later = |old: Dated| Some(term).filter(|new| *new > old.credible(now_ms));
+        row.and_then(|row| self.update(row, BAN, &later));
+    }
+}

@@ -1,0 +1,5 @@
+//! Items that only Gabion's own crates use. They are unstable: any release may change them.
+
+pub use crate::denied::key_limits::{KeyLimits, BYTES_WITH_LIMITS};
+pub use crate::denied::manual::{manual_of, ManualKeys};
+pub use crate::raw::mapped::map_file;

@@ -1,0 +1,51 @@
+//! The section with the digests of a member's lookups. It travels with the status, and older
+//! members skip it. spec: wire-98
+
+use crate::decode::Frame;
+use crate::error::{WireError, WriteError};
+use crate::varint::Cursor;
+use crate::writer::FrameWriter;
+
+const LOOKUPS_KIND: u8 = 22;
+
+/// What a member has of one lookup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LookupDigest {
+    /// A hash of the lookup's name.
+    pub name: u32,
+    /// The digest of its entries.
+    pub digest: u64,
+}
+
+impl LookupDigest {
+    /// The length of a section of `count` digests, at most.
+    pub fn section_bytes(count: usize) -> usize {
+        (3 + 12 * count) * usize::from(count > 0)
+    }
+}
+
+/// The sender's digests, if the frame holds a readable section of them.
+pub fn read_lookups(frame: &Frame<'_>) -> Option<Vec<LookupDigest>> {
+    let (mut input, mut all) = (Cursor::new(frame.extension(LOOKUPS_KIND)?), Vec::new());
+    while !input.is_empty() {
+        all.push(LookupDigest {
+            name: input.u32(WireError::BadSection).ok()?,
+            digest: input.u64(WireError::BadSection).ok()?,
+        });
+    }
+    Some(all)
+}
+
+/// Writes the sender's digests.
+///
+/// # Errors
+/// As [`FrameWriter::ack`].
+pub fn write_lookups(writer: &mut FrameWriter<'_>, all: &[LookupDigest]) -> Result<(), WriteError> {
+    writer.section(LOOKUPS_KIND, |out| {
+        for lookup in all {
+            out.u32(lookup.name);
+            out.u64(lookup.digest);
+        }
+        Ok(())
+    })
+}
