@@ -22,7 +22,7 @@ attributes:
   group:
     lookup:
       from: registry_id
-      values: {"42": acme, "43": acme, "7": umbrella}
+      file: groups.txt
 
 flags:
   # Everything below that hangs on this flag changes together for a request. A percentage is one of

@@ -8,6 +8,7 @@ mod envoy_site;
 mod nginx;
 mod nginx_site;
 mod page;
+mod plans;
 mod service;
 mod traffic;
 
@@ -31,7 +32,14 @@ const ELSEWHERE: &[Block] = &[
 
 #[test]
 fn every_configuration_in_the_guides_has_a_test() {
-    let tested = [envoy::BLOCKS, nginx::BLOCKS, service::BLOCKS, ELSEWHERE].concat();
+    let tested = [
+        envoy::BLOCKS,
+        nginx::BLOCKS,
+        plans::BLOCKS,
+        service::BLOCKS,
+        ELSEWHERE,
+    ]
+    .concat();
     let tested = Vec::from_iter(tested.iter().map(|block| (block.page, block.as_written())));
     let mut untested = String::new();
     for page in page::names() {

@@ -1,0 +1,137 @@
+//! The guide to plans, with its billing server and clients, and the block list in the bans guide.
+
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::process::Command;
+
+use gabion_envoy_e2e::doors::wire;
+use gabion_testkit::http::{get_json, post};
+use gabion_testkit::process::Process;
+use gabion_testkit::raw::Connection;
+use gabion_testkit::wait::{block_on, wait_for};
+use gabion_testkit::{source_root, Scratch};
+
+use super::envoy_site::Gabiond;
+use super::nginx_site::Nginx;
+use super::page::blocks;
+use crate::examples::common::replaced;
+use crate::module::proxy::Backend;
+
+blocks! {
+    POLICY: "plans", "limit_from";
+    NGINX: "plans", "gabion_attr_plan";
+    BLOCK_LIST: "bans", "blocked.txt";
+}
+
+const TOKEN: &str = "0123456789abcdef";
+
+fn example(name: &str) -> PathBuf {
+    source_root().join("examples/plans").join(name)
+}
+
+/// The billing server, and a directory with the policy that follows it.
+struct Billing {
+    _process: Process,
+    address: std::net::SocketAddr,
+}
+
+impl Billing {
+    fn start(dir: &Scratch) -> Billing {
+        let mut command = Command::new("python3");
+        command.arg(example("billing.py"));
+        command.arg(dir.file("billing.token", TOKEN)).arg("0");
+        let _process = Process::start("billing", command, &dir.0, "install python3").unwrap();
+        let line = _process.log_line("listening on port");
+        let port = line.trim().rsplit(' ').next().unwrap();
+        let changes = [("8000", port), ("every: 2s", "every: 500ms")];
+        dir.file("policy.yaml", &replaced(POLICY.text(), &changes));
+        let address = (Ipv4Addr::LOCALHOST, port.parse().unwrap()).into();
+        Billing { _process, address }
+    }
+
+    fn upgrade(&self, customer: &str) {
+        let mut connection = Connection::to(self.address).unwrap();
+        let head = format!("Authorization: Bearer {TOKEN}\r\nContent-Length: 3\r\n");
+        let request = format!("PUT /plans/{customer} HTTP/1.0\r\n{head}\r\npro");
+        connection.send_raw(&request).unwrap();
+        assert_eq!(connection.receive().unwrap().status, 200);
+    }
+}
+
+/// Follows the guide with a client, which is a program and its arguments.
+fn follow_with(client: &[&str]) {
+    let dir = Scratch::new();
+    let billing = Billing::start(&dir);
+    let policy = dir.0.join("policy.yaml");
+    let config = format!("json_bind: 127.0.0.1:0\nrules_file: {}", policy.display());
+    let gabiond = Gabiond::start(&config);
+    let call = |address: &str, customer: &str| {
+        let mut command = Command::new(client[0]);
+        command.args(&client[1..]).arg(customer);
+        command.env("GABIOND_URL", format!("http://{address}"));
+        let output = command
+            .env("GABIOND_TIMEOUT_S", "120")
+            .current_dir(example(""));
+        String::from_utf8(output.output().unwrap().stdout).unwrap()
+    };
+    let usage = || {
+        let page = get_json(gabiond.port("admin"), "/usage?rule=calls&entry=hooli");
+        block_on(page).unwrap()["usage"][0].clone()
+    };
+    let json = gabiond.port("json").to_string();
+    wait_for("the list", || usage()["limit"] == 3);
+    let answers = [(); 4].map(|()| call(&json, "hooli")).concat();
+    assert_eq!(answers, "allowed\nallowed\nallowed\ndenied\n");
+    assert_eq!(call(&json, "initech"), "denied\n");
+    billing.upgrade("hooli");
+    wait_for("the upgrade", || usage()["limit"] == 1_000);
+    assert_eq!(call(&json, "hooli"), "allowed\n");
+    assert_eq!(usage()["remaining"], 996);
+    let closed = gabion_testkit::port::reserve().unwrap().to_string();
+    assert_eq!(call(&closed, "initech"), "allowed\n", "it fails open");
+}
+
+#[test]
+fn a_python_client_gets_the_plan_that_billing_has() {
+    let shipped = std::fs::read_to_string(example("policy.yaml")).unwrap();
+    assert_eq!(POLICY.as_written(), shipped);
+    follow_with(&["python3", "client.py"]);
+}
+
+#[test]
+#[ignore = "needs Node and Go: ./tools/suite plans"]
+fn so_do_the_node_and_go_clients() {
+    follow_with(&["node", "client.mjs"]);
+    follow_with(&["go", "run", "client.go"]);
+}
+
+#[test]
+fn nginx_follows_billing_without_a_reload() {
+    let (dir, backend) = (Scratch::new(), Backend::start());
+    let billing = Billing::start(&dir);
+    let nginx = Nginx::start_in(dir, &NGINX.text(), backend.0.address());
+    let ask = |customer| wire::ask(nginx.address, "GET /", &[("x-customer", customer)]).unwrap();
+    wait_for("the list", || ask("initech").status == 429);
+    assert_eq!([(); 4].map(|()| ask("hooli").status), [200, 200, 200, 429]);
+    billing.upgrade("hooli");
+    wait_for("the upgrade", || ask("hooli").status == 200);
+    assert_eq!(ask("hooli").header("x-plan"), Some("pro"));
+}
+
+#[test]
+fn a_listed_network_is_blocked() {
+    let dir = Scratch::new();
+    let list = dir.file("blocked.txt", "").display().to_string();
+    let config = replaced(BLOCK_LIST.text(), &[("blocked.txt", &list)]) + "json_bind: 127.0.0.1:0";
+    let gabiond = Gabiond::start(&config);
+    let status = |address: &str| {
+        let entries = serde_json::json!([{"key": "remote_address", "value": address}]);
+        let call = serde_json::json!({"domain": "edge", "descriptors": [{"entries": entries}]});
+        let reply = block_on(post(gabiond.port("json"), "/json", &call.to_string()));
+        reply.unwrap().status
+    };
+    assert_eq!(status("203.0.113.7"), 200);
+    dir.replace("blocked.txt", "203.0.113.0/24\n");
+    wait_for("the block", || status("203.0.113.7") == 429);
+    assert_eq!(status("203.0.114.7"), 200);
+}

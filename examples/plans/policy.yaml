@@ -1,0 +1,16 @@
+attributes:
+  plan:
+    lookup:
+      from: customer
+      column: plan
+      url: http://127.0.0.1:8000/plans
+      every: 2s
+      token_file: billing.token
+limits:
+- name: calls
+  domain: api
+  match: request
+  descriptors: [{key: customer}]
+  rate: 3r/d
+  tiers: {by: plan, rates: {pro: 1000r/d, staff: unlimited, suspended: 0}}
+  limit_from: plan
