@@ -8,6 +8,7 @@
 //! selected at configuration time, which is the fast path; a rule with `ban` is not.
 
 use gabion_testkit::raw::Connection;
+use gabion_testkit::Scratch;
 
 use super::rates::{self, location, Case, RULES};
 use super::server::{Launch, Server};
@@ -36,12 +37,33 @@ const TWO_KEYS: Case = (
     "gabion_headers off; gabion_limit pair;",
 );
 
+const TIER: Case = ("a tier", "gabion_headers off; gabion_domain direct;");
+const LISTED: Case = ("a lookup", "gabion_headers off; gabion_domain listed;");
+
+/// Two rules that differ in whether a lookup gives their tier.
+fn with_lookup(files: &Scratch) -> String {
+    let keys = (0..1_000).map(|n| format!("10.0.{}.{} pro\n", n / 256, n % 256));
+    files.file("plans", &(String::from_iter(keys) + "127.0.0.1 pro\n"));
+    let rule = |name: &str, by: &str, tier: &str| {
+        format!(
+            "- {{name: {name}, domain: {name}, match: request, descriptors: [{{key: peer}}], \
+             rate: 1r/d, tiers: {{by: {by}, rates: {{{tier}: 1000000r/d}}}}}}\n"
+        )
+    };
+    let policy = "attributes: {plan: {lookup: {from: peer, file: plans, copy_dir: .}}}\nlimits:\n";
+    let rules = rule("direct", "peer", "127.0.0.1") + &rule("listed", "plan", "pro");
+    let file = files.file("policy.yaml", &(policy.to_owned() + &rules));
+    format!("{RULES} gabion_rules_file {};", file.display())
+}
+
 /// Instructions of a whole run with `count` requests.
 async fn run(options: &NginxOptions, case: Case, count: u64) -> Result<f64, BenchError> {
     let mode = Launch::Under(&CALLGRIND);
-    let rules = match case.1.contains("limit_conn") {
-        true => CONNECTION_ZONES,
-        false => RULES,
+    let files = Scratch::new();
+    let rules = &match case.1 {
+        words if words.contains("limit_conn") => CONNECTION_ZONES.to_owned(),
+        words if words.contains("gabion_domain") => with_lookup(&files),
+        _ => RULES.to_owned(),
     };
     let server = Server::start(options, mode, rules, &location(case.1)).await?;
     let mut connection = Connection::to(server.addr)?;
@@ -90,6 +112,9 @@ pub(super) async fn measure(options: &NginxOptions) -> Result<Vec<Figure>, Bench
         let added = cost(options, case).await? - none;
         figures.push(Figure::new(name, added, "instructions", target));
     }
+    let added = cost(options, LISTED).await? - cost(options, TIER).await?;
+    let (name, target) = ("added to a rule by a lookup", Some(Bar::AtMost(400.0)));
+    figures.push(Figure::new(name, added, "instructions", target));
     let core = cost(options, rates::STOCK_REJECTS).await?;
     let ours = cost(options, rates::REJECTS).await? - core;
     let name = "a rejection, more than limit_req's";

@@ -25,6 +25,10 @@ async fn is_denied(client: &mut Client, key: usize, cost: u64) -> Result<bool, B
 }
 
 pub(super) async fn measure(options: &ServedOptions) -> Result<Vec<Figure>, BenchError> {
+    Ok([of(options, false).await?, of(options, true).await?].concat())
+}
+
+async fn of(options: &ServedOptions, by_hand: bool) -> Result<Vec<Figure>, BenchError> {
     let (_dir, all) = members(options, MEMBERS, "rate: 10r/d, ban: 1h").await?;
     let (mut clients, mut times) = (Vec::new(), Vec::new());
     for member in &all {
@@ -34,7 +38,12 @@ pub(super) async fn measure(options: &ServedOptions) -> Result<Vec<Figure>, Benc
         // Long enough for the drivers to go idle, and out of step with their polls.
         tokio::time::sleep(Duration::from_millis(40 + key as u64 % 11)).await;
         let start = Instant::now();
-        is_denied(&mut clients[key % MEMBERS], key, 11).await?;
+        if by_hand {
+            let command = format!("/ban?limiter=b&entry={key}&for=1h");
+            gabion_testkit::http::post(all[key % MEMBERS].admin, &command, "").await?;
+        } else {
+            is_denied(&mut clients[key % MEMBERS], key, 11).await?;
+        }
         for client in &mut clients {
             while !is_denied(client, key, 0).await? {
                 if start.elapsed() > PATIENCE {
@@ -46,7 +55,8 @@ pub(super) async fn measure(options: &ServedOptions) -> Result<Vec<Figure>, Benc
     }
     let mut figure = |name: &str, share, target| {
         let ms = percentile(&mut times, share).map_or(f64::NAN, |t| t.as_secs_f64() * 1e3);
-        let name = format!("a ban holds at {MEMBERS} members, {name}");
+        let kind = if by_hand { " by hand" } else { "" };
+        let name = format!("a ban{kind} holds at {MEMBERS} members, {name}");
         Figure::new(name, ms, "ms", target)
     };
     let p99 = figure("p99", 0.99, Some(Bar::AtMost(P99_MAX_MS)));

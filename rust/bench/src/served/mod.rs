@@ -9,6 +9,7 @@ pub mod exact;
 pub(crate) mod gossip_cost;
 mod idle;
 mod load;
+mod lookups;
 pub mod owners;
 pub mod ratio;
 pub mod reload;
@@ -57,6 +58,9 @@ pub async fn run(options: &ServedOptions, report: &mut Report) {
     }
     if wanted("bans") {
         report.take("bans", bans::measure(options).await);
+    }
+    if wanted("lookups") {
+        report.take("lookups", lookups::measure(options).await);
     }
     if wanted("idle") {
         report.take("idle", idle::measure(options).await);
