@@ -27,7 +27,7 @@ impl Divisor {
     ///
     /// With r = 2^64/by - reciprocal <= 1, the estimate is short of n/by by n*r/2^64 < 1, so its
     /// floor is the quotient or one less.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn divide(self, n: u64) -> (u64, u64) {
         let estimate = high(n, self.reciprocal);
         let rest = n - estimate * self.by;

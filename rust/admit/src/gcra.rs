@@ -184,7 +184,7 @@ impl GcraPlan {
     }
 
     /// Epoch of `now_ns`, and the ns since it began.
-    #[inline]
+    #[inline(always)]
     pub fn split(&self, now_ns: u64) -> (u64, u64) {
         self.epochs.divide(now_ns)
     }

@@ -200,13 +200,21 @@ impl<M: Mem> SlotTable<M> {
     /// it reads each row after it is done with the previous one.
     #[inline(always)]
     fn each_row(&self, id: u64, mut f: impl FnMut(Row)) {
-        let mut scan = |first: usize| {
-            let rows = (first..first + WAYS).filter_map(|at| self.row_of(id, at));
-            rows.for_each(&mut f);
-        };
-        scan(self.front(id));
+        self.each_row_in(self.front(id), id, &mut f);
         if self.mem.load_seq(AT_BACK) != 0 {
-            self.back(id).into_iter().for_each(scan);
+            for first in self.back(id) {
+                self.each_row_in(first, id, &mut f);
+            }
+        }
+    }
+
+    /// A closure in its place is not always inlined, which costs 400 instructions a request.
+    #[inline(always)]
+    fn each_row_in(&self, first: usize, id: u64, f: &mut impl FnMut(Row)) {
+        for at in first..first + WAYS {
+            if let Some(row) = self.row_of(id, at) {
+                f(row);
+            }
         }
     }
 
