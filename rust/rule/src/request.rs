@@ -260,10 +260,10 @@ impl RuleTable {
         }
         let evaluate = |index| {
             let evaluation = self.evaluation(index, values, context)?;
-            let counted = evaluation.fits()?;
+            let fit = evaluation.fits()?;
             match self.stands_aside(aside, index) {
                 Some(why) => Err(why),
-                None => evaluation.charge(counted),
+                None => evaluation.charge(fit),
             }
         };
         rules.for_each(scan, values, |index| visit(index, evaluate(index)));
@@ -281,8 +281,7 @@ impl RuleTable {
         context: &Context<'_>,
     ) -> Result<Applies, Dropped> {
         let evaluation = self.evaluation(index, values, context)?;
-        let counted = evaluation.fits()?;
-        evaluation.charge(counted)
+        evaluation.charge(evaluation.fits()?)
     }
 
     /// Evaluates the flag, conditions and key of a rule that matched this descriptor. Ignores other
@@ -393,25 +392,24 @@ struct Evaluation<'a, V> {
 }
 
 impl<V: Values> Evaluation<'_, V> {
-    /// Checks phase, flag, conditions, key and tier, and returns when to charge. A rule that passes
-    /// is charged unless another displaces it.
-    fn fits(&self) -> Result<Counted, Dropped> {
+    /// Checks phase, flag, conditions, key and tier, and returns when to charge and under which
+    /// limit. A rule that passes is charged unless another displaces it.
+    fn fits(&self) -> Result<(Counted, Option<u32>), Dropped> {
         let counted = self.counted()?;
         self.is_switched_on(|| self.flag_key())?;
         self.conditions_hold()?;
         let keys = self.rule.descriptors.iter().zip(&self.bindings.keys);
         let mut values = keys.map(|(part, at)| key_value(part, *at, self.values));
         values.try_for_each(|value| value.map(|_| ()))?;
-        self.tier()?;
-        Ok(counted)
+        Ok((counted, self.tier()?))
     }
 
-    /// Computes the key and limit of a rule that applies.
-    fn charge(&self, counted: Counted) -> Result<Applies, Dropped> {
+    /// Computes the key of a rule that applies.
+    fn charge(&self, (counted, limit): (Counted, Option<u32>)) -> Result<Applies, Dropped> {
         Ok(Applies {
             rule: self.index,
             key: self.key((self.context.era)(self.index))?,
-            limit: self.tier()?,
+            limit,
             counted,
         })
     }

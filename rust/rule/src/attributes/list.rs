@@ -101,7 +101,7 @@ impl List {
     }
 
     /// The value of a key. Without a copy it is unknown, rather than absent. spec: lkp-6
-    #[inline]
+    #[inline(always)]
     pub(crate) fn get(&self, key: &[u8]) -> Result<Listed, Found<'static>> {
         let snapshot = self.snapshot.load();
         let offset = snapshot.as_ref().ok_or(Found::Failed)?.find(key);

@@ -254,6 +254,15 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         part.map_or(Found::Absent, Found::of)
     }
 
+    /// As [`Resolver::value`], without a call of its own for a raw attribute.
+    #[inline(always)]
+    fn input(&self, attribute: AttributeRef) -> Found<'_> {
+        match attribute {
+            AttributeRef::Source(slot) => self.raw(slot),
+            derived => self.value(derived),
+        }
+    }
+
     fn raw(&self, slot: u16) -> Found<'r> {
         match self.source.raw(slot) {
             Found::Value(value) => Found::of(value),
@@ -263,17 +272,17 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
 
     /// Returns a derived attribute, computing it on first use. `None` only if `index` belongs to
     /// another configuration.
+    #[inline(always)]
     fn derived(&self, index: u8) -> Option<&Derived<'r>> {
-        let (cell, step) = (
-            self.derived.get(usize::from(index)),
-            self.bound.steps.get(usize::from(index)),
-        );
-        debug_assert!(step.is_some(), "the reference is of this configuration");
-        let (cell, step) = (cell?, step?);
-        if cell.get().is_none() {
-            // Cannot fail: there are no cycles, so `derive` does not set this cell.
-            let _ = cell.set(self.derive(step));
-        }
+        let cell = self.derived.get(usize::from(index));
+        debug_assert!(cell.is_some(), "the reference is of this configuration");
+        cell?.get().or_else(|| self.fill(cell?, index))
+    }
+
+    #[inline(never)]
+    fn fill<'c>(&self, cell: &'c OnceCell<Derived<'r>>, index: u8) -> Option<&'c Derived<'r>> {
+        // Cannot fail: there are no cycles, so `derive` does not set this cell.
+        let _ = cell.set(self.derive(self.bound.steps.get(usize::from(index))?));
         cell.get()
     }
 
@@ -297,7 +306,7 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
                 Found::Absent => Found::Absent,
                 Found::Failed => Found::Failed,
             }),
-            Step::List(from, list) => match self.value(*from) {
+            Step::List(from, list) => match self.input(*from) {
                 Found::Value(key) => list.get(key).map_or_else(Derived::Bytes, Derived::Listed),
                 Found::Absent => Derived::Bytes(Found::Absent),
                 Found::Failed => Derived::Bytes(Found::Failed),
