@@ -60,7 +60,8 @@ impl Comparison {
     pub(crate) fn run(&mut self, attributes: &Attributes, node: &mut Node, now_ns: u64) -> Value {
         let own = Vec::from_iter(followed(attributes).map(|lookup| (digest_of(&lookup), lookup)));
         node.set_lookups(own.iter().map(|(digest, _)| *digest).collect());
-        let (before, mut lasting) = (std::mem::take(&mut self.differences), Vec::new());
+        let before = std::mem::take(&mut self.differences);
+        let mut lasting = Vec::new();
         for (peer, LookupDigest { name, digest }) in node.lookups_of_peers() {
             let differs = |(own, _): &&(LookupDigest, _)| own.name == name && own.digest != digest;
             let Some((own, lookup)) = own.iter().find(differs) else {

@@ -439,7 +439,8 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
     }
 
     fn compare_with_peers(&mut self, mono_ns: u64) {
-        let (shared, node) = (self.shared, &mut self.node);
+        let shared = self.shared;
+        let node = &mut self.node;
         let differences = self.lookups.run(&shared.attributes.load(), node, mono_ns);
         if **shared.lookup_differences.load() != differences {
             shared.lookup_differences.store(Arc::new(differences));

@@ -167,7 +167,8 @@ impl Engine {
         watch: &mut Watch,
         weight: &mut HitWeight,
     ) -> RateLimitResponse {
-        let (descriptors, clock) = (&request.descriptors, &self.core.clock);
+        let descriptors = &request.descriptors;
+        let clock = &self.core.clock;
         let is_first = open.as_ref().is_none_or(|open| !open.flight.is_resumed());
         let warnings = match is_first {
             true => &self.core.warnings,

@@ -21,8 +21,10 @@ impl Check {
     }
 
     fn in_hits(&self, plan: &GcraPlan, charge: &mut Charge) {
-        let (mut verdict, burst) = (charge.verdict, self.full_limit);
-        let (parts, scale) = (verdict.reading, u64::from(self.scale));
+        let mut verdict = charge.verdict;
+        let burst = self.full_limit;
+        let parts = verdict.reading;
+        let scale = u64::from(self.scale);
         let used = parts.used.div_ceil(scale);
         let is_held = verdict.outcome == Outcome::Denied && verdict.retry_after_ns == HELD_WAIT_NS;
         verdict.reading = Reading {

@@ -234,7 +234,8 @@ impl Batch {
     /// Gives the last check the limit of its request.
     #[inline(never)]
     fn limit_last(&mut self, rules: &impl Rules, values: &impl Values) -> Option<()> {
-        let (table, check) = (rules.table(), self.checks.last_mut()?);
+        let table = rules.table();
+        let check = self.checks.last_mut()?;
         let invalid = |error: &_| rules.report_invalid_limit(check.rule, error);
         let own = own_limits::of_request(table, check.rule, values, invalid);
         let default = own_limits::default_of(table.rule(check.rule)?);
@@ -246,7 +247,8 @@ impl Batch {
 impl Check {
     /// As [`Check::under`], with the limit that [`Check::kept_limit`] gave.
     pub(super) fn recalled(rules: &impl Rules, applies: Applies, cost: Cost) -> Check {
-        let (table, check) = (rules.table(), Check::under(rules, applies, cost));
+        let table = rules.table();
+        let check = Check::under(rules, applies, cost);
         let deferred = table
             .rule(check.rule)
             .filter(|_| is_deferred(table, check.rule));

@@ -108,7 +108,8 @@ impl Algorithm {
         match self {
             Algorithm::Window { .. } => self,
             Algorithm::TokenBucket { epoch_ns, .. } => {
-                let (hits, per_ns) = (parts.into(), self.period_ns());
+                let hits = parts.into();
+                let per_ns = self.period_ns();
                 let Rate { hits, per_ns } = Rate { hits, per_ns }.reduced();
                 Algorithm::TokenBucket {
                     hits,

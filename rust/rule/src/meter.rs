@@ -106,7 +106,8 @@ pub(crate) fn limit_of(rate: Rate, window_ns: u64, unit: u32) -> Result<u32, Rul
             "the rule's largest limit makes members share counts in units of {unit} hits, which is \
              too coarse for this one; give it a rule of its own with only_if"
         );
-        let (setting, text) = ("rate", rate.to_string());
+        let setting = "rate";
+        let text = rate.to_string();
         return Err(RuleError::OutOfRange { setting, text, why });
     }
     let fitting = u32::try_from(units).ok();

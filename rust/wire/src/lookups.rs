@@ -26,7 +26,8 @@ impl LookupDigest {
 
 /// The sender's digests, if the frame holds a readable section of them.
 pub fn read_lookups(frame: &Frame<'_>) -> Option<Vec<LookupDigest>> {
-    let (mut input, mut all) = (Cursor::new(frame.extension(LOOKUPS_KIND)?), Vec::new());
+    let mut input = Cursor::new(frame.extension(LOOKUPS_KIND)?);
+    let mut all = Vec::new();
     while !input.is_empty() {
         all.push(LookupDigest {
             name: input.u32(WireError::BadSection).ok()?,

@@ -29,7 +29,8 @@ impl ManualEntry {
 
     /// Appends the encoding to `bytes`.
     pub fn encode(&self, bytes: &mut Vec<u8>) {
-        let (manual, mut buf) = (&self.manual, [0; Self::MAX_BYTES]);
+        let manual = &self.manual;
+        let mut buf = [0; Self::MAX_BYTES];
         let sealed = manual.sealed.get(..SEALED_BYTES_MAX);
         let sealed = sealed.unwrap_or(&manual.sealed);
         let mut out = Sink::new(&mut buf);
@@ -52,15 +53,19 @@ impl ManualEntry {
     /// # Errors
     /// One is truncated or of an unknown kind.
     pub fn decode_all(bytes: &[u8]) -> Result<Vec<ManualEntry>, WireError> {
-        let (mut input, mut all, bad) = (Cursor::new(bytes), Vec::new(), WireError::BadSection);
+        let mut input = Cursor::new(bytes);
+        let mut all = Vec::new();
+        let bad = WireError::BadSection;
         while !input.is_empty() {
             let kind = match input.u8(bad)? {
                 BAN => Kind::Ban,
                 EXEMPTION => Kind::Exemption,
                 _ => return Err(bad),
             };
-            let (key, scope) = (Key::from_bytes(input.array(bad)?), Scope(input.u64(bad)?));
-            let (term, until_ms) = (Dated(input.varint()?), input.varint()?);
+            let key = Key::from_bytes(input.array(bad)?);
+            let scope = Scope(input.u64(bad)?);
+            let term = Dated(input.varint()?);
+            let until_ms = input.varint()?;
             let sealed = match input.u8(bad)?.into() {
                 len @ ..=SEALED_BYTES_MAX => input.bytes(len, bad)?.to_vec(),
                 _ => return Err(bad),
@@ -108,7 +113,8 @@ mod tests {
                 term: Dated(u64::MAX),
                 sealed: vec![7; SEALED_BYTES_MAX],
             };
-            let (until_ms, mut bytes) = (u64::MAX, Vec::new());
+            let until_ms = u64::MAX;
+            let mut bytes = Vec::new();
             let entry = ManualEntry { manual, until_ms };
             entry.encode(&mut bytes);
             assert_eq!(bytes.len(), ManualEntry::MAX_BYTES);

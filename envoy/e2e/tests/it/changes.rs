@@ -34,7 +34,8 @@ struct Site {
 }
 
 fn start_nginx(dir: &Scratch, gossip: &[SocketAddr]) -> (Process, SocketAddr) {
-    let (programs, address) = (Programs::find().unwrap(), port::reserve().unwrap());
+    let programs = Programs::find().unwrap();
+    let address = port::reserve().unwrap();
     let peers = Vec::from_iter(gossip.iter().map(ToString::to_string)).join(" ");
     let config = format!(
         "load_module {}; daemon off; worker_processes 2; pid nginx.pid; events {{}}
@@ -65,7 +66,9 @@ http {{
 impl Site {
     fn start() -> Site {
         avoid_midnight(120);
-        let (dir, backend, gossip) = (Scratch::new(), Backend::start(), free_udp_ports(4).unwrap());
+        let dir = Scratch::new();
+        let backend = Backend::start();
+        let gossip = free_udp_ports(4).unwrap();
         let [policy, keys, ..] = [
             ("policy.yaml", POLICY),
             ("keys", KEYS),
@@ -106,7 +109,8 @@ impl Site {
     }
 
     fn admin(&self, line: &str) -> (u16, Value) {
-        let (line, bearer) = (line.replace(" /", " /admin/"), format!("Bearer {TOKEN}"));
+        let line = line.replace(" /", " /admin/");
+        let bearer = format!("Bearer {TOKEN}");
         let answer = wire::ask(self.nginx.1, &line, &[("authorization", &bearer)]).unwrap();
         (
             answer.status,

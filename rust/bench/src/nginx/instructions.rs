@@ -113,7 +113,8 @@ pub(super) async fn measure(options: &NginxOptions) -> Result<Vec<Figure>, Bench
         figures.push(Figure::new(name, added, "instructions", target));
     }
     let added = cost(options, LISTED).await? - cost(options, TIER).await?;
-    let (name, target) = ("added to a rule by a lookup", Some(Bar::AtMost(400.0)));
+    let name = "added to a rule by a lookup";
+    let target = Some(Bar::AtMost(400.0));
     figures.push(Figure::new(name, added, "instructions", target));
     let core = cost(options, rates::STOCK_REJECTS).await?;
     let ours = cost(options, rates::REJECTS).await? - core;

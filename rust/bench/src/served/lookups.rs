@@ -42,13 +42,15 @@ async fn wait_for(member: &Member, keys: u64) -> Result<(), BenchError> {
 pub(super) async fn measure(options: &ServedOptions) -> Result<Vec<Figure>, BenchError> {
     let mut figures = Vec::new();
     for millions in [1, 10] {
-        let (dir, keys) = (RunDir::new("gabion-bench")?, millions * 1_000_000);
+        let dir = RunDir::new("gabion-bench")?;
+        let keys = millions * 1_000_000;
         write(&dir, 1)?;
         let member = single(Command::new(&options.gabiond), &dir, "lookups", POLICY).await?;
         wait_for(&member, 1).await?;
         let pid = member.process.id();
         let megabytes = |field| procfs::status(pid, field).map_or(f64::NAN, |k| k as f64 / 976.6);
-        let (resident, cpu) = (megabytes("VmRSS:"), cpu_seconds(&member).await?);
+        let resident = megabytes("VmRSS:");
+        let cpu = cpu_seconds(&member).await?;
         write(&dir, keys)?;
         let started = Instant::now();
         wait_for(&member, keys).await?;
@@ -58,10 +60,8 @@ pub(super) async fn measure(options: &ServedOptions) -> Result<Vec<Figure>, Benc
         let cpu = cpu_seconds(&member).await? - cpu;
         let most = |one: f64| Some(Bar::AtMost(one * millions as f64));
         let name = |what: &str| format!("a lookup of {millions} million keys: {what}");
-        let (kept, peak) = (
-            megabytes("VmRSS:") - resident,
-            megabytes("VmHWM:") - resident,
-        );
+        let kept = megabytes("VmRSS:") - resident;
+        let peak = megabytes("VmHWM:") - resident;
         figures.extend([
             Figure::new(name("memory"), kept, "MB", most(40.0)),
             Figure::stated(name("memory while it loads"), peak, "MB"),

@@ -54,7 +54,8 @@ impl<M: Mem> Counter<'_, M> {
 
     /// Lifts the ban that its rule has given, and forgets its denials.
     pub(super) fn lift_automatic(&self, may_ban: bool, now_ms: u64) {
-        let (base, keys) = (self.limit.scope(), self.limit.denied_keys());
+        let base = self.limit.scope();
+        let keys = self.limit.denied_keys();
         for scope in base.variants() {
             keys.inspect(|keys| keys.lift((scope, self.key), may_ban && scope == base, now_ms));
         }
@@ -66,7 +67,8 @@ impl<M: Mem> Counter<'_, M> {
 
     /// Why a decision about this counter would affect other clients than those named, or none.
     fn mistake(&self, admin: &impl Admin<Mem = M>) -> Option<String> {
-        let (rules, index) = (admin.rules(), self.limit.index.try_into().ok()?);
+        let rules = admin.rules();
+        let index = self.limit.index.try_into().ok()?;
         let counted = counted_by(rules, index, &self.entries)?;
         let is_ignored = |at: &usize| {
             let mut others = self.entries.clone();
@@ -74,7 +76,8 @@ impl<M: Mem> Counter<'_, M> {
             counted_by(rules, index, &others).as_ref() == Some(&counted)
         };
         if let Some(at) = (0..self.entries.len()).find(is_ignored) {
-            let (rule, name) = (&self.limit.name, self.entries[at].0.escape_ascii());
+            let rule = &self.limit.name;
+            let name = self.entries[at].0.escape_ascii();
             return Some(format!(
                 "rule {rule} does not count by this {name}, so other clients would be affected too"
             ));
@@ -96,7 +99,8 @@ impl<M: Mem> Counter<'_, M> {
             (Kind::Exemption, 0) => ("exemption_lifted", "a key's exemption was lifted"),
             (Kind::Exemption, _) => ("exempted", "a key was exempted by hand"),
         };
-        let (rule, key) = (&*self.limit.name, &*self.text);
+        let rule = &*self.limit.name;
+        let key = &*self.text;
         tracing::warn!(event, rule, key, seconds, "{message}");
     }
 }
@@ -148,12 +152,11 @@ pub(super) fn give(
     if query.all("entry").next().is_none() {
         return Err(query.error("which key?"));
     }
-    let (target, seconds) = (
-        Target::parse(&query, admin.overrides())?,
-        seconds_of(&query)?,
-    );
+    let target = Target::parse(&query, admin.overrides())?;
+    let seconds = seconds_of(&query)?;
     let listed = Listed::of(admin);
-    let (counters, now_ms) = (target.counters(admin, &listed)?, listed.now_ms);
+    let counters = target.counters(admin, &listed)?;
+    let now_ms = listed.now_ms;
     if seconds > 0 && listed.manual_count() + counters.len() > IN_FORCE_MAX {
         return Err(Response::error(409, TOO_MANY));
     }
@@ -161,9 +164,11 @@ pub(super) fn give(
     if let Some(mistake) = checked.find_map(|counter| counter.mistake(admin)) {
         return Err(Response::error(400, mistake));
     }
-    let (mut shown, mut was_in_force) = (Vec::new(), false);
+    let mut shown = Vec::new();
+    let mut was_in_force = false;
     for counter in &counters {
-        let (limit, key) = (&counter.limit, counter.key);
+        let limit = &counter.limit;
+        let key = counter.key;
         let was_counted = is_counted(admin, limit, key);
         was_in_force |= match kind {
             Kind::Ban => counter.is_banned(now_ms),

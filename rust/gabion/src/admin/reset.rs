@@ -70,11 +70,16 @@ async fn reset_key(
     controller: Controller<'_>,
     target: &Target<'_>,
 ) -> Result<Vec<Value>, Response> {
-    let (mut shown, mut replicated, mut lifted) = (Vec::new(), Vec::new(), Vec::new());
+    let mut shown = Vec::new();
+    let mut replicated = Vec::new();
+    let mut lifted = Vec::new();
     let listed = Listed::of(admin);
     for counter in target.counters(admin, &listed)? {
-        let (limit, (table, at), key) = (&counter.limit, counter.table, counter.key);
-        let (was_counted, mut is_busy) = (is_counted(admin, limit, key), false);
+        let limit = &counter.limit;
+        let (table, at) = counter.table;
+        let key = counter.key;
+        let was_counted = is_counted(admin, limit, key);
+        let mut is_busy = false;
         if controller.driver.is_some() {
             replicated.push((counter.in_driver, key));
             let legacy = Some(counter.legacy).filter(|legacy| *legacy != key);

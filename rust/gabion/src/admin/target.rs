@@ -56,7 +56,8 @@ pub(super) fn borrowed(entries: &Descriptor) -> Vec<(&[u8], &[u8])> {
 
 impl<'a> Target<'a> {
     pub(super) fn parse(query: &'a Query, overrides: &[OverrideUnit]) -> Result<Self, Response> {
-        let (limiter, domain) = (query.one("limiter")?, query.one("domain")?);
+        let limiter = query.one("limiter")?;
+        let domain = query.one("domain")?;
         let limiter = limiter.or(query.one("rule")?);
         let limiter = limiter.ok_or_else(|| query.error("which limiter?"))?;
         let entries: Descriptor = match Vec::from_iter(query.all("entry"))[..] {
@@ -235,9 +236,11 @@ impl<'a> Target<'a> {
             };
             return Some(call.keys(hasher, limit.state.table?, admin.now_ns()));
         }
-        let (rules, index) = (admin.rules(), RuleIdx::try_from(limit.index).ok()?);
+        let rules = admin.rules();
+        let index = RuleIdx::try_from(limit.index).ok()?;
         let entries = counted_by(rules, index, entries)?;
-        let (entries, generation) = (borrowed(&entries), limit.state.generation);
+        let entries = borrowed(&entries);
+        let generation = limit.state.generation;
         let key = rules.key(hasher, index, &entries, generation)?;
         Some((key, rules.legacy_key(hasher, index, &entries, generation)?))
     }
@@ -329,7 +332,8 @@ pub(super) fn is_banned(limit: &Limit<'_, impl Mem>, key: Key, now_ms: u64) -> b
 
 /// Whether a key has hits, slots, recent denials or a ban.
 pub(super) fn is_counted<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, key: Key) -> bool {
-    let (table, now_ns) = (limit.state.table, admin.now_ns());
+    let table = limit.state.table;
+    let now_ns = admin.now_ns();
     table.is_some_and(|(table, at)| table.read(at, key, now_ns).used > 0)
         || admin.slots().is_some_and(|slots| slots.of_key(key) > 0)
         || denials(limit, key).any(|entry| entry.is_listed(now_ns / 1_000_000))

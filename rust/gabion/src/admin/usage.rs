@@ -33,7 +33,8 @@ fn limit_of<A: Admin>(
     limit: &Limit<'_, A::Mem>,
     given: &[Entry<'_>],
 ) -> Option<OwnLimit> {
-    let (rules, index) = (admin.rules(), RuleIdx::try_from(limit.index).ok()?);
+    let rules = admin.rules();
+    let index = RuleIdx::try_from(limit.index).ok()?;
     let entries = Entries {
         entries: given,
         has_query: false,
@@ -64,12 +65,12 @@ pub(super) fn most_of_listed<A: Admin>(
     limit: &Limit<'_, A::Mem>,
     known: &Known,
 ) -> Option<(u64, Option<u32>)> {
-    let (rule, rules) = (limit.rule?, admin.rules());
-    let (tiers, entries) = (
-        rule.tiers.as_ref()?,
-        parse_descriptor(known.text.as_bytes()).ok()?,
-    );
-    let (entries, (hasher, _)) = (borrowed(&entries), admin.locate(limit.index)?);
+    let rule = limit.rule?;
+    let rules = admin.rules();
+    let tiers = rule.tiers.as_ref()?;
+    let entries = parse_descriptor(known.text.as_bytes()).ok()?;
+    let entries = borrowed(&entries);
+    let (hasher, _) = admin.locate(limit.index)?;
     let key = rules.key(
         &hasher,
         limit.index.try_into().ok()?,
@@ -113,7 +114,8 @@ impl<A: Admin> Meters<'_, A> {
     /// The time until a window ends or a bucket is full again; `None` for requests in flight.
     fn reset_ns(&self, limit: &Limit<'_, A::Mem>, key: Key) -> Option<u64> {
         let (table, at) = limit.state.table?;
-        let (plan, reading) = (table.plan(at)?, table.read(at, key, self.now_ns));
+        let plan = table.plan(at)?;
+        let reading = table.read(at, key, self.now_ns);
         match plan.as_bucket() {
             _ if limit.rule.is_some_and(|rule| rule.is_concurrency()) => None,
             Some(bucket) => Some(bucket.drain_ns(&reading, 0)),
@@ -124,7 +126,8 @@ impl<A: Admin> Meters<'_, A> {
 
     fn row(&self, limit: &Limit<'_, A::Mem>, key: Key, given: &[Entry<'_>]) -> Value {
         let own = limit_of(self.admin, limit, given);
-        let ((most, scale), now_ms) = (most_of(own), self.now_ns / 1_000_000);
+        let (most, scale) = most_of(own);
+        let now_ms = self.now_ns / 1_000_000;
         let manual = limit
             .denied_keys()
             .and_then(|keys| keys.manual(key, now_ms));
@@ -151,7 +154,8 @@ impl<A: Admin> Meters<'_, A> {
         let target = Target::parse(query, self.admin.overrides())?;
         let counters = target.counters(self.admin, &Listed::empty(self.admin))?;
         let rows = counters.iter().map(|counter| {
-            let (limit, given) = (&counter.limit, borrowed(&counter.entries));
+            let limit = &counter.limit;
+            let given = borrowed(&counter.entries);
             let mut row = self.row(limit, counter.key, &given);
             row["value"] = limit
                 .rule
@@ -168,7 +172,8 @@ impl<A: Admin> Meters<'_, A> {
 
     /// The key under which a rule counts a request that has only this attribute.
     fn key_of(&self, (limit, hasher): &Rated<'_, A>, given: Entry<'_>) -> Option<Key> {
-        let (rules, index) = (self.admin.rules(), RuleIdx::try_from(limit.index).ok()?);
+        let rules = self.admin.rules();
+        let index = RuleIdx::try_from(limit.index).ok()?;
         let key = |entries: &[Entry<'_>]| rules.key(hasher, index, entries, limit.state.generation);
         match (limit.rule?.matching, &limit.rule?.descriptors[..]) {
             (_, []) => None,
@@ -182,13 +187,15 @@ impl<A: Admin> Meters<'_, A> {
     }
 
     fn of_lookup(&self, name: &str, query: &Query) -> Result<Value, Response> {
-        let (rule, domain) = (query.one("rule")?, query.one("domain")?);
+        let rule = query.one("rule")?;
+        let domain = query.one("domain")?;
         let offset: usize = query.number("offset")?.unwrap_or(0);
         let selected = super::keys::select(self.admin, query, false)?;
         let rated = selected.filter_map(|limit| Some((self.admin.locate(limit.index)?.0, limit)));
         let rated = Vec::from_iter(rated.map(|(hasher, limit)| (limit, hasher)));
         let attribute = find_lookup(self.admin, name)?;
-        let (mut rows, from) = (Vec::new(), attribute.derivation.inputs().next());
+        let mut rows = Vec::new();
+        let from = attribute.derivation.inputs().next();
         let from = from.unwrap_or_default().as_bytes();
         let (count, digest) = for_each_entry(attribute, offset, |text, value| {
             for each @ (limit, _) in &rated {

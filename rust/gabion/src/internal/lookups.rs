@@ -55,7 +55,8 @@ impl Followers {
                 Occasion::Start => follower.await_first_copy(),
                 Occasion::Reload(before) => inherit(lookup, before),
             }
-            let ((stop, stopped), settled) = (mpsc::channel(), settled.clone());
+            let (stop, stopped) = mpsc::channel();
+            let settled = settled.clone();
             let thread = std::thread::Builder::new().name("gabion-lookup".to_owned());
             match thread.spawn(move || run(follower, settled, &stopped)) {
                 Ok(_) => stops.push(stop),

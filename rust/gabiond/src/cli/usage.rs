@@ -63,7 +63,9 @@ impl Usage {
 
     /// Reads all pages; `None` if they are not of one version of the lookup.
     fn read(&self) -> Result<Option<Output>, String> {
-        let (mut output, mut digest, mut offset) = (Output::default(), None, Some(0));
+        let mut output = Output::default();
+        let mut digest = None;
+        let mut offset = Some(0);
         while let Some(from) = offset {
             let mut pairs = vec![
                 ("rule", self.rule.clone()),

@@ -91,7 +91,8 @@ fn ok(headers: &str, body: &str) -> String {
 
 #[test]
 fn a_url_is_polled_and_a_bad_answer_changes_nothing() {
-    let (files, server) = (directory(&[("token", "s3cret\n")]), Server::start());
+    let files = directory(&[("token", "s3cret\n")]);
+    let server = Server::start();
     server.answer(&ok("ETag: \"v1\"\r\n", "ann 5\n"));
     let url = server.url();
     let source =
@@ -137,11 +138,9 @@ fn a_url_is_polled_and_a_bad_answer_changes_nothing() {
 
 #[test]
 fn the_token_stays_with_its_host() {
-    let (files, first, other) = (
-        directory(&[("token", "s3cret")]),
-        Server::start(),
-        Server::start(),
-    );
+    let files = directory(&[("token", "s3cret")]);
+    let first = Server::start();
+    let other = Server::start();
     let moved = format!("Location: {}/moved\r\nContent-Length: 0", other.url());
     first.answer(&format!("HTTP/1.1 302 Found\r\n{moved}\r\n\r\n"));
     other.answer(&ok("", "ann 5\n"));
@@ -156,7 +155,8 @@ fn the_token_stays_with_its_host() {
 
 #[test]
 fn a_certificate_is_verified() {
-    let ([server, other], files) = ([(); 2].map(|()| Server::start_tls()), Scratch::new());
+    let [server, other] = [(); 2].map(|()| Server::start_tls());
+    let files = Scratch::new();
     server.answer(&ok("", "ann 5\n"));
     let source = format!("url: '{}', ca_file: DIR/ca.pem", server.url());
     files.file("ca.pem", &other.certificate);

@@ -111,7 +111,8 @@ impl Node {
         let (status, tombstones, segment) = (frame.status(), frame.tombstones(), frame.grants());
         let denials = frame.denials();
         let parcels = read_parcels(frame);
-        let (manual, lookups) = (read_manual(frame), read_lookups(frame));
+        let manual = read_manual(frame);
+        let lookups = read_lookups(frame);
         self.cx.stats.sections_unknown += frame.unknown_sections() as u64
             - u64::from(status.is_some())
             - u64::from(tombstones.is_some())

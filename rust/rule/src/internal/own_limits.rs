@@ -75,7 +75,8 @@ impl Basis {
     /// Reads `100r/m`, a number that takes the place of the rule's own, `0` or `unlimited`.
     /// Allocates only for an error.
     pub(crate) fn parse(&self, text: &str) -> Result<Rate, RuleError> {
-        let (text, per_ns) = (text.trim(), self.rate.unit_ns());
+        let text = text.trim();
+        let per_ns = self.rate.unit_ns();
         if text.eq_ignore_ascii_case(UNLIMITED) {
             let hits = UNLIMITED_HITS;
             return Ok(Rate { hits, per_ns });
@@ -107,7 +108,8 @@ impl Basis {
 
     /// The burst grows with the rate, so that every key's bucket fills in the same time.
     fn bucket(&self, rate: Rate) -> Result<OwnLimit, RuleError> {
-        let (own, rate_of_key) = (self.rate.reduced(), rate.reduced());
+        let own = self.rate.reduced();
+        let rate_of_key = rate.reduced();
         // The key's burst is `over / under`.
         let over = (u128::from(rate_of_key.hits) * u128::from(own.per_ns))
             .saturating_mul(self.algorithm.limit().into());

@@ -104,7 +104,8 @@ fn read_values(
     has_networks: bool,
     problems: &Problems,
 ) -> Option<LookupTable> {
-    let (path, node) = (map.path_of("values"), map.node("values")?);
+    let path = map.path_of("values");
+    let node = map.node("values")?;
     let Some(entries) = node.as_map() else {
         let message = format!("expected a mapping of values, found {}", node.kind());
         problems.at(node.pos, &path, message);

@@ -97,7 +97,8 @@ impl ManualKeys for DeniedKeys {
     }
 
     fn give(&self, manual: &Manual) -> bool {
-        let (now_ms, seconds) = (manual.term.at_ms(), manual.term.value());
+        let now_ms = manual.term.at_ms();
+        let seconds = manual.term.value();
         let known = Kind::ALL.map(|kind| self.ban((scope_of(kind), manual.key), now_ms).at_ms());
         let term = Dated::new(now_ms.max(known[0] + 1).max(known[1] + 1), seconds);
         let row = self.manual_row(manual, now_ms);

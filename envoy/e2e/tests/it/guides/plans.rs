@@ -107,7 +107,8 @@ fn so_do_the_node_and_go_clients() {
 
 #[test]
 fn nginx_follows_billing_without_a_reload() {
-    let (dir, backend) = (Scratch::new(), Backend::start());
+    let dir = Scratch::new();
+    let backend = Backend::start();
     let billing = Billing::start(&dir);
     let nginx = Nginx::start_in(dir, &NGINX.text(), backend.0.address());
     let ask = |customer| wire::ask(nginx.address, "GET /", &[("x-customer", customer)]).unwrap();

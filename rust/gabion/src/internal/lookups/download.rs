@@ -157,7 +157,8 @@ fn check_headers(response: &Response<Incoming>, max_bytes: u64) -> Result<(), St
 async fn body(response: Response<Incoming>, max_bytes: u64) -> Result<(Vec<u8>, String), String> {
     check_headers(&response, max_bytes)?;
     let etag = text(&response, header::ETAG).unwrap_or_default().to_owned();
-    let (mut body, mut bytes) = (response.into_body(), Vec::new());
+    let mut body = response.into_body();
+    let mut bytes = Vec::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| format!("it is truncated: {}", describe(&error)))?;
         bytes.extend_from_slice(frame.data_ref().map_or(&[], |data| data));

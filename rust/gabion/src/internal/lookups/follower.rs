@@ -193,7 +193,8 @@ impl Follower {
     }
 
     fn publish(&mut self, now: Instant) {
-        let (is_missing, record) = (self.list.is_missing(), &self.record);
+        let is_missing = self.list.is_missing();
+        let record = &self.record;
         let is_unchanged = self.seen.as_ref().is_some_and(|seen| self.has(seen));
         let confirmed_ms = match is_unchanged && record.failure.is_none() {
             true => unix_ms(),

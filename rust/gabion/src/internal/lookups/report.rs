@@ -16,7 +16,8 @@ pub fn json(rules: &RuleTable, gossip: &Value) -> Value {
     let now_s = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |d| d.as_secs());
     let differences = gossip["lookup_differences"].as_array();
     let all = followed(rules.attributes().attributes()).map(|lookup| {
-        let (copy, status) = (lookup.list.snapshot(), lookup.list.status());
+        let copy = lookup.list.snapshot();
+        let status = lookup.list.status();
         let own = differences.into_iter().flatten();
         let own = own.filter(|difference| difference["lookup"] == lookup.name);
         json!({

@@ -84,7 +84,8 @@ fn separator_of(line: &[u8]) -> Separator {
 
 /// Splits at tabs if there are any, so that a field can have spaces. So can one in quotes.
 fn split_at_blanks(line: &[u8]) -> Fields<'_> {
-    let (mut rest, mut fields) = (without_comment(line), Fields::new());
+    let mut rest = without_comment(line);
+    let mut fields = Fields::new();
     let blank = if rest.contains(&b'\t') { b'\t' } else { b' ' };
     while let [first, after @ ..] = rest {
         let end = |text: &[u8], byte| text.iter().position(|own| *own == byte);
@@ -111,7 +112,8 @@ impl<'t> Rows<'t> {
     /// The next row, with the number of its first line.
     fn next(&mut self) -> Result<Option<(u32, Fields<'t>)>, BadLine> {
         while !self.rest.is_empty() {
-            let (number, whole) = (self.line, self.rest);
+            let number = self.line;
+            let whole = self.rest;
             let end = memchr::memchr(self.newline, whole).map_or(whole.len(), |at| at + 1);
             let line = whole[..end].trim_ascii();
             (self.rest, self.line) = (&whole[end..], number.saturating_add(1));
@@ -144,7 +146,9 @@ impl<'t> Rows<'t> {
             static READERS: std::cell::RefCell<[csv_core::Reader; 2]> =
                 [b',', b';'].map(|comma| ReaderBuilder::new().delimiter(comma).build()).into();
         }
-        let (mut fields, mut field, mut read) = (Fields::new(), Vec::new(), 0);
+        let mut fields = Fields::new();
+        let mut field = Vec::new();
+        let mut read = 0;
         let mut buffer = [0; 256];
         READERS.with_borrow_mut(|readers| loop {
             let reader = &mut readers[usize::from(comma == b';')];
@@ -252,7 +256,8 @@ fn entry<'r>(
         _ => {}
     }
     let value = row.get(header.map_or(1, |header| header.value));
-    let (key, value) = (&*row[0], value.map_or(BARE_VALUE.as_bytes(), |value| value));
+    let key = &*row[0];
+    let value = value.map_or(BARE_VALUE.as_bytes(), |value| value);
     match key.iter().chain(value).any(u8::is_ascii_control) {
         true => Err("it has a control character; a list must be text".to_owned()),
         false if key.is_empty() => Err("its key is empty".to_owned()),
@@ -276,8 +281,11 @@ pub(super) fn parse(
         let why = format!("it is {kind}; lines of `key value`, or CSV, are expected");
         return Err(BadLine { line: 1, why });
     }
-    let (mut rows, mut builder) = (Rows::new(&text), Builder::new(format.has_networks, secret));
-    let (mut header, mut is_first, mut is_empty) = (None, true, true);
+    let mut rows = Rows::new(&text);
+    let mut builder = Builder::new(format.has_networks, secret);
+    let mut header = None;
+    let mut is_first = true;
+    let mut is_empty = true;
     while let Some((line, row)) = rows.next()? {
         let bad = |why| BadLine { line, why };
         if std::mem::take(&mut is_first) {

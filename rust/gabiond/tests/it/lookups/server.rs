@@ -23,7 +23,8 @@ pub(super) struct Server {
 }
 
 fn serve(stream: impl Read + Write, shared: &Mutex<Shared>) -> std::io::Result<()> {
-    let (mut stream, mut request) = (BufReader::new(stream), String::new());
+    let mut stream = BufReader::new(stream);
+    let mut request = String::new();
     while stream.read_line(&mut request)? > 2 {}
     let answer = {
         let mut shared = shared.lock().unwrap();

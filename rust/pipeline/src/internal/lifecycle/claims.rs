@@ -155,7 +155,8 @@ impl Asked {
         let others = Some(alike.own + unlike).filter(|_| is_lapsed || unlike > 0)?;
         let mut findings = batch.preview(host, now_ns).findings();
         let found = findings.find(|found| is_own(found.check))?;
-        let (scale, found) = (u64::from(found.check.scale.max(1)), found.charge);
+        let scale = u64::from(found.check.scale.max(1));
+        let found = found.charge;
         let is_crowded =
             others + u64::from(hits) > u64::from(found.verdict.reading.remaining) * scale;
         if is_crowded && others > 0 && found.fail_open.is_none() {

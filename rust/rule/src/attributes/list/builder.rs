@@ -185,7 +185,8 @@ impl Builder {
 
 /// Keeps the first of equal texts, so that no key is listed twice.
 fn without_repeats(mut texts: &[u8]) -> Vec<u8> {
-    let (mut seen, mut kept) = (BTreeSet::new(), Vec::new());
+    let mut seen = BTreeSet::new();
+    let mut kept = Vec::new();
     while let Some(text) = text_at(texts) {
         let (whole, rest) = texts.split_at(2 + text.len());
         if seen.insert(text) {

@@ -160,7 +160,8 @@ impl Snapshot {
         if self.has_networks {
             return self.find_address(parse_hop(key.split(|byte| *byte == b'/').next()?)?);
         }
-        let (hash, all) = (self.hasher.hash(key), self.bytes());
+        let hash = self.hasher.hash(key);
+        let all = self.bytes();
         let (index, _) = all.get(self.index.clone())?.as_chunks::<4>();
         let bucket = bucket_of(hash, index.len().checked_sub(1)?);
         let start_of = |bucket: usize| Some(u32::from_le_bytes(*index.get(bucket)?) as usize);
