@@ -163,7 +163,7 @@ impl<A: Admin> Meters<'_, A> {
                 .into();
             row["key"] = match &counter.entries[..] {
                 [(_, value)] => String::from_utf8_lossy(value).into(),
-                entries => crate::explain::text(&borrowed(&entries.to_vec())).into(),
+                _ => crate::explain::text(&given).into(),
             };
             row
         });
