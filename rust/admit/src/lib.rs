@@ -16,6 +16,7 @@ mod divide;
 pub mod exact;
 mod gcra;
 pub mod headers;
+pub mod internal;
 pub mod limits;
 mod pacing;
 mod plan;

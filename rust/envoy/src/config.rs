@@ -6,22 +6,25 @@ use std::sync::Arc;
 
 use gabion::config::{address, file_of, response_headers, unknown, When};
 use gabion::internal::http::Field;
+use gabion::internal::Lists as _;
 use gabion::rule::policy::yaml::{self, Node, Value};
 use gabion::rule::policy::{MapReader, PolicyError, Problems};
 use gabion::{proxy, Families};
 
 use crate::admin::Admin;
+use crate::costs::{self, Costs, Prices};
 use crate::ffi;
 use crate::source::{Purpose, Source};
 
 /// The keys in which the filters of one member may differ.
-const OWN_KEYS: [&str; 8] = [
+const OWN_KEYS: [&str; 9] = [
     "owner",
     "domain",
     "bind",
     "hits",
     "estimate",
     "cost",
+    "costs",
     "reject_status",
     "response_headers",
 ];
@@ -39,9 +42,8 @@ pub(crate) struct Route {
     /// The domain was not written: it was the policy's only one, or empty without rules.
     pub(crate) is_implied: bool,
     pub(crate) bind: BTreeMap<String, Source>,
-    pub(crate) hits: Option<Source>,
-    pub(crate) estimate: Option<Source>,
-    pub(crate) cost: Option<Arc<Source>>,
+    pub(crate) prices: Prices,
+    pub(crate) costs: Option<Arc<Costs>>,
     pub(crate) reject_status: Option<u16>,
     pub(crate) headers: Option<(When, Families)>,
 }
@@ -95,15 +97,13 @@ impl Route {
             let source = Source::parse(&entry.value, &path, Purpose::Attribute, problems);
             bind.extend(source.map(|source| (entry.key.clone(), source)));
         }
-        let mut cost = |key, purpose| Source::parse(map.node(key)?, key, purpose, problems);
         // Envoy's own parser turns an unquoted `off` into `false`.
         let unless_off = |name: &str| (!["off", "false"].contains(&name)).then(|| name.to_owned());
         Route {
             bind,
             is_implied: false,
-            hits: cost("hits", Purpose::Hits),
-            estimate: cost("estimate", Purpose::Hits),
-            cost: cost("cost", Purpose::FinalCost).map(Arc::new),
+            prices: Prices::read(map, problems),
+            costs: Costs::read(map, problems).map(Arc::new),
             domain: map.text("domain").map(unless_off),
             reject_status: (map.u64_in("reject_status", 400..=599)).and_then(|n| n.try_into().ok()),
             headers: map.has("response_headers").then(|| response_headers(map)),
@@ -135,10 +135,26 @@ impl Config {
                 };
                 if problems.is_empty() {
                     config.check_domains(map);
+                    config.check_costs(map);
                 }
                 config
             },
         )
+    }
+
+    /// Routes are configured separately, so only the filter's own costs can be checked.
+    fn check_costs(&mut self, map: &MapReader<'_, '_>) {
+        let rules = self.member.rules();
+        let costs = self.route.costs.as_deref();
+        costs.inspect(|costs| costs.check(&rules, map));
+        let domain = self.route.domain.as_ref().and_then(Option::as_ref);
+        let own = rules
+            .iter()
+            .filter(|(rule, _)| Some(&rule.domain) == domain);
+        let prices = &self.route.prices;
+        let warnings = own.filter_map(|(rule, holds)| costs::warning(rule, *holds, costs, prices));
+        let warnings = Vec::from_iter(warnings);
+        self.member.notices.extend(warnings);
     }
 
     /// Chooses the default domain. An attribute without a value would switch its rules off, so each

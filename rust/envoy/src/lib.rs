@@ -8,6 +8,7 @@
 mod admin;
 mod background;
 mod config;
+mod costs;
 #[allow(unsafe_code)] // the C ABI
 mod ffi;
 mod log;

@@ -8,9 +8,8 @@ use std::sync::Arc;
 use gabion::config::{When, FAMILIES};
 use gabion::driver::monotonic_ns;
 use gabion::internal::http::{is_grpc, outcome, outcome_in_trailers, CLIENT_CLOSED};
-use gabion::internal::{awaits_status, cost, end_request, is_running};
+use gabion::internal::{attempt_priced, awaits_status, end_request, is_running, queued};
 use gabion::proxy::{Attempt, Member, Parked, Request};
-use gabion::rule::internal::in_flight::Report;
 use gabion::runtime::Throttle;
 use gabion::stats::Cause;
 use gabion::{Decision, Guard};
@@ -18,6 +17,7 @@ use tokio::sync::oneshot;
 
 use crate::background::{self, Task};
 use crate::config::Route;
+use crate::costs::{self, number, Costs};
 use crate::ffi::{Headers, HostStream, Scheduler};
 use crate::members::{Filter, Gate};
 use crate::source::{standard, Source};
@@ -42,8 +42,8 @@ pub(crate) struct Rejection {
 
 /// What follows a wait.
 enum Next {
-    /// An attempt, which is the second for a request that waited for other members.
-    Decide(Option<Parked>),
+    /// An attempt, which is not the first for a request that waited for other members.
+    Decide(Option<Box<Parked>>),
     /// The end of a delay.
     Pass,
 }
@@ -62,6 +62,7 @@ struct Admitted {
     /// That status, once it is known.
     status: Option<u16>,
     cost: Option<Arc<Source>>,
+    costs: Option<Arc<Costs>>,
     headers: Vec<(&'static str, Vec<u8>)>,
 }
 
@@ -71,6 +72,36 @@ struct Settings<'s>([Option<&'s Route>; 2]);
 impl<'s> Settings<'s> {
     fn get<T>(&self, setting: impl FnMut(&'s Route) -> Option<T>) -> Option<T> {
         self.0.into_iter().flatten().find_map(setting)
+    }
+
+    /// Describes the request to its member.
+    #[inline(always)]
+    fn attempt<'m>(
+        &self,
+        member: &'m Member,
+        (domain, is_implied): (&str, bool),
+        parked: Option<Parked>,
+        host: &HostStream<'_>,
+    ) -> Attempt<'m> {
+        let hits = self.get(|s| number(s.prices.hits.as_ref()?, host, "hits").or(Some(1)));
+        let estimate = self.get(|s| Some(number(s.prices.estimate.as_ref()?, host, "estimate")));
+        let request = Request {
+            domain,
+            is_implied,
+            hits: hits.unwrap_or(1),
+            estimate: estimate.flatten(),
+        };
+        let value = |name: &str| match self.get(|s| s.bind.get(name)) {
+            Some(source) => source.read(host),
+            None => standard(name, host),
+        };
+        match self.get(|s| s.costs.as_deref()) {
+            None => member.attempt(request, parked, value),
+            Some(costs) => {
+                let prices = |rule: &str, reserves| costs.on_arrival(rule, reserves, host);
+                attempt_priced(member, request, parked, value, &prices)
+            }
+        }
     }
 }
 
@@ -90,7 +121,7 @@ impl Stream {
 
     pub(crate) fn wake(&self, filter: &Filter, host: &mut HostStream<'_>) -> Step {
         match self.waiting.take().map(|(_, mut result)| result.try_recv()) {
-            Some(Ok(Next::Decide(parked))) => self.decide(filter, host, parked),
+            Some(Ok(Next::Decide(parked))) => self.decide(filter, host, parked.map(|own| *own)),
             Some(Ok(Next::Pass)) => Step::Pass,
             Some(Err(_)) => {
                 filter.report_panic();
@@ -114,26 +145,12 @@ impl Stream {
             std::env::var("GABION_PLANT").as_deref() != Ok(domain),
             "planted by a test"
         );
-        let request = Request {
-            domain,
-            is_implied,
-            hits: settings
-                .get(|s| number(s.hits.as_ref()?, host, "hits").or(Some(1)))
-                .unwrap_or(1),
-            estimate: settings
-                .get(|s| Some(number(s.estimate.as_ref()?, host, "estimate")))
-                .flatten(),
-        };
-        let value = |name: &str| match settings.get(|s| s.bind.get(name)) {
-            Some(source) => source.read(host),
-            None => standard(name, host),
-        };
-        let admission = match member.attempt(request, parked, value) {
+        let admission = match settings.attempt(member, (domain, is_implied), parked, host) {
             Attempt::Decided(admission) => admission,
             Attempt::Parked(parked) => {
                 let member = member.clone();
                 return self.wait(host, async move {
-                    Next::Decide(Some(member.wait(parked).await))
+                    Next::Decide(Some(member.wait(parked).await.into()))
                 });
             }
             Attempt::UnknownDomain if is_implied && domain.is_empty() => return Step::Pass,
@@ -147,8 +164,13 @@ impl Stream {
             decision.headers(families, |name, value| headers.push((name, value.to_vec())));
         }
         let status = settings.get(|s| s.reject_status).unwrap_or(429);
-        let cost = settings.get(|s| s.cost.clone());
+        let cost = settings.get(|s| s.prices.cost.clone());
+        let costs = settings.get(|s| s.costs.clone());
         annotate(host, &decision);
+        if let Some((outcome, waited)) = queued(&admission) {
+            host.set_metadata(METADATA, "queue", outcome.name());
+            host.set_metadata(METADATA, "queue_ms", &waited.as_millis().to_string());
+        }
         if !decision.is_allowed() {
             return Step::Reject(rejection(host, &decision, status, headers).into());
         }
@@ -159,6 +181,7 @@ impl Stream {
                 guard,
                 status: None,
                 cost,
+                costs,
                 headers,
             })));
         }
@@ -219,17 +242,16 @@ impl Stream {
             return;
         }
         let is_unserved = status >= 400 && !host.has_reached_upstream();
-        // Nobody has sent the cost of such a request, which is no fault of the configuration.
-        let cost = admitted.cost.and_then(|source| match is_unserved {
-            true => parse_cost(&source.read(host)?),
-            false => number(&source, host, "cost"),
-        });
-        let report = Report {
-            cost,
-            status: Some(status),
-            is_unserved,
+        let cost = |rule: &str| {
+            let own = admitted.costs.as_ref().and_then(|costs| costs.cost(rule));
+            let source = own.or(admitted.cost.as_deref())?;
+            match is_unserved {
+                // Nobody has sent the cost of such a request, which is no error.
+                true => costs::parse(&source.read(host)?),
+                false => number(source, host, "cost"),
+            }
         };
-        end_request(admitted.guard, report);
+        end_request(admitted.guard, status, is_unserved, cost);
     }
 }
 
@@ -248,22 +270,6 @@ impl Admitted {
 
 fn parse<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
     std::str::from_utf8(text.trim_ascii()).ok()?.parse().ok()
-}
-
-fn parse_cost(text: &[u8]) -> Option<u64> {
-    parse(text).or_else(|| cost::parse(text))
-}
-
-fn number(source: &Source, host: &HostStream<'_>, key: &str) -> Option<u64> {
-    static THROTTLE: Throttle = Throttle::new();
-    let text = source.read(host).unwrap_or(Cow::Borrowed(b""));
-    let number = parse_cost(&text);
-    if number.is_none() && THROTTLE.pass(monotonic_ns()) {
-        let value = &*String::from_utf8_lossy(&text[..text.len().min(64)]);
-        let text = "a cost is missing or not a number, so the estimate or 1 was used";
-        tracing::warn!(event = "cost_invalid", key, value, "{text}");
-    }
-    number
 }
 
 #[cold]

@@ -3,7 +3,7 @@
 //! The life cycle in [`crate::pipeline`] has the steps of such a decision.
 
 #[cfg(feature = "exact")]
-mod parked;
+pub(crate) mod parked;
 pub mod report;
 
 use std::collections::BTreeSet;
@@ -129,6 +129,18 @@ impl Owners {
     pub fn report(&self, counter: Counter, how: Ending) {
         let link = self.link.get().filter(|link| !link.is_overloaded());
         link.inspect(|link| _ = link.send(Command::Report(counter, how)));
+    }
+
+    /// Has the waiters of the rules with these names selected again.
+    pub(crate) fn recall(&self, names: BTreeSet<u64>) {
+        let link = self.link.get().filter(|_| !names.is_empty());
+        link.inspect(|link| _ = link.instruct(Instruction::Recall(names)));
+    }
+
+    /// Ends every wait, once the driver has ended. spec: que-9
+    pub(crate) fn end_waits(&self) {
+        #[cfg(feature = "exact")]
+        self.parked.wake_all();
     }
 
     /// Counts how a wait ended, and logs a lapse.

@@ -11,10 +11,17 @@ pub mod unmatched;
 pub mod usage_csv;
 pub mod watch;
 
+#[cfg(feature = "exact")]
+pub use crate::exact::parked::{acquire, close_queues};
 pub use crate::in_flight::flight::Flight;
 #[cfg(feature = "exact")]
 pub use crate::in_flight::leases::release_lease;
 #[cfg(feature = "exact")]
-pub use crate::limiter::admission::{awaits_status, end_request, is_running};
+pub use crate::limiter::admission::{awaits_status, end_request, is_running, queued};
 #[cfg(all(feature = "exact", feature = "kubernetes"))]
-pub use crate::limiter::proxy::{config::Combines, follows::Follows};
+pub use crate::limiter::proxy::{
+    attempt_priced,
+    config::{Combines, Lists},
+    follows::Follows,
+};
+pub use crate::queues::names as queue_names;

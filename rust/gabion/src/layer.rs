@@ -23,6 +23,7 @@ pub use admin::AdminService;
 pub use attributes::peer_ip;
 use body::FromString;
 pub use body::ResponseBody;
+pub use request::QueueTime;
 use request::{Described, Passed, Settings};
 
 use crate::internal::http::is_grpc;
@@ -39,9 +40,10 @@ type PeerKey = fn(&Parts) -> Option<(&'static str, String)>;
 /// A request holds its `concurrency` slots until its response's body is dropped. Rules with
 /// `charge` see a failed gRPC call as the corresponding HTTP status, such as 401.
 ///
-/// A request that waits, for a `delay` or for the owner of an exact key, is passed to the service's
-/// `call` at once, and its future is polled afterwards or dropped. axum and tonic do nothing until
-/// then. Put a service that starts work in `call`, such as tower's `Buffer`, outside this layer.
+/// A request that waits, for a `delay`, in a `queue` or for the owner of an exact key, is passed to
+/// the service's `call` at once, and its future is polled afterwards or dropped. axum and tonic do
+/// nothing until then. Put a service that starts work in `call`, such as tower's `Buffer`, outside
+/// this layer.
 ///
 /// ```
 /// use axum::{routing::get, Router};

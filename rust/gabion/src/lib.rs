@@ -43,6 +43,7 @@ pub mod internal;
 #[cfg(feature = "tower")]
 mod layer;
 mod limiter;
+mod queues;
 
 #[doc(inline)]
 pub use cluster::{Cluster, Peers};
@@ -56,7 +57,7 @@ pub use gabion_pipeline::stats::RuleCounts;
 pub use gabion_rule::Denial;
 pub use gabion_wire::KeyRing;
 #[cfg(feature = "tower")]
-pub use layer::{peer_ip, AdminService, RateLimit, RateLimitLayer, ResponseBody};
+pub use layer::{peer_ip, AdminService, QueueTime, RateLimit, RateLimitLayer, ResponseBody};
 #[cfg(feature = "exact")]
 pub use limiter::{Admission, Guard};
 pub use limiter::{Builder, Decision, Limiter};

@@ -15,6 +15,8 @@ use crate::stats::RuleCounts;
 
 #[cfg(feature = "exact")]
 pub(crate) mod admission;
+#[cfg(feature = "exact")]
+mod amounts;
 mod builder;
 mod decision;
 mod follower;

@@ -10,6 +10,7 @@ use crate::exact::report::Exactness;
 use crate::instance::{FlagState, Instance, Limit};
 use crate::internal::lookups;
 use crate::metrics::table_counters;
+use crate::queues;
 use crate::stats::{Cause, RuleCounts, Tally, LEFT_OUT};
 
 /// A JSON array whose items are built one at a time, so that only its text is held in memory.
@@ -112,6 +113,7 @@ pub fn rule(instance: &impl Instance, index: usize) -> Option<Value> {
         "limit": rule.full_limit(),
         "rate": (!rule.is_concurrency()).then(|| rule.rate.to_string()),
         "in_flight": slots.and_then(|slots| slots.of_rule(rules, at)),
+        "queue": queues::State::of(instance, &limit).map(|queue| queue.json()),
         "window_ms": window.map(|(ns, _)| ns / 1_000_000),
         "bucket_ms": window.map(|(_, ns)| ns / 1_000_000),
         "mode": rule.mode_word(),

@@ -225,6 +225,9 @@ async fn end<T, J>(
     drain_timeout: Duration,
     until: Instant,
 ) {
+    // The other half is for handing over the slots that the last waiters get.
+    let half = until.saturating_duration_since(Instant::now()) / 2;
+    gabion::internal::close_queues(member.engine().owners(), half);
     let all = async {
         let _ = grpc.await;
         if let Some(json) = json {

@@ -183,12 +183,15 @@ impl Service {
         let (service, descriptors) = (self.clone(), request.descriptors.len());
         let has_overdraft = open.has_overdraft;
         let decision = async move {
-            let wait = open
-                .flight
-                .wait(service.engine.owners(), time_until(deadline));
-            let answer = match AssertUnwindSafe(wait).catch_unwind().await {
-                Ok(()) => service.answer(&request, Some(&mut open)),
-                Err(_panic) => service.admit(descriptors),
+            let answer = loop {
+                let wait = (open.flight).wait(service.engine.owners(), time_until(deadline));
+                if AssertUnwindSafe(wait).catch_unwind().await.is_err() {
+                    break service.admit(descriptors);
+                }
+                let answer = service.answer(&request, Some(&mut open));
+                if !open.flight.is_parked() {
+                    break answer;
+                }
             };
             if let Some(span) = span {
                 span.end(&request, Ok(&answer));

@@ -1,6 +1,7 @@
 //! The `cost=`, `reserve=` and `charge=` options of `gabion_limit_rule`.
 
 use gabion::internal::cost;
+use gabion::rule::internal::amounts;
 use gabion::rule::{Holds, Meter, Rule};
 
 use crate::error::ConfError;
@@ -60,6 +61,18 @@ impl Costs {
         if self.estimate.as_deref() == Some("0") {
             self.cost.get_or_insert_with(|| "1".to_owned());
         }
+    }
+
+    /// A warning if a constant exceeds every limit of the rule.
+    pub(crate) fn warning(&self, rule: &Rule) -> Option<String> {
+        let (setting, text) = match &self.estimate {
+            Some(estimate) => ("reserve=", estimate),
+            None => (
+                "cost=",
+                self.cost.as_ref().filter(|_| rule.charge.is_none())?,
+            ),
+        };
+        amounts::warning(rule, setting, cost::parse(text.as_bytes())?)
     }
 
     /// Refuses options that the rule cannot use.

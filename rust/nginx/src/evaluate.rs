@@ -89,6 +89,8 @@ pub(crate) trait Host {
         host: &impl lifecycle::Host,
         now_ns: u64,
     ) -> bool;
+    /// Keeps the request's time in a queue, for the variables.
+    fn note_queued(&self, queued: lifecycle::Queued);
     /// Whether the request was parked, so that it is selected for the second time.
     fn is_resumed(&self) -> bool;
     /// Concludes the stage's life cycle, and keeps it until the request ends.

@@ -239,7 +239,9 @@ impl<'a, M: Mem> Member<'a, M> {
         for key in "name domain limiter rule limit digest over_admission pace exact".split(' ') {
             rule[key] = all[key].take();
         }
-        rule["last_match_unix_s"] = all["last_match_unix_s"].take();
+        for key in ["last_match_unix_s", "in_flight", "queue"] {
+            rule[key] = all[key].take();
+        }
         rule["local"] = self
             .view
             .settings

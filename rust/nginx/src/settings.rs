@@ -18,6 +18,7 @@ use gabion::discovery::PeerAddress;
 use gabion::driver::{ClusterId, StateFile};
 use gabion::files::{self, AdminToken};
 use gabion::rule::attributes::Attributes;
+use gabion::rule::internal::queue::Queue;
 use gabion::rule::limits::MAX_FLAGS;
 use gabion::rule::policy::FlagSpec;
 use gabion::rule::{policy, KeyHasher, Place, Rule, Share};
@@ -556,9 +557,11 @@ impl Settings {
         self.bind.is_some() || self.state_path.is_some() || self.exact.is_asking()
     }
 
-    /// Whether anything reads the keys that are denied.
+    /// Whether anything reads the keys that are denied, or the totals that are kept with them.
     pub(crate) fn lists_denials(&self, rules: &gabion::rule::RuleTable) -> bool {
-        self.serves_admin || self.bind.is_some() || rules.any_bans()
+        let has_queue = |rule| Queue::of(rules.extensions(rule)).is_some();
+        let has_queues = (0..=u16::MAX).take(rules.rules().len()).any(has_queue);
+        self.serves_admin || self.bind.is_some() || rules.any_bans() || has_queues
     }
 
     /// Whether one of the notices is logged as a warning.

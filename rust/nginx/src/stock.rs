@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use gabion::rule::internal::queue::{self, Queue};
 use gabion::rule::policy::yaml::nearest;
 use gabion::rule::{Extensions, Place};
 
@@ -80,6 +81,8 @@ pub(crate) struct Zone {
 pub(crate) struct Use {
     smallest: u64,
     pub(crate) largest: u64,
+    /// The largest queue.
+    queue: Option<Queue>,
     first: Place,
 }
 
@@ -170,10 +173,13 @@ impl Zones {
         let used = self.used.entry(limit.zone).or_insert(Use {
             smallest: u64::MAX,
             largest: 0,
+            queue: None,
             first: place,
         });
         used.smallest = limit.size.min(used.smallest);
         used.largest = limit.size.max(used.largest);
+        let queues = used.queue.into_iter().chain(limit.queue);
+        used.queue = queues.max_by_key(|queue| (queue.size, queue.timeout_ns));
     }
 
     /// Whether any zone is declared or used.
@@ -246,7 +252,11 @@ impl Zones {
             if zone.is_local {
                 settings.sharing.local_zones.insert(own.clone());
             }
-            (settings.attributes).set_extensions(domain, &own, zone.extensions.clone());
+            let mut extensions = zone.extensions.clone();
+            if let Some(queue) = self.used.get(name).and_then(|used| used.queue) {
+                queue.add_to(&mut extensions);
+            }
+            (settings.attributes).set_extensions(domain, &own, extensions);
             // Zone names and keys allow more than the native syntax, so they are set afterwards.
             let words = Vec::from_iter(words.iter().map(String::as_str));
             let mut rule = rule_words(&words, zone.place.clone())?;
@@ -311,27 +321,41 @@ pub(crate) struct Limit {
     /// The burst, or the number of connections.
     pub(crate) size: u64,
     pub(crate) delay: u64,
+    pub(crate) queue: Option<Queue>,
 }
 
 impl Limit {
-    /// Parses the arguments of `gabion_limit_conn`.
+    /// Parses `ZONE NUMBER [queue=N [queue_timeout=TIME]]`.
     fn of_connections(args: &[&str]) -> Result<Limit, ConfError> {
-        let size = args.get(1).and_then(|text| positive(text));
-        match (args, size) {
-            ([zone, _], Some(size @ ..=65_535)) => Ok(Limit {
-                zone: (*zone).to_owned(),
-                size,
-                delay: 0,
-            }),
-            _ => {
-                let why = "write the zone's name and a number of connections from 1 to 65535";
-                Err(ConfError::new(
-                    Family::Conn.directives()[0],
-                    args.join(" "),
-                    why,
-                ))
+        let bad = |value: &str, why: &str| ConfError::new(Family::Conn.directives()[0], value, why);
+        let usage = || {
+            let why = "write the zone's name and a number of connections from 1 to 65535, then \
+                       optionally queue=N and queue_timeout=TIME";
+            bad(&args.join(" "), why)
+        };
+        let [zone, size, options @ ..] = args else {
+            return Err(usage());
+        };
+        let size = positive(size).filter(|size| *size <= 65_535);
+        let mut extensions = Extensions::default();
+        let mut seen = Vec::new();
+        for word in options {
+            match word.split_once('=') {
+                Some((key @ ("queue" | "queue_timeout"), text)) if !seen.contains(&key) => {
+                    seen.push(key);
+                    (extensions.set(key, text)).map_err(|error| bad(word, &error.to_string()))?;
+                }
+                _ => return Err(usage()),
             }
         }
+        queue::check_timeout(&extensions)
+            .map_err(|error| bad(&args.join(" "), &error.to_string()))?;
+        Ok(Limit {
+            zone: (*zone).to_owned(),
+            size: size.ok_or_else(usage)?,
+            delay: 0,
+            queue: Queue::of(&extensions),
+        })
     }
 }
 

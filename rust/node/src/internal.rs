@@ -8,4 +8,5 @@ pub use crate::node::reload::{Reloads, Settings};
 pub use crate::node::rests::Rests;
 pub use crate::ownership::attempts::Attempts;
 pub use crate::ownership::reload::Reloads as OwnershipReloads;
+pub use crate::ownership::waiting::{waiters, Waiter, Waiting};
 pub use crate::renumbering::Renumbering;

@@ -1,7 +1,8 @@
 //! The protocol of `pace: exact`: each key has an owner, which grants its quota to the members.
 //!
 //! The roster finds the owners, the asker collects the grants that a request needs, and the ledger
-//! answers for the keys that this member owns. The gauges hold the slots that peers have in use.
+//! answers for the keys that this member owns. The gauges hold the slots that peers have in use,
+//! and the queues the requests that wait for one.
 //! They exchange messages over ordered channels and read counters through [`Books`], so a model
 //! checker can run them without a node or a table. See `docs/spec/exact.md` and `slots.md`.
 
@@ -9,11 +10,13 @@ mod asker;
 pub(crate) mod attempts;
 mod gauges;
 mod ledger;
+mod queues;
 pub(crate) mod reload;
 mod roster;
 mod status;
+pub(crate) mod waiting;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_admit::exact::{Claim, Counter, Ending, Hold, Ruling, Timeout};
 use gabion_admit::Verdict;
@@ -23,6 +26,7 @@ use asker::Asker;
 pub use asker::PARKED_MAX;
 use gauges::Gauges;
 use ledger::Ledger;
+use queues::{Queuer, Queues};
 pub use roster::rank;
 use roster::Roster;
 pub use status::{ExactStatus, Inexact, Owner, RuleStatus};
@@ -97,7 +101,12 @@ pub trait Books {
     fn set_remote(&mut self, _id: u64, _weight: u64) -> bool {
         true
     }
-    /// The ids that have one.
+    /// Has the next change of this member's slots for an id passed to [`Ownership::publish`].
+    /// False if that is not possible.
+    fn watch(&mut self, _id: u64) -> bool {
+        false
+    }
+    /// The ids that have a weight from peers.
     fn remote_ids(&self) -> Vec<u64> {
         Vec::new()
     }
@@ -150,6 +159,7 @@ pub struct Ownership {
     asker: Asker,
     ledger: Ledger,
     gauges: Gauges,
+    queues: Queues,
     out: Vec<Outgoing>,
 }
 
@@ -209,11 +219,35 @@ impl Ownership {
         (&mut self.asker, &mut self.ledger, step)
     }
 
+    fn with_queues(
+        &mut self,
+        books: &mut dyn Books,
+        times: Times,
+        act: impl FnOnce(&mut Queuer<'_, '_>),
+    ) {
+        let step = &mut Step {
+            roster: &self.roster,
+            gauges: &self.gauges,
+            books,
+            out: &mut self.out,
+            times,
+        };
+        act(&mut Queuer {
+            queues: &mut self.queues,
+            asker: &mut self.asker,
+            step,
+        });
+    }
+
+    pub(crate) fn waiters(&self) -> BTreeMap<u64, u64> {
+        self.queues.waiting()
+    }
+
     /// Parks a request. `ticket` must be new, and `claims` sorted. Each claim needs an
     /// [`Ownership::end`], whatever its ruling.
     pub fn ask(&mut self, ticket: u64, claims: Vec<Claim>, books: &mut dyn Books, times: Times) {
         let (asker, _, mut step) = self.parts(books, times);
-        asker.ask(ticket, claims, u64::MAX, &mut step);
+        asker.ask(ticket, claims, Vec::new(), u64::MAX, &mut step);
     }
 
     /// Takes over the grants of a request that an earlier driver admitted. They end as usual.
@@ -226,8 +260,10 @@ impl Ownership {
 
     /// Ends a request's claim with this index. A request that is still parked is abandoned.
     pub fn end(&mut self, claim: (u64, usize), how: Ending, books: &mut dyn Books, times: Times) {
-        let (asker, _, mut step) = self.parts(books, times);
-        asker.end(claim, how, &mut step);
+        self.with_queues(books, times, |queuer| {
+            queuer.leave(claim.0);
+            queuer.asker.end(claim, how, queuer.step);
+        });
     }
 
     /// Ends the oldest grant of a counter that any member holds until it is reported.
@@ -239,6 +275,7 @@ impl Ownership {
     pub fn publish(&mut self, ids: &[u64], books: &mut dyn Books) {
         for id in ids {
             gauges::publish(*id, &self.roster, books, &mut self.out);
+            self.ledger.wake(*id);
         }
     }
 
@@ -268,8 +305,11 @@ impl Ownership {
                 ledger.forget(member, &mut step);
             }
             Event::Message(from, message) => {
-                asker.handle(from, message, &mut step);
+                let reply = asker.handle(from, message, &mut step);
                 ledger.handle(from, message, &mut step);
+                if let Some((ticket, reply)) = reply.filter(|own| self.queues.contains(own.0)) {
+                    self.with_queues(books, times, |queuer| queuer.on_reply(ticket, reply));
+                }
             }
         }
     }
@@ -277,9 +317,12 @@ impl Ownership {
     /// Does all that is due. Returns the messages for peers.
     pub fn advance(&mut self, books: &mut dyn Books, times: Times) -> Vec<Outgoing> {
         if self.roster.review() {
-            let (asker, _, mut step) = self.parts(books, times);
             // An owner must know of held grants before it learns that it may answer. spec: exa-6
-            asker.follow_owners(&mut step);
+            self.with_queues(books, times, |queuer| {
+                queuer.asker.follow_owners(queuer.step);
+                queuer.follow_owners();
+            });
+            self.ledger.wake_all();
             self.roster.announce(&mut self.out);
         }
         self.gauges.advance(&self.roster, books, times.mono_ns);
@@ -293,10 +336,19 @@ impl Ownership {
                     }
                 }
             }
-            let (asker, ledger, mut step) = self.parts(books, times);
+            for id in self.gauges.changed.drain(..) {
+                self.ledger.wake(id);
+            }
+            let (_, ledger, mut step) = self.parts(books, times);
             ledger.answer(&mut step);
-            if step.out.is_empty() {
-                asker.expire(&mut step);
+            if self.out.is_empty() {
+                self.with_queues(books, times, |queuer| {
+                    queuer.asker.expire(queuer.step);
+                    queuer.expire();
+                });
+            }
+            for mark in self.queues.marks.drain(..) {
+                (self.gauges).set_mark(mark, &self.roster, books, &mut self.out);
             }
             if self.out.is_empty() {
                 return for_peers;
@@ -321,7 +373,11 @@ impl Ownership {
 
     /// The monotonic time at which [`Ownership::advance`] is next due.
     pub fn deadline_ns(&self) -> Option<u64> {
-        let deadlines = [self.asker.deadline_ns(), self.ledger.deadline_ns()];
+        let deadlines = [
+            self.asker.deadline_ns(),
+            self.ledger.deadline_ns(),
+            self.queues.deadline_ns(),
+        ];
         deadlines.into_iter().flatten().min()
     }
 }

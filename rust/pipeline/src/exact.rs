@@ -17,19 +17,19 @@ use super::{Batch, Check, Store, Summary};
 pub type Names<'n> = &'n dyn Fn(&Check) -> Option<u64>;
 
 impl Check {
-    fn is_enforced(&self) -> bool {
+    pub(super) fn is_enforced(&self) -> bool {
         self.mode == Mode::Enforce && !self.is_passive()
     }
 
     /// Whether its key's owner is asked.
     fn asks(&self) -> bool {
         let reserves = self.meter.holds == Holds::Reservation;
-        self.is_exact && self.is_enforced() && (self.hits > 0 || reserves)
+        self.is_exact && !self.is_seated && self.is_enforced() && (self.hits > 0 || reserves)
     }
 
     /// Whether slots that are not `sure` to be in use could deny it.
     fn is_in_doubt(&self, store: &impl Store, sure: Sight) -> bool {
-        let slots = (self.holds() && self.is_enforced()).then(|| store.slots());
+        let slots = (self.holds() && self.is_enforced() && !self.is_seated).then(|| store.slots());
         slots.flatten().is_some_and(|slots| {
             let in_use = slots.read(self.slot_id(store));
             let unsure = in_use.remote + in_use.own * u64::from(sure == Sight::None);
@@ -49,8 +49,7 @@ impl Batch {
     /// The claims that must be ruled on, sorted: those of exact checks, and those of checks that
     /// unconfirmed slots would deny. There are none if the request is denied regardless at
     /// `now_ns`; it is then decided at once, at that time. Checks that are charged after the
-    /// response are held as `until` says. With [`Hold::Report`] even this member's slots are
-    /// released late.
+    /// response are held as `until` says.
     pub fn claims(
         &mut self,
         names: Names<'_>,
@@ -59,10 +58,7 @@ impl Batch {
         now_ns: u64,
     ) -> Vec<Claim> {
         self.apply(names, &[]);
-        let sure = match until {
-            Hold::Report => Sight::None,
-            _ => Sight::Own,
-        };
+        let sure = Sight::sure_of(until);
         let has_doubt = self
             .checks
             .iter()
@@ -129,7 +125,7 @@ pub(super) fn overrule(
         match *ruling {
             Ruling::Denied(verdict) if charge.verdict.outcome == Outcome::Allowed => {
                 let reset_ns = verdict.retry_after_ns;
-                charge.verdict = match is_plain {
+                charge.verdict = match is_plain || checks[*at].is_seated {
                     true => verdict,
                     false => Verdict::denied(Reading { reset_ns, ..local }, reset_ns),
                 };

@@ -128,6 +128,8 @@ pub struct Check {
     pub is_trial: bool,
     /// Set by [`Batch::apply`] if an owner decides, so that the shares of `paced` do not apply.
     is_exact: bool,
+    /// Set if its life cycle provides its slot, so that it neither takes one nor denies.
+    is_seated: bool,
     /// See [`Check::metered`].
     meter: Meter,
     /// The limit in hits if the rule has a meter that is not plain or a scale, and otherwise 0.
@@ -156,6 +158,7 @@ impl Check {
             ban: BanState::Off,
             is_trial: false,
             is_exact: false,
+            is_seated: false,
             meter: Meter::PLAIN,
             full_limit: 0,
             scale: 0,

@@ -4,6 +4,7 @@
 //! The table knows none of these. Each such charge gets the limit under which the table's verdict
 //! is the right one, and its reading is converted back afterwards.
 
+use gabion_admit::exact::Hold;
 use gabion_admit::limits::SECOND_NS;
 use gabion_admit::{Outcome, Reading, Verdict};
 use gabion_rule::{Holds, Mode};
@@ -27,6 +28,17 @@ pub(super) enum Sight {
     /// Those of peers may be stale, so only an owner or a confirmation lets them deny. spec: slt-6
     Own,
     All,
+}
+
+impl Sight {
+    /// The slots that can deny without a wait. With [`Hold::Report`] even this member's are
+    /// released late.
+    pub(super) fn sure_of(until: Hold) -> Sight {
+        match until {
+            Hold::Report => Sight::None,
+            _ => Sight::Own,
+        }
+    }
 }
 
 pub(super) enum Action<'a> {
@@ -70,6 +82,15 @@ impl Check {
             true => self.key.slot_id(),
             false => !self.key.slot_id(),
         }
+    }
+
+    /// The slots of other requests, as far as they leave room for this seated one.
+    #[cold]
+    fn beside_seat(&self, in_use: InUse) -> InUse {
+        let room = self.full_limit.saturating_sub(self.hits);
+        let own = in_use.own.saturating_sub(self.hits).min(room);
+        let remote = in_use.remote.min(room - own);
+        InUse { own, remote }
     }
 
     #[inline(always)]
@@ -150,6 +171,7 @@ impl<'s, M: Mem> Offsets<'s, M> {
             .filter(|_| check.is_metered(store))?;
         let (slots, needs_slots) = (store.slots(), check.meter.holds != Holds::Nothing);
         let slots = slots.filter(|_| needs_slots);
+        let in_use = slots.map_or_else(InUse::default, |all| all.read(check.slot_id(store)));
         Some(Offsets {
             at,
             check,
@@ -158,8 +180,11 @@ impl<'s, M: Mem> Offsets<'s, M> {
             unit: check.meter.unit.into(),
             refunded: 0,
             rest: 0,
-            in_use: slots.map_or_else(InUse::default, |all| all.read(check.slot_id(store))),
-            has_slot: false,
+            in_use: match check.is_seated {
+                true => check.beside_seat(in_use),
+                false => in_use,
+            },
+            has_slot: check.is_seated,
             is_short: false,
             fail_open: (needs_slots && slots.is_none()).then_some(FailOpen::UnknownRule),
         })
@@ -227,7 +252,8 @@ impl<'s, M: Mem> Offsets<'s, M> {
 
     /// Takes the check's slot. `reading` is the counter's.
     fn take(&mut self, store: &impl Store, reading: Reading) -> Option<Slot> {
-        let (check, slots) = (self.check, store.slots()?);
+        let check = self.check;
+        let slots = store.slots().filter(|_| !check.is_seated)?;
         let left = self.limit.saturating_sub(self.charged(reading.used));
         let want = check.want(store, left.div_ceil(self.unit));
         let taken = (check.holds() && want.weight > 0).then(|| slots.take(&want))?;

@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use gabion_admit::exact::{Claim, Counter, Ending, Lapse, Ruling, Timeout};
-use gabion_node::internal::{Attempts as _, OwnershipReloads as _, Parcels as _, Renumbering};
+use gabion_node::internal::{
+    Attempts as _, OwnershipReloads as _, Parcels as _, Renumbering, Waiting as _,
+};
 use gabion_node::ownership::{Books, Event, ExactStatus, Ownership, Times};
 use gabion_node::{Node, Now};
 use gabion_rule::RuleIdx;
@@ -130,6 +132,7 @@ impl Grants {
             recent: &mut recent,
             slots: slots.as_deref(),
             m,
+            has_watched: false,
         };
         let mut rulings = Vec::new();
         while let Some(event) = books.m.node.poll_channels() {
@@ -148,6 +151,9 @@ impl Grants {
         }
         let messages = ownership.advance(books, times);
         books.expire();
+        if let Some(slots) = self.slots.as_mut().filter(|_| books.has_watched) {
+            slots.note_activity(now.mono_ns);
+        }
         if messages.iter().any(|out| out.after_counts) {
             books.checkpoint_all();
             books.m.node.publish_all();
@@ -213,6 +219,18 @@ impl Grants {
             Instruction::Command(command) => command,
             Instruction::AskWithin(ticket, claims, patience_ns) => {
                 ownership.ask_within((ticket, claims), patience_ns, books, times);
+                return None;
+            }
+            Instruction::Enqueue(waiter) => {
+                ownership.enqueue(&waiter, books, times);
+                return None;
+            }
+            Instruction::Recall(names) => {
+                ownership.recall(&names, books, times);
+                return None;
+            }
+            Instruction::CloseQueues(after_ns) => {
+                ownership.close_queues(times.mono_ns.saturating_add(after_ns));
                 return None;
             }
             Instruction::Run(at, claim, attempt) => {
@@ -282,9 +300,13 @@ impl Grants {
     pub(crate) fn longest_rest_ns(&self) -> u64 {
         match self.is_enabled() {
             false => u64::MAX,
-            true if self.is_idle() && self.commands.is_empty() => REST_MAX_NS,
+            true if self.may_rest() => REST_MAX_NS,
             true => 0,
         }
+    }
+
+    fn may_rest(&self) -> bool {
+        self.ownership.may_rest() && self.prompt_ns.is_none() && self.commands.is_empty()
     }
 
     /// Whether every request has ended, every grant has returned and no message is deferred.

@@ -5,6 +5,7 @@
 //! [`crate::RuleTable::extensions`] finds them by index.
 
 use crate::error::RuleError;
+use crate::internal::queue;
 use crate::overdraft::Overdraft;
 use crate::pace::Pace;
 use crate::rule::Rule;
@@ -34,6 +35,9 @@ pub struct Extensions {
     pub ban_seconds: Option<u32>,
     /// The denials that start a ban, if that is not the first.
     pub ban_after: Option<u32>,
+    /// See [`queue::Queue`].
+    pub(crate) queue_size: Option<u32>,
+    pub(crate) queue_timeout_ns: Option<u64>,
 }
 
 impl Extensions {
@@ -49,6 +53,8 @@ impl Extensions {
         expiry_ns: None,
         ban_seconds: None,
         ban_after: None,
+        queue_size: None,
+        queue_timeout_ns: None,
     };
 
     /// Checks that these options fit `rule`.
@@ -80,6 +86,7 @@ impl Extensions {
         if self.delay.is_some() {
             check_delay(rule)?;
         }
+        queue::check(rule, self)?;
         self.check_holds(rule)
     }
 

@@ -17,6 +17,7 @@ use crate::condition::{Clause, Test};
 use crate::extensions::Extensions;
 use crate::internal::dependencies;
 use crate::internal::own_limits::is_scaled;
+use crate::internal::queue::Queue;
 use crate::overdraft::Overdraft;
 use crate::rule::{DescriptorPattern, Matching, Rule, ValuePattern};
 
@@ -290,8 +291,18 @@ fn extended_digest(rule: &Rule, extensions: &Extensions) -> LimitDigest {
     LimitDigest(out.0.finish128().h1)
 }
 
-/// The digests that members compare. They also cover a rule's ban, its flags and the derived
-/// attributes that it reads. A rule without those keeps its digest from earlier releases.
+fn with_queue(digest: LimitDigest, extensions: &Extensions) -> LimitDigest {
+    Queue::of(extensions).map_or(digest, |queue| {
+        let mut out = Encoder::new(DIGEST_KEY);
+        out.number(digest.0);
+        out.number(queue.size.into());
+        out.number(queue.timeout_ns);
+        LimitDigest(out.0.finish128().h1)
+    })
+}
+
+/// The digests that members compare. They also cover a rule's queue, its ban, its flags and the
+/// derived attributes that it reads. A rule without those keeps its digest from earlier releases.
 // spec: rule-13
 pub(crate) fn digests_of(rules: &[Rule], attributes: &Attributes) -> Vec<LimitDigest> {
     let all = attributes.iter();
@@ -299,7 +310,7 @@ pub(crate) fn digests_of(rules: &[Rule], attributes: &Attributes) -> Vec<LimitDi
         BTreeMap::from_iter(all.map(|own| (&*own.name, derivation_digest(&own.derivation))));
     let digest = |rule: &Rule| {
         let extensions = attributes.extensions(rule);
-        let own = extended_digest(rule, extensions);
+        let own = with_queue(extended_digest(rule, extensions), extensions);
         let derived = dependencies::derived(rule, attributes);
         let has_flags = dependencies::flags(rule).next().is_some();
         if derived.is_empty() && !has_flags && extensions.ban_seconds.is_none() {

@@ -1,5 +1,6 @@
 //! Items that only Gabion's own crates use. They are unstable: any release may change them.
 
+pub mod amounts;
 pub mod attributes;
 pub mod dependencies;
 pub mod in_flight;
@@ -8,5 +9,6 @@ pub mod manual;
 pub mod normal_form;
 pub mod overrides;
 pub mod own_limits;
+pub mod queue;
 pub mod secret;
 pub mod shared_ban;

@@ -7,6 +7,7 @@ use crate::ban;
 use crate::duration::{parse_duration_ns, shorten, DurationText, IN_FLIGHT};
 use crate::error::{Notice, RuleError};
 use crate::extensions::Extensions;
+use crate::internal::queue::{self, Queue};
 use crate::limits::DEFAULT_ERROR_BUDGET_PPM;
 use crate::overdraft::Overdraft;
 use crate::policy::print::{self, scalar};
@@ -62,6 +63,10 @@ pub static OPTIONS: &[RuleOption] = &[
     spec("burst", |s| &mut s.burst, |r, _| text(r.algorithm.burst()?)),
     option("concurrency", Input::Shorthand(concurrency),
         |r, _| r.is_concurrency().then(|| r.algorithm.limit().to_string())),
+    extension("queue", |e, t| queue::parse_size(t).map(|n| e.queue_size = Some(n)),
+        |_, e| text(Queue::of(e)?.size)),
+    extension("queue_timeout", |e, t| queue::parse_timeout(t).map(|n| e.queue_timeout_ns = Some(n)),
+        |_, e| text(DurationText(Queue::of(e)?.timeout_ns))),
     extension("reserve", |e, t| switch("reserve", t).map(|on| e.reserve = on),
         |_, e| Some(e.reserve.to_string())).or(FALSE),
     extension("expiry", |e, t| expiry(t).map(|ns| e.expiry_ns = Some(ns)),

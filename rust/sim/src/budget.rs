@@ -81,7 +81,8 @@ impl World {
         let well_ns = self.last_fault_ns.saturating_add(RECOVERY_NS);
         let met = self.now_ns > CONNECT_NS;
         // Asks and grants are held only to the budget that always applies.
-        let met = met && !self.config.rules.iter().any(SimRule::is_exact);
+        let has_queues = self.members.iter().any(|member| member.asking.has_queues());
+        let met = met && !has_queues && !self.config.rules.iter().any(SimRule::is_exact);
         let calm = met && (self.last_fault_ns == 0 || self.now_ns > well_ns + SECOND);
         let forwards = matches!(self.config.node.fanout, Fanout::Members(_));
         let all = |count: fn(&Traffic) -> u64| -> u64 {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use gabion_pipeline::internal::lifecycle::{End, Lifecycle};
 use gabion_pipeline::Store as _;
+use gabion_rule::internal::queue::Queue;
 use gabion_rule::Holds;
 
 use crate::config::WorldConfig;
@@ -22,6 +23,8 @@ pub struct Holders {
     /// Each with whether it was admitted, once it is decided.
     requests: BTreeMap<u64, (Holding, Option<bool>)>,
     tickets: u64,
+    /// One for each rule that limits concurrency.
+    pub(crate) queues: Vec<Option<Queue>>,
 }
 
 impl Holders {
@@ -39,24 +42,36 @@ impl Holders {
             world,
             requests: BTreeMap::new(),
             tickets: 0,
+            queues: vec![None],
         })
     }
 
     /// Sends a request, and returns its ticket.
     pub fn enter(&mut self, index: usize, key: u32) -> u64 {
+        self.enter_with(index, &[key])
+    }
+
+    /// The same, with a key for each rule.
+    pub(crate) fn enter_with(&mut self, index: usize, keys: &[u32]) -> u64 {
         self.tickets += 1;
+        let check = |(rule, key): (u16, &u32)| (rule, member::key(rule, *key), 1);
         let mut request = Holding {
             member: index,
             ticket: self.tickets,
             end: End::Seen,
-            checks: vec![(0, member::key(0, key), 1)],
+            checks: (0..).zip(keys).map(check).collect(),
             life: Lifecycle::default(),
         };
-        // A member that has restarted begins without slots.
-        self.world.members[index].hold(&[Holds::Slot]);
+        self.configure(index); // a member that has restarted begins without slots
         let answer = self.world.attempt(&mut request);
         self.requests.insert(self.tickets, (request, answer));
         self.tickets
+    }
+
+    pub(crate) fn configure(&mut self, index: usize) {
+        let member = &mut self.world.members[index];
+        member.hold(&vec![Holds::Slot; self.queues.len()]);
+        member.queue(&self.queues);
     }
 
     /// Whether a request was admitted; `None` while it waits, and after it has left.
@@ -76,7 +91,7 @@ impl Holders {
         self.is_admitted(ticket) == Some(true)
     }
 
-    /// Ends a request that has been decided.
+    /// Ends a request.
     pub fn leave(&mut self, ticket: u64) {
         if let Some((mut request, _)) = self.requests.remove(&ticket) {
             (request.life).abandon(self.world.member(request.member).adapter().slots());
@@ -91,8 +106,7 @@ impl Holders {
             let rulings = self.world.parked.diverted.replace(Vec::new());
             for (ticket, rulings) in rulings.into_iter().flatten() {
                 if let Some((request, answer)) = self.requests.get_mut(&ticket) {
-                    request.life.resume(rulings);
-                    *answer = self.world.attempt(request);
+                    *answer = self.world.resume(request, rulings);
                 }
             }
         }

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! header   8 words
-//! totals   a name and a number of bans for each rule
+//! totals   a name and a number for each statistic of bans and queues
 //! changed  a bit per row with denials that peers lack
 //! urgent   a bit per row with a ban or strikes that peers lack
 //! tags     16 words a set
@@ -18,6 +18,7 @@ mod bans;
 mod export;
 pub(crate) mod key_limits;
 pub(crate) mod manual;
+pub(crate) mod totals;
 
 use std::ops::Range;
 
@@ -35,7 +36,7 @@ const WAYS: usize = 16;
 /// The ways for rules without `ban`.
 const PLAIN_WAYS: usize = 4;
 const ROWS: usize = SETS * WAYS;
-/// The rules whose bans are counted.
+/// The most statistics.
 const TOTALS: usize = 4_096;
 /// How often a writer looks again at a row that another is claiming for the same key.
 const SPINS: usize = 256;

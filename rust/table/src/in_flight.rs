@@ -16,6 +16,7 @@
 //! ```
 
 mod export;
+pub(crate) mod watch;
 
 use std::ops::Range;
 
@@ -56,6 +57,8 @@ const CHANGED: u64 = 1 << 59;
 const SEEN: u64 = 1 << 58;
 /// The latest request found it near the limit, so that changes are urgent.
 const NEAR: u64 = 1 << 57;
+/// Requests wait for it, so the driver must learn of its next change.
+const WATCHED: u64 = 1 << 56;
 
 /// The weight of a key's slots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -131,7 +134,7 @@ pub struct SlotTable<M: Mem = RawMem> {
 type Row = (usize, u64);
 
 fn is_free(head: u64) -> bool {
-    head & (WEIGHT | PENDING | PUBLISHED) == 0
+    head & (WEIGHT | PENDING | PUBLISHED | WATCHED) == 0
 }
 
 impl<M: Mem> SlotTable<M> {
@@ -283,7 +286,7 @@ impl<M: Mem> SlotTable<M> {
             if at >= self.rows(FRONT_SETS).start && self.mem.load_seq(AT_BACK) != BACK_USED {
                 self.mem.swap(AT_BACK, BACK_USED);
             }
-            if new & NEAR != 0 {
+            if new & (NEAR | WATCHED) != 0 {
                 self.mark(self.urgent(), at);
                 self.raise(AT_ANY_URGENT, 1);
             }

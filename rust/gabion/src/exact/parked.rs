@@ -7,8 +7,10 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use dashmap::DashMap;
+use gabion_admit::internal::queue::Queueing;
 use gabion_driver::internal::Instructs as _;
-use gabion_driver::ExactLink;
+use gabion_driver::{monotonic_ns, ExactLink};
+use gabion_node::internal::Waiter;
 use gabion_pump::internal::Instruction;
 use gabion_pump::Command;
 use gabion_wire::internal::Release;
@@ -25,7 +27,7 @@ pub(super) struct Parked {
 #[derive(Default)]
 struct Request {
     waker: Option<Waker>,
-    rulings: Option<Vec<Ruling>>,
+    rulings: Option<Result<Vec<Ruling>, Lapse>>,
 }
 
 /// Removes a request however its wait ends.
@@ -42,11 +44,20 @@ impl Parked {
         let parked = Arc::clone(self);
         move |ticket, rulings| {
             let waker = parked.requests.get_mut(&ticket).and_then(|mut request| {
-                request.rulings = Some(rulings);
+                request.rulings = Some(Ok(rulings));
                 request.waker.take()
             });
             waker.into_iter().for_each(Waker::wake);
         }
+    }
+
+    /// Ends the waits that no driver will answer.
+    pub(super) fn wake_all(&self) {
+        let wakers = self.requests.iter_mut().filter_map(|mut request| {
+            request.rulings.get_or_insert(Err(Lapse::NoOwner));
+            request.waker.take()
+        });
+        Vec::from_iter(wakers).into_iter().for_each(Waker::wake);
     }
 
     /// Sends an instruction, and waits for the rulings under its ticket.
@@ -63,34 +74,42 @@ impl Parked {
         }
         let rulings = poll_fn(|cx| self.poll(ticket, cx.waker()));
         let rulings = tokio::time::timeout(Duration::from_nanos(timeout_ns), rulings);
-        rulings.await.map_err(|_| Lapse::Timeout)
+        rulings.await.unwrap_or(Err(Lapse::Timeout))
     }
 
-    fn poll(&self, ticket: u64, waker: &Waker) -> Poll<Vec<Ruling>> {
+    fn poll(&self, ticket: u64, waker: &Waker) -> Poll<Result<Vec<Ruling>, Lapse>> {
         let mut request = self.requests.entry(ticket).or_default();
         request.waker = Some(waker.clone());
         request.rulings.take().map_or(Poll::Pending, Poll::Ready)
     }
 }
 
+/// Waits for the rulings on these claims, in their queues if they have any, and for at most
+/// `patience` if the caller has a deadline. spec: exa-17
+pub async fn acquire(
+    owners: &Owners,
+    claims: Vec<Claim>,
+    queueing: Option<Queueing>,
+    patience: Option<Duration>,
+) -> Permit {
+    let mut permit = owners.permit(&claims);
+    let wait = owners.wait(&claims, queueing, &mut permit, nanoseconds(patience));
+    let rulings = (wait.await).unwrap_or_else(|lapse| vec![Ruling::Local(lapse); claims.len()]);
+    permit.rulings = claims.into_iter().zip(rulings).collect();
+    owners.count(Waited::of(&permit.rulings));
+    permit
+}
+
+/// Ends every wait in a queue within this time, because the member stops. spec: que-9
+pub fn close_queues(owners: &Owners, within: Duration) {
+    let close = Instruction::CloseQueues(nanoseconds(Some(within)));
+    owners.link.get().inspect(|link| _ = link.instruct(close));
+}
+
 impl Owners {
     /// Waits for the rulings on these claims. Needs a tokio runtime with timers.
     pub async fn acquire(&self, claims: Vec<Claim>) -> Permit {
-        self.acquire_within(claims, None).await
-    }
-
-    /// The same, for a caller that needs its verdict within `patience`. spec: exa-17
-    pub(crate) async fn acquire_within(
-        &self,
-        claims: Vec<Claim>,
-        patience: Option<Duration>,
-    ) -> Permit {
-        let mut permit = self.permit(&claims);
-        let rulings = self.wait(&claims, &mut permit, nanoseconds(patience)).await;
-        let rulings = rulings.unwrap_or_else(|lapse| vec![Ruling::Local(lapse); claims.len()]);
-        permit.rulings = claims.into_iter().zip(rulings).collect();
-        self.count(Waited::of(&permit.rulings));
-        permit
+        acquire(self, claims, None, None).await
     }
 
     /// Takes over the grants of a request that was admitted under an earlier driver.
@@ -117,6 +136,7 @@ impl Owners {
     async fn wait(
         &self,
         claims: &[Claim],
+        queueing: Option<Queueing>,
         permit: &mut Permit,
         patience_ns: u64,
     ) -> Result<Vec<Ruling>, Lapse> {
@@ -127,8 +147,18 @@ impl Owners {
         permit.link = Some(link.clone());
         // The driver keeps the deadline. This one is for a driver that is paused or stalled.
         let timeout_ns = (self.timeout.load()).backstop_ns(claims, link.round_trip_ns());
-        let timeout_ns = timeout_ns.min(patience_ns);
-        let ask = Instruction::AskWithin(permit.ticket, claims.to_vec(), patience_ns / 4 * 3);
+        let queue_ns = (queueing.as_ref()).map_or(0, |own| own.time_left_ns(monotonic_ns()));
+        let timeout_ns = (timeout_ns + queue_ns).min(patience_ns);
+        let patience_ns = patience_ns / 4 * 3;
+        let ask = match queueing {
+            None => Instruction::AskWithin(permit.ticket, claims.to_vec(), patience_ns),
+            Some(queueing) => Instruction::Enqueue(Box::new(Waiter {
+                ticket: permit.ticket,
+                claims: claims.to_vec(),
+                queueing,
+                patience_ns,
+            })),
+        };
         (self.parked.ask(link, (permit.ticket, ask), timeout_ns)).await
     }
 

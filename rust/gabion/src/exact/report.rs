@@ -1,5 +1,6 @@
 //! The state of exact rules as JSON, which can cross processes, and what pages derive from it.
 
+use gabion_node::internal::waiters;
 use gabion_node::ownership::{rank, ExactStatus, Owner};
 use gabion_rule::{Key, RuleIdx};
 use serde_json::{json, Map, Value};
@@ -16,6 +17,7 @@ pub fn json(status: &ExactStatus, waited: [u64; Waited::ALL.len()], timeout_ns: 
             "address": owner.addr.map(|addr| addr.to_string()),
         })
     };
+    let by_name = |(name, count): (&u64, &u64)| (format!("{name:016x}"), *count);
     let mut limiters = Map::new();
     for (name, rule) in &status.rules {
         let owners = status.owners.iter().enumerate();
@@ -31,6 +33,7 @@ pub fn json(status: &ExactStatus, waited: [u64; Waited::ALL.len()], timeout_ns: 
         "timeout_ms": timeout_ns.div_ceil(1_000_000),
         "owners": status.owners.iter().map(owner).collect::<Value>(),
         "limiters": limiters,
+        "waiters": waiters(status).iter().map(by_name).collect::<Value>(),
         "dropped_gauges": status.dropped_gauges,
         "peer_timeouts": status.peer_timeouts,
     })

@@ -1,7 +1,7 @@
 //! A request's life cycle in a process that has its own driver.
 
 use gabion_pipeline::internal::lifecycle::{
-    Charging, Decided, End, Estimate, Host, Lifecycle, Terms,
+    Charging, Decided, End, Estimate, Host, Lifecycle, Queued, Terms,
 };
 use gabion_rule::internal::in_flight::Report;
 use gabion_table::in_flight::Slots;
@@ -17,6 +17,7 @@ pub struct Flight {
     /// What it has yet to wait for.
     claims: Vec<Claim>,
     pub(super) permit: Option<Box<Permit>>,
+    has_waited: bool,
 }
 
 impl std::fmt::Debug for Flight {
@@ -51,6 +52,9 @@ impl Flight {
             .life
             .begin(batch, host, terms, now_ns)
             .unwrap_or_default();
+        if self.has_waited && !self.life.is_ruled() {
+            self.permit = None;
+        }
     }
 
     /// Whether it must [wait](Flight::wait), and then be selected again.
@@ -62,7 +66,13 @@ impl Flight {
     /// Whether it has waited.
     #[inline]
     pub fn is_resumed(&self) -> bool {
-        self.permit.is_some()
+        self.has_waited
+    }
+
+    /// See [`Lifecycle::queued`].
+    #[inline]
+    pub fn queued(&self) -> Option<Queued> {
+        self.life.queued()
     }
 
     /// Waits for the owners, for at most `patience` if the caller has a deadline. Needs a tokio
@@ -70,7 +80,9 @@ impl Flight {
     #[cfg(feature = "exact")]
     pub async fn wait(&mut self, owners: &Owners, patience: Option<std::time::Duration>) {
         let claims = std::mem::take(&mut self.claims);
-        let permit = owners.acquire_within(claims, patience).await;
+        let queueing = self.life.queueing(gabion_driver::monotonic_ns());
+        let permit = crate::exact::parked::acquire(owners, claims, queueing, patience).await;
+        self.has_waited = true;
         (self.life).resume(permit.rulings().iter().map(|(_, ruling)| *ruling));
         self.permit = Some(Box::new(permit));
     }

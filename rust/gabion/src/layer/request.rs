@@ -47,7 +47,13 @@ pub(super) struct Admitted {
     guard: Guard,
     pub(super) delay: Option<Duration>,
     remaining: Option<u32>,
+    queue_time: Option<QueueTime>,
 }
+
+/// In the extensions of a response: how long its request waited in a rule's `queue`. It is absent
+/// if the request did not have to wait, and zero if it would have under a dry run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct QueueTime(pub Duration);
 
 /// The response to a denied request.
 type Denial = Box<Response<String>>;
@@ -94,11 +100,14 @@ impl Settings {
         decision.headers(self.families, |name, value| {
             insert(&mut headers, name, value)
         });
+        let queued = open.flight.queued();
+        let queue_time = queued.map(|own| QueueTime(Duration::from_nanos(own.waited_ns)));
         if !decision.is_allowed() {
             let mut response = (self.on_denied)(decision, parts);
             headers.extend(response.headers_mut().drain());
             *response.headers_mut() = headers;
             response.extensions_mut().insert(Remaining(None));
+            queue_time.map(|time| response.extensions_mut().insert(time));
             return Err(Box::new(response));
         }
         let guard = Guard::new(&self.limiter, open.flight, || {
@@ -113,6 +122,7 @@ impl Settings {
             guard,
             delay: decision.delay(),
             remaining: decision.remaining(),
+            queue_time,
         })
     }
 }
@@ -120,9 +130,13 @@ impl Settings {
 impl Parked {
     pub(super) async fn wait(mut self: Box<Self>) -> Result<Admitted, Denial> {
         let settings = &self.settings;
-        settings.limiter.0.wait(&mut self.open).await;
-        let decision = settings.decide(&self.request, &mut self.open);
-        settings.admit(&decision, self.request, &self.parts, self.open)
+        loop {
+            settings.limiter.0.wait(&mut self.open).await;
+            let decision = settings.decide(&self.request, &mut self.open);
+            if !self.open.flight.is_parked() {
+                return settings.admit(&decision, self.request, &self.parts, self.open);
+            }
+        }
     }
 }
 
@@ -156,6 +170,7 @@ impl Admitted {
             let outer = response.extensions_mut().get_or_insert_default::<Guards>();
             outer.0.push(Arc::new(guard));
         }
+        (self.queue_time).map(|time| response.extensions_mut().insert(time));
         let inner = response.extensions().get::<Remaining>();
         if remaining.is_some() && inner.is_none_or(|inner| remaining < inner.0) {
             response.headers_mut().extend(self.headers);

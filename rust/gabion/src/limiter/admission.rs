@@ -1,16 +1,17 @@
 //! Checks that can wait for other members, and what their requests hold until they end.
 
 use std::ops::Deref;
+use std::time::Duration;
 
-use gabion_pipeline::internal::lifecycle::Estimate;
-use gabion_rule::internal::in_flight::Report;
+use gabion_pipeline::internal::lifecycle::{Estimate, QueueOutcome, Queued};
 use smallvec::SmallVec;
 
-use super::request::{Attributes, Open, Request};
+use super::amounts::{self, Amounts};
+use super::request::{Attributes, Open, Prices, Request};
 use super::{entries, Decision, Limiter};
 use crate::internal::http::CLIENT_CLOSED;
 use crate::internal::Flight;
-use crate::pipeline::Entry;
+use crate::pipeline::{Check, Entry};
 
 /// Names and values that outlive the caller's.
 pub(crate) type Owned = Vec<(Vec<u8>, Vec<u8>)>;
@@ -23,6 +24,7 @@ pub(crate) type Owned = Vec<(Vec<u8>, Vec<u8>)>;
 pub struct Admission<'l> {
     pub(super) decision: Decision<'l>,
     pub(super) guard: Guard,
+    pub(super) queued: Option<Queued>,
 }
 
 impl Admission<'_> {
@@ -34,6 +36,17 @@ impl Admission<'_> {
     /// See [`Guard::settle`].
     pub fn settle(self, cost: u64) {
         self.guard.settle(cost);
+    }
+
+    /// See [`Guard::settle_each`].
+    pub fn settle_each(self, costs: &[(&str, u64)]) {
+        self.guard.settle_each(costs);
+    }
+
+    /// How long the request waited in a rule's `queue`, whether or not it then got a slot. `None`
+    /// if it did not have to, and zero if it would have under a dry run.
+    pub fn queue_time(&self) -> Option<Duration> {
+        (self.queued).map(|queued| Duration::from_nanos(queued.waited_ns))
     }
 
     /// What the request holds, as a value that can move to another task.
@@ -103,11 +116,16 @@ impl Guard {
     /// Ends a request that succeeded, and charges its reservations the real cost, even if that
     /// exceeds the limit. Rules with `charge: {after: response}` see status 200.
     pub fn settle(self, cost: u64) {
-        let report = Report {
-            status: Some(200),
-            ..Report::costing(Some(cost))
-        };
-        end_request(self, report);
+        end_request(self, 200, false, |_| Some(cost));
+    }
+
+    /// As [`Guard::settle`], with a cost for each rule by its name. A reservation without one is
+    /// charged its estimate.
+    pub fn settle_each(self, costs: &[(&str, u64)]) {
+        self.0
+            .iter()
+            .for_each(|own| own.limiter.warn_of_unknown(costs));
+        end_request(self, 200, false, |rule| amounts::of_rule(costs, rule));
     }
 
     /// Charges for the response, and returns whether the request still holds anything.
@@ -141,13 +159,22 @@ pub fn awaits_status(guard: &Guard) -> bool {
     guard.0.iter().any(|own| own.flight.life.awaits_status())
 }
 
-/// Ends a request as the report says. One without a status is a hang-up, unless it has responded.
-pub fn end_request(mut guard: Guard, report: Report) {
-    guard
-        .0
-        .take()
-        .into_iter()
-        .for_each(|mut own| own.end(report));
+/// What became of a request that found no free slot under a rule with a queue, and after how long.
+pub fn queued(admission: &Admission<'_>) -> Option<(QueueOutcome, Duration)> {
+    Some((admission.queued?.outcome, admission.queue_time()?))
+}
+
+/// Ends a request. `cost` gives that of each reservation, by the name of its rule. `is_unserved`
+/// if no upstream received the request.
+pub fn end_request(
+    mut guard: Guard,
+    status: u16,
+    is_unserved: bool,
+    cost: impl Fn(&str) -> Option<u64>,
+) {
+    if let Some(mut running) = guard.0.take() {
+        running.end(status, is_unserved, cost);
+    }
 }
 
 impl Running {
@@ -176,11 +203,17 @@ impl Running {
         });
     }
 
-    fn end(&mut self, report: Report) {
-        self.respond(report.status.unwrap_or(CLIENT_CLOSED));
-        if !self.flight.is_over() {
-            (self.limiter.0.runtime.engine()).settle(&mut self.flight, report);
+    fn end(&mut self, status: u16, is_unserved: bool, cost: impl Fn(&str) -> Option<u64>) {
+        self.respond(status);
+        if self.flight.is_over() {
+            return;
         }
+        let engine = self.limiter.0.runtime.engine();
+        engine.step(&mut self.flight, |life, policy, charging| {
+            let ruleset = &policy.ruleset;
+            let cost = |check: &Check| cost(&ruleset.rules.rule(check.rule)?.name);
+            life.finish(ruleset, cost, is_unserved, charging);
+        });
     }
 }
 
@@ -194,10 +227,7 @@ impl Drop for Guard {
     #[inline]
     fn drop(&mut self) {
         if let Some(running) = &mut self.0 {
-            running.end(Report {
-                is_unserved: running.is_unserved,
-                ..Report::default()
-            });
+            running.end(CLIENT_CLOSED, running.is_unserved, |_| None);
         }
     }
 }
@@ -238,7 +268,7 @@ impl Limiter {
         descriptors: &[&[(&str, impl AsRef<[u8]>)]],
         hits: u64,
     ) -> Admission<'_> {
-        self.admit(descriptors, hits, Estimate::Hits).await
+        self.admit(descriptors, hits, Estimate::Hits, &[]).await
     }
 
     /// As [`Limiter::check_async`], for a request whose cost is not known yet. Rules with
@@ -263,7 +293,42 @@ impl Limiter {
         attributes: &[(&str, impl AsRef<[u8]>)],
         estimate: u64,
     ) -> Admission<'_> {
-        self.admit(&[attributes], 1, Estimate::All(estimate)).await
+        self.admit(&[attributes], 1, Estimate::All(estimate), &[])
+            .await
+    }
+
+    /// As [`Limiter::reserve`], with a number for each rule by its name: the estimate of a rule
+    /// with `reserve: true`, or the hits of another. Rules that are not named count one hit. All
+    /// rules admit the request, or none charges it.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_time().build()?.block_on(async {
+    /// let limiter = gabion::Limiter::builder("limits:
+    /// - {name: input, domain: llm, descriptors: [{key: user}], rate: 9r/h, burst: 9000}
+    /// - {name: output, domain: llm, descriptors: [{key: user}], rate: 1r/h, burst: 1000,
+    ///    reserve: true}")
+    /// .build()?;
+    /// let (ann, tokens) = ([("user", "ann")], [("input", 4000), ("output", 800)]);
+    /// let call = limiter.reserve_each(&ann, &tokens).await;
+    /// assert_eq!(limiter.reserve_each(&ann, &tokens).await.rule(), Some("output"));
+    /// call.settle_each(&[("output", 150)]);
+    /// assert!(limiter.reserve_each(&ann, &tokens).await.is_allowed());
+    /// # Ok::<(), gabion::Error>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub async fn reserve_each(
+        &self,
+        attributes: &[(&str, impl AsRef<[u8]>)],
+        amounts: &[(&str, u64)],
+    ) -> Admission<'_> {
+        self.warn_of_unknown(amounts);
+        self.admit(&[attributes], 1, Estimate::Hits, amounts).await
+    }
+
+    fn warn_of_unknown(&self, amounts: Amounts<'_>) {
+        let policy = self.0.runtime.engine().policy();
+        amounts::warn_of_unknown(amounts, &policy.ruleset.rules, &policy.domain);
     }
 
     async fn admit(
@@ -271,21 +336,25 @@ impl Limiter {
         descriptors: &[&[(&str, impl AsRef<[u8]>)]],
         hits: u64,
         estimate: Estimate,
+        amounts: Amounts<'_>,
     ) -> Admission<'_> {
         let decide = |open: &mut Open| {
             let all: SmallVec<[_; 4]> = descriptors.iter().map(|each| entries(each)).collect();
             let all: SmallVec<[_; 4]> = all.iter().map(|each| Attributes::of(each)).collect();
-            self.0.decide_in(&all, hits, Some(open))
+            let prices: Prices<'_> = &|rule, _| amounts::of_rule(amounts, rule);
+            let prices = (!amounts.is_empty()).then_some(prices);
+            (self.0).run(&all, hits, self.0.is_sampled(), Some(open), prices)
         };
         let mut open = Open {
             estimate,
             ..Open::default()
         };
         let mut decision = decide(&mut open);
-        if open.flight.is_parked() {
+        while open.flight.is_parked() {
             self.0.wait(&mut open).await;
             decision = decide(&mut open);
         }
+        let queued = open.flight.queued();
         let guard = Guard::new(self, open.flight, || {
             let own = |(key, value): Entry<'_>| (key.to_vec(), value.to_vec());
             let all = descriptors.iter();
@@ -295,6 +364,10 @@ impl Limiter {
                     .collect(),
             )
         });
-        Admission { decision, guard }
+        Admission {
+            decision,
+            guard,
+            queued,
+        }
     }
 }

@@ -11,7 +11,7 @@ use super::decision::Decision;
 use super::follower;
 use super::lanes::Lanes;
 use super::policy::{Labels, Policy};
-use super::request::{Attributes, Open, Reporter, Request};
+use super::request::{Attributes, Open, Prices, Reporter, Request};
 use super::settings::{Loaded, Loader, Settings, Source};
 use crate::admin::{Descriptor, Response};
 use crate::instance::Instance;
@@ -79,7 +79,7 @@ impl Inner {
                 return decision;
             }
         }
-        self.run(&[Attributes::of(&[entry])], 1, is_sampled, None)
+        self.run(&[Attributes::of(&[entry])], 1, is_sampled, None, None)
     }
 
     /// Without [`Attributes::own`], it charges for a response and counts no request.
@@ -89,7 +89,7 @@ impl Inner {
         hits: u64,
         open: Option<&mut Open>,
     ) -> Decision<'_> {
-        self.run(descriptors, hits, self.is_sampled(), open)
+        self.run(descriptors, hits, self.is_sampled(), open, None)
     }
 
     /// Waits for the rulings on a check's claims.
@@ -111,6 +111,7 @@ impl Inner {
         hits: u64,
         is_sampled: bool,
         mut open: Option<&mut Open>,
+        prices: Option<Prices<'_>>,
     ) -> Decision<'_> {
         let (engine, started) = (self.runtime.engine(), is_sampled.then(Instant::now));
         let decision = engine.decide(|policy, weight| {
@@ -120,7 +121,7 @@ impl Inner {
                 hits,
                 is_sampled,
             };
-            request.decide(engine, &self.reporter, weight, open.as_deref_mut())
+            request.decide(engine, &self.reporter, weight, open.as_deref_mut(), prices)
         });
         if open.is_some_and(|open| open.flight.is_parked()) {
             return decision;

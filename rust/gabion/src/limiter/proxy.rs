@@ -16,6 +16,7 @@ use gabion_pipeline::internal::lifecycle::Estimate;
 use smallvec::SmallVec;
 
 use super::inner::Inner;
+use super::request::Prices;
 use super::settings::{Loader, Settings};
 use super::{Admission, Attributes, Guard, Limiter, Open};
 use crate::internal::unmatched::Sender;
@@ -58,7 +59,7 @@ pub struct Parked(Open);
 pub enum Attempt<'m> {
     /// The verdict.
     Decided(Admission<'m>),
-    /// Pass this to [`Member::wait`], and the result to a second attempt, which decides.
+    /// Pass this to [`Member::wait`], and the result to another attempt.
     Parked(Parked),
     /// The policy has no rule in that domain.
     UnknownDomain,
@@ -137,10 +138,14 @@ impl Member {
                 let tally = &engine.warnings.tally;
                 tally.requests(!decision.is_allowed()).add(1);
                 let guard = Guard::EMPTY;
-                return Attempt::Decided(Admission { decision, guard });
+                return Attempt::Decided(Admission {
+                    decision,
+                    guard,
+                    queued: None,
+                });
             }
         }
-        self.select_and_decide(request, parked, is_sampled, value)
+        self.select_and_decide(request, parked, is_sampled, value, None)
     }
 
     #[inline(never)]
@@ -150,6 +155,7 @@ impl Member {
         parked: Option<Parked>,
         is_sampled: bool,
         value: impl Fn(&str) -> Option<Cow<'v, [u8]>>,
+        prices: Option<Prices<'_>>,
     ) -> Attempt<'_> {
         let policy = self.0.runtime.engine().policy();
         let has_only_one = || request.is_implied && policy.needs.len() == 1;
@@ -181,15 +187,26 @@ impl Member {
         let descriptors: SmallVec<[_; 9]> = parts.map(descriptor).collect();
         let mut open = parked.map_or_else(Open::default, |parked| parked.0);
         open.estimate = request.estimate.map_or(Estimate::Hits, Estimate::All);
-        let decision = (self.0).run(&descriptors, request.hits, is_sampled, Some(&mut open));
+        let decision = (self.0).run(
+            &descriptors,
+            request.hits,
+            is_sampled,
+            Some(&mut open),
+            prices,
+        );
         if open.flight.is_parked() {
             return Attempt::Parked(Parked(open));
         }
+        let queued = open.flight.queued();
         let guard = Guard::new(self, open.flight, || {
             let own = |(key, value): &Entry<'_>| (key.to_vec(), value.to_vec());
             (domain.map(Vec::from), vec![all.iter().map(own).collect()])
         });
-        Attempt::Decided(Admission { decision, guard })
+        Attempt::Decided(Admission {
+            decision,
+            guard,
+            queued,
+        })
     }
 
     /// Waits for the other members. Needs a tokio runtime with timers.
@@ -217,6 +234,18 @@ impl Member {
         let snapshot = self.0.runtime.gossip().map(|driver| driver.snapshot());
         snapshot.map_or((1, 0), |s| (s.bounds.members, s.bounds.unreachable))
     }
+}
+
+/// As [`Member::attempt`]. `prices` gives the hits of the rule with a name, or its estimate if it
+/// reserves. With `None` the rule has those of the request.
+pub fn attempt_priced<'m, 'v>(
+    member: &'m Member,
+    request: Request<'_>,
+    parked: Option<Parked>,
+    value: impl Fn(&str) -> Option<Cow<'v, [u8]>>,
+    prices: &dyn Fn(&str, bool) -> Option<u64>,
+) -> Attempt<'m> {
+    member.select_and_decide(request, parked, member.0.is_sampled(), value, Some(prices))
 }
 
 impl Deref for Member {

@@ -50,6 +50,10 @@ pub(crate) struct Open {
     pub(crate) estimate: Estimate,
 }
 
+/// Gives the hits of the rule with a name, or its estimate if it reserves. With `None` the rule
+/// has those of the request.
+pub(crate) type Prices<'p> = &'p dyn Fn(&str, bool) -> Option<u64>;
+
 /// What a limiter needs to describe its decisions. It outlives reloads.
 pub(super) struct Reporter {
     pub(super) labels: Labels,
@@ -76,6 +80,7 @@ impl Request<'_> {
         reporter: &'l Reporter,
         weight: &mut HitWeight,
         mut open: Option<&mut Open>,
+        prices: Option<Prices<'_>>,
     ) -> Decision<'l> {
         let is_first = open.as_ref().is_none_or(|open| !open.flight.is_resumed());
         let (policy, warnings, mut batch) = (self.policy, &engine.warnings, Batch::default());
@@ -103,6 +108,9 @@ impl Request<'_> {
                 .report(matched, policy, warnings);
             }
         });
+        if let Some((open, prices)) = open.as_deref_mut().zip(prices) {
+            self.price(&mut batch, open, prices);
+        }
         let (now_ns, rules) = (engine.clock.now_ns(), &policy.ruleset.rules);
         let may_wait = rules.any_exact() || rules.any_holds();
         match &mut open {
@@ -134,6 +142,22 @@ impl Request<'_> {
             self.conclude(&mut batch, open, decided);
         }
         decision
+    }
+
+    /// Gives each check the hits or the estimate of its own rule.
+    #[cold]
+    fn price(&self, batch: &mut Batch, open: &mut Open, prices: Prices<'_>) {
+        let rules = self.policy.ruleset.rules.rules();
+        let of_all = match std::mem::replace(&mut open.estimate, Estimate::Each) {
+            Estimate::All(estimate) => Some(estimate),
+            Estimate::Hits | Estimate::Each => None,
+        };
+        let takes_slot = |check: &Check| check.holds() && !check.reserves();
+        for check in batch.checks.iter_mut().filter(|check| !takes_slot(check)) {
+            let own = prices(&rules[usize::from(check.rule)].name, check.reserves());
+            let hits = own.or(of_all.filter(|_| check.reserves()));
+            check.hits = hits.unwrap_or(check.hits);
+        }
     }
 
     #[cold]

@@ -3,6 +3,7 @@
 mod gossip;
 mod label;
 mod page;
+mod queues;
 mod rules;
 
 use std::fmt;
@@ -75,6 +76,7 @@ impl Scrape {
             slots
                 .iter()
                 .try_for_each(|slots| rules::write_slots(&series, slots, page))?;
+            queues::write(&rules::queues(&series), page)?;
             rules::write_bans(&series, dropped, page)?;
             rules::write_exact(&series, &exact, page)?;
             lookups::report::write_metrics(&lookups, page)?;

@@ -47,7 +47,21 @@ impl Page<'_, '_> {
         })
     }
 
-    /// Writes `process_cpu_seconds_total`, the only fractional counter.
+    /// Writes a family of counters of seconds.
+    pub(crate) fn time_counters<L: EncodeLabelSet>(
+        &mut self,
+        name: &str,
+        help: &str,
+        all: impl IntoIterator<Item = (L, f64)>,
+    ) -> fmt::Result {
+        let mut family = (self.encoder).encode_descriptor(name, help, None, MetricType::Counter)?;
+        all.into_iter().try_for_each(|(labels, seconds)| {
+            let mut series = family.encode_family(&labels)?;
+            series.encode_counter::<NoLabelSet, _, f64>(&seconds, None)
+        })
+    }
+
+    /// Writes `process_cpu_seconds_total`.
     pub fn cpu_seconds(&mut self, seconds: f64) -> fmt::Result {
         let help = "User and system time of the process";
         self.encoder

@@ -7,6 +7,7 @@ use std::fmt;
 use gabion_rule::Rate;
 use serde_json::Value;
 
+use super::queues::Queues;
 use super::{label, seconds, Page, OTHERS};
 use crate::admin::known::Listed;
 use crate::exact::{report::Exactness, Waited};
@@ -41,6 +42,8 @@ pub(super) struct Series {
     is_exact: Option<bool>,
     /// The slots or reserved hits of its rules, if any holds them.
     in_flight: Option<u64>,
+    /// Set if any of its rules has a queue.
+    queues: Option<Queues>,
     /// The banned keys of its rules and the bans started here, if any has `ban`.
     bans: Option<[u64; 2]>,
     /// Limit, error budget and refill rate; set only for a rule with its own series.
@@ -103,6 +106,9 @@ pub(super) fn gather(
         }
         if let Some(held) = slots.and_then(|slots| slots.of_rule(rules, index)) {
             *series.in_flight.get_or_insert(0) += held;
+        }
+        if let Some(queue) = crate::queues::State::of(instance, &limit) {
+            series.queues.get_or_insert_default().add(&queue);
         }
         if let Some(keys) = limit.denied_keys().filter(|_| limit.may_ban(rules)) {
             let [banned, started] = series.bans.get_or_insert_default();
@@ -199,6 +205,12 @@ pub(super) fn write_slots(all: &[Series], slots: &Usage, page: &mut Page<'_, '_>
         .zip(ended);
     let help = "Slot ids that were released or expired, and releases of an unknown id";
     page.counters("gabion_slot_ends", help, results)
+}
+
+/// The series that have a queue, with their labels.
+pub(super) fn queues(all: &[Series]) -> Vec<([(&'static str, &str); 2], &Queues)> {
+    let all = all.iter();
+    Vec::from_iter(all.filter_map(|s| Some((s.labels(), s.queues.as_ref()?))))
 }
 
 /// Writes the families of `ban`, if any rule has it.

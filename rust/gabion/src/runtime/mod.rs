@@ -172,7 +172,10 @@ impl<P: Policy> Runtime<P> {
     pub fn shutdown(&self, timeout: Duration) -> bool {
         self.start_draining();
         self.driver().is_none_or(|driver| {
+            #[cfg(feature = "exact")]
+            crate::internal::close_queues(&self.engine.owners, Duration::ZERO);
             let left = driver.shutdown(timeout);
+            self.engine.owners.end_waits();
             if !left && !self.is_alone {
                 tracing::warn!(
                     event = "leave_timeout",

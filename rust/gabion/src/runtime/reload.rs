@@ -154,10 +154,12 @@ impl<P: Policy> Runtime<P> {
         let occasion = Occasion::Reload(Some(&before.ruleset().rules));
         installed.followers = Followers::start(rules, occasion, self.lookup_patience);
         let (changes, rules) = (changes(&before.ruleset().rules, rules), rules.rules().len());
+        let recalled = crate::queues::changed(&before.ruleset().rules, &policy.ruleset().rules);
         drop(before);
         let gossip_rested = self.switch(&installed, policy, &table, next);
         let took = started.elapsed();
         self.configure_owners(&mut installed, setup.exact_timeout);
+        self.engine.owners.recall(recalled);
         let counts = self.copy_rows(&installed, table);
         self.notices.store(Arc::new(setup.notices.clone()));
         Ok(Applied {

@@ -162,7 +162,9 @@ impl<P: Policy> Runtime<P> {
         let policy = self.engine.policy();
         let slots = policy.ruleset().slot_memory.table();
         let has_leases = P::HAS_LEASES && slots.is_some();
-        let is_needed = !self.is_alone || has_leases || holds_grants(&policy.ruleset().rules);
+        let mut queues = crate::queues::names(&policy.ruleset().rules);
+        let counts_in_flight = has_leases || holds_grants(&policy.ruleset().rules);
+        let is_needed = !self.is_alone || counts_in_flight || !queues.is_empty();
         let counters = policy.ruleset().counters.clone();
         if let (true, None, Some(counters)) =
             (is_needed && self.is_alone, &installed.link, counters)
@@ -179,10 +181,11 @@ impl<P: Policy> Runtime<P> {
         }
         if let Some(driver) = self.driver() {
             driver.set_attributes(policy.ruleset().rules.attributes().attributes().clone());
-            let names = match is_needed {
+            let mut names = match is_needed {
                 true => policy.exact_names(),
                 false => BTreeSet::new(),
             };
+            names.append(&mut queues);
             let slots = slots.filter(|_| is_needed);
             let slots = slots.map(|table| InFlight::new(Arc::clone(table), self.leases()));
             (self.engine.owners).configure(driver.exact(), (names, slots), timeout);

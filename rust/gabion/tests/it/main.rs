@@ -6,6 +6,7 @@ mod exact;
 mod layer;
 mod limiter;
 mod proxy;
+mod queues;
 mod runtime;
 mod slots;
 mod watch;

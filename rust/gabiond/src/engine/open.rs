@@ -47,7 +47,7 @@ impl Engine {
             false => End::Reported,
         };
         (open.flight).begin(self.owners(), batch, &call, (end, Estimate::Hits), now_ns);
-        if open.flight.is_parked() {
+        if open.flight.is_parked() && !open.flight.is_resumed() {
             let mut checks = batch.checks.iter();
             open.has_overdraft = checks.any(|check| check.overdraft.is_some() && check.hits > 0);
             open.is_sampled = replace(watch, Watch::new(false)).looks();
@@ -65,6 +65,12 @@ impl Engine {
         response: &mut RateLimitResponse,
     ) {
         open.flight.conclude(batch, &call, decided);
+        if let Some(queued) = open.flight.queued() {
+            let fields = &mut response.dynamic_metadata.get_or_insert_default().fields;
+            let waited_ms = (queued.waited_ns / 1_000_000) as f64;
+            fields.insert("queue".to_owned(), queued.outcome.name().into());
+            fields.insert("queue_ms".to_owned(), waited_ms.into());
+        }
         let request = call.policy.holds_grants.then(|| admitted(call.request));
         if let Some(request) = &request.flatten() {
             let mut before = Batch::default();

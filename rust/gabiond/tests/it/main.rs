@@ -36,6 +36,7 @@ mod pacing;
 mod plans;
 mod policy;
 mod protocol;
+mod queues;
 mod real_proxies;
 mod reference;
 mod reference_process;

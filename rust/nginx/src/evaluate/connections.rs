@@ -2,10 +2,13 @@
 
 use std::cell::RefCell;
 
-use gabion::pipeline::internal::lifecycle::Decided;
-use gabion::pipeline::{Check, Cost, Finding};
+use gabion::pipeline::internal::lifecycle::{self, Decided};
+use gabion::pipeline::{Batch, Check, Cost, Finding, Store};
+use gabion::rule::internal::queue::Queue;
 use gabion::rule::{Applies, Counted, Key, Mode, RuleIdx, ValueHasher};
 use gabion::stats::{Counter, Said};
+use gabion::table::in_flight::Slots;
+use gabion::table::{RawMem, Table};
 
 use super::{Evaluator, Host, Scratch, Stage, Variable};
 use crate::answer::{Answer, Status};
@@ -17,6 +20,8 @@ pub(crate) struct Cap {
     pub(crate) zone: String,
     /// The index of its rule in the catalog.
     pub(crate) rule: RuleIdx,
+    /// That of its level, which need not be the rule's.
+    pub(crate) queue: Option<Queue>,
     /// Complete but for its key.
     check: Check,
     hasher: RefCell<ValueHasher>,
@@ -36,20 +41,54 @@ impl Cap {
         Some(Cap {
             zone: limit.zone.clone(),
             rule,
+            queue: limit.queue,
             check: check.metered(*table.meter(rule)?, limit.size),
             hasher: table.value_hasher(rule)?.into(),
         })
     }
 }
 
+/// An evaluator whose queues are those of a level's caps.
+struct Capped<'c, 'e, H>(&'c Evaluator<'e, H>, &'c [Cap]);
+
+impl<H: Host> Store for Capped<'_, '_, H> {
+    type Mem = RawMem;
+
+    fn counters(&self, zone: u16) -> Option<&Table<RawMem>> {
+        self.0.counters(zone)
+    }
+
+    fn legacy_key(&self, check: &Check) -> Option<Key> {
+        self.0.legacy_key(check)
+    }
+
+    fn slots(&self) -> Option<&dyn Slots> {
+        self.0.slots()
+    }
+
+    fn is_shared(&self, check: &Check) -> bool {
+        self.0.is_shared(check)
+    }
+}
+
+impl<H: Host> lifecycle::Host for Capped<'_, '_, H> {
+    fn catalog(&self) -> &impl lifecycle::Catalog {
+        self.0
+    }
+
+    fn queue(&self, check: &Check) -> Option<Queue> {
+        self.1.iter().find(|cap| cap.rule == check.rule)?.queue
+    }
+}
+
 impl<H: Host> Evaluator<'_, H> {
     /// `None` if every key is empty or the request is parked. The short path leaves its slots in
-    /// the batch. `is_exact` if any zone asks owners.
+    /// the batch. `may_wait` if any zone asks owners, or any cap has a queue.
     #[inline(always)]
     pub(crate) fn limit_conn(
         &self,
         caps: &[Cap],
-        (dry_run, is_exact): (bool, bool),
+        (dry_run, may_wait): (bool, bool),
         scratch: &mut Scratch,
     ) -> Option<Answer> {
         let (batch, is_first) = (&mut scratch.batch, self.host.is_first_evaluation());
@@ -70,8 +109,8 @@ impl<H: Host> Evaluator<'_, H> {
                 add(counter, n);
             }
         };
-        if matched && (is_exact || self.host.is_resumed() || !batch.take_if_free(self, count)) {
-            answer = self.limit_conn_slowly(dry_run, scratch)?;
+        if matched && (may_wait || self.host.is_resumed() || !batch.take_if_free(self, count)) {
+            answer = self.limit_conn_slowly(caps, dry_run, scratch)?;
         }
         let rejected = answer.status == Status::Rejected;
         if let Some(zone) = self.first_zone().filter(|_| is_first || rejected) {
@@ -82,14 +121,26 @@ impl<H: Host> Evaluator<'_, H> {
 
     /// nginx reports the first zone that is full. A dry run that it would reject holds no slot.
     #[inline(never)]
-    fn limit_conn_slowly(&self, dry_run: bool, scratch: &mut Scratch) -> Option<Answer> {
+    fn limit_conn_slowly(
+        &self,
+        caps: &[Cap],
+        dry_run: bool,
+        scratch: &mut Scratch,
+    ) -> Option<Answer> {
         let (now_ns, batch) = (self.now_ns(&scratch.batch), &mut scratch.batch);
+        let host = &Capped(self, caps);
+        if dry_run {
+            self.rehearse(batch, host);
+        }
         let status = if dry_run && batch.preview(self, now_ns).denied {
+            for slot in batch.slots.drain(..) {
+                self.slots().inspect(|table| table.release(slot));
+            }
             batch
                 .findings()
                 .for_each(|found| self.record(found, true, Counter::WouldDeny));
             Status::RejectedDryRun
-        } else if !dry_run && !self.host.begin(Stage::LimitConn, batch, self, now_ns) {
+        } else if !dry_run && !self.host.begin(Stage::LimitConn, batch, host, now_ns) {
             return None;
         } else {
             let summary = batch.decide(self, now_ns, |found, denied| {
@@ -115,6 +166,16 @@ impl<H: Host> Evaluator<'_, H> {
             in_headers: false,
         };
         Some(full.map_or(Answer::PASSED, rejection))
+    }
+
+    /// Lets the connections of a dry run pass that would have waited in a queue.
+    fn rehearse(&self, batch: &mut Batch, host: &Capped<'_, '_, H>) {
+        let set_trial = |batch: &mut Batch, is_trial| {
+            (batch.checks.iter_mut()).for_each(|check| check.is_trial = is_trial);
+        };
+        set_trial(batch, true);
+        lifecycle::rehearse(batch, host).inspect(|queued| self.host.note_queued(*queued));
+        set_trial(batch, false);
     }
 
     #[inline(always)]

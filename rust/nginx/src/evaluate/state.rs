@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::cmp::Reverse;
 
 use gabion::admit::headers::{Families, RuleText, Shown};
+use gabion::pipeline::internal::lifecycle::{QueueOutcome, Queued};
 
 use super::{Evaluation, Trial};
 use crate::answer::Status;
@@ -70,6 +71,8 @@ pub(crate) struct State<'r> {
     done: Cell<u8>,
     /// `$gabion_limit_conn_status`.
     pub(crate) connection: Cell<Option<Status>>,
+    /// `$gabion_queue_time` in milliseconds, and whether the queue was that of a dry run.
+    queued: Cell<Option<(u32, bool)>>,
     /// The response headers so far.
     pub(crate) in_headers: Cell<Option<Sent<'r>>>,
     /// Whether it has passed all checks, and was about to get the content of its location.
@@ -107,11 +110,28 @@ impl<'r> State<'r> {
         }
     }
 
+    pub(crate) fn note_queued(&self, queued: Queued) {
+        let waited_ms = u32::try_from(queued.waited_ns / 1_000_000).unwrap_or(u32::MAX);
+        let (before_ms, was_dry_run) = self.queued.get().unwrap_or((0, true));
+        let is_dry_run = was_dry_run && queued.outcome == QueueOutcome::WouldWait;
+        (self.queued).set(Some((before_ms.saturating_add(waited_ms), is_dry_run)));
+    }
+
+    /// The time that it has waited in queues.
+    pub(crate) fn queue_ms(&self) -> Option<u32> {
+        Some(self.queued.get()?.0)
+    }
+
     /// `$gabion_status`.
     pub(crate) fn status(&self) -> Option<&'static str> {
         let word = self.report(&Stage::ALL).map(|(word, _)| word);
+        let delayed = self.queued.get().map(|(_, is_dry_run)| match is_dry_run {
+            true => "DELAYED_DRY_RUN",
+            false => "DELAYED",
+        });
         let all = word
             .into_iter()
+            .chain(delayed)
             .chain(self.connection.get().map(Status::word));
         all.max_by_key(|word| WORDS.iter().position(|known| known == word))
     }

@@ -1,18 +1,22 @@
 //! The fixed-size records between a worker and the leader. Both run the same build of the module.
 
+use gabion::admit::internal::queue::Place;
 use gabion::admit::{Reading, Verdict};
 use gabion::exact::{Claim, Ending, Hold, Lapse, Ruling};
+use gabion::rule::internal::queue::Queue;
 use gabion::rule::Key;
 
 /// A kind, a ticket and their fields.
-type Words = [u64; 10];
+type Words = [u64; 11];
 
 /// What a worker says about one claim of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// Asks for it. The request has this many claims, which are sent in a row.
     Ask(usize),
-    /// Likewise, for a request that an earlier leader has answered.
+    /// Gives the claim of the next record a queue. The request arrived at this monotonic time.
+    Queue(Place, u64),
+    /// As [`Step::Ask`], for a request that an earlier leader has answered.
     Hold(usize),
     End(Ending),
 }
@@ -42,17 +46,24 @@ pub(super) fn put_step(ticket: u64, claim: &Claim, step: Step, out: &mut Vec<u8>
         Step::End(Ending::Unused | Ending::Running) => (2, 0, 0),
         Step::Hold(claims) => (3, claims as u64, 0),
         Step::End(Ending::Settled(at_ns, cost)) => (4, at_ns, cost.into()),
+        Step::Queue(place, at_ns) => (5 + u64::from(place.is_exact), at_ns, place.queue.timeout_ns),
+    };
+    let size = match step {
+        Step::Queue(place, _) => place.queue.size.into(),
+        _ => 0,
     };
     let ((name, Key { a, b }), hold) = (claim.counter, claim.hold as u64);
     let (hits, limit) = (claim.hits.into(), claim.limit.into());
     put(
-        [kind, ticket, value, name, a, b, hits, limit, hold, cost],
+        [
+            kind, ticket, value, name, a, b, hits, limit, hold, cost, size,
+        ],
         out,
     );
 }
 
 pub(super) fn take_steps(input: &mut Vec<u8>) -> impl Iterator<Item = (u64, Claim, Step)> {
-    let decode = |[kind, ticket, value, name, a, b, hits, limit, hold, cost]: Words| {
+    let decode = |[kind, ticket, value, name, a, b, hits, limit, hold, cost, size]: Words| {
         let claim = Claim {
             counter: (name, Key::new(a, b)),
             hits: narrow(hits),
@@ -64,7 +75,15 @@ pub(super) fn take_steps(input: &mut Vec<u8>) -> impl Iterator<Item = (u64, Clai
             1 => Step::End(Ending::Charged(value)),
             2 => Step::End(Ending::Unused),
             3 => Step::Hold(narrow(value) as usize),
-            _ => Step::End(Ending::Settled(value, narrow(cost))),
+            4 => Step::End(Ending::Settled(value, narrow(cost))),
+            _ => {
+                let queue = Queue {
+                    size: narrow(size),
+                    timeout_ns: cost,
+                };
+                let is_exact = kind == 6;
+                Step::Queue(Place { queue, is_exact }, value)
+            }
         };
         (ticket, claim, step)
     };
@@ -84,7 +103,9 @@ pub(super) fn put_ruling(ticket: u64, ruling: Ruling, out: &mut Vec<u8>) {
     };
     let Reading { reset_ns, used, .. } = reading;
     let (limit, left) = (reading.limit.into(), reading.remaining.into());
-    let words = [kind, ticket, limit, left, reset_ns, used, wait_ns, 0, 0, 0];
+    let words = [
+        kind, ticket, limit, left, reset_ns, used, wait_ns, 0, 0, 0, 0,
+    ];
     put(words, out);
 }
 

@@ -7,8 +7,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use gabion::admit::internal::queue::Queueing;
 use gabion::driver::{monotonic_ns, DriverHandle};
 use gabion::exact::{Claim, Lapse, Owners, Permit, Waited};
+use gabion::internal::acquire;
 use gabion::pump::InFlight;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::{AbortHandle, JoinSet};
@@ -67,6 +69,8 @@ struct Worker {
     output: Vec<u8>,
     /// The claims of the request that is being read.
     claims: Vec<Claim>,
+    /// Their queues, up to the last that has one.
+    queueing: Option<Queueing>,
     tasks: JoinSet<(u64, Permit)>,
     waiting: HashMap<u64, AbortHandle>,
     /// Each permit with the number of its claims that have not ended.
@@ -116,6 +120,14 @@ impl Worker {
                         self.ask(ticket);
                     }
                 }
+                (Step::Queue(place, arrived_ns), _) => {
+                    let queueing = self.queueing.get_or_insert_with(|| Queueing {
+                        places: Vec::new(),
+                        arrived_ns,
+                    });
+                    queueing.places.resize(self.claims.len(), None);
+                    queueing.places.push(Some(place));
+                }
                 (Step::Hold(claims), _) => {
                     self.claims.push(claim);
                     if self.claims.len() >= claims {
@@ -139,20 +151,22 @@ impl Worker {
     fn ask(&mut self, ticket: u64) {
         let (owners, claims) = (Arc::clone(&self.owners), std::mem::take(&mut self.claims));
         let (asks_from_ns, starting_until_ns) = (self.asks_from_ns, self.starting_until_ns);
+        let mut queueing = self.queueing.take();
+        (queueing.iter_mut()).for_each(|own| own.places.resize(claims.len(), None));
         let task = self.tasks.spawn(async move {
             if let Some(early_ns) = asks_from_ns.checked_sub(monotonic_ns()) {
                 tokio::time::sleep(Duration::from_nanos(early_ns)).await;
             }
             // Asking again keeps a reload from causing lapses.
-            while monotonic_ns() < starting_until_ns {
-                let permit = owners.acquire(claims.clone()).await;
+            loop {
+                let is_starting = monotonic_ns() < starting_until_ns;
+                let permit = acquire(&owners, claims.clone(), queueing.clone(), None).await;
                 match Waited::of(permit.rulings()) {
-                    Waited::Local(Lapse::NoOwner | Lapse::Timeout) => drop(permit),
+                    Waited::Local(Lapse::NoOwner | Lapse::Timeout) if is_starting => drop(permit),
                     _ => return (ticket, permit),
                 }
                 tokio::time::sleep(RETRY).await;
             }
-            (ticket, owners.acquire(claims).await)
         });
         self.waiting.insert(ticket, task);
     }

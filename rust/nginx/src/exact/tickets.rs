@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use gabion::admit::internal::queue::Queueing;
 use gabion::exact::{Claim, Ending, Lapse, Ruling};
 use gabion::node::ownership::PARKED_MAX;
 
@@ -20,6 +21,7 @@ pub(crate) struct Tickets<W> {
 struct Request<W> {
     /// The claims that have not ended. One without an answer has timed out.
     rulings: Vec<(Claim, Ruling)>,
+    queueing: Option<Queueing>,
     answered: usize,
     /// Set until the request is answered or resumes.
     waiter: Option<W>,
@@ -31,7 +33,12 @@ impl<W> Request<W> {
             Some(_) => Step::Ask(self.rulings.len()),
             None => Step::Hold(self.rulings.len()),
         };
-        for (claim, _) in &self.rulings {
+        let queueing = self.queueing.as_ref().filter(|_| self.waiter.is_some());
+        for (at, (claim, _)) in self.rulings.iter().enumerate() {
+            let place = |own: &Queueing| Some(Step::Queue((*own.places.get(at)?)?, own.arrived_ns));
+            if let Some(place) = queueing.and_then(place) {
+                record::put_step(ticket, claim, place, out);
+            }
             record::put_step(ticket, claim, step, out);
         }
     }
@@ -56,10 +63,11 @@ impl<W> Tickets<W> {
     }
 
     /// Returns the request's ticket.
-    pub(crate) fn ask(&mut self, claims: Vec<Claim>, waiter: W) -> u64 {
+    pub(crate) fn ask(&mut self, claims: Vec<Claim>, queueing: Option<Queueing>, waiter: W) -> u64 {
         let unanswered = |claim| (claim, Ruling::Local(Lapse::Timeout));
         let request = Request {
             rulings: claims.into_iter().map(unanswered).collect(),
+            queueing,
             answered: 0,
             waiter: Some(waiter),
         };
@@ -144,7 +152,7 @@ mod tests {
     #[test]
     fn a_new_leader_learns_the_grants_still_held_and_is_asked_for_the_rest() {
         let (mut tickets, held) = (Tickets::new(), claim(9, Hold::Response));
-        let ticket = tickets.ask(vec![claim(1, Hold::Decision), held], "request");
+        let ticket = tickets.ask(vec![claim(1, Hold::Decision), held], None, "request");
         let (granted, mut answer, mut woken) =
             (Ruling::Granted(Reading::unused(5)), vec![], vec![]);
         (0..2).for_each(|_| record::put_ruling(ticket, granted, &mut answer));
@@ -155,7 +163,7 @@ mod tests {
         assert_eq!(woken, ["request"]);
         tickets.end(ticket, &|at, _| (at == 0).then_some(Ending::Charged(7)));
         assert_eq!(tickets.rulings(ticket), [(held, granted)]);
-        let waiting = tickets.ask(vec![held], "another");
+        let waiting = tickets.ask(vec![held], None, "another");
         tickets.restart();
         let sent = Vec::from_iter(record::take_steps(&mut tickets.output));
         let (hold, ask) = ((ticket, held, Step::Hold(1)), (waiting, held, Step::Ask(1)));
@@ -167,7 +175,7 @@ mod tests {
         for is_ended in [false, true] {
             let mut tickets = Tickets::new();
             while !tickets.is_full() {
-                let ticket = tickets.ask(vec![claim(1, Hold::Decision)], ());
+                let ticket = tickets.ask(vec![claim(1, Hold::Decision)], None, ());
                 tickets.end(ticket, &|_, _| is_ended.then_some(Ending::Unused));
                 assert!(ticket <= PARKED_MAX as u64);
             }

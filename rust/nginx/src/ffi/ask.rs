@@ -95,6 +95,14 @@ impl<'r, R: Subject<'r>> Host for Asked<'r, R> {
         self.begin_flight(stage, batch, host, now_ns)
     }
 
+    #[cold]
+    fn note_queued(&self, queued: lifecycle::Queued) {
+        match self.r.pool().state_with(()) {
+            Some((state, _)) => state.note_queued(queued),
+            None => self.report_internal_error(),
+        }
+    }
+
     fn is_resumed(&self) -> bool {
         self.resumed().is_some()
     }

@@ -88,6 +88,9 @@ impl Draft {
         }
         let settings = &self.settings;
         let catalog = Catalog::build(settings, shared_hasher(settings).as_ref())?;
+        let rules = catalog.rules.iter().map(|bound| &bound.rule);
+        let too_large = rules.filter_map(|rule| settings.costs.get(&rule.name)?.warning(rule));
+        self.warn(Vec::from_iter(too_large));
         if cf.is_stream() {
             self.claim_for_stream(&catalog)?;
         }

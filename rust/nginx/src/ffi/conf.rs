@@ -196,8 +196,10 @@ pub(super) struct Limits {
     pub(super) has_flight: bool,
     /// Whether any of the buckets asks owners.
     pub(super) has_exact_buckets: bool,
-    /// Whether any of the caps does.
-    pub(super) has_exact_caps: bool,
+    /// Whether any of the caps does, or has a queue.
+    pub(super) has_waiting_caps: bool,
+    /// Whether the caps are decided first, so that their waiters have taken nothing from the rest.
+    pub(super) has_queued_caps: bool,
     pub(super) prepared_rules: Shortcut,
     pub(super) prepared_bucket: Shortcut,
 }

@@ -1,4 +1,4 @@
-//! Suspends a request on an nginx timer.
+//! Suspends a request on an nginx timer, and watches for its client to leave.
 
 use ngx::ffi::{
     ngx_http_block_reading, ngx_http_core_run_phases, ngx_http_finalize_request,
@@ -17,21 +17,35 @@ impl Request<'_> {
     /// The timer is the connection's write event, so it needs no memory, ends with the connection
     /// and keeps a worker alive through a reload.
     pub(super) fn delay(self, ms: u64) -> ngx_int_t {
-        let read = self.connection().read();
-        // A client that has already left will not trigger another edge.
-        if read.get().ready() != 0 {
-            read.post();
-        } else if read.watch(Direction::Read).is_none() {
+        if self.watch_client().is_none() {
             return code::INTERNAL_SERVER_ERROR;
         }
-        self.edit(|r| {
-            r.read_event_handler = Some(ngx_http_test_reading);
-            r.write_event_handler = raw::<Handler<()>>(resume);
-        });
+        self.edit(|r| r.write_event_handler = raw::<Handler<()>>(resume));
         let write = self.connection().write();
         write.edit(|event| event.set_delayed(1));
         write.arm(ms);
         code::AGAIN
+    }
+
+    /// Has nginx end the request if its client leaves. `None` on failure.
+    pub(super) fn watch_client(self) -> Option<()> {
+        let read = self.connection().read();
+        // A client that has already left will not trigger another edge.
+        match read.get().ready() {
+            0 => read.watch(Direction::Read)?,
+            _ => read.post(),
+        }
+        self.edit(|r| r.read_event_handler = Some(ngx_http_test_reading));
+        Some(())
+    }
+
+    /// Undoes [`Request::watch_client`], if that was called.
+    pub(super) fn unwatch_client(self) {
+        let watching: unsafe extern "C" fn(_) = ngx_http_test_reading;
+        let handler = self.get().read_event_handler;
+        if handler.is_some_and(|handler| std::ptr::fn_addr_eq(handler, watching)) {
+            self.edit(|r| r.read_event_handler = Some(ngx_http_block_reading));
+        }
     }
 }
 

@@ -7,7 +7,7 @@
 use std::cell::{Cell, RefCell};
 use std::iter;
 
-use gabion::exact::{self, Claim, Lapse, Ruling, Waited};
+use gabion::exact::{self, Claim, Ending, Lapse, Ruling, Waited};
 use gabion::pipeline::internal::lifecycle::{Decided, Ended, Estimate, Host, Lifecycle, Terms};
 use gabion::pipeline::{Batch, Check};
 use gabion::rule::Counted;
@@ -20,8 +20,9 @@ use super::event::Event;
 use super::handle::Owned;
 use super::leader::with_leader;
 use super::log::{self, LineThrottle};
+use super::request::monotonic_ns;
 use super::subject::Subject;
-use crate::evaluate::Stage;
+use crate::evaluate::{Host as _, Stage};
 use crate::slots::SlotZone;
 
 /// A life cycle, with its ticket at the leader. Dropping it returns its grants.
@@ -92,6 +93,8 @@ struct Wait<'r, R: Subject<'r>> {
     suspended: R::Suspended,
     stage: Stage,
     timeout_ns: u64,
+    /// In a queue, the rest of the timer. The client is watched from when the first part ends.
+    watched_ms: Cell<u64>,
     open: Cell<Open>,
 }
 
@@ -111,9 +114,14 @@ thread_local! {
 static LAPSES: LineThrottle = LineThrottle::new();
 
 extern "C" fn resume<'r, R: Subject<'r>>(event: Event<'_>) {
-    event.disarm();
     // SAFETY: `park` has bound the event to its `Wait`, which disarms it when it is dropped.
     let wait = unsafe { &*event.get().data.cast::<Wait<'r, R>>() };
+    if event.get().timedout() != 0 && wait.watched_ms.get() > 0 {
+        event.edit(|event| event.set_timedout(0));
+        event.arm(wait.watched_ms.take());
+        return wait.subject.watch();
+    }
+    event.disarm();
     let (subject, suspended) = (wait.subject, wait.suspended);
     caught((), || {
         let mut open = wait.open.take();
@@ -133,12 +141,17 @@ extern "C" fn resume<'r, R: Subject<'r>>(event: Event<'_>) {
     caught((), || RULED.set(None));
 }
 
+/// The stage in which a request was parked, until it is decided.
+#[inline]
+pub(super) fn resumed_stage<'r>(subject: impl Subject<'r>) -> Option<Stage> {
+    let own = RESUMED.get().filter(|own| own.0 == subject.address());
+    own.map(|(_, stage)| stage)
+}
+
 impl<'r, R: Subject<'r>> Asked<'r, R> {
-    /// The stage in which this request was parked, until it is decided.
     #[inline]
     pub(super) fn resumed(&self) -> Option<Stage> {
-        let own = RESUMED.get().filter(|own| own.0 == self.r.address());
-        own.map(|(_, stage)| stage)
+        resumed_stage(self.r)
     }
 
     /// See [`crate::evaluate::Host::begin`].
@@ -162,7 +175,11 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
                 Waited::of(leader.tickets.rulings(ticket))
             }));
         }
-        if let Some(claims) = open.life.begin(batch, host, terms, now_ns) {
+        let claims = open.life.begin(batch, host, terms, now_ns);
+        if let Some(ticket) = open.ticket.take_if(|_| !open.life.is_ruled()) {
+            with_leader(|leader| leader.tickets.end(ticket, &|_, _| Some(Ending::Unused)));
+        }
+        if let Some(claims) = claims {
             if self.park(stage, &mut open, claims).is_some() {
                 return false;
             }
@@ -171,6 +188,7 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
                 .resume(iter::repeat(Ruling::Local(Lapse::Overloaded)));
             let _ = open.life.begin(batch, host, terms, now_ns);
         }
+        (open.life.queued()).inspect(|queued| self.note_queued(*queued));
         if open.life.is_resumed() {
             RESUMED.set(Some((self.r.address(), stage)));
             RULED.set(Some(open));
@@ -184,6 +202,13 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
             return None;
         }
         let timeout = self.ready.settings.exact.timeout;
+        let mono_ns = monotonic_ns();
+        let queueing = open.life.queueing(mono_ns);
+        // The driver keeps the deadline. spec: exa-9
+        let backstop_ns = timeout.backstop_ns(&claims, u64::MAX);
+        let (first_ns, watched_ns) = queueing.as_ref().map_or((backstop_ns, 0), |queueing| {
+            (timeout.min_ns, queueing.time_left_ns(mono_ns) + backstop_ns)
+        });
         let wait = self.r.pool().keep_with(|| {
             Some(Wait {
                 event: Owned::new(),
@@ -191,15 +216,15 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
                 suspended: self.r.suspend()?,
                 stage,
                 timeout_ns: timeout.max_ns,
+                watched_ms: watched_ns.div_ceil(1_000_000).into(),
                 open: Cell::default(),
             })
         })?;
         let event = wait.event.handle();
         event.bind(resume::<R>, wait, self.r.log().as_ptr());
-        // The driver keeps the deadline. spec: exa-9
-        event.arm(timeout.backstop_ns(&claims, u64::MAX).div_ceil(1_000_000));
+        event.arm(first_ns.div_ceil(1_000_000));
         open.ticket = Some(with_leader(|leader| {
-            leader.tickets.ask(claims, event.as_ptr())
+            leader.tickets.ask(claims, queueing, event.as_ptr())
         }));
         wait.open.set(std::mem::take(open));
         Some(())

@@ -16,7 +16,7 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
         let (level, mut scratch) = (&self.loc.limit_conn, self.ready.scratch.borrow_mut());
         let (evaluator, options) = (
             self.evaluator().ok_or(code::DECLINED)?,
-            (level.is_dry_run(), limits.has_exact_caps),
+            (level.is_dry_run(), limits.has_waiting_caps),
         );
         let answer = evaluator.limit_conn(&limits.caps, options, &mut scratch);
         if answer.is_none() && self.r.is_parked() {

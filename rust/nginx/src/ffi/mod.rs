@@ -35,6 +35,8 @@ mod shm;
 mod status;
 #[cfg(ngx_stream)]
 mod stream;
+#[cfg(ngx_stream)]
+mod stream_watch;
 mod subject;
 mod tables;
 mod tell;

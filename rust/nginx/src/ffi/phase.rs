@@ -88,6 +88,12 @@ extern "C" fn precontent_handler(r: Request<'_>) -> ngx_int_t {
 #[inline(always)]
 fn apply<'r>(r: Request<'r>, limits: &'r Limits, [rules, limit_req]: [Stage; 2]) -> ngx_int_t {
     let mut result = code::DECLINED;
+    if limits.has_queued_caps {
+        result = apply_queued_caps(r, limits);
+        if result != code::DECLINED {
+            return result;
+        }
+    }
     if (!limits.rules.is_empty() || limits.domain.is_some()) && r.is_main() {
         let state = r.state();
         if !state.is_some_and(|state| state.is_done(rules)) {
@@ -103,6 +109,12 @@ fn apply<'r>(r: Request<'r>, limits: &'r Limits, [rules, limit_req]: [Stage; 2])
         }
     }
     result
+}
+
+#[cold]
+#[inline(never)]
+fn apply_queued_caps<'r>(r: Request<'r>, limits: &'r Limits) -> ngx_int_t {
+    apply_caps(r, limits)
 }
 
 #[inline(always)]

@@ -80,7 +80,7 @@ impl<'r> Subject<'r> for Request<'r> {
         text.in_request(self)
     }
 
-    /// The connection is not watched meanwhile. The wait is short, and nginx serves some requests
+    /// The connection is not watched yet. Most waits are short, and nginx serves some requests
     /// whose client has closed its side.
     fn suspend(self) -> Option<Self::Suspended> {
         let posted = self.pool().store(Owned::new())?;
@@ -88,9 +88,14 @@ impl<'r> Subject<'r> for Request<'r> {
         Some(Owned::handle(posted))
     }
 
+    fn watch(self) {
+        let _ = self.watch_client(); // otherwise the queue's timeout ends the request
+    }
+
     fn wake(self, posted: Self::Suspended) {
         // A request that nginx is terminating has another handler.
         if self.is_parked() {
+            self.unwatch_client();
             self.edit(|r| r.write_event_handler = Some(ngx_http_core_run_phases));
             // SAFETY: the request is not used after the last call, which may free it.
             unsafe {

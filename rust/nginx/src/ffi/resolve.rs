@@ -72,7 +72,9 @@ pub(super) fn finish(
             has_flights && all.any(|rule| is_exact(rule) || is_late(rule) || table.holds(*rule));
         limits.has_exact_buckets =
             !loc.limit_req.is_dry_run() && limits.buckets.iter().any(|b| is_exact(&b.rule));
-        limits.has_exact_caps = limits.caps.iter().any(|cap| is_exact(&cap.rule));
+        let has_queue = limits.caps.iter().any(|cap| cap.queue.is_some());
+        limits.has_waiting_caps = has_queue || limits.caps.iter().any(|cap| is_exact(&cap.rule));
+        limits.has_queued_caps = has_queue && !loc.limit_conn.is_dry_run();
         limits.is_plain =
             limits.domain.is_none() && limits.rules.iter().all(|at| catalog.is_plain(*at));
         if limits.is_plain && !limits.has_costs {

@@ -19,7 +19,8 @@ use ngx::ffi::{
 };
 use ngx::http::HttpModule as _;
 
-use super::conf::{LocConf, MainConf, Ready};
+use super::conf::{Limits, LocConf, MainConf, Ready};
+use super::flight::resumed_stage;
 use super::handle::{raw, ConfHook, Handle, Hook, Hook3};
 use super::parser::{out_of_memory, Conf, Parser};
 use super::phase::guarded;
@@ -27,7 +28,7 @@ use super::pool::{ngx_str, Pool};
 use super::subject::Subject;
 use super::tables::{self, commands, count, names, Groups, CODES};
 use super::text::{Form, Text};
-use super::{code, cycle, outcome, vars};
+use super::{code, cycle, outcome, stream_watch, vars};
 use crate::answer::Status;
 use crate::evaluate::Stage;
 use crate::settings;
@@ -84,6 +85,7 @@ type Evaluate = unsafe extern "C" fn(
     *const ngx_stream_complex_value_t,
     *mut ngx_str_t,
 ) -> ngx_int_t;
+type Finalize = unsafe extern "C" fn(*mut ngx_stream_session_t, ngx_uint_t);
 type RunPhases = unsafe extern "C" fn(*mut ngx_stream_session_t);
 
 /// The name of a function or variable of the stream module, whose address has type `T`.
@@ -93,6 +95,7 @@ const ADD_VARIABLE: Symbol<AddVariable> = Symbol(c"ngx_stream_add_variable", Pha
 const COMPILE: Symbol<Compile> = Symbol(c"ngx_stream_compile_complex_value", PhantomData);
 const EVALUATE: Symbol<Evaluate> = Symbol(c"ngx_stream_complex_value", PhantomData);
 const RUN_PHASES: Symbol<RunPhases> = Symbol(c"ngx_stream_core_run_phases", PhantomData);
+const FINALIZE: Symbol<Finalize> = Symbol(c"ngx_stream_finalize_session", PhantomData);
 const CORE: Symbol<&ngx_module_t> = Symbol(c"ngx_stream_core_module", PhantomData);
 
 impl<T> Symbol<T> {
@@ -260,6 +263,10 @@ impl<'s> Subject<'s> for Session<'s> {
         Some(read.edit(|event| event.handler.replace(STAY_PARKED)))
     }
 
+    fn watch(self) {
+        stream_watch::watch(self.connection());
+    }
+
     fn wake(self, handler: Self::Suspended) {
         (self.connection().read()).edit(|event| event.handler = handler);
         // SAFETY: the session is not used after the call, which may free it.
@@ -284,8 +291,12 @@ extern "C" fn preaccess_handler(s: Session<'_>) -> ngx_int_t {
         return code::DECLINED;
     };
     let mut result = code::DECLINED;
+    if limits.has_queued_caps && resumed_stage(s) != Some(Stage::Rules) {
+        result = apply_caps(s, limits);
+    }
     let state = s.pool().state();
-    if !limits.rules.is_empty() && !state.is_some_and(|state| state.has_met(&limits.rules)) {
+    let is_met = limits.rules.is_empty() || state.is_some_and(|own| own.has_met(&limits.rules));
+    if result == code::DECLINED && !is_met {
         result = guarded(s, state.is_none(), |asked| {
             match asked.decide(Stage::Rules, limits, state) {
                 Ok((decided, _)) => {
@@ -300,15 +311,28 @@ extern "C" fn preaccess_handler(s: Session<'_>) -> ngx_int_t {
             }
         });
     }
-    if result == code::DECLINED && !limits.caps.is_empty() {
-        result = guarded(s, s.pool().state().is_none(), |asked| {
-            match asked.limit_conn(limits) {
-                Ok(rejection) => rejection.map_or(code::DECLINED, |_| REJECTED),
-                Err(code) => code,
-            }
-        });
+    if result == code::DECLINED && !limits.caps.is_empty() && !limits.has_queued_caps {
+        result = apply_caps(s, limits);
     }
     result
+}
+
+fn apply_caps<'s>(s: Session<'s>, limits: &'s Limits) -> ngx_int_t {
+    guarded(s, s.pool().state().is_none(), |asked| {
+        match asked.limit_conn(limits) {
+            Ok(rejection) => rejection.map_or(code::DECLINED, |_| REJECTED),
+            Err(code) => code,
+        }
+    })
+}
+
+/// Ends the session of a connection, which may free both.
+pub(super) fn finalize(connection: Handle<'_, ngx_connection_t>, status: ngx_uint_t) {
+    let session = connection.get().data.cast();
+    // SAFETY: a connection's data is its session once the phases run. Neither is used afterwards.
+    FINALIZE
+        .find()
+        .inspect(|end| unsafe { end(session, status) });
 }
 
 extern "C" fn log_handler(s: Session<'_>) -> ngx_int_t {

@@ -25,6 +25,8 @@ pub(super) trait Subject<'r>: Copy + 'r {
     fn evaluate(self, text: &'r Text) -> Option<&'r [u8]>;
     /// Keeps events from running its phases. `None` if it cannot wait.
     fn suspend(self) -> Option<Self::Suspended>;
+    /// Has nginx end it, while it is suspended, if its client leaves.
+    fn watch(self);
     /// Runs its phases again, unless nginx is ending it. That may free it.
     fn wake(self, suspended: Self::Suspended);
     /// Whether it is suspended, so that the phase handler must return `NGX_AGAIN`.

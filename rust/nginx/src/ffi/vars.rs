@@ -32,6 +32,7 @@ pub(super) const SHARED_NAMES: &[&str] = &[
     "gabion_reset",
     "gabion_limit_conn_status",
     "gabion_client_network",
+    "gabion_queue_time",
 ];
 
 /// What follows is the name of an attribute.
@@ -184,6 +185,11 @@ pub(super) fn shared_value<'r>(r: impl Subject<'r>, name: &[u8]) -> Option<&'r [
             return Some(state.report(&stages)?.0.as_bytes());
         }
         b"gabion_limit_conn_status" => return Some(state.connection.get()?.word().as_bytes()),
+        b"gabion_queue_time" => {
+            let waited_ms = state.queue_ms()?;
+            let seconds = format!("{}.{:03}", waited_ms / 1_000, waited_ms % 1_000);
+            return r.pool().copy(seconds.as_bytes());
+        }
         b"gabion_status" => return Some(state.status()?.as_bytes()),
         _ => state.report(&Stage::ALL)?.1?,
     };

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use gabion::exact::{holds_grants, names, Timeout};
+use gabion::internal::queue_names;
 use gabion::rule::RuleTable;
 use gabion::table::in_flight::SlotTable;
 
@@ -59,9 +60,11 @@ impl Settings {
     #[cfg_attr(not(feature = "ngx-module"), allow(dead_code))]
     pub(crate) fn find_exact(&mut self, rules: &RuleTable) {
         self.exact.holds_grants = holds_grants(rules);
-        self.exact.shares_slots = self.bind.is_some() && rules.any_holds();
+        let mut queues = queue_names(rules);
+        self.exact.shares_slots = self.bind.is_some() && rules.any_holds() || !queues.is_empty();
         if self.bind.is_some() || self.exact.holds_grants {
             self.exact.names = names(rules);
         }
+        self.exact.names.append(&mut queues);
     }
 }

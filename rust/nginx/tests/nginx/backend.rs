@@ -60,6 +60,16 @@ impl Backend {
         Some((stream, head.swap_remove(0)))
     }
 
+    /// Waits for the next request, which is that of `client`.
+    pub(crate) fn serve(&self, client: TcpStream) -> Running {
+        let (upstream, line) = gabion_testkit::wait::until("a request", || self.accept());
+        Running {
+            client,
+            upstream,
+            line,
+        }
+    }
+
     /// Sends a request, and waits until it reaches the backend or nginx ends it.
     pub(crate) fn open(&self, port: u16, path: &str) -> Option<Running> {
         let client = connect(port, &format!("GET {path} HTTP/1.0\r\n\r\n"));

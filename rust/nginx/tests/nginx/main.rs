@@ -42,6 +42,7 @@ mod peer;
 mod policy;
 mod prepared;
 mod protocol;
+mod queues;
 mod realip;
 mod redirects;
 mod refusals;

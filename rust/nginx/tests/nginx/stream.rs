@@ -76,6 +76,45 @@ impl Proxy {
 }
 
 #[test]
+fn tcp_sessions_wait_in_order_and_one_that_closes_frees_its_place() {
+    for limit in ["gabion_limit_conn addr 1 queue=2;", "gabion_limit one;"] {
+        let backend = Backend::new();
+        let [port, status] = [(); 2].map(|()| tcp_port());
+        let proxy = Proxy::start(&format!(
+            "stream {{ gabion_limit_conn_zone $binary_remote_addr zone=addr:1m;
+              gabion_limit_zone zone=z:1m;
+              gabion_limit_rule one $binary_remote_addr concurrency=1 queue=2;
+              log_format told '$status $gabion_status $gabion_queue_time';
+              access_log sessions.log told;
+              server {{ listen 127.0.0.1:{port}; proxy_pass {}; {limit} }} }}
+            http {{ server {{ listen 127.0.0.1:{status}; location / {{ gabion_status; }} }} }}",
+            backend.address()
+        ));
+        let wait_until_queued = |count: u64| {
+            wait_for("the waiters", || {
+                let page = crate::http::get_with(status, "/", "").body;
+                page.contains(&format!("\"waiting\": {count}"))
+            });
+        };
+        let running = backend.open(port, "/").unwrap();
+        let leaver = connect(port, "leaver\r\n\r\n");
+        wait_until_queued(1);
+        let first = connect(port, "first\r\n\r\n");
+        wait_until_queued(2);
+        assert!(backend.open(port, "/").is_none());
+        drop(leaver);
+        wait_until_queued(1);
+        let second = connect(port, "second\r\n\r\n");
+        wait_until_queued(2);
+        running.finish("", "");
+        for (client, expected) in [(first, "first"), (second, "second")] {
+            assert_eq!(backend.serve(client).line, expected);
+        }
+        proxy.wait_for("sessions.log", "200 DELAYED ");
+    }
+}
+
+#[test]
 fn tcp_sessions_are_limited_in_number_rate_and_bytes_without_http() {
     let (backend, [open, trial, rate, bytes]) = (Backend::new(), [(); 4].map(|()| tcp_port()));
     let proxy = Proxy::start(&format!(

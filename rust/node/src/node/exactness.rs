@@ -52,6 +52,7 @@ impl Node {
             owners: roster.all_owners().map(owner).collect(),
             dropped_gauges: ownership.dropped_gauges(),
             peer_timeouts: self.peer_timeouts().0,
+            waiters: ownership.waiters(),
         }
     }
 

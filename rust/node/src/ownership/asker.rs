@@ -4,10 +4,12 @@
 //! first that is still open, and takes them one at a time. All members share that order, so
 //! requests cannot wait for each other in a cycle. spec: exa-7 to exa-10, exa-13
 
+mod deadlines;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_admit::exact::{Claim, Counter, Ending, Hold, Lapse, Ruling};
-use gabion_admit::{Outcome, Reading, Verdict};
+use gabion_admit::{Reading, Verdict};
 use gabion_wire::Message;
 
 use super::{gauges, send, Outgoing, Step, Times};
@@ -27,6 +29,14 @@ const NEXT_CLAIM_NS: u64 = 2 * MS;
 /// A request's ticket, and the index of one of its claims.
 type ClaimId = (u64, usize);
 
+/// What an owner has said about an ask.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Reply {
+    /// Grants and slots exhaust the limit.
+    Full,
+    Ruled(Ruling),
+}
+
 /// A parked request.
 #[derive(Clone, Debug, Hash)]
 struct Request {
@@ -37,6 +47,8 @@ struct Request {
     asked: usize,
     /// The rulings on claims after the current one, by index.
     early: BTreeMap<usize, Ruling>,
+    /// The rulings that it brought from its queues, by index. Those claims are not asked again.
+    turns: Vec<Option<Ruling>>,
     started_ns: u64,
     deadline_ns: u64,
     /// The longest wait that its caller allows.
@@ -47,10 +59,12 @@ struct Request {
 
 /// A claim that has been asked.
 #[derive(Clone, Debug, Hash)]
-struct Ask {
+pub(super) struct Ask {
     id: u64,
     claim: Claim,
     is_granted: bool,
+    /// Whether its owner has said that it must wait.
+    is_full: bool,
     /// The member that was asked, while its channel lasts.
     owner: Option<u64>,
     /// The later owners that were told of the grant.
@@ -88,13 +102,19 @@ pub(super) struct Asker {
 impl Request {
     /// Adds the ruling on the current claim, and the early ones that follow it, up to a denial.
     fn record(&mut self, ruling: Option<Ruling>) {
-        let mut next = ruling;
+        let mut next = ruling.or(self.turn(self.rulings.len()));
         while let Some(ruling) = next {
             self.rulings.push(ruling);
             let is_denied = matches!(ruling, Ruling::Denied(_));
             next = self.early.remove(&self.rulings.len());
-            next = next.filter(|_| !is_denied);
+            next = next
+                .or(self.turn(self.rulings.len()))
+                .filter(|_| !is_denied);
         }
+    }
+
+    fn turn(&self, index: usize) -> Option<Ruling> {
+        *self.turns.get(index)?
     }
 
     /// The time beyond which no deadline is put off.
@@ -109,6 +129,11 @@ impl Request {
 }
 
 impl Ask {
+    /// Why it is decided locally if it has no answer.
+    pub(super) fn lapse(&self) -> Lapse {
+        self.owner.map_or(Lapse::NoOwner, |_| Lapse::Timeout)
+    }
+
     fn message(&self) -> Message {
         Message::Ask {
             id: self.id,
@@ -167,33 +192,41 @@ impl Asker {
         &mut self,
         ticket: u64,
         claims: Vec<Claim>,
+        turns: Vec<Option<Ruling>>,
         patience_ns: u64,
         step: &mut Step<'_>,
     ) {
+        if let Some(rulings) = turns.iter().copied().collect::<Option<Vec<_>>>() {
+            if !rulings.is_empty() {
+                return self.rule(ticket, rulings);
+            }
+        }
         // One key must not fill the queue, and so have its requests decided locally.
         let is_crowded = |claim: &Claim| {
             let wanted = self.wanted.get(&claim.counter).copied().unwrap_or(0);
             self.parked.len() >= PARKED_MAX / 2 && wanted >= claim.limit.into()
         };
-        if self.asks.len() >= PARKED_MAX || claims.iter().any(is_crowded) {
+        if self.is_overloaded() || claims.iter().any(is_crowded) {
             let ruling = |claim: &Claim| match is_crowded(claim) {
                 true => crowded_out(claim),
                 false => Ruling::Local(Lapse::Overloaded),
             };
-            let rulings = claims.iter().map(ruling).collect();
-            return self.rulings.push((ticket, rulings));
+            return self.rule(ticket, claims.iter().map(ruling).collect());
         }
         for claim in &claims {
             *self.wanted.entry(claim.counter).or_default() += u64::from(claim.hits);
         }
         let at_once = claims.len() * usize::from(self.asks.len() < AT_ONCE_MAX);
         for (index, claim) in claims.iter().enumerate().take(at_once) {
-            self.send_ask((ticket, index), (*claim, false), step);
+            if turns.get(index).is_none_or(Option::is_none) {
+                self.send_ask((ticket, index), (*claim, false), step);
+            }
         }
         let request = Request {
             rulings: Vec::with_capacity(claims.len()),
             asked: at_once,
             early: BTreeMap::new(),
+            turns,
             claims,
             started_ns: step.times.mono_ns,
             deadline_ns: 0,
@@ -202,6 +235,15 @@ impl Asker {
         };
         self.parked.insert(ticket, request);
         self.proceed(ticket, None, step);
+    }
+
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.asks.len() >= PARKED_MAX
+    }
+
+    /// Hands out the rulings of a request that is not parked.
+    pub(super) fn rule(&mut self, ticket: u64, rulings: Vec<Ruling>) {
+        self.rulings.push((ticket, rulings));
     }
 
     /// Records the ruling on a request's current claim, and asks for the next or finishes.
@@ -239,7 +281,8 @@ impl Asker {
         let Some(request) = self.parked.get_mut(&ticket) else {
             return;
         };
-        let asked = from..request.asked;
+        let asked = (from..request.asked).filter(|index| request.turn(*index).is_none());
+        let asked = Vec::from_iter(asked);
         request.asked = request.asked.min(from);
         request.early.clear();
         for index in asked {
@@ -288,6 +331,7 @@ impl Asker {
             id: self.last_id,
             claim,
             is_granted,
+            is_full: false,
             owner: to.filter(|_| !is_granted),
             heirs: Vec::from_iter(to.filter(|_| is_granted)),
             is_running: false,
@@ -304,7 +348,10 @@ impl Asker {
     fn finish(&mut self, ticket: u64, rest: Ruling) {
         if let Some(mut request) = self.unpark(ticket) {
             request.rulings.resize(request.claims.len(), rest);
-            self.rulings.push((ticket, request.rulings));
+            for (ruling, turn) in request.rulings.iter_mut().zip(request.turns) {
+                *ruling = turn.unwrap_or(*ruling);
+            }
+            self.rule(ticket, request.rulings);
         }
     }
 
@@ -349,7 +396,7 @@ impl Asker {
         self.unpark(at.0);
         if !self.asks.get(&at).is_some_and(|ask| ask.is_granted) {
             self.withdraw(at, Ending::Unused, step);
-            if self.asks.len() >= PARKED_MAX {
+            if self.is_overloaded() {
                 return self.reported.push(at);
             }
             self.send_ask(at, (claim, true), step);
@@ -366,7 +413,12 @@ impl Asker {
     }
 
     /// Ends an ask at every member that knows of it.
-    fn withdraw(&mut self, at: ClaimId, how: Ending, step: &mut Step<'_>) -> Option<Ask> {
+    pub(super) fn withdraw(
+        &mut self,
+        at: ClaimId,
+        how: Ending,
+        step: &mut Step<'_>,
+    ) -> Option<Ask> {
         let ask = self.take(at)?;
         if ask.claim.hold == Hold::Report {
             self.withdrawn.insert(ask.id, ask.claim.counter);
@@ -390,16 +442,22 @@ impl Asker {
         Some(ask)
     }
 
-    pub(super) fn handle(&mut self, from: u64, message: Message, step: &mut Step<'_>) {
+    /// Returns the reply to an ask, with its ticket.
+    pub(super) fn handle(
+        &mut self,
+        from: u64,
+        message: Message,
+        step: &mut Step<'_>,
+    ) -> Option<(u64, Reply)> {
         let (Message::Answer { id, .. } | Message::Full(id) | Message::Ended(id)) = message else {
-            return;
+            return None;
         };
         let Some(&at) = self.by_id.get(&id) else {
             if let (Message::Ended(_), Some(&counter)) = (message, self.withdrawn.get(&id)) {
                 // The grant had ended anyway, so the report must end another.
                 report(counter, Ending::Unused, step);
             }
-            return;
+            return None;
         };
         let waiting = self.asks.get_mut(&at);
         let waiting = waiting.filter(|ask| !ask.is_granted && ask.owner == Some(from));
@@ -408,7 +466,11 @@ impl Asker {
                 Some(ask) if !ask.is_running => ask.reports = ask.reports.saturating_add(1),
                 _ => _ = self.withdraw(at, Ending::Unused, step),
             },
-            (Message::Full(_), Some(_)) => self.on_full(at, step),
+            (Message::Full(_), Some(ask)) => {
+                ask.is_full = true;
+                self.on_full(at, step);
+                return Some((at.0, Reply::Full));
+            }
             (
                 Message::Answer {
                     used,
@@ -428,9 +490,11 @@ impl Asker {
                     self.take(at);
                 }
                 self.on_ruling(at, ruling, step);
+                return Some((at.0, Reply::Ruled(ruling)));
             }
             _ => {}
         }
+        None
     }
 
     /// Notes that these members no longer know of any ask.
@@ -438,6 +502,7 @@ impl Asker {
         for (at, ask) in &mut self.asks {
             ask.heirs.retain(|heir| !is_gone(*heir));
             if ask.owner.take_if(|owner| is_gone(*owner)).is_some() && !ask.is_granted {
+                ask.is_full = false;
                 self.full.remove(&at.0);
             }
         }
@@ -464,87 +529,18 @@ impl Asker {
         }
     }
 
-    /// Ends the waits and grants whose time is up.
-    pub(super) fn expire(&mut self, step: &mut Step<'_>) {
-        self.deny_hopeless(step);
-        let now_ns = step.times.mono_ns;
-        while let Some(&(_, ticket)) = self.deadlines.first().filter(|due| due.0 <= now_ns) {
-            if self.extend(ticket, step) {
-                continue;
-            }
-            let at = (ticket, self.parked[&ticket].rulings.len());
-            let ruling = match self.withdraw(at, Ending::Unused, step) {
-                // Otherwise a burst would pass by making its own requests time out.
-                Some(ask) if self.full.contains(&ticket) => crowded_out(&ask.claim),
-                Some(Ask { owner: Some(_), .. }) => Ruling::Local(Lapse::Timeout),
-                _ => Ruling::Local(Lapse::NoOwner),
-            };
-            self.proceed(ticket, Some(ruling), step);
-        }
-        while let Some(&(_, at)) = self.expiries.first().filter(|due| due.0 <= now_ns) {
-            self.expiries.pop_first();
-            self.withdraw(at, Ending::Unused, step);
-        }
-    }
-
-    /// Puts off a lapse, once, while views are changing: a key takes several round trips to move.
-    /// The wait stays below the adapter's, which is twice the usual one. A request for a slot waits
-    /// as long as any may, until the holders of the others have answered. spec: exa-9, slt-6
-    fn extend(&mut self, ticket: u64, step: &Step<'_>) -> bool {
-        let Some(request) = self.parked.get_mut(&ticket) else {
-            return false;
-        };
-        let last_ns = request.last_ns(step.times);
-        if request.is_for_slot() && !self.full.contains(&ticket) && request.deadline_ns < last_ns {
-            self.deadlines.remove(&(request.deadline_ns, ticket));
-            (request.deadline_ns, request.is_extended) = (last_ns, true);
-            return self.deadlines.insert((last_ns, ticket));
-        }
-        let waited_ns = request.deadline_ns - request.started_ns;
-        let is_moving = self.changed_ns + waited_ns >= request.started_ns;
-        if !is_moving || request.is_extended || request.is_for_slot() || self.full.contains(&ticket)
-        {
-            return false;
-        }
-        let Times {
-            timeout,
-            round_trip_ns,
-            ..
-        } = step.times;
-        let wait_ns = timeout.for_claims(request.rulings.len() + 1, round_trip_ns) / 4 * 7;
-        self.deadlines.remove(&(request.deadline_ns, ticket));
-        request.deadline_ns = (request.started_ns + wait_ns).min(last_ns);
-        request.is_extended = true;
-        self.deadlines.insert((request.deadline_ns, ticket))
-    }
-
-    /// Denies requests that queue for one counter while a later one is exhausted. Each would take
-    /// a grant for a round trip, and so make requests that do fit miss their deadline.
-    fn deny_hopeless(&mut self, step: &mut Step<'_>) {
-        let (mut known, mut hopeless) = (BTreeMap::new(), Vec::new());
-        for ticket in &self.full {
-            let request = &self.parked[ticket];
-            let mut later = request.claims.iter().enumerate();
-            let denial = |(index, claim): (usize, &Claim)| {
-                let verdict = *known
-                    .entry(*claim)
-                    .or_insert_with(|| step.books.peek(claim));
-                Some((index, verdict.filter(|v| v.outcome == Outcome::Denied)?))
-            };
-            let current = later.nth(request.rulings.len()).map_or(0, |(at, _)| at);
-            hopeless.extend(later.find_map(denial).map(|d| (*ticket, current, d)));
-        }
-        for (ticket, current, (index, verdict)) in hopeless {
-            self.withdraw((ticket, current), Ending::Unused, step);
-            if let Some(request) = self.parked.get_mut(&ticket) {
-                request.rulings.resize(index, Ruling::Unasked);
-            }
-            self.proceed(ticket, Some(Ruling::Denied(verdict)), step);
-        }
-    }
-
     pub(super) fn awaits_reports(&self) -> bool {
         self.asks.values().any(|ask| ask.is_running)
+    }
+
+    /// Whether an owner has said that an ask must wait.
+    pub(super) fn is_full(&self, at: ClaimId) -> bool {
+        self.asks.get(&at).is_some_and(|ask| ask.is_full)
+    }
+
+    /// Whether every ask is that of a request in a queue, and has been told to wait.
+    pub(super) fn awaits_only_slots(&self) -> bool {
+        self.parked.is_empty() && self.asks.values().all(|ask| ask.is_full && !ask.is_granted)
     }
 
     pub(super) fn is_idle(&self) -> bool {

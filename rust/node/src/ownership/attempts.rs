@@ -33,7 +33,7 @@ impl Attempts for Ownership {
         times: Times,
     ) {
         let (asker, _, mut step) = self.parts(books, times);
-        asker.ask(ticket, claims, patience_ns, &mut step);
+        asker.ask(ticket, claims, Vec::new(), patience_ns, &mut step);
     }
 
     fn run(&mut self, at: (u64, usize), claim: Claim, books: &mut dyn Books, times: Times) {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use gabion_wire::Message;
 
+use super::queues::Mark;
 use super::{send, Books, Event, Outgoing, Roster};
 use crate::limits::MS;
 
@@ -33,6 +34,11 @@ pub(super) struct Gauges {
     pub(super) dropped: u64,
     /// The members whose gauges were dropped for their silence, each with the sum of those.
     pub(super) forgotten: Vec<(u64, u64)>,
+    /// The ids whose weights have changed, until the ledger has been told.
+    pub(super) changed: Vec<u64>,
+    /// This member's marks of keys with waiters, each with whether peers are told. A mark is a
+    /// gauge of weight 1, which its own member stores as it does a peer's. spec: que-3
+    marks: BTreeMap<u64, bool>,
 }
 
 /// Sends every peer this member's weight of an id, if that has changed.
@@ -42,13 +48,34 @@ pub(super) fn publish(id: u64, roster: &Roster, books: &mut dyn Books, out: &mut
     }
 }
 
-fn send_all(to: u64, books: &dyn Books, out: &mut Vec<Outgoing>) {
-    for (id, weight) in books.published() {
-        send(out, to, Message::Gauge { id, weight });
-    }
-}
-
 impl Gauges {
+    fn send_all(&self, to: u64, books: &dyn Books, out: &mut Vec<Outgoing>) {
+        let marks = self.marks.iter().filter(|(_, is_shared)| **is_shared);
+        let marks = marks.map(|(id, _)| (*id, 1));
+        for (id, weight) in books.published().into_iter().chain(marks) {
+            send(out, to, Message::Gauge { id, weight });
+        }
+    }
+
+    pub(super) fn set_mark(
+        &mut self,
+        mark: Mark,
+        roster: &Roster,
+        books: &mut dyn Books,
+        out: &mut Vec<Outgoing>,
+    ) {
+        let id = mark.id;
+        match mark.is_set {
+            true => self.marks.insert(id, mark.is_shared),
+            false => self.marks.remove(&id),
+        };
+        self.store(id, books);
+        let weight = mark.is_set.into();
+        for to in roster.peers().filter(|_| mark.is_shared) {
+            send(out, to, Message::Gauge { id, weight });
+        }
+    }
+
     /// The members that have slots of an id, with their weights.
     pub(super) fn holders(&self, id: u64) -> impl Iterator<Item = (u64, u64)> + '_ {
         let gauges = self.all.range((id, 0)..=(id, u64::MAX));
@@ -56,8 +83,10 @@ impl Gauges {
     }
 
     fn store(&mut self, id: u64, books: &mut dyn Books) {
-        let total = self.holders(id).map(|(_, weight)| weight).sum();
+        let of_peers: u64 = self.holders(id).map(|(_, weight)| weight).sum();
+        let total = of_peers + u64::from(self.marks.contains_key(&id));
         self.dropped += u64::from(!books.set_remote(id, total));
+        self.changed.push(id);
     }
 
     /// Marks the gauges of these members as stale.
@@ -88,11 +117,11 @@ impl Gauges {
         out: &mut Vec<Outgoing>,
     ) {
         match event {
-            Event::Opened(to) => send_all(to, books, out),
+            Event::Opened(to) => self.send_all(to, books, out),
             Event::Closed(member) => self.doubt(|other| other == member),
             // A reload may have given it its first slots.
             Event::Message(from, Message::Greeted) if roster.has_greeted(from) => {
-                send_all(from, books, out)
+                self.send_all(from, books, out)
             }
             Event::Message(from, Message::Greeted) => self.drop_stale(from, books),
             Event::Message(from, Message::Gauge { id, weight }) if books.has_slots() => {
@@ -117,6 +146,8 @@ impl Gauges {
                     is_reply: false,
                 },
             ) => {
+                // Requests wait for the key, so they need its next release at once.
+                books.watch(counter.1.slot_id());
                 publish(counter.1.slot_id(), roster, books, out);
                 let reply = Message::Confirm {
                     counter,

@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_admit::exact::{Claim, Counter, Hold};
-use gabion_admit::{Outcome, Verdict};
+use gabion_admit::{Outcome, Reading, Verdict};
+use gabion_rule::Key;
 use gabion_wire::Message;
 
 use super::{send, Books, Settled, Step};
@@ -56,6 +57,9 @@ pub(super) struct Ledger {
     accounts: BTreeMap<Counter, Account>,
     /// The counters that may have waiting asks.
     asked: BTreeSet<Counter>,
+    /// The counters whose asks wait only for a slot, by its id. They are not in `asked`, so they
+    /// cost nothing until something changes. spec: que-6
+    asleep: BTreeSet<(u64, Counter)>,
     /// The grants without a channel, by the time at which they end.
     orphans: BTreeSet<(u64, Counter, AskId)>,
     records: usize,
@@ -106,8 +110,9 @@ impl Account {
         }
     }
 
-    /// Answers the waiting asks in order of arrival. Returns how many were denied.
-    fn answer(&mut self, step: &mut Step<'_>) -> usize {
+    /// Answers the waiting asks in order of arrival.
+    fn answer(&mut self, step: &mut Step<'_>) -> Answered {
+        let mut awaits_only_slots = true;
         let asks = self.asks.iter();
         let asks = asks.filter(|((member, _), _)| step.roster.has_synced(*member));
         let mut asks: Vec<_> = asks.map(|(id, record)| (*id, *record)).collect();
@@ -117,7 +122,9 @@ impl Account {
         for ((member, id), record) in asks {
             let claim = record.claim;
             last = last.filter(|(known, _)| *known == claim);
-            let (_, verdict) = *last.get_or_insert_with(|| (claim, step.books.peek(&claim)));
+            let (_, verdict) = *last.get_or_insert_with(|| (claim, peek(&claim, step.books)));
+            let is_uncharged = verdict.is_some_and(|verdict| verdict.reading.used == 0);
+            awaits_only_slots &= claim.hold.is_for_slot() && is_uncharged;
             let Some(verdict) = verdict else { continue };
             let mut used = verdict.reading.used;
             let (slots, confirmed) = self.slots(&record, step);
@@ -154,8 +161,25 @@ impl Account {
             send(step.out, member, answer);
         }
         in_doubt.inspect(|record| self.confirm(record, step));
-        denied
+        Answered {
+            denied,
+            awaits_only_slots,
+        }
     }
+}
+
+struct Answered {
+    /// How many asks were denied.
+    denied: usize,
+    /// Whether time alone changes nothing for the asks that are left.
+    awaits_only_slots: bool,
+}
+
+/// The verdict on a claim. A rule that counts alone has no counter here, but it has slots.
+fn peek(claim: &Claim, books: &mut dyn Books) -> Option<Verdict> {
+    let unused = || Verdict::allowed(Reading::unused(claim.limit));
+    let verdict = books.peek(claim);
+    verdict.or_else(|| (claim.hold == Hold::Confirm).then(unused))
 }
 
 impl Ledger {
@@ -219,7 +243,28 @@ impl Ledger {
         }
     }
 
+    /// Has the asks for the slots with this id evaluated again.
+    pub(super) fn wake(&mut self, id: u64) {
+        let counters = (id, (0, Key::new(0, 0)))..;
+        let own = self.asleep.range(counters).take_while(|own| own.0 == id);
+        for entry in Vec::from_iter(own.copied()) {
+            self.asleep.remove(&entry);
+            self.asked.insert(entry.1);
+        }
+    }
+
+    pub(super) fn wake_all(&mut self) {
+        let asleep = std::mem::take(&mut self.asleep).into_iter();
+        self.asked.extend(asleep.map(|(_, counter)| counter));
+    }
+
+    /// Whether all its asks wait for a slot, and it has no other grants.
+    pub(super) fn is_asleep(&self) -> bool {
+        self.asked.is_empty() && self.accounts.len() == self.asleep.len()
+    }
+
     fn on_confirmed(&mut self, member: u64, counter: Counter, token: u64) {
+        self.wake(counter.1.slot_id());
         let account = self.accounts.get_mut(&counter);
         if let Some((asked, confirmed)) = account.and_then(|a| a.confirmed.get_mut(&member)) {
             *confirmed = token.min(*asked).max(*confirmed);
@@ -228,6 +273,7 @@ impl Ledger {
 
     /// Forgets what was asked of a member over an earlier channel.
     pub(super) fn ask_again(&mut self, member: u64) {
+        self.wake_all();
         for account in self.accounts.values_mut() {
             account.confirmed.remove(&member);
         }
@@ -264,6 +310,7 @@ impl Ledger {
     }
 
     fn remove(&mut self, counter: Counter, id: AskId, books: &mut dyn Books) {
+        self.wake(counter.1.slot_id());
         let Some(account) = self.accounts.get_mut(&counter) else {
             return;
         };
@@ -328,7 +375,18 @@ impl Ledger {
                 _ => step.roster.may_answer(*counter),
             };
             match may_answer {
-                Ok(()) => self.records -= account.answer(step),
+                Ok(()) => {
+                    let id = counter.1.slot_id();
+                    let own = step.books.own_slots(id);
+                    let answered = account.answer(step);
+                    self.records -= answered.denied;
+                    let may_sleep = answered.awaits_only_slots && !account.asks.is_empty();
+                    // A slot that was freed before the watch began would go unnoticed.
+                    if may_sleep && step.books.watch(id) && step.books.own_slots(id) == own {
+                        self.asleep.insert((id, *counter));
+                        return false;
+                    }
+                }
                 Err(rival) => pinged.extend(rival.filter(|_| has_paused)),
             }
             let has_asks = !account.asks.is_empty();

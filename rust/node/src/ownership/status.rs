@@ -16,6 +16,7 @@ pub struct ExactStatus {
     pub dropped_gauges: u64,
     /// How often a peer fell silent, so that its keys may have had two owners.
     pub peer_timeouts: u64,
+    pub(crate) waiters: BTreeMap<u64, u64>,
 }
 
 /// The state of one exact rule.

@@ -1,7 +1,8 @@
 //! The life cycle of one request, from its selected rules to its last charge. It does no I/O.
 //!
 //! 1. [`Lifecycle::begin`] follows each selection. If it returns claims, the adapter waits for
-//!    their owners, calls [`Lifecycle::resume`], and selects and begins again.
+//!    their owners, calls [`Lifecycle::resume`], and selects and begins again. Only a request
+//!    in a queue can get claims more than once.
 //! 2. The adapter decides the batch, and calls [`Lifecycle::conclude`].
 //! 3. [`Lifecycle::respond`] takes the status, as soon as that is known.
 //! 4. [`Lifecycle::finish`] takes the cost, and frees the slots.
@@ -12,6 +13,8 @@
 mod claims;
 mod host;
 mod late;
+mod queue;
+mod waiting;
 
 use gabion_admit::exact::{Claim, Ending, Hold, Ruling};
 use gabion_rule::internal::in_flight::Part;
@@ -25,6 +28,8 @@ use claims::Claims;
 pub use claims::{reports, Ended};
 pub use host::{Catalog, Host};
 pub use late::Charging;
+pub use queue::{rehearse, Outcome as QueueOutcome, QueueTotals, Queued};
+use waiting::Wait;
 
 /// How an adapter learns that a request has ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,6 +52,30 @@ pub struct Terms {
     pub can_ask: bool,
     /// What its reservations hold.
     pub estimate: Estimate,
+}
+
+impl Terms {
+    /// How long the checks that are charged after the response are held.
+    fn hold(self) -> Hold {
+        match self.end {
+            End::Seen => Hold::Response,
+            End::Reported => Hold::Report,
+            End::Unseen => Hold::Decision,
+        }
+    }
+
+    fn claims(self, batch: &mut Batch, host: &impl Host, now_ns: u64) -> Vec<Claim> {
+        let names = &|check: &Check| host.exact_name(check);
+        let mut claims = batch.claims(names, self.hold(), host, now_ns);
+        if self.estimate == Estimate::Hits {
+            let has_hits = |claim: &Claim| {
+                let mut checks = batch.checks.iter();
+                checks.any(|check| check.key == claim.counter.1 && check.hits > 0)
+            };
+            claims.retain(|claim| !claim.hold.outlasts_decision() || has_hits(claim));
+        }
+        claims
+    }
 }
 
 /// What the reservations of a request hold.
@@ -108,6 +137,9 @@ pub struct Lifecycle {
     slots: SmallVec<[Slot; 1]>,
     pending: SmallVec<[Pending; 1]>,
     has_responded: bool,
+    /// Set once it has been sent to a queue.
+    wait: Option<Box<Wait>>,
+    queued: Option<Queued>,
 }
 
 impl Lifecycle {
@@ -126,24 +158,25 @@ impl Lifecycle {
             let reserving = batch.checks.iter_mut().filter(|check| check.reserves());
             reserving.for_each(|check| check.hits = hits);
         }
+        if self.wait.is_some() || queue::has_any(batch, host) {
+            return self.begin_queued(batch, host, terms, now_ns);
+        }
         if self.is_resumed() || !terms.can_ask {
             self.claims.apply(batch, host, now_ns);
             return None;
         }
-        let until = match terms.end {
-            End::Seen => Hold::Response,
-            End::Reported => Hold::Report,
-            End::Unseen => Hold::Decision,
-        };
-        let names = &|check: &Check| host.exact_name(check);
-        let mut claims = batch.claims(names, until, host, now_ns);
-        if terms.estimate == Estimate::Hits {
-            let has_hits = |claim: &Claim| {
-                let mut checks = batch.checks.iter();
-                checks.any(|check| check.key == claim.counter.1 && check.hits > 0)
-            };
-            claims.retain(|claim| !claim.hold.outlasts_decision() || has_hits(claim));
-        }
+        self.ask(batch, host, terms, now_ns)
+    }
+
+    /// Makes the claims of a batch without a queue.
+    fn ask(
+        &mut self,
+        batch: &mut Batch,
+        host: &impl Host,
+        terms: Terms,
+        now_ns: u64,
+    ) -> Option<Vec<Claim>> {
+        let claims = terms.claims(batch, host, now_ns);
         self.claims = Claims::new(&claims);
         (!claims.is_empty()).then_some(claims)
     }
@@ -157,6 +190,13 @@ impl Lifecycle {
     #[inline]
     pub fn is_resumed(&self) -> bool {
         !self.claims.is_empty()
+    }
+
+    /// Whether its claims have been ruled on. If that stops being true, it has started over, and
+    /// the adapter must return the earlier grants.
+    #[inline]
+    pub fn is_ruled(&self) -> bool {
+        self.claims.is_ruled()
     }
 
     /// Takes over what the batch's decision has left, and ends the claims that it settles.

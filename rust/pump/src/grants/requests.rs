@@ -1,7 +1,9 @@
 //! What a life cycle needs of the driver beyond [`Command`]: deadlines, attempts and leases.
 
+use std::collections::BTreeSet;
+
 use gabion_admit::exact::{Claim, Ruling};
-use gabion_node::internal::Attempts as _;
+use gabion_node::internal::{Attempts as _, Waiter};
 use gabion_node::Node;
 use gabion_table::in_flight::{Slot, Slots as _};
 use gabion_wire::internal::Release;
@@ -17,6 +19,12 @@ pub enum Instruction {
     Command(Command),
     /// As [`Command::Ask`], for a request that must be ruled on within this many nanoseconds.
     AskWithin(u64, Vec<Claim>, u64),
+    /// The same, for a request that may wait in a queue.
+    Enqueue(Box<Waiter>),
+    /// Returns the waiters of the rules with these names, which a reload has changed.
+    Recall(BTreeSet<u64>),
+    /// Ends every wait in a queue within this many nanoseconds.
+    CloseQueues(u64),
     /// Holds the claim with this ticket and index until its response is reported, and then frees
     /// the slot that counts the attempt.
     Run((u64, usize), Claim, Slot),

@@ -11,6 +11,7 @@ use gabion_node::internal::Renumbering;
 use gabion_node::ownership::{Books, Settled};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::in_flight::{SlotTable, Slots as _};
+use gabion_table::internal::Watch as _;
 use gabion_table::Publish;
 use gabion_wire::Origin;
 
@@ -96,6 +97,8 @@ pub(crate) struct TableBooks<'b, T: ?Sized> {
     pub(crate) recent: &'b mut Recent,
     pub(crate) slots: Option<&'b SlotTable>,
     pub(crate) m: Member<'b, T>,
+    /// Whether requests have begun to wait for a slot.
+    pub(crate) has_watched: bool,
 }
 
 impl<T: Counters + ?Sized> TableBooks<'_, T> {
@@ -281,6 +284,11 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
 
     fn set_remote(&mut self, id: u64, weight: u64) -> bool {
         self.slots.is_none_or(|slots| slots.set_remote(id, weight))
+    }
+
+    fn watch(&mut self, id: u64) -> bool {
+        self.has_watched = true;
+        self.slots.inspect(|slots| slots.watch(id)).is_some()
     }
 
     fn remote_ids(&self) -> Vec<u64> {

@@ -165,6 +165,13 @@ pub fn default_of(rule: &Rule) -> OwnLimit {
     })
 }
 
+/// The limits of a rule's tiers.
+pub(crate) fn of_tiers(rule: &Rule) -> impl Iterator<Item = OwnLimit> + '_ {
+    let basis = Basis::of(rule, rule.unit());
+    let tiers = rule.tiers.iter().flat_map(|tiers| tiers.all());
+    tiers.filter_map(move |tier| basis.limit(tier.rate).ok())
+}
+
 /// The limit that a check has kept as one number: a window's units, or a bucket's scale.
 pub fn recall(rule: &Rule, kept: Option<u32>) -> OwnLimit {
     match kept {

@@ -31,7 +31,9 @@ pub use error::PolicyError;
 pub use export::{flags_to_yaml, policy_to_yaml, to_yaml};
 pub use flags::{declared, FlagSpec};
 pub use reader::{MapReader, Problems};
-use vocabulary::{read_charge, read_conditions, read_denial, read_fallback, read_log, read_tiers};
+use vocabulary::{
+    read_charge, read_conditions, read_denial, read_fallback, read_log, read_queue, read_tiers,
+};
 use yaml::{Node, Pos};
 
 /// Parses a policy file: a mapping whose only keys are `limits`, `flags` and `attributes`.
@@ -130,7 +132,9 @@ fn read_rule(
         .iter()
         .filter(|o| !matches!(o.input, Input::Structured))
     {
-        if let Some(text) = map.text(option.key) {
+        if option.key == "queue" && map.node("queue").is_some_and(|own| own.as_map().is_some()) {
+            read_queue(&mut map, &mut draft.extensions);
+        } else if let Some(text) = map.text(option.key) {
             draft.set(option, text);
         }
     }

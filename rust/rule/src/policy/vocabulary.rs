@@ -1,5 +1,5 @@
-//! Reads a rule's structured options: conditions, tiers, `charge`, fallbacks, `log` and the denial
-//! response.
+//! Reads a rule's structured options: conditions, tiers, `charge`, `queue`, fallbacks, `log` and
+//! the denial response.
 //!
 //! An invalid value is reported at its own position. `spec` checks how the options combine.
 
@@ -13,6 +13,8 @@ use crate::condition::{Alternative, Clause, Test};
 use crate::denial::Denial;
 use crate::duration::shorten;
 use crate::error::RuleError;
+use crate::extensions::Extensions;
+use crate::internal::queue::{parse_size, parse_timeout};
 use crate::log_line::LogLine;
 use crate::rule::Fallback;
 use crate::spec::TiersSpec;
@@ -234,6 +236,28 @@ pub(super) fn read_charge(
     }
     charge.finish();
     (after == Some("response")).then_some(ChargeAfter { statuses, switch })
+}
+
+/// Reads `queue: {size: N, timeout: TIME}`.
+pub(super) fn read_queue(map: &mut MapReader<'_, '_>, extensions: &mut Extensions) -> Option<()> {
+    let mut queue = map.map("queue")?;
+    let size = queue.required_text("size").map(parse_size).transpose();
+    extensions.queue_size = size
+        .inspect_err(|error| queue.problem("size", error.to_string()))
+        .unwrap_or(Some(0))
+        .or(Some(0));
+    match queue.text("timeout").map(parse_timeout).transpose() {
+        Ok(timeout_ns) => extensions.queue_timeout_ns = timeout_ns,
+        Err(error) => queue.problem("timeout", error.to_string()),
+    }
+    queue.finish();
+    if extensions.queue_timeout_ns.is_some() && map.has("queue_timeout") {
+        map.problem(
+            "queue_timeout",
+            "the queue has a timeout; keep one of the two",
+        );
+    }
+    Some(())
 }
 
 /// Reads `fallback` and `known` of a descriptor.

@@ -9,6 +9,7 @@ use gabion_pipeline::{Check, Store};
 use gabion_pump::internal::Instruction;
 use gabion_pump::{Command, Grants, InFlight};
 use gabion_rule::internal::in_flight::Part;
+use gabion_rule::internal::queue::Queue;
 use gabion_rule::{Holds, Key, Meter, RuleIdx};
 use gabion_table::in_flight::{SlotTable, Slots};
 use gabion_table::RawMem;
@@ -28,6 +29,7 @@ struct Rule {
     limit: u32,
     is_exact: bool,
     holds: Holds,
+    queue: Option<Queue>,
 }
 
 /// A member's rules and slots.
@@ -49,6 +51,7 @@ impl Member {
             limit: config.rules[rule].plan().limit(),
             is_exact: config.rules[rule].is_exact(),
             holds: Holds::Nothing,
+            queue: None,
         };
         self.asking.rules = rules_of(config, self.index).into_iter().map(rule).collect();
         let exact = self.asking.rules.iter().filter(|rule| rule.is_exact);
@@ -76,6 +79,23 @@ impl Member {
         }
     }
 
+    /// Gives its first rules these queues, and so their keys owners.
+    pub(crate) fn queue(&mut self, queues: &[Option<Queue>]) {
+        let rules = &mut self.asking.rules;
+        if !rules
+            .iter()
+            .zip(queues)
+            .all(|(rule, own)| rule.queue == *own)
+        {
+            (rules.iter_mut().zip(queues)).for_each(|(rule, own)| rule.queue = *own);
+            let asked = rules
+                .iter()
+                .filter(|own| own.is_exact || own.queue.is_some());
+            let names = asked.map(|rule| rule.name).collect();
+            (self.grants).submit(Command::Configure(names, Timeout::default()));
+        }
+    }
+
     /// Makes a new member decide all rules locally, as an earlier release does.
     pub(crate) fn abstain(&mut self) {
         self.grants = Grants::default();
@@ -96,6 +116,10 @@ pub(crate) fn instruction(ticket: u64, ended: Ended) -> Instruction {
 }
 
 impl Asking {
+    pub(crate) fn has_queues(&self) -> bool {
+        self.rules.iter().any(|rule| rule.queue.is_some())
+    }
+
     /// An enforced check of the rule with this index in the member's table.
     pub(crate) fn check(&self, index: RuleIdx, key: Key, hits: u64) -> Check {
         let rule = &self.rules[usize::from(index)];
@@ -125,6 +149,10 @@ impl Catalog for Asking {
 
     fn charges(&self, _rule: RuleIdx, status: &[u8]) -> bool {
         status == CHARGED.to_string().as_bytes()
+    }
+
+    fn queue(&self, rule: RuleIdx) -> Option<Queue> {
+        self.rules.get(usize::from(rule))?.queue
     }
 }
 

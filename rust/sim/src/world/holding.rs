@@ -1,5 +1,7 @@
 //! Requests under rules that hold slots and reservations, for the campaigns that follow them.
 
+use gabion_admit::exact::{Ending, Ruling};
+use gabion_node::internal::Waiter;
 use gabion_pipeline::internal::lifecycle::{Decided, End, Lifecycle, Terms};
 use gabion_pipeline::Batch;
 use gabion_pump::internal::{Instruction, Requests as _};
@@ -23,6 +25,18 @@ pub(crate) struct Holding {
 impl World {
     /// Decides a request and returns whether it is admitted, unless it must first be resumed.
     pub(crate) fn attempt(&mut self, request: &mut Holding) -> Option<bool> {
+        self.attempt_after(request, 0)
+    }
+
+    /// Attempts a request again, with its rulings.
+    pub(crate) fn resume(&mut self, request: &mut Holding, rulings: Vec<Ruling>) -> Option<bool> {
+        let claims = rulings.len();
+        request.life.resume(rulings);
+        self.attempt_after(request, claims)
+    }
+
+    /// `ruled` is the number of its claims that have been ruled on.
+    fn attempt_after(&mut self, request: &mut Holding, ruled: usize) -> Option<bool> {
         let member = &self.members[request.member];
         let adapter = &member.adapter();
         let now_ns = member.clock.cluster_ns(self.now_ns);
@@ -34,8 +48,25 @@ impl World {
             can_ask: true,
             ..Terms::default()
         };
-        if let Some(claims) = request.life.begin(&mut batch, adapter, terms, now_ns) {
-            self.submit(request.member, Command::Ask(request.ticket, claims));
+        let mono_ns = member.clock.mono_ns(self.now_ns);
+        let claims = request.life.begin(&mut batch, adapter, terms, now_ns);
+        let ticket = request.ticket;
+        for index in (0..ruled).filter(|_| !request.life.is_ruled()) {
+            self.submit(request.member, Command::End(ticket, index, Ending::Unused));
+        }
+        let adapter = &self.members[request.member].adapter();
+        if let Some(claims) = claims {
+            let Some(queueing) = request.life.queueing(mono_ns) else {
+                self.submit(request.member, Command::Ask(ticket, claims));
+                return None;
+            };
+            let waiter = Waiter {
+                ticket,
+                claims,
+                queueing,
+                patience_ns: u64::MAX,
+            };
+            self.instruct(request.member, Instruction::Enqueue(waiter.into()));
             return None;
         }
         let summary = batch.decide(adapter, now_ns, |_, _| {});

@@ -12,6 +12,7 @@ mod key_reset;
 mod one_limiter;
 mod pacing;
 mod plants;
+mod queues;
 mod scenarios;
 mod shrink;
 mod slots;

@@ -2,12 +2,12 @@
 
 use gabion_rule::denied::Dated;
 
+use super::totals::Totals as _;
 use super::{
-    DeniedKeys, Row, Subject, AT_ANY_URGENT, AT_DROPPED, AT_TOTALS, AT_URGENT, BAN, REMOTE_STRIKES,
-    SETTINGS, STRIKES, TOTALS,
+    DeniedKeys, Row, Subject, AT_ANY_URGENT, AT_DROPPED, AT_URGENT, BAN, REMOTE_STRIKES, SETTINGS,
+    STRIKES,
 };
 use crate::mem::Mem;
-use crate::word::index;
 
 /// What an overflow has led to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,24 +104,14 @@ impl DeniedKeys {
         self.raise(AT_ANY_URGENT, 1);
     }
 
-    /// The positions at which the total of the rule with this name may be.
-    fn totals(name: u64) -> impl Iterator<Item = usize> {
-        let first = index(name % TOTALS as u64);
-        (first..first + 64).map(|at| AT_TOTALS + 2 * (at % TOTALS))
-    }
-
     /// Counts a ban that this member has started under the rule with this name.
     pub fn count_ban(&self, name: u64) {
-        let is_own = |at: &usize| self.0.cas(*at, 0, name).err().unwrap_or(name) == name;
-        if let Some(at) = Self::totals(name).find(is_own) {
-            self.0.fetch_add(at + 1, 1);
-        }
+        self.add_to_total(name, 1);
     }
 
     /// The total of [`DeniedKeys::count_ban`].
     pub fn bans_started(&self, name: u64) -> u64 {
-        let own = Self::totals(name).find(|at| self.0.load(*at) == name);
-        own.map_or(0, |at| self.0.load(at + 1))
+        self.total(name)
     }
 
     /// How often a ban or a strike found no row.

@@ -38,14 +38,15 @@ impl<M: Mem> SlotTable<M> {
         }
     }
 
-    /// The ids that changed near their limit. spec: slt-4
+    /// The ids that changed near their limit, or while they were watched. spec: slt-4
     pub fn urgent_ids(&self) -> Vec<u64> {
         let mut ids = Vec::new();
         if self.mem.load_seq(AT_ANY_URGENT) != 0 {
             self.mem.swap(AT_ANY_URGENT, 0);
             self.each_marked(self.urgent(), true, &mut |(at, head)| {
                 let is_due = is_shared(head) && head & (NEAR | CHANGED) == NEAR | CHANGED;
-                ids.extend(is_due.then(|| self.mem.load(at)));
+                let id = self.mem.load(at); // a row that is no longer watched may get another
+                ids.extend((self.unwatch(at, head) || is_due).then_some(id));
             });
         }
         ids

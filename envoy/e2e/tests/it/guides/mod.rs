@@ -5,10 +5,12 @@
 
 mod envoy;
 mod envoy_site;
+mod llm_gateway;
 mod nginx;
 mod nginx_site;
 mod page;
 mod plans;
+mod queues;
 mod service;
 mod traffic;
 
@@ -36,6 +38,7 @@ fn every_configuration_in_the_guides_has_a_test() {
         envoy::BLOCKS,
         nginx::BLOCKS,
         plans::BLOCKS,
+        queues::BLOCKS,
         service::BLOCKS,
         ELSEWHERE,
     ]

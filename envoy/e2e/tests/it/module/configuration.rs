@@ -176,9 +176,35 @@ fn a_wrong_configuration_is_rejected_with_its_place_and_reason() {
         ("limits:", "domain: egde\nlimits:", "did you mean edge?"),
         ("limits:", second, "write off, or one of: edge, other"),
         ("limits:", "gossip: {bind: 1}\nlimits:", "not an address"),
+        (
+            "limits:",
+            "costs: {per_usr: {hits: 2}}\nlimits:",
+            "did you mean per_user?",
+        ),
+        (
+            "limits:",
+            "costs: {per_user: {cost: 2}}\nlimits:",
+            "add reserve: true",
+        ),
+        (
+            "limits:",
+            "costs: {per_user: {hit: 2}}\nlimits:",
+            "did you mean hits?",
+        ),
         ("burst", "cardinality: 9000000, burst", "table_bytes"),
     ] {
         rejects(&good.replace(from, to), "", reason);
+    }
+}
+
+#[test]
+fn a_constant_that_no_limit_admits_is_reported() {
+    let backend = Backend::start();
+    for costs in ["hits: 6", "costs: {per_user: {hits: 6}}"] {
+        let listener = plain_listener(ANY_PORT, &format!("{costs}\n{}", allowing(5)));
+        let proxy = Proxy::start(&backend.behind(&[listener]));
+        let warning = proxy.envoy.process.log_line("config_warning");
+        assert!(warning.contains("hits is 6, but it admits at most 5"));
     }
 }
 

@@ -15,27 +15,38 @@ pub(crate) struct Held(pub(crate) Proxy, TcpListener);
 
 impl Held {
     pub(crate) fn start(yaml: &str) -> Self {
+        Self::behind(plain_listener(ANY_PORT, yaml))
+    }
+
+    pub(crate) fn behind(listener: serde_json::Value) -> Self {
         let upstream = TcpListener::bind(ANY_PORT).unwrap();
         let cluster = cluster("upstream", upstream.local_addr().unwrap(), false);
-        Held(
-            Proxy::start(&bootstrap(&[plain_listener(ANY_PORT, yaml)], &[cluster])),
-            upstream,
-        )
+        Held(Proxy::start(&bootstrap(&[listener], &[cluster])), upstream)
     }
 
     /// Sends a request for `ann`, and returns both ends once the upstream has it.
     pub(crate) fn open(&self) -> (Connection, TcpStream) {
+        (self.send("/", ""), self.accept().0)
+    }
+
+    /// Sends a request for `ann`, with further headers.
+    pub(crate) fn send(&self, path: &str, headers: &str) -> Connection {
         let mut client = Connection::to(self.0.envoy.listener).unwrap();
-        client.send(&["/"], "x-user: ann\r\n").unwrap();
+        (client.send(&[path], &format!("x-user: ann\r\n{headers}"))).unwrap();
+        client
+    }
+
+    /// The upstream's end of the next request, and its first line.
+    pub(crate) fn accept(&self) -> (TcpStream, String) {
         self.1.set_nonblocking(true).unwrap();
         let (server, _) = gabion_testkit::wait::until("the request", || self.1.accept().ok());
-        let mut lines = BufReader::new(&server).lines();
-        lines.find(|line| line.as_ref().unwrap().is_empty());
-        (client, server)
+        let lines = BufReader::new(&server).lines().map(Result::unwrap);
+        let mut head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
+        (server, head.swap_remove(0))
     }
 }
 
-const HEAD: &str = "HTTP/1.1 200 OK\r\nconnection: close\r\n";
+pub(crate) const HEAD: &str = "HTTP/1.1 200 OK\r\nconnection: close\r\n";
 
 #[test]
 fn a_slot_lasts_until_the_body_ends_or_the_client_leaves() {

@@ -2,9 +2,11 @@
 
 mod cluster;
 mod configuration;
+mod costs;
 mod in_flight;
 mod listeners;
 pub(crate) mod proxy;
+mod queues;
 mod recipes;
 mod requests;
 mod restarts;

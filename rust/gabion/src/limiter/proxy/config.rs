@@ -168,6 +168,19 @@ impl Config {
     }
 }
 
+/// A configuration whose rules can be read.
+pub trait Lists {
+    /// Each rule, with whether it reserves.
+    fn rules(&self) -> Vec<(&Rule, bool)>;
+}
+
+impl Lists for Config {
+    fn rules(&self) -> Vec<(&Rule, bool)> {
+        let reserves = |rule| self.policy.attributes.extensions(rule).reserve;
+        Vec::from_iter(self.policy.rules.iter().map(|rule| (rule, reserves(rule))))
+    }
+}
+
 /// A configuration that can take the rules of another.
 pub trait Combines: Sized {
     /// Adds the domains of `older` that it lacks.

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use gabion_admit::exact::{Claim, Counter, Ending, Lapse, Ruling};
+use gabion_admit::exact::{Claim, Counter, Ending, Hold, Lapse, Ruling};
+use gabion_admit::internal::queue::{complement, Place};
 use gabion_admit::{Reading, Verdict};
 use gabion_rule::Counted;
 use gabion_table::in_flight::{Slot, Slots, Want};
@@ -36,10 +37,12 @@ enum State {
 #[derive(Debug)]
 struct Asked {
     claim: Claim,
+    place: Option<Place>,
     ruling: Ruling,
     /// Counts the request among this member's attempts in flight. spec: exa-16
     attempt: Option<Slot>,
     state: State,
+    is_ruled: bool,
 }
 
 #[derive(Debug, Default)]
@@ -47,13 +50,48 @@ pub(super) struct Claims(Vec<Asked>);
 
 impl Claims {
     pub(super) fn new(claims: &[Claim]) -> Self {
-        let asked = |claim: &Claim| Asked {
-            claim: *claim,
+        Claims::placed(claims.iter().map(|claim| (*claim, None)))
+    }
+
+    /// Claims of which some may wait in a queue.
+    pub(super) fn placed(claims: impl Iterator<Item = (Claim, Option<Place>)>) -> Self {
+        let asked = |(claim, place)| Asked {
+            claim,
+            place,
             ruling: Ruling::Local(Lapse::Timeout),
             attempt: None,
             state: State::Open,
+            is_ruled: false,
         };
-        Claims(claims.iter().map(asked).collect())
+        Claims(claims.map(asked).collect())
+    }
+
+    pub(super) fn places(&self) -> Vec<Option<Place>> {
+        self.0.iter().map(|asked| asked.place).collect()
+    }
+
+    /// The longest timeout of their queues.
+    pub(super) fn longest_wait_ns(&self) -> u64 {
+        let places = self.0.iter().filter_map(|asked| asked.place);
+        places.map(|own| own.queue.timeout_ns).max().unwrap_or(0)
+    }
+
+    pub(super) fn rulings(&self) -> impl Iterator<Item = Ruling> + '_ {
+        self.0.iter().map(|asked| asked.ruling)
+    }
+
+    /// The claims that have a queue, with their rulings.
+    pub(super) fn of_queues(&self) -> impl Iterator<Item = (Claim, Ruling)> + '_ {
+        let placed = self.0.iter().filter(|asked| asked.place.is_some());
+        placed.map(|asked| (asked.claim, asked.ruling))
+    }
+
+    pub(super) fn is_denied(&self) -> bool {
+        (self.rulings()).any(|ruling| matches!(ruling, Ruling::Denied(_)))
+    }
+
+    pub(super) fn is_ruled(&self) -> bool {
+        self.0.first().is_some_and(|asked| asked.is_ruled)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -68,6 +106,7 @@ impl Claims {
         for (asked, ruling) in self.0.iter_mut().zip(rulings) {
             asked.ruling = ruling;
         }
+        self.0.iter_mut().for_each(|asked| asked.is_ruled = true);
     }
 
     /// Makes the batch's next decision follow the rulings.
@@ -77,13 +116,12 @@ impl Claims {
         if self.is_empty() {
             return;
         }
-        let is_denied = |asked: &Asked| matches!(asked.ruling, Ruling::Denied(_));
-        if !self.0.iter().any(is_denied) {
+        if !self.is_denied() {
             for asked in &mut self.0 {
                 asked.count_attempt(batch, host, now_ns);
             }
         }
-        let rulings = self.0.iter().map(|asked| (asked.claim, asked.ruling));
+        let rulings = self.0.iter().map(|asked| (asked.of_check(), asked.ruling));
         batch.apply(names, &Vec::from_iter(rulings));
     }
 
@@ -130,6 +168,15 @@ impl Claims {
 }
 
 impl Asked {
+    /// The claim with its check's key. That differs in the queue of a rule that counts alone.
+    fn of_check(&self) -> Claim {
+        let mut claim = self.claim;
+        if self.place.is_some() && claim.hold == Hold::Confirm {
+            claim.counter.1 = complement(claim.counter.1);
+        }
+        claim
+    }
+
     /// Counts a request whose status will be charged. While the owner does not know of it or of
     /// another attempt here, it is denied if the attempts in flight could use up the rest of the
     /// limit. A reservation has its own slot.

@@ -1,6 +1,7 @@
 //! What a life cycle needs of its adapter.
 
 use gabion_rule::internal::in_flight::Part;
+use gabion_rule::internal::queue::Queue;
 use gabion_rule::{Applies, Counted, RuleIdx};
 
 use crate::{Check, Cost, Rules, Store};
@@ -16,6 +17,8 @@ pub trait Catalog {
     fn check_of(&self, part: &Part, likely: RuleIdx) -> Option<Check>;
     /// Whether a rule charges a response with this status.
     fn charges(&self, rule: RuleIdx, status: &[u8]) -> bool;
+    /// A rule's queue.
+    fn queue(&self, rule: RuleIdx) -> Option<Queue>;
 }
 
 impl<R: Rules> Catalog for R {
@@ -50,6 +53,11 @@ impl<R: Rules> Catalog for R {
             .and_then(|rule| rule.charge.as_ref());
         charge.is_none_or(|charge| charge.fits(status))
     }
+
+    #[inline]
+    fn queue(&self, rule: RuleIdx) -> Option<Queue> {
+        Queue::of(self.table().extensions(rule))
+    }
 }
 
 /// The memory and the rules of an adapter. They may differ from one step to the next.
@@ -60,6 +68,12 @@ pub trait Host: Store {
     /// The wire name of a check's limiter, if it is exact.
     fn exact_name(&self, check: &Check) -> Option<u64> {
         self.catalog().exact_name(check.rule)
+    }
+
+    /// The queue in which a check waits for its slot.
+    #[inline]
+    fn queue(&self, check: &Check) -> Option<Queue> {
+        self.catalog().queue(check.rule)
     }
 
     /// Whether a condition on the status takes the request out of the check's rule.

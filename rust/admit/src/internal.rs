@@ -1,0 +1,3 @@
+//! Items that only Gabion's own crates use. They are unstable: any release may change them.
+
+pub mod queue;

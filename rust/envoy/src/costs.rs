@@ -1,0 +1,132 @@
+//! What requests cost: `hits`, `estimate` and `cost`, for all rules and under `costs` for each.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use gabion::driver::monotonic_ns;
+use gabion::internal::cost;
+use gabion::rule::internal::amounts;
+use gabion::rule::policy::yaml::Node;
+use gabion::rule::policy::{MapReader, Problems};
+use gabion::rule::Rule;
+use gabion::runtime::Throttle;
+
+use crate::ffi::HostStream;
+use crate::source::{Purpose, Source};
+
+/// Where a request's numbers are found.
+#[derive(Default)]
+pub(crate) struct Prices {
+    pub(crate) hits: Option<Source>,
+    pub(crate) estimate: Option<Source>,
+    pub(crate) cost: Option<Arc<Source>>,
+}
+
+/// The prices of single rules, by their names.
+pub(crate) struct Costs(BTreeMap<String, Prices>);
+
+impl Prices {
+    pub(crate) fn read(map: &mut MapReader<'_, '_>, problems: &Problems) -> Self {
+        let mut source = |key, purpose| {
+            let path = map.path_of(key);
+            Source::parse(map.node(key)?, &path, purpose, problems)
+        };
+        Prices {
+            hits: source("hits", Purpose::Hits),
+            estimate: source("estimate", Purpose::Hits),
+            cost: source("cost", Purpose::FinalCost).map(Arc::new),
+        }
+    }
+
+    /// What a rule must have room for when a request arrives, with the name of that setting.
+    fn on_arrival(&self, reserves: bool) -> Option<(&'static str, &Source)> {
+        let estimate = self.estimate.as_ref().filter(|_| reserves);
+        let estimate = estimate.map(|source| ("estimate", source));
+        estimate.or(self.hits.as_ref().map(|source| ("hits", source)))
+    }
+}
+
+impl Costs {
+    pub(crate) fn read(map: &mut MapReader<'_, '_>, problems: &Problems) -> Option<Self> {
+        map.map("costs")?;
+        let mut costs = BTreeMap::new();
+        for entry in map.node("costs").and_then(Node::as_map)? {
+            let path = format!("costs.{}", entry.key);
+            if let Some(mut own) = MapReader::new(&entry.value, &path, problems) {
+                costs.insert(entry.key.clone(), Prices::read(&mut own, problems));
+                own.finish();
+            }
+        }
+        Some(Costs(costs))
+    }
+
+    /// A rule's hits, or its estimate if it `reserves`.
+    pub(crate) fn on_arrival(
+        &self,
+        rule: &str,
+        reserves: bool,
+        host: &HostStream<'_>,
+    ) -> Option<u64> {
+        let (key, source) = self.0.get(rule)?.on_arrival(reserves)?;
+        number(source, host, key)
+    }
+
+    /// Where a rule's real cost is found.
+    pub(crate) fn cost(&self, rule: &str) -> Option<&Source> {
+        self.0.get(rule)?.cost.as_deref()
+    }
+
+    /// Reports the entries that no rule can use. Each rule comes with whether it reserves.
+    pub(crate) fn check(&self, rules: &[(&Rule, bool)], map: &MapReader<'_, '_>) {
+        let names = Vec::from_iter(rules.iter().map(|(rule, _)| &*rule.name));
+        for (name, prices) in &self.0 {
+            let named = || rules.iter().filter(|(rule, _)| rule.name == *name);
+            let is_late = prices.estimate.is_some() || prices.cost.is_some();
+            if named().next().is_none() {
+                gabion::config::unknown(map, "costs", name, &[&names]);
+            } else if named().all(|(rule, _)| rule.is_concurrency()) {
+                let why = "a request takes one of its slots, whatever it costs; remove it here";
+                map.problem("costs", format!("rule {name} has concurrency: {why}"));
+            } else if is_late && named().all(|(_, reserves)| !reserves) {
+                let why = "add reserve: true to it, or write hits";
+                map.problem(
+                    "costs",
+                    format!("rule {name} has an estimate or a cost; {why}"),
+                );
+            }
+        }
+    }
+}
+
+/// A warning if a constant exceeds every limit of a rule. Its own `costs` come before `prices`.
+pub(crate) fn warning(
+    rule: &Rule,
+    reserves: bool,
+    costs: Option<&Costs>,
+    prices: &Prices,
+) -> Option<String> {
+    let own = costs.and_then(|costs| costs.0.get(&rule.name)?.on_arrival(reserves));
+    match own.or(prices.on_arrival(reserves))? {
+        (key, Source::Value(text)) => amounts::warning(rule, key, text.parse().ok()?),
+        _ => None,
+    }
+}
+
+pub(crate) fn parse(text: &[u8]) -> Option<u64> {
+    let plain = std::str::from_utf8(text.trim_ascii()).ok()?.parse().ok();
+    plain.or_else(|| cost::parse(text))
+}
+
+/// Reads the setting called `key`, and warns if that gives no number.
+pub(crate) fn number(source: &Source, host: &HostStream<'_>, key: &str) -> Option<u64> {
+    static THROTTLE: Throttle = Throttle::new();
+    let text = source.read(host).unwrap_or(Cow::Borrowed(b""));
+    let number = parse(&text);
+    if number.is_none() && THROTTLE.pass(monotonic_ns()) {
+        let value = &*String::from_utf8_lossy(&text[..text.len().min(64)]);
+        let text = "a cost is missing or not a number, so the estimate or 1 was used";
+        tracing::warn!(event = "cost_invalid", key, value, "{text}");
+    }
+    number
+}

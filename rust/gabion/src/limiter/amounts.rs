@@ -1,0 +1,25 @@
+//! Estimates and costs that a program gives for single rules.
+
+use gabion_driver::monotonic_ns;
+use gabion_rule::RuleTable;
+
+use crate::runtime::Throttle;
+
+/// Rule names, each with a number of hits.
+pub(super) type Amounts<'a> = &'a [(&'a str, u64)];
+
+pub(super) fn of_rule(amounts: Amounts<'_>, rule: &str) -> Option<u64> {
+    let own = amounts.iter().find(|(name, _)| *name == rule);
+    own.map(|(_, hits)| *hits)
+}
+
+/// A misspelt name would leave its rule at 1 hit a request.
+pub(super) fn warn_of_unknown(amounts: Amounts<'_>, rules: &RuleTable, domain: &str) {
+    static THROTTLE: Throttle = Throttle::new();
+    let mut names = amounts.iter().map(|(name, _)| *name);
+    let unknown = names.find(|name| rules.by_name(domain, name).is_none());
+    if let Some(rule) = unknown.filter(|_| THROTTLE.pass(monotonic_ns())) {
+        let text = "an estimate or a cost was ignored because the policy has no such rule";
+        tracing::warn!(event = "cost_invalid", rule, "{text}");
+    }
+}

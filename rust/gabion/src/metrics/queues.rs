@@ -1,0 +1,51 @@
+//! The metrics of rules with a queue.
+
+use std::fmt;
+
+use gabion_pipeline::internal::lifecycle::{QueueOutcome, QueueTotals};
+
+use super::Page;
+use crate::queues::State;
+
+/// The values of one queue, or the sums of several.
+#[derive(Default)]
+pub(super) struct Queues {
+    waiting: u64,
+    totals: QueueTotals,
+}
+
+impl Queues {
+    pub(super) fn add(&mut self, state: &State) {
+        self.waiting += state.waiting;
+        self.totals.waited_us += state.totals.waited_us;
+        for (sum, count) in self.totals.outcomes.iter_mut().zip(state.totals.outcomes) {
+            *sum += count;
+        }
+    }
+}
+
+type Labels<'l> = [(&'static str, &'l str); 2];
+
+/// Writes nothing unless a rule has a queue.
+pub(super) fn write(all: &[(Labels<'_>, &Queues)], page: &mut Page<'_, '_>) -> fmt::Result {
+    if all.is_empty() {
+        return Ok(());
+    }
+    page.gauges(
+        "gabion_rule_queue_waiting",
+        "Requests that wait for a slot at this member",
+        all.iter().map(|(labels, own)| (*labels, own.waiting)),
+    )?;
+    let outcomes = all.iter().flat_map(|([domain, rule], own)| {
+        let labels = QueueOutcome::ALL.map(|(_, name)| [*domain, *rule, ("result", name)]);
+        labels.into_iter().zip(own.totals.outcomes)
+    });
+    let help = "Requests that found no free slot, by what became of them";
+    page.counters("gabion_rule_queue_requests", help, outcomes)?;
+    let seconds = |own: &Queues| own.totals.waited_us as f64 / 1e6;
+    page.time_counters(
+        "gabion_rule_queue_wait_seconds",
+        "The time that those requests waited",
+        all.iter().map(|(labels, own)| (*labels, seconds(own))),
+    )
+}

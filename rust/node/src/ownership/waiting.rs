@@ -1,0 +1,59 @@
+//! What the driver does with the requests that wait for a slot. See `docs/spec/queues.md`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gabion_admit::exact::Claim;
+use gabion_admit::internal::queue::Queueing;
+
+use super::{Books, ExactStatus, Ownership, Times};
+
+/// A request that may wait in a queue.
+#[derive(Clone, Debug)]
+pub struct Waiter {
+    /// A new ticket.
+    pub ticket: u64,
+    /// Its claims, sorted.
+    pub claims: Vec<Claim>,
+    /// Their queues.
+    pub queueing: Queueing,
+    /// The longest wait that its caller allows.
+    pub patience_ns: u64,
+}
+
+/// The queues of an [`Ownership`].
+pub trait Waiting {
+    /// As [`Ownership::ask`].
+    fn enqueue(&mut self, waiter: &Waiter, books: &mut dyn Books, times: Times);
+    /// Ends the waits under these rules, with no claim asked.
+    fn recall(&mut self, names: &BTreeSet<u64>, books: &mut dyn Books, times: Times);
+    /// Ends every wait by this monotonic time.
+    fn close_queues(&mut self, mono_ns: u64);
+    /// Whether only a message, a change of a slot or a deadline can give it work.
+    fn may_rest(&self) -> bool;
+}
+
+impl Waiting for Ownership {
+    fn enqueue(&mut self, waiter: &Waiter, books: &mut dyn Books, times: Times) {
+        self.with_queues(books, times, |queuer| {
+            let ticket = waiter.ticket;
+            queuer.enqueue(ticket, &waiter.claims, &waiter.queueing, waiter.patience_ns);
+        });
+    }
+
+    fn recall(&mut self, names: &BTreeSet<u64>, books: &mut dyn Books, times: Times) {
+        self.with_queues(books, times, |queuer| queuer.recall(names));
+    }
+
+    fn close_queues(&mut self, mono_ns: u64) {
+        self.queues.close(mono_ns);
+    }
+
+    fn may_rest(&self) -> bool {
+        self.asker.awaits_only_slots() && self.ledger.is_asleep()
+    }
+}
+
+/// The number of waiters in a status, by the name of their rule.
+pub fn waiters(status: &ExactStatus) -> &BTreeMap<u64, u64> {
+    &status.waiters
+}

@@ -1,0 +1,258 @@
+//! Takes the slots of the rules that have a queue, or has the request wait for them. See
+//! `docs/spec/queues.md`.
+//!
+//! A decision that found such a key full would have to deny. So these slots are taken before it,
+//! and their checks are *seated*: the decision leaves them alone.
+
+use gabion_admit::exact::{Claim, Hold, Ruling};
+use gabion_admit::internal::queue::{complement, mark_id, Exit, Place};
+use gabion_rule::internal::queue::Queue;
+use gabion_rule::{Holds, Mode, RuleIdx};
+use gabion_table::denied::DeniedKeys;
+use gabion_table::in_flight::{Refusal, Slots, Want};
+use gabion_table::internal::Totals as _;
+use smallvec::SmallVec;
+
+use super::Host;
+use crate::{Batch, Check};
+
+/// What became of a request that met a full key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// It got a slot after a wait.
+    Served,
+    /// Its time ran out.
+    TimedOut,
+    /// The queue had no room for it.
+    Full,
+    /// It would have waited, but the rule is a dry run.
+    WouldWait,
+}
+
+impl Outcome {
+    /// All values, with their stable names.
+    pub const ALL: [(Outcome, &'static str); 4] = [
+        (Outcome::Served, "served"),
+        (Outcome::TimedOut, "timeout"),
+        (Outcome::Full, "full"),
+        (Outcome::WouldWait, "would_wait"),
+    ];
+
+    /// Its stable name.
+    pub fn name(self) -> &'static str {
+        Outcome::ALL[self as usize].1
+    }
+}
+
+/// One request's time in a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Queued {
+    /// The rule.
+    pub rule: RuleIdx,
+    /// How it ended.
+    pub outcome: Outcome,
+    /// How long it took.
+    pub waited_ns: u64,
+}
+
+/// The running totals of one rule's queue at this member.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct QueueTotals {
+    /// In the order of [`Outcome::ALL`].
+    pub outcomes: [u64; Outcome::ALL.len()],
+    /// The sum of their waits, in microseconds.
+    pub waited_us: u64,
+}
+
+/// The name of a rule's total with this index: that of an outcome, or the next for the time.
+fn total_name(rule_name: u64, index: usize) -> u64 {
+    rule_name.wrapping_add(index as u64 + 1)
+}
+
+impl QueueTotals {
+    /// Those of the rule whose counters have this name.
+    pub fn read(keys: &DeniedKeys, name: u64) -> Self {
+        QueueTotals {
+            outcomes: std::array::from_fn(|index| keys.total(total_name(name, index))),
+            waited_us: keys.total(total_name(name, Outcome::ALL.len())),
+        }
+    }
+}
+
+impl Queued {
+    /// Describes a check's time in its queue, and adds that to the totals.
+    pub(super) fn count(
+        check: &Check,
+        outcome: Outcome,
+        waited_ns: u64,
+        host: &impl Host,
+    ) -> Queued {
+        let table = host.counters(check.zone);
+        if let Some(keys) = table.and_then(|table| table.denied_keys()) {
+            let name = check.meter.name;
+            keys.add_to_total(total_name(name, outcome as usize), 1);
+            keys.add_to_total(total_name(name, Outcome::ALL.len()), waited_ns / 1_000);
+        }
+        Queued {
+            rule: check.rule,
+            outcome,
+            waited_ns,
+        }
+    }
+}
+
+/// The queue of a check that takes a slot.
+#[inline]
+fn queue_of(check: &Check, host: &impl Host) -> Option<Queue> {
+    let takes_slot = check.meter.holds == Holds::Slot && check.holds() && check.hits > 0;
+    takes_slot.then(|| host.queue(check)).flatten()
+}
+
+fn is_enforced(check: &Check) -> bool {
+    check.mode == Mode::Enforce && !check.is_trial
+}
+
+/// Whether any check has a queue.
+#[inline]
+pub(super) fn has_any(batch: &Batch, host: &impl Host) -> bool {
+    (batch.checks.iter()).any(|check| queue_of(check, host).is_some())
+}
+
+/// Marks the enforced checks that have a queue as seated, and returns whether there are any.
+pub(super) fn select(batch: &mut Batch, host: &impl Host) -> bool {
+    for check in &mut batch.checks {
+        check.is_seated = is_enforced(check) && queue_of(check, host).is_some();
+    }
+    batch.checks.iter().any(|check| check.is_seated)
+}
+
+/// A rule that counts alone is judged by its own member.
+pub(super) fn claim_of(check: &Check, host: &impl Host) -> Claim {
+    let (key, hold) = match host.is_shared(check) {
+        true => (check.key, Hold::Slot),
+        false => (complement(check.key), Hold::Confirm),
+    };
+    Claim {
+        counter: (check.meter.name, key),
+        hits: check.weight(),
+        limit: check.limit_in_units(),
+        hold,
+    }
+}
+
+/// Whether a claim, which may be for several descriptors, is that of a check.
+pub(super) fn is_for(claim: &Claim, check: &Check, host: &impl Host) -> bool {
+    let own = claim_of(check, host);
+    (own.counter, own.limit) == (claim.counter, claim.limit)
+}
+
+/// The claims of the seated checks.
+pub(super) fn claims(batch: &Batch, host: &impl Host) -> Vec<(Claim, Option<Place>)> {
+    let mut claims = Vec::<(Claim, Option<Place>)>::new();
+    for check in batch.checks.iter().filter(|check| check.is_seated) {
+        let place = queue_of(check, host).map(|queue| Place {
+            queue,
+            is_exact: check.is_exact,
+        });
+        match claims.iter_mut().find(|own| is_for(&own.0, check, host)) {
+            Some((claim, _)) => claim.hits += check.weight(),
+            None => claims.push((claim_of(check, host), place)),
+        }
+    }
+    claims
+}
+
+/// Who else can keep a check from its slot.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rivals {
+    /// Peers' slots, and the waiters of any member. spec: que-3
+    All,
+    /// Only this member's slots, since the request has had its turn.
+    Own,
+}
+
+/// Takes the slots of all seated checks, or of none.
+pub(super) fn seat(batch: &mut Batch, host: &impl Host, rivals: Rivals) -> bool {
+    let Some(table) = host.slots() else {
+        return true;
+    };
+    let mut taken = SmallVec::<[_; 2]>::new();
+    let take = |check: &mut Check| {
+        let id = check.slot_id(host);
+        let has_waiters = || table.read(mark_id(claim_of(check, host).counter.1)).remote > 0;
+        let room = match rivals {
+            Rivals::All if check.is_exact || has_waiters() => return false,
+            Rivals::All => check.full_limit.saturating_sub(table.read(id).remote),
+            Rivals::Own => check.full_limit,
+        };
+        match table.take(&check.want(host, room)) {
+            Ok((slot, _)) => taken.push(slot),
+            Err(Refusal::NoRoom(_)) => return false,
+            Err(Refusal::Full) => check.is_seated = false, // the decision fails open
+        }
+        true
+    };
+    let mut seated = batch.checks.iter_mut().filter(|check| check.is_seated);
+    let is_seated = seated.all(take);
+    match is_seated {
+        true => batch.slots.extend(taken),
+        false => taken.into_iter().for_each(|slot| table.release(slot)),
+    }
+    is_seated
+}
+
+/// Counts how each claim left its queue, and returns the exit that explains the request's verdict.
+pub(super) fn count_exits(
+    rulings: impl Iterator<Item = (Claim, Ruling)>,
+    batch: &Batch,
+    host: &impl Host,
+    waited: Waited,
+) -> Option<Queued> {
+    let exit = |(claim, ruling): (Claim, Ruling)| {
+        let outcome = match Exit::of(ruling, &claim) {
+            Some(Exit::TimedOut) => Outcome::TimedOut,
+            Some(Exit::Full) => Outcome::Full,
+            Some(Exit::Served) => Outcome::Served,
+            Some(Exit::AtOnce) if waited.has_restarted => Outcome::Served,
+            Some(Exit::AtOnce) | None => return None,
+        };
+        let mut checks = batch.checks.iter();
+        let check = checks.find(|check| check.holds() && is_for(&claim, check, host))?;
+        Some(Queued::count(check, outcome, waited.for_ns, host))
+    };
+    (rulings.filter_map(exit)).max_by_key(|queued| queued.outcome != Outcome::Served)
+}
+
+/// How long a request has waited.
+#[derive(Clone, Copy)]
+pub(super) struct Waited {
+    pub(super) for_ns: u64,
+    /// Whether that includes an earlier wait.
+    pub(super) has_restarted: bool,
+}
+
+/// Seats the checks of dry runs that would wait instead of being denied. spec: que-7
+pub fn rehearse(batch: &mut Batch, host: &impl Host) -> Option<Queued> {
+    let table: &dyn Slots = host.slots()?;
+    let mut queued = None;
+    for check in batch.checks.iter_mut() {
+        let is_dry_run = check.mode == Mode::DryRun || check.is_trial;
+        let Some(queue) = queue_of(check, host).filter(|_| is_dry_run) else {
+            continue;
+        };
+        let in_use = table.read(check.slot_id(host));
+        let excess = (in_use.own + in_use.remote + 1).saturating_sub(check.full_limit);
+        let ahead = excess.min(in_use.own + 1);
+        let want = Want {
+            is_enforced: false,
+            ..check.want(host, check.full_limit)
+        };
+        let would_wait = (1..=queue.size.into()).contains(&ahead);
+        if let Some((slot, _)) = would_wait.then(|| table.take(&want).ok()).flatten() {
+            batch.slots.push(slot);
+            check.is_seated = true;
+            queued = Some(Queued::count(check, Outcome::WouldWait, 0, host));
+        }
+    }
+    queued
+}

@@ -1,0 +1,64 @@
+//! Finds constant costs and estimates that a rule can never admit.
+
+use super::own_limits::{self, OwnLimit};
+use crate::rule::Rule;
+
+/// The most hits that any request may have under a rule; `None` if that has no bound.
+fn largest_limit(rule: &Rule) -> Option<u64> {
+    let hits = |limit| match limit {
+        OwnLimit::Zero => Some(0),
+        OwnLimit::Unlimited => None,
+        OwnLimit::Window { hits, .. } => Some(hits),
+        OwnLimit::Bucket { burst, .. } => Some(burst.into()),
+    };
+    let has_bound = rule.mode.counts() && rule.limit_from().is_none() && !rule.is_concurrency();
+    let own = hits(own_limits::default_of(rule)).filter(|_| has_bound)?;
+    own_limits::of_tiers(rule).try_fold(own, |most, limit| Some(most.max(hits(limit)?)))
+}
+
+/// A warning if `amount`, the value of `setting`, exceeds every limit of the rule.
+pub fn warning(rule: &Rule, setting: &str, amount: u64) -> Option<String> {
+    let largest = largest_limit(rule).filter(|largest| amount > *largest)?;
+    let limit = match rule.algorithm.burst() {
+        Some(_) => "burst",
+        None => "rate",
+    };
+    Some(format!(
+        "rule {} denies every request: {setting} is {amount}, but it admits at most {largest}; \
+         lower that, or raise the rule's {limit}",
+        rule.name
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::policy::parse_limits;
+
+    #[test]
+    fn only_an_amount_above_every_limit_is_reported() {
+        let tiers = "tiers: {by: plan, rates: {free: 0r/m, pro: 900r/m}}";
+        for (options, largest) in [
+            ("rate: 100r/m".to_owned(), Some(100)),
+            ("rate: 100r/m, burst: 30".to_owned(), Some(30)),
+            (format!("rate: 100r/m, {tiers}"), Some(900)),
+            (format!("rate: 100r/m, burst: 30, {tiers}"), Some(270)),
+            (
+                "rate: 1r/m, tiers: {by: plan, rates: {a: unlimited}}".to_owned(),
+                None,
+            ),
+            ("rate: 100r/m, limit_from: plan".to_owned(), None),
+        ] {
+            let text = format!(
+                "limits: [{{name: a, domain: d, match: request, descriptors: [{{key: k}}], \
+                 {options}}}]"
+            );
+            let rule = &parse_limits("test", &text).unwrap().rules[0];
+            let is_reported = |amount| super::warning(rule, "estimate", amount).is_some();
+            assert!(!is_reported(largest.unwrap_or(u64::MAX)), "{options}");
+            assert!(
+                largest.is_none_or(|most| is_reported(most + 1)),
+                "{options}"
+            );
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! Running totals by name, for statistics that few rules have.
+
+use super::{DeniedKeys, AT_TOTALS, TOTALS};
+use crate::mem::Mem;
+use crate::word::index;
+
+/// Totals that outlive reloads, and that processes share.
+pub trait Totals {
+    /// Adds to the total with this name, if there is room for it.
+    fn add_to_total(&self, name: u64, amount: u64);
+    /// Its value.
+    fn total(&self, name: u64) -> u64;
+}
+
+/// The positions at which a total may be.
+fn positions(name: u64) -> impl Iterator<Item = usize> {
+    let first = index(name % TOTALS as u64);
+    (first..first + 64).map(|at| AT_TOTALS + 2 * (at % TOTALS))
+}
+
+impl Totals for DeniedKeys {
+    fn add_to_total(&self, name: u64, amount: u64) {
+        let is_own = |at: &usize| self.0.cas(*at, 0, name).err().unwrap_or(name) == name;
+        if let Some(at) = positions(name).find(is_own) {
+            self.0.fetch_add(at + 1, amount);
+        }
+    }
+
+    fn total(&self, name: u64) -> u64 {
+        let own = positions(name).find(|at| self.0.load(*at) == name);
+        own.map_or(0, |at| self.0.load(at + 1))
+    }
+}
