@@ -15,7 +15,7 @@ use crate::BenchError;
 const RATE: u32 = 100;
 const OFFERED: u32 = 4 * RATE;
 const SECONDS: u32 = 30;
-const DELAYED: usize = 10_000;
+pub(super) const DELAYED: usize = 10_000;
 
 /// Three instances share `rate=100r/s burst=200` and are offered four times that.
 pub(super) async fn pacing(options: &NginxOptions) -> Result<Vec<Figure>, BenchError> {
@@ -82,7 +82,8 @@ pub(super) async fn memory(options: &NginxOptions) -> Result<Vec<Figure>, BenchE
     ])
 }
 
-async fn growth_kb(options: &NginxOptions, prefix: &str) -> Result<f64, BenchError> {
+/// The memory that [`DELAYED`] requests take, under directives with this prefix.
+pub(super) async fn growth_kb(options: &NginxOptions, prefix: &str) -> Result<f64, BenchError> {
     let zone = format!("{prefix}limit_req_zone all zone=z:1m rate=1r/m;");
     let location = format!(
         "location / {{ {prefix}limit_req zone=z burst={DELAYED};
@@ -90,16 +91,8 @@ async fn growth_kb(options: &NginxOptions, prefix: &str) -> Result<f64, BenchErr
     );
     let server = Server::start(options, Launch::Workers(1), &zone, &location).await?;
     http::get(server.addr, "/", &[]).await?;
-    let resident_kb = || -> Result<f64, BenchError> {
-        let kb = procfs::status(server.workers()[0], "VmRSS:").map(|kb| kb as f64);
-        kb.ok_or_else(|| BenchError::Void("the worker has no VmRSS".into()))
-    };
-    let (before, mut clients) = (resident_kb()?, Vec::new());
-    for _ in 0..DELAYED {
-        let mut client = TcpStream::connect(server.addr)?;
-        client.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")?;
-        clients.push(client);
-    }
+    let before = resident_kb(&server)?;
+    let _clients = open_clients(&server, DELAYED)?;
     let (log, start) = (server.dir.path().join("delays"), std::time::Instant::now());
     while std::fs::read_to_string(&log)?
         .matches("delaying request")
@@ -111,5 +104,20 @@ async fn growth_kb(options: &NginxOptions, prefix: &str) -> Result<f64, BenchErr
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    Ok(resident_kb()? - before)
+    Ok(resident_kb(&server)? - before)
+}
+
+pub(super) fn resident_kb(server: &Server) -> Result<f64, BenchError> {
+    let kb = procfs::status(server.workers()[0], "VmRSS:").map(|kb| kb as f64);
+    kb.ok_or_else(|| BenchError::Void("the worker has no VmRSS".into()))
+}
+
+/// Connections that have each sent one request.
+pub(super) fn open_clients(server: &Server, count: usize) -> Result<Vec<TcpStream>, BenchError> {
+    let open = |_| {
+        let mut client = TcpStream::connect(server.addr)?;
+        client.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")?;
+        Ok(client)
+    };
+    (0..count).map(open).collect()
 }

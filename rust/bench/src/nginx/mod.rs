@@ -9,6 +9,7 @@ mod fleet;
 mod idle;
 mod instructions;
 mod keys;
+mod queue;
 mod rates;
 mod server;
 
@@ -64,6 +65,9 @@ pub async fn run_against(options: &NginxOptions, baseline: Option<&Path>, report
     }
     if wanted("memory") {
         report.take("memory", delay::memory(options).await);
+    }
+    if wanted("queue") {
+        report.take("queue", queue::measure(options).await);
     }
     if wanted("idle-zones") {
         report.take("idle-zones", idle::measure(options).await);

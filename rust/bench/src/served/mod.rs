@@ -11,6 +11,7 @@ mod idle;
 mod load;
 mod lookups;
 pub mod owners;
+mod queue;
 pub mod ratio;
 pub mod reload;
 mod side;
@@ -55,6 +56,9 @@ pub async fn run(options: &ServedOptions, report: &mut Report) {
     }
     if wanted("slots") {
         report.take("slots", slots::measure(options).await);
+    }
+    if wanted("queue") {
+        report.take("queue", queue::measure(options).await);
     }
     if wanted("bans") {
         report.take("bans", bans::measure(options).await);
