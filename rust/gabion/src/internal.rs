@@ -12,7 +12,7 @@ pub mod usage_csv;
 pub mod watch;
 
 #[cfg(feature = "exact")]
-pub use crate::exact::parked::{acquire, close_queues};
+pub use crate::exact::parked::{acquire, close_queues, has_parked};
 pub use crate::in_flight::flight::Flight;
 #[cfg(feature = "exact")]
 pub use crate::in_flight::leases::release_lease;

@@ -207,7 +207,7 @@ async fn serve(
     let until = Instant::now() + drain_timeout;
     member.start_draining();
     readiness.update().await;
-    lame_duck::wait(&checks, &port, member.engine().tally(), drain_timeout).await;
+    lame_duck::wait(&checks, &port, member.engine(), drain_timeout).await;
     stop.send_replace(true);
     end(member, (grpc, json, auth), drain_timeout, until).await;
     exporters.finish().await;

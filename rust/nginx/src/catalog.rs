@@ -367,7 +367,7 @@ fn bind_all(settings: &Settings, notices: &mut Vec<String>) -> Result<Vec<Bound>
         .collect();
     let mut rules = Vec::with_capacity(count);
     for words in own {
-        let rule = build_rule(words, notices)?;
+        let rule = build_rule(words, settings, notices)?;
         rules.push(bind_rule(
             rule,
             words.bindings.clone(),
@@ -407,15 +407,22 @@ fn check_names(rules: &[Bound]) -> Result<(), ConfError> {
     Ok(())
 }
 
-fn build_rule(words: &RuleWords, notices: &mut Vec<String>) -> Result<Rule, ConfError> {
+fn build_rule(
+    words: &RuleWords,
+    settings: &Settings,
+    notices: &mut Vec<String>,
+) -> Result<Rule, ConfError> {
     let name = &words.spec.name;
     if words.bindings.is_empty() {
+        let in_file = settings.file_rules.iter().map(|rule| &*rule.name);
+        let hint = match gabion::rule::policy::yaml::nearest(name, in_file) {
+            Some(near) if near == name => ", or change the rules file's rule in that file".into(),
+            Some(near) => format!(", or did you mean {near} of the rules file?"),
+            None => String::new(),
+        };
         let why = "it has no key to count by; write a binding such as $binary_remote_addr";
-        return Err(ConfError::new(
-            DIRECTIVE,
-            name,
-            why.to_owned() + &location_suffix(words),
-        ));
+        let why = format!("{why}{hint}{}", location_suffix(words));
+        return Err(ConfError::new(DIRECTIVE, name, why));
     }
     let mut spec = words.spec.clone();
     spec.domain.get_or_insert_with(|| DOMAIN_DEFAULT.to_owned());

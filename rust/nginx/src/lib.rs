@@ -41,6 +41,8 @@ mod lint;
 pub mod mailbox;
 #[cfg(feature = "ngx-module")]
 mod network;
+#[cfg(feature = "ngx-module")]
+mod newer_limits;
 pub mod orders;
 #[cfg(feature = "ngx-module")]
 mod presence;

@@ -100,6 +100,11 @@ pub async fn acquire(
     permit
 }
 
+/// Whether any request waits, in a queue or for an owner.
+pub fn has_parked(owners: &Owners) -> bool {
+    !owners.parked.requests.is_empty()
+}
+
 /// Ends every wait in a queue within this time, because the member stops. spec: que-9
 pub fn close_queues(owners: &Owners, within: Duration) {
     let close = Instruction::CloseQueues(nanoseconds(Some(within)));

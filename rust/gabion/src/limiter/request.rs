@@ -158,6 +158,11 @@ impl Request<'_> {
             let hits = own.or(of_all.filter(|_| check.reserves()));
             check.hits = hits.unwrap_or(check.hits);
         }
+        // A request that any rule charges is more than a read, and so takes its slots.
+        if batch.checks.iter().any(|check| check.hits > 0) {
+            let slots = batch.checks.iter_mut().filter(|check| takes_slot(check));
+            slots.for_each(|check| check.hits = 1);
+        }
     }
 
     #[cold]

@@ -2,11 +2,16 @@
 
 use std::mem::replace;
 
+use gabion::driver::monotonic_ns;
 use gabion::exact::Owners;
 use gabion::internal::Flight;
-use gabion::pipeline::internal::lifecycle::{reports, Decided, End, Estimate};
+use gabion::pipeline::internal::lifecycle::{
+    reports, Decided, End, Estimate, QueueOutcome, Queued,
+};
 use gabion::pipeline::Batch;
-use gabion::rule::Scan;
+use gabion::rule::internal::queue::Queue;
+use gabion::rule::{Rule, RuleTable, Scan};
+use gabion::runtime::Throttle;
 
 use super::gather::Call;
 use super::Engine;
@@ -16,6 +21,25 @@ use crate::protocol::{Entry, RateLimitDescriptor, RateLimitRequest, RateLimitRes
 /// The statuses that Envoy reports for a request that it denied, or whose client left. Such a
 /// request may hold no grant, and its report would then end that of another.
 const MAYBE_NOT_ADMITTED: [&[u8]; 2] = [b"429", b"0"];
+
+/// Envoy's default timeout would otherwise switch a queue off unnoticed.
+fn warn_if_cut_short(queued: Queued, rules: &RuleTable) {
+    static THROTTLE: Throttle = Throttle::new();
+    let is_short = |queue: &Queue| queued.waited_ns < queue.timeout_ns / 2;
+    let queue = Queue::of(rules.extensions(queued.rule)).filter(is_short);
+    let rule = rules.rule(queued.rule).filter(|_| queue.is_some());
+    let is_due =
+        |_: &&Rule| queued.outcome == QueueOutcome::TimedOut && THROTTLE.pass(monotonic_ns());
+    if let Some(rule) = rule.filter(is_due) {
+        tracing::warn!(
+            event = "queue_cut_short",
+            rule = rule.name,
+            waited_ms = queued.waited_ns / 1_000_000,
+            "a call was denied long before its queue's timeout; unless this member is stopping, \
+             raise the caller's timeout to twice the queue's"
+        );
+    }
+}
 
 /// A call that can wait for other members.
 #[derive(Default)]
@@ -70,6 +94,7 @@ impl Engine {
             let waited_ms = (queued.waited_ns / 1_000_000) as f64;
             fields.insert("queue".to_owned(), queued.outcome.name().into());
             fields.insert("queue_ms".to_owned(), waited_ms.into());
+            warn_if_cut_short(queued, call.policy.rules());
         }
         let request = call.policy.holds_grants.then(|| admitted(call.request));
         if let Some(request) = &request.flatten() {

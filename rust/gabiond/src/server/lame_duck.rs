@@ -1,15 +1,18 @@
 //! The first phase of a graceful stop: report NOT_SERVING but keep answering.
 //!
 //! Envoy polls the health service. If the port closed at once, Envoy would keep choosing this
-//! member until its next poll, and each of those requests would fail open.
+//! member until its next poll, and each of those requests would fail open. Calls that wait in a
+//! queue need the port too, since the slots that they wait for are released through it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
+use gabion::internal::has_parked;
 use tokio::time::Instant;
 use tonic::service::Interceptor;
 
+use crate::engine::Engine;
 use crate::net::View;
 use crate::tally::Tally;
 
@@ -34,9 +37,23 @@ impl Interceptor for HealthChecks {
     }
 }
 
-/// Waits until a health check has seen NOT_SERVING and calls have stopped, for at most half of
-/// `drain_timeout`. Returns at once if no client is connected or none ever checked health.
+/// Waits until callers have moved away and no call waits, for at most half of `drain_timeout`.
 pub(super) async fn wait(
+    checks: &HealthChecks,
+    port: &View,
+    engine: &Engine,
+    drain_timeout: Duration,
+) {
+    let deadline = Instant::now() + drain_timeout / 2;
+    wait_for_callers(checks, port, engine.tally(), drain_timeout).await;
+    while has_parked(engine.owners()) && Instant::now() < deadline {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until a health check has seen NOT_SERVING and calls have stopped. Returns at once if no
+/// client is connected or none ever checked health.
+async fn wait_for_callers(
     checks: &HealthChecks,
     port: &View,
     tally: &Tally,

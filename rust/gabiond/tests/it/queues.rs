@@ -62,6 +62,7 @@ async fn a_call_is_denied_before_its_deadline_and_a_cancelled_one_leaves_the_que
     let answer = answer.unwrap().into_inner();
     assert_eq!(answer.overall_code(), OVER);
     assert_eq!(metadata(&answer)["queue"], "timeout");
+    member.log_line("queue_cut_short");
     cancelled.abort();
     member.wait_state("/rules/0/queue/waiting", 0);
     release(&member, &running);
@@ -76,4 +77,17 @@ async fn a_stop_answers_its_waiters() {
     let waiting = waiter(&member, 1).await;
     member.shut_down();
     assert_eq!(waiting.await.unwrap().overall_code(), OVER);
+}
+
+// spec: que-9
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_member_that_stops_takes_releases_while_calls_wait() {
+    let mut member = Member::start(&RULES.replace("2s", "5m"));
+    let running = member.hit("d k=a");
+    let waiting = waiter(&member, 1).await;
+    member.terminate();
+    member.wait_state("/state", "draining");
+    release(&member, &running);
+    assert_eq!(metadata(&waiting.await.unwrap())["queue"], "served");
+    member.kill();
 }

@@ -79,6 +79,10 @@ impl<H: Host> lifecycle::Host for Capped<'_, '_, H> {
     fn queue(&self, check: &Check) -> Option<Queue> {
         self.1.iter().find(|cap| cap.rule == check.rule)?.queue
     }
+
+    fn newer_limit(&self, check: &Check) -> Option<u64> {
+        self.0.newer_limit(check)
+    }
 }
 
 impl<H: Host> Evaluator<'_, H> {

@@ -6,11 +6,18 @@ use gabion::pipeline::{Check, Finding};
 use gabion::stats::Counter;
 
 use super::{Evaluator, Host, Variable};
-use crate::relay;
+use crate::{newer_limits, relay};
 
 impl<H: Host> lifecycle::Host for Evaluator<'_, H> {
     fn catalog(&self) -> &impl Catalog {
         self
+    }
+
+    fn newer_limit(&self, check: &Check) -> Option<u64> {
+        let (_, own) = newer_limits::own(self.catalog, check.rule)?;
+        let keys = self.zone(check.zone)?.table.denied_keys()?;
+        newer_limits::newer(self.catalog, check.rule, keys)
+            .filter(|_| check.full_limit() == Some(own))
     }
 
     fn diverts(&self, check: &Check) -> bool {

@@ -104,6 +104,18 @@ impl<W> Tickets<W> {
         }
     }
 
+    /// Wakes the requests in queues that have an outdated claim, to be selected again.
+    pub(crate) fn recall(&mut self, is_outdated: impl Fn(&Claim) -> bool, mut wake: impl FnMut(W)) {
+        for request in self.open.values_mut().filter(|own| own.queueing.is_some()) {
+            let rulings = &mut request.rulings;
+            let is_due = |_: &mut W| rulings.iter().any(|(claim, _)| is_outdated(claim));
+            if let Some(waiter) = request.waiter.take_if(is_due) {
+                rulings.iter_mut().for_each(|own| own.1 = Ruling::Unasked);
+                wake(waiter);
+            }
+        }
+    }
+
     /// Ignores further answers to a request. Returns whether it still lacked any.
     pub(crate) fn stop_waiting(&mut self, ticket: u64) -> bool {
         let request = self.open.get_mut(&ticket);

@@ -8,6 +8,7 @@ use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::net::UnixStream;
 
+use gabion::exact::Claim;
 use ngx::ffi::{ngx_connection_t, ngx_event_t};
 use socket2::{Domain, SockRef, Socket, Type};
 
@@ -107,7 +108,19 @@ fn watch(is_readable: bool, is_writable: bool) -> io::Result<()> {
     watched.ok_or(ErrorKind::Other.into())
 }
 
+/// Resumes the request of a ticket.
+fn wake(event: *mut ngx_event_t) {
+    // SAFETY: only `Tickets` calls this, with the event of an open ticket.
+    let event = unsafe { Event::new(event) };
+    event.into_iter().for_each(Event::post);
+}
+
 impl Leader {
+    /// See [`Tickets::recall`].
+    pub(super) fn recall(&mut self, is_outdated: impl Fn(&Claim) -> bool) {
+        self.tickets.recall(is_outdated, wake);
+    }
+
     /// Leaves a leader that has said nothing for this long, since another may have the lease now.
     pub(super) fn leave_if_silent(&mut self, silence_ns: u64) {
         if monotonic_ns() - self.heard_ns >= silence_ns && self.socket.is_some() {
@@ -124,11 +137,6 @@ impl Leader {
                 self.heard_ns = monotonic_ns();
                 self.socket.insert(connect()?)
             }
-        };
-        let wake = |event| {
-            // SAFETY: the event belongs to an open ticket.
-            let event = unsafe { Event::new(event) };
-            event.into_iter().for_each(Event::post);
         };
         if is_readable {
             let mut buffer = [0; EXACT_READ_BYTES];

@@ -44,6 +44,7 @@ pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
         }
         super::reloads::activated(ready.and_then(|ready| ready.shared.get()));
         old.inspect(|old| retire_zones(old, ready));
+        ready.inspect(|ready| upkeep::publish_limits(ready));
         let zones = ready.iter().flat_map(|ready| &ready.zones);
         for (position, zone) in zones.filter_map(|zone| zone.get()).enumerate() {
             zone.set_first(position == 0);

@@ -11,6 +11,7 @@ use crate::level::{Domain, Names};
 use crate::limit_req::Bucket;
 use crate::lint::timing::Moment;
 use crate::stock::{Family, Limit};
+use gabion::rule::internal::queue::Queue;
 
 /// Inherits from the level above, and checks the names. [`finish`] completes the level.
 pub(super) fn merge(
@@ -45,9 +46,28 @@ pub(super) fn merge(
         let unset = &unset.unwrap_or_default();
         warn_if_too_early(draft, &early, Moment { unset, ..moment });
         warn_if_too_early(draft, &deferred, moment);
+        warn_of_two_queues(draft, [&early, &deferred]);
     }
     draft.levels.push(loc);
     Ok(())
+}
+
+/// nginx decides the two kinds one after the other.
+fn warn_of_two_queues(draft: &mut Draft, phases: [&Limits; 2]) -> Option<()> {
+    let table = &draft.plan.as_ref()?.catalog.table;
+    let mut caps = phases.iter().flat_map(|limits| &limits.caps);
+    let zone = &caps.find(|cap| cap.queue.is_some())?.zone;
+    let domains = phases.iter().flat_map(|limits| &limits.domain);
+    let of_domains = domains.flat_map(|domain| table.request_rules(domain.as_bytes()));
+    let mut rules = (phases.iter().flat_map(|limits| &limits.rules)).chain(of_domains);
+    let rule = table.rule(*rules.find(|at| Queue::of(table.extensions(**at)).is_some())?)?;
+    let warning = format!(
+        "a request holds its slot of zone {zone} while it waits in the queue of rule {}; give a \
+         location only one kind of queue",
+        rule.name
+    );
+    draft.warn(vec![warning]);
+    Some(())
 }
 
 /// Gives a level its limits under the final catalog.

@@ -1,17 +1,24 @@
 //! What each worker does regularly for the others: it frees the slots of those that have crashed,
-//! and counts the late charges of those whose zones a reload has replaced. spec: slt-10, slt-14
+//! and counts the late charges of those whose zones a reload has replaced. Once replaced itself, it
+//! follows the new limits. spec: slt-10, slt-14, que-8
 
+use std::collections::BTreeSet;
+
+use gabion::rule::RuleIdx;
+use gabion::table::denied::DeniedKeys;
 use ngx::ffi::ngx_event_t;
 use rustix::io::Errno;
 use rustix::process::{test_kill_process, Pid};
 
 use super::conf::Ready;
-use super::cycle::Cycle;
+use super::cycle::{Cycle, Process};
 use super::event::Event;
 use super::handle::Owned;
+use super::leader::with_leader;
 use super::request::worker;
 use super::{caught, log};
 use crate::limits::SLOT_REAP_MS;
+use crate::newer_limits;
 use crate::relay::{self, Collector};
 
 thread_local! {
@@ -54,6 +61,36 @@ pub(super) fn collect(ready: &Ready) {
     relay::receive(|part| collector.charge(&part));
 }
 
+/// Each rule, with the memory in which its newest limit is.
+fn rules_with_totals(ready: &Ready) -> impl Iterator<Item = (RuleIdx, &DeniedKeys)> {
+    let rules = (0..).zip(&ready.catalog.rules);
+    rules.filter_map(|(index, rule)| {
+        Some((
+            index,
+            &**ready.zones.get(rule.zone)?.get()?.table.denied_keys()?,
+        ))
+    })
+}
+
+/// Tells the older workers the limits of a configuration that becomes active.
+pub(super) fn publish_limits(ready: &Ready) {
+    for (index, keys) in rules_with_totals(ready) {
+        newer_limits::publish(&ready.catalog, index, keys);
+    }
+}
+
+/// Has this worker's waiters ask again, if a reload has changed their limits.
+fn recall_waiters(ready: &Ready) {
+    let changed = rules_with_totals(ready).filter_map(|(index, keys)| {
+        newer_limits::newer(&ready.catalog, index, keys)?;
+        newer_limits::own(&ready.catalog, index)
+    });
+    let changed = BTreeSet::from_iter(changed);
+    with_leader(|leader| {
+        leader.recall(|claim| changed.contains(&(claim.counter.0, claim.limit.into())));
+    });
+}
+
 fn has_ended(pid: u32) -> bool {
     let pid = pid.try_into().ok().and_then(Pid::from_raw);
     pid.is_some_and(|pid| test_kill_process(pid) == Err(Errno::SRCH))
@@ -71,6 +108,9 @@ extern "C" fn on_timer(_: Event<'_>) {
             return;
         };
         zone.shrink();
+        if Process::now().is_leaving {
+            recall_waiters(ready);
+        }
         if let (slots @ 1.., weight) = zone.reap(has_ended) {
             let text = format!(
                 "released {slots} slots of a worker that has crashed; they weighed {weight}, and \

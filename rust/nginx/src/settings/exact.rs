@@ -62,7 +62,7 @@ impl Settings {
         self.exact.holds_grants = holds_grants(rules);
         let mut queues = queue_names(rules);
         self.exact.shares_slots = self.bind.is_some() && rules.any_holds() || !queues.is_empty();
-        if self.bind.is_some() || self.exact.holds_grants {
+        if self.bind.is_some() || self.exact.holds_grants || !queues.is_empty() {
             self.exact.names = names(rules);
         }
         self.exact.names.append(&mut queues);

@@ -137,6 +137,38 @@ fn waiters_keep_their_order_through_a_reload_and_a_graceful_stop() {
     serve(&backend, second, "second");
 }
 
+// spec: que-8
+#[test]
+fn the_waiters_of_old_workers_get_the_slots_that_a_reload_adds() {
+    let backend = Backend::new();
+    let http = config(&backend, "");
+    let raised = (http.replace("concurrency=1 queue=2", "concurrency=2 queue=2"))
+        .replace("zone 1 queue", "zone 2 queue");
+    for rule in ["native", "zone"] {
+        let nginx = Nginx::start("2", &http);
+        let _running = backend.open(nginx.port, &format!("/{rule}?k=a")).unwrap();
+        let waiting = waiter(&nginx, rule, "waiting", 1);
+        nginx.reload_while_busy(&raised);
+        let served = backend.serve(waiting);
+        let late = waiter(&nginx, rule, "late", 1);
+        assert_eq!(served.finish("", "").status, 200, "{rule}");
+        serve(&backend, late, "late");
+    }
+}
+
+#[test]
+fn an_exact_rule_beside_a_queue_has_an_owner_without_gossip() {
+    let rules = "gabion_exact_timeout max=60s;
+        gabion_limit_rule slots $arg_k concurrency=1 queue=2;
+        gabion_limit_rule quota $arg_k rate=1r/d burst=2 pace=exact;";
+    let nginx = Nginx::start("1", &limited(rules, "slots quota"));
+    wait_for("the owner", || {
+        nginx.rule("quota")["exact"]["active"] == true
+    });
+    assert_eq!(nginx.statuses("/?k=a", 3), [200, 200, 429]);
+    assert!(!nginx.log().contains("exact_lapsed"), "{}", nginx.log());
+}
+
 // spec: que-2
 #[test]
 fn instances_take_turns() {
@@ -203,4 +235,9 @@ fn a_queue_or_an_estimate_that_cannot_work_is_reported() {
     let (is_valid, said) = check(&limited(rule, "a"));
     assert!(is_valid, "{said}");
     said.assert_contains("reserve= is 101, but it admits at most 100");
+    let rules = format!("{zone} gabion_limit_rule a $arg_k concurrency=1 queue=1;");
+    let both = "location /both { gabion_limit a; gabion_limit_conn c 1 queue=1; }";
+    let (is_valid, said) = check(&site(&rules, both));
+    assert!(is_valid, "{said}");
+    said.assert_contains("slot of zone c while it waits in the queue of rule a");
 }

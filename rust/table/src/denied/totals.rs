@@ -8,6 +8,8 @@ use crate::word::index;
 pub trait Totals {
     /// Adds to the total with this name, if there is room for it.
     fn add_to_total(&self, name: u64, amount: u64);
+    /// Replaces it, if there is room for it.
+    fn set_total(&self, name: u64, value: u64);
     /// Its value.
     fn total(&self, name: u64) -> u64;
 }
@@ -18,11 +20,24 @@ fn positions(name: u64) -> impl Iterator<Item = usize> {
     (first..first + 64).map(|at| AT_TOTALS + 2 * (at % TOTALS))
 }
 
+impl DeniedKeys {
+    /// The word of a total, which is added if it is new.
+    fn claim_total(&self, name: u64) -> Option<usize> {
+        let is_own = |at: &usize| self.0.cas(*at, 0, name).err().unwrap_or(name) == name;
+        positions(name).find(is_own).map(|at| at + 1)
+    }
+}
+
 impl Totals for DeniedKeys {
     fn add_to_total(&self, name: u64, amount: u64) {
-        let is_own = |at: &usize| self.0.cas(*at, 0, name).err().unwrap_or(name) == name;
-        if let Some(at) = positions(name).find(is_own) {
-            self.0.fetch_add(at + 1, amount);
+        if let Some(at) = self.claim_total(name) {
+            self.0.fetch_add(at, amount);
+        }
+    }
+
+    fn set_total(&self, name: u64, value: u64) {
+        if let Some(at) = self.claim_total(name) {
+            self.0.swap(at, value);
         }
     }
 

@@ -43,3 +43,14 @@ costs:
     assert_eq!(client.receive().unwrap().status, 200);
     wait_for("the costs", || used() == [1_200, 150, 7, 1]);
 }
+
+#[test]
+fn a_request_takes_its_slot_even_if_only_listed_rules_are_charged() {
+    let held = Held::start(&format!(
+        "{RULES}- {{name: slots, domain: d, descriptors: [{{key: user}}], concurrency: 1}}
+hits: 0
+costs: {{images: {{hits: 2}}}}"
+    ));
+    let _running = held.open();
+    assert_eq!(held.0.as_user("ann").status, 429);
+}

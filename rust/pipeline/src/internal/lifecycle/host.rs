@@ -76,6 +76,11 @@ pub trait Host: Store {
         self.catalog().queue(check.rule)
     }
 
+    /// The limit that has replaced a check's, if this process cannot load the newer configuration.
+    fn newer_limit(&self, _check: &Check) -> Option<u64> {
+        None
+    }
+
     /// Whether a condition on the status takes the request out of the check's rule.
     fn is_exempt(&self, _check: &Check) -> bool {
         false

@@ -126,6 +126,18 @@ pub(super) fn select(batch: &mut Batch, host: &impl Host) -> bool {
     batch.checks.iter().any(|check| check.is_seated)
 }
 
+/// Gives the seated checks the limits that `of` has for them, and returns whether it had any.
+pub(super) fn replace_limits(batch: &mut Batch, of: impl Fn(&Check) -> Option<u64>) -> bool {
+    let mut has_any = false;
+    for check in batch.checks.iter_mut().filter(|check| check.is_seated) {
+        if let Some(limit) = of(check) {
+            check.full_limit = limit;
+            has_any = true;
+        }
+    }
+    has_any
+}
+
 /// A rule that counts alone is judged by its own member.
 pub(super) fn claim_of(check: &Check, host: &impl Host) -> Claim {
     let (key, hold) = match host.is_shared(check) {

@@ -19,6 +19,8 @@ pub(super) struct Wait {
     arrived_ns: u64,
     /// When its current claims were made.
     asked_ns: u64,
+    /// Whether they have the limits of [`Host::newer_limit`].
+    has_newer_limits: bool,
 }
 
 impl Lifecycle {
@@ -62,6 +64,8 @@ impl Lifecycle {
         let others = claims_of_others(batch, host, terms, now_ns)?;
         // The preview has applied bans and exemptions by hand.
         queue::select(batch, host);
+        let has_newer_limits =
+            self.wait.is_some() && queue::replace_limits(batch, |check| host.newer_limit(check));
         if others.is_empty() && queue::seat(batch, host, Rivals::All) {
             let waited_ns = (self.wait.as_ref()).map(|wait| now_ns.saturating_sub(wait.arrived_ns));
             let seated = batch.checks.iter().find(|check| check.is_seated);
@@ -78,6 +82,7 @@ impl Lifecycle {
         self.wait = Some(Box::new(Wait {
             arrived_ns: self.wait.as_ref().map_or(now_ns, |wait| wait.arrived_ns),
             asked_ns: now_ns,
+            has_newer_limits,
         }));
         Some(claims.into_iter().map(|(claim, _)| claim).collect())
     }
@@ -101,6 +106,13 @@ impl Lifecycle {
         }
         let is_denied = self.claims.is_denied();
         queue::select(batch, host);
+        if wait.has_newer_limits {
+            queue::replace_limits(batch, |check| {
+                let counter = queue::claim_of(check, host).counter;
+                let mut claims = self.claims.of_queues().map(|(claim, _)| claim);
+                Some(claims.find(|claim| claim.counter == counter)?.limit.into())
+            });
+        }
         if !is_denied && !queue::seat(batch, host, Rivals::Own) {
             let is_granted = |(_, ruling)| matches!(ruling, Ruling::Granted(_));
             let is_ruled = self.claims.of_queues().all(is_granted)
