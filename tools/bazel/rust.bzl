@@ -77,7 +77,7 @@ def room(
     # For tests that check guides against the sources, and for the per-nginx module builds.
     native.filegroup(
         name = "srcs",
-        srcs = native.glob(["src/**/*.rs"]),
+        srcs = native.glob(["src/**"]),
         visibility = [
             "//nginx-matrix:__subpackages__",
             "//rust:__subpackages__",
@@ -123,7 +123,7 @@ def shared_library(name, crate_name, link_arg, deps):
     """A crate that another program loads, and its sources."""
     native.filegroup(
         name = "srcs",
-        srcs = native.glob(["src/**/*.rs"]),
+        srcs = native.glob(["src/**"]),
         visibility = ["//nginx-matrix:__subpackages__"],
     )
     rust_shared_library(

@@ -14,6 +14,7 @@ use gabion_pump::Counters;
 use gabion_rule::attributes::Attributes;
 use gabion_rule::{CounterIdentity, Key, KeyHasher, RuleIdx, Share};
 use gabion_table::SubSpec;
+use gabion_wire::internal::Question;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
 
@@ -32,6 +33,7 @@ use crate::shared::Shared;
 use crate::socket::{Binder, UdpBinder};
 use crate::state::{self, Persistence};
 use crate::stats::{DriverSnapshot, DriverStats};
+use crate::survey::{Caller, Reporter, Survey, Surveys};
 use crate::turn::{Loop, LoopState};
 use crate::wake::HitWaker;
 
@@ -204,6 +206,23 @@ impl Monitored for DriverHandle {
 
     fn is_warm(&self) -> bool {
         self.shared.warm.load(Ordering::Acquire)
+    }
+
+    fn problem(&self) -> Option<String> {
+        self.shared.problem.load().as_deref().cloned()
+    }
+}
+
+impl Surveys for DriverHandle {
+    fn set_reporter(&self, reporter: Arc<Reporter>) {
+        self.shared.reporter.store(Some(reporter));
+    }
+
+    async fn survey(&self, question: Question) -> Option<Survey> {
+        let (answer, answered) = oneshot::channel();
+        let caller = Caller { question, answer };
+        self.submit(Command::Survey(caller)).await.ok()?;
+        answered.await.ok()
     }
 }
 

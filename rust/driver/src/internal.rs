@@ -5,3 +5,4 @@ pub use crate::exact::Instructs;
 pub use crate::lookups::Compares;
 pub use crate::monitor::{Hosting, Monitored, Terms};
 pub use crate::replace::Switches;
+pub use crate::survey::{Gap, Reporter, Survey, Surveys};

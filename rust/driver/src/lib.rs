@@ -30,6 +30,7 @@ mod shared;
 mod socket;
 mod state;
 mod stats;
+mod survey;
 #[cfg(test)]
 mod tests;
 mod turn;

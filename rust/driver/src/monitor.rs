@@ -80,6 +80,8 @@ pub trait Monitored {
     fn set_hosting(&self, hosting: Hosting);
     /// Whether the table has the counts of the peers that answer. spec: rep-16
     fn is_warm(&self) -> bool;
+    /// What has kept limits from being shared for some time, with its remedy.
+    fn problem(&self) -> Option<String>;
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -104,8 +106,14 @@ pub(crate) struct Monitor {
 }
 
 impl Monitor {
-    /// Logs the condition that has lasted, if any. `bind` is the configured address.
-    pub(crate) fn check(&mut self, driver: &DriverSnapshot, bind: SocketAddr, hosting: &Hosting) {
+    /// Logs the condition that has lasted, if any, and returns it if it is an error. `bind` is the
+    /// configured address.
+    pub(crate) fn check(
+        &mut self,
+        driver: &DriverSnapshot,
+        bind: SocketAddr,
+        hosting: &Hosting,
+    ) -> Option<String> {
         let terms = &hosting.terms;
         let now_ns = driver.taken_mono_ns;
         let started_ns = *self.started_ns.get_or_insert(now_ns);
@@ -117,42 +125,45 @@ impl Monitor {
             self.bound_ns = now_ns;
         }
         self.observe(driver);
-        if now_ns < self.quiet_until_ns {
-            return;
-        }
         let lasts = |since_ns: u64| now_ns.saturating_sub(since_ns) >= GRACE_NS;
         let peers = self.peers.iter();
         let unreached =
             peers.filter(|(_, peer)| matches!(peer, Peer::UnreachedSince(t) if lasts(*t)));
         let unreached: Vec<_> = unreached.map(|(address, _)| address).collect();
-        if lasts(self.bound_ns) {
-            self.quiet_until_ns = now_ns + REPEAT_NS;
-            tracing::error!(
-                event = "gossip_port_unavailable",
+        let (event, problem) = if lasts(self.bound_ns) {
+            let problem = format!(
                 "the gossip port {bind} cannot be bound. Peers cannot reach this instance \
                  there, so limits may not be shared; free it or change {}",
                 terms.bind
             );
+            ("gossip_port_unavailable", problem)
         } else if !unreached.is_empty() {
-            self.quiet_until_ns = now_ns + REPEAT_NS;
             let shown = unreached.iter().take(ADDRESSES_SHOWN);
-            tracing::error!(
-                event = "peers_unreachable",
+            let problem = format!(
                 "limits are not shared with peers that do not answer ({} of {}, such as {}): {}",
                 unreached.len(),
                 self.peers.len(),
                 Vec::from_iter(shown.map(ToString::to_string)).join(" "),
                 self.remedy(terms, now_ns).unwrap_or(NO_ANSWER.to_owned())
             );
-        } else if !self.had_peers && self.peers.is_empty() && lasts(started_ns) {
-            self.had_peers = true;
-            tracing::warn!(
-                event = "no_peers",
-                "gossip has no peers, so this instance counts alone: {}",
-                self.remedy(terms, now_ns)
-                    .unwrap_or(format!("check {}", terms.peers))
-            );
+            ("peers_unreachable", problem)
+        } else {
+            if !self.had_peers && self.peers.is_empty() && lasts(started_ns) {
+                self.had_peers = true;
+                tracing::warn!(
+                    event = "no_peers",
+                    "gossip has no peers, so this instance counts alone: {}",
+                    self.remedy(terms, now_ns)
+                        .unwrap_or(format!("check {}", terms.peers))
+                );
+            }
+            return None;
+        };
+        if now_ns >= self.quiet_until_ns {
+            self.quiet_until_ns = now_ns + REPEAT_NS;
+            tracing::error!(event, "{problem}");
         }
+        Some(problem)
     }
 
     fn observe(&mut self, driver: &DriverSnapshot) {

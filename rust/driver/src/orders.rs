@@ -14,6 +14,7 @@ use thiserror::Error;
 use tokio::sync::oneshot;
 
 use crate::limits::{ORDERS_PER_TURN, ORDERS_WAITING};
+use crate::survey::{Caller, Surveyor};
 
 /// Why a control command failed. Nothing changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -112,6 +113,7 @@ pub(crate) struct Reset {
 /// A request from a handle to the loop.
 pub(crate) enum Command {
     Reset(Reset),
+    Survey(Caller),
     Raise {
         limiter: u64,
         answer: oneshot::Sender<Result<u32, OrderError>>,
@@ -128,6 +130,7 @@ pub(crate) struct CommandQueue {
     commands: tokio::sync::mpsc::Receiver<Command>,
     next: Option<Command>,
     resets: Vec<Reset>,
+    pub(crate) surveyor: Surveyor,
 }
 
 impl CommandQueue {
@@ -136,6 +139,7 @@ impl CommandQueue {
             commands,
             next: None,
             resets: Vec::new(),
+            surveyor: Surveyor::default(),
         }
     }
 
@@ -164,8 +168,8 @@ impl CommandQueue {
         }
     }
 
-    /// Executes waiting commands. Calls `publish` after each change, before answering. Key resets
-    /// are only queued, for [`CommandQueue::take_resets`].
+    /// Executes waiting commands. Calls `publish` after each change, before answering. Surveys are
+    /// only queued, as are key resets, for [`CommandQueue::take_resets`].
     pub(crate) fn serve(&mut self, node: &mut Node, now: Now, publish: &mut dyn FnMut(&Node)) {
         for _ in 0..ORDERS_PER_TURN {
             let next = self.next.take();
@@ -178,6 +182,7 @@ impl CommandQueue {
                     self.resets.push(reset)
                 }
                 Command::Reset(reset) => _ = reset.answer.send(Err(OrderError::NotRunning)),
+                Command::Survey(caller) => self.surveyor.add(caller),
                 Command::Raise { limiter, answer } => {
                     let raised = node.raise_era(limiter, now).map_err(OrderError::from);
                     publish(node);

@@ -3,13 +3,14 @@
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::Arc;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use gabion_rule::attributes::Attributes;
 use serde_json::Value;
 
 use crate::monitor::Hosting;
 use crate::orders::Registers;
 use crate::stats::DriverSnapshot;
+use crate::survey::Reporter;
 use crate::wake::HitWaker;
 
 pub(crate) struct Shared {
@@ -18,6 +19,8 @@ pub(crate) struct Shared {
     pub(crate) hosting: ArcSwap<Hosting>,
     pub(crate) attributes: ArcSwap<Attributes>,
     pub(crate) lookup_differences: ArcSwap<Value>,
+    pub(crate) problem: ArcSwapOption<String>,
+    pub(crate) reporter: ArcSwapOption<Reporter>,
     pub(crate) is_signed: AtomicBool,
     pub(crate) turns: AtomicU64,
     pub(crate) warm: AtomicBool,
@@ -36,6 +39,8 @@ impl Shared {
             hosting: ArcSwap::default(),
             attributes: ArcSwap::default(),
             lookup_differences: ArcSwap::from_pointee(Value::Array(Vec::new())),
+            problem: ArcSwapOption::empty(),
+            reporter: ArcSwapOption::empty(),
             is_signed: AtomicBool::new(false),
             turns: AtomicU64::new(0),
             warm: AtomicBool::new(false),

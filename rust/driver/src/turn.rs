@@ -204,6 +204,8 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         }
         let member = (&**self.table, &mut self.pump, &mut self.node);
         (self.kept.exact).turn(member, connection == Connection::Open, now);
+        let report = |question: &_| Some(self.shared.reporter.load_full()?(question));
+        (self.kept.commands.surveyor).turn(&mut self.node, report, now.mono_ns);
         if self
             .node
             .next_deadline()
@@ -487,7 +489,10 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         };
         if !self.holds_gossip() {
             let hosting = self.shared.hosting.load();
-            self.monitor.check(&snapshot, self.blueprint.bind, &hosting);
+            let problem = self.monitor.check(&snapshot, self.blueprint.bind, &hosting);
+            if self.shared.problem.load().as_deref() != problem.as_ref() {
+                self.shared.problem.store(problem.map(Arc::new));
+            }
         }
         self.shared.snapshot.store(Arc::new(snapshot));
     }

@@ -249,6 +249,11 @@ impl<'a, M: Mem> Limit<'a, M> {
         })
     }
 
+    /// The name of its counters in samples and surveys.
+    pub(crate) fn counters(&self) -> u64 {
+        self.identity.short().max(1)
+    }
+
     /// Where its denials and bans are recorded.
     pub(crate) fn scope(&self) -> Scope {
         Scope::new(self.counter_name, self.state.generation)

@@ -1,5 +1,6 @@
 //! Items that only Gabion's own crates use. They are unstable: any release may change them.
 
+pub mod admin;
 pub mod cost;
 pub mod explain;
 pub mod http;
@@ -7,6 +8,7 @@ pub mod lookups;
 #[cfg(feature = "kubernetes")]
 pub mod member;
 pub mod overrides;
+pub mod survey;
 pub mod unmatched;
 pub mod usage_csv;
 pub mod watch;

@@ -150,6 +150,7 @@ impl Member {
             Policy::of(ruleset, settings, None)
         })?;
         let observer = Arc::new(observer(&config.observe, config.traces.as_ref()));
+        gabion::internal::survey::answer_from(&runtime, observer.samples());
         Ok(Self {
             engine: Arc::new(Engine::on(Arc::clone(runtime.engine()), observer)),
             runtime,

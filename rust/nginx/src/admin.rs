@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
 use gabion::admin::commands::{Controller, Store};
@@ -20,7 +20,7 @@ use crate::report::{Member, View};
 use crate::settings::Settings;
 use crate::shared::Shared;
 use crate::zone::Zone;
-use crate::{explain, key_text, orders, prometheus};
+use crate::{explain, key_text, orders, prometheus, survey};
 
 /// One configuration, for use on any thread of a worker.
 pub struct Site {
@@ -38,10 +38,10 @@ pub struct Site {
     pub built_for: &'static str,
 }
 
-type Write<'a> = Pin<Box<dyn Future<Output = Response> + 'a>>;
+type Work<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
-fn poll(write: &mut Write<'_>) -> Poll<Response> {
-    write.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+fn poll<T>(work: &mut Work<'_, T>) -> Poll<T> {
+    work.as_mut().poll(&mut Context::from_waker(Waker::noop()))
 }
 
 /// Encodes a response for the mailbox. An oversized body is replaced; the status is kept.
@@ -68,12 +68,12 @@ impl Site {
         }
     }
 
-    fn member<'a>(&'a self, view: &'a View<'a, RawMem>) -> Member<'a, RawMem> {
+    pub(crate) fn member<'a>(&'a self, view: &'a View<'a, RawMem>) -> Member<'a, RawMem> {
         Member::new(view, self.hasher.as_ref(), self.shared.as_deref())
     }
 
     /// `None` when no worker runs a driver.
-    fn mailbox(&self) -> Option<&Mailbox> {
+    pub(crate) fn mailbox(&self) -> Option<&Mailbox> {
         let has_driver = self.settings.needs_driver() && !self.catalog.rules.is_empty();
         self.shared
             .as_ref()
@@ -87,7 +87,7 @@ impl Site {
         admin::read(&self.member(&self.view()), request)
     }
 
-    fn execute(&self, request: Request, driver: Option<Arc<DriverHandle>>) -> Write<'_> {
+    fn execute(&self, request: Request, driver: Option<Arc<DriverHandle>>) -> Work<'_, Response> {
         Box::pin(async move {
             let (view, gossips) = (self.view(), self.settings.bind.is_some());
             let controller = Controller::new(self, driver.as_deref(), gossips);
@@ -120,22 +120,38 @@ impl Site {
         }
     }
 
-    /// A function for the driver's worker to call regularly. It carries out the writes that
-    /// workers have queued, and returns whether any is unfinished.
+    /// Carries out a message of the mailbox, and gives the answer.
+    fn answer(&self, text: &str, driver: Arc<DriverHandle>) -> Work<'_, String> {
+        if let Some(question) = survey::question_in(text) {
+            return Box::pin(survey::answer(driver, question));
+        }
+        let mut request = Request::default();
+        (request.path, request.query) = serde_json::from_str(text).unwrap_or_default();
+        let write = self.execute(request, Some(driver));
+        Box::pin(async { message(&write.await) })
+    }
+
+    /// A function for the driver's worker to call regularly. It carries out the writes and surveys
+    /// that workers have queued, and returns whether any is unfinished.
     pub fn executor(&self) -> impl FnMut(Option<&Arc<DriverHandle>>) -> bool + '_ {
-        let mut running: Vec<(Ticket, Write<'_>)> = Vec::new();
+        let mut running: Vec<(Ticket, Work<'_, String>)> = Vec::new();
+        let mut known = Weak::new();
         move |driver| {
             let Some(mailbox) = self.mailbox() else {
                 return false;
             };
-            while let Some((ticket, text)) = driver.and_then(|_| mailbox.receive(monotonic_ns())) {
-                let mut request = Request::default();
-                (request.path, request.query) = serde_json::from_str(&text).unwrap_or_default();
-                running.push((ticket, self.execute(request, driver.cloned())));
+            if let Some(driver) = driver {
+                if known.as_ptr() != Arc::as_ptr(driver) {
+                    known = Arc::downgrade(driver);
+                    self.report_to(driver);
+                }
+                while let Some((ticket, text)) = mailbox.receive(monotonic_ns()) {
+                    running.push((ticket, self.answer(&text, Arc::clone(driver))));
+                }
             }
-            running.retain_mut(|(ticket, write)| {
-                let text = poll(write).map(|done| message(&done));
-                text.map(|text| mailbox.answer(*ticket, &text)).is_pending()
+            running.retain_mut(|(ticket, work)| {
+                let answered = poll(work).map(|text| mailbox.answer(*ticket, &text));
+                answered.is_pending()
             });
             !running.is_empty()
         }

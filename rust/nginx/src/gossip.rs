@@ -420,6 +420,7 @@ fn publish_status<M: Mem>(lead: &Zone<M>, running: &mut Running<M>) {
         }
         if max > 0 {
             state["lookup_differences"] = (*running.driver.lookup_differences()).clone();
+            state["problem"] = running.driver.problem().into();
         }
         state["ready"] = running.ready.into();
         state["taken_mono_ns"] = snapshot.taken_mono_ns.into();

@@ -59,6 +59,7 @@ mod slots;
 pub mod state;
 #[cfg(feature = "ngx-module")]
 mod stock;
+mod survey;
 pub mod truth;
 pub mod words;
 pub mod zone;

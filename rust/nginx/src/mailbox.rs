@@ -1,4 +1,4 @@
-//! Carries admin writes to the worker that runs the driver, and its responses back.
+//! Carries admin writes and surveys to the worker that runs the driver, and its responses back.
 //!
 //! A slot's state is one word: a deadline and a phase. A slot is free again after its deadline, so
 //! a worker that dies blocks nobody.
@@ -9,7 +9,13 @@ use crate::board::{Board, Posted};
 
 /// Longer than a new driver makes a key reset wait for catch-up.
 const TIMEOUT_NS: u64 = 30_000_000_000;
+/// Longer than a survey waits for its turn and for its answers.
+#[cfg(feature = "ngx-module")]
+const SURVEY_TIMEOUT_NS: u64 = 3_000_000_000;
 const SLOTS: usize = 16;
+/// Anyone may ask for a survey, so these leave room for writes.
+#[cfg(feature = "ngx-module")]
+const SURVEY_SLOTS: usize = 8;
 const SLOT_WORDS: usize = 16 << 10;
 
 const PHASE_BITS: u64 = 3;
@@ -74,15 +80,28 @@ impl Mailbox {
 
     /// Queues a request; `None` while every slot is taken.
     pub fn send(&self, request: &str, now_ns: u64) -> Option<Ticket> {
-        let deadline_ns = (now_ns + TIMEOUT_NS) & !PHASE_BITS;
-        let mut free = self.slots().filter(|(_, state)| *state <= now_ns);
+        self.send_in(SLOTS, request, now_ns, TIMEOUT_NS)
+    }
+
+    /// As [`Mailbox::send`], for a survey.
+    #[cfg(feature = "ngx-module")]
+    pub(crate) fn send_survey(&self, request: &str, now_ns: u64) -> Option<Ticket> {
+        self.send_in(SURVEY_SLOTS, request, now_ns, SURVEY_TIMEOUT_NS)
+    }
+
+    fn send_in(&self, slots: usize, request: &str, now_ns: u64, timeout_ns: u64) -> Option<Ticket> {
+        let deadline_ns = (now_ns + timeout_ns) & !PHASE_BITS;
+        let mut free = self
+            .slots()
+            .take(slots)
+            .filter(|(_, state)| *state <= now_ns);
         let (word, _) =
             free.find(|(word, state)| self.0.cas(*word, *state, deadline_ns).is_ok())?;
         let ticket = Ticket { word, deadline_ns };
         (ticket.buffer().post(&self.0, request) && self.advance(ticket, SENT)).then_some(ticket)
     }
 
-    /// Takes the oldest request. No request is received twice.
+    /// Takes the request that expires first. No request is received twice.
     pub fn receive(&self, now_ns: u64) -> Option<(Ticket, String)> {
         let sent = self
             .slots()

@@ -19,6 +19,7 @@ pub(crate) mod rests;
 mod retention;
 mod retirement;
 mod status;
+pub(crate) mod surveys;
 mod timers;
 mod transmit;
 

@@ -15,7 +15,7 @@
 //! sets      8 ids, 8 heads, 8 names
 //! ```
 
-mod export;
+pub(crate) mod export;
 pub(crate) mod watch;
 
 use std::ops::Range;

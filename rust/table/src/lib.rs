@@ -22,6 +22,7 @@
 mod algorithm;
 mod bucket;
 mod carry;
+mod census;
 mod charge;
 mod claim;
 mod decide;

@@ -4,6 +4,7 @@ use gabion_rule::RuleIdx;
 
 use crate::layout::Sub;
 use crate::mem::Mem;
+use crate::pool::Row;
 use crate::types::Occupancy;
 use crate::Table;
 
@@ -34,24 +35,25 @@ impl<M: Mem> Table<M> {
 
     /// The rule's occupancy, and how many of its rows were seen, expired ones included.
     fn sample(&self, sub: &Sub, now_ns: u64, rows_max: u64) -> (Occupancy, u64) {
-        let mut found = Occupancy {
-            live: 0,
-            looked_at: sub.capacity(),
-        };
+        let mut live = 0;
+        let mut rows = 0;
+        let looked_at = self.each_row(sub, rows_max, |row| {
+            rows += 1;
+            live += u64::from(!self.worth(sub, sub.format, row.spot, now_ns).dead);
+        });
+        (Occupancy { live, looked_at }, rows)
+    }
+
+    /// Visits a rule's rows in evenly spread sets, and returns the capacity of those sets.
+    pub(crate) fn each_row(&self, sub: &Sub, rows_max: u64, visit: impl FnMut(Row<'_>)) -> u64 {
         if sub.held_at().is_some() && self.held(sub) == 0 {
-            return (found, 0);
+            return sub.capacity();
         }
         let looks = (rows_max.min(sub.capacity()) * sub.sets / sub.capacity()).max(1);
-        found.looked_at = sub.capacity() * looks / sub.sets;
         let sets = (0..looks).map(|look| sub.set(look * sub.sets / looks));
-        let mut rows = 0;
-        for row in sets.flat_map(|set| self.rows_in(&sub.pool, set)) {
-            if row.sub.rule == sub.rule {
-                rows += 1;
-                found.live += u64::from(!self.worth(sub, sub.format, row.spot, now_ns).dead);
-            }
-        }
-        (found, rows)
+        let rows = sets.flat_map(|set| self.rows_in(&sub.pool, set));
+        rows.filter(|row| row.sub.rule == sub.rule).for_each(visit);
+        sub.capacity() * looks / sub.sets
     }
 }
 

@@ -4,3 +4,4 @@ pub use crate::lookups::{read_lookups, write_lookups, LookupDigest};
 pub use crate::manual::{read_manual, write_manual, ManualEntry};
 pub use crate::parcels::{read_parcels, write_parcels, Answer, Parcel, Release};
 pub use crate::status::{LeaseRole, WithLeaseRole, WithRelease, WithRevision, RELEASE};
+pub use crate::survey::{BusyKey, Question, Surveying};

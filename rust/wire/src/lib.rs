@@ -32,6 +32,7 @@ mod section;
 mod spread;
 mod spread_writer;
 mod status;
+mod survey;
 mod tombstone;
 mod varint;
 mod writer;

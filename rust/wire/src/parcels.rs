@@ -1,4 +1,4 @@
-//! The parcels section, which carries releases and leases between members. spec: wire-96
+//! The parcels section, which carries releases, leases and surveys between members. spec: wire-96
 //!
 //! Parcels are neither ordered nor sent again by the link. Their sender repeats them until it has
 //! an answer, so they do not depend on a session or a channel. Older members skip the section.
@@ -9,6 +9,7 @@ use gabion_rule::Key;
 use crate::decode::Frame;
 use crate::error::{WireError, WriteError};
 use crate::limits::MAX_FRAME_BYTES;
+use crate::survey::{Surveying, QUESTION_TAG, UNTRACKED_TAG};
 use crate::varint::{Cursor, Sink};
 use crate::writer::FrameWriter;
 
@@ -45,7 +46,7 @@ pub enum Answer {
     Refused = 5,
 }
 
-/// A message about one lease.
+/// A message about one lease, or one survey.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Parcel {
     /// Ends the lease, if the receiver has it.
@@ -56,6 +57,8 @@ pub enum Parcel {
     Offer(Transfer),
     /// Replies to any of these, for this lease.
     Answer(u64, Answer),
+    /// A message of the survey with this token.
+    Survey(u64, Surveying),
 }
 
 fn write_option(value: Option<u64>, out: &mut Sink<'_>) {
@@ -149,6 +152,7 @@ impl Parcel {
                 out.u8(4 + *answer as u8);
                 out.u64(*lease);
             }
+            Parcel::Survey(token, message) => message.write(*token, &mut out),
         }
         let length = out.finish().unwrap_or(0);
         buffer[..length].to_vec()
@@ -174,6 +178,9 @@ impl Parcel {
                 7 => Parcel::Answer(lease, Answer::Entrusted),
                 8 => Parcel::Answer(lease, Answer::Accepted),
                 9 => Parcel::Answer(lease, Answer::Refused),
+                QUESTION_TAG..=UNTRACKED_TAG => {
+                    Parcel::Survey(lease, Surveying::read(tag, &mut input)?)
+                }
                 _ => return Err(BAD),
             });
         }
@@ -249,6 +256,6 @@ mod tests {
             assert!(matches!(last, Some(Section::Unknown { kind: 20, .. })));
             assert!((1..body.len()).all(|end| Parcel::decode_all(&body[..end]).is_err()));
         }
-        assert!(Parcel::decode_all(&[10; 9]).is_err());
+        assert!(Parcel::decode_all(&[13; 9]).is_err());
     }
 }

@@ -25,15 +25,18 @@ const RULE: &str = "gabion_limit_zone zone=z:96m; gabion_limit_rule a $args rate
 
 /// Hits every key once, at the servers in turn.
 pub(super) fn fill(servers: &[Server]) -> Result<(), BenchError> {
+    fill_at(servers, |_| "/a".to_owned())
+}
+
+/// As [`fill`], with the path that each key's request has.
+pub(super) fn fill_at(servers: &[Server], path: impl Fn(u64) -> String) -> Result<(), BenchError> {
     let connections = servers.iter().map(|server| Connection::to(server.addr));
     let mut connections: Vec<_> = connections.collect::<Result<_, _>>()?;
     for (batch, at) in (0..KEYS / PIPELINED).zip((0..servers.len()).cycle()) {
         let connection = &mut connections[at];
         let request = |n| {
-            format!(
-                "HEAD /a?{} HTTP/1.1\r\nHost: x\r\n\r\n",
-                batch * PIPELINED + n
-            )
+            let key = batch * PIPELINED + n;
+            format!("HEAD {}?{key} HTTP/1.1\r\nHost: x\r\n\r\n", path(key))
         };
         connection.send_raw(&(1..=PIPELINED).map(request).collect::<String>())?;
         for _ in 0..PIPELINED {

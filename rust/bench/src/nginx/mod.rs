@@ -4,6 +4,7 @@
 //! The alternatives take turns, and results from the same turn are compared.
 
 mod connections;
+mod console;
 mod delay;
 mod fleet;
 mod idle;
@@ -65,6 +66,9 @@ pub async fn run_against(options: &NginxOptions, baseline: Option<&Path>, report
     }
     if wanted("memory") {
         report.take("memory", delay::memory(options).await);
+    }
+    if wanted("console") {
+        report.take("console", console::measure(options).await);
     }
     if wanted("queue") {
         report.take("queue", queue::measure(options).await);

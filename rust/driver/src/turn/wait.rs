@@ -63,6 +63,9 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         if let Some(retry_ns) = self.port.retry_at_ns().filter(|_| !self.holds_gossip()) {
             due_ns = due_ns.min(retry_ns);
         }
+        if let Some(survey_ns) = self.kept.commands.surveyor.deadline_ns() {
+            due_ns = due_ns.min(survey_ns);
+        }
         // An early timer would cost a resting driver a second wake-up.
         let early_ns = TIMER_EARLY_NS * u64::from(!self.rest.is_resting());
         let pause_ns = due_ns.saturating_sub(mono_ns).saturating_sub(early_ns);

@@ -47,21 +47,25 @@ impl Access<'_> {
         if is_read && request.route() != ("usage", None) {
             return None;
         }
+        let given = request.authorization.as_deref().and_then(bearer);
+        // No page of another origin can have a browser send the token.
+        if (self.token.zip(given)).is_some_and(|(token, given)| token.is(given.as_bytes())) {
+            return None;
+        }
         // Browsers send an origin with every write; other clients send none.
         let origin = request.origin.as_deref();
-        if origin.is_some_and(|origin| !is_same_origin(origin, host)) {
-            let error = "a web page of another origin may not change anything here";
+        if self.token.is_none() && origin.is_some_and(|origin| !is_same_origin(origin, host)) {
+            let error = format!(
+                "a web page of another origin may not change anything here; behind a proxy that \
+                 changes the Host header, set {setting}"
+            );
             return Some(Response::error(403, error));
         }
-        let error = match (
-            self.token,
-            request.authorization.as_deref().and_then(bearer),
-        ) {
-            (None, _) if self.exposure != Exposure::Network => return None,
-            (Some(token), Some(given)) if token.is(given.as_bytes()) => return None,
-            (None, _) if is_read => format!("this page needs a token; set {setting}"),
-            (None, _) => format!("a change from the network needs a token; set {setting}"),
-            (Some(_), _) => format!(
+        let error = match self.token {
+            None if self.exposure != Exposure::Network => return None,
+            None if is_read => format!("this page needs a token; set {setting}"),
+            None => format!("a change from the network needs a token; set {setting}"),
+            Some(_) => format!(
                 "the token is missing or wrong; send `Authorization: Bearer TOKEN` with the first \
                  line of the file that {setting} names"
             ),
@@ -125,6 +129,13 @@ mod tests {
             (Socket, none, "POST|host a:1|origin http://a:1", 200),
             (Socket, none, "POST|host a:1|origin http://b:1", 403),
             (Socket, none, "POST|host a:1|origin null", 403),
+            (Socket, set, "POST|host a:1|origin http://b:1", 401),
+            (
+                Socket,
+                set,
+                "POST|origin b|authorization Bearer secret",
+                200,
+            ),
         ] {
             let parts: Vec<_> = line.split('|').collect();
             let request = Request::new(parts[0].as_bytes(), b"/", b"", |name| {

@@ -11,7 +11,7 @@ use gabion_table::in_flight::Slots;
 use gabion_table::{Mem, Table};
 use serde_json::{json, Value};
 
-use super::known::{find, id, Known, Listed};
+use super::known::{find, id, id_in, Known, Listed};
 use super::query::{parse_descriptor, parse_entry, Query};
 use super::{Admin, Request, Response};
 use crate::explain::Explanation;
@@ -39,7 +39,12 @@ pub(super) fn page(admin: &impl Admin, request: &Request) -> Result<Response, Re
     for (at, text) in texts.into_iter().enumerate() {
         let before = shown.len();
         for limit in Limit::all(admin).filter(|limit| limit.domain == domain) {
-            shown.extend(find(listed.keys(admin, &limit), text).map(|known| (at, limit, known)));
+            let known = find(listed.keys(admin, &limit), text).or_else(|| {
+                let (text, key) = id_in(text)?;
+                let (table, at) = limit.state.table?;
+                (table.read(at, key, admin.now_ns()).used > 0).then(|| Known::new(key, text, 0))
+            });
+            shown.extend(known.map(|known| (at, limit, known)));
         }
         // A shown value can hold a comma.
         let whole = || parse_entry(text).filter(|_| shown.len() > before);

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use gabion_driver::internal::Gap;
 use gabion_rule::denied::{Scope, RECENT_MS};
 use gabion_rule::internal::own_limits;
 use gabion_rule::policy::yaml::nearest;
@@ -11,10 +12,12 @@ use serde_json::{json, Value};
 
 use super::known::{Known, Listed};
 use super::query::Query;
+use super::target::reference;
 use super::usage::most_of_listed;
 use super::{Admin, Request, Response};
 use crate::in_flight::Usage;
 use crate::instance::{Instance, Limit};
+use crate::internal::survey::{coverage, Question, Survey};
 use crate::sampling::HALF_LIFE_S;
 use crate::status::{self, Streamed};
 
@@ -106,7 +109,7 @@ impl Listing {
             Listing::Busiest => top.unwrap_or(KEYS_SHOWN),
             _ => 0,
         };
-        let rank = |known: &Known| Some(known.sampled.as_ref()?.0).filter(|rank| *rank < busiest);
+        let rank = |known: &Known| known.rank.filter(|rank| *rank < busiest);
         keys.retain(|known| match self {
             Listing::Banned => known.banned_for_ms.is_some(),
             Listing::Exempt => known.exempt_for_ms.is_some(),
@@ -120,23 +123,51 @@ impl Listing {
     }
 }
 
-fn item<M: Mem>(limit: &Limit<'_, M>, known: &Known, used: Option<u64>, now_ms: u64) -> Value {
-    let sampled = known.sampled.as_ref().map(|(_, sampled)| sampled);
-    let wide = limit.rule.filter(|_| known.limit == u32::MAX);
-    let own = limit.rule.filter(|_| known.limit == 0).or(wide);
+pub(super) fn item<A: Admin>(
+    admin: &A,
+    limit: &Limit<'_, A::Mem>,
+    known: &Known,
+    now_ms: u64,
+) -> Value {
+    let scaled = limit.rule.filter(|rule| own_limits::is_scaled(rule));
+    let scaled = scaled.filter(|_| known.limit > 0);
+    let scale = scaled.map(|rule| own_limits::kept_of(rule, known.limit));
+    let is_the_rules = [0, u32::MAX].contains(&known.limit);
+    let most = (limit.rule.filter(|_| is_the_rules)).map_or(known.limit.into(), Rule::full_limit);
+    let (most, scale) = most_of_listed(admin, limit, known).unwrap_or((most, scale));
     let age_s = now_ms.saturating_sub(known.denied_ms) / 1_000;
     json!({
         "key": known.text,
-        "hits": sampled.map_or(0, |sampled| sampled.hits).max(known.denials),
-        "hits_error": sampled.map_or(0, |sampled| sampled.hits_error),
+        "hits": known.hits.max(known.denials),
+        "hits_error": known.hits_error,
         "over_limit": known.denials,
         "last_denied_s": (known.denials > 0).then_some(age_s),
         "banned_s": known.banned_for_ms.map(|ms| ms.div_ceil(1_000)),
         "exempt_s": known.exempt_for_ms.map(|ms| ms.div_ceil(1_000)),
         "by_hand": known.is_manual,
         "dry_run": known.scope.is_some_and(Scope::is_dry_run),
-        "used": used,
-        "limit": own.map_or(known.limit.into(), Rule::full_limit),
+        "used": used(limit, admin.slots().as_ref(), (known.key, scale), admin.now_ns()),
+        "limit": most,
+    })
+}
+
+/// What to ask the peers for a page of the busiest keys; `None` if the request is faulty.
+pub(super) fn question(admin: &impl Admin, request: &Request, shown: usize) -> Option<Question> {
+    let query = parse(request).ok()?;
+    let mut selected = select(admin, &query, true).ok()?;
+    let first = selected.next()?.counters();
+    let top = query.number("top").ok()?.unwrap_or(shown);
+    Some(Question {
+        counters: selected
+            .all(|limit| limit.counters() == first)
+            .then_some(first),
+        // A key can lead the cluster without leading any member.
+        per_rule: top
+            .max(shown)
+            .saturating_mul(2)
+            .try_into()
+            .unwrap_or(u8::MAX),
+        most: u8::MAX,
     })
 }
 
@@ -144,16 +175,19 @@ pub(super) fn keys(
     admin: &impl Admin,
     request: &Request,
     listing: Listing,
+    survey: &Survey,
 ) -> Result<Response, Response> {
     let query = parse(request)?;
-    let (top, named) = (query.number("top")?, query.one("rule")?.is_some());
+    let top = query.number("top")?;
+    let named = query.one("rule")?.is_some();
     let samples = admin.samples().filter(|samples| samples.keys.is_some());
-    if samples.is_none() && listing == Listing::Busiest {
+    let unsampled = survey.gaps.iter().filter(|(_, gap)| *gap != Gap::NoAnswer);
+    if samples.is_none() && listing == Listing::Busiest && unsampled.count() == survey.peers {
         let error = "keys are not sampled on this member: observe.keys is false, or \
                      Builder::sample_keys was not called";
         return Err(Response::error(404, error));
     }
-    let (listed, slots, now_ns) = (Listed::of(admin), admin.slots(), admin.now_ns());
+    let listed = Listed::of(admin).with(survey);
     let rules = select(admin, &query, listing != Listing::Busiest || named)?.filter_map(|limit| {
         let mut keys = listed.keys(admin, &limit);
         let count = |has: fn(&Known) -> bool| keys.iter().filter(|known| has(known)).count();
@@ -166,22 +200,17 @@ pub(super) fn keys(
         });
         let is_wanted = named || listing == Listing::Busiest && !keys.is_empty();
         listing.arrange(&mut keys, top);
-        let items = keys.iter().map(|known| {
-            let scaled = limit
-                .rule
-                .filter(|rule| known.limit > 0 && own_limits::is_scaled(rule));
-            let scale = scaled.map(|rule| own_limits::kept_of(rule, known.limit));
-            let own = most_of_listed(admin, &limit, known);
-            let scale = own.map_or(scale, |(_, scale)| scale);
-            let used = used(&limit, slots.as_ref(), (known.key, scale), now_ns);
-            let mut item = item(&limit, known, used, listed.now_ms);
-            own.inspect(|(most, _)| item["limit"] = (*most).into());
-            item
-        });
-        rule["keys"] = items.collect();
+        for known in keys.iter_mut().filter(|known| known.is_hearsay) {
+            known.text = reference(admin, &limit, known);
+        }
+        let items = keys.iter();
+        rule["keys"] = (items.map(|known| item(admin, &limit, known, listed.now_ms))).collect();
         (is_wanted || !keys.is_empty()).then_some(rule)
     });
     let mut page = json!({"denied_within_s": RECENT_MS / 1_000, "rules": rules.collect::<Value>()});
+    if listing == Listing::Busiest {
+        page["members"] = coverage(survey);
+    }
     if let Some(samples) = samples {
         let is_shown = samples.formatter.shows_values();
         page["sample_every"] = samples.every.into();

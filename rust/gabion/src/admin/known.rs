@@ -1,18 +1,22 @@
-//! The keys that a member can name: its busiest, and those that any member has denied or banned.
+//! The keys that a member can name: the busiest, and those that any member has denied or banned.
 //! Finds the counter that an operator means by a key's text.
 
+use std::cmp::Reverse;
 use std::collections::btree_map::{BTreeMap, Entry as Slot};
+use std::collections::BTreeSet;
 
 use gabion_rule::denied::Scope;
 use gabion_rule::internal::manual::{Kind, Manual};
 use gabion_rule::{Key, Mode};
 use gabion_table::denied::Entry;
 use gabion_table::internal::ManualKeys as _;
+use gabion_wire::internal::BusyKey;
 
 use super::Admin;
 use crate::denied::unseal;
 use crate::instance::{Instance, Limit};
-use crate::sampling::{KeyUse, KEYS_PER_RULE};
+use crate::internal::survey::Survey;
+use crate::sampling::KEYS_PER_RULE;
 
 /// One key of a rule.
 pub(super) struct Known {
@@ -20,8 +24,13 @@ pub(super) struct Known {
     /// Unique within its rule.
     pub(super) text: String,
     pub(super) limit: u32,
-    /// Its rank among this member's busiest keys, and its samples.
-    pub(super) sampled: Option<(usize, KeyUse)>,
+    /// Its rank among the busiest keys, if it was sampled.
+    pub(super) rank: Option<usize>,
+    /// Its sampled hits, and how many of them may belong to other keys.
+    pub(super) hits: u64,
+    pub(super) hits_error: u64,
+    /// Whether only a survey tells of it, so that a command cannot find it by its text.
+    pub(super) is_hearsay: bool,
     /// Its recent denials at all members.
     pub(super) denials: u64,
     pub(super) denied_ms: u64,
@@ -34,12 +43,15 @@ pub(super) struct Known {
 }
 
 impl Known {
-    fn new(key: Key, text: String, limit: u32) -> Self {
+    pub(super) fn new(key: Key, text: String, limit: u32) -> Self {
         Known {
             key,
             text,
             limit,
-            sampled: None,
+            rank: None,
+            hits: 0,
+            hits_error: 0,
+            is_hearsay: false,
             denials: 0,
             denied_ms: 0,
             banned_for_ms: None,
@@ -49,11 +61,11 @@ impl Known {
         }
     }
 
-    fn add(&mut self, entry: &Entry, is_in_force: bool, now_ms: u64) {
+    fn add(&mut self, entry: &Entry, is_active: bool, now_ms: u64) {
         if self.scope.is_none_or(Scope::is_dry_run) {
             self.scope = Some(entry.own.scope);
             (self.denials, self.denied_ms) = (entry.denials(now_ms), entry.own.last_ms);
-            self.banned_for_ms = entry.banned_for_ms(now_ms).filter(|_| is_in_force);
+            self.banned_for_ms = entry.banned_for_ms(now_ms).filter(|_| is_active);
         }
     }
 
@@ -80,43 +92,73 @@ pub(crate) fn id(key: Key) -> String {
 pub(crate) struct Listed {
     by_scope: BTreeMap<Scope, Vec<Entry>>,
     /// What was given by hand, earliest first.
-    manual: Vec<Manual>,
+    manual: BTreeMap<Scope, Vec<Manual>>,
+    /// The peers' busiest keys, by counter identity.
+    surveyed: BTreeMap<u64, Vec<BusyKey>>,
     pub(super) now_ms: u64,
 }
 
 impl Listed {
     /// Scans the table, which can take some milliseconds.
     pub(crate) fn of(instance: &impl Instance) -> Self {
-        let (mut by_scope, now_ms) = (BTreeMap::new(), instance.now_ns() / 1_000_000);
-        let keys = Limit::all(instance).find_map(|limit| limit.denied_keys());
-        for entry in keys.iter().flat_map(|keys| keys.entries(now_ms)) {
-            let of_rule: &mut Vec<_> = by_scope.entry(entry.own.scope.base()).or_default();
-            of_rule.push(entry);
+        let mut listed = Listed::empty(instance);
+        let Some(keys) = Limit::all(instance).find_map(|limit| limit.denied_keys()) else {
+            return listed;
+        };
+        for entry in keys.entries(listed.now_ms) {
+            let scope = entry.own.scope.base();
+            listed.by_scope.entry(scope).or_default().push(entry);
         }
-        let mut manual = keys.map_or_else(Vec::new, |keys| keys.all_manual(now_ms));
-        manual.sort_by_key(|manual| manual.term);
-        Listed {
-            by_scope,
-            manual,
-            now_ms,
+        let mut all = keys.all_manual(listed.now_ms);
+        all.sort_by_key(|manual| manual.term);
+        for manual in all {
+            listed.manual.entry(manual.scope).or_default().push(manual);
         }
+        listed
     }
 
     /// Lists nothing, and costs nothing.
     pub(super) fn empty(instance: &impl Instance) -> Self {
         Listed {
             by_scope: BTreeMap::new(),
-            manual: Vec::new(),
+            manual: BTreeMap::new(),
+            surveyed: BTreeMap::new(),
             now_ms: instance.now_ns() / 1_000_000,
         }
     }
 
-    pub(super) fn manual_count(&self) -> usize {
-        self.manual.len()
+    /// Adds the peers' busiest keys.
+    pub(super) fn with(mut self, survey: &Survey) -> Self {
+        for busy in &survey.keys {
+            let of_rule = self.surveyed.entry(busy.counters).or_default();
+            of_rule.push(busy.clone());
+        }
+        self
     }
 
-    fn entries(&self, scope: Scope) -> impl Iterator<Item = &Entry> {
+    /// Forgets all other keys.
+    pub(super) fn retain(&mut self, keys: &BTreeSet<Key>) {
+        for all in self.by_scope.values_mut() {
+            all.retain(|entry| keys.contains(&entry.own.key));
+        }
+        for all in self.manual.values_mut() {
+            all.retain(|manual| keys.contains(&manual.key));
+        }
+        for all in self.surveyed.values_mut() {
+            all.retain(|busy| keys.contains(&busy.key));
+        }
+    }
+
+    pub(super) fn manual_count(&self) -> usize {
+        self.manual.values().map(Vec::len).sum()
+    }
+
+    pub(super) fn entries(&self, scope: Scope) -> impl Iterator<Item = &Entry> {
         self.by_scope.get(&scope).into_iter().flatten()
+    }
+
+    pub(super) fn manual(&self, scope: Scope) -> impl Iterator<Item = &Manual> {
+        self.manual.get(&scope).into_iter().flatten()
     }
 
     pub(crate) fn banned(&self, scope: Scope) -> u64 {
@@ -124,64 +166,115 @@ impl Listed {
         self.entries(scope).filter(is_banned).count() as u64
     }
 
-    /// The keys of one rule, in no order.
+    /// The keys of one rule, busiest first.
     pub(super) fn keys<A: Admin>(&self, admin: &A, limit: &Limit<'_, A::Mem>) -> Vec<Known> {
         let mut all = BTreeMap::new();
-        let (generation, mono_ns) = (limit.state.generation, gabion_driver::monotonic_ns());
+        let generation = limit.state.generation;
+        let mono_ns = gabion_driver::monotonic_ns();
         let sketches = admin.samples().and_then(|samples| samples.keys.as_ref());
         let top = sketches.map(|all| all.top(&limit.identity, generation, KEYS_PER_RULE, mono_ns));
-        for (rank, used) in top.unwrap_or_default().keys.into_iter().enumerate() {
-            let known = Known::new(used.key, used.text.clone(), used.limit);
-            let known = all.entry(used.key).or_insert(known);
-            known.sampled = Some((rank, used));
+        for used in top.unwrap_or_default().keys {
+            let mut known = Known::new(used.key, used.text, used.limit);
+            known.hits = used.hits;
+            known.hits_error = used.hits_error;
+            all.insert(used.key, known);
         }
         let hasher = admin.locate(limit.index).map(|(hasher, _)| hasher);
+        let open = |key, sealed: &[u8], limit| {
+            let text = hasher.as_ref().and_then(|own| unseal(own, key, sealed));
+            Known::new(key, text.unwrap_or_default(), limit)
+        };
         let may_ban = limit.may_ban(admin.rules());
         let is_enforced = limit.rule.is_some_and(|rule| rule.mode == Mode::Enforce);
         for entry @ Entry { own, .. } in self.entries(limit.scope()) {
-            let is_in_force = may_ban && (is_enforced || own.scope.is_dry_run());
-            if !is_in_force && entry.denials(self.now_ms) == 0 {
-                continue;
+            let is_active = may_ban && (is_enforced || own.scope.is_dry_run());
+            if is_active || entry.denials(self.now_ms) > 0 {
+                let new = || open(own.key, &own.sealed, own.limit);
+                (all.entry(own.key).or_insert_with(new)).add(entry, is_active, self.now_ms);
             }
-            let text = || unseal(hasher.as_ref()?, own.key, &own.sealed);
-            let known = || Known::new(own.key, text().unwrap_or_default(), own.limit);
-            let known = all.entry(own.key).or_insert_with(known);
-            known.add(entry, is_in_force, self.now_ms);
         }
         let is_dry_run = limit.rule.is_some_and(|rule| rule.mode == Mode::DryRun);
-        for manual in self.manual.iter().filter(|own| own.scope == limit.scope()) {
-            let text = || unseal(hasher.as_ref()?, manual.key, &manual.sealed);
-            let known = || Known::new(manual.key, text().unwrap_or_default(), 0);
-            let known = all.entry(manual.key).or_insert_with(known);
+        for manual in self.manual(limit.scope()) {
+            let new = || open(manual.key, &manual.sealed, 0);
+            let known = all.entry(manual.key).or_insert_with(new);
             known.add_manual(manual, is_dry_run, self.now_ms);
+        }
+        let surveyed = self.surveyed.get(&limit.counters()).into_iter().flatten();
+        for busy in surveyed.filter(|busy| busy.generation == generation) {
+            let known = all.entry(busy.key).or_insert_with(|| Known {
+                is_hearsay: true,
+                ..open(busy.key, &busy.sealed, busy.limit)
+            });
+            known.hits = known.hits.saturating_add(busy.hits);
+            known.hits_error = known.hits_error.saturating_add(busy.hits_error);
+            if known.limit == 0 {
+                known.limit = busy.limit;
+            }
         }
         let mut all = Vec::from_iter(all.into_values());
         make_unique(&mut all);
+        all.sort_by(|a, b| (Reverse(a.hits), &a.text).cmp(&(Reverse(b.hits), &b.text)));
+        for (rank, known) in all.iter_mut().enumerate() {
+            known.rank = (known.hits > 0).then_some(rank);
+        }
         all
     }
 }
 
-/// Appends its id to each text that is missing, or that several keys share after truncation.
-fn make_unique(all: &mut [Known]) {
-    let mut is_shared = BTreeMap::new();
-    for known in &*all {
-        match is_shared.entry(known.text.clone()) {
-            Slot::Vacant(first) => _ = first.insert(known.text.is_empty()),
-            Slot::Occupied(mut other) => _ = other.insert(true),
+/// What stands for a text that is missing.
+const NO_TEXT: &str = "id=";
+
+impl Known {
+    /// Its text, with its id at the end.
+    pub(super) fn text_with_id(&self) -> String {
+        match &*self.text {
+            text if id_in(text.as_bytes()).is_some_and(|(_, key)| key == self.key) => text.into(),
+            "" => format!("{NO_TEXT}#{}", id(self.key)),
+            text => format!("{text}#{}", id(self.key)),
         }
-    }
-    for known in all.iter_mut().filter(|known| is_shared[&known.text]) {
-        let text = Some(&*known.text).filter(|text| !text.is_empty());
-        known.text = format!("{}#{}", text.unwrap_or("id="), id(known.key));
     }
 }
 
-/// The key that is shown as `text`, or that was shown with the id at its end.
-pub(super) fn find(all: Vec<Known>, text: &[u8]) -> Option<Known> {
-    let suffix = text.rsplit(|byte| *byte == b'#').next();
-    let suffix = suffix.filter(|suffix| suffix.len() == 24);
-    let is_meant = |known: &Known| {
-        known.text.as_bytes() == text || suffix.is_some_and(|s| s == id(known.key).as_bytes())
+/// Splits a result of [`Known::text_with_id`].
+pub(super) fn id_in(text: &[u8]) -> Option<(String, Key)> {
+    let (rest, digits) = text.split_last_chunk::<24>()?;
+    let rest = rest.strip_suffix(b"#")?;
+    let digits = Some(digits).filter(|all| all.iter().all(u8::is_ascii_hexdigit))?;
+    let number = u128::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()?;
+    let key = Key::from_bytes(number.to_be_bytes()[4..].try_into().ok()?);
+    let rest = Some(rest).filter(|rest| *rest != NO_TEXT.as_bytes());
+    let rest = String::from_utf8_lossy(rest.unwrap_or_default());
+    Some((rest.into_owned(), key))
+}
+
+/// Appends its id to each text that is missing, that several keys share after truncation, or that
+/// a client has made to end like another key's id.
+fn make_unique(all: &mut [Known]) {
+    let mut needs_id = BTreeMap::new();
+    for Known { text, .. } in &*all {
+        match needs_id.entry(text.clone()) {
+            Slot::Vacant(first) => {
+                first.insert(text.is_empty() || id_in(text.as_bytes()).is_some());
+            }
+            Slot::Occupied(mut other) => _ = other.insert(true),
+        }
+    }
+    for known in all.iter_mut().filter(|known| needs_id[&known.text]) {
+        known.text = known.text_with_id();
+    }
+}
+
+/// The key that is shown as `text`, with or without its id. Otherwise the one whose id ends `text`.
+pub(super) fn find(mut all: Vec<Known>, text: &[u8]) -> Option<Known> {
+    let is_shown = |known: &Known| known.text.as_bytes() == text;
+    // Only a text that ends like an id is certain to be unique without its own.
+    let is_its_value = |known: &Known| {
+        let own = id_in(known.text.as_bytes());
+        id_in(text).is_some() && own.is_some_and(|(rest, _)| rest.as_bytes() == text)
     };
-    all.into_iter().find(is_meant)
+    let has_id = |known: &Known| id_in(text).is_some_and(|(_, key)| key == known.key);
+    let at = (all.iter().position(is_shown))
+        .or_else(|| all.iter().position(is_its_value))
+        .or_else(|| all.iter().position(has_id))?;
+    Some(all.swap_remove(at))
 }

@@ -3,6 +3,7 @@
 
 mod access;
 pub mod commands;
+mod console;
 mod explain;
 mod keys;
 pub(crate) mod known;
@@ -23,18 +24,20 @@ pub use query::{parse_descriptor, Descriptor};
 pub use writes::write;
 
 use crate::instance::{Instance, State};
+use crate::internal::survey::{Question, Survey};
 use crate::metrics::{Format, Scrape};
 use crate::status;
 use keys::Listing;
 
 /// The list of routes.
 pub const INDEX: &str = "\
+GET  /ui/       the console, for a browser
 GET  /healthz   200 while the process serves
 GET  /readyz    200 while ready for traffic
 GET  /metrics   counters for Prometheus
 GET  /snapshot  its state as JSON
 GET  /rules     its rules with their counts as JSON; ?domain=D&rule=NAME for some of them
-GET  /keys      the most used and the denied keys as JSON; ?rule=NAME, &domain=D, &top=N
+GET  /keys      the cluster's busiest and denied keys as JSON; ?rule=NAME, &domain=D, &top=N
 GET  /denied    the keys that any member has denied lately; the same parameters
 GET  /bans      the banned keys; the same parameters
 GET  /exemptions    the keys that are exempted by hand; the same parameters
@@ -119,8 +122,13 @@ impl Request {
             ("" | "healthz" | "readyz" | "metrics" | "snapshot", None) => Some("GET,HEAD"),
             ("rules" | "explain" | "flags", None) => Some("GET,HEAD"),
             ("keys" | "denied" | "bans" | "exemptions" | "usage", None) => Some("GET,HEAD"),
+            ("ui", part) if console::has(part) => Some("GET,HEAD"),
             _ => None,
         }
+    }
+
+    fn is_read(&self) -> bool {
+        ["GET", "HEAD"].contains(&&*self.method)
     }
 
     /// The first segment of the path, and the rest.
@@ -189,10 +197,38 @@ impl Response {
     }
 }
 
-/// Answers a request that changes nothing. The time it takes grows with the number of rules.
+/// The headers of a response, besides its content type.
+pub(crate) fn headers(request: &Request, response: &Response) -> Vec<(&'static str, &'static str)> {
+    let mut all = vec![("X-Content-Type-Options", "nosniff")];
+    all.extend(response.header(request));
+    if request.route().0 == "ui" {
+        all.extend(console::headers());
+    }
+    all
+}
+
+pub(crate) fn is_slow(request: &Request) -> bool {
+    request.is_read() && matches!(request.route(), ("keys", None) | ("ui", Some(_)))
+}
+
+pub(crate) fn question(admin: &impl Admin, request: &Request) -> Option<Question> {
+    let shown = match request.route() {
+        ("keys", None) if request.is_read() => KEYS_SHOWN,
+        ("ui", Some("state")) if request.is_read() => console::BUSIEST_SHOWN.into(),
+        _ => return None,
+    };
+    keys::question(admin, request, shown)
+}
+
+/// Answers a request that changes nothing. The time it takes grows with the number of rules. It
+/// asks no peers, so the busiest keys are those of this member.
 pub fn read(admin: &impl Admin, request: &Request) -> Response {
+    read_surveyed(admin, request, &Survey::default())
+}
+
+pub(crate) fn read_surveyed(admin: &impl Admin, request: &Request, survey: &Survey) -> Response {
     let page = match request.route() {
-        _ if !["GET", "HEAD"].contains(&&*request.method) => Err(request.unrouted()),
+        _ if !request.is_read() => Err(request.unrouted()),
         ("", None) => Ok(Response::text(200, INDEX.to_owned())),
         ("healthz", None) => Ok(Response::text(200, "ok\n".to_owned())),
         ("readyz", None) => Ok(Response::readiness(admin.summary().state)),
@@ -209,12 +245,13 @@ pub fn read(admin: &impl Admin, request: &Request) -> Response {
             Ok(Response::json(200, &snapshot))
         }
         ("rules", None) => keys::rules(admin, request),
-        ("keys", None) => keys::keys(admin, request, Listing::Busiest),
-        ("denied", None) => keys::keys(admin, request, Listing::Denied),
-        ("bans", None) => keys::keys(admin, request, Listing::Banned),
-        ("exemptions", None) => keys::keys(admin, request, Listing::Exempt),
+        ("keys", None) => keys::keys(admin, request, Listing::Busiest, survey),
+        ("denied", None) => keys::keys(admin, request, Listing::Denied, survey),
+        ("bans", None) => keys::keys(admin, request, Listing::Banned, survey),
+        ("exemptions", None) => keys::keys(admin, request, Listing::Exempt, survey),
         ("usage", None) => usage::page(admin, request),
         ("explain", None) => explain::page(admin, request),
+        ("ui", part) => console::page(admin, request, part, survey),
         ("flags", name) => Ok(flags(admin, name)),
         _ => Err(request.unrouted()),
     };

@@ -11,7 +11,7 @@ use gabion_table::denied::Entry;
 use gabion_table::internal::ManualKeys as _;
 use gabion_table::{Mem, Table};
 
-use super::known::{find, Listed};
+use super::known::{find, id_in, Known, Listed};
 use super::query::{parse_descriptor, parse_entry, Descriptor, Query};
 use super::{Admin, Response};
 use crate::instance::{override_name, Limit};
@@ -42,6 +42,8 @@ pub(super) struct Counter<'a, M: Mem> {
     pub(super) entries: Descriptor,
     /// The key as this member shows it.
     pub(super) text: String,
+    /// Whether it is among the busiest, denied, banned or exempt keys.
+    pub(super) is_listed: bool,
 }
 
 /// `KEY=VALUE`, or a bare value. That may end in the padding of Base64.
@@ -92,6 +94,24 @@ impl<'a> Target<'a> {
         })
     }
 
+    /// A key as it is shown or typed, under any rule.
+    pub(super) fn of_text(text: &[u8]) -> Self {
+        Self {
+            entries: vec![entry_of(text)],
+            ..Self::of_value(text)
+        }
+    }
+
+    /// The same for a bare value, which may hold a `=`.
+    pub(super) fn of_value(value: &[u8]) -> Self {
+        Self {
+            limiter: "",
+            domain: None,
+            entries: vec![(Vec::new(), value.to_vec())],
+            limit_override: None,
+        }
+    }
+
     /// Selects by limiter or, if there is none of that name, by the rule name that logs show.
     fn selector(&self, rules: &RuleTable) -> impl Fn(&str, Option<&Rule>) -> bool + '_ {
         let is_limiter = rules.rules().iter().any(|r| r.limiter == self.limiter);
@@ -127,8 +147,9 @@ impl<'a> Target<'a> {
             let error = format!("the entry {name} has no `=`; write {name}=VALUE");
             return Err(Response::error(400, error));
         }
-        let all = limits.into_iter();
-        let all = Vec::from_iter(all.filter_map(|limit| self.counter(admin, listed, limit)));
+        let is_only = limits.len() == 1;
+        let counter = |limit| self.counter(admin, listed, limit, is_only);
+        let all = Vec::from_iter(limits.into_iter().filter_map(counter));
         let names = admin.rules().rules().iter().map(|rule| &*rule.name);
         let near = nearest(self.limiter, names).filter(|near| *near != self.limiter);
         let hint = hint.or(near.map(|near| format!("did you mean {near}?")));
@@ -167,12 +188,13 @@ impl<'a> Target<'a> {
     }
 
     /// A value may be shown by the `keys` page, literal, encoded as that page would show it, or a
-    /// binary address.
-    fn counter<'i, A: Admin>(
+    /// binary address. An id that nothing is known of is accepted if this `is_only` rule named.
+    pub(super) fn counter<'i, A: Admin>(
         &self,
         admin: &'i A,
         listed: &Listed,
         limit: Limit<'i, A::Mem>,
+        is_only: bool,
     ) -> Option<Counter<'i, A::Mem>> {
         let (table, (hasher, in_driver)) = limit.state.table.zip(admin.locate(limit.index))?;
         let (mut entries, text) = self.entries_for(limit.rule);
@@ -198,15 +220,21 @@ impl<'a> Target<'a> {
             .limit_override
             .is_some_and(|(_, limit)| limit.is_some());
         let shown = (!is_exact).then(|| find(listed.keys(admin, &limit), &text));
-        let (text, (key, legacy)) = match shown.flatten() {
-            Some(known) => {
+        let shown = shown.flatten();
+        let is_listed = shown.is_some();
+        let counted = all.clone().find(|(key, _)| is_counted(admin, &limit, *key));
+        let (text, (key, legacy)) = match (shown, id_in(&text)) {
+            // A client cannot pass for another by ending its value with the other's id.
+            (_, Some(_)) if counted.is_some() => (text_of(admin, &limit, &entries), counted?),
+            (Some(known), _) => {
                 let keys = all.find(|(own, _)| *own == known.key);
                 (known.text, keys.unwrap_or((known.key, known.key)))
             }
-            None => {
-                let counted = all.find(|(key, _)| is_counted(admin, &limit, *key));
-                (text_of(admin, &limit, &entries), counted.or(decoded)?)
+            (None, Some((text, key))) => {
+                let has_hits = table.0.read(table.1, key, admin.now_ns()).used > 0;
+                (is_only || has_hits).then_some((text, (key, key)))?
             }
+            (None, None) => (text_of(admin, &limit, &entries), counted.or(decoded)?),
         };
         Some(Counter {
             limit,
@@ -217,6 +245,7 @@ impl<'a> Target<'a> {
             legacy,
             entries,
             text,
+            is_listed,
         })
     }
 
@@ -243,6 +272,22 @@ impl<'a> Target<'a> {
         let generation = limit.state.generation;
         let key = rules.key(hasher, index, &entries, generation)?;
         Some((key, rules.legacy_key(hasher, index, &entries, generation)?))
+    }
+}
+
+/// A text by which any member's commands find a key: its own, with its id if that is needed.
+pub(super) fn reference<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, known: &Known) -> String {
+    let target = Target::of_text(known.text.as_bytes());
+    let (entries, _) = target.entries_for(limit.rule);
+    let decode = |(name, value): (Vec<u8>, Vec<u8>)| {
+        let value = admin.decode(limit.index, &name, &value);
+        (name, value)
+    };
+    let entries = entries.into_iter().map(decode).collect();
+    let hasher = admin.locate(limit.index).map(|(hasher, _)| hasher);
+    match hasher.and_then(|hasher| target.keys(admin, (limit, &hasher), &entries)) {
+        Some((key, _)) if key == known.key => known.text.clone(),
+        _ => known.text_with_id(),
     }
 }
 

@@ -104,13 +104,21 @@ fn value_of(admin: &impl Admin, rule: &Rule, given: &[Entry<'_>]) -> Option<Stri
 }
 
 /// One moment of a member.
-struct Meters<'a, A> {
+pub(super) struct Meters<'a, A> {
     admin: &'a A,
     slots: Option<Usage>,
     now_ns: u64,
 }
 
-impl<A: Admin> Meters<'_, A> {
+impl<'a, A: Admin> Meters<'a, A> {
+    pub(super) fn of(admin: &'a A) -> Self {
+        Meters {
+            admin,
+            slots: admin.slots(),
+            now_ns: admin.now_ns(),
+        }
+    }
+
     /// The time until a window ends or a bucket is full again; `None` for requests in flight.
     fn reset_ns(&self, limit: &Limit<'_, A::Mem>, key: Key) -> Option<u64> {
         let (table, at) = limit.state.table?;
@@ -124,7 +132,7 @@ impl<A: Admin> Meters<'_, A> {
         }
     }
 
-    fn row(&self, limit: &Limit<'_, A::Mem>, key: Key, given: &[Entry<'_>]) -> Value {
+    pub(super) fn row(&self, limit: &Limit<'_, A::Mem>, key: Key, given: &[Entry<'_>]) -> Value {
         let own = limit_of(self.admin, limit, given);
         let (most, scale) = most_of(own);
         let now_ms = self.now_ns / 1_000_000;
@@ -279,11 +287,7 @@ pub(super) fn page(admin: &impl Admin, request: &Request) -> Result<Response, Re
         Some(format @ ("csv" | "json")) => format == "csv",
         Some(_) => return Err(query.error("format is json or csv")),
     };
-    let meters = Meters {
-        admin,
-        slots: admin.slots(),
-        now_ns: admin.now_ns(),
-    };
+    let meters = Meters::of(admin);
     let page = match (query.one("lookup")?, query.all("entry").next()) {
         (Some(name), None) => meters.of_lookup(name, &query)?,
         (None, Some(_)) => meters.of_key(&query)?,

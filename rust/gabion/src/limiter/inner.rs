@@ -66,6 +66,7 @@ impl Inner {
             lent: OnceLock::new(),
             follower: OnceLock::new(),
         };
+        inner.runtime.answer_from(&inner.reporter.samples);
         inner.set_lanes(true);
         Ok(inner)
     }

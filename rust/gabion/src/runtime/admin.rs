@@ -4,7 +4,7 @@ use std::future::Future;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
-use gabion_driver::internal::Compares as _;
+use gabion_driver::internal::{Compares as _, Monitored as _};
 use gabion_driver::DriverSnapshot;
 use gabion_rule::{KeyHasher, OverrideUnit, Rule, RuleIdx, RuleTable};
 use gabion_table::RawMem;
@@ -135,6 +135,7 @@ impl<R: Deref<Target: Adapter>> Instance for View<R> {
         let gossip = gossip.map(|(snapshot, driver)| {
             let mut json = snapshot.json(usize::MAX);
             json["lookup_differences"] = (*driver.lookup_differences()).clone();
+            json["problem"] = driver.problem().into();
             json
         });
         Summary {

@@ -35,13 +35,18 @@ pub use reload::{Applied, Counts, GOSSIP_PAUSE};
 #[cfg(feature = "tower")]
 pub use serve::serve;
 pub use start::{Error, Options, Setup};
+pub(crate) use warnings::describe as describe_cause;
 pub use warnings::{Throttle, Warnings, LOG_WINDOW};
 
 use crate::admin::commands::Controller;
 use crate::control::Registry;
 use crate::instance::{FlagState, ReloadRecord, State};
 use crate::internal::lookups::{self, Followers};
+use crate::internal::survey;
+use crate::sampling::Samples;
 use crate::specs::{Retained, TableSpecs};
+use gabion_driver::internal::{Reporter, Surveys as _};
+use std::collections::BTreeSet;
 
 /// A running member: its policy, counters, clock and gossip.
 pub struct Runtime<P> {
@@ -50,6 +55,8 @@ pub struct Runtime<P> {
     hasher: KeyHasher,
     registry: Arc<Registry>,
     driver: ArcSwapOption<DriverHandle>,
+    /// What each driver answers surveys with.
+    reporter: ArcSwapOption<Reporter>,
     /// Whether there is no cluster.
     is_alone: bool,
     persistence: Option<Persistence>,
@@ -104,6 +111,15 @@ impl<P: Policy> Runtime<P> {
     /// The driver, if this member is in a cluster.
     pub fn gossip(&self) -> Option<Arc<DriverHandle>> {
         self.driver().filter(|_| !self.is_alone)
+    }
+
+    /// Has this member answer surveys from these samples.
+    pub(crate) fn answer_from(&self, samples: &Samples) {
+        let reporter = survey::reporter(samples, &self.hasher, BTreeSet::new());
+        self.reporter.store(reporter.clone());
+        if let Some((driver, reporter)) = self.driver().zip(reporter) {
+            driver.set_reporter(reporter);
+        }
     }
 
     /// Whether there is a state file but no cluster.

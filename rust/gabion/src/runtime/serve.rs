@@ -6,6 +6,8 @@ use serde_json::json;
 
 use super::admin::{blocking, Adapter, View};
 use crate::admin::{self, Request, Response};
+use crate::internal::admin::unsurveyed;
+use crate::internal::survey::{Survey, Surveys as _};
 
 const RELOAD: &str = "POST /reload    reloads the configuration and reports the result\n";
 
@@ -32,7 +34,7 @@ pub async fn serve<A: Adapter>(
         None => respond(adapter, request.clone()).await,
     };
     let mut head = http::Response::builder().status(response.status);
-    if let Some((name, value)) = response.header(&request) {
+    for (name, value) in admin::headers(&request, &response) {
         head = head.header(name, value);
     }
     let head = head.header("content-type", response.content_type);
@@ -55,9 +57,25 @@ async fn respond<A: Adapter>(adapter: Arc<A>, request: Request) -> Response {
         ("GET", "/") => Response::text(200, format!("{}\n\n{}{RELOAD}", A::NAME, admin::INDEX)),
         ("GET", "/readyz") => Response::readiness(adapter.state()),
         ("GET", "/healthz") => admin::read(&view, &request),
-        // The cost of the other pages grows with the rules.
-        _ => match blocking(move || admin::read(&view, &request)).await {
-            Ok(response) | Err(response) => response,
-        },
+        _ => read(adapter, view, request)
+            .await
+            .unwrap_or_else(|error| error),
     }
+}
+
+async fn read<A: Adapter>(
+    adapter: Arc<A>,
+    mut view: View<Arc<A>>,
+    request: Request,
+) -> Result<Response, Response> {
+    let mut survey = Survey::default();
+    let question = admin::question(&view, &request);
+    if let Some((driver, question)) = adapter.runtime().gossip().zip(question) {
+        // A view keeps the counters of its configuration in memory.
+        drop(view);
+        survey = driver.survey(question).await.ok_or_else(unsurveyed)?;
+        view = View::of(adapter);
+    }
+    // The cost of a page grows with the rules.
+    blocking(move || admin::read_surveyed(&view, &request, &survey)).await
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use gabion_driver::internal::{Compares as _, Hosting, Monitored as _};
+use gabion_driver::internal::{Compares as _, Hosting, Monitored as _, Surveys as _};
 use gabion_driver::{ClusterClock, DriverError, KeySecret, Persistence, StateFile, StateStatus};
 use gabion_pump::{InFlight, Leases};
 use gabion_rule::KeyHasher;
@@ -129,6 +129,7 @@ impl<P: Policy> Runtime<P> {
             hasher,
             registry,
             driver: None.into(),
+            reporter: None.into(),
             is_alone,
             #[cfg(feature = "exact")]
             state_path: options.state_file.as_ref().map(|file| file.path.clone()),
@@ -229,6 +230,9 @@ impl<P: Policy> Runtime<P> {
             has_predecessor: self.has_predecessor,
             ..Hosting::default()
         });
+        if let Some(reporter) = self.reporter.load_full() {
+            driver.set_reporter(reporter);
+        }
         self.engine.waker.get_or_init(|| driver.attach_waker());
         self.driver.store(Some(Arc::new(driver)));
         Ok(Link {

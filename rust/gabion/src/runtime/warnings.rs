@@ -42,7 +42,7 @@ impl Throttle {
 }
 
 /// What happened to a request, without the adapter's [`Remedy`].
-fn describe(cause: Cause) -> &'static str {
+pub(crate) fn describe(cause: Cause) -> &'static str {
     match cause {
         Cause::TableFull | Cause::Doorkeeper => {
             "a new key was admitted uncounted because the counter table is full"

@@ -3,10 +3,14 @@
 //! A new key replaces the least used one of its set and inherits that count as its possible error,
 //! so a heavy key is never missed. Counts halve every minute. A race drops the sample.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::Arc;
 
 use gabion_rule::{CounterIdentity, Key};
 use gabion_table::{Mem, RawMem};
+use gabion_wire::internal::Question;
 
 use super::text::{Text, TEXT_BYTES};
 
@@ -75,6 +79,14 @@ pub struct KeyUse {
     pub limit: u32,
 }
 
+/// A key of any sketch.
+pub(crate) struct Busy {
+    /// The short form of its rule's counter identity.
+    pub(crate) counters: u64,
+    pub(crate) generation: u32,
+    pub(crate) used: KeyUse,
+}
+
 /// The most used keys of one counter set.
 #[derive(Clone, Debug, Default)]
 pub struct TopKeys {
@@ -86,7 +98,7 @@ pub struct TopKeys {
 
 /// One sketch for each active rule. Every `now_ns` is monotonic time.
 #[derive(Debug)]
-pub struct KeySketches(RawMem);
+pub struct KeySketches(Arc<RawMem>);
 
 /// The whole half-lives from `first_ns` to `now_ns`; none for a sketch that has had no sample.
 fn halvings(first_ns: u64, now_ns: u64) -> u64 {
@@ -109,7 +121,12 @@ impl KeySketches {
 
     /// Sketches in [`KeySketches::BYTES`] of zeroed memory.
     pub fn new(memory: RawMem) -> Self {
-        Self(memory)
+        Self(Arc::new(memory))
+    }
+
+    /// Another handle to the same sketches.
+    pub(crate) fn share(&self) -> Self {
+        Self(Arc::clone(&self.0))
     }
 
     /// Counts a sample. `text` is called only for a key that is not held yet.
@@ -128,7 +145,7 @@ impl KeySketches {
     }
 
     fn claim_sketch(&self, owner: u64, now_ns: u64) -> Option<usize> {
-        let mem = &self.0;
+        let mem = &*self.0;
         let own = (0..KEY_RULES).find(|sketch| match mem.load(OWNERS + sketch) {
             0 => mem.cas(OWNERS + sketch, 0, owner).err().unwrap_or(owner) == owner,
             found => found == owner,
@@ -161,7 +178,7 @@ impl KeySketches {
         sample: &KeySample<'_>,
         text: impl FnOnce() -> Text,
     ) -> Option<usize> {
-        let (mem, key) = (&self.0, sample.key);
+        let (mem, key) = (&*self.0, sample.key);
         let first = usize::from(key.b.to_le_bytes()[0]) * WAYS % KEYS_PER_RULE;
         let set = slots(sketch, first..first + WAYS).map(|at| (at, mem.load(at + TAG)));
         if let Some((at, _)) = set.clone().find(|(_, tag)| *tag == key.a) {
@@ -218,30 +235,76 @@ impl KeySketches {
         let sketch = (0..KEY_RULES).find(|sketch| self.0.load(OWNERS + sketch) == owner);
         let live = sketch.iter().flat_map(|sketch| self.live(*sketch, now_ns));
         let mut keys = Vec::<KeyUse>::new();
-        for (at, due) in live {
-            let words: [u64; SLOT_WORDS] = std::array::from_fn(|word| self.0.load(at + word));
-            let torn = words[TAG] == WRITING || words[TAG] != self.0.load(at + TAG);
-            let key = Key::new(words[TAG], words[KEY_B]);
+        for busy in live.filter_map(|(at, due)| self.read(owner, at, due)) {
             // Two writers can insert a key at once. Later samples go to its first slot.
-            let repeated = keys.iter().any(|held| held.key == key);
-            if torn || repeated || words[GENERATION] != u64::from(generation) {
-                continue;
+            let is_repeated = keys.iter().any(|held| held.key == busy.used.key);
+            if !is_repeated && busy.generation == generation {
+                keys.push(busy.used);
             }
-            let text = words[TEXT..].iter().flat_map(|word| word.to_le_bytes());
-            let text: Vec<u8> = text.take_while(|byte| *byte != 0).collect();
-            keys.push(KeyUse {
-                key,
-                text: String::from_utf8_lossy(&text).into_owned(),
-                hits: halved(words[HITS], due),
-                hits_error: halved(words[ERROR], due),
-                over: halved(words[OVER], due),
-                limit: u32::try_from(words[LIMIT]).unwrap_or(u32::MAX),
-            });
         }
         keys.sort_by(|a, b| (b.hits, &a.text).cmp(&(a.hits, &b.text)));
         let held = keys.len();
         keys.truncate(count);
         TopKeys { keys, held }
+    }
+
+    /// The keys that a question asks for, busiest first, of each rule's latest reset generation.
+    pub(crate) fn busiest(
+        &self,
+        question: &Question,
+        skipped: &BTreeSet<u64>,
+        now_ns: u64,
+    ) -> Vec<Busy> {
+        let mut all = Vec::new();
+        for sketch in 0..KEY_RULES {
+            let owner = self.0.load(OWNERS + sketch);
+            let is_asked = question.counters.is_none_or(|counters| counters == owner);
+            if owner == 0 || !is_asked || skipped.contains(&owner) {
+                continue;
+            }
+            let mut slots = Vec::from_iter(self.live(sketch, now_ns).map(|(at, due)| {
+                let hits = halved(self.0.load(at + HITS), due);
+                (Reverse((self.0.load(at + GENERATION), hits)), at, due)
+            }));
+            slots.sort_unstable();
+            let latest = slots
+                .first()
+                .map(|(Reverse((generation, _)), ..)| *generation);
+            for (Reverse((generation, hits)), at, due) in
+                slots.into_iter().take(question.per_rule.into())
+            {
+                all.extend((Some(generation) == latest).then_some((Reverse(hits), owner, at, due)));
+            }
+        }
+        all.sort_unstable();
+        let mut seen = BTreeSet::new();
+        let all = all.into_iter();
+        let all = all.filter_map(|(_, owner, at, due)| self.read(owner, at, due));
+        let all = all.filter(|busy| seen.insert((busy.counters, busy.used.key)));
+        all.take(question.most.into()).collect()
+    }
+
+    /// `None` if the slot is being written.
+    fn read(&self, counters: u64, at: usize, halvings: u64) -> Option<Busy> {
+        let words: [u64; SLOT_WORDS] = std::array::from_fn(|word| self.0.load(at + word));
+        if words[TAG] == WRITING || words[TAG] != self.0.load(at + TAG) {
+            return None;
+        }
+        let text = words[TEXT..].iter().flat_map(|word| word.to_le_bytes());
+        let text: Vec<u8> = text.take_while(|byte| *byte != 0).collect();
+        let used = KeyUse {
+            key: Key::new(words[TAG], words[KEY_B]),
+            text: String::from_utf8_lossy(&text).into_owned(),
+            hits: halved(words[HITS], halvings),
+            hits_error: halved(words[ERROR], halvings),
+            over: halved(words[OVER], halvings),
+            limit: u32::try_from(words[LIMIT]).unwrap_or(u32::MAX),
+        };
+        Some(Busy {
+            counters,
+            generation: words[GENERATION].try_into().ok()?,
+            used,
+        })
     }
 }
 

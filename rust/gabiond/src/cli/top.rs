@@ -1,5 +1,6 @@
 //! `gabiond top`: a live view of a member, with rates computed from consecutive snapshots.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::fmt::Write as _;
 use std::io::{IsTerminal as _, Write as _};
@@ -7,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::client::escaped;
 use super::{denied, Member};
 
 /// The most rules, and the most peers, on one page.
@@ -49,12 +49,9 @@ impl Top {
             let seconds = taken.elapsed().as_secs_f64();
             taken = Instant::now();
             let mut text = page(&before, &now, seconds);
-            if let Some(rule) = busiest(&before, &now).or_else(|| busiest(&Value::Null, &now)) {
-                let path = format!("/keys?rule={}&top={KEYS_MAX}", escaped(&rule));
-                // The request fails if key sampling is off; the section is then left out.
-                if let Ok(keys) = self.member.json(&path) {
-                    text.push_str(&keys_part(&rule, &keys));
-                }
+            // The request fails if key sampling is off; the section is then left out.
+            if let Ok(keys) = self.member.json(&format!("/keys?top={KEYS_MAX}")) {
+                text.push_str(&keys_part(&keys));
             }
             // Earlier releases do not have this page.
             let denied = self.member.json(&format!("/denied?top={ROWS_MAX}")).ok();
@@ -140,13 +137,6 @@ fn lines<'v>(before: &Value, now: &'v Value, seconds: f64) -> Vec<Line<'v>> {
     // The sort is stable, so idle rules stay in configuration order.
     lines.sort_by(|a, b| weight(b).total_cmp(&weight(a)));
     lines
-}
-
-/// The rule with the most evaluations between the snapshots; `None` if all were idle.
-fn busiest(before: &Value, now: &Value) -> Option<String> {
-    let lines = lines(before, now, 1.0);
-    let first = lines.first()?;
-    (first.allowed + first.denied + first.would_deny > 0.0).then(|| first.name.to_owned())
 }
 
 fn shortened(text: &str, most: usize) -> String {
@@ -241,20 +231,41 @@ fn peers_part(now: &Value) -> String {
     part
 }
 
-fn keys_part(rule: &str, keys: &Value) -> String {
-    let mut part = format!("\nKEYS of {rule}\n");
-    // Rules with the same name in different domains are merged into one list.
-    let keys = list(keys, "/rules")
-        .iter()
-        .flat_map(|rule| list(rule, "/keys"));
-    for key in keys.take(KEYS_MAX) {
+/// The busiest keys of all rules, and the peers whose clients are missing from them.
+fn keys_part(page: &Value) -> String {
+    let rules = list(page, "/rules").iter();
+    let keys = rules.flat_map(|rule| list(rule, "/keys").iter().map(move |key| (rule, key)));
+    let mut keys = Vec::from_iter(keys);
+    keys.sort_by_key(|(_, key)| Reverse(count(key, "/hits")));
+    // Earlier releases list only their own keys.
+    let whose = page
+        .get("members")
+        .map_or("at this member", |_| "in the cluster");
+    let mut part = format!(
+        "\nBUSIEST {whose}\n{:<NAME_MAX$} {:>11} {:>19}  KEY\n",
+        "RULE", "RECENT HITS", "USED"
+    );
+    for (rule, key) in keys.into_iter().take(KEYS_MAX) {
+        let used = format!("{} of {}", count(key, "/used"), count(key, "/limit"));
         let _ = writeln!(
             part,
-            "{:<48} {:>9} of {}",
+            "{:<NAME_MAX$} {:>11} {used:>19}  {}",
+            shortened(text(rule, "/rule"), NAME_MAX),
+            count(key, "/hits"),
             text(key, "/key"),
-            count(key, "/used"),
-            count(key, "/limit"),
         );
+    }
+    for (gap, why) in [
+        ("no_answer", "no answer"),
+        ("earlier_release", "an earlier release"),
+        ("no_samples", "keys are not sampled there"),
+        ("other_secret", "another counter secret"),
+    ] {
+        let peers = list(page, &format!("/members/{gap}")).iter();
+        let peers = Vec::from_iter(peers.filter_map(Value::as_str).take(ROWS_MAX));
+        if !peers.is_empty() {
+            let _ = writeln!(part, "without the clients of {}: {why}", peers.join(" "));
+        }
     }
     part
 }
@@ -317,9 +328,6 @@ mod tests {
             "{page}"
         );
         assert!(page.contains("10.0.0.3:7946            one-way"), "{page}");
-        assert_eq!(busiest(&before, &now).as_deref(), Some("api"));
-        assert_eq!(busiest(&now, &now), None);
-        assert_eq!(busiest(&Value::Null, &now).as_deref(), Some("api"));
     }
 
     #[test]
@@ -334,10 +342,11 @@ mod tests {
     fn keys_are_shown_as_the_member_names_them() {
         let keys = json!([{"key": "user=alice", "used": 9, "limit": 10}]);
         let keys = json!({"rules": [{"rule": "api", "keys": keys}]});
-        let part = keys_part("api", &keys);
+        let part = keys_part(&keys);
         assert!(
             part.contains("user=alice") && part.contains("9 of 10"),
             "{part}"
         );
+        assert!(part.contains("BUSIEST at this member"), "{part}");
     }
 }

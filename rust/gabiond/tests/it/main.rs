@@ -11,6 +11,7 @@ mod capacity;
 mod cli;
 mod cluster;
 mod config;
+mod console;
 mod decisions;
 mod denied;
 mod deploy;

@@ -66,6 +66,8 @@ pub(crate) struct Sent<'r> {
 #[derive(Default)]
 pub(crate) struct State<'r> {
     pub(crate) admin_write: Cell<Option<crate::mailbox::Ticket>>,
+    /// The number of its admin page that a thread is preparing, or 0.
+    pub(crate) admin_read: Cell<u32>,
     latest: [Cell<Option<&'r Evaluation<'r>>>; Stage::ALL.len()],
     /// A bit for each stage that is not evaluated again.
     done: Cell<u8>,

@@ -7,15 +7,16 @@ use std::task::Poll;
 
 use gabion::admin::{self, Access, Exposure, Response};
 use gabion::files::{self, AdminToken};
+use gabion::internal::admin::{headers, is_slow};
 use ngx::ffi::ngx_int_t;
 
 use super::parser::Conf;
 use super::request::Request;
 use super::subject::Subject as _;
-use super::{caught, code};
+use super::{background, caught, code};
 use crate::error::ConfError;
 
-/// How often a write checks for its result.
+/// How often a request checks for its result.
 const POLL_MS: u64 = 10;
 
 /// The settings of one `gabion_admin`.
@@ -71,9 +72,17 @@ fn serve(r: Request<'_>, endpoint: &Endpoint) -> Option<ngx_int_t> {
                 Poll::Pending => return Some(r.delay(POLL_MS)),
             }
         }
+        None if is_slow(&request) && r.is_main() => {
+            let asked = request.clone();
+            let read = move || site.read_surveyed(&asked);
+            match background::poll(&r.state_or_default()?.admin_read, read) {
+                Poll::Ready(response) => response,
+                Poll::Pending => return Some(r.delay(POLL_MS)),
+            }
+        }
         None => site.read(&request),
     };
-    if let Some((name, value)) = response.header(&request) {
+    for (name, value) in headers(&request, &response) {
         r.add_header(name, value.as_bytes()).ok()?;
     }
     let Response { status, body, .. } = &response;

@@ -6,6 +6,7 @@
 
 mod admin;
 mod ask;
+mod background;
 mod bell;
 mod body;
 mod build;

@@ -219,6 +219,7 @@ fn duty(drain: &Drain, settings: &Settings) -> Duty {
 
 /// Runs `linger`, then ends the thread and waits for it. Returns whether there was one.
 fn stop(linger: impl FnOnce(&Drain)) -> bool {
+    super::background::finish();
     let running = RUNNING
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
@@ -233,7 +234,7 @@ fn stop(linger: impl FnOnce(&Drain)) -> bool {
 }
 
 /// Runs `body` with all signals blocked, so that threads it starts never run nginx's handlers.
-fn without_signals<T>(body: impl FnOnce() -> T) -> T {
+pub(super) fn without_signals<T>(body: impl FnOnce() -> T) -> T {
     // SAFETY: both sets are of this frame; the mask is the calling thread's and is put back.
     unsafe {
         let mut all: libc::sigset_t = std::mem::zeroed();

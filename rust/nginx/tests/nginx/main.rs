@@ -13,6 +13,7 @@ mod calendar;
 mod capacity;
 mod clock;
 mod config;
+mod console;
 mod control;
 mod cost;
 mod delay;

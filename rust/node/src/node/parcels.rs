@@ -7,6 +7,7 @@ use gabion_wire::origin_weight;
 
 use crate::frame::Plan;
 use crate::membership::link::Link;
+use crate::node::surveys::SurveyArrival;
 use crate::node::Node;
 
 /// The most parcels that wait for one link, and the most that wait to be read.
@@ -32,13 +33,15 @@ pub enum Arrival {
     Left(u64),
 }
 
-/// A node's queues. They stay empty until it is [opened](Parcels::open_for_parcels).
+/// A node's queues. It takes no parcels about leases until it is
+/// [opened](Parcels::open_for_parcels).
 #[derive(Debug, Default)]
 pub(super) struct Queues {
     /// `None` while nobody reads the arrivals.
     pub(super) role: Option<LeaseRole>,
     by_link: BTreeMap<usize, VecDeque<Vec<u8>>>,
     arrivals: VecDeque<Arrival>,
+    pub(super) surveys: VecDeque<SurveyArrival>,
 }
 
 impl Queues {
@@ -47,7 +50,15 @@ impl Queues {
     }
 
     pub(super) fn receive(&mut self, arrival: Arrival) {
-        if self.role.is_some() && self.arrivals.len() < QUEUED_MAX {
+        if let Arrival::Parcel(from, Parcel::Survey(token, message)) = arrival {
+            let arrival = SurveyArrival {
+                from,
+                token,
+                message,
+            };
+            let has_room = self.surveys.len() < QUEUED_MAX;
+            self.surveys.extend(has_room.then_some(arrival));
+        } else if self.role.is_some() && self.arrivals.len() < QUEUED_MAX {
             self.arrivals.push_back(arrival);
         }
     }

@@ -19,19 +19,28 @@ pub(crate) const MEMBERS: usize = 4;
 /// The limit, per minute of UTC, over all members.
 pub(crate) const LIMIT: u64 = 600;
 /// `probe` measures replication lag. Its limit is so low that every hit is replicated at once.
+/// The last three rules are for the traffic of `--keep`.
 const LIMITS: &str = "
+flags: {search_trial: {default: on}}
 limits:
   - {name: api, domain: edge, descriptors: [{key: route, value: api}], rate: 600r/m}
   - {name: probe, domain: edge, descriptors: [{key: probe}], rate: 60r/h}
   - {name: login_fast, domain: edge, descriptors: [{key: login_fast}], rate: 5r/h, burst: 5}
   - {name: login_exact, domain: edge, descriptors: [{key: login_exact}], rate: 5r/h, burst: 5,
      pace: exact}
+  - {name: shop, domain: edge, descriptors: [{key: client}], rate: 1000r/m}
+  - {name: search, domain: edge, descriptors: [{key: searcher}], rate: 30r/m, mode: dry_run,
+     if_flag: search_trial}
+  - {name: sign_in, domain: edge, descriptors: [{key: account}], rate: 5r/m, ban: 10m}
 ";
 /// Binds the rules' descriptor keys to nginx variables.
 const BINDINGS: &str = "gabion_limit_rule api route:\"api\";
     gabion_limit_rule probe probe:$arg_value;
     gabion_limit_rule login_fast login_fast:$arg_user;
     gabion_limit_rule login_exact login_exact:$arg_user;
+    gabion_limit_rule shop client:$http_x_client;
+    gabion_limit_rule search searcher:$http_x_client;
+    gabion_limit_rule sign_in account:$http_x_client;
     gabion_exact_timeout min=500ms;";
 
 pub(crate) struct Cluster {
@@ -132,12 +141,14 @@ impl Cluster {
     /// The running processes, and commands to try.
     pub(crate) fn describe(&self) -> String {
         let (nginx, envoy) = (self.nginx.listener, self.envoy.listener);
+        let admin = self.members[0].admin;
         format!(
             "Still running:\n{}Try:\n  curl -i http://{nginx}/api/\n  \
              curl -i http://{envoy}/api/\n  curl http://{nginx}/gabion\n  \
-             curl http://{}/snapshot\n",
+             curl http://{admin}/snapshot\n\n\
+             Console: http://{admin}/ui/\n  \
+             Simulated clients are shopping. Find the scraper under \"Who?\", and ban it.\n",
             self.processes(),
-            self.members[0].admin
         )
     }
 
@@ -153,7 +164,10 @@ fn nginx_spec(programs: &Programs, gossip: &[SocketAddr], upstream: SocketAddr) 
         "location /api/ {{ gabion_limit api; proxy_pass http://{upstream}; }}
         location = /probe {{ gabion_limit probe; proxy_pass http://{upstream}; }}
         location = /login_fast {{ gabion_limit login_fast; empty_gif; }}
-        location = /login_exact {{ gabion_limit login_exact; empty_gif; }}"
+        location = /login_exact {{ gabion_limit login_exact; empty_gif; }}
+        location = /shop {{ gabion_limit shop; empty_gif; }}
+        location = /search {{ gabion_limit search; empty_gif; }}
+        location /admin/ {{ gabion_admin; }}"
     );
     NginxSpec {
         program: programs.nginx.clone(),

@@ -12,6 +12,7 @@ mod login;
 mod measure;
 mod module;
 mod outcome;
+mod traffic;
 mod window;
 
 use std::path::PathBuf;
@@ -33,7 +34,7 @@ struct Cli {
     /// Seed of the request arrival times.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Leave everything running afterwards, until interrupted.
+    /// Keep running afterwards with varied traffic, for the console, until interrupted.
     #[arg(long)]
     keep: bool,
 }
@@ -74,7 +75,10 @@ async fn show(cli: &Cli) -> Result<bool, AnyError> {
     if cli.keep {
         println!("\n{}", cluster.describe());
         println!("Running until Ctrl-C, or: kill {}", std::process::id());
-        interrupt().await;
+        tokio::select! {
+            Err(error) = traffic::run(&cluster, cli.seed) => return Err(error),
+            () = interrupt() => {}
+        }
     }
     Ok(held)
 }

@@ -16,7 +16,8 @@ use crate::cluster::MEMBERS;
 use crate::AnyError;
 
 const BINDINGS: &str = "
-bind: {route: off, probe: off, login_fast: off, login_exact: off}";
+bind: {route: off, probe: off, login_fast: off, login_exact: off,
+       client: off, searcher: off, account: off}";
 
 pub(crate) struct Module {
     pub(crate) envoy: Envoy,
@@ -41,6 +42,8 @@ impl Module {
             route("/api/", "bind: {route: {value: api}}"),
             route("/login_fast", "bind: {login_fast: {value: ann}}"),
             route("/login_exact", "bind: {login_exact: {value: ann}}"),
+            route("/shop", "bind: {client: {header: x-client}}"),
+            route("/search", "bind: {searcher: {header: x-client}}"),
         ];
         let listener = listener(
             ANY_PORT,

@@ -1,0 +1,273 @@
+//! Asks the peers for their busiest keys, and answers their questions. Nothing is sent unless an
+//! operator looks. spec: srv-1 to srv-4
+
+use std::collections::{BTreeMap, VecDeque};
+use std::future::Future;
+use std::net::SocketAddr;
+
+use gabion_node::internal::{CarriesSurveys, Respondent, SurveyArrival};
+use gabion_rule::Key;
+use gabion_wire::internal::{BusyKey, Question, Surveying};
+use tokio::sync::oneshot;
+
+const MS_NS: u64 = 1_000_000;
+/// The least time between the starts of two surveys.
+const GAP_NS: u64 = 100 * MS_NS;
+/// A peer whose answer is incomplete is asked again this often.
+const REPEAT_NS: u64 = 150 * MS_NS;
+/// The time after which a survey ends with what it has.
+const TIMEOUT_NS: u64 = 600 * MS_NS;
+/// The most callers that wait for a survey to start.
+const WAITING_MAX: usize = 32;
+/// The most keys that all peers together are asked for.
+const KEYS_ASKED: usize = 2_048;
+/// The fewest that one peer is asked for, however many peers there are.
+const KEYS_PER_PEER_MIN: u8 = 16;
+/// On average a member answers at most once in this time, with a burst of [`ANSWER_BURST`].
+const ANSWER_EVERY_NS: u64 = 25 * MS_NS;
+const ANSWER_BURST: u64 = 8;
+
+/// Gives this member's busiest keys, busiest first. It runs on the gossip thread.
+pub type Reporter = Box<dyn Fn(&Question) -> Vec<BusyKey> + Send + Sync>;
+
+/// Why a peer's keys are missing from a survey.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Gap {
+    /// It is down, or did not answer in time.
+    NoAnswer,
+    /// Its release has no surveys.
+    EarlierRelease,
+    /// It does not sample keys.
+    NoSamples,
+    /// It counts under another secret.
+    OtherSecret,
+}
+
+/// The busiest keys at the peers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Survey {
+    /// Each with the sum of the peers' hits, busiest first.
+    pub keys: Vec<BusyKey>,
+    /// The number of peers.
+    pub peers: usize,
+    /// The peers that have not answered in full.
+    pub gaps: Vec<(SocketAddr, Gap)>,
+}
+
+/// A driver as a party to surveys.
+pub trait Surveys {
+    /// Has the driver answer with these keys. Until then it says that it has no samples.
+    fn set_reporter(&self, reporter: std::sync::Arc<Reporter>);
+    /// Asks the peers. `None` if gossip is not running, or too many callers wait.
+    fn survey(&self, question: Question) -> impl Future<Output = Option<Survey>> + Send;
+}
+
+/// A caller that waits for a survey.
+pub(crate) struct Caller {
+    pub(crate) question: Question,
+    pub(crate) answer: oneshot::Sender<Survey>,
+}
+
+/// What one peer has answered so far. A repeated answer fills the gaps of the first.
+struct Answer {
+    addr: SocketAddr,
+    keys: BTreeMap<(u64, Key), BusyKey>,
+    /// A bit for each part that has arrived.
+    parts: u64,
+    /// `None` once it is complete.
+    gap: Option<Gap>,
+}
+
+struct Running {
+    token: u64,
+    question: Question,
+    callers: Vec<Caller>,
+    answers: BTreeMap<u64, Answer>,
+    unasked: Vec<(SocketAddr, Gap)>,
+    repeat_ns: u64,
+    end_ns: u64,
+}
+
+/// The surveys of one member, which run one at a time.
+#[derive(Default)]
+pub(crate) struct Surveyor {
+    waiting: VecDeque<Caller>,
+    running: Option<Running>,
+    next_start_ns: u64,
+    /// The time by which its answers so far would have been spread evenly.
+    answered_until_ns: u64,
+}
+
+impl Answer {
+    fn take(&mut self, message: Surveying) {
+        match message {
+            Surveying::Keys { part, parts, keys } => {
+                let room = usize::from(u8::MAX).saturating_sub(self.keys.len());
+                let keys = keys.into_iter().take(room);
+                (self.keys).extend(keys.map(|busy| ((busy.counters, busy.key), busy)));
+                self.parts |= 1 << part;
+                if self.parts.trailing_ones() >= parts.into() {
+                    self.gap = None;
+                }
+            }
+            Surveying::Untracked => self.gap = Some(Gap::NoSamples),
+            Surveying::Question(_) => {}
+        }
+    }
+}
+
+impl Running {
+    fn start(callers: Vec<Caller>, node: &impl CarriesSurveys, now_ns: u64) -> Option<Running> {
+        let mut running = Running {
+            token: now_ns,
+            question: callers.first()?.question,
+            callers,
+            answers: BTreeMap::new(),
+            unasked: Vec::new(),
+            repeat_ns: now_ns,
+            end_ns: now_ns + TIMEOUT_NS,
+        };
+        for (addr, respondent) in node.respondents() {
+            match respondent {
+                Respondent::Member(member) => {
+                    let answer = Answer {
+                        addr,
+                        keys: BTreeMap::new(),
+                        parts: 0,
+                        gap: Some(Gap::NoAnswer),
+                    };
+                    running.answers.insert(member, answer);
+                }
+                Respondent::Down => running.unasked.push((addr, Gap::NoAnswer)),
+                Respondent::Earlier => running.unasked.push((addr, Gap::EarlierRelease)),
+                Respondent::OtherSecret => running.unasked.push((addr, Gap::OtherSecret)),
+            }
+        }
+        Some(running)
+    }
+
+    fn awaited(&self) -> impl Iterator<Item = u64> + '_ {
+        let all = self.answers.iter();
+        all.filter_map(|(member, answer)| (answer.gap == Some(Gap::NoAnswer)).then_some(*member))
+    }
+
+    fn ask(&self, node: &mut impl CarriesSurveys) {
+        let share = u8::try_from(KEYS_ASKED / self.answers.len().max(1)).unwrap_or(u8::MAX);
+        let question = Question {
+            most: self.question.most.min(share.max(KEYS_PER_PEER_MIN)),
+            ..self.question
+        };
+        for member in self.awaited() {
+            node.send_survey(member, self.token, Surveying::Question(question));
+        }
+    }
+
+    fn finish(self) {
+        let mut survey = Survey {
+            keys: Vec::new(),
+            peers: self.answers.len() + self.unasked.len(),
+            gaps: self.unasked,
+        };
+        let mut sums = BTreeMap::<_, BusyKey>::new();
+        for answer in self.answers.into_values() {
+            survey.gaps.extend(answer.gap.map(|gap| (answer.addr, gap)));
+            for (name, busy) in answer.keys {
+                let Some(sum) = sums.get_mut(&name) else {
+                    sums.insert(name, busy);
+                    continue;
+                };
+                sum.hits = sum.hits.saturating_add(busy.hits);
+                sum.hits_error = sum.hits_error.saturating_add(busy.hits_error);
+                if sum.sealed.is_empty() {
+                    sum.sealed = busy.sealed;
+                }
+            }
+        }
+        survey.gaps.sort_by_key(|(addr, _)| *addr);
+        survey.keys.extend(sums.into_values());
+        survey.keys.sort_by_key(|busy| std::cmp::Reverse(busy.hits));
+        survey.keys.truncate(self.question.most.into());
+        for caller in self.callers {
+            let _ = caller.answer.send(survey.clone()); // it may have gone
+        }
+    }
+}
+
+impl Surveyor {
+    /// Queues a caller, or drops it if too many wait.
+    pub(crate) fn add(&mut self, caller: Caller) {
+        if self.waiting.len() < WAITING_MAX {
+            self.waiting.push_back(caller);
+        }
+    }
+
+    /// When [`Surveyor::turn`] has work, even if nothing arrives.
+    pub(crate) fn deadline_ns(&self) -> Option<u64> {
+        match &self.running {
+            Some(running) => Some(running.repeat_ns.min(running.end_ns)),
+            None => (!self.waiting.is_empty()).then_some(self.next_start_ns),
+        }
+    }
+
+    /// Takes what has arrived, and starts, repeats or ends a survey. `report` gives this member's
+    /// keys, if it samples any.
+    pub(crate) fn turn(
+        &mut self,
+        node: &mut impl CarriesSurveys,
+        report: impl Fn(&Question) -> Option<Vec<BusyKey>>,
+        now_ns: u64,
+    ) {
+        while let Some(SurveyArrival {
+            from,
+            token,
+            message,
+        }) = node.next_survey_arrival()
+        {
+            let running = self.running.as_mut().filter(|own| own.token == token);
+            if let Surveying::Question(question) = message {
+                if self.may_answer(now_ns) {
+                    let parts = report(&question).map(Surveying::parts);
+                    for part in parts.unwrap_or(vec![Surveying::Untracked]) {
+                        node.send_survey(from, token, part);
+                    }
+                }
+            } else if let Some(answer) = running.and_then(|own| own.answers.get_mut(&from)) {
+                answer.take(message);
+            }
+        }
+        if self.running.is_none() && now_ns >= self.next_start_ns {
+            self.start_next(node, now_ns);
+        }
+        let is_over = |own: &mut Running| now_ns >= own.end_ns || own.awaited().next().is_none();
+        if let Some(running) = self.running.take_if(is_over) {
+            running.finish();
+        } else if let Some(running) = self.running.as_mut().filter(|own| now_ns >= own.repeat_ns) {
+            running.repeat_ns = now_ns + REPEAT_NS;
+            running.ask(node);
+        }
+    }
+
+    fn may_answer(&mut self, now_ns: u64) -> bool {
+        let next_ns = self.answered_until_ns.max(now_ns) + ANSWER_EVERY_NS;
+        let has_room = next_ns <= now_ns + ANSWER_BURST * ANSWER_EVERY_NS;
+        if has_room {
+            self.answered_until_ns = next_ns;
+        }
+        has_room
+    }
+
+    /// Callers with the same question share a survey.
+    fn start_next(&mut self, node: &impl CarriesSurveys, now_ns: u64) {
+        let Some(question) = self.waiting.front().map(|first| first.question) else {
+            return;
+        };
+        let all = std::mem::take(&mut self.waiting).into_iter();
+        let (callers, others): (Vec<_>, _) = all.partition(|caller| caller.question == question);
+        self.waiting = others.into();
+        self.next_start_ns = now_ns + GAP_NS;
+        self.running = Running::start(callers, node, now_ns);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,190 @@
+//! Answers "is it working?" with what is wrong, and what to do about it.
+
+use gabion_driver::internal::Gap;
+use gabion_rule::Mode;
+use serde_json::{json, Value};
+
+use crate::exact::report::Exactness;
+use crate::instance::{Instance, Limit, State, Summary};
+use crate::internal::lookups;
+use crate::internal::survey::Survey;
+use crate::pipeline::internal::activity::UNMATCHED_MIN;
+use crate::runtime::describe_cause;
+use crate::stats::Cause;
+
+/// The most names in one sentence.
+const NAMES_SHOWN: usize = 3;
+const ENLARGE: &str = "raise storage.table_bytes, the nginx zone's size or Builder::memory";
+
+/// What is wrong: errors mean that some limit does not hold.
+#[derive(Default)]
+struct Findings {
+    errors: Vec<String>,
+    warnings: Vec<String>,
+}
+
+/// `a, b, c and 4 more`; `None` for no names.
+fn listed(names: impl IntoIterator<Item = impl ToString>) -> Option<String> {
+    let mut all = Vec::from_iter(names.into_iter().map(|name| name.to_string()));
+    all.sort();
+    all.dedup();
+    let shown = all[..all.len().min(NAMES_SHOWN)].join(", ");
+    match all.len() {
+        0 => None,
+        1..=NAMES_SHOWN => Some(shown),
+        count => Some(format!("{shown} and {} more", count - NAMES_SHOWN)),
+    }
+}
+
+fn items(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().into_iter().flatten()
+}
+
+fn texts<'v>(array: &'v Value, field: &'v str) -> impl Iterator<Item = &'v str> {
+    items(array).filter_map(move |item| item[field].as_str())
+}
+
+impl Findings {
+    fn of_member(&mut self, instance: &impl Instance, summary: &Summary) {
+        if instance.rules().rules().is_empty() {
+            let text = "there are no rules, so nothing is limited; add one to the configuration";
+            self.errors.push(text.to_owned());
+        }
+        if let Some(refusal) = &summary.reloads.last_refusal {
+            self.warnings.push(format!(
+                "the last reload was refused, so the earlier configuration is still active; fix \
+                 this and reload again: {refusal}"
+            ));
+        }
+        let state = match summary.state {
+            State::Starting => "this member is still starting, and may lack its peers' counts",
+            State::Draining => "this member is stopping; open the console of another",
+            State::Ready => return,
+        };
+        self.warnings.push(state.to_owned());
+    }
+
+    fn of_peers(&mut self, gossip: &Value, survey: &Survey) {
+        let with = |gap| {
+            let peers = survey.gaps.iter().filter(|(_, own)| *own == gap);
+            listed(peers.map(|(addr, _)| addr))
+        };
+        if let Some(problem) = gossip["problem"].as_str() {
+            self.errors.push(problem.to_owned());
+        } else if let Some(peers) = with(Gap::NoAnswer) {
+            self.warnings.push(format!(
+                "there is no answer from {peers}; unless that is a restart, check the process and \
+                 that UDP passes both ways"
+            ));
+        } else if !gossip.is_null() && survey.peers == 0 {
+            let text = "gossip has no peers, so this member counts alone; check the list of \
+                        peers or discovery";
+            self.warnings.push(text.to_owned());
+        }
+        if let Some(peers) = with(Gap::OtherSecret) {
+            self.errors.push(format!(
+                "limits are not shared with {peers}; give all members the same counter secret"
+            ));
+        }
+        let differences = &gossip["differences"];
+        let rules = listed(texts(differences, "rule"));
+        if let Some((rules, peers)) = rules.zip(listed(texts(differences, "peer"))) {
+            self.warnings.push(format!(
+                "the configuration differs at {peers}, for {rules}; give all members the same \
+                 rules, and reload them"
+            ));
+        }
+    }
+
+    fn of_lookups(&mut self, lookups: &Value) {
+        for lookup in items(lookups) {
+            let name = lookup["name"].as_str().unwrap_or_default();
+            let source = lookup["source"].as_str().unwrap_or_default();
+            let error = lookup["error"].as_str();
+            if lookup["loaded"] != true {
+                self.errors.push(format!(
+                    "lookup {name} has no copy, so the rules that need it are skipped; check \
+                     {source}: {}",
+                    error.unwrap_or("it has not answered yet")
+                ));
+            } else if let Some(error) = error {
+                let age = lookup["age_s"].as_u64();
+                let age = age.map_or(String::new(), |seconds| format!(" from {seconds} s ago"));
+                self.warnings.push(format!(
+                    "lookup {name} is stale, and its last good copy{age} is used; check \
+                     {source}: {error}"
+                ));
+            }
+            if let Some(peers) = listed(items(&lookup["differs_at"]).filter_map(Value::as_str)) {
+                self.warnings.push(format!(
+                    "lookup {name} has other entries at {peers}; check that all members can read \
+                     {source}, and get the same"
+                ));
+            }
+        }
+    }
+
+    fn of_rules<I: Instance>(&mut self, instance: &I, summary: &Summary) {
+        let now_ns = instance.now_ns();
+        let requests = summary.tally.allowed.get() + summary.tally.denied.get();
+        // A rule that only other members apply has their keys.
+        let is_unused = |limit: &Limit<'_, I::Mem>| {
+            requests >= UNMATCHED_MIN
+                && limit.rule.is_some_and(|rule| rule.mode != Mode::Disabled)
+                && instance.last_match_s(limit.index).is_none()
+                && limit.live_keys(now_ns, 0) == 0
+        };
+        let unused = Limit::all(instance).filter(is_unused);
+        if let Some(rules) = listed(unused.map(|limit| limit.name)) {
+            self.warnings.push(format!(
+                "no request has matched {rules} at this member; if some should have, check the \
+                 domain, the key and the conditions"
+            ));
+        }
+        let is_inexact = |limit: &Limit<'_, I::Mem>| {
+            let reason = Exactness::of(instance, limit.index).and_then(|own| own.reason());
+            reason.is_some_and(|reason| reason != "starting")
+        };
+        let inexact = Limit::all(instance).filter(is_inexact);
+        if let Some(rules) = listed(inexact.map(|limit| limit.name)) {
+            self.warnings.push(format!(
+                "pace: exact is not assured for {rules} at present; check that all members run, \
+                 and have the same exact rules"
+            ));
+        }
+    }
+}
+
+pub(super) fn findings(instance: &impl Instance, summary: &Summary, survey: &Survey) -> Value {
+    let mut all = Findings::default();
+    all.of_member(instance, summary);
+    all.of_peers(&summary.gossip, survey);
+    all.of_lookups(&lookups::json(instance.rules(), &summary.gossip));
+    all.of_rules(instance, summary);
+    json!({"errors": all.errors, "warnings": all.warnings})
+}
+
+fn remedy(cause: Cause) -> Option<&'static str> {
+    match cause {
+        Cause::TableFull | Cause::Doorkeeper => Some(ENLARGE),
+        Cause::TooManyDescriptors => Some("raise storage.max_descriptor_count"),
+        Cause::KeyTooLong => Some("raise storage.max_key_bytes, or count by a shorter key"),
+        Cause::OverrideIgnored => Some("raise storage.override_cardinality"),
+        Cause::UntrustedForwarded => Some("add your proxy to trusted_proxies"),
+        Cause::TooLarge => Some("raise storage.max_descriptor_bytes"),
+        _ => None,
+    }
+}
+
+/// The totals of what has not been counted, by their descriptions. The page sees which still rise.
+pub(super) fn events(summary: &Summary) -> Value {
+    let causes = Cause::ALL.into_iter().map(|cause| {
+        let remedy = remedy(cause).map_or(String::new(), |remedy| format!("; {remedy}"));
+        let text = format!("{}{remedy} ({})", describe_cause(cause), cause.name());
+        (text, summary.tally.of_cause(cause))
+    });
+    let evicted = summary.tables.iter().map(|(_, table)| table.evicted_rows);
+    let text = format!("the counter table is full, and forgets keys that still count; {ENLARGE}");
+    let all = causes.chain([(text, evicted.sum())]);
+    all.filter(|(_, total)| *total > 0).collect()
+}

@@ -1,0 +1,101 @@
+//! The console: one page at `ui/`, and the JSON that it reads below that. The JSON is private to
+//! the page.
+
+mod health;
+mod lists;
+mod search;
+mod shares;
+mod state;
+
+use std::sync::LazyLock;
+
+use base64::prelude::{Engine as _, BASE64_STANDARD};
+use sha2::{Digest as _, Sha256};
+
+use super::{Admin, Request, Response};
+use crate::internal::survey::Survey;
+
+pub(super) use lists::BUSIEST_SHOWN;
+
+/// Each comes after those that it imports.
+const MODULES: [&str; 9] = [
+    include_str!("page/dom.js"),
+    include_str!("page/api.js"),
+    include_str!("page/actions.js"),
+    include_str!("page/health.js"),
+    include_str!("page/rules.js"),
+    include_str!("page/keys.js"),
+    include_str!("page/whatif.js"),
+    include_str!("page/flags.js"),
+    include_str!("page/main.js"),
+];
+const STYLE: &str = include_str!("page/style.css");
+
+/// The page, and the content security policy that allows its script and style and nothing else.
+struct Page {
+    html: String,
+    policy: String,
+}
+
+static PAGE: LazyLock<Page> = LazyLock::new(|| {
+    // Joined into one module, they need no imports.
+    let lines = MODULES.iter().flat_map(|module| module.lines());
+    let script = Vec::from_iter(lines.filter(|line| !line.starts_with("import "))).join("\n");
+    let hash = |text: &str| BASE64_STANDARD.encode(Sha256::digest(text));
+    let inline = format!("<style>{STYLE}</style><script type=\"module\">{script}</script>");
+    Page {
+        html: include_str!("page/index.html").replace("<!-- style and script -->", &inline),
+        policy: format!(
+            "default-src 'none'; script-src 'sha256-{}'; style-src 'sha256-{}'; \
+             connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; \
+             frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'",
+            hash(&script),
+            hash(STYLE)
+        ),
+    }
+});
+
+/// Whether `part` is what follows `ui/` in one of its routes.
+pub(super) fn has(part: Option<&str>) -> bool {
+    matches!(part, None | Some("state" | "search" | "shares"))
+}
+
+pub(super) fn headers() -> [(&'static str, &'static str); 4] {
+    [
+        ("Content-Security-Policy", &PAGE.policy),
+        ("X-Frame-Options", "DENY"),
+        ("Referrer-Policy", "same-origin"),
+        ("Cache-Control", "no-store"),
+    ]
+}
+
+pub(super) fn page(
+    admin: &impl Admin,
+    request: &Request,
+    part: Option<&str>,
+    survey: &Survey,
+) -> Result<Response, Response> {
+    match part {
+        None => Ok(Response {
+            status: 200,
+            content_type: "text/html; charset=utf-8",
+            body: PAGE.html.clone(),
+        }),
+        Some("state") => state::page(admin, request, survey),
+        Some("search") => search::page(admin, request),
+        Some("shares") => shares::page(admin, request),
+        Some(_) => Err(request.unrouted()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_page_is_small_and_holds_its_script_whole() {
+        assert!(PAGE.html.len() < 100_000, "{}", PAGE.html.len());
+        assert_eq!(PAGE.html.matches("</script").count(), 1);
+        assert!(!PAGE.html.contains("<!--") && !PAGE.html.contains(" from \"./"));
+    }
+}

@@ -1,0 +1,97 @@
+// Carries out a change after a confirmation. The token stays in its field, and is never stored.
+
+import { asFailure, write } from './api.js';
+import { byId, make, sentence, setText, typed } from './dom.js';
+
+/**
+ * `term` asks for how long, and `value` for a flag's value.
+ * @typedef {{verb: string, title: string, subject: string, effect: string, route: string,
+ *   parameters: import('./api.js').Parameters, term?: boolean, value?: string}} Action
+ */
+
+const MESSAGE_MS = 10_000;
+
+const dialog = typed('confirm', HTMLDialogElement);
+const proceedButton = typed('proceed', HTMLButtonElement);
+const tokenInput = typed('token', HTMLInputElement);
+const valueInput = typed('value', HTMLInputElement);
+
+/** @type {Action | undefined} */
+let pending;
+let isSending = false;
+let messageTimer = 0;
+
+/** Has a `change` event after each action. */
+export const changes = new EventTarget();
+
+/** @param {Action} action */
+function confirmAction(action) {
+  pending = action;
+  setText(byId('confirm-title'), action.title);
+  setText(byId('confirm-subject'), action.subject);
+  setText(byId('confirm-effect'), action.effect);
+  setText(byId('confirm-error'), '');
+  setText(proceedButton, action.verb);
+  byId('term-label').hidden = !action.term;
+  byId('value-label').hidden = action.value === undefined;
+  valueInput.value = action.value ?? '';
+  dialog.showModal();
+}
+
+/** A button, and a function that sets what it does. It is hidden while that is nothing. */
+export function actionButton() {
+  /** @type {Action | undefined} */
+  let current;
+  const element = make('button', '');
+  element.addEventListener('click', () => current && confirmAction(current));
+  /** @param {Action | undefined} action */
+  const set = (action) => {
+    current = action;
+    element.hidden = !action;
+    element.ariaLabel = action ? `${action.verb} ${action.subject}` : null;
+    setText(element, action?.verb ?? '');
+  };
+  return { element, set };
+}
+
+/** @param {import('./api.js').Failure} failure */
+function showRefusal({ status, message }) {
+  let text = `Nothing was changed: ${message}.`;
+  if (status === 0) {
+    text = 'The member did not answer, so the change may or may not have been made.';
+  } else if (status === 401 && message.includes('missing or wrong')) {
+    text =
+      'Nothing was changed: the token is missing or wrong. It is the first line of this ' +
+      "member's admin token file.";
+    byId('token-label').hidden = false;
+    tokenInput.focus();
+    tokenInput.select();
+  }
+  setText(byId('confirm-error'), text);
+}
+
+/** @param {Action} action */
+async function send(action) {
+  const parameters = { ...action.parameters };
+  if (action.term) parameters.for = typed('term', HTMLSelectElement).value;
+  if (action.value !== undefined) parameters.value = valueInput.value.trim();
+  try {
+    const message = await write(action.route, parameters, tokenInput.value.trim());
+    byId('token-label').hidden = true;
+    dialog.close();
+    setText(byId('done'), sentence(message));
+    clearTimeout(messageTimer);
+    messageTimer = setTimeout(() => setText(byId('done'), ''), MESSAGE_MS);
+    changes.dispatchEvent(new Event('change'));
+  } catch (error) {
+    showRefusal(asFailure(error));
+  }
+}
+
+byId('cancel').addEventListener('click', () => dialog.close());
+dialog.addEventListener('submit', (event) => {
+  event.preventDefault();
+  if (!pending || isSending) return;
+  isSending = true;
+  void send(pending).finally(() => (isSending = false));
+});

@@ -1,0 +1,103 @@
+// Calls the admin API that served the page, below whatever prefix it has.
+
+/**
+ * A key under one rule. `entry` names it in a command, and is null if the rule has no key.
+ * @typedef {{key: string, entry: string | null, rule: string, domain: string | null,
+ *   limiter: string, hits: number, hits_error: number, used: number | null, limit: number | null,
+ *   over_limit: number, last_denied_s: number | null, banned_s: number | null,
+ *   exempt_s: number | null, by_hand: boolean, dry_run: boolean, reset_s?: number | null,
+ *   is_known?: boolean}} KeyRow
+ * @typedef {{count: number, samples_here: boolean, no_answer: string[], earlier_release: string[],
+ *   no_samples: string[], other_secret: string[]}} Members
+ * @typedef {{name: string, value: string, default: string, set: string | null}} Flag
+ * @typedef {{version: string, uptime_ms: number, findings: {errors: string[], warnings: string[]},
+ *   events: Record<string, number>, notices: string[], flags: Flag[], members: Members,
+ *   keys: {busiest: KeyRow[], denied: KeyRow[], banned: KeyRow[], denied_total: number,
+ *   banned_total: number}}} State
+ * @typedef {{id: string, domain: string, name: string, label: string, limiter: string,
+ *   rate: string, mode: string, counts: number[]}} Rule
+ * @typedef {Record<string, string | null | undefined>} Parameters
+ */
+
+const BASE = location.origin + location.pathname.replace(/ui\/*$/, '');
+const READ_TIMEOUT_MS = 5_000;
+/** A reset can wait for a member that is catching up. */
+const WRITE_TIMEOUT_MS = 35_000;
+
+/** A call that failed. Its status is 0 if there was no response. */
+export class Failure extends Error {
+  /**
+   * @param {number} status
+   * @param {string} message
+   */
+  constructor(status, message) {
+    super(message);
+    this.status = status;
+  }
+}
+
+/** @param {unknown} error */
+export function asFailure(error) {
+  if (error instanceof Failure) return error;
+  throw error;
+}
+
+/**
+ * @param {string} route
+ * @param {Parameters} parameters
+ * @param {RequestInit} options
+ * @returns {Promise<unknown>}
+ */
+async function call(route, parameters, options) {
+  const url = new URL(BASE + route);
+  for (const [name, value] of Object.entries(parameters)) {
+    if (typeof value === 'string') url.searchParams.append(name, value);
+  }
+  const response = await fetch(url, options).catch(() => {
+    throw new Failure(0, 'the member does not answer');
+  });
+  const body = await response.json().catch(() => null);
+  if (response.ok && body) return body;
+  const unexpected = `something else than Gabion answered, with status ${response.status}`;
+  throw new Failure(response.status, body?.error ?? unexpected);
+}
+
+/**
+ * @param {string} route
+ * @param {Parameters} parameters
+ */
+export function read(route, parameters) {
+  return call(route, parameters, { signal: AbortSignal.timeout(READ_TIMEOUT_MS) });
+}
+
+/**
+ * Returns the member's description of what it has done.
+ * @param {string} route
+ * @param {Parameters} parameters
+ * @param {string} token
+ */
+export async function write(route, parameters, token) {
+  if (/[^ -~]/.test(token)) throw new Failure(401, 'the token is missing or wrong');
+  const done = await call(route, parameters, {
+    method: 'POST',
+    headers: token ? { Authorization: `Bearer ${token}` } : {},
+    signal: AbortSignal.timeout(WRITE_TIMEOUT_MS),
+  });
+  return /** @type {{message: string}} */ (done).message;
+}
+
+/**
+ * @param {Rule | undefined} rule The rule whose keys are listed; otherwise all.
+ * @returns {Promise<{state: State, rules: Rule[]}>}
+ */
+export async function readState(rule) {
+  const answer = await read('ui/state', { rule: rule?.name, domain: rule?.domain });
+  const [state, rows] =
+    /** @type {[State, [string, string, string, string, string, ...number[]][]]} */ (answer);
+  const hasDomains = new Set(rows.map(([domain]) => domain)).size > 1;
+  const rules = rows.map(([domain, name, limiter, rate, mode, ...counts]) => {
+    const label = hasDomains ? `${name} (${domain})` : name;
+    return { id: JSON.stringify([domain, name]), domain, name, label, limiter, rate, mode, counts };
+  });
+  return { state, rules };
+}

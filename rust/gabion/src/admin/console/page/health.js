@@ -1,0 +1,77 @@
+// "Is it working?": one sentence, and below it whatever else is wrong.
+
+import { byId, counted, sentence, setText, textList, whole } from './dom.js';
+
+/** Something that was not counted stays a problem for this long. */
+const RECENT_MS = 60_000;
+
+const showFindings = textList(byId('findings'));
+const showNotes = textList(/** @type {HTMLElement} */ (byId('notes').lastElementChild));
+
+/** @type {Map<string, {total: number, roseAt: number}> | undefined} */
+let seenEvents;
+
+/**
+ * @param {string} level
+ * @param {string} text
+ * @param {string[]} findings
+ * @param {string[]} notes
+ */
+export function showVerdict(level, text, findings = [], notes = []) {
+  byId('health').className = level;
+  setText(byId('verdict'), text);
+  showFindings(findings.map(sentence));
+  showNotes(notes.map(sentence));
+  byId('notes').hidden = notes.length === 0;
+  setText(byId('notes').children[0], counted(notes.length, 'note'));
+}
+
+/**
+ * The member sends totals, so the page learns by watching which of them still rise.
+ * @param {Record<string, number>} events
+ */
+function sortEvents(events) {
+  const earlier = seenEvents;
+  seenEvents = new Map();
+  const recent = [];
+  const past = [];
+  for (const [text, total] of Object.entries(events)) {
+    const last = earlier?.get(text);
+    const hasRisen = earlier !== undefined && total > (last?.total ?? 0);
+    const roseAt = hasRisen ? Date.now() : (last?.roseAt ?? 0);
+    seenEvents.set(text, { total, roseAt });
+    if (Date.now() - roseAt < RECENT_MS) recent.push(text);
+    else past.push(`${counted(total, 'time')} since this member started, ${text}`);
+  }
+  return { recent, past };
+}
+
+/**
+ * @param {import('./api.js').State} state
+ * @param {number} ruleCount
+ */
+export function showHealth(state, ruleCount) {
+  const { recent, past } = sortEvents(state.events);
+  const errors = [...state.findings.errors, ...recent];
+  const [first, ...others] = [...errors, ...state.findings.warnings];
+  const notes = [...past, ...state.notices];
+  const members = state.members.count;
+  if (errors.length > 0) {
+    showVerdict(
+      'error',
+      sentence(`${ruleCount > 0 ? 'Not fully' : 'No'}: ${first}`),
+      others,
+      notes,
+    );
+  } else if (first) {
+    showVerdict('warning', sentence(`Yes, but ${first}`), others, notes);
+  } else {
+    const where = members > 1 ? `${whole(members)} members share their counts` : 'it counts alone';
+    showVerdict(
+      'good',
+      `Yes: this member has ${counted(ruleCount, 'rule')}, and ${where}.`,
+      [],
+      notes,
+    );
+  }
+}

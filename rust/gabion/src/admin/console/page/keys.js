@@ -1,0 +1,259 @@
+// "Who?": the cluster's busiest, denied and banned keys, and the search box.
+
+import { actionButton, changes } from './actions.js';
+import { asFailure, read } from './api.js';
+import { byId, counted, duration, liveList, make, sentence, setText } from './dom.js';
+import { short, timeOfDay, typed, whole } from './dom.js';
+
+/**
+ * @typedef {import('./api.js').KeyRow} KeyRow
+ * @typedef {import('./actions.js').Action} Action
+ */
+
+/** What the table stores for a key without a limit. */
+const UNLIMITED = 2 ** 32 - 1;
+const FIRST_KEYS = 6;
+const searchInput = typed('search-key', HTMLInputElement);
+
+/**
+ * What can be done about a key, in the order of its buttons.
+ * @param {KeyRow} row
+ * @returns {(Action | undefined)[]}
+ */
+function actionsOf(row) {
+  if (row.entry === null) return [];
+  const named = { limiter: row.limiter, domain: row.domain, entry: row.entry };
+  const subject = row.key;
+  const lift = { subject, parameters: { ...named, for: '0' } };
+  const give = { subject, parameters: named, term: true };
+  const rule = `Rule ${row.rule}`;
+  const ban = row.banned_s
+    ? {
+        ...lift,
+        verb: 'Unban',
+        title: 'Lift this ban?',
+        effect: `${rule} will limit it as usual. Its hits so far still count.`,
+      }
+    : {
+        ...give,
+        verb: 'Ban',
+        title: 'Ban this key?',
+        effect: `${rule} will deny all its requests, at every member.`,
+      };
+  const exempt = row.exempt_s
+    ? {
+        ...lift,
+        verb: 'Limit',
+        title: 'End this exemption?',
+        effect: `${rule} will count and limit it again.`,
+      }
+    : {
+        ...give,
+        verb: 'Exempt',
+        title: 'Exempt this key?',
+        effect: `${rule} will neither count nor deny it.`,
+      };
+  const effect = `${rule} will forget its hits at every member, and lift its ban.`;
+  return [
+    { ...ban, route: 'ban' },
+    { ...exempt, route: 'exempt' },
+    { subject, parameters: named, verb: 'Reset', title: 'Reset this key?', effect, route: 'reset' },
+  ];
+}
+
+/**
+ * @param {KeyRow} row
+ * @param {boolean} isFull
+ */
+function standingOf(row, isFull) {
+  if (row.exempt_s) return `exempt for ${duration(row.exempt_s)}`;
+  if (row.banned_s) {
+    const by = row.by_hand ? 'by hand' : 'by its rule';
+    return `${row.dry_run ? 'would be banned' : 'banned'} ${by} for ${duration(row.banned_s)}`;
+  }
+  if (row.is_known === undefined) return '';
+  if (!row.is_known) return 'not counted lately';
+  return isFull ? 'at its limit' : 'within its limit';
+}
+
+/** @param {KeyRow} row */
+function factsOf(row) {
+  const facts = [];
+  // A search asks no peers, so it does not know the cluster's load.
+  if (row.is_known === undefined && row.hits > 0) {
+    const least = row.hits - row.hits_error;
+    const range = least < 0.9 * row.hits ? `${short(least)} to` : 'about';
+    facts.push(`${range} ${short(row.hits)} recent hits`);
+  }
+  if (row.over_limit > 0) {
+    const denied = row.dry_run ? 'would have been denied' : 'denied';
+    const last = row.last_denied_s ? `${duration(row.last_denied_s)} ago` : 'just now';
+    facts.push(`${denied} ${counted(row.over_limit, 'time')}, last ${last}`);
+  }
+  if (row.reset_s && row.used) facts.push(`resets in ${duration(row.reset_s)}`);
+  return facts.join(' · ');
+}
+
+/** @returns {import('./dom.js').View<KeyRow>} */
+function keyItem() {
+  const key = make('code', '');
+  const rule = make('span', 'quiet');
+  const usage = make('div', 'quiet');
+  const fill = make('div', '');
+  const standing = make('strong', '');
+  const facts = make('span', 'quiet');
+  const buttons = [actionButton(), actionButton(), actionButton()];
+  const element = make(
+    'li',
+    '',
+    make('div', '', key, ' ', rule),
+    make('div', '', usage, make('div', 'bar', fill)),
+    make('div', '', standing, ' ', facts),
+    make('div', 'buttons', ...buttons.map((button) => button.element)),
+  );
+  /** @param {KeyRow} row */
+  const update = (row) => {
+    const used = row.used ?? 0;
+    const limit = row.limit === UNLIMITED ? null : row.limit;
+    const share = limit === null ? 0 : Math.min(1, limit > 0 ? used / limit : 1);
+    setText(key, row.entry === null ? '(all requests)' : row.key);
+    setText(rule, row.rule);
+    setText(usage, `${whole(used)}${limit === null ? '' : ` of ${whole(limit)}`} used`);
+    fill.style.width = `${100 * share}%`;
+    fill.className = share === 1 ? 'denied' : share >= 0.8 ? 'would' : 'allowed';
+    setText(standing, standingOf(row, share === 1));
+    standing.className = row.banned_s ? 'denied' : '';
+    setText(facts, factsOf(row));
+    const actions = actionsOf(row);
+    buttons.forEach((button, at) => button.set(actions[at]));
+  };
+  return { element, update };
+}
+
+/**
+ * A list that shows its first keys, and the others on request.
+ * @param {string} id
+ */
+function keyList(id) {
+  const idOf = (/** @type {KeyRow} */ row) => JSON.stringify([row.domain, row.rule, row.entry]);
+  const show = liveList(byId(id), idOf, keyItem);
+  const more = make('button', 'more');
+  /** @type {KeyRow[]} */
+  let rows = [];
+  let isOpen = false;
+  const draw = () => {
+    show(isOpen ? rows : rows.slice(0, FIRST_KEYS));
+    more.hidden = rows.length <= FIRST_KEYS;
+    setText(more, isOpen ? 'Show fewer' : `Show ${rows.length - FIRST_KEYS} more`);
+  };
+  more.addEventListener('click', () => {
+    isOpen = !isOpen;
+    draw();
+  });
+  byId(id).after(more);
+  draw();
+  return (/** @type {KeyRow[]} */ latest) => {
+    rows = latest;
+    draw();
+  };
+}
+
+const showBusiest = keyList('busiest');
+const showDenied = keyList('denied');
+const showBanned = keyList('banned');
+const showFound = keyList('found');
+
+/** @param {import('./api.js').Members} members */
+function showCoverage(members) {
+  const enable = 'gabion_admin in nginx, observe.keys in gabiond, sample_keys in Rust';
+  /** @type {[string[], string][]} */
+  const reasons = [
+    [members.no_answer, 'no answer'],
+    [members.earlier_release, 'an earlier release'],
+    [members.other_secret, 'another counter secret'],
+    [
+      [...(members.samples_here ? [] : ['this member']), ...members.no_samples],
+      `keys are not sampled; see ${enable}`,
+    ],
+  ];
+  const gaps = reasons
+    .filter(([peers]) => peers.length > 0)
+    .map(([peers, reason]) => {
+      const more = peers.length > 3 ? ` and ${peers.length - 3} more` : '';
+      return `${peers.slice(0, 3).join(', ')}${more} (${reason})`;
+    });
+  let text =
+    members.count > 1
+      ? `From all ${members.count} members.`
+      : 'From this member, which has no peers.';
+  if (gaps.length > 0) text = `The busiest keys leave out the clients of ${gaps.join(', ')}.`;
+  setText(byId('coverage'), text);
+  byId('coverage').classList.toggle('incomplete', gaps.length > 0);
+}
+
+/**
+ * @param {KeyRow[]} rows
+ * @param {number} total
+ */
+function amountOf(rows, total) {
+  return total > rows.length
+    ? `The first ${rows.length} of ${counted(total, 'key')}`
+    : counted(total, 'key');
+}
+
+/** @param {import('./api.js').State} state */
+export function showKeys({ keys, members }) {
+  showCoverage(members);
+  showBusiest(keys.busiest);
+  showDenied(keys.denied);
+  showBanned(keys.banned);
+  const sampled = 'Hits are estimated from samples, and halve every minute.';
+  setText(
+    byId('busiest-note'),
+    keys.busiest.length > 0 ? sampled : 'No request has been sampled lately.',
+  );
+  setText(
+    byId('denied-note'),
+    `${amountOf(keys.denied, keys.denied_total)} in the last ten minutes.`,
+  );
+  setText(byId('banned-note'), `${amountOf(keys.banned, keys.banned_total)}.`);
+}
+
+let searched = '';
+
+async function search() {
+  const key = searched;
+  /** @type {KeyRow[]} */
+  let rows = [];
+  let text = '';
+  try {
+    if (key) {
+      rows = /** @type {{keys: KeyRow[]}} */ (await read('ui/search', { key })).keys;
+      const known = rows.filter((row) => row.is_known);
+      if (known.length > 0) {
+        rows = known;
+        text = `At ${timeOfDay()}, in the whole cluster:`;
+      } else if (rows.length > 0) {
+        text = `At ${timeOfDay()}, no rule had counted this key. Check its spelling. These could:`;
+      } else {
+        text = 'No rule counts such a key. Type it whole, as the lists show it.';
+      }
+    }
+  } catch (error) {
+    text = sentence(`the search failed: ${asFailure(error).message}`);
+  }
+  if (key !== searched) return;
+  setText(byId('search-result'), text);
+  showFound(rows);
+}
+
+byId('search').addEventListener('submit', (event) => {
+  event.preventDefault();
+  searched = searchInput.value.trim();
+  void search();
+});
+searchInput.addEventListener('input', () => {
+  searched = '';
+  void search();
+});
+changes.addEventListener('change', () => void search());

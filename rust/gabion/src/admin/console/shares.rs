@@ -1,0 +1,129 @@
+//! The histogram behind "what if?": a rule's keys by the share of their limit that they have used.
+//!
+//! Every member holds every key's count, so this member's table describes the cluster.
+
+use std::time::Instant;
+
+use gabion_rule::internal::own_limits::{self, OwnLimit};
+use gabion_rule::{Key, Mode, Rule};
+use gabion_table::in_flight::Slots as _;
+use gabion_table::internal::{Census as _, Holders as _, KeyLimits as _};
+use gabion_table::Mem;
+use serde_json::{json, Value};
+
+use crate::admin::keys::{select, used};
+use crate::admin::query::Query;
+use crate::admin::{Admin, Request, Response};
+use crate::in_flight::Usage;
+use crate::instance::{Limit, ROWS_PER_PAGE};
+
+/// A whole limit. Shares are rounded down, so 2 hits of 3 are 666.
+const WHOLE: u64 = 1_000;
+/// Higher shares count as this one.
+const SHARE_MAX: u64 = 2 * WHOLE;
+
+struct Histogram {
+    /// The number of keys with each share.
+    keys: Vec<u64>,
+    /// The keys that were measured against the rule's default limit, for want of their own.
+    assumed: u64,
+    /// The rows that were looked at, of the rule's capacity.
+    scanned: (u64, u64),
+}
+
+impl Histogram {
+    fn add(&mut self, used: u64, limit: u64) {
+        let share = (used.saturating_mul(WHOLE) / limit.max(1)).min(SHARE_MAX);
+        let keys = usize::try_from(share)
+            .ok()
+            .and_then(|at| self.keys.get_mut(at));
+        keys.into_iter()
+            .for_each(|keys| *keys += u64::from(used > 0));
+    }
+
+    fn add_counters<M: Mem>(
+        &mut self,
+        limit: &Limit<'_, M>,
+        slots: Option<&Usage>,
+        now_ns: u64,
+    ) -> Option<()> {
+        let rule = limit.rule?;
+        let (table, at) = limit.state.table?;
+        let has_refunds = table.has_refunds(at);
+        let is_refund =
+            |key: Key| key == Key::REFUND_MARK || table.read(at, key.refunded(), now_ns).used > 0;
+        let own_limits = limit.denied_keys().filter(|_| rule.tiers.is_some());
+        let looked_at = table.each_key(at, ROWS_PER_PAGE, |key| {
+            if has_refunds && is_refund(key) {
+                return;
+            }
+            if own_limits::is_scaled(rule) {
+                // Such a bucket counts parts of each key's own burst.
+                let reading = table.read(at, key, now_ns);
+                return self.add(reading.used, reading.limit.into());
+            }
+            let used = used(limit, slots, (key, Some(1)), now_ns).unwrap_or(0);
+            let own = own_limits.and_then(|limits| limits.limit_of(key));
+            self.assumed += u64::from(used > 0 && rule.tiers.is_some() && own.is_none());
+            if let OwnLimit::Window { hits, .. } = own_limits::recall(rule, own) {
+                self.add(used, hits);
+            }
+        });
+        self.scanned = (looked_at, limit.capacity());
+        Some(())
+    }
+
+    fn add_slots(&mut self, name: u64, rule: &Rule, slots: &Usage) {
+        for id in slots.table.ids_of(name) {
+            let in_use = slots.table.read(id);
+            self.assumed += u64::from(rule.tiers.is_some());
+            self.add(in_use.own + in_use.remote, rule.full_limit());
+        }
+    }
+}
+
+fn kind_of(rule: &Rule) -> &'static str {
+    match rule.algorithm.burst() {
+        _ if rule.is_concurrency() => "concurrency",
+        Some(_) => "bucket",
+        None => "window",
+    }
+}
+
+pub(super) fn page(admin: &impl Admin, request: &Request) -> Result<Response, Response> {
+    let started = Instant::now();
+    let query = Query::parse(request, &["rule", "domain"], "rule=NAME&domain=D")?;
+    let limit = select(admin, &query, false)?.next();
+    let limit = limit.ok_or_else(|| query.error("there are no rules"))?;
+    let rule = limit.rule.ok_or_else(|| query.error("which rule?"))?;
+    let mut histogram = Histogram {
+        keys: (0..=SHARE_MAX).map(|_| 0).collect(),
+        assumed: 0,
+        scanned: (1, 1),
+    };
+    let holds = limit
+        .index
+        .try_into()
+        .is_ok_and(|at| admin.rules().holds(at));
+    match admin.slots().filter(|_| holds) {
+        Some(slots) if rule.is_concurrency() => {
+            histogram.add_slots(limit.counter_name, rule, &slots)
+        }
+        slots => _ = histogram.add_counters(&limit, slots.as_ref(), admin.now_ns()),
+    }
+    let shares = histogram.keys.iter().enumerate();
+    let shares = shares.filter(|(_, keys)| **keys > 0);
+    let page = json!({
+        "kind": kind_of(rule),
+        // A bucket's debt ends at its burst, even in a dry run.
+        "counts_excess": rule.mode == Mode::DryRun && rule.algorithm.burst().is_none(),
+        "limit": rule.full_limit(),
+        "has_tiers": rule.tiers.is_some(),
+        "was_reset": limit.state.generation > 0,
+        "shares": shares.map(|share| json!(share)).collect::<Value>(),
+        "assumed": histogram.assumed,
+        "scanned": histogram.scanned,
+        "took_ms": started.elapsed().as_millis(),
+    });
+    Ok(Response::json(200, &page))
+}

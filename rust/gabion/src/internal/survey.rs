@@ -1,0 +1,184 @@
+//! What adapters need to list the busiest keys of the whole cluster. spec: srv-1 to srv-4
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use base64::prelude::{Engine as _, BASE64_STANDARD};
+use gabion_driver::internal::{Gap, Reporter};
+pub use gabion_driver::internal::{Survey, Surveys};
+use gabion_rule::internal::secret::UNSENT;
+use gabion_rule::KeyHasher;
+pub use gabion_wire::internal::Question;
+use gabion_wire::internal::{BusyKey, Parcel, Surveying};
+use serde_json::{json, Value};
+
+use crate::denied::seal;
+use crate::runtime::{Policy, Runtime};
+use crate::sampling::{KeyUse, Samples};
+
+/// Each reason for which a peer's keys can be missing, with its name.
+pub(crate) const GAPS: [(Gap, &str); 4] = [
+    (Gap::NoAnswer, "no_answer"),
+    (Gap::EarlierRelease, "earlier_release"),
+    (Gap::NoSamples, "no_samples"),
+    (Gap::OtherSecret, "other_secret"),
+];
+
+/// What answers the peers, if keys are sampled. `private` has the short counter identities of the
+/// rules that peers must not learn of.
+pub fn reporter(
+    samples: &Samples,
+    hasher: &KeyHasher,
+    private: BTreeSet<u64>,
+) -> Option<Arc<Reporter>> {
+    let sketches = samples.keys.as_ref()?.share();
+    let hasher = hasher.clone();
+    Some(Arc::new(Box::new(move |question| {
+        let busiest = sketches.busiest(question, &private, gabion_driver::monotonic_ns());
+        let sealed = |used: &KeyUse| seal(&hasher, used.key, &used.text);
+        let keys = busiest.into_iter().map(|busy| BusyKey {
+            counters: busy.counters,
+            generation: busy.generation,
+            key: busy.used.key,
+            hits: busy.used.hits,
+            hits_error: busy.used.hits_error,
+            limit: busy.used.limit,
+            // spec: ban-11
+            sealed: sealed(&busy.used)
+                .filter(|sealed| !sealed.starts_with(UNSENT))
+                .map_or_else(Vec::new, |sealed| sealed.to_vec()),
+        });
+        keys.collect()
+    })))
+}
+
+/// Has a runtime answer its peers from these samples.
+pub fn answer_from(runtime: &Runtime<impl Policy>, samples: &Samples) {
+    runtime.answer_from(samples);
+}
+
+/// The peers that a survey lacks, by reason, with the number of members.
+pub(crate) fn coverage(survey: &Survey) -> Value {
+    let mut coverage = json!({ "count": survey.peers + 1 });
+    for (gap, name) in GAPS {
+        let peers = survey.gaps.iter().filter(|(_, own)| *own == gap);
+        coverage[name] = peers.map(|(addr, _)| addr.to_string()).collect();
+    }
+    coverage
+}
+
+/// A survey as text for another process. The least busy keys are left out to fit `bytes_max`.
+pub fn encode(mut survey: Survey, bytes_max: usize) -> String {
+    loop {
+        let parts = Surveying::parts(survey.keys.clone()).into_iter();
+        let bytes = Vec::from_iter(parts.flat_map(|part| Parcel::Survey(0, part).encode()));
+        let text = json!([coverage(&survey), BASE64_STANDARD.encode(bytes)]).to_string();
+        if text.len() <= bytes_max || survey.keys.is_empty() {
+            return text;
+        }
+        survey.keys.truncate(survey.keys.len() / 2);
+    }
+}
+
+/// The inverse of [`encode`].
+pub fn decode(text: &str) -> Option<Survey> {
+    let (coverage, keys): (Value, String) = serde_json::from_str(text).ok()?;
+    let mut survey = Survey {
+        peers: usize::try_from(coverage["count"].as_u64()?.checked_sub(1)?).ok()?,
+        ..Survey::default()
+    };
+    for (gap, name) in GAPS {
+        for addr in coverage[name].as_array()? {
+            survey.gaps.push((addr.as_str()?.parse().ok()?, gap));
+        }
+    }
+    for parcel in Parcel::decode_all(&BASE64_STANDARD.decode(keys).ok()?).ok()? {
+        if let Parcel::Survey(_, Surveying::Keys { keys, .. }) = parcel {
+            survey.keys.extend(keys);
+        }
+    }
+    Some(survey)
+}
+
+#[cfg(test)]
+mod tests {
+    use gabion_rule::{CounterIdentity, Key};
+
+    use super::*;
+    use crate::denied::unseal;
+    use crate::sampling::text::Text;
+    use crate::sampling::KeySample;
+
+    fn identity(rule: u8) -> CounterIdentity {
+        CounterIdentity([rule; 16])
+    }
+
+    /// Key `n` of each rule has `n` times the rule's number of hits.
+    fn samples(rules: u8, text: impl Fn(u64) -> String) -> Samples {
+        let samples = Samples::private(1, true, true);
+        for (rule, n) in (1..=rules).flat_map(|rule| (1..=5).map(move |n| (rule, n))) {
+            let sample = KeySample {
+                identity: &identity(rule),
+                key: Key::new(n, n),
+                generation: 0,
+                hits: n * u64::from(rule),
+                limit: 9,
+                over: false,
+                weight: 1,
+            };
+            let keys = samples.keys.as_ref().unwrap();
+            let text = || Text::from(&text(n)).unwrap();
+            keys.record(&sample, gabion_driver::monotonic_ns(), text);
+        }
+        samples
+    }
+
+    #[test]
+    fn an_answer_has_the_busiest_keys_but_no_private_rule_and_no_credential() {
+        let hasher = KeyHasher::derived_from_cluster("gabion");
+        let samples = samples(4, |n| {
+            format!("{}={n}", ["user", "api_key"][usize::from(n == 4)])
+        });
+        let report = reporter(&samples, &hasher, [identity(4).short()].into()).unwrap();
+        let ask = |rule: Option<u8>, per_rule, most| {
+            let question = Question {
+                counters: rule.map(|rule| identity(rule).short()),
+                per_rule,
+                most,
+            };
+            let shown = |busy: BusyKey| (busy.hits, unseal(&hasher, busy.key, &busy.sealed));
+            Vec::from_iter(report(&question).into_iter().map(shown))
+        };
+        let five = || Some("user=5".to_owned());
+        let expected = [
+            (15, five()),
+            (12, None),
+            (10, five()),
+            (8, None),
+            (5, five()),
+        ];
+        assert_eq!(ask(None, 2, 5), expected);
+        assert_eq!(ask(Some(1), 1, 255), [(5, five())]);
+        assert_eq!(ask(Some(4), 20, 255), []);
+    }
+
+    #[test]
+    fn a_survey_crosses_processes_whole_or_without_its_least_busy_keys() {
+        let hasher = KeyHasher::new([1; 16]);
+        let report = reporter(&samples(60, |_| "k".repeat(120)), &hasher, [].into()).unwrap();
+        let survey = Survey {
+            keys: report(&Question {
+                counters: None,
+                per_rule: 5,
+                most: 255,
+            }),
+            peers: 3,
+            gaps: vec![("[::1]:9".parse().unwrap(), Gap::EarlierRelease)],
+        };
+        assert_eq!(survey.keys.len(), 255);
+        assert_eq!(decode(&encode(survey.clone(), 65_000)).unwrap(), survey);
+        let text = encode(survey.clone(), 20_000);
+        assert!(text.len() <= 20_000);
+        assert_eq!(decode(&text).unwrap().keys, survey.keys[..63]);
+    }
+}

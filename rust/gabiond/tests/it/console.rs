@@ -1,0 +1,177 @@
+//! The cluster's busiest keys, and the data behind the console. The page is tested in a browser.
+
+use serde_json::{json, Value};
+
+use crate::common::*;
+
+const RULES: &str = "observe: {sample: 1}
+limits:
+- {name: user, domain: d, rate: 1r/d, burst: 40, descriptors: [{key: user}]}
+- {name: tried, domain: d, rate: 2r/d, mode: dry_run, descriptors: [{key: t}]}
+- {name: slots, domain: d, concurrency: 4, descriptors: [{key: s}]}
+";
+
+fn page(member: &Member, path: &str) -> Value {
+    member.json(&format!("GET {path}"), 200)
+}
+
+/// A page, once every peer has answered in time.
+fn surveyed(member: &Member, path: &str, members: &str) -> Value {
+    let mut last = Value::Null;
+    wait_for("every answer", || {
+        last = page(member, path);
+        last.pointer(members).unwrap()["no_answer"] == json!([])
+    });
+    last
+}
+
+fn busiest(member: &Member) -> Value {
+    surveyed(member, "/keys?rule=user", "/members")
+}
+
+fn state(member: &Member) -> Value {
+    surveyed(member, "/ui/state", "/0/members")[0].take()
+}
+
+fn encoded(text: &Value) -> String {
+    let bytes = text.as_str().unwrap().bytes();
+    bytes.map(|byte| format!("%{byte:02x}")).collect()
+}
+
+fn column<'v>(rows: &'v Value, field: &str) -> Vec<&'v Value> {
+    Vec::from_iter(rows.as_array().unwrap().iter().map(|row| &row[field]))
+}
+
+// spec: srv-1
+#[test]
+fn the_busiest_keys_are_those_of_all_members_together() {
+    let [asked, one, other] = &cluster(RULES);
+    one.hit_times("d user=spread", 7);
+    other.hit_times("d user=spread", 7);
+    asked.hit_times("d user=spread", 1);
+    other.hit_times("d user=elsewhere", 9);
+    asked.hit_times("d user=here", 8);
+    let names = ["user=spread", "user=elsewhere", "user=here"];
+    let keys = busiest(asked);
+    assert_eq!(keys["members"]["count"], 3);
+    assert_eq!(column(&keys["rules"][0]["keys"], "key"), names);
+    assert_eq!(column(&keys["rules"][0]["keys"], "hits"), [15, 9, 8]);
+    assert_eq!(column(&state(asked)["keys"]["busiest"], "entry"), names);
+    wait_for("top", || {
+        let at = asked.admin.to_string();
+        stdout(&["top", "-n", "1", "-d", "0.1", "--member", &at]).contains("of 40  user=elsewhere")
+    });
+}
+
+// spec: srv-4
+#[test]
+fn a_key_that_only_a_peer_has_seen_is_banned_as_listed_whatever_its_text() {
+    let [asked, other] = &cluster(RULES);
+    other.hit("d user=victim");
+    let explained = page(other, "/explain?domain=d&descriptor=user=victim");
+    let victim = &explained["descriptors"][0]["rules"][0]["key"];
+    let long = "x".repeat(200);
+    for value in [
+        "ordinary".to_owned(),
+        format!("{long}1"),
+        format!("{long}2"),
+        "Zx81Credential0000aaaa".to_owned(),
+        format!("mallory#{}", victim.as_str().unwrap()),
+    ] {
+        let call = format!("d user={value}");
+        other.hit_times(&call, 5);
+        let keys = busiest(asked);
+        let keys = keys["rules"][0]["keys"].as_array().unwrap().iter();
+        let mut unbanned = keys.filter(|key| key["banned_s"].is_null());
+        let text = &unbanned.next().unwrap()["key"];
+        assert!(!text.to_string().contains("Credential"), "{text}");
+        all_see([asked], &call, 35);
+        asked.post(&format!("/ban?rule=user&for=1h&entry={}", encoded(text)));
+        assert_eq!(asked.code(&call), OVER, "{text}");
+    }
+    assert_eq!(asked.code("d user=victim"), OK);
+    let banned = &state(asked)["keys"]["banned"];
+    assert_eq!(banned.as_array().unwrap().len(), 5);
+    for entry in column(banned, "entry") {
+        let lifted = asked.post(&format!("/ban?rule=user&for=0&entry={}", encoded(entry)));
+        assert_eq!(lifted["found"], true, "{entry}");
+    }
+    assert_eq!(state(asked)["keys"]["banned_total"], 0);
+}
+
+// spec: srv-3
+#[test]
+fn peers_whose_keys_are_missing_are_named() {
+    let asked = Member::start_gossiping(RULES);
+    let unsampled = Member::start_gossiping(&RULES.replace("sample: 1", "keys: false"));
+    introduce(&[&asked, &unsampled]);
+    asked.hit("d user=a");
+    let address = unsampled.snapshot()["gossip"]["bound"].take();
+    assert_eq!(busiest(&asked)["members"]["no_samples"], json!([address]));
+    assert_eq!(busiest(&unsampled)["rules"][0]["keys"][0]["key"], "user=a");
+    unsampled.freeze();
+    let state = &page(&asked, "/ui/state")[0];
+    assert_eq!(state["members"]["no_answer"], json!([address]));
+    (state["findings"].to_string()).assert_contains(address.as_str().unwrap());
+    wait_for("an error", || {
+        let problem = asked.snapshot()["gossip"]["problem"].take();
+        page(&asked, "/ui/state")[0]["findings"]["errors"] == json!([problem])
+    });
+}
+
+#[test]
+fn the_histogram_counts_the_keys_of_the_cluster_by_their_share() {
+    avoid_midnight(120);
+    let [asked, other] = &cluster(RULES);
+    for (user, hits) in [("a", 1), ("b", 1), ("c", 10), ("d", 39), ("e", 50)] {
+        other.hit_times(&format!("d user={user}"), hits);
+    }
+    for (key, hits) in [("a", 1), ("b", 3), ("c", 9)] {
+        asked.hit_times(&format!("d t={key}"), hits);
+    }
+    asked.hit("d s=a");
+    other.hit_times("d s=a", 2);
+    for (rule, shares) in [
+        ("user", json!([[25, 2], [250, 1], [975, 1], [1_000, 1]])),
+        ("tried", json!([[500, 1], [1_500, 1], [2_000, 1]])),
+        ("slots", json!([[750, 1]])),
+    ] {
+        wait_for(rule, || {
+            page(asked, &format!("/ui/shares?rule={rule}"))["shares"] == shares
+        });
+    }
+}
+
+#[test]
+fn a_search_finds_the_rules_that_have_counted_a_value() {
+    let member = Member::start(RULES);
+    member.hit_times("d user=ann", 41);
+    let found = &page(&member, "/ui/search?key=ann")["keys"];
+    assert_eq!(column(found, "entry"), ["user=ann", "t=ann", "s=ann"]);
+    assert_eq!(column(found, "is_known"), [true, false, false]);
+    assert_eq!(column(found, "used"), [40, 0, 0]);
+    assert_eq!(column(found, "limit"), [40, 2, 4]);
+    assert_eq!(found[0]["over_limit"], 1);
+    assert_eq!(page(&member, "/ui/search?key=no=ann")["keys"], json!([]));
+}
+
+#[test]
+fn what_keeps_limits_from_working_is_found() {
+    avoid_midnight(120);
+    let findings = |member: &Member, level: &str| state(member)["findings"][level].to_string();
+    findings(&Member::start("limits: []\n"), "errors").assert_contains("there are no rules");
+    let one = Member::start_gossiping(RULES);
+    let other = Member::start_gossiping(&RULES.replace("burst: 40", "burst: 41"));
+    introduce(&[&one, &other]);
+    wait_for("the difference", || {
+        findings(&one, "warnings").contains("the configuration differs at 127.0.0.1")
+    });
+    other.hit("d t=a");
+    all_see([&one], "d t=a", 1);
+    one.hit_times("d user=a", 100);
+    findings(&one, "warnings").assert_contains("no request has matched slots at this member");
+    one.put("limits: [");
+    one.json("POST /reload", 409);
+    findings(&one, "warnings").assert_contains("the last reload was refused");
+    assert_eq!(findings(&one, "errors"), "[]");
+}

@@ -1,0 +1,67 @@
+//! Prepares slow admin pages on short-lived threads, so that the worker goes on serving.
+
+use std::cell::{Cell, RefCell};
+use std::task::Poll;
+use std::thread::{Builder, JoinHandle};
+use std::time::{Duration, Instant};
+
+use gabion::admin::Response;
+
+use super::process::without_signals;
+
+/// The most pages that a worker prepares at once. Other requests wait.
+const THREADS_MAX: usize = 2;
+/// A page that is not collected in this time belongs to a client that has left.
+const ABANDONED_AFTER: Duration = Duration::from_secs(1);
+
+struct Job {
+    number: u32,
+    thread: JoinHandle<Response>,
+    polled: Instant,
+}
+
+thread_local! {
+    static JOBS: RefCell<Vec<Job>> = const { RefCell::new(Vec::new()) };
+    static LAST_NUMBER: Cell<u32> = const { Cell::new(0) };
+}
+
+/// Starts `read` or collects its result. Call it with the same `number` until it is ready.
+pub(super) fn poll(
+    number: &Cell<u32>,
+    read: impl FnOnce() -> Response + Send + 'static,
+) -> Poll<Response> {
+    let failed = || Response::error(500, "the page could not be prepared; try again");
+    JOBS.with_borrow_mut(|jobs| {
+        if let Some(at) = jobs.iter().position(|job| job.number == number.get()) {
+            jobs[at].polled = Instant::now();
+            if !jobs[at].thread.is_finished() {
+                return Poll::Pending;
+            }
+            let result = jobs.swap_remove(at).thread.join();
+            return Poll::Ready(result.unwrap_or_else(|_| failed()));
+        }
+        jobs.retain(|job| !job.thread.is_finished() || job.polled.elapsed() < ABANDONED_AFTER);
+        if jobs.len() >= THREADS_MAX {
+            return Poll::Pending;
+        }
+        let start = || Builder::new().name("gabion-admin".to_owned()).spawn(read);
+        let Ok(thread) = without_signals(start) else {
+            return Poll::Ready(failed());
+        };
+        number.set(LAST_NUMBER.get().checked_add(1).unwrap_or(1));
+        LAST_NUMBER.set(number.get());
+        jobs.push(Job {
+            number: number.get(),
+            thread,
+            polled: Instant::now(),
+        });
+        Poll::Pending
+    })
+}
+
+/// Waits for the threads, which read memory that is about to be unmapped.
+pub(super) fn finish() {
+    for job in JOBS.take() {
+        let _ = job.thread.join(); // nobody is left to answer
+    }
+}

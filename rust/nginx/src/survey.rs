@@ -1,0 +1,83 @@
+//! Lets any worker ask the peers for their busiest keys, through the worker that runs the driver.
+
+use std::sync::Arc;
+
+use gabion::driver::DriverHandle;
+use gabion::internal::survey::{self, Question, Surveys as _};
+
+use crate::admin::Site;
+use crate::mailbox::Mailbox;
+
+/// A question in the mailbox: its counters and its two caps. A write has two elements.
+type Message = (Option<u64>, u8, u8);
+
+pub(crate) fn question_in(message: &str) -> Option<Question> {
+    let (counters, per_rule, most) = serde_json::from_str::<Message>(message).ok()?;
+    Some(Question {
+        counters,
+        per_rule,
+        most,
+    })
+}
+
+/// Takes a survey, and encodes it for the mailbox.
+pub(crate) async fn answer(driver: Arc<DriverHandle>, question: Question) -> String {
+    let taken = driver.survey(question).await;
+    taken.map_or("null".into(), |taken| {
+        survey::encode(taken, Mailbox::MESSAGE_BYTES)
+    })
+}
+
+impl Site {
+    /// Has a driver answer its peers, but not about the rules that count only here.
+    pub(crate) fn report_to(&self, driver: &DriverHandle) -> Option<()> {
+        let rules = self.catalog.rules.iter();
+        let local = rules.filter(|rule| self.settings.is_local(&rule.rule.name, rule.zone));
+        let local = local.map(|rule| rule.identity.short()).collect();
+        let samples = &self.shared.as_ref()?.samples;
+        driver.set_reporter(survey::reporter(samples, self.hasher.as_ref()?, local)?);
+        Some(())
+    }
+}
+
+#[cfg(feature = "ngx-module")]
+mod asking {
+    use std::time::Duration;
+
+    use gabion::admin::{Request, Response};
+    use gabion::driver::monotonic_ns;
+    use gabion::internal::admin;
+    use gabion::internal::survey::{self, Question, Survey};
+
+    use super::{Mailbox, Message, Site};
+
+    /// How often the mailbox is checked for the answer.
+    const POLL: Duration = Duration::from_millis(10);
+
+    fn ask(mailbox: &Mailbox, question: Question) -> Option<Survey> {
+        let message: Message = (question.counters, question.per_rule, question.most);
+        let ticket = mailbox.send_survey(&serde_json::to_string(&message).ok()?, monotonic_ns())?;
+        while !ticket.has_expired(monotonic_ns()) {
+            std::thread::sleep(POLL);
+            if let Some(text) = mailbox.collect(ticket) {
+                return survey::decode(&text);
+            }
+        }
+        None
+    }
+
+    impl Site {
+        /// As [`Site::read`], with the peers' keys. Blocks while they are asked.
+        pub(crate) fn read_surveyed(&self, request: &Request) -> Response {
+            let question = admin::question(&self.member(&self.view()), request);
+            let mailbox = self.mailbox().filter(|_| self.settings.bind.is_some());
+            let survey = match mailbox.zip(question) {
+                Some((mailbox, question)) => ask(mailbox, question),
+                None => Some(Survey::default()),
+            };
+            survey.map_or_else(admin::unsurveyed, |survey| {
+                admin::read(&self.member(&self.view()), request, &survey)
+            })
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! Carries the messages of surveys, which travel as parcels. spec: wire-99
+
+use std::net::SocketAddr;
+
+use gabion_wire::internal::{Parcel, Surveying, WithRelease as _};
+use gabion_wire::origin_weight;
+
+use crate::membership::link::Link;
+use crate::node::parcels::Parcels as _;
+use crate::node::Node;
+
+/// Whether a peer can be asked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Respondent {
+    /// It can, under this member id.
+    Member(u64),
+    /// Its link is down.
+    Down,
+    /// Its release has no surveys.
+    Earlier,
+    /// It counts under another secret, so its keys mean nothing here.
+    OtherSecret,
+}
+
+/// A message that has arrived.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SurveyArrival {
+    /// The sender's member id.
+    pub from: u64,
+    /// Identifies the survey.
+    pub token: u64,
+    /// What it says.
+    pub message: Surveying,
+}
+
+/// A node as a carrier of surveys.
+pub trait CarriesSurveys {
+    /// The peers that are up or configured. Scans every link.
+    fn respondents(&self) -> Vec<(SocketAddr, Respondent)>;
+    /// Queues a message, unless the member's link is down or busy.
+    fn send_survey(&mut self, member: u64, token: u64, message: Surveying);
+    /// The next message from a peer.
+    fn next_survey_arrival(&mut self) -> Option<SurveyArrival>;
+}
+
+impl CarriesSurveys for Node {
+    fn respondents(&self) -> Vec<(SocketAddr, Respondent)> {
+        let state = |link: &Link| match (link.origin(), link.status().peer()) {
+            _ if !link.is_up() => Respondent::Down,
+            _ if self.membership.has_other_secret(link) => Respondent::OtherSecret,
+            (Some(origin), Some(status)) if status.release() > 0 => {
+                Respondent::Member(origin_weight(origin))
+            }
+            // Its status may be on its way, unless it is of the release that sends none.
+            (_, None) if !self.has_legacy_peer() => Respondent::Down,
+            _ => Respondent::Earlier,
+        };
+        let links = self.membership.links().iter();
+        let peers = links.filter(|link| !link.is_alias() && (link.is_up() || link.is_configured()));
+        peers.map(|link| (link.addr(), state(link))).collect()
+    }
+
+    fn send_survey(&mut self, member: u64, token: u64, message: Surveying) {
+        self.send_parcel(member, &Parcel::Survey(token, message));
+    }
+
+    fn next_survey_arrival(&mut self) -> Option<SurveyArrival> {
+        self.parcels.surveys.pop_front()
+    }
+}

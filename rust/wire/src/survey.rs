@@ -1,0 +1,215 @@
+//! The parcels by which a member asks its peers for their busiest keys. spec: wire-99
+
+use gabion_rule::denied::SEALED_BYTES_MAX;
+use gabion_rule::Key;
+
+use crate::error::WireError;
+use crate::varint::{varint_len, Cursor, Sink};
+
+const BAD: WireError = WireError::BadSection;
+/// The bytes of keys in one part, which leaves room for the rest of a frame.
+const PART_BYTES: usize = 880;
+
+pub(crate) const QUESTION_TAG: u8 = 10;
+pub(crate) const KEYS_TAG: u8 = 11;
+pub(crate) const UNTRACKED_TAG: u8 = 12;
+
+/// Which keys a survey is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Question {
+    /// The short form of one counter identity; `None` for all.
+    pub counters: Option<u64>,
+    /// The most keys of one rule.
+    pub per_rule: u8,
+    /// The most keys of all rules together.
+    pub most: u8,
+}
+
+/// A key that has had many requests.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BusyKey {
+    /// The short form of its rule's counter identity.
+    pub counters: u64,
+    /// The rule's reset generation.
+    pub generation: u32,
+    /// The key.
+    pub key: Key,
+    /// Its recent hits, estimated from samples.
+    pub hits: u64,
+    /// The most of `hits` that may belong to other keys.
+    pub hits_error: u64,
+    /// The limit that applied to its last sample.
+    pub limit: u32,
+    /// Its encrypted text; empty if that is withheld.
+    pub sealed: Vec<u8>,
+}
+
+/// A message of a survey.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Surveying {
+    /// Asks for the receiver's keys.
+    Question(Question),
+    /// One part of the answer.
+    Keys {
+        /// Its position, from 0.
+        part: u8,
+        /// The number of parts, from 1 to [`Surveying::PARTS_MAX`].
+        parts: u8,
+        /// Busiest first.
+        keys: Vec<BusyKey>,
+    },
+    /// The answer of a member that does not sample keys.
+    Untracked,
+}
+
+impl BusyKey {
+    fn encoded_len(&self) -> usize {
+        let numbers = [self.generation.into(), self.hits, self.hits_error];
+        let numbers = numbers.into_iter().chain([self.limit.into()]);
+        8 + 12 + numbers.map(varint_len).sum::<usize>() + 1 + self.sealed.len()
+    }
+
+    fn write(&self, out: &mut Sink<'_>) {
+        out.u64(self.counters);
+        out.bytes(&self.key.to_bytes());
+        out.varint(self.generation.into());
+        out.varint(self.hits);
+        out.varint(self.hits_error);
+        out.varint(self.limit.into());
+        out.varint(self.sealed.len() as u64);
+        out.bytes(&self.sealed);
+    }
+
+    fn read(input: &mut Cursor<'_>) -> Result<BusyKey, WireError> {
+        Ok(BusyKey {
+            counters: input.u64(BAD)?,
+            key: Key::from_bytes(input.array(BAD)?),
+            generation: input.varint_u32(BAD)?,
+            hits: input.varint()?,
+            hits_error: input.varint()?,
+            limit: input.varint_u32(BAD)?,
+            sealed: match usize::from(input.u8(BAD)?) {
+                length @ ..=SEALED_BYTES_MAX => input.bytes(length, BAD)?.to_vec(),
+                _ => return Err(BAD),
+            },
+        })
+    }
+}
+
+impl Surveying {
+    /// Enough for 255 of the longest keys.
+    pub const PARTS_MAX: u8 = 64;
+
+    /// Splits an answer into parts that each fit a frame.
+    pub fn parts(keys: Vec<BusyKey>) -> Vec<Surveying> {
+        let mut all = vec![Vec::new()];
+        let mut room = PART_BYTES;
+        for key in keys {
+            if key.encoded_len() > room {
+                all.push(Vec::new());
+                room = PART_BYTES;
+            }
+            room = room.saturating_sub(key.encoded_len());
+            let last = all.len() - 1;
+            all[last].push(key);
+        }
+        let parts = u8::try_from(all.len()).map_or(Self::PARTS_MAX, |n| n.min(Self::PARTS_MAX));
+        let numbered = (0..parts).zip(all);
+        Vec::from_iter(numbered.map(|(part, keys)| Surveying::Keys { part, parts, keys }))
+    }
+
+    pub(crate) fn write(&self, token: u64, out: &mut Sink<'_>) {
+        out.u8(match self {
+            Surveying::Question(_) => QUESTION_TAG,
+            Surveying::Keys { .. } => KEYS_TAG,
+            Surveying::Untracked => UNTRACKED_TAG,
+        });
+        out.u64(token);
+        match self {
+            Surveying::Question(question) => {
+                out.u64(question.counters.unwrap_or(0));
+                out.bytes(&[question.per_rule, question.most]);
+            }
+            Surveying::Keys { part, parts, keys } => {
+                out.bytes(&[*part, *parts]);
+                out.varint(keys.len() as u64);
+                keys.iter().for_each(|key| key.write(out));
+            }
+            Surveying::Untracked => {}
+        }
+    }
+
+    pub(crate) fn read(tag: u8, input: &mut Cursor<'_>) -> Result<Surveying, WireError> {
+        match tag {
+            QUESTION_TAG => Ok(Surveying::Question(Question {
+                counters: Some(input.u64(BAD)?).filter(|counters| *counters != 0),
+                per_rule: input.u8(BAD)?,
+                most: input.u8(BAD)?,
+            })),
+            KEYS_TAG => {
+                let [part, parts] = input.array(BAD)?;
+                if part >= parts || parts > Self::PARTS_MAX {
+                    return Err(BAD);
+                }
+                let keys = (0..input.varint()?).map(|_| BusyKey::read(input));
+                let keys = keys.collect::<Result<_, _>>()?;
+                Ok(Surveying::Keys { part, parts, keys })
+            }
+            _ => Ok(Surveying::Untracked),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::{MAX_FRAME_BYTES, TRAILER_BYTES};
+    use crate::parcels::Parcel;
+
+    #[test]
+    fn the_longest_answer_arrives_whole_in_parts_that_fit_a_frame() {
+        let keys = Vec::from_iter((0..255).map(|n| BusyKey {
+            counters: u64::MAX,
+            generation: u32::MAX,
+            key: Key::new(n, 2),
+            hits: u64::MAX - n,
+            hits_error: u64::MAX,
+            limit: u32::MAX,
+            sealed: vec![7; SEALED_BYTES_MAX],
+        }));
+        let mut arrived = Vec::new();
+        for part in Surveying::parts(keys.clone()) {
+            let body = Parcel::Survey(9, part).encode();
+            assert!(body.len() + 200 + TRAILER_BYTES < MAX_FRAME_BYTES);
+            assert!((1..body.len()).all(|end| Parcel::decode_all(&body[..end]).is_err()));
+            match Parcel::decode_all(&body).unwrap().pop() {
+                Some(Parcel::Survey(9, Surveying::Keys { keys, .. })) => arrived.extend(keys),
+                other => panic!("{other:?}"),
+            }
+        }
+        assert_eq!(arrived, keys);
+    }
+
+    #[test]
+    fn messages_have_the_specified_bytes() {
+        let question = Surveying::Question(Question {
+            counters: Some(0x0101_0101_0101_0101),
+            per_rule: 20,
+            most: 255,
+        });
+        let none = Surveying::parts(Vec::new()).remove(0);
+        for (message, tag, rest) in [
+            (question, 10, &[1, 1, 1, 1, 1, 1, 1, 1, 20, 255][..]),
+            (none, 11, &[0, 1, 0]),
+            (Surveying::Untracked, 12, &[]),
+        ] {
+            let parcel = Parcel::Survey(u64::MAX, message);
+            let bytes = [&[tag][..], &[255; 8], rest].concat();
+            assert_eq!(parcel.encode(), bytes);
+            assert_eq!(Parcel::decode_all(&bytes), Ok(vec![parcel]));
+        }
+        for numbering in [[1, 1, 0], [0, 65, 0]] {
+            assert!(Parcel::decode_all(&[&[11; 9][..], &numbering].concat()).is_err());
+        }
+    }
+}
