@@ -8,6 +8,7 @@ mod curves;
 mod exact;
 mod fanout;
 mod full_mesh;
+mod regions;
 mod rollouts;
 mod scale;
 mod setup;
@@ -31,8 +32,9 @@ use crate::BenchError;
 const STANDARD: &str = include_str!("../../scenarios/gossip.json");
 
 /// Benchmarks that take no parameters. They run with the standard scenarios.
-const FIXED: [&str; 7] = [
+const FIXED: [&str; 8] = [
     "exact",
+    "regions",
     "state_file",
     "oracle",
     "catch_up",
@@ -341,6 +343,7 @@ async fn run_with(
         let replacements = |keys, keys_each| rollouts::replacements(1_000, keys, keys_each);
         let figures = match *kind {
             "exact" => exact::measure(),
+            "regions" => regions::measure(),
             "state_file" => state_file::measure(),
             "oracle" => Ok(rollouts::oracle(10_000)),
             "catch_up" => Ok(rollouts::catch_up(1_000_000)),
