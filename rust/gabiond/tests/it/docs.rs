@@ -8,7 +8,8 @@ const RULES: &str = "flags: {on: }\nlimits:\n- {name: ip, domain: edge, rate: 3r
                      burst: 3, pace: exact, if_flag: on, \
     descriptors: [{key: ip}], \
                      metric_values: [ip]}\n\
-    - {name: open, domain: edge, concurrency: 1, ban: 1m, descriptors: [{key: open}]}\n";
+    - {name: open, domain: edge, concurrency: 1, queue: 1, ban: 1m, \
+    descriptors: [{key: open}]}\n";
 
 /// Collects the keys of a JSON value, at every depth.
 fn keys(value: &Value, found: &mut Vec<String>) {
