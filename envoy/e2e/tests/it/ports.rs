@@ -1,5 +1,5 @@
 //! Real Envoy calls gabiond over a Unix socket and over mTLS, as configured in
-//! docs/guides/envoy.md.
+//! docs/reference/envoy.md.
 
 use std::path::Path;
 use std::time::Instant;
@@ -13,9 +13,9 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 const LIMITS: &str = "limits:\n- {name: api, domain: edge, rate: 2r/d, \
                       descriptors: [{key: route, value: api}]}\n";
 
-/// The blocks of YAML in docs/guides/envoy.md that belong into the cluster `gabion`.
+/// The blocks of YAML in docs/reference/envoy.md that belong into the cluster `gabion`.
 fn blocks() -> Vec<String> {
-    let manual = std::fs::read_to_string(source_root().join("docs/guides/envoy.md")).unwrap();
+    let manual = std::fs::read_to_string(source_root().join("docs/reference/envoy.md")).unwrap();
     let blocks = manual.split("```yaml\n").skip(1);
     let blocks = blocks.map(|rest| rest.split("```").next().unwrap().to_owned());
     blocks.filter(|block| block.starts_with("      ")).collect()

@@ -52,6 +52,8 @@ const RULES: &str = "limits:
 - {name: ip, domain: edge, rate: 100r/m, descriptors: [{key: ip}], if_flag: some}
 - {name: per_tenant, domain: edge, rate: 100r/h, descriptors: [{key: tenant}]}
 - {name: per_ip, domain: edge, rate: 100r/h, descriptors: [{key: remote_address}]}
+- {name: login_account, domain: edge, rate: 5r/h, descriptors: [{key: account}]}
+- {name: clients, domain: edge, rate: 100r/h, descriptors: [{key: key}]}
 attributes: {plan: {lookup: {from: ip, values: {1.2.3.4: pro}}}}
 flags: {some: {default: on}}
 json_bind: 127.0.0.1:0
@@ -113,6 +115,12 @@ fn spans(text: &str) -> impl Iterator<Item = &str> {
         .flat_map(|line| line.split('`').skip(1).step_by(2))
 }
 
+/// The command on a line such as `$ gabiond denied`. The proxies' tests cover the other programs.
+fn gabiond_in_transcript(line: &str) -> Option<String> {
+    let arguments = line.strip_prefix("$ gabiond ")?;
+    Some(format!("gabiond {}", arguments.trim_end_matches(" &")))
+}
+
 /// The distinct commands in a document.
 fn commands(document: &str) -> BTreeSet<String> {
     let (blocks, text) = blocks(document);
@@ -122,7 +130,8 @@ fn commands(document: &str) -> BTreeSet<String> {
             "" | "sh" | "bash" => {
                 found.extend(lines.replace("\\\n", "").lines().map(str::to_owned))
             }
-            "yaml" | "text" | "nginx" | "rust" | "toml" => {}
+            "text" => found.extend(lines.lines().filter_map(gabiond_in_transcript)),
+            "yaml" | "nginx" | "rust" | "toml" => {}
             other => panic!("a block of {other}: add a case for it here"),
         }
     }
@@ -197,10 +206,10 @@ impl World {
     fn word(&self, word: &str) -> String {
         match word {
             "CONFIG.yaml" | "OLD.yaml" | "FILE.toml" => self.path(word),
-            "access.log*" | "LOG..." => self.path("access.log"),
+            "access.log" | "LOG..." => self.path("access.log"),
             "report.html" => self.path(word),
-            "gabiond.yaml" => self.path("CONFIG.yaml"),
-            "DIR" | "/srv/runtime_data/current/ratelimit/config" => self.path("ratelimit/config"),
+            "gabiond.yaml" | "policy.yaml" => self.path("CONFIG.yaml"),
+            "DIR" | "config" => self.path("ratelimit/config"),
             "FILE" => self.path("ports.json"),
             "FOLDER" => self.path("man"),
             "LEVEL" => "debug".to_owned(),
@@ -233,9 +242,12 @@ impl World {
             return self.runs(form, &words);
         }
         match &*first {
-            "top" => words.extend(["-n".to_owned(), "1".to_owned()]),
-            "explain" | "denied" | "ban" | "exempt" | "usage" => {}
-            "reset" => _ = self.member.hit("edge ip=1.2.3.4 tenant=acme"),
+            "top" if words.len() == 1 => words.extend(["-n".to_owned(), "1".to_owned()]),
+            "top" | "explain" | "denied" | "ban" | "exempt" | "usage" => {}
+            "reset" => {
+                self.member
+                    .hit("edge ip=1.2.3.4 tenant=acme account=ann key=127.0.0.1");
+            }
             "keygen" => return self.runs(form, &[first.clone(), self.path("keys")]),
             "check" | "replay" | "import" | "licenses" | "completions" | "man" => {
                 return self.runs(form, &words)
@@ -303,7 +315,7 @@ impl World {
         .iter()
         .fold(path.to_owned(), |path, (from, to)| path.replace(from, to));
         if path == "/json" {
-            return; // needs a body; the `curl` example covers it
+            return; // needs a body; the test of guides/services.md covers it
         }
         let at = if path == "/healthcheck" {
             self.json
@@ -314,25 +326,11 @@ impl World {
         assert_eq!(status, 200, "{span}: {body}");
     }
 
-    /// `curl -d BODY HOST:PORT/PATH`, sent by this test.
-    fn curl(&self, command: &str) {
-        let (_, rest) = command.split_once("-d '").unwrap();
-        let (body, url) = rest.split_once("' ").unwrap();
-        let (host, path) = url.split_once('/').unwrap();
-        assert_eq!(
-            host, "localhost:8080",
-            "the port that the document gives to {command}"
-        );
-        let (status, answer) = http_post(self.json, &format!("/{path}"), body);
-        assert_eq!(status, 200, "{command}: {answer}");
-    }
-
     fn run(&self, command: &str) {
         let first = command.split(' ').next().unwrap();
         match first {
             "gabiond" => forms(command).iter().for_each(|form| self.gabiond(form)),
             "GET" | "POST" => self.request(command),
-            "curl" => self.curl(command),
             "source" => {
                 let known = self.shell(&format!("{command} && complete -p gabiond"));
                 assert!(known.contains("gabiond"), "{known}");
@@ -430,11 +428,13 @@ fn files(scratch: &Scratch) -> Vec<(&'static str, String)> {
 }
 
 /// First words that mark a YAML block as another program's configuration.
-const NOT_OURS: [&str; 6] = [
+const NOT_OURS: [&str; 8] = [
     "apiVersion:",
-    "http_filters:",
+    "bind:",
+    "domain:",
     "layered_runtime:",
     "load_assignment:",
+    "static_resources:",
     "transport_socket:",
     "typed_per_filter_config:",
 ];
@@ -498,5 +498,7 @@ fn commands_and_blocks_are_extracted_from_markdown() {
             "gabiond --e"
         ]
     );
+    let transcript = commands("```text\n$ gabiond a &\n$ curl b\ngabiond c\n```\n");
+    assert_eq!(transcript, BTreeSet::from(["gabiond a".to_owned()]));
     assert_eq!(blocks(text).0[1], ("yaml".to_owned(), "k: v\n".to_owned()));
 }

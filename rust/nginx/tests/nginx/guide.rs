@@ -5,7 +5,7 @@ use std::path::Path;
 use crate::server::{check_in, module, tcp_port, whole_file_check, Folder, Nginx};
 
 /// Pages with nginx examples, relative to `docs`.
-const PAGES: [&str; 8] = [
+const PAGES: [&str; 9] = [
     "guides/bans.md",
     "guides/nginx.md",
     "guides/in-flight.md",
@@ -14,6 +14,7 @@ const PAGES: [&str; 8] = [
     "operations/security.md",
     "operations/tenants.md",
     "operations/upgrades.md",
+    "reference/in-flight.md",
 ];
 
 pub(crate) fn blocks_of(page: &str, language: &str) -> Vec<String> {
@@ -24,6 +25,12 @@ pub(crate) fn blocks_of(page: &str, language: &str) -> Vec<String> {
     parts
         .map(|part| part.split("```").next().unwrap_or_default().to_owned())
         .collect()
+}
+
+/// The content of a whole file's `http` block.
+pub(crate) fn http_of(file: &str) -> &str {
+    let (_, http) = file.split_once("http {").expect(file);
+    http.trim_end().strip_suffix('}').expect(file)
 }
 
 fn blocks() -> Vec<String> {
@@ -57,6 +64,12 @@ fn as_http(block: &str) -> String {
     http
 }
 
+/// A whole file without its `pid`, which only lets it run beside another nginx.
+fn without_pid(file: &str) -> String {
+    let lines = file.lines().filter(|line| !line.starts_with("pid "));
+    lines.map(|line| format!("{line}\n")).collect()
+}
+
 #[test]
 fn nginx_accepts_every_configuration_in_the_guide() {
     let (folder, blocks) = (Folder::new(), blocks());
@@ -69,9 +82,13 @@ fn nginx_accepts_every_configuration_in_the_guide() {
         let (accepted, printed) = match block.contains("load_module") {
             true => {
                 let module = module().display().to_string();
-                let file = block
+                let mut file = without_pid(&block)
                     .replace("modules/ngx_http_gabion_module.so", &module)
-                    .replace("listen 80", &format!("listen 127.0.0.1:{}", tcp_port()));
+                    .replace("0.0.0.0:7946", "127.0.0.1:0");
+                for port in [8000, 8001, 8002] {
+                    let own = format!("listen 127.0.0.1:{};", tcp_port());
+                    file = file.replace(&format!("listen {port};"), &own);
+                }
                 whole_file_check(&folder, &file)
             }
             false => check_in(&folder, &as_http(&block)),
@@ -82,7 +99,8 @@ fn nginx_accepts_every_configuration_in_the_guide() {
 
 #[test]
 fn the_first_rule_fits_into_ten_lines() {
-    let first = block("load_module");
+    let first = without_pid(&blocks_of("guides/nginx.md", "nginx")[0]);
+    assert!(first.starts_with("load_module"), "{first}");
     assert!(first.lines().count() <= 10, "{first}");
 }
 

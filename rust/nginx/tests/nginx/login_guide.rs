@@ -1,16 +1,16 @@
 //! The login guide's configurations, on sites with a front controller and a general rule.
 
-use crate::guide::blocks_of;
+use crate::guide::{blocks_of, http_of};
 use crate::http::Connection;
 use crate::server::{check_in, tcp_port, Folder, Nginx};
 
-const PAGE: &str = "guides/login.md";
+const PAGES: [&str; 2] = ["guides/login.md", "reference/nginx.md"];
 /// `ann:right` and `ann:wrong`.
 const RIGHT: &str = "Authorization: Basic YW5uOnJpZ2h0\r\n";
 const WRONG: &str = "Authorization: Basic YW5uOndyb25n\r\n";
 
 fn block(language: &str, mark: &str) -> String {
-    let mut all = blocks_of(PAGE, language).into_iter();
+    let mut all = PAGES.iter().flat_map(|page| blocks_of(page, language));
     all.find(|block| block.contains(mark)).expect(mark)
 }
 
@@ -18,7 +18,7 @@ fn block(language: &str, mark: &str) -> String {
 /// an application that answers a wrong password with `failure`.
 fn start(policy: &str, more: &str, site: &str, failure: u16) -> Nginx {
     let location = "location / { proxy_pass http://127.0.0.1:3000; }";
-    let mut guide = block("nginx", "gabion_rules_file");
+    let mut guide = http_of(&block("nginx", "gabion_rules_file")).to_owned();
     if policy == "login_address" {
         guide = guide.replace("gabion_bind account $remote_user;", "");
     }

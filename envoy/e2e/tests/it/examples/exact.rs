@@ -21,21 +21,21 @@ use crate::examples::token_budget::recipe;
 /// Members wait for owners however busy the machine is.
 const PATIENT: &str = "exact_timeout_min: 2m\n";
 
-/// The YAML block of the Envoy guide that contains `part`.
-fn from_guide(part: &str) -> String {
-    let guide = std::fs::read_to_string(source_root().join("docs/guides/envoy.md")).unwrap();
+/// The YAML block of the Envoy reference that contains `part`.
+fn from_manual(part: &str) -> String {
+    let guide = std::fs::read_to_string(source_root().join("docs/reference/envoy.md")).unwrap();
     let mut blocks = guide.split("```").filter_map(|b| b.strip_prefix("yaml\n"));
     blocks.find(|b| b.contains(part)).unwrap().to_owned()
 }
 
-/// Envoy with the guide's route for failed logins, which calls the members in turn.
+/// Envoy with the manual's route for failed logins, which calls the members in turn.
 fn start_envoy(dir: &RunDir, members: &[Member], upstream: SocketAddr) -> Envoy {
     let example = replaced(
         envoy::patient(&recipe("envoy.yaml")),
         &[("prefix: /v1/", "prefix: /")],
     );
     let (head, rest) = example.split_once("typed_per_filter_config:").unwrap();
-    let route = from_guide("%RESPONSE_CODE%").replace('\n', &format!("\n{:26}", ""));
+    let route = from_manual("%RESPONSE_CODE%").replace('\n', &format!("\n{:26}", ""));
     let mut text = format!(
         "{head}{route}\n{}",
         &rest[rest.find("  clusters:").unwrap()..]
@@ -114,7 +114,7 @@ fn statuses(clients: Vec<JoinHandle<u16>>) -> Vec<u16> {
 fn parallel_guesses_get_exactly_the_limit_and_successes_cost_nothing() {
     avoid_midnight(120);
     let dir = RunDir::new("gabion-logins").unwrap();
-    let rule = replaced(from_guide("failed_logins"), &[("r/h", "r/d")]);
+    let rule = replaced(from_manual("failed_logins"), &[("r/h", "r/d")]);
     let spec = ClusterSpec {
         program: Programs::find().unwrap().gabiond,
         limits: format!("{PATIENT}{rule}"),

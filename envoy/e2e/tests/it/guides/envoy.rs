@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 
 use gabion_testkit::port::reserve;
 use gabion_testkit::wait::wait_for;
-use gabion_testkit::{source_root, Scratch};
+use gabion_testkit::Scratch;
 
-use super::envoy_site::{Gabiond, Parts};
+use super::envoy_site::{filters_of, whole, Gabiond, Parts};
 use super::page::blocks;
 use super::traffic::*;
 use crate::examples::common::replaced;
@@ -16,39 +16,35 @@ use crate::module::proxy::{Backend, Proxy};
 blocks! {
     README: "README", "limits:";
     FIRST: "envoy", "name: per_ip";
-    FILTER: "envoy", "http_filters:";
-    FAILED_LOGINS: "envoy", "name: failed_logins";
-    SECOND_CALL: "envoy", "%RESPONSE_CODE%";
-    RUNTIME: "envoy", "layered_runtime:";
-    TIMEOUTS: "envoy", "max_stream_duration";
+    WHOLE: "envoy", "http_filters:";
+    FAILED_LOGINS: "reference/envoy", "name: failed_logins";
+    SECOND_CALL: "reference/envoy", "%RESPONSE_CODE%";
+    RUNTIME: "reference/envoy", "layered_runtime:";
+    TIMEOUTS: "reference/envoy", "max_stream_duration";
     MODULE: "envoy-module", "http_filters:";
-    MODULE_ROUTE: "envoy-module", "typed_per_filter_config:";
+    MODULE_PEERS: "envoy-module", "discovery:";
+    MODULE_OFF: "envoy-module", "domain: off";
+    MODULE_ROUTE: "reference/envoy-module", "typed_per_filter_config:";
+    MODULE_TOKENS: "in-flight", "estimate: 4000";
     BAN: "bans", "ban_after: 20";
-    IN_FLIGHT: "in-flight", "name: parallel";
-    IN_FLIGHT_ROUTE: "in-flight", "typed_per_filter_config:";
-    LOGIN_POLICY: "login", "login_account";
-    LOGIN_ACTIONS: "login", "- actions:";
+    IN_FLIGHT: "in-flight", "json_bind";
+    IN_FLIGHT_ROUTE: "reference/in-flight", "typed_per_filter_config:";
+    SHARED: "policies", "bind: {user";
     SHARED_POLICY: "policies", "failed_logins";
     CHART_POLICY: "kubernetes", "limits:";
+    RATELIMIT_FILE: "migrate-ratelimit", "requests_per_unit";
     CLUSTERING: "migrate-ratelimit", "GABION_GOSSIP_BIND";
 }
 
-/// The three steps of the Envoy guide, of which the second is in its text.
-fn by_address() -> Parts {
-    let host = "rate_limits: [{actions: [{remote_address: {}}]}]";
-    let guide = std::fs::read_to_string(source_root().join("docs/guides/envoy.md"));
-    assert!(guide.unwrap().contains(host));
-    Parts {
-        filters: FILTER.text(),
-        host: host.to_owned(),
-        ..Parts::default()
-    }
+/// The Envoy of the guide to gabiond.
+fn by_address(backend: &Backend, gabiond: &Gabiond) -> Proxy {
+    whole(&WHOLE.text(), backend.0.address(), Some(gabiond))
 }
 
 /// A route that also calls gabiond at the end of each stream.
 fn calling_twice(route: String) -> Parts {
     Parts {
-        filters: FILTER.text(),
+        filters: filters_of(&WHOLE.text()),
         route,
         bootstrap: RUNTIME.text(),
         ..Parts::default()
@@ -56,8 +52,8 @@ fn calling_twice(route: String) -> Parts {
 }
 
 /// The module's filter from its guide, with other settings.
-fn module(settings: &str) -> Parts {
-    let filters = MODULE.text();
+pub(super) fn module(settings: &str) -> Parts {
+    let filters = filters_of(&MODULE.text());
     let (head, _) = filters.split_once("value: |").unwrap();
     Parts {
         filters: format!("{head}value: {}", serde_json::json!(settings)),
@@ -66,7 +62,7 @@ fn module(settings: &str) -> Parts {
 }
 
 /// Waits until gabiond has answered this many of Envoy's calls.
-fn await_calls(envoy: &Proxy, calls: u64) {
+pub(super) fn await_calls(envoy: &Proxy, calls: u64) {
     envoy.wait_for_stat("cluster.gabion.upstream_rq_200", calls);
 }
 
@@ -75,7 +71,7 @@ fn the_first_rules_limit_each_address_through_gabiond() {
     let backend = Backend::start();
     for (block, limit) in [(README, 100), (FIRST, 100), (CHART_POLICY, 600)] {
         let gabiond = Gabiond::start(&block.text());
-        let proxy = by_address().start(backend.0.address(), Some(&gabiond));
+        let proxy = by_address(&backend, &gabiond);
         assert_limits_each_address(proxy.envoy.listener, "GET /", limit);
     }
 }
@@ -91,51 +87,28 @@ fn the_readme_s_rule_limits_each_address_in_the_module() {
 fn an_address_is_banned_at_its_twentieth_denial() {
     let backend = Backend::start();
     let gabiond = Gabiond::start(&BAN.text());
-    let proxy = by_address().start(backend.0.address(), Some(&gabiond));
+    let proxy = by_address(&backend, &gabiond);
     assert_bans(proxy.envoy.listener, 50, 20, || {
         let bans = ask(gabiond.port("admin"), "GET /bans", &[]);
         bans.body.contains("127.0.0.1")
     });
 }
 
-/// Checks that nine correct logins cost nothing, and that the sixth wrong one is denied.
-fn assert_five_failures(proxy: &Proxy, account: &str, mut after_each: impl FnMut()) {
+#[test]
+fn an_address_gets_five_failed_logins_through_gabiond() {
+    let backend = Backend::start();
+    let gabiond = Gabiond::start(&FAILED_LOGINS.text());
+    let parts = calling_twice(SECOND_CALL.text() + &TIMEOUTS.text());
+    let proxy = parts.start(backend.0.address(), Some(&gabiond));
+    let mut calls = 0;
     let mut login = |answer: &str| {
-        let headers = [("x-account", account), ("x-answer", answer)];
-        let status = ask(proxy.envoy.listener, "POST /login", &headers).status;
-        after_each();
-        status
+        let answer = ask(proxy.envoy.listener, "POST /login", &[("x-answer", answer)]);
+        calls += 2;
+        await_calls(&proxy, calls);
+        answer.status
     };
     assert_eq!(["200"; 9].map(&mut login), [200; 9]);
     assert_eq!(["401"; 6].map(login), [401, 401, 401, 401, 401, 429]);
-}
-
-#[test]
-fn both_login_routes_allow_five_failures_through_gabiond() {
-    let by_address = SECOND_CALL.text();
-    let (head, _) = by_address.split_once("- actions:").unwrap();
-    let by_account = head.to_owned() + &LOGIN_ACTIONS.text().replace('\n', "\n    ") + "\n";
-    let backend = Backend::start();
-    for (policy, route) in [(FAILED_LOGINS, by_address), (LOGIN_POLICY, by_account)] {
-        let gabiond = Gabiond::start(&policy.text());
-        let parts = calling_twice(route + &TIMEOUTS.text());
-        let proxy = parts.start(backend.0.address(), Some(&gabiond));
-        let mut calls = 0;
-        assert_five_failures(&proxy, "ann", || {
-            calls += 2;
-            await_calls(&proxy, calls);
-        });
-    }
-}
-
-#[test]
-fn an_account_gets_five_failed_logins_in_the_module() {
-    let backend = Backend::start();
-    let settings = LOGIN_POLICY.text() + "bind: {account: {header: x-account}}";
-    let proxy = module(&settings).start(backend.0.address(), None);
-    for account in ["ann", "bob"] {
-        assert_five_failures(&proxy, account, || ());
-    }
 }
 
 #[test]
@@ -161,11 +134,7 @@ fn the_route_for_gabiond_holds_slots_and_charges_tokens() {
 #[test]
 fn the_module_s_filter_limits_each_user() {
     let backend = Backend::start();
-    let parts = Parts {
-        filters: MODULE.text(),
-        ..Parts::default()
-    };
-    let proxy = parts.start(backend.0.address(), None);
+    let proxy = whole(&MODULE.text(), backend.0.address(), None);
     for user in [ANN, BOB] {
         assert_eq!(
             exhaust(proxy.envoy.listener, "GET /", user, 100).status,
@@ -175,11 +144,70 @@ fn the_module_s_filter_limits_each_user() {
 }
 
 #[test]
+fn two_modules_share_a_user_s_limit() {
+    let backend = Backend::start();
+    let gossip = [(); 2].map(|()| reserve().unwrap());
+    let peers = format!("{}, {}", gossip[0], gossip[1]);
+    let proxies = gossip.map(|own| {
+        let changes = [
+            ("127.0.0.1:9090", "127.0.0.1:0"),
+            ("0.0.0.0:7946", &own.to_string()),
+            ("10.0.0.7:7946, 10.0.0.8:7946", &peers),
+        ];
+        module(&replaced(MODULE_PEERS.text(), &changes)).start(backend.0.address(), None)
+    });
+    let adapters = proxies.each_ref().map(|proxy| {
+        let bound = proxy.envoy.process.log_line("admin_bound");
+        Adapter {
+            listener: proxy.envoy.listener,
+            admin: bound.rsplit("addr=").next().unwrap().parse().unwrap(),
+            admin_path: "",
+        }
+    });
+    let query = "domain=edge&descriptor=user=ann";
+    assert_shared(adapters, 100, query, |to| ask(to, "GET /", ANN));
+}
+
+#[test]
+fn a_route_turns_the_module_off() {
+    let backend = Backend::start();
+    let parts = Parts {
+        filters: filters_of(&MODULE.text()).replace("9090", "0"),
+        route: MODULE_OFF.text(),
+        ..Parts::default()
+    };
+    let proxy = parts.start(backend.0.address(), None);
+    assert_eq!(exhaust(proxy.envoy.listener, "GET /", ANN, 100).status, 200);
+}
+
+#[test]
+fn the_module_runs_out_of_slots_and_then_of_tokens() {
+    let upstream = Silent::start();
+    let proxy = module(&MODULE_TOKENS.text()).start(upstream.address(), None);
+    let address = proxy.envoy.listener;
+    let limit_that_denies = || {
+        let denied = ask(address, "GET /", ANN);
+        assert_eq!(denied.status, 429);
+        denied.number("x-ratelimit-limit")
+    };
+    let held = [(); 2].map(|()| upstream.hold(address, "/"));
+    limit_that_denies();
+    let finish = |request: InFlight| assert_eq!(request.respond("x-tokens-used: 1250"), 200);
+    held.into_iter().for_each(finish);
+    for _ in 0..3 {
+        proxy.wait_for_stat("http.edge.downstream_rq_active", 0);
+        finish(upstream.hold(address, "/"));
+    }
+    proxy.wait_for_stat("http.edge.downstream_rq_active", 0);
+    assert_eq!(limit_that_denies(), 10_000);
+}
+
+#[test]
 fn the_module_s_route_reserves_its_estimate_and_charges_the_cost() {
     let tokens = "{name: tokens, domain: llm, descriptors: [{key: user}], reserve: true";
     let rules = format!("        - {tokens}, rate: 10000r/d}}\n        domain: edge\n");
     let parts = Parts {
-        filters: MODULE.text() + &rules,
+        filters: filters_of(&MODULE.text()).replace("9090", "0") + &rules,
         route: MODULE_ROUTE.text(),
         ..Parts::default()
     };
@@ -210,8 +238,8 @@ fn the_shared_policy_limits_failed_logins_and_users_in_the_module() {
     let backend = Backend::start();
     let dir = Scratch::new();
     let policy = dir.file("policy.yaml", &SHARED_POLICY.text());
-    let bind = "bind: {user: {header: x-user}, plan: {header: x-plan}}";
-    let parts = module(&format!("rules_file: {}\n{bind}", policy.display()));
+    let path = policy.to_str().unwrap();
+    let parts = module(&replaced(SHARED.text(), &[("policy.yaml", path)]));
     let proxy = parts.start(backend.0.address(), None);
     assert_shared_policy(proxy.envoy.listener);
 }
@@ -220,11 +248,8 @@ fn the_shared_policy_limits_failed_logins_and_users_in_the_module() {
 fn the_variables_for_replicas_of_ratelimit_make_them_share_a_limit() {
     let backend = Backend::start();
     let dir = Scratch::new();
-    let limit = "{key: remote_address, rate_limit: {unit: day, requests_per_unit: 10}}";
-    dir.file(
-        "edge.yaml",
-        &format!("{{domain: edge, descriptors: [{limit}]}}"),
-    );
+    let file = replaced(RATELIMIT_FILE.text(), &[("minute", "day")]);
+    dir.file("edge.yaml", &file);
     let config = format!("reference: {{directory: '{}'}}", dir.0.display());
     let [one, two] = [(); 2].map(|()| reserve().unwrap());
     let replicas = [(one, two), (two, one)].map(|(own, peer)| {
@@ -238,7 +263,7 @@ fn the_variables_for_replicas_of_ratelimit_make_them_share_a_limit() {
         let variables = replaced(CLUSTERING.text(), &changes);
         let variables = variables.lines().map(|line| line.split_once('=').unwrap());
         let gabiond = Gabiond::start_with(&config, variables);
-        let proxy = by_address().start(backend.0.address(), Some(&gabiond));
+        let proxy = by_address(&backend, &gabiond);
         (proxy, gabiond)
     });
     let adapters = replicas.each_ref().map(|(proxy, gabiond)| {
@@ -251,5 +276,5 @@ fn the_variables_for_replicas_of_ratelimit_make_them_share_a_limit() {
         }
     });
     let query = "domain=edge&descriptor=remote_address=127.0.0.1";
-    assert_shared(adapters, 10, query, |to| ask(to, "GET /", &[]));
+    assert_shared(adapters, 100, query, |to| ask(to, "GET /", &[]));
 }

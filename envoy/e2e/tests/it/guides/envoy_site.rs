@@ -29,6 +29,9 @@ impl Gabiond {
         variables: impl IntoIterator<Item = (&'e str, &'e str)>,
     ) -> Gabiond {
         let dir = Scratch::new();
+        let config = config.replace("envoy_bind: 127.0.0.1:8081\n", "");
+        let config = config.replace("admin_bind: 127.0.0.1:9090\n", "");
+        let config = config.replace("127.0.0.1:8080", "127.0.0.1:0");
         let config = format!("envoy_bind: {ANY_PORT}\nadmin_bind: {ANY_PORT}\n{config}");
         let mut command = without_settings(gabiond().unwrap());
         command.arg(dir.file("gabiond.yaml", &config));
@@ -44,6 +47,29 @@ impl Gabiond {
     pub(super) fn port(&self, name: &str) -> SocketAddr {
         self.ports.get(name).unwrap()
     }
+}
+
+/// Starts Envoy on a whole file, in which the upstream has port 3000 and gabiond port 8081.
+pub(super) fn whole(file: &str, upstream: SocketAddr, gabiond: Option<&Gabiond>) -> Proxy {
+    let service = gabiond.map_or(0, |gabiond| gabiond.port("envoy").port());
+    let mut config = patient(file).replace("127.0.0.1:9090", "127.0.0.1:0");
+    for (written, port) in [(10000, 0), (3000, upstream.port()), (8081, service)] {
+        config = config.replace(
+            &format!("port_value: {written}}}"),
+            &format!("port_value: {port}}}"),
+        );
+    }
+    config += &format!("admin: {{address: {}}}\n", socket(ANY_PORT));
+    Proxy::start_with(&config, |command| _ = command.arg("--disable-hot-restart"))
+}
+
+/// A whole file's `http_filters`, without the router and without indentation.
+pub(super) fn filters_of(file: &str) -> String {
+    let lines = file
+        .lines()
+        .skip_while(|line| line.trim() != "http_filters:");
+    let lines = lines.take_while(|line| line.trim() != "- name: router");
+    lines.map(|line| format!("{}\n", &line[10..])).collect()
 }
 
 /// The parts of a configuration that the guides show, as YAML without indentation.

@@ -6,6 +6,7 @@
 mod envoy;
 mod envoy_site;
 mod llm_gateway;
+mod login;
 mod nginx;
 mod nginx_site;
 mod page;
@@ -19,8 +20,8 @@ use page::{block, Block};
 /// The configurations that are run elsewhere.
 const ELSEWHERE: &[Block] = &[
     // ports.rs
-    block("envoy", "pipe:"),
-    block("envoy", "UpstreamTlsContext"),
+    block("reference/envoy", "pipe:"),
+    block("reference/envoy", "UpstreamTlsContext"),
     // gabiond's real_proxies.rs, in the suite `proxies`
     block("forward-auth", "{key: remote_address}"),
     block("forward-auth", "client_address"),
@@ -36,6 +37,7 @@ const ELSEWHERE: &[Block] = &[
 fn every_configuration_in_the_guides_has_a_test() {
     let tested = [
         envoy::BLOCKS,
+        login::BLOCKS,
         nginx::BLOCKS,
         plans::BLOCKS,
         queues::BLOCKS,

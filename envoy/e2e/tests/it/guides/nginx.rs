@@ -18,9 +18,10 @@ use crate::module::proxy::Backend;
 
 blocks! {
     README: "README", "load_module";
-    FIRST: "nginx", "load_module";
-    PEERS: "nginx", "gabion_peers";
-    STATUS: "nginx", "gabion_status;";
+    FIRST: "nginx", "listen 8000";
+    INSTANCE_A: "nginx", "listen 8001";
+    INSTANCE_B: "nginx", "listen 8002";
+    PEERS: "nginx", "10.0.0.7";
     EXACT: "nginx", "pace=exact";
     TENANT: "nginx", "$without_tenant";
     AUTHENTICATED: "nginx", "auth_request";
@@ -32,25 +33,29 @@ blocks! {
     WITH_ENVOY: "nginx", "domain=edge";
     LIMIT_REQ: "migrate-limit-req", "gabion_limit_req_zone";
     BAN: "bans", "gabion_limit_req_zone";
-    DOWNLOADS: "in-flight", "zone=addr";
-    COSTS: "in-flight", "$body_bytes_sent";
-    STREAM: "in-flight", "stream {";
+    REPORTS: "in-flight", "zone=addr";
+    TOKENS: "in-flight", "reserve=4000";
+    CONSOLE: "console", "gabion_admin";
+    SUGGESTED: "replay", "mode=dry_run";
+    COSTS: "reference/in-flight", "$body_bytes_sent";
+    STREAM: "reference/nginx", "stream {";
     LOGIN: "login", "gabion_rules_file";
     LOGIN_POLICY: "login", "login_account";
-    LOGIN_STATUS: "login", "$login_status";
+    LOGIN_STATUS: "reference/nginx", "$login_status";
     BASIC_POLICY: "login", "basic_account";
     FORM_POLICY: "login", "login_address";
     SHARED: "policies", "gabion_rules_file";
     SHARED_POLICY: "policies", "failed_logins";
     EMBEDDING: "embedding", "gabion_rules_file";
     EMBEDDING_POLICY: "embedding", "limits:";
-    POD: "kubernetes", "gabion_rules_file";
+    POD: "reference/helm", "gabion_rules_file";
     POD_POLICY: "kubernetes", "limits:";
 }
 
 const ZONE: &str = "gabion_limit_zone zone=gabion:1m;\n";
+const TOKEN: &str = "0123456789abcdef";
 
-/// Runs a block that goes "in `http`, next to a `gabion_limit_zone`".
+/// Runs a recipe, which needs a `gabion_limit_zone` beside it.
 fn recipe(text: &str) -> (Nginx, Backend) {
     let backend = Backend::start();
     let nginx = Nginx::start(&format!("{ZONE}{text}"), backend.0.address());
@@ -115,16 +120,27 @@ fn the_first_rule_limits_each_address() {
 }
 
 #[test]
-fn two_instances_share_the_first_rule_and_show_each_other() {
-    let (backend, gossip) = (Backend::start(), [(); 2].map(|()| reserve().unwrap()));
-    let status = STATUS.text();
-    let status = status.lines().find(|line| line.contains("location"));
-    let instances = gossip.map(|own| {
-        let http = format!("http {{\n{}", on_loopback(&PEERS.text(), own, gossip));
-        let server = format!("listen 80;\n{}", status.unwrap());
-        let text = replaced(FIRST.text(), &[("http {", &http), ("listen 80;", &server)]);
-        Nginx::start(&text, backend.0.address())
-    });
+fn two_instances_on_one_machine_share_a_limit() {
+    let [a, b] = [(); 2].map(|()| reserve().unwrap().to_string());
+    let changes = [("127.0.0.1:7946", &*a), ("127.0.0.1:7947", &b)];
+    assert_share_ten([INSTANCE_A, INSTANCE_B].map(|block| replaced(block.text(), &changes)));
+}
+
+#[test]
+fn so_do_two_with_the_gossip_lines_for_several_machines() {
+    let gossip = [(); 2].map(|()| reserve().unwrap());
+    let file = INSTANCE_A.text();
+    let start = file.find("gabion_gossip_bind").unwrap();
+    let end = file.find("gabion_limit_zone").unwrap();
+    assert_share_ten(
+        gossip.map(|own| file.replace(&file[start..end], &on_loopback(&PEERS.text(), own, gossip))),
+    );
+}
+
+/// Checks that the instances with these files show each other, and admit ten requests between them.
+fn assert_share_ten(files: [String; 2]) {
+    let backend = Backend::start();
+    let instances = files.map(|file| Nginx::start(&file, backend.0.address()));
     wait_for("the peer on the status page", || {
         let page = ask(instances[0].address, "GET /gabion", &[]).body;
         let page: serde_json::Value = serde_json::from_str(&page).unwrap();
@@ -132,7 +148,7 @@ fn two_instances_share_the_first_rule_and_show_each_other() {
     });
     let adapters = instances.each_ref().map(Nginx::adapter);
     let query = "domain=nginx&descriptor=binary_remote_addr=127.0.0.1";
-    assert_shared(adapters, 100, query, |to| ask(to, "GET /", &[]));
+    assert_shared(adapters, 10, query, |to| ask(to, "GET /", &[]));
 }
 
 #[test]
@@ -167,7 +183,7 @@ fn a_user_is_limited_by_the_account_that_authentication_returns() {
 
 #[test]
 fn a_trial_only_logs_until_dry_run_is_removed() {
-    let text = replaced(TRIAL.text(), &[("/var/log/nginx/", "")]);
+    let text = TRIAL.text();
     let (nginx, _backend) = recipe(&text);
     assert_eq!(exhaust(nginx.address, "GET /", &[], 10).status, 200);
     wait_for("the log line", || {
@@ -189,19 +205,71 @@ fn a_local_rule_limits_each_connection() {
 #[test]
 fn an_address_is_banned_at_its_twentieth_denial() {
     let backend = Backend::start();
-    let nginx = Nginx::start(&slowly(BAN), backend.0.address());
+    let dir = Scratch::new();
+    dir.file("admin.token", TOKEN);
+    let nginx = Nginx::start_in(dir, &slowly(BAN), backend.0.address());
     assert_bans(nginx.address, 51, 20, || {
-        let bans = ask(nginx.admin, "GET /gabion/bans", &[]);
+        let bans = ask(nginx.address, "GET /gabion/bans", &[]);
         bans.body.contains("127.0.0.1")
     });
 }
 
 #[test]
-fn a_third_download_is_rejected() {
+fn a_third_report_is_rejected() {
     let upstream = Silent::start();
-    let nginx = Nginx::start(&DOWNLOADS.text(), upstream.address());
-    let _held = [(); 2].map(|()| upstream.hold(nginx.address, "/download/a"));
-    assert_eq!(ask(nginx.address, "GET /download/a", &[]).status, 503);
+    let nginx = Nginx::start(&REPORTS.text(), upstream.address());
+    let _held = [(); 2].map(|()| upstream.hold(nginx.address, "/reports/a"));
+    assert_eq!(ask(nginx.address, "GET /reports/a", &[]).status, 503);
+}
+
+#[test]
+fn the_token_budget_admits_five_requests() {
+    let upstream = Silent::start();
+    let nginx = Nginx::start(&TOKENS.text(), upstream.address());
+    for _ in 0..5 {
+        let request = upstream.hold(nginx.address, "/");
+        assert_eq!(request.respond("x-tokens-used: 1250"), 200);
+    }
+    let denied = ask(nginx.address, "GET /", ANN);
+    assert_eq!(denied.status, 429);
+    assert_eq!(denied.number("x-ratelimit-remaining"), 3_750);
+}
+
+#[test]
+fn the_suggested_rule_only_counts_until_it_is_enforced() {
+    let backend = Backend::start();
+    let nginx = Nginx::start(&SUGGESTED.text(), backend.0.address());
+    assert_eq!(exhaust(nginx.address, "GET /", &[], 19).status, 200);
+    let metrics = ask(nginx.address, "GET /metrics", &[]).body;
+    let series = "gabion_rule_dry_run_denied_total{domain=\"edge\",rule=\"per_client\"} 5\n";
+    assert!(metrics.contains(series), "{metrics}");
+
+    let text = replaced(SUGGESTED.text(), &[("dry_run", "enforce")]);
+    let nginx = Nginx::start(&text, backend.0.address());
+    assert_limits_each_address(nginx.address, "GET /", 15);
+}
+
+#[test]
+fn the_console_is_served_and_its_token_bans_a_client() {
+    let backend = Backend::start();
+    let dir = Scratch::new();
+    dir.file("admin.token", TOKEN);
+    let text = replaced(CONSOLE.text(), &[("/etc/gabion/", "")]);
+    let nginx = Nginx::start_in(dir, &text, backend.0.address());
+    assert_limits_each_address(nginx.address, "GET /", 1_000);
+
+    let page = ask(nginx.address, "GET /gabion/ui/", &[]);
+    assert_eq!(page.status, 200);
+    assert!(page.body.contains("Is it working?"), "{}", page.body);
+    let from_other = |line| wire::ask_from([127, 0, 0, 2].into(), nginx.address, line, &[]);
+    assert_eq!(from_other("GET /gabion/ui/").unwrap().status, 403);
+
+    let ban = "POST /gabion/ban?rule=per_ip&entry=127.0.0.2&for=1h";
+    assert_eq!(ask(nginx.address, ban, &[]).status, 401);
+    let bearer = format!("Bearer {TOKEN}");
+    let answer = ask(nginx.address, ban, &[("authorization", &bearer)]);
+    assert_eq!(answer.status, 200, "{}", answer.body);
+    wait_for("the ban", || from_other("GET /").unwrap().status == 429);
 }
 
 #[test]
@@ -266,7 +334,8 @@ const WRONG: Headers = &[("authorization", "Basic YW5uOng="), ("x-answer", "401"
 #[test]
 fn failed_logins_count_although_an_error_page_changes_their_status() {
     let error_page = "proxy_intercept_errors on; error_page 401 =302 http://localhost/sorry;\n";
-    let text = LOGIN.text() + error_page + &LOGIN_STATUS.text();
+    let http = format!("http {{\n{error_page}{}", LOGIN_STATUS.text());
+    let text = replaced(LOGIN.text(), &[("http {", &http)]);
     let (nginx, _backend) = with_policy(&text, "login.yaml", LOGIN_POLICY);
     let statuses = [(); 6].map(|()| ask(nginx.address, "POST /login", WRONG).status);
     assert_eq!(statuses, [302, 302, 302, 302, 302, 429]);

@@ -34,11 +34,13 @@ impl Nginx {
     pub(super) fn start_in(dir: Scratch, block: &str, upstream: SocketAddr) -> Nginx {
         let programs = Programs::find().unwrap();
         let [address, admin] = [(); 2].map(|()| reserve().unwrap());
-        let lines = block.lines().map(|line| with_content(line, upstream));
+        let lines = block.lines().filter(|line| !line.starts_with("pid "));
+        let lines = lines.map(|line| with_content(line, upstream));
         let mut text = Vec::from_iter(lines).join("\n");
-        for listen in ["listen 80;", "listen 8000;", "listen 5432;"] {
-            text = text.replace(listen, "");
+        for port in [80, 5432, 8000, 8001, 8002] {
+            text = text.replace(&format!("listen {port};"), "");
         }
+        let text = text.replace("/var/log/nginx/", "");
         let text = text.replace("server {", &format!("server {{ listen {address};"));
         let text = match text.split(' ').next() {
             Some("load_module") => text,
@@ -90,7 +92,7 @@ fn load_stream(nginx: &Path) -> String {
 /// Has a line's location, or a server without locations, proxy to `upstream` unless it has content.
 fn with_content(line: &str, upstream: SocketAddr) -> String {
     let pass = format!("proxy_pass http://{upstream};");
-    let handlers = ["proxy_pass", "empty_gif", "gabion_status"];
+    let handlers = ["proxy_pass", "empty_gif", "gabion_status", "gabion_admin"];
     if handlers.iter().any(|handler| line.contains(handler)) {
         return line.replace("127.0.0.1:3000", &upstream.to_string());
     }

@@ -3,10 +3,19 @@
 use gabion_testkit::source_root;
 use gabion_testkit::wait::avoid_midnight;
 
+/// The reference pages that continue a guide with further configurations.
+const REFERENCE: [&str; 5] = [
+    "reference/envoy",
+    "reference/envoy-module",
+    "reference/helm",
+    "reference/in-flight",
+    "reference/nginx",
+];
+
 /// The one configuration on a page that contains `mark`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Block {
-    /// `README`, or the name of a guide without `.md`.
+    /// `README`, the name of a guide without `.md`, or one of [`REFERENCE`].
     pub(super) page: &'static str,
     mark: &'static str,
 }
@@ -34,25 +43,35 @@ impl Block {
 
     /// Its text, with every rate per day.
     pub(super) fn text(self) -> String {
-        avoid_midnight(120);
-        let per_day = |text: String, period: &&str| text.replace(period, "r/d");
-        ["r/s", "r/m", "r/h"]
-            .iter()
-            .fold(self.as_written(), per_day)
+        per_day(self.as_written())
     }
+}
+
+/// Lengthens the period of every rate to a day.
+pub(super) fn per_day(text: String) -> String {
+    avoid_midnight(120);
+    let lengthen = |text: String, period: &&str| text.replace(period, "r/d");
+    ["r/s", "r/m", "r/h"].iter().fold(text, lengthen)
+}
+
+/// A file of `examples` that a guide shows or links to.
+pub(super) fn example(path: &str) -> String {
+    std::fs::read_to_string(source_root().join("examples").join(path)).unwrap()
 }
 
 pub(super) fn names() -> Vec<String> {
     let guides = std::fs::read_dir(source_root().join("docs/guides")).unwrap();
     let names = guides.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let names = names.filter_map(|name| Some(name.strip_suffix(".md")?.to_owned()));
-    names.chain(["README".to_owned()]).collect()
+    let others = REFERENCE.into_iter().chain(["README"]);
+    names.chain(others.map(str::to_owned)).collect()
 }
 
 /// A page's fenced blocks, except for commands and Rust, which have tests of their own.
 pub(super) fn configurations(page: &str) -> Vec<String> {
     let path = match page {
         "README" => "README.md".to_owned(),
+        page if REFERENCE.contains(&page) => format!("docs/{page}.md"),
         guide => format!("docs/guides/{guide}.md"),
     };
     let text = std::fs::read_to_string(source_root().join(path)).unwrap();

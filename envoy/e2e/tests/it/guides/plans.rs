@@ -11,14 +11,20 @@ use gabion_testkit::raw::Connection;
 use gabion_testkit::wait::{block_on, wait_for};
 use gabion_testkit::{source_root, Scratch};
 
+use super::envoy::module;
 use super::envoy_site::Gabiond;
 use super::nginx_site::Nginx;
-use super::page::blocks;
+use super::page::{blocks, Block};
+use super::traffic::exhaust;
 use crate::examples::common::replaced;
 use crate::module::proxy::Backend;
 
 blocks! {
     POLICY: "plans", "limit_from";
+    LIST: "plans", "acme,pro";
+    TWO_PLANS: "plans", "file: plans.csv";
+    GABIOND: "plans", "json_bind";
+    MODULE: "plans", "bind: {customer";
     NGINX: "plans", "gabion_attr_plan";
     BLOCK_LIST: "bans", "blocked.txt";
 }
@@ -117,6 +123,47 @@ fn nginx_follows_billing_without_a_reload() {
     billing.upgrade("hooli");
     wait_for("the upgrade", || ask("hooli").status == 200);
     assert_eq!(ask("hooli").header("x-plan"), Some("pro"));
+}
+
+/// Writes the guide's first policy and its list, and returns `config` with the policy's path.
+fn with_two_plans(dir: &Scratch, config: Block) -> String {
+    dir.file("plans.csv", &LIST.text());
+    let policy = dir.file("policy.yaml", &TWO_PLANS.text());
+    replaced(config.text(), &[("policy.yaml", policy.to_str().unwrap())])
+}
+
+#[test]
+fn gabiond_follows_a_file_with_two_plans() {
+    let dir = Scratch::new();
+    let gabiond = Gabiond::start(&with_two_plans(&dir, GABIOND));
+    let status = |customer: &str| {
+        let entries = serde_json::json!([{"key": "customer", "value": customer}]);
+        let call = serde_json::json!({"domain": "api", "descriptors": [{"entries": entries}]});
+        let reply = block_on(post(gabiond.port("json"), "/json", &call.to_string()));
+        reply.unwrap().status
+    };
+    wait_for("the list", || {
+        let ready = wire::ask(gabiond.port("admin"), "GET /readyz", &[]);
+        ready.unwrap().status == 200
+    });
+    assert_eq!(["hooli"; 4].map(status), [200, 200, 200, 429]);
+    assert_eq!(["acme"; 4].map(status), [200; 4]);
+    dir.replace("plans.csv", &(LIST.text() + "hooli,pro\n"));
+    wait_for("the upgrade", || status("hooli") == 200);
+}
+
+#[test]
+fn the_module_enforces_two_plans() {
+    let dir = Scratch::new();
+    let backend = Backend::start();
+    let settings = with_two_plans(&dir, MODULE) + "admin_bind: 127.0.0.1:0";
+    let proxy = module(&settings).start(backend.0.address(), None);
+    wait_for("the list", || proxy.admin("GET /readyz", &[]).status == 200);
+    for (customer, limit) in [("hooli", 3), ("acme", 1_000)] {
+        let headers = [("x-customer", customer)];
+        let denied = exhaust(proxy.envoy.listener, "GET /", &headers, limit);
+        assert_eq!(denied.status, 429);
+    }
 }
 
 #[test]

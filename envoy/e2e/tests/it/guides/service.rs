@@ -11,34 +11,43 @@ use crate::examples::common::replaced;
 
 blocks! {
     SERVICE: "services", "json_bind";
-    IN_FLIGHT: "in-flight", "name: parallel";
-    CALLS: "in-flight", "hitsAddend";
+    IN_FLIGHT: "in-flight", "json_bind";
 }
 
 fn call(gabiond: &Gabiond, body: &str) -> Reply {
     block_on(post(gabiond.port("json"), "/json", body)).unwrap()
 }
 
+/// The calls in a guide's commands, which quote them as `'{...}'`.
+fn bodies<const N: usize>(guide: &str) -> [String; N] {
+    let path = source_root().join(format!("docs/guides/{guide}.md"));
+    let text = std::fs::read_to_string(path).unwrap();
+    let bodies = text.lines().filter_map(|line| {
+        let start = line.find("'{\"domain\"")?;
+        let end = line.rfind("}'")?;
+        Some(line[start + 1..=end].to_owned())
+    });
+    Vec::from_iter(bodies).try_into().unwrap()
+}
+
 #[test]
 fn the_guide_s_call_is_denied_after_a_hundred() {
-    let gabiond = Gabiond::start(&replaced(SERVICE.text(), &[(":8080", ":0")]));
-    let guide = std::fs::read_to_string(source_root().join("docs/guides/services.md")).unwrap();
-    let (_, curl) = guide.split_once("curl -d '").unwrap();
-    let (body, _) = curl.split_once('\'').unwrap();
+    let gabiond = Gabiond::start(&SERVICE.text());
+    let [body] = &bodies("services");
     assert!((0..100).all(|_| call(&gabiond, body).status == 200));
     assert_eq!(call(&gabiond, body).status, 429);
 }
 
 #[test]
 fn the_second_call_frees_the_slot_and_charges_the_cost() {
-    let gabiond = Gabiond::start(&(IN_FLIGHT.text() + "json_bind: 127.0.0.1:0"));
-    let calls = CALLS.text();
-    let (before, after) = calls.split_once('\n').unwrap();
+    let gabiond = Gabiond::start(&IN_FLIGHT.text());
+    let [before, after] = &bodies("in-flight");
     let begin = || {
         let reply = call(&gabiond, before);
         assert_eq!(reply.status, 200);
         let body: Value = serde_json::from_str(&reply.body).unwrap();
-        after.replace("SLOT", body["dynamicMetadata"]["slot"].as_str().unwrap())
+        let slot = body["dynamicMetadata"]["slot"].as_str().unwrap();
+        replaced(after.clone(), &[("'$(cat slot)'", slot)])
     };
     let ends = [(); 4].map(|()| begin());
     assert_eq!(call(&gabiond, before).status, 429);

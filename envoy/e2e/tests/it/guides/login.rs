@@ -1,0 +1,106 @@
+//! The login guide's files for Envoy, in front of the guides' stand-in application.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::process::Command;
+
+use gabion_testkit::process::Process;
+use gabion_testkit::{source_root, Scratch};
+
+use super::envoy::await_calls;
+use super::envoy_site::{whole, Gabiond};
+use super::page::{blocks, example, per_day};
+use super::traffic::{ask, Headers};
+use crate::examples::common::replaced;
+use crate::module::proxy::Proxy;
+
+blocks! {
+    POLICY: "login", "login_account";
+    ENVOY: "login", "http_filters:";
+}
+
+const ANN_RIGHT: Headers = &[("authorization", "Basic YW5uOnNlY3JldA==")];
+const ANN_WRONG: Headers = &[("authorization", "Basic YW5uOndyb25n")];
+const BOB_RIGHT: Headers = &[("authorization", "Basic Ym9iOnNlY3JldA==")];
+
+/// The stand-in application, and a directory with the files that the configurations name.
+struct Site {
+    _process: Process,
+    app: SocketAddr,
+    dir: Scratch,
+}
+
+impl Site {
+    fn start() -> Site {
+        let dir = Scratch::new();
+        dir.file("login.yaml", &per_day(example("login/login.yaml")));
+        dir.file("account.lua", &example("login/account.lua"));
+        let mut command = Command::new("python3");
+        command.arg(source_root().join("examples/app.py")).arg("0");
+        let _process = Process::start("app", command, &dir.0, "install python3").unwrap();
+        let line = _process.log_line("listening on port");
+        let port = line.trim().rsplit(' ').next().unwrap();
+        let app = (Ipv4Addr::LOCALHOST, port.parse().unwrap()).into();
+        Site { _process, app, dir }
+    }
+
+    /// One of the example's configurations, with the paths of this site.
+    fn config(&self, name: &str) -> String {
+        let mut text = example(&format!("login/{name}"));
+        for file in ["login.yaml", "account.lua"] {
+            text = text.replace(file, self.dir.0.join(file).to_str().unwrap());
+        }
+        text
+    }
+}
+
+/// Checks that logins cost nothing, and that five failures lock one account, however it is sent.
+fn assert_locks_ann(proxy: &Proxy, mut after_each: impl FnMut()) {
+    let mut login = |headers: Headers| {
+        let status = ask(proxy.envoy.listener, "POST /login", headers).status;
+        after_each();
+        status
+    };
+    assert_eq!([ANN_RIGHT; 9].map(&mut login), [200; 9]);
+    let statuses = [ANN_WRONG; 6].map(&mut login);
+    assert_eq!(statuses, [401, 401, 401, 401, 401, 429]);
+    assert_eq!(login(&[ANN_WRONG[0], ("x-account", "bob")]), 429);
+    assert_eq!(login(&[("authorization", "basic  YW5uOndyb25n")]), 429);
+    assert_eq!(login(ANN_RIGHT), 429);
+    assert_eq!(login(BOB_RIGHT), 200);
+
+    // Requests without a name use up the rest of the address's 50 failures.
+    assert!((0..45).all(|_| login(&[]) == 401));
+    assert_eq!(login(BOB_RIGHT), 429);
+
+    let malformed = [("authorization", "Basic YW5u.Ondyb25n")];
+    let answer = ask(proxy.envoy.listener, "POST /login", &malformed);
+    assert_eq!(answer.status, 400);
+}
+
+#[test]
+fn the_guide_shows_the_example_s_files() {
+    assert_eq!(POLICY.as_written(), example("login/login.yaml"));
+    assert_eq!(ENVOY.as_written(), example("login/envoy.yaml"));
+}
+
+#[test]
+fn an_account_gets_five_failed_logins_in_the_module() {
+    let site = Site::start();
+    let proxy = whole(&site.config("envoy.yaml"), site.app, None);
+    assert_locks_ann(&proxy, || ());
+}
+
+#[test]
+fn an_account_gets_five_failed_logins_through_gabiond() {
+    let site = Site::start();
+    let gabiond = Gabiond::start(&site.config("gabiond.yaml"));
+    // Longer timeouts, so that a busy machine does not end a stream.
+    let config = site.config("envoy-gabiond.yaml");
+    let config = replaced(config, &[("10s}", "120s}"), ("4s}", "120s}")]);
+    let proxy = whole(&config, site.app, Some(&gabiond));
+    let mut calls = 0;
+    assert_locks_ann(&proxy, || {
+        calls += 2;
+        await_calls(&proxy, calls);
+    });
+}
