@@ -1,6 +1,6 @@
 # Istio's ingress gateway asks gabiond about each request. The Service `gabion` has to be visible to
 # the gateway (no `exportTo` that leaves it out). gabiond itself needs no sidecar: gossip is UDP,
-# which sidecars and ambient mode leave alone (docs/guides/kubernetes.md).
+# which sidecars and ambient mode leave alone (docs/reference/helm.md).
 apiVersion: networking.istio.io/v1alpha3
 kind: EnvoyFilter
 metadata:

@@ -61,7 +61,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- $auth.existingSecret -}}
 {{- else if or $auth.keys $auth.countersSecret -}}
 {{- if not (and $auth.keys $auth.countersSecret) -}}
-{{- fail "gossip.auth: keys and countersSecret go together; docs/guides/kubernetes.md says how to make both" -}}
+{{- fail "gossip.auth: keys and countersSecret go together; docs/reference/helm.md says how to make both" -}}
 {{- end -}}
 {{- printf "%s-keys" (include "gabion.fullname" .) -}}
 {{- end -}}
