@@ -52,6 +52,8 @@ pub struct Survey {
     pub peers: usize,
     /// The peers that have not answered in full.
     pub gaps: Vec<(SocketAddr, Gap)>,
+    /// Some peers that lack a limiter of this member, each with its wire name.
+    pub lacking: Vec<(SocketAddr, u64)>,
 }
 
 /// A driver as a party to surveys.
@@ -162,11 +164,12 @@ impl Running {
         }
     }
 
-    fn finish(self) {
+    fn finish(self, node: &impl CarriesSurveys) {
         let mut survey = Survey {
             keys: Vec::new(),
             peers: self.answers.len() + self.unasked.len(),
             gaps: self.unasked,
+            lacking: node.lacking(),
         };
         let mut sums = BTreeMap::<_, BusyKey>::new();
         for answer in self.answers.into_values() {
@@ -240,7 +243,7 @@ impl Surveyor {
         }
         let is_over = |own: &mut Running| now_ns >= own.end_ns || own.awaited().next().is_none();
         if let Some(running) = self.running.take_if(is_over) {
-            running.finish();
+            running.finish(node);
         } else if let Some(running) = self.running.as_mut().filter(|own| now_ns >= own.repeat_ns) {
             running.repeat_ns = now_ns + REPEAT_NS;
             running.ask(node);

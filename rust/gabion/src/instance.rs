@@ -9,7 +9,7 @@ use gabion_node::RuleBound;
 use gabion_rule::denied::Scope;
 use gabion_rule::internal::own_limits;
 use gabion_rule::policy::FlagSpec;
-use gabion_rule::{CounterIdentity, OverrideUnit, Pace, Rule, RuleIdx, RuleTable, Share};
+use gabion_rule::{CounterIdentity, Mode, OverrideUnit, Pace, Rule, RuleIdx, RuleTable, Share};
 use gabion_table::denied::DeniedKeys;
 use gabion_table::{Mem, Table, TableStats};
 use serde_core::ser::{Serialize, SerializeStruct, Serializer};
@@ -261,6 +261,10 @@ impl<'a, M: Mem> Limit<'a, M> {
 
     pub(crate) fn denied_keys(&self) -> Option<&'a DeniedKeys> {
         Some(self.state.table?.0.denied_keys()?)
+    }
+
+    pub(crate) fn is_dry_run(&self) -> bool {
+        self.rule.is_some_and(|rule| rule.mode == Mode::DryRun)
     }
 
     pub(crate) fn may_ban(&self, rules: &RuleTable) -> bool {

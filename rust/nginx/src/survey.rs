@@ -75,9 +75,10 @@ mod asking {
                 Some((mailbox, question)) => ask(mailbox, question),
                 None => Some(Survey::default()),
             };
-            survey.map_or_else(admin::unsurveyed, |survey| {
-                admin::read(&self.member(&self.view()), request, &survey)
-            })
+            let view = self.view();
+            let member = self.member(&view);
+            let survey = survey.unwrap_or_else(|| survey::unanswered(&member));
+            admin::read(&member, request, &survey)
         }
     }
 }

@@ -20,6 +20,10 @@ impl CarriesSurveys for Carrier {
         self.peers.clone()
     }
 
+    fn lacking(&self) -> Vec<(SocketAddr, u64)> {
+        Vec::new()
+    }
+
     fn send_survey(&mut self, member: u64, token: u64, message: Surveying) {
         self.sent.push((member, token, message));
     }

@@ -64,7 +64,7 @@ impl Access<'_> {
         let error = match self.token {
             None if self.exposure != Exposure::Network => return None,
             None if is_read => format!("this page needs a token; set {setting}"),
-            None => format!("a change from the network needs a token; set {setting}"),
+            None => format!("a change at this address needs a token; set {setting}"),
             Some(_) => format!(
                 "the token is missing or wrong; send `Authorization: Bearer TOKEN` with the first \
                  line of the file that {setting} names"

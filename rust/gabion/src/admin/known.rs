@@ -193,11 +193,10 @@ impl Listed {
                 (all.entry(own.key).or_insert_with(new)).add(entry, is_active, self.now_ms);
             }
         }
-        let is_dry_run = limit.rule.is_some_and(|rule| rule.mode == Mode::DryRun);
         for manual in self.manual(limit.scope()) {
             let new = || open(manual.key, &manual.sealed, 0);
             let known = all.entry(manual.key).or_insert_with(new);
-            known.add_manual(manual, is_dry_run, self.now_ms);
+            known.add_manual(manual, limit.is_dry_run(), self.now_ms);
         }
         let surveyed = self.surveyed.get(&limit.counters()).into_iter().flatten();
         for busy in surveyed.filter(|busy| busy.generation == generation) {

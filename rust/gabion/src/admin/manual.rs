@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use gabion_driver::internal::Compares as _;
 use gabion_node::Reach;
 use gabion_rule::denied::Dated;
-use gabion_rule::internal::manual::{Kind, Manual, IN_FORCE_MAX, SECONDS_MAX};
+use gabion_rule::internal::manual::{Kind, Manual, ACTIVE_MAX, SECONDS_MAX};
 use gabion_rule::{parse_duration_ns, DurationText};
-use gabion_table::internal::ManualKeys as _;
+use gabion_table::internal::{KeyLimits as _, ManualKeys as _};
 use gabion_table::Mem;
 use serde_json::{json, Value};
 
@@ -125,9 +125,9 @@ fn address_mistake(value: &str) -> Option<String> {
     }
 }
 
-fn summary(kind: Kind, seconds: u32, was_in_force: bool) -> String {
+fn summary(kind: Kind, seconds: u32, was_active: bool) -> String {
     let term = DurationText(u64::from(seconds) * SECOND_NS);
-    match (kind, seconds, was_in_force) {
+    match (kind, seconds, was_active) {
         (Kind::Ban, 0, true) => "its hits count until a reset, but the ban was lifted".to_owned(),
         (Kind::Ban, 0, false) => {
             "this member knows no ban of that key. The lift applies".to_owned()
@@ -139,6 +139,15 @@ fn summary(kind: Kind, seconds: u32, was_in_force: bool) -> String {
         }
         (Kind::Exemption, ..) => format!("the key is exempt for {term}"),
     }
+}
+
+/// Why requests may not notice a ban or an exemption.
+fn caveat(counters: &[Counter<'_, impl Mem>]) -> Option<&'static str> {
+    if counters.iter().all(|counter| counter.limit.is_dry_run()) {
+        return Some("; but its rule is a dry run, which denies nothing");
+    }
+    let has_earlier = counters.first()?.limit.denied_keys()?.has_earlier_peer();
+    has_earlier.then_some("; but a member of an earlier release ignores that")
 }
 
 pub(super) fn give(
@@ -157,7 +166,7 @@ pub(super) fn give(
     let listed = Listed::of(admin);
     let counters = target.counters(admin, &listed)?;
     let now_ms = listed.now_ms;
-    if seconds > 0 && listed.manual_count() + counters.len() > IN_FORCE_MAX {
+    if seconds > 0 && listed.manual_count() + counters.len() > ACTIVE_MAX {
         return Err(Response::error(409, TOO_MANY));
     }
     let mut checked = counters.iter().filter(|_| seconds > 0);
@@ -165,12 +174,12 @@ pub(super) fn give(
         return Err(Response::error(400, mistake));
     }
     let mut shown = Vec::new();
-    let mut was_in_force = false;
+    let mut was_active = false;
     for counter in &counters {
         let limit = &counter.limit;
         let key = counter.key;
         let was_counted = is_counted(admin, limit, key);
-        was_in_force |= match kind {
+        was_active |= match kind {
             Kind::Ban => counter.is_banned(now_ms),
             Kind::Exemption => has_manual(limit, kind, key, now_ms),
         };
@@ -185,7 +194,7 @@ pub(super) fn give(
             "rule": limit.name,
             "key": counter.text,
             "was_counted": was_counted,
-            "dry_run": limit.rule.is_some_and(|rule| rule.mode == gabion_rule::Mode::DryRun),
+            "dry_run": limit.is_dry_run(),
         }));
     }
     controller.driver.inspect(|driver| driver.rouse());
@@ -194,12 +203,15 @@ pub(super) fn give(
         Reach::Cluster if is_unsigned => (describe(Reach::Local), ": gossip has no auth_key_file"),
         reach => (describe(reach), ""),
     };
+    let caveat = caveat(&counters)
+        .filter(|_| seconds > 0)
+        .unwrap_or_default();
     Ok(json!({
         "limiter": target.limiter,
         "for_s": seconds,
         "reach": reach,
         "counters": shown,
-        "found": seconds > 0 || was_in_force,
-        "message": format!("{} {scope}{reason}", summary(kind, seconds, was_in_force)),
+        "found": seconds > 0 || was_active,
+        "message": format!("{} {scope}{reason}{caveat}", summary(kind, seconds, was_active)),
     }))
 }

@@ -198,11 +198,14 @@ impl<'a> Target<'a> {
     ) -> Option<Counter<'i, A::Mem>> {
         let (table, (hasher, in_driver)) = limit.state.table.zip(admin.locate(limit.index))?;
         let (mut entries, text) = self.entries_for(limit.rule);
-        let as_written = self.keys(admin, (&limit, &hasher), &entries);
-        if !as_written.is_some_and(|(key, _)| is_counted(admin, &limit, key)) {
-            entries
-                .iter_mut()
-                .for_each(|(_, value)| respell_ipv6(value));
+        let is_spelling = |entries: &Descriptor| {
+            let keys = self.keys(admin, (&limit, &hasher), entries);
+            keys.is_some_and(|(key, _)| is_counted(admin, &limit, key))
+        };
+        if !is_spelling(&entries) {
+            let spellings = IPV6_PREFIXES.map(|length| respelt_ipv6(&entries, length));
+            let counted = spellings.iter().find(|entries| is_spelling(entries));
+            entries.clone_from(counted.unwrap_or(&spellings[0]));
         }
         let keys_of = |decode: &Decode<'_>| {
             let entries = entries.iter().map(|(k, v)| (k.clone(), decode(k, v)));
@@ -291,11 +294,23 @@ pub(super) fn reference<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, known: &
     }
 }
 
-/// Writes an IPv6 address as proxies do: in lower case, and as short as it can be.
-fn respell_ipv6(value: &mut Vec<u8>) {
-    if let Ok(address) = String::from_utf8_lossy(value).parse::<Ipv6Addr>() {
-        *value = address.to_string().into();
-    }
+/// An IPv6 client is counted by its address, or by its network of one of these lengths.
+const IPV6_PREFIXES: [u32; 4] = [128, 64, 56, 48];
+
+/// Writes IPv6 addresses, or their networks, as proxies do: in lower case, and as short as can be.
+fn respelt_ipv6(entries: &Descriptor, length: u32) -> Descriptor {
+    let respell = |value: &[u8]| {
+        let address: Ipv6Addr = str::from_utf8(value).ok()?.parse().ok()?;
+        let network = Ipv6Addr::from_bits(address.to_bits() & u128::MAX << (128 - length));
+        Some(match length {
+            128 => address.to_string().into_bytes(),
+            _ => format!("{network}/{length}").into_bytes(),
+        })
+    };
+    let entry = |(name, value): &(Vec<u8>, Vec<u8>)| {
+        (name.clone(), respell(value).unwrap_or(value.clone()))
+    };
+    entries.iter().map(entry).collect()
 }
 
 /// Turns an entry's name and value into the bytes that its rule counts.
@@ -364,7 +379,7 @@ pub(super) fn denials<'l>(
     scopes.filter_map(move |scope| limit.denied_keys()?.get((scope, key)))
 }
 
-/// Whether a key has a ban or an exemption of this kind in force.
+/// Whether a key has an active ban or exemption of this kind.
 pub(super) fn has_manual(limit: &Limit<'_, impl Mem>, kind: Kind, key: Key, now_ms: u64) -> bool {
     (limit.denied_keys()).is_some_and(|keys| keys.manual_term(kind, key, now_ms).is_some())
 }

@@ -18,11 +18,6 @@ pub fn read(admin: &impl Admin, request: &Request, survey: &Survey) -> Response 
     admin::read_surveyed(admin, request, survey)
 }
 
-/// The response to a request whose [`question`] could not be put.
-pub fn unsurveyed() -> Response {
-    Response::error(503, "gossip is busy or restarting; try again")
-}
-
 /// The headers of a response, besides its content type.
 pub fn headers(request: &Request, response: &Response) -> Vec<(&'static str, &'static str)> {
     admin::headers(request, response)

@@ -13,6 +13,7 @@ use gabion_wire::internal::{BusyKey, Parcel, Surveying};
 use serde_json::{json, Value};
 
 use crate::denied::seal;
+use crate::instance::Instance;
 use crate::runtime::{Policy, Runtime};
 use crate::sampling::{KeyUse, Samples};
 
@@ -57,6 +58,19 @@ pub fn answer_from(runtime: &Runtime<impl Policy>, samples: &Samples) {
     runtime.answer_from(samples);
 }
 
+/// Stands in for a survey that could not be taken, because gossip is busy or restarting.
+pub fn unanswered(instance: &impl Instance) -> Survey {
+    let gossip = instance.summary().gossip;
+    let peers = gossip["peers"].as_array().into_iter().flatten();
+    let peers = peers.filter_map(|peer| peer["address"].as_str()?.parse().ok());
+    let gaps = Vec::from_iter(peers.map(|addr| (addr, Gap::NoAnswer)));
+    Survey {
+        peers: gaps.len(),
+        gaps,
+        ..Survey::default()
+    }
+}
+
 /// The peers that a survey lacks, by reason, with the number of members.
 pub(crate) fn coverage(survey: &Survey) -> Value {
     let mut coverage = json!({ "count": survey.peers + 1 });
@@ -72,7 +86,8 @@ pub fn encode(mut survey: Survey, bytes_max: usize) -> String {
     loop {
         let parts = Surveying::parts(survey.keys.clone()).into_iter();
         let bytes = Vec::from_iter(parts.flat_map(|part| Parcel::Survey(0, part).encode()));
-        let text = json!([coverage(&survey), BASE64_STANDARD.encode(bytes)]).to_string();
+        let keys = BASE64_STANDARD.encode(bytes);
+        let text = json!([coverage(&survey), survey.lacking, keys]).to_string();
         if text.len() <= bytes_max || survey.keys.is_empty() {
             return text;
         }
@@ -82,9 +97,10 @@ pub fn encode(mut survey: Survey, bytes_max: usize) -> String {
 
 /// The inverse of [`encode`].
 pub fn decode(text: &str) -> Option<Survey> {
-    let (coverage, keys): (Value, String) = serde_json::from_str(text).ok()?;
+    let (coverage, lacking, keys): (Value, _, String) = serde_json::from_str(text).ok()?;
     let mut survey = Survey {
         peers: usize::try_from(coverage["count"].as_u64()?.checked_sub(1)?).ok()?,
+        lacking,
         ..Survey::default()
     };
     for (gap, name) in GAPS {
@@ -174,6 +190,7 @@ mod tests {
             }),
             peers: 3,
             gaps: vec![("[::1]:9".parse().unwrap(), Gap::EarlierRelease)],
+            lacking: vec![("[::1]:9".parse().unwrap(), u64::MAX)],
         };
         assert_eq!(survey.keys.len(), 255);
         assert_eq!(decode(&encode(survey.clone(), 65_000)).unwrap(), survey);

@@ -6,8 +6,7 @@ use serde_json::json;
 
 use super::admin::{blocking, Adapter, View};
 use crate::admin::{self, Request, Response};
-use crate::internal::admin::unsurveyed;
-use crate::internal::survey::{Survey, Surveys as _};
+use crate::internal::survey::{unanswered, Survey, Surveys as _};
 
 const RELOAD: &str = "POST /reload    reloads the configuration and reports the result\n";
 
@@ -73,8 +72,9 @@ async fn read<A: Adapter>(
     if let Some((driver, question)) = adapter.runtime().gossip().zip(question) {
         // A view keeps the counters of its configuration in memory.
         drop(view);
-        survey = driver.survey(question).await.ok_or_else(unsurveyed)?;
+        let taken = driver.survey(question).await;
         view = View::of(adapter);
+        survey = taken.unwrap_or_else(|| unanswered(&view));
     }
     // The cost of a page grows with the rules.
     blocking(move || admin::read_surveyed(&view, &request, &survey)).await

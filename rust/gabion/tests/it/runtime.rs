@@ -266,3 +266,27 @@ async fn the_admin_api_explains_resets_and_reloads() {
     assert_eq!(call(admin, "POST /reload", token).await.0, 409);
     assert_eq!(call(admin, "GET /readyz", "").await.0, 200);
 }
+
+// spec: srv-1
+#[test]
+fn a_console_below_a_prefix_lists_the_keys_of_a_peer() {
+    let cluster = || Cluster::new("127.0.0.1:0".parse().unwrap());
+    let builder = || Limiter::builder(policy(&["name: a, burst: 64"]));
+    let serving = builder().sample_keys().cluster(cluster()).build().unwrap();
+    let mut joined = cluster();
+    let address = until("an address", || serving.gossip_addr()).to_string();
+    joined.peers.listed.push(address.parse().unwrap());
+    let asked = builder().cluster(joined).build().unwrap();
+    assert!((0..64).all(|_| serving.check_key("elsewhere").is_allowed()));
+    let mut router = axum::Router::new().nest_service("/ops", asked.admin());
+    let mut get = |path| {
+        let request = http::Request::get(path).body(axum::body::Body::empty());
+        gabion_testkit::wait::block_on(async {
+            let body = router.call(request.unwrap()).await.unwrap().into_body();
+            let bytes = axum::body::to_bytes(body, usize::MAX).await.unwrap();
+            String::from_utf8(bytes.into()).unwrap()
+        })
+    };
+    assert!(get("/ops/ui/").contains("<title>Gabion</title>"));
+    wait_for("the key", || get("/ops/ui/state").contains("key=elsewhere"));
+}

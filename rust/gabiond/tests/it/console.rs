@@ -157,6 +157,51 @@ fn a_search_finds_the_rules_that_have_counted_a_value() {
 }
 
 #[test]
+fn a_search_finds_a_client_by_one_entry_of_its_key_or_by_an_address_in_its_network() {
+    let pair = "- {name: pair, domain: d, rate: 1r/d, burst: 1, descriptors: [{key: a}, {key: b}]}";
+    let member = Member::start(&format!("{RULES}{pair}\n"));
+    member.hit_times("d a=ann,b=/x", 2);
+    member.hit("d user=2001:db8:5::/64");
+    for (sought, entry) in [
+        ("ann", "a=ann,b=/x"),
+        ("b=/x", "a=ann,b=/x"),
+        ("2001:DB8:5::1", "user=2001:db8:5::/64"),
+    ] {
+        let found = &page(&member, &format!("/ui/search?key={sought}"))["keys"][0];
+        assert_eq!(
+            [&found["entry"], &found["used"]],
+            [&json!(entry), &json!(1)]
+        );
+    }
+    let answer = member.post("/ban?rule=tried&entry=ann&for=1h");
+    (answer["message"].to_string()).assert_contains("its rule is a dry run");
+}
+
+#[test]
+fn keys_with_their_own_limits_are_not_taken_for_exhausted() {
+    avoid_midnight(120);
+    let [asked, other] = &cluster(
+        "observe: {sample: 1}
+limits:
+- {name: calls, domain: d, match: request, rate: 4r/d, descriptors: [{key: user}],
+   tiers: {by: plan, rates: {small: 2r/d, pro: 100r/d, staff: unlimited}}}
+",
+    );
+    for (user, plan) in [("a", "none"), ("b", "small"), ("c", "pro"), ("d", "staff")] {
+        other.hit_times(&format!("d user={user},plan={plan}"), 10);
+    }
+    let shares = |member| page(member, "/ui/shares?rule=calls")["shares"].take();
+    wait_for("the two that are full", || {
+        shares(asked) == json!([[1_000, 2]])
+    });
+    assert_eq!(shares(other), json!([[100, 1], [1_000, 2]]));
+    let mut rows = state(asked)["keys"]["busiest"].as_array().unwrap().clone();
+    rows.sort_by_key(|row| row["key"].to_string());
+    let limits = json!(column(&json!(rows), "limit"));
+    assert_eq!(limits, json!([4, 2, 100, null]));
+}
+
+#[test]
 fn what_keeps_limits_from_working_is_found() {
     avoid_midnight(120);
     let findings = |member: &Member, level: &str| state(member)["findings"][level].to_string();
@@ -167,10 +212,15 @@ fn what_keeps_limits_from_working_is_found() {
     wait_for("the difference", || {
         findings(&one, "warnings").contains("the configuration differs at 127.0.0.1")
     });
+    other.reload(&RULES.replace("{key: user}", "{key: usr}"));
+    wait_for("the split", || {
+        findings(&one, "warnings").contains("counts and bans of user are not shared with 127.")
+    });
     other.hit("d t=a");
     all_see([&one], "d t=a", 1);
-    one.hit_times("d user=a", 100);
-    findings(&one, "warnings").assert_contains("no request has matched slots at this member");
+    findings(&one, "notes").assert_contains("no request has matched slots, user at this member");
+    one.hit_times("d usr=a", 100);
+    findings(&one, "warnings").assert_contains("and none has matched slots, user");
     one.put("limits: [");
     one.json("POST /reload", 409);
     findings(&one, "warnings").assert_contains("the last reload was refused");

@@ -8,6 +8,9 @@ use gabion_wire::origin_weight;
 use crate::membership::link::Link;
 use crate::node::parcels::Parcels as _;
 use crate::node::Node;
+use crate::LimiterSpec;
+
+const LACKING_MAX: usize = 64;
 
 /// Whether a peer can be asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +40,8 @@ pub struct SurveyArrival {
 pub trait CarriesSurveys {
     /// The peers that are up or configured. Scans every link.
     fn respondents(&self) -> Vec<(SocketAddr, Respondent)>;
+    /// The wire names of the limiters that a peer lacks, each with its address. The list is capped.
+    fn lacking(&self) -> Vec<(SocketAddr, u64)>;
     /// Queues a message, unless the member's link is down or busy.
     fn send_survey(&mut self, member: u64, token: u64, message: Surveying);
     /// The next message from a peer.
@@ -58,6 +63,23 @@ impl CarriesSurveys for Node {
         let links = self.membership.links().iter();
         let peers = links.filter(|link| !link.is_alias() && (link.is_up() || link.is_configured()));
         peers.map(|link| (link.addr(), state(link))).collect()
+    }
+
+    fn lacking(&self) -> Vec<(SocketAddr, u64)> {
+        let links = self.membership.links().iter();
+        let links = Vec::from_iter(links.filter(|link| link.is_up() && !link.is_alias()));
+        let limiters = &self.cx.limiters;
+        let is_shared = |at: &usize| limiters[*at].digest != LimiterSpec::UNLISTED;
+        let shared = (0..limiters.configured()).filter(is_shared);
+        let all = shared.flat_map(|at| {
+            let lacks = move |link: &&&Link| at.try_into().is_ok_and(|at| !link.enforces(at));
+            let name = limiters.listed_name(at, false);
+            links
+                .iter()
+                .filter(lacks)
+                .map(move |link| (link.addr(), name))
+        });
+        all.take(LACKING_MAX).collect()
     }
 
     fn send_survey(&mut self, member: u64, token: u64, message: Surveying) {

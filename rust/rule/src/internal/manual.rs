@@ -5,8 +5,8 @@ use crate::key::Key;
 
 /// The longest term.
 pub const SECONDS_MAX: u32 = 30 * 86_400;
-/// The most that can be in force at one time.
-pub const IN_FORCE_MAX: usize = 4_096;
+/// The most that can be active at one time.
+pub const ACTIVE_MAX: usize = 4_096;
 
 /// What an operator has decided about a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -108,7 +108,7 @@ function shown(page, selector, hasText) {
 }
 
 function buttonOf(page, list, name) {
-  return page.locator(list).getByRole('button', { name, exact: true });
+  return page.locator(list).getByRole('button', { name });
 }
 
 async function picture(page, name, options = { fullPage: true }) {
@@ -162,6 +162,7 @@ for (const [colorScheme, width] of [
     await page.selectOption('#whatif-rule', 'search');
     await shown(page, '#rules li', /search.*[1-9]\S* would be denied/);
     await shown(page, '#reach', "Today's limit of 30");
+    assert.equal(await page.getByRole('button', { name: /^Ban .* under search/ }).count(), 0);
     await page.fill('#slider', '15');
     await assertAccessible(page);
     if (process.env.SCREENSHOTS) await sleep(30_000);
@@ -212,7 +213,7 @@ test('a key stays text, and its commands work by keyboard, with the right token'
   await shown(page, '#banned li', 'exempt for 60 min');
   assert.equal(await member.hit(MARKUP), 200);
   for (const [verb, done, status] of [
-    ['Limit', 'exemption was lifted', 429],
+    ['End exemption', 'exemption was lifted', 429],
     ['Reset', 'key was reset', 200],
   ]) {
     await start(verb);
@@ -243,7 +244,7 @@ test('the slider counts the keys that another limit would reach', async (t) => {
     await shown(page, '#reach', `A limit of ${limit} would reach ${reached} of 9 keys`);
   }
   await page.press('#slider', 'End');
-  await shown(page, '#reach', 'What they would use is not known');
+  await shown(page, '#reach', 'a limit of 20 would too is not known');
 });
 
 test('it works below the prefix of a proxy, and sets a flag', async (t) => {

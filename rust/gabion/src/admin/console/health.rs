@@ -1,16 +1,20 @@
 //! Answers "is it working?" with what is wrong, and what to do about it.
 
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
 use gabion_driver::internal::Gap;
-use gabion_rule::Mode;
+use gabion_rule::{Mode, OverrideUnit};
 use serde_json::{json, Value};
 
 use crate::exact::report::Exactness;
 use crate::instance::{Instance, Limit, State, Summary};
 use crate::internal::lookups;
 use crate::internal::survey::Survey;
+use crate::internal::unmatched::never_matched;
 use crate::pipeline::internal::activity::UNMATCHED_MIN;
 use crate::runtime::describe_cause;
-use crate::stats::Cause;
+use crate::stats::{Cause, LEFT_OUT};
 
 /// The most names in one sentence.
 const NAMES_SHOWN: usize = 3;
@@ -21,6 +25,8 @@ const ENLARGE: &str = "raise storage.table_bytes, the nginx zone's size or Build
 struct Findings {
     errors: Vec<String>,
     warnings: Vec<String>,
+    /// What is often meant.
+    notes: Vec<String>,
 }
 
 /// `a, b, c and 4 more`; `None` for no names.
@@ -42,6 +48,15 @@ fn items(array: &Value) -> impl Iterator<Item = &Value> {
 
 fn texts<'v>(array: &'v Value, field: &'v str) -> impl Iterator<Item = &'v str> {
     items(array).filter_map(move |item| item[field].as_str())
+}
+
+/// The peers that have a rule which this member lacks, apart from limit overrides.
+pub(super) fn peers_with_other_rules(gossip: &Value) -> Vec<&str> {
+    let overrides = OverrideUnit::ALL.map(|unit| format!("{:016x}", unit.identity().short()));
+    let is_rule = |short: &str| !overrides.iter().any(|own| own == short);
+    let peers = items(&gossip["peers"]).filter(|peer| peer["up"] == true);
+    let peers = peers.filter(|peer| texts(&peer["rules_not_here"], "short").any(is_rule));
+    peers.filter_map(|peer| peer["address"].as_str()).collect()
 }
 
 impl Findings {
@@ -86,17 +101,60 @@ impl Findings {
                 "limits are not shared with {peers}; give all members the same counter secret"
             ));
         }
+        if let Some(peers) = with(Gap::EarlierRelease) {
+            self.warnings.push(format!(
+                "an earlier release runs at {peers}, and ignores bans and exemptions by hand; \
+                 finish the upgrade"
+            ));
+        }
         let differences = &gossip["differences"];
         let rules = listed(texts(differences, "rule"));
         if let Some((rules, peers)) = rules.zip(listed(texts(differences, "peer"))) {
             self.warnings.push(format!(
-                "the configuration differs at {peers}, for {rules}; give all members the same \
-                 rules, and reload them"
+                "the configuration differs at {peers}; give all members the same rules, and \
+                 reload them. This member has {rules}"
             ));
         }
     }
 
-    fn of_lookups(&mut self, lookups: &Value) {
+    /// Peers tell each other no names, so a rule with another window or key looks like two rules.
+    fn of_unshared(&mut self, instance: &impl Instance, gossip: &Value, survey: &Survey) {
+        let with_others = peers_with_other_rules(gossip);
+        let names = Limit::all(instance).filter(|limit| limit.rule.is_some());
+        let names = BTreeMap::from_iter(names.map(|limit| (limit.counter_name, limit.name)));
+        let lacking = survey.lacking.iter();
+        let lacking = lacking.filter_map(|(peer, name)| Some((peer.to_string(), names.get(name)?)));
+        let (split, missing): (Vec<_>, Vec<_>) =
+            lacking.partition(|(peer, _)| with_others.contains(&&**peer));
+        let both = |pairs: &[(String, &Cow<'_, str>)]| {
+            listed(pairs.iter().map(|pair| &pair.0)).zip(listed(pairs.iter().map(|pair| pair.1)))
+        };
+        if let Some((peers, rules)) = both(&split) {
+            self.warnings.push(format!(
+                "counts and bans of {rules} are not shared with {peers}, where the rules differ; \
+                 if they should be, give each rule the same name, domain, key and window there"
+            ));
+        }
+        if let Some((peers, rules)) = both(&missing) {
+            (self.notes).push(format!("there is no rule like {rules} at {peers}"));
+        }
+    }
+
+    fn of_lookups(&mut self, lookups: &Value, gossip: &Value) {
+        let is_empty = |difference: &&Value| difference["peer_digest"] == "0".repeat(16);
+        let empty = Value::from_iter(
+            items(&gossip["lookup_differences"])
+                .filter(is_empty)
+                .cloned(),
+        );
+        if let Some((names, peers)) =
+            listed(texts(&empty, "lookup")).zip(listed(texts(&empty, "peer")))
+        {
+            self.errors.push(format!(
+                "there is no copy of lookup {names} at {peers}, so the rules that need it are \
+                 skipped there; open that member's console"
+            ));
+        }
         for lookup in items(lookups) {
             let name = lookup["name"].as_str().unwrap_or_default();
             let source = lookup["source"].as_str().unwrap_or_default();
@@ -104,15 +162,15 @@ impl Findings {
             if lookup["loaded"] != true {
                 self.errors.push(format!(
                     "lookup {name} has no copy, so the rules that need it are skipped; check \
-                     {source}: {}",
+                     its source: {}",
                     error.unwrap_or("it has not answered yet")
                 ));
             } else if let Some(error) = error {
                 let age = lookup["age_s"].as_u64();
                 let age = age.map_or(String::new(), |seconds| format!(" from {seconds} s ago"));
                 self.warnings.push(format!(
-                    "lookup {name} is stale, and its last good copy{age} is used; check \
-                     {source}: {error}"
+                    "lookup {name} is stale, and its last good copy{age} is used; check its \
+                     source: {error}"
                 ));
             }
             if let Some(peers) = listed(items(&lookup["differs_at"]).filter_map(Value::as_str)) {
@@ -124,23 +182,39 @@ impl Findings {
         }
     }
 
-    fn of_rules<I: Instance>(&mut self, instance: &I, summary: &Summary) {
+    fn of_unmatched<I: Instance>(&mut self, instance: &I, summary: &Summary) {
         let now_ns = instance.now_ns();
-        let requests = summary.tally.allowed.get() + summary.tally.denied.get();
-        // A rule that only other members apply has their keys.
-        let is_unused = |limit: &Limit<'_, I::Mem>| {
-            requests >= UNMATCHED_MIN
-                && limit.rule.is_some_and(|rule| rule.mode != Mode::Disabled)
-                && instance.last_match_s(limit.index).is_none()
-                && limit.live_keys(now_ns, 0) == 0
+        let skipped = |limit: &Limit<'_, I::Mem>, reason| {
+            let mut counts = LEFT_OUT.into_iter().zip(limit.state.counts.left_out);
+            counts.find_map(|(own, count)| (own == reason).then_some(count))
         };
-        let unused = Limit::all(instance).filter(is_unused);
-        if let Some(rules) = listed(unused.map(|limit| limit.name)) {
-            self.warnings.push(format!(
-                "no request has matched {rules} at this member; if some should have, check the \
-                 domain, the key and the conditions"
-            ));
+        let is_unmatched = |limit: &Limit<'_, I::Mem>| {
+            limit.rule.is_some_and(|rule| rule.mode != Mode::Disabled)
+                && instance.last_match_s(limit.index).is_none()
+                && skipped(limit, "flag") == Some(0)
+        };
+        let unmatched = Limit::all(instance).filter(is_unmatched);
+        let (keyless, others): (Vec<_>, Vec<_>) =
+            unmatched.partition(|limit| skipped(limit, "absent") >= Some(UNMATCHED_MIN));
+        let keyless = keyless.iter().filter_map(|limit| limit.rule);
+        (self.warnings).extend(keyless.take(NAMES_SHOWN).map(never_matched));
+        // A rule that only other members apply has their keys.
+        let unused = others
+            .into_iter()
+            .filter(|limit| limit.live_keys(now_ns, 0) == 0);
+        let Some(rules) = listed(unused.map(|limit| limit.name)) else {
+            return;
+        };
+        match summary.tally.unmatched.get() >= UNMATCHED_MIN {
+            true => self.warnings.push(format!(
+                "some requests match no rule here, and none has matched {rules}; if they should, \
+                 check the domain and the key"
+            )),
+            false => (self.notes).push(format!("no request has matched {rules} at this member")),
         }
+    }
+
+    fn of_exact<I: Instance>(&mut self, instance: &I) {
         let is_inexact = |limit: &Limit<'_, I::Mem>| {
             let reason = Exactness::of(instance, limit.index).and_then(|own| own.reason());
             reason.is_some_and(|reason| reason != "starting")
@@ -159,9 +233,13 @@ pub(super) fn findings(instance: &impl Instance, summary: &Summary, survey: &Sur
     let mut all = Findings::default();
     all.of_member(instance, summary);
     all.of_peers(&summary.gossip, survey);
-    all.of_lookups(&lookups::json(instance.rules(), &summary.gossip));
-    all.of_rules(instance, summary);
-    json!({"errors": all.errors, "warnings": all.warnings})
+    all.of_unshared(instance, &summary.gossip, survey);
+    let lookups = lookups::json(instance.rules(), &summary.gossip);
+    all.of_lookups(&lookups, &summary.gossip);
+    all.of_unmatched(instance, summary);
+    all.of_exact(instance);
+    all.notes.extend_from_slice(&summary.notices);
+    json!({"errors": all.errors, "warnings": all.warnings, "notes": all.notes})
 }
 
 fn remedy(cause: Cause) -> Option<&'static str> {

@@ -4,7 +4,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion_rule::Key;
+use gabion_rule::{Key, Rule};
+use gabion_table::limits::OPEN_LIMIT;
 use serde_json::{json, Value};
 
 use crate::admin::keys::item;
@@ -19,6 +20,14 @@ const DENIED_SHOWN: usize = 20;
 /// The same for banned and exempt keys.
 const BANNED_SHOWN: usize = 50;
 
+/// Fewer samples say little about a key's hits.
+const SAMPLES_MIN: u64 = 5;
+
+/// Whether the limit in a sample or a denial is that of an unlimited tier.
+fn is_unlimited(rule: &Rule, limit: u32) -> bool {
+    rule.tiers.is_some() && rule.unit() == 1 && limit == OPEN_LIMIT
+}
+
 /// A key as the page shows it, with what a command needs to name it.
 pub(super) fn row<A: Admin>(
     admin: &A,
@@ -32,6 +41,15 @@ pub(super) fn row<A: Admin>(
     let limiter = limit.rule.filter(|_| is_limiter(&limit.name));
     row["limiter"] = limiter.map_or(&*limit.name, |rule| &rule.limiter).into();
     row["hits"] = known.hits.into();
+    let every = admin.samples().map_or(1, |samples| samples.every);
+    row["has_few_samples"] = (every > 1 && known.hits < SAMPLES_MIN * u64::from(every)).into();
+    row["dry_run"] = (row["dry_run"] == true || limit.is_dry_run()).into();
+    if limit
+        .rule
+        .is_some_and(|rule| is_unlimited(rule, known.limit))
+    {
+        row["limit"] = Value::Null;
+    }
     row["rule"] = (*limit.name).into();
     row["domain"] = limit.rule.map(|rule| &*rule.domain).into();
     row["entry"] = match limit.rule.is_some_and(|rule| rule.descriptors.is_empty()) {

@@ -13,6 +13,14 @@ use crate::instance::Limit;
 /// The most rules in one response.
 const ROWS_MAX: usize = 20;
 
+/// Whether a key's text has this entry, or one with this value.
+fn has_entry(key: &str, sought: &[u8]) -> bool {
+    key.split(',').any(|entry| {
+        let value = entry.split_once('=').map_or("", |(_, value)| value);
+        [entry, value].iter().any(|own| own.as_bytes() == sought)
+    })
+}
+
 pub(super) fn page(admin: &impl Admin, request: &Request) -> Result<Response, Response> {
     let query = Query::parse(request, &["key"], "key=VALUE or key=NAME=VALUE")?;
     let text = query.all("key").next().filter(|text| !text.is_empty());
@@ -25,10 +33,19 @@ pub(super) fn page(admin: &impl Admin, request: &Request) -> Result<Response, Re
         Some((!is_known, counter))
     };
     let limits = Limit::all(admin).filter(|l| l.rule.is_none_or(|r| !r.descriptors.is_empty()));
-    let mut counters = Vec::from_iter(limits.filter_map(|Limit { index, .. }| {
+    let mut counters = Vec::new();
+    for limit in limits {
+        let index = limit.index;
         let bare = || find(Target::of_value(text), index).filter(|(is_unknown, _)| !is_unknown);
-        find(Target::of_text(text), index).or_else(bare)
-    }));
+        let whole = find(Target::of_text(text), index).or_else(bare);
+        if whole.is_none() && limit.rule.is_some_and(|rule| rule.descriptors.len() > 1) {
+            let known = listed.keys(admin, &limit).into_iter();
+            let known = known.filter(|known| has_entry(&known.text, text));
+            let named = known.take(ROWS_MAX).map(|known| known.text);
+            counters.extend(named.filter_map(|text| find(Target::of_text(text.as_bytes()), index)));
+        }
+        counters.extend(whole);
+    }
     counters.sort_by_key(|(is_unknown, _)| *is_unknown);
     let rows = counters.iter().take(ROWS_MAX).map(|(is_unknown, counter)| {
         let limit = &counter.limit;

@@ -5,7 +5,7 @@
 use std::time::Instant;
 
 use gabion_rule::internal::own_limits::{self, OwnLimit};
-use gabion_rule::{Key, Mode, Rule};
+use gabion_rule::{Key, Rule};
 use gabion_table::in_flight::Slots as _;
 use gabion_table::internal::{Census as _, Holders as _, KeyLimits as _};
 use gabion_table::Mem;
@@ -13,6 +13,7 @@ use serde_json::{json, Value};
 
 use crate::admin::keys::{select, used};
 use crate::admin::query::Query;
+use crate::admin::target::denials;
 use crate::admin::{Admin, Request, Response};
 use crate::in_flight::Usage;
 use crate::instance::{Limit, ROWS_PER_PAGE};
@@ -25,7 +26,7 @@ const SHARE_MAX: u64 = 2 * WHOLE;
 struct Histogram {
     /// The number of keys with each share.
     keys: Vec<u64>,
-    /// The keys that were measured against the rule's default limit, for want of their own.
+    /// The keys whose own limit is not known. Those within the default are measured against it.
     assumed: u64,
     /// The rows that were looked at, of the rule's capacity.
     scanned: (u64, u64),
@@ -52,7 +53,6 @@ impl Histogram {
         let has_refunds = table.has_refunds(at);
         let is_refund =
             |key: Key| key == Key::REFUND_MARK || table.read(at, key.refunded(), now_ns).used > 0;
-        let own_limits = limit.denied_keys().filter(|_| rule.tiers.is_some());
         let looked_at = table.each_key(at, ROWS_PER_PAGE, |key| {
             if has_refunds && is_refund(key) {
                 return;
@@ -63,10 +63,18 @@ impl Histogram {
                 return self.add(reading.used, reading.limit.into());
             }
             let used = used(limit, slots, (key, Some(1)), now_ns).unwrap_or(0);
-            let own = own_limits.and_then(|limits| limits.limit_of(key));
-            self.assumed += u64::from(used > 0 && rule.tiers.is_some() && own.is_none());
-            if let OwnLimit::Window { hits, .. } = own_limits::recall(rule, own) {
-                self.add(used, hits);
+            if rule.tiers.is_none() {
+                return self.add(used, rule.full_limit());
+            }
+            // The table holds no limits. Recent charges here tell some, and denials others.
+            let charged = limit.denied_keys().and_then(|all| all.limit_of(key));
+            let own = charged.or_else(|| Some(denials(limit, key).next()?.own.limit));
+            self.assumed += u64::from(used > 0 && own.is_none());
+            match own_limits::recall(rule, own) {
+                // It has passed the default undenied, so its limit is a higher one.
+                OwnLimit::Window { hits, .. } if own.is_none() && used > hits => {}
+                OwnLimit::Window { hits, .. } => self.add(used, hits),
+                _ => {}
             }
         });
         self.scanned = (looked_at, limit.capacity());
@@ -116,7 +124,7 @@ pub(super) fn page(admin: &impl Admin, request: &Request) -> Result<Response, Re
     let page = json!({
         "kind": kind_of(rule),
         // A bucket's debt ends at its burst, even in a dry run.
-        "counts_excess": rule.mode == Mode::DryRun && rule.algorithm.burst().is_none(),
+        "counts_excess": limit.is_dry_run() && rule.algorithm.burst().is_none(),
         "limit": rule.full_limit(),
         "has_tiers": rule.tiers.is_some(),
         "was_reset": limit.state.generation > 0,

@@ -42,12 +42,12 @@ pub(super) fn page<A: Admin>(
     let selected = Vec::from_iter(select(admin, &query, true)?);
     let mut coverage = coverage(survey);
     coverage["samples_here"] = admin.samples().is_some_and(|all| all.keys.is_some()).into();
+    coverage["other_rules"] = health::peers_with_other_rules(&summary.gossip).into();
     let state = json!({
         "version": env!("CARGO_PKG_VERSION"),
         "uptime_ms": summary.uptime.as_millis(),
         "findings": health::findings(admin, &summary, survey),
         "events": health::events(&summary),
-        "notices": summary.notices,
         "flags": summary.flags.iter().map(status::flag).collect::<Value>(),
         "members": coverage,
         "keys": lists::of(admin, &selected, survey),

@@ -6,7 +6,7 @@ import { byId, make, sentence, setText, typed } from './dom.js';
 /**
  * `term` asks for how long, and `value` for a flag's value.
  * @typedef {{verb: string, title: string, subject: string, effect: string, route: string,
- *   parameters: import('./api.js').Parameters, term?: boolean, value?: string}} Action
+ *   rule?: string, parameters: import('./api.js').Parameters, term?: boolean, value?: string}} Action
  */
 
 const MESSAGE_MS = 10_000;
@@ -48,7 +48,8 @@ export function actionButton() {
   const set = (action) => {
     current = action;
     element.hidden = !action;
-    element.ariaLabel = action ? `${action.verb} ${action.subject}` : null;
+    const under = action?.rule ? ` under ${action.rule}` : '';
+    element.ariaLabel = action ? `${action.verb} ${action.subject}${under}` : null;
     setText(element, action?.verb ?? '');
   };
   return { element, set };
@@ -56,7 +57,7 @@ export function actionButton() {
 
 /** @param {import('./api.js').Failure} failure */
 function showRefusal({ status, message }) {
-  let text = `Nothing was changed: ${message}.`;
+  let text = `Nothing was changed: ${message.replace(/; write POST .*/, '')}.`;
   if (status === 0) {
     text = 'The member did not answer, so the change may or may not have been made.';
   } else if (status === 401 && message.includes('missing or wrong')) {

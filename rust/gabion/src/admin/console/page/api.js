@@ -6,12 +6,12 @@
  *   limiter: string, hits: number, hits_error: number, used: number | null, limit: number | null,
  *   over_limit: number, last_denied_s: number | null, banned_s: number | null,
  *   exempt_s: number | null, by_hand: boolean, dry_run: boolean, reset_s?: number | null,
- *   is_known?: boolean}} KeyRow
+ *   has_few_samples: boolean, is_known?: boolean}} KeyRow
  * @typedef {{count: number, samples_here: boolean, no_answer: string[], earlier_release: string[],
- *   no_samples: string[], other_secret: string[]}} Members
+ *   no_samples: string[], other_secret: string[], other_rules: string[]}} Members
  * @typedef {{name: string, value: string, default: string, set: string | null}} Flag
- * @typedef {{version: string, uptime_ms: number, findings: {errors: string[], warnings: string[]},
- *   events: Record<string, number>, notices: string[], flags: Flag[], members: Members,
+ * @typedef {{version: string, uptime_ms: number, events: Record<string, number>,
+ *   findings: {errors: string[], warnings: string[], notes: string[]}, flags: Flag[], members: Members,
  *   keys: {busiest: KeyRow[], denied: KeyRow[], banned: KeyRow[], denied_total: number,
  *   banned_total: number}}} State
  * @typedef {{id: string, domain: string, name: string, label: string, limiter: string,

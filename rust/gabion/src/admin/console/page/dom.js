@@ -122,5 +122,7 @@ export function timeOfDay() {
 
 /** @param {string} text */
 export function sentence(text) {
-  return `${text.charAt(0).toUpperCase()}${text.slice(1).replace(/\.$/, '')}.`;
+  // The name of a setting keeps its case.
+  const capitalised = text.replace(/^[a-z](?=[a-z']*[ ,])/, (first) => first.toUpperCase());
+  return `${capitalised.replace(/\.$/, '')}.`;
 }

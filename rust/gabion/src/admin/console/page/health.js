@@ -54,7 +54,7 @@ export function showHealth(state, ruleCount) {
   const { recent, past } = sortEvents(state.events);
   const errors = [...state.findings.errors, ...recent];
   const [first, ...others] = [...errors, ...state.findings.warnings];
-  const notes = [...past, ...state.notices];
+  const notes = [...past, ...state.findings.notes];
   const members = state.members.count;
   if (errors.length > 0) {
     showVerdict(

@@ -23,9 +23,9 @@ const searchInput = typed('search-key', HTMLInputElement);
 function actionsOf(row) {
   if (row.entry === null) return [];
   const named = { limiter: row.limiter, domain: row.domain, entry: row.entry };
-  const subject = row.key;
-  const lift = { subject, parameters: { ...named, for: '0' } };
-  const give = { subject, parameters: named, term: true };
+  const about = { subject: row.key, rule: row.rule };
+  const lift = { ...about, parameters: { ...named, for: '0' } };
+  const give = { ...about, parameters: named, term: true };
   const rule = `Rule ${row.rule}`;
   const ban = row.banned_s
     ? {
@@ -38,12 +38,12 @@ function actionsOf(row) {
         ...give,
         verb: 'Ban',
         title: 'Ban this key?',
-        effect: `${rule} will deny all its requests, at every member.`,
+        effect: `${rule} will deny all its requests, at every member that has the rule.`,
       };
   const exempt = row.exempt_s
     ? {
         ...lift,
-        verb: 'Limit',
+        verb: 'End exemption',
         title: 'End this exemption?',
         effect: `${rule} will count and limit it again.`,
       }
@@ -54,10 +54,18 @@ function actionsOf(row) {
         effect: `${rule} will neither count nor deny it.`,
       };
   const effect = `${rule} will forget its hits at every member, and lift its ban.`;
+  // A dry run denies nothing, so there is nothing to gain from a ban or an exemption.
   return [
-    { ...ban, route: 'ban' },
-    { ...exempt, route: 'exempt' },
-    { subject, parameters: named, verb: 'Reset', title: 'Reset this key?', effect, route: 'reset' },
+    row.dry_run && !row.banned_s ? undefined : { ...ban, route: 'ban' },
+    row.dry_run && !row.exempt_s ? undefined : { ...exempt, route: 'exempt' },
+    {
+      ...about,
+      parameters: named,
+      verb: 'Reset',
+      title: 'Reset this key?',
+      effect,
+      route: 'reset',
+    },
   ];
 }
 
@@ -83,7 +91,8 @@ function factsOf(row) {
   if (row.is_known === undefined && row.hits > 0) {
     const least = row.hits - row.hits_error;
     const range = least < 0.9 * row.hits ? `${short(least)} to` : 'about';
-    facts.push(`${range} ${short(row.hits)} recent hits`);
+    const hits = row.hits > 1 ? `${range} ${short(row.hits)} recent hits` : 'one recent hit';
+    facts.push(row.has_few_samples ? 'few recent hits' : hits);
   }
   if (row.over_limit > 0) {
     const denied = row.dry_run ? 'would have been denied' : 'denied';
@@ -101,14 +110,14 @@ function keyItem() {
   const usage = make('div', 'quiet');
   const fill = make('div', '');
   const standing = make('strong', '');
-  const facts = make('span', 'quiet');
+  const facts = make('div', 'quiet');
   const buttons = [actionButton(), actionButton(), actionButton()];
   const element = make(
     'li',
     '',
     make('div', '', key, ' ', rule),
     make('div', '', usage, make('div', 'bar', fill)),
-    make('div', '', standing, ' ', facts),
+    make('div', '', standing, facts),
     make('div', 'buttons', ...buttons.map((button) => button.element)),
   );
   /** @param {KeyRow} row */
@@ -117,7 +126,7 @@ function keyItem() {
     const limit = row.limit === UNLIMITED ? null : row.limit;
     const share = limit === null ? 0 : Math.min(1, limit > 0 ? used / limit : 1);
     setText(key, row.entry === null ? '(all requests)' : row.key);
-    setText(rule, row.rule);
+    setText(rule, row.dry_run ? `${row.rule} (dry run)` : row.rule);
     setText(usage, `${whole(used)}${limit === null ? '' : ` of ${whole(limit)}`} used`);
     fill.style.width = `${100 * share}%`;
     fill.className = share === 1 ? 'denied' : share >= 0.8 ? 'would' : 'allowed';
@@ -187,6 +196,9 @@ function showCoverage(members) {
       ? `From all ${members.count} members.`
       : 'From this member, which has no peers.';
   if (gaps.length > 0) text = `The busiest keys leave out the clients of ${gaps.join(', ')}.`;
+  if (members.other_rules.length > 0) {
+    text += ` For the rules that this member lacks, ask the peer at ${members.other_rules[0]}.`;
+  }
   setText(byId('coverage'), text);
   byId('coverage').classList.toggle('incomplete', gaps.length > 0);
 }
@@ -232,11 +244,11 @@ async function search() {
       const known = rows.filter((row) => row.is_known);
       if (known.length > 0) {
         rows = known;
-        text = `At ${timeOfDay()}, in the whole cluster:`;
+        text = `At ${timeOfDay()}, with the counts of all members:`;
       } else if (rows.length > 0) {
-        text = `At ${timeOfDay()}, no rule had counted this key. Check its spelling. These could:`;
+        text = `At ${timeOfDay()}, no rule of this member had counted that key. These could:`;
       } else {
-        text = 'No rule counts such a key. Type it whole, as the lists show it.';
+        text = 'No rule of this member counts such a key. Type it whole, as the lists show it.';
       }
     }
   } catch (error) {

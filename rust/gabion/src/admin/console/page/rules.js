@@ -94,7 +94,7 @@ function ruleCard() {
     setText(scale, `peak ${short(peak)}`);
     parts.forEach(({ label, path, figure }, series) => {
       path.setAttribute('d', outline(intervals, series, peak || 1));
-      setText(figure, `${now ? short(now[series]) : '–'} ${label}`);
+      setText(figure, `${now ? short(now[series]) : '–'}/s ${label}`);
     });
     parts[1].figure.hidden = rule.mode === 'dry_run' && rule.counts[1] === 0;
     parts[2].figure.hidden = rule.mode !== 'dry_run' && rule.counts[2] === 0;

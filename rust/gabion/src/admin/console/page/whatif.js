@@ -89,8 +89,8 @@ function drawWhatIf() {
     text = `Today's limit${size} reaches ${today} of ${all}. Move the slider to try another.`;
   } else if (threshold > FULL && !census.counts_excess) {
     text =
-      `A limit of ${limit} would reach at most the ${today} of ${all} that today's does. ` +
-      'What they would use is not known.';
+      `Today's limit reaches ${today} of ${all}. Whether a limit of ${limit} would too is not ` +
+      'known, since their excess is not counted.';
   }
   slider.ariaValueText = text;
   setText(byId('reach'), text);
@@ -115,7 +115,7 @@ function caveatsOf(of) {
   }
   if (of.assumed > 0) {
     const keys = counted(of.assumed, 'key');
-    all.push(`The own limits of ${keys}. They are measured against the default.`);
+    all.push(`The own limits of ${keys}. They count against the default, unless they exceed it.`);
   }
   if (of.was_reset) {
     all.push("Which counters predate this limiter's last reset. They count until they expire.");
