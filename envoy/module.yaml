@@ -4,7 +4,7 @@
 #   ENVOY_DYNAMIC_MODULES_SEARCH_PATH=target/envoy envoy -c envoy/module.yaml
 #   curl -i -H 'x-user: ann' localhost:10000/
 #
-# docs/guides/envoy-module.md explains the settings.
+# docs/reference/envoy-module.md explains the settings.
 admin:
   address:
     socket_address: { address: 127.0.0.1, port_value: 9901 } # port: admin

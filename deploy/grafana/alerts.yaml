@@ -201,7 +201,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.instance }} cannot refresh lookup {{ $labels.lookup }}"
-      description: The last good copy stays in force. The log and the status have the reason.
+      description: The last good copy stays active. The log and the status have the reason.
   - alert: GabionLookupsDiffer
     expr: gabion_lookup_differing_peers > 0
     for: 5m

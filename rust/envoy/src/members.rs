@@ -50,7 +50,7 @@ struct Hosted {
     /// Oldest first.
     filters: BTreeMap<u64, Entry>,
     last_id: u64,
-    /// The fingerprints of the versions in force, newest first.
+    /// The fingerprints of the active versions, newest first.
     applied: Vec<u64>,
     admin: Option<(Admin, Task)>,
     reported: Reported,

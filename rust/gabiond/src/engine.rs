@@ -79,7 +79,8 @@ fn warn_if_unexpanded(descriptor: &RateLimitDescriptor) {
     {
         tracing::warn!(
             event = "status_not_expanded",
-            "Envoy did not fill in a response's status, so rules with charge count nothing; enable \
+            "Envoy did not fill in a response's status, so rules with charge count nothing; use \
+             Envoy 1.39 or later, and enable \
              envoy.reloadable_features.enable_formatter_for_ratelimit_action_descriptor_value"
         );
     }

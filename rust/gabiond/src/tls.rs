@@ -324,7 +324,7 @@ impl Source {
             Ok(loaded) => {
                 tracing::info!(
                     event = "certificates_reloaded",
-                    "{}: reloaded; new certificates are in force for new connections",
+                    "{}: reloaded; new connections get the new certificates",
                     self.section
                 );
                 self.current.store(Arc::new(loaded));
@@ -333,7 +333,7 @@ impl Source {
             Err(error) => {
                 tracing::error!(
                     event = "certificate_reload_failed",
-                    "{}: reload failed: {error}. The certificates in force stay in force",
+                    "{}: reload failed: {error}. The earlier certificates stay active",
                     self.section
                 );
                 self.refusals.fetch_add(1, Ordering::Relaxed);

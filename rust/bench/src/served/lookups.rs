@@ -1,4 +1,4 @@
-//! What a large lookup costs, and how soon a changed file is in force.
+//! What a large lookup costs, and how soon a changed file is active.
 
 use std::fmt::Write as _;
 use std::process::Command;
@@ -55,7 +55,7 @@ pub(super) async fn measure(options: &ServedOptions) -> Result<Vec<Figure>, Benc
         let started = Instant::now();
         wait_for(&member, keys).await?;
         let took = started.elapsed().as_secs_f64();
-        // The copy is saved and mapped after it is in force.
+        // The copy is saved and mapped after it is active.
         tokio::time::sleep(std::time::Duration::from_secs(1 + millions / 2)).await;
         let cpu = cpu_seconds(&member).await? - cpu;
         let most = |one: f64| Some(Bar::AtMost(one * millions as f64));
@@ -66,7 +66,7 @@ pub(super) async fn measure(options: &ServedOptions) -> Result<Vec<Figure>, Benc
             Figure::new(name("memory"), kept, "MB", most(40.0)),
             Figure::stated(name("memory while it loads"), peak, "MB"),
             Figure::new(name("CPU time to load"), cpu, "s", most(1.0)),
-            Figure::new(name("time until it is in force"), took, "s", most(2.0)),
+            Figure::new(name("time until it is active"), took, "s", most(2.0)),
         ]);
     }
     Ok(figures)

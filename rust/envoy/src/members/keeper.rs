@@ -81,7 +81,7 @@ fn run() {
 
 /// Reloads the member if its filters call for another configuration.
 fn follow(name: &str, member: &Member, filters: &[Entry], reached: usize) {
-    let versions = versions::in_force(filters.iter().map(|entry| &entry.version));
+    let versions = versions::active(filters.iter().map(|entry| &entry.version));
     let wanted = Vec::from_iter(versions.iter().map(|version| version.fingerprint));
     if with_hosted(name, |hosted| {
         std::mem::replace(&mut hosted.applied, wanted.clone())

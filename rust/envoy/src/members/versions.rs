@@ -83,7 +83,7 @@ pub(super) fn have_different_settings(versions: &[Arc<Version>]) -> bool {
 }
 
 /// The first of these versions, and the later ones that bring another domain.
-pub(super) fn in_force<'v>(all: impl Iterator<Item = &'v Arc<Version>>) -> Vec<Arc<Version>> {
+pub(super) fn active<'v>(all: impl Iterator<Item = &'v Arc<Version>>) -> Vec<Arc<Version>> {
     let mut domains = BTreeSet::new();
     let mut kept = Vec::new();
     for version in all {
@@ -116,7 +116,7 @@ pub(super) fn check(new: &Arc<Version>, others: &[Entry]) -> Result<(), String> 
         }
     }
     let all = [new].into_iter().chain(others.iter().map(|o| &o.version));
-    let together = in_force(all);
+    let together = active(all);
     if together.len() > 1 {
         let explain = |why| format!("the filters named {name} cannot share a member: {why}");
         source(together)().map_err(explain)?;

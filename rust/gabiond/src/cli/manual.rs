@@ -22,7 +22,7 @@ pub(super) struct Manual {
     /// End it now.
     #[arg(long, conflicts_with = "term")]
     lift: bool,
-    /// List those that are in force.
+    /// List those that are active.
     #[arg(long, conflicts_with_all = ["key", "entries", "term", "lift"])]
     list: bool,
     /// Only in this domain, where several domains have a rule of this name.

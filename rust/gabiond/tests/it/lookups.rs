@@ -239,7 +239,7 @@ limits:
 }
 
 #[test]
-fn listed_keys_and_usage_show_the_plan_in_force() {
+fn listed_keys_and_usage_show_the_active_plan() {
     let files = directory(&[("plans", "ann 2\n")]);
     let member = start("file: DIR/plans", &files);
     assert_eq!(member.admits("d user=ann"), 2);

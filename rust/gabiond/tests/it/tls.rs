@@ -179,7 +179,7 @@ async fn new_certificates_are_loaded_without_a_restart_and_bad_ones_are_not() {
     wait_for("they are refused", || count(&member, "/tls/refusals") == 1);
     let log = member.log();
     log.assert_contains("it is not the key of the certificate in");
-    log.assert_contains("The certificates in force stay in force");
+    log.assert_contains("The earlier certificates stay active");
     assert!(is_served(&member, &new, None).await);
     // Write in place, key first. The mismatched state is rejected, and the final one is loaded.
     let (certificate, key) = old.sign();

@@ -16,7 +16,7 @@ use super::tables::{ngx_http_gabion_module, Root};
 pub(super) type Cycle<'c> = Handle<'c, ngx_cycle_t>;
 
 impl<'c> Cycle<'c> {
-    /// The cycle in force. It stays until the current callback returns, also while one is built.
+    /// The active cycle. It stays until the current callback returns, also while one is built.
     pub(super) fn active() -> Option<Self> {
         // SAFETY: as the comment says.
         unsafe { Handle::new(ngx_cycle) }

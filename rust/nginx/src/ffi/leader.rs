@@ -60,7 +60,7 @@ fn new_connection() -> Connection {
     connection
 }
 
-/// The connection, with the log of the cycle in force.
+/// The connection, with the log of the active cycle.
 fn connection() -> Connection {
     let connection = CONNECTION.with(|connection| *connection);
     let log = Cycle::active().map(|cycle| cycle.error_log().as_ptr());

@@ -26,7 +26,7 @@ pub(super) const NOTICE: ngx_uint_t = NGX_LOG_NOTICE as ngx_uint_t;
 const INFO: ngx_uint_t = NGX_LOG_INFO as ngx_uint_t;
 pub(super) const DEBUG: ngx_uint_t = NGX_LOG_DEBUG as ngx_uint_t;
 
-/// The log of the cycle in force.
+/// The log of the active cycle.
 static LOG: AtomicPtr<ngx_log_t> = AtomicPtr::new(ptr::null_mut());
 
 pub(super) fn of(severity: Severity) -> ngx_uint_t {
@@ -43,7 +43,7 @@ pub(super) fn milder(level: ngx_uint_t) -> ngx_uint_t {
     (level + 1).min(INFO)
 }
 
-/// From now on lines that belong to no request go to the log of this cycle. It is the one in force,
+/// From now on lines that belong to no request go to the log of this cycle. It is the active one,
 /// or is about to be, and so stays until the next call.
 pub(super) fn use_log(cycle: Cycle<'_>) {
     // Release: pairs with the acquire in `Log::shared`, so that a thread sees the log's content.

@@ -29,7 +29,7 @@ struct Running {
 
 static RUNNING: Mutex<Option<Running>> = Mutex::new(None);
 
-/// A new configuration is in force in this process. The one before is dropped, and its memory
+/// A new configuration is active in this process. The one before is dropped, and its memory
 /// unmapped, only after this.
 pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
     caught(code::OK, || {
@@ -120,7 +120,7 @@ pub(super) extern "C" fn exit_process(cycle: Cycle<'_>) {
     });
 }
 
-/// Marks the zones of the configuration before that the one in force now does not go on with.
+/// Marks the zones of the configuration before that the active one does not go on with.
 fn retire_zones(old: &Ready, new: Option<&Ready>) {
     for (plan, zone) in old.catalog.zones.iter().zip(&old.zones) {
         let goes_on = new.is_some_and(|new| {

@@ -75,12 +75,12 @@ impl List {
         }
     }
 
-    /// The entries in force; `None` until there has been a good copy.
+    /// The active entries; `None` until there has been a good copy.
     pub fn snapshot(&self) -> Option<Arc<Snapshot>> {
         self.snapshot.load_full()
     }
 
-    /// Puts other entries in force.
+    /// Activates other entries.
     pub fn replace(&self, snapshot: Arc<Snapshot>) {
         self.snapshot.store(Some(snapshot));
     }

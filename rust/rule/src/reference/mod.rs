@@ -3,7 +3,7 @@
 //!
 //! A set of files is accepted or rejected as a whole. Every setting but the unused top-level `name`
 //! is honoured, rejected with its position, or mentioned in a notice. A descriptor gets the same
-//! single limit as in the service. `docs/guides/migrate-ratelimit.md` lists the differences.
+//! single limit as in the service. `docs/reference/ratelimit.md` lists the differences.
 
 use std::collections::BTreeMap;
 

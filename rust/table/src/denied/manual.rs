@@ -41,9 +41,9 @@ pub trait ManualKeys {
     fn has_any_manual(&self) -> bool;
     /// Whether a key has had a ban or an exemption lately.
     fn may_be_manual(&self, key: Key) -> bool;
-    /// The end of a key's ban or exemption, if it is in force.
+    /// The end of a key's ban or exemption, if it is active.
     fn manual_term(&self, kind: Kind, key: Key, now_ms: u64) -> Option<Dated>;
-    /// All that are in force.
+    /// All that are active.
     fn all_manual(&self, now_ms: u64) -> Vec<Manual>;
     /// Stores one that was given here, after any that is known. Returns whether it found a row.
     fn give(&self, manual: &Manual) -> bool;
@@ -92,8 +92,8 @@ impl ManualKeys for DeniedKeys {
     fn all_manual(&self, now_ms: u64) -> Vec<Manual> {
         let rows = self.rows().filter(|_| self.has_any_manual());
         let entries = rows.filter_map(|row| self.read(row));
-        let in_force = entries.filter(|entry| entry.banned_for_ms(now_ms).is_some());
-        in_force.filter_map(|entry| manual_of(&entry)).collect()
+        let active = entries.filter(|entry| entry.banned_for_ms(now_ms).is_some());
+        active.filter_map(|entry| manual_of(&entry)).collect()
     }
 
     fn give(&self, manual: &Manual) -> bool {

@@ -1,4 +1,4 @@
-//! Follows one source: decides when to read it, and puts good copies in force. spec: lkp-3, lkp-6
+//! Follows one source: decides when to read it, and activates good copies. spec: lkp-3, lkp-6
 
 use std::io;
 use std::sync::Arc;
@@ -94,7 +94,7 @@ impl Follower {
         self.list.snapshot().map(|snapshot| snapshot.digest())
     }
 
-    /// Whether the entries in force are those of a version of the source.
+    /// Whether the active entries are those of a version of the source.
     fn has(&self, version: &str) -> bool {
         self.record.version == version && self.digest() == Some(self.record.digest)
     }
@@ -137,14 +137,14 @@ impl Follower {
         if let Some(copy) = copy {
             copy.prefault();
             self.saved = Some(copy.digest());
-            self.put_in_force(copy);
+            self.activate(copy);
         }
         if let Some(record) = record {
             self.record = record;
         }
     }
 
-    fn put_in_force(&mut self, snapshot: Snapshot) {
+    fn activate(&mut self, snapshot: Snapshot) {
         self.retired.extend(self.list.snapshot());
         self.list.replace(Arc::new(snapshot));
     }
@@ -176,10 +176,10 @@ impl Follower {
     fn take(&mut self, snapshot: Snapshot, version: String) -> bool {
         (self.record.digest, self.record.version) = (snapshot.digest(), version);
         let is_new = self.digest() != Some(snapshot.digest());
-        is_new.then(|| self.put_in_force(snapshot)).is_some()
+        is_new.then(|| self.activate(snapshot)).is_some()
     }
 
-    /// Saves the entries in force, and exchanges them for the mapped file that processes share.
+    /// Saves the active entries, and exchanges them for the mapped file that processes share.
     fn save(&mut self) -> io::Result<()> {
         let is_saved =
             |own: &Arc<Snapshot>| self.saved == Some(own.digest()) && self.store.has_copy();
@@ -238,7 +238,7 @@ impl Follower {
             self.logged = Some((why.to_owned(), now));
             let effect = match self.list.is_missing() {
                 true => "there is no copy yet",
-                false => "the last good copy stays in force",
+                false => "the last good copy stays active",
             };
             let name = &self.reader.name;
             tracing::error!(event = "lookup_failed", "lookup {name}: {why} ({effect})");
