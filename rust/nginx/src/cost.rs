@@ -64,6 +64,7 @@ impl Costs {
     }
 
     /// A warning if a constant exceeds every limit of the rule.
+    #[cfg_attr(not(feature = "ngx-module"), allow(dead_code))]
     pub(crate) fn warning(&self, rule: &Rule) -> Option<String> {
         let (setting, text) = match &self.estimate {
             Some(estimate) => ("reserve=", estimate),

@@ -150,6 +150,7 @@ fn the_waiters_of_old_workers_get_the_slots_that_a_reload_adds() {
         let waiting = waiter(&nginx, rule, "waiting", 1);
         nginx.reload_while_busy(&raised);
         let served = backend.serve(waiting);
+        wait_until_queued(&nginx, rule, 0);
         let late = waiter(&nginx, rule, "late", 1);
         assert_eq!(served.finish("", "").status, 200, "{rule}");
         serve(&backend, late, "late");
