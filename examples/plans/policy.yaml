@@ -12,5 +12,5 @@ limits:
   match: request
   descriptors: [{key: customer}]
   rate: 3r/d
-  tiers: {by: plan, rates: {pro: 1000r/d, staff: unlimited, suspended: 0}}
+  tiers: {by: plan, rates: {free: 3r/d, pro: 1000r/d, staff: unlimited, suspended: 0}}
   limit_from: plan

@@ -128,7 +128,7 @@ fn address_mistake(value: &str) -> Option<String> {
 fn summary(kind: Kind, seconds: u32, was_active: bool) -> String {
     let term = DurationText(u64::from(seconds) * SECOND_NS);
     match (kind, seconds, was_active) {
-        (Kind::Ban, 0, true) => "its hits count until a reset, but the ban was lifted".to_owned(),
+        (Kind::Ban, 0, true) => "its earlier hits still count, but the ban was lifted".to_owned(),
         (Kind::Ban, 0, false) => {
             "this member knows no ban of that key. The lift applies".to_owned()
         }
