@@ -22,8 +22,8 @@ pub use crate::in_flight::leases::release_lease;
 pub use crate::limiter::admission::{awaits_status, end_request, is_running, queued};
 #[cfg(all(feature = "exact", feature = "kubernetes"))]
 pub use crate::limiter::proxy::{
-    attempt_priced,
     config::{Combines, Lists},
     follows::Follows,
+    priced::attempt_priced,
 };
 pub use crate::queues::names as queue_names;

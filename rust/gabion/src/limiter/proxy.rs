@@ -4,6 +4,7 @@
 
 pub(crate) mod config;
 pub(crate) mod follows;
+pub(crate) mod priced;
 
 use std::borrow::Cow;
 use std::ops::Deref;
@@ -234,18 +235,6 @@ impl Member {
         let snapshot = self.0.runtime.gossip().map(|driver| driver.snapshot());
         snapshot.map_or((1, 0), |s| (s.bounds.members, s.bounds.unreachable))
     }
-}
-
-/// As [`Member::attempt`]. `prices` gives the hits of the rule with a name, or its estimate if it
-/// reserves. With `None` the rule has those of the request.
-pub fn attempt_priced<'m, 'v>(
-    member: &'m Member,
-    request: Request<'_>,
-    parked: Option<Parked>,
-    value: impl Fn(&str) -> Option<Cow<'v, [u8]>>,
-    prices: &dyn Fn(&str, bool) -> Option<u64>,
-) -> Attempt<'m> {
-    member.select_and_decide(request, parked, member.0.is_sampled(), value, Some(prices))
 }
 
 impl Deref for Member {
