@@ -149,10 +149,23 @@ impl Worker {
     }
 
     fn ask(&mut self, ticket: u64) {
-        let (owners, claims) = (Arc::clone(&self.owners), std::mem::take(&mut self.claims));
-        let (asks_from_ns, starting_until_ns) = (self.asks_from_ns, self.starting_until_ns);
+        let owners = Arc::clone(&self.owners);
+        let asks_from_ns = self.asks_from_ns;
+        let starting_until_ns = self.starting_until_ns;
+        // A waiter keeps these for long, so they have no spare capacity.
+        let claims = self.claims.clone();
+        self.claims.clear();
         let mut queueing = self.queueing.take();
-        (queueing.iter_mut()).for_each(|own| own.places.resize(claims.len(), None));
+        if let Some(Queueing { places, .. }) = &mut queueing {
+            places.resize(claims.len(), None);
+            places.shrink_to_fit();
+        }
+        if monotonic_ns() >= starting_until_ns {
+            // Without copies for another try, the task is smaller.
+            let permit = async move { (ticket, acquire(&owners, claims, queueing, None).await) };
+            self.waiting.insert(ticket, self.tasks.spawn(permit));
+            return;
+        }
         let task = self.tasks.spawn(async move {
             if let Some(early_ns) = asks_from_ns.checked_sub(monotonic_ns()) {
                 tokio::time::sleep(Duration::from_nanos(early_ns)).await;
