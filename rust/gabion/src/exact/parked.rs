@@ -1,9 +1,10 @@
 //! The requests that wait for the driver's rulings.
 
-use std::future::poll_fn;
+use std::future::Future;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
-use std::task::{Poll, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use dashmap::DashMap;
@@ -14,6 +15,7 @@ use gabion_node::internal::Waiter;
 use gabion_pump::internal::Instruction;
 use gabion_pump::Command;
 use gabion_wire::internal::Release;
+use tokio::time::{timeout, Timeout};
 
 use super::{Claim, Lapse, Owners, Permit, Ruling, Waited};
 
@@ -30,8 +32,18 @@ struct Request {
     rulings: Option<Result<Vec<Ruling>, Lapse>>,
 }
 
-/// Removes a request however its wait ends.
+/// The wait for the rulings under a ticket. Removes the request however it ends.
 struct Waiting<'p>(&'p Parked, u64);
+
+impl Future for Waiting<'_> {
+    type Output = Result<Vec<Ruling>, Lapse>;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let mut request = self.0.requests.entry(self.1).or_default();
+        request.waker = Some(cx.waker().clone());
+        request.rulings.take().map_or(Poll::Pending, Poll::Ready)
+    }
+}
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
@@ -60,27 +72,20 @@ impl Parked {
         Vec::from_iter(wakers).into_iter().for_each(Waker::wake);
     }
 
-    /// Sends an instruction, and waits for the rulings under its ticket.
-    async fn ask(
+    /// Sends an instruction, and returns the wait for the rulings under its ticket. It is not
+    /// `async`, or every waiter would keep room for these arguments.
+    fn ask(
         &self,
         link: &ExactLink,
         (ticket, instruction): (u64, Instruction),
         timeout_ns: u64,
-    ) -> Result<Vec<Ruling>, Lapse> {
+    ) -> Result<Timeout<Waiting<'_>>, Lapse> {
         self.requests.insert(ticket, Request::default());
-        let _waiting = Waiting(self, ticket);
+        let waiting = Waiting(self, ticket);
         if !link.instruct(instruction) {
             return Err(Lapse::NoOwner);
         }
-        let rulings = poll_fn(|cx| self.poll(ticket, cx.waker()));
-        let rulings = tokio::time::timeout(Duration::from_nanos(timeout_ns), rulings);
-        rulings.await.unwrap_or(Err(Lapse::Timeout))
-    }
-
-    fn poll(&self, ticket: u64, waker: &Waker) -> Poll<Result<Vec<Ruling>, Lapse>> {
-        let mut request = self.requests.entry(ticket).or_default();
-        request.waker = Some(waker.clone());
-        request.rulings.take().map_or(Poll::Pending, Poll::Ready)
+        Ok(timeout(Duration::from_nanos(timeout_ns), waiting))
     }
 }
 
@@ -93,8 +98,15 @@ pub async fn acquire(
     patience: Option<Duration>,
 ) -> Permit {
     let mut permit = owners.permit(&claims);
-    let wait = owners.wait(&claims, queueing, &mut permit, nanoseconds(patience));
-    let rulings = (wait.await).unwrap_or_else(|lapse| vec![Ruling::Local(lapse); claims.len()]);
+    // Awaiting inside the `match` would keep room for the wait twice.
+    let rulings = 'rulings: {
+        let wait = match owners.ask(&claims, queueing, &mut permit, nanoseconds(patience)) {
+            Ok(wait) => wait,
+            Err(lapse) => break 'rulings Err(lapse),
+        };
+        wait.await.unwrap_or(Err(Lapse::Timeout))
+    };
+    let rulings = rulings.unwrap_or_else(|lapse| vec![Ruling::Local(lapse); claims.len()]);
     permit.rulings = claims.into_iter().zip(rulings).collect();
     owners.count(Waited::of(&permit.rulings));
     permit
@@ -138,13 +150,13 @@ impl Owners {
         }
     }
 
-    async fn wait(
+    fn ask(
         &self,
         claims: &[Claim],
         queueing: Option<Queueing>,
         permit: &mut Permit,
         patience_ns: u64,
-    ) -> Result<Vec<Ruling>, Lapse> {
+    ) -> Result<Timeout<Waiting<'_>>, Lapse> {
         let link = self.link.get().ok_or(Lapse::NoOwner)?;
         if link.is_overloaded() {
             return Err(Lapse::Overloaded);
@@ -164,7 +176,7 @@ impl Owners {
                 patience_ns,
             })),
         };
-        (self.parked.ask(link, (permit.ticket, ask), timeout_ns)).await
+        self.parked.ask(link, (permit.ticket, ask), timeout_ns)
     }
 
     /// This member's id among its peers.
@@ -183,11 +195,11 @@ impl Owners {
         let ticket = self.parked.tickets.fetch_add(1, Ordering::Relaxed);
         let instruction = (ticket, Instruction::Release(ticket, release));
         let timeout_ns = self.timeout.load().max_ns.min(nanoseconds(patience));
-        match self.parked.ask(link, instruction, timeout_ns).await {
-            Ok(rulings) => Some(Some(rulings == [Ruling::Unasked])),
-            Err(Lapse::Timeout) => Some(None),
-            Err(_) => None,
-        }
+        let wait = self.parked.ask(link, instruction, timeout_ns).ok()?;
+        let Ok(rulings) = wait.await else {
+            return Some(None);
+        };
+        Some(Some(rulings.ok()? == [Ruling::Unasked]))
     }
 }
 
