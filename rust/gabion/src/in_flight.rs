@@ -3,6 +3,8 @@
 
 pub(crate) mod flight;
 #[cfg(feature = "exact")]
+mod leased;
+#[cfg(feature = "exact")]
 pub(crate) mod leases;
 #[cfg(feature = "exact")]
 mod lessor;

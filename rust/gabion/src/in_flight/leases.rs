@@ -11,7 +11,7 @@ use gabion_pipeline::internal::leases::{Lease, LeaseBook};
 use gabion_rule::internal::in_flight::Report;
 use gabion_wire::internal::Release;
 
-use super::flight::Flight;
+use super::leased::Leased;
 use super::{Held, LEASE_RESULTS};
 use crate::pipeline::Store as _;
 use crate::runtime::{lock, Engine, Policy, Throttle};
@@ -48,7 +48,7 @@ impl fmt::Display for LeaseId {
 
 /// The leases of a member. Their times are monotonic.
 pub(crate) struct Leases {
-    shards: [Mutex<LeaseBook<Flight>>; SHARDS],
+    shards: [Mutex<LeaseBook<Leased>>; SHARDS],
     /// Keyed at random, so that one id does not reveal the next.
     numbers: RandomState,
     serial: AtomicU64,
@@ -89,11 +89,11 @@ impl Leases {
         self.ended.each_ref().map(|(count, _)| count.load(Relaxed))
     }
 
-    pub(super) fn shard(&self, lease: u64) -> MutexGuard<'_, LeaseBook<Flight>> {
+    pub(super) fn shard(&self, lease: u64) -> MutexGuard<'_, LeaseBook<Leased>> {
         lock(&self.shards[usize::from(lease.to_le_bytes()[0]) % SHARDS])
     }
 
-    pub(super) fn shards(&self) -> impl Iterator<Item = MutexGuard<'_, LeaseBook<Flight>>> {
+    pub(super) fn shards(&self) -> impl Iterator<Item = MutexGuard<'_, LeaseBook<Leased>>> {
         self.shards.iter().map(lock)
     }
 
@@ -144,7 +144,7 @@ impl<P: Policy> Engine<P> {
         }
         let entry = Lease {
             is_record: !flight.life.holds_any(),
-            request: flight,
+            request: flight.into(),
             expiry_ns: monotonic_ns().saturating_add(life_ns),
         };
         shard.insert(lease, entry);
@@ -164,10 +164,10 @@ impl<P: Policy> Engine<P> {
     }
 
     pub(super) fn end_here(&self, lease: u64, report: Report) -> bool {
-        let Some(mut entry) = self.leases.shard(lease).remove(lease) else {
+        let Some(entry) = self.leases.shard(lease).remove(lease) else {
             return false;
         };
-        self.settle(&mut entry.request, report);
+        self.settle(&mut entry.request.into_flight(), report);
         self.leases.count(End::Released);
         true
     }
@@ -176,11 +176,12 @@ impl<P: Policy> Engine<P> {
         let policy = self.policy();
         let slots = policy.ruleset().slots();
         for mut shard in self.leases.shards() {
-            shard.expire(mono_ns, |_, flight| {
+            shard.expire(mono_ns, |_, request| {
+                let mut flight = request.into_flight();
                 flight.life.expire(slots);
                 flight.tell(slots);
                 self.leases.count(End::Expired);
-                flight.life.awaits_cost()
+                flight.life.awaits_cost().then(|| flight.into())
             });
         }
     }

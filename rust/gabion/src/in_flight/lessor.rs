@@ -11,6 +11,7 @@ use gabion_rule::internal::in_flight::{Report, Transfer};
 use gabion_wire::internal::{Parcel, Release};
 
 use super::flight::Flight;
+use super::leased::Leased;
 use super::saved;
 use crate::pipeline::Store as _;
 use crate::runtime::{Engine, Policy};
@@ -22,7 +23,7 @@ pub(crate) struct Lessor<P> {
     engine: Weak<Engine<P>>,
     state_file: Option<PathBuf>,
     looked_ns: u64,
-    packed: HashMap<u64, Lease<Flight>>,
+    packed: HashMap<u64, Lease<Leased>>,
     /// Read from a file, and not yet given to the courier.
     releases: Vec<Release>,
 }
@@ -90,7 +91,7 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
         let mut flight = Flight::of(adopted.request);
         flight.permit = (!claims.is_empty()).then(|| engine.owners.hold(claims).into());
         let entry = Lease {
-            request: flight,
+            request: flight.into(),
             expiry_ns: monotonic_ns().saturating_add(adopted.expiry_ns - now_ns),
             is_record: adopted.is_record,
         };
@@ -111,13 +112,13 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
         }
         let mono_ns = monotonic_ns();
         let now_ns = engine.clock.now_ns();
-        let transfer = |(lease, entry): (&u64, &Lease<Flight>)| Transfer {
+        let transfer = |(lease, entry): (&u64, &Lease<Leased>)| Transfer {
             lease: *lease,
             expiry_ns: match entry.expiry_ns.checked_sub(mono_ns) {
                 Some(left_ns) => now_ns.saturating_add(left_ns),
                 None => 0,
             },
-            parts: entry.request.life.parts(),
+            parts: entry.request.parts(),
         };
         self.packed.iter().map(transfer).collect()
     }
@@ -132,15 +133,16 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
         let slots = policy.ruleset().slots();
         let mut requests = 0_u64;
         for transfer in transfers {
-            let Some(mut entry) = self.packed.remove(&transfer.lease) else {
+            let Some(entry) = self.packed.remove(&transfer.lease) else {
                 continue;
             };
+            let mut flight = entry.request.into_flight();
             requests += u64::from(!entry.is_record);
             if !is_kept && fate == Fate::Stranded && !entry.is_record {
-                engine.settle(&mut entry.request, Report::default());
+                engine.settle(&mut flight, Report::default());
             }
-            entry.request.life.abandon(slots);
-            entry.request.tell(slots);
+            flight.life.abandon(slots);
+            flight.tell(slots);
         }
         let consequence = match fate {
             _ if is_kept || requests == 0 => return,

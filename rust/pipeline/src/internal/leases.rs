@@ -96,12 +96,15 @@ impl<T> LeaseBook<T> {
         std::mem::take(&mut self.all).into_iter()
     }
 
-    /// Calls `expire` for each lease that is due. It returns whether the lease still takes a cost.
-    pub fn expire(&mut self, now_ns: u64, mut expire: impl FnMut(u64, &mut T) -> bool) {
-        while let Some(&(_, lease)) = self.open.first().filter(|due| due.0 <= now_ns) {
-            let kept = self.remove(lease).and_then(|mut entry| {
-                entry.is_record = true;
-                expire(lease, &mut entry.request).then_some(entry)
+    /// Calls `expire` for each lease that is due. It returns the request if that still takes a cost.
+    pub fn expire(&mut self, now_ns: u64, mut expire: impl FnMut(u64, T) -> Option<T>) {
+        while let Some(&(expiry_ns, lease)) = self.open.first().filter(|due| due.0 <= now_ns) {
+            let kept = self.remove(lease).and_then(|entry| {
+                Some(Lease {
+                    request: expire(lease, entry.request)?,
+                    expiry_ns,
+                    is_record: true,
+                })
             });
             kept.into_iter()
                 .for_each(|record| self.insert(lease, record));
@@ -138,7 +141,7 @@ mod tests {
             book.insert(lease, entry);
         }
         assert!(!book.has_room(5));
-        book.expire(4, |_, takes_cost| *takes_cost);
+        book.expire(4, |_, takes_cost| takes_cost.then_some(takes_cost));
         assert!(book.is_idle() && book.has_room(5) && !book.has_room(3));
         assert!(book.remove(1).is_none(), "the oldest made room");
         assert!(book.remove(4).is_none(), "it takes no cost");

@@ -14,6 +14,7 @@ mod claims;
 mod host;
 mod late;
 mod queue;
+mod single;
 mod waiting;
 
 use gabion_admit::exact::{Claim, Ending, Hold, Ruling};
@@ -29,6 +30,7 @@ pub use claims::{reports, Ended};
 pub use host::{Catalog, Host};
 pub use late::Charging;
 pub use queue::{rehearse, Outcome as QueueOutcome, QueueTotals, Queued};
+pub use single::Single;
 use waiting::Wait;
 
 /// How an adapter learns that a request has ended.

@@ -68,10 +68,10 @@ impl Member {
         };
         let adapter = Adapter(&self.table, &self.asking);
         let instructions = &mut leases.instructions;
-        leases.book.expire(now.cluster_ns, |lease, life| {
+        leases.book.expire(now.cluster_ns, |lease, mut life| {
             life.expire(adapter.slots());
             instructions.extend(life.endings().map(|ended| instruction(lease, ended)));
-            life.awaits_cost()
+            life.awaits_cost().then_some(life)
         });
         let mut desk = Desk {
             leases,

@@ -1,0 +1,38 @@
+//! What a lease keeps of its request. A member can have a million, so the common case is compact.
+
+use gabion_pipeline::internal::lifecycle::{Lifecycle, Single};
+use gabion_rule::internal::in_flight::Part;
+
+use super::flight::Flight;
+
+/// A [`Flight`] between its decision and its report.
+pub(crate) enum Leased {
+    Single(Single),
+    Whole(Box<Flight>),
+}
+
+impl From<Flight> for Leased {
+    fn from(flight: Flight) -> Self {
+        match Single::of(&flight.life).filter(|_| flight.permit.is_none()) {
+            Some(single) => Leased::Single(single),
+            None => Leased::Whole(flight.into()),
+        }
+    }
+}
+
+impl Leased {
+    pub(super) fn into_flight(self) -> Flight {
+        match self {
+            Leased::Single(single) => Flight::of(single.into()),
+            Leased::Whole(flight) => *flight,
+        }
+    }
+
+    /// See [`Lifecycle::parts`].
+    pub(super) fn parts(&self) -> Vec<Part> {
+        match self {
+            Leased::Single(single) => Lifecycle::from(*single).parts(),
+            Leased::Whole(flight) => flight.life.parts(),
+        }
+    }
+}
