@@ -1,7 +1,7 @@
 """Runs the module's behaviour tests (rust/nginx/tests) on a row's server with a row's module.
 
-Owns: how those tests are built, once for all rows, and run. Promises: what is tested is the very
-file that is packed, in the row's own server. Never: counts a test that did not run.
+Owns: how those tests are built and run. Promises: what is tested is the very file that is packed,
+in the row's own server. Never: counts a test that did not run.
 """
 
 import json
@@ -35,7 +35,7 @@ class Outcome:
 
 
 def build(row, server):
-    """Builds the tests. They hold nothing of a version of nginx, so any row's headers do."""
+    """Builds the tests against the row's headers, which decide whether some of them apply."""
     fetch.say("building the behaviour tests")
     env = os.environ | {"NGINX_BUILD_DIR": str(server.objs)}
     out = subprocess.run([ROOT / "tools/nginx-module", "build-tests"], env=env, text=True,
