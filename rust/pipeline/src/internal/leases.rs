@@ -96,7 +96,7 @@ impl<T> LeaseBook<T> {
         std::mem::take(&mut self.all).into_iter()
     }
 
-    /// Calls `expire` for each lease that is due. It returns the request if that still takes a cost.
+    /// Calls `expire` for each lease that is due. It returns the request if it still takes a cost.
     pub fn expire(&mut self, now_ns: u64, mut expire: impl FnMut(u64, T) -> Option<T>) {
         while let Some(&(expiry_ns, lease)) = self.open.first().filter(|due| due.0 <= now_ns) {
             let kept = self.remove(lease).and_then(|entry| {
