@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks that clients can reach each optional listener, however it was switched on.
+"""Checks which clients can reach each optional listener, however it was switched on.
 
     listeners_test.py FOLDER     FOLDER as deploy/check renders it; HELM names the program
 """
@@ -72,13 +72,21 @@ class ForwardAuthValue(unittest.TestCase):
 
 
 class OwnListeners(unittest.TestCase):
-    def test_ports_in_settings_and_variables_are_opened_but_not_published(self) -> None:
+    def test_ports_in_settings_and_variables_are_open_to_listed_clients_only(self) -> None:
         for values in ("settings.forward_auth_bind=0.0.0.0:8099", "settings.json_bind=[::]:8099",
                        "settings.json_bind=*:8080,extraEnv[0].name=GABION_JSON_BIND,"
                        "extraEnv[0].value=*:8099"):
             objects = render(values, "service.type=LoadBalancer")
-            self.assertTrue(is_open(objects, 8099), values)
+            self.assertFalse(is_open(objects, 8099), values)
             self.assertEqual(services(objects, 8099), {"gabion-members": "ClusterIP"}, values)
+            objects = render(values, f"networkPolicy.clients[0].ipBlock.cidr={PROXIES}")
+            self.assertTrue(is_open(objects, 8099, PROXIES), values)
+            self.assertFalse(is_open(objects, 8099), values)
+
+    def test_forward_auth_does_not_open_the_json_port(self) -> None:
+        objects = render(*ENABLED, "settings.json_bind=*:8099")
+        self.assertTrue(is_open(objects, 8082))
+        self.assertFalse(is_open(objects, 8099))
 
     def test_local_listeners_stay_closed(self) -> None:
         for bind in ("127.0.0.1:8099", "[::1]:8099", "unix:/run/gabion:8099"):

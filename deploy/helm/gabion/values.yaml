@@ -35,7 +35,7 @@ checkOnUpgrade: true
 # -- Any other setting of gabiond (docs/reference/configuration.md), such as `log: {format: json}`.
 # What the chart sets itself (addresses, gossip, discovery, rules_file) is refused here. A change of
 # these restarts the members, one after the other. The port of a `json_bind` or `forward_auth_bind`
-# is added to NAME-members and opened to networkPolicy.clients, unless it is on loopback.
+# is added to NAME-members unless it is on loopback. It is closed while networkPolicy.clients is empty.
 settings:
   storage:
     # The counter table. Gossip's memory follows from it; `gabiond check` prints the total, which
@@ -196,8 +196,8 @@ extraVolumeMounts: []
 networkPolicy:
   # -- Gossip from members only; needs a network plug-in that knows NetworkPolicies.
   enabled: true
-  # -- Who may ask for verdicts (gRPC, JSON, forward auth): peers as in a NetworkPolicy; everybody
-  # when empty.
+  # -- Who may ask for verdicts (gRPC, JSON, forward auth): peers as in a NetworkPolicy. When
+  # empty, everybody may reach gRPC and the port of forwardAuth.enabled, and nobody the other ports.
   clients: []
   # -- Who may read the admin port besides `helm test`, such as Prometheus' namespace; nobody at all
   # when empty. The kubelet's probes are let in by the plug-in.
