@@ -20,6 +20,7 @@ mod tombstones;
 use crate::denials::ban_of;
 use crate::limits::{MAX_FLAGS, REGISTERS_PER_FRAME};
 use crate::Now;
+use tombstones::Expiry;
 pub(crate) use tombstones::Tombstones;
 
 const ERA_BYTES: usize = 12;
@@ -262,11 +263,23 @@ impl Registers {
         }
     }
 
-    pub(crate) fn expire_tombstones(&mut self, now: Now, mut dropped: impl FnMut(&Tombstone)) {
-        self.tombstones.expire(now, |tombstone, pos| {
-            self.log.remove(&pos);
-            dropped(tombstone);
-        });
+    /// Drops the tombstones that have lingered long enough, and returns them. One that lingers is
+    /// not in the log: a node that got it from a peer or a file would start its wait again, so it
+    /// would last as long as nodes are replaced. spec: ord-15
+    pub(crate) fn expire_tombstones(&mut self, now: Now) -> Vec<Tombstone> {
+        let mut dropped = Vec::new();
+        let mut revived = BTreeMap::new();
+        self.tombstones
+            .expire(now, |tombstone, expiry, pos| match expiry {
+                Expiry::Lingers => _ = self.log.remove(&pos),
+                Expiry::Revived => _ = revived.insert(pos, *tombstone),
+                Expiry::Dropped => dropped.push(*tombstone),
+            });
+        for tombstone in revived.into_values() {
+            let pos = self.move_to_head(None, Name::Tombstone(tombstone));
+            self.tombstones.set_position(&tombstone, pos);
+        }
+        dropped
     }
 
     pub(crate) fn tombstones_after(&self, cursor: u64) -> impl Iterator<Item = Tombstone> + '_ {

@@ -69,11 +69,9 @@ impl Node {
 
     /// Drops expired tombstones, and retires departed origins if that is safe.
     pub(super) fn review_tombstones(&mut self) {
-        let mut expired = Vec::new();
-        self.registers
-            .expire_tombstones(self.cx.now, |tombstone| expired.push(*tombstone));
+        let expired = self.registers.expire_tombstones(self.cx.now);
+        self.cx.due.invalidate(); // the log may have changed
         for tombstone in expired {
-            self.cx.due.invalidate();
             if let Tombstone::Retirement(retirement) = tombstone {
                 match Subject::of(&retirement) {
                     Subject::Limiter(limiter) => self.release(limiter.name),

@@ -26,6 +26,38 @@ struct Entry {
     expired_since_ns: Option<u64>,
 }
 
+/// How a tombstone's state has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Expiry {
+    /// It looks expired, and is kept in case the clock is wrong.
+    Lingers,
+    /// The clock was wrong.
+    Revived,
+    Dropped,
+}
+
+impl Entry {
+    fn review(&mut self, tombstone: &Tombstone, now: Now) -> Option<Expiry> {
+        let until_ms = match tombstone {
+            Tombstone::Reset(reset) => reset.until_ms,
+            Tombstone::Retirement(retirement) => retirement.until_ms,
+        };
+        let looks_expired = until_ms < now.cluster_ns / MS;
+        match self.expired_since_ns {
+            None if looks_expired => {
+                self.expired_since_ns = Some(now.mono_ns);
+                Some(Expiry::Lingers)
+            }
+            Some(_) if !looks_expired => {
+                self.expired_since_ns = None;
+                Some(Expiry::Revived)
+            }
+            Some(since_ns) if now.mono_ns >= since_ns + LINGER_NS => Some(Expiry::Dropped),
+            _ => None,
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Tombstones {
     entries: BTreeMap<Tombstone, Entry>,
@@ -183,28 +215,34 @@ impl Tombstones {
         }
     }
 
-    /// Drops expired tombstones, calling `dropped` with each and its log position.
-    pub(super) fn expire(&mut self, now: Now, mut dropped: impl FnMut(&Tombstone, u64)) {
+    /// Compares each tombstone with the clock, and reports those whose state changes, each with its
+    /// log position.
+    pub(super) fn expire(&mut self, now: Now, mut changed: impl FnMut(&Tombstone, Expiry, u64)) {
         self.entries.retain(|tombstone, entry| {
-            let (until_ms, resets) = match tombstone {
-                Tombstone::Reset(reset) => (reset.until_ms, 1),
-                Tombstone::Retirement(retirement) => (retirement.until_ms, 0),
+            let Some(expiry) = entry.review(tombstone, now) else {
+                return true;
             };
-            let since_ns = entry.expired_since_ns.unwrap_or(now.mono_ns);
-            entry.expired_since_ns = (until_ms < now.cluster_ns / MS).then_some(since_ns);
-            let keep = entry.expired_since_ns.is_none() || now.mono_ns < since_ns + LINGER_NS;
-            if !keep {
-                let bans = usize::from(ban_of(tombstone).is_some());
-                (self.resets, self.bans) = (self.resets + bans - resets, self.bans - bans);
-                if let Tombstone::Retirement(retirement) = tombstone {
+            changed(tombstone, expiry, entry.pos);
+            if expiry != Expiry::Dropped {
+                return true;
+            }
+            match tombstone {
+                Tombstone::Reset(_) if ban_of(tombstone).is_some() => self.bans -= 1,
+                Tombstone::Reset(_) => self.resets -= 1,
+                Tombstone::Retirement(retirement) => {
                     if let Subject::Limiter(limiter) = Subject::of(retirement) {
                         self.limiters.remove(&limiter.name);
                     }
                 }
-                dropped(tombstone, entry.pos);
             }
-            keep
+            false
         });
+    }
+
+    pub(super) fn set_position(&mut self, tombstone: &Tombstone, pos: u64) {
+        if let Some(entry) = self.entries.get_mut(tombstone) {
+            entry.pos = pos;
+        }
     }
 }
 
@@ -239,7 +277,7 @@ mod tests {
                     mono_ns,
                     cluster_ns,
                 },
-                |_, _| {},
+                |_, _, _| {},
             );
         }
         assert!(set.is_empty() && set.resets_left() == MAX_TOMBSTONES);

@@ -19,4 +19,5 @@ mod rollout;
 mod scenarios;
 mod spread;
 mod time;
+mod tombstones;
 mod trust;
