@@ -15,6 +15,7 @@ use crate::config::{FullConfig, LogFormat, Variables};
 pub mod check;
 pub mod client;
 mod columns;
+mod confirm;
 mod denied;
 pub mod explain;
 mod keygen;

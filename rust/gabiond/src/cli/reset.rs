@@ -1,10 +1,9 @@
 //! `gabiond reset`: clears the counters of a limiter or of one key, and lifts their bans.
 
 use std::fmt::Write as _;
-use std::io::{IsTerminal as _, Write as _};
 
 use super::client::query;
-use super::Member;
+use super::{confirm, Member};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Reset {
@@ -24,7 +23,7 @@ pub(super) struct Reset {
     /// release 0.2 has counted.
     #[arg(long, value_name = "N", requires = "entries", requires = "domain")]
     requests: Option<u32>,
-    /// Reset a whole limiter without asking, even on a terminal.
+    /// Reset a whole limiter at once. Otherwise a terminal has five seconds to decline.
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
@@ -38,8 +37,14 @@ const RESET_USAGE: &str =
 impl Reset {
     pub(super) fn run(self) -> Result<String, String> {
         let entries = Vec::from_iter(self.entries.iter().chain(&self.key));
-        if entries.is_empty() && !self.yes && std::io::stdin().is_terminal() {
-            confirm(&self.limiter)?;
+        if entries.is_empty() && !self.yes {
+            let effect = format!(
+                "This resets every key of {} on every member, and ends its bans and exemptions.",
+                self.limiter
+            );
+            if confirm::is_declined(&effect) {
+                return Err("nothing was reset".to_owned());
+            }
         }
         let mut pairs = vec![
             ("limiter", Some(self.limiter.clone())),
@@ -62,16 +67,4 @@ impl Reset {
             false => Ok(text + "\n"),
         }
     }
-}
-
-fn confirm(limiter: &str) -> Result<(), String> {
-    let _ = write!(
-        std::io::stderr(),
-        "This resets every key of {limiter} on every member, and ends its bans and exemptions. \
-         Go on? [y/N] "
-    );
-    let mut answer = String::new();
-    let _ = std::io::stdin().read_line(&mut answer);
-    let is_yes = ["y", "yes"].contains(&&*answer.trim().to_ascii_lowercase());
-    is_yes.then_some(()).ok_or("nothing was reset".to_owned())
 }

@@ -52,6 +52,7 @@ mod replay_logs;
 mod resets_and_flags;
 mod slots;
 mod state_file;
+mod terminal;
 mod tls;
 mod traces;
 mod transport;

@@ -1,0 +1,51 @@
+//! Gives a person at a terminal time to decline a command. Scripts run under terminals too, as with
+//! `ssh -t`, so silence means consent.
+
+use std::io::{stderr, stdin, IsTerminal as _, Write as _};
+use std::time::{Duration, Instant};
+
+const DELAY: Duration = Duration::from_secs(5);
+const POLL: Duration = Duration::from_millis(20);
+const LONGEST_ANSWER: &str = "yes\n";
+
+/// On a terminal, announces an `effect` and waits a moment. Any answer but yes declines.
+pub(super) fn is_declined(effect: &str) -> bool {
+    if !stdin().is_terminal() {
+        return false;
+    }
+    // Longer input that precedes the question is the rest of a script, and must stay unread.
+    let may_read = !is_in_background() && waiting_bytes() <= LONGEST_ANSWER.len() as u64;
+    let seconds = DELAY.as_secs();
+    let _ = write!(
+        stderr(),
+        "{effect} Going ahead in {seconds} seconds; answer n to cancel, or y to start now: "
+    );
+    let start = Instant::now();
+    while start.elapsed() < DELAY {
+        std::thread::sleep(POLL);
+        if may_read && waiting_bytes() > 0 {
+            let mut answer = String::new();
+            let _ = stdin().read_line(&mut answer);
+            return !matches!(&*answer.trim().to_ascii_lowercase(), "y" | "yes");
+        }
+    }
+    let _ = writeln!(stderr());
+    false
+}
+
+fn waiting_bytes() -> u64 {
+    rustix::io::ioctl_fionread(stdin()).unwrap_or(0)
+}
+
+/// Whether another process group has the terminal, as under `timeout`. A read would then stop this
+/// process.
+fn is_in_background() -> bool {
+    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    let after_name = stat.rsplit(')').next().unwrap_or_default();
+    match Vec::from_iter(after_name.split_whitespace())[..] {
+        [_state, _parent, group, _session, _terminal, foreground, ..] => {
+            foreground != "-1" && foreground != group
+        }
+        _ => false,
+    }
+}
