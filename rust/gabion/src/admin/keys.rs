@@ -31,6 +31,24 @@ fn parse(request: &Request) -> Result<Query, Response> {
     Query::parse(request, &["rule", "domain", "top"], usage)
 }
 
+/// The query of `/keys`, and whose requests it ranks the keys by.
+fn parse_busiest(request: &Request) -> Result<(Query, Load), Response> {
+    let usage = "only rule=, domain=, top= and scope=cluster or scope=member";
+    let query = Query::parse(request, &["rule", "domain", "top", "scope"], usage)?;
+    match query.one("scope")? {
+        None | Some("cluster") => Ok((query, Load::Cluster)),
+        Some("member") => Ok((query, Load::Member)),
+        Some(_) => Err(query.error("that scope is not known")),
+    }
+}
+
+/// Whose sampled hits a page shows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Load {
+    Cluster,
+    Member,
+}
+
 /// The limits that a query selects. Overrides belong to every domain, and are selected by name.
 pub(super) fn select<'a, I: Instance>(
     instance: &'a I,
@@ -151,9 +169,12 @@ pub(super) fn item<A: Admin>(
     })
 }
 
-/// What to ask the peers for a page of the busiest keys; `None` if the request is faulty.
+/// What to ask the peers for a page of the busiest keys; `None` if the request is faulty, or is
+/// about this member only.
 pub(super) fn question(admin: &impl Admin, request: &Request, shown: usize) -> Option<Question> {
-    let query = parse(request).ok()?;
+    let Ok((query, Load::Cluster)) = parse_busiest(request) else {
+        return None;
+    };
     let mut selected = select(admin, &query, true).ok()?;
     let first = selected.next()?.counters();
     let top = query.number("top").ok()?.unwrap_or(shown);
@@ -177,7 +198,10 @@ pub(super) fn keys(
     listing: Listing,
     survey: &Survey,
 ) -> Result<Response, Response> {
-    let query = parse(request)?;
+    let (query, load) = match listing {
+        Listing::Busiest => parse_busiest(request)?,
+        _ => (parse(request)?, Load::Member),
+    };
     let top = query.number("top")?;
     let named = query.one("rule")?.is_some();
     let samples = admin.samples().filter(|samples| samples.keys.is_some());
@@ -208,7 +232,7 @@ pub(super) fn keys(
         (is_wanted || !keys.is_empty()).then_some(rule)
     });
     let mut page = json!({"denied_within_s": RECENT_MS / 1_000, "rules": rules.collect::<Value>()});
-    if listing == Listing::Busiest {
+    if load == Load::Cluster {
         page["members"] = coverage(survey);
     }
     if let Some(samples) = samples {

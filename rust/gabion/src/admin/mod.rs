@@ -38,6 +38,7 @@ GET  /metrics   counters for Prometheus
 GET  /snapshot  its state as JSON
 GET  /rules     its rules with their counts as JSON; ?domain=D&rule=NAME for some of them
 GET  /keys      the cluster's busiest and denied keys as JSON; ?rule=NAME, &domain=D, &top=N
+GET  /keys?scope=member    the same, with the busiest keys of this member only
 GET  /denied    the keys that any member has denied lately; the same parameters
 GET  /bans      the banned keys; the same parameters
 GET  /exemptions    the keys that are exempted by hand; the same parameters

@@ -64,6 +64,28 @@ fn the_busiest_keys_are_those_of_all_members_together() {
     });
 }
 
+#[test]
+fn the_scope_member_lists_its_own_busiest_keys_and_all_denied_ones() {
+    let [asked, other] = &cluster(RULES);
+    other.hit_times("d user=spread", 7);
+    other.hit_times("d user=elsewhere", 9);
+    other.hit("d*41 user=denied");
+    asked.hit_times("d user=spread", 2);
+    asked.hit_times("d user=here", 8);
+    let own = until("the denial has arrived", || {
+        let own = page(asked, "/keys?rule=user&scope=member");
+        (own["rules"][0]["keys_denied"] == 1).then_some(own)
+    });
+    let keys = &own["rules"][0]["keys"];
+    let names = ["user=here", "user=spread", "user=denied"];
+    assert_eq!(column(keys, "key"), names);
+    assert_eq!(column(keys, "hits"), [8, 2, 1]);
+    assert_eq!(own.get("members"), None);
+    assert_eq!(page(asked, "/keys?scope=cluster")["members"]["count"], 2);
+    asked.json("GET /keys?scope=members", 400);
+    asked.json("GET /denied?scope=member", 400);
+}
+
 // spec: srv-4
 #[test]
 fn a_key_that_only_a_peer_has_seen_is_banned_as_listed_whatever_its_text() {

@@ -46,6 +46,8 @@ fn nginx_and_gabiond_list_each_other_s_clients_but_no_local_rule() {
     let all = ["user=at-nginx", "user=at-gabiond", "private=at-nginx"];
     lists(peer.admin, "", &all[..2]);
     lists(nginx.port, "/ops/gabion", &all);
+    let own = get_with(nginx.port, "/ops/gabion/keys?scope=member", "").body;
+    assert!(own.contains(all[0]) && !own.contains(all[1]), "{own}");
     // More clients than a worker has threads for them, half of which leave.
     let clients = (0..12).map(|_| {
         let mut client = Connection::open(nginx.port).unwrap();
