@@ -12,6 +12,7 @@ pub mod survey;
 pub mod unmatched;
 pub mod usage_csv;
 pub mod watch;
+pub mod zero_hits;
 
 #[cfg(feature = "exact")]
 pub use crate::exact::parked::{acquire, close_queues, has_parked};

@@ -12,6 +12,7 @@ use super::decision::Decision;
 use super::policy::{Labels, Policy};
 use crate::internal::explain::{explain, Answer, Previewed, Skip};
 use crate::internal::unmatched::{note_absent, Sender, Unmatched};
+use crate::internal::zero_hits::warn_if_slot_is_skipped;
 use crate::internal::Flight;
 use crate::pipeline::bans::Ban;
 use crate::pipeline::internal::activity::Activity as _;
@@ -174,6 +175,7 @@ impl Request<'_> {
 
     #[cold]
     fn conclude(&self, batch: &mut Batch, open: &mut Open, decided: Decided) {
+        warn_if_slot_is_skipped(batch, &self.policy.ruleset.rules);
         open.flight.conclude(batch, self, decided);
     }
 

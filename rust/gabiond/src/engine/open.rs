@@ -4,6 +4,7 @@ use std::mem::replace;
 
 use gabion::driver::monotonic_ns;
 use gabion::exact::Owners;
+use gabion::internal::zero_hits::warn_if_slot_is_skipped;
 use gabion::internal::Flight;
 use gabion::pipeline::internal::lifecycle::{
     reports, Decided, End, Estimate, QueueOutcome, Queued,
@@ -88,6 +89,7 @@ impl Engine {
         decided: Decided,
         response: &mut RateLimitResponse,
     ) {
+        warn_if_slot_is_skipped(batch, call.policy.rules());
         open.flight.conclude(batch, &call, decided);
         if let Some(queued) = open.flight.queued() {
             let fields = &mut response.dynamic_metadata.get_or_insert_default().fields;

@@ -43,6 +43,15 @@ fn connected<const N: usize>(more: &str) -> [Member; N] {
     members
 }
 
+// spec: slt-13
+#[test]
+fn an_estimate_of_0_that_skips_a_concurrency_rule_is_logged_but_a_read_is_not() {
+    let member = Member::start(RULES);
+    member.hit("d one=a*0");
+    member.hit("d both=a*0");
+    member.log_line("slot_not_taken").assert_contains("few");
+}
+
 // spec: slt-9
 #[test]
 fn a_release_that_is_unknown_or_repeated_frees_nothing() {

@@ -54,3 +54,16 @@ costs: {{images: {{hits: 2}}}}"
     let _running = held.open();
     assert_eq!(held.0.as_user("ann").status, 429);
 }
+
+// spec: slt-13
+#[test]
+fn hits_of_0_that_skip_a_concurrency_rule_are_logged() {
+    let held = Held::start(&format!(
+        "{RULES}- {{name: parallel, domain: d, descriptors: [{{key: user}}], concurrency: 1}}
+hits: 0
+estimate: 5"
+    ));
+    let _running = held.open();
+    let line = held.0.envoy.process.log_line("slot_not_taken");
+    assert!(line.contains("parallel"), "{line}");
+}
