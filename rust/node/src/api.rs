@@ -187,7 +187,8 @@ pub enum Note {
         node: u64,
     },
     /// A peer's frames arrive, but it does not acknowledge this member's. In a full mesh, a member
-    /// that reaches both relays rows to it.
+    /// that reaches both relays rows to it. Also a peer whose frames arrive only through a third
+    /// member.
     OneWay {
         /// Address of the peer.
         addr: SocketAddr,
@@ -217,7 +218,10 @@ impl Note {
             Note::OriginShareFull { .. } => {
                 "one member has a key flood; check the keys of its rules"
             }
-            Note::OneWay { .. } => "packets pass one way only; check firewalls between the two",
+            Note::OneWay { .. } => {
+                "packets pass one way only, or only through a third member; check firewalls \
+                 between the two"
+            }
             Note::RegistersFull => {
                 "too many resets or flags are stored; restart all members to drop unused ones"
             }

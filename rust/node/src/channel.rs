@@ -23,6 +23,8 @@ const RETRY_MAX_NS: u64 = 30 * MS;
 /// A peer is silent if it has acknowledged nothing for this long and for this many transmissions.
 const SILENT_NS: u64 = 250 * MS;
 const SILENT_TRIES: u32 = 4;
+/// An ack is overdue after this long and one retransmission. Requests wait for 50 ms by default.
+const OVERDUE_NS: u64 = 30 * MS;
 /// The interval between attempts to reach a silent peer.
 const PROBE_NS: u64 = SECOND / 4;
 
@@ -87,6 +89,12 @@ impl Channel {
 
     pub(crate) fn is_open(&self) -> bool {
         self.theirs != 0
+    }
+
+    /// Whether the peer should have answered by now.
+    pub(crate) fn is_overdue(&self, now_ns: u64) -> bool {
+        self.timer
+            .is_some_and(|timer| timer.tries > 1 && now_ns >= timer.since_ns + OVERDUE_NS)
     }
 
     pub(crate) fn push(&mut self, message: Message, now_ns: u64) {

@@ -4,7 +4,8 @@
 //! as [`LinkEvent`]s, from which the other components keep their own per-link state.
 
 pub(crate) mod acks;
-mod address;
+pub(crate) mod address;
+mod detour;
 mod flood;
 mod frames;
 pub(crate) mod link;

@@ -9,6 +9,7 @@ mod channels;
 mod commands;
 pub(crate) mod corrections;
 mod counts;
+mod detours;
 mod exactness;
 pub(crate) mod lookups;
 pub(crate) mod manual;

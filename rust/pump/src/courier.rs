@@ -164,7 +164,7 @@ impl Courier {
 
     fn receive(&mut self, from: u64, parcel: Parcel, round: &mut Round<'_>) {
         let (lease, answer) = match parcel {
-            Parcel::Survey(..) => return,
+            Parcel::Survey(..) | Parcel::Envelope(_) => return,
             Parcel::Release(release) => (release.lease, self.end_here(&release, round)),
             Parcel::Entrust(release) => {
                 let is_taken = self.handover.is_none() && self.releases.add(release, None);

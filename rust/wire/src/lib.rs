@@ -18,6 +18,7 @@ mod body;
 mod decode;
 mod denials;
 mod digest;
+mod envelope;
 mod error;
 mod grants;
 mod header;

@@ -7,6 +7,7 @@ use gabion_rule::internal::in_flight::{Part, Report, Transfer};
 use gabion_rule::Key;
 
 use crate::decode::Frame;
+use crate::envelope::{Envelope, ENVELOPE_TAG};
 use crate::error::{WireError, WriteError};
 use crate::limits::MAX_FRAME_BYTES;
 use crate::survey::{Surveying, QUESTION_TAG, UNTRACKED_TAG};
@@ -46,7 +47,7 @@ pub enum Answer {
     Refused = 5,
 }
 
-/// A message about one lease, or one survey.
+/// A message about one lease or one survey, or a frame for another member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Parcel {
     /// Ends the lease, if the receiver has it.
@@ -59,6 +60,8 @@ pub enum Parcel {
     Answer(u64, Answer),
     /// A message of the survey with this token.
     Survey(u64, Surveying),
+    /// A frame that goes around a failed link.
+    Envelope(Envelope),
 }
 
 fn write_option(value: Option<u64>, out: &mut Sink<'_>) {
@@ -153,6 +156,7 @@ impl Parcel {
                 out.u64(*lease);
             }
             Parcel::Survey(token, message) => message.write(*token, &mut out),
+            Parcel::Envelope(envelope) => envelope.write(&mut out),
         }
         let length = out.finish().unwrap_or(0);
         buffer[..length].to_vec()
@@ -181,6 +185,7 @@ impl Parcel {
                 QUESTION_TAG..=UNTRACKED_TAG => {
                     Parcel::Survey(lease, Surveying::read(tag, &mut input)?)
                 }
+                ENVELOPE_TAG => Parcel::Envelope(Envelope::read(lease, &mut input)?),
                 _ => return Err(BAD),
             });
         }
@@ -256,6 +261,6 @@ mod tests {
             assert!(matches!(last, Some(Section::Unknown { kind: 20, .. })));
             assert!((1..body.len()).all(|end| Parcel::decode_all(&body[..end]).is_err()));
         }
-        assert!(Parcel::decode_all(&[13; 9]).is_err());
+        assert!(Parcel::decode_all(&[14; 9]).is_err());
     }
 }

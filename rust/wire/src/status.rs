@@ -41,11 +41,13 @@ pub struct Status {
 }
 
 /// What this release sends as [`WithRelease::release`].
-pub const RELEASE: u8 = 1;
+pub const RELEASE: u8 = 2;
+/// The first that takes envelopes. spec: wire-100
+pub const RELEASE_WITH_DETOURS: u8 = 2;
 
 /// The sender's release in a status. spec: rule-37
 pub trait WithRelease {
-    /// It is 0 for release 0.2.
+    /// It is 0 for release 0.2, and 1 for 0.3.
     fn release(&self) -> u8;
     /// Sets it.
     fn set_release(&mut self, release: u8);

@@ -48,7 +48,7 @@ impl<P: Policy> Lessor<P> {
             match parcel {
                 Parcel::Offer(transfer) => _ = self.adopt(&transfer),
                 Parcel::Entrust(release) => self.releases.push(release),
-                Parcel::Release(_) | Parcel::Answer(..) | Parcel::Survey(..) => {}
+                _ => {}
             }
         }
     }

@@ -11,6 +11,7 @@ use crate::differences::Differences;
 use crate::frame::{Carried, Plan};
 use crate::limits::{Tunables, MS, SECOND};
 use crate::membership::acks::{Acked, Rx, Tx};
+use crate::membership::detour::Detour;
 
 /// A link to an address outside the peer set is dropped after this much silence, unless it is up.
 pub(crate) const PROVISIONAL_LIFE_NS: u64 = 5 * SECOND;
@@ -128,6 +129,7 @@ pub(crate) struct Link {
     pub(super) id: usize,
     pub(super) handshake: Handshake,
     pub(super) relaying: Relaying,
+    pub(crate) detour: Detour,
     /// The peer announces that its keepalives are infrequent. spec: dis-9
     pub(super) sparse: bool,
     pub(super) addr: SocketAddr,
@@ -175,6 +177,7 @@ impl Link {
             id: 0,
             handshake: Handshake::new(now, t),
             relaying: Relaying::default(),
+            detour: Detour::default(),
             sparse: false,
             addr,
             configured,

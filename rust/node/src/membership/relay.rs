@@ -127,13 +127,15 @@ impl Membership {
         self.relays.active = relaying;
     }
 
-    /// Warns about peers that are heard but do not acknowledge this member's frames.
+    /// Warns about peers that are heard but do not acknowledge this member's frames, or that are
+    /// heard only through a relay.
     pub(crate) fn find_one_way(&mut self, cx: &mut Context) {
         let now = cx.now.mono_ns;
         let notes: Vec<Note> = self
             .links
             .iter()
-            .filter(|l| l.up && l.configured && !l.hears_us(now, &cx.t))
+            .filter(|l| l.up && l.configured)
+            .filter(|l| !l.hears_us(now, &cx.t) || l.depends_on_relay())
             // A peer that has died is silent too, and is up until its timeout.
             .filter(|l| now < l.last_in_ns() + 2 * crate::limits::SECOND)
             .map(|l| Note::OneWay { addr: l.addr })

@@ -36,6 +36,11 @@ impl Channels {
         self.by_link.get(&at).map(|channel| channel.is_silent)
     }
 
+    pub(super) fn is_overdue(&self, at: usize, now_ns: u64) -> bool {
+        let channel = self.by_link.get(&at);
+        channel.is_some_and(|channel| channel.is_overdue(now_ns))
+    }
+
     fn close(&mut self, at: usize) {
         if let Some(channel) = self.by_link.remove(&at) {
             self.link_of.remove(&channel.member);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use gabion_wire::internal::{LeaseRole, Parcel, WithLeaseRole as _};
+use gabion_wire::internal::{Envelope, LeaseRole, Parcel, WithLeaseRole as _};
 use gabion_wire::origin_weight;
 
 use crate::frame::Plan;
@@ -42,11 +42,21 @@ pub(super) struct Queues {
     by_link: BTreeMap<usize, VecDeque<Vec<u8>>>,
     arrivals: VecDeque<Arrival>,
     pub(super) surveys: VecDeque<SurveyArrival>,
+    /// Those of the frame that is being read. They are handled after it.
+    pub(super) envelopes: Vec<Envelope>,
 }
 
 impl Queues {
     pub(super) fn has_any(&self, at: usize) -> bool {
         self.by_link.contains_key(&at)
+    }
+
+    /// Queues a parcel for a link, unless that is busy.
+    pub(super) fn push(&mut self, at: usize, parcel: &Parcel) {
+        let queue = self.by_link.entry(at).or_default();
+        if queue.len() < QUEUED_MAX {
+            queue.push_back(parcel.encode());
+        }
     }
 
     pub(super) fn receive(&mut self, arrival: Arrival) {
@@ -132,10 +142,7 @@ impl Parcels for Node {
         let Some(at) = (known.or_else(|| self.reachable_links().find(is_its))).map(Link::id) else {
             return;
         };
-        let queue = self.parcels.by_link.entry(at).or_default();
-        if queue.len() < QUEUED_MAX {
-            queue.push_back(parcel.encode());
-        }
+        self.parcels.push(at, parcel);
         self.touch(at);
     }
 

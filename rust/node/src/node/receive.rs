@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use gabion_wire::internal::{read_lookups, read_manual, read_parcels, LookupDigest};
+use gabion_wire::internal::{read_lookups, read_manual, read_parcels, LookupDigest, Parcel};
 use gabion_wire::{
     origin_weight, peek_header, Ack, Frame, Header, Origin, Section, Status, WireError,
 };
@@ -12,12 +12,20 @@ use crate::membership::acks::Sent;
 use crate::node::parcels::Arrival;
 use crate::node::Node;
 
+/// How a frame has arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Path {
+    Direct,
+    /// In an envelope. spec: link-21
+    Relayed,
+}
+
 impl Node {
     /// Handles [`crate::Input::Datagram`], counting dropped frames by cause.
     pub(super) fn on_datagram(&mut self, from: SocketAddr, bytes: &[u8]) {
         self.cx.stats.frames_in += 1;
         self.cx.stats.bytes_in += bytes.len() as u64;
-        if let Err(cause) = self.take_frame(from, bytes) {
+        if let Err(cause) = self.take_frame(from, bytes, Path::Direct) {
             self.cx.stats.drop_frame(cause);
             match cause {
                 WireError::WrongCluster => self.cx.note(Note::ForeignCluster { addr: from }),
@@ -32,24 +40,49 @@ impl Node {
         }
     }
 
-    fn take_frame(&mut self, from: SocketAddr, bytes: &[u8]) -> Result<(), WireError> {
+    pub(super) fn take_frame(
+        &mut self,
+        from: SocketAddr,
+        bytes: &[u8],
+        path: Path,
+    ) -> Result<(), WireError> {
         let Some((at, frame)) = self.membership.open(from, bytes, &mut self.cx)? else {
             return Ok(());
         };
         let h = frame.header;
-        if h.is_introduction() {
-            for section in frame.sections() {
-                if let Section::Hello(hello) = section {
-                    self.membership
-                        .on_hello(at, &h, &hello, bytes.len(), &mut self.cx);
-                }
+        let taken = if h.is_introduction() {
+            self.take_introduction(at, &frame, bytes.len());
+            Ok(())
+        } else {
+            let taken = self.take_sequenced(at, &h, &frame, bytes.len());
+            self.touch(at);
+            taken
+        };
+        if let Some(link) = self.membership.link_mut(at) {
+            match path {
+                Path::Direct => link.detour.on_direct_frame(),
+                Path::Relayed if taken.is_ok() => link.detour.on_relayed_frame(self.cx.now.mono_ns),
+                Path::Relayed => {}
             }
-            self.dispatch_events();
-            return Ok(());
         }
-        let taken = self.take_sequenced(at, &h, &frame, bytes.len());
-        self.touch(at);
+        // Envelopes do not nest, which bounds the recursion.
+        let envelopes = std::mem::take(&mut self.parcels.envelopes);
+        if path == Path::Direct {
+            for envelope in envelopes {
+                self.on_envelope(at, envelope);
+            }
+        }
         taken
+    }
+
+    fn take_introduction(&mut self, at: usize, frame: &Frame<'_>, len: usize) {
+        for section in frame.sections() {
+            if let Section::Hello(hello) = section {
+                self.membership
+                    .on_hello(at, &frame.header, &hello, len, &mut self.cx);
+            }
+        }
+        self.dispatch_events();
     }
 
     fn take_sequenced(
@@ -122,7 +155,10 @@ impl Node {
             - u64::from(manual.is_some())
             - u64::from(lookups.is_some());
         for parcel in parcels.into_iter().flatten() {
-            self.parcels.receive(Arrival::Parcel(sender, parcel));
+            match parcel {
+                Parcel::Envelope(envelope) => self.parcels.envelopes.push(envelope),
+                parcel => self.parcels.receive(Arrival::Parcel(sender, parcel)),
+            }
         }
         if let Some(tombstones) = tombstones {
             self.on_tombstones(at, &tombstones);

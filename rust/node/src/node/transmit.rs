@@ -52,6 +52,7 @@ impl Node {
                 let sent = self.frame_for(at, buf, rng);
                 self.touch(at);
                 if let Some((addr, len)) = sent {
+                    self.copy_through_relay(at, &buf[..len]);
                     self.cx.stats.frames_out += 1;
                     // A peer that gets its frames together wakes up once for them.
                     let goes_on = self.replication.backlog(at) > 0
@@ -152,9 +153,10 @@ impl Node {
             self.plan_status(at, &mut plan);
             self.replication.plan_denials(at, &mut plan, &self.denials);
         }
-        plan.leave = self.cx.leaving && (drained || !may_send);
+        let link = self.membership.links().get(at)?;
+        plan.leave = self.cx.leaving && (drained || !may_send) && !self.stays_as_relay(link);
         // Frames that requested no ack get one in the next keepalive, as a round-trip sample.
-        let rx = self.membership.links().get(at)?.rx();
+        let rx = link.rx();
         let rides = if plan.keepalive {
             rx.fresh
         } else {

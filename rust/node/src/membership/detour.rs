@@ -1,0 +1,126 @@
+//! What one link knows of its detour: whether frames arrive only through a relay, in either
+//! direction. spec: link-21
+
+use std::collections::VecDeque;
+
+use gabion_wire::internal::Piece;
+
+use crate::limits::{Tunables, MS, SECOND};
+use crate::membership::link::Link;
+
+/// How long the direct copy of a frame may lag behind the relayed one.
+const DIRECT_LAG_NS: u64 = 100 * MS;
+/// How long a peer that owes an ack is asked for copies, in case its own frames are the lost ones.
+const TRIAL_NS: u64 = 50 * MS;
+/// How long frames must have come only through a relay before the operator is warned.
+const WARN_AFTER_NS: u64 = 2 * SECOND;
+/// The most halves of frames that wait for their other half.
+const HALVES_MAX: usize = 16;
+
+#[derive(Debug, Default)]
+pub(crate) struct Detour {
+    /// When a relay first brought a new frame, if none has come directly since.
+    only_relayed_since_ns: Option<u64>,
+    /// Until when the peer wants copies.
+    wanted_until_ns: u64,
+    /// Selects the relay. It advances while the peer does not answer.
+    pub(crate) turn: usize,
+    halves: VecDeque<(Piece, Vec<u8>)>,
+}
+
+impl Detour {
+    pub(crate) fn on_direct_frame(&mut self) {
+        self.only_relayed_since_ns = None;
+    }
+
+    pub(crate) fn on_relayed_frame(&mut self, now_ns: u64) {
+        self.only_relayed_since_ns.get_or_insert(now_ns);
+    }
+
+    pub(crate) fn on_copies_wanted(&mut self, for_ms: u16, now_ns: u64) {
+        self.wanted_until_ns = self.wanted_until_ns.max(now_ns + u64::from(for_ms) * MS);
+    }
+
+    /// Whether either end is known to miss the other's direct frames.
+    pub(crate) fn is_in_use(&self, now_ns: u64) -> bool {
+        self.only_relayed_since_ns.is_some() || now_ns < self.wanted_until_ns
+    }
+
+    fn is_only_relayed_for(&self, duration_ns: u64, now_ns: u64) -> bool {
+        self.only_relayed_since_ns
+            .is_some_and(|since_ns| now_ns >= since_ns + duration_ns)
+    }
+
+    /// Takes a piece, and returns the frame if that completes it.
+    pub(crate) fn assemble(&mut self, piece: Piece, bytes: Vec<u8>) -> Option<Vec<u8>> {
+        let wanted = match piece {
+            Piece::Whole => return Some(bytes),
+            Piece::First(seq) => Piece::Second(seq),
+            Piece::Second(seq) => Piece::First(seq),
+        };
+        let Some(at) = self.halves.iter().position(|(half, _)| *half == wanted) else {
+            if self.halves.len() == HALVES_MAX {
+                self.halves.pop_front();
+            }
+            self.halves.push_back((piece, bytes));
+            return None;
+        };
+        let (_, other) = self.halves.remove(at)?;
+        match piece {
+            Piece::First(_) => Some([bytes, other].concat()),
+            _ => Some([other, bytes].concat()),
+        }
+    }
+}
+
+impl Link {
+    /// Whether a keepalive or the answer to a hello is overdue.
+    pub(crate) fn is_overdue(&self, now_ns: u64, t: &Tunables) -> bool {
+        // The wait doubles with each hello, so this is the second at least.
+        let repeats_hello = self.handshake.hello_wait_ns >= 4 * t.hello_min_ns;
+        self.misses_keepalive(now_ns, t) || self.wants_hello() && repeats_hello
+    }
+
+    fn misses_keepalive(&self, now_ns: u64, t: &Tunables) -> bool {
+        self.up && now_ns > self.last_in_ns + t.idle_heartbeat_ns * self.slow * 3 / 2
+    }
+
+    /// For how long the peer should send copies. If it `owes_ack`, it may only be slow.
+    pub(crate) fn copies_wanted_ms(&self, owes_ack: bool, now_ns: u64, t: &Tunables) -> u16 {
+        let is_cut = self.misses_keepalive(now_ns, t)
+            || self.detour.is_only_relayed_for(DIRECT_LAG_NS, now_ns);
+        let wanted_ns = if is_cut {
+            // Each keepalive renews the request, and one may be lost.
+            t.idle_heartbeat_ns * self.slow * 5 / 2
+        } else if owes_ack {
+            TRIAL_NS
+        } else {
+            0
+        };
+        u16::try_from(wanted_ns / MS).unwrap_or(u16::MAX)
+    }
+
+    /// Whether the peer has been heard for a while, but only through a relay.
+    pub(super) fn depends_on_relay(&self) -> bool {
+        self.detour
+            .is_only_relayed_for(WARN_AFTER_NS, self.last_in_ns)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn halves_are_joined_in_any_order_and_only_with_their_own() {
+        let mut detour = Detour::default();
+        assert_eq!(detour.assemble(Piece::First(1), vec![1]), None);
+        assert_eq!(detour.assemble(Piece::Second(2), vec![4]), None);
+        assert_eq!(detour.assemble(Piece::First(2), vec![3]), Some(vec![3, 4]));
+        assert_eq!(detour.assemble(Piece::Second(1), vec![2]), Some(vec![1, 2]));
+        for seq in 0..1_000 {
+            assert_eq!(detour.assemble(Piece::First(seq), vec![0]), None);
+        }
+        assert_eq!(detour.halves.len(), HALVES_MAX);
+    }
+}

@@ -1,0 +1,164 @@
+//! Keeps a link with a channel working when its direct path fails, by sending a copy of each frame
+//! through a third member. spec: link-21
+//!
+//! Counts can be relayed as rows, but slots, grants and leases need a conversation between the two
+//! ends. The frames are unchanged, so every protocol above the link works as before, and the replay
+//! window drops whichever copy arrives second.
+
+use gabion_wire::internal::{Envelope, Parcel, Piece, WithRelease as _, RELEASE_WITH_DETOURS};
+use gabion_wire::peek_header;
+
+use crate::membership::address::address_hash;
+use crate::membership::link::Link;
+use crate::node::receive::Path;
+use crate::node::Node;
+
+fn takes_envelopes(link: &Link) -> bool {
+    let status = link.status().peer();
+    link.is_up() && status.is_some_and(|status| status.release() >= RELEASE_WITH_DETOURS)
+}
+
+fn has_channels(link: &Link) -> bool {
+    link.status().peer().is_some_and(|status| status.exact)
+}
+
+fn node_id(link: &Link) -> u64 {
+    link.origin().map_or(0, |origin| origin.node)
+}
+
+impl Node {
+    /// Sends a copy of a link's frame through a relay, if the frame itself may not arrive.
+    pub(super) fn copy_through_relay(&mut self, at: usize, frame: &[u8]) {
+        let Some(link) = self.membership.links().get(at) else {
+            return;
+        };
+        if !self.needs_detour(link) {
+            return;
+        }
+        let links = self.membership.links().iter();
+        let relays = Vec::from_iter(links.filter(|other| self.can_relay(other)).map(Link::id));
+        if relays.is_empty() {
+            return;
+        }
+        let is_unanswered = self.is_unanswered(link);
+        let turn = link.detour.turn.wrapping_add(usize::from(is_unanswered));
+        let relay = relays[turn % relays.len()];
+        let now_ns = self.cx.now.mono_ns;
+        let owes_ack = self.channels.is_overdue(at, now_ns);
+        for (piece, bytes) in pieces(frame) {
+            let envelope = Envelope {
+                node: node_id(link),
+                address_hash: address_hash(link.addr()),
+                is_forwarded: false,
+                copies_for_ms: link.copies_wanted_ms(owes_ack, now_ns, &self.cx.t),
+                piece,
+                bytes: bytes.to_vec(),
+            };
+            self.parcels.push(relay, &Parcel::Envelope(envelope));
+        }
+        self.touch(relay);
+        if let Some(link) = self.membership.link_mut(at) {
+            link.detour.turn = turn;
+        }
+    }
+
+    /// Whether a link must put off its leave message, since it may have to carry another link's.
+    pub(super) fn stays_as_relay(&self, link: &Link) -> bool {
+        if !self.channels.is_enabled || !self.can_relay(link) {
+            return false;
+        }
+        let mut others = self.membership.links().iter();
+        self.parcels.has_any(link.id())
+            || others.any(|other| is_in_service(other) && self.needs_detour(other))
+    }
+
+    /// Handles an envelope that has arrived on a link.
+    pub(super) fn on_envelope(&mut self, from: usize, envelope: Envelope) {
+        match self.link_named_by(&envelope) {
+            Some(named) if named == from => {}
+            Some(sender) if envelope.is_forwarded => self.open_envelope(sender, envelope),
+            Some(receiver) => self.forward_envelope(from, receiver, envelope),
+            None => {}
+        }
+    }
+
+    fn forward_envelope(&mut self, from: usize, to: usize, envelope: Envelope) {
+        let links = self.membership.links();
+        let (Some(sender), Some(receiver)) = (links.get(from), links.get(to)) else {
+            return;
+        };
+        // A copy of this member's own frame would take the envelope back, and round again.
+        if !self.can_relay(receiver) || !has_channels(receiver) {
+            return;
+        }
+        let forwarded = Envelope {
+            node: node_id(sender),
+            address_hash: address_hash(sender.addr()),
+            is_forwarded: true,
+            ..envelope
+        };
+        self.parcels.push(to, &Parcel::Envelope(forwarded));
+        self.touch(to);
+    }
+
+    fn open_envelope(&mut self, sender: usize, envelope: Envelope) {
+        let Some(link) = self.membership.link_mut(sender) else {
+            return;
+        };
+        link.detour
+            .on_copies_wanted(envelope.copies_for_ms, self.cx.now.mono_ns);
+        let addr = link.addr();
+        if let Some(frame) = link.detour.assemble(envelope.piece, envelope.bytes) {
+            // Most copies are duplicates, which is no reason to count a dropped frame.
+            let _ = self.take_frame(addr, &frame, Path::Relayed);
+        }
+    }
+
+    /// A member that has restarted may have another node id, and one behind NAT another address.
+    fn link_named_by(&self, envelope: &Envelope) -> Option<usize> {
+        let likeness = |link: &Link| {
+            let has_node = envelope.node != 0 && node_id(link) == envelope.node;
+            let has_address = address_hash(link.addr()) == envelope.address_hash;
+            (has_node, has_address)
+        };
+        let links = self.membership.links().iter();
+        let named = links.filter(|link| !link.is_alias() && likeness(link) != (false, false));
+        named
+            .max_by_key(|link| (link.is_up(), likeness(link)))
+            .map(Link::id)
+    }
+
+    fn needs_detour(&self, link: &Link) -> bool {
+        if !self.channels.is_enabled {
+            return false;
+        }
+        let is_known = link.is_up() && link.status().peer().is_some();
+        if is_known && !(takes_envelopes(link) && has_channels(link)) {
+            return false;
+        }
+        link.detour.is_in_use(self.cx.now.mono_ns) || self.is_unanswered(link)
+    }
+
+    fn is_unanswered(&self, link: &Link) -> bool {
+        let now_ns = self.cx.now.mono_ns;
+        self.channels.is_overdue(link.id(), now_ns) || link.is_overdue(now_ns, &self.cx.t)
+    }
+
+    /// Whether envelopes can be sent on a link.
+    fn can_relay(&self, link: &Link) -> bool {
+        is_in_service(link) && takes_envelopes(link) && !self.needs_detour(link)
+    }
+}
+
+fn is_in_service(link: &Link) -> bool {
+    link.is_up() && !link.is_alias() && !link.has_left()
+}
+
+fn pieces(frame: &[u8]) -> Vec<(Piece, &[u8])> {
+    if frame.len() <= Envelope::MAX_BYTES {
+        return vec![(Piece::Whole, frame)];
+    }
+    let seq = peek_header(frame).map_or(0, |header| header.seq);
+    let (first, second) = frame.split_at(frame.len() / 2);
+    vec![(Piece::First(seq), first), (Piece::Second(seq), second)]
+}

@@ -1,0 +1,118 @@
+//! The parcel that carries a frame through a third member, around a failed link. spec: wire-100
+
+use crate::error::WireError;
+use crate::varint::{Cursor, Sink};
+
+pub(crate) const ENVELOPE_TAG: u8 = 13;
+const BAD: WireError = WireError::BadSection;
+
+const IS_FORWARDED: u8 = 1;
+const FIRST_HALF: u8 = 1 << 1;
+const SECOND_HALF: u8 = 1 << 2;
+
+/// How much of a frame an envelope holds. A full frame does not fit into another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Piece {
+    /// All of it.
+    Whole,
+    /// The first half of the frame with this sequence number.
+    First(u64),
+    /// Its second half.
+    Second(u64),
+}
+
+/// A frame, or half of one, on its way to or from a relay.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Envelope {
+    /// The node id of the frame's receiver, or of its sender once it is forwarded; 0 if unknown.
+    pub node: u64,
+    /// A hash of that member's address.
+    pub address_hash: u64,
+    /// Whether it comes from the relay.
+    pub is_forwarded: bool,
+    /// For how long the frame's sender wants its receiver to send copies through a relay too.
+    pub copies_for_ms: u16,
+    /// What `bytes` is.
+    pub piece: Piece,
+    /// The frame as it would be sent directly, with its signature.
+    pub bytes: Vec<u8>,
+}
+
+impl Envelope {
+    /// The most that one holds.
+    pub const MAX_BYTES: usize = 1_024;
+
+    pub(crate) fn write(&self, out: &mut Sink<'_>) {
+        let (mut flags, seq) = match self.piece {
+            Piece::Whole => (0, None),
+            Piece::First(seq) => (FIRST_HALF, Some(seq)),
+            Piece::Second(seq) => (SECOND_HALF, Some(seq)),
+        };
+        if self.is_forwarded {
+            flags |= IS_FORWARDED;
+        }
+        out.u8(ENVELOPE_TAG);
+        out.u64(self.node);
+        out.u64(self.address_hash);
+        out.varint(self.copies_for_ms.into());
+        out.u8(flags);
+        if let Some(seq) = seq {
+            out.varint(seq);
+        }
+        out.varint(self.bytes.len() as u64);
+        out.bytes(&self.bytes);
+    }
+
+    pub(crate) fn read(node: u64, input: &mut Cursor<'_>) -> Result<Envelope, WireError> {
+        let address_hash = input.u64(BAD)?;
+        let copies_for_ms = u16::try_from(input.varint()?).map_err(|_| BAD)?;
+        let flags = input.u8(BAD)?;
+        let piece = match flags & !IS_FORWARDED {
+            0 => Piece::Whole,
+            FIRST_HALF => Piece::First(input.varint()?),
+            SECOND_HALF => Piece::Second(input.varint()?),
+            _ => return Err(BAD),
+        };
+        let length = usize::try_from(input.varint()?).map_err(|_| BAD)?;
+        if length > Envelope::MAX_BYTES {
+            return Err(BAD);
+        }
+        Ok(Envelope {
+            node,
+            address_hash,
+            is_forwarded: flags & IS_FORWARDED != 0,
+            copies_for_ms,
+            piece,
+            bytes: input.bytes(length, BAD)?.to_vec(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::parcels::Parcel;
+
+    fn envelope(piece: Piece, length: usize) -> Parcel {
+        Parcel::Envelope(Envelope {
+            node: 1,
+            address_hash: u64::MAX,
+            is_forwarded: piece != Piece::Whole,
+            copies_for_ms: u16::MAX,
+            piece,
+            bytes: vec![7; length],
+        })
+    }
+
+    #[test]
+    fn envelopes_round_trip_and_truncated_or_overlong_ones_are_refused() {
+        for piece in [Piece::Whole, Piece::First(u64::MAX), Piece::Second(1)] {
+            let parcel = envelope(piece, Envelope::MAX_BYTES);
+            let body = parcel.encode();
+            assert_eq!(Parcel::decode_all(&body), Ok(vec![parcel]));
+            assert!((1..body.len()).all(|end| Parcel::decode_all(&body[..end]).is_err()));
+            let overlong = envelope(piece, Envelope::MAX_BYTES + 1).encode();
+            assert_eq!(Parcel::decode_all(&overlong), Err(BAD));
+        }
+    }
+}
