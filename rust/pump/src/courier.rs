@@ -5,6 +5,7 @@
 //! answer, and remembers its own answers, so that a repeated parcel changes nothing.
 
 mod handover;
+mod heirs;
 mod memory;
 mod releases;
 
@@ -35,6 +36,8 @@ pub trait Lessor {
     fn miss(&mut self, report: Report);
     /// Takes over a lease, and returns whether there was room for it.
     fn adopt(&mut self, transfer: &Transfer) -> bool;
+    /// Frees the slots of the leases that it has taken over, since their releases may never come.
+    fn free_adopted(&mut self);
     /// Whether every lease has ended or expired.
     fn is_idle(&self) -> bool;
     /// Sets all leases aside. They keep their slots, but take no release.
@@ -50,10 +53,12 @@ pub trait Lessor {
 /// What became of a lease when its member stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// A peer holds it.
+    /// A peer holds the parts that its transfer has. The others are charged their estimates.
     Moved,
     /// No peer does.
     Stranded,
+    /// No peer does, and the next process may be of a release that reads no saved leases.
+    RolledBack,
     /// A peer may hold it, but has not answered.
     Uncertain,
 }
@@ -70,6 +75,12 @@ struct Round<'r> {
 impl Round<'_> {
     fn peers(&mut self) -> &[Peer] {
         self.peers.get_or_insert_with(|| self.node.parcel_peers())
+    }
+
+    /// Whether a peer is of release 0.2, which sends a release only to the lease's issuer.
+    fn has_earlier_peer(&mut self) -> bool {
+        let mut peers = self.peers().iter();
+        peers.any(|peer| peer.role == Some(LeaseRole::Earlier))
     }
 
     /// The peers that may have a lease, and take parcels.
@@ -123,6 +134,9 @@ impl Courier {
             self.roll_call_ns = now_ns + ROLL_CALL_NS;
             self.seen.retain(|_, up_ns| now_ns < *up_ns + EXPECTED_NS);
             (self.seen).extend(round.peers().iter().map(|peer| (peer.member, now_ns)));
+            if round.has_earlier_peer() {
+                round.lessor.free_adopted();
+            }
         }
         while let Some(arrival) = round.node.next_arrival() {
             match arrival {
@@ -163,6 +177,9 @@ impl Courier {
     }
 
     fn receive(&mut self, from: u64, parcel: Parcel, round: &mut Round<'_>) {
+        if let (Parcel::Answer(..), Some(handover)) = (&parcel, &mut self.handover) {
+            handover.heirs.on_answer(from, round.now_ns);
+        }
         let (lease, answer) = match parcel {
             Parcel::Survey(..) | Parcel::Envelope(_) => return,
             Parcel::Release(release) => (release.lease, self.end_here(&release, round)),
@@ -241,3 +258,6 @@ impl Courier {
             .min()
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use gabion_driver::monotonic_ns;
-use gabion_pipeline::internal::leases::{Lease, LeaseBook};
+use gabion_pipeline::internal::leases::{Custody, Lease, LeaseBook};
 use gabion_rule::internal::in_flight::Report;
 use gabion_wire::internal::Release;
 
@@ -146,6 +146,7 @@ impl<P: Policy> Engine<P> {
             is_record: !flight.life.holds_any(),
             request: flight.into(),
             expiry_ns: monotonic_ns().saturating_add(life_ns),
+            custody: Custody::Issued,
         };
         shard.insert(lease, entry);
         let member = self.owners.member();
@@ -176,8 +177,12 @@ impl<P: Policy> Engine<P> {
         let policy = self.policy();
         let slots = policy.ruleset().slots();
         for mut shard in self.leases.shards() {
-            shard.expire(mono_ns, |_, request| {
-                let mut flight = request.into_flight();
+            shard.expire(mono_ns, |_, entry| {
+                let mut flight = entry.request.into_flight();
+                if entry.custody == Custody::Unreachable {
+                    self.settle(&mut flight, Report::default());
+                    return None;
+                }
                 flight.life.expire(slots);
                 flight.tell(slots);
                 self.leases.count(End::Expired);

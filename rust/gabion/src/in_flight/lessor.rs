@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
 use gabion_driver::monotonic_ns;
-use gabion_pipeline::internal::leases::Lease;
+use gabion_pipeline::internal::leases::{charge_unmoved, Lease};
 use gabion_pump::internal::Fate;
 use gabion_rule::internal::in_flight::{Report, Transfer};
 use gabion_wire::internal::{Parcel, Release};
@@ -94,9 +94,36 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
             request: flight.into(),
             expiry_ns: monotonic_ns().saturating_add(adopted.expiry_ns - now_ns),
             is_record: adopted.is_record,
+            custody: adopted.custody,
         };
         shard.insert(transfer.lease, entry);
         true
+    }
+
+    fn free_adopted(&mut self) {
+        let Some(engine) = self.engine.upgrade() else {
+            return;
+        };
+        let policy = engine.policy();
+        let slots = policy.ruleset().slots();
+        let mut requests = 0;
+        for mut shard in engine.leases.shards() {
+            requests += shard.free_adopted(|_, request| {
+                let mut flight = request.into_flight();
+                flight.life.expire(slots);
+                flight.tell(slots);
+                flight.into()
+            });
+        }
+        if requests > 0 {
+            tracing::warn!(
+                event = "slots_abandoned",
+                requests,
+                "{requests} requests of a member that has stopped no longer hold slots, since a \
+                 peer of release 0.2 cannot deliver their releases; those that get none are \
+                 charged their estimates when they expire"
+            );
+        }
     }
 
     fn is_idle(&self) -> bool {
@@ -136,10 +163,17 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
             let Some(entry) = self.packed.remove(&transfer.lease) else {
                 continue;
             };
+            let is_split = transfer.parts.len() < entry.request.parts().len();
             let mut flight = entry.request.into_flight();
-            requests += u64::from(!entry.is_record);
-            if !is_kept && fate == Fate::Stranded && !entry.is_record {
-                engine.settle(&mut flight, Report::default());
+            if !entry.is_record {
+                requests += 1;
+                if is_split {
+                    engine.step(&mut flight, |life, policy, charging| {
+                        charge_unmoved(life, &transfer.parts, policy.ruleset(), charging);
+                    });
+                } else if !is_kept && fate != Fate::Uncertain {
+                    engine.settle(&mut flight, Report::default());
+                }
             }
             flight.life.abandon(slots);
             flight.tell(slots);
@@ -147,6 +181,7 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
         let consequence = match fate {
             _ if is_kept || requests == 0 => return,
             Fate::Stranded => "no peer or state file took them, so their estimates were charged",
+            Fate::RolledBack => "release 0.2 cannot take them, so their estimates were charged",
             _ => "the peer that was to take them did not answer, so their costs may be lost",
         };
         tracing::warn!(

@@ -197,6 +197,31 @@ fn a_lease_that_nobody_can_take_over_is_charged_its_estimate() {
     all_see([&peer], "d both=a", 40);
 }
 
+// spec: slt-12
+#[test]
+fn a_reservation_under_a_rule_that_the_heir_lacks_is_charged_its_estimate() {
+    let disk = Scratch::new();
+    let common = "limits:
+- {name: late, domain: d, rate: 100r/mo, reserve: true, descriptors: [{key: both}]}";
+    let canary = format!(
+        "storage: {{state_file: {:?}}}\n{common}
+- {{name: new, domain: d, rate: 100r/mo, reserve: true, descriptors: [{{key: new}}]}}",
+        disk.0.join("state")
+    );
+    let mut holder = Member::start_gossiping(&canary);
+    let heir = Member::start_gossiping(common);
+    introduce(&[&holder, &heir]);
+    // Once a count has come from the heir, so has its list of rules.
+    let counted = slot(&heir.hit("d both=b*1")).unwrap();
+    assert!(release(&heir, &counted, "*5"));
+    all_see([&holder], "d both=b", 95);
+    let id = slot(&holder.hit("d both=a*60 new=a*60")).unwrap();
+    holder.shut_down();
+    assert!(release(&heir, &id, "*7"));
+    all_see([&heir], "d both=a", 93);
+    assert_eq!(Member::start_gossiping(&canary).left("d new=a*0"), 40);
+}
+
 // spec: exa-17
 #[test]
 fn a_call_that_waits_is_decided_before_its_deadline() {

@@ -265,6 +265,11 @@ impl Link {
         self.enforces.get(usize::from(limiter)) == Some(&true)
     }
 
+    /// Whether any of the peer's limiters has arrived, since it connected or reloaded.
+    pub(crate) fn has_listed_limiters(&self) -> bool {
+        !self.enforces.is_empty() || !self.differences.not_here.is_empty()
+    }
+
     /// Whether the peer has announced that it is about to stop.
     pub(crate) fn is_leaving(&self) -> bool {
         self.status.peer().is_some_and(|status| status.leaving)

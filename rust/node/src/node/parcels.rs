@@ -9,6 +9,7 @@ use crate::frame::Plan;
 use crate::membership::link::Link;
 use crate::node::surveys::SurveyArrival;
 use crate::node::Node;
+use crate::LimiterSpec;
 
 /// The most parcels that wait for one link, and the most that wait to be read.
 const QUEUED_MAX: usize = 4_096;
@@ -107,6 +108,8 @@ pub trait Parcels {
     fn parcel_peers(&self) -> Vec<Peer>;
     /// Queues a parcel, unless the member's link is down or busy.
     fn send_parcel(&mut self, member: u64, parcel: &Parcel);
+    /// Whether a peer has listed its limiters, and not the one that has this wire name here.
+    fn lacks_limiter(&self, member: u64, name: u64) -> bool;
     /// The next thing that a peer has said.
     fn next_arrival(&mut self) -> Option<Arrival>;
 }
@@ -144,6 +147,14 @@ impl Parcels for Node {
         };
         self.parcels.push(at, parcel);
         self.touch(at);
+    }
+
+    fn lacks_limiter(&self, member: u64, name: u64) -> bool {
+        let (Some(link), Some(limiter)) = (self.link_to(member), self.limiter_named(name)) else {
+            return false;
+        };
+        let is_listed = self.cx.limiters[usize::from(limiter)].digest != LimiterSpec::UNLISTED;
+        is_listed && link.has_listed_limiters() && !link.enforces(limiter)
     }
 
     fn next_arrival(&mut self) -> Option<Arrival> {

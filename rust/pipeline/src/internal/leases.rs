@@ -5,9 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_admit::exact::Claim;
-use gabion_rule::internal::in_flight::Transfer;
+use gabion_rule::internal::in_flight::{Part, Transfer};
 
-use super::lifecycle::{Host, Lifecycle};
+use super::lifecycle::{Catalog as _, Charging, Host, Lifecycle};
+use crate::Check;
 
 /// How long a record is kept after its expiry.
 const RECORD_NS: u64 = 24 * 3_600 * 1_000_000_000;
@@ -21,6 +22,36 @@ pub struct Lease<T> {
     pub expiry_ns: u64,
     /// Whether it only waits for a cost, and holds nothing.
     pub is_record: bool,
+    /// How this member came by it.
+    pub custody: Custody,
+}
+
+/// Whether a lease's release can be expected. spec: slt-15
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Custody {
+    /// This member gave it out, so every peer sends its release here.
+    Issued,
+    /// It was taken over, so only peers that look for it do.
+    Adopted,
+    /// It was taken over, and some peer does not look. It has freed its slots, and is charged its
+    /// estimate if it expires.
+    Unreachable,
+}
+
+/// Ends a request that another member has taken over. Charges the estimates of the reservations
+/// that are not among the `moved` parts.
+pub fn charge_unmoved(
+    request: &mut Lifecycle,
+    moved: &[Part],
+    host: &impl Host,
+    charging: &mut Charging<'_>,
+) {
+    let cost = |check: &Check| {
+        let name = host.catalog().counter_name(check.rule)?;
+        let has_moved = (moved.iter()).any(|part| part.name == name && part.key == check.key);
+        has_moved.then_some(0)
+    };
+    request.finish(host, cost, false, charging);
 }
 
 impl Lease<Lifecycle> {
@@ -37,6 +68,7 @@ impl Lease<Lifecycle> {
             is_record: !request.holds_any(),
             request,
             expiry_ns: transfer.expiry_ns.max(now_ns),
+            custody: Custody::Adopted,
         };
         (lease, claims)
     }
@@ -49,6 +81,8 @@ pub struct LeaseBook<T> {
     /// By expiry.
     open: BTreeSet<(u64, u64)>,
     records: BTreeSet<(u64, u64)>,
+    /// The open leases under [`Custody::Adopted`].
+    adopted: BTreeSet<u64>,
     open_max: usize,
     records_max: usize,
 }
@@ -60,6 +94,7 @@ impl<T> LeaseBook<T> {
             all: BTreeMap::new(),
             open: BTreeSet::new(),
             records: BTreeSet::new(),
+            adopted: BTreeSet::new(),
             open_max,
             records_max,
         }
@@ -76,6 +111,9 @@ impl<T> LeaseBook<T> {
             true => self.records.insert((entry.expiry_ns, lease)),
             false => self.open.insert((entry.expiry_ns, lease)),
         };
+        if entry.custody == Custody::Adopted && !entry.is_record {
+            self.adopted.insert(lease);
+        }
         self.all.insert(lease, entry);
     }
 
@@ -86,6 +124,9 @@ impl<T> LeaseBook<T> {
             true => self.records.remove(&(entry.expiry_ns, lease)),
             false => self.open.remove(&(entry.expiry_ns, lease)),
         };
+        if entry.custody == Custody::Adopted {
+            self.adopted.remove(&lease);
+        }
         Some(entry)
     }
 
@@ -93,21 +134,40 @@ impl<T> LeaseBook<T> {
     pub fn drain(&mut self) -> impl Iterator<Item = (u64, Lease<T>)> {
         self.open.clear();
         self.records.clear();
+        self.adopted.clear();
         std::mem::take(&mut self.all).into_iter()
     }
 
+    /// Makes the adopted leases [unreachable](Custody::Unreachable), and returns their number.
+    /// `free` frees the slots of each.
+    pub fn free_adopted(&mut self, mut free: impl FnMut(u64, T) -> T) -> usize {
+        let adopted = std::mem::take(&mut self.adopted);
+        for &lease in &adopted {
+            if let Some(mut entry) = self.all.remove(&lease) {
+                entry.request = free(lease, entry.request);
+                entry.custody = Custody::Unreachable;
+                self.all.insert(lease, entry);
+            }
+        }
+        adopted.len()
+    }
+
     /// Calls `expire` for each lease that is due. It returns the request if it still takes a cost.
-    pub fn expire(&mut self, now_ns: u64, mut expire: impl FnMut(u64, T) -> Option<T>) {
+    pub fn expire(&mut self, now_ns: u64, mut expire: impl FnMut(u64, Lease<T>) -> Option<T>) {
         while let Some(&(expiry_ns, lease)) = self.open.first().filter(|due| due.0 <= now_ns) {
-            let kept = self.remove(lease).and_then(|entry| {
-                Some(Lease {
-                    request: expire(lease, entry.request)?,
+            let Some(entry) = self.remove(lease) else {
+                break;
+            };
+            let custody = entry.custody;
+            if let Some(request) = expire(lease, entry) {
+                let record = Lease {
+                    request,
                     expiry_ns,
                     is_record: true,
-                })
-            });
-            kept.into_iter()
-                .for_each(|record| self.insert(lease, record));
+                    custody,
+                };
+                self.insert(lease, record);
+            }
         }
         while let Some(&(expiry_ns, lease)) = self.records.first() {
             if self.records.len() <= self.records_max
@@ -137,11 +197,12 @@ mod tests {
                 request: lease != 4,
                 expiry_ns: lease,
                 is_record: false,
+                custody: Custody::Issued,
             };
             book.insert(lease, entry);
         }
         assert!(!book.has_room(5));
-        book.expire(4, |_, takes_cost| takes_cost.then_some(takes_cost));
+        book.expire(4, |_, entry| entry.request.then_some(true));
         assert!(book.is_idle() && book.has_room(5) && !book.has_room(3));
         assert!(book.remove(1).is_none(), "the oldest made room");
         assert!(book.remove(4).is_none(), "it takes no cost");
@@ -149,5 +210,39 @@ mod tests {
         assert!(book.remove(2).is_none());
         assert!(book.remove(3).is_some_and(|lease| lease.is_record));
         assert!(book.remove(3).is_none(), "a lease ends once");
+    }
+
+    // spec: slt-15
+    #[test]
+    fn only_open_adopted_leases_are_freed_and_they_stay_until_their_expiry() {
+        let mut book = LeaseBook::new(4, 4);
+        let kinds = [
+            (Custody::Issued, false),
+            (Custody::Adopted, false),
+            (Custody::Adopted, true),
+            (Custody::Adopted, false),
+        ];
+        for (lease, (custody, is_record)) in (1..).zip(kinds) {
+            let entry = Lease {
+                request: "held",
+                expiry_ns: 10,
+                is_record,
+                custody,
+            };
+            book.insert(lease, entry);
+        }
+        book.remove(4);
+        assert_eq!(book.free_adopted(|_, _| "freed"), 1);
+        assert_eq!(book.free_adopted(|_, _| "freed twice"), 0);
+        let mut expired = Vec::new();
+        book.expire(10, |lease, entry| {
+            expired.push((lease, entry.request, entry.custody));
+            None
+        });
+        let expected = [
+            (1, "held", Custody::Issued),
+            (2, "freed", Custody::Unreachable),
+        ];
+        assert_eq!(expired, expected);
     }
 }

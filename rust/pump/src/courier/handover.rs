@@ -3,12 +3,13 @@
 //! A lease is offered to one heir at a time, and to the next only once the first will never hold
 //! it. Otherwise two members could each charge its cost.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::btree_map::{BTreeMap, Entry};
 
 use gabion_node::internal::Parcels as _;
 use gabion_rule::internal::in_flight::Transfer;
-use gabion_wire::internal::{Answer, LeaseRole, Parcel};
+use gabion_wire::internal::{Answer, Parcel};
 
+use super::heirs::Heirs;
 use super::{Fate, Round, MS};
 
 /// The most offers without an answer.
@@ -21,6 +22,8 @@ const OFFERS_NS: u64 = 500 * MS;
 struct Offer {
     transfer: Transfer,
     heir: u64,
+    /// What is offered: the lease without the rules that the heir lacks.
+    share: Transfer,
 }
 
 #[derive(Debug)]
@@ -28,9 +31,10 @@ pub(super) struct Handover {
     pub(super) until_ns: u64,
     /// The leases that have no heir yet; `None` while this member still takes releases.
     waiting: Option<Vec<Transfer>>,
+    /// Those under rules that the heirs lack. They are stranded together, once none is waiting.
+    unwanted: Vec<Transfer>,
     offers: BTreeMap<u64, Offer>,
-    /// The peers that have refused a lease, or have left.
-    unwilling: BTreeSet<u64>,
+    pub(super) heirs: Heirs,
     retry_ns: u64,
 }
 
@@ -39,8 +43,9 @@ impl Handover {
         Handover {
             until_ns,
             waiting: None,
+            unwanted: Vec::new(),
             offers: BTreeMap::new(),
-            unwilling: BTreeSet::new(),
+            heirs: Heirs::default(),
             retry_ns: 0,
         }
     }
@@ -67,46 +72,71 @@ impl Handover {
             self.retry_ns = round.now_ns + RETRY_NS;
         }
         if !self.is_packed() {
-            // An earlier release sends a release only to the lease's issuer.
-            let mut peers = round.peers().iter();
-            let is_needed = peers.any(|peer| peer.role == Some(LeaseRole::Earlier));
-            if is_needed && !round.lessor.is_idle() && round.now_ns + OFFERS_NS < self.until_ns {
+            let is_needed = round.has_earlier_peer() && !round.lessor.is_idle();
+            if is_needed && round.now_ns + OFFERS_NS < self.until_ns {
                 return;
             }
-            self.waiting = Some(round.lessor.pack());
+            let transfers = round.lessor.pack();
+            self.heirs.search(&transfers, round.now_ns);
+            self.waiting = Some(transfers);
         }
         if round.now_ns >= self.until_ns {
             let offers = std::mem::take(&mut self.offers).into_values();
             let uncertain = Vec::from_iter(offers.map(|offer| offer.transfer));
             round.lessor.unpack(&uncertain, Fate::Uncertain);
-            return self.strand(round);
+            return self.strand_all(round);
         }
-        for offer in self.offers.values().filter(|_| is_due) {
-            offer.send(round);
+        if is_due {
+            for offer in self.offers.values() {
+                offer.send(round);
+            }
         }
-        self.offer(expects_peer, round);
+        if self.waiting.as_ref().is_some_and(Vec::is_empty) {
+            return;
+        }
+        let candidates = self.heirs.candidates(round);
+        if candidates.is_empty() && !expects_peer {
+            return self.strand_all(round);
+        }
+        if is_due {
+            Heirs::probe(&candidates, round);
+        }
+        self.offer(&candidates, round);
     }
 
-    fn offer(&mut self, expects_peer: bool, round: &mut Round<'_>) {
-        let willing = round.lessors().filter(|peer| !peer.is_leaving);
-        let mut heirs = Vec::from_iter(willing.map(|peer| peer.member));
-        heirs.retain(|heir| !self.unwilling.contains(heir));
-        if heirs.is_empty() && !expects_peer {
-            return self.strand(round);
-        }
-        for heir in heirs.into_iter().cycle().take(WINDOW - self.offers.len()) {
+    fn offer(&mut self, candidates: &[u64], round: &mut Round<'_>) {
+        let heirs = self.heirs.choose(candidates, round);
+        for heir in heirs.iter().cycle().take(WINDOW - self.offers.len()) {
             let Some(transfer) = self.waiting.as_mut().and_then(Vec::pop) else {
                 break;
             };
-            let offer = Offer { transfer, heir };
+            let Some(share) = heir.share_of(&transfer) else {
+                self.unwanted.push(transfer);
+                continue;
+            };
+            let offer = Offer {
+                transfer,
+                heir: heir.member,
+                share,
+            };
             offer.send(round);
             self.offers.insert(offer.transfer.lease, offer);
         }
+        if self.waiting.as_ref().is_some_and(Vec::is_empty) {
+            self.strand_all(round);
+        }
     }
 
-    fn strand(&mut self, round: &mut Round<'_>) {
-        let stranded = self.waiting.replace(Vec::new()).unwrap_or_default();
-        round.lessor.unpack(&stranded, Fate::Stranded);
+    /// Gives up the leases that have not been offered.
+    fn strand_all(&mut self, round: &mut Round<'_>) {
+        let mut stranded = self.waiting.replace(Vec::new()).unwrap_or_default();
+        stranded.append(&mut self.unwanted);
+        let fate = if round.has_earlier_peer() {
+            Fate::RolledBack
+        } else {
+            Fate::Stranded
+        };
+        round.lessor.unpack(&stranded, fate);
     }
 
     pub(super) fn on_answer(
@@ -116,25 +146,24 @@ impl Handover {
         answer: Answer,
         round: &mut Round<'_>,
     ) {
-        if self
-            .offers
-            .get(&lease)
-            .is_none_or(|offer| offer.heir != from)
-        {
+        let Entry::Occupied(entry) = self.offers.entry(lease) else {
+            return;
+        };
+        if entry.get().heir != from {
             return;
         }
-        let transfer = self.offers.remove(&lease).map(|offer| offer.transfer);
+        let offer = entry.remove();
         if answer == Answer::Accepted {
-            return round.lessor.unpack(transfer.as_slice(), Fate::Moved);
+            return round.lessor.unpack(&[offer.share], Fate::Moved);
         }
-        self.unwilling.insert(from);
-        self.waiting.get_or_insert_default().extend(transfer);
+        self.heirs.exclude(from);
+        self.waiting.get_or_insert_default().push(offer.transfer);
     }
 
     /// Takes back the offers to a member that has left. It stays for a while after it has accepted
     /// one, so it has seen none of these.
     pub(super) fn give_up_on(&mut self, member: u64) {
-        self.unwilling.insert(member);
+        self.heirs.exclude(member);
         if let Some(waiting) = &mut self.waiting {
             let unseen = self.offers.extract_if(.., |_, offer| offer.heir == member);
             waiting.extend(unseen.map(|(_, offer)| offer.transfer));
@@ -144,6 +173,6 @@ impl Handover {
 
 impl Offer {
     fn send(&self, round: &mut Round<'_>) {
-        (round.node).send_parcel(self.heir, &Parcel::Offer(self.transfer.clone()));
+        (round.node).send_parcel(self.heir, &Parcel::Offer(self.share.clone()));
     }
 }

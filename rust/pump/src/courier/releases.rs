@@ -33,6 +33,8 @@ struct Pending {
     unsure: Option<BTreeSet<u64>>,
     /// Whether it has been reported as unknown. A member that joins may still have the lease.
     is_missed: bool,
+    /// How often a peer has been asked to deliver it.
+    entrusted: usize,
 }
 
 #[derive(Debug, Default)]
@@ -75,6 +77,7 @@ impl Releases {
             has_moved: false,
             unsure: None,
             is_missed: false,
+            entrusted: 0,
         };
         self.pending.insert(release.lease, pending);
         self.due.insert((0, release.lease))
@@ -169,11 +172,15 @@ impl Releases {
             round.node.send_parcel(member, &Parcel::Release(*release));
         }
         if is_leaving && !pending.is_missed {
-            let heir = round
-                .lessors()
-                .find(|peer| !peer.is_leaving)
-                .map(|peer| peer.member);
-            heir.inspect(|heir| round.node.send_parcel(*heir, &Parcel::Entrust(*release)));
+            let staying = round.lessors().filter(|peer| !peer.is_leaving);
+            let heirs = Vec::from_iter(staying.map(|peer| peer.member));
+            // Each repetition tries the next, since a peer may have crashed.
+            if let Some(at) = pending.entrusted.checked_rem(heirs.len()) {
+                round
+                    .node
+                    .send_parcel(heirs[at], &Parcel::Entrust(*release));
+                pending.entrusted += 1;
+            }
         }
         self.miss_if_unknown(release.lease, round);
     }

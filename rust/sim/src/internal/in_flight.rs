@@ -1,5 +1,6 @@
 //! The campaign for requests in flight: seeded clusters of gabiond, whose members reload, pause,
-//! restart and crash while callers hold leases and release them at any member. spec: slt-11, slt-12
+//! restart, crash and lose a link while callers hold leases and release them at any member.
+//! spec: slt-11, slt-12, link-21
 //!
 //! Every request reserves under a key of its own, so that its charges can be told from all others.
 //!
@@ -13,7 +14,7 @@ mod plan;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use gabion_pipeline::internal::leases::Lease;
+use gabion_pipeline::internal::leases::{Custody, Lease};
 use gabion_pipeline::internal::lifecycle::{End, Lifecycle};
 use gabion_pump::internal::{Instruction, Requests as _};
 use gabion_rule::internal::in_flight::Report;
@@ -33,6 +34,8 @@ const STEP_NS: u64 = 2 * MS;
 const HAND_OVER_NS: u64 = 12 * SECOND;
 /// How long after the last action everything must have arrived.
 const SETTLE_NS: u64 = 30 * SECOND;
+/// Longer than any member stays down before it is started again.
+const DOWN_NS: u64 = 60 * SECOND;
 const ESTIMATE: u64 = 100;
 
 /// What happened in one or more runs.
@@ -206,6 +209,7 @@ impl Run {
                     request: request.life,
                     expiry_ns: member.clock.cluster_ns(now_ns) + visit.expiry_ns,
                     is_record: false,
+                    custody: Custody::Issued,
                 };
                 let leases = member.leases.get_or_insert_default();
                 leases.book.insert(request.ticket, entry);
@@ -226,6 +230,7 @@ impl Run {
                 true
             }
             Action::Crash(index) => self.crash(index),
+            Action::Kill(index) => self.kill(index),
             Action::Stop(index) => self.stop(index),
             Action::HandOverCounts(index) => self.hand_over_counts(index),
             Action::Exit(index, since_ns) => self.exit(index, since_ns),
@@ -273,14 +278,26 @@ impl Run {
 
     fn crash(&mut self, index: usize) -> bool {
         if self.serving[index] {
-            self.advance(self.world.now_ns);
-            self.parked
-                .retain(|_, (request, _)| request.member != index);
-            let open = self.admitted.values_mut();
-            open.for_each(|own| own.is_excused |= own.charges.is_empty());
+            self.lose_requests(index);
             self.start(index);
         }
         true
+    }
+
+    fn kill(&mut self, index: usize) -> bool {
+        self.lose_requests(index);
+        self.serving[index] = false;
+        self.world.restart(index, DOWN_NS, false, 0);
+        true
+    }
+
+    fn lose_requests(&mut self, index: usize) {
+        self.advance(self.world.now_ns);
+        self.parked
+            .retain(|_, (request, _)| request.member != index);
+        for own in self.admitted.values_mut() {
+            own.is_excused |= own.charges.is_empty();
+        }
     }
 
     /// Takes a member out of service, and starts to hand its leases over once its calls have ended.

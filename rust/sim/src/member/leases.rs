@@ -68,7 +68,8 @@ impl Member {
         };
         let adapter = Adapter(&self.table, &self.asking);
         let instructions = &mut leases.instructions;
-        leases.book.expire(now.cluster_ns, |lease, mut life| {
+        leases.book.expire(now.cluster_ns, |lease, entry| {
+            let mut life = entry.request;
             life.expire(adapter.slots());
             instructions.extend(life.endings().map(|ended| instruction(lease, ended)));
             life.awaits_cost().then_some(life)
@@ -119,6 +120,10 @@ impl Lessor for Desk<'_> {
         self.leases.book.insert(transfer.lease, entry);
         self.leases.adopted += 1;
         true
+    }
+
+    fn free_adopted(&mut self) {
+        unreachable!("every simulated member is of this release");
     }
 
     fn is_idle(&self) -> bool {

@@ -32,6 +32,8 @@ pub(super) enum Action {
     Release(u32, usize),
     Fault(Fault),
     Crash(usize),
+    /// A crash after which the member stays down, until a [`Action::Start`].
+    Kill(usize),
     /// The steps of a graceful restart, in order.
     Stop(usize),
     HandOverCounts(usize),
@@ -74,14 +76,48 @@ impl Plan {
         let mut order = Vec::from_iter(0..members);
         rng.shuffle(&mut order);
         let together_ns = rng.between(TRAFFIC_NS.0, TRAFFIC_NS.1);
-        for member in order.into_iter().take(rng.pick(&[1, 2, 3, 5])) {
+        let (operated, spared) = order.split_at(rng.pick(&[1, 2, 3, 5]).min(members));
+        for &member in operated {
             let own_ns = rng.between(TRAFFIC_NS.0, TRAFFIC_NS.1 + SECOND);
             plan.operate(member, rng.pick(&[own_ns, own_ns, together_ns]), rng);
         }
         for number in 1..=40 {
             plan.visit(number, rng);
         }
+        let rng = &mut Rng::new(seed).fork(0xfa12);
+        match (rng.below(4), spared.first()) {
+            (0, _) if members > 2 => plan.fail_link(rng),
+            (1, Some(&victim)) => plan.crash_before_stop(victim, rng),
+            _ => {}
+        }
         plan
+    }
+
+    /// Cuts one link, in one direction or both. Only the end of a partition mends it.
+    fn fail_link(&mut self, rng: &mut Rng) {
+        let members = self.config.members;
+        let from = rng.index(members);
+        let to = (from + 1 + rng.index(members - 1)) % members;
+        let apart = Fault::Apart {
+            one: from,
+            other: to,
+        };
+        let fault = rng.pick(&[apart, Fault::OneWay { from, to }]);
+        let at_ns = rng.between(0, TRAFFIC_NS.1);
+        self.actions.push((at_ns, Action::Fault(fault)));
+    }
+
+    /// Kills a member so shortly before the first stop that its links are still up.
+    fn crash_before_stop(&mut self, victim: usize, rng: &mut Rng) {
+        let actions = self.actions.iter();
+        let stops = actions.filter(|(_, action)| matches!(action, Action::Stop(_)));
+        let Some(stop_ns) = stops.map(|(at_ns, _)| *at_ns).min() else {
+            return;
+        };
+        let crash_ns = stop_ns - rng.pick(&[100, 1_000, 2_000]) * MS;
+        let start_ns = stop_ns + rng.pick(&[2, 15]) * SECOND;
+        self.actions.push((crash_ns, Action::Kill(victim)));
+        self.actions.push((start_ns, Action::Start(victim)));
     }
 
     fn operate(&mut self, member: usize, at_ns: u64, rng: &mut Rng) {
