@@ -4,11 +4,18 @@ use std::iter;
 
 use gabion::admit::headers::Shown;
 use gabion::pipeline::Check;
-use gabion::rule::{Matching, RuleIdx, RuleTable};
+use gabion::rule::{Matching, Mode, RuleIdx, RuleTable};
 use gabion::stats::Counter;
 
-use super::{Delay, Scratch, Stage, State};
+use super::{Delay, Directive, Origins, Scratch, Stage, State};
 use crate::answer::{Answer, Status};
+
+/// The path and query that a location sees. A redirect can change both.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Uri<'r> {
+    pub(crate) path: &'r [u8],
+    pub(crate) args: &'r [u8],
+}
 
 /// The result of evaluating a request in one location. It lives in the request's pool.
 pub(crate) struct Evaluation<'r> {
@@ -22,6 +29,10 @@ pub(crate) struct Evaluation<'r> {
     pub(crate) outcomes: &'r [(RuleIdx, Counter)],
     /// The rules that the short path has counted, which keeps no outcomes.
     pub(crate) counted: &'r [RuleIdx],
+    /// Where the location has its rules from. `None` for the prefixed directives.
+    pub(crate) origins: Option<&'r Origins>,
+    /// Set if its rules may have read attributes.
+    pub(crate) uri: Option<&'r Uri<'r>>,
     /// The evaluation in the location that redirected here.
     pub(crate) previous: Option<&'r Evaluation<'r>>,
 }
@@ -49,6 +60,8 @@ impl Evaluation<'_> {
             wide: &[],
             outcomes: &[],
             counted: &[],
+            origins: None,
+            uri: None,
             previous: None,
         }
     }
@@ -70,6 +83,14 @@ impl Evaluation<'_> {
             at.is_ok_and(|at| test(each.outcomes[at].1))
                 || each.counted.contains(&rule) && test(Counter::Allowed)
         })
+    }
+
+    /// Whether any rule other than a dry run has decided the request here.
+    fn has_enforced(&self, rules: &RuleTable) -> bool {
+        let decided = self.outcomes.iter().filter(|each| has_decided(each.1));
+        let all = decided.map(|each| &each.0).chain(self.counted);
+        all.filter_map(|at| rules.rule(*at))
+            .any(|rule| rule.mode != Mode::DryRun)
     }
 
     fn remove_settled(&self, rules: &RuleTable, scratch: &mut Scratch) {
@@ -106,6 +127,37 @@ impl<'r> State<'r> {
     pub(crate) fn has_met(&self, rules: &[RuleIdx]) -> bool {
         let is_met = |rule| (self.evaluations_of_rules()).any(|each| each.any(rule, has_decided));
         rules.iter().copied().all(is_met)
+    }
+
+    /// Whether an earlier location has enforced its own rules in place of those that `target`
+    /// inherits. One that has not limited the request leaves that to the target.
+    #[cold]
+    pub(crate) fn has_replaced(
+        &self,
+        target: &Origins,
+        directive: Directive,
+        rules: &RuleTable,
+    ) -> bool {
+        let mut earlier = self.evaluations_of_rules().flat_map(Evaluation::history);
+        earlier.any(|each| {
+            let replaces = each
+                .origins
+                .is_some_and(|own| own.replaces(target, directive));
+            replaces && each.has_enforced(rules)
+        })
+    }
+
+    /// The URI of the first evaluation that had a directive from the same level as `target`.
+    #[cold]
+    pub(crate) fn first_uri(&self, target: &Origins, directive: Directive) -> Option<Uri<'r>> {
+        let mut stages = self.evaluations_of_rules();
+        stages.find_map(|latest| {
+            let alike = latest.history().filter(|each| {
+                each.origins
+                    .is_some_and(|own| own.shares(target, directive))
+            });
+            alike.filter_map(|each| each.uri).last().copied()
+        })
     }
 
     /// The limit that a rule's figures may have saturated.

@@ -16,7 +16,8 @@ use super::{code, log, planted};
 use crate::answer::{Answer, Status};
 use crate::catalog::Bound;
 use crate::evaluate::{
-    Decided, Delay, Evaluation, Evaluator, Host, Scope, Scratch, Stage, State, Variable, Warning,
+    Decided, Delay, Directive, Evaluation, Evaluator, Host, Scope, Scratch, Stage, State, Uri,
+    Variable, Warning,
 };
 
 /// Status of a request whose descriptors are too long.
@@ -49,7 +50,12 @@ impl<'r, R: Subject<'r>> Host for Asked<'r, R> {
             Variable::OnlyIf(rule) => compiled(rule)?.only_if.as_ref()?,
             Variable::Cost(rule) => compiled(rule)?.cost.as_ref()?,
             Variable::Estimate(rule) => compiled(rule)?.estimate.as_ref()?,
-            Variable::Attribute(slot) => self.ready.sources.get(slot)?,
+            Variable::Attribute(slot, directive) => {
+                let uri = directive.and_then(|directive| self.first_uri(directive));
+                return self
+                    .r
+                    .evaluate_unredirected(self.ready.sources.get(slot)?, uri);
+            }
             Variable::Status => self.ready.status.as_ref()?,
         })
     }
@@ -69,6 +75,19 @@ impl<'r, R: Subject<'r>> Host for Asked<'r, R> {
 
     fn target(&self) -> &[u8] {
         self.r.target()
+    }
+
+    #[inline]
+    fn earlier_uri(&self, directive: Directive) -> Option<Uri<'_>> {
+        self.first_uri(directive)
+    }
+
+    fn directive_of(&self, rule: u16) -> Directive {
+        if self.loc.early.rules.contains(&rule) || self.loc.deferred.rules.contains(&rule) {
+            Directive::Limit
+        } else {
+            Directive::Domain
+        }
     }
 
     fn slots(&self) -> Option<&dyn Slots> {
@@ -155,6 +174,18 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
         std::iter::from_fn(|| self.evaluator())
     }
 
+    /// See [`Host::earlier_uri`].
+    #[inline]
+    fn first_uri(&self, directive: Directive) -> Option<Uri<'r>> {
+        if self.is_first {
+            return None;
+        }
+        self.r
+            .pool()
+            .state()?
+            .first_uri(&self.loc.origins, directive)
+    }
+
     /// Keeps an evaluation; `None` if nginx is out of memory.
     #[inline(always)]
     pub(super) fn remember(&self, stage: Stage, evaluation: Evaluation<'r>) -> Option<&'r Answer> {
@@ -171,12 +202,17 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
     fn remember_all(
         &self,
         stage: Stage,
+        limits: &Limits,
         decided: &Decided,
         delay: Option<Delay>,
         scratch: &mut Scratch,
     ) -> Option<()> {
         let (r, (state, _)) = (self.r, self.r.pool().state_with(())?);
         let (wide, outcomes) = scratch.retained();
+        let uri = match r.uri() {
+            Some(uri) if !limits.is_plain => Some(&*r.pool().store(uri)?),
+            _ => None,
+        };
         let evaluation = Evaluation {
             answer: decided.answer,
             delay,
@@ -184,6 +220,8 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
             wide: r.pool().copy(wide)?,
             outcomes: r.pool().copy(outcomes)?,
             counted: &[],
+            origins: Some(&self.loc.origins),
+            uri,
             previous: state.latest(stage),
         };
         state.push(stage, r.pool().store(evaluation)?);
@@ -199,13 +237,25 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
         earlier: Option<&State<'_>>,
     ) -> Result<(Decided, Option<Delay>), ngx_int_t> {
         let evaluator = self.evaluator().ok_or(code::DECLINED)?;
-        let scope = Scope {
+        let mut scope = Scope {
             rules: &limits.rules,
             domain: limits.domain.as_deref(),
             is_plain: limits.is_plain,
             has_costs: limits.has_costs,
             flight: limits.has_flight.then_some(stage),
         };
+        if let Some(state) = earlier {
+            let (origins, rules) = (&self.loc.origins, &self.ready.catalog.table);
+            if state.has_replaced(origins, Directive::Limit, rules) {
+                scope.rules = &[];
+            }
+            if state.has_replaced(origins, Directive::Domain, rules) {
+                scope.domain = None;
+            }
+            if scope.domain.is_none() && state.has_met(scope.rules) {
+                return Err(code::DECLINED);
+            }
+        }
         let mut scratch = self.ready.scratch.borrow_mut();
         let Some(decided) = evaluator.evaluate(scope, earlier, &mut scratch) else {
             if self.r.is_parked() {
@@ -217,7 +267,7 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
         let may_delay = self.ready.has_delays && decided.answer.status != Status::Rejected;
         let mut delay = may_delay.then(|| evaluator.delay(&scratch)).flatten();
         if self
-            .remember_all(stage, &decided, delay, &mut scratch)
+            .remember_all(stage, limits, &decided, delay, &mut scratch)
             .is_none()
         {
             delay = None; // the request would be counted again when it resumes
@@ -273,6 +323,7 @@ impl<'r> Asked<'r> {
         let evaluation = Evaluation {
             is_final: false,
             counted: &limits.rules,
+            origins: Some(&self.loc.origins),
             ..Evaluation::new(answer, None)
         };
         let Some(answer) = self.remember(stage, evaluation) else {
@@ -292,9 +343,6 @@ impl<'r> Asked<'r> {
         limits: &Limits,
         earlier: Option<&State<'_>>,
     ) -> ngx_int_t {
-        if earlier.is_some_and(|state| limits.domain.is_none() && state.has_met(&limits.rules)) {
-            return code::DECLINED;
-        }
         let (decided, delay) = match self.decide(stage, limits, earlier) {
             Ok(decided) => decided,
             Err(code) => return code,

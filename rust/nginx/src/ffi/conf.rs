@@ -16,7 +16,7 @@ use crate::admin::Site;
 use crate::after_access::{self, AfterAccess};
 use crate::catalog::Catalog;
 use crate::error::ConfError;
-use crate::evaluate::{Cap, Scratch, Shortcut};
+use crate::evaluate::{self, Cap, Origins, Scratch, Shortcut};
 use crate::level::{self, Level};
 use crate::limit_req::Bucket;
 use crate::lint::outline::Directive;
@@ -164,6 +164,7 @@ pub(super) struct Plan {
 #[derive(Default)]
 pub(super) struct LocConf {
     pub(super) level: Level,
+    pub(super) origins: Origins,
     pub(super) body: Option<Rc<Body>>,
     pub(super) limit_req: stock::Level,
     pub(super) limit_conn: stock::Level,
@@ -176,6 +177,14 @@ pub(super) struct LocConf {
     /// How `gabion_status` answers here.
     pub(super) report: Option<super::status::Form>,
     pub(super) admin: Option<super::admin::Endpoint>,
+}
+
+impl LocConf {
+    /// Its address identifies a level, since the configuration's pool never moves it.
+    fn declare(&mut self, directive: evaluate::Directive) {
+        let level = std::ptr::from_ref(self).addr();
+        self.origins.declare(directive, level);
+    }
 }
 
 /// The limits of a location in one phase.
@@ -242,8 +251,14 @@ pub(super) fn apply(
                 .filter(|arg| **arg != "off")
                 .map(|arg| (*arg).to_owned());
             match name {
-                "gabion_domain" => cf.draft().settings.named.domains.extend(names),
-                "gabion_limit" => cf.draft().settings.named.rules.extend(names),
+                "gabion_domain" => {
+                    cf.draft().settings.named.domains.extend(names);
+                    cf.loc_mut().declare(evaluate::Directive::Domain);
+                }
+                "gabion_limit" => {
+                    cf.draft().settings.named.rules.extend(names);
+                    cf.loc_mut().declare(evaluate::Directive::Limit);
+                }
                 _ => {}
             }
             cf.loc_mut().level.apply(name, args)

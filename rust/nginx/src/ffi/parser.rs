@@ -17,6 +17,7 @@ use super::pool::Pool;
 use super::request::Handler;
 use super::tables::{Module, Root};
 use crate::error::ConfError;
+use crate::evaluate::Block;
 
 /// The parser as nginx passes it.
 pub(super) type Parser<'c> = Handle<'c, ngx_conf_t>;
@@ -162,6 +163,18 @@ impl<'c> Conf<'c> {
                 slot.cast().write(raw(*handler));
             }
             Some(array.as_slice_mut())
+        }
+    }
+
+    /// The kind of the level that is being merged.
+    pub(super) fn block(&self) -> Block {
+        if self.is_stream() {
+            return Block::Location;
+        }
+        match NgxHttpCoreModule::location_conf(self.raw()) {
+            Some(core) if core.noname() != 0 => Block::Branch,
+            Some(core) if !core.name.is_empty() => Block::Location,
+            _ => Block::Server,
         }
     }
 

@@ -5,7 +5,7 @@ use std::{mem, ptr};
 use ngx::ffi::{
     ngx_connection_t, ngx_http_complex_value_t, ngx_http_core_run_phases, ngx_http_post_request,
     ngx_http_posted_request_t, ngx_http_request_t, ngx_http_run_posted_requests,
-    ngx_http_send_response, ngx_int_t, ngx_worker,
+    ngx_http_send_response, ngx_int_t, ngx_uint_t, ngx_worker, NGX_HTTP_GET,
 };
 use ngx::http::{HttpModuleLocationConf, HttpModuleMainConf, NgxHttpCoreModule};
 
@@ -17,7 +17,7 @@ use super::pool::{ngx_str, Pool};
 use super::subject::Subject;
 use super::tables::Module;
 use super::text::Text;
-use crate::evaluate::State;
+use crate::evaluate::{State, Uri};
 
 /// A request during one callback. What lives for `'r` outlives it.
 pub(super) type Request<'r> = Handle<'r, ngx_http_request_t>;
@@ -109,6 +109,36 @@ impl<'r> Subject<'r> for Request<'r> {
         self.get().unparsed_uri.as_bytes()
     }
 
+    fn uri(self) -> Option<Uri<'r>> {
+        Some(Uri {
+            path: self.path(),
+            args: self.args(),
+        })
+    }
+
+    /// nginx caches none of the variables that it takes from these fields.
+    #[inline]
+    fn evaluate_unredirected(self, text: &'r Text, uri: Option<Uri<'r>>) -> Option<&'r [u8]> {
+        let method = self.replaced_method();
+        if method.is_none() && uri.is_none() {
+            return self.evaluate(text);
+        }
+        let present = self.edit(|r| {
+            let present = (r.method_name, r.uri, r.args);
+            if let Some(method) = method {
+                r.method_name = ngx_str(method);
+            }
+            if let Some(uri) = uri {
+                r.uri = ngx_str(uri.path);
+                r.args = ngx_str(uri.args);
+            }
+            present
+        });
+        let value = self.evaluate(text);
+        self.edit(|r| (r.method_name, r.uri, r.args) = present);
+        value
+    }
+
     fn is_parked(self) -> bool {
         let handler = self.get().write_event_handler;
         handler.is_some_and(|handler| ptr::fn_addr_eq(handler, STAY_PARKED))
@@ -171,6 +201,19 @@ impl<'r> Request<'r> {
 
     pub(super) fn method(self) -> &'r [u8] {
         self.inner().as_ref().method_name.as_bytes()
+    }
+
+    /// The client's method, if `error_page` or `X-Accel-Redirect` has changed it to GET. nginx
+    /// builds a request line for HTTP/2 and HTTP/3 too.
+    #[inline]
+    fn replaced_method(self) -> Option<&'r [u8]> {
+        let r = self.get();
+        let line = r.request_line.as_bytes();
+        let has_changed = r.method == NGX_HTTP_GET as ngx_uint_t && !line.starts_with(b"GET ");
+        if !has_changed || r.internal() == 0 || !self.is_main() {
+            return None;
+        }
+        line.split(|byte| *byte == b' ').next()
     }
 
     /// The decoded, normalised path.

@@ -20,6 +20,7 @@ pub(super) fn merge(
     loc: &mut LocConf,
 ) -> Result<(), ConfError> {
     loc.level.inherit(&above.level);
+    loc.origins.inherit(&above.origins, cf.block());
     // For `if` blocks. Nested locations do not inherit the handler that reads it.
     loc.report = loc.report.or(above.report);
     loc.admin = loc.admin.take().or_else(|| above.admin.clone());

@@ -295,8 +295,7 @@ extern "C" fn preaccess_handler(s: Session<'_>) -> ngx_int_t {
         result = apply_caps(s, limits);
     }
     let state = s.pool().state();
-    let is_met = limits.rules.is_empty() || state.is_some_and(|own| own.has_met(&limits.rules));
-    if result == code::DECLINED && !is_met {
+    if result == code::DECLINED && !limits.rules.is_empty() {
         result = guarded(s, state.is_none(), |asked| {
             match asked.decide(Stage::Rules, limits, state) {
                 Ok((decided, _)) => {

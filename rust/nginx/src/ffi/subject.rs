@@ -7,6 +7,7 @@ use super::handle::Handle;
 use super::log::Log;
 use super::pool::Pool;
 use super::text::Text;
+use crate::evaluate::Uri;
 
 /// A handle that is valid during one callback. What lives for `'r` outlives the subject.
 pub(super) trait Subject<'r>: Copy + 'r {
@@ -37,6 +38,16 @@ pub(super) trait Subject<'r>: Copy + 'r {
     /// The request target as the client sent it. A session has none.
     fn target(self) -> &'r [u8] {
         &[]
+    }
+
+    /// Its present path and query. A session has none.
+    fn uri(self) -> Option<Uri<'r>> {
+        None
+    }
+
+    /// As [`Subject::evaluate`], with the method that the client sent, and with `uri` if given.
+    fn evaluate_unredirected(self, text: &'r Text, _uri: Option<Uri<'r>>) -> Option<&'r [u8]> {
+        self.evaluate(text)
     }
 
     fn log(self) -> Log<'r> {

@@ -94,3 +94,105 @@ fn a_rule_whose_key_is_always_empty_is_reported_once() {
     assert_eq!(last_match("keyed"), None);
     assert!(last_match("general") > Some(1_700_000_000));
 }
+
+/// `site` allows one request. `FIRST` is the content of the location that redirects.
+const REPLACING: &str = "gabion_limit_zone zone=z:1m; gabion_rules_file policy.yaml;
+    gabion_limit_rule site $remote_addr rate=1r/w; gabion_limit_rule api $remote_addr rate=99r/w;
+    gabion_limit_rule keyed $http_key rate=99r/w;
+    gabion_limit_rule trial $remote_addr rate=99r/w mode=dry_run;
+    server { listen 127.0.0.1:PORT; root DIR/html; SERVER;
+        location = /accel { gabion off; add_header X-Accel-Redirect /page; return 204; }
+        location /api { FIRST; }
+        location = /hop { try_files /none /page; }
+        location = /page { empty_gif; }
+        location @page { try_files /x.txt =404; }
+        location /own { gabion_limit site; if ($uri ~ if) { set $branch 1; } }
+        location /tree { gabion_limit site; location /tree/leaf { empty_gif; } } }";
+
+/// The statuses of two requests.
+fn after_replacing(server: &str, first: &str) -> Vec<u16> {
+    let folder = crate::server::Folder::new();
+    let policy = "limits:
+- {name: small, domain: small, match: request, descriptors: [], rate: 1r/w}
+- {name: large, domain: large, match: request, descriptors: [], rate: 99r/w}";
+    folder.write("policy.yaml", policy);
+    folder.write("html/own-if", "x");
+    folder.write("html/own", "x");
+    let http = REPLACING.replace("SERVER", server).replace("FIRST", first);
+    Nginx::start_in(folder, "1", &http).statuses("/api/", 2)
+}
+
+#[test]
+fn a_target_does_not_regain_the_inherited_rules_that_were_replaced() {
+    for redirect in [
+        "try_files /none /page",
+        "try_files /none @page",
+        "try_files /none /hop",
+        "try_files /none /x.txt",
+        "error_page 404 = /page",
+        "index /page",
+        "proxy_pass http://127.0.0.1:PORT/accel$is_args",
+        "gabion_after_access on; try_files /none /page",
+    ] {
+        let first = format!("gabion_limit api; {redirect}");
+        let statuses = after_replacing("gabion_limit site", &first);
+        assert_eq!(statuses, [200; 2], "{redirect}");
+    }
+    for (server, limits) in [
+        ("gabion_domain small", "gabion_domain large"),
+        ("gabion_domain small", "gabion_domain off; gabion_limit api"),
+        ("gabion_limit site", "gabion_limit off; gabion_domain large"),
+    ] {
+        let first = format!("{limits}; try_files /none /page");
+        assert_eq!(after_replacing(server, &first), [200; 2], "{limits}");
+    }
+}
+
+#[test]
+fn a_target_applies_its_own_rules_and_those_that_nothing_was_enforced_for() {
+    for (limits, target) in [
+        ("gabion_limit api", "/own"),
+        ("gabion_limit api", "/own-if"),
+        ("gabion_limit api", "/tree/leaf"),
+        ("gabion off", "/page"),
+        ("gabion_limit off", "/page"),
+        ("gabion_limit keyed", "/page"),
+        ("gabion_limit trial", "/page"),
+    ] {
+        let first = format!("{limits}; try_files /none {target}");
+        let statuses = after_replacing("gabion_limit site", &first);
+        assert_eq!(statuses, [200, 429], "{first}");
+    }
+}
+
+#[test]
+fn policy_rules_match_the_request_as_it_was_before_a_redirect() {
+    let policy = "limits:
+- {name: reads, domain: d, match: request, descriptors: [], rate: 99r/w, only_if: [{method: GET}]}
+- {name: pages, domain: d, match: request, descriptors: [], rate: 99r/w, only_if: [{path: /page}]}
+- {name: query, domain: d, match: request, descriptors: [{key: arg_added}], rate: 99r/w}
+- {name: tenant, domain: d, match: request, descriptors: [{key: tenant}], rate: 99r/w}
+- {name: own, domain: e, match: request, descriptors: [], rate: 99r/w, only_if: [{path: /page}]}
+- {name: writes, domain: e, match: request, descriptors: [], rate: 99r/w,
+   only_if: [{method: POST}]}";
+    let http = "gabion_limit_zone zone=z:1m; gabion_rules_file policy.yaml;
+        server { listen 127.0.0.1:PORT; root DIR/html; gabion_domain d; set $tenant '';
+            location = /state { gabion off; gabion_status; }
+            location = /origin { gabion off; add_header X-Accel-Redirect /page?added=1;
+                return 204; }
+            location = /accel { proxy_pass http://127.0.0.1:PORT/origin; }
+            location = /error { deny all; error_page 403 = /page?added=1; }
+            location = /page { gabion_limit own writes; set $tenant a; empty_gif;
+                add_header X-Seen '$request_method $uri $args'; } }";
+    let folder = crate::server::Folder::new();
+    folder.write("policy.yaml", policy);
+    let nginx = Nginx::start_in(folder, "1", http);
+    for path in ["/accel", "/error"] {
+        let mut client = crate::http::Connection::open(nginx.port).expect("nginx listens");
+        let response = client.request(&format!("POST {path}"), "").expect(path);
+        assert_eq!(response.header("X-Seen"), Some("GET /page added=1"));
+    }
+    let rules = ["reads", "pages", "query", "tenant", "own", "writes"];
+    let passed = rules.map(|rule| nginx.count(rule, "passed"));
+    assert_eq!(passed, [0, 0, 0, 2, 2, 2]);
+}

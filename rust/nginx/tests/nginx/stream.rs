@@ -298,3 +298,17 @@ fn rules_count_once_on_both_sides_of_pass() {
     let served = (0..6).filter(|_| drain(&connect(outer, "")) == b"ok");
     assert_eq!(served.count(), 3);
 }
+
+#[test]
+#[cfg(ngx_stream_pass)]
+fn the_target_of_pass_does_not_regain_a_replaced_rule() {
+    let [outer, inner] = [(); 2].map(|()| tcp_port());
+    let _proxy = Proxy::start(&format!(
+        "stream {{ gabion_limit_zone zone=z:1m; gabion_limit_rule all $remote_addr rate=1r/d;
+          gabion_limit_rule own $remote_addr rate=3r/d; gabion_limit all;
+          server {{ listen 127.0.0.1:{outer}; gabion_limit own; pass 127.0.0.1:{inner}; }}
+          server {{ listen 127.0.0.1:{inner}; return ok; }} }}"
+    ));
+    let served = (0..6).filter(|_| drain(&connect(outer, "")) == b"ok");
+    assert_eq!(served.count(), 3);
+}

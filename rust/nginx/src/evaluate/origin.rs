@@ -1,0 +1,76 @@
+//! Which level a location's rules come from, and which levels' rules they replace.
+
+/// A directive that selects rules. A level inherits each of them separately.
+#[derive(Clone, Copy)]
+pub(crate) enum Directive {
+    /// `gabion_limit`.
+    Limit,
+    /// `gabion_domain`.
+    Domain,
+}
+
+/// What kind of block a level is.
+#[derive(Clone, Copy)]
+pub(crate) enum Block {
+    /// A `server` of `http`, whose rules are a default for its locations.
+    Server,
+    /// A `location`, or a `server` of `stream`.
+    Location,
+    /// An `if` or a `limit_except`, which is a part of its location.
+    Branch,
+}
+
+/// Where one directive of a level was written.
+#[derive(Default)]
+struct Origin {
+    /// The id of that level.
+    level: Option<usize>,
+    /// Whether that is the location itself.
+    is_own: bool,
+    /// The ids of the enclosing levels whose directive it replaces.
+    replaced: Vec<usize>,
+}
+
+/// The origins of a level's directives.
+#[derive(Default)]
+pub(crate) struct Origins([Origin; 2]);
+
+impl Origins {
+    fn of(&self, directive: Directive) -> &Origin {
+        &self.0[directive as usize]
+    }
+
+    /// Notes that the level with this id has the directive.
+    pub(crate) fn declare(&mut self, directive: Directive, level: usize) {
+        self.0[directive as usize].level = Some(level);
+    }
+
+    pub(crate) fn inherit(&mut self, above: &Origins, block: Block) {
+        for (own, above) in self.0.iter_mut().zip(&above.0) {
+            own.replaced.clone_from(&above.replaced);
+            own.is_own = match block {
+                Block::Server => false,
+                Block::Location => own.level.is_some(),
+                Block::Branch => above.is_own,
+            };
+            if own.level.is_some() {
+                own.replaced.extend(above.level);
+            } else {
+                own.level = above.level;
+            }
+        }
+    }
+
+    /// Whether `target` only inherits the directive, from a level that this one overrides.
+    pub(super) fn replaces(&self, target: &Origins, directive: Directive) -> bool {
+        let replaced = &self.of(directive).replaced;
+        let theirs = target.of(directive);
+        !theirs.is_own && theirs.level.is_some_and(|level| replaced.contains(&level))
+    }
+
+    /// Whether both have the directive from the same level.
+    pub(super) fn shares(&self, other: &Origins, directive: Directive) -> bool {
+        let level = self.of(directive).level;
+        level.is_some() && level == other.of(directive).level
+    }
+}
