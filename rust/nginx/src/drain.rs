@@ -1,15 +1,16 @@
-//! When a worker that takes no new requests gives up gossip. spec: slt-14
+//! When a worker that takes no new requests gives up gossip, and a new one takes it. spec: slt-14
 //!
 //! After a reload it leaves gossip to the new workers. In a stop or a binary upgrade there are
 //! none, so the leader stays until every other worker has finished its requests.
 
 use std::sync::Arc;
 use std::sync::OnceLock;
+use std::time::{Duration, Instant};
 
 use gabion::driver::monotonic_ns;
 use gabion::table::RawMem;
 
-use crate::limits::LEASE_LOOK_MS;
+use crate::limits::{LEASE_LOOK_MS, LEAVE_PATIENCE_MS};
 use crate::presence::Role;
 use crate::zone::Zone;
 
@@ -33,6 +34,18 @@ impl Drain {
 
     fn is_leader(&self) -> bool {
         self.lead.leader().0 == u64::from(std::process::id())
+    }
+
+    /// Waits for a driver to stop whose lease is in a zone of an earlier configuration. Each change
+    /// of a slot is reported to one driver only, so a second would keep changes from the peers.
+    pub(crate) fn wait_for_predecessor(&self) {
+        let deadline = Instant::now() + Duration::from_millis(LEAVE_PATIENCE_MS);
+        while self.lead.leader().0 == 0
+            && Role::Leading.has_other() == Some(true)
+            && Instant::now() < deadline
+        {
+            std::thread::sleep(Duration::from_millis(2));
+        }
     }
 
     /// Whether another worker is there to run gossip. Call it once this one takes no new requests.

@@ -6,6 +6,7 @@
 
 #![cfg_attr(not(feature = "ngx-module"), allow(dead_code))] // the workers' side needs nginx
 
+mod closing;
 mod record;
 pub(crate) mod server;
 pub(crate) mod tickets;

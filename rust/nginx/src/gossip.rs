@@ -16,7 +16,6 @@ use std::time::Duration;
 use gabion::cluster::{self, Cluster, Host};
 use gabion::driver::internal::{Bell, Compares as _, Listens as _, Monitored as _};
 use gabion::driver::{monotonic_ns, ClusterClock, DriverHandle};
-use gabion::exact::Owners;
 use gabion::node::LimiterSpec;
 use gabion::specs::TableSpecs;
 use gabion::table::{Mem, SubSpec};
@@ -24,7 +23,7 @@ use gabion::table::{Mem, SubSpec};
 use self::fence::Fence;
 use self::peers::{peers, previous_peers, vacate_port};
 use self::renewal::keeping_lease;
-use crate::exact::server;
+use crate::exact::server::{self, Server};
 use crate::health::hosting;
 use crate::lease::tick_of;
 use crate::limits::{LEASE_LOOK_MS, LEAVE_PATIENCE_MS, POST_EVERY_MS, RETRY_AFTER_FAILURE_MS};
@@ -131,7 +130,9 @@ pub(crate) enum Duty {
 struct Running<M: Mem> {
     driver: Arc<DriverHandle>,
     fence: Arc<Fence<M>>,
-    owners: Option<Arc<Owners>>,
+    server: Option<Server>,
+    #[cfg(feature = "ngx-module")]
+    _leading: crate::presence::Leading,
     duty: Duty,
     /// Whether it started with the previous driver's peers. Their published list is not overwritten
     /// until this driver has a peer set.
@@ -307,6 +308,8 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         // Without an address the driver binds no socket.
         let bind = settings.bind.unwrap_or(cluster::STANDALONE);
         let lead = &self.parts.first().ok_or("no zone")?.zone;
+        #[cfg(feature = "ngx-module")]
+        let _leading = crate::presence::Leading::new();
         let (fence, kept) = (Fence::new(lead), lead.kept());
         let remembered = previous_peers(lead);
         let inherited_peers = !remembered.is_empty();
@@ -350,8 +353,12 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         driver.set_hosting(hosting(settings));
         driver.set_attributes(settings.attributes.clone());
         BELL.get().inspect(|bell| driver.listen_to(bell));
+        let zone = Arc::clone(lead);
+        let server = server::start(&driver, &settings.exact, move || zone.has_lease_moved());
         Ok(Running {
-            owners: server::start(&driver, &settings.exact).map_err(|error| error.to_string())?,
+            server: server.map_err(|error| error.to_string())?,
+            #[cfg(feature = "ngx-module")]
+            _leading,
             driver: Arc::new(driver),
             fence,
             duty,
@@ -415,8 +422,8 @@ fn publish_status<M: Mem>(lead: &Zone<M>, running: &mut Running<M>) {
     lead.post(|max| {
         let mut state = snapshot.json(max);
         state["bounds"] = snapshot.packed_bounds(max);
-        if let (Some(owners), 1..) = (&running.owners, max) {
-            state["exact"] = owners.json();
+        if let (Some(server), 1..) = (&running.server, max) {
+            state["exact"] = server.owners.json();
         }
         if max > 0 {
             state["lookup_differences"] = (*running.driver.lookup_differences()).clone();
@@ -430,9 +437,12 @@ fn publish_status<M: Mem>(lead: &Zone<M>, running: &mut Running<M>) {
 
 /// Stops the driver. Call it before releasing the lease, so that the next holder can bind the port.
 fn stop_driver<M: Mem>(running: &mut Option<Running<M>>) -> Option<Arc<DriverHandle>> {
-    let driver = running.take()?.driver;
-    driver.shutdown(Duration::from_millis(LEAVE_PATIENCE_MS));
-    Some(driver)
+    let running = running.take()?;
+    if let Some(server) = &running.server {
+        server.close();
+    }
+    (running.driver).shutdown(Duration::from_millis(LEAVE_PATIENCE_MS));
+    Some(running.driver)
 }
 
 #[cfg(test)]

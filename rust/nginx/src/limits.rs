@@ -62,6 +62,11 @@ pub(crate) const EXACT_RETRY_MS: u64 = 5;
 /// How long a new leader waits for workers to register their grants. The previous leader may take
 /// [`LEASE_LOOK_MS`] to notice a reload, and keeps their connections until then.
 pub(crate) const EXACT_HOLDS_MS: u64 = 2 * LEASE_LOOK_MS;
+/// How long a leader that stops waits for its workers to use their grants.
+pub(crate) const EXACT_CLOSE_MS: u64 = 250;
+/// The size of the pipe for late charges: the most that Linux allows any user by default.
+#[cfg(feature = "ngx-module")]
+pub(crate) const RELAY_BYTES: i32 = 1 << 20;
 /// Bytes of one read from the connection between them.
 pub(crate) const EXACT_READ_BYTES: usize = 4 << 10;
 /// Unsent bytes from which a worker parks no more requests.

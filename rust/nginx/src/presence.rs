@@ -1,6 +1,7 @@
-//! Which other workers of this instance exist, and whether any still takes new requests.
+//! Which other workers of this instance exist, whether any still takes new requests, and whether
+//! any runs a driver.
 //!
-//! Each worker holds a shared lock on two anonymous files of the master. The kernel drops its locks
+//! Each worker holds a shared lock on anonymous files of the master. The kernel drops its locks
 //! when it ends, so a crash leaves nothing behind.
 
 use std::io;
@@ -10,7 +11,7 @@ use std::sync::OnceLock;
 use rustix::fs::{fcntl_lock, memfd_create, FlockOperation, MemfdFlags};
 use rustix::process::{fcntl_getlk, FlockType};
 
-static FILES: OnceLock<[OwnedFd; 2]> = OnceLock::new();
+static FILES: OnceLock<[OwnedFd; 3]> = OnceLock::new();
 
 /// What a worker can be doing.
 #[derive(Clone, Copy)]
@@ -19,13 +20,19 @@ pub(crate) enum Role {
     Running,
     /// It has not begun to drain either.
     Serving,
+    /// Its driver runs.
+    Leading,
 }
 
 /// Makes the files, once. For the master.
 pub(crate) fn open() -> io::Result<()> {
     if FILES.get().is_none() {
         let make = |name| memfd_create(name, MemfdFlags::CLOEXEC);
-        let files = [make("gabion-running")?, make("gabion-serving")?];
+        let files = [
+            make("gabion-running")?,
+            make("gabion-serving")?,
+            make("gabion-leading")?,
+        ];
         FILES.get_or_init(|| files);
     }
     Ok(())
@@ -51,5 +58,21 @@ impl Role {
     pub(crate) fn has_other(self) -> Option<bool> {
         let holder = fcntl_getlk(&FILES.get()?[self as usize], &FlockType::WriteLock.into());
         Some(holder.ok()?.is_some())
+    }
+}
+
+/// Holds [`Role::Leading`] until it is dropped.
+pub(crate) struct Leading(());
+
+impl Leading {
+    pub(crate) fn new() -> Self {
+        Role::Leading.take();
+        Leading(())
+    }
+}
+
+impl Drop for Leading {
+    fn drop(&mut self) {
+        Role::Leading.give_up();
     }
 }

@@ -4,12 +4,14 @@
 //! The master opens a pipe, which all workers inherit. Each record is written and read whole.
 
 use std::io::{self, PipeReader, PipeWriter, Read as _, Write as _};
+use std::os::fd::{AsFd as _, BorrowedFd};
 use std::sync::{Arc, OnceLock};
 
 use gabion::driver::monotonic_ns;
 use gabion::pipeline::internal::lifecycle::Catalog as _;
 use gabion::pipeline::{Batch, Check, Rules, Store};
 use gabion::rule::internal::in_flight::Part;
+use gabion::rule::internal::own_limits::Plan;
 use gabion::rule::{FlagIdx, Key, KeyHasher, RuleIdx, RuleTable, Share};
 use gabion::table::in_flight::Slots;
 use gabion::table::{RawMem, Table};
@@ -18,43 +20,50 @@ use rustix::io::ioctl_fionbio;
 use crate::catalog::Catalog;
 use crate::zone::Zone;
 
-/// The name of a rule's counters, a key and the hits.
-type Record = [[u8; 8]; 4];
+/// The name of a rule's counters, a key, the hits, and a limit above a plan. Each of the last two
+/// is 0 if the charge has none.
+type Record = [[u8; 8]; 5];
 
 static PIPE: OnceLock<(PipeReader, PipeWriter)> = OnceLock::new();
 
-/// Opens the pipe, once. For the master.
-pub(crate) fn open() -> io::Result<()> {
+/// Opens the pipe, once, and passes it to `enlarge`. For the master.
+pub(crate) fn open(enlarge: impl FnOnce(BorrowedFd<'_>)) -> io::Result<()> {
     if PIPE.get().is_none() {
         let (reader, writer) = io::pipe()?;
         ioctl_fionbio(&reader, true)?;
         ioctl_fionbio(&writer, true)?;
+        enlarge(writer.as_fd());
         PIPE.get_or_init(|| (reader, writer));
     }
     Ok(())
 }
 
 /// Returns whether the pipe had room for a charge.
-pub(crate) fn send(name: u64, key: Key, hits: u64) -> bool {
-    let record: Record = [name, key.a, key.b, hits].map(u64::to_ne_bytes);
+pub(crate) fn send(part: &Part, plan: Option<Plan>) -> bool {
+    let limit = u64::from(part.limit.unwrap_or(0));
+    let rate = limit << 32 | u64::from(plan.map_or(0, Plan::to_bits));
+    let record: Record = [part.name, part.key.a, part.key.b, part.hits, rate].map(u64::to_ne_bytes);
     let write = |(_, writer): &(_, PipeWriter)| { writer }.write(record.as_flattened()).is_ok();
     PIPE.get().is_some_and(write)
 }
 
 /// Calls `take` with each charge that is waiting.
-pub(crate) fn receive(mut take: impl FnMut(Part)) {
+pub(crate) fn receive(mut take: impl FnMut(&Part, Option<Plan>)) {
     let Some((reader, _)) = PIPE.get() else {
         return;
     };
     let mut record = Record::default();
     while { reader }.read_exact(record.as_flattened_mut()).is_ok() {
-        let [name, a, b, hits] = record.map(u64::from_ne_bytes);
-        take(Part {
+        let [name, a, b, hits, rate] = record.map(u64::from_ne_bytes);
+        let [limit, plan] =
+            [rate >> 32, rate & u64::from(u32::MAX)].map(|half| u32::try_from(half).unwrap_or(0));
+        let part = Part {
             name,
             key: Key::new(a, b),
             hits,
-            limit: None,
-        });
+            limit: (limit > 0).then_some(limit),
+        };
+        take(&part, Plan::from_bits(plan));
     }
 }
 
@@ -73,8 +82,8 @@ impl Collector<'_> {
     }
 
     /// Counts a charge, unless the reload has removed its rule.
-    pub(crate) fn charge(&self, part: &Part) {
-        let check = self.check_of(part, 0);
+    pub(crate) fn charge(&self, part: &Part, plan: Option<Plan>) {
+        let check = self.late_check(part, plan, 0);
         let Some((check, zone)) = check.and_then(|check| Some((check, self.zone(check.zone)?)))
         else {
             return;

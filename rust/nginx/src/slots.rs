@@ -1,137 +1,97 @@
-//! The slots in use of one nginx instance, and which worker holds each. spec: slt-10
+//! The slots in use of one nginx instance. spec: slt-10, slt-14
 //!
-//! A worker records a slot before it takes it, so that any other can release it after a crash.
-//! Records come in *chunks*, which a worker claims under its process id.
-//!
-//! ```text
-//! owners   a bound on the chunks ever used, then a process id for each chunk; 0 if it is free
-//! records  a key's id and a weight; 0 if the record is free
-//! table    a SlotTable
-//! ```
+//! Old workers keep their slots in the memory that they started with, so a reload never replaces
+//! it. One that needs more adds a *part*, which is used when the earlier ones are full.
 
-use std::cell::RefCell;
+mod records;
+
 use std::sync::Arc;
 
 use gabion::table::in_flight::{InUse, Refusal, Slot, SlotTable, Slots, Want};
-use gabion::table::{Mem as _, RawMem};
+use gabion::table::internal::Overflow as _;
+use gabion::table::RawMem;
 
-const CHUNK: u32 = 32;
-const RECORD_WORDS: usize = 2;
-/// The records take this fraction of the memory.
-const RECORDS_FRACTION: usize = 3;
-const AT_USED: usize = 0;
+use records::Records;
 
-/// One process's access to the shared memory.
-pub(crate) struct SlotZone {
-    pub(crate) table: Arc<SlotTable>,
-    owners: RawMem,
-    records: RawMem,
-    /// This process's unused records.
-    free: RefCell<Vec<u32>>,
+/// The sizes of the parts, for a configuration that needs this many bytes and follows one with the
+/// parts `before`. The total grows only if it more than doubles, which keeps the parts few.
+pub(crate) fn part_sizes(before: &[u64], needed: u64) -> Vec<u64> {
+    let mut sizes = before.to_vec();
+    let total: u64 = before.iter().sum();
+    if needed > 2 * total {
+        sizes.push(needed - total);
+    }
+    sizes
 }
 
-impl SlotZone {
-    /// The name of its zone. It changes with the layout.
-    pub(crate) const ZONE: &str = "gabion-slots-1";
+/// The name of a part's zone. It changes with the layout.
+pub(crate) fn zone_name(part: usize) -> String {
+    match part {
+        0 => "gabion-slots-1".to_owned(),
+        _ => format!("gabion-slots-1.{part}"),
+    }
+}
 
+/// The memory of one part.
+pub(crate) struct Part {
+    table: SlotTable,
+    records: Records,
+}
+
+impl Part {
     /// Opens zeroed or existing memory. `slice` maps a first word and a count of words.
     pub(crate) fn open(
         words: usize,
         slice: impl Fn(usize, usize) -> Result<RawMem, String>,
     ) -> Result<Self, String> {
-        let chunks = words / RECORDS_FRACTION / RECORD_WORDS / CHUNK as usize;
-        let (owners, records) = (
-            (chunks + 1).next_multiple_of(8),
-            chunks * CHUNK as usize * RECORD_WORDS,
-        );
-        let table = SlotTable::open(slice(owners + records, words - owners - records)?);
-        Ok(SlotZone {
-            table: table.ok_or("it is too small")?.into(),
-            owners: slice(0, chunks + 1)?,
-            records: slice(owners, records)?,
-            free: RefCell::default(),
-        })
+        let (records, used) = Records::open(words, &slice)?;
+        let table = SlotTable::open(slice(used, words - used)?).ok_or("it is too small")?;
+        Ok(Part { table, records })
     }
+}
 
-    fn owner_at(chunk: u32) -> usize {
-        chunk as usize + 1
-    }
+/// One process's access to the shared memory.
+pub(crate) struct SlotZone {
+    pub(crate) table: Arc<SlotTable>,
+    /// By part. A slot's record is numbered through all of them.
+    records: Vec<Records>,
+}
 
-    #[cold]
-    fn claim_chunk(&self, free: &mut Vec<u32>) -> Option<u32> {
-        let (pid, chunks) = (
-            std::process::id().into(),
-            u32::try_from(self.owners.len() - 1).ok()?,
-        );
-        let claim = |at| self.owners.load(at) == 0 && self.owners.cas(at, 0, pid).is_ok();
-        let chunk = (0..chunks).find(|chunk| claim(Self::owner_at(*chunk)))?;
-        while self.owners.load(AT_USED) <= chunk.into() {
-            self.owners.fetch_add(AT_USED, 1);
+impl SlotZone {
+    /// `None` without parts.
+    pub(crate) fn new(parts: Vec<Part>) -> Option<Self> {
+        let mut parts = parts.into_iter();
+        let Part { mut table, records } = parts.next()?;
+        let mut records = vec![records];
+        for part in parts {
+            table.append(part.table);
+            records.push(part.records);
         }
-        free.extend(chunk * CHUNK..(chunk + 1) * CHUNK);
-        free.pop()
+        let table = Arc::new(table);
+        Some(SlotZone { table, records })
     }
 
     /// Releases the slots of processes that have ended, and returns their number and weight.
     pub(crate) fn reap(&self, has_ended: impl Fn(u32) -> bool) -> (usize, u64) {
-        let (me, mut released) = (std::process::id().into(), 0);
+        let mut released = 0;
         let mut weight = 0;
-        let mut alive = Vec::new();
-        let used = self.owners.load(AT_USED).min(self.owners.len() as u64 - 1);
-        for chunk in (0..).take_while(|chunk| u64::from(*chunk) < used) {
-            let (at, pid) = (
-                Self::owner_at(chunk),
-                self.owners.load(Self::owner_at(chunk)),
-            );
-            if pid == 0 || alive.contains(&pid) {
-            } else if !u32::try_from(pid).is_ok_and(&has_ended) {
-                alive.push(pid);
-            } else if self.owners.cas(at, pid, me).is_ok() {
-                let slots = (chunk * CHUNK..(chunk + 1) * CHUNK).filter_map(|r| self.recorded(r));
-                for slot in slots {
-                    self.end(slot);
-                    released += 1;
-                    weight += u64::from(slot.weight);
-                }
-                self.owners.swap(at, 0);
-            }
+        for (part, records) in self.records.iter().enumerate() {
+            records.reap(&has_ended, |slot| {
+                self.end(part, slot);
+                released += 1;
+                weight += u64::from(slot.weight);
+            });
         }
         (released, weight)
     }
 
-    /// Gives this process's unused chunks to the others, if it has several.
+    /// Gives this process's unused records to the others, if it has many.
     pub(crate) fn shrink(&self) {
-        let mut free = self.free.borrow_mut();
-        if free.len() < 4 * CHUNK as usize {
-            return;
-        }
-        let mut all = std::mem::take(&mut *free);
-        all.sort_unstable();
-        for records in all.chunk_by(|a, b| a / CHUNK == b / CHUNK) {
-            match records.len() == CHUNK as usize {
-                true => _ = self.owners.swap(Self::owner_at(records[0] / CHUNK), 0),
-                false => free.extend(records),
-            }
-        }
+        self.records.iter().for_each(Records::shrink);
     }
 
-    fn recorded(&self, record: u32) -> Option<Slot> {
-        let at = record as usize * RECORD_WORDS;
-        let weight = u32::try_from(self.records.load(at + 1))
-            .ok()
-            .filter(|weight| *weight > 0)?;
-        let id = self.records.load(at);
-        Some(Slot { id, weight, record })
-    }
-
-    fn set_weight(&self, record: u32, weight: u32) {
-        self.records
-            .swap(record as usize * RECORD_WORDS + 1, weight.into());
-    }
-
-    fn end(&self, slot: Slot) {
-        self.table.release(slot);
-        self.set_weight(slot.record, 0);
+    fn end(&self, part: usize, slot: Slot) {
+        self.table.release_in(part, slot);
         crate::gossip::note_request();
     }
 }
@@ -142,21 +102,72 @@ impl Slots for SlotZone {
     }
 
     fn take(&self, want: &Want) -> Result<(Slot, InUse), Refusal> {
-        let mut free = self.free.borrow_mut();
-        let record = free.pop().or_else(|| self.claim_chunk(&mut free));
-        let record = record.ok_or(Refusal::Full)?;
-        self.records.swap(record as usize * RECORD_WORDS, want.id);
-        self.set_weight(record, want.weight);
-        let taken = self.table.take(want);
-        if taken.is_err() {
-            self.set_weight(record, 0);
-            free.push(record);
+        let mut first_record = 0;
+        for (part, records) in self.records.iter().enumerate() {
+            if let Some(own) = records.add(want) {
+                match self.table.take_in(part, want) {
+                    Ok((slot, before)) => {
+                        let record = first_record + own;
+                        return Ok((Slot { record, ..slot }, before));
+                    }
+                    Err(Refusal::Full) => records.remove(own),
+                    Err(no_room) => {
+                        records.remove(own);
+                        return Err(no_room);
+                    }
+                }
+            }
+            first_record += records.capacity();
         }
-        taken.map(|(slot, before)| (Slot { record, ..slot }, before))
+        Err(Refusal::Full)
     }
 
     fn release(&self, slot: Slot) {
-        self.end(slot);
-        self.free.borrow_mut().push(slot.record);
+        let mut record = slot.record;
+        for (part, records) in self.records.iter().enumerate() {
+            if record < records.capacity() {
+                self.end(part, slot);
+                return records.remove(record);
+            }
+            record -= records.capacity();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reload_adds_a_part_only_if_the_memory_more_than_doubles() {
+        assert_eq!(part_sizes(&[], 2), [2]);
+        assert_eq!(part_sizes(&[2], 4), [2]);
+        assert_eq!(part_sizes(&[2], 5), [2, 3]);
+        assert_eq!(part_sizes(&[2, 3], 2), [2, 3]);
+    }
+
+    #[test]
+    fn slots_overflow_into_the_next_part_and_all_come_back() {
+        let memory = |_, words: usize| Ok(RawMem::private(words * 8).unwrap());
+        let parts = [(); 2].map(|()| Part::open(1 << 13, memory).unwrap());
+        let capacity: u32 = parts.iter().map(|part| part.records.capacity()).sum();
+        let zone = SlotZone::new(parts.into()).unwrap();
+        let want = Want {
+            id: 7,
+            name: 1,
+            weight: 1,
+            room: u64::MAX,
+            is_enforced: true,
+            is_shared: true,
+        };
+        let slots = Vec::from_iter((0..capacity).map(|_| zone.take(&want).unwrap().0));
+        assert_eq!(zone.take(&want), Err(Refusal::Full));
+        assert_eq!(zone.read(7).own, u64::from(capacity));
+        for slot in slots.iter().step_by(2) {
+            zone.release(*slot);
+        }
+        assert_eq!(zone.read(7).own, u64::from(capacity / 2));
+        assert_eq!(zone.reap(|_| true).1, u64::from(capacity / 2));
+        assert_eq!(zone.read(7).own, 0);
     }
 }

@@ -55,6 +55,8 @@ const AT_SLOTS: usize = 19;
 const AT_HAS_DELAYS: usize = 20;
 /// Set while another zone is the first of the configuration, and so holds the lease.
 const AT_NOT_FIRST: usize = 21;
+/// Set from before a reload copies the rows, unless that reload fails.
+const AT_COPIED: usize = 22;
 /// One counter for each [`Cause`].
 const AT_CAUSES: usize = 24; // to 43
 /// The zone's requests as of the last save of the state file by a leaving worker.
@@ -348,6 +350,18 @@ impl<M: Mem> Zone<M> {
     #[inline]
     pub fn is_retired(&self) -> bool {
         self.head.load(AT_RETIRED) != 0
+    }
+
+    /// Records whether a reload that would replace this zone has begun to copy it.
+    #[cfg(feature = "ngx-module")]
+    pub(crate) fn set_copied(&self, is_copied: bool) {
+        self.store(AT_COPIED, is_copied.into());
+    }
+
+    /// Whether new workers may miss what is counted here from now on.
+    #[cfg(feature = "ngx-module")]
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.is_retired() || self.head.load(AT_COPIED) != 0
     }
 
     /// The buffer in which the gossip status is published.

@@ -16,6 +16,7 @@
 //! ```
 
 pub(crate) mod export;
+pub(crate) mod overflow;
 pub(crate) mod watch;
 
 use std::ops::Range;
@@ -128,6 +129,8 @@ pub struct SlotTable<M: Mem = RawMem> {
     sets: usize,
     /// The length of each bitmap.
     bitmap_words: usize,
+    /// The next part. See [`overflow`].
+    overflow: Option<Box<Self>>,
 }
 
 /// A row's position, and its head when it was found.
@@ -147,12 +150,13 @@ impl<M: Mem> SlotTable<M> {
             mem,
             sets,
             bitmap_words,
+            overflow: None,
         })
     }
 
     /// The number of rows.
     pub fn capacity(&self) -> u64 {
-        (self.sets * WAYS) as u64
+        self.parts().map(|part| (part.sets * WAYS) as u64).sum()
     }
 
     fn occupied(&self) -> Range<usize> {
@@ -293,27 +297,24 @@ impl<M: Mem> SlotTable<M> {
         }
         is_done
     }
-}
 
-impl<M: Mem> Slots for SlotTable<M> {
+    /// Takes a slot in one of the parts. spec: slt-3, slt-4
     #[inline(always)]
-    fn read(&self, id: u64) -> InUse {
-        self.find(id, 0).0
-    }
-
-    // spec: slt-3, slt-4
-    fn take(&self, want: &Want) -> Result<(Slot, InUse), Refusal> {
+    fn take_from(&self, part: &Self, want: &Want) -> Result<(Slot, InUse), Refusal> {
         let &Want { id, weight, .. } = want;
         let (members, record) = (self.mem.load(AT_MEMBERS), 0);
         let is_over = |own: u64| want.is_enforced && own > want.room;
         for _ in 0..CLAIM_ATTEMPTS_MAX {
-            let (before, row) = self.find(id, 0);
+            let (mut before, row) = part.find(id, 0);
+            if self.overflow.is_some() {
+                before = self.read_parts(id);
+            }
             let own = before.own + u64::from(weight);
             if is_over(own) {
                 return Err(Refusal::NoRoom(before));
             }
             let row = match row {
-                None => self.claim(id, want.name, PRIVATE * u64::from(!want.is_shared))?,
+                None => part.claim(id, want.name, PRIVATE * u64::from(!want.is_shared))?,
                 found => found,
             };
             let Some(row) = row.filter(|_| own <= WEIGHT) else {
@@ -321,7 +322,7 @@ impl<M: Mem> Slots for SlotTable<M> {
             };
             let is_near = own * 2 * members > want.room.saturating_sub(before.remote);
             let near = NEAR * u64::from(is_near && members > 1 && want.is_shared);
-            if !self.change(row, ((row.1 & !NEAR) + u64::from(weight)) | near) {
+            if !part.change(row, ((row.1 & !NEAR) + u64::from(weight)) | near) {
                 continue;
             }
             // Concurrent claims can give an id two rows, which one CAS does not protect.
@@ -329,9 +330,23 @@ impl<M: Mem> Slots for SlotTable<M> {
             if !is_over(self.read(id).own) {
                 return Ok((slot, before));
             }
-            self.release(slot);
+            part.release(slot);
         }
         Err(Refusal::Full)
+    }
+}
+
+impl<M: Mem> Slots for SlotTable<M> {
+    #[inline(always)]
+    fn read(&self, id: u64) -> InUse {
+        if self.overflow.is_some() {
+            return self.read_parts(id);
+        }
+        self.find(id, 0).0
+    }
+
+    fn take(&self, want: &Want) -> Result<(Slot, InUse), Refusal> {
+        self.take_from(self, want)
     }
 
     fn release(&self, slot: Slot) {

@@ -5,5 +5,6 @@ pub use crate::denied::key_limits::{KeyLimits, BYTES_WITH_LIMITS};
 pub use crate::denied::manual::{manual_of, ManualKeys};
 pub use crate::denied::totals::Totals;
 pub use crate::in_flight::export::Holders;
+pub use crate::in_flight::overflow::Overflow;
 pub use crate::in_flight::watch::Watch;
 pub use crate::raw::mapped::map_file;

@@ -15,14 +15,33 @@ use gabion::pump::InFlight;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::{AbortHandle, JoinSet};
 
+use super::closing::{Gate, Undecided};
 use super::record::{self, Step};
-use crate::limits::{EXACT_HOLDS_MS, EXACT_READ_BYTES, EXACT_RETRY_MS};
+use crate::limits::{EXACT_CLOSE_MS, EXACT_HOLDS_MS, EXACT_READ_BYTES, EXACT_RETRY_MS};
 use crate::settings::Exact;
 
 const RETRY: Duration = Duration::from_millis(EXACT_RETRY_MS);
 
-/// Serves the workers until the driver ends. `None` if no rule asks owners.
-pub(crate) fn start(driver: &DriverHandle, exact: &Exact) -> io::Result<Option<Arc<Owners>>> {
+/// A leader's service to its workers.
+pub(crate) struct Server {
+    pub(crate) owners: Arc<Owners>,
+    gate: Arc<Gate>,
+}
+
+impl Server {
+    /// Answers no more requests. Call it before the driver stops.
+    pub(crate) fn close(&self) {
+        self.gate.close(Duration::from_millis(EXACT_CLOSE_MS));
+    }
+}
+
+/// Serves the workers until the driver ends, but accepts none once it `is_superseded` by a
+/// configuration with other rules. `None` if no rule asks owners.
+pub(crate) fn start(
+    driver: &DriverHandle,
+    exact: &Exact,
+    is_superseded: impl Fn() -> bool + Send + 'static,
+) -> io::Result<Option<Server>> {
     let Some(listener) = super::listener().filter(|_| exact.is_asking()) else {
         return Ok(None);
     };
@@ -36,16 +55,25 @@ pub(crate) fn start(driver: &DriverHandle, exact: &Exact) -> io::Result<Option<A
     let asks_from_ns = monotonic_ns() + u64::from(exact.holds_grants) * EXACT_HOLDS_MS * 1_000_000;
     let (shared, starting_until_ns) = (Arc::clone(&owners), monotonic_ns() + exact.timeout.max_ns);
     let asks_from_ns = asks_from_ns.min(starting_until_ns);
+    let gate = Arc::new(Gate::default());
+    let server = Server {
+        owners,
+        gate: Arc::clone(&gate),
+    };
     tokio::spawn(async move {
         loop {
             let Ok((stream, _)) = listener.accept().await else {
                 tokio::time::sleep(RETRY).await; // out of file descriptors
                 continue;
             };
+            if is_superseded() {
+                return; // the worker connects again, and waits for the next leader
+            }
             // An abstract name has no permissions.
             if stream.peer_cred().is_ok_and(|peer| peer.uid() == own_user) {
                 let mut worker = Worker {
                     owners: Arc::clone(&shared),
+                    gate: Arc::clone(&gate),
                     asks_from_ns,
                     starting_until_ns,
                     ..Worker::default()
@@ -54,13 +82,14 @@ pub(crate) fn start(driver: &DriverHandle, exact: &Exact) -> io::Result<Option<A
             }
         }
     });
-    Ok(Some(owners))
+    Ok(Some(server))
 }
 
 /// One worker's requests. Dropping it returns their grants.
 #[derive(Default)]
 struct Worker {
     owners: Arc<Owners>,
+    gate: Arc<Gate>,
     /// Until then workers may still be registering the grants that they hold.
     asks_from_ns: u64,
     /// Until then the driver may still be looking for its peers.
@@ -75,6 +104,8 @@ struct Worker {
     waiting: HashMap<u64, AbortHandle>,
     /// Each permit with the number of its claims that have not ended.
     held: HashMap<u64, (Permit, usize)>,
+    /// Those with a claim that ends at the request's decision.
+    undecided: HashMap<u64, Undecided>,
 }
 
 impl Worker {
@@ -94,6 +125,13 @@ impl Worker {
             let Some((ticket, permit)) = done else {
                 continue;
             };
+            let Some(undecided) = self.gate.pass() else {
+                continue; // the worker asks the next leader
+            };
+            let mut claims = permit.rulings().iter().map(|own| own.0);
+            if claims.any(|claim| !claim.hold.outlasts_decision()) {
+                self.undecided.insert(ticket, undecided);
+            }
             for (_, ruling) in permit.rulings() {
                 record::put_ruling(ticket, *ruling, &mut self.output);
             }
@@ -139,6 +177,7 @@ impl Worker {
                     let index = permit.rulings().iter().position(|own| own.0 == claim);
                     index.into_iter().for_each(|index| permit.end(index, how));
                     *open -= 1;
+                    self.undecided.remove(&ticket);
                     if *open == 0 {
                         self.held.remove(&ticket);
                     }

@@ -23,6 +23,7 @@ use crate::lint::timing::Inputs;
 use crate::lint::{missed_prefixes, shared_bans, unshareable_keys, unused_rules_file};
 use crate::retention::Retention;
 use crate::settings::Settings;
+use crate::slots;
 use crate::stock::Family;
 
 const DIRECTIVE: &str = "gabion_limit_rule";
@@ -239,11 +240,13 @@ impl Draft {
         let mut rules = (0..=u16::MAX).take(catalog.rules.len());
         let source = |template: &String| self.texts[0][template].clone();
         let status = catalog.sources.iter().find(|source| source.is_status);
+        let charges_late = plan.charges_status || catalog.reserves();
         Ready {
             retention,
             is_reload: previous.is_some(),
             has_delays: rules.any(|rule| catalog.table.extensions(rule).delay.is_some()),
-            slot_bytes: self.slot_bytes(&catalog, previous.map_or(0, |old| old.slot_bytes)),
+            slot_bytes: self.slot_bytes(&catalog, previous.map_or(&[], |old| &old.slot_bytes)),
+            slot_parts: RefCell::default(),
             slots: OnceLock::new(),
             inherited: OnceLock::new(),
             hasher: shared_hasher(&self.settings).map_or_else(OnceLock::new, OnceLock::from),
@@ -262,7 +265,7 @@ impl Draft {
                 .collect(),
             status: status.map(|status| source(&status.template)),
             rebinds_status: status.is_some_and(|status| status.template != "$status"),
-            charges_late: plan.charges_status || catalog.reserves(),
+            collects_charges: charges_late || previous.is_some_and(|old| old.collects_charges),
             sent_upstream: (self.texts.each_ref()).map(|texts| texts.get(SENT_UPSTREAM).cloned()),
             shared: OnceLock::new(),
             stock: self.stock,
@@ -271,9 +274,11 @@ impl Draft {
         }
     }
 
-    /// Old workers keep their slots only in the same memory, so a reload keeps its size unless it
-    /// needs more than twice as much.
-    fn slot_bytes(&self, catalog: &Catalog, before: u64) -> u64 {
+    /// The size of each part of the memory for slots.
+    fn slot_bytes(&self, catalog: &Catalog, before: &[u64]) -> Vec<u64> {
+        if !catalog.table.any_holds() && !self.settings.exact.holds_grants {
+            return Vec::new();
+        }
         let holds = |at: &usize| {
             let is_native = catalog.rules[*at].rule.domain != Family::Conn.name();
             is_native && u16::try_from(*at).is_ok_and(|at| catalog.table.holds(at))
@@ -283,11 +288,8 @@ impl Draft {
             .iter()
             .filter(|zone| zone.rules.iter().any(holds));
         let native: u64 = native.map(|zone| zone.bytes / SLOT_ZONE_FRACTION).sum();
-        match SLOT_BYTES_MIN.max(native + self.stock[Family::Conn as usize].bytes()) {
-            _ if !catalog.table.any_holds() && !self.settings.exact.holds_grants => 0,
-            needed if needed > 2 * before => needed,
-            _ => before,
-        }
+        let needed = native + self.stock[Family::Conn as usize].bytes();
+        slots::part_sizes(before, needed.max(SLOT_BYTES_MIN))
     }
 
     fn compiled(&self, bound: &Bound) -> Compiled {

@@ -24,7 +24,7 @@ use crate::lint::timing::Inputs;
 use crate::retention::Retention;
 use crate::settings::Settings;
 use crate::shared::Shared;
-use crate::slots::SlotZone;
+use crate::slots::{self, SlotZone};
 use crate::stock::{self, Family};
 use crate::zone::{Kept, Zone};
 
@@ -54,9 +54,11 @@ pub(super) struct Ready {
     pub(super) shared: OnceLock<Arc<Shared>>,
     /// By [`Family`].
     pub(super) stock: [stock::Zones; 2],
-    /// The size of the memory for slots; 0 if no rule needs it.
-    pub(super) slot_bytes: u64,
-    /// Set when nginx has mapped it.
+    /// The size of each part of the memory for slots. There is none if no rule needs it.
+    pub(super) slot_bytes: Vec<u64>,
+    /// The parts that nginx has mapped, until it has mapped all.
+    pub(super) slot_parts: RefCell<Vec<slots::Part>>,
+    /// Set after that.
     pub(super) slots: OnceLock<SlotZone>,
     pub(super) retention: Retention,
     /// Whether it replaces a running configuration.
@@ -75,8 +77,8 @@ pub(super) struct Ready {
     pub(super) status: Option<Text>,
     /// Whether that is another variable than `$status`, and so is read when the request ends.
     pub(super) rebinds_status: bool,
-    /// Whether any rule has `charge` or `reserve`.
-    pub(super) charges_late: bool,
+    /// Whether it or an earlier configuration has had late charges, which old workers relay.
+    pub(super) collects_charges: bool,
     /// `$upstream_bytes_sent` in `http` and in `stream`, if any rule reserves.
     pub(super) sent_upstream: [Option<Text>; 2],
     /// What new zones are given; set with the first of them.

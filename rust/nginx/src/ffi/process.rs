@@ -1,5 +1,6 @@
 //! The life of a worker: its gossip thread starts with it and ends with it.
 
+use std::os::fd::{AsRawFd as _, BorrowedFd};
 use std::ptr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
@@ -10,9 +11,10 @@ use ngx::ffi::ngx_int_t;
 
 use super::conf::Ready;
 use super::cycle::{Cycle, Process};
-use super::{ask, bell, caught, code, log, lookups, planted, upkeep};
+use super::{ask, bell, caught, code, log, lookups, planted, reloads, upkeep};
 use crate::drain::Drain;
 use crate::gossip::{Duty, Leader, Part, Say, Stop};
+use crate::limits::RELAY_BYTES;
 use crate::presence::{self, Role};
 use crate::relay;
 use crate::settings::Settings;
@@ -42,8 +44,13 @@ pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
             let path = path.trim_end_matches('\0').into();
             ready.settings.old_pid_file.get_or_init(|| path);
         }
-        super::reloads::activated(ready.and_then(|ready| ready.shared.get()));
-        old.inspect(|old| retire_zones(old, ready));
+        reloads::activated(ready.and_then(|ready| ready.shared.get()));
+        for zone in old
+            .iter()
+            .flat_map(|old| reloads::replaced_zones(old, ready))
+        {
+            zone.retire();
+        }
         ready.inspect(|ready| upkeep::publish_limits(ready));
         let zones = ready.iter().flat_map(|ready| &ready.zones);
         for (position, zone) in zones.filter_map(|zone| zone.get()).enumerate() {
@@ -56,7 +63,7 @@ pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
                 "handoff_unavailable",
             );
         }
-        if let Err(error) = presence::open().and_then(|()| relay::open()) {
+        if let Err(error) = presence::open().and_then(|()| relay::open(enlarge_pipe)) {
             let text = format!("workers that drain may lose the costs of their requests: {error}");
             log::say(log::ERROR, &text, "drain_unavailable");
         }
@@ -120,21 +127,10 @@ pub(super) extern "C" fn exit_process(cycle: Cycle<'_>) {
     });
 }
 
-/// Marks the zones of the configuration before that the active one does not go on with.
-fn retire_zones(old: &Ready, new: Option<&Ready>) {
-    for (plan, zone) in old.catalog.zones.iter().zip(&old.zones) {
-        let goes_on = new.is_some_and(|new| {
-            let mut plans = new.catalog.zones.iter();
-            plans.any(|p| p.memory_name == plan.memory_name && p.bytes == plan.bytes)
-        });
-        if let (false, Some(zone)) = (goes_on, zone.get()) {
-            zone.retire();
-        }
-    }
-    if old.slot_bytes > 0 && new.is_some_and(|new| new.slot_bytes > old.slot_bytes) {
-        let text = "the memory for slots has grown, so requests of old workers no longer count";
-        log::say(log::WARN, text, "slots_forgotten");
-    }
+/// A system that refuses leaves the pipe at its default size.
+fn enlarge_pipe(pipe: BorrowedFd<'_>) {
+    // SAFETY: the descriptor is open, and this command takes an integer.
+    unsafe { libc::fcntl(pipe.as_raw_fd(), libc::F_SETPIPE_SZ, RELAY_BYTES) };
 }
 
 fn start(ready: &Ready) {
@@ -180,6 +176,7 @@ fn start(ready: &Ready) {
                     Say::Failure(text) => log::say_from_thread(log::ERROR, text, event),
                 };
                 let duty = || duty(&draining, &site.settings);
+                draining.wait_for_predecessor();
                 leader.run_with_events(&site.settings, &told, &duty, &say, &mut site.executor());
             })
     });

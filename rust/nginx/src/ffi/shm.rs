@@ -25,12 +25,12 @@ use super::log::{self, Log};
 use super::parser::{out_of_memory, Conf};
 use super::pool::ngx_str;
 use super::tables::ngx_http_gabion_module;
-use super::{caught, code};
+use super::{caught, code, reloads};
 use crate::catalog::ZonePlan;
 use crate::error::ConfError;
 use crate::orders;
 use crate::shared::Shared;
-use crate::slots::SlotZone;
+use crate::slots::{self, SlotZone};
 use crate::zone::{annex_bytes, Kept, Layout, Zone, HEADER_WORDS};
 
 /// What a zone's callback needs.
@@ -131,13 +131,9 @@ pub(super) fn add_zones(cf: &Conf<'_>) -> Result<(), ConfError> {
     if ready.settings.exact.is_asking() {
         zones.push((Content::Waits, WAITS_ZONE, WAITS_ZONE, SLAB_BYTES));
     }
-    if ready.slot_bytes > 0 {
-        zones.push((
-            Content::Slots,
-            SlotZone::ZONE,
-            SlotZone::ZONE,
-            ready.slot_bytes,
-        ));
+    let slot_zones = Vec::from_iter((0..ready.slot_bytes.len()).map(slots::zone_name));
+    for (name, bytes) in slot_zones.iter().zip(&ready.slot_bytes) {
+        zones.push((Content::Slots, name, name, *bytes));
     }
     if ready.settings.serves_metrics {
         let bytes = Shared::bytes(ready.settings.serves_admin) as u64 + SLAB_BYTES;
@@ -222,6 +218,9 @@ unsafe extern "C" fn init(zone: *mut ngx_shm_zone_t, old: *mut c_void) -> ngx_in
             log.line(log::EMERG, &error.to_string(), "config_rejected");
             return code::ERROR;
         }
+        if let (true, Some(previous)) = (is_first, previous) {
+            reloads::begin_copy(previous, ready);
+        }
         let opened = match old.is_null() {
             true => make(&region, plan, ready, previous, log),
             false => find(&region, plan),
@@ -253,9 +252,7 @@ fn open_own(content: Content, region: &Region, ready: &Ready) -> Result<(), Stri
         shared.samples.formatter = Formatter::new(ready.settings.formatter.shows_values());
         ready.shared.get_or_init(|| Arc::new(shared));
     } else if let Content::Slots = content {
-        let zone = SlotZone::open(region.words, |at, n| region.slice(at, n))?;
-        (ready.settings.exact.slots).get_or_init(|| Arc::clone(&zone.table));
-        ready.slots.get_or_init(|| zone);
+        open_slots(region, ready)?;
     } else if let Content::DeniedKeys = content {
         // The cache of limits is in what the slab pool leaves of `SLAB_BYTES`.
         let words = (BYTES_WITH_LIMITS / 8).min(region.words.max(DeniedKeys::BYTES / 8));
@@ -267,6 +264,22 @@ fn open_own(content: Content, region: &Region, ready: &Ready) -> Result<(), Stri
             Content::Waits => lead.set_waits(region.slice(0, Waited::ALL.len())?),
             _ => lead.set_annex(region.slice(0, region.words)?),
         }
+    }
+    Ok(())
+}
+
+/// Opens the next part of the memory for slots. nginx maps zones in the order of their declaration.
+fn open_slots(region: &Region, ready: &Ready) -> Result<(), String> {
+    let mut parts = ready.slot_parts.borrow_mut();
+    parts.push(slots::Part::open(region.words, |at, n| {
+        region.slice(at, n)
+    })?);
+    if parts.len() < ready.slot_bytes.len() {
+        return Ok(());
+    }
+    if let Some(zone) = SlotZone::new(std::mem::take(&mut parts)) {
+        (ready.settings.exact.slots).get_or_init(|| Arc::clone(&zone.table));
+        ready.slots.get_or_init(|| zone);
     }
     Ok(())
 }

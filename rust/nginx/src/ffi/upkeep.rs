@@ -36,7 +36,7 @@ pub(super) fn start(cycle: Cycle<'_>, ready: &Ready) {
     let timer = TIMER.with(|timer| *timer);
     timer.bind(on_timer, timer.as_ptr(), cycle.error_log().as_ptr());
     timer.edit(|event| event.set_cancelable(1));
-    if (ready.slots.get().is_some() || ready.charges_late) && !timer.is_armed() {
+    if (ready.slots.get().is_some() || ready.collects_charges) && !timer.is_armed() {
         timer.arm(SLOT_REAP_MS);
     }
 }
@@ -47,7 +47,7 @@ pub(super) fn collect(ready: &Ready) {
     let Some(hasher) = ready
         .hasher
         .get()
-        .filter(|_| !zones.any(|zone| zone.is_retired()))
+        .filter(|_| !zones.any(|zone| zone.is_outdated()))
     else {
         return;
     };
@@ -58,7 +58,7 @@ pub(super) fn collect(ready: &Ready) {
         worker: worker(),
         slots: ready.slots.get().map(|zone| zone as _),
     };
-    relay::receive(|part| collector.charge(&part));
+    relay::receive(|part, plan| collector.charge(part, plan));
 }
 
 /// Each rule, with the memory in which its newest limit is.

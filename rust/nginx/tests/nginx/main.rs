@@ -18,6 +18,7 @@ mod control;
 mod cost;
 mod delay;
 mod differential;
+mod draining;
 mod dry_run;
 mod exact;
 mod failures;

@@ -19,6 +19,7 @@ mod waiting;
 
 use gabion_admit::exact::{Claim, Ending, Hold, Ruling};
 use gabion_rule::internal::in_flight::Part;
+use gabion_rule::internal::own_limits::Plan;
 use gabion_rule::{Counted, Holds, Key, RuleIdx};
 use gabion_table::in_flight::{Slot, Slots};
 use smallvec::SmallVec;
@@ -122,6 +123,7 @@ impl Decided {
 #[derive(Clone, Copy, Debug)]
 struct Pending {
     part: Part,
+    plan: Option<Plan>,
     /// The rule's index when the request began. A reload may have changed it.
     rule: RuleIdx,
     /// [`Holds::Nothing`] for a rule that counts the status.
@@ -301,6 +303,7 @@ impl Pending {
                 hits: if check.holds() { check.hits } else { 1 },
                 limit: check.kept_limit(),
             },
+            plan: None,
             rule: check.rule,
             holds: check.meter.holds,
             legacy_key: None,
@@ -316,6 +319,7 @@ impl Pending {
         let table = host.counters(check.zone);
         let is_legacy = table.is_some_and(|table| table.needs_legacy_key(check.index));
         Some(Pending {
+            plan: host.catalog().plan_of(check),
             legacy_key: is_legacy.then(|| host.legacy_key(check)).flatten(),
             ..Pending::of(check, name)
         })

@@ -4,6 +4,10 @@
 //! and a key's rate sets how many parts a hit takes. With `rate: 10r/s, burst: 20` there are 2^28
 //! parts, which refill in 2 s. A key of 50r/s gets a burst of 100, and pays 2^28 / 100 parts a hit.
 
+mod plan;
+
+pub use plan::Plan;
+
 use crate::attributes::list::BARE_VALUE;
 use crate::attributes::{Attributes, Derivation};
 use crate::duration::shorten;

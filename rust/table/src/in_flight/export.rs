@@ -49,6 +49,9 @@ impl<M: Mem> SlotTable<M> {
                 ids.extend((self.unwatch(at, head) || is_due).then_some(id));
             });
         }
+        if let Some(overflow) = &self.overflow {
+            ids.extend(overflow.urgent_ids());
+        }
         ids
     }
 
@@ -72,6 +75,9 @@ impl<M: Mem> SlotTable<M> {
                 .mem
                 .cas(AT_BACK, BACK_CHECKED, BACK_USED * u64::from(is_used));
         }
+        if let Some(overflow) = &self.overflow {
+            ids.extend(overflow.round());
+        }
         ids
     }
 
@@ -94,6 +100,18 @@ impl<M: Mem> SlotTable<M> {
 
     /// This member's weight of an id, if peers have another. They must then be sent it.
     pub fn publish(&self, id: u64) -> Option<u32> {
+        let mut total = 0;
+        let mut is_news = false;
+        for part in self.parts() {
+            let (weight, has_changed) = part.mark_published(id);
+            total += weight;
+            is_news |= has_changed;
+        }
+        is_news.then(|| u32::try_from(total).unwrap_or(u32::MAX))
+    }
+
+    /// Returns the weight of an id in this part, and whether peers have another.
+    fn mark_published(&self, id: u64) -> (u64, bool) {
         let (mut total, mut is_news) = (0, false);
         self.each_row(id, |(at, mut head)| {
             while is_shared(head) && self.mem.load(at) == id {
@@ -108,13 +126,15 @@ impl<M: Mem> SlotTable<M> {
                 break;
             }
         });
-        is_news.then(|| u32::try_from(total).unwrap_or(u32::MAX))
+        (total, is_news)
     }
 
     /// Whether peers have a weight of this member for an id.
     pub fn is_published(&self, id: u64) -> bool {
         let mut is_published = false;
-        self.each_row(id, |(_, head)| is_published |= head & PUBLISHED != 0);
+        for part in self.parts() {
+            part.each_row(id, |(_, head)| is_published |= head & PUBLISHED != 0);
+        }
         is_published
     }
 
@@ -124,6 +144,9 @@ impl<M: Mem> SlotTable<M> {
         self.each_marked(self.occupied(), false, &mut |(at, head)| {
             ids.extend((head & flags != 0).then(|| self.mem.load(at)));
         });
+        if let Some(overflow) = &self.overflow {
+            ids.extend(overflow.ids_with(flags));
+        }
         ids
     }
 
@@ -139,6 +162,16 @@ impl<M: Mem> SlotTable<M> {
 
     /// Stores the peers' weight of an id. False if there is no memory for it.
     pub fn set_remote(&self, id: u64, weight: u64) -> bool {
+        let mut left = weight;
+        for part in self.parts() {
+            if part.store_remote(id, left) {
+                left = 0;
+            }
+        }
+        left == 0
+    }
+
+    fn store_remote(&self, id: u64, weight: u64) -> bool {
         (0..CLAIM_ATTEMPTS_MAX).any(|_| {
             let row = match self.find(id, REMOTE).1 {
                 None if weight == 0 => return true,
@@ -151,7 +184,10 @@ impl<M: Mem> SlotTable<M> {
 
     /// This member's weight, by the name of the rule.
     pub fn totals(&self) -> BTreeMap<u64, u64> {
-        let mut totals = BTreeMap::new();
+        let mut totals = match &self.overflow {
+            Some(overflow) => overflow.totals(),
+            None => BTreeMap::new(),
+        };
         self.each_marked(self.occupied(), false, &mut |(at, head)| {
             if head & (PENDING | REMOTE) == 0 {
                 *totals.entry(self.mem.load(at + NAME)).or_default() += head & WEIGHT;
@@ -176,6 +212,9 @@ impl<M: Mem> Holders for SlotTable<M> {
                 ids.insert(self.mem.load(at));
             }
         });
+        if let Some(overflow) = &self.overflow {
+            ids.extend(overflow.ids_of(name));
+        }
         ids
     }
 }

@@ -22,6 +22,9 @@ impl<M: Mem> Watch for SlotTable<M> {
                 next = self.row_of(id, at);
             }
         });
+        if let Some(overflow) = &self.overflow {
+            overflow.watch(id);
+        }
     }
 }
 

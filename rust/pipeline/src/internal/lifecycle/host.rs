@@ -1,6 +1,7 @@
 //! What a life cycle needs of its adapter.
 
 use gabion_rule::internal::in_flight::Part;
+use gabion_rule::internal::own_limits::Plan;
 use gabion_rule::internal::queue::Queue;
 use gabion_rule::{Applies, Counted, RuleIdx};
 
@@ -15,6 +16,14 @@ pub trait Catalog {
     /// A check of the rule that has the part's counters, which is probably `likely`. `None` if a
     /// reload has removed it.
     fn check_of(&self, part: &Part, likely: RuleIdx) -> Option<Check>;
+    /// The plan of a check whose rule is a token bucket with tiers.
+    fn plan_of(&self, _check: &Check) -> Option<Plan> {
+        None
+    }
+    /// As [`Catalog::check_of`], at the rate that `plan` has now.
+    fn late_check(&self, part: &Part, _plan: Option<Plan>, likely: RuleIdx) -> Option<Check> {
+        self.check_of(part, likely)
+    }
     /// Whether a rule charges a response with this status.
     fn charges(&self, rule: RuleIdx, status: &[u8]) -> bool;
     /// A rule's queue.
@@ -44,6 +53,18 @@ impl<R: Rules> Catalog for R {
             ..Cost::ONE
         };
         Some(Check::recalled(self, applies, cost))
+    }
+
+    fn plan_of(&self, check: &Check) -> Option<Plan> {
+        Plan::of(self.table().rule(check.rule)?, check.scale)
+    }
+
+    fn late_check(&self, part: &Part, plan: Option<Plan>, likely: RuleIdx) -> Option<Check> {
+        let check = self.check_of(part, likely)?;
+        match plan.and_then(|plan| plan.kept_under(self.table().rule(check.rule)?)) {
+            None => Some(check),
+            limit => self.check_of(&Part { limit, ..*part }, check.rule),
+        }
     }
 
     fn charges(&self, rule: RuleIdx, status: &[u8]) -> bool {
@@ -87,7 +108,8 @@ pub trait Host: Store {
     }
 
     /// Whether the adapter has passed a late charge on, because nobody reads its counters any more.
-    fn diverts(&self, _check: &Check) -> bool {
+    /// The part has the hits to charge, and is for [`Catalog::late_check`].
+    fn diverts(&self, _check: &Check, _part: &Part, _plan: Option<Plan>) -> bool {
         false
     }
 }

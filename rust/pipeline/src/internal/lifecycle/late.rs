@@ -95,7 +95,7 @@ impl Lifecycle {
         let mut batch = Batch::default();
         let all = self.pending.iter().enumerate();
         for (at, each) in all.filter(|(_, each)| is_due(each) && !each.is_waived) {
-            let check = host.catalog().check_of(&each.part, each.rule);
+            let check = host.catalog().late_check(&each.part, each.plan, each.rule);
             batch.checks.extend(check.map(|check| Check {
                 descriptor: at,
                 ..check.settled(Some(hits(&check)))
@@ -114,7 +114,11 @@ impl Lifecycle {
             })
         };
         let endings = self.claims.endings_by(ending);
-        batch.checks.retain(|check| !host.diverts(check));
+        batch.checks.retain(|check| {
+            let Pending { mut part, plan, .. } = self.pending[check.descriptor];
+            part.hits = check.hits;
+            !host.diverts(check, &part, plan)
+        });
         let store = Late(host, &self.pending);
         batch.decide(&store, now_ns, |finding, _| (charging.record)(finding));
         let ending = |claim: &Claim| Some(endings.iter().find(|own| own.0 == *claim)?.1);
@@ -141,6 +145,7 @@ impl Lifecycle {
             let check = host.catalog().check_of(part, 0);
             life.pending.push(Pending {
                 part: *part,
+                plan: check.and_then(|check| host.catalog().plan_of(&check)),
                 rule: check.map_or(0, |check| check.rule),
                 // A reload may yet bring the rule.
                 holds: check.map_or(Holds::Reservation, |check| check.meter.holds),

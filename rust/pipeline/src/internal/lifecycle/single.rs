@@ -1,6 +1,7 @@
 //! The compact form of a request with one slot or reservation, for whoever keeps many for long.
 
 use gabion_rule::internal::in_flight::Part;
+use gabion_rule::internal::own_limits::Plan;
 use gabion_rule::{Holds, Key, RuleIdx};
 use gabion_table::in_flight::Slot;
 
@@ -12,7 +13,10 @@ pub struct Single {
     name: u64,
     key: [u8; 12],
     hits: u64,
-    limit: Option<u32>,
+    /// An `Option` would make the whole 8 bytes larger.
+    limit: u32,
+    has_limit: bool,
+    plan: Option<Plan>,
     rule: RuleIdx,
     holds: Holds,
     slot: Slot,
@@ -39,6 +43,7 @@ impl Single {
         };
         let Pending {
             part,
+            plan,
             rule,
             holds,
             legacy_key: None,
@@ -51,7 +56,9 @@ impl Single {
             name: part.name,
             key: part.key.to_bytes(),
             hits: part.hits,
-            limit: part.limit,
+            limit: part.limit.unwrap_or(0),
+            has_limit: part.limit.is_some(),
+            plan,
             rule,
             holds,
             slot,
@@ -66,8 +73,9 @@ impl From<Single> for Lifecycle {
                 name: single.name,
                 key: Key::from_bytes(single.key),
                 hits: single.hits,
-                limit: single.limit,
+                limit: single.has_limit.then_some(single.limit),
             },
+            plan: single.plan,
             rule: single.rule,
             holds: single.holds,
             legacy_key: None,
@@ -96,6 +104,7 @@ mod tests {
                 hits: u64::MAX - 4,
                 limit,
             },
+            plan: Plan::from_bits(8),
             rule: RuleIdx::MAX,
             holds: Holds::Reservation,
             legacy_key: None,

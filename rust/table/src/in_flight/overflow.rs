@@ -1,0 +1,125 @@
+//! Lets a table grow while other processes use it, by adding *parts* in other memory.
+//!
+//! A key's weight is the sum over all parts. A slot must be released in the part that it was taken
+//! in, because a process that has only the earlier parts releases its own slots there.
+
+use super::{InUse, Refusal, Slot, SlotTable, Slots as _, Want};
+use crate::mem::Mem;
+
+/// A table of several parts. [`super::Slots`] takes and releases slots in the first.
+pub trait Overflow {
+    /// Adds a last part.
+    fn append(&mut self, part: Self);
+
+    /// As [`super::Slots::take`], in the part at this position.
+    ///
+    /// # Errors
+    /// Nothing was taken.
+    fn take_in(&self, part: usize, want: &Want) -> Result<(Slot, InUse), Refusal>;
+
+    /// Releases a slot that was taken in the part at this position.
+    fn release_in(&self, part: usize, slot: Slot);
+}
+
+impl<M: Mem> Overflow for SlotTable<M> {
+    fn append(&mut self, part: Self) {
+        match &mut self.overflow {
+            Some(next) => next.append(part),
+            None => self.overflow = Some(Box::new(part)),
+        }
+    }
+
+    #[inline]
+    fn take_in(&self, part: usize, want: &Want) -> Result<(Slot, InUse), Refusal> {
+        self.take_from(self.parts().nth(part).ok_or(Refusal::Full)?, want)
+    }
+
+    #[inline]
+    fn release_in(&self, part: usize, slot: Slot) {
+        if let Some(part) = self.parts().nth(part) {
+            part.release(slot);
+        }
+    }
+}
+
+impl<M: Mem> SlotTable<M> {
+    /// This table, and those that were appended.
+    #[inline]
+    pub(super) fn parts(&self) -> impl Iterator<Item = &Self> {
+        std::iter::successors(Some(self), |part| part.overflow.as_deref())
+    }
+
+    /// The weight of an id in all parts.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn read_parts(&self, id: u64) -> InUse {
+        let mut sum = InUse::default();
+        for part in self.parts() {
+            let (in_use, _) = part.find(id, 0);
+            sum.own += in_use.own;
+            sum.remote += in_use.remote;
+        }
+        sum
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::RawMem;
+
+    fn two_parts() -> SlotTable {
+        let part = || SlotTable::open(RawMem::private(64 << 10).unwrap()).unwrap();
+        let mut table = part();
+        table.append(part());
+        table.set_members(2);
+        table
+    }
+
+    fn want(id: u64) -> Want {
+        Want {
+            id,
+            name: 1,
+            weight: 1,
+            room: 2,
+            is_enforced: true,
+            is_shared: true,
+        }
+    }
+
+    #[test]
+    fn the_limit_and_the_gauge_cover_all_parts() {
+        let table = two_parts();
+        let [first, second] = [0, 1].map(|part| table.take_in(part, &want(7)).unwrap().0);
+        let full = Err(Refusal::NoRoom(InUse { own: 2, remote: 0 }));
+        assert_eq!([0, 1].map(|part| table.take_in(part, &want(7))), [full; 2]);
+        assert_eq!(table.totals()[&1], 2);
+        assert_eq!(table.publish(7), Some(2));
+
+        table.release_in(0, first);
+        assert_eq!(table.publish(7), Some(1));
+        assert_eq!(table.published_ids(), [7]);
+        table.urgent_ids();
+        table.release_in(1, second);
+        assert_eq!(table.urgent_ids(), [7]);
+        assert_eq!(table.publish(7), Some(0));
+        assert!(!table.is_published(7));
+    }
+
+    #[test]
+    fn a_weight_of_peers_counts_once_when_it_moves_between_parts() {
+        let table = two_parts();
+        let mut slots = Vec::new();
+        while let Ok((slot, _)) = table.take_in(0, &want(slots.len() as u64 * 128)) {
+            slots.push(slot);
+        }
+        let id = slots.len() as u64 * 128;
+        assert!(table.set_remote(id, 5));
+        assert_eq!((table.read(id).remote, table.remote_ids()), (5, vec![id]));
+        for slot in slots {
+            table.release_in(0, slot);
+        }
+        assert!(table.set_remote(id, 3));
+        assert_eq!(table.read(id).remote, 3);
+    }
+}
