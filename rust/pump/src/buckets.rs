@@ -8,6 +8,7 @@ mod carried;
 mod catch_up;
 mod debt;
 mod history;
+mod refunded;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -158,6 +159,8 @@ impl Buckets {
             return false;
         };
         let (mut raised, mut rebased) = (false, false);
+        let refunded_debt = self.refunded_debt(m, rule, key);
+        let mut new_hits = 0;
         for (first_ns, hits) in row.slots() {
             let slot = series.at(first_ns);
             if slot.after_ns(Slot::LIVE) <= now_ns {
@@ -181,12 +184,16 @@ impl Buckets {
                 first_ns.min(known_first_ns)
             };
             let hits = base.saturating_add(hits);
+            new_hits += u64::from(hits.saturating_sub(known));
             raised |= m
                 .node
                 .record(rule, key, slot, Record::Hits { hits, first_ns }, m.now);
             if raised && m.table.has_refunds(rule) {
                 m.node.hurry_refund(rule, key, slot.epoch());
             }
+        }
+        if let (Some(before), true) = (refunded_debt, raised) {
+            self.add_to_refunded_debt(m, (rule, key), before, new_hits);
         }
         // Announced hits that the row lacks are from an earlier row, or precede a change of rate.
         let current = series.at(now_ns);

@@ -40,7 +40,8 @@ impl<M: Mem> Table<M> {
         twin.is_some_and(|twin| self.has_legacy_peers() || self.held(twin) > 0)
     }
 
-    /// Before a decision: raises the debt of `key` to what is owed under `legacy_key`.
+    /// Before a decision: raises the debt of `key` to what is owed under `legacy_key`, less its
+    /// refunds, which that release does not count.
     pub fn import_legacy(&self, rule: RuleIdx, key: Key, legacy_key: Key, now_ns: u64) {
         let debt = || {
             let twin = self.twin(self.sub(rule)?)?;
@@ -50,7 +51,10 @@ impl<M: Mem> Table<M> {
             NARROW.is_live(spot.head).then(|| plan.debt(ahead))
         };
         if let Some(debt) = debt() {
-            self.merge_level(rule, key, debt, now_ns);
+            let replayed = self.merge_level(rule, key.refunds(), 0, now_ns);
+            let debt = debt.saturating_sub(replayed.map_or(0, |level| level.debt_ticks));
+            // Only the driver knows which local refunds it has replayed, so assume none.
+            self.merge_net_level(rule, key, debt, &|_, _| 0, now_ns);
         }
     }
 

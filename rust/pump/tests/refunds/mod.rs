@@ -151,3 +151,24 @@ fn a_small_refund_reaches_the_peer_as_soon_as_the_last_hit_did() {
         }
     }
 }
+
+// spec: bkt-6
+#[test]
+fn hits_after_a_refund_add_to_a_debt_that_only_a_checkpoint_shows() {
+    let mut pair = Pair::new(&bucket());
+    let member = &pair.members[0];
+    let shift = bucket()[0].plan.as_bucket().unwrap().tick_shift();
+    // As when a request meets the debt that members of release 0.1 have counted.
+    (member.table).merge_level(0, key(1), 600 << shift, member.at_ns);
+    assert!(member.hit(1, 1));
+    pair.run(SECOND);
+    let mut used = 601;
+    for at in [1, 0, 0, 1] {
+        assert_eq!(refund(&pair.members[at], 10), 10);
+        pair.run(SECOND);
+        assert!(pair.members[at].hit(1, 50));
+        pair.run(SECOND);
+        used += 40;
+        assert_eq!(pair.members.each_ref().map(|it| it.used(1)), [used; 2]);
+    }
+}

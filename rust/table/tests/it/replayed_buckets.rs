@@ -115,6 +115,28 @@ fn counts_pass_both_ways_between_a_bucket_and_its_legacy_twin() {
 
 // spec: bkt-9
 #[test]
+fn a_legacy_debt_undoes_neither_a_local_refund_nor_a_peers() {
+    for is_local in [true, false] {
+        let rules = rules(3_600, 10);
+        let (table, plan) = (table(&rules), rules[0].plan);
+        let epoch = plan.epoch_of(START_NS) + 1;
+        let now_ns = epoch * plan.epoch_ns();
+        table.set_legacy_peers(true);
+        table.publish_remote_or_claim(0, key(2), epoch, 6, now_ns);
+        if is_local {
+            table.import_legacy(0, key(1), key(2), now_ns);
+            assert_eq!(table.refund(0, key(1), (2, 10), now_ns), 2);
+        } else {
+            let ticks = 2 << plan.as_bucket().unwrap().tick_shift();
+            table.merge_level(0, key(1).refunds(), ticks, now_ns);
+        }
+        table.import_legacy(0, key(1), key(2), now_ns);
+        assert_eq!(admitted(&table, now_ns), 6, "local: {is_local}");
+    }
+}
+
+// spec: bkt-9
+#[test]
 fn legacy_totals_that_arrive_by_catching_up_leave_no_more_debt_than_a_steady_client_has() {
     for (seconds_per_hit, parts) in [(1, 1), (1, 3), (3_600, 1), (3_600, 4)] {
         let rules = rules(seconds_per_hit, 120);
