@@ -75,7 +75,7 @@ impl State {
             Mode::Off => return,
             mode => mode == Mode::Steady,
         };
-        let (answer, during) = timed(|| client.hit(member, rule, KEY, ""));
+        let (answer, during) = timed(&client.clock.clone(), || client.hit(member, rule, KEY, ""));
         let is_right = match &answer {
             Ok(answer) => answer.admitted && answer.quota.is_some(),
             // A worker that shuts down closes connections on which no request has arrived yet.

@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 use std::ops::Range;
-use std::time::UNIX_EPOCH;
 
 use gabion_envoy_e2e::AnyError;
 use gabion_loader::rls::{should_rate_limit, Descriptor, Entry, RateLimitRequest, UInt64Value};
+use gabion_testkit::internal::ShiftedClock;
 use gabion_testkit::raw::{Connection, Response};
 use gabion_testkit::wait::block_on;
 use serde_json::Value;
@@ -18,14 +18,10 @@ use crate::operations::policy::{Rule, Source};
 /// How far a member's cluster clock may be from the host's.
 const CLOCK_ERROR_NS: u64 = 25_000_000;
 
-pub(crate) fn now_ns() -> u64 {
-    u64::try_from(UNIX_EPOCH.elapsed().unwrap().as_nanos()).unwrap()
-}
-
 /// The result of `action`, and the times that members' clocks can have shown meanwhile.
-pub(crate) fn timed<T>(action: impl FnOnce() -> T) -> (T, Range<u64>) {
-    let start = now_ns() - CLOCK_ERROR_NS;
-    (action(), start..now_ns() + CLOCK_ERROR_NS)
+pub(crate) fn timed<T>(clock: &ShiftedClock, action: impl FnOnce() -> T) -> (T, Range<u64>) {
+    let start = clock.now_ns() - CLOCK_ERROR_NS;
+    (action(), start..clock.now_ns() + CLOCK_ERROR_NS)
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -45,12 +41,21 @@ pub(crate) struct Answer {
 pub(crate) struct Client {
     members: [Addresses; 4],
     envoy: Connection,
+    pub(crate) clock: ShiftedClock,
 }
 
 impl Client {
-    pub(crate) fn new(members: [Addresses; 4], envoy: SocketAddr) -> Result<Self, AnyError> {
+    pub(crate) fn new(
+        members: [Addresses; 4],
+        envoy: SocketAddr,
+        clock: ShiftedClock,
+    ) -> Result<Self, AnyError> {
         let envoy = Connection::to(envoy)?;
-        Ok(Self { members, envoy })
+        Ok(Self {
+            members,
+            envoy,
+            clock,
+        })
     }
 
     /// Sends one request to nginx, or through Envoy to gabiond. `headers` go to Envoy only.
@@ -61,7 +66,7 @@ impl Client {
         key: &str,
         headers: &str,
     ) -> Result<Answer, AnyError> {
-        let (response, during) = timed(|| {
+        let (response, during) = timed(&self.clock, || {
             if is_nginx(member) {
                 return call(
                     self.members[member].service,

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use gabion_envoy_e2e::doors::Programs;
 use gabion_envoy_e2e::{AnyError, PATIENCE};
 use gabion_testkit::envoy::{self, Envoy};
+use gabion_testkit::internal::ShiftedClock;
 use gabion_testkit::process::{without_settings, Process};
 use gabion_testkit::upstream::Upstream;
 use gabion_testkit::wait::poll;
@@ -34,12 +35,13 @@ pub(crate) fn is_nginx(member: usize) -> bool {
 }
 
 /// In the order of `RELEASES` in `tools/releases.sh`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Release {
     /// 0.1.0, which has no xDS, state file, `gabion_limit_req` or admin API in nginx.
     First,
     Second,
     Third,
+    Fourth,
     Current,
 }
 
@@ -90,13 +92,19 @@ pub(crate) struct Cluster {
     _upstream: Upstream,
     pub(crate) control_plane: ControlPlane,
     programs: Programs,
+    clock: ShiftedClock,
     dir: RunDir,
     runtime: Runtime,
 }
 
 impl Cluster {
-    /// Starts everything but the members.
-    pub(crate) fn new(programs: Programs, build: &Build, rules: &[Rule]) -> Result<Self, AnyError> {
+    /// Starts everything but the members, whose clock shows `start_s` now.
+    pub(crate) fn new(
+        programs: Programs,
+        build: &Build,
+        rules: &[Rule],
+        start_s: u64,
+    ) -> Result<Self, AnyError> {
         let (runtime, dir) = (Runtime::new()?, RunDir::new("gabion-operations")?);
         for (name, secret) in [("keys", KEYS), ("token", ADMIN_TOKEN)] {
             std::fs::write(dir.path().join(name), secret)?;
@@ -129,13 +137,14 @@ impl Cluster {
             _upstream: upstream,
             control_plane,
             programs,
+            clock: ShiftedClock::starting_at(start_s, dir.path())?,
             dir,
             runtime,
         })
     }
 
     pub(crate) fn client(&self) -> Result<Client, AnyError> {
-        Client::new(self.addresses, self.envoy.listener)
+        Client::new(self.addresses, self.envoy.listener, self.clock.clone())
     }
 
     pub(crate) fn release(&self, member: usize) -> Release {
@@ -186,10 +195,12 @@ impl Cluster {
         self.write_config(member, rules)?;
         let home = self.home(member);
         let process = if is_nginx(member) {
-            let command = Command::new(&self.programs.nginx);
+            let mut command = Command::new(&self.programs.nginx);
+            self.clock.apply(&mut command);
             self.runtime.block_on(nginx::launch(command, &home, 2))?
         } else {
             let mut command = without_settings(&self.builds[member].gabiond);
+            self.clock.apply(&mut command);
             command.current_dir(&home).arg("gabiond.yaml");
             if self.release(member) != Release::First {
                 command.arg("--reference-env").envs([

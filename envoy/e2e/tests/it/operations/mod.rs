@@ -11,6 +11,7 @@ mod ledger;
 mod plan;
 mod policy;
 mod run;
+mod start;
 
 use cluster::{Build, Release};
 use gabion_envoy_e2e::doors::Programs;
@@ -25,7 +26,14 @@ fn number(variable: &str, default: u64) -> u64 {
 fn check(tenants: u64, from: Release, draw: fn(&mut Random) -> String) {
     let programs = Programs::find().unwrap();
     let seed = number("OPERATIONS_SEED", 1);
-    let text = std::env::var("OPERATIONS_PLAN").unwrap_or_else(|_| draw(&mut Random(seed)));
+    let mut random = Random(seed);
+    let drawn = draw(&mut random);
+    let text = std::env::var("OPERATIONS_PLAN").unwrap_or(drawn.clone());
+    // The tests of one seed start at different dates.
+    let salt = drawn.len() as u64 * 8 + from as u64;
+    let (drawn_s, occasion) = start::draw(&mut Random(random.0 ^ salt));
+    println!("the seed starts the run at {drawn_s}, {occasion}");
+    let start_s = number("OPERATIONS_START", drawn_s);
     let plan: Plan = text.parse().unwrap();
     let first = match from {
         Release::Current => Build::current(&programs),
@@ -37,11 +45,15 @@ fn check(tenants: u64, from: Release, draw: fn(&mut Random) -> String) {
         }
     };
     let tenants = number("OPERATIONS_TENANTS", tenants);
-    println!("OPERATIONS_SEED={seed} OPERATIONS_TENANTS={tenants} OPERATIONS_PLAN='{text}'");
-    let mut run = Run::start(programs, &first, tenants, seed).unwrap();
+    let settings = format!(
+        "OPERATIONS_SEED={seed} OPERATIONS_START={start_s} OPERATIONS_TENANTS={tenants} \
+         OPERATIONS_PLAN='{text}'"
+    );
+    println!("{settings}");
+    let mut run = Run::start(programs, &first, tenants, seed, start_s).unwrap();
     if let Err(error) = run.follow(&plan) {
         let history = run.describe_failure();
-        panic!("{history}\nOPERATIONS_SEED={seed} OPERATIONS_PLAN='{text}'\nFAILED: {error}");
+        panic!("{history}\n{settings}\nFAILED: {error}");
     }
 }
 
@@ -80,6 +92,12 @@ mod full_run {
 
     #[test]
     #[ignore = "run by tools/operations-test"]
+    fn from_the_fourth_release() {
+        check(200, Release::Fourth, plan::upgrade);
+    }
+
+    #[test]
+    #[ignore = "run by tools/operations-test"]
     fn from_the_first_release_halfway_and_back() {
         check(200, Release::First, |random| plan::rollback(random, 1));
     }
@@ -98,6 +116,12 @@ mod full_run {
 
     #[test]
     #[ignore = "run by tools/operations-test"]
+    fn from_the_fourth_release_halfway_and_back() {
+        check(200, Release::Fourth, |random| plan::rollback(random, 1));
+    }
+
+    #[test]
+    #[ignore = "run by tools/operations-test"]
     fn from_the_first_release_and_back() {
         check(200, Release::First, |random| plan::rollback(random, 0));
     }
@@ -112,5 +136,11 @@ mod full_run {
     #[ignore = "run by tools/operations-test"]
     fn from_the_third_release_and_back() {
         check(200, Release::Third, |random| plan::rollback(random, 0));
+    }
+
+    #[test]
+    #[ignore = "run by tools/operations-test"]
+    fn from_the_fourth_release_and_back() {
+        check(200, Release::Fourth, |random| plan::rollback(random, 0));
     }
 }

@@ -4,6 +4,9 @@ use std::ops::Range;
 
 use gabion_oracle::{Policy, Rule as Ideal};
 
+use crate::operations::cluster::Release;
+use crate::operations::start::month_end_s;
+
 const HOUR_S: u32 = 3_600;
 const DAY_S: u32 = 24 * HOUR_S;
 const YEAR_S: u32 = 365 * DAY_S;
@@ -39,8 +42,16 @@ pub(crate) enum Source {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Algorithm {
-    Window { buckets: u32 },
-    Bucket { burst: u32 },
+    Window {
+        buckets: u32,
+    },
+    /// The first of these ends at `end_s`, and no run lasts beyond the second.
+    CalendarMonth {
+        end_s: u64,
+    },
+    Bucket {
+        burst: u32,
+    },
 }
 
 pub(crate) struct Rule {
@@ -135,6 +146,7 @@ impl Rule {
             Algorithm::Window { buckets } => {
                 options.push(("bucket", format!("{}s", self.period_s / buckets)));
             }
+            Algorithm::CalendarMonth { .. } => options.push(("window", "calendar_month".into())),
             Algorithm::Bucket { burst } => options.push(("burst", burst.to_string())),
         }
         options.extend(self.bans.then(|| ("ban", "1d".to_owned())));
@@ -150,6 +162,12 @@ fn textbook(algorithm: Algorithm, hits: u32, period_s: u32) -> Policy {
             buckets: buckets.into(),
             weighted: false,
         },
+        Algorithm::CalendarMonth { end_s } => Policy::Window {
+            limit: hits,
+            bucket_ns: end_s * NS_PER_S,
+            buckets: 1,
+            weighted: false,
+        },
         Algorithm::Bucket { burst } => Policy::TokenBucket {
             rate: f64::from(hits) / f64::from(period_s),
             burst,
@@ -157,8 +175,8 @@ fn textbook(algorithm: Algorithm, hits: u32, period_s: u32) -> Policy {
     }
 }
 
-/// The first two releases have no `bans`.
-pub(crate) fn initial_rules(tenants: u64, bans: bool) -> Vec<Rule> {
+/// The first two releases have no bans and no calendar months.
+pub(crate) fn initial_rules(tenants: u64, release: Release, start_s: u64) -> Vec<Rule> {
     let window = |buckets| Algorithm::Window { buckets };
     let bucket = |burst| Algorithm::Bucket { burst };
     let mut rules = vec![
@@ -173,10 +191,16 @@ pub(crate) fn initial_rules(tenants: u64, bans: bool) -> Vec<Rule> {
         Rule::new("paced", Source::LimitReq, 60, 60, bucket(6)),
         Rule::yearly("plans", Source::Xds, 50),
         Rule {
-            bans,
+            bans: release >= Release::Third,
             ..Rule::yearly("guarded", Source::Files, 12)
         },
     ];
+    if release >= Release::Third {
+        let month = Algorithm::CalendarMonth {
+            end_s: month_end_s(start_s),
+        };
+        rules.push(Rule::new("monthly", Source::Files, 40, 30 * DAY_S, month));
+    }
     rules.extend((0..tenants).map(|n| Rule {
         domain: format!("gateway-{}", n % GATEWAYS),
         ..Rule::yearly(&format!("t{n}"), Source::Tenant, 2 + (n % 7) as u32)

@@ -41,11 +41,9 @@ impl Run {
         build: &Build,
         tenants: u64,
         seed: u64,
+        start_s: u64,
     ) -> Result<Self, AnyError> {
-        let rules = initial_rules(
-            tenants,
-            matches!(build.release, Release::Third | Release::Current),
-        );
+        let rules = initial_rules(tenants, build.release, start_s);
         let mut entries = Vec::new();
         for (index, rule) in rules.iter().enumerate() {
             match rule.source {
@@ -59,7 +57,7 @@ impl Run {
                 _ => entries.extend(KEYS.map(|(key, _)| Entry::new(index, key.to_owned()))),
             }
         }
-        let cluster = Cluster::new(programs, build, &rules)?;
+        let cluster = Cluster::new(programs, build, &rules, start_s)?;
         Ok(Self {
             background: Background::start(cluster.client()?),
             client: cluster.client()?,
@@ -181,7 +179,9 @@ impl Run {
         for &index in &changed {
             self.rules[index].hits = new(self.rules[index].hits);
         }
-        let (result, during) = timed(|| self.reload(route, &changed, false));
+        let (result, during) = timed(&self.client.clock.clone(), || {
+            self.reload(route, &changed, false)
+        });
         for &index in &changed {
             self.rules[index].adopt_rate(during.clone());
         }

@@ -28,7 +28,7 @@ impl Run {
         let is_reliable = match self.cluster.release(member) {
             Release::First => false,
             Release::Second => !rule.is_bucket(),
-            Release::Third | Release::Current => true,
+            Release::Third | Release::Fourth | Release::Current => true,
         };
         is_reliable && rule.present && self.cluster.serves(member, rule)
     }
@@ -52,7 +52,8 @@ impl Run {
             }) {
                 let keys =
                     Vec::from_iter(batch.iter().map(|&i| (rule_of(i), &*self.entries[i].key)));
-                let (remaining, during) = timed(|| self.client.read(member, &keys));
+                let (remaining, during) =
+                    timed(&self.client.clock, || self.client.read(member, &keys));
                 for (&i, remaining) in batch.iter().zip(remaining?) {
                     let entry = &self.entries[i];
                     let result =
@@ -180,7 +181,7 @@ impl Run {
     /// cluster `is_undisturbed`, it therefore gets only as long as markers take.
     pub(super) fn agree(&mut self, is_undisturbed: bool) -> Result<(), AnyError> {
         self.exchange_markers()?;
-        let (_, now) = timed(|| ());
+        let (_, now) = timed(&self.client.clock, || ());
         for entry in &mut self.entries {
             entry.settle(now.end);
         }

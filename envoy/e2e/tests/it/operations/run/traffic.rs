@@ -114,7 +114,7 @@ impl Run {
         for i in self.busy_entries().end..self.entries.len() {
             let member = self.choose_member(self.entries[i].rule, self.entries[i].informed);
             let (entry, rule) = (&self.entries[i], &self.rules[self.entries[i].rule]);
-            let (_, now) = timed(|| ());
+            let (_, now) = timed(&self.client.clock, || ());
             let has_quota = *entry.counter.remaining(&rule.ideal, now).start() > 0;
             if let Some(member) = member.filter(|_| rule.present && has_quota) {
                 batches
@@ -229,7 +229,7 @@ impl Run {
     pub(super) fn with_history(&self, entry: usize, error: &str) -> AnyError {
         println!(
             "--- requests for the key that differs, at {}",
-            crate::operations::client::now_ns()
+            self.client.clock.now_ns()
         );
         let requests = self.requests.iter().filter(|(index, _)| *index == entry);
         requests.for_each(|(_, line)| println!("{line}"));
