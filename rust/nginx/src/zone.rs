@@ -56,6 +56,7 @@ const AT_HAS_DELAYS: usize = 20;
 /// Set while another zone is the first of the configuration, and so holds the lease.
 const AT_NOT_FIRST: usize = 21;
 /// Set from before a reload copies the rows, unless that reload fails.
+#[cfg(feature = "ngx-module")]
 const AT_COPIED: usize = 22;
 /// One counter for each [`Cause`].
 const AT_CAUSES: usize = 24; // to 43
