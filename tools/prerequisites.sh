@@ -3,6 +3,10 @@
 # shellcheck shell=bash
 
 NGINX_SOURCES=/usr/share/nginx/src
+# Debian's packages for Lua; OpenResty's LuaJIT has another name in each release.
+LUA=(libnginx-mod-http-lua libnginx-mod-http-ndk lua-resty-core lua-resty-lrucache)
+LUAJIT_OF_12=(libluajit2-5.1-2 libluajit2-5.1-common libpcre3)
+LUAJIT_OF_13=(libluajit-5.1-2 libluajit-5.1-common)
 
 # Each note_ function adds to MISSING, for install_missing.
 note_nginx() {
@@ -33,6 +37,31 @@ note_nginx_tests() {
         MISSING+=(libnginx-mod-stream)
         say "missing: libnginx-mod-stream (TCP and UDP in nginx)"
     fi
+}
+
+# This release's Lua, beside the system.
+need_lua() {
+    local folder="$CACHE/nginx-lua"
+    if [ -n "${NGINX_BUILD_DIR:-}" ]; then
+        say "NOT TESTED: Lua beside the module (the sources are not this system's)"
+    elif unpack_debs "$folder" system "${LUA[@]}" "${LUAJIT_OF_12[@]}" ||
+        unpack_debs "$folder" system "${LUA[@]}" "${LUAJIT_OF_13[@]}"; then
+        use_lua "$folder"
+    else
+        say "NOT TESTED: Lua beside the module (its packages cannot be had, see above)"
+    fi
+}
+
+# Lets the tests load Lua from a folder, if this system's C library is new enough for it.
+use_lua() {
+    local module="$1/usr/lib/nginx/modules/ngx_http_lua_module.so" libraries
+    libraries="$(find "$1" -name '*.so.*' -printf '%h\n' | sort -u | paste -sd :)"
+    libraries="$libraries${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}"
+    if LD_LIBRARY_PATH="$libraries" ldd "$module" 2>&1 | grep 'not found' >&2; then
+        say "NOT TESTED: Lua beside the module (it does not load on this system, see above)"
+        return 0
+    fi
+    export GABION_LUA="$1" LD_LIBRARY_PATH="$libraries"
 }
 
 note_venv() {

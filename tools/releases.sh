@@ -41,7 +41,7 @@ share_features() {
     rm -rf "$copy"
     mkdir -p "$copy/rust"
     cp "$ROOT/Cargo.toml" "$copy"
-    cp -r "$ROOT/rust/workspace-hack" "$copy/rust"
+    cp -R "$ROOT/rust/workspace-hack" "$copy/rust"
     sed -i '/^gabion[ -]/d; s/^name = .*/name = "features"/' "$copy/rust/workspace-hack/Cargo.toml"
     printf '\n[dependencies.features]\npath = "%s"\n' "$copy/rust/workspace-hack" \
         >>"$1/rust/gabiond/Cargo.toml"
