@@ -16,30 +16,47 @@ use serde_json::Value;
 use crate::key_text::decode;
 use crate::report::{Member, View};
 
-struct Preview<'a, M: Mem>(&'a View<'a, M>, &'a KeyHasher);
+struct Preview<'a, M: Mem> {
+    view: &'a View<'a, M>,
+    hasher: &'a KeyHasher,
+    descriptors: &'a [admin::Descriptor],
+}
+
+impl<M: Mem> Preview<'_, M> {
+    /// A descriptor with its values as a rule counts them.
+    fn decoded(&self, given: &admin::Descriptor, rule: RuleIdx) -> admin::Descriptor {
+        let catalog = self.view.catalog;
+        let entries = given.iter();
+        entries
+            .map(|(k, v)| (k.clone(), decode(catalog, rule.into(), k, v)))
+            .collect()
+    }
+}
 
 impl<M: Mem> Rules for Preview<'_, M> {
     fn table(&self) -> &RuleTable {
-        &self.0.catalog.table
+        &self.view.catalog.table
     }
 
     fn hasher(&self) -> &KeyHasher {
-        self.1
+        self.hasher
     }
 
     fn generation(&self, rule: RuleIdx) -> u32 {
-        let rule = &self.0.catalog.rules[usize::from(rule)];
-        self.0.zone_of(rule).map_or(0, |z| z.era(rule.index.into()))
+        let rule = &self.view.catalog.rules[usize::from(rule)];
+        self.view
+            .zone_of(rule)
+            .map_or(0, |z| z.era(rule.index.into()))
     }
 
     fn flag(&self, flag: FlagIdx) -> Option<Share> {
-        let at = self.0.catalog.flags.get(usize::from(flag))?;
-        let zone = self.0.zones.get(at.zone)?.as_ref()?;
+        let at = self.view.catalog.flags.get(usize::from(flag))?;
+        let zone = self.view.zones.get(at.zone)?.as_ref()?;
         zone.orders(at.index.into(), at.slot, at.name).share()
     }
 
     fn locate(&self, rule: RuleIdx) -> (u16, RuleIdx) {
-        let rule = &self.0.catalog.rules[usize::from(rule)];
+        let rule = &self.view.catalog.rules[usize::from(rule)];
         (u16::try_from(rule.zone).unwrap_or(u16::MAX), rule.index)
     }
 }
@@ -48,20 +65,21 @@ impl<M: Mem> Store for Preview<'_, M> {
     type Mem = M;
 
     fn counters(&self, zone: u16) -> Option<&Table<M>> {
-        Some(&self.0.zones.get(usize::from(zone))?.as_ref()?.table)
+        Some(&self.view.zones.get(usize::from(zone))?.as_ref()?.table)
     }
 
-    fn legacy_key(&self, _: &Check) -> Option<Key> {
-        None
+    fn legacy_key(&self, check: &Check) -> Option<Key> {
+        let decoded = self.decoded(self.descriptors.get(check.descriptor)?, check.rule);
+        Descriptor(&borrowed(&decoded)).legacy_key(self, check.rule)
     }
 
     fn slots(&self) -> Option<&dyn Slots> {
-        Some(&**self.0.settings.exact.slots.get()?)
+        Some(&**self.view.settings.exact.slots.get()?)
     }
 
     fn is_shared(&self, check: &Check) -> bool {
-        let bound = &self.0.catalog.rules[usize::from(check.rule)];
-        !self.0.settings.is_local(&bound.rule.name, bound.zone)
+        let bound = &self.view.catalog.rules[usize::from(check.rule)];
+        !self.view.settings.is_local(&bound.rule.name, bound.zone)
     }
 
     fn ban(&self, check: &Check) -> Option<Ban> {
@@ -81,9 +99,12 @@ pub(crate) fn explain<M: Mem>(
 ) -> Value {
     let without_rules = KeyHasher::new([0; 16]);
     let request = Request {
-        zones: Preview(member.view, member.hasher.unwrap_or(&without_rules)),
+        zones: Preview {
+            view: member.view,
+            hasher: member.hasher.unwrap_or(&without_rules),
+            descriptors,
+        },
         domain,
-        descriptors,
         hits,
         now_ns: member.now_ns(),
     };
@@ -94,7 +115,6 @@ pub(crate) fn explain<M: Mem>(
 struct Request<'a, M: Mem> {
     zones: Preview<'a, M>,
     domain: &'a [u8],
-    descriptors: &'a [admin::Descriptor],
     hits: u32,
     now_ns: u64,
 }
@@ -106,36 +126,32 @@ impl<M: Mem> Previewed for Request<'_, M> {
 
     fn select(&self, batch: &mut Batch, skip: Skip<'_>) {
         let preview = &self.zones;
-        let catalog = preview.0.catalog;
         let rules = self.rules();
         let domain = self.domain;
         let (flag, era) = (|flag| preview.flag(flag), |rule| preview.generation(rule));
         let context = Context {
-            hasher: preview.1,
+            hasher: preview.hasher,
             era: &era,
             flags: &FlagStates::new(&flag),
         };
         batch.select(preview, skip, |selector| {
             (selector.scan, selector.cost.hits) = (Scan::All, self.hits.into());
-            for (at, given) in self.descriptors.iter().enumerate() {
+            for (at, given) in preview.descriptors.iter().enumerate() {
                 selector.cost.descriptor = at;
-                let decoded = |rule: RuleIdx| -> admin::Descriptor {
-                    let entries = given.iter();
-                    entries
-                        .map(|(k, v)| (k.clone(), decode(catalog, rule.into(), k, v)))
-                        .collect()
-                };
                 let is_on = |rule| {
-                    let decoded = decoded(rule);
+                    let decoded = preview.decoded(given, rule);
                     let entries = borrowed(&decoded);
                     let applies = rules.ask_entries(rule, Descriptor(&entries).entries(), &context);
                     applies.is_ok()
                 };
                 rules.for_each_match_if(domain, &borrowed(given), is_on, |rule| {
-                    selector.rule_by_entries(rule, Descriptor(&borrowed(&decoded(rule))).entries());
+                    selector.rule_by_entries(
+                        rule,
+                        Descriptor(&borrowed(&preview.decoded(given, rule))).entries(),
+                    );
                 });
                 if let Some(rule) = rules.request_rules(domain).first() {
-                    Descriptor(&borrowed(&decoded(*rule)))
+                    Descriptor(&borrowed(&preview.decoded(given, *rule)))
                         .with_attributes(rules, |values| selector.domain(domain, values, &[]));
                 }
             }
@@ -149,7 +165,7 @@ impl<M: Mem> Previewed for Request<'_, M> {
     fn answer(&self, summary: &Summary<'_>) -> Answer {
         let mut headers = Vec::new();
         if let Some(finding) = summary.enforced {
-            let text = &self.zones.0.catalog.rules[usize::from(finding.check.rule)].text;
+            let text = &self.zones.view.catalog.rules[usize::from(finding.check.rule)].text;
             let Ok(()) = full_headers(
                 Families::ALL,
                 text,

@@ -10,8 +10,9 @@ use crate::operations::cluster::{Release, MEMBERS};
 use crate::operations::ledger::Difference;
 use crate::operations::policy::{Source, MARKER, STREAM};
 
-/// Only a failing run waits this long.
-const REPLICATION_PATIENCE: Duration = Duration::from_secs(60);
+/// Only a failing run waits this long. A debt from release 0.1.0 can wait a minute for the scrub
+/// before it is shared as a checkpoint. spec: pmp-7
+const REPLICATION_PATIENCE: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(25);
 /// A failure says whether it has passed after this long.
 const SECOND_LOOK: Duration = Duration::from_secs(5);
