@@ -4,6 +4,7 @@
 
 mod changes;
 mod clients;
+mod drawn;
 mod examples;
 mod guides;
 mod module;

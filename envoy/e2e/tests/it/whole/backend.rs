@@ -7,14 +7,14 @@ use std::sync::{Arc, Mutex};
 
 use gabion_testkit::envoy_config::ANY_PORT;
 
-pub(super) struct Backend {
-    pub(super) address: SocketAddr,
+pub(crate) struct Backend {
+    pub(crate) address: SocketAddr,
     /// By the request's `x-id`.
     arrived: Arc<Mutex<HashMap<u64, TcpStream>>>,
 }
 
 impl Backend {
-    pub(super) fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let listener = TcpListener::bind(ANY_PORT).unwrap();
         let backend = Backend {
             address: listener.local_addr().unwrap(),
@@ -33,7 +33,7 @@ impl Backend {
         backend
     }
 
-    pub(super) fn take(&self, id: u64) -> Option<TcpStream> {
+    pub(crate) fn take(&self, id: u64) -> Option<TcpStream> {
         self.arrived.lock().unwrap().remove(&id)
     }
 }

@@ -128,7 +128,7 @@ impl Layer {
     }
 }
 
-async fn forward(request: axum::extract::Request, upstream: SocketAddr) -> Response {
+pub(crate) async fn forward(request: axum::extract::Request, upstream: SocketAddr) -> Response {
     let stream = TokioIo::new(tokio::net::TcpStream::connect(upstream).await.unwrap());
     let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();
     tokio::spawn(connection);

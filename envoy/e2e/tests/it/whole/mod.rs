@@ -5,11 +5,11 @@
 //! every step all members must come to show what an ideal limiter has: see [`ideal`].
 //! `GABION_WHOLE_SEEDS=FIRST..END` runs other seeds.
 
-mod backend;
+pub(crate) mod backend;
 mod config;
-mod fleet;
+pub(crate) mod fleet;
 mod ideal;
-mod nginx;
+pub(crate) mod nginx;
 mod run;
 
 use gabion_testkit::wait::avoid_midnight;

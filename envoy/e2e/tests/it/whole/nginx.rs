@@ -26,7 +26,7 @@ pub(super) struct Nginx {
 }
 
 /// Whether a process has been told to finish its requests, or has ended.
-fn is_draining(pid: u32) -> bool {
+pub(crate) fn is_draining(pid: u32) -> bool {
     let title = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     title.is_empty() || title.contains("shutting down")
 }

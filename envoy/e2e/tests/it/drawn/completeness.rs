@@ -1,0 +1,172 @@
+//! Fails when the product gains something that the oracle does not draw.
+
+use std::collections::BTreeSet;
+
+use gabion::rule::options::OPTIONS;
+use gabion_testkit::process::without_settings;
+use gabion_testkit::{source_root, Scratch};
+
+use super::draw::rules::FEATURES;
+use super::draw::steps::{operation_of, OPERATIONS};
+use super::fleet::files;
+use super::ideal::Ideal;
+use super::known::Known;
+use super::scenario::{word, Member, Scenario, Step};
+use super::{draw, suite};
+
+/// Options that the generator leaves out, and why.
+const NOT_DRAWN: [(&str, &str); 5] = [
+    ("domain", "every rule has one"),
+    (
+        "descriptors",
+        "every rule has them, and their fields are drawn",
+    ),
+    (
+        "members",
+        "`pace: strict` denies until a whole window has passed; the simulator checks it",
+    ),
+    (
+        "reference",
+        "the suite `reference` compares it with envoyproxy/ratelimit",
+    ),
+    ("metadata", "as `reference`, without which it has no effect"),
+];
+
+/// Each write of the admin API, and the operation that makes it.
+const WRITES: [(&str, &str); 4] = [
+    ("flags", "set a flag"),
+    ("reset", "reset a key"),
+    ("ban", "ban by hand"),
+    ("exempt", "exempt"),
+];
+
+fn drawn() -> Vec<Scenario> {
+    Vec::from_iter((1..=24).map(|seed| draw::scenario(seed, &Known::all())))
+}
+
+fn is_feature(name: &str) -> bool {
+    FEATURES.iter().any(|feature| feature.name == name)
+}
+
+#[test]
+fn every_rule_option_is_drawn_or_has_a_reason() {
+    for option in OPTIONS {
+        let has_reason = NOT_DRAWN.iter().any(|(key, _)| *key == option.key);
+        assert!(
+            is_feature(option.key) != has_reason,
+            "`{}` needs a row in FEATURES of draw/rules.rs, or else in NOT_DRAWN",
+            option.key
+        );
+    }
+}
+
+/// Other tests compare the manual's tables with the code.
+#[test]
+fn every_descriptor_field_and_derived_attribute_is_drawn() {
+    let manual = std::fs::read_to_string(source_root().join("docs/reference/rules.md")).unwrap();
+    for heading in ["| Descriptor field |", "| Kind |"] {
+        let table = manual.lines().skip_while(|line| !line.starts_with(heading));
+        let rows = table.skip(2).take_while(|line| line.starts_with('|'));
+        let names = Vec::from_iter(rows.filter_map(|row| row.split('`').nth(1)));
+        assert!(!names.is_empty(), "{heading}");
+        for name in names {
+            let is_drawn = name == "key" || is_feature(name);
+            assert!(
+                is_drawn,
+                "`{name}` needs a row in FEATURES of draw/rules.rs"
+            );
+        }
+    }
+}
+
+#[test]
+fn every_admin_write_is_drawn() {
+    let posts = gabion::admin::INDEX.lines();
+    let posts = posts.filter_map(|line| line.strip_prefix("POST /")?.split(['/', '?', ' ']).next());
+    let posts = BTreeSet::from_iter(posts);
+    assert_eq!(posts, BTreeSet::from(WRITES.map(|(route, _)| route)));
+    let steps = drawn().into_iter().flat_map(|scenario| scenario.steps);
+    let done = BTreeSet::from_iter(steps.filter_map(|step| operation_of(&step)));
+    assert_eq!(done, OPERATIONS.iter().map(|own| own.name).collect());
+    assert!(WRITES.iter().all(|(_, name)| done.contains(name)));
+}
+
+/// An adapter is a crate that is built on the library, or a listener of gabiond.
+#[test]
+fn every_adapter_is_drawn_or_has_a_reason() {
+    let mut adapters = BTreeSet::from(["gabion".to_owned()]);
+    for entry in std::fs::read_dir(source_root().join("rust")).unwrap() {
+        let folder = entry.unwrap().path();
+        let manifest = std::fs::read_to_string(folder.join("Cargo.toml")).unwrap_or_default();
+        let mut lines = manifest.lines();
+        if lines.any(|line| line.starts_with("gabion =") || line.starts_with("gabion.")) {
+            adapters.insert(folder.file_name().unwrap().to_string_lossy().into_owned());
+        }
+    }
+    let manual = source_root().join("docs/reference/configuration.md");
+    for line in std::fs::read_to_string(manual).unwrap().lines() {
+        let setting = line
+            .strip_prefix("| `")
+            .and_then(|own| own.split('`').next());
+        adapters.extend(
+            setting
+                .filter(|own| own.ends_with("_bind"))
+                .map(String::from),
+        );
+    }
+    // These take no requests.
+    for name in ["admin_bind", "workspace-hack"] {
+        assert!(adapters.remove(name), "{name}");
+    }
+    let mut asked = BTreeSet::new();
+    for step in drawn().into_iter().flat_map(|scenario| scenario.steps) {
+        let Step::Send { request, .. } = step else {
+            continue;
+        };
+        asked.insert(match request.at {
+            Member::Nginx => "nginx".to_owned(),
+            Member::Module => "envoy".to_owned(),
+            Member::Layer => "gabion".to_owned(),
+            _ => "gabiond".to_owned(),
+        });
+        let port = request
+            .port
+            .map(|port| word(&port).replace("grpc", "envoy"));
+        asked.extend(port.map(|port| port + "_bind"));
+    }
+    assert_eq!(asked, adapters);
+}
+
+#[test]
+fn every_drawn_policy_is_valid_and_a_scenario_reads_back() {
+    let dir = Scratch::new();
+    for scenario in drawn() {
+        assert_eq!(scenario.to_string().parse(), Ok(scenario.clone()));
+        let ideal = Ideal::new(&scenario.setup, &Known::all()).unwrap();
+        dir.file(files::LIST, &files::list(&ideal));
+        let server = "127.0.0.1:1".parse().unwrap();
+        let policy = files::policy(&ideal, Member::Gabiond1, &dir.0, server);
+        let mut check = without_settings(gabion_envoy_e2e::gabiond().unwrap());
+        let output = check.arg("check").arg(dir.file("policy.yaml", &policy));
+        let output = output.output().unwrap();
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{scenario}{errors}");
+    }
+}
+
+#[test]
+fn every_known_fault_has_a_scenario_that_meets_it_alone() {
+    let cases = suite::cases("known");
+    let names = BTreeSet::from_iter(cases.iter().map(|(name, _)| name.clone()));
+    assert_eq!(names, Known::all().iter().map(word).collect());
+    for (name, scenario) in cases {
+        let mut avoided = Known::all();
+        assert_ne!(
+            Ideal::sift(&scenario, &avoided),
+            Ok(scenario.clone()),
+            "{name}"
+        );
+        avoided.retain(|known| word(known) != name);
+        assert_eq!(Ideal::sift(&scenario, &avoided), Ok(scenario), "{name}");
+    }
+}

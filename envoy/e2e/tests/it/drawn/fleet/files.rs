@@ -1,0 +1,119 @@
+//! The files that all kinds of member read: the policy and the list of customers.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+use gabion_testkit::envoy_config::ANY_PORT;
+use serde_json::{json, Map, Value};
+
+use crate::drawn::ideal::Ideal;
+use crate::drawn::policy::{Policy, Source, EDGE, FLAG};
+use crate::drawn::scenario::Member;
+
+pub(in crate::drawn) const LIST: &str = "customers.csv";
+/// The limit of the rule `probe`, which is used up on both sides of a partition.
+pub(in crate::drawn) const PROBE_LIMIT: u64 = 5;
+
+pub(in crate::drawn) fn list(ideal: &Ideal) -> String {
+    let mut text = String::from("user,plan,quota\n");
+    for (user, row) in &ideal.customers {
+        text += &format!("{user},{},{}\n", row.plan, row.quota);
+    }
+    if ideal.is_list_broken {
+        text += "twice,pro,5\ntwice,free,6\n";
+    }
+    text
+}
+
+fn lookup(ideal: &Ideal, policy: &Policy, column: &str, dir: &Path, server: SocketAddr) -> Value {
+    let name = match policy.is_source_mistyped {
+        true => "custmers.csv",
+        false => LIST,
+    };
+    let mut lookup = match policy.source {
+        Source::File => json!({"file": name}),
+        Source::Url => json!({"url": format!("http://{server}/{name}"), "every": "1s"}),
+        Source::Values => {
+            let rows = ideal.customers.iter();
+            let values = rows.map(|(user, row)| (user.clone(), json!(row)[column].clone()));
+            return json!({"lookup": {"from": "user", "values": Map::from_iter(values)}});
+        }
+    };
+    lookup["from"] = "user".into();
+    lookup["copy_dir"] = json!(dir.join("kept"));
+    if !policy.omits_columns {
+        lookup["column"] = column.into();
+    }
+    json!({"lookup": lookup})
+}
+
+/// A member's policy file. `server` has the list, if its source is a URL.
+pub(in crate::drawn) fn policy(
+    ideal: &Ideal,
+    member: Member,
+    dir: &Path,
+    server: SocketAddr,
+) -> String {
+    let policy = ideal.policy_at(member);
+    let mut limits = Vec::from_iter(ideal.rules_at(member).map(|rule| rule.json()));
+    // Adapters refuse a default domain without rules.
+    limits.push(json!({
+        "name": "idle", "domain": EDGE, "match": "request", "rate": "1r/d",
+        "descriptors": [{"key": "user", "value": "nobody"}],
+    }));
+    if member.is_gabiond() {
+        limits.push(json!({
+            "name": "probe", "domain": "probe", "rate": format!("{PROBE_LIMIT}r/d"),
+            "descriptors": [{"key": "user"}],
+        }));
+    }
+    let mut attributes = json!({
+        "client": {"client_address": {"trusted_proxies": ["127.0.0.1"], "ipv6_prefix": 64}},
+        "project": {"capture": {"from": "path", "pattern": "/api/{}/*"}},
+        "plan": lookup(ideal, policy, "plan", dir, server),
+        "quota": lookup(ideal, policy, "quota", dir, server),
+    });
+    if !policy.blocked.is_empty() {
+        let values = Map::from_iter(policy.blocked.iter().map(|own| (own.clone(), "1".into())));
+        attributes["blocked"] =
+            json!({"lookup": {"from": "client", "networks": true, "values": values}});
+    }
+    let default = match (policy.flag_is_boolean, policy.flag_is_on) {
+        (true, is_on) => json!(is_on),
+        (false, true) => json!("on"),
+        (false, false) => json!("off"),
+    };
+    let flags = json!({FLAG: {"default": default}});
+    json!({"flags": flags, "attributes": attributes, "limits": limits}).to_string()
+}
+
+/// Serves the list over HTTP.
+pub(super) struct ListServer {
+    pub(super) address: SocketAddr,
+    pub(super) text: Arc<Mutex<String>>,
+}
+
+impl ListServer {
+    pub(super) fn start() -> Self {
+        let listener = TcpListener::bind(ANY_PORT).unwrap();
+        let address = listener.local_addr().unwrap();
+        let text = Arc::<Mutex<String>>::default();
+        let served = Arc::clone(&text);
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+                let head = String::from_iter(lines.take_while(|line| !line.is_empty()));
+                let (status, body) = match head.contains(LIST) {
+                    true => ("200 OK", served.lock().unwrap().clone()),
+                    false => ("404 Not Found", String::new()),
+                };
+                let head = format!("HTTP/1.1 {status}\r\ncontent-length: {}", body.len());
+                // A member that is being killed may not read it.
+                let _ = write!(stream, "{head}\r\nconnection: close\r\n\r\n{body}");
+            }
+        });
+        ListServer { address, text }
+    }
+}

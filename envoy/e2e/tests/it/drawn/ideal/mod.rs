@@ -1,0 +1,294 @@
+//! One limiter that sees every request and every command. It shares no code with the product.
+//!
+//! Where the specification allows several counts, it keeps a [`Span`]. A step whose result would
+//! then be in doubt is left out of its scenario, so every request has one right answer.
+
+pub(super) mod counter;
+mod operations;
+pub(super) mod requests;
+pub(super) mod select;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::known::Known;
+use super::policy::{Customers, Policy, Rule, EDGE};
+use super::scenario::{Client, Member, Release, Request, Scenario, Setup, Site, Step, DAY_S};
+use counter::{Counter, Span};
+use select::{Attributes, Check, Key};
+
+/// Why a step is left out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Skip {
+    /// It names something that does not exist at that point.
+    Impossible,
+    /// It has more than one right result.
+    InDoubt,
+    /// It is known to go wrong.
+    Known(Known),
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Verdict {
+    Admitted,
+    Denied { by: Vec<Rule> },
+    Waits,
+}
+
+/// What the clients must see of a step.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Outcome {
+    /// The verdict on the step's own request.
+    pub(super) verdict: Option<Verdict>,
+    /// The waiters that are decided now, in order, by id.
+    pub(super) woken: Vec<(u64, Verdict)>,
+    /// An earlier request that a `delay` must keep this one apart from.
+    pub(super) paced_after: Option<u64>,
+    /// Every rule that took part in a decision or a charge.
+    pub(super) checks: Vec<Check>,
+}
+
+/// Why a request in flight still matters to a counter.
+#[derive(Clone, Debug)]
+struct Hold {
+    check: Check,
+    /// Whether its limiter has been reset or removed since.
+    is_stale: bool,
+}
+
+/// A request that has been admitted, and has not ended.
+#[derive(Clone, Debug)]
+struct Open {
+    request: Request,
+    holds: Vec<Hold>,
+    /// The limiters that have counted it.
+    seen: BTreeSet<String>,
+    /// Those of them that are no dry run.
+    enforced: BTreeSet<String>,
+    lease: Lease,
+}
+
+/// Where a request's slots are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Lease {
+    AtItsMember,
+    /// At an nginx worker that a reload has replaced.
+    AtOldWorker,
+    HandedOver,
+    /// It was handed to a member that may have crashed, or may be unable to settle it.
+    MayHaveEnded,
+    Lost,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Ideal {
+    /// The faults that steps must stay clear of.
+    avoided: BTreeSet<Known>,
+    pub(super) members: Vec<Member>,
+    pub(super) earlier: Option<Release>,
+    pub(super) rolled_back: BTreeSet<Member>,
+    pub(super) policy: Policy,
+    pub(super) canary: Option<(Member, Policy)>,
+    /// Rules that every member has lost.
+    pub(super) removed: Vec<Rule>,
+    pub(super) site: Site,
+    pub(super) customers: Customers,
+    /// Those who have ever been in the list.
+    pub(super) billed: BTreeSet<String>,
+    pub(super) is_list_broken: bool,
+    pub(super) flag: Option<bool>,
+    pub(super) cut: Option<[Member; 2]>,
+    /// Numbered from 1970.
+    pub(super) today: u64,
+    nights: u64,
+    /// By limiter and key.
+    pub(super) counters: BTreeMap<(String, Key), Counter>,
+    open: BTreeMap<u64, Open>,
+    /// The latest request under a rule with `delay`, since the last operation.
+    last_paced: Option<(u64, Request)>,
+    /// Equal requests that wait in one queue, the first in front.
+    pub(super) waiters: Vec<(u64, Request)>,
+}
+
+impl Ideal {
+    pub(super) fn new(setup: &Setup, avoided: &BTreeSet<Known>) -> Result<Self, Skip> {
+        require(setup.policy.is_valid() && !setup.members.is_empty())?;
+        let ideal = Ideal {
+            avoided: avoided.clone(),
+            members: setup.members.clone(),
+            earlier: setup.earlier,
+            rolled_back: BTreeSet::new(),
+            policy: setup.policy.clone(),
+            canary: None,
+            removed: Vec::new(),
+            site: setup.site.clone(),
+            customers: setup.customers.clone(),
+            billed: setup.customers.keys().cloned().collect(),
+            is_list_broken: false,
+            flag: None,
+            cut: None,
+            today: setup.start / DAY_S,
+            nights: 0,
+            counters: BTreeMap::new(),
+            open: BTreeMap::new(),
+            last_paced: None,
+            waiters: Vec::new(),
+        };
+        ideal.avoid(Known::in_state(&ideal))?;
+        Ok(ideal)
+    }
+
+    /// Takes a step, unless it must be left out.
+    pub(super) fn apply(&mut self, step: &Step) -> Result<Outcome, Skip> {
+        let mut next = self.clone();
+        let mut outcome = Outcome::default();
+        match step {
+            Step::Send { id, request } => next.send(*id, request, &mut outcome)?,
+            Step::End { .. } => next.end(step, &mut outcome)?,
+            _ => next.operate(step)?,
+        }
+        next.wake(&mut outcome)?;
+        if matches!(step, Step::Send { .. }) && !outcome.woken.is_empty() {
+            return Err(Skip::InDoubt); // a waiter whose key gets banned may still wait for its turn
+        }
+        next.avoid(Known::in_state(&next))?;
+        next.avoid(Known::in_step(self, step, &outcome))?;
+        *self = next;
+        Ok(outcome)
+    }
+
+    /// The scenario without the steps that must be left out.
+    pub(super) fn sift(scenario: &Scenario, avoided: &BTreeSet<Known>) -> Result<Scenario, Skip> {
+        let mut ideal = Ideal::new(&scenario.setup, avoided)?;
+        let mut sifted = scenario.clone();
+        sifted.steps.retain(|step| ideal.apply(step).is_ok());
+        Ok(sifted)
+    }
+
+    fn avoid(&self, met: Vec<Known>) -> Result<(), Skip> {
+        match met.into_iter().find(|known| self.avoided.contains(known)) {
+            Some(known) => Err(Skip::Known(known)),
+            None => Ok(()),
+        }
+    }
+
+    fn require_member(&self, member: Member) -> Result<(), Skip> {
+        require(self.members.contains(&member))
+    }
+
+    pub(super) fn policy_at(&self, member: Member) -> &Policy {
+        match &self.canary {
+            Some((canary, policy)) if *canary == member => policy,
+            _ => &self.policy,
+        }
+    }
+
+    /// A limiter has one domain, so the layer lacks the other's rules.
+    pub(super) fn rules_at(&self, member: Member) -> impl Iterator<Item = &Rule> {
+        let rules = self.policy_at(member).rules.iter();
+        rules.filter(move |rule| member != Member::Layer || rule.domain == EDGE)
+    }
+
+    pub(super) fn flag_is_on(&self) -> bool {
+        self.flag.unwrap_or(self.policy.flag_is_on)
+    }
+
+    pub(super) fn attributes(&self, client: &Client) -> Attributes {
+        select::attributes(client, &self.policy, &self.customers)
+    }
+
+    pub(super) fn counter(&self, check: &Check) -> Option<&Counter> {
+        let id = (check.rule.limiter().to_owned(), check.key.clone());
+        self.counters.get(&id)
+    }
+
+    fn counter_mut(&mut self, check: &Check, client: &Client) -> &mut Counter {
+        let id = (check.rule.limiter().to_owned(), check.key.clone());
+        self.counters.entry(id).or_insert_with(|| Counter {
+            client: client.clone(),
+            ..Counter::default()
+        })
+    }
+
+    pub(super) fn open_ids(&self) -> Vec<u64> {
+        let waiting = self.waiters.iter().map(|(id, _)| id);
+        self.open.keys().chain(waiting).copied().collect()
+    }
+
+    /// The requests in flight that hold something, by id.
+    pub(super) fn holders(&self) -> Vec<(u64, &Request)> {
+        let open = self.open.iter().filter(|(_, open)| !open.holds.is_empty());
+        open.map(|(id, open)| (*id, &open.request)).collect()
+    }
+
+    /// Whether `member` must know of a request's slots. Those do not cross a failed link.
+    fn sees(&self, member: Member, open: &Open) -> bool {
+        match (open.lease, self.cut) {
+            (Lease::MayHaveEnded | Lease::Lost, _) => false,
+            (_, Some(ends)) if ends.contains(&member) => {
+                let at = open.request.at;
+                open.lease != Lease::HandedOver && (at == member || !ends.contains(&at))
+            }
+            _ => true,
+        }
+    }
+
+    /// What the requests in flight hold of a counter, as `member` may count it.
+    fn held(&self, member: Member, check: &Check) -> Span {
+        let mut held = Span::default();
+        for open in self.open.values().filter(|open| open.lease != Lease::Lost) {
+            for hold in open.holds.iter().filter(|hold| !hold.is_stale) {
+                let own = &hold.check;
+                if own.rule.limiter() != check.rule.limiter() || own.key != check.key {
+                    continue;
+                }
+                let weight = match own.rule.concurrency {
+                    Some(_) => 1,
+                    None => open.request.hits,
+                };
+                held += match self.sees(member, open) {
+                    true => Span::exactly(weight),
+                    false => Span::up_to(weight),
+                };
+            }
+        }
+        held
+    }
+
+    /// What `member` must report as used: the hits, with the slots or the reservations.
+    pub(super) fn used(&self, member: Member, check: &Check) -> Span {
+        let rule = &check.rule;
+        let counter = self.counter(check);
+        let mut used = counter.map_or(Span::default(), |own| own.charged(rule, self.today));
+        if rule.concurrency.is_some() || rule.reserve {
+            used += self.held(member, check);
+        }
+        if rule.delay.is_some() {
+            used.least = 0; // it refills within a second
+        }
+        used
+    }
+
+    /// The rules of the buckets whose key has another limit now than when it was charged.
+    pub(super) fn resized_buckets(&self) -> Vec<&Rule> {
+        let mut resized = Vec::new();
+        for ((limiter, _), counter) in &self.counters {
+            let attributes = self.attributes(&counter.client);
+            for member in &self.members {
+                let rule = self.policy_at(*member).limiter(limiter);
+                resized.extend(rule.filter(|rule| {
+                    rule.burst.is_some()
+                        && !counter.days.is_empty()
+                        && select::limit_of(rule, &attributes) != counter.charged_under
+                }));
+            }
+        }
+        resized
+    }
+}
+
+fn require(condition: bool) -> Result<(), Skip> {
+    match condition {
+        true => Ok(()),
+        false => Err(Skip::Impossible),
+    }
+}

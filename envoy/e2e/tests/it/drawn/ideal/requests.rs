@@ -1,0 +1,476 @@
+//! The life of a request: its verdict, its wait in a queue, and what it pays at its end.
+
+use std::collections::BTreeSet;
+
+use super::counter::Span;
+use super::select::{select, Check};
+use super::{require, Hold, Ideal, Lease, Open, Outcome, Skip, Verdict};
+use crate::drawn::policy::{Entry, Mode, Rule, EDGE, SITE};
+use crate::drawn::scenario::{Location, Member, Port, Request, Standing, Step};
+
+/// The statuses for which nginx's location `error_page` redirects.
+pub(in crate::drawn) const INTERCEPTED: [u16; 2] = [401, 500];
+
+/// What one rule says to a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Ruling {
+    /// The key is neither counted nor denied.
+    Exempt,
+    Fits,
+    /// The charged hits, or the slots, leave no room.
+    Overflows,
+    /// Reservations leave no room, but they may come back.
+    Reserved,
+    /// The rule has banned the key.
+    Banned,
+    /// The key is banned by hand, or its limit is 0.
+    Closed,
+}
+
+impl Ruling {
+    fn admits(self) -> bool {
+        matches!(self, Ruling::Exempt | Ruling::Fits)
+    }
+}
+
+/// How a request ends.
+#[derive(Clone, Copy)]
+enum Ending {
+    /// A later limit has denied it, so no upstream has seen it.
+    Refused,
+    HungUp,
+    Answered {
+        status: u16,
+        cost: Option<u64>,
+    },
+}
+
+impl Ideal {
+    /// nginx's `gabion_limit_conn`, as the rule that it amounts to.
+    pub(in crate::drawn) fn limit_conn(&self) -> Option<Rule> {
+        Some(Rule {
+            name: "conn".into(),
+            domain: "limit_conn".into(),
+            descriptors: vec![Entry::of("user")],
+            concurrency: Some(self.site.limit_conn?),
+            ..Rule::default()
+        })
+    }
+
+    /// The rules of a domain that decide a request, of all or of those that a location names.
+    pub(in crate::drawn) fn select(
+        &self,
+        request: &Request,
+        domain: &str,
+        named: Option<&[String]>,
+    ) -> Vec<Check> {
+        let candidates = self.rules_at(request.at).filter(|rule| {
+            rule.domain == domain
+                && named.is_none_or(|names| names.iter().any(|name| name == rule.limiter()))
+        });
+        let attributes = self.attributes(&request.client);
+        select(candidates, &attributes, self.flag_is_on())
+    }
+
+    /// Those of `limiters` that nginx has.
+    pub(in crate::drawn) fn present_in_nginx(&self, limiters: &[String]) -> Vec<String> {
+        let policy = self.policy_at(Member::Nginx);
+        let present = limiters.iter().filter(|own| policy.limiter(own).is_some());
+        present.cloned().collect()
+    }
+
+    fn first_checks(&self, request: &Request) -> Vec<Check> {
+        if request.is_for_site {
+            return self.select(request, SITE, None);
+        }
+        let mut checks = self.select(request, EDGE, None);
+        if request.at == Member::Nginx {
+            let mut named = self.present_in_nginx(&self.site.first);
+            if named.is_empty() {
+                named = self.site.server.clone();
+            }
+            checks.extend(self.select(request, SITE, Some(&named)));
+        }
+        if request.port == Some(Port::ForwardAuth) {
+            checks.retain(|check| check.rule.concurrency.is_none());
+        }
+        checks
+    }
+
+    /// The target of a redirect adds only the rules that it names itself.
+    fn target_checks(&self, open: &Open) -> Result<Vec<Check>, Skip> {
+        let mut checks = self.select(&open.request, SITE, Some(&self.site.target));
+        checks.retain(|check| !open.seen.contains(check.rule.limiter()));
+        let is_replaced = self
+            .site
+            .first
+            .iter()
+            .any(|own| open.enforced.contains(own));
+        let inherited = self.select(&open.request, SITE, Some(&self.site.server));
+        let is_seen = |check: &Check| open.seen.contains(check.rule.limiter());
+        if !is_replaced && !inherited.iter().all(is_seen) {
+            return Err(Skip::InDoubt); // a location that has enforced nothing replaces nothing
+        }
+        let mut rules = self.rules_at(Member::Nginx);
+        let has_precedence =
+            rules.any(|rule| rule.domain == SITE && (rule.last || !rule.replaces.is_empty()));
+        if has_precedence && !(self.site.target.is_empty() && self.site.first.is_empty()) {
+            return Err(Skip::InDoubt); // whether precedence reaches across locations
+        }
+        Ok(checks)
+    }
+
+    fn ruling(&self, request: &Request, check: &Check) -> Result<Ruling, Skip> {
+        let rule = &check.rule;
+        let counter = self.counter(check).cloned().unwrap_or_default();
+        let limit = match (counter.by_hand.last(), check.limit) {
+            (Some((Standing::Exempt, _)), _) => return Ok(Ruling::Exempt),
+            (Some((Standing::Ban, _)), _) | (_, Some(0)) => return Ok(Ruling::Closed),
+            _ if rule.mode() == Mode::Unlimited => return Ok(Ruling::Exempt),
+            (_, None) if rule.burst.is_some() => return Ok(Ruling::Exempt),
+            (_, None) if counter.ban.is_some() => return Err(Skip::InDoubt),
+            (_, None) => return Ok(Ruling::Fits),
+            _ if counter.ban.is_some() => return Ok(Ruling::Banned),
+            (_, Some(limit)) => limit,
+        };
+        let is_charged_later = rule.charge.is_some() && !rule.reserve;
+        let need = match rule.concurrency.is_some() || is_charged_later {
+            true => Span::exactly(1),
+            false => Span::exactly(request.hits),
+        };
+        let mut used = self.used(request.at, check);
+        if is_charged_later && rule.pace.is_some() {
+            // Attempts in flight count too, but no member shows when one has come back.
+            used += Span::up_to(self.held(request.at, check).most + counter.lingering);
+        }
+        if !(used + need).exceeds(limit).ok_or(Skip::InDoubt)? {
+            return Ok(Ruling::Fits);
+        }
+        let mut charged = counter.charged(rule, self.today) + need;
+        if rule.ban.is_some() {
+            charged.least = charged.least.saturating_sub(counter.unseen);
+        }
+        match rule.reserve && !charged.exceeds(limit).ok_or(Skip::InDoubt)? {
+            true => Ok(Ruling::Reserved),
+            false => Ok(Ruling::Overflows),
+        }
+    }
+
+    /// Whether `explain` must deny a request for the domain `edge`; `None` if that is in doubt.
+    pub(in crate::drawn) fn would_deny(&self, request: &Request) -> Option<bool> {
+        let mut is_denied = false;
+        for check in self.select(request, EDGE, None) {
+            let ruling = self.ruling(request, &check).ok()?;
+            is_denied |= !ruling.admits() && !check.rule.is_dry_run();
+        }
+        Some(is_denied)
+    }
+
+    fn charge(&mut self, request: &Request, check: &Check, hits: Span) {
+        let today = self.today;
+        let counter = self.counter_mut(check, &request.client);
+        counter.charge(hits, today);
+        counter.charged_under = check.limit;
+    }
+
+    fn strike(&mut self, request: &Request, check: &Check, strikes: Span) -> Result<(), Skip> {
+        let Some(term) = check.rule.ban else {
+            return Ok(());
+        };
+        let is_cut = self.cut.is_some();
+        let counter = self.counter_mut(check, &request.client);
+        if is_cut {
+            counter.strikes.least = 0; // nobody forwards them
+        }
+        counter.strikes += strikes;
+        let allowed = check.rule.ban_after.unwrap_or(1) - 1;
+        if counter.strikes.exceeds(allowed).ok_or(Skip::InDoubt)? {
+            counter.ban = Some(term);
+            counter.strikes = Span::default();
+        }
+        Ok(())
+    }
+
+    fn take(&mut self, open: &mut Open, check: &Check) {
+        let rule = &check.rule;
+        let request = &open.request;
+        self.counter_mut(check, &request.client);
+        let is_held = match request.port {
+            // gabiond never sees the end of such a request.
+            Some(Port::ForwardAuth) if rule.charge.is_some() && !rule.reserve => return,
+            Some(Port::ForwardAuth) => false,
+            _ => rule.concurrency.is_some() || rule.reserve || rule.charge.is_some(),
+        };
+        if is_held {
+            let check = check.clone();
+            let is_stale = false;
+            open.holds.push(Hold { check, is_stale });
+        } else {
+            self.charge(request, check, Span::exactly(request.hits));
+        }
+    }
+
+    /// Whether a request that only `denying` keeps out can wait.
+    fn can_wait(&self, denying: &[(&Check, Ruling)]) -> Result<bool, Skip> {
+        let is_queued = |(check, ruling): &(&Check, Ruling)| {
+            check.rule.queue.is_some() && *ruling == Ruling::Overflows
+        };
+        let Some((queue, _)) = denying.iter().find(|own| is_queued(own)) else {
+            return Ok(false);
+        };
+        if denying.len() == 1 {
+            return Ok(queue.rule.queue > Some(self.waiters.len()));
+        }
+        // A waiter confirms other slots and reservations only at its turn.
+        let is_final = |(check, ruling): &(&Check, Ruling)| match ruling {
+            Ruling::Overflows => check.rule.concurrency.is_none(),
+            _ => *ruling != Ruling::Reserved,
+        };
+        match denying.iter().any(is_final) {
+            true => Ok(false),
+            false => Err(Skip::InDoubt),
+        }
+    }
+
+    /// Decides under rules that admit a request together, or not at all.
+    fn decide(&mut self, open: &mut Open, checks: &[Check]) -> Result<Verdict, Skip> {
+        let request = open.request.clone();
+        let mut rulings = Vec::new();
+        for check in checks {
+            rulings.push((check, self.ruling(&request, check)?));
+        }
+        let mut denying = rulings.clone();
+        denying.retain(|(check, ruling)| !ruling.admits() && !check.rule.is_dry_run());
+        if self.can_wait(&denying)? {
+            return Ok(Verdict::Waits);
+        }
+        for (check, ruling) in rulings {
+            let rule = &check.rule;
+            let is_counted = !matches!(ruling, Ruling::Exempt | Ruling::Closed);
+            if is_counted && denying.is_empty() {
+                open.seen.insert(rule.limiter().to_owned());
+                if !rule.is_dry_run() {
+                    open.enforced.insert(rule.limiter().to_owned());
+                }
+                self.take(open, check);
+            } else if is_counted && rule.overdraft && check.limit.is_some() {
+                self.charge(&request, check, Span::exactly(request.hits));
+            }
+            if ruling == Ruling::Overflows && !rule.is_dry_run() {
+                // Slots are confirmed only for a request that nothing else denies.
+                let strikes = match rule.concurrency.is_some() && denying.len() > 1 {
+                    true => Span::up_to(1),
+                    false => Span::exactly(1),
+                };
+                self.strike(&request, check, strikes)?;
+            }
+        }
+        let by = Vec::from_iter(denying.iter().map(|(check, _)| check.rule.clone()));
+        Ok(match by.is_empty() {
+            true => Verdict::Admitted,
+            false => Verdict::Denied { by },
+        })
+    }
+
+    /// nginx goes on to `gabion_limit_conn`, and then to the target of a redirect.
+    fn decide_rest(&mut self, open: &mut Open, outcome: &mut Outcome) -> Result<Verdict, Skip> {
+        let attributes = self.attributes(&open.request.client);
+        let mut stages = vec![select(&self.limit_conn(), &attributes, false)];
+        if matches!(open.request.location, Location::TryFiles | Location::Named) {
+            stages.push(self.target_checks(open)?);
+        }
+        for checks in stages {
+            let verdict = self.decide(open, &checks)?;
+            outcome.checks.extend(checks);
+            match verdict {
+                Verdict::Admitted => {}
+                Verdict::Waits => return Err(Skip::InDoubt),
+                Verdict::Denied { .. } => {
+                    self.settle(open, Ending::Refused);
+                    return Ok(verdict);
+                }
+            }
+        }
+        Ok(Verdict::Admitted)
+    }
+
+    fn admit(&mut self, id: u64, request: &Request, out: &mut Outcome) -> Result<Verdict, Skip> {
+        let mut open = Open {
+            request: request.clone(),
+            holds: Vec::new(),
+            seen: BTreeSet::new(),
+            enforced: BTreeSet::new(),
+            lease: Lease::AtItsMember,
+        };
+        let checks = self.first_checks(request);
+        let mut verdict = self.decide(&mut open, &checks)?;
+        out.checks.extend(checks);
+        if verdict == Verdict::Admitted && request.at == Member::Nginx {
+            verdict = self.decide_rest(&mut open, out)?;
+        }
+        if verdict == Verdict::Admitted && request.port != Some(Port::ForwardAuth) {
+            self.open.insert(id, open);
+        }
+        Ok(verdict)
+    }
+
+    pub(super) fn send(
+        &mut self,
+        id: u64,
+        request: &Request,
+        outcome: &mut Outcome,
+    ) -> Result<(), Skip> {
+        self.require_member(request.at)?;
+        require(!self.open_ids().contains(&id))?;
+        let is_other = self.waiters.iter().any(|(_, own)| own != request);
+        let verdict = self.admit(id, request, outcome)?;
+        let is_under_queue = outcome.checks.iter().any(|own| own.rule.queue.is_some());
+        if is_other && is_under_queue {
+            return Err(Skip::InDoubt); // members take turns in any order
+        }
+        if verdict == Verdict::Waits {
+            self.waiters.push((id, request.clone()));
+        }
+        let is_paced = outcome.checks.iter().any(|check| {
+            let is_given = self
+                .counter(check)
+                .is_some_and(|own| !own.by_hand.is_empty());
+            check.rule.delay.is_some() && check.rule.mode() == Mode::Enforce && !is_given
+        });
+        if is_paced && verdict == Verdict::Admitted {
+            match self.last_paced.replace((id, request.clone())) {
+                Some((earlier, own)) if own == *request => outcome.paced_after = Some(earlier),
+                _ => {}
+            }
+        }
+        outcome.verdict = Some(verdict);
+        Ok(())
+    }
+
+    /// Decides the waiters for whom there is room now, or no queue any more.
+    pub(super) fn wake(&mut self, outcome: &mut Outcome) -> Result<(), Skip> {
+        while let Some((id, request)) = self.waiters.first().cloned() {
+            let mut is_waiting = false;
+            for check in self.first_checks(&request) {
+                if check.rule.queue.is_some() && !check.rule.is_dry_run() {
+                    is_waiting |= self.ruling(&request, &check)? == Ruling::Overflows;
+                }
+            }
+            let mut next = self.clone();
+            next.waiters.clear();
+            match next.admit(id, &request, outcome)? {
+                Verdict::Waits => break,
+                // Another rule would deny it, at the latest when its turn comes.
+                _ if is_waiting => return Err(Skip::InDoubt),
+                verdict => outcome.woken.push((id, verdict)),
+            }
+            next.waiters = self.waiters.split_off(1);
+            *self = next;
+        }
+        Ok(())
+    }
+
+    /// What a request pays under a rule that it was admitted by.
+    fn price(open: &Open, rule: &Rule, ending: Ending) -> Span {
+        let request = &open.request;
+        let is_listed = |status| {
+            let charge = rule.charge.as_ref();
+            charge.is_none_or(|charge| charge.status.contains(&status))
+        };
+        let price = match ending {
+            _ if rule.concurrency.is_some() => 0,
+            Ending::HungUp if rule.reserve => request.hits,
+            Ending::Answered { status, cost } if is_listed(status) => match cost {
+                Some(cost) if rule.reserve && request.at != Member::Layer => cost,
+                _ => request.hits,
+            },
+            _ => 0,
+        };
+        match open.lease {
+            Lease::Lost if rule.reserve => Span::default(),
+            Lease::MayHaveEnded if rule.reserve => Span::up_to(price.max(request.hits)),
+            _ => Span::exactly(price),
+        }
+    }
+
+    fn settle(&mut self, open: &Open, ending: Ending) {
+        let request = &open.request;
+        let is_charged_later = |rule: &Rule| rule.charge.is_some() && !rule.reserve;
+        // gabiond selects those rules anew, among themselves, for the call that has the status.
+        let mut anew = Vec::new();
+        if request.at.is_gabiond() && !request.is_for_site {
+            let rules = self.rules_at(request.at).filter(|r| is_charged_later(r));
+            anew = select(rules, &self.attributes(&request.client), self.flag_is_on());
+        }
+        for Hold { check, is_stale } in &open.holds {
+            let rule = &check.rule;
+            let mut price = Self::price(open, rule, ending);
+            let same = anew.iter().position(|own| own.rule == *rule);
+            let is_selected = same.map(|at| anew.remove(at)).is_some();
+            let counter = self.counter(check);
+            let is_given = counter.is_some_and(|counter| !counter.by_hand.is_empty());
+            let is_changed = self.policy_at(request.at).limiter(rule.limiter());
+            let is_changed = is_changed.is_none_or(|now| now.mode != rule.mode);
+            let is_other_call = request.at.is_gabiond() && is_charged_later(rule);
+            if *is_stale || is_changed || (is_other_call && (is_given || !is_selected)) {
+                price.least = 0;
+            }
+            if is_other_call && (matches!(ending, Ending::HungUp) || !is_selected) {
+                self.counter_mut(check, &request.client).lingering += request.hits;
+            }
+            if rule.reserve && price.contains(request.hits) {
+                self.counter_mut(check, &request.client).unseen += request.hits;
+            }
+            if price.most > 0 {
+                self.charge(request, check, price);
+            }
+        }
+        for check in anew {
+            let price = Self::price(open, &check.rule, ending);
+            self.charge(request, &check, Span::up_to(price.most));
+        }
+    }
+
+    pub(super) fn end(&mut self, step: &Step, outcome: &mut Outcome) -> Result<(), Skip> {
+        let &Step::End {
+            id,
+            status,
+            cost,
+            at,
+        } = step
+        else {
+            unreachable!()
+        };
+        if let Some(place) = self.waiters.iter().position(|(own, _)| *own == id) {
+            self.waiters.remove(place);
+            return require(status.is_none() && at.is_none());
+        }
+        let mut open = self.open.remove(&id).ok_or(Skip::Impossible)?;
+        if let Some(at) = at {
+            self.require_member(at)?;
+            require(open.request.port == Some(Port::Json))?;
+            let has_same_rules = self.policy_at(at) == self.policy_at(open.request.at);
+            require(at.is_gabiond() && has_same_rules)?;
+        }
+        let is_redirected = open.request.at == Member::Nginx
+            && open.request.location == Location::ErrorPage
+            && status.is_some_and(|status| INTERCEPTED.contains(&status));
+        if is_redirected {
+            // The request's own worker may still have the rules of an earlier configuration.
+            let checks = self.target_checks(&open)?;
+            let is_simple = open.lease == Lease::AtItsMember || self.site.target.is_empty();
+            // A flag, a command or a list may have changed what applies to the request.
+            let now = self.first_checks(&open.request);
+            let is_unchanged = now.iter().all(|own| open.seen.contains(own.rule.limiter()));
+            if !is_simple || !is_unchanged || self.decide(&mut open, &checks)? != Verdict::Admitted
+            {
+                return Err(Skip::InDoubt);
+            }
+        }
+        let held = open.holds.iter().map(|hold| hold.check.clone());
+        outcome.checks.extend(held);
+        let ending = status.map_or(Ending::HungUp, |status| Ending::Answered { status, cost });
+        self.settle(&open, ending);
+        Ok(())
+    }
+}

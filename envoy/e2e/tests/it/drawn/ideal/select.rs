@@ -1,0 +1,174 @@
+//! Which rules apply to a client, under which key and limit. Follows `docs/spec/policy.md`.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use crate::drawn::policy::{Alternative, Customers, Entry, Mode, Policy, Rule};
+use crate::drawn::scenario::Client;
+
+/// A request's attributes, raw and derived.
+pub(in crate::drawn) type Attributes = BTreeMap<&'static str, String>;
+
+/// The entries that name a counter.
+pub(in crate::drawn) type Key = Vec<(String, String)>;
+
+/// A rule that applies to a request.
+#[derive(Clone, Debug)]
+pub(in crate::drawn) struct Check {
+    pub(in crate::drawn) rule: Rule,
+    pub(in crate::drawn) key: Key,
+    /// `None` is unlimited.
+    pub(in crate::drawn) limit: Option<u64>,
+}
+
+/// The bits of an address, and how many it has.
+fn bits(address: &str) -> (u128, u32) {
+    match address.parse().unwrap() {
+        IpAddr::V4(address) => (u32::from(address).into(), 32),
+        IpAddr::V6(address) => (address.into(), 128),
+    }
+}
+
+fn is_in(address: &str, network: &str) -> bool {
+    let (address, width) = bits(address);
+    let (first, length) = network.split_once('/').unwrap_or((network, ""));
+    let (first, own_width) = bits(first);
+    let host_bits = width.saturating_sub(length.parse().unwrap_or(width));
+    width == own_width && address >> host_bits == first >> host_bits
+}
+
+pub(in crate::drawn) fn attributes(
+    client: &Client,
+    policy: &Policy,
+    customers: &Customers,
+) -> Attributes {
+    let method = if client.is_post { "POST" } else { "GET" };
+    let network = match client.address.split_once("::") {
+        Some((prefix, _)) => format!("{prefix}::/64"),
+        None => client.address.clone(),
+    };
+    let mut all = Attributes::from([
+        ("method", method.to_owned()),
+        ("path", format!("{}/", client.folder)),
+        ("client", network),
+    ]);
+    if let Some(project) = client.folder.strip_prefix("/api/") {
+        all.insert("project", project.into());
+    }
+    if policy.blocked.iter().any(|own| is_in(&client.address, own)) {
+        all.insert("blocked", "1".into());
+    }
+    if let Some(user) = &client.user {
+        all.insert("user", user.clone());
+        if let Some(customer) = customers.get(user) {
+            all.insert("plan", customer.plan.clone());
+            all.insert("quota", customer.quota.to_string());
+        }
+    }
+    all
+}
+
+fn matches(pattern: &str, value: &str) -> bool {
+    match pattern.strip_suffix('*') {
+        Some(prefix) => value.starts_with(prefix),
+        None if pattern.contains('/') => is_in(value.trim_end_matches("/64"), pattern),
+        None => value == pattern,
+    }
+}
+
+fn holds(alternative: &Alternative, attributes: &Attributes) -> bool {
+    alternative.iter().all(|(name, pattern)| {
+        let value = attributes.get(name.as_str());
+        value.is_some_and(|value| matches(pattern, value))
+    })
+}
+
+fn value_of(entry: &Entry, attributes: &Attributes) -> Option<String> {
+    let value = match attributes.get(entry.key.as_str()) {
+        Some(value) if entry.known.is_empty() || entry.known.contains(value) => value,
+        _ => entry.fallback.as_ref()?,
+    };
+    match &entry.value {
+        Some(pattern) if !matches(pattern, value) => None,
+        // Any matching value names a shared counter, so this one stands for all.
+        Some(pattern) if entry.shared => Some(pattern.replace('*', "1")),
+        _ => Some(value.clone()),
+    }
+}
+
+pub(in crate::drawn) fn limit_of(rule: &Rule, attributes: &Attributes) -> Option<u64> {
+    let own = rule.limit_from.as_ref();
+    let own = own.and_then(|name| attributes.get(name.as_str()));
+    let tier = rule.tiers.as_ref();
+    let tier = tier.and_then(|tiers| tiers.rates.get(attributes.get(tiers.by.as_str())?));
+    let number = match own.or(tier) {
+        _ if rule.mode() == Mode::Deny => 0,
+        _ if !rule.counts() => return None,
+        Some(text) if text == "unlimited" => return None,
+        Some(text) => text.parse().unwrap(),
+        None => rule.number(),
+    };
+    Some(match rule.window.as_deref() {
+        Some("2d") => 2 * number,
+        _ if rule.delay.is_some() => rule.burst?,
+        _ => number,
+    })
+}
+
+/// The counter that a client has under a rule, whatever the rule's conditions.
+pub(in crate::drawn) fn check_of(rule: &Rule, attributes: &Attributes) -> Option<Check> {
+    let mut key = Key::new();
+    for entry in &rule.descriptors {
+        key.push((entry.key.clone(), value_of(entry, attributes)?));
+    }
+    Some(Check {
+        rule: rule.clone(),
+        key,
+        limit: limit_of(rule, attributes),
+    })
+}
+
+fn applies(rule: &Rule, attributes: &Attributes, flag_is_on: bool) -> bool {
+    let is_switched_off = match flag_is_on {
+        true => rule.unless_flag.is_some(),
+        false => rule.if_flag.is_some(),
+    };
+    rule.mode() != Mode::Disabled
+        && !is_switched_off
+        && (rule.only_if.is_empty() || rule.only_if.iter().any(|own| holds(own, attributes)))
+        && !rule.except_if.iter().any(|own| holds(own, attributes))
+}
+
+/// A dry run sets only other dry runs aside.
+fn can_displace(rule: &Rule, other: &Rule) -> bool {
+    !rule.is_dry_run() || other.is_dry_run()
+}
+
+/// The rules among `candidates`, all of one domain, that decide a request.
+pub(in crate::drawn) fn select<'r>(
+    candidates: impl IntoIterator<Item = &'r Rule>,
+    attributes: &Attributes,
+    flag_is_on: bool,
+) -> Vec<Check> {
+    let mut applying = Vec::new();
+    for rule in candidates {
+        if applies(rule, attributes, flag_is_on) {
+            applying.extend(check_of(rule, attributes));
+        }
+    }
+    let mut selected: Vec<Check> = Vec::new();
+    for check in &applying {
+        let rule = &check.rule;
+        let is_replaced = rule.mode() != Mode::Unlimited
+            && applying.iter().any(|other| {
+                other.rule.replaces.iter().any(|own| own == rule.limiter())
+                    && can_displace(&other.rule, rule)
+            });
+        let mut earlier = selected.iter();
+        let is_after_last = earlier.any(|own| own.rule.last && can_displace(&own.rule, rule));
+        if !is_replaced && !is_after_last {
+            selected.push(check.clone());
+        }
+    }
+    selected
+}

@@ -1,0 +1,265 @@
+//! A policy as data, with the few spellings that the generator writes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The domain of the rules with `match: request`.
+pub(super) const EDGE: &str = "edge";
+/// The domain of the rules that match a descriptor, and that nginx's locations name.
+pub(super) const SITE: &str = "site";
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Rule {
+    pub(super) name: String,
+    pub(super) domain: String,
+    pub(super) limiter: Option<String>,
+    #[serde(rename = "match")]
+    pub(super) matching: String,
+    pub(super) descriptors: Vec<Entry>,
+    /// Such as `5r/d`.
+    pub(super) rate: Option<String>,
+    /// `2d` or `calendar_month`.
+    pub(super) window: Option<String>,
+    /// `1d`.
+    pub(super) bucket: Option<String>,
+    pub(super) sliding: Option<String>,
+    pub(super) burst: Option<u64>,
+    pub(super) delay: Option<u64>,
+    pub(super) concurrency: Option<u64>,
+    pub(super) queue: Option<usize>,
+    pub(super) queue_timeout: Option<String>,
+    pub(super) reserve: bool,
+    pub(super) expiry: Option<String>,
+    pub(super) ban: Option<Term>,
+    pub(super) ban_after: Option<u64>,
+    pub(super) cardinality: Option<u64>,
+    pub(super) mode: Option<Mode>,
+    pub(super) if_flag: Option<String>,
+    pub(super) unless_flag: Option<String>,
+    pub(super) pace: Option<String>,
+    pub(super) last: bool,
+    pub(super) error_budget: Option<String>,
+    pub(super) overdraft: bool,
+    pub(super) replaces: Vec<String>,
+    pub(super) metric_values: Vec<String>,
+    pub(super) only_if: Vec<Alternative>,
+    pub(super) except_if: Vec<Alternative>,
+    pub(super) tiers: Option<Tiers>,
+    pub(super) limit_from: Option<String>,
+    pub(super) charge: Option<Charge>,
+    pub(super) log: Option<Value>,
+    pub(super) raw_body: Option<String>,
+    pub(super) raw_body_type: Option<String>,
+    pub(super) raw_headers: Option<BTreeMap<String, String>>,
+}
+
+/// A pattern for each attribute. All must match.
+pub(super) type Alternative = BTreeMap<String, String>;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Entry {
+    pub(super) key: String,
+    pub(super) value: Option<String>,
+    pub(super) shared: bool,
+    pub(super) fallback: Option<String>,
+    pub(super) known: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Tiers {
+    pub(super) by: String,
+    /// A number that takes the place of the rule's, or `unlimited`.
+    pub(super) rates: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Charge {
+    pub(super) after: String,
+    pub(super) status: Vec<u16>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Mode {
+    Enforce,
+    DryRun,
+    Quota,
+    Deny,
+    Disabled,
+    Unlimited,
+}
+
+/// The length of a ban or an exemption. Only [`Term::Hour`] can end during a run: overnight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Term {
+    #[serde(rename = "1h")]
+    Hour,
+    #[serde(rename = "30d")]
+    Month,
+}
+
+impl Entry {
+    pub(super) fn of(key: &str) -> Self {
+        Entry {
+            key: key.into(),
+            ..Entry::default()
+        }
+    }
+}
+
+impl Rule {
+    pub(super) fn limiter(&self) -> &str {
+        self.limiter.as_ref().unwrap_or(&self.name)
+    }
+
+    pub(super) fn mode(&self) -> Mode {
+        self.mode.unwrap_or(Mode::Enforce)
+    }
+
+    pub(super) fn is_dry_run(&self) -> bool {
+        matches!(self.mode(), Mode::DryRun | Mode::Quota)
+    }
+
+    pub(super) fn counts(&self) -> bool {
+        self.mode() == Mode::Enforce || self.is_dry_run()
+    }
+
+    pub(super) fn has_own_limits(&self) -> bool {
+        self.tiers.is_some() || self.limit_from.is_some()
+    }
+
+    pub(super) fn is_per_user(&self) -> bool {
+        self.descriptors == [Entry::of("user")]
+    }
+
+    /// The number in its `rate`, or its `concurrency`.
+    pub(super) fn number(&self) -> u64 {
+        match &self.rate {
+            Some(rate) => rate.split_once('r').unwrap().0.parse().unwrap(),
+            None => self.concurrency.unwrap(),
+        }
+    }
+
+    /// The time between two requests under a rule with `delay`.
+    pub(super) fn interval(&self) -> Option<Duration> {
+        self.delay?;
+        let period_ms = match self.rate.as_ref()?.ends_with("/m") {
+            true => 60_000,
+            false => 1_000,
+        };
+        Some(Duration::from_millis(period_ms / self.number()))
+    }
+
+    /// Changes [`Rule::number`]. A bucket's burst stays equal to it.
+    pub(super) fn set_number(&mut self, number: u64) {
+        match &mut self.rate {
+            Some(rate) => *rate = format!("{number}r{}", rate.split_once('r').unwrap().1),
+            None => self.concurrency = Some(number),
+        }
+        if self.burst.is_some() {
+            self.burst = Some(number);
+        }
+    }
+
+    /// The attributes that it reads.
+    pub(super) fn attributes(&self) -> Vec<&str> {
+        let mut names = Vec::from_iter(self.descriptors.iter().map(|entry| &*entry.key));
+        for alternative in self.only_if.iter().chain(&self.except_if) {
+            names.extend(alternative.keys().map(String::as_str));
+        }
+        names.extend(self.tiers.as_ref().map(|tiers| &*tiers.by));
+        names.extend(self.limit_from.as_deref());
+        names
+    }
+
+    /// As it stands in a policy file.
+    pub(super) fn json(&self) -> Value {
+        compact(self)
+    }
+}
+
+/// Where the lookups `plan` and `quota` get their entries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Source {
+    #[default]
+    Values,
+    File,
+    Url,
+}
+
+/// A row of the list of customers.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Customer {
+    pub(super) plan: String,
+    pub(super) quota: u64,
+}
+
+/// By user.
+pub(super) type Customers = BTreeMap<String, Customer>;
+
+/// The only flag.
+pub(super) const FLAG: &str = "beta";
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Policy {
+    pub(super) rules: Vec<Rule>,
+    pub(super) flag_is_on: bool,
+    /// Whether the flag's default is a boolean, as Kubernetes rewrites `on` and `off`.
+    pub(super) flag_is_boolean: bool,
+    pub(super) source: Source,
+    /// Whether the lookups leave it to their names to select a column.
+    pub(super) omits_columns: bool,
+    /// Whether the source's name has a typing mistake.
+    pub(super) is_source_mistyped: bool,
+    /// The addresses and networks of the lookup `blocked`.
+    pub(super) blocked: Vec<String>,
+}
+
+impl Policy {
+    pub(super) fn rule(&self, name: &str) -> Option<&Rule> {
+        self.rules.iter().find(|rule| rule.name == name)
+    }
+
+    pub(super) fn rule_mut(&mut self, name: &str) -> Option<&mut Rule> {
+        self.rules.iter_mut().find(|rule| rule.name == name)
+    }
+
+    pub(super) fn limiter(&self, name: &str) -> Option<&Rule> {
+        self.rules.iter().find(|rule| rule.limiter() == name)
+    }
+
+    /// Whether every `replaces` names a limiter.
+    pub(super) fn is_valid(&self) -> bool {
+        let mut replaced = self.rules.iter().flat_map(|rule| &rule.replaces);
+        replaced.all(|name| self.limiter(name).is_some())
+    }
+}
+
+/// JSON without the fields that are null, false or empty lists.
+pub(super) fn compact(value: &impl Serialize) -> Value {
+    let mut value = serde_json::to_value(value).unwrap();
+    prune(&mut value);
+    value
+}
+
+fn prune(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(prune),
+        Value::Object(fields) => {
+            fields.retain(|_, field| match field {
+                Value::Null | Value::Bool(false) => false,
+                Value::Array(items) => !items.is_empty(),
+                _ => true,
+            });
+            fields.values_mut().for_each(prune);
+        }
+        _ => {}
+    }
+}
