@@ -6,8 +6,9 @@ use gabion_table::denied::DeniedKeys;
 use gabion_table::internal::ManualKeys as _;
 use gabion_table::{Mem, Table};
 
+use super::bans::MS_NS;
 use super::own_limit::Standing;
-use super::Check;
+use super::{Batch, Check, Store};
 
 /// Whether any of the checks needs [`Check::follow_manual`], which no short path calls.
 #[inline(always)]
@@ -19,6 +20,17 @@ pub(super) fn has_manual(table: &Table<impl Mem>, checks: &[Check]) -> bool {
 #[cold]
 fn any_may_be_manual(keys: &DeniedKeys, checks: &[Check]) -> bool {
     checks.iter().any(|check| keys.may_be_manual(check.key))
+}
+
+impl Batch {
+    /// For what must be settled before the decision, which otherwise does this itself.
+    pub(crate) fn follow_manual(&mut self, store: &impl Store, now_ns: u64) {
+        for check in &mut self.checks {
+            if let Some(keys) = store.counters(check.zone).and_then(Table::denied_keys) {
+                check.follow_manual(keys, now_ns / MS_NS);
+            }
+        }
+    }
 }
 
 impl Check {

@@ -105,6 +105,8 @@ impl Lifecycle {
             return false;
         }
         let is_denied = self.claims.is_denied();
+        // An exempt key takes no slot.
+        batch.follow_manual(host, now_ns);
         queue::select(batch, host);
         if wait.has_newer_limits {
             queue::replace_limits(batch, |check| {
