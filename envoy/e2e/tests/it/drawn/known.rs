@@ -28,6 +28,8 @@ pub(super) enum Known {
     DelayIsIgnored,
     /// The Envoy module charges a rule with `charge` one hit, whatever the request's `hits`.
     ModuleIgnoresHits,
+    /// nginx does not keep the value of a flag that none of its rules names.
+    NginxDropsUnusedFlag,
     /// nginx's waiters are decided and counted under the rules from before a reload.
     NginxWaiterMissesReload,
     /// A waiter does not follow a flag, a command or a list until a slot is freed.
@@ -59,6 +61,7 @@ impl Known {
             Known::CredentialIsShown,
             Known::DelayIsIgnored,
             Known::ModuleIgnoresHits,
+            Known::NginxDropsUnusedFlag,
             Known::NginxWaiterMissesReload,
             Known::WaiterMissesChange,
             Known::ColumnsAreMixed,
@@ -91,6 +94,11 @@ impl Known {
         let mut clients = ideal.counters.values().map(|counter| &counter.client);
         if clients.any(|client| client.user.as_deref() == Some(CREDENTIAL)) {
             met.push(Known::CredentialIsShown);
+        }
+        let mut rules = ideal.rules_at(Member::Nginx);
+        let names_flag = rules.any(|rule| rule.if_flag.is_some() || rule.unless_flag.is_some());
+        if ideal.members.contains(&Member::Nginx) && ideal.flag.is_some() && !names_flag {
+            met.push(Known::NginxDropsUnusedFlag);
         }
         if policy.is_source_mistyped {
             met.push(Known::ReloadDropsList);

@@ -1,4 +1,4 @@
-//! The runs that take minutes or need earlier releases. `tools/oracle` starts them.
+//! Runs of many scenarios. `tools/oracle` starts those that take minutes or need earlier releases.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -128,9 +128,20 @@ fn every_pair_agrees_with_the_ideal_limiter() {
 }
 
 #[test]
-#[ignore = "run by tools/oracle"]
 fn fixed_faults_stay_fixed() {
-    check_each(cases("fixed"), |(name, scenario)| {
+    check_fixed(|scenario| scenario.setup.earlier.is_none());
+}
+
+#[test]
+#[ignore = "run by tools/oracle"]
+fn fixed_faults_stay_fixed_beside_earlier_releases() {
+    check_fixed(|scenario| scenario.setup.earlier.is_some());
+}
+
+fn check_fixed(is_wanted: fn(&Scenario) -> bool) {
+    let mut cases = cases("fixed");
+    cases.retain(|(_, scenario)| is_wanted(scenario));
+    check_each(cases, |(name, scenario)| {
         let result = run(&scenario, PATIENCE);
         result.map_err(|finding| format!("# {name}\n{}", describe(&scenario, &finding)))
     });

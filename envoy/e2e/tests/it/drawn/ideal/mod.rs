@@ -262,6 +262,9 @@ impl Ideal {
         if rule.concurrency.is_some() || rule.reserve {
             used += self.held(member, check);
         }
+        if rule.charge.is_some() && !rule.reserve && rule.pace.is_some() {
+            used += Span::up_to(self.held(member, check).most); // a member may show its attempts
+        }
         if rule.delay.is_some() {
             used.least = 0; // it refills within a second
         }

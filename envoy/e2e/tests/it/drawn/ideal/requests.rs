@@ -140,8 +140,8 @@ impl Ideal {
         };
         let mut used = self.used(request.at, check);
         if is_charged_later && rule.pace.is_some() {
-            // Attempts in flight count too, but no member shows when one has come back.
-            used += Span::up_to(self.held(request.at, check).most + counter.lingering);
+            // No member shows when such an attempt has come back.
+            used += Span::up_to(counter.lingering);
         }
         if !(used + need).exceeds(limit).ok_or(Skip::InDoubt)? {
             return Ok(Ruling::Fits);
@@ -191,7 +191,7 @@ impl Ideal {
         Ok(())
     }
 
-    fn take(&mut self, open: &mut Open, check: &Check) {
+    fn take(&mut self, open: &mut Open, check: &Check, ruling: Ruling) {
         let rule = &check.rule;
         let request = &open.request;
         self.counter_mut(check, &request.client);
@@ -205,6 +205,9 @@ impl Ideal {
             let check = check.clone();
             let is_stale = false;
             open.holds.push(Hold { check, is_stale });
+        } else if rule.burst.is_some() && ruling != Ruling::Fits {
+            // The bucket of a dry run is no more than empty.
+            self.charge(request, check, Span::up_to(request.hits));
         } else {
             self.charge(request, check, Span::exactly(request.hits));
         }
@@ -246,13 +249,18 @@ impl Ideal {
         }
         for (check, ruling) in rulings {
             let rule = &check.rule;
-            let is_counted = !matches!(ruling, Ruling::Exempt | Ruling::Closed);
+            let is_counted = match ruling {
+                Ruling::Exempt => false,
+                // A dry run only reports a ban by hand.
+                Ruling::Closed => rule.is_dry_run() && check.limit != Some(0),
+                _ => true,
+            };
             if is_counted && denying.is_empty() {
                 open.seen.insert(rule.limiter().to_owned());
                 if !rule.is_dry_run() {
                     open.enforced.insert(rule.limiter().to_owned());
                 }
-                self.take(open, check);
+                self.take(open, check, ruling);
             } else if is_counted && rule.overdraft && check.limit.is_some() {
                 self.charge(&request, check, Span::exactly(request.hits));
             }
