@@ -18,7 +18,7 @@ pub(super) fn is_declined(effect: &str) -> bool {
     let seconds = DELAY.as_secs();
     let _ = write!(
         stderr(),
-        "{effect} Going ahead in {seconds} seconds; answer n to cancel, or y to start now: "
+        "{effect} Going ahead in {seconds} seconds. Ctrl-C cancels; y and Enter starts now: "
     );
     let start = Instant::now();
     while start.elapsed() < DELAY {
