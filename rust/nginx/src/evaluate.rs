@@ -33,7 +33,7 @@ pub(crate) use buckets::{Delay, Limited};
 pub(crate) use connections::Cap;
 pub(crate) use origin::{Block, Directive, Origins};
 pub(crate) use prepared::{Begun, Shortcut, Shortcuts};
-pub(crate) use redirect::{Evaluation, Uri};
+pub(crate) use redirect::Evaluation;
 pub(crate) use state::{Sent, Stage, State};
 pub(crate) use trial::Trial;
 
@@ -46,8 +46,8 @@ pub(crate) enum Variable {
     OnlyIf(RuleIdx),
     Cost(RuleIdx),
     Estimate(RuleIdx),
-    /// An attribute, by slot. With a directive, it is read under [`Host::earlier_uri`].
-    Attribute(usize, Option<Directive>),
+    /// An attribute, by slot.
+    Attribute(usize),
     Status,
 }
 
@@ -77,10 +77,6 @@ pub(crate) trait Host {
     fn peer(&self) -> &[u8];
     /// The request target as the client sent it, whatever it has been rewritten to.
     fn target(&self) -> &[u8];
-    /// The URI with which a location before a redirect has evaluated this one's directive.
-    fn earlier_uri(&self, directive: Directive) -> Option<Uri<'_>>;
-    /// The directive by which the location applies a rule.
-    fn directive_of(&self, rule: RuleIdx) -> Directive;
     fn slots(&self) -> Option<&dyn Slots>;
     /// Whether peers learn of a rule's slots.
     fn is_shared(&self, rule: RuleIdx) -> bool;

@@ -10,13 +10,6 @@ use gabion::stats::Counter;
 use super::{Delay, Directive, Origins, Scratch, Stage, State};
 use crate::answer::{Answer, Status};
 
-/// The path and query that a location sees. A redirect can change both.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Uri<'r> {
-    pub(crate) path: &'r [u8],
-    pub(crate) args: &'r [u8],
-}
-
 /// The result of evaluating a request in one location. It lives in the request's pool.
 pub(crate) struct Evaluation<'r> {
     pub(crate) answer: Answer,
@@ -31,8 +24,8 @@ pub(crate) struct Evaluation<'r> {
     pub(crate) counted: &'r [RuleIdx],
     /// Where the location has its rules from. `None` for the prefixed directives.
     pub(crate) origins: Option<&'r Origins>,
-    /// Set if its rules may have read attributes.
-    pub(crate) uri: Option<&'r Uri<'r>>,
+    /// Those of its rules that come from `gabion_limit`.
+    pub(crate) named: &'r [RuleIdx],
     /// The evaluation in the location that redirected here.
     pub(crate) previous: Option<&'r Evaluation<'r>>,
 }
@@ -61,7 +54,7 @@ impl Evaluation<'_> {
             outcomes: &[],
             counted: &[],
             origins: None,
-            uri: None,
+            named: &[],
             previous: None,
         }
     }
@@ -85,12 +78,21 @@ impl Evaluation<'_> {
         })
     }
 
-    /// Whether any rule other than a dry run has decided the request here.
-    fn has_enforced(&self, rules: &RuleTable) -> bool {
+    /// Whether a rule has decided the request here that is no dry run, and that `target` would not
+    /// get from the same directive.
+    fn has_enforced_instead(&self, own: &Origins, target: &Origins, rules: &RuleTable) -> bool {
         let decided = self.outcomes.iter().filter(|each| has_decided(each.1));
-        let all = decided.map(|each| &each.0).chain(self.counted);
-        all.filter_map(|at| rules.rule(*at))
-            .any(|rule| rule.mode != Mode::DryRun)
+        decided.map(|each| &each.0).chain(self.counted).any(|at| {
+            let directive = if self.named.contains(at) {
+                Directive::Limit
+            } else {
+                Directive::Domain
+            };
+            let is_enforced = rules
+                .rule(*at)
+                .is_some_and(|rule| rule.mode != Mode::DryRun);
+            is_enforced && !own.shares(target, directive)
+        })
     }
 
     fn remove_settled(&self, rules: &RuleTable, scratch: &mut Scratch) {
@@ -140,23 +142,9 @@ impl<'r> State<'r> {
     ) -> bool {
         let mut earlier = self.evaluations_of_rules().flat_map(Evaluation::history);
         earlier.any(|each| {
-            let replaces = each
-                .origins
-                .is_some_and(|own| own.replaces(target, directive));
-            replaces && each.has_enforced(rules)
-        })
-    }
-
-    /// The URI of the first evaluation that had a directive from the same level as `target`.
-    #[cold]
-    pub(crate) fn first_uri(&self, target: &Origins, directive: Directive) -> Option<Uri<'r>> {
-        let mut stages = self.evaluations_of_rules();
-        stages.find_map(|latest| {
-            let alike = latest.history().filter(|each| {
-                each.origins
-                    .is_some_and(|own| own.shares(target, directive))
-            });
-            alike.filter_map(|each| each.uri).last().copied()
+            each.origins.is_some_and(|own| {
+                own.replaces(target, directive) && each.has_enforced_instead(own, target, rules)
+            })
         })
     }
 

@@ -5,18 +5,16 @@ use std::cell::Cell;
 use arrayvec::ArrayVec;
 use gabion::pipeline::{Entry, Rules, Selector};
 use gabion::rule::attributes::{AttributeRef, Found, Resolver, Source};
-use gabion::rule::{Dropped, Entries, KeyEntries, LogValues, Matching, Mode, RuleIdx, Values};
+use gabion::rule::{Dropped, Entries, KeyEntries, LogValues, Matching, Mode, RuleIdx};
 use gabion::stats::{Cause, Counter};
 
-use super::{Directive, Evaluator, Host, Scope, Scratch, Variable, Warning};
+use super::{Evaluator, Host, Scope, Scratch, Variable, Warning};
 use crate::limits::BINDS_MAX;
 use crate::truth::is_true;
 
 /// The request's attributes by slot, each read at most once.
 struct Attributes<'a, H> {
     evaluator: &'a Evaluator<'a, H>,
-    /// See [`Variable::Attribute`].
-    directive: Option<Directive>,
     known: ArrayVec<Cell<Option<Found<'a>>>, BINDS_MAX>,
 }
 
@@ -31,7 +29,7 @@ impl<'x, 'a: 'x, H: Host> Source<'x> for Attributes<'a, H> {
                 return Found::Absent; // until the response is known
             }
             evaluator
-                .read(Variable::Attribute(slot, self.directive))
+                .read(Variable::Attribute(slot))
                 .map_or(Found::Failed, Found::of)
         });
         known.set(Some(found));
@@ -66,19 +64,15 @@ impl<'a, H: Host> Evaluator<'a, H> {
                     .iter()
                     .for_each(|rule| self.select_bound(*rule, selector));
             }
-            let directive = match scope.domain {
-                Some(_) => Directive::Domain,
-                None => Directive::Limit,
-            };
-            let mut named = scope.rules;
-            if self.host.earlier_uri(Directive::Limit) != self.host.earlier_uri(directive) {
-                self.with_attributes(Some(Directive::Limit), |values| {
-                    self.select_named(named, values, selector);
-                });
-                named = &[];
-            }
-            self.with_attributes(Some(directive), |values| {
-                self.select_named(named, values, selector);
+            self.with_attributes(|values| {
+                for &at in scope.rules {
+                    let rule = &self.bound(at).rule;
+                    match rule.matching {
+                        _ if rule.mode == Mode::Disabled => {}
+                        Matching::Request => selector.rule_by_attributes(at, values),
+                        _ => self.select_bound(at, selector),
+                    }
+                }
                 if let Some(domain) = scope.domain {
                     selector.domain(domain.as_bytes(), values, scope.rules);
                 }
@@ -89,23 +83,6 @@ impl<'a, H: Host> Evaluator<'a, H> {
                 }
             });
         });
-    }
-
-    #[inline(always)]
-    fn select_named(
-        &self,
-        rules: &[RuleIdx],
-        values: &impl Values,
-        selector: &mut Selector<'_, Self, impl FnMut(usize, RuleIdx, Dropped)>,
-    ) {
-        for &at in rules {
-            let rule = &self.bound(at).rule;
-            match rule.matching {
-                _ if rule.mode == Mode::Disabled => {}
-                Matching::Request => selector.rule_by_attributes(at, values),
-                _ => self.select_bound(at, selector),
-            }
-        }
     }
 
     /// Selects a rule whose key comes from its own bindings.
@@ -195,12 +172,10 @@ impl<'a, H: Host> Evaluator<'a, H> {
     #[inline(never)]
     fn with_attributes<'s, T>(
         &'s self,
-        directive: Option<Directive>,
         f: impl FnOnce(&Resolver<'_, Attributes<'s, H>>) -> T,
     ) -> T {
         let mut source = Attributes {
             evaluator: self,
-            directive,
             known: ArrayVec::new(),
         };
         let slots = self.catalog.sources.iter().take(BINDS_MAX);
@@ -216,10 +191,8 @@ impl<'a, H: Host> Evaluator<'a, H> {
         f: impl FnOnce(&[Entry<'_>]) -> T,
     ) -> Option<T> {
         if self.bound(rule).rule.matching == Matching::Request {
-            let directive = self.host.directive_of(rule);
-            return self.with_attributes(Some(directive), |values| {
-                Some(f(&self.table().counted_by(rule, values)?))
-            });
+            return self
+                .with_attributes(|values| Some(f(&self.table().counted_by(rule, values)?)));
         }
         let mut entries = KeyEntries::new();
         self.read_bindings(rule, &mut entries).ok()?;
@@ -232,10 +205,7 @@ impl<'a, H: Host> Evaluator<'a, H> {
         rule: RuleIdx,
         f: impl FnOnce(&LogValues<'_>) -> T,
     ) -> T {
-        let directive = self.host.directive_of(rule);
-        self.with_attributes(Some(directive), |values| {
-            f(&self.table().log_values(rule, values))
-        })
+        self.with_attributes(|values| f(&self.table().log_values(rule, values)))
     }
 
     /// Calls `f` with the attribute called `name`, if the request has it.
@@ -245,6 +215,6 @@ impl<'a, H: Host> Evaluator<'a, H> {
             Some(at) => AttributeRef::Derived(u8::try_from(at).ok()?),
             None => AttributeRef::Source(self.table().sources().find(name)?),
         };
-        self.with_attributes(None, |values| values.value(at).value().map(f))
+        self.with_attributes(|values| values.value(at).value().map(f))
     }
 }

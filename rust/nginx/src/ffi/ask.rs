@@ -16,8 +16,8 @@ use super::{code, log, planted};
 use crate::answer::{Answer, Status};
 use crate::catalog::Bound;
 use crate::evaluate::{
-    Decided, Delay, Directive, Evaluation, Evaluator, Host, Scope, Scratch, Stage, State, Uri,
-    Variable, Warning,
+    Decided, Delay, Directive, Evaluation, Evaluator, Host, Scope, Scratch, Stage, State, Variable,
+    Warning,
 };
 
 /// Status of a request whose descriptors are too long.
@@ -50,11 +50,8 @@ impl<'r, R: Subject<'r>> Host for Asked<'r, R> {
             Variable::OnlyIf(rule) => compiled(rule)?.only_if.as_ref()?,
             Variable::Cost(rule) => compiled(rule)?.cost.as_ref()?,
             Variable::Estimate(rule) => compiled(rule)?.estimate.as_ref()?,
-            Variable::Attribute(slot, directive) => {
-                let uri = directive.and_then(|directive| self.first_uri(directive));
-                return self
-                    .r
-                    .evaluate_unredirected(self.ready.sources.get(slot)?, uri);
+            Variable::Attribute(slot) => {
+                return self.r.evaluate_as_sent(self.ready.sources.get(slot)?)
             }
             Variable::Status => self.ready.status.as_ref()?,
         })
@@ -75,19 +72,6 @@ impl<'r, R: Subject<'r>> Host for Asked<'r, R> {
 
     fn target(&self) -> &[u8] {
         self.r.target()
-    }
-
-    #[inline]
-    fn earlier_uri(&self, directive: Directive) -> Option<Uri<'_>> {
-        self.first_uri(directive)
-    }
-
-    fn directive_of(&self, rule: u16) -> Directive {
-        if self.loc.early.rules.contains(&rule) || self.loc.deferred.rules.contains(&rule) {
-            Directive::Limit
-        } else {
-            Directive::Domain
-        }
     }
 
     fn slots(&self) -> Option<&dyn Slots> {
@@ -174,18 +158,6 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
         std::iter::from_fn(|| self.evaluator())
     }
 
-    /// See [`Host::earlier_uri`].
-    #[inline]
-    fn first_uri(&self, directive: Directive) -> Option<Uri<'r>> {
-        if self.is_first {
-            return None;
-        }
-        self.r
-            .pool()
-            .state()?
-            .first_uri(&self.loc.origins, directive)
-    }
-
     /// Keeps an evaluation; `None` if nginx is out of memory.
     #[inline(always)]
     pub(super) fn remember(&self, stage: Stage, evaluation: Evaluation<'r>) -> Option<&'r Answer> {
@@ -202,16 +174,15 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
     fn remember_all(
         &self,
         stage: Stage,
-        limits: &Limits,
         decided: &Decided,
         delay: Option<Delay>,
         scratch: &mut Scratch,
     ) -> Option<()> {
         let (r, (state, _)) = (self.r, self.r.pool().state_with(())?);
         let (wide, outcomes) = scratch.retained();
-        let uri = match r.uri() {
-            Some(uri) if !limits.is_plain => Some(&*r.pool().store(uri)?),
-            _ => None,
+        let limits = match stage {
+            Stage::RulesAfterAccess => &self.loc.deferred,
+            _ => &self.loc.early,
         };
         let evaluation = Evaluation {
             answer: decided.answer,
@@ -221,7 +192,7 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
             outcomes: r.pool().copy(outcomes)?,
             counted: &[],
             origins: Some(&self.loc.origins),
-            uri,
+            named: &limits.rules,
             previous: state.latest(stage),
         };
         state.push(stage, r.pool().store(evaluation)?);
@@ -267,7 +238,7 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
         let may_delay = self.ready.has_delays && decided.answer.status != Status::Rejected;
         let mut delay = may_delay.then(|| evaluator.delay(&scratch)).flatten();
         if self
-            .remember_all(stage, limits, &decided, delay, &mut scratch)
+            .remember_all(stage, &decided, delay, &mut scratch)
             .is_none()
         {
             delay = None; // the request would be counted again when it resumes
@@ -323,6 +294,7 @@ impl<'r> Asked<'r> {
         let evaluation = Evaluation {
             is_final: false,
             counted: &limits.rules,
+            named: &limits.rules,
             origins: Some(&self.loc.origins),
             ..Evaluation::new(answer, None)
         };

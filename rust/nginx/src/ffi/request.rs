@@ -17,7 +17,7 @@ use super::pool::{ngx_str, Pool};
 use super::subject::Subject;
 use super::tables::Module;
 use super::text::Text;
-use crate::evaluate::{State, Uri};
+use crate::evaluate::State;
 
 /// A request during one callback. What lives for `'r` outlives it.
 pub(super) type Request<'r> = Handle<'r, ngx_http_request_t>;
@@ -109,33 +109,15 @@ impl<'r> Subject<'r> for Request<'r> {
         self.get().unparsed_uri.as_bytes()
     }
 
-    fn uri(self) -> Option<Uri<'r>> {
-        Some(Uri {
-            path: self.path(),
-            args: self.args(),
-        })
-    }
-
-    /// nginx caches none of the variables that it takes from these fields.
+    /// nginx does not cache `$request_method`.
     #[inline]
-    fn evaluate_unredirected(self, text: &'r Text, uri: Option<Uri<'r>>) -> Option<&'r [u8]> {
-        let method = self.replaced_method();
-        if method.is_none() && uri.is_none() {
+    fn evaluate_as_sent(self, text: &'r Text) -> Option<&'r [u8]> {
+        let Some(method) = self.replaced_method() else {
             return self.evaluate(text);
-        }
-        let present = self.edit(|r| {
-            let present = (r.method_name, r.uri, r.args);
-            if let Some(method) = method {
-                r.method_name = ngx_str(method);
-            }
-            if let Some(uri) = uri {
-                r.uri = ngx_str(uri.path);
-                r.args = ngx_str(uri.args);
-            }
-            present
-        });
+        };
+        let present = self.edit(|r| mem::replace(&mut r.method_name, ngx_str(method)));
         let value = self.evaluate(text);
-        self.edit(|r| (r.method_name, r.uri, r.args) = present);
+        self.edit(|r| r.method_name = present);
         value
     }
 

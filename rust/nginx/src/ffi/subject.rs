@@ -7,7 +7,6 @@ use super::handle::Handle;
 use super::log::Log;
 use super::pool::Pool;
 use super::text::Text;
-use crate::evaluate::Uri;
 
 /// A handle that is valid during one callback. What lives for `'r` outlives the subject.
 pub(super) trait Subject<'r>: Copy + 'r {
@@ -40,13 +39,8 @@ pub(super) trait Subject<'r>: Copy + 'r {
         &[]
     }
 
-    /// Its present path and query. A session has none.
-    fn uri(self) -> Option<Uri<'r>> {
-        None
-    }
-
-    /// As [`Subject::evaluate`], with the method that the client sent, and with `uri` if given.
-    fn evaluate_unredirected(self, text: &'r Text, _uri: Option<Uri<'r>>) -> Option<&'r [u8]> {
+    /// As [`Subject::evaluate`], with the method that the client sent.
+    fn evaluate_as_sent(self, text: &'r Text) -> Option<&'r [u8]> {
         self.evaluate(text)
     }
 

@@ -166,7 +166,26 @@ fn a_target_applies_its_own_rules_and_those_that_nothing_was_enforced_for() {
 }
 
 #[test]
-fn policy_rules_match_the_request_as_it_was_before_a_redirect() {
+fn a_rule_that_both_locations_inherit_replaces_nothing() {
+    for (server, limits) in [
+        ("gabion_limit site; gabion_domain large", "gabion_limit off"),
+        (
+            "gabion_limit site; gabion_domain large",
+            "gabion_limit keyed",
+        ),
+        (
+            "gabion_limit site; gabion_domain large",
+            "gabion_limit trial",
+        ),
+        ("gabion_limit api; gabion_domain small", "gabion_domain off"),
+    ] {
+        let first = format!("{limits}; try_files /none /page");
+        assert_eq!(after_replacing(server, &first), [200, 429], "{limits}");
+    }
+}
+
+#[test]
+fn policy_rules_match_the_clients_method_and_the_targets_path() {
     let policy = "limits:
 - {name: reads, domain: d, match: request, descriptors: [], rate: 99r/w, only_if: [{method: GET}]}
 - {name: pages, domain: d, match: request, descriptors: [], rate: 99r/w, only_if: [{path: /page}]}
@@ -194,5 +213,5 @@ fn policy_rules_match_the_request_as_it_was_before_a_redirect() {
     }
     let rules = ["reads", "pages", "query", "tenant", "own", "writes"];
     let passed = rules.map(|rule| nginx.count(rule, "passed"));
-    assert_eq!(passed, [0, 0, 0, 2, 2, 2]);
+    assert_eq!(passed, [0, 2, 2, 2, 2, 2]);
 }
