@@ -168,7 +168,7 @@ impl Run {
         let log = self.fleet.nodes[&request.at].log();
         let has_warned = log
             .lines()
-            .any(|l| l.contains("WARN") && l.contains("delay"));
+            .any(|l| l.contains("WARN") && l.contains("delay") && !l.contains("forward auth"));
         match gap {
             Some(gap) if gap + TIMER_SLACK < interval && !has_warned => Err(about("delay")(
                 format!("request {id} follows after {gap:?}"),
