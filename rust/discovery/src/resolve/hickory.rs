@@ -10,15 +10,14 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::{select, Either};
-use futures_util::stream::{FuturesOrdered, StreamExt};
-use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig};
+use futures_util::stream::{FuturesOrdered, FuturesUnordered, StreamExt};
+use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolveHosts, ResolverConfig};
 use hickory_resolver::lookup::Lookup;
-use hickory_resolver::name_server::TokioConnectionProvider;
+use hickory_resolver::net::runtime::TokioRuntimeProvider;
+use hickory_resolver::net::{DnsError, NetError};
 use hickory_resolver::proto::op::{Query, ResponseCode};
-use hickory_resolver::proto::rr::RecordType;
-use hickory_resolver::proto::xfer::Protocol;
-use hickory_resolver::proto::ProtoErrorKind;
-use hickory_resolver::{Hosts, Name, TokioResolver};
+use hickory_resolver::proto::rr::{Name, RecordType};
+use hickory_resolver::{Hosts, TokioResolver};
 use resolv_conf::Config;
 use tokio::time::timeout;
 
@@ -54,31 +53,17 @@ impl Resolver {
         (config, hosts)
     }
 
-    fn client(&self, config: &Config) -> TokioResolver {
+    /// One client for each server. In a shared client, one server's refusal would end the query.
+    fn clients(&self, config: &Config) -> Result<Vec<TokioResolver>, NetError> {
         let mut servers = self.servers.clone();
         if servers.is_empty() {
             let ips = config.get_nameservers_or_local();
             servers.extend(ips.iter().map(|ip| SocketAddr::new(ip.into(), 53)));
         }
-        let mut upstreams = ResolverConfig::new();
-        for address in servers {
-            let udp = (!config.use_vc).then_some(Protocol::Udp);
-            for protocol in udp.into_iter().chain([Protocol::Tcp]) {
-                let mut server = NameServerConfig::new(address, protocol);
-                server.trust_negative_responses = false;
-                upstreams.add_name_server(server);
-            }
-        }
-        let provider = TokioConnectionProvider::default();
-        let mut builder = TokioResolver::builder_with_config(upstreams, provider);
-        let options = builder.options_mut();
-        options.cache_size = 0;
-        options.use_hosts_file = ResolveHosts::Never;
-        options.timeout = QUERY_TIMEOUT;
-        options.attempts = 2;
-        // EDNS lets a large peer set fit one UDP response, avoiding a retry over TCP.
-        options.edns0 = true;
-        builder.build()
+        servers
+            .into_iter()
+            .map(|server| client(server, config))
+            .collect()
     }
 
     pub(super) async fn lookup(&self, name: &str) -> Result<Answer, String> {
@@ -96,8 +81,30 @@ impl Resolver {
         if v4.is_found() || v6.is_found() {
             return Ok(Answer { v4, v6 });
         }
-        Ok(search(&self.client(&config), &name, &config).await)
+        let clients = self.clients(&config).map_err(|error| error.to_string())?;
+        Ok(search(&clients, &name, &config).await)
     }
+}
+
+fn client(address: SocketAddr, config: &Config) -> Result<TokioResolver, NetError> {
+    let mut connections = vec![ConnectionConfig::tcp()];
+    if !config.use_vc {
+        connections.insert(0, ConnectionConfig::udp());
+    }
+    for connection in &mut connections {
+        connection.port = address.port();
+    }
+    let server = NameServerConfig::new(address.ip(), true, connections);
+    let upstream = ResolverConfig::from_name_servers(vec![server]);
+    let mut builder = TokioResolver::builder_with_config(upstream, TokioRuntimeProvider::default());
+    let options = builder.options_mut();
+    options.cache_size = 0;
+    options.use_hosts_file = ResolveHosts::Never;
+    options.timeout = QUERY_TIMEOUT;
+    options.attempts = 2;
+    // EDNS lets a large peer set fit one UDP response, avoiding a retry over TCP.
+    options.edns0 = true;
+    builder.build()
 }
 
 impl Family {
@@ -137,13 +144,13 @@ fn candidates(name: &Name, config: &Config) -> Vec<Name> {
 ///
 /// When a candidate is slow, the next one starts early. Otherwise the timeouts of dropped queries
 /// would add up along the search list.
-async fn search(client: &TokioResolver, name: &Name, config: &Config) -> Answer {
+async fn search(clients: &[TokioResolver], name: &Name, config: &Config) -> Answer {
     let mut waiting = candidates(name, config).into_iter();
     let mut running = FuturesOrdered::new();
     let mut outcome = Answer::NOTHING;
     loop {
         if let Some(name) = waiting.next() {
-            running.push_back(both_families(client, name, config.no_aaaa));
+            running.push_back(both_families(clients, name, config.no_aaaa));
         }
         match timeout(Duration::from_millis(DNS_SEARCH_STAGGER_MS), running.next()).await {
             Ok(Some(answer)) if answer.is_found() => return answer,
@@ -155,9 +162,9 @@ async fn search(client: &TokioResolver, name: &Name, config: &Config) -> Answer 
 }
 
 /// Queries A and AAAA together. After a conclusive reply, the other query is not retried.
-async fn both_families(client: &TokioResolver, name: Name, no_aaaa: bool) -> Answer {
-    let a = pin!(query(client, &name, RecordType::A));
-    let aaaa = pin!(query(client, &name, RecordType::AAAA));
+async fn both_families(clients: &[TokioResolver], name: Name, no_aaaa: bool) -> Answer {
+    let a = pin!(query(clients, &name, RecordType::A));
+    let aaaa = pin!(query(clients, &name, RecordType::AAAA));
     let late = |kind| Some(no_reply(kind));
     let (v4, v6) = if no_aaaa {
         (a.await, None)
@@ -183,30 +190,41 @@ async fn both_families(client: &TokioResolver, name: Name, no_aaaa: bool) -> Ans
     }
 }
 
-/// Queries one record type. `None` means that the name does not exist (NXDOMAIN).
-async fn query(client: &TokioResolver, name: &Name, kind: RecordType) -> Option<Family> {
+/// Asks every server for one record type. `None` means that the name does not exist (NXDOMAIN).
+///
+/// The first reply with records decides, as does a negative one that names its zone. Any other
+/// reply counts only if no server has a better one.
+async fn query(clients: &[TokioResolver], name: &Name, kind: RecordType) -> Option<Family> {
     let limit = Duration::from_millis(DNS_FAMILY_TIMEOUT_MS);
-    let error = match timeout(limit, client.lookup(name.clone(), kind)).await {
-        Ok(Ok(found)) => {
-            // The shortest TTL decides, including those of aliases.
-            let ttl_s = found.record_iter().map(|record| record.ttl()).min();
-            return Some(addresses(
-                &found,
-                Duration::from_secs(ttl_s.unwrap_or(0).into()),
-            ));
+    let mut replies: FuturesUnordered<_> = clients
+        .iter()
+        .map(|client| timeout(limit, client.lookup(name.clone(), kind)))
+        .collect();
+    let mut negative = None;
+    let mut failure = None;
+    while let Some(Ok(reply)) = replies.next().await {
+        match reply {
+            Ok(found) => {
+                // The shortest TTL decides, including those of aliases.
+                let ttl_s = found.answers().iter().map(|record| record.ttl).min();
+                let ttl = Duration::from_secs(ttl_s.unwrap_or(0).into());
+                return Some(addresses(&found, ttl));
+            }
+            Err(NetError::Dns(DnsError::NoRecordsFound(reply))) => {
+                negative = Some(reply.response_code);
+                if reply.soa.is_some() {
+                    break;
+                }
+            }
+            Err(error) => {
+                failure.get_or_insert(Family::Failed(error.to_string()));
+            }
         }
-        Ok(Err(error)) => error,
-        Err(_) => return Some(no_reply(kind)),
-    };
-    // Refusals and server failures have the same error kind, with another response code.
-    let code = match error.proto().map(|proto| proto.kind()) {
-        Some(ProtoErrorKind::NoRecordsFound { response_code, .. }) => Some(*response_code),
-        _ => None,
-    };
-    match code {
+    }
+    match negative {
         Some(ResponseCode::NXDomain) => None,
-        Some(ResponseCode::NoError) => Some(Family::Nothing),
-        _ => Some(Family::Failed(error.to_string())),
+        Some(_) => Some(Family::Nothing),
+        None => Some(failure.unwrap_or_else(|| no_reply(kind))),
     }
 }
 
@@ -215,7 +233,8 @@ fn no_reply(kind: RecordType) -> Family {
 }
 
 fn addresses(found: &Lookup, ttl: Duration) -> Family {
-    let addresses: BTreeSet<_> = found.iter().filter_map(|data| data.ip_addr()).collect();
+    let records = found.answers().iter();
+    let addresses: BTreeSet<_> = records.filter_map(|record| record.data.ip_addr()).collect();
     if addresses.is_empty() {
         Family::Nothing
     } else {

@@ -17,6 +17,7 @@ const A: u16 = 1;
 const AAAA: u16 = 28;
 const SERVFAIL: u8 = 2;
 const NXDOMAIN: u8 = 3;
+const REFUSED: u8 = 5;
 
 /// The records and faults that the server responds with.
 #[derive(Clone, Default)]
@@ -258,6 +259,25 @@ async fn a_name_server_that_fails_keeps_the_peers_and_is_asked_again() {
         }
     });
     assert_eq!(next(&mut peers).await, set(&["10.0.0.2:7946"]));
+}
+
+#[tokio::test]
+async fn servers_that_refuse_fail_or_are_silent_do_not_hide_one_that_answers() {
+    let failing = |code| Zone {
+        codes: [code; 2],
+        ..Zone::default()
+    };
+    let silent = Zone {
+        dropped: Some(A),
+        ..Zone::default()
+    };
+    for bad in [failing(REFUSED), failing(SERVFAIL), silent] {
+        let zones = [bad.clone(), bad, zone(&["10.0.0.1"])];
+        let servers = zones.map(|zone| Server::start(zone).addr);
+        let source = DnsPeers::new("peers.gabion.test.", 7946).asking(servers.to_vec());
+        let mut peers = Box::new(source).peers();
+        assert_eq!(next(&mut peers).await, set(&["10.0.0.1:7946"]));
+    }
 }
 
 #[tokio::test]
