@@ -29,7 +29,7 @@ ENTRYPOINT ["/gabion/copy-module"]
 CMD ["/modules"]
 
 FROM source AS build-nginx
-RUN tools/nginx-module build
+RUN tools/nginx-module build && python3 images/ca_roots.py target/ca-certificates.crt
 
 FROM debian:bookworm-slim AS nginx
 RUN apt-get update && apt-get install -y --no-install-recommends nginx-core
@@ -37,6 +37,7 @@ COPY images/passwd images/group /etc/
 COPY images/nginx.conf /etc/nginx/
 COPY images/index.html /usr/share/nginx/html/
 COPY --from=build-nginx /src/target/nginx/ngx_http_gabion_module.so /usr/lib/nginx/modules/
+COPY --from=build-nginx /src/target/ca-certificates.crt /etc/ssl/certs/
 COPY LICENSE THIRD-PARTY-NOTICES /usr/share/doc/gabion/
 USER 65532:65532
 STOPSIGNAL SIGQUIT

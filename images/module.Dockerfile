@@ -40,6 +40,12 @@ FROM ${BASE}
 ARG MODULE=/usr/lib/nginx/modules/ngx_http_gabion_module.so
 COPY --from=build /src/target/module/libgabion_nginx.so ${MODULE}
 COPY --from=build /src/LICENSE /src/THIRD-PARTY-NOTICES /usr/share/doc/gabion/
-RUN if command -v apk; then apk add --no-cache libgcc; fi && \
+# A lookup at an https URL needs CA roots, which not every BASE has.
+RUN if command -v apk; then \
+        apk add --no-cache ca-certificates-bundle libgcc; \
+    elif [ ! -s /etc/ssl/certs/ca-certificates.crt ]; then \
+        apt-get update && apt-get install -y --no-install-recommends ca-certificates && \
+        rm -rf /var/lib/apt/lists/*; \
+    fi && \
     conf="$(nginx -t 2>&1 | sed -n 's/.* file \(.*\) syntax is ok/\1/p')" && \
     sed -i "1i load_module ${MODULE};" "$conf" && nginx -t

@@ -47,6 +47,9 @@ def main():
     checked = entered(root, start + ["-t"])
     check(checked.wait(timeout=DEADLINE_S) == 0, "nginx refuses the image's own configuration")
 
+    roots = Path(root, "etc/ssl/certs/ca-certificates.crt").read_bytes()
+    check(roots.count(b"BEGIN CERTIFICATE") > 50, "it has too few CA roots")
+
     # The example's files are mounted over the image's own.
     os.makedirs(os.path.join(root, "etc/gabion"), exist_ok=True)
     shutil.copy("examples/compose/policy.yaml", os.path.join(root, "etc/gabion/policy.yaml"))
