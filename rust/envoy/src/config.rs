@@ -7,6 +7,7 @@ use std::sync::Arc;
 use gabion::config::{address, file_of, response_headers, unknown, When};
 use gabion::internal::http::Field;
 use gabion::internal::Lists as _;
+use gabion::rule::internal::on_off::is_off;
 use gabion::rule::policy::yaml::{self, Node, Value};
 use gabion::rule::policy::{MapReader, PolicyError, Problems};
 use gabion::{proxy, Families};
@@ -97,8 +98,6 @@ impl Route {
             let source = Source::parse(&entry.value, &path, Purpose::Attribute, problems);
             bind.extend(source.map(|source| (entry.key.clone(), source)));
         }
-        // Envoy's own parser turns an unquoted `off` into `false`.
-        let unless_off = |name: &str| (!["off", "false"].contains(&name)).then(|| name.to_owned());
         Route {
             bind,
             is_implied: false,
@@ -209,6 +208,13 @@ impl Config {
     }
 }
 
+fn unless_off(name: &str) -> Option<String> {
+    if is_off(name) {
+        return None;
+    }
+    Some(name.to_owned())
+}
+
 /// A filter has several while its owner is renamed.
 fn owners(map: &mut MapReader<'_, '_>) -> BTreeSet<String> {
     let names = map.texts("owner").unwrap_or_default();
@@ -218,8 +224,9 @@ fn owners(map: &mut MapReader<'_, '_>) -> BTreeSet<String> {
 fn admin(map: &mut MapReader<'_, '_>) -> Option<Admin> {
     let token = file_of(map, "admin_token_file", gabion::files::admin_token);
     let token_file = token.and(map.text("admin_token_file")).map(str::to_owned);
-    map.text("admin_bind")
-        .filter(|text| !["off", "false"].contains(text))?;
+    if is_off(map.text("admin_bind")?) {
+        return None;
+    }
     let bind = address(map, "admin_bind")?;
     Some(Admin { bind, token_file })
 }

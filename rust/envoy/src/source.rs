@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use gabion::internal::http::{without_port, Field, Router};
+use gabion::rule::internal::on_off::is_off;
 use gabion::rule::policy::yaml::Node;
 use gabion::rule::policy::{MapReader, Problems};
 
@@ -41,7 +42,9 @@ impl Source {
         };
         match (node.as_text(), purpose) {
             (None, _) => {}
-            (Some("off" | "false"), Purpose::Attribute) => return Some(Self::Value(String::new())),
+            (Some(text), Purpose::Attribute) if is_off(text) => {
+                return Some(Self::Value(String::new()))
+            }
             (Some(_), Purpose::Attribute) => {
                 return bad("write {header: NAME}, or {value: TEXT} for a constant")
             }

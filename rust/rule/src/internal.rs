@@ -7,6 +7,7 @@ pub mod in_flight;
 pub mod lists;
 pub mod manual;
 pub mod normal_form;
+pub mod on_off;
 pub mod overrides;
 pub mod own_limits;
 pub mod queue;

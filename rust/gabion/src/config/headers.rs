@@ -1,6 +1,7 @@
 //! The setting `response_headers`.
 
 use gabion_admit::headers::Families;
+use gabion_rule::internal::on_off::is_off;
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::policy::MapReader;
 
@@ -25,7 +26,7 @@ impl When {
         match word {
             "denied" => Some(When::Denied),
             "always" => Some(When::Always),
-            "off" => Some(When::Off),
+            _ if is_off(word) => Some(When::Off),
             _ => None,
         }
     }

@@ -12,6 +12,7 @@ use std::path::Path;
 
 pub use discovery::{discovery, Discovery, Kubernetes};
 use gabion_driver::StateFile;
+use gabion_rule::internal::on_off::is_off;
 use gabion_rule::policy::MapReader;
 use gabion_rule::Rule;
 pub use gossip::{gossip, tuning, Gossip};
@@ -91,8 +92,12 @@ pub fn state_file(
             "expected a file such as /var/lib/gabion/state, or off",
         );
     }
-    let file = (path != "off").then(|| StateFile::new(base.join(path), interval_ns));
-    file.inspect(|file| notices.extend(file.warning()))
+    if is_off(path) {
+        return None;
+    }
+    let file = StateFile::new(base.join(path), interval_ns);
+    notices.extend(file.warning());
+    Some(file)
 }
 
 /// Reads `member_place` from the section `runtime`.

@@ -7,6 +7,7 @@ use super::yaml::nearest;
 use crate::control::{Flag, Share, Switch};
 use crate::duration::shorten;
 use crate::error::Place;
+use crate::internal::on_off::{is_off, is_on};
 use crate::limits::{MAX_FLAGS, MAX_NAME_BYTES};
 
 /// A declared flag.
@@ -76,11 +77,14 @@ pub(super) fn read_flags(map: &mut MapReader<'_, '_>, problems: &Problems) -> Ve
             let Some(mut inner) = MapReader::new(&entry.value, &path, problems) else {
                 continue;
             };
-            if let Some(text) = inner.text("default") {
-                match text.parse() {
+            match inner.text("default") {
+                None => {}
+                Some(text) if is_on(text) => default = Share::ON,
+                Some(text) if is_off(text) => default = Share::OFF,
+                Some(text) => match text.parse() {
                     Ok(share) => default = share,
                     Err(error) => inner.problem("default", format!("{error}")),
-                }
+                },
             }
             by = inner.text("by").map(str::to_owned);
             if by
