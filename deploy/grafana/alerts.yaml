@@ -72,6 +72,13 @@ groups:
     annotations:
       summary: "Requests to {{ $labels.instance }} are beyond a bound ({{ $labels.cause }})"
       description: Parts of requests are not counted, or requests are refused, because they are larger than the settings allow.
+  - alert: GabionCallsRefused
+    expr: sum by (instance, cause) (rate(gabion_fail_open_total{cause=~"no_domain|no_descriptors"}[5m])) > 0
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }} refuses malformed calls ({{ $labels.cause }})"
+      description: These calls get no verdict, so their callers probably admit the requests. The log has the reason.
   - alert: GabionBadClock
     expr: >-
       increase(gabion_fail_open_total{cause="bad_clock"}[15m]) > 0

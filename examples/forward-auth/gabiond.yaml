@@ -1,6 +1,7 @@
 # gabiond for the three recipes in this directory: gabiond gabiond.yaml
-envoy_bind: 127.0.0.1:8081 # this port trusts every caller, so it stays on loopback
+envoy_bind: off # the gRPC port trusts every caller
 forward_auth_bind: 127.0.0.1:8082
+admin_bind: 127.0.0.1:9090
 forward_auth:
   trusted_proxies: [127.0.0.1]
   # The proxy's authentication must set this header. Otherwise clients choose it.

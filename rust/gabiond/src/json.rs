@@ -3,35 +3,77 @@
 //! Messages use protobuf's JSON mapping. The status codes are those of envoyproxy/ratelimit: 200,
 //! 429 when over a limit, and 400 for an invalid request.
 
+mod connection;
+mod request;
+
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
 use axum::body::Bytes;
+use axum::extract::rejection::BytesRejection;
 use axum::extract::{DefaultBodyLimit, State as Shared};
 use axum::http::{header, HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use axum::Router;
+use axum::{Extension, Router};
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 
+use crate::http_port::Refusals;
 use crate::member::{Member, State};
-use crate::protocol::{envoy_descriptors, Code, RateLimitRequest, RateLimitResponse};
+use crate::protocol::{envoy_descriptors, Code, RateLimitResponse};
 use crate::service::Service;
+use crate::tally::Cause;
+pub(crate) use connection::serve;
 
-const REQUEST: &str = "envoy.service.ratelimit.v3.RateLimitRequest";
 const RESPONSE: &str = "envoy.service.ratelimit.v3.RateLimitResponse";
+
+/// The caller's address, if it has one.
+type Peer = Option<Extension<SocketAddr>>;
+
+/// What all connections share.
+struct Endpoint {
+    member: Arc<Member>,
+    refusals: Refusals,
+}
+
+impl Endpoint {
+    fn new(member: Arc<Member>) -> Arc<Self> {
+        let refusals = Refusals::new(Arc::clone(&member), "json_refused", "JSON");
+        Arc::new(Self { member, refusals })
+    }
+
+    fn report(&self, cause: Cause, peer: Peer, why: &str) {
+        self.refusals.report(cause, peer.map(|peer| peer.0), why);
+    }
+}
 
 /// The routes of a member. A request body may have at most `body_bytes`.
 pub fn router(member: Arc<Member>, body_bytes: usize) -> Router {
-    Router::new()
-        .route("/json", post(decide))
-        .route("/healthcheck", get(health))
-        .layer(DefaultBodyLimit::max(body_bytes))
-        .with_state(member)
+    routes(Endpoint::new(member), body_bytes)
 }
 
-async fn health(Shared(member): Shared<Arc<Member>>) -> Response {
-    health_of(&member)
+fn routes(endpoint: Arc<Endpoint>, body_bytes: usize) -> Router {
+    Router::new()
+        .route("/json", post(decide).fallback(wrong_method))
+        .route("/healthcheck", get(health))
+        .fallback(wrong_path)
+        .layer(DefaultBodyLimit::max(body_bytes))
+        .with_state(endpoint)
+}
+
+async fn wrong_method(Shared(endpoint): Shared<Arc<Endpoint>>, peer: Peer) -> StatusCode {
+    endpoint.report(Cause::NoDescriptors, peer, "its method is not POST");
+    StatusCode::METHOD_NOT_ALLOWED
+}
+
+async fn wrong_path(Shared(endpoint): Shared<Arc<Endpoint>>, peer: Peer) -> StatusCode {
+    endpoint.report(Cause::NoDescriptors, peer, "its path is not /json");
+    StatusCode::NOT_FOUND
+}
+
+async fn health(Shared(endpoint): Shared<Arc<Endpoint>>) -> Response {
+    health_of(&endpoint.member)
 }
 
 pub(crate) fn health_of(member: &Member) -> Response {
@@ -41,16 +83,45 @@ pub(crate) fn health_of(member: &Member) -> Response {
     }
 }
 
-async fn decide(Shared(member): Shared<Arc<Member>>, body: Bytes) -> Response {
-    let service = Service::new(Arc::clone(member.engine()));
-    let answer = match request_of(&body) {
-        Ok(request) => service.decide_async(request).await.map_err(str::to_owned),
-        Err(why) => Err(why),
+async fn decide(
+    Shared(endpoint): Shared<Arc<Endpoint>>,
+    peer: Peer,
+    body: Result<Bytes, BytesRejection>,
+) -> Response {
+    let body = match body {
+        Ok(body) => body,
+        Err(unread) => {
+            if unread.status() == StatusCode::PAYLOAD_TOO_LARGE {
+                let why = "its body is too large; raise server.max_request_bytes";
+                endpoint.report(Cause::TooLarge, peer, why);
+            } else {
+                endpoint.report(Cause::NoDescriptors, peer, "its body is incomplete");
+            }
+            return unread.into_response();
+        }
     };
-    match answer {
+    let request = match request::read(&body) {
+        Ok(request) => request,
+        Err(error) => {
+            // The error's text quotes the body, so only the caller gets it.
+            let why = if error.is_data() {
+                "its body has an unknown field or a value of the wrong type; the response names it"
+            } else {
+                "its body is not JSON"
+            };
+            endpoint.report(Cause::NoDescriptors, peer, why);
+            return bad_request(&error.to_string());
+        }
+    };
+    let service = Service::new(Arc::clone(endpoint.member.engine()));
+    match service.decide_async(request).await {
         Ok(answer) => http_response(&answer),
-        Err(why) => (StatusCode::BAD_REQUEST, format!("Bad Request: {why}\n")).into_response(),
+        Err(why) => bad_request(why), // the service has reported it
     }
+}
+
+fn bad_request(why: &str) -> Response {
+    (StatusCode::BAD_REQUEST, format!("Bad Request: {why}\n")).into_response()
 }
 
 fn http_response(answer: &RateLimitResponse) -> Response {
@@ -91,50 +162,8 @@ fn message(name: &str) -> Option<MessageDescriptor> {
     pool()?.get_message_by_name(name)
 }
 
-fn request_of(body: &[u8]) -> Result<RateLimitRequest, String> {
-    let form = message(REQUEST).ok_or_else(|| "the protocol descriptors are missing".to_owned())?;
-    let mut text = serde_json::Deserializer::from_slice(body);
-    let read = DynamicMessage::deserialize(form, &mut text).map_err(|e| e.to_string())?;
-    text.end().map_err(|e| e.to_string())?;
-    RateLimitRequest::decode(read.encode_to_vec().as_slice()).map_err(|e| e.to_string())
-}
-
 fn json_of(answer: &RateLimitResponse) -> Option<String> {
     let bytes = answer.encode_to_vec();
     let answer = DynamicMessage::decode(message(RESPONSE)?, bytes.as_slice()).ok()?;
     serde_json::to_string(&answer).ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn both_spellings_and_every_form_of_numbers_are_read() {
-        let plain = br#"{"domain":"d","hitsAddend":2,"descriptors":[{"entries":
-            [{"key":"k","value":"v"}],"hitsAddend":"3"}]}"#;
-        let other = br#"{"domain":"d","hits_addend":"2","descriptors":[{"entries":
-            [{"key":"k","value":"v"}],"hits_addend":3}]}"#;
-        let request = request_of(plain).unwrap();
-        assert_eq!(request, request_of(other).unwrap());
-        assert_eq!((&request.domain[..], request.hits_addend), (&b"d"[..], 2));
-        assert_eq!(request.descriptors[0].hits_addend, Some(3));
-        assert_eq!(&request.descriptors[0].entries[0].value[..], b"v");
-    }
-
-    #[test]
-    fn invalid_requests_are_rejected() {
-        let wrong: [&[u8]; 6] = [
-            b"",
-            b"[]",
-            b"{\"domain\": 1}",
-            b"{\"domains\": \"d\"}",
-            b"{\"domain\": \"d\"} x",
-            b"{\"hitsAddend\": -1}",
-        ];
-        for body in wrong {
-            let refused = request_of(body);
-            assert!(refused.is_err(), "{}", String::from_utf8_lossy(body));
-        }
-    }
 }

@@ -18,6 +18,7 @@ mod environment;
 mod forward_auth;
 mod grpc;
 mod guard;
+mod http_port;
 pub mod json;
 pub mod limits;
 pub mod logging;

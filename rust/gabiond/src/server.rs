@@ -165,10 +165,10 @@ async fn serve(
     let (mut admin, mut json) = (admin_gate(&full.config)?, json_gate(&full.config)?);
     let mut auth = forward_auth_gate(&full)?;
     // Unix socket files are removed when these guards drop, on every return path.
-    let optional = [&mut admin, &mut json, &mut auth].map(Option::as_mut);
-    let _files = (envoy.take_file(), optional.map(|gate| gate?.take_file()));
+    let gates = [&mut envoy, &mut admin, &mut json, &mut auth];
+    let _files = gates.map(|gate| gate.as_mut()?.take_file());
     let member = Arc::new(Member::start_in(full, process)?);
-    let gates = [Some(&envoy), admin.as_ref(), json.as_ref(), auth.as_ref()];
+    let gates = [&envoy, &admin, &json, &auth].map(Option::as_ref);
     let exporters = crate::reference::Exporters::start(&member);
     announce(&member, gates, ports_file).await?;
     for source in member.ports().iter().filter_map(|(_, port)| port.tls()) {
@@ -177,13 +177,13 @@ async fn serve(
     tokio::spawn(write_logs(Arc::clone(&member)));
     let reloads = start_reloads(&member, origin, xds)?;
     let (stop, stopped) = watch::channel(false);
-    let json_router = json::router(Arc::clone(&member), server.max_request_bytes);
-    let json = json.map(|gate| serve_until(gate, json_router, wait_for(&stopped)));
+    let json = json.map(|gate| json::serve(gate, &member, server.max_request_bytes, &stopped));
     let auth = auth.map(|gate| forward_auth::serve(gate, &member, &server, &stopped));
     let (reporter, health) = tonic_health::server::health_reporter();
     let mut readiness = Readiness::new(&member, reporter);
     readiness.update().await;
-    let (checks, port) = (HealthChecks::default(), envoy.view());
+    let checks = HealthChecks::default();
+    let grpc_port = envoy.as_ref().map(Gate::view);
     let grpc = grpc::Server {
         service: Service::new(Arc::clone(member.engine())),
         routes: routes(&server, InterceptedService::new(health, checks.clone())),
@@ -191,7 +191,7 @@ async fn serve(
         age_grace: process.and_then(|process| process.options.age_grace),
         stop: stopped,
     };
-    let mut grpc = tokio::spawn(grpc.run(envoy));
+    let mut grpc = envoy.map(|gate| tokio::spawn(grpc.run(gate)));
     let admin = admin.map(|gate| serve_http(gate, admin::router(Arc::clone(&member))));
     tokio::spawn(systemd::keep_alive());
     tokio::select! {
@@ -199,17 +199,14 @@ async fn serve(
             tracing::info!(event = "draining", "{name}: draining for at most {drain_timeout:?}");
         }
         never = readiness.follow() => match never {},
-        ended = &mut grpc => {
-            let why = ended.map_or_else(|error| error.to_string(), |()| "its task exited".into());
-            return Err(ServeError::Ended { which: "gRPC", why });
-        }
+        why = exit_of(grpc.as_mut()) => return Err(ServeError::Ended { which: "gRPC", why }),
     }
     let until = Instant::now() + drain_timeout;
     member.start_draining();
     readiness.update().await;
-    lame_duck::wait(&checks, &port, member.engine(), drain_timeout).await;
+    lame_duck::wait(&checks, grpc_port.as_ref(), member.engine(), drain_timeout).await;
     stop.send_replace(true);
-    end(member, (grpc, json, auth), drain_timeout, until).await;
+    end(member, [grpc, json, auth], drain_timeout, until).await;
     exporters.finish().await;
     if let Some(admin) = admin {
         admin.abort();
@@ -218,10 +215,21 @@ async fn serve(
     Ok(())
 }
 
+/// Waits until a server's task exits, and says why. Without a task, it waits for ever.
+async fn exit_of(task: Option<&mut JoinHandle<()>>) -> String {
+    let Some(task) = task else {
+        return std::future::pending().await;
+    };
+    match task.await {
+        Ok(()) => "its task exited".to_owned(),
+        Err(error) => error.to_string(),
+    }
+}
+
 /// Lets open calls finish and leaves the cluster. `until` is the end of `drain_timeout`.
-async fn end<T, J>(
+async fn end(
     member: Arc<Member>,
-    (grpc, json, auth): (JoinHandle<T>, Option<JoinHandle<J>>, Option<JoinHandle<()>>),
+    servers: [Option<JoinHandle<()>>; 3],
     drain_timeout: Duration,
     until: Instant,
 ) {
@@ -229,12 +237,8 @@ async fn end<T, J>(
     let half = until.saturating_duration_since(Instant::now()) / 2;
     gabion::internal::close_queues(member.engine().owners(), half);
     let all = async {
-        let _ = grpc.await;
-        if let Some(json) = json {
-            let _ = json.await;
-        }
-        if let Some(auth) = auth {
-            let _ = auth.await;
+        for server in servers.into_iter().flatten() {
+            let _ = server.await;
         }
     };
     let finished = tokio::time::timeout_at(until, all).await.is_ok();
@@ -285,13 +289,16 @@ async fn write_logs(member: Arc<Member>) {
     }
 }
 
-fn envoy_gate(config: &Config, process: Option<&Process>) -> Result<Gate, ServeError> {
+fn envoy_gate(config: &Config, process: Option<&Process>) -> Result<Option<Gate>, ServeError> {
+    let Some(bind) = config.grpc_bind() else {
+        return Ok(None);
+    };
     let bounds = Bounds::from(&config.server);
     let mut tls = certificates("tls", config.tls.as_ref(), tls::GRPC)?;
     if let Some((source, process)) = tls.as_mut().zip(process) {
         source.client_name.clone_from(&process.options.client_name);
     }
-    gate("envoy_bind", &config.envoy_bind, bounds, tls)
+    gate("envoy_bind", bind, bounds, tls).map(Some)
 }
 
 fn admin_gate(config: &Config) -> Result<Option<Gate>, ServeError> {
@@ -384,12 +391,14 @@ async fn announce(
     let addresses = member.addresses();
     tracing::info!(
         event = "started",
-        "gabiond {} serves: envoy={} admin={} gossip={} rules={}",
+        "gabiond {} serves: envoy={} admin={} gossip={} rules={} json={} forward_auth={}",
         env!("CARGO_PKG_VERSION"),
         address_or_off(addresses.envoy.as_ref()),
         address_or_off(addresses.admin.as_ref()),
         address_or_off(addresses.gossip.as_ref()),
         member.engine().policy().rules().rules().len(),
+        address_or_off(addresses.json.as_ref()),
+        address_or_off(bound[3].as_ref()),
     );
     if let Some(path) = ports_file {
         let failed = |error| ServeError::PortsFile {
@@ -442,16 +451,6 @@ fn serve_http(gate: Gate, router: axum::Router) -> JoinHandle<io::Result<()>> {
     tokio::spawn(async move { axum::serve(gate, router).await })
 }
 
-/// Serves until `stopped` completes, then lets open requests finish.
-fn serve_until(
-    gate: Gate,
-    router: axum::Router,
-    stopped: impl std::future::Future<Output = ()> + Send + 'static,
-) -> JoinHandle<io::Result<()>> {
-    let server = axum::serve(gate, router).with_graceful_shutdown(stopped);
-    tokio::spawn(async move { server.await })
-}
-
 /// The health and reflection services.
 fn routes(
     bounds: &config::Server,
@@ -466,13 +465,6 @@ fn routes(
         routes = routes.add_service(v1alpha);
     }
     routes.prepare()
-}
-
-fn wait_for(stopped: &watch::Receiver<bool>) -> impl std::future::Future<Output = ()> + 'static {
-    let mut stopped = stopped.clone();
-    async move {
-        let _ = stopped.wait_for(|stop| *stop).await;
-    }
 }
 
 struct Signals {

@@ -116,7 +116,7 @@ fn missing_directories<'c>(
     auth: Option<&'c ForwardAuth>,
 ) -> impl Iterator<Item = String> + 'c {
     let binds = [
-        ("envoy_bind", Some(&config.envoy_bind)),
+        ("envoy_bind", config.grpc_bind()),
         ("admin_bind", config.admin_bind.as_ref()),
         ("json_bind", config.json_bind.as_ref()),
         ("forward_auth_bind", auth.map(|auth| &auth.bind)),

@@ -33,11 +33,11 @@ pub(crate) struct ForwardAuth {
 /// `None` if forward auth is off, or an error was reported.
 pub(super) fn read(
     top: &mut MapReader<'_, '_>,
+    bind: Option<Bind>,
     rules: Option<&RuleTable>,
     problems: &Problems,
     notices: &mut Vec<String>,
 ) -> Option<ForwardAuth> {
-    let bind = listen::bind(top, "forward_auth_bind");
     let tls = listen::tls(top, "forward_auth_tls");
     if tls.is_some() && bind.is_none() {
         top.problem("forward_auth_tls", "it requires forward_auth_bind");

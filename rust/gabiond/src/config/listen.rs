@@ -8,6 +8,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use gabion::config::ADDRESS_ADVICE;
+use gabion::rule::internal::on_off::is_off;
+use gabion::rule::policy::yaml::Node;
 use gabion::rule::policy::MapReader;
 use gabion::settings::parse_address;
 use serde::{Serialize, Serializer};
@@ -25,6 +27,11 @@ pub enum Bind {
 }
 
 impl Bind {
+    /// Stands for `off` in [`Config::envoy_bind`](super::Config::envoy_bind), which is no `Option`.
+    pub(super) fn off() -> Self {
+        Bind::Unix(PathBuf::new())
+    }
+
     /// The TCP address; `None` for a Unix socket.
     pub fn tcp(&self) -> Option<SocketAddr> {
         match self {
@@ -125,15 +132,18 @@ fn overlap(a: &Bind, b: &Bind) -> bool {
     a.port() != 0 && a.port() == b.port() && (a == b || covers(a, b) || covers(b, a))
 }
 
-/// Reads a listen address. `None` if the key is absent, or invalid and already reported.
+/// Reads a listen address. `None` if the key is absent, `off`, or invalid and already reported.
 pub(super) fn bind(map: &mut MapReader<'_, '_>, key: &'static str) -> Option<Bind> {
     let text = map.text(key)?;
+    if is_off(text) {
+        return None;
+    }
     let parsed = match text.strip_prefix("unix:") {
         Some(path) => socket_path(path),
         None => match parse_address(text) {
             Some(addr) => Ok(Bind::Tcp(addr)),
             None => Err(format!(
-                "`{text}` is {ADDRESS_ADVICE}, or unix:/path/of/socket"
+                "`{text}` is {ADDRESS_ADVICE}, or unix:/path/of/socket, or off"
             )),
         },
     };
@@ -236,7 +246,7 @@ fn time(map: &mut MapReader<'_, '_>, key: &'static str) -> Option<Duration> {
 
 /// `Some(None)` for `off`.
 fn time_or_off(map: &mut MapReader<'_, '_>, key: &'static str) -> Option<Option<Duration>> {
-    if map.node(key).and_then(|node| node.as_text()) == Some("off") {
+    if map.node(key).and_then(Node::as_text).is_some_and(is_off) {
         return Some(None);
     }
     time(map, key).map(Some)

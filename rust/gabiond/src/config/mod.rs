@@ -15,6 +15,7 @@ use gabion::rule::RuleTable;
 use crate::limits;
 
 mod answers;
+mod binds;
 mod env;
 mod error;
 mod files;
@@ -30,6 +31,7 @@ mod state;
 pub use crate::storage::Storage;
 pub use crate::tls::Tls;
 pub use answers::Answers;
+pub(crate) use binds::ADMIN_BIND;
 pub use env::Variables;
 pub(crate) use error::lines;
 pub use error::ConfigError;
@@ -39,7 +41,6 @@ pub use gabion::config::{Discovery, Gossip, Kubernetes, When};
 pub(crate) use gabion::files::without_bom;
 pub use gabion::files::AdminToken;
 pub use listen::{Bind, Server};
-pub(crate) use read::ADMIN_BIND;
 pub use reference::{read_directory, Directory, Reading};
 pub(crate) use startup::startup_settings;
 pub use state::FullConfig;
@@ -51,7 +52,7 @@ pub(crate) const WARNING: &str = "warning: ";
 /// gabiond's validated configuration.
 #[derive(Debug)]
 pub struct Config {
-    /// Where the rate-limit service listens.
+    /// Where the gRPC service listens. For `off`, it is a Unix socket with an empty path.
     pub envoy_bind: Bind,
     /// Where the admin server listens, if enabled.
     pub admin_bind: Option<Bind>,
@@ -184,6 +185,14 @@ pub struct Runtime {
 }
 
 impl Config {
+    /// Where the gRPC service listens, if enabled.
+    pub(crate) fn grpc_bind(&self) -> Option<&Bind> {
+        if self.envoy_bind == Bind::off() {
+            return None;
+        }
+        Some(&self.envoy_bind)
+    }
+
     /// As [`FullConfig::load`], without the state file.
     ///
     /// # Errors

@@ -2,7 +2,6 @@
 //!
 //! Errors are collected in `Problems` and reading continues, so that all are reported at once.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +16,7 @@ use gabion::settings::Tuning;
 use gabion::table::SubSpec;
 
 use super::answers::answers;
+use super::binds::Binds;
 use super::state::{self, FullConfig, StateSettings};
 use super::{
     forward_auth, listen, observe, reference, Bind, Config, Gossip, Runtime, Storage, WARNING,
@@ -24,8 +24,6 @@ use super::{
 use crate::options::{source_variable, Files};
 use crate::{limits, overrides};
 
-const ENVOY_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8081);
-pub(crate) const ADMIN_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9090);
 const MS_NS: u64 = 1_000_000;
 const HOUR_NS: u64 = 3_600_000 * MS_NS;
 
@@ -35,15 +33,18 @@ pub(super) fn config(
     problems: &Problems,
     (mut notices, xds): (Vec<String>, Option<&Files>),
 ) -> Option<FullConfig> {
-    let envoy_bind = listen::bind(&mut map, "envoy_bind").unwrap_or(ENVOY_BIND.into());
-    let admin_bind = admin_bind(&mut map);
-    let json_bind = listen::bind(&mut map, "json_bind");
+    let binds = Binds::read(&mut map, &mut notices);
     let server = listen::server(&mut map);
     let tls = listen::tls(&mut map, "tls");
     let admin_tls = listen::tls(&mut map, "admin_tls");
     let json_tls = listen::tls(&mut map, "json_tls");
-    if json_tls.is_some() && json_bind.is_none() {
+    if json_tls.is_some() && binds.json.is_none() {
         map.problem("json_tls", "it requires json_bind");
+    }
+    if tls.is_some() && binds.envoy.is_none() {
+        notices.push(format!(
+            "{WARNING}tls has no effect while envoy_bind is off"
+        ));
     }
     let drain_ns = map.duration_ns("drain_timeout", 0..=nanoseconds(limits::DRAIN_MAX));
     let answers = answers(&mut map);
@@ -61,20 +62,19 @@ pub(super) fn config(
     state.exact_timeout = gabion::config::exact_timeout(&mut map, state::EXACT_TIMEOUT_MIN_NS);
     check_ordinal(&policy.rules, runtime.member_place, &map);
     let rules = rule_table(&map, policy.rules, &policy.attributes, problems);
-    let auth = forward_auth::read(&mut map, rules.as_ref(), problems, &mut notices);
-    let binds = [
-        ("envoy_bind", Some(&envoy_bind)),
-        ("admin_bind", admin_bind.as_ref()),
-        ("json_bind", json_bind.as_ref()),
-        ("forward_auth_bind", auth.as_ref().map(|auth| &auth.bind)),
-    ];
-    listen::check_distinct(&map, &binds);
+    let auth = forward_auth::read(
+        &mut map,
+        binds.forward_auth,
+        rules.as_ref(),
+        problems,
+        &mut notices,
+    );
     state.forward_auth = auth.map(Arc::new);
     map.finish();
     let config = Config {
-        envoy_bind,
-        admin_bind,
-        json_bind,
+        envoy_bind: binds.envoy.unwrap_or_else(Bind::off),
+        admin_bind: binds.admin,
+        json_bind: binds.json,
         server,
         tls,
         admin_tls,
@@ -177,14 +177,6 @@ fn no_rules_remedy(has_reference: bool, has_xds: bool) -> String {
 
 fn nanoseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
-}
-
-fn admin_bind(map: &mut MapReader<'_, '_>) -> Option<Bind> {
-    let off = map.node("admin_bind").and_then(|node| node.as_text()) == Some("off");
-    if off {
-        return None;
-    }
-    Some(listen::bind(map, "admin_bind").unwrap_or(ADMIN_BIND.into()))
 }
 
 struct StorageRead {

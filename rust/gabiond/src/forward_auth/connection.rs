@@ -7,19 +7,18 @@ use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 
-use axum::serve::Listener as _;
 use hyper::server::conn::http1::Builder;
 use hyper_util::rt::TokioIo;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::watch;
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinHandle;
 
 use super::Endpoint;
 use crate::config::Server;
+use crate::http_port::{self, stopped};
 use crate::limits::{FORWARD_AUTH_HEADERS, FORWARD_AUTH_LINGER, HTTP1_BUFFER_BYTES_MIN};
 use crate::member::Member;
 use crate::net::{Gate, Visitor};
-use crate::tally::Cause;
 
 /// Serves until `stop` is set, then lets open calls finish.
 pub(crate) fn serve(
@@ -32,31 +31,9 @@ pub(crate) fn serve(
     let mut builder = Builder::new();
     builder.max_headers(FORWARD_AUTH_HEADERS);
     builder.max_buf_size((server.max_header_bytes as usize).max(HTTP1_BUFFER_BYTES_MIN));
-    tokio::spawn(accept(gate, endpoint, builder, stop.clone()))
-}
-
-async fn accept(
-    mut gate: Gate,
-    endpoint: Arc<Endpoint>,
-    builder: Builder,
-    stop: watch::Receiver<bool>,
-) {
-    let (mut open, mut stopping) = (JoinSet::new(), pin!(stopped(stop.clone())));
-    loop {
-        let (visitor, _) = tokio::select! {
-            accepted = gate.accept() => accepted,
-            () = &mut stopping => break,
-        };
-        while open.try_join_next().is_some() {}
-        let (endpoint, builder) = (Arc::clone(&endpoint), builder.clone());
-        open.spawn(connection(visitor, endpoint, builder, stop.clone()));
-    }
-    drop(gate);
-    while open.join_next().await.is_some() {}
-}
-
-async fn stopped(mut stop: watch::Receiver<bool>) {
-    let _ = stop.wait_for(|stop| *stop).await;
+    http_port::accept(gate, stop.clone(), move |visitor, stop| {
+        connection(visitor, Arc::clone(&endpoint), builder.clone(), stop)
+    })
 }
 
 async fn connection(
@@ -80,11 +57,7 @@ async fn connection(
         }
     };
     if let Some(error) = ended.err().filter(hyper::Error::is_parse) {
-        let (cause, advice) = match error.is_parse_too_large() {
-            true => (Cause::TooLarge, "forward fewer headers"),
-            false => (Cause::NoDescriptors, "use HTTP/1.1"),
-        };
-        endpoint.report(cause, peer, &format!("{error}; {advice}"));
+        endpoint.refusals.report_unparsed(&error, peer);
         // Closing with unread input would reset the connection, and so discard the response.
         let _ = tokio::time::timeout(FORWARD_AUTH_LINGER, async {
             let _ = visitor.shutdown().await;

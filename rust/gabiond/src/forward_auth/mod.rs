@@ -11,9 +11,9 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::http::{header, HeaderValue, Request, StatusCode};
 use axum::response::{IntoResponse, Response};
-use gabion::runtime::Throttle;
 
 use crate::config::ForwardAuth;
+use crate::http_port::Refusals;
 use crate::json;
 use crate::member::Member;
 use crate::protocol::{Code, RateLimitResponse};
@@ -25,15 +25,15 @@ pub(crate) use connection::serve;
 struct Endpoint {
     member: Arc<Member>,
     service: Service,
-    throttles: [Throttle; Cause::ALL.len()],
+    refusals: Refusals,
 }
 
 impl Endpoint {
     fn new(member: Arc<Member>) -> Self {
         Self {
             service: Service::new(Arc::new(member.engine().for_forward_auth())),
+            refusals: Refusals::new(Arc::clone(&member), "forward_auth_refused", "forward-auth"),
             member,
-            throttles: Default::default(),
         }
     }
 
@@ -44,7 +44,7 @@ impl Endpoint {
             return json::health_of(&self.member);
         }
         let refuse = |status, cause, why: &str| {
-            self.report(cause, peer, why);
+            self.refusals.report(cause, peer, why);
             (status, format!("{why}\n")).into_response()
         };
         let Some(settings) = self.member.engine().policy().settings.forward_auth.clone() else {
@@ -62,22 +62,6 @@ impl Endpoint {
         match answer {
             Ok(answer) => response(&settings, answer),
             Err(why) => refuse(StatusCode::UNPROCESSABLE_ENTITY, Cause::NoDescriptors, why),
-        }
-    }
-
-    /// Counts a call that got no verdict, and writes a throttled warning.
-    #[cold]
-    fn report(&self, cause: Cause, peer: Option<SocketAddr>, why: &str) {
-        let tally = self.member.engine().tally();
-        tally.cause(cause, 1);
-        if self.throttles[cause as usize].pass(gabion::driver::monotonic_ns()) {
-            tracing::warn!(
-                event = "forward_auth_refused",
-                cause = cause.name(),
-                peer = peer.map(tracing::field::display),
-                total = tally.of_cause(cause),
-                "a forward-auth call got no verdict: {why}"
-            );
         }
     }
 }

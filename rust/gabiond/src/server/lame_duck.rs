@@ -40,12 +40,14 @@ impl Interceptor for HealthChecks {
 /// Waits until callers have moved away and no call waits, for at most half of `drain_timeout`.
 pub(super) async fn wait(
     checks: &HealthChecks,
-    port: &View,
+    grpc_port: Option<&View>,
     engine: &Engine,
     drain_timeout: Duration,
 ) {
     let deadline = Instant::now() + drain_timeout / 2;
-    wait_for_callers(checks, port, engine.tally(), drain_timeout).await;
+    if let Some(port) = grpc_port {
+        wait_for_callers(checks, port, engine.tally(), drain_timeout).await;
+    }
     while has_parked(engine.owners()) && Instant::now() < deadline {
         tokio::time::sleep(POLL_INTERVAL).await;
     }

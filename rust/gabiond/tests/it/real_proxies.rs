@@ -97,9 +97,9 @@ impl Site {
             let own = |text: String, (port, to): &(&str, SocketAddr)| {
                 text.replace(port, &format!(":{}", to.port()))
             };
-            ports.iter().fold(text, own).replace(":8081", ":0")
+            ports.iter().fold(text, own)
         };
-        let config = read("gabiond.yaml") + "admin_bind: 127.0.0.1:0\n";
+        let config = read("gabiond.yaml").replace(":9090", ":0");
         let (member, scratch) = (Member::start_with(&config, &[]), Scratch::new());
         wait_for("gabiond is ready", || member.get("/readyz").0 == 200);
         for name in recipe.files {
@@ -351,8 +351,7 @@ fn from_guide(mark: &str) -> String {
     let guide = source("docs/guides/forward-auth.md");
     let mut blocks = guide.split("```").filter_map(|b| b.strip_prefix("yaml\n"));
     let block = blocks.find(|block| block.contains(mark)).unwrap();
-    let block = block.replace("100r/m", "3r/y");
-    format!("envoy_bind: 127.0.0.1:0\n{block}")
+    block.replace("100r/m", "3r/y")
 }
 
 fn the_guide_s_first_configuration_limits_each_address(recipe: &Recipe) {

@@ -18,10 +18,6 @@ use super::scenario::{Change, Member, Step};
 pub(super) enum Known {
     /// nginx's admin location inherits the server's limits.
     AdminIsLimited,
-    /// A flag's default of `false` is refused, although Kubernetes rewrites `off` to that.
-    BooleanFlagIsRefused,
-    /// `/json` refuses a number as a value, so its caller admits the request.
-    NumericUserIsUnlimited,
     /// `/keys` shows an API key to a reader without the token.
     CredentialIsShown,
     /// gabiond ignores `delay`, and does not say so.
@@ -56,8 +52,6 @@ impl Known {
     pub(super) fn all() -> BTreeSet<Known> {
         BTreeSet::from([
             Known::AdminIsLimited,
-            Known::BooleanFlagIsRefused,
-            Known::NumericUserIsUnlimited,
             Known::CredentialIsShown,
             Known::DelayIsIgnored,
             Known::ModuleIgnoresHits,
@@ -81,9 +75,6 @@ impl Known {
         let mut met = Vec::new();
         if ideal.site.admin_inherits {
             met.push(Known::AdminIsLimited);
-        }
-        if policy.flag_is_boolean {
-            met.push(Known::BooleanFlagIsRefused);
         }
         if policy.omits_columns && policy.source != Source::Values {
             met.push(Known::ColumnsAreMixed);
@@ -116,7 +107,6 @@ impl Known {
     pub(super) fn in_step(before: &Ideal, step: &Step, outcome: &Outcome) -> Vec<Known> {
         let waits_in_nginx = before.waiters.iter().any(|own| own.1.at == Member::Nginx);
         let known = match step {
-            Step::Send { request, .. } if request.has_numeric_user => Known::NumericUserIsUnlimited,
             Step::Send { request, .. } if request.client.user.as_deref() == Some(CREDENTIAL) => {
                 Known::CredentialIsShown
             }

@@ -30,6 +30,7 @@ impl Gabiond {
     ) -> Gabiond {
         let dir = Scratch::new();
         let config = config.replace("envoy_bind: 127.0.0.1:8081\n", "");
+        let config = config.replace("envoy_bind: off\n", "");
         let config = config.replace("admin_bind: 127.0.0.1:9090\n", "");
         let config = config.replace("127.0.0.1:8080", "127.0.0.1:0");
         let config = format!("envoy_bind: {ANY_PORT}\nadmin_bind: {ANY_PORT}\n{config}");

@@ -1,0 +1,106 @@
+//! The addresses of the listeners, and warnings about those that are open only by default.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use gabion::rule::policy::MapReader;
+
+use super::{listen, Bind, WARNING};
+
+const ENVOY_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8081);
+pub(crate) const ADMIN_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9090);
+
+/// Who can connect to a listener, from the fewest to the most.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Reach {
+    SocketFile,
+    Loopback,
+    OneInterface,
+    EveryInterface,
+}
+
+impl Reach {
+    fn of(bind: &Bind) -> Self {
+        match bind.tcp().map(|address| address.ip().to_canonical()) {
+            None => Self::SocketFile,
+            Some(ip) if ip.is_loopback() => Self::Loopback,
+            Some(ip) if ip.is_unspecified() => Self::EveryInterface,
+            Some(_) => Self::OneInterface,
+        }
+    }
+}
+
+/// Where each listener is; `None` if it is off.
+pub(super) struct Binds {
+    pub(super) envoy: Option<Bind>,
+    pub(super) admin: Option<Bind>,
+    pub(super) json: Option<Bind>,
+    pub(super) forward_auth: Option<Bind>,
+}
+
+impl Binds {
+    // spec: conf-2
+    pub(super) fn read(map: &mut MapReader<'_, '_>, notices: &mut Vec<String>) -> Self {
+        let mut binds = Self {
+            envoy: listen::bind(map, "envoy_bind"),
+            admin: listen::bind(map, "admin_bind"),
+            json: listen::bind(map, "json_bind"),
+            forward_auth: listen::bind(map, "forward_auth_bind"),
+        };
+        let named_reach = binds.reach();
+        for (key, bind, default, risk) in [
+            (
+                "envoy_bind",
+                &mut binds.envoy,
+                ENVOY_BIND,
+                "whoever reaches that gRPC port can spend any key's quota",
+            ),
+            (
+                "admin_bind",
+                &mut binds.admin,
+                ADMIN_BIND,
+                "every user of this host can reach the admin API",
+            ),
+        ] {
+            if map.node(key).is_some() {
+                continue;
+            }
+            let default = Bind::from(default);
+            // spec: conf-3
+            if named_reach.is_some_and(|named| Reach::of(&default) > named) {
+                notices.push(format!(
+                    "{WARNING}{key} is not set, and its default of {default} is wider than the \
+                     listeners that are set: {risk}. Set {key} to off, or to an address"
+                ));
+            }
+            *bind = Some(default);
+        }
+        if binds.deciding().next().is_none() {
+            notices.push(format!(
+                "{WARNING}envoy_bind is off, and there is no json_bind or forward_auth_bind, so \
+                 this member decides no request"
+            ));
+        }
+        let all = [
+            ("envoy_bind", binds.envoy.as_ref()),
+            ("admin_bind", binds.admin.as_ref()),
+            ("json_bind", binds.json.as_ref()),
+            ("forward_auth_bind", binds.forward_auth.as_ref()),
+        ];
+        listen::check_distinct(map, &all);
+        binds
+    }
+
+    /// The listeners that decide requests.
+    fn deciding(&self) -> impl Iterator<Item = &Bind> {
+        [&self.envoy, &self.json, &self.forward_auth]
+            .into_iter()
+            .flatten()
+    }
+
+    /// The widest reach of the listeners that decide, or else that of the admin port. An admin port
+    /// that is open to a metrics scraper does not say who may spend quota.
+    fn reach(&self) -> Option<Reach> {
+        let widest = self.deciding().map(Reach::of).max();
+        widest.or(self.admin.as_ref().map(Reach::of))
+    }
+}

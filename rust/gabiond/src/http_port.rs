@@ -1,0 +1,91 @@
+//! What the JSON and forward-auth ports share: accepting connections, and reporting refused calls.
+
+use std::future::Future;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+
+use axum::serve::Listener as _;
+use gabion::runtime::Throttle;
+use tokio::sync::watch;
+use tokio::task::{JoinHandle, JoinSet};
+
+use crate::member::Member;
+use crate::net::{Gate, Visitor};
+use crate::tally::Cause;
+
+/// Gives each connection to `serve` until `stop` is set, then closes the port and waits for them.
+pub(crate) fn accept<F: Future<Output = ()> + Send + 'static>(
+    mut gate: Gate,
+    stop: watch::Receiver<bool>,
+    serve: impl Fn(Visitor, watch::Receiver<bool>) -> F + Send + 'static,
+) -> JoinHandle<()> {
+    tokio::spawn(async move {
+        let mut open = JoinSet::new();
+        let mut stopping = pin!(stopped(stop.clone()));
+        loop {
+            let (visitor, _) = tokio::select! {
+                accepted = gate.accept() => accepted,
+                () = &mut stopping => break,
+            };
+            while open.try_join_next().is_some() {}
+            open.spawn(serve(visitor, stop.clone()));
+        }
+        drop(gate);
+        while open.join_next().await.is_some() {}
+    })
+}
+
+pub(crate) async fn stopped(mut stop: watch::Receiver<bool>) {
+    let _ = stop.wait_for(|stop| *stop).await;
+}
+
+/// Counts and logs the calls of one port that get no verdict. Their callers usually admit.
+pub(crate) struct Refusals {
+    member: Arc<Member>,
+    /// The log's `event`.
+    event: &'static str,
+    /// The port's name in the message.
+    port: &'static str,
+    throttles: [Throttle; Cause::ALL.len()],
+}
+
+impl Refusals {
+    pub(crate) fn new(member: Arc<Member>, event: &'static str, port: &'static str) -> Self {
+        Self {
+            member,
+            event,
+            port,
+            throttles: Default::default(),
+        }
+    }
+
+    /// Counts a call, and writes a throttled warning. `why` must quote nothing of the call.
+    // spec: conf-5
+    #[cold]
+    pub(crate) fn report(&self, cause: Cause, peer: Option<SocketAddr>, why: &str) {
+        let tally = self.member.engine().tally();
+        tally.cause(cause, 1);
+        if self.throttles[cause as usize].pass(gabion::driver::monotonic_ns()) {
+            tracing::warn!(
+                event = self.event,
+                cause = cause.name(),
+                peer = peer.map(tracing::field::display),
+                total = tally.of_cause(cause),
+                "a {} call got no verdict: {why}",
+                self.port
+            );
+        }
+    }
+
+    /// Reports a call whose head hyper could not parse.
+    pub(crate) fn report_unparsed(&self, error: &hyper::Error, peer: Option<SocketAddr>) {
+        if error.is_parse_too_large() {
+            let why = format!("{error}; forward fewer headers");
+            self.report(Cause::TooLarge, peer, &why);
+        } else {
+            let why = format!("{error}; use HTTP/1.1");
+            self.report(Cause::NoDescriptors, peer, &why);
+        }
+    }
+}

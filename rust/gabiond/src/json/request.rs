@@ -1,0 +1,160 @@
+//! Reads the body of `POST /json`.
+//!
+//! Beyond protobuf's JSON mapping, an entry's value may be a number, a boolean or null.
+
+use std::borrow::Cow;
+
+use prost::Message as _;
+use prost_reflect::DynamicMessage;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
+use serde_json::Error;
+
+use crate::protocol::RateLimitRequest;
+
+const REQUEST: &str = "envoy.service.ratelimit.v3.RateLimitRequest";
+
+/// The values of a call's entries as they are written, so that no digit of a number is lost.
+#[derive(Deserialize)]
+struct Written<'b> {
+    #[serde(borrow)]
+    descriptors: Vec<WrittenDescriptor<'b>>,
+}
+
+#[derive(Deserialize)]
+struct WrittenDescriptor<'b> {
+    #[serde(borrow)]
+    entries: Option<Vec<WrittenEntry<'b>>>,
+}
+
+#[derive(Deserialize)]
+struct WrittenEntry<'b> {
+    /// `None` only if there is no such field.
+    #[serde(borrow, default, deserialize_with = "even_null")]
+    value: Option<&'b RawValue>,
+}
+
+fn even_null<'b, D: Deserializer<'b>>(from: D) -> Result<Option<&'b RawValue>, D::Error> {
+    Deserialize::deserialize(from).map(Some)
+}
+
+// spec: conf-4
+pub(super) fn read(body: &[u8]) -> Result<RateLimitRequest, Error> {
+    let Ok(written) = serde_json::from_slice::<Written<'_>>(body) else {
+        return read_protobuf_json(body); // its error is the more exact one
+    };
+    let mut request = read_protobuf_json(&with_quotes(body, &written))?;
+    for (descriptor, written) in request.descriptors.iter_mut().zip(&written.descriptors) {
+        let mut written = written.entries.iter().flatten();
+        descriptor.entries.retain(|_| {
+            let value = written.next().and_then(|entry| entry.value);
+            value.is_none_or(|value| value.get() != "null")
+        });
+    }
+    Ok(request)
+}
+
+/// `body` with quotes around each value that is a number or a boolean.
+fn with_quotes<'b>(body: &'b [u8], written: &Written<'b>) -> Cow<'b, [u8]> {
+    let descriptors = written.descriptors.iter();
+    let entries = descriptors.flat_map(|descriptor| descriptor.entries.iter().flatten());
+    let mut quoted = Vec::new();
+    let mut copied = 0;
+    for value in entries.filter_map(|entry| entry.value) {
+        let value = value.get().as_bytes();
+        if !matches!(value, [b'-' | b'0'..=b'9', ..] | b"true" | b"false") {
+            continue;
+        }
+        // The values are slices of `body`, in its order.
+        let start = value.as_ptr().addr() - body.as_ptr().addr();
+        quoted.extend_from_slice(&body[copied..start]);
+        quoted.push(b'"');
+        quoted.extend_from_slice(value);
+        quoted.push(b'"');
+        copied = start + value.len();
+    }
+    if quoted.is_empty() {
+        return body.into();
+    }
+    quoted.extend_from_slice(&body[copied..]);
+    quoted.into()
+}
+
+fn read_protobuf_json(body: &[u8]) -> Result<RateLimitRequest, Error> {
+    let Some(form) = super::message(REQUEST) else {
+        return Err(Error::custom("the protocol descriptors are missing"));
+    };
+    let mut text = serde_json::Deserializer::from_slice(body);
+    let read = DynamicMessage::deserialize(form, &mut text)?;
+    text.end()?;
+    RateLimitRequest::decode(read.encode_to_vec().as_slice()).map_err(Error::custom)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_spellings_and_every_form_of_numbers_are_read() {
+        let plain = br#"{"domain":"d","hitsAddend":2,"descriptors":[{"entries":
+            [{"key":"k","value":"v"}],"hitsAddend":"3"}]}"#;
+        let other = br#"{"domain":"d","hits_addend":"2","descriptors":[{"entries":
+            [{"key":"k","value":"v"}],"hits_addend":3}]}"#;
+        let request = read(plain).unwrap();
+        assert_eq!(request, read(other).unwrap());
+        assert_eq!((&request.domain[..], request.hits_addend), (&b"d"[..], 2));
+        assert_eq!(request.descriptors[0].hits_addend, Some(3));
+        assert_eq!(&request.descriptors[0].entries[0].value[..], b"v");
+    }
+
+    #[test]
+    fn invalid_requests_are_rejected() {
+        let wrong: [&[u8]; 6] = [
+            b"",
+            b"[]",
+            b"{\"domain\": 1}",
+            b"{\"domains\": \"d\"}",
+            b"{\"domain\": \"d\"} x",
+            b"{\"hitsAddend\": -1}",
+        ];
+        for body in wrong {
+            let refused = read(body);
+            assert!(refused.is_err(), "{}", String::from_utf8_lossy(body));
+        }
+    }
+
+    fn with_value(value: &str) -> Result<RateLimitRequest, Error> {
+        let entries =
+            format!(r#"[{{"key":"a","value":1}}, {{"value": {value} ,"key":"k"}}, {{"key":"z"}}]"#);
+        let descriptors = format!(r#"[{{"entries":null}}, {{"entries":{entries}}}]"#);
+        read(format!(r#"{{"descriptors":{descriptors},"domain":"d"}}"#).as_bytes())
+    }
+
+    #[test]
+    fn a_number_or_a_boolean_is_its_text() {
+        let large = "340282366920938463463374607431768211457";
+        for text in ["0", "-7", "1.50", "1e999", large, "true", "false"] {
+            let request = with_value(text).unwrap();
+            assert_eq!(request.descriptors[1].entries[1].value, text);
+            assert_eq!(request, with_value(&format!("\"{text}\"")).unwrap());
+        }
+    }
+
+    #[test]
+    fn only_null_removes_an_entry() {
+        for (value, keys) in [("null", "az"), ("\"null\"", "akz"), ("\"\"", "akz")] {
+            let request = with_value(value).unwrap();
+            let entries = request.descriptors[1].entries.iter();
+            let found = Vec::from_iter(entries.flat_map(|entry| entry.key.to_vec()));
+            assert_eq!(found, keys.as_bytes(), "{value}");
+        }
+    }
+
+    #[test]
+    fn other_values_are_rejected() {
+        for value in ["[1]", "{}", "01", "NaN", "True"] {
+            assert!(with_value(value).is_err(), "{value}");
+        }
+    }
+}
