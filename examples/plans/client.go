@@ -1,4 +1,4 @@
-// Asks gabiond whether a customer may make a call: go run client.go CUSTOMER
+// Asks gabiond whether a customer may make a call: go run client.go CUSTOMER [-v]
 package main
 
 import (
@@ -6,10 +6,64 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"log"
 	"net/http"
 	"os"
+	"regexp"
+	"strconv"
+	"strings"
 	"time"
 )
+
+var limitHeaders = regexp.MustCompile(`(?i)^(retry-after|ratelimit|x-ratelimit)`)
+
+type decision struct {
+	allowed bool
+	// The time until a denied call can pass; 0 if gabiond names none.
+	retryAfter time.Duration
+	// For your own response.
+	headers http.Header
+}
+
+// decide denies only on a 429. After any error, it logs the reason and admits.
+func decide(client *http.Client, gabiond, customer string) decision {
+	answer, err := ask(client, gabiond, customer)
+	if err != nil {
+		log.Printf("gabiond gave no verdict, so the call is admitted: %v", err)
+		return decision{allowed: true}
+	}
+	return answer
+}
+
+func ask(client *http.Client, gabiond, customer string) (decision, error) {
+	entries := []map[string]string{{"key": "customer", "value": customer}}
+	descriptors := []map[string]any{{"entries": entries}}
+	call, err := json.Marshal(map[string]any{"domain": "api", "descriptors": descriptors})
+	if err != nil {
+		return decision{}, err
+	}
+	response, err := client.Post(gabiond+"/json", "application/json", bytes.NewReader(call))
+	if err != nil {
+		return decision{}, err
+	}
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
+	if err != nil {
+		return decision{}, err
+	}
+	status := response.StatusCode
+	if status != http.StatusOK && status != http.StatusTooManyRequests {
+		return decision{}, fmt.Errorf("status %d: %s", status, bytes.TrimSpace(body))
+	}
+	headers := http.Header{}
+	for name, values := range response.Header {
+		if limitHeaders.MatchString(name) {
+			headers[name] = values
+		}
+	}
+	seconds, _ := strconv.Atoi(headers.Get("Retry-After")) // 0 if there is none
+	return decision{status == http.StatusOK, time.Duration(seconds) * time.Second, headers}, nil
+}
 
 func setting(name, otherwise string) string {
 	if value := os.Getenv(name); value != "" {
@@ -18,26 +72,22 @@ func setting(name, otherwise string) string {
 	return otherwise
 }
 
-// isAllowed fails open: only a 429 denies.
-func isAllowed(client *http.Client, gabiond, customer string) bool {
-	entries := []map[string]string{{"key": "customer", "value": customer}}
-	descriptors := []map[string]any{{"entries": entries}}
-	call, _ := json.Marshal(map[string]any{"domain": "api", "descriptors": descriptors})
-	response, err := client.Post(gabiond+"/json", "application/json", bytes.NewReader(call))
-	if err != nil {
-		return true
-	}
-	defer response.Body.Close()
-	_, _ = io.Copy(io.Discard, response.Body) // so that the connection is used again
-	return response.StatusCode != http.StatusTooManyRequests
-}
-
 func main() {
-	timeout, _ := time.ParseDuration(setting("GABIOND_TIMEOUT_S", "0.5") + "s")
+	timeout, err := time.ParseDuration(setting("GABIOND_TIMEOUT_S", "0.5") + "s")
+	if err != nil {
+		log.Fatalf("GABIOND_TIMEOUT_S: %v", err)
+	}
 	gabiond := setting("GABIOND_URL", "http://127.0.0.1:8080")
-	if isAllowed(&http.Client{Timeout: timeout}, gabiond, os.Args[1]) {
+	answer := decide(&http.Client{Timeout: timeout}, gabiond, os.Args[1])
+	if answer.allowed {
 		fmt.Println("allowed")
 	} else {
 		fmt.Println("denied")
+	}
+	if len(os.Args) > 2 && os.Args[2] == "-v" {
+		fmt.Printf("wait %.0f s\n", answer.retryAfter.Seconds())
+		for name := range answer.headers {
+			fmt.Printf("%s: %s\n", strings.ToLower(name), answer.headers.Get(name))
+		}
 	}
 }

@@ -71,14 +71,20 @@ fn follow_with(client: &[&str]) {
     let policy = dir.0.join("policy.yaml");
     let config = format!("json_bind: 127.0.0.1:0\nrules_file: {}", policy.display());
     let gabiond = Gabiond::start(&config);
-    let call = |address: &str, customer: &str| {
+    let run = |address: &str, arguments: &[&str]| {
         let mut command = Command::new(client[0]);
-        command.args(&client[1..]).arg(customer);
+        command.args(&client[1..]).args(arguments);
         command.env("GABIOND_URL", format!("http://{address}"));
         let output = command
             .env("GABIOND_TIMEOUT_S", "120")
             .current_dir(example(""));
-        String::from_utf8(output.output().unwrap().stdout).unwrap()
+        let output = output.output().unwrap();
+        [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap())
+    };
+    let call = |address: &str, customer: &str| {
+        let [verdict, errors] = run(address, &[customer]);
+        assert_eq!(errors, "");
+        verdict
     };
     let usage = || {
         let page = get_json(gabiond.port("admin"), "/usage?rule=calls&entry=hooli");
@@ -88,13 +94,24 @@ fn follow_with(client: &[&str]) {
     wait_for("the list", || usage()["limit"] == 3);
     let answers = [(); 4].map(|()| call(&json, "hooli")).concat();
     assert_eq!(answers, "allowed\nallowed\nallowed\ndenied\n");
+    let [denial, _] = run(&json, &["hooli", "-v"]);
+    let after = |start| denial.lines().find_map(|line| line.strip_prefix(start));
+    assert_eq!(after("x-ratelimit-limit: "), Some("3"), "{denial}");
+    assert_eq!(after("content-"), None, "{denial}");
+    let wait = format!("{} s", after("retry-after: ").unwrap());
+    assert_eq!(after("wait "), Some(&*wait), "{denial}");
     assert_eq!(call(&json, "initech"), "denied\n");
     billing.upgrade("hooli");
     wait_for("the upgrade", || usage()["limit"] == 1_000);
     assert_eq!(call(&json, "hooli"), "allowed\n");
     assert_eq!(usage()["remaining"], 996);
     let closed = gabion_testkit::port::reserve().unwrap().to_string();
-    assert_eq!(call(&closed, "initech"), "allowed\n", "it fails open");
+    for (address, reason) in [(closed, "refused"), (json + "/wrong", "status 404")] {
+        let [verdict, errors] = run(&address, &["initech"]);
+        assert_eq!(verdict, "allowed\n", "it fails open");
+        assert!(errors.contains("gabiond gave no verdict"), "{errors}");
+        assert!(errors.to_lowercase().contains(reason), "{errors}");
+    }
 }
 
 #[test]
