@@ -201,6 +201,8 @@ class Mounted:
             found = m.named("Secret", volume["secret"]["secretName"])
             if found is not None:
                 return found["stringData"]
+            if "items" in volume["secret"]:
+                return {item["path"]: BY_HAND[item["key"]] for item in volume["secret"]["items"]}
             return tls_files() if "tls" in volume["name"] else BY_HAND
         return None
 

@@ -27,6 +27,7 @@ PROBES = ("169.254.7.127/32", "fd16:9254:7127:1337:ffff:ffff:ffff:ffff/128")
 EGRESS = "networkPolicy.egress=true"
 PULL = "imagePullSecrets[0].name=pull"
 KEYS = "gabion-gabion-generated-keys"
+TOKEN = "gabion-admin-token"
 KINDS = {
     "v1": ("ConfigMap", "Pod", "Secret", "Service", "ServiceAccount"),
     "apps/v1": ("Deployment",),
@@ -151,9 +152,10 @@ class DefaultDeny(unittest.TestCase):
     def test_the_key_job_reaches_the_api_server(self) -> None:
         for values in ("networkPolicy.apiServerPorts={8443}", "discovery.method=dns"):
             objects = render(EGRESS, values)
-            [job] = of(objects, "Job", "keygen")
-            for event in ("pre-install", "pre-upgrade"):
-                self.assertTrue(allows(present(objects, job, event), job, "egress", 8443))
+            [keygen], [token] = of(objects, "Job", "keygen"), of(objects, "Job", "token")
+            for job in (keygen, token):
+                for event in ("pre-install", "pre-upgrade"):
+                    self.assertTrue(allows(present(objects, job, event), job, "egress", 8443))
 
     def test_helm_test_reaches_a_member(self) -> None:
         objects = render(EGRESS, "networkPolicy.admin[0].ipBlock.cidr=192.0.2.0/24")
@@ -189,7 +191,7 @@ class ParentChart(unittest.TestCase):
         for objects in (render(PULL, parent=True, upgrade=True, secrets=("pull",)),
                         render(parent=True, upgrade=True), render(PULL, upgrade=True)):
             events = sorted(annotation(job, "helm.sh/hook") for job in of(objects, "Job"))
-            self.assertEqual(events, ["pre-install,pre-upgrade", "pre-upgrade"])
+            self.assertEqual(events, ["pre-install,pre-upgrade"] * 2 + ["pre-upgrade"])
 
     def test_an_upgrade_keeps_keys_and_members(self) -> None:
         before = render(PULL, parent=True)
@@ -197,6 +199,27 @@ class ParentChart(unittest.TestCase):
         self.assertEqual([o for o in after if "keygen" in o["metadata"]["name"]], [])
         self.assertEqual(of(before, "Deployment"), of(after, "Deployment"))
         self.assertTrue(of(after, "Job", "check"))
+
+
+class AdminToken(unittest.TestCase):
+    def test_members_read_the_token_that_a_job_creates_once(self) -> None:
+        before = render("gossip.auth.existingSecret=own")
+        [job], [member] = of(before, "Job", "token"), of(before, "Deployment")
+        self.assertIn(f"--secret={TOKEN}", pod(job)["spec"]["containers"][0]["args"])
+        spec = pod(member)["spec"]
+        [volume] = [v for v in spec["volumes"] if v.get("secret", {}).get("secretName") == TOKEN]
+        [container] = spec["containers"]
+        [mount] = [m for m in container["volumeMounts"] if m["name"] == volume["name"]]
+        path = f"{mount['mountPath']}/{volume['secret']['items'][0]['path']}"
+        self.assertIn({"name": "GABION_ADMIN_TOKEN_FILE", "value": path}, container["env"])
+        after = render("gossip.auth.existingSecret=own", upgrade=True, secrets=(TOKEN,))
+        self.assertEqual(of(after, "Job", "token"), [])
+        self.assertEqual(of(after, "Deployment"), [member])
+
+    def test_none_is_generated_beside_an_own_token_or_without_jobs(self) -> None:
+        for value in ("settings.admin_token_file=/own", "extraEnv[0].name=GABION_ADMIN_TOKEN_FILE",
+                      "gossip.auth.generate=false", "rbac.create=false"):
+            self.assertNotIn(TOKEN, str(render(value)), value)
 
 
 class Ambient(unittest.TestCase):

@@ -48,7 +48,7 @@ listenAddress: "*"
 ports:
   # -- The rate-limit service (TCP).
   grpc: 8081
-  # -- /healthz, /readyz, /metrics, /snapshot (TCP). Nobody can write here without a token.
+  # -- /healthz, /readyz, /metrics, /snapshot (TCP). Writes need the admin token.
   admin: 9090
   # -- Gossip (UDP).
   gossip: 7946
@@ -69,6 +69,7 @@ gossip:
   auth:
     # -- Unless keys are given below, a Job creates them once, in the Secret CLUSTER-generated-keys.
     # Needs rbac.create. A release that already runs without keys stays without them.
+    # Another Job creates the admin token, in NAME-admin-token, unless settings has admin_token_file.
     generate: true
     # -- Your own Secret, with the keys `gossip.keys` and `counters.secret`.
     existingSecret: ""

@@ -82,6 +82,17 @@ would split the cluster; where `lookup` sees nothing, the Job finds that out and
 {{- end -}}
 {{- end }}
 
+{{/* The Secret that keygen.yaml creates when the values provide no admin token. */}}
+{{- define "gabion.tokenSecret" -}}
+{{- if and .Values.gossip.auth.generate .Values.rbac.create (not (include "gabion.hasOwnToken" .)) -}}
+{{- include "gabion.fullname" . }}-admin-token
+{{- end -}}
+{{- end }}
+
+{{- define "gabion.hasOwnToken" -}}
+{{- if or (hasKey .Values.settings "admin_token_file") (contains "GABION_ADMIN_TOKEN_FILE" (toJson .Values.extraEnv)) }}true{{ end -}}
+{{- end }}
+
 {{/* How Prometheus reaches the admin port. */}}
 {{- define "gabion.scrape" -}}
 {{- if hasKey .Values.settings "admin_tls" -}}

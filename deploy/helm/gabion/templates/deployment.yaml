@@ -1,5 +1,6 @@
 {{- $generated := include "gabion.generatedSecret" . }}
 {{- $secret := include "gabion.secret" . | default $generated }}
+{{- $token := include "gabion.tokenSecret" . }}
 {{- $settings := include "gabion.settings" . }}
 {{- $scheme := hasKey .Values.settings "admin_tls" | ternary "HTTPS" "HTTP" }}
 apiVersion: apps/v1
@@ -69,6 +70,9 @@ spec:
               valueFrom: {secretKeyRef: {name: {{ $generated }}, key: {{ . }}, optional: true}}
             {{- end }}
             {{- end }}
+            {{- if $token }}
+            - {name: GABION_ADMIN_TOKEN_FILE, value: /etc/gabion-generated-token/admin.token}
+            {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -100,6 +104,9 @@ spec:
             {{- if $secret }}
             - {name: keys, mountPath: /etc/gabion-keys, readOnly: true}
             {{- end }}
+            {{- if $token }}
+            - {name: generated-token, mountPath: /etc/gabion-generated-token, readOnly: true}
+            {{- end }}
             {{- if (.Values.persistence).enabled }}
             - {name: state, mountPath: /var/lib/gabion}
             {{- end }}
@@ -112,6 +119,13 @@ spec:
         {{- if $secret }}
         - name: keys
           secret: {secretName: {{ $secret }}, defaultMode: 0440}
+        {{- end }}
+        {{- if $token }}
+        - name: generated-token
+          secret:
+            secretName: {{ $token }}
+            defaultMode: 0440
+            items: [{key: counters.secret, path: admin.token}]
         {{- end }}
         {{- if (.Values.persistence).enabled }}
         - name: state
