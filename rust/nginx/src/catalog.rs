@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use gabion::admit::headers::RuleText;
-use gabion::admit::Pacing;
 use gabion::node::LimiterSpec;
 use gabion::rule::policy::declared;
 use gabion::rule::policy::yaml::nearest;
@@ -24,8 +23,10 @@ use crate::orders::{switches, Names};
 use crate::settings::Settings;
 use crate::words::{Binding, RuleWords, DOMAIN_DEFAULT};
 
+mod memory;
 mod sources;
 
+pub(crate) use memory::memory_name;
 pub use sources::SourceText;
 #[cfg(feature = "ngx-module")]
 pub(crate) use sources::REMOTE_ADDRESS;
@@ -226,6 +227,7 @@ impl Catalog {
             }
             let (subs, pump, limiters) = (specs.table, specs.pump, specs.limiters);
             let order_names = rules.iter().map(|i| self.rules[*i].order_names).collect();
+            let tiers = memory::bucket_tiers(rules.iter().map(|at| &self.rules[*at].rule));
             if rules.is_empty() {
                 let name = &words.name;
                 let text = format!("zone \"{name}\" holds no rule; no memory is allocated");
@@ -234,7 +236,7 @@ impl Catalog {
             self.zones.push(ZonePlan {
                 name: words.name.clone(),
                 bytes: words.bytes,
-                memory_name: memory_name(&words.name, &subs, hasher),
+                memory_name: memory_name(&words.name, &subs, &tiers, hasher),
                 rules,
                 subs,
                 pump,
@@ -548,41 +550,6 @@ fn switch(words: &RuleWords, settings: &Settings) -> Result<Option<Switch>, Conf
         ConfError::new(DIRECTIVE, format!("{word}={name}"), why)
     })?;
     Ok(Some(Switch { flag, on }))
-}
-
-/// Rows have a different layout from this limit up. A window's limit is otherwise not part of the
-/// memory name, so a reload can change it and keep the counts.
-const WIDE_LIMIT: u32 = 1 << 23;
-
-pub(crate) fn memory_name(name: &str, subs: &[SubSpec], hasher: Option<&KeyHasher>) -> String {
-    let naming = KeyHasher::new(*b"zone memory name");
-    let mut text = Vec::new();
-    for sub in subs {
-        text.extend(sub.identity.0);
-        let shape = match sub.plan.as_window() {
-            // A paced row has an extra word.
-            Some(window) if window.pacing == Pacing::Paced => {
-                format!("{}|paced", window.limit >= WIDE_LIMIT)
-            }
-            // So has one that counts in units.
-            Some(window) if window.unit() > 1 => format!("{}|units", window.limit >= WIDE_LIMIT),
-            Some(window) => format!("{}", window.limit >= WIDE_LIMIT),
-            None => sub
-                .plan
-                .as_bucket()
-                .map(|bucket| format!("{bucket:?}"))
-                .unwrap_or_default(),
-        };
-        text.extend(format!("|{shape}|{:?}|", sub.cardinality).into_bytes());
-    }
-    // Only a hash keyed by the secret goes into the name, which does not reveal the secret.
-    let secret = hasher.map(|h| h.key(&CounterIdentity([0; 16]), &[], 0).to_bytes());
-    let entries: [(&[u8], &[u8]); 2] = [
-        (b"a", &text),
-        (b"b", secret.as_ref().map_or(&[], |s| s.as_slice())),
-    ];
-    let hash = naming.key(&CounterIdentity([0; 16]), &entries, 0);
-    format!("gabion_{name}_{:012x}", hash.a)
 }
 
 #[cfg(test)]

@@ -62,7 +62,7 @@ impl Retention {
             }
             rules_left -= specs.table.len();
             placed.extend(specs.table.iter().map(counter_name));
-            let memory_name = memory_name(&name, &specs.table, hasher);
+            let memory_name = memory_name(&name, &specs.table, &[], hasher);
             // With this margin, the rules fit whichever zones they came from.
             let margin =
                 before.zone_bytes / 16 + ZONE_BYTES_MIN + RULE_BYTES * specs.table.len() as u64;

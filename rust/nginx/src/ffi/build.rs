@@ -277,7 +277,8 @@ impl Draft {
     /// The size of each part of the memory for slots.
     fn slot_bytes(&self, catalog: &Catalog, before: &[u64]) -> Vec<u64> {
         if !catalog.table.any_holds() && !self.settings.exact.holds_grants {
-            return Vec::new();
+            // Old workers may still hold slots of a rule that a later reload restores.
+            return before.to_vec();
         }
         let holds = |at: &usize| {
             let is_native = catalog.rules[*at].rule.domain != Family::Conn.name();

@@ -44,11 +44,10 @@ pub(super) fn start(cycle: Cycle<'_>, ready: &Ready) {
 /// Counts what older workers have relayed, unless a newer worker will.
 pub(super) fn collect(ready: &Ready) {
     let mut zones = ready.zones.iter().filter_map(|zone| zone.get());
-    let Some(hasher) = ready
-        .hasher
-        .get()
-        .filter(|_| !zones.any(|zone| zone.is_outdated()))
-    else {
+    if zones.any(|zone| zone.is_outdated()) {
+        return;
+    }
+    let Some(hasher) = ready.hasher.get() else {
         return;
     };
     let collector = Collector {

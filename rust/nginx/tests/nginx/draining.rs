@@ -88,6 +88,50 @@ fn a_late_cost_is_charged_at_the_present_rate_of_its_plan() {
 
 // spec: slt-14
 #[test]
+fn a_late_cost_is_charged_at_the_new_rate_if_only_its_tier_has_changed() {
+    let backend = Backend::new();
+    let nginx = start_budget(&backend, PLANS);
+    let running = backend.open(nginx.port, "/?k=b&plan=pro").unwrap();
+    let raised = PLANS.replace("pro: 10000", "pro: 20000");
+    write_policy(&nginx.folder, &format!("{raised}, reserve: true"));
+    nginx.reload_while_busy(&budget(&backend, COSTS));
+    running.finish("X-Used: 500\r\n", "");
+    assert_charged(&nginx, "k=b&plan=pro", "a raised tier");
+}
+
+// spec: slt-14
+#[test]
+fn open_slots_count_when_their_rule_is_removed_and_restored() {
+    let backend = Backend::new();
+    let config = |http: &str, limit: &str| {
+        let location = format!(
+            "location / {{ {limit} proxy_pass http://{}; }}",
+            backend.address()
+        );
+        site(&format!("lingering_close off; {http}"), &location)
+    };
+    for (http, limit) in [
+        (
+            "gabion_limit_conn_zone $arg_k zone=open:1m;",
+            "gabion_limit_conn open 1;",
+        ),
+        (
+            "gabion_limit_rule open $arg_k concurrency=1;",
+            "gabion_limit open;",
+        ),
+    ] {
+        let nginx = Nginx::start("1", &config(http, limit));
+        let running = backend.open(nginx.port, "/?k=a").unwrap();
+        nginx.reload_while_busy(&config("", ""));
+        nginx.reload_while_busy(&config(http, limit));
+        assert!(backend.open(nginx.port, "/?k=a").is_none(), "{limit}");
+        running.finish("", "");
+        until(limit, || backend.open(nginx.port, "/?k=a"));
+    }
+}
+
+// spec: slt-14
+#[test]
 fn a_late_cost_is_charged_although_the_rule_no_longer_reserves() {
     let backend = Backend::new();
     let nginx = start_budget(&backend, PLANS);
