@@ -33,7 +33,7 @@ pub(crate) use buckets::{Delay, Limited};
 pub(crate) use connections::Cap;
 pub(crate) use origin::{Block, Directive, Origins};
 pub(crate) use prepared::{Begun, Shortcut, Shortcuts};
-pub(crate) use redirect::Evaluation;
+pub(crate) use redirect::{ChargedBy, Evaluation};
 pub(crate) use state::{Sent, Stage, State};
 pub(crate) use trial::Trial;
 

@@ -1,5 +1,7 @@
 //! Which level a location's rules come from, and which levels' rules they replace.
 
+use gabion::rule::RuleIdx;
+
 /// A directive that selects rules. A level inherits each of them separately.
 #[derive(Clone, Copy)]
 pub(crate) enum Directive {
@@ -31,22 +33,26 @@ struct Origin {
     replaced: Vec<usize>,
 }
 
-/// The origins of a level's directives.
+/// The origins of a level's directives, and what those select before and after access checks.
 #[derive(Default)]
-pub(crate) struct Origins([Origin; 2]);
+pub(crate) struct Origins {
+    directives: [Origin; 2],
+    pub(crate) rules: Vec<RuleIdx>,
+    pub(crate) domain: Option<Box<str>>,
+}
 
 impl Origins {
     fn of(&self, directive: Directive) -> &Origin {
-        &self.0[directive as usize]
+        &self.directives[directive as usize]
     }
 
     /// Notes that the level with this id has the directive.
     pub(crate) fn declare(&mut self, directive: Directive, level: usize) {
-        self.0[directive as usize].level = Some(level);
+        self.directives[directive as usize].level = Some(level);
     }
 
     pub(crate) fn inherit(&mut self, above: &Origins, block: Block) {
-        for (own, above) in self.0.iter_mut().zip(&above.0) {
+        for (own, above) in self.directives.iter_mut().zip(&above.directives) {
             own.replaced.clone_from(&above.replaced);
             own.is_own = match block {
                 Block::Server => false,
@@ -58,6 +64,21 @@ impl Origins {
             } else {
                 own.level = above.level;
             }
+        }
+    }
+
+    /// Whether it overrides a directive of an enclosing level.
+    #[inline]
+    pub(crate) fn replaces_any(&self) -> bool {
+        self.directives.iter().any(|own| !own.replaced.is_empty())
+    }
+
+    /// The directive through which it has a rule.
+    pub(super) fn directive_of(&self, rule: RuleIdx) -> Directive {
+        if self.rules.contains(&rule) {
+            Directive::Limit
+        } else {
+            Directive::Domain
         }
     }
 

@@ -2,13 +2,23 @@
 
 use std::iter;
 
+use arrayvec::ArrayVec;
 use gabion::admit::headers::Shown;
 use gabion::pipeline::Check;
-use gabion::rule::{Matching, Mode, RuleIdx, RuleTable};
+use gabion::rule::{Counted, Matching, Mode, RuleIdx, RuleTable};
 use gabion::stats::Counter;
 
 use super::{Delay, Directive, Origins, Scratch, Stage, State};
 use crate::answer::{Answer, Status};
+use crate::limits::RULES_PER_REQUEST_MAX;
+
+/// The directives under whose rules a decision has charged a request. A slot, a reservation, a
+/// dry run and a cost of 0 charge nothing.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct ChargedBy {
+    limit: bool,
+    domain: bool,
+}
 
 /// The result of evaluating a request in one location. It lives in the request's pool.
 pub(crate) struct Evaluation<'r> {
@@ -24,13 +34,30 @@ pub(crate) struct Evaluation<'r> {
     pub(crate) counted: &'r [RuleIdx],
     /// Where the location has its rules from. `None` for the prefixed directives.
     pub(crate) origins: Option<&'r Origins>,
-    /// Those of its rules that come from `gabion_limit`.
-    pub(crate) named: &'r [RuleIdx],
+    /// Set only if the location replaces inherited rules, and not by the short path.
+    pub(crate) charged_by: ChargedBy,
     /// The evaluation in the location that redirected here.
     pub(crate) previous: Option<&'r Evaluation<'r>>,
 }
 
 impl Scratch {
+    /// Reads the latest decision, of a location with these origins.
+    #[cold]
+    pub(crate) fn charged_by(&self, origins: &Origins) -> ChargedBy {
+        let mut charged_by = ChargedBy::default();
+        for finding in self.batch.findings() {
+            let check = finding.check;
+            let charges = check.counted == Counted::Now && !check.holds() && check.hits > 0;
+            if charges && check.mode == Mode::Enforce && finding.counter() == Counter::Allowed {
+                match origins.directive_of(check.rule) {
+                    Directive::Limit => charged_by.limit = true,
+                    Directive::Domain => charged_by.domain = true,
+                }
+            }
+        }
+        charged_by
+    }
+
     /// The `wide` and `outcomes` of an [`Evaluation`].
     #[inline]
     pub(crate) fn retained(&mut self) -> (&[Check], &[(RuleIdx, Counter)]) {
@@ -54,7 +81,7 @@ impl Evaluation<'_> {
             outcomes: &[],
             counted: &[],
             origins: None,
-            named: &[],
+            charged_by: ChargedBy::default(),
             previous: None,
         }
     }
@@ -78,21 +105,14 @@ impl Evaluation<'_> {
         })
     }
 
-    /// Whether a rule has decided the request here that is no dry run, and that `target` would not
-    /// get from the same directive.
-    fn has_enforced_instead(&self, own: &Origins, target: &Origins, rules: &RuleTable) -> bool {
-        let decided = self.outcomes.iter().filter(|each| has_decided(each.1));
-        decided.map(|each| &each.0).chain(self.counted).any(|at| {
-            let directive = if self.named.contains(at) {
-                Directive::Limit
-            } else {
-                Directive::Domain
-            };
-            let is_enforced = rules
-                .rule(*at)
-                .is_some_and(|rule| rule.mode != Mode::DryRun);
-            is_enforced && !own.shares(target, directive)
-        })
+    /// Whether a rule has charged the request here that `target` would not get from the same
+    /// directive.
+    fn has_charged_instead(&self, own: &Origins, target: &Origins, rules: &RuleTable) -> bool {
+        let mut charged_by = self.charged_by;
+        let mut counted = self.counted.iter().filter_map(|at| rules.rule(*at));
+        charged_by.limit |= counted.any(|rule| rule.mode == Mode::Enforce);
+        charged_by.limit && !own.shares(target, Directive::Limit)
+            || charged_by.domain && !own.shares(target, Directive::Domain)
     }
 
     fn remove_settled(&self, rules: &RuleTable, scratch: &mut Scratch) {
@@ -131,21 +151,43 @@ impl<'r> State<'r> {
         rules.iter().copied().all(is_met)
     }
 
-    /// Whether an earlier location has enforced its own rules in place of those that `target`
-    /// inherits. One that has not limited the request leaves that to the target.
+    /// The earlier locations that have charged the request under their own rules, in place of those
+    /// that `target` inherits. One that has charged nothing leaves that to the target.
+    fn replacing<'s>(
+        &'s self,
+        target: &'s Origins,
+        directive: Directive,
+        rules: &'s RuleTable,
+    ) -> impl Iterator<Item = &'r Origins> + 's {
+        let earlier = self.evaluations_of_rules().flat_map(Evaluation::history);
+        earlier.filter_map(move |each| {
+            let own = each.origins?;
+            let has_replaced =
+                own.replaces(target, directive) && each.has_charged_instead(own, target, rules);
+            has_replaced.then_some(own)
+        })
+    }
+
+    /// Those of the rules that `target` names which no earlier location has replaced.
     #[cold]
-    pub(crate) fn has_replaced(
+    pub(crate) fn unreplaced_rules(
         &self,
         target: &Origins,
-        directive: Directive,
+        named: &[RuleIdx],
         rules: &RuleTable,
-    ) -> bool {
-        let mut earlier = self.evaluations_of_rules().flat_map(Evaluation::history);
-        earlier.any(|each| {
-            each.origins.is_some_and(|own| {
-                own.replaces(target, directive) && each.has_enforced_instead(own, target, rules)
-            })
-        })
+    ) -> ArrayVec<RuleIdx, RULES_PER_REQUEST_MAX> {
+        let mut kept = ArrayVec::from_iter(named.iter().copied());
+        for earlier in self.replacing(target, Directive::Limit, rules) {
+            kept.retain(|rule| earlier.rules.contains(rule));
+        }
+        kept
+    }
+
+    /// Whether an earlier location has replaced the domain of `target` with another, or with none.
+    #[cold]
+    pub(crate) fn has_replaced_domain(&self, target: &Origins, rules: &RuleTable) -> bool {
+        self.replacing(target, Directive::Domain, rules)
+            .any(|earlier| earlier.domain != target.domain)
     }
 
     /// The limit that a rule's figures may have saturated.

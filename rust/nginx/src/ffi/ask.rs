@@ -16,7 +16,7 @@ use super::{code, log, planted};
 use crate::answer::{Answer, Status};
 use crate::catalog::Bound;
 use crate::evaluate::{
-    Decided, Delay, Directive, Evaluation, Evaluator, Host, Scope, Scratch, Stage, State, Variable,
+    ChargedBy, Decided, Delay, Evaluation, Evaluator, Host, Scope, Scratch, Stage, State, Variable,
     Warning,
 };
 
@@ -179,11 +179,13 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
         scratch: &mut Scratch,
     ) -> Option<()> {
         let (r, (state, _)) = (self.r, self.r.pool().state_with(())?);
-        let (wide, outcomes) = scratch.retained();
-        let limits = match stage {
-            Stage::RulesAfterAccess => &self.loc.deferred,
-            _ => &self.loc.early,
+        let origins = &self.loc.origins;
+        let charged_by = if origins.replaces_any() {
+            scratch.charged_by(origins)
+        } else {
+            ChargedBy::default()
         };
+        let (wide, outcomes) = scratch.retained();
         let evaluation = Evaluation {
             answer: decided.answer,
             delay,
@@ -191,8 +193,8 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
             wide: r.pool().copy(wide)?,
             outcomes: r.pool().copy(outcomes)?,
             counted: &[],
-            origins: Some(&self.loc.origins),
-            named: &limits.rules,
+            origins: Some(origins),
+            charged_by,
             previous: state.latest(stage),
         };
         state.push(stage, r.pool().store(evaluation)?);
@@ -215,12 +217,12 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
             has_costs: limits.has_costs,
             flight: limits.has_flight.then_some(stage),
         };
+        let unreplaced;
         if let Some(state) = earlier {
             let (origins, rules) = (&self.loc.origins, &self.ready.catalog.table);
-            if state.has_replaced(origins, Directive::Limit, rules) {
-                scope.rules = &[];
-            }
-            if state.has_replaced(origins, Directive::Domain, rules) {
+            unreplaced = state.unreplaced_rules(origins, &limits.rules, rules);
+            scope.rules = &unreplaced;
+            if state.has_replaced_domain(origins, rules) {
                 scope.domain = None;
             }
             if scope.domain.is_none() && state.has_met(scope.rules) {
@@ -294,7 +296,6 @@ impl<'r> Asked<'r> {
         let evaluation = Evaluation {
             is_final: false,
             counted: &limits.rules,
-            named: &limits.rules,
             origins: Some(&self.loc.origins),
             ..Evaluation::new(answer, None)
         };

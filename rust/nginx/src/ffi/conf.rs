@@ -54,7 +54,7 @@ pub(super) struct Ready {
     pub(super) shared: OnceLock<Arc<Shared>>,
     /// By [`Family`].
     pub(super) stock: [stock::Zones; 2],
-    /// The size of each part of the memory for slots. There is none if no rule needs it.
+    /// The size of each part of the memory for slots. There is none until a rule needs it.
     pub(super) slot_bytes: Vec<u64>,
     /// The parts that nginx has mapped, until it has mapped all.
     pub(super) slot_parts: RefCell<Vec<slots::Part>>,
@@ -167,6 +167,7 @@ pub(super) struct Plan {
 pub(super) struct LocConf {
     pub(super) level: Level,
     pub(super) origins: Origins,
+    pub(super) uninherited: super::uninherited::Uninherited,
     pub(super) body: Option<Rc<Body>>,
     pub(super) limit_req: stock::Level,
     pub(super) limit_conn: stock::Level,

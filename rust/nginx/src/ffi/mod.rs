@@ -42,6 +42,7 @@ mod subject;
 mod tables;
 mod tell;
 mod text;
+mod uninherited;
 mod upkeep;
 mod vars;
 mod warnings;

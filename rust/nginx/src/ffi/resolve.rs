@@ -4,6 +4,7 @@ use gabion::rule::internal::dependencies;
 
 use super::conf::{Draft, Limits, LocConf, Plan};
 use super::parser::Conf;
+use super::uninherited::Uninherited;
 use crate::catalog::Bound;
 use crate::error::ConfError;
 use crate::evaluate::{Cap, Shortcuts};
@@ -19,6 +20,7 @@ pub(super) fn merge(
     above: &LocConf,
     loc: &mut LocConf,
 ) -> Result<(), ConfError> {
+    loc.uninherited = Uninherited::of(loc, above, cf.block());
     loc.level.inherit(&above.level);
     loc.origins.inherit(&above.origins, cf.block());
     // For `if` blocks. Nested locations do not inherit the handler that reads it.
@@ -112,6 +114,9 @@ pub(super) fn finish(
         }
     }
     if loc.level.is_on() {
+        let [early, deferred] = &phases;
+        loc.origins.rules = [&*early.rules, &deferred.rules].concat();
+        loc.origins.domain = early.domain.clone().or_else(|| deferred.domain.clone());
         [loc.early, loc.deferred] = phases;
     }
     Ok(())
@@ -180,6 +185,9 @@ fn select(loc: &LocConf, (draft, plan): (&Draft, &Plan)) -> Result<[Limits; 2], 
     .caps;
     for limit in &loc.limit_conn.limits {
         caps.extend(Cap::new(limit, catalog, rule_of(Family::Conn, limit)?));
+    }
+    for limits in &mut phases {
+        loc.uninherited.remove_from(limits);
     }
     Ok(phases)
 }

@@ -62,4 +62,5 @@ mod stream;
 mod subrequests;
 mod upgrade;
 mod values;
+mod way_in;
 mod windows;

@@ -98,8 +98,10 @@ fn a_rule_whose_key_is_always_empty_is_reported_once() {
 /// `site` allows one request. `FIRST` is the content of the location that redirects.
 const REPLACING: &str = "gabion_limit_zone zone=z:1m; gabion_rules_file policy.yaml;
     gabion_limit_rule site $remote_addr rate=1r/w; gabion_limit_rule api $remote_addr rate=99r/w;
-    gabion_limit_rule keyed $http_key rate=99r/w;
+    gabion_limit_rule keyed $http_key rate=99r/w; gabion_limit_rule slot $remote_addr concurrency=9;
     gabion_limit_rule trial $remote_addr rate=99r/w mode=dry_run;
+    gabion_limit_rule free $remote_addr rate=99r/w cost=0;
+    gabion_limit_rule bytes $remote_addr rate=9999r/w charge=response cost=$body_bytes_sent;
     server { listen 127.0.0.1:PORT; root DIR/html; SERVER;
         location = /accel { gabion off; add_header X-Accel-Redirect /page; return 204; }
         location /api { FIRST; }
@@ -114,7 +116,9 @@ fn after_replacing(server: &str, first: &str) -> Vec<u16> {
     let folder = crate::server::Folder::new();
     let policy = "limits:
 - {name: small, domain: small, match: request, descriptors: [], rate: 1r/w}
-- {name: large, domain: large, match: request, descriptors: [], rate: 99r/w}";
+- {name: large, domain: large, match: request, descriptors: [], rate: 99r/w}
+- {name: failures, domain: logins, match: request, descriptors: [], rate: 99r/w,
+   charge: {after: response, status: [401]}}";
     folder.write("policy.yaml", policy);
     folder.write("html/own-if", "x");
     folder.write("html/own", "x");
@@ -149,7 +153,7 @@ fn a_target_does_not_regain_the_inherited_rules_that_were_replaced() {
 }
 
 #[test]
-fn a_target_applies_its_own_rules_and_those_that_nothing_was_enforced_for() {
+fn a_target_applies_its_own_rules_and_those_that_nothing_was_charged_for() {
     for (limits, target) in [
         ("gabion_limit api", "/own"),
         ("gabion_limit api", "/own-if"),
@@ -158,10 +162,31 @@ fn a_target_applies_its_own_rules_and_those_that_nothing_was_enforced_for() {
         ("gabion_limit off", "/page"),
         ("gabion_limit keyed", "/page"),
         ("gabion_limit trial", "/page"),
+        ("gabion_limit slot", "/page"),
+        ("gabion_limit free", "/page"),
+        ("gabion_limit failures", "/page"),
+        ("gabion_limit bytes", "/page"),
     ] {
         let first = format!("{limits}; try_files /none {target}");
         let statuses = after_replacing("gabion_limit site", &first);
         assert_eq!(statuses, [200, 429], "{first}");
+    }
+}
+
+#[test]
+fn a_rule_that_the_first_location_names_too_is_not_replaced() {
+    for (server, limits) in [
+        (
+            "gabion_limit site",
+            "gabion_limit api site; gabion_after_access site",
+        ),
+        (
+            "gabion_domain small",
+            "gabion_limit api; gabion_domain small; gabion_after_access small",
+        ),
+    ] {
+        let first = format!("{limits}; deny all; error_page 403 = /page");
+        assert_eq!(after_replacing(server, &first), [200, 429], "{limits}");
     }
 }
 

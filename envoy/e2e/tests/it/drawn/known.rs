@@ -16,8 +16,6 @@ use super::scenario::{Change, Member, Step};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Known {
-    /// nginx's admin location inherits the server's limits.
-    AdminIsLimited,
     /// `/keys` shows an API key to a reader without the token.
     CredentialIsShown,
     /// gabiond ignores `delay`, and does not say so.
@@ -51,7 +49,6 @@ pub(super) enum Known {
 impl Known {
     pub(super) fn all() -> BTreeSet<Known> {
         BTreeSet::from([
-            Known::AdminIsLimited,
             Known::CredentialIsShown,
             Known::DelayIsIgnored,
             Known::ModuleIgnoresHits,
@@ -73,9 +70,6 @@ impl Known {
     pub(super) fn in_state(ideal: &Ideal) -> Vec<Known> {
         let policy = &ideal.policy;
         let mut met = Vec::new();
-        if ideal.site.admin_inherits {
-            met.push(Known::AdminIsLimited);
-        }
         if policy.omits_columns && policy.source != Source::Values {
             met.push(Known::ColumnsAreMixed);
         }

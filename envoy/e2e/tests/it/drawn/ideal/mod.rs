@@ -62,8 +62,8 @@ struct Open {
     holds: Vec<Hold>,
     /// The limiters that have counted it.
     seen: BTreeSet<String>,
-    /// Those of them that are no dry run.
-    enforced: BTreeSet<String>,
+    /// Those of them that have charged it on admission, and are no dry run.
+    charged: BTreeSet<String>,
     lease: Lease,
 }
 

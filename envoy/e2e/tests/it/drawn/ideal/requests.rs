@@ -101,15 +101,11 @@ impl Ideal {
     fn target_checks(&self, open: &Open) -> Result<Vec<Check>, Skip> {
         let mut checks = self.select(&open.request, SITE, Some(&self.site.target));
         checks.retain(|check| !open.seen.contains(check.rule.limiter()));
-        let is_replaced = self
-            .site
-            .first
-            .iter()
-            .any(|own| open.enforced.contains(own));
+        let is_replaced = self.site.first.iter().any(|own| open.charged.contains(own));
         let inherited = self.select(&open.request, SITE, Some(&self.site.server));
         let is_seen = |check: &Check| open.seen.contains(check.rule.limiter());
         if !is_replaced && !inherited.iter().all(is_seen) {
-            return Err(Skip::InDoubt); // a location that has enforced nothing replaces nothing
+            return Err(Skip::InDoubt); // a location that has charged nothing replaces nothing
         }
         let mut rules = self.rules_at(Member::Nginx);
         let has_precedence =
@@ -257,8 +253,10 @@ impl Ideal {
             };
             if is_counted && denying.is_empty() {
                 open.seen.insert(rule.limiter().to_owned());
-                if !rule.is_dry_run() {
-                    open.enforced.insert(rule.limiter().to_owned());
+                let charges_now =
+                    rule.concurrency.is_none() && rule.charge.is_none() && !rule.reserve;
+                if charges_now && !rule.is_dry_run() {
+                    open.charged.insert(rule.limiter().to_owned());
                 }
                 self.take(open, check, ruling);
             } else if is_counted && rule.overdraft && check.limit.is_some() {
@@ -307,7 +305,7 @@ impl Ideal {
             request: request.clone(),
             holds: Vec::new(),
             seen: BTreeSet::new(),
-            enforced: BTreeSet::new(),
+            charged: BTreeSet::new(),
             lease: Lease::AtItsMember,
         };
         let checks = self.first_checks(request);

@@ -1,0 +1,53 @@
+//! Keeps the locations of `gabion_admin` and `gabion_status` free of inherited limits, so that they
+//! answer during a flood.
+
+use super::conf::{Limits, LocConf};
+use crate::evaluate::Block;
+
+/// The directives that a level passes on to nested locations, but does not apply itself.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Uninherited {
+    limit: bool,
+    domain: bool,
+    limit_req: bool,
+    limit_conn: bool,
+}
+
+impl Uninherited {
+    const ALL: Self = Self {
+        limit: true,
+        domain: true,
+        limit_req: true,
+        limit_conn: true,
+    };
+
+    /// For a level that has not been merged yet.
+    pub(super) fn of(loc: &LocConf, above: &LocConf, block: Block) -> Self {
+        let outer = match block {
+            Block::Branch => above.uninherited,
+            Block::Location if loc.admin.is_some() || loc.report.is_some() => Self::ALL,
+            Block::Location | Block::Server => Self::default(),
+        };
+        Self {
+            limit: outer.limit && loc.level.names.is_none(),
+            domain: outer.domain && loc.level.domain.is_none(),
+            limit_req: outer.limit_req && loc.limit_req.limits.is_empty(),
+            limit_conn: outer.limit_conn && loc.limit_conn.limits.is_empty(),
+        }
+    }
+
+    pub(super) fn remove_from(self, limits: &mut Limits) {
+        if self.limit {
+            limits.rules.clear();
+        }
+        if self.domain {
+            limits.domain = None;
+        }
+        if self.limit_req {
+            limits.buckets.clear();
+        }
+        if self.limit_conn {
+            limits.caps.clear();
+        }
+    }
+}
