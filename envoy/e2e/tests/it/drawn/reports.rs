@@ -109,9 +109,11 @@ impl Reports<'_> {
 
     /// The counters that a member has rules for.
     fn counters(&self, member: Member) -> Vec<(Check, &Client)> {
-        let zone = self.ideal.limit_conn();
-        let zone = zone.iter().filter(|_| member == Member::Nginx);
-        let rules = Vec::from_iter(self.ideal.rules_at(member).chain(zone));
+        let zone = match member {
+            Member::Nginx => self.ideal.limit_conn(),
+            _ => None,
+        };
+        let rules = Vec::from_iter(self.ideal.rules_at(member).chain(&zone));
         let mut all = Vec::new();
         for ((limiter, _), counter) in &self.ideal.counters {
             let rule = rules.iter().find(|rule| rule.limiter() == limiter);

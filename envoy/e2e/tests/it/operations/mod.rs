@@ -8,7 +8,7 @@ mod cluster;
 mod config;
 mod control_plane;
 mod ledger;
-mod plan;
+pub(crate) mod plan;
 mod policy;
 mod run;
 mod start;

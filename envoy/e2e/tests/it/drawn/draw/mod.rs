@@ -10,6 +10,7 @@ use super::ideal::Ideal;
 use super::known::Known;
 use super::policy::{Customer, Policy, Source, SITE};
 use super::scenario::{Member, Release, Scenario, Setup, Site, Stock, DAY_S};
+use crate::operations::plan::Random;
 
 /// A user that looks like an API key.
 pub(super) const CREDENTIAL: &str = "example_live_9f8e7d6c5b4a39281706f5e4d3c2b1a0";
@@ -17,15 +18,11 @@ const USERS: [&str; 3] = ["ann", "bob", "42"];
 /// 2027-01-01.
 const FIRST_DAY: u64 = 20_819;
 
-/// SplitMix64.
-pub(super) struct Dice(u64);
+pub(super) struct Dice(Random);
 
 impl Dice {
     fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % end
+        self.0.word() % end
     }
 
     fn one_in(&mut self, count: u64) -> bool {
@@ -99,7 +96,7 @@ fn site(dice: &mut Dice, policy: &Policy) -> Site {
         limit_conn: dice.any(&[Some(2), Some(4), None, None]).flatten(),
         other_zones: None,
         stock: BTreeSet::from_iter(dice.some(stock, 3)),
-        admin_inherits: dice.one_in(12),
+        admin_inherits: dice.one_in(2),
     }
 }
 
@@ -142,7 +139,7 @@ fn setup(dice: &mut Dice, earlier: Option<Release>) -> Setup {
 
 /// The same seed gives the same scenario, as long as the same faults are avoided.
 pub(super) fn scenario(seed: u64, avoided: &BTreeSet<Known>) -> Scenario {
-    let dice = &mut Dice(seed);
+    let dice = &mut Dice(Random(seed));
     loop {
         let setup = setup(dice, earlier(seed));
         if let Ok(ideal) = Ideal::new(&setup, avoided) {
