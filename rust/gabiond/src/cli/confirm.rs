@@ -1,5 +1,5 @@
 //! Gives a person at a terminal time to decline a command. Scripts run under terminals too, as with
-//! `ssh -t`, so silence means consent.
+//! `ssh -t`, so silence means consent. So does the end of input, which `script` passes on.
 
 use std::io::{stderr, stdin, IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
