@@ -1,12 +1,13 @@
 //! Records denials and bans for the admin API and for peers. See `docs/spec/bans.md`.
 
-mod credential;
+pub(crate) mod credential;
 mod seal;
 
 use gabion_rule::denied::Scope;
-use gabion_rule::RuleTable;
+use gabion_rule::{Rule, RuleTable};
 use gabion_table::denied::DeniedKeys;
 
+use crate::internal::masking::{masked_key, Disclosure};
 use crate::pipeline::bans::BanState;
 use crate::pipeline::{Finding, Rules};
 use crate::runtime::{Gate, Throttle, DENIALS_TARGET};
@@ -40,8 +41,18 @@ pub struct Denial<'a> {
 impl Denial<'_> {
     /// Adds it to `keys`, and logs a ban that it starts. `text` gives the key's text if that may be
     /// kept, and is called only for a new key or ban. Allocates only to log.
-    #[inline(never)]
     pub fn record(&self, keys: &DeniedKeys, rules: &impl Rules, text: &dyn Fn() -> Option<Text>) {
+        self.record_with(keys, rules, Disclosure::Masked, text);
+    }
+
+    #[inline(never)]
+    pub(crate) fn record_with(
+        &self,
+        keys: &DeniedKeys,
+        rules: &impl Rules,
+        disclosure: Disclosure,
+        text: &dyn Fn() -> Option<Text>,
+    ) {
         let (check, table) = (self.finding.check, rules.table());
         let Some(name) = table.counter_name(check.rule).or(self.override_name) else {
             return;
@@ -58,15 +69,22 @@ impl Denial<'_> {
             (check.ban, table.rule(check.rule))
         {
             (check.ban == BanState::Began).then(|| keys.count_ban(name));
-            self.log(&rule.name, seconds, text);
+            self.log(rule, seconds, disclosure, text);
         }
     }
 
     #[cold]
-    fn log(&self, rule: &str, seconds: u32, text: &dyn Fn() -> Option<Text>) {
+    fn log(
+        &self,
+        banning: &Rule,
+        seconds: u32,
+        disclosure: Disclosure,
+        text: &dyn Fn() -> Option<Text>,
+    ) {
         static BANS: Gate = Gate::new();
         static DROPPED: Throttle = Throttle::new();
         let check = self.finding.check;
+        let rule = &*banning.name;
         if check.ban == BanState::Dropped {
             if DROPPED.pass(self.now_ns) {
                 let text = "too many keys are banned, so this one is only limited; shorten ban";
@@ -77,8 +95,12 @@ impl Denial<'_> {
                 true => ("would_ban", "would be banned"),
                 false => ("banned", "banned"),
             };
-            let key = text().unwrap_or_default();
-            let key = key.as_str();
+            let text = text().unwrap_or_default();
+            let masked = match disclosure {
+                Disclosure::Masked => masked_key(&text, check.key, Some(banning)),
+                Disclosure::Shown | Disclosure::Hashed => None,
+            };
+            let key = masked.as_deref().unwrap_or(&text);
             tracing::warn!(
                 target: DENIALS_TARGET,
                 event, rule, key, seconds, suppressed, "{message}"

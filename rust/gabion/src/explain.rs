@@ -6,6 +6,7 @@ use gabion_rule::limits::MAX_DESCRIPTOR_ENTRIES;
 use gabion_rule::{Counted, Dropped, Matching, Miss, Mode, Rule, RuleIdx, RuleTable};
 use serde_json::{json, Value};
 
+use crate::internal::masking::masked_description;
 use crate::pipeline::bans::BanState;
 use crate::pipeline::internal::standing_of;
 use crate::pipeline::{Descriptor, Entry, Finding, Summary};
@@ -139,7 +140,7 @@ impl Explanation<'_> {
         json!({
             "rule": rule.name,
             "applies": true,
-            "as": self.rules.extensions(check.rule).describe(rule),
+            "as": masked_description(self.rules.extensions(check.rule).describe(rule), rule),
             "key": crate::admin::known::id(check.key),
             "counts_by": counts,
             "tier_by": tier,

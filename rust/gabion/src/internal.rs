@@ -5,6 +5,7 @@ pub mod cost;
 pub mod explain;
 pub mod http;
 pub mod lookups;
+pub mod masking;
 #[cfg(feature = "kubernetes")]
 pub mod member;
 pub mod overrides;

@@ -7,6 +7,8 @@ use gabion_rule::limits::MIN_TOKEN_EPOCH_NS;
 use gabion_rule::{Mode, RuleIdx, RuleTable};
 use gabion_table::SubSpec;
 
+use crate::internal::masking::masked_description;
+
 pub use retained::{counter_name, Retained};
 
 /// The rules of one counter table. All lists are in the table's order.
@@ -54,7 +56,9 @@ impl TableSpecs {
             });
             specs.table.push(table);
             specs.pump.push(pump);
-            specs.names.push(extensions.describe(rule));
+            specs
+                .names
+                .push(masked_description(extensions.describe(rule), rule));
         }
         specs
     }

@@ -9,6 +9,7 @@ use serde_json::{json, Value};
 use crate::exact::report::Exactness;
 use crate::instance::{FlagState, Instance, Limit};
 use crate::internal::lookups;
+use crate::internal::masking::masked_description;
 use crate::metrics::table_counters;
 use crate::queues;
 use crate::stats::{Cause, RuleCounts, Tally, LEFT_OUT};
@@ -105,7 +106,7 @@ pub fn rule(instance: &impl Instance, index: usize) -> Option<Value> {
         "name": rule.name,
         "domain": rule.domain,
         "limiter": rule.limiter,
-        "rule": extensions.describe(rule),
+        "rule": masked_description(extensions.describe(rule), rule),
         "identity": format!("{:032x}", u128::from_be_bytes(limit.identity.0)),
         "short": format!("{:016x}", limit.identity.short()),
         "digest": format!("{:016x}", rules.digests()[index].0),

@@ -6,11 +6,12 @@ use axum::extract::State;
 use axum::http::request::Parts;
 use axum::response::IntoResponse;
 use axum::Router;
-use gabion::admin::{Descriptor, Request, Response};
+use gabion::admin::{Descriptor, Response};
 use gabion::instance::{self, Instance};
+use gabion::internal::admin::serve_checked;
 use gabion::metrics::Scrape;
 use gabion::rule::Rule;
-use gabion::runtime::{self, Adapter, Runtime};
+use gabion::runtime::{Adapter, Runtime};
 use gabion::sampling::Samples;
 use serde_json::Value;
 
@@ -32,9 +33,9 @@ pub fn router(member: Arc<Member>) -> Router {
 }
 
 async fn serve(State(member): State<Arc<Member>>, head: Parts) -> impl IntoResponse {
-    let request = Request::from_http(&head);
-    let refusal = member.guard().refusal(&request);
-    runtime::serve(member, request, refusal).await
+    let guard = member.guard();
+    let response = guard.with_access(|access| serve_checked(Arc::clone(&member), &head, access));
+    response.await
 }
 
 impl Adapter for Member {

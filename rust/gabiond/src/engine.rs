@@ -219,7 +219,9 @@ impl Engine {
         });
         let mut response = policy.respond(request, &summary);
         if let Some(reference) = &policy.reference {
-            reference.adapt(policy.active(), (request, &summary), now_ns, &mut response);
+            let formatter = self.observer.formatter();
+            let decided = (request, &summary);
+            reference.adapt(policy.active(), decided, now_ns, formatter, &mut response);
         }
         self.tally().requests(summary.denied).add(1);
         if let Some(open) = open.filter(|_| policy.may_park) {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
-use gabion::admin::{Access, Exposure, Request, Response};
+use gabion::admin::{Access, Exposure};
 
 use crate::config::{AdminToken, Bind};
 
@@ -31,13 +31,12 @@ impl Guard {
         self.token.store(token.map(Arc::new));
     }
 
-    pub(crate) fn refusal(&self, request: &Request) -> Option<Response> {
+    pub(crate) fn with_access<T>(&self, check: impl FnOnce(&Access<'_>) -> T) -> T {
         let token = self.token.load();
-        let access = Access {
+        check(&Access {
             exposure: self.exposure,
             token: token.as_deref(),
             setting: "admin_token_file",
-        };
-        access.refusal(request)
+        })
     }
 }

@@ -149,7 +149,8 @@ impl Member {
             let ruleset = Ruleset::new(Arc::new(config.rules), config.flags, resources);
             Policy::of(ruleset, settings, None)
         })?;
-        let observer = Arc::new(observer(&config.observe, config.traces.as_ref()));
+        let observer = observer(&config.observe, config.traces.as_ref());
+        let observer = Arc::new(observer.disclosing(full.state.disclosure));
         gabion::internal::survey::answer_from(&runtime, observer.samples());
         Ok(Self {
             engine: Arc::new(Engine::on(Arc::clone(runtime.engine()), observer)),

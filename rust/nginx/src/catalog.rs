@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use gabion::admit::headers::RuleText;
+use gabion::internal::masking::masked_description;
 use gabion::node::LimiterSpec;
 use gabion::rule::policy::declared;
 use gabion::rule::policy::yaml::nearest;
@@ -90,7 +91,9 @@ impl ZonePlan {
     /// Descriptions of its rules, in table order.
     pub fn names(&self, catalog: &Catalog) -> Vec<String> {
         let rules = self.rules.iter().filter_map(|at| catalog.rules.get(*at));
-        rules.map(|bound| bound.rule.describe()).collect()
+        rules
+            .map(|bound| masked_description(bound.rule.describe(), &bound.rule))
+            .collect()
     }
 }
 

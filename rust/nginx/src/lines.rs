@@ -3,6 +3,8 @@
 
 use std::fmt::{self, Write as _};
 
+use arrayvec::ArrayString;
+use gabion::internal::masking::masked_value;
 use gabion::sampling::text::Formatter;
 
 use crate::limits::{LOGGED_TEXT_BYTES_MAX, LOGGED_VALUE_BYTES_MAX};
@@ -29,14 +31,33 @@ pub fn fields<'v>(values: impl IntoIterator<Item = (&'v str, &'v [u8])>) -> Stri
     text
 }
 
-/// As [`fields`], with hashes for the values if the `formatter` hides them.
+/// As [`fields`], with the values masked or hashed as the `formatter` says.
 #[cfg_attr(not(feature = "ngx-module"), allow(dead_code))]
 pub(crate) fn shown_fields(values: &[(&str, &[u8])], formatter: &Formatter) -> String {
-    let field = |&(name, value): &(&str, &[u8])| match formatter.shows_values() {
-        true => fields([(name, value)]),
-        false => fields([(name, formatter.value(value).as_bytes())]),
-    };
-    values.iter().map(field).collect()
+    let mut text = String::new();
+    for &(name, value) in values {
+        text += &match masked_value(formatter, (name.as_bytes(), value)) {
+            _ if !formatter.shows_values() => fields([(name, formatter.value(value).as_bytes())]),
+            Some(masked) => fields([(name, masked.as_bytes())]),
+            None => fields([(name, value)]),
+        };
+    }
+    text
+}
+
+/// A request line without the credential in its target; `None` if it has none. Does not allocate.
+#[cfg_attr(not(feature = "ngx-module"), allow(dead_code))]
+pub(crate) fn masked_request_line(line: &[u8], formatter: &Formatter) -> Option<ArrayString<256>> {
+    let mut words = line
+        .split(|byte| *byte == b' ')
+        .filter(|word| !word.is_empty());
+    let method = str::from_utf8(words.next()?).ok()?;
+    let target = masked_value(formatter, (b"", words.next()?))?;
+    let protocol = str::from_utf8(words.next().unwrap_or_default()).ok()?;
+    let mut masked = ArrayString::new();
+    // With an overlong method the line stays short, which hides the target too.
+    let _ = write!(masked, "{method} {target} {protocol}");
+    Some(masked)
 }
 
 /// Displays as `gabion: TEXT event=NAME`. Control characters and direction overrides in the text

@@ -17,6 +17,7 @@ use std::sync::OnceLock;
 use gabion::discovery::PeerAddress;
 use gabion::driver::{ClusterId, StateFile};
 use gabion::files::{self, AdminToken};
+use gabion::internal::masking::Disclosure;
 use gabion::rule::attributes::Attributes;
 use gabion::rule::internal::queue::Queue;
 use gabion::rule::limits::MAX_FLAGS;
@@ -439,9 +440,9 @@ impl Settings {
         match name {
             "gabion_gossip_bind" => self.bind = Some(address(name, text)?),
             "gabion_discovery_self_addr" => self.self_addr = Some(address(name, text)?),
-            "gabion_observe_values" => match text {
-                "shown" | "hashed" => self.formatter = Formatter::new(text == "shown"),
-                _ => return Err(ConfError::new(name, text, "write shown or hashed")),
+            "gabion_observe_values" => match Disclosure::from_word(text) {
+                Some(disclosure) => self.formatter = disclosure.formatter(),
+                None => return Err(ConfError::new(name, text, "write masked, shown or hashed")),
             },
             "gabion_state_interval" => {
                 let bad = |_| ConfError::new(name, text, "expected a time from 100ms to 24h");

@@ -46,7 +46,7 @@ mod asking {
 
     use gabion::admin::{Request, Response};
     use gabion::driver::monotonic_ns;
-    use gabion::internal::admin;
+    use gabion::internal::admin::{self, Reader};
     use gabion::internal::survey::{self, Question, Survey};
 
     use super::{Mailbox, Message, Site};
@@ -67,8 +67,18 @@ mod asking {
     }
 
     impl Site {
-        /// As [`Site::read`], with the peers' keys. Blocks while they are asked.
-        pub(crate) fn read_surveyed(&self, request: &Request) -> Response {
+        /// As [`Site::read`], with what this reader may see.
+        pub(crate) fn read_as(&self, request: &Request, reader: Reader) -> Response {
+            admin::read(
+                &self.member(&self.view()),
+                request,
+                &Survey::default(),
+                reader,
+            )
+        }
+
+        /// As [`Site::read_as`], with the peers' keys. Blocks while they are asked.
+        pub(crate) fn read_surveyed(&self, request: &Request, reader: Reader) -> Response {
             let question = admin::question(&self.member(&self.view()), request);
             let mailbox = self.mailbox().filter(|_| self.settings.bind.is_some());
             let survey = match mailbox.zip(question) {
@@ -78,7 +88,7 @@ mod asking {
             let view = self.view();
             let member = self.member(&view);
             let survey = survey.unwrap_or_else(|| survey::unanswered(&member));
-            admin::read(&member, request, &survey)
+            admin::read(&member, request, &survey, reader)
         }
     }
 }

@@ -223,7 +223,7 @@ fn defaults() -> BTreeMap<&'static str, String> {
             format!("{:?}", gabion::driver::StateFile::new("", None).interval),
         ),
         ("gabion_exact_timeout", timeout),
-        ("gabion_observe_values", "shown".to_owned()),
+        ("gabion_observe_values", "masked".to_owned()),
         ("gabion_after_access", "off".to_owned()),
         ("gabion_status", "json".to_owned()), // what nginx's callback takes for no word
     ])

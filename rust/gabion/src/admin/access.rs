@@ -47,9 +47,8 @@ impl Access<'_> {
         if is_read && request.route() != ("usage", None) {
             return None;
         }
-        let given = request.authorization.as_deref().and_then(bearer);
         // No page of another origin can have a browser send the token.
-        if (self.token.zip(given)).is_some_and(|(token, given)| token.is(given.as_bytes())) {
+        if self.has_token(request) {
             return None;
         }
         // Browsers send an origin with every write; other clients send none.
@@ -72,10 +71,18 @@ impl Access<'_> {
         };
         Some(Response::error(401, error))
     }
+
+    pub(super) fn has_token(&self, request: &Request) -> bool {
+        let given = request.authorization.as_deref().and_then(bearer);
+        match (self.token, given) {
+            (Some(token), Some(given)) => token.is(given.as_bytes()),
+            _ => false,
+        }
+    }
 }
 
 /// Whether a `Host` header is an address, or a name that always means this host.
-fn is_local(host: &str) -> bool {
+pub(super) fn is_local(host: &str) -> bool {
     let name = match host.strip_prefix('[') {
         Some(rest) => rest.split(']').next(),
         None => host.split(':').next(),
@@ -120,6 +127,14 @@ mod tests {
             (Network, set, "POST|authorization Bearer secre", 401),
             (Network, set, "POST|authorization Bearer secreu", 401),
             (Network, set, "POST|authorization Basic secret", 401),
+            (Network, set, "POST|gabion-token secret", 200),
+            (Network, set, "POST|gabion-token secreu", 401),
+            (
+                Network,
+                set,
+                "POST|authorization Basic YTpi|gabion-token secret",
+                200,
+            ),
             (Loopback, none, "GET|host 127.0.0.1:9090", 200),
             (Loopback, none, "GET|host [::1]:9090", 200),
             (Loopback, none, "GET|host LOCALHOST", 200),

@@ -13,17 +13,23 @@ use serde_json::{json, Value};
 
 use super::known::{find, id, id_in, Known, Listed};
 use super::query::{parse_descriptor, parse_entry, Query};
+use super::reader::Reader;
 use super::{Admin, Request, Response};
 use crate::explain::Explanation;
 use crate::in_flight::Usage;
 use crate::instance::Limit;
+use crate::internal::masking::masked_text;
 use crate::pipeline::bans::Ban;
 use crate::pipeline::{Batch, Check, Descriptor, Rules, Store};
 
 /// The most descriptors that one request may have explained.
 const DESCRIPTORS_MAX: usize = 64;
 
-pub(super) fn page(admin: &impl Admin, request: &Request) -> Result<Response, Response> {
+pub(super) fn page(
+    admin: &impl Admin,
+    request: &Request,
+    reader: Reader,
+) -> Result<Response, Response> {
     let usage = "GET /explain?domain=edge&descriptor=route=api,user=alice, &hits=N";
     let query = Query::parse(request, &["domain", "descriptor", "hits"], usage)?;
     let (texts, hits) = (
@@ -35,14 +41,18 @@ pub(super) fn page(admin: &impl Admin, request: &Request) -> Result<Response, Re
         (Some(domain), ..=DESCRIPTORS_MAX) => (domain, hits.unwrap_or(1)),
         _ => return Err(query.error(&format!("more than {DESCRIPTORS_MAX} descriptors"))),
     };
-    let (listed, mut descriptors, mut shown) = (Listed::of(admin), Vec::new(), Vec::new());
+    let listed = Listed::of(admin).seen_by(reader);
+    let mut descriptors = Vec::new();
+    let mut shown = Vec::new();
     for (at, text) in texts.into_iter().enumerate() {
         let before = shown.len();
         for limit in Limit::all(admin).filter(|limit| limit.domain == domain) {
             let known = find(listed.keys(admin, &limit), text).or_else(|| {
                 let (text, key) = id_in(text)?;
                 let (table, at) = limit.state.table?;
-                (table.read(at, key, admin.now_ns()).used > 0).then(|| Known::new(key, text, 0))
+                let mut known = Known::new(key, text, 0);
+                known.hide_from(reader, limit.rule);
+                (table.read(at, key, admin.now_ns()).used > 0).then_some(known)
             });
             shown.extend(known.map(|known| (at, limit, known)));
         }
@@ -52,6 +62,9 @@ pub(super) fn page(admin: &impl Admin, request: &Request) -> Result<Response, Re
         descriptors.push(parsed.map_err(|error: String| Response::error(400, error))?);
     }
     let mut explanation = admin.explain(domain, &descriptors, hits);
+    if reader != Reader::Trusted {
+        mask_credentials(&mut explanation, &descriptors);
+    }
     for (at, limit, known) in shown {
         let names = descriptors[at].iter().map(|(name, _)| &**name);
         let is_whole = limit.rule.is_some_and(|rule| {
@@ -70,6 +83,29 @@ pub(super) fn page(admin: &impl Admin, request: &Request) -> Result<Response, Re
     }
     crate::exact::report::name_owners(&mut explanation, admin);
     Ok(Response::json(200, &explanation))
+}
+
+/// Masks the descriptors, and the keys that follow from them: a lookup can give a credential.
+fn mask_credentials(explanation: &mut Value, descriptors: &[super::Descriptor]) {
+    let explained = explanation
+        .get_mut("descriptors")
+        .and_then(Value::as_array_mut);
+    for (own, given) in explained.into_iter().flatten().zip(descriptors) {
+        mask_field(own, "descriptor", given);
+        for rule in own["rules"].as_array_mut().into_iter().flatten() {
+            mask_field(rule, "counts_by", given);
+        }
+    }
+}
+
+fn mask_field(object: &mut Value, field: &str, given: &super::Descriptor) {
+    let is_name = |name: &str| given.iter().any(|(own, _)| own == name.as_bytes());
+    if let Some(masked) = object[field]
+        .as_str()
+        .and_then(|text| masked_text(text, is_name))
+    {
+        object[field] = masked.into();
+    }
 }
 
 /// Whether a request needs other attributes than the key that is shown for it.

@@ -12,6 +12,7 @@ use serde_json::{json, Value};
 
 use super::known::{Known, Listed};
 use super::query::Query;
+use super::reader::Reader;
 use super::target::reference;
 use super::usage::most_of_listed;
 use super::{Admin, Request, Response};
@@ -197,6 +198,7 @@ pub(super) fn keys(
     request: &Request,
     listing: Listing,
     survey: &Survey,
+    reader: Reader,
 ) -> Result<Response, Response> {
     let (query, load) = match listing {
         Listing::Busiest => parse_busiest(request)?,
@@ -211,7 +213,7 @@ pub(super) fn keys(
                      Builder::sample_keys was not called";
         return Err(Response::error(404, error));
     }
-    let listed = Listed::of(admin).with(survey);
+    let listed = Listed::of(admin).with(survey).seen_by(reader);
     let rules = select(admin, &query, listing != Listing::Busiest || named)?.filter_map(|limit| {
         let mut keys = listed.keys(admin, &limit);
         let count = |has: fn(&Known) -> bool| keys.iter().filter(|known| has(known)).count();

@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 
 use gabion_rule::denied::Scope;
 use gabion_rule::internal::manual::{Kind, Manual};
-use gabion_rule::{Key, Mode};
+use gabion_rule::{Key, Mode, Rule};
 use gabion_table::denied::Entry;
 use gabion_table::internal::ManualKeys as _;
 use gabion_wire::internal::BusyKey;
 
+use super::reader::Reader;
 use super::Admin;
 use crate::denied::unseal;
 use crate::instance::{Instance, Limit};
@@ -23,6 +24,8 @@ pub(super) struct Known {
     pub(super) key: Key,
     /// Unique within its rule.
     pub(super) text: String,
+    /// The text as it is stored, if the reader may not see that.
+    pub(super) hidden_text: Option<String>,
     pub(super) limit: u32,
     /// Its rank among the busiest keys, if it was sampled.
     pub(super) rank: Option<usize>,
@@ -47,6 +50,7 @@ impl Known {
         Known {
             key,
             text,
+            hidden_text: None,
             limit,
             rank: None,
             hits: 0,
@@ -58,6 +62,13 @@ impl Known {
             exempt_for_ms: None,
             is_manual: false,
             scope: None,
+        }
+    }
+
+    /// Replaces its text if the reader may not see it.
+    pub(super) fn hide_from(&mut self, reader: Reader, rule: Option<&Rule>) {
+        if let Some(substitute) = reader.substitute(&self.text, self.key, rule) {
+            self.hidden_text = Some(std::mem::replace(&mut self.text, substitute));
         }
     }
 
@@ -95,6 +106,7 @@ pub(crate) struct Listed {
     manual: BTreeMap<Scope, Vec<Manual>>,
     /// The peers' busiest keys, by counter identity.
     surveyed: BTreeMap<u64, Vec<BusyKey>>,
+    reader: Reader,
     pub(super) now_ms: u64,
 }
 
@@ -123,6 +135,7 @@ impl Listed {
             by_scope: BTreeMap::new(),
             manual: BTreeMap::new(),
             surveyed: BTreeMap::new(),
+            reader: Reader::Trusted,
             now_ms: instance.now_ns() / 1_000_000,
         }
     }
@@ -134,6 +147,11 @@ impl Listed {
             of_rule.push(busy.clone());
         }
         self
+    }
+
+    /// Has it give the texts that this reader may see.
+    pub(super) fn seen_by(self, reader: Reader) -> Self {
+        Listed { reader, ..self }
     }
 
     /// Forgets all other keys.
@@ -211,6 +229,10 @@ impl Listed {
             }
         }
         let mut all = Vec::from_iter(all.into_values());
+        // Before sorting, since the order of keys would tell their text.
+        for known in &mut all {
+            known.hide_from(self.reader, limit.rule);
+        }
         make_unique(&mut all);
         all.sort_by(|a, b| (Reverse(a.hits), &a.text).cmp(&(Reverse(b.hits), &b.text)));
         for (rank, known) in all.iter_mut().enumerate() {
@@ -223,19 +245,24 @@ impl Listed {
 /// What stands for a text that is missing.
 const NO_TEXT: &str = "id=";
 
+/// Names a key by its id alone.
+pub(super) fn id_text(key: Key) -> String {
+    format!("{NO_TEXT}#{}", id(key))
+}
+
 impl Known {
     /// Its text, with its id at the end.
     pub(super) fn text_with_id(&self) -> String {
         match &*self.text {
             text if id_in(text.as_bytes()).is_some_and(|(_, key)| key == self.key) => text.into(),
-            "" => format!("{NO_TEXT}#{}", id(self.key)),
+            "" => id_text(self.key),
             text => format!("{text}#{}", id(self.key)),
         }
     }
 }
 
 /// Splits a result of [`Known::text_with_id`].
-pub(super) fn id_in(text: &[u8]) -> Option<(String, Key)> {
+pub(crate) fn id_in(text: &[u8]) -> Option<(String, Key)> {
     let (rest, digits) = text.split_last_chunk::<24>()?;
     let rest = rest.strip_suffix(b"#")?;
     let digits = Some(digits).filter(|all| all.iter().all(u8::is_ascii_hexdigit))?;

@@ -14,6 +14,7 @@ use serde_json::{json, Value};
 use super::commands::{describe, Controller};
 use super::known::Listed;
 use super::query::Query;
+use super::reader::Reader;
 use super::target::{counted_by, has_manual, is_banned, is_counted, Counter, Target};
 use super::{Admin, Request, Response};
 use crate::denied::seal;
@@ -92,7 +93,14 @@ impl<M: Mem> Counter<'_, M> {
         })
     }
 
-    fn log(&self, kind: Kind, seconds: u32) {
+    /// Its key, for the log and the response.
+    fn masked_text(&self, admin: &impl Admin) -> String {
+        let reader = Reader::Anonymous.at(admin);
+        let masked = reader.substitute(&self.text, self.key, self.limit.rule);
+        masked.unwrap_or_else(|| self.text.clone())
+    }
+
+    fn log(&self, key: &str, kind: Kind, seconds: u32) {
         let (event, message) = match (kind, seconds) {
             (Kind::Ban, 0) => ("ban_lifted", "a key's ban was lifted"),
             (Kind::Ban, _) => ("banned_by_hand", "a key was banned by hand"),
@@ -100,7 +108,6 @@ impl<M: Mem> Counter<'_, M> {
             (Kind::Exemption, _) => ("exempted", "a key was exempted by hand"),
         };
         let rule = &*self.limit.name;
-        let key = &*self.text;
         tracing::warn!(event, rule, key, seconds, "{message}");
     }
 }
@@ -188,11 +195,12 @@ pub(super) fn give(
         } else if (kind, seconds) == (Kind::Ban, 0) {
             counter.lift_automatic(limit.may_ban(admin.rules()), now_ms);
         }
-        counter.log(kind, seconds);
+        let text = counter.masked_text(admin);
+        counter.log(&text, kind, seconds);
         shown.push(json!({
             "domain": target.domain.unwrap_or(limit.domain),
             "rule": limit.name,
-            "key": counter.text,
+            "key": text,
             "was_counted": was_counted,
             "dry_run": limit.is_dry_run(),
         }));

@@ -9,6 +9,7 @@ mod keys;
 pub(crate) mod known;
 mod manual;
 mod query;
+pub(crate) mod reader;
 mod reset;
 mod target;
 mod usage;
@@ -28,6 +29,10 @@ use crate::internal::survey::{Question, Survey};
 use crate::metrics::{Format, Scrape};
 use crate::status;
 use keys::Listing;
+use reader::Reader;
+
+/// Carries the token where a proxy's password takes up `Authorization`.
+pub(crate) const TOKEN_HEADER: &str = "gabion-token";
 
 /// The list of routes.
 pub const INDEX: &str = "\
@@ -82,7 +87,7 @@ pub struct Request {
     pub query: String,
     /// The `Accept` header.
     pub accept: Option<String>,
-    /// The `Authorization` header.
+    /// The `Authorization` header, or `Bearer` and the `Gabion-Token` header if there is one.
     pub authorization: Option<String>,
     /// The `Host` header.
     pub host: Option<String>,
@@ -99,12 +104,13 @@ impl Request {
         header: impl Fn(&str) -> Option<&'h [u8]>,
     ) -> Self {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let token = header(TOKEN_HEADER).map(|token| format!("Bearer {}", text(token)));
         Self {
             method: text(method),
             path: text(path),
             query: text(query),
             accept: header("accept").map(text),
-            authorization: header("authorization").map(text),
+            authorization: token.or_else(|| header("authorization").map(text)),
             host: header("host").map(text),
             origin: header("origin").map(text),
         }
@@ -200,7 +206,11 @@ impl Response {
 
 /// The headers of a response, besides its content type.
 pub(crate) fn headers(request: &Request, response: &Response) -> Vec<(&'static str, &'static str)> {
-    let mut all = vec![("X-Content-Type-Options", "nosniff")];
+    // A cache does not know that `Gabion-Token` changes the response.
+    let mut all = vec![
+        ("X-Content-Type-Options", "nosniff"),
+        ("Cache-Control", "no-store"),
+    ];
     all.extend(response.header(request));
     if request.route().0 == "ui" {
         all.extend(console::headers());
@@ -222,12 +232,19 @@ pub(crate) fn question(admin: &impl Admin, request: &Request) -> Option<Question
 }
 
 /// Answers a request that changes nothing. The time it takes grows with the number of rules. It
-/// asks no peers, so the busiest keys are those of this member.
+/// asks no peers, so the busiest keys are those of this member. Credentials are masked, as for a
+/// reader without the token.
 pub fn read(admin: &impl Admin, request: &Request) -> Response {
-    read_surveyed(admin, request, &Survey::default())
+    read_surveyed(admin, request, &Survey::default(), Reader::Anonymous)
 }
 
-pub(crate) fn read_surveyed(admin: &impl Admin, request: &Request, survey: &Survey) -> Response {
+pub(crate) fn read_surveyed(
+    admin: &impl Admin,
+    request: &Request,
+    survey: &Survey,
+    reader: Reader,
+) -> Response {
+    let reader = reader.at(admin);
     let page = match request.route() {
         _ if !request.is_read() => Err(request.unrouted()),
         ("", None) => Ok(Response::text(200, INDEX.to_owned())),
@@ -246,13 +263,13 @@ pub(crate) fn read_surveyed(admin: &impl Admin, request: &Request, survey: &Surv
             Ok(Response::json(200, &snapshot))
         }
         ("rules", None) => keys::rules(admin, request),
-        ("keys", None) => keys::keys(admin, request, Listing::Busiest, survey),
-        ("denied", None) => keys::keys(admin, request, Listing::Denied, survey),
-        ("bans", None) => keys::keys(admin, request, Listing::Banned, survey),
-        ("exemptions", None) => keys::keys(admin, request, Listing::Exempt, survey),
-        ("usage", None) => usage::page(admin, request),
-        ("explain", None) => explain::page(admin, request),
-        ("ui", part) => console::page(admin, request, part, survey),
+        ("keys", None) => keys::keys(admin, request, Listing::Busiest, survey, reader),
+        ("denied", None) => keys::keys(admin, request, Listing::Denied, survey, reader),
+        ("bans", None) => keys::keys(admin, request, Listing::Banned, survey, reader),
+        ("exemptions", None) => keys::keys(admin, request, Listing::Exempt, survey, reader),
+        ("usage", None) => usage::page(admin, request, reader),
+        ("explain", None) => explain::page(admin, request, reader),
+        ("ui", part) => console::page(admin, request, part, survey, reader),
         ("flags", name) => Ok(flags(admin, name)),
         _ => Err(request.unrouted()),
     };

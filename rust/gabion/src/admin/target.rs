@@ -15,6 +15,7 @@ use super::known::{find, id_in, Known, Listed};
 use super::query::{parse_descriptor, parse_entry, Descriptor, Query};
 use super::{Admin, Response};
 use crate::instance::{override_name, Limit};
+use crate::internal::masking::MASK;
 use crate::internal::overrides::Override;
 use crate::sampling::text::Formatter;
 
@@ -228,7 +229,10 @@ impl<'a> Target<'a> {
         let counted = all.clone().find(|(key, _)| is_counted(admin, &limit, *key));
         let (text, (key, legacy)) = match (shown, id_in(&text)) {
             // A client cannot pass for another by ending its value with the other's id.
-            (_, Some(_)) if counted.is_some() => (text_of(admin, &limit, &entries), counted?),
+            // Nor can it divert a command about a masked key by sending that text.
+            (_, Some((rest, _))) if counted.is_some() && !rest.contains(MASK) => {
+                (text_of(admin, &limit, &entries), counted?)
+            }
             (Some(known), _) => {
                 let keys = all.find(|(own, _)| *own == known.key);
                 (known.text, keys.unwrap_or((known.key, known.key)))

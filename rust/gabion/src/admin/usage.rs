@@ -14,6 +14,7 @@ use serde_json::{json, Value};
 use super::keys::used;
 use super::known::{Known, Listed};
 use super::query::{parse_descriptor, Query};
+use super::reader::Reader;
 use super::target::{borrowed, is_banned, Target};
 use super::{Admin, Request, Response};
 use crate::in_flight::Usage;
@@ -68,7 +69,8 @@ pub(super) fn most_of_listed<A: Admin>(
     let rule = limit.rule?;
     let rules = admin.rules();
     let tiers = rule.tiers.as_ref()?;
-    let entries = parse_descriptor(known.text.as_bytes()).ok()?;
+    let text = known.hidden_text.as_ref().unwrap_or(&known.text);
+    let entries = parse_descriptor(text.as_bytes()).ok()?;
     let entries = borrowed(&entries);
     let (hasher, _) = admin.locate(limit.index)?;
     let key = rules.key(
@@ -108,14 +110,16 @@ pub(super) struct Meters<'a, A> {
     admin: &'a A,
     slots: Option<Usage>,
     now_ns: u64,
+    reader: Reader,
 }
 
 impl<'a, A: Admin> Meters<'a, A> {
-    pub(super) fn of(admin: &'a A) -> Self {
+    pub(super) fn of(admin: &'a A, reader: Reader) -> Self {
         Meters {
             admin,
             slots: admin.slots(),
             now_ns: admin.now_ns(),
+            reader,
         }
     }
 
@@ -158,6 +162,16 @@ impl<'a, A: Admin> Meters<'a, A> {
         })
     }
 
+    /// A key as the reader may see it. That of one entry has no name.
+    fn key_text(&self, limit: &Limit<'_, A::Mem>, key: Key, given: &[Entry<'_>]) -> String {
+        let text = crate::explain::text(given);
+        match (self.reader.substitute(&text, key, limit.rule), given) {
+            (Some(substitute), _) => substitute,
+            (None, [(_, value)]) => String::from_utf8_lossy(value).into(),
+            (None, _) => text,
+        }
+    }
+
     fn of_key(&self, query: &Query) -> Result<Value, Response> {
         let target = Target::parse(query, self.admin.overrides())?;
         let counters = target.counters(self.admin, &Listed::empty(self.admin))?;
@@ -169,10 +183,7 @@ impl<'a, A: Admin> Meters<'a, A> {
                 .rule
                 .and_then(|rule| value_of(self.admin, rule, &given))
                 .into();
-            row["key"] = match &counter.entries[..] {
-                [(_, value)] => String::from_utf8_lossy(value).into(),
-                _ => crate::explain::text(&given).into(),
-            };
+            row["key"] = self.key_text(limit, counter.key, &given).into();
             row
         });
         Ok(json!({ "usage": rows.collect::<Value>() }))
@@ -211,7 +222,7 @@ impl<'a, A: Admin> Meters<'a, A> {
                     continue;
                 };
                 let mut row = self.row(limit, key, &[(from, text)]);
-                row["key"] = String::from_utf8_lossy(text).into();
+                row["key"] = self.key_text(limit, key, &[(from, text)]).into();
                 row["value"] = String::from_utf8_lossy(value).into();
                 rows.push(row);
             }
@@ -276,7 +287,11 @@ fn for_each_entry(
     }
 }
 
-pub(super) fn page(admin: &impl Admin, request: &Request) -> Result<Response, Response> {
+pub(super) fn page(
+    admin: &impl Admin,
+    request: &Request,
+    reader: Reader,
+) -> Result<Response, Response> {
     let known = [
         "rule", "limiter", "domain", "entry", "lookup", "offset", "format",
     ];
@@ -287,7 +302,7 @@ pub(super) fn page(admin: &impl Admin, request: &Request) -> Result<Response, Re
         Some(format @ ("csv" | "json")) => format == "csv",
         Some(_) => return Err(query.error("format is json or csv")),
     };
-    let meters = Meters::of(admin);
+    let meters = Meters::of(admin, reader);
     let page = match (query.one("lookup")?, query.all("entry").next()) {
         (Some(name), None) => meters.of_lookup(name, &query)?,
         (None, Some(_)) => meters.of_key(&query)?,

@@ -1,6 +1,6 @@
-//! Recognises keys that are named or shaped like credentials. spec: ban-11
+//! Recognises keys that are named or shaped like credentials. spec: ban-11, ban-15
 //!
-//! A wrong yes only hides a key's text from other members, so doubt counts as yes.
+//! A wrong yes only hides a key's text, so doubt counts as yes.
 
 /// Parts of an attribute's name.
 const NAMES: [&str; 13] = [
@@ -29,30 +29,76 @@ const HARMLESS: [&str; 2] = ["generic_key", "tokens"];
 pub(super) fn may_be_credential(text: &str) -> bool {
     text.split(',').any(|entry| {
         let (name, value) = entry.split_once('=').unwrap_or(("", entry));
-        let is_named = !HARMLESS.contains(&name) && NAMES.iter().any(|part| contains(name, part));
-        let is_shaped = || {
-            let mut words = value.split(|c: char| !c.is_ascii_alphanumeric() && !"_-+".contains(c));
-            SCHEMES.iter().any(|scheme| contains(value, scheme)) || words.any(looks_random)
-        };
-        !is_hashed(value) && (is_named || is_shaped())
+        credential_start(name.as_bytes(), value.as_bytes()).is_some()
     })
 }
 
-fn contains(text: &str, part: &str) -> bool {
-    let mut windows = text.as_bytes().windows(part.len());
+/// Where the credential in a value starts, if it has one. That is 0 unless the value is a path.
+pub(crate) fn credential_start(name: &[u8], value: &[u8]) -> Option<usize> {
+    if is_hashed(value) {
+        return None;
+    }
+    if is_credential_name(name) || SCHEMES.iter().any(|scheme| contains(value, scheme)) {
+        return Some(0);
+    }
+    let random = random_word_start(value);
+    if !value.starts_with(b"/") {
+        return random.and(Some(0));
+    }
+    random.into_iter().chain(parameter_start(value)).min()
+}
+
+/// Whether a person may have chosen it.
+pub(crate) fn is_password(name: &[u8], value: &[u8]) -> bool {
+    contains(name, "passw") || contains(value, "passw") || contains(value, "basic ")
+}
+
+pub(crate) fn is_credential_name(name: &[u8]) -> bool {
+    let is_harmless = HARMLESS.iter().any(|own| own.as_bytes() == name);
+    !is_harmless && NAMES.iter().any(|part| contains(name, part))
+}
+
+/// The start of the first value in a query string that is named like a credential.
+fn parameter_start(target: &[u8]) -> Option<usize> {
+    let mut start = target.iter().position(|byte| *byte == b'?')? + 1;
+    for parameter in target[start..].split(|byte| *byte == b'&') {
+        let name_len = parameter.iter().position(|byte| *byte == b'=');
+        if let Some(len) = name_len.filter(|len| is_credential_name(&parameter[..*len])) {
+            return Some(start + len + 1);
+        }
+        start += parameter.len() + 1;
+    }
+    None
+}
+
+fn random_word_start(value: &[u8]) -> Option<usize> {
+    let mut start = 0;
+    for word in value.split(|byte| !byte.is_ascii_alphanumeric() && !b"_-+".contains(byte)) {
+        if looks_random(word) {
+            return Some(start);
+        }
+        start += word.len() + 1;
+    }
+    None
+}
+
+fn contains(text: &[u8], part: &str) -> bool {
+    let mut windows = text.windows(part.len());
     windows.any(|window| window.eq_ignore_ascii_case(part.as_bytes()))
 }
 
 /// Whether it is long, and more than words in lower case.
-fn looks_random(word: &str) -> bool {
+fn looks_random(word: &[u8]) -> bool {
     word.len() >= RANDOM_CHARS_MIN
-        && word.contains(|c: char| c.is_ascii_digit() || c.is_ascii_uppercase())
+        && word
+            .iter()
+            .any(|byte| byte.is_ascii_digit() || byte.is_ascii_uppercase())
 }
 
 /// Whether it is what `observe.values: hashed` shows for a value.
-fn is_hashed(value: &str) -> bool {
-    let is_hex = |digits: &str| digits.len() == 16 && digits.bytes().all(|b| b.is_ascii_hexdigit());
-    value.strip_prefix('#').is_some_and(is_hex)
+fn is_hashed(value: &[u8]) -> bool {
+    let is_hex = |digits: &[u8]| digits.len() == 16 && digits.iter().all(u8::is_ascii_hexdigit);
+    value.strip_prefix(b"#").is_some_and(is_hex)
 }
 
 #[cfg(test)]

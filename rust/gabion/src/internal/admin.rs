@@ -1,7 +1,21 @@
 //! The parts of the admin API that only Gabion's own adapters call.
 
+use base64::prelude::{Engine as _, BASE64_STANDARD};
+
 use super::survey::{Question, Survey};
 use crate::admin::{self, Admin, Request, Response};
+
+pub use crate::admin::reader::{is_private_host, Reader, OWN_HOST_HEADER};
+#[cfg(feature = "tower")]
+pub use crate::runtime::serve::serve_checked;
+
+/// The header that carries the token where a proxy's password takes up `Authorization`.
+pub const TOKEN_HEADER: &str = admin::TOKEN_HEADER;
+
+/// The `Authorization` header for a proxy that asks for `user:password`.
+pub fn basic_authorization(user_and_password: &[u8]) -> String {
+    format!("Basic {}", BASE64_STANDARD.encode(user_and_password))
+}
 
 /// What the peers must be asked before a request is answered, if anything.
 pub fn question(admin: &impl Admin, request: &Request) -> Option<Question> {
@@ -14,8 +28,8 @@ pub fn is_slow(request: &Request) -> bool {
 }
 
 /// As [`admin::read`], with the peers' answers to the [`question`].
-pub fn read(admin: &impl Admin, request: &Request, survey: &Survey) -> Response {
-    admin::read_surveyed(admin, request, survey)
+pub fn read(admin: &impl Admin, request: &Request, survey: &Survey, reader: Reader) -> Response {
+    admin::read_surveyed(admin, request, survey, reader)
 }
 
 /// The headers of a response, besides its content type.

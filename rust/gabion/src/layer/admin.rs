@@ -7,13 +7,15 @@ use std::task::{Context, Poll};
 use tower_service::Service;
 
 use super::BoxFuture;
-use crate::admin::{Access, Exposure, Request};
+use crate::admin::{Access, Exposure};
 use crate::files::{self, AdminToken};
-use crate::{runtime, Error, Limiter};
+use crate::runtime::serve::serve_checked;
+use crate::{Error, Limiter};
 
 /// Serves the admin API that gabiond has: probes, metrics, status, `explain`, resets, flags and
 /// reloads. Anyone who reaches it can read. Writes need [`AdminService::token_file`] or
-/// [`AdminService::loopback`].
+/// [`AdminService::loopback`]. A reader without the token sees credentials masked and, under a
+/// public host name, keys by their ids only.
 ///
 /// ```
 /// let limiter = gabion::Limiter::per_key("100r/m")?;
@@ -67,16 +69,17 @@ impl<B> Service<http::Request<B>> for AdminService {
     }
 
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
-        let request = Request::from_http(&request.into_parts().0);
+        let (head, _) = request.into_parts();
         let access = Access {
             exposure: self.exposure,
             token: self.token.as_deref(),
             setting: "AdminService::token_file",
         };
-        let (refusal, inner) = (access.refusal(&request), Arc::clone(&self.limiter.0));
+        let inner = Arc::clone(&self.limiter.0);
+        let response = serve_checked(Arc::clone(&inner), &head, &access);
         Box::pin(async move {
             inner.flush();
-            Ok(runtime::serve(inner, request, refusal).await)
+            Ok(response.await)
         })
     }
 }

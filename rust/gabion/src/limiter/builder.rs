@@ -11,6 +11,7 @@ use super::settings::{Settings, Source};
 use super::Limiter;
 use crate::cluster::{Cluster, STANDALONE};
 use crate::exact::Timeout;
+use crate::internal::masking::Disclosure;
 use crate::internal::watch::Watch;
 use crate::runtime::{Error, Options};
 use crate::sampling::{Samples, EVERY_DEFAULT};
@@ -22,6 +23,7 @@ pub struct Builder {
     settings: Settings,
     state_file: Option<StateFile>,
     samples_keys: bool,
+    disclosure: Disclosure,
     /// The policy's file as it was before it was read.
     watch: Option<Watch>,
     follows_file: bool,
@@ -37,6 +39,7 @@ impl Builder {
             },
             state_file: None,
             samples_keys: false,
+            disclosure: Disclosure::Masked,
             watch: None,
             follows_file: false,
         }
@@ -118,6 +121,13 @@ impl Builder {
         self
     }
 
+    /// Shows keys that look like credentials in the log, and to readers of the admin API who have
+    /// no token. By default they are masked there.
+    pub fn show_credentials(mut self) -> Self {
+        self.disclosure = Disclosure::Shown;
+        self
+    }
+
     /// Starts the limiter. A gossip address that is in use is logged and retried.
     ///
     /// # Errors
@@ -140,7 +150,10 @@ impl Builder {
             state_file: self.state_file,
             ..Options::default()
         };
-        let samples = Samples::private(EVERY_DEFAULT, true, self.samples_keys);
+        let samples = Samples {
+            formatter: self.disclosure.formatter(),
+            ..Samples::private(EVERY_DEFAULT, true, self.samples_keys)
+        };
         let loaded = self.settings.read(&self.source)?;
         let settings = (self.settings, self.source.loader());
         let inner = Arc::new(Inner::start(settings, loaded, options, samples)?);

@@ -101,7 +101,10 @@ impl Member {
             watched: config.watched.clone(),
             ..Settings::default()
         };
-        let samples = Samples::private(EVERY_DEFAULT, config.shows_values, true);
+        let samples = Samples {
+            formatter: config.disclosure.formatter(),
+            ..Samples::private(EVERY_DEFAULT, true, true)
+        };
         let loaded = config.load(&mut lock(&started))?;
         let settings = (settings, Some(loader(source, &started)));
         let mut inner = Inner::start(settings, loaded, options, samples)?;

@@ -299,7 +299,7 @@ impl Request<'_> {
                 OwnWords::new(Some(line), &values),
                 &samples.formatter,
             );
-            line.log_denial(suppressed);
+            line.with_id(check.key).log_denial(suppressed);
             Some(())
         })
     }

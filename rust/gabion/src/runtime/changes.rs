@@ -8,6 +8,8 @@ use gabion_rule::internal::dependencies::Comparison;
 use gabion_rule::options::differences;
 use gabion_rule::{Rule, RuleTable};
 
+use crate::internal::masking::masked_description;
+
 /// The change to one rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
@@ -81,7 +83,10 @@ pub fn changes(before: &RuleTable, after: &RuleTable) -> Vec<Change> {
     for (at, rule) in (0..=u16::MAX).zip(after.rules()) {
         let was = old.get_mut(&(rule.domain.as_str(), rule.name.as_str()));
         match was.and_then(Vec::pop) {
-            None => note(rule, What::Added(after.extensions(at).describe(rule))),
+            None => {
+                let description = masked_description(after.extensions(at).describe(rule), rule);
+                note(rule, What::Added(description));
+            }
             Some(was) => {
                 let extensions = before.attributes().attributes().extensions(was);
                 let mut parts = differences((was, extensions), (rule, after.extensions(at)));

@@ -1,15 +1,16 @@
 //! The denial log. Lines are throttled per rule, and captured without allocating.
 
-use std::fmt;
+use std::fmt::{self, Write as _};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use arrayvec::{ArrayString, ArrayVec};
 use gabion_admit::Reading;
 use gabion_rule::limits::{MAX_LOG_FIELDS, MAX_LOG_MESSAGE_BYTES, MAX_LOG_NAME_BYTES};
-use gabion_rule::LogLine;
+use gabion_rule::{Key, LogLine};
 
+use crate::internal::masking::{logged_key, masked_value};
 use crate::pipeline::Entry;
-use crate::sampling::text::{name, Formatter, Text};
+use crate::sampling::text::{name, Formatter, Text, TEXT_BYTES};
 use crate::stats::Said;
 
 /// The `tracing` target of the log of all decisions, whose level is `debug`.
@@ -80,8 +81,13 @@ impl<'a> OwnWords<'a> {
         let mut fields = Fields::new();
         if self.line.is_some_and(|line| !line.fields.is_empty()) {
             (self.values)(&mut |field, value| {
+                let masked = masked_value(formatter, (field.as_bytes(), value));
+                let text = match masked {
+                    Some(masked) if formatter.shows_values() => masked,
+                    _ => formatter.value(value),
+                };
                 // A rule has at most `MAX_LOG_FIELDS`.
-                let _ = fields.try_push((name(field), formatter.value(value)));
+                let _ = fields.try_push((name(field), text));
             });
         }
         fields
@@ -104,7 +110,9 @@ fn json(fields: &Fields) -> Option<String> {
 pub struct VerdictLine {
     rule: ArrayString<64>,
     domain: ArrayString<64>,
-    key: Text,
+    /// With space for `#` and the 24 digits of an id.
+    key: ArrayString<{ TEXT_BYTES + 25 }>,
+    is_masked: bool,
     message: ArrayString<MAX_LOG_MESSAGE_BYTES>,
     fields: Fields,
     said: Said,
@@ -121,11 +129,13 @@ impl VerdictLine {
         log: OwnWords<'_>,
         formatter: &Formatter,
     ) -> Self {
+        let (key, is_masked) = logged_key(formatter, key);
         Self {
             rule: name(rule),
             // With a limit override, the domain is the client's text.
             domain: name(&Formatter::new(true).value(domain.as_bytes())),
-            key: formatter.entries(key.iter().copied()).0,
+            key: name(&key),
+            is_masked,
             message: name(log.message()),
             fields: log.fields(formatter),
             said,
@@ -133,6 +143,17 @@ impl VerdictLine {
             reading,
             wait_ns,
         }
+    }
+
+    pub(crate) fn with_id(mut self, key: Key) -> Self {
+        if self.is_masked {
+            // The text has space for it.
+            let _ = self.key.try_push('#');
+            for byte in key.to_bytes() {
+                let _ = write!(self.key, "{byte:02x}");
+            }
+        }
+        self
     }
 
     /// Writes it to the denial log, with the result of [`Gate::pass`].

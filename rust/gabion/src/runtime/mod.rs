@@ -10,7 +10,7 @@ mod engine;
 mod policy;
 mod reload;
 #[cfg(feature = "tower")]
-mod serve;
+pub(crate) mod serve;
 mod start;
 mod warnings;
 

@@ -1,11 +1,13 @@
 //! Routes HTTP requests to the admin API of a runtime.
 
+use std::future::Future;
 use std::sync::Arc;
 
 use serde_json::json;
 
 use super::admin::{blocking, Adapter, View};
-use crate::admin::{self, Request, Response};
+use crate::admin::reader::{is_private_host, Reader, OWN_HOST_HEADER};
+use crate::admin::{self, Access, Request, Response};
 use crate::internal::survey::{unanswered, Survey, Surveys as _};
 
 const RELOAD: &str = "POST /reload    reloads the configuration and reports the result\n";
@@ -22,15 +24,42 @@ impl Request {
     }
 }
 
-/// Answers a request over HTTP, unless [`admin::Access`] gave a `refusal`.
+/// Answers a request over HTTP, unless [`admin::Access`] gave a `refusal`. Credentials are masked,
+/// as for a reader without the token.
 pub async fn serve<A: Adapter>(
     adapter: Arc<A>,
     request: Request,
     refusal: Option<Response>,
 ) -> http::Response<String> {
-    let response = match refusal {
-        Some(refusal) => refusal,
-        None => respond(adapter, request.clone()).await,
+    serve_to(adapter, request, refusal.map_or(Ok(Reader::Anonymous), Err)).await
+}
+
+/// Checks a request's access, and answers it with what its reader may see.
+pub fn serve_checked<A: Adapter>(
+    adapter: Arc<A>,
+    head: &http::request::Parts,
+    access: &Access<'_>,
+) -> impl Future<Output = http::Response<String>> + use<A> {
+    let request = Request::from_http(head);
+    // HTTP/2 has no `Host` header.
+    let host = request.host.as_deref().or(head.uri.host());
+    let is_own_host =
+        host.is_none_or(is_private_host) || head.headers.contains_key(OWN_HOST_HEADER);
+    let reader = match access.refusal(&request) {
+        Some(refusal) => Err(refusal),
+        None => Ok(Reader::of(access, &request, is_own_host)),
+    };
+    serve_to(adapter, request, reader)
+}
+
+async fn serve_to<A: Adapter>(
+    adapter: Arc<A>,
+    request: Request,
+    reader: Result<Reader, Response>,
+) -> http::Response<String> {
+    let response = match reader {
+        Ok(reader) => respond(adapter, request.clone(), reader).await,
+        Err(refusal) => refusal,
     };
     let mut head = http::Response::builder().status(response.status);
     for (name, value) in admin::headers(&request, &response) {
@@ -40,7 +69,7 @@ pub async fn serve<A: Adapter>(
     head.body(response.body).unwrap_or_default()
 }
 
-async fn respond<A: Adapter>(adapter: Arc<A>, request: Request) -> Response {
+async fn respond<A: Adapter>(adapter: Arc<A>, request: Request, reader: Reader) -> Response {
     let view = View::of(Arc::clone(&adapter));
     match (&*request.method, &*request.path) {
         ("POST", "/reload") => {
@@ -56,7 +85,7 @@ async fn respond<A: Adapter>(adapter: Arc<A>, request: Request) -> Response {
         ("GET", "/") => Response::text(200, format!("{}\n\n{}{RELOAD}", A::NAME, admin::INDEX)),
         ("GET", "/readyz") => Response::readiness(adapter.state()),
         ("GET", "/healthz") => admin::read(&view, &request),
-        _ => read(adapter, view, request)
+        _ => read(adapter, view, request, reader)
             .await
             .unwrap_or_else(|error| error),
     }
@@ -66,6 +95,7 @@ async fn read<A: Adapter>(
     adapter: Arc<A>,
     mut view: View<Arc<A>>,
     request: Request,
+    reader: Reader,
 ) -> Result<Response, Response> {
     let mut survey = Survey::default();
     let question = admin::question(&view, &request);
@@ -77,5 +107,5 @@ async fn read<A: Adapter>(
         survey = taken.unwrap_or_else(|| unanswered(&view));
     }
     // The cost of a page grows with the rules.
-    blocking(move || admin::read_surveyed(&view, &request, &survey)).await
+    blocking(move || admin::read_surveyed(&view, &request, &survey, reader)).await
 }

@@ -63,7 +63,7 @@ impl Samples {
                 now_ns,
             };
             let text = || Some(self.formatter.entries(entries.iter().copied()).0);
-            denial.record(keys, ruleset, &text);
+            denial.record_with(keys, ruleset, self.formatter.disclosure, &text);
         }
     }
 

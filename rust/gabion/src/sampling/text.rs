@@ -6,6 +6,8 @@ use std::hash::BuildHasher as _;
 
 use arrayvec::ArrayString;
 
+use crate::internal::masking::Disclosure;
+
 /// The maximum length of a descriptor's text.
 pub const TEXT_BYTES: usize = 120;
 const MORE: &str = "...";
@@ -18,6 +20,8 @@ pub type Text = ArrayString<TEXT_BYTES>;
 pub struct Formatter {
     /// `Some`: values are hidden behind a hash that differs from process to process.
     hashed: Option<RandomState>,
+    /// Its own methods do not mask credentials, since their text is also what is stored.
+    pub(crate) disclosure: Disclosure,
 }
 
 impl Formatter {
@@ -25,6 +29,11 @@ impl Formatter {
     pub fn new(values_shown: bool) -> Self {
         Self {
             hashed: (!values_shown).then(RandomState::new),
+            disclosure: if values_shown {
+                Disclosure::Masked
+            } else {
+                Disclosure::Hashed
+            },
         }
     }
 

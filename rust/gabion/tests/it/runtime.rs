@@ -224,6 +224,32 @@ async fn call(admin: &mut AdminService, line: &str, token: &str) -> (u16, Value)
     (response.status().as_u16(), body)
 }
 
+// spec: ban-15, ban-16
+#[tokio::test]
+async fn the_admin_api_hides_credentials_and_gives_foreign_hosts_no_keys() {
+    const KEY: &str = "example_live_9f8e7d6c5b4a39281706";
+    let disk = Scratch::new();
+    let file = disk.0.join("policy.yaml");
+    std::fs::write(&file, policy(&["name: a, burst: 1"])).unwrap();
+    let builder = || Builder::from_file(&file).unwrap().sample_keys();
+    for (builder, uri, expected) in [
+        (builder(), "/denied", "key=***#"),
+        (builder().show_credentials(), "/denied", KEY),
+        (
+            builder().show_credentials(),
+            "http://other.example/denied",
+            "id=#",
+        ),
+    ] {
+        let limiter = builder.build().unwrap();
+        assert!(limiter.check_key(KEY).is_allowed() && !limiter.check_key(KEY).is_allowed());
+        let (_, page) = call(&mut limiter.admin(), &format!("GET {uri}"), "").await;
+        let key = page["rules"][0]["keys"][0]["key"].as_str().unwrap();
+        assert!(key.contains(expected), "{key}");
+        assert_eq!(key.contains(KEY), expected == KEY, "{key}");
+    }
+}
+
 #[tokio::test]
 async fn the_admin_api_explains_resets_and_reloads() {
     let (disk, token) = (Scratch::new(), "0123456789abcdef0123456789abcdef");

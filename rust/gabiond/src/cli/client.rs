@@ -4,11 +4,13 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use gabion::internal::admin::{basic_authorization, OWN_HOST_HEADER, TOKEN_HEADER};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::body::Bytes;
+use hyper::header::HeaderValue;
 use hyper::Request;
 use hyper_util::rt::TokioIo;
-use percent_encoding::{utf8_percent_encode, AsciiSet, NON_ALPHANUMERIC};
+use percent_encoding::{percent_decode_str, utf8_percent_encode, AsciiSet, NON_ALPHANUMERIC};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::tls::TlsOptions;
@@ -59,6 +61,8 @@ struct Url {
     target: Target,
     https: bool,
     prefix: String,
+    /// The `Authorization` header for its `USER:PASSWORD@`.
+    login: Option<HeaderValue>,
 }
 
 impl FromStr for Url {
@@ -71,6 +75,10 @@ impl FromStr for Url {
             None => rest.split_once('/'),
         }
         .unwrap_or((rest, ""));
+        let (login, address) = match address.rsplit_once('@') {
+            Some((user, host)) if !address.starts_with("unix:") => (Some(login(user)?), host),
+            _ => (None, address),
+        };
         let port = match scheme {
             "" => "",
             "http" => ":80",
@@ -83,23 +91,32 @@ impl FromStr for Url {
             target: format!("{address}{port}").parse()?,
             https: scheme == "https",
             prefix: format!("/{prefix}").trim_end_matches('/').to_owned(),
+            login,
         })
     }
+}
+
+fn login(user_and_password: &str) -> Result<HeaderValue, String> {
+    let header = basic_authorization(&Vec::from_iter(percent_decode_str(user_and_password)));
+    let mut header = HeaderValue::try_from(header).map_err(|error| error.to_string())?;
+    header.set_sensitive(true);
+    Ok(header)
 }
 
 /// The member that a command connects to.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Member {
     /// The admin API: HOST:PORT, unix:PATH, or an http or https URL with the prefix of a
-    /// gabion_admin location.
+    /// gabion_admin location. A URL can have USER:PASSWORD@ for a proxy.
     #[arg(
         long = "member",
         value_name = "ADDRESS",
         env = "GABION_MEMBER",
+        hide_env_values = true,
         default_value = "127.0.0.1:9090"
     )]
     url: Url,
-    /// File containing the admin token; needed for writes and for usage.
+    /// File containing the admin token; needed for writes, for usage and to see credentials.
     #[arg(long, value_name = "FILE", env = "GABION_TOKEN_FILE")]
     token_file: Option<PathBuf>,
     #[command(flatten)]
@@ -210,10 +227,10 @@ impl Member {
                     admin_bind, or a gabion_admin location that allows this client";
         let is_plain = !matches!(status, 200 | 404) && !body.is_empty() && !body.starts_with('<');
         let other = if is_plain { body.trim_end() } else { hint };
-        let option = if status == 401 {
-            " (here: --token-file)"
-        } else {
-            ""
+        let option = match status {
+            401 if json["error"].is_string() => " (here: --token-file)",
+            401 => " (here: --token-file, or USER:PASSWORD@ in --member for a proxy's password)",
+            _ => "",
         };
         ClientError::Refused {
             target: self.url.target.clone(),
@@ -242,9 +259,17 @@ impl Member {
     fn request(&self, method: hyper::Method, path: &str) -> Result<String, ClientError> {
         let uri = format!("{}{path}", self.url.prefix);
         let mut request = Request::builder().method(method).uri(uri);
-        if let Some(token) = self.token()? {
-            request = request.header("authorization", format!("Bearer {token}"));
+        // The operator has chosen this host name.
+        request = request.header(OWN_HOST_HEADER, "1");
+        if let Some(login) = &self.url.login {
+            request = request.header("authorization", login);
         }
+        request = match (self.token()?, &self.url.login) {
+            (Some(token), Some(_)) => request.header(TOKEN_HEADER, token),
+            // Earlier releases know only this header.
+            (Some(token), None) => request.header("authorization", format!("Bearer {token}")),
+            (None, _) => request,
+        };
         let request = request.header("host", self.host()).body(Empty::new());
         let request = request.map_err(|error| self.no_answer(&error))?;
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -349,6 +374,8 @@ mod tests {
         for (text, parts) in [
             ("a:1/admin/", "a:1 false /admin"),
             ("http://a/b/c", "a:80 false /b/c"),
+            ("http://u:p%40@a/b@c", "a:80 false /b@c"),
+            ("unix:/run/s@1", "unix:/run/s@1 false "),
             ("https://[::1]/", "[::1]:443 true "),
             ("unix:/run/s", "unix:/run/s false "),
             ("unix:/run/s:/admin", "unix:/run/s false /admin"),

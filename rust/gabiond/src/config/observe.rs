@@ -1,14 +1,15 @@
 //! The sections `log`, `observe` and `traces`.
 
+use gabion::internal::masking::Disclosure;
 use gabion::rule::policy::MapReader;
 
 use super::{Log, LogFormat, Observe, Traces};
 use crate::limits;
 
-pub(super) fn read(map: &mut MapReader<'_, '_>) -> (Log, Observe, Option<Traces>) {
-    let mut observe = observe(map);
+pub(super) fn read(map: &mut MapReader<'_, '_>) -> (Log, Observe, Disclosure, Option<Traces>) {
+    let (mut observe, disclosure) = observe(map);
     let log = log(map, &mut observe);
-    (log, observe, traces(map))
+    (log, observe, disclosure, traces(map))
 }
 
 /// Reads the section `log`. `log.denials` is stored in `observe`.
@@ -31,10 +32,10 @@ fn log(map: &mut MapReader<'_, '_>, observe: &mut Observe) -> Log {
 }
 
 /// The section `observe`.
-fn observe(map: &mut MapReader<'_, '_>) -> Observe {
+fn observe(map: &mut MapReader<'_, '_>) -> (Observe, Disclosure) {
     let mut observe = Observe::default();
     let Some(mut map) = map.map("observe") else {
-        return observe;
+        return (observe, Disclosure::default());
     };
     if let Some(keys) = map.bool("keys") {
         observe.keys = keys;
@@ -42,9 +43,9 @@ fn observe(map: &mut MapReader<'_, '_>) -> Observe {
     if let Some(every) = map.u64_in("sample", 1..=u64::from(limits::SAMPLE_MAX)) {
         observe.sample = u32::try_from(every).unwrap_or(limits::SAMPLE_MAX);
     }
-    if let Some(word) = map.word("values", &["shown", "hashed"]) {
-        observe.values_shown = word == "shown";
-    }
+    let word = map.word("values", &Disclosure::WORDS);
+    let disclosure = word.and_then(Disclosure::from_word).unwrap_or_default();
+    observe.values_shown = disclosure != Disclosure::Hashed;
     if let Some(rules) = map.u64_in("rule_series", 0..=limits::RULE_SERIES_MAX as u64) {
         observe.rule_series = usize::try_from(rules).unwrap_or(limits::RULE_SERIES_MAX);
     }
@@ -52,7 +53,7 @@ fn observe(map: &mut MapReader<'_, '_>) -> Observe {
         observe.value_series = usize::try_from(values).unwrap_or(limits::VALUE_SERIES_MAX);
     }
     map.finish();
-    observe
+    (observe, disclosure)
 }
 
 /// The section `traces`; `None` when it names no endpoint.

@@ -51,7 +51,7 @@ pub(super) fn config(
     let (policy, mut watched) = policy(&mut map, (base, xds), problems, &mut notices);
     let storage = storage(&mut map, base, &mut notices);
     let runtime = runtime(&mut map);
-    let (log, observe, traces) = observe::read(&mut map);
+    let (log, observe, disclosure, traces) = observe::read(&mut map);
     if let Some(path) = map.text("admin_token_file") {
         watched.push(PathBuf::from(path)); // the token is rotated by changing the file
     }
@@ -69,6 +69,7 @@ pub(super) fn config(
         problems,
         &mut notices,
     );
+    state.disclosure = disclosure;
     state.forward_auth = auth.map(Arc::new);
     map.finish();
     let config = Config {

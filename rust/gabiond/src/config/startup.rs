@@ -26,7 +26,7 @@ pub(crate) fn startup_settings(config: &Config, state: &StateSettings) -> Startu
         ("drain_timeout", &config.drain_timeout),
         ("runtime", &runtime),
         ("log", &config.log),
-        ("observe", &config.observe),
+        ("observe", &(&config.observe, state.disclosure)),
         ("traces", &config.traces),
     ];
     let shared = StartupSettings::new(gossip, state.file.as_ref());

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use gabion::driver::{ClusterId, StateFile};
 use gabion::exact::Timeout;
+use gabion::internal::masking::Disclosure;
 
 use super::{Config, Discovery, ForwardAuth, Gossip};
 
@@ -18,6 +19,8 @@ pub(crate) struct StateSettings {
     pub(crate) file: Option<StateFile>,
     /// Gossip is not configured, and `Config::gossip` only describes the file's driver.
     pub(crate) standalone: bool,
+    /// `observe.values`, of which `Config` holds only whether values are hashed.
+    pub(crate) disclosure: Disclosure,
     /// `None` unless it is set.
     pub(super) exact_timeout: Option<Timeout>,
     pub(crate) forward_auth: Option<Arc<ForwardAuth>>,

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use gabion::admit::Reading;
 use gabion::driver::monotonic_ns;
+use gabion::internal::masking::{self, Disclosure};
 use gabion::rule::{CounterIdentity, Key};
 use gabion::runtime::{VerdictLine, DECISIONS_TARGET};
 use gabion::sampling::text::Formatter;
@@ -107,6 +108,14 @@ impl Observer {
         }
     }
 
+    /// Stops masking credentials if the setting says so.
+    pub(crate) fn disclosing(mut self, disclosure: Disclosure) -> Self {
+        if disclosure == Disclosure::Shown {
+            self.samples.formatter = disclosure.formatter();
+        }
+        self
+    }
+
     /// Sets the trace exporter.
     pub fn tracing_to(mut self, traces: Option<Traces>) -> Self {
         self.traces = traces;
@@ -150,7 +159,8 @@ impl Observer {
         let line = || {
             let verdict = (seen.said, seen.hits, seen.reading, seen.wait_ns);
             let counter = (seen.rule, seen.domain, seen.entries);
-            VerdictLine::new(counter, verdict, seen.log, &self.samples.formatter)
+            let line = VerdictLine::new(counter, verdict, seen.log, &self.samples.formatter);
+            masking::with_id(line, seen.key)
         };
         if seen.said != Said::Allowed {
             self.denials.note(seen.gate, seen.now_ns, line);

@@ -9,6 +9,7 @@ use std::hash::{BuildHasher as _, Hasher as _};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use gabion::internal::masking;
 use gabion::rule::Rule;
 
 use crate::tally::{RuleCounts, RuleTally, Said};
@@ -170,7 +171,7 @@ impl Values {
             hasher.write(value);
         }
         let cell = self.cell(hasher.finish() | 1, || {
-            let (text, hash) = formatter.entries(named(rule, entries));
+            let (text, hash) = masking::label(formatter, named(rule, entries));
             Labels {
                 rule: Arc::clone(tally),
                 text,
@@ -239,7 +240,7 @@ impl Values {
 fn named<'d>(
     rule: &'d Rule,
     entries: &'d [(&'d [u8], &'d [u8])],
-) -> impl Iterator<Item = (&'d [u8], &'d [u8])> + 'd {
+) -> impl Iterator<Item = (&'d [u8], &'d [u8])> + Clone + 'd {
     let is_named = |key: &[u8]| rule.metric_values.iter().any(|name| name.as_bytes() == key);
     let entries = entries.iter().copied();
     entries.filter(move |(key, _)| is_named(key))

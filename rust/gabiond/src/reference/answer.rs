@@ -6,9 +6,11 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use gabion::admit::Plan;
+use gabion::internal::masking::masked_value;
 use gabion::pipeline::{InOrder, ReferenceMode, ReferenceRule, Summary};
 use gabion::rule::reference::Entry;
 use gabion::rule::{OverrideUnit, Rule, RuleIdx, RuleTable};
+use gabion::sampling::text::Formatter;
 use prost_types::Struct;
 use smallvec::SmallVec;
 
@@ -135,6 +137,7 @@ impl Reference {
         policy: Active<'_>,
         (request, summary): (&RateLimitRequest, &Summary<'_>),
         now_ns: u64,
+        formatter: &Formatter,
         response: &mut RateLimitResponse,
     ) {
         let mut outcomes = SmallVec::<[Outcome; 16]>::new();
@@ -163,7 +166,7 @@ impl Reference {
                 continue;
             }
             if let Some(stats) = stats {
-                let series = limit.series(stats, policy, request, outcome);
+                let series = limit.series(stats, policy, request, outcome, formatter);
                 let (entry, used) = (limit.rule.entry, outcome.found.used);
                 let most = if entry.zero { 0 } else { outcome.limit };
                 match outcome.is_refund {
@@ -251,6 +254,7 @@ impl Limit {
         policy: Active<'_>,
         request: &RateLimitRequest,
         outcome: &Outcome,
+        formatter: &Formatter,
     ) -> Arc<Series> {
         let (rule, descriptor) = (
             policy.rules.rule(outcome.rule),
@@ -262,7 +266,16 @@ impl Limit {
                 && self.rule.entry.measured == 0
                 && levels.all(|(a, b)| a.key == b.key)
         };
-        let name = || stat_name(policy, rule, self.rule.entry, &request.domain, descriptor);
+        let name = || {
+            stat_name(
+                policy,
+                rule,
+                self.rule.entry,
+                &request.domain,
+                descriptor,
+                formatter,
+            )
+        };
         let dynamic = (!rule.is_some_and(is_static)).then(|| stats.dynamic(&name()));
         dynamic.flatten().unwrap_or_else(|| {
             let name = || {
@@ -301,6 +314,7 @@ fn stat_name(
     entry: Entry,
     domain: &[u8],
     descriptor: &RateLimitDescriptor,
+    formatter: &Formatter,
 ) -> SmallVec<[u8; 512]> {
     let mut name = SmallVec::from_slice(domain);
     let any_shared = rule.is_some_and(|rule| rule.descriptors.iter().any(|level| level.shared));
@@ -317,7 +331,10 @@ fn stat_name(
                 push(&entry.composite(level, at));
             }
             _ if own.value.is_empty() && (any_shared || !entry.detailed) => {}
-            _ => push(&[b"_", &own.value]),
+            _ => match masked_value(formatter, (&own.key, &own.value)) {
+                Some(masked) => push(&[b"_", masked.as_bytes()]),
+                None => push(&[b"_", &own.value]),
+            },
         }
         replace_dots(policy, &mut name[start..]);
     }

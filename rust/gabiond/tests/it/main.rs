@@ -12,6 +12,7 @@ mod cli;
 mod cluster;
 mod config;
 mod console;
+mod credentials;
 mod decisions;
 mod denied;
 mod deploy;

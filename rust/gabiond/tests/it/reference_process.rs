@@ -145,6 +145,17 @@ async fn request_headers_per_unit_headers_and_statistics_without_dots_follow_the
     assert!(!process.log().contains("no effect"));
 }
 
+// spec: ban-15
+#[tokio::test]
+async fn a_statistic_is_not_named_after_a_credential() {
+    let dir = Scratch::new();
+    let (process, ports) = start(&dir, "ratelimit", "LOG_LEVEL=info").await;
+    evaluate(&ports, &["k"], "example_live_9f8e7d6c5b4a39281706");
+    let stats = http_get(port(&process, "DEBUG_PORT"), "/stats").1;
+    assert!(stats.contains("rate_limit.d.k_***"), "{stats}");
+    assert!(!stats.contains("example_live"), "{stats}");
+}
+
 #[tokio::test]
 async fn unused_variables_are_named_at_any_log_level() {
     let dir = Scratch::new();

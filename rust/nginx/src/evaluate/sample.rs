@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use gabion::denied::Denial;
 use gabion::driver::monotonic_ns;
+use gabion::internal::masking;
 use gabion::pipeline::bans::BanState;
 use gabion::pipeline::{Finding, Rules as _, Summary};
 use gabion::rule::RuleIdx;
@@ -67,7 +68,7 @@ impl<H: Host> Evaluator<'_, H> {
             is_shared: self.host.is_shared(check.rule),
             now_ns: self.zone_time_ns(zone),
         };
-        denial.record(keys, self, &|| {
+        masking::record_denial(&denial, keys, self, &settings.formatter, &|| {
             has_text.then(|| self.key_text(check.rule))?
         });
         Some(())

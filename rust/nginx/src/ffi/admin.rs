@@ -7,8 +7,9 @@ use std::task::Poll;
 
 use gabion::admin::{self, Access, Exposure, Response};
 use gabion::files::{self, AdminToken};
-use gabion::internal::admin::{headers, is_slow};
-use ngx::ffi::ngx_int_t;
+use gabion::internal::admin::{headers, is_private_host, is_slow, Reader, OWN_HOST_HEADER};
+use ngx::ffi::{ngx_http_server_name_t, ngx_int_t};
+use ngx::http::{HttpModuleServerConf as _, NgxHttpCoreModule};
 
 use super::parser::Conf;
 use super::request::Request;
@@ -24,6 +25,45 @@ const POLL_MS: u64 = 10;
 pub(super) struct Endpoint {
     location: Vec<u8>,
     token: Option<AdminToken>,
+    /// The arguments of its server's `server_name`, in lower case.
+    server_names: Vec<String>,
+}
+
+impl Endpoint {
+    /// Call it when configurations are merged. The names are complete then, and freed afterwards.
+    pub(super) fn learn_server_names(&mut self, cf: &Conf<'_>) {
+        let Some(server) = NgxHttpCoreModule::server_conf(cf.raw()) else {
+            return;
+        };
+        // SAFETY: nginx declares the array with this element type.
+        let names = unsafe { server.server_names.as_slice::<ngx_http_server_name_t>() };
+        let names = names
+            .iter()
+            .map(|own| String::from_utf8_lossy(own.name.as_bytes()));
+        self.server_names = names.map(|name| name.to_ascii_lowercase()).collect();
+    }
+
+    /// Whether a request is for a name that no foreign web page can have. nginx gives those for
+    /// unknown names to the default server.
+    fn is_own_host(&self, r: Request<'_>) -> bool {
+        // nginx has put it in lower case, and removed the port.
+        let host = String::from_utf8_lossy(r.get().headers_in.server.as_bytes());
+        is_private_host(&host)
+            || self.server_names.iter().any(|name| covers(name, &host))
+            || r.header(OWN_HOST_HEADER).is_some()
+    }
+}
+
+/// Whether a server name is this host, or a wildcard over its domain. Anyone can register a name
+/// that matches `www.*`.
+fn covers(server_name: &str, host: &str) -> bool {
+    if let Some(domain) = server_name.strip_prefix('*') {
+        host.ends_with(domain)
+    } else if let Some(domain) = server_name.strip_prefix('.') {
+        host == domain || host.ends_with(server_name)
+    } else {
+        host == server_name
+    }
 }
 
 /// `gabion_admin [token_file=PATH]`.
@@ -36,6 +76,7 @@ pub(super) fn directive(cf: &mut Conf<'_>, args: &[&str]) -> Result<(), ConfErro
     let endpoint = Endpoint {
         location: cf.location().to_vec(),
         token: token.transpose().map_err(error)?,
+        server_names: Vec::new(),
     };
     let settings = &mut cf.draft().settings;
     (settings.serves_admin, settings.serves_metrics) = (true, true);
@@ -64,6 +105,7 @@ fn serve(r: Request<'_>, endpoint: &Endpoint) -> Option<ngx_int_t> {
             .or(site.settings.admin_token.as_ref()),
         setting: "gabion_admin_token_file",
     };
+    let reader = Reader::of(&access, &request, endpoint.is_own_host(r));
     let response: Response = match access.refusal(&request) {
         Some(refusal) => refusal,
         None if request.is_write() && r.is_main() => {
@@ -74,13 +116,13 @@ fn serve(r: Request<'_>, endpoint: &Endpoint) -> Option<ngx_int_t> {
         }
         None if is_slow(&request) && r.is_main() => {
             let asked = request.clone();
-            let read = move || site.read_surveyed(&asked);
+            let read = move || site.read_surveyed(&asked, reader);
             match background::poll(&r.state_or_default()?.admin_read, read) {
                 Poll::Ready(response) => response,
                 Poll::Pending => return Some(r.delay(POLL_MS)),
             }
         }
-        None => site.read(&request),
+        None => site.read_as(&request, reader),
     };
     for (name, value) in headers(&request, &response) {
         r.add_header(name, value.as_bytes()).ok()?;

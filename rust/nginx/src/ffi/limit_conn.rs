@@ -47,7 +47,7 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
         let zone = cap.map_or("", |cap| &cap.zone);
         let mode = if level.is_dry_run() { ", dry run," } else { "" };
         let text = format_args!("limiting connections{mode} by zone \"{zone}\"");
-        self.r.log().write(log::of(level.severity()), text);
+        self.write(log::of(level.severity()), text);
         Ok((answer.status == Status::Rejected).then_some(answer))
     }
 }

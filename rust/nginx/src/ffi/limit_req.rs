@@ -136,7 +136,7 @@ impl<'r> Asked<'r> {
         };
         let mode = if dry_run { ", dry run" } else { "" };
         let (whole, milli) = (excess / 1_000, excess % 1_000);
-        self.r.log().write(
+        self.write(
             severity,
             format_args!("{action}{mode}, excess: {whole}.{milli:03}{comma} by zone \"{zone}\""),
         );

@@ -13,11 +13,13 @@ use super::code;
 use super::conf::{LocConf, Ready};
 use super::handle::{Handle, Hook, Owned, Zeroed as _};
 use super::headers::find;
+use super::log::Log;
 use super::pool::{ngx_str, Pool};
 use super::subject::Subject;
 use super::tables::Module;
 use super::text::Text;
 use crate::evaluate::State;
+use crate::lines::masked_request_line;
 
 /// A request during one callback. What lives for `'r` outlives it.
 pub(super) type Request<'r> = Handle<'r, ngx_http_request_t>;
@@ -103,6 +105,20 @@ impl<'r> Subject<'r> for Request<'r> {
                 ngx_http_run_posted_requests(self.connection().as_ptr());
             }
         }
+    }
+
+    /// nginx ends each line with the request line, whose query can hold the key.
+    fn with_masked_log(self, write: impl FnOnce(Log<'r>)) {
+        let line = self.get().request_line;
+        let formatter = self.ready().map(|ready| &ready.settings.formatter);
+        let masked = formatter.and_then(|own| masked_request_line(line.as_bytes(), own));
+        let Some(masked) = masked else {
+            return write(self.log());
+        };
+        self.edit(|r| r.request_line = ngx_str(masked.as_bytes()));
+        // Even a panic must not leave the request with a pointer into this frame.
+        super::caught((), || write(self.log()));
+        self.edit(|r| r.request_line = line);
     }
 
     fn target(self) -> &'r [u8] {

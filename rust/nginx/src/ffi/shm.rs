@@ -9,8 +9,8 @@ use gabion::driver::{
     monotonic_ns, new_incarnation, random_incarnation, random_node_id, ClusterClock,
 };
 use gabion::exact::Waited;
+use gabion::internal::masking::Disclosure;
 use gabion::rule::{CounterIdentity, KeyHasher};
-use gabion::sampling::text::Formatter;
 use gabion::table::denied::DeniedKeys;
 use gabion::table::internal::BYTES_WITH_LIMITS;
 use gabion::table::{carry, RawMem, SubSpec, Table};
@@ -249,7 +249,7 @@ unsafe extern "C" fn init(zone: *mut ngx_shm_zone_t, old: *mut c_void) -> ngx_in
 fn open_own(content: Content, region: &Region, ready: &Ready) -> Result<(), String> {
     if let Content::Shared = content {
         let mut shared = Shared::open(ready.settings.serves_admin, |at, n| region.slice(at, n))?;
-        shared.samples.formatter = Formatter::new(ready.settings.formatter.shows_values());
+        shared.samples.formatter = Disclosure::of(&ready.settings.formatter).formatter();
         ready.shared.get_or_init(|| Arc::new(shared));
     } else if let Content::Slots = content {
         open_slots(region, ready)?;

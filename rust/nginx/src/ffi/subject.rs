@@ -48,6 +48,11 @@ pub(super) trait Subject<'r>: Copy + 'r {
         Log::of(self.client().error_log())
     }
 
+    /// Calls `write` with its log, which adds no credential to a line meanwhile.
+    fn with_masked_log(self, write: impl FnOnce(Log<'r>)) {
+        write(self.log());
+    }
+
     /// The client's address as text, after realip.
     fn peer(self) -> &'r [u8] {
         self.client().get().addr_text.as_bytes()

@@ -94,7 +94,7 @@ impl<'r> Asked<'r> {
             false => (", dry run", "request_delayed_dry_run"),
         };
         let name = &self.bound(rule).rule.name;
-        self.r.log().write(
+        self.write(
             log::milder(log::of(self.loc.level.severity())),
             format_args!(
                 "gabion: delaying request{mode}, rule \"{name}\", by {ms} ms event={event}"
@@ -202,7 +202,14 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
     }
 
     pub(super) fn line(&self, level: ngx_uint_t, text: &str, event: &str) {
-        self.r.log().line(level, text, event);
+        self.r.with_masked_log(|log| log.line(level, text, event));
+    }
+
+    /// Logs `text` as it is, without allocating.
+    pub(super) fn write(&self, level: ngx_uint_t, text: std::fmt::Arguments<'_>) {
+        if self.logs(level) {
+            self.r.with_masked_log(|log| log.write(level, text));
+        }
     }
 
     /// Logs a line unless one of its kind was logged recently.

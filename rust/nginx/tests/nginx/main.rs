@@ -16,6 +16,7 @@ mod config;
 mod console;
 mod control;
 mod cost;
+mod credentials;
 mod delay;
 mod differential;
 mod draining;

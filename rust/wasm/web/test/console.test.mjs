@@ -265,6 +265,37 @@ test('it works below the prefix of a proxy, and sets a flag', async (t) => {
   assert.deepEqual(page.problems, []);
 });
 
+test('behind a password, it bans a masked key and shows it with the token', async (t) => {
+  const secret = 'example_live_9f8e7d6c5b4a39281706';
+  const member = await startMember(`admin_token_file: token\n${RULES}`);
+  const proxy = await serve((from, to) => {
+    if (from.headers.authorization !== `Basic ${btoa('oncall:password')}`) {
+      to.writeHead(401, { 'www-authenticate': 'Basic realm="console"' }).end();
+      return;
+    }
+    const options = { method: from.method, headers: from.headers };
+    const relay = (answer) => answer.pipe(to.writeHead(answer.statusCode, answer.headers));
+    from.pipe(request(`http://${member.admin}${from.url}`, options, relay));
+  });
+  assert.equal(await member.hit(secret), 200);
+  const httpCredentials = { username: 'oncall', password: 'password' };
+  const page = await open(t, `${proxy}/ui/`, { httpCredentials });
+  await shown(page, '#busiest li', 'user=***#');
+  await assertAccessible(page);
+  await buttonOf(page, '#busiest', 'Ban').click();
+  await page.fill('#token', TOKEN);
+  await page.click('#proceed');
+  await shown(page, '#banned li', secret);
+  assert.equal(await member.hit(secret), 429);
+
+  await page.reload();
+  await shown(page, '#banned li', 'user=***#');
+  await page.fill('#reveal-token', TOKEN);
+  await buttonOf(page, '#reveal', 'Show keys').click();
+  await shown(page, '#banned li', secret);
+  assert.deepEqual(page.problems, []);
+});
+
 test('another site can neither frame it nor write', async (t) => {
   const member = await startMember(RULES);
   const ban = `http://${member.admin}/ban?rule=user&entry=ann&for=1h`;

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 
-use super::draw::CREDENTIAL;
 use super::ideal::{Ideal, Outcome};
 use super::policy::Source;
 use super::scenario::{Change, Member, Step};
@@ -16,8 +15,6 @@ use super::scenario::{Change, Member, Step};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Known {
-    /// `/keys` shows an API key to a reader without the token.
-    CredentialIsShown,
     /// gabiond ignores `delay`, and does not say so.
     DelayIsIgnored,
     /// The Envoy module charges a rule with `charge` one hit, whatever the request's `hits`.
@@ -49,7 +46,6 @@ pub(super) enum Known {
 impl Known {
     pub(super) fn all() -> BTreeSet<Known> {
         BTreeSet::from([
-            Known::CredentialIsShown,
             Known::DelayIsIgnored,
             Known::ModuleIgnoresHits,
             Known::NginxDropsUnusedFlag,
@@ -76,10 +72,6 @@ impl Known {
         if policy.blocked.iter().any(|own| own.ends_with("::5")) {
             met.push(Known::ListMissesAddress);
         }
-        let mut clients = ideal.counters.values().map(|counter| &counter.client);
-        if clients.any(|client| client.user.as_deref() == Some(CREDENTIAL)) {
-            met.push(Known::CredentialIsShown);
-        }
         let mut rules = ideal.rules_at(Member::Nginx);
         let names_flag = rules.any(|rule| rule.if_flag.is_some() || rule.unless_flag.is_some());
         if ideal.members.contains(&Member::Nginx) && ideal.flag.is_some() && !names_flag {
@@ -101,9 +93,6 @@ impl Known {
     pub(super) fn in_step(before: &Ideal, step: &Step, outcome: &Outcome) -> Vec<Known> {
         let waits_in_nginx = before.waiters.iter().any(|own| own.1.at == Member::Nginx);
         let known = match step {
-            Step::Send { request, .. } if request.client.user.as_deref() == Some(CREDENTIAL) => {
-                Known::CredentialIsShown
-            }
             Step::Send { request, .. } if request.at.is_gabiond() => match outcome.paced_after {
                 Some(_) => Known::DelayIsIgnored,
                 None => return Vec::new(),

@@ -232,8 +232,14 @@ impl Reports<'_> {
         let name = &check.rule.name;
         let page = self.get(member, &format!("/denied?rule={name}"))?;
         let mut keys = items(&page["rules"][0]["keys"]);
+        // Without a counter secret, peers list a credential by its id.
+        let is_credential = check.key.iter().any(|(_, value)| value == CREDENTIAL);
         let is_listed = keys.any(|key| {
-            is_key_of(check, &key["key"]) && key["over_limit"].as_u64() >= Some(strikes)
+            let is_by_id = key["key"]
+                .as_str()
+                .is_some_and(|key| key.starts_with("id=#"));
+            let is_its = is_key_of(check, &key["key"]) || (is_credential && is_by_id);
+            is_its && key["over_limit"].as_u64() >= Some(strikes)
         });
         ensure!(
             is_listed,

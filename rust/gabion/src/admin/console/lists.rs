@@ -10,6 +10,7 @@ use serde_json::{json, Value};
 
 use crate::admin::keys::item;
 use crate::admin::known::{Known, Listed};
+use crate::admin::reader::Reader;
 use crate::admin::target::reference;
 use crate::admin::Admin;
 use crate::instance::Limit;
@@ -40,6 +41,7 @@ pub(super) fn row<A: Admin>(
     let is_limiter = |name: &str| admin.rules().rules().iter().any(|r| r.limiter == name);
     let limiter = limit.rule.filter(|_| is_limiter(&limit.name));
     row["limiter"] = limiter.map_or(&*limit.name, |rule| &rule.limiter).into();
+    row["is_masked"] = known.hidden_text.is_some().into();
     row["hits"] = known.hits.into();
     let every = admin.samples().map_or(1, |samples| samples.every);
     row["has_few_samples"] = (every > 1 && known.hits < SAMPLES_MIN * u64::from(every)).into();
@@ -104,8 +106,13 @@ fn first<T, W: Ord + Copy>(mut weighed: Vec<(T, W)>, count: usize) -> Vec<T> {
     weighed.into_iter().map(|(item, _)| item).collect()
 }
 
-pub(super) fn of<A: Admin>(admin: &A, limits: &[Limit<'_, A::Mem>], survey: &Survey) -> Value {
-    let mut listed = Listed::of(admin).with(survey);
+pub(super) fn of<A: Admin>(
+    admin: &A,
+    limits: &[Limit<'_, A::Mem>],
+    survey: &Survey,
+    reader: Reader,
+) -> Value {
+    let mut listed = Listed::of(admin).with(survey).seen_by(reader);
     let mut denied = BTreeMap::<_, u64>::new();
     let mut banned = BTreeMap::new();
     for limit in limits {

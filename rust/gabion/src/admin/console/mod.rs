@@ -12,6 +12,7 @@ use std::sync::LazyLock;
 use base64::prelude::{Engine as _, BASE64_STANDARD};
 use sha2::{Digest as _, Sha256};
 
+use super::reader::Reader;
 use super::{Admin, Request, Response};
 use crate::internal::survey::Survey;
 
@@ -60,12 +61,11 @@ pub(super) fn has(part: Option<&str>) -> bool {
     matches!(part, None | Some("state" | "search" | "shares"))
 }
 
-pub(super) fn headers() -> [(&'static str, &'static str); 4] {
+pub(super) fn headers() -> [(&'static str, &'static str); 3] {
     [
         ("Content-Security-Policy", &PAGE.policy),
         ("X-Frame-Options", "DENY"),
         ("Referrer-Policy", "same-origin"),
-        ("Cache-Control", "no-store"),
     ]
 }
 
@@ -74,6 +74,7 @@ pub(super) fn page(
     request: &Request,
     part: Option<&str>,
     survey: &Survey,
+    reader: Reader,
 ) -> Result<Response, Response> {
     match part {
         None => Ok(Response {
@@ -81,8 +82,8 @@ pub(super) fn page(
             content_type: "text/html; charset=utf-8",
             body: PAGE.html.clone(),
         }),
-        Some("state") => state::page(admin, request, survey),
-        Some("search") => search::page(admin, request),
+        Some("state") => state::page(admin, request, survey, reader),
+        Some("search") => search::page(admin, request, reader),
         Some("shares") => shares::page(admin, request),
         Some(_) => Err(request.unrouted()),
     }

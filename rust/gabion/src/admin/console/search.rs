@@ -5,6 +5,7 @@ use serde_json::{json, Value};
 use super::lists::row;
 use crate::admin::known::{Known, Listed};
 use crate::admin::query::Query;
+use crate::admin::reader::Reader;
 use crate::admin::target::{borrowed, is_counted, Target};
 use crate::admin::usage::Meters;
 use crate::admin::{Admin, Request, Response};
@@ -21,12 +22,16 @@ fn has_entry(key: &str, sought: &[u8]) -> bool {
     })
 }
 
-pub(super) fn page(admin: &impl Admin, request: &Request) -> Result<Response, Response> {
+pub(super) fn page(
+    admin: &impl Admin,
+    request: &Request,
+    reader: Reader,
+) -> Result<Response, Response> {
     let query = Query::parse(request, &["key"], "key=VALUE or key=NAME=VALUE")?;
     let text = query.all("key").next().filter(|text| !text.is_empty());
     let text = text.ok_or_else(|| query.error("which key?"))?;
-    let listed = Listed::of(admin);
-    let meters = Meters::of(admin);
+    let listed = Listed::of(admin).seen_by(reader);
+    let meters = Meters::of(admin, reader);
     let find = |target: Target<'_>, index| {
         let counter = target.counter(admin, &listed, Limit::at(admin, index)?, false)?;
         let is_known = counter.is_listed || is_counted(admin, &counter.limit, counter.key);
@@ -51,7 +56,11 @@ pub(super) fn page(admin: &impl Admin, request: &Request) -> Result<Response, Re
         let limit = &counter.limit;
         let mut all = listed.keys(admin, limit).into_iter();
         let known = all.find(|known| known.key == counter.key);
-        let known = known.unwrap_or_else(|| Known::new(counter.key, counter.text.clone(), 0));
+        let known = known.unwrap_or_else(|| {
+            let mut unlisted = Known::new(counter.key, counter.text.clone(), 0);
+            unlisted.hide_from(reader, limit.rule);
+            unlisted
+        });
         let mut row = row(admin, limit, &known, &listed);
         let mut usage = meters.row(limit, counter.key, &borrowed(&counter.entries));
         // A sample or a denial tells a key's tier, which its text may not.

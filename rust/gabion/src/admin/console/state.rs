@@ -5,6 +5,7 @@ use serde_json::{json, Value};
 use super::{health, lists};
 use crate::admin::keys::select;
 use crate::admin::query::Query;
+use crate::admin::reader::Reader;
 use crate::admin::{Admin, Request, Response};
 use crate::instance::{Instance, Limit};
 use crate::internal::survey::{coverage, Survey};
@@ -36,6 +37,7 @@ pub(super) fn page<A: Admin>(
     admin: &A,
     request: &Request,
     survey: &Survey,
+    reader: Reader,
 ) -> Result<Response, Response> {
     let query = Query::parse(request, &["rule", "domain"], "only rule= and domain=")?;
     let summary = admin.summary();
@@ -50,7 +52,8 @@ pub(super) fn page<A: Admin>(
         "events": health::events(&summary),
         "flags": summary.flags.iter().map(status::flag).collect::<Value>(),
         "members": coverage,
-        "keys": lists::of(admin, &selected, survey),
+        "keys": lists::of(admin, &selected, survey, reader),
+    "is_foreign_host": reader == Reader::Foreign,
     });
     let rules = Streamed(Limit::all(admin).filter_map(|limit| rule::<A>(&limit)));
     Ok(Response::json(200, &(state, rules)))

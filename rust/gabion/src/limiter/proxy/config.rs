@@ -12,6 +12,7 @@ use crate::cluster::{Cluster, STANDALONE};
 use crate::config::{self, Discovery, Gossip};
 use crate::exact::Timeout;
 use crate::internal::http::Needs;
+use crate::internal::masking::Disclosure;
 use crate::internal::member::{is_of_gossip, StartupSettings, Storage};
 use crate::limiter::settings::{Loaded, Settings};
 use crate::runtime::{Counters, Error};
@@ -23,7 +24,7 @@ pub struct Config {
     needs: Arc<BTreeMap<String, Needs>>,
     pub(super) gossip: Option<Gossip>,
     pub(super) state_file: Option<StateFile>,
-    pub(super) shows_values: bool,
+    pub(super) disclosure: Disclosure,
     table_bytes: u64,
     tuning: Tuning,
     exact_timeout: Timeout,
@@ -64,10 +65,10 @@ impl Config {
             map.finish();
             ordinal
         });
-        let hashes_values = map.map("observe").is_some_and(|mut map| {
-            let word = map.word("values", &["shown", "hashed"]);
+        let disclosure = map.map("observe").and_then(|mut map| {
+            let word = map.word("values", &Disclosure::WORDS);
             map.finish();
-            word.is_some_and(|word| word == "hashed")
+            word.and_then(Disclosure::from_word)
         });
         config::check_ordinal(&policy.rules, ordinal, map);
         let discovery = config::discovery(map, tuning.peers_max);
@@ -83,7 +84,7 @@ impl Config {
             policy,
             gossip,
             state_file,
-            shows_values: !hashes_values,
+            disclosure: disclosure.unwrap_or_default(),
             table_bytes,
             tuning,
             exact_timeout: config::exact_timeout(map, timeout.min_ns).unwrap_or(timeout),
@@ -130,7 +131,7 @@ impl Config {
 
     pub(super) fn started(&self) -> Started {
         let fixed = StartupSettings::new(self.gossip.as_ref(), self.state_file.as_ref())
-            .with("observe.values", self.shows_values);
+            .with("observe.values", format!("{:?}", self.disclosure));
         let discovery = self.gossip.as_ref().map(|gossip| gossip.discovery.clone());
         Started { fixed, discovery }
     }

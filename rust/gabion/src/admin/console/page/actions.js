@@ -1,6 +1,6 @@
 // Carries out a change after a confirmation. The token stays in its field, and is never stored.
 
-import { asFailure, write } from './api.js';
+import { asFailure, setToken, write } from './api.js';
 import { byId, make, sentence, setText, typed } from './dom.js';
 
 /**
@@ -21,7 +21,7 @@ let pending;
 let isSending = false;
 let messageTimer = 0;
 
-/** Has a `change` event after each action. */
+/** Has a `change` event after each action, and when the token is entered. */
 export const changes = new EventTarget();
 
 /** @param {Action} action */
@@ -76,8 +76,9 @@ async function send(action) {
   const parameters = { ...action.parameters };
   if (action.term) parameters.for = typed('term', HTMLSelectElement).value;
   if (action.value !== undefined) parameters.value = valueInput.value.trim();
+  setToken(tokenInput.value.trim());
   try {
-    const message = await write(action.route, parameters, tokenInput.value.trim());
+    const message = await write(action.route, parameters);
     byId('token-label').hidden = true;
     dialog.close();
     setText(byId('done'), sentence(message));
@@ -89,6 +90,12 @@ async function send(action) {
   }
 }
 
+byId('reveal').addEventListener('submit', (event) => {
+  event.preventDefault();
+  tokenInput.value = typed('reveal-token', HTMLInputElement).value;
+  setToken(tokenInput.value.trim());
+  changes.dispatchEvent(new Event('change'));
+});
 byId('cancel').addEventListener('click', () => dialog.close());
 dialog.addEventListener('submit', (event) => {
   event.preventDefault();

@@ -6,11 +6,12 @@
  *   limiter: string, hits: number, hits_error: number, used: number | null, limit: number | null,
  *   over_limit: number, last_denied_s: number | null, banned_s: number | null,
  *   exempt_s: number | null, by_hand: boolean, dry_run: boolean, reset_s?: number | null,
- *   has_few_samples: boolean, is_known?: boolean}} KeyRow
+ *   has_few_samples: boolean, is_masked: boolean, is_known?: boolean}} KeyRow
  * @typedef {{count: number, samples_here: boolean, no_answer: string[], earlier_release: string[],
  *   no_samples: string[], other_secret: string[], other_rules: string[]}} Members
  * @typedef {{name: string, value: string, default: string, set: string | null}} Flag
- * @typedef {{version: string, uptime_ms: number, events: Record<string, number>,
+ * @typedef {{version: string, uptime_ms: number, is_foreign_host: boolean,
+ *   events: Record<string, number>,
  *   findings: {errors: string[], warnings: string[], notes: string[]}, flags: Flag[], members: Members,
  *   keys: {busiest: KeyRow[], denied: KeyRow[], banned: KeyRow[], denied_total: number,
  *   banned_total: number}}} State
@@ -23,6 +24,19 @@ const BASE = location.origin + location.pathname.replace(/ui\/*$/, '');
 const READ_TIMEOUT_MS = 5_000;
 /** A reset can wait for a member that is catching up. */
 const WRITE_TIMEOUT_MS = 35_000;
+
+/** The admin token, once it has been entered. It is never stored. */
+let adminToken = '';
+
+/** @param {string} token */
+export function setToken(token) {
+  adminToken = token;
+}
+
+/** Whether a header can carry the token. */
+function isTokenSendable() {
+  return !/[^ -~]/.test(adminToken);
+}
 
 /** A call that failed. Its status is 0 if there was no response. */
 export class Failure extends Error {
@@ -53,7 +67,10 @@ async function call(route, parameters, options) {
   for (const [name, value] of Object.entries(parameters)) {
     if (typeof value === 'string') url.searchParams.append(name, value);
   }
-  const response = await fetch(url, options).catch(() => {
+  // `Authorization` is left to the browser, for a proxy's password.
+  const headers = new Headers();
+  if (adminToken && isTokenSendable()) headers.set('Gabion-Token', adminToken);
+  const response = await fetch(url, { ...options, headers }).catch(() => {
     throw new Failure(0, 'the member does not answer');
   });
   const body = await response.json().catch(() => null);
@@ -74,13 +91,11 @@ export function read(route, parameters) {
  * Returns the member's description of what it has done.
  * @param {string} route
  * @param {Parameters} parameters
- * @param {string} token
  */
-export async function write(route, parameters, token) {
-  if (/[^ -~]/.test(token)) throw new Failure(401, 'the token is missing or wrong');
+export async function write(route, parameters) {
+  if (!isTokenSendable()) throw new Failure(401, 'the token is missing or wrong');
   const done = await call(route, parameters, {
     method: 'POST',
-    headers: token ? { Authorization: `Bearer ${token}` } : {},
     signal: AbortSignal.timeout(WRITE_TIMEOUT_MS),
   });
   return /** @type {{message: string}} */ (done).message;

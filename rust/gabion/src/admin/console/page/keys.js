@@ -214,7 +214,19 @@ function amountOf(rows, total) {
 }
 
 /** @param {import('./api.js').State} state */
-export function showKeys({ keys, members }) {
+function offerReveal({ keys, is_foreign_host }) {
+  const rows = [...keys.busiest, ...keys.denied, ...keys.banned];
+  byId('reveal').hidden = !rows.some((row) => row.is_masked);
+  const reason = is_foreign_host
+    ? 'Under this host name, keys are listed by id'
+    : 'Keys that look like credentials are masked';
+  setText(byId('reveal-reason'), `${reason} without the right token.`);
+}
+
+/** @param {import('./api.js').State} state */
+export function showKeys(state) {
+  const { keys, members } = state;
+  offerReveal(state);
   showCoverage(members);
   showBusiest(keys.busiest);
   showDenied(keys.denied);

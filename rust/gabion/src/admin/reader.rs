@@ -1,0 +1,93 @@
+//! What a reader of the admin API sees of keys. spec: ban-15, ban-16
+
+use gabion_rule::{Key, Rule};
+
+use super::access::is_local;
+use super::known::id_text;
+use super::{Access, Admin, Request};
+use crate::internal::masking::{masked_key, Disclosure};
+
+/// With this header, a request's host name counts as the member's own. Browsers let no page set a
+/// header that starts with `Sec-`.
+pub const OWN_HOST_HEADER: &str = "sec-gabion-own-host";
+
+/// Domains under which nobody can register a public name.
+const PRIVATE_DOMAINS: [&str; 4] = [".internal", ".local", ".home.arpa", ".svc"];
+
+/// Who reads a page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reader {
+    /// Sees keys whole.
+    Trusted,
+    /// Sees them with their credentials masked.
+    Anonymous,
+    /// Sees only their ids. It may be a web page that has pointed its own name at this member.
+    Foreign,
+}
+
+impl Reader {
+    /// `is_own_host` if [`is_private_host`] holds, or the adapter knows the name to be its own.
+    pub fn of(access: &Access<'_>, request: &Request, is_own_host: bool) -> Self {
+        if access.has_token(request) {
+            Self::Trusted
+        } else if is_own_host {
+            Self::Anonymous
+        } else {
+            Self::Foreign
+        }
+    }
+
+    /// The same reader at a member that may be set to show credentials.
+    pub(super) fn at(self, admin: &impl Admin) -> Self {
+        let disclosure = admin.samples().map(|all| Disclosure::of(&all.formatter));
+        match (self, disclosure) {
+            (Self::Anonymous, Some(Disclosure::Shown)) => Self::Trusted,
+            _ => self,
+        }
+    }
+
+    /// What it sees in place of a key's text; `None` if it sees the text.
+    pub(super) fn substitute(self, text: &str, key: Key, rule: Option<&Rule>) -> Option<String> {
+        match self {
+            Self::Trusted => None,
+            Self::Anonymous => masked_key(text, key, rule),
+            Self::Foreign => Some(id_text(key)),
+        }
+    }
+}
+
+/// Whether a `Host` header is an address, or a name that no web site can have.
+pub fn is_private_host(host: &str) -> bool {
+    let name = host.split(':').next().unwrap_or_default();
+    let name = name.to_ascii_lowercase();
+    let name = name.trim_end_matches('.');
+    is_local(host) || !name.contains('.') || PRIVATE_DOMAINS.iter().any(|end| name.ends_with(end))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_names_that_anyone_can_register_are_foreign() {
+        for host in [
+            "",
+            "10.0.0.1:9090",
+            "[::ffff:10.0.0.1]:9090",
+            "gabiond:9090",
+            "gabion.limits.svc",
+            "gabion.limits.svc.cluster.local.:9090",
+            "Host.Docker.Internal",
+        ] {
+            assert!(is_private_host(host), "{host}");
+        }
+        for host in [
+            "a.example",
+            "a.example.:1",
+            "svc.example",
+            "10.0.0.1.example",
+        ] {
+            assert!(!is_private_host(host), "{host}");
+        }
+    }
+}

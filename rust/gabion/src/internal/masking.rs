@@ -1,0 +1,260 @@
+//! Masks values that look like credentials. spec: ban-15
+//!
+//! Keys are stored whole, so that a reader with the admin token can see them. They are masked on
+//! their way out, so it does not matter which member or release has recorded them.
+
+use std::fmt::Write as _;
+
+use arrayvec::ArrayString;
+use gabion_rule::{Key, Rule};
+use gabion_table::denied::DeniedKeys;
+use sha2::{Digest as _, Sha256};
+
+use crate::admin::known::{id, id_in};
+use crate::denied::credential::{credential_start, is_credential_name, is_password};
+use crate::denied::Denial;
+use crate::pipeline::{Entry, Rules};
+use crate::runtime::VerdictLine;
+use crate::sampling::text::{fnv1a, name, Formatter, Text, FNV_START, TEXT_BYTES};
+
+/// What stands for a credential.
+pub const MASK: &str = "***";
+
+/// The values of `observe.values` and `gabion_observe_values`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Disclosure {
+    /// Credentials are masked, except for a reader with the admin token.
+    #[default]
+    Masked,
+    /// Nothing is masked.
+    Shown,
+    /// Every value is hashed before it is stored.
+    Hashed,
+}
+
+impl Disclosure {
+    /// The words of the setting.
+    pub const WORDS: [&str; 3] = ["masked", "shown", "hashed"];
+
+    /// The meaning of one of [`Disclosure::WORDS`].
+    pub fn from_word(word: &str) -> Option<Self> {
+        match word {
+            "masked" => Some(Self::Masked),
+            "shown" => Some(Self::Shown),
+            "hashed" => Some(Self::Hashed),
+            _ => None,
+        }
+    }
+
+    /// The setting that a formatter follows.
+    pub fn of(formatter: &Formatter) -> Self {
+        formatter.disclosure
+    }
+
+    /// A formatter that follows this setting.
+    pub fn formatter(self) -> Formatter {
+        let mut formatter = Formatter::new(self != Self::Hashed);
+        formatter.disclosure = self;
+        formatter
+    }
+}
+
+/// Eight hexadecimal digits that tell credentials apart, and are the same on every member. Empty
+/// for a value that could be found by trying likely ones against them.
+fn fingerprint((name, value): Entry<'_>) -> ArrayString<8> {
+    let mut digits = ArrayString::new();
+    if credential_start(b"", value).is_some() && !is_password(name, value) {
+        for byte in &Sha256::digest(value)[..4] {
+            let _ = write!(digits, "{byte:02x}"); // four bytes fit
+        }
+    }
+    digits
+}
+
+/// A value with its credential masked; `None` if it has none, or the setting shows it. Does not
+/// allocate.
+pub fn masked_value(formatter: &Formatter, entry @ (key, value): Entry<'_>) -> Option<Text> {
+    if formatter.disclosure == Disclosure::Shown {
+        return None;
+    }
+    let start = Formatter::new(true).value(&value[..credential_start(key, value)?]);
+    let mut text = Text::new();
+    // Half of the text is left for the mask.
+    text.push_str(&name::<{ TEXT_BYTES / 2 }>(&start));
+    text.push_str(MASK);
+    text.push_str(&fingerprint(entry));
+    Some(text)
+}
+
+/// As [`Formatter::entries`], with [`masked_value`] for credentials. `None` if there are none, or
+/// all values are hashed.
+fn masked_entries<'e>(
+    formatter: &Formatter,
+    entries: impl Iterator<Item = Entry<'e>>,
+) -> Option<(Text, u64)> {
+    if !formatter.shows_values() {
+        return None;
+    }
+    // Longer than a text, so that `name` marks the cut.
+    let mut all = ArrayString::<{ 3 * TEXT_BYTES }>::new();
+    let mut hash = FNV_START;
+    let mut has_credential = false;
+    for (key, value) in entries {
+        let masked = masked_value(formatter, (key, value));
+        has_credential |= masked.is_some();
+        let shown = masked.as_ref().map_or(value, |text| text.as_bytes());
+        let (text, own_hash) = formatter.entries(std::iter::once((key, shown)));
+        hash = fnv1a(hash, &own_hash.to_le_bytes());
+        if all.len() <= TEXT_BYTES {
+            let comma = if all.is_empty() { "" } else { "," };
+            all.push_str(comma);
+            all.push_str(&text);
+        }
+    }
+    has_credential.then(|| (name(&all), hash))
+}
+
+/// As [`Formatter::entries`], for a metric's label. Does not allocate.
+pub fn label<'e>(
+    formatter: &Formatter,
+    entries: impl Iterator<Item = Entry<'e>> + Clone,
+) -> (Text, u64) {
+    masked_entries(formatter, entries.clone()).unwrap_or_else(|| formatter.entries(entries))
+}
+
+/// A key's text for the log, and whether it is masked. Does not allocate.
+pub(crate) fn logged_key(formatter: &Formatter, entries: &[Entry<'_>]) -> (Text, bool) {
+    match masked_entries(formatter, entries.iter().copied()) {
+        Some((text, _)) => (text, true),
+        None => (formatter.entries(entries.iter().copied()).0, false),
+    }
+}
+
+/// Has a line name its counter by id if its key is masked, so that commands accept that text.
+pub fn with_id(line: VerdictLine, key: Key) -> VerdictLine {
+    line.with_id(key)
+}
+
+/// As [`Denial::record`], which masks credentials in the log whatever the setting.
+pub fn record_denial(
+    denial: &Denial<'_>,
+    keys: &DeniedKeys,
+    rules: &impl Rules,
+    formatter: &Formatter,
+    text: &dyn Fn() -> Option<Text>,
+) {
+    denial.record_with(keys, rules, formatter.disclosure, text);
+}
+
+/// Masks the credentials in `name=value,name=value`; `None` if there are none. A value can hold
+/// commas, so a credential lasts until a name that `is_name` knows.
+pub(crate) fn masked_text(text: &str, is_name: impl Fn(&str) -> bool) -> Option<String> {
+    let mut parts = Vec::new();
+    let mut has_credential = false;
+    let mut is_in_credential = false;
+    for part in text.split(',') {
+        let (name, value) = part.split_once('=').unwrap_or(("", part));
+        let is_entry = parts.is_empty() || is_name(name);
+        if is_in_credential && !is_entry {
+            continue;
+        }
+        let start = match credential_start(name.as_bytes(), value.as_bytes()) {
+            Some(start) => Some(part.len() - value.len() + start),
+            None if is_entry => None,
+            None => credential_start(b"", part.as_bytes()),
+        };
+        is_in_credential = start.is_some();
+        has_credential |= is_in_credential;
+        parts.push(match start {
+            Some(start) => format!("{}{MASK}", part.get(..start).unwrap_or_default()),
+            None => part.to_owned(),
+        });
+    }
+    has_credential.then(|| parts.join(","))
+}
+
+/// Masks a key's stored text, and appends its id; `None` if it has no credential.
+pub(crate) fn masked_key(text: &str, key: Key, rule: Option<&Rule>) -> Option<String> {
+    let without_id = id_in(text.as_bytes()).filter(|(_, own)| *own == key);
+    let text = without_id.as_ref().map_or(text, |(rest, _)| rest);
+    let parts = rule.map_or(&[][..], |rule| &rule.descriptors);
+    let is_name = |name: &str| parts.iter().any(|part| part.key == name.as_bytes());
+    Some(format!("{}#{}", masked_text(text, is_name)?, id(key)))
+}
+
+/// Masks the credentials that a rule matches literally, in a text that describes it. Both the name
+/// and the shape must tell, since a policy's constants are mostly words such as `auth=none`.
+pub fn masked_description(mut text: String, rule: &Rule) -> String {
+    for part in &rule.descriptors {
+        let value = part.value.text();
+        if is_credential_name(&part.key) && credential_start(b"", &value).is_some() {
+            text = text.replace(&*String::from_utf8_lossy(&value), MASK);
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECRET: &str = "example_0000aaaa1111bbbb2222";
+
+    #[test]
+    fn a_stored_text_keeps_all_but_its_credentials() {
+        let masked = |text: &str| masked_text(text, |name| ["user", "cookie"].contains(&name));
+        for (text, expected) in [
+            ("user=ann,cookie=a", "user=ann,cookie=***"),
+            ("cookie=a=1,b=2,user=ann", "cookie=***,user=ann"),
+            ("user=a,0000aaaa1111bbbb2222==", "user=a,***"),
+            ("path=/é/0000aaaa1111bbbb2222/b", "path=/é/***"),
+            ("path=/a?page=2&token=b", "path=/a?page=2&token=***"),
+            ("user=ab/0000aaaa1111bbbb2222", "user=***"),
+        ] {
+            assert_eq!(masked(text).as_deref(), Some(expected));
+        }
+        assert_eq!(masked("user=ann,b,cookie=#0123456789abcdef"), None);
+    }
+
+    #[test]
+    fn a_key_s_own_id_is_no_credential() {
+        let key = Key::new(3, 4);
+        let id = id(key);
+        assert_eq!(masked_key(&format!("user=ann#{id}"), key, None), None);
+        assert_eq!(masked_key(&format!("id=#{id}"), key, None), None);
+        let masked = format!("token=***#{id}");
+        assert_eq!(masked_key("token=a", key, None), Some(masked.clone()));
+        assert_eq!(masked_key(&masked, key, None), Some(masked));
+    }
+
+    #[test]
+    fn labels_tell_random_credentials_apart_but_not_passwords() {
+        let text = |disclosure: Disclosure, name: &str, value: &str| {
+            let entries = [
+                (&b"plan"[..], &b"pro"[..]),
+                (name.as_bytes(), value.as_bytes()),
+            ];
+            label(&disclosure.formatter(), entries.into_iter()).0
+        };
+        for (name, value, expected) in [
+            // The start of what `sha256sum` prints.
+            ("k", SECRET, "plan=pro,k=***b46ad696"),
+            ("token", "1234", "plan=pro,token=***"),
+            ("k", "Basic YW5uOmNvcnJlY3QgaG9yc2U=", "plan=pro,k=***"),
+            ("password", SECRET, "plan=pro,password=***"),
+            ("user", "ann", "plan=pro,user=ann"),
+        ] {
+            assert_eq!(&*text(Disclosure::Masked, name, value), expected);
+        }
+        assert!(text(Disclosure::Shown, "k", SECRET).ends_with(SECRET));
+        assert!(text(Disclosure::Hashed, "k", SECRET).contains(",k=#"));
+    }
+
+    #[test]
+    fn long_entries_are_cut_after_masking() {
+        let path = format!("/{}{SECRET}", "a/".repeat(200));
+        let entries = [(&b"path"[..], path.as_bytes()); 9];
+        let (text, is_masked) = logged_key(&Formatter::new(true), &entries);
+        assert!(is_masked && text.ends_with("...") && !text.contains("0000"));
+    }
+}

@@ -1,0 +1,119 @@
+//! Keys that look like credentials: masked in the log, in metrics and for a reader without a token.
+
+use gabion_server::cli::client::escaped;
+
+use crate::common::*;
+
+const SECRET: &str = "example_live_9f8e7d6c5b4a39281706";
+const TOKEN: &str = "0123456789abcdef";
+const WITH_TOKEN: &str = "Gabion-Token: 0123456789abcdef\r\n";
+const RULES: &str = "limits:\n\
+    - {name: api, domain: d, rate: 1r/d, ban: 1h, metric_values: [api_key], \
+       log: {fields: [api_key]}, descriptors: [{key: plan}, {key: api_key}]}\n\
+    - {name: vip, domain: v, rate: 1r/d, \
+       descriptors: [{key: api_key, value: example_live_9f8e7d6c5b4a39281706}]}\n";
+
+fn call_with_secret() -> String {
+    format!("d plan=pro,api_key={SECRET}")
+}
+
+fn config(scratch: &Scratch, more: &str) -> String {
+    let file = scratch.file("token", TOKEN);
+    format!("{RULES}admin_token_file: {file:?}\n{more}")
+}
+
+/// Every page that can name the key.
+fn pages() -> [String; 6] {
+    [
+        "/keys".to_owned(),
+        "/denied".to_owned(),
+        "/bans".to_owned(),
+        "/ui/state".to_owned(),
+        "/ui/search?key=pro".to_owned(),
+        format!("/explain?domain=d&descriptor=plan=pro,api_key={SECRET}"),
+    ]
+}
+
+fn banned_key(member: &Member) -> String {
+    let page = member.json("GET /bans", 200);
+    let key = page["rules"][0]["keys"][0]["key"].as_str();
+    key.unwrap_or_default().to_owned()
+}
+
+// spec: ban-15
+#[test]
+fn only_a_reader_with_the_token_sees_a_credential() {
+    let scratch = Scratch::new();
+    let member = Member::start(&config(&scratch, "observe: {sample: 1}\n"));
+    member.hit_times(&call_with_secret(), 3);
+    for page in pages() {
+        let (_, open) = member.get(&page);
+        assert!(!open.contains(SECRET), "{page}: {open}");
+        open.assert_contains("plan=pro,api_key=***");
+        member
+            .send("GET", &page, WITH_TOKEN)
+            .2
+            .assert_contains(SECRET);
+    }
+    for page in ["/metrics", "/rules", "/snapshot"] {
+        let (_, open) = member.get(page);
+        assert!(!open.contains(SECRET), "{page}: {open}");
+        open.assert_contains("api_key=***");
+    }
+    member
+        .log_line("event=\"banned\"")
+        .assert_contains("api_key=***#");
+    let denied = member.log_line("event=\"denied\"");
+    let logged = denied
+        .split(" key=\"")
+        .nth(1)
+        .unwrap()
+        .split('"')
+        .next()
+        .unwrap();
+    let reset = format!("/reset?rule=api&entry={}", escaped(logged));
+    assert_eq!(member.send("POST", &reset, WITH_TOKEN).0, 200);
+    assert_eq!(member.code(&call_with_secret()), OK);
+    assert!(!member.log().contains(SECRET), "{}", member.log());
+}
+
+// spec: ban-15
+#[test]
+fn a_masked_key_is_banned_even_if_a_client_sends_its_text() {
+    let member = Member::start(&format!("{RULES}observe: {{sample: 1}}\n"));
+    assert_eq!(member.code(&call_with_secret()), OK);
+    let page = member.json("GET /keys", 200);
+    let masked = page["rules"][0]["keys"][0]["key"].as_str().unwrap();
+    let value = masked.strip_prefix("plan=pro,api_key=").unwrap();
+    let decoy = descriptor(&[("plan", "pro"), ("api_key", value)]);
+    let answer = block_on(member.evaluate(request("d", vec![decoy])));
+    assert_eq!(answer.overall_code(), OK);
+    let done = member.post(&format!("/ban?rule=api&for=1h&entry={}", escaped(masked)));
+    assert_eq!(done["counters"][0]["key"], masked);
+    let usage = format!("GET /usage?rule=api&entry=plan=pro&entry=api_key={SECRET}");
+    let usage = member.json(&usage, 200);
+    assert_eq!(usage["usage"][0]["state"], "banned");
+    assert_eq!(usage["usage"][0]["key"], masked);
+    member.log_line("banned_by_hand").assert_contains(masked);
+}
+
+// spec: ban-15
+#[test]
+fn the_setting_shows_credentials_only_at_its_own_member() {
+    let scratch = Scratch::new();
+    let secret = scratch.file("secret", "000102030405060708090a0b0c0d0e0f");
+    let gossip =
+        format!("gossip: {{bind: '127.0.0.1:0', cluster_id: c, key_secret_file: {secret:?}}}\n");
+    let masking = Member::start(&format!("{RULES}{gossip}"));
+    let peer = masking.snapshot()["gossip"]["bound"].take();
+    let own = format!("observe: {{values: shown}}\ndiscovery: {{static: [{peer}]}}\n");
+    let showing = Member::start(&format!("{RULES}{gossip}{own}"));
+    showing.hit_times(&call_with_secret(), 3);
+    banned_key(&showing).assert_contains(SECRET);
+    showing.get("/metrics").1.assert_contains(SECRET);
+    showing.log_line("event=\"banned\"").assert_contains(SECRET);
+    showing.log_line("event=\"denied\"").assert_contains(SECRET);
+    wait_for("the peer's key", || {
+        banned_key(&masking).starts_with("plan=pro,api_key=***#")
+    });
+}

@@ -1,0 +1,105 @@
+//! What the error log and `gabion_admin` show of keys, and to whom.
+#![allow(clippy::unwrap_used)] // a test fails by panicking
+
+use std::process::Command;
+
+use crate::server::*;
+
+const SECRET: &str = "example_live_9f8e7d6c5b4a39281706";
+const TOKEN: &str = "0123456789abcdef";
+
+/// An nginx that has denied `key`.
+fn denying(key: &str, more: &str) -> Nginx {
+    let folder = Folder::new();
+    folder.write("token", TOKEN);
+    folder.write("users", "oncall:{PLAIN}p@ss\n");
+    let policy = "limits:\n- {name: api, domain: app, match: request, rate: 1r/w, ban: 1h, \
+                  log: {fields: [user]}, descriptors: [{key: user}]}\n";
+    folder.write("policy.yaml", policy);
+    let http = format!(
+        "gabion_limit_zone zone=z:1m; gabion_rules_file policy.yaml; gabion_bind user $arg_user;
+        gabion_admin_token_file token; {more}
+        server {{ listen 127.0.0.1:PORT; server_name shop.example *.ops.example www.*;
+          location / {{ gabion_domain app; empty_gif; }}
+          location /open/ {{ gabion_admin; }}
+          location /guarded/ {{ gabion_admin; auth_basic console; auth_basic_user_file users; }} }}"
+    );
+    let nginx = Nginx::start_in(folder, "1", &http);
+    assert_eq!(nginx.statuses(&format!("/?user={key}"), 2), [200, 429]);
+    nginx
+}
+
+// spec: ban-15
+#[test]
+fn a_credential_is_masked_in_the_error_log_and_without_the_token() {
+    let nginx = denying(SECRET, "");
+    nginx.log_line("event=banned");
+    nginx.log_line("request: \"GET /?user=***");
+    assert!(!nginx.log().contains(SECRET), "{}", nginx.log());
+    for page in ["/open/keys", "/open/denied", "/open/ui/state"] {
+        let open = nginx.get(page).body;
+        assert!(
+            open.contains("user=***#") && !open.contains(SECRET),
+            "{open}"
+        );
+        let trusted = nginx.get_with(page, &format!("Gabion-Token: {TOKEN}\r\n"));
+        trusted.body.assert_contains(SECRET);
+    }
+}
+
+// spec: ban-15
+#[test]
+fn the_setting_shows_a_credential() {
+    let nginx = denying(SECRET, "gabion_observe_values shown;");
+    nginx.log_line(&format!("key=\"user={SECRET}\""));
+    nginx.log_line(&format!("request: \"GET /?user={SECRET} "));
+    nginx.get("/open/denied").body.assert_contains(SECRET);
+}
+
+// spec: ban-16
+#[test]
+fn a_foreign_host_name_gets_no_key_text() {
+    let nginx = denying("customer-17", "");
+    for (headers, is_shown) in [
+        ("Host: other.example", false),
+        ("Host: www.other.example", false),
+        ("Host: xops.example", false),
+        ("Host: other.example\r\nGabion-Token: wrong", false),
+        (
+            "Host: other.example\r\nGabion-Token: 0123456789abcdef",
+            true,
+        ),
+        ("Host: other.example\r\nSec-Gabion-Own-Host: 1", true),
+        ("Host: Shop.example:8443", true),
+        ("Host: a.ops.example", true),
+        ("Host: 192.0.2.1", true),
+    ] {
+        for page in ["/open/keys", "/open/denied", "/open/ui/state"] {
+            let answer = nginx.get_with(page, &format!("{headers}\r\n"));
+            assert_eq!(answer.status, 200);
+            assert_eq!(
+                answer.body.contains("customer-17"),
+                is_shown,
+                "{headers} {page}"
+            );
+        }
+    }
+    let probe = nginx.get_with("/open/metrics", "Host: other.example\r\n");
+    assert_eq!(probe.status, 200);
+}
+
+#[test]
+fn commands_work_behind_a_password() {
+    let nginx = denying("ann", "");
+    let reset = |login: &str| {
+        let url = format!("http://{login}127.0.0.1:{}/guarded", nginx.port);
+        let mut command = Command::new(program("gabiond"));
+        command.args(["reset", "api", "ann", "--member", &url, "--token-file"]);
+        command.arg(nginx.folder.0.join("token")).output().unwrap()
+    };
+    let refusal = String::from_utf8(reset("").stderr).unwrap();
+    refusal.assert_contains("USER:PASSWORD@");
+    let done = reset("oncall:p%40ss@");
+    assert!(done.status.success(), "{done:?}");
+    assert_eq!(nginx.get("/?user=ann").status, 200);
+}
