@@ -140,7 +140,7 @@ impl Explanation<'_> {
         json!({
             "rule": rule.name,
             "applies": true,
-            "as": masked_description(self.rules.extensions(check.rule).describe(rule), rule),
+            "as": masked_description(&self.rules.extensions(check.rule).describe(rule)),
             "key": crate::admin::known::id(check.key),
             "counts_by": counts,
             "tier_by": tier,

@@ -58,7 +58,7 @@ impl TableSpecs {
             specs.pump.push(pump);
             specs
                 .names
-                .push(masked_description(extensions.describe(rule), rule));
+                .push(masked_description(&extensions.describe(rule)));
         }
         specs
     }

@@ -106,7 +106,7 @@ pub fn rule(instance: &impl Instance, index: usize) -> Option<Value> {
         "name": rule.name,
         "domain": rule.domain,
         "limiter": rule.limiter,
-        "rule": masked_description(extensions.describe(rule), rule),
+        "rule": masked_description(&extensions.describe(rule)),
         "identity": format!("{:032x}", u128::from_be_bytes(limit.identity.0)),
         "short": format!("{:016x}", limit.identity.short()),
         "digest": format!("{:016x}", rules.digests()[index].0),

@@ -92,7 +92,7 @@ impl ZonePlan {
     pub fn names(&self, catalog: &Catalog) -> Vec<String> {
         let rules = self.rules.iter().filter_map(|at| catalog.rules.get(*at));
         rules
-            .map(|bound| masked_description(bound.rule.describe(), &bound.rule))
+            .map(|bound| masked_description(&bound.rule.describe()))
             .collect()
     }
 }

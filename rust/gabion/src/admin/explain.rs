@@ -15,10 +15,11 @@ use super::known::{find, id, id_in, Known, Listed};
 use super::query::{parse_descriptor, parse_entry, Query};
 use super::reader::Reader;
 use super::{Admin, Request, Response};
+use crate::denied::credential::credential_start;
 use crate::explain::Explanation;
 use crate::in_flight::Usage;
 use crate::instance::Limit;
-use crate::internal::masking::masked_text;
+use crate::internal::masking::{masked_description, masked_text, MASK};
 use crate::pipeline::bans::Ban;
 use crate::pipeline::{Batch, Check, Descriptor, Rules, Store};
 
@@ -94,8 +95,23 @@ fn mask_credentials(explanation: &mut Value, descriptors: &[super::Descriptor]) 
         mask_field(own, "descriptor", given);
         for rule in own["rules"].as_array_mut().into_iter().flatten() {
             mask_field(rule, "counts_by", given);
+            if let Some(why) = rule["why"].as_str() {
+                rule["why"] = masked_reason(why, given).into();
+            }
         }
     }
+}
+
+/// Why a rule does not apply. That quotes both the rule's values and the request's.
+fn masked_reason(why: &str, given: &super::Descriptor) -> String {
+    let mut why = masked_description(why);
+    for (name, value) in given {
+        if credential_start(name, value).is_some() {
+            let quoted = format!("\"{}\"", String::from_utf8_lossy(value));
+            why = why.replace(&quoted, &format!("\"{MASK}\""));
+        }
+    }
+    why
 }
 
 fn mask_field(object: &mut Value, field: &str, given: &super::Descriptor) {

@@ -182,16 +182,23 @@ pub(crate) fn masked_key(text: &str, key: Key, rule: Option<&Rule>) -> Option<St
     Some(format!("{}#{}", masked_text(text, is_name)?, id(key)))
 }
 
-/// Masks the credentials that a rule matches literally, in a text that describes it. Both the name
-/// and the shape must tell, since a policy's constants are mostly words such as `auth=none`.
-pub fn masked_description(mut text: String, rule: &Rule) -> String {
-    for part in &rule.descriptors {
-        let value = part.value.text();
-        if is_credential_name(&part.key) && credential_start(b"", &value).is_some() {
-            text = text.replace(&*String::from_utf8_lossy(&value), MASK);
+/// Masks the credentials that a rule names literally, in prose about it: the words that are shaped
+/// like one, after a word that is named like one. A policy's other constants stay readable.
+pub fn masked_description(text: &str) -> String {
+    const SEPARATORS: [char; 11] = [' ', ',', ';', '=', '|', '"', '(', ')', '[', ']', '}'];
+    let mut masked = String::new();
+    let mut follows_name = false;
+    for part in text.split_inclusive(SEPARATORS) {
+        let word = part.trim_end_matches(SEPARATORS);
+        if follows_name && credential_start(b"", word.as_bytes()).is_some() {
+            masked += MASK;
+            masked += &part[word.len()..];
+        } else {
+            masked += part;
+            follows_name |= is_credential_name(word.as_bytes());
         }
     }
-    text
+    masked
 }
 
 #[cfg(test)]
@@ -214,6 +221,13 @@ mod tests {
             assert_eq!(masked(text).as_deref(), Some(expected));
         }
         assert_eq!(masked("user=ann,b,cookie=#0123456789abcdef"), None);
+    }
+
+    #[test]
+    fn a_description_loses_only_what_is_named_and_shaped_like_a_credential() {
+        let text = format!("{SECRET} auth=none except_if api_key in [{SECRET}, a/{SECRET}]");
+        let expected = format!("{SECRET} auth=none except_if api_key in [***, ***]");
+        assert_eq!(masked_description(&text), expected);
     }
 
     #[test]

@@ -41,12 +41,13 @@ impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "rule {} of domain {}: ", self.rule, self.domain)?;
         match &self.what {
-            What::Added(text) => write!(f, "added: {text}"),
+            What::Added(text) => write!(f, "added: {}", masked_description(text)),
             What::Removed => f.write_str("removed"),
             What::Changed { parts, kept } => {
                 for (i, (part, was, is)) in parts.iter().enumerate() {
                     let comma = if i == 0 { "" } else { ", " };
-                    write!(f, "{comma}{part} {was} -> {is}")?;
+                    let values = masked_description(&format!("{was} -> {is}"));
+                    write!(f, "{comma}{part} {values}")?;
                 }
                 f.write_str(if *kept {
                     "; its counts are kept"
@@ -83,10 +84,7 @@ pub fn changes(before: &RuleTable, after: &RuleTable) -> Vec<Change> {
     for (at, rule) in (0..=u16::MAX).zip(after.rules()) {
         let was = old.get_mut(&(rule.domain.as_str(), rule.name.as_str()));
         match was.and_then(Vec::pop) {
-            None => {
-                let description = masked_description(after.extensions(at).describe(rule), rule);
-                note(rule, What::Added(description));
-            }
+            None => note(rule, What::Added(after.extensions(at).describe(rule))),
             Some(was) => {
                 let extensions = before.attributes().attributes().extensions(was);
                 let mut parts = differences((was, extensions), (rule, after.extensions(at)));

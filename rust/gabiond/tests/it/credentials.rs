@@ -55,6 +55,8 @@ fn only_a_reader_with_the_token_sees_a_credential() {
             .2
             .assert_contains(SECRET);
     }
+    let missed = member.get("/explain?domain=v&descriptor=api_key=other").1;
+    missed.assert_contains(r#"requires \"***\", not \"***\""#);
     for page in ["/metrics", "/rules", "/snapshot"] {
         let (_, open) = member.get(page);
         assert!(!open.contains(SECRET), "{page}: {open}");
