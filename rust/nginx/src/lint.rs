@@ -11,7 +11,10 @@ use crate::stock::Family;
 use crate::words::variables;
 
 pub(crate) mod bypass;
+pub(crate) mod dry_run;
+pub(crate) mod mistakes;
 pub(crate) mod outline;
+mod template;
 pub(crate) mod timing;
 
 use outline::Directive;

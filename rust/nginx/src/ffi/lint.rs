@@ -3,7 +3,10 @@
 use std::ffi::{CStr, CString};
 use std::fs;
 
+use super::log;
 use super::parser::Conf;
+use crate::lint::dry_run::misplaced_dry_runs;
+use crate::lint::mistakes::misread_templates;
 use crate::lint::outline::{self, Directive};
 
 /// The files that an `include` names, as nginx finds them.
@@ -27,8 +30,20 @@ fn expand(pattern: String) -> Vec<String> {
     }
 }
 
-/// Reads the configuration again. A pipe cannot be read twice, so only regular files count.
+/// Reads the configuration again, and logs the mistakes that its text alone shows.
+// spec: pol-25
 pub(super) fn outline(cf: &Conf<'_>) -> Vec<Directive> {
+    let outline = read(cf);
+    let mut warnings = misread_templates(&outline);
+    warnings.extend(misplaced_dry_runs(&outline));
+    for warning in warnings {
+        log::say(log::WARN, &warning, "config_warning");
+    }
+    outline
+}
+
+/// A pipe cannot be read twice, so only regular files count.
+fn read(cf: &Conf<'_>) -> Vec<Directive> {
     outline::read(&cf.main_file(), &|pattern| {
         let paths = expand(cf.path(pattern)).into_iter();
         let regular = paths.filter(|path| fs::metadata(path).is_ok_and(|file| file.is_file()));

@@ -2,15 +2,32 @@
 //!
 //! nginx has accepted the text already, so this reports no errors. What it cannot read is left out.
 
+use std::collections::BTreeSet;
 use std::iter::Peekable;
 
 use gabion::rule::Place;
+
+use crate::truth::is_true;
 
 /// Bounds recursion, in case files were changed to include each other after nginx read them.
 const DEPTH_MAX: usize = 64;
 
 /// A directive is kept if one of its words contains one of these.
-const MARKS: [&str; 6] = ["$", "limit_", "gabion_", "return", "rewrite", "break"];
+const MARKS: [&str; 7] = [
+    "$", "limit_", "gabion", "return", "rewrite", "break", "internal",
+];
+
+/// A map can be huge, so each of its files keeps only this many different constants, besides the
+/// default and those that are false.
+const CONSTANTS_MAX: usize = 64;
+
+/// What the statements of a block are.
+#[derive(Clone, Copy, PartialEq)]
+enum Content {
+    Directives,
+    /// The entries of a `map`, `geo` or `split_clients`.
+    Entries,
+}
 
 /// A directive, with its block if it has one.
 pub(crate) struct Directive {
@@ -25,16 +42,20 @@ pub(crate) type Files<'f> = &'f dyn Fn(&str) -> Vec<(String, Vec<u8>)>;
 
 /// The directives that concern rate limits, rewrites or variables, and the blocks around them.
 pub(crate) fn read(main: &str, files: Files<'_>) -> Vec<Directive> {
-    include(main, files, 0)
+    include(main, Content::Directives, files, 0)
 }
 
-fn include(pattern: &str, files: Files<'_>, depth: usize) -> Vec<Directive> {
+fn include(pattern: &str, content: Content, files: Files<'_>, depth: usize) -> Vec<Directive> {
     let mut all = Vec::new();
     for (name, text) in files(pattern) {
         let bytes = text.into_iter().peekable();
-        all.extend(Scanner { bytes, line: 1 }.block(&name, files, depth));
+        all.extend(Scanner { bytes, line: 1 }.block(&name, content, files, depth));
     }
     all
+}
+
+fn is_marked(word: &str) -> bool {
+    MARKS.iter().any(|mark| word.contains(mark))
 }
 
 struct Scanner {
@@ -43,23 +64,48 @@ struct Scanner {
 }
 
 impl Scanner {
-    fn block(&mut self, file: &str, files: Files<'_>, depth: usize) -> Vec<Directive> {
+    fn block(
+        &mut self,
+        file: &str,
+        content: Content,
+        files: Files<'_>,
+        depth: usize,
+    ) -> Vec<Directive> {
         let mut all = Vec::new();
+        let mut constants = BTreeSet::new();
         while let Some((words, end @ (b';' | b'{'))) =
             self.statement().filter(|_| depth < DEPTH_MAX)
         {
             let (line, mut block) = (self.line, Vec::new());
             match (&words[..], end) {
-                // The values of these are constants, and their files can be huge.
-                ([name, ..], b'{') if name == "geo" => _ = self.block(file, &|_| vec![], depth + 1),
-                (_, b'{') => block = self.block(file, files, depth + 1),
+                // Its files can be huge, and hold only constants.
+                ([name, ..], b'{') if name == "geo" => {
+                    block = self.block(file, Content::Entries, &|_| vec![], depth + 1);
+                }
+                ([name, ..], b'{') if name == "map" || name == "split_clients" => {
+                    block = self.block(file, Content::Entries, files, depth + 1);
+                }
+                (_, b'{') => block = self.block(file, Content::Directives, files, depth + 1),
                 ([name, path], _) if name == "include" => {
-                    all.extend(include(path, files, depth + 1))
+                    all.extend(include(path, content, files, depth + 1));
+                    continue;
                 }
                 _ => {}
             }
-            let matters = |word: &String| MARKS.iter().any(|mark| word.contains(mark));
-            if !words.is_empty() && (!block.is_empty() || words.iter().any(matters)) {
+            let is_kept = match (content, &words[..]) {
+                (_, []) => false,
+                (Content::Entries, [key, value]) => {
+                    let has_room = constants.len() < CONSTANTS_MAX || !is_true(value.as_bytes());
+                    key == "default"
+                        || value.contains('$')
+                        || has_room && constants.insert(value.clone())
+                }
+                (Content::Entries, _) => false,
+                (Content::Directives, _) => {
+                    !block.is_empty() || words.iter().any(|word| is_marked(word))
+                }
+            };
+            if is_kept {
                 let place = Place::new(file, line, 0);
                 all.push(Directive {
                     words,

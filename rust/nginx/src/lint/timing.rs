@@ -12,6 +12,8 @@ use crate::words::variables;
 const OF_RESPONSE: [&str; 3] = ["gzip_ratio", "request_completion", "status"];
 const OF_UPSTREAM: [&str; 3] = ["proxy_host", "proxy_port", UPSTREAM];
 const OF_BODY: [&str; 2] = ["request_body", "request_body_file"];
+/// It grows as the body arrives.
+const WITH_BODY: [&str; 1] = ["request_length"];
 /// In `stream`, the TLS handshake and the preread phase come after the limits.
 const OF_HANDSHAKE: [&str; 1] = ["ssl_"];
 
@@ -68,6 +70,10 @@ impl Inputs {
                     .to_owned()
             } else if is_in(&OF_BODY) {
                 "nginx reads the body; use a header, or $content_length for a cost".to_owned()
+            } else if is_in(&WITH_BODY) {
+                "nginx reads the body, so it counts only the header; use $content_length, or for \
+                 a cost add charge=response"
+                    .to_owned()
             } else if is_in(&OF_HANDSHAKE) && at.is_stream {
                 "the TLS handshake; use the client's address, or limit in a server that this \
                  one proxies to"

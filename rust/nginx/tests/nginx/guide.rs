@@ -94,6 +94,10 @@ fn nginx_accepts_every_configuration_in_the_guide() {
             false => check_in(&folder, &as_http(&block)),
         };
         assert!(accepted, "{block}\n{printed}");
+        // These warnings name the line of a mistake.
+        let mut warnings = printed.lines().filter(|line| line.contains("[warn]"));
+        let mistake = warnings.find(|line| line.contains("\" at "));
+        assert_eq!(mistake, None, "{block}");
     }
 }
 

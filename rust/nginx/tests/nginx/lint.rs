@@ -211,3 +211,147 @@ fn a_server_that_answers_by_itself_and_a_policy_that_nothing_applies_are_reporte
     let (_, printed) = check_in(&folder, &format!("{rule} gabion_rules_file policy.yaml;"));
     assert!(printed.contains("add gabion_domain d"), "{printed}");
 }
+
+const MAPS: &str = "geo $office { default 0; 10.0.0.0/8 1; }
+    map $uri $is_static { default 0; ~css$ 1; } map $uri $is_api { ~^/api 1; }
+    map $request_method $kind { default read; POST write; }
+    map $request_method $is_write { default yes; GET no; }
+    map $uri $price { default 1; /a $arg_n; } map $uri $kilo { default 1; /a 2k; }";
+
+/// Expects one warning about these directives, with their line, or none if `part` is empty.
+#[track_caller]
+fn expect_in(directives: &str, part: &str) {
+    let http = format!("{directives}\n{MAPS} gabion_limit_zone zone=z:1m;");
+    assert!(crate::server::check(&http).0, "{directives} does not load");
+    expect(&http, part);
+    for warning in warnings(&http) {
+        assert!(warning.contains("nginx.conf:11"), "{warning}");
+    }
+}
+
+#[track_caller]
+fn expect_of_rule(words: &str, others: &str, part: &str) {
+    let rule = format!("gabion_limit_rule r $remote_addr rate=9r/s {words};");
+    let server = format!("server {{ gabion_limit r; {others} }}");
+    expect_in(&format!("{rule} {server}"), part);
+}
+
+#[test]
+fn a_condition_that_is_always_true_is_reported() {
+    for (condition, part) in [
+        ("$remote_addr=10.0.0.1", "\"=10.0.0.1\" is text"),
+        ("$request_method!=GET", "\"!=GET\" is text"),
+        ("$http_a,$http_b", "\",\" is text"),
+        ("$http_a||$http_b", "\"||\" is text"),
+        ("!$office", "\"!\" is text"),
+        ("$uri~^/api", "\"~^/api\" is text"),
+        ("\"$office\"", "is always true"),
+        ("$office$is_static", "joins false values into \"00\""),
+        ("$request_method", "$request_method is never empty"),
+        ("$kind", "$kind is never empty"),
+        ("$http_x-trusted", "write $http_x_trusted"),
+        ("$office", ""),
+        ("${is_write}", ""),
+        ("$http_a$http_b", ""),
+        ("$office$is_api", ""),
+    ] {
+        for option in ["only_if", "except_if"] {
+            expect_of_rule(&format!("{option}={condition}"), "", part);
+        }
+    }
+}
+
+#[test]
+fn a_name_that_nginx_cuts_short_is_reported() {
+    for (key, part) in [
+        ("$http_x-api-key", "write $http_x_api_key,"),
+        ("$host:$HTTP_X-User", "reads $HTTP_X,"),
+        ("$cookie_connect.sid", "from $http_cookie or $args"),
+        ("$arg_user-id", "reads $arg_user,"),
+        ("${http_x}-user", ""),
+        ("$http_a-$http_b", ""),
+        ("$remote_addr-api", ""),
+    ] {
+        expect_of_rule(&format!("k:{key}"), "", part);
+        expect_of_rule("k:$own", &format!("set $own {key};"), part);
+        let zone = format!("gabion_limit_conn_zone {key} zone=c:1m;");
+        expect_in(&zone, part);
+        let zone = "gabion_limit_req_zone $own zone=q:1m rate=1r/s;";
+        expect_in(&format!("{zone} map {key} $own {{ a b; }}"), part);
+        expect_in(&format!("{zone} map $uri $own {{ a {key}; }}"), part);
+    }
+    // No limit reads this one.
+    expect_in("map $http_x-user $own { a b; }", "");
+}
+
+#[test]
+fn a_forgotten_dollar_sign_is_reported() {
+    for (text, part) in [
+        ("http_x_user", "use $http_x_user"),
+        ("X-Api-Key", "use $http_x_api_key"),
+        ("binary_remote_addr", "use $binary_remote_addr"),
+        ("host", "use $host"),
+        ("kind", "use $kind"),
+        ("free", ""),
+        ("all_users", ""),
+    ] {
+        expect_in(&format!("gabion_bind user {text};"), part);
+        let zone = format!("gabion_limit_req_zone {text} zone=q:1m rate=1r/s;");
+        expect_in(&zone, part);
+        expect_of_rule(&format!("k:\"{text}\""), "", part);
+        expect_of_rule(&format!("fallback={text}"), "", part);
+    }
+    let zone = "gabion_limit_req_zone $own zone=q:1m rate=1r/s;";
+    for (map, part) in [
+        ("http_x_user $own { a b; }", "use $http_x_user"),
+        ("$office $own { 1 ''; 0 remote_addr; }", "use $remote_addr"),
+        ("$office $own { default host; }", ""),
+    ] {
+        expect_in(&format!("{zone} map {map}"), part);
+    }
+}
+
+#[test]
+fn a_cost_that_is_no_number_or_is_read_too_early_is_reported() {
+    let late = "cost=$own charge=response";
+    let copy = "set $own $upstream_http_x_tokens;";
+    for (words, others, part) in [
+        ("cost=$arg_n*2", "", "does no arithmetic"),
+        ("reserve=$arg_a+$arg_b", "", "does no arithmetic"),
+        ("cost=$request_method", "", "is never a number"),
+        ("cost=$kilo", "", "can be \"2k\""),
+        ("cost=$request_length", "", "counts only the header"),
+        ("reserve=$request_length", "", "counts only the header"),
+        ("cost=$own", "set $own $request_length;", "only the header"),
+        (late, copy, "name it in cost= itself"),
+        (late, &format!("location /a {{ internal; {copy} }}"), ""),
+        ("cost=$request_length charge=response", "", ""),
+        ("cost=$content_length", "", ""),
+        ("cost=${arg_n}000", "", ""),
+        ("cost=$price", "", ""),
+    ] {
+        expect_of_rule(words, others, part);
+    }
+}
+
+#[test]
+fn a_dry_run_that_covers_only_limits_of_another_kind_is_reported() {
+    let zones = "gabion_limit_rule r $uri rate=9r/s; gabion_limit_conn_zone $uri zone=c:1m; \
+        gabion_limit_req_zone $uri zone=q:1m rate=1r/s; limit_req_zone $uri zone=n:1m rate=1r/s;";
+    let (ours, theirs) = ("gabion_limit_req_dry_run on;", "limit_req_dry_run on;");
+    for (server, location, part) in [
+        (ours, "gabion_limit r;", "add dry_run to its rules"),
+        (theirs, "gabion_limit r;", "add dry_run to its rules"),
+        ("gabion_limit r;", ours, "not the gabion_limit at"),
+        (ours, "gabion_limit_conn c 1;", "gabion_limit_conn_dry_run"),
+        (ours, "limit_req zone=n;", "use limit_req_dry_run"),
+        (ours, "gabion_limit_req zone=q; gabion_limit r;", ""),
+        (theirs, "limit_req zone=n; gabion_limit r;", ""),
+        (ours, "gabion_limit_req_dry_run off; gabion_limit r;", ""),
+        (ours, "gabion_limit off;", ""),
+        (ours, "gabion off; gabion_limit r;", ""),
+    ] {
+        let server = format!("server {{ {server} location / {{ {location} }} }}");
+        expect_in(&format!("{zones} {server}"), part);
+    }
+}

@@ -1,0 +1,102 @@
+//! Warnings about a dry run that is switched on for one kind of limit, where only others apply.
+
+use std::collections::BTreeMap;
+
+use super::outline::Directive;
+
+/// The directives that apply limits, each with the way to make those a dry run.
+const LIMITS: [(&str, &str); 6] = [
+    ("gabion_limit", "add dry_run to its rules"),
+    ("gabion_domain", "give its rules mode: dry_run"),
+    ("gabion_limit_req", "use gabion_limit_req_dry_run"),
+    ("gabion_limit_conn", "use gabion_limit_conn_dry_run"),
+    ("limit_req", "use limit_req_dry_run"),
+    ("limit_conn", "use limit_conn_dry_run"),
+];
+
+/// The directives that are in force in a block, by name.
+type Level<'d> = BTreeMap<&'d str, &'d Directive>;
+
+/// What the levels that one dry-run directive covers apply.
+#[derive(Default)]
+struct Reach {
+    has_own_limit: bool,
+    /// The warning about the first limit of another kind.
+    warning: Option<String>,
+}
+
+fn is_ours(name: &str) -> bool {
+    name.starts_with("gabion_")
+}
+
+/// The directive of this name, unless the level lacks it or has it off.
+fn active<'d>(level: &Level<'d>, name: &str) -> Option<&'d Directive> {
+    let directive = *level.get(name)?;
+    let is_off = matches!(&directive.words[1..], [value] if value.eq_ignore_ascii_case("off"));
+    (!is_off).then_some(directive)
+}
+
+/// The warning if a level has a limit that the dry run of `kind` leaves enforcing.
+fn other_limit(level: &Level<'_>, kind: &str, switch: &Directive) -> Option<String> {
+    let is_module_off = level.contains_key("gabion") && active(level, "gabion").is_none();
+    for (name, remedy) in LIMITS {
+        let Some(limit) = active(level, name) else {
+            continue;
+        };
+        let is_dry_run = active(level, &format!("{name}_dry_run")).is_some();
+        let is_relevant = if is_ours(name) {
+            !is_module_off
+        } else {
+            is_ours(kind)
+        };
+        if is_relevant && !is_dry_run {
+            return Some(format!(
+                "\"{}\" at {} covers only {kind}, and not the {name} at {}; {remedy}",
+                switch.words[0], switch.place, limit.place
+            ));
+        }
+    }
+    None
+}
+
+/// `reaches` is keyed by the address of the dry-run directive.
+fn visit<'d>(
+    block: &'d [Directive],
+    above: &Level<'d>,
+    reaches: &mut BTreeMap<*const Directive, Reach>,
+) {
+    let mut level = above.clone();
+    for directive in block {
+        let name = &*directive.words[0];
+        let limit = name.trim_end_matches("_dry_run");
+        if name == "gabion" || LIMITS.iter().any(|(known, _)| *known == limit) {
+            level.insert(name, directive);
+        }
+    }
+    for (name, switch) in &level {
+        let Some(kind) = name.strip_suffix("_dry_run") else {
+            continue;
+        };
+        if active(&level, name).is_none() {
+            continue;
+        }
+        let reach = reaches.entry(*switch).or_default();
+        // A missing prefix has a warning of its own.
+        let prefixed = format!("gabion_{kind}");
+        reach.has_own_limit |= level.contains_key(kind) || level.contains_key(&*prefixed);
+        if reach.warning.is_none() {
+            reach.warning = other_limit(&level, kind, switch);
+        }
+    }
+    for directive in block.iter().filter(|own| !own.block.is_empty()) {
+        visit(&directive.block, &level, reaches);
+    }
+}
+
+/// Warnings about the dry-run directives that cover no limit of their kind, but one of another.
+pub(crate) fn misplaced_dry_runs(outline: &[Directive]) -> Vec<String> {
+    let mut reaches = BTreeMap::new();
+    visit(outline, &Level::new(), &mut reaches);
+    let idle = reaches.into_values().filter(|reach| !reach.has_own_limit);
+    idle.filter_map(|reach| reach.warning).collect()
+}
