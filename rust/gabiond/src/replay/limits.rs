@@ -6,12 +6,17 @@ use std::time::Duration;
 pub(super) const SECOND_NS: u64 = 1_000_000_000;
 /// Longer lines are skipped.
 pub(super) const LINE_BYTES: usize = 64 << 10;
-/// A log's format is unknown if none of its first this many lines is a request.
+/// After this many lines without a request, a log's format is unknown if it is the only log, or if
+/// most of them resemble requests.
 pub(super) const UNRECOGNISED_LINES: u64 = 1_000;
 /// Lines that are read from one log before the merge chooses again.
 pub(super) const BATCH_LINES: usize = 256;
 /// Requests that wait to be sorted. Beyond this, the oldest second is replayed early.
 pub(super) const PENDING_BYTES: usize = 512 << 20;
+/// The most logs that are open at once. More are read one by one, and sorted in a temporary file.
+pub(super) const OPEN_LOGS: usize = 32;
+/// Requests that are sorted in memory before they move to that file.
+pub(super) const RUN_BYTES: usize = 8 << 20;
 /// How deep the fields of a JSON line may be nested.
 pub(super) const JSON_DEPTH: usize = 4;
 /// The most wrappers around a line, such as a pod's name and a timestamp.

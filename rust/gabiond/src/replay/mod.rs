@@ -150,7 +150,8 @@ impl Replay {
         }
         let report = self.report(&mut Progress::new())?;
         if self.config.is_none() && !report.rules[0].replayed {
-            let mut lines = report.input.files.iter().flat_map(|file| &file.first_line);
+            let files = report.input.files.iter().filter(|file| file.requests > 0);
+            let mut lines = files.flat_map(|file| &file.first_line);
             let line = lines.next().map_or("", String::as_str);
             let (keys, why) = (self.key.join(","), report.rules[0].notes.join("; "));
             return Err(format!("--key {keys}: {why}. The first line is\n  {line}"));
@@ -187,6 +188,7 @@ impl Replay {
         let logs = Logs::open(
             &self.logs,
             attributes,
+            policy.client_from(),
             self.log_format.as_deref(),
             self.spread,
         )?;

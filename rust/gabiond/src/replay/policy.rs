@@ -11,7 +11,7 @@ use gabion::rule::policy::parse_limits;
 use gabion::rule::{FlagIdx, KeyHasher, Matching, Mode, Pace, Rule, RuleIdx, RuleTable, Share};
 use serde_json::json;
 
-use super::log::{is_address, is_forwarded, nginx_variable};
+use super::log::{is_address, is_forwarded, nginx_variable, ClientFrom};
 use crate::config::{lines, FullConfig, Variables, WARNING};
 
 /// The option of `client_address` that trusts the networks in which balancers usually are.
@@ -196,6 +196,20 @@ impl Policy {
             written,
             hasher: KeyHasher::derived_from_cluster("replay"),
         })
+    }
+
+    pub(super) fn client_from(&self) -> ClientFrom {
+        for attribute in self.table.attributes().attributes().iter() {
+            if let Derivation::ClientAddress {
+                trusted_proxies, ..
+            } = &attribute.derivation
+            {
+                if !trusted_proxies.entries().is_empty() {
+                    return ClientFrom::Policy;
+                }
+            }
+        }
+        ClientFrom::Log
     }
 
     /// The raw attributes that a rule depends on.

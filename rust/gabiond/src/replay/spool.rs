@@ -10,7 +10,7 @@ use super::limits::PARTITIONS;
 /// A sequence of records, each of `N` numbers and some bytes.
 pub(super) struct Spool<const N: usize>(BufWriter<File>);
 
-fn failed(error: io::Error) -> String {
+pub(super) fn failed(error: io::Error) -> String {
     let directory = std::env::temp_dir();
     let directory = directory.display();
     format!("cannot use a temporary file in {directory}: {error}; set TMPDIR to another directory")

@@ -52,6 +52,7 @@ mod replay;
 mod replay_doubts;
 mod replay_formats;
 mod replay_logs;
+mod replay_many;
 mod resets_and_flags;
 mod slots;
 mod state_file;

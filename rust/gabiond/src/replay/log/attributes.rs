@@ -8,6 +8,8 @@ use std::net::SocketAddr;
 
 use gabion::internal::http::normalized_path as path;
 
+use super::client;
+
 /// The usual names of one attribute, and of the fields that hold it, best first. The first field is
 /// an nginx variable.
 struct Kind {
@@ -49,7 +51,7 @@ const PEER: &str = "remote_addr client_ip remote_ip remote_address client_addr c
     downstream_remote_address downstream_remote_address_without_port request.remote_ip \
     client_host request.remote_addr http_request.remote_ip properties.client_ip c-ip";
 const FORWARDED: &str = "http_x_forwarded_for x_forwarded_for forwarded_for xff \
-    request.headers.x_forwarded_for request_x_forwarded_for cs(x-forwarded-for)";
+    request.headers.x_forwarded_for request_x_forwarded_for cs(x-forwarded-for) logged_hops";
 const PATH: &str = "uri request_uri path request_path url request request.uri request_url \
     x-envoy-origin-path http_request.request_url properties.original_request_uri_with_args \
     properties.request_uri client_request_uri client_request_path cs-uri-stem";
@@ -157,8 +159,9 @@ impl Attributes {
     pub(in crate::replay) fn new(names: &[String], bindings: &[(String, String)]) -> Self {
         let names = std::iter::once("time").chain(names.iter().map(String::as_str));
         let all = Vec::from_iter(names.map(|name| candidates(name, bindings)));
-        let fields = all.iter().flatten();
-        let mut fields = Vec::from_iter(fields.map(|(name, _)| Vec::from_iter(significant(name))));
+        let wanted = all.iter().flatten().map(|(name, _)| *name);
+        let wanted = wanted.chain(client::FIELDS);
+        let mut fields = Vec::from_iter(wanted.map(|name| Vec::from_iter(significant(name))));
         fields.sort_unstable();
         fields.dedup();
         let slot = |name| fields.partition_point(|f| f.iter().copied().lt(significant(name)));
@@ -178,6 +181,11 @@ impl Attributes {
 
     pub(super) fn time<'l>(&self, fields: &[&'l [u8]]) -> Option<&'l [u8]> {
         Some(first(&self.sources[0], fields)?.0)
+    }
+
+    /// Whether the field in this slot is the first choice for an attribute.
+    pub(super) fn prefers(&self, slot: usize) -> bool {
+        self.sources.iter().any(|sources| sources[0].0 == slot)
     }
 
     /// Whether a line has any of the attributes.

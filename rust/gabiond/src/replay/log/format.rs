@@ -6,6 +6,7 @@ use memchr::memmem;
 use smallvec::{smallvec, SmallVec};
 
 use super::attributes::{significant, Attributes};
+use super::client::{first_address, ClientFrom, LoggedClient};
 use super::json;
 use super::template::{format_string, Template};
 use super::time::Times;
@@ -85,6 +86,10 @@ fn starts_with_client(line: &[u8]) -> bool {
     let is_address = || str::from_utf8(client).is_ok_and(|text| text.parse::<IpAddr>().is_ok());
     match words.next() {
         Some(b"-") => true,
+        // Traefik logs a whole X-Forwarded-For, which a client can start with any word.
+        Some(next) if client.ends_with(b",") && !client.contains(&b'"') => {
+            next.ends_with(b",") || first_address(next).is_some()
+        }
         // HAProxy's IPv6 address and port can read as one address.
         Some([b'[', ..]) => false,
         _ => is_address(),
@@ -118,6 +123,7 @@ fn caddy_console(line: &[u8]) -> Option<(&str, &str)> {
 /// Turns lines into records.
 pub(super) struct Parser {
     attributes: Attributes,
+    client: LoggedClient,
     given: Option<Template>,
     common: Template,
     virtual_host: Template,
@@ -129,7 +135,11 @@ pub(super) struct Parser {
 }
 
 impl Parser {
-    pub(super) fn new(attributes: Attributes, log_format: Option<&str>) -> Result<Self, String> {
+    pub(super) fn new(
+        attributes: Attributes,
+        client: ClientFrom,
+        log_format: Option<&str>,
+    ) -> Result<Self, String> {
         let new = |text: &str, optional| Template::new(text, optional, &attributes);
         let given = |text| new(&format_string(text).map_err(|error| error.to_string())?, 0);
         let log_format = log_format.filter(|text| !is_built_in(text));
@@ -143,8 +153,13 @@ impl Parser {
             elb: new(ELB, 0)?,
             alb: new(&format!("$type {ELB} {ALB_END}"), ALB_OPTIONAL_FIELDS)?,
             times: Times::default(),
+            client: LoggedClient::new(client, &attributes),
             attributes,
         })
+    }
+
+    pub(super) fn used_logged_client(&self) -> bool {
+        self.client.was_used(&self.attributes)
     }
 
     pub(super) fn has_given_format(&self) -> bool {
@@ -211,6 +226,7 @@ impl Parser {
             let date = fields[attributes.slot(b"date")?];
             self.times.parse(&[date, b" ", time].concat())
         })?;
+        self.client.apply(fields);
         attributes.pack(fields, record);
         Some((time_ns, format))
     }

@@ -1,9 +1,11 @@
-//! Merges logs by time. Requests wait, grouped by second, until every log has passed that second by
-//! the reordering allowance.
+//! Merges logs by time.
+//!
+//! A few logs are read side by side, and a request waits until every log has passed its second by
+//! the reordering allowance. Many are read one by one and sorted in a temporary file, since each
+//! open log takes a file descriptor and a decompressor.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::rc::Rc;
 
@@ -11,11 +13,12 @@ use serde::Serialize;
 
 use super::format::{is_from_cloud, Parser, ENVOY_NAME};
 use super::lines::{Line, Lines};
-use super::skipped::{Cause, Skipped};
-use super::source::Source;
-use super::Attributes;
-use crate::replay::limits::{BATCH_LINES, CLOUD_DISORDER_NS, PENDING_BYTES};
-use crate::replay::limits::{SECOND_NS, UNRECOGNISED_LINES};
+use super::pending::{Pending, Runs, Second};
+use super::skipped::{resembles_request, Cause, Skipped};
+use super::source::{self, Source};
+use super::{Attributes, ClientFrom};
+use crate::replay::limits::{BATCH_LINES, CLOUD_DISORDER_NS, OPEN_LOGS, PENDING_BYTES};
+use crate::replay::limits::{RUN_BYTES, SECOND_NS, UNRECOGNISED_LINES};
 use crate::replay::progress::Progress;
 use crate::replay::show::{count, printable};
 
@@ -44,9 +47,20 @@ pub(in crate::replay) struct File {
     pub(in crate::replay) first_line: Option<String>,
     #[serde(skip)]
     first_ns: u64,
-    /// How far out of order its lines may be, beyond `--reorder`.
+    /// The lines that were read.
     #[serde(skip)]
-    disorder_ns: u64,
+    lines: u64,
+}
+
+impl File {
+    /// The error for a log that has lines, but no request among them.
+    fn unknown_format(&self) -> Option<String> {
+        if self.format.is_some() {
+            return None;
+        }
+        let line = self.first_line.as_ref()?;
+        Some(format!("{}: {UNKNOWN_FORMAT}\n  {line}\n{HELP}", self.name))
+    }
 }
 
 impl Input {
@@ -55,29 +69,29 @@ impl Input {
     }
 }
 
-/// The requests of one second.
-#[derive(Default)]
-struct Second {
-    records: Vec<u8>,
-    /// The time, log and record of each.
-    requests: Vec<(u64, usize, Range<usize>)>,
-}
-
-impl Second {
-    fn bytes(&self) -> usize {
-        self.records.len() + size_of_val(&self.requests[..])
-    }
+/// A log that is being read.
+struct Open {
+    /// Its index among all logs.
+    log: usize,
+    source: Source,
+    lines: Lines,
+    /// The earliest time of its last batch, so that one line from the future does not move it.
+    reached_ns: u64,
+    /// How far out of order its lines may be, beyond `--reorder`.
+    disorder_ns: u64,
+    /// The lines before its first request that resemble one.
+    lookalikes: u64,
+    has_ended: bool,
 }
 
 pub(in crate::replay) struct Logs {
     parser: Parser,
-    sources: Vec<Source>,
-    /// For each source.
-    lines: Vec<Lines>,
+    paths: Vec<PathBuf>,
     read_bytes: Rc<Cell<u64>>,
+    /// Known if all logs are regular files.
+    total_bytes: Option<u64>,
     input: Input,
-    pending: BTreeMap<u64, Second>,
-    pending_bytes: usize,
+    pending: Pending,
     /// Every earlier second has been passed on.
     open_from_s: u64,
     /// The latest time that all unfinished logs have reached together.
@@ -85,31 +99,40 @@ pub(in crate::replay) struct Logs {
     is_spread: bool,
 }
 
+/// Receives the time and record of a request.
+type Take<'t> = &'t mut dyn FnMut(u64, &[u8]) -> Result<(), String>;
+
 impl Logs {
     /// `is_spread` spaces the requests of a whole-second timestamp evenly over that second.
     pub(in crate::replay) fn open(
-        paths: &[PathBuf],
+        given: &[PathBuf],
         attributes: Attributes,
+        client: ClientFrom,
         log_format: Option<&str>,
         is_spread: bool,
     ) -> Result<Self, String> {
-        let (read_bytes, mut sources, mut known) = (Rc::default(), Vec::new(), BTreeSet::new());
-        for path in BTreeSet::from_iter(paths) {
+        let mut known = BTreeSet::new();
+        let mut paths = Vec::new();
+        let mut sizes = Vec::new();
+        let mut input = Input::default();
+        for path in BTreeSet::from_iter(given) {
             if known.insert(path.canonicalize().unwrap_or_else(|_| path.clone())) {
-                sources.push(Source::open(path, &read_bytes)?);
+                let name = source::name_of(path);
+                sizes.push(source::size_of(path).map_err(|error| format!("{name}: {error}"))?);
+                paths.push(path.clone());
+                input.files.push(File {
+                    name,
+                    ..File::default()
+                });
             }
         }
-        let mut input = Input::default();
-        input.files.resize_with(sources.len(), File::default);
-        let parser = Parser::new(attributes, log_format)?;
         Ok(Self {
-            lines: sources.iter().map(|_| Lines::new(&parser)).collect(),
-            parser,
-            sources,
-            read_bytes,
+            parser: Parser::new(attributes, client, log_format)?,
+            paths,
+            read_bytes: Rc::default(),
+            total_bytes: sizes.into_iter().sum(),
             input,
-            pending: BTreeMap::new(),
-            pending_bytes: 0,
+            pending: Pending::default(),
             open_from_s: 0,
             furthest_ns: 0,
             is_spread,
@@ -123,52 +146,95 @@ impl Logs {
         progress: &mut Progress,
         mut take: impl FnMut(u64, &[u8]) -> Result<(), String>,
     ) -> Result<Input, String> {
-        let total_bytes = self.sources.iter().map(|source| source.bytes).sum();
-        // The time that each unfinished log has reached.
-        let mut reached = BTreeSet::from_iter((0..self.sources.len()).map(|log| (0, log)));
-        while let Some((before_ns, log)) = reached.pop_first() {
-            reached.extend(self.read_batch(log, before_ns)?.map(|ns| (ns, log)));
-            let least_ns = reached.first().map_or(u64::MAX, |(ns, _)| *ns);
-            self.furthest_ns = self
-                .furthest_ns
-                .max(reached.first().map_or(0, |(ns, _)| *ns));
-            let ready_s = least_ns.saturating_sub(reorder_ns) / SECOND_NS;
-            while let Some(oldest) = self.pending.first_entry() {
-                let is_ready = *oldest.key() < ready_s || reached.is_empty();
-                if !is_ready && self.pending_bytes <= PENDING_BYTES {
-                    break;
-                }
-                let (at_s, mut second) = oldest.remove_entry();
-                self.open_from_s = at_s + 1;
-                self.pending_bytes -= second.bytes();
-                self.sort(&mut second);
-                for (time_ns, _, record) in second.requests {
-                    take(time_ns, &second.records[record])?;
-                }
-            }
-            progress.reading(self.read_bytes.get(), total_bytes);
+        if self.paths.len() <= OPEN_LOGS {
+            self.read_side_by_side(reorder_ns, progress, &mut take)?;
+        } else {
+            self.read_one_by_one(progress, &mut take)?;
         }
         self.finish()
     }
 
-    /// Returns the time that the log has reached, unless it has ended. That is the batch's earliest
-    /// time, so that one line from the future does not move it.
-    fn read_batch(&mut self, log: usize, before_ns: u64) -> Result<Option<u64>, String> {
-        let (source, file) = (&mut self.sources[log], &mut self.input.files[log]);
+    fn read_side_by_side(
+        &mut self,
+        reorder_ns: u64,
+        progress: &mut Progress,
+        take: Take<'_>,
+    ) -> Result<(), String> {
+        let logs = (0..self.paths.len()).map(|log| self.open_log(log));
+        let mut unfinished = logs.collect::<Result<Vec<_>, _>>()?;
+        while let Some(behind) = unfinished.iter_mut().min_by_key(|open| open.reached_ns) {
+            self.read_batch(behind)?;
+            unfinished.retain(|open| !open.has_ended);
+            let least_ns = unfinished.iter().map(|open| open.reached_ns).min();
+            self.furthest_ns = self.furthest_ns.max(least_ns.unwrap_or(0));
+            let ready_s = least_ns.map_or(u64::MAX, |ns| ns.saturating_sub(reorder_ns) / SECOND_NS);
+            while self.pending.oldest_s().is_some_and(|at_s| at_s < ready_s)
+                || self.pending.bytes() > PENDING_BYTES
+            {
+                let Some((at_s, second)) = self.pending.pop_oldest() else {
+                    break;
+                };
+                self.open_from_s = at_s + 1;
+                self.pass_on(second, take)?;
+            }
+            progress.reading(self.read_bytes.get(), self.total_bytes);
+        }
+        Ok(())
+    }
+
+    /// No request is late here, since none is passed on before all are read.
+    fn read_one_by_one(&mut self, progress: &mut Progress, take: Take<'_>) -> Result<(), String> {
+        let mut runs = Runs::new()?;
+        for log in 0..self.paths.len() {
+            let mut open = self.open_log(log)?;
+            while !open.has_ended {
+                self.read_batch(&mut open)?;
+                if self.pending.bytes() > RUN_BYTES {
+                    runs.push(&mut self.pending)?;
+                }
+                progress.reading(self.read_bytes.get(), self.total_bytes);
+            }
+        }
+        runs.push(&mut self.pending)?;
+        let total = self.input.requests();
+        let mut done = 0;
+        while let Some(second) = runs.pop_oldest()? {
+            done += second.requests.len();
+            self.pass_on(second, take)?;
+            progress.show(format_args!("merged {done} of {total} requests"));
+        }
+        Ok(())
+    }
+
+    fn open_log(&self, log: usize) -> Result<Open, String> {
+        Ok(Open {
+            log,
+            source: Source::open(&self.paths[log], &self.read_bytes)?,
+            lines: Lines::new(&self.parser),
+            reached_ns: 0,
+            disorder_ns: 0,
+            lookalikes: 0,
+            has_ended: false,
+        })
+    }
+
+    /// Adds the next lines of a log to what is pending.
+    fn read_batch(&mut self, open: &mut Open) -> Result<(), String> {
+        let file = &mut self.input.files[open.log];
         let (mut buffer, mut record) = (Vec::new(), Vec::new());
-        let (mut earliest_ns, mut has_ended) = (None::<u64>, false);
+        let mut earliest_ns = None::<u64>;
         for _ in 0..BATCH_LINES {
-            let Some(is_complete) = source.read_line(&mut buffer) else {
-                has_ended = true;
-                break;
+            let Some(is_complete) = open.source.read_line(&mut buffer) else {
+                self.close(open);
+                return Ok(());
             };
             let line = buffer.strip_prefix("\u{feff}".as_bytes());
             let line = line.unwrap_or(&buffer);
             let text = || printable(line.trim_ascii());
-            let located = || format!("{}:{}: {}", source.name, source.line, text());
+            let located = || format!("{}:{}: {}", file.name, open.source.line, text());
             record.clear();
             let found = match is_complete {
-                true => self.lines[log].read(&mut self.parser, line, &mut record),
+                true => open.lines.read(&mut self.parser, line, &mut record),
                 false => Line::Oversize,
             };
             if !matches!(found, Line::Nothing) {
@@ -181,18 +247,15 @@ impl Logs {
                 Line::Request(time_ns, format) => {
                     if file.format.is_none() {
                         (file.format, file.first_ns) = (Some(format), time_ns);
-                        file.disorder_ns =
-                            CLOUD_DISORDER_NS * u64::from(is_from_cloud(format, line));
+                        if is_from_cloud(format, line) {
+                            open.disorder_ns = CLOUD_DISORDER_NS;
+                        }
                     }
                     earliest_ns = Some(earliest_ns.map_or(time_ns, |ns| ns.min(time_ns)));
                     if time_ns / SECOND_NS >= self.open_from_s {
                         file.requests += 1;
                         file.subsecond |= time_ns % SECOND_NS != 0;
-                        let second = self.pending.entry(time_ns / SECOND_NS).or_default();
-                        let (start, bytes) = (second.records.len(), second.bytes());
-                        second.records.extend_from_slice(&record);
-                        (second.requests).push((time_ns, log, start..start + record.len()));
-                        self.pending_bytes += second.bytes() - bytes;
+                        self.pending.push(time_ns, open.log, &record);
                         continue;
                     }
                     let behind_ns = self.furthest_ns.saturating_sub(time_ns);
@@ -200,17 +263,37 @@ impl Logs {
                     Cause::Late
                 }
             };
+            open.lookalikes += u64::from(file.format.is_none() && resembles_request(line));
             self.input.skipped.add(cause, line, located);
         }
-        let reached_ns = earliest_ns.map_or(before_ns, |ns| ns.saturating_sub(file.disorder_ns));
-        let is_unknown = file.format.is_none() && (has_ended || source.line >= UNRECOGNISED_LINES);
-        match file.first_line.as_ref().filter(|_| is_unknown) {
-            Some(line) => Err(format!(
-                "{}: {UNKNOWN_FORMAT}\n  {line}\n{HELP}",
-                source.name
-            )),
-            None => Ok((!has_ended).then_some(reached_ns)),
+        if let Some(ns) = earliest_ns {
+            open.reached_ns = ns.saturating_sub(open.disorder_ns);
         }
+        // Among several logs, one may hold only a program's messages.
+        let should_have_requests = self.paths.len() == 1 || open.lookalikes * 2 > open.source.line;
+        if should_have_requests && open.source.line >= UNRECOGNISED_LINES {
+            return file.unknown_format().map_or(Ok(()), Err);
+        }
+        Ok(())
+    }
+
+    fn close(&mut self, open: &mut Open) {
+        open.has_ended = true;
+        let file = &mut self.input.files[open.log];
+        file.lines = open.source.line;
+        file.error = open.source.error.take();
+        if let Some(piece) = open.lines.unfinished() {
+            let located = || format!("{}:{}: {}", file.name, file.lines, printable(piece));
+            self.input.skipped.add(Cause::Unrecognised, piece, located);
+        }
+    }
+
+    fn pass_on(&self, mut second: Second, take: Take<'_>) -> Result<(), String> {
+        self.sort(&mut second);
+        for (time_ns, _, record) in second.requests {
+            take(time_ns, &second.records[record])?;
+        }
+        Ok(())
     }
 
     /// Requests with equal times keep the order of their log, and an older log comes first.
@@ -231,22 +314,26 @@ impl Logs {
 
     fn finish(self) -> Result<Input, String> {
         let mut input = self.input;
-        for (lines, source) in self.lines.iter().zip(&self.sources) {
-            if let Some(piece) = lines.unfinished() {
-                let located = || format!("{}:{}: {}", source.name, source.line, printable(piece));
-                input.skipped.add(Cause::Unrecognised, piece, located);
+        for file in &input.files {
+            if let Some(error) = &file.error {
+                let (name, lines) = (&file.name, count(file.lines, "line"));
+                let note = format!("{name}: {error}; the results cover its first {lines}");
+                input.notes.push(note);
             }
         }
-        for (file, source) in input.files.iter_mut().zip(self.sources) {
-            (file.name, file.error) = (source.name, source.error);
-            input.notes.extend(file.error.iter().map(|error| {
-                let (name, line) = (&file.name, count(source.line, "line"));
-                format!("{name}: {error}; the results cover its first {line}")
-            }));
-        }
         if input.requests() == 0 {
+            if let Some(error) = input.files.iter().find_map(File::unknown_format) {
+                return Err(error);
+            }
             input.notes.push("the logs hold no requests".to_owned());
             return Err(input.notes.join("\n"));
+        }
+        let unread = input.files.iter().filter(|file| file.format.is_none());
+        let unread = Vec::from_iter(unread.filter_map(|file| file.first_line.as_ref()));
+        if let Some(line) = unread.first() {
+            let logs = count(unread.len() as u64, "log");
+            let note = format!("found text but no request in {logs}, such as {line}");
+            input.notes.push(note);
         }
         input.notes.extend(input.skipped.notes());
         (input.notes).extend(input.skipped.lost_requests(input.requests()));
@@ -257,6 +344,9 @@ impl Logs {
         if input.files.iter().any(|f| f.format == Some(ENVOY_NAME)) {
             input.notes.push(LAST_HOP.to_owned());
         }
+        if self.parser.used_logged_client() {
+            input.notes.push(LOGGED_CLIENT.to_owned());
+        }
         Ok(input)
     }
 }
@@ -266,6 +356,9 @@ const AT_ONCE: &str = "timestamps are whole seconds, so the requests of each sec
 const SPREAD: &str = "timestamps are whole seconds, and the requests of each second are spaced \
     evenly in the order of their log, which can understate bursts";
 const LAST_HOP: &str = "Envoy does not log its peer, so the last X-Forwarded-For address is used";
+const LOGGED_CLIENT: &str = "addresses are those of the clients that the proxy logged, not of \
+    its peers, so the limiter must trust the same proxies; a policy with trusted_proxies \
+    replays that, and ignores forged addresses";
 const UNKNOWN_FORMAT: &str = "unknown log format. Its first line is";
 const HELP: &str = "\
 Describe it with nginx's variables, or paste the log_format directive. For example:

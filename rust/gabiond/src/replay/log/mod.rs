@@ -1,10 +1,12 @@
 //! Reads access logs, and merges their requests in time order.
 
 mod attributes;
+mod client;
 mod format;
 mod json;
 mod lines;
 mod merge;
+mod pending;
 mod skipped;
 mod source;
 mod template;
@@ -15,5 +17,6 @@ mod zstd;
 pub(super) use attributes::{
     is_address, is_forwarded, last_hop, nginx_variable, unpack, Attributes,
 };
+pub(super) use client::ClientFrom;
 pub(super) use format::is_built_in;
 pub(super) use merge::{Input, Logs};

@@ -36,7 +36,7 @@ pub(in crate::replay) struct Skipped {
 }
 
 /// Whether a line names a method, other than in nginx's error log, which containers mix in.
-fn resembles_request(line: &[u8]) -> bool {
+pub(super) fn resembles_request(line: &[u8]) -> bool {
     let has = |text: &str| memmem::find(line, text.as_bytes()).is_some();
     let methods = ["GET", "POST", "PUT", "HEAD", "DELETE", "PATCH", "OPTIONS"];
     let errors = [", client: ", "http.log.error", "http.handlers."];

@@ -23,10 +23,23 @@ impl Read for Counted {
     }
 }
 
+/// What reports call a log.
+pub(super) fn name_of(path: &Path) -> String {
+    match path == "-" {
+        true => "standard input".to_owned(),
+        false => printable(path.as_os_str().as_encoded_bytes()),
+    }
+}
+
+/// The size of a regular file. Fails if it is missing or unreadable, and leaves a pipe unopened.
+pub(super) fn size_of(path: &Path) -> io::Result<Option<u64>> {
+    if path == "-" || !path.metadata()?.is_file() {
+        return Ok(None);
+    }
+    Ok(Some(File::open(path)?.metadata()?.len()))
+}
+
 pub(super) struct Source {
-    pub(super) name: String,
-    /// The size of a regular file.
-    pub(super) bytes: Option<u64>,
     /// The number of the last line that was read.
     pub(super) line: u64,
     /// Why it ended early.
@@ -37,17 +50,12 @@ pub(super) struct Source {
 impl Source {
     /// `-` is standard input. `read_bytes` counts bytes before they are decompressed.
     pub(super) fn open(path: &Path, read_bytes: &Rc<Cell<u64>>) -> Result<Self, String> {
-        let name = match path == "-" {
-            true => "standard input".to_owned(),
-            false => printable(path.as_os_str().as_encoded_bytes()),
-        };
+        let name = name_of(path);
         let failed = |error: io::Error| format!("{name}: {error}");
-        let (input, bytes): (Box<dyn Read>, _) = if path == "-" {
-            (Box::new(io::stdin()), None)
+        let input: Box<dyn Read> = if path == "-" {
+            Box::new(io::stdin())
         } else {
-            let file = File::open(path).map_err(failed)?;
-            let metadata = file.metadata().map_err(failed)?;
-            (Box::new(file), metadata.is_file().then_some(metadata.len()))
+            Box::new(File::open(path).map_err(failed)?)
         };
         let (mut input, mut magic) = (Counted(input, Rc::clone(read_bytes)), Vec::new());
         (input.by_ref().take(4).read_to_end(&mut magic)).map_err(failed)?;
@@ -63,12 +71,20 @@ impl Source {
                     "{name}: it is UTF-16; pipe it through iconv -f UTF-16 -t UTF-8"
                 ));
             }
+            // xz, bzip2, zip, LZ4 and Parquet would pass for logs without a request.
+            [0xfd, b'7', b'z', b'X']
+            | [b'B', b'Z', b'h', b'1'..=b'9']
+            | [b'P', b'K', 3, 4]
+            | [0x04, 0x22, 0x4d, 0x18]
+            | [b'P', b'A', b'R', b'1'] => {
+                return Err(format!(
+                    "{name}: it is neither text, gzip nor zstd; decompress it into a pipe"
+                ));
+            }
             _ => Box::new(input),
         };
         Ok(Self {
             reader: Box::new(BufReader::with_capacity(LINE_BYTES, input)),
-            name,
-            bytes,
             line: 0,
             error: None,
         })
