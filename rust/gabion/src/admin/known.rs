@@ -16,6 +16,7 @@ use super::reader::Reader;
 use super::Admin;
 use crate::denied::unseal;
 use crate::instance::{Instance, Limit};
+use crate::internal::masking::MASK;
 use crate::internal::survey::Survey;
 use crate::sampling::KEYS_PER_RULE;
 
@@ -290,13 +291,19 @@ fn make_unique(all: &mut [Known]) {
     }
 }
 
+/// Whether a text that ends like an id may instead be what a client has sent. That of a masked key
+/// may not, or a client could divert commands about that key by sending it.
+pub(super) fn may_be_literal(text: &[u8]) -> bool {
+    id_in(text).is_some_and(|(rest, _)| !rest.contains(MASK))
+}
+
 /// The key that is shown as `text`, with or without its id. Otherwise the one whose id ends `text`.
 pub(super) fn find(mut all: Vec<Known>, text: &[u8]) -> Option<Known> {
     let is_shown = |known: &Known| known.text.as_bytes() == text;
     // Only a text that ends like an id is certain to be unique without its own.
     let is_its_value = |known: &Known| {
         let own = id_in(known.text.as_bytes());
-        id_in(text).is_some() && own.is_some_and(|(rest, _)| rest.as_bytes() == text)
+        may_be_literal(text) && own.is_some_and(|(rest, _)| rest.as_bytes() == text)
     };
     let has_id = |known: &Known| id_in(text).is_some_and(|(_, key)| key == known.key);
     let at = (all.iter().position(is_shown))

@@ -11,11 +11,10 @@ use gabion_table::denied::Entry;
 use gabion_table::internal::ManualKeys as _;
 use gabion_table::{Mem, Table};
 
-use super::known::{find, id_in, Known, Listed};
+use super::known::{find, id_in, may_be_literal, Known, Listed};
 use super::query::{parse_descriptor, parse_entry, Descriptor, Query};
 use super::{Admin, Response};
 use crate::instance::{override_name, Limit};
-use crate::internal::masking::MASK;
 use crate::internal::overrides::Override;
 use crate::sampling::text::Formatter;
 
@@ -229,8 +228,7 @@ impl<'a> Target<'a> {
         let counted = all.clone().find(|(key, _)| is_counted(admin, &limit, *key));
         let (text, (key, legacy)) = match (shown, id_in(&text)) {
             // A client cannot pass for another by ending its value with the other's id.
-            // Nor can it divert a command about a masked key by sending that text.
-            (_, Some((rest, _))) if counted.is_some() && !rest.contains(MASK) => {
+            (_, Some(_)) if counted.is_some() && may_be_literal(&text) => {
                 (text_of(admin, &limit, &entries), counted?)
             }
             (Some(known), _) => {
