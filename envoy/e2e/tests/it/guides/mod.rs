@@ -12,6 +12,7 @@ mod nginx_site;
 mod page;
 mod plans;
 mod queues;
+mod safety;
 mod service;
 mod traffic;
 

@@ -17,7 +17,7 @@ const MODULE: &str = "modules/ngx_http_gabion_module.so";
 
 /// An nginx with one worker, which handles each client's requests in order.
 pub(super) struct Nginx {
-    _process: Process,
+    pub(super) process: Process,
     /// Where the block's servers listen.
     pub(super) address: SocketAddr,
     /// A further server, with the admin API.
@@ -65,7 +65,7 @@ impl Nginx {
         command.env("KUBECONFIG", dir.0.join("no-kubeconfig"));
         let process = block_on(launch(command, &dir.0, 1)).unwrap();
         Nginx {
-            _process: process,
+            process,
             address,
             admin,
             dir,

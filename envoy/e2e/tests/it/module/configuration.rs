@@ -253,3 +253,35 @@ fn the_module_needs_no_library_that_a_distroless_image_lacks() {
         "{listed}"
     );
 }
+
+#[test]
+fn a_struct_with_false_for_every_off_is_accepted() {
+    let rule = |name: &str, flag: &str| {
+        json!({"name": name, "domain": "edge", "match": "request", "if_flag": flag,
+            "descriptors": [{"key": "user"}], "rate": "1r/d", "burst": name.len()})
+    };
+    let settings = json!({
+        "admin_bind": false,
+        "response_headers": false,
+        "storage": {"state_file": false},
+        "bind": {"user": {"header": "x-user"}, "kind": false},
+        "flags": {"trial": {"default": false}, "launched": {"default": true}},
+        "limits": [rule("a", "trial"), rule("bb", "launched")],
+    });
+    let mut filter = module_filter("");
+    filter["typed_config"]["filter_config"] =
+        json!({"@type": "type.googleapis.com/google.protobuf.Struct", "value": settings});
+    let routes = [route("/free", "domain: false"), route("/", "")];
+    let backend = Backend::start();
+    let mut proxy =
+        Proxy::start(&backend.behind(&[listener(ANY_PORT, &[filter], &routes, json!({}))]));
+    assert_eq!(
+        [(); 3].map(|()| proxy.as_user("ann").status),
+        [200, 200, 429]
+    );
+    assert_eq!(proxy.as_user("ann").header("retry-after"), None);
+    assert_eq!(proxy.get("/free", &[("x-user", "ann")]).status, 200);
+    proxy.envoy.process.terminate();
+    proxy.envoy.process.wait();
+    assert!(!proxy.dir.0.join("false").exists(), "it is no state file");
+}
