@@ -352,6 +352,14 @@ impl World {
                 let unit = std::fs::read_to_string(unit).unwrap();
                 assert!(unit.contains("ExecReload=") || unit.contains("Type=notify-reload"));
             }
+            // It needs a cluster, so this only checks that the chart has a Secret of that name.
+            "kubectl" => {
+                assert!(
+                    command.contains(" get secret gabion-admin-token "),
+                    "{command}"
+                );
+                source("deploy/helm/gabion/templates/_helpers.tpl").assert_contains("-admin-token");
+            }
             tool if tool.starts_with("./tools/") => {
                 let script = std::fs::read_to_string(root().join(tool)).unwrap();
                 let words = command.split(' ').skip(1);
