@@ -203,7 +203,7 @@ class ParentChart(unittest.TestCase):
 
 class AdminToken(unittest.TestCase):
     def test_members_read_the_token_that_a_job_creates_once(self) -> None:
-        before = render("gossip.auth.existingSecret=own")
+        before = render()
         [job], [member] = of(before, "Job", "token"), of(before, "Deployment")
         self.assertIn(f"--secret={TOKEN}", pod(job)["spec"]["containers"][0]["args"])
         spec = pod(member)["spec"]
@@ -212,13 +212,14 @@ class AdminToken(unittest.TestCase):
         [mount] = [m for m in container["volumeMounts"] if m["name"] == volume["name"]]
         path = f"{mount['mountPath']}/{volume['secret']['items'][0]['path']}"
         self.assertIn({"name": "GABION_ADMIN_TOKEN_FILE", "value": path}, container["env"])
-        after = render("gossip.auth.existingSecret=own", upgrade=True, secrets=(TOKEN,))
+        after = render(upgrade=True, secrets=(KEYS, TOKEN))
         self.assertEqual(of(after, "Job", "token"), [])
         self.assertEqual(of(after, "Deployment"), [member])
 
     def test_none_is_generated_beside_an_own_token_or_without_jobs(self) -> None:
         for value in ("settings.admin_token_file=/own", "extraEnv[0].name=GABION_ADMIN_TOKEN_FILE",
-                      "gossip.auth.generate=false", "rbac.create=false"):
+                      "gossip.auth.generate=false", "rbac.create=false",
+                      "gossip.auth.existingSecret=own"):
             self.assertNotIn(TOKEN, str(render(value)), value)
 
 

@@ -69,7 +69,7 @@ gossip:
   auth:
     # -- Unless keys are given below, a Job creates them once, in the Secret CLUSTER-generated-keys.
     # Needs rbac.create. A release that already runs without keys stays without them.
-    # Another Job creates the admin token, in NAME-admin-token, unless settings has admin_token_file.
+    # A second Job then creates the Secret NAME-admin-token, unless settings has admin_token_file.
     generate: true
     # -- Your own Secret, with the keys `gossip.keys` and `counters.secret`.
     existingSecret: ""

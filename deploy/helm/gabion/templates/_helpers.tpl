@@ -82,9 +82,12 @@ would split the cluster; where `lookup` sees nothing, the Job finds that out and
 {{- end -}}
 {{- end }}
 
-{{/* The Secret that keygen.yaml creates when the values provide no admin token. */}}
+{{/*
+The Secret that keygen.yaml creates when the values provide no admin token. Only beside generated
+keys: who installs a release without those may not be allowed to grant what the Job needs.
+*/}}
 {{- define "gabion.tokenSecret" -}}
-{{- if and .Values.gossip.auth.generate .Values.rbac.create (not (include "gabion.hasOwnToken" .)) -}}
+{{- if and (include "gabion.generatedSecret" .) (not (include "gabion.hasOwnToken" .)) -}}
 {{- include "gabion.fullname" . }}-admin-token
 {{- end -}}
 {{- end }}
