@@ -5,7 +5,7 @@ use std::{mem, ptr};
 use ngx::ffi::{
     ngx_connection_t, ngx_http_complex_value_t, ngx_http_core_run_phases, ngx_http_post_request,
     ngx_http_posted_request_t, ngx_http_request_t, ngx_http_run_posted_requests,
-    ngx_http_send_response, ngx_int_t, ngx_uint_t, ngx_worker, NGX_HTTP_GET,
+    ngx_http_send_response, ngx_int_t, ngx_str_t, ngx_uint_t, ngx_worker, NGX_HTTP_GET,
 };
 use ngx::http::{HttpModuleLocationConf, HttpModuleMainConf, NgxHttpCoreModule};
 
@@ -107,7 +107,7 @@ impl<'r> Subject<'r> for Request<'r> {
         }
     }
 
-    /// nginx ends each line with the request line, whose query can hold the key.
+    /// nginx ends each line with the request line and the upstream's URI, which can hold the key.
     fn with_masked_log(self, write: impl FnOnce(Log<'r>)) {
         let line = self.get().request_line;
         let formatter = self.ready().map(|ready| &ready.settings.formatter);
@@ -116,8 +116,10 @@ impl<'r> Subject<'r> for Request<'r> {
             return write(self.log());
         };
         self.edit(|r| r.request_line = ngx_str(masked.as_bytes()));
+        let upstream_uri = self.replace_upstream_uri(ngx_str(b""));
         // Even a panic must not leave the request with a pointer into this frame.
         super::caught((), || write(self.log()));
+        self.replace_upstream_uri(upstream_uri);
         self.edit(|r| r.request_line = line);
     }
 
@@ -152,6 +154,15 @@ impl<'r> Subject<'r> for Request<'r> {
 }
 
 impl<'r> Request<'r> {
+    /// Returns the URI that the upstream had, or `uri` itself if there is no upstream.
+    fn replace_upstream_uri(self, uri: ngx_str_t) -> ngx_str_t {
+        // SAFETY: the pointer is null or into the request's pool, and nginx does not run meanwhile.
+        match unsafe { self.get().upstream.as_mut() } {
+            Some(upstream) => mem::replace(&mut upstream.uri, uri),
+            None => uri,
+        }
+    }
+
     fn inner(self) -> &'r ngx::http::Request {
         // SAFETY: ngx's type is a transparent wrapper. Callers read a field and drop the reference
         // before nginx runs again.

@@ -66,11 +66,12 @@ fn check_each<C: Sync>(all: &[(String, C)], check: impl Fn(&C) -> bool + Sync) -
     denials
 }
 
-/// Sends the credential in each of `headers`. Returns whether it was denied.
+/// Sends the credential in the query and in each of `headers`. Returns whether it was denied.
 fn send_credential(proxy: SocketAddr, headers: &BTreeSet<String>) -> bool {
+    let line = format!("GET /?api_key={CREDENTIAL}");
     let headers = Vec::from_iter(headers.iter().map(|name| (name.as_str(), CREDENTIAL)));
     (0..REQUESTS).any(|_| {
-        let answer = wire::ask(proxy, "GET /", &headers).unwrap();
+        let answer = wire::ask(proxy, &line, &headers).unwrap();
         assert_hidden("the response", &format!("{answer:?}"));
         answer.status == 429
     })
