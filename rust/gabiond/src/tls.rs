@@ -125,6 +125,11 @@ fn read(tls: &Tls) -> Result<Content, TlsError> {
     })
 }
 
+#[allow(deprecated)] // it lacks post-quantum algorithms; the other provider needs aws-lc
+pub(crate) fn provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}
+
 fn build(tls: &Tls, content: &Content, protocols: &[&[u8]]) -> Result<Loaded, TlsError> {
     let chain = certificates(TlsFile::Certificate, tls, &content.certificate)?;
     let key = PrivateKeyDer::from_pem_slice(&pem(&content.key)).map_err(|error| {
@@ -132,7 +137,7 @@ fn build(tls: &Tls, content: &Content, protocols: &[&[u8]]) -> Result<Loaded, Tl
         file_error(TlsFile::Key, tls, why)
     })?;
     let mut expires = chain.iter().filter_map(not_after_unix_s).min();
-    let provider = Arc::new(ring::default_provider());
+    let provider = provider();
     let versions = if tls.only_tls13 { ONLY_13 } else { BOTH };
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(versions)

@@ -48,6 +48,7 @@ pub(super) fn client(
     if roots.is_empty() {
         return Err("ca.crt has no certificate".into());
     }
+    #[allow(deprecated)] // it lacks post-quantum algorithms; the other provider needs aws-lc
     let tls = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::rustls::{crypto, ClientConfig, RootCertStore};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use tokio_rustls::TlsConnector;
 
 // Each of these options implies TLS.
@@ -47,7 +47,7 @@ impl TlsOptions {
             Some(path) => read(path)?,
             None => rustls_native_certs::load_native_certs().certs,
         });
-        let provider = Arc::new(crypto::ring::default_provider());
+        let provider = crate::tls::provider();
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots);

@@ -234,6 +234,7 @@ fn get(addr: SocketAddr, authority: &Authority, path: &str) -> std::io::Result<S
     use tokio_rustls::rustls::{self, pki_types, ClientConfig, ClientConnection, RootCertStore};
     let mut roots = RootCertStore::empty();
     roots.add(authority.0.der().clone()).unwrap();
+    #[allow(deprecated)] // it lacks post-quantum algorithms; the other provider needs aws-lc
     let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS12])

@@ -19,6 +19,7 @@ fn api_server(ports: &[u16]) -> (u16, String) {
     let cert = cert.expect("a certificate");
     let key = PrivateKeyDer::try_from(cert.signing_key.serialize_der()).expect("a key");
     let chain = vec![CertificateDer::from(cert.cert.der().to_vec())];
+    #[allow(deprecated)] // it lacks post-quantum algorithms; the other provider needs aws-lc
     let ring = Arc::new(rustls::crypto::ring::default_provider());
     let tls = rustls::ServerConfig::builder_with_provider(ring)
         .with_safe_default_protocol_versions()

@@ -125,10 +125,15 @@ async fn a_pod_finds_its_peers_by_its_service_account() {
     let cert = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
     let key = PrivateKeyDer::try_from(cert.signing_key.serialize_der()).unwrap();
     let chain = vec![CertificateDer::from(cert.cert.der().to_vec())];
-    let config = rustls::ServerConfig::builder()
-        .with_no_client_auth()
-        .with_single_cert(chain, key)
-        .unwrap();
+    #[allow(deprecated)] // it lacks post-quantum algorithms; the other provider needs aws-lc
+    let config = rustls::ServerConfig::builder_with_provider(Arc::new(
+        rustls::crypto::ring::default_provider(),
+    ))
+    .with_safe_default_protocol_versions()
+    .unwrap()
+    .with_no_client_auth()
+    .with_single_cert(chain, key)
+    .unwrap();
     let server = serve(fake.clone(), Some(TlsAcceptor::from(Arc::new(config)))).await;
     let scratch = Scratch::new("account");
     scratch.write("token", "pod's");

@@ -118,6 +118,7 @@ fn client(remote: &Remote, url: &Url) -> Result<Https, String> {
         "https" => roots(remote.ca_file.as_deref())?,
         _ => RootCertStore::empty(),
     };
+    #[allow(deprecated)] // it lacks post-quantum algorithms; the other provider needs aws-lc
     let tls = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()
         .map_err(|error| describe(&error))?

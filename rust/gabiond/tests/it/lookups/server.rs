@@ -46,6 +46,7 @@ impl Server {
     pub(super) fn start_tls() -> Server {
         let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
         let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der());
+        #[allow(deprecated)] // it lacks post-quantum algorithms; the other provider needs aws-lc
         let config = ServerConfig::builder_with_provider(crypto::ring::default_provider().into())
             .with_safe_default_protocol_versions()
             .unwrap()
