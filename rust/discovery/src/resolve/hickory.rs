@@ -19,7 +19,7 @@ use hickory_resolver::proto::op::{Query, ResponseCode};
 use hickory_resolver::proto::rr::{Name, RecordType};
 use hickory_resolver::{Hosts, TokioResolver};
 use resolv_conf::Config;
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at, Instant};
 
 use super::{Answer, Family, Resolver};
 use crate::limits::{
@@ -27,6 +27,7 @@ use crate::limits::{
 };
 
 const QUERY_TIMEOUT: Duration = Duration::from_millis(DNS_QUERY_TIMEOUT_MS);
+const STAGGER: Duration = Duration::from_millis(DNS_SEARCH_STAGGER_MS);
 
 impl Resolver {
     /// Reads both files. As in glibc, missing files and unknown lines or options are ignored.
@@ -152,7 +153,7 @@ async fn search(clients: &[TokioResolver], name: &Name, config: &Config) -> Answ
         if let Some(name) = waiting.next() {
             running.push_back(both_families(clients, name, config.no_aaaa));
         }
-        match timeout(Duration::from_millis(DNS_SEARCH_STAGGER_MS), running.next()).await {
+        match timeout(STAGGER, running.next()).await {
             Ok(Some(answer)) if answer.is_found() => return answer,
             Ok(Some(answer)) if outcome == Answer::NOTHING => outcome = answer,
             Ok(None) => return outcome,
@@ -192,17 +193,21 @@ async fn both_families(clients: &[TokioResolver], name: Name, no_aaaa: bool) -> 
 
 /// Asks every server for one record type. `None` means that the name does not exist (NXDOMAIN).
 ///
-/// The first reply with records decides, as does a negative one that names its zone. Any other
-/// reply counts only if no server has a better one.
+/// The first reply with records decides. So does a negative one that names its zone, once the
+/// servers that are listed before its own have had time to reply: a public server at the end of the
+/// list does not know internal names. Any other reply counts only if no server has a better one.
 async fn query(clients: &[TokioResolver], name: &Name, kind: RecordType) -> Option<Family> {
-    let limit = Duration::from_millis(DNS_FAMILY_TIMEOUT_MS);
-    let mut replies: FuturesUnordered<_> = clients
-        .iter()
-        .map(|client| timeout(limit, client.lookup(name.clone(), kind)))
-        .collect();
+    let mut deadline = Instant::now() + Duration::from_millis(DNS_FAMILY_TIMEOUT_MS);
+    let mut replies = FuturesUnordered::new();
+    for (server, client) in clients.iter().enumerate() {
+        replies.push(async move { (server, client.lookup(name.clone(), kind).await) });
+    }
+    let mut silent = BTreeSet::from_iter(0..clients.len());
+    let mut first_conclusive = clients.len();
     let mut negative = None;
     let mut failure = None;
-    while let Some(Ok(reply)) = replies.next().await {
+    while let Ok(Some((server, reply))) = timeout_at(deadline, replies.next()).await {
+        silent.remove(&server);
         match reply {
             Ok(found) => {
                 // The shortest TTL decides, including those of aliases.
@@ -213,12 +218,16 @@ async fn query(clients: &[TokioResolver], name: &Name, kind: RecordType) -> Opti
             Err(NetError::Dns(DnsError::NoRecordsFound(reply))) => {
                 negative = Some(reply.response_code);
                 if reply.soa.is_some() {
-                    break;
+                    first_conclusive = first_conclusive.min(server);
+                    deadline = deadline.min(Instant::now() + STAGGER);
                 }
             }
             Err(error) => {
                 failure.get_or_insert(Family::Failed(error.to_string()));
             }
+        }
+        if silent.range(..first_conclusive).next().is_none() {
+            break;
         }
     }
     match negative {
