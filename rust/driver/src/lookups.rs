@@ -91,14 +91,13 @@ impl Comparison {
         lasting.into_iter().take(SHOWN_MAX).collect()
     }
 
-    fn log(&mut self, Followed { name, source, .. }: &Followed<'_>, peer: SocketAddr, now_ns: u64) {
+    fn log(&mut self, Followed { name, .. }: &Followed<'_>, peer: SocketAddr, now_ns: u64) {
         if now_ns >= self.quiet_until_ns {
             self.quiet_until_ns = now_ns + REPEAT_NS;
             tracing::error!(
                 event = "lookup_differs",
                 "lookup {name} has had other entries at {peer} for some time, so the two members \
-                 can limit a client differently; check that both can read {}, and get the same",
-                source.shown()
+                 can limit a client differently; check that both can read its source, and get the same"
             );
         }
     }

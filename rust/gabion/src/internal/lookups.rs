@@ -131,7 +131,7 @@ pub fn load_once(rules: &RuleTable, sources: Sources) -> Vec<Result<String, Stri
         });
         Ok(format!(
             "lookup {name}: {} has {count} keys",
-            lookup.source.shown()
+            super::masking::masked_message(&lookup.source.shown())
         ))
     };
     lookups.filter(wanted).map(load).collect()

@@ -11,7 +11,9 @@ use gabion_table::denied::DeniedKeys;
 use sha2::{Digest as _, Sha256};
 
 use crate::admin::known::{id, id_in};
-use crate::denied::credential::{credential_start, is_credential_name, is_password};
+use crate::denied::credential::{
+    credential_start, has_random_word, is_credential_name, is_in_word, is_password, looks_random,
+};
 use crate::denied::Denial;
 use crate::pipeline::{Entry, Rules};
 use crate::runtime::VerdictLine;
@@ -60,11 +62,11 @@ impl Disclosure {
 }
 
 /// Eight hexadecimal digits that tell credentials apart, and are the same on every member. Empty
-/// for a value that could be found by trying likely ones against them.
-fn fingerprint((name, value): Entry<'_>) -> ArrayString<8> {
+/// for a `secret` that could be found by trying likely ones against them.
+fn fingerprint(name: &[u8], secret: &[u8]) -> ArrayString<8> {
     let mut digits = ArrayString::new();
-    if credential_start(b"", value).is_some() && !is_password(name, value) {
-        for byte in &Sha256::digest(value)[..4] {
+    if has_random_word(secret) && !is_password(name, secret) {
+        for byte in &Sha256::digest(secret)[..4] {
             let _ = write!(digits, "{byte:02x}"); // four bytes fit
         }
     }
@@ -73,16 +75,17 @@ fn fingerprint((name, value): Entry<'_>) -> ArrayString<8> {
 
 /// A value with its credential masked; `None` if it has none, or the setting shows it. Does not
 /// allocate.
-pub fn masked_value(formatter: &Formatter, entry @ (key, value): Entry<'_>) -> Option<Text> {
+pub fn masked_value(formatter: &Formatter, (key, value): Entry<'_>) -> Option<Text> {
     if formatter.disclosure == Disclosure::Shown {
         return None;
     }
-    let start = Formatter::new(true).value(&value[..credential_start(key, value)?]);
+    let (start, secret) = value.split_at(credential_start(key, value)?);
+    let start = Formatter::new(true).value(start);
     let mut text = Text::new();
     // Half of the text is left for the mask.
     text.push_str(&name::<{ TEXT_BYTES / 2 }>(&start));
     text.push_str(MASK);
-    text.push_str(&fingerprint(entry));
+    text.push_str(&fingerprint(key, secret));
     Some(text)
 }
 
@@ -201,6 +204,28 @@ pub fn masked_description(text: &str) -> String {
     masked
 }
 
+/// Masks the random words of a message that quotes a list, a URL or a request. The paths of files
+/// stay whole.
+pub fn masked_message(message: &str) -> String {
+    let mut masked = String::new();
+    for chunk in message.split_inclusive(' ') {
+        if chunk.starts_with(['/', '.']) {
+            masked += chunk;
+            continue;
+        }
+        for part in chunk.split_inclusive(|c| !is_in_word(c)) {
+            let word = part.trim_end_matches(|c| !is_in_word(c));
+            masked += if looks_random(word.as_bytes()) {
+                MASK
+            } else {
+                word
+            };
+            masked += &part[word.len()..];
+        }
+    }
+    masked
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -231,6 +256,13 @@ mod tests {
     }
 
     #[test]
+    fn a_message_loses_its_random_words_but_not_its_file() {
+        let message = format!("/{SECRET}.csv:1: \"{SECRET}\" of https://a/{SECRET}/é is no tier");
+        let expected = format!("/{SECRET}.csv:1: \"***\" of https://a/***/é is no tier");
+        assert_eq!(masked_message(&message), expected);
+    }
+
+    #[test]
     fn a_key_s_own_id_is_no_credential() {
         let key = Key::new(3, 4);
         let id = id(key);
@@ -254,6 +286,12 @@ mod tests {
             // The start of what `sha256sum` prints.
             ("k", SECRET, "plan=pro,k=***b46ad696"),
             ("token", "1234", "plan=pro,token=***"),
+            ("path", "/a?token=1234", "plan=pro,path=/a?token=***"),
+            (
+                "path",
+                &format!("/a/{SECRET}"),
+                "plan=pro,path=/a/***b46ad696",
+            ),
             ("k", "Basic YW5uOmNvcnJlY3QgaG9yc2U=", "plan=pro,k=***"),
             ("password", SECRET, "plan=pro,password=***"),
             ("user", "ann", "plan=pro,user=ann"),

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use gabion::internal::lookups::{load_once, Sources};
+use gabion::internal::masking::masked_description;
 use gabion::rule::policy::{policy_to_yaml, Policy};
 use gabion::rule::RuleIdx;
 
@@ -87,7 +88,7 @@ impl Check {
                 rule.name
             ))
         });
-        let line = |(rule, at)| config.rules.extensions(at).describe(rule);
+        let line = |(rule, at)| masked_description(&config.rules.extensions(at).describe(rule));
         let rule_lines = rules.iter().zip(0..=RuleIdx::MAX).map(line);
         let noun = if rules.len() == 1 { "rule" } else { "rules" };
         let last = format!("{}: ok, {} {noun}", checked.display(), rules.len());

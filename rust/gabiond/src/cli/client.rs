@@ -1,5 +1,6 @@
 //! A client for the admin API of gabiond or nginx, bounded in time and size.
 
+use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
@@ -96,6 +97,31 @@ impl FromStr for Url {
     }
 }
 
+/// Unlike clap's own parser, it does not print an address that it refuses, which can have a password.
+#[derive(Clone)]
+struct UrlParser;
+
+impl clap::builder::TypedValueParser for UrlParser {
+    type Value = Url;
+
+    fn parse_ref(
+        &self,
+        command: &clap::Command,
+        argument: Option<&clap::Arg>,
+        value: &OsStr,
+    ) -> Result<Url, clap::Error> {
+        let text = value.to_string_lossy();
+        if !text.contains('@') {
+            return Url::from_str.parse_ref(command, argument, value);
+        }
+        text.parse().map_err(|why| {
+            let message =
+                format!("invalid --member: {why}. Percent-encode a password, as in %2F for /\n");
+            clap::Error::raw(clap::error::ErrorKind::ValueValidation, message)
+        })
+    }
+}
+
 fn login(user_and_password: &str) -> Result<HeaderValue, String> {
     let header = basic_authorization(&Vec::from_iter(percent_decode_str(user_and_password)));
     let mut header = HeaderValue::try_from(header).map_err(|error| error.to_string())?;
@@ -113,6 +139,7 @@ pub struct Member {
         value_name = "ADDRESS",
         env = "GABION_MEMBER",
         hide_env_values = true,
+        value_parser = UrlParser,
         default_value = "127.0.0.1:9090"
     )]
     url: Url,

@@ -2,6 +2,7 @@
 
 use std::{mem, ptr};
 
+use gabion::internal::masking::masked_value;
 use ngx::ffi::{
     ngx_connection_t, ngx_http_complex_value_t, ngx_http_core_run_phases, ngx_http_post_request,
     ngx_http_posted_request_t, ngx_http_request_t, ngx_http_run_posted_requests,
@@ -107,20 +108,34 @@ impl<'r> Subject<'r> for Request<'r> {
         }
     }
 
-    /// nginx ends each line with the request line and the upstream's URI, which can hold the key.
+    /// nginx ends each line with the request line, the upstream's URI and the referrer, any of which
+    /// can hold the key.
     fn with_masked_log(self, write: impl FnOnce(Log<'r>)) {
-        let line = self.get().request_line;
-        let formatter = self.ready().map(|ready| &ready.settings.formatter);
-        let masked = formatter.and_then(|own| masked_request_line(line.as_bytes(), own));
-        let Some(masked) = masked else {
+        let Some(ready) = self.ready() else {
             return write(self.log());
         };
-        self.edit(|r| r.request_line = ngx_str(masked.as_bytes()));
-        let upstream_uri = self.replace_upstream_uri(ngx_str(b""));
+        let formatter = &ready.settings.formatter;
+        let line = self.get().request_line;
+        let referrer = self.get().headers_in.referer;
+        let masked_line = masked_request_line(line.as_bytes(), formatter);
+        let mut upstream_uri = None;
+        if let Some(masked) = &masked_line {
+            self.edit(|r| r.request_line = ngx_str(masked.as_bytes()));
+            upstream_uri = Some(self.replace_upstream_uri(ngx_str(b"")));
+        }
+        let has_credential = |url| masked_value(formatter, (b"", url)).is_some();
+        if self.header("referer").is_some_and(has_credential) {
+            self.edit(|r| r.headers_in.referer = ptr::null_mut());
+        }
         // Even a panic must not leave the request with a pointer into this frame.
         super::caught((), || write(self.log()));
-        self.replace_upstream_uri(upstream_uri);
-        self.edit(|r| r.request_line = line);
+        if let Some(uri) = upstream_uri {
+            self.replace_upstream_uri(uri);
+        }
+        self.edit(|r| {
+            r.request_line = line;
+            r.headers_in.referer = referrer;
+        });
     }
 
     fn target(self) -> &'r [u8] {

@@ -3,6 +3,7 @@
 use std::fmt::Arguments;
 
 use gabion::driver::monotonic_ns;
+use gabion::internal::masking::masked_message;
 use gabion::internal::unmatched::never_matched;
 use gabion::stats::Cause;
 use ngx::ffi::ngx_uint_t;
@@ -73,7 +74,8 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
     pub(super) fn report_cost(&self, bound: &Bound, value: &[u8]) {
         static THROTTLE: LineThrottle = LineThrottle::new();
         self.throttled(&THROTTLE, log::ERROR, "cost_invalid", &|| {
-            let (rule, value) = (&bound.rule.name, fields([("value", value)]));
+            let rule = &bound.rule.name;
+            let value = masked_message(&fields([("value", value)]));
             format!(
                 "a cost is not a number, so the estimate or 1 was used, rule \"{rule}\",{value}"
             )

@@ -35,7 +35,15 @@ fn a_credential_is_masked_in_the_error_log_and_without_the_token() {
     let nginx = denying(SECRET, "");
     nginx.log_line("event=banned");
     nginx.log_line("request: \"GET /?user=***");
-    assert!(!nginx.log().contains(SECRET), "{}", nginx.log());
+    let referred = denying("ann", "");
+    let referrer = format!("Referer: https://shop.example/?key={SECRET}\r\n");
+    for status in [200, 429] {
+        assert_eq!(referred.get_with("/?user=bob", &referrer).status, status);
+    }
+    referred.log_line("request: \"GET /?user=bob");
+    for log in [nginx.log(), referred.log()] {
+        assert!(!log.contains(SECRET), "{log}");
+    }
     for page in ["/open/keys", "/open/denied", "/open/ui/state"] {
         let open = nginx.get(page).body;
         assert!(
@@ -99,6 +107,8 @@ fn commands_work_behind_a_password() {
     };
     let refusal = String::from_utf8(reset("").stderr).unwrap();
     refusal.assert_contains("USER:PASSWORD@");
+    let unencoded = String::from_utf8(reset("oncall:hid/den@").stderr).unwrap();
+    assert!(unencoded.contains("%2F") && !unencoded.contains("hid/"));
     let done = reset("oncall:p%40ss@");
     assert!(done.status.success(), "{done:?}");
     assert_eq!(nginx.get("/?user=ann").status, 200);

@@ -8,6 +8,7 @@ use gabion_rule::internal::lists::{List, Snapshot, Status};
 
 use super::copy::{Record, Store};
 use super::source::Reader;
+use crate::internal::masking::masked_message;
 
 /// How long a member without a copy is not ready, once it has tried the source.
 const GRACE: Duration = Duration::from_secs(15);
@@ -75,7 +76,7 @@ impl Follower {
                 event = "lookup_awaited",
                 "lookup {} has no copy yet; this member is not ready while it downloads {}",
                 self.reader.name,
-                self.reader.source.shown()
+                masked_message(&self.reader.source.shown())
             );
         }
     }
@@ -227,7 +228,7 @@ impl Follower {
             "lookup {}: loaded {} keys from {} in {} ms",
             self.reader.name,
             self.list.snapshot().map_or(0, |snapshot| snapshot.count()),
-            self.reader.source.shown(),
+            masked_message(&self.reader.source.shown()),
             since.elapsed().as_millis()
         );
     }

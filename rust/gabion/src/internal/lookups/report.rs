@@ -8,6 +8,7 @@ use gabion_rule::internal::lists::followed;
 use gabion_rule::{RuleError, RuleIdx, RuleTable};
 use serde_json::{json, Value};
 
+use crate::internal::masking::masked_message;
 use crate::metrics::{label, Page};
 use crate::runtime::Throttle;
 
@@ -22,7 +23,7 @@ pub fn json(rules: &RuleTable, gossip: &Value) -> Value {
         let own = own.filter(|difference| difference["lookup"] == lookup.name);
         json!({
             "name": lookup.name,
-            "source": lookup.source.shown(),
+            "source": masked_message(&lookup.source.shown()),
             "loaded": copy.is_some(),
             "keys": copy.as_ref().map_or(0, |copy| copy.count()),
             "digest": copy.map(|copy| format!("{:016x}", copy.digest())),
@@ -86,9 +87,8 @@ pub fn report_invalid_limit(rules: &RuleTable, rule: RuleIdx, error: &RuleError)
     static THROTTLE: Throttle = Throttle::new();
     if let Some(rule) = rules.rule(rule).filter(|_| THROTTLE.pass(monotonic_ns())) {
         // The value may be a client's text.
-        let error = error
-            .to_string()
-            .replace(crate::sampling::text::is_unprintable, "?");
+        let error =
+            masked_message(&error.to_string()).replace(crate::sampling::text::is_unprintable, "?");
         tracing::warn!(
             event = "invalid_limit",
             "rule {}: a request's limit_from is not a limit, so it was ignored: {error}",

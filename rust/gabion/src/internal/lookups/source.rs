@@ -12,6 +12,7 @@ use siphasher::sip::SipHasher13;
 
 use super::text::{self, Format};
 use crate::files::{self, FileError};
+use crate::internal::masking::masked_message;
 use crate::internal::watch::fingerprint;
 
 pub(super) const NO_CLIENT: &str = "a url needs the crate's feature lookup-url";
@@ -80,6 +81,11 @@ impl Reader {
     /// # Errors
     /// Why the source is not used, after its name.
     pub(super) fn load(&self, known: Option<&str>) -> Result<Option<(Snapshot, String)>, String> {
+        // A URL or a faulty line can hold a credential.
+        self.parse(known).map_err(|why| masked_message(&why))
+    }
+
+    fn parse(&self, known: Option<&str>) -> Result<Option<(Snapshot, String)>, String> {
         let shown = self.source.shown();
         let read = self.read(known).map_err(|why| format!("{shown}: {why}"))?;
         let Some((bytes, version)) = read else {
