@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 
-use super::{Request, Response};
+use super::{Request, Response, TOKEN_HEADER};
 use crate::files::AdminToken;
 
 /// The `WWW-Authenticate` header of a 401 response.
@@ -69,11 +69,16 @@ impl Access<'_> {
                  line of the file that {setting} names"
             ),
         };
-        Some(Response::error(401, error))
+        // A 401 would make a browser forget the password that it sends in `Authorization`.
+        let status = match credentials(request, TOKEN_HEADER) {
+            Some(_) => 403,
+            None => 401,
+        };
+        Some(Response::error(status, error))
     }
 
     pub(super) fn has_token(&self, request: &Request) -> bool {
-        let given = request.authorization.as_deref().and_then(bearer);
+        let given = credentials(request, "bearer").or(credentials(request, TOKEN_HEADER));
         match (self.token, given) {
             (Some(token), Some(given)) => token.is(given.as_bytes()),
             _ => false,
@@ -98,9 +103,10 @@ fn is_same_origin(origin: &str, host: Option<&str>) -> bool {
     both.is_some_and(|((_, authority), host)| authority.eq_ignore_ascii_case(host))
 }
 
-fn bearer(header: &str) -> Option<&str> {
-    let (scheme, token) = header.split_once(' ')?;
-    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+/// What follows the scheme in a request's authorization, if it has that scheme.
+fn credentials<'r>(request: &'r Request, scheme: &str) -> Option<&'r str> {
+    let (own, token) = request.authorization.as_deref()?.split_once(' ')?;
+    own.eq_ignore_ascii_case(scheme).then_some(token.trim())
 }
 
 #[cfg(test)]
@@ -128,7 +134,7 @@ mod tests {
             (Network, set, "POST|authorization Bearer secreu", 401),
             (Network, set, "POST|authorization Basic secret", 401),
             (Network, set, "POST|gabion-token secret", 200),
-            (Network, set, "POST|gabion-token secreu", 401),
+            (Network, set, "POST|gabion-token secreu", 403),
             (
                 Network,
                 set,

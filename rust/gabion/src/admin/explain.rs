@@ -14,6 +14,7 @@ use serde_json::{json, Value};
 use super::known::{find, id, id_in, Known, Listed};
 use super::query::{parse_descriptor, parse_entry, Query};
 use super::reader::Reader;
+use super::unmask::sought;
 use super::{Admin, Request, Response};
 use crate::denied::credential::credential_start;
 use crate::explain::Explanation;
@@ -46,6 +47,7 @@ pub(super) fn page(
     let mut descriptors = Vec::new();
     let mut shown = Vec::new();
     for (at, text) in texts.into_iter().enumerate() {
+        let text = &*sought(admin, reader, text);
         let before = shown.len();
         for limit in Limit::all(admin).filter(|limit| limit.domain == domain) {
             let known = find(listed.keys(admin, &limit), text).or_else(|| {

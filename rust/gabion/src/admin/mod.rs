@@ -12,6 +12,7 @@ mod query;
 pub(crate) mod reader;
 mod reset;
 mod target;
+mod unmask;
 mod usage;
 mod writes;
 
@@ -87,7 +88,7 @@ pub struct Request {
     pub query: String,
     /// The `Accept` header.
     pub accept: Option<String>,
-    /// The `Authorization` header, or `Bearer` and the `Gabion-Token` header if there is one.
+    /// The `Authorization` header. A `Gabion-Token` header takes its place, as a scheme of that name.
     pub authorization: Option<String>,
     /// The `Host` header.
     pub host: Option<String>,
@@ -104,7 +105,7 @@ impl Request {
         header: impl Fn(&str) -> Option<&'h [u8]>,
     ) -> Self {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let token = header(TOKEN_HEADER).map(|token| format!("Bearer {}", text(token)));
+        let token = header(TOKEN_HEADER).map(|token| format!("{TOKEN_HEADER} {}", text(token)));
         Self {
             method: text(method),
             path: text(path),

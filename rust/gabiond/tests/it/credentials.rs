@@ -102,6 +102,34 @@ fn a_masked_key_is_banned_even_if_a_client_sends_its_text() {
 
 // spec: ban-15
 #[test]
+fn a_masked_key_means_the_same_client_under_another_rule() {
+    let member = Member::start(
+        "limits:
+- {name: burst, domain: d, rate: 2r/d, descriptors: [{key: api_key}]}
+- {name: daily, domain: d, rate: 9r/d, descriptors: [{key: api_key}]}",
+    );
+    let call = format!("d api_key={SECRET}");
+    assert_eq!(member.admits(&call), 2);
+    let page = member.json("GET /denied?rule=burst", 200);
+    let masked = escaped(page["rules"][0]["keys"][0]["key"].as_str().unwrap());
+    let usage = |rule: &str| {
+        let page = member.json(&format!("GET /usage?rule={rule}&entry={masked}"), 200);
+        page["usage"][0].clone()
+    };
+    assert_eq!(usage("daily")["used"], 2);
+    for page in ["/explain?domain=d&descriptor=", "/ui/search?key="] {
+        let (_, open) = member.get(&format!("{page}{masked}"));
+        assert!(open.contains("daily") && !open.contains(SECRET), "{open}");
+    }
+    member.post(&format!("/exempt?rule=daily&for=1h&entry={masked}"));
+    assert_eq!(member.admits(&call), 0);
+    assert_eq!(usage("daily")["state"], "exempt");
+    let label = "POST /ban?rule=burst&for=1h&entry=api_key=***5c6ec9d5";
+    member.json(label, 404);
+}
+
+// spec: ban-15
+#[test]
 fn the_setting_shows_credentials_only_at_its_own_member() {
     let scratch = Scratch::new();
     let secret = scratch.file("secret", "000102030405060708090a0b0c0d0e0f");

@@ -227,7 +227,7 @@ test('a key stays text, and its commands work by keyboard, with the right token'
   assert.equal(await page.locator('body script, img').count(), 0);
   assert.equal(await page.title(), 'Gabion');
   assert.deepEqual(
-    page.problems.filter((line) => !line.includes('401')),
+    page.problems.filter((line) => !line.includes('403')),
     [],
   );
 });

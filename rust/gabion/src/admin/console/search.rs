@@ -7,6 +7,7 @@ use crate::admin::known::{Known, Listed};
 use crate::admin::query::Query;
 use crate::admin::reader::Reader;
 use crate::admin::target::{borrowed, is_counted, Target};
+use crate::admin::unmask::sought;
 use crate::admin::usage::Meters;
 use crate::admin::{Admin, Request, Response};
 use crate::instance::Limit;
@@ -30,6 +31,7 @@ pub(super) fn page(
     let query = Query::parse(request, &["key"], "key=VALUE or key=NAME=VALUE")?;
     let text = query.all("key").next().filter(|text| !text.is_empty());
     let text = text.ok_or_else(|| query.error("which key?"))?;
+    let text = &*sought(admin, reader, text);
     let listed = Listed::of(admin).seen_by(reader);
     let meters = Meters::of(admin, reader);
     let find = |target: Target<'_>, index| {

@@ -53,7 +53,7 @@ pub(super) fn page<A: Admin>(
         "flags": summary.flags.iter().map(status::flag).collect::<Value>(),
         "members": coverage,
         "keys": lists::of(admin, &selected, survey, reader),
-    "is_foreign_host": reader == Reader::Foreign,
+        "is_foreign_host": reader == Reader::Foreign,
     });
     let rules = Streamed(Limit::all(admin).filter_map(|limit| rule::<A>(&limit)));
     Ok(Response::json(200, &(state, rules)))

@@ -60,7 +60,7 @@ function showRefusal({ status, message }) {
   let text = `Nothing was changed: ${message.replace(/; write POST .*/, '')}.`;
   if (status === 0) {
     text = 'The member did not answer, so the change may or may not have been made.';
-  } else if (status === 401 && message.includes('missing or wrong')) {
+  } else if (status === 403 && message.includes('missing or wrong')) {
     text =
       'Nothing was changed: the token is missing or wrong. It is the first line of this ' +
       "member's admin token file.";

@@ -67,9 +67,9 @@ async function call(route, parameters, options) {
   for (const [name, value] of Object.entries(parameters)) {
     if (typeof value === 'string') url.searchParams.append(name, value);
   }
-  // `Authorization` is left to the browser, for a proxy's password.
-  const headers = new Headers();
-  if (adminToken && isTokenSendable()) headers.set('Gabion-Token', adminToken);
+  // `Authorization` is left to the browser, for a proxy's password. Even without a token, this
+  // header avoids a 401, on which the browser would forget that password.
+  const headers = { 'Gabion-Token': adminToken && isTokenSendable() ? adminToken : '-' };
   const response = await fetch(url, { ...options, headers }).catch(() => {
     throw new Failure(0, 'the member does not answer');
   });
@@ -93,7 +93,7 @@ export function read(route, parameters) {
  * @param {Parameters} parameters
  */
 export async function write(route, parameters) {
-  if (!isTokenSendable()) throw new Failure(401, 'the token is missing or wrong');
+  if (!isTokenSendable()) throw new Failure(403, 'the token is missing or wrong');
   const done = await call(route, parameters, {
     method: 'POST',
     signal: AbortSignal.timeout(WRITE_TIMEOUT_MS),
