@@ -52,7 +52,8 @@ func ask(client *http.Client, gabiond, customer string) (decision, error) {
 		return decision{}, err
 	}
 	status := response.StatusCode
-	if status != http.StatusOK && status != http.StatusTooManyRequests {
+	isVerdict := status == http.StatusOK || status == http.StatusTooManyRequests
+	if !isVerdict || !bytes.Contains(body, []byte(`"overallCode"`)) {
 		return decision{}, fmt.Errorf("status %d: %s", status, bytes.TrimSpace(body))
 	}
 	headers := http.Header{}

@@ -20,11 +20,11 @@ const LIMIT_HEADERS = /^(retry-after|ratelimit|x-ratelimit)/;
 async function decide(customer) {
   const entries = [{ key: 'customer', value: customer }];
   const body = JSON.stringify({ domain: 'api', descriptors: [{ entries }] });
-  const signal = AbortSignal.timeout(TIMEOUT_S * 1000);
+  const signal = AbortSignal.timeout(Math.ceil(TIMEOUT_S * 1000));
   try {
     const response = await fetch(`${GABIOND}/json`, { method: 'POST', body, signal });
     const text = await response.text();
-    if (response.status !== 200 && response.status !== 429) {
+    if (![200, 429].includes(response.status) || !text.includes('"overallCode"')) {
       throw new Error(`status ${response.status}: ${text.trim()}`);
     }
     const headers = [...response.headers].filter(([name]) => LIMIT_HEADERS.test(name));

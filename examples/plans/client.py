@@ -8,13 +8,15 @@ import sys
 from dataclasses import dataclass, field
 from http.client import HTTPException
 from urllib.error import HTTPError
-from urllib.request import urlopen
+from urllib.request import ProxyHandler, build_opener
 
 GABIOND = os.environ.get("GABIOND_URL", "http://127.0.0.1:8080")
 TIMEOUT_S = float(os.environ.get("GABIOND_TIMEOUT_S", "0.5"))
 LIMIT_HEADERS = ("retry-after", "ratelimit", "x-ratelimit")
 
 log = logging.getLogger(__name__)
+# Ignores $http_proxy, which cannot reach a gabiond on loopback.
+opener = build_opener(ProxyHandler({}))
 
 
 @dataclass
@@ -29,15 +31,15 @@ class Decision:
 def decide(customer: str | int) -> Decision:
     """Only a 429 denies. After any error, it logs the reason and admits."""
     entries = [{"key": "customer", "value": customer}]
-    call = json.dumps({"domain": "api", "descriptors": [{"entries": entries}]})
+    call = json.dumps({"domain": "api", "descriptors": [{"entries": entries}]}, default=str)
     try:
         try:
-            response = urlopen(f"{GABIOND}/json", call.encode(), TIMEOUT_S)
+            response = opener.open(f"{GABIOND}/json", call.encode(), TIMEOUT_S)
         except HTTPError as other_status:
             response = other_status
         with response:
             body = response.read().decode(errors="replace")
-        if response.status not in (200, 429):
+        if response.status not in (200, 429) or '"overallCode"' not in body:
             raise HTTPException(f"status {response.status}: {body.strip()}")
     except (OSError, HTTPException) as error:
         log.error("gabiond gave no verdict, so the call is admitted: %s", error)

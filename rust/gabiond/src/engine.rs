@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use gabion::driver::{monotonic_ns, ClusterClock, HitWeight};
 use gabion::internal::unmatched::note_absent;
+use gabion::internal::unmatched::Sender;
 use gabion::pipeline::internal::activity::Activity as _;
 use gabion::pipeline::internal::lifecycle::Decided;
 use gabion::pipeline::{Batch, Check, Descriptor, Finding, Rules as _};
@@ -45,8 +46,8 @@ pub struct Engine {
     silent: Warnings,
     /// A copy of every policy's `process`, readable without loading the active policy.
     pub(crate) process: Option<&'static Process>,
-    /// See [`Engine::for_forward_auth`].
-    is_forward_auth: bool,
+    /// Who calls. `Attributes` is forward auth: see [`Engine::for_forward_auth`].
+    sender: Sender,
 }
 
 /// The settings to change when a request is not counted.
@@ -98,6 +99,22 @@ impl Engine {
         (&self.silent, &self.core.clock)
     }
 
+    /// The same limiter for the callers of `/json`, which have no reason to leave a key out.
+    pub(crate) fn for_programs(&self) -> Self {
+        Self {
+            sender: Sender::Program,
+            ..Self::on(self.core.clone(), self.observer.clone())
+        }
+    }
+
+    fn call<'c>(&self, policy: &'c Policy, request: &'c RateLimitRequest) -> Call<'c> {
+        Call {
+            policy,
+            request,
+            sender: self.sender,
+        }
+    }
+
     pub(crate) fn on(core: Arc<runtime::Engine<Policy>>, observer: Arc<Observer>) -> Self {
         let process = core.policy().settings.process;
         Self {
@@ -105,7 +122,7 @@ impl Engine {
             observer,
             silent: Warnings::silent(),
             process,
-            is_forward_auth: false,
+            sender: Sender::Descriptors,
         }
     }
 
@@ -155,7 +172,8 @@ impl Engine {
             _ => self.observer.begin(),
         };
         self.core.decide(|policy, weight| {
-            let answer = self.decide(Call { policy, request }, open.take(), &mut watch, weight);
+            let call = self.call(policy, request);
+            let answer = self.decide(call, open.take(), &mut watch, weight);
             self.observer.end(watch);
             answer
         })
@@ -163,7 +181,9 @@ impl Engine {
 
     fn decide(
         &self,
-        call @ Call { policy, request }: Call<'_>,
+        call @ Call {
+            policy, request, ..
+        }: Call<'_>,
         mut open: Option<&mut Open>,
         watch: &mut Watch,
         weight: &mut HitWeight,
@@ -191,9 +211,9 @@ impl Engine {
                 descriptors.get(at).inspect(|own| warn_if_unexpanded(own));
             }
         };
-        match self.is_forward_auth {
-            true => call.gather_forwarded(warnings, &mut batch, skipped),
-            false => call.gather((warnings, clock), &mut batch, Scan::Indexed, skipped),
+        match self.sender {
+            Sender::Attributes => call.gather_forwarded(warnings, &mut batch, skipped),
+            _ => call.gather((warnings, clock), &mut batch, Scan::Indexed, skipped),
         }
         let now_ns = self.now_ns();
         match &mut open {
@@ -252,7 +272,14 @@ impl Engine {
         }
     }
 
-    fn count(&self, Call { policy, request }: Call<'_>, finding: Finding<'_>, denied: bool) {
+    fn count(
+        &self,
+        Call {
+            policy, request, ..
+        }: Call<'_>,
+        finding: Finding<'_>,
+        denied: bool,
+    ) {
         let (check, said) = (finding.check, finding.said());
         if let Some(cause) = finding.charge.fail_open {
             self.fail_open(cause.into(), 1);
@@ -299,7 +326,9 @@ impl Engine {
     /// Reports a finding to the observer, for logs and key samples.
     fn show(
         &self,
-        Call { policy, request }: Call<'_>,
+        Call {
+            policy, request, ..
+        }: Call<'_>,
         watch: &Watch,
         finding: Finding<'_>,
         now_ns: u64,

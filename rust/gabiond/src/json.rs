@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use axum::body::Bytes;
 use axum::extract::rejection::BytesRejection;
 use axum::extract::{DefaultBodyLimit, State as Shared};
-use axum::http::{header, HeaderMap, HeaderName, HeaderValue, StatusCode};
+use axum::http::{header, HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
@@ -34,13 +34,19 @@ type Peer = Option<Extension<SocketAddr>>;
 /// What all connections share.
 struct Endpoint {
     member: Arc<Member>,
+    service: Service,
     refusals: Refusals,
 }
 
 impl Endpoint {
     fn new(member: Arc<Member>) -> Arc<Self> {
         let refusals = Refusals::new(Arc::clone(&member), "json_refused", "JSON");
-        Arc::new(Self { member, refusals })
+        let service = Service::new(Arc::new(member.engine().for_programs()));
+        Arc::new(Self {
+            member,
+            service,
+            refusals,
+        })
     }
 
     fn report(&self, cause: Cause, peer: Peer, why: &str) {
@@ -67,8 +73,15 @@ async fn wrong_method(Shared(endpoint): Shared<Arc<Endpoint>>, peer: Peer) -> St
     StatusCode::METHOD_NOT_ALLOWED
 }
 
-async fn wrong_path(Shared(endpoint): Shared<Arc<Endpoint>>, peer: Peer) -> StatusCode {
-    endpoint.report(Cause::NoDescriptors, peer, "its path is not /json");
+/// Other methods are probes of load balancers, and no calls.
+async fn wrong_path(
+    Shared(endpoint): Shared<Arc<Endpoint>>,
+    method: Method,
+    peer: Peer,
+) -> StatusCode {
+    if method == Method::POST {
+        endpoint.report(Cause::NoDescriptors, peer, "its path is not /json");
+    }
     StatusCode::NOT_FOUND
 }
 
@@ -113,7 +126,7 @@ async fn decide(
             return bad_request(&error.to_string());
         }
     };
-    let service = Service::new(Arc::clone(endpoint.member.engine()));
+    let service = &endpoint.service;
     match service.decide_async(request).await {
         Ok(answer) => http_response(&answer),
         Err(why) => bad_request(why), // the service has reported it

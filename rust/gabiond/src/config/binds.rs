@@ -46,7 +46,7 @@ impl Binds {
             json: listen::bind(map, "json_bind"),
             forward_auth: listen::bind(map, "forward_auth_bind"),
         };
-        let named_reach = binds.reach();
+        let named_reach = binds.reach(map.node("json_tls").is_some());
         for (key, bind, default, risk) in [
             (
                 "envoy_bind",
@@ -99,8 +99,20 @@ impl Binds {
 
     /// The widest reach of the listeners that decide, or else that of the admin port. An admin port
     /// that is open to a metrics scraper does not say who may spend quota.
-    fn reach(&self) -> Option<Reach> {
-        let widest = self.deciding().map(Reach::of).max();
+    fn reach(&self, has_json_tls: bool) -> Option<Reach> {
+        let mut widest = None;
+        for (bind, is_guarded) in [
+            (&self.envoy, false),
+            (&self.json, has_json_tls),
+            (&self.forward_auth, true), // by its trusted proxies
+        ] {
+            let most = if is_guarded {
+                Reach::OneInterface
+            } else {
+                Reach::EveryInterface
+            };
+            widest = widest.max(bind.as_ref().map(|bind| Reach::of(bind).min(most)));
+        }
         widest.or(self.admin.as_ref().map(Reach::of))
     }
 }

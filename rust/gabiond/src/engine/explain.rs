@@ -29,7 +29,7 @@ pub(crate) fn request_costing(
 /// Explains one request as it would be answered now.
 pub fn explain(engine: &Engine, request: &RateLimitRequest, bound: &BoundOf<'_>) -> Value {
     let policy = &*engine.policy();
-    let call = Call { policy, request };
+    let call = engine.call(policy, request);
     let descriptors = request.descriptors.iter().map(keys_and_values);
     explain::explain(
         &Preview { engine, call },

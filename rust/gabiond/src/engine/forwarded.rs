@@ -12,7 +12,7 @@ impl Engine {
     /// An engine with the same counters, for requests that hold nothing once they are decided.
     pub(crate) fn for_forward_auth(&self) -> Self {
         Self {
-            is_forward_auth: true,
+            sender: Sender::Attributes,
             ..Self::on(self.core.clone(), self.observer.clone())
         }
     }
@@ -27,7 +27,9 @@ impl Call<'_> {
         batch: &mut Batch,
         skipped: impl FnMut(usize, RuleIdx, Dropped),
     ) {
-        let Call { policy, request } = self;
+        let Call {
+            policy, request, ..
+        } = self;
         batch.select(&policy.ruleset, skipped, |selector| {
             let mut descriptors = request.descriptors.iter().map(keys_and_values);
             let attributes = descriptors.next().unwrap_or_default();

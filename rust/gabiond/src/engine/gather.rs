@@ -25,6 +25,7 @@ use crate::{overrides, Counters};
 pub(super) struct Call<'c> {
     pub(super) policy: &'c Policy,
     pub(super) request: &'c RateLimitRequest,
+    pub(super) sender: Sender,
 }
 
 impl Store for Call<'_> {
@@ -76,7 +77,9 @@ impl<'c> Call<'c> {
         scan: Scan,
         skipped: impl FnMut(usize, RuleIdx, Dropped),
     ) {
-        let Call { policy, request } = self;
+        let Call {
+            policy, request, ..
+        } = self;
         let most = policy.settings.bounds.max_descriptor_count;
         if let beyond @ 1.. = request.descriptors.len().saturating_sub(most) {
             warnings.fail_open(Cause::TooManyDescriptors, beyond as u64);
@@ -153,7 +156,7 @@ impl<'c> Call<'c> {
         if released_by(descriptor).is_none() {
             let matched = selector.descriptor(domain, Descriptor(&entries));
             let request = Unmatched {
-                sender: Sender::Descriptors,
+                sender: self.sender,
                 domain,
                 entries: &entries,
             };

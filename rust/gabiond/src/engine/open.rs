@@ -4,6 +4,7 @@ use std::mem::replace;
 
 use gabion::driver::monotonic_ns;
 use gabion::exact::Owners;
+use gabion::internal::unmatched::Sender;
 use gabion::internal::zero_hits::warn_if_slot_is_skipped;
 use gabion::internal::Flight;
 use gabion::pipeline::internal::lifecycle::{
@@ -67,9 +68,9 @@ impl Engine {
         watch: &mut Watch,
         now_ns: u64,
     ) {
-        let end = match self.is_forward_auth {
-            true => End::Unseen,
-            false => End::Reported,
+        let end = match self.sender {
+            Sender::Attributes => End::Unseen,
+            _ => End::Reported,
         };
         (open.flight).begin(self.owners(), batch, &call, (end, Estimate::Hits), now_ns);
         if open.flight.is_parked() && !open.flight.is_resumed() {

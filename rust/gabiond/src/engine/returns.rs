@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use gabion::in_flight::{Held, LeaseId};
 use gabion::internal::release_lease;
+use gabion::internal::unmatched::Sender;
 use gabion::pipeline::{Batch, Check, Finding};
 use gabion::rule::internal::in_flight::Report;
 use gabion::rule::Scan;
 use prost_types::value::Kind;
 
-use super::gather::Call;
 use super::Engine;
 use crate::limits::{DESCRIPTORS_MAX, REFUND_WAITS_MS, SLOT_EXPIRY_NS};
 use crate::policy::Policy;
@@ -76,7 +76,7 @@ impl Engine {
         held: Held,
         response: &mut RateLimitResponse,
     ) {
-        if self.is_forward_auth {
+        if self.sender == Sender::Attributes {
             return self.core.release(held, None);
         }
         let expiry_ns = |check: &Check| policy.rules().extensions(check.rule).expiry_ns;
@@ -135,7 +135,7 @@ impl Engine {
         if !has_peers || !has_refund || descriptors.len() > DESCRIPTORS_MAX as usize {
             return false;
         }
-        let (call, mut batch) = (Call { policy, request }, Batch::default());
+        let (call, mut batch) = (self.call(policy, request), Batch::default());
         call.gather(self.silently(), &mut batch, Scan::Indexed, |_, _, _| {});
         let mut findings = batch.preview(&call, self.now_ns()).findings();
         findings.any(Finding::is_short_refund)

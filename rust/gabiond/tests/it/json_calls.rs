@@ -36,6 +36,15 @@ fn an_entry_that_is_null_is_missing() {
 }
 
 #[test]
+fn a_call_that_matches_no_rule_is_logged_although_others_have_matched() {
+    let member = Member::start(CONFIG);
+    assert_eq!(post(&member, r#"{"key": "address", "value": "a"}"#), 200);
+    assert_eq!(post(&member, r#"{"key": "user", "value": "a"}"#), 200);
+    assert_eq!(post(&member, r#"{"key": "usr", "value": "a"}"#), 200);
+    member.log_line("matched no rule").assert_contains("usr");
+}
+
+#[test]
 fn every_refused_call_is_counted_and_logged_without_its_values() {
     let with_body = |body: String| {
         let length = body.len();

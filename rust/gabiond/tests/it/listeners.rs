@@ -51,6 +51,7 @@ json_bind: '*:80'; admin_bind: 127.0.0.1:90 |
 json_bind: 127.0.0.1:80; admin_bind: 0.0.0.0:90 | envoy_bind
 admin_bind: 127.0.0.1:90 | envoy_bind
 forward_auth_bind: 127.0.0.1:80; forward_auth: {trusted_proxies: [127.0.0.1]} | envoy_bind
+forward_auth_bind: 0.0.0.0:80; forward_auth: {trusted_proxies: [10.0.0.0/8]} | envoy_bind
 json_bind: unix:/json | envoy_bind admin_bind
 envoy_bind: unix:/grpc | admin_bind
 envoy_bind: unix:/grpc; admin_bind: off |
@@ -88,6 +89,7 @@ fn false_means_off_in_every_setting_that_takes_off() {
     paths.extend(["flags.trial.default", "server.reflection", "observe.keys"]);
     for path in paths {
         assert_eq!(load(path, "false"), load(path, "off"), "{path}");
+        assert_eq!(load(path, "False"), load(path, "off"), "{path}");
     }
     for path in ["flags.trial.default", "server.reflection", "observe.keys"] {
         assert_eq!(load(path, "true"), load(path, "on"), "{path}");

@@ -6,11 +6,11 @@
 /// Whether a value is `on` or `true`.
 // spec: conf-1
 pub fn is_on(text: &str) -> bool {
-    matches!(text, "on" | "true")
+    matches!(text, "on" | "true" | "True" | "TRUE")
 }
 
 /// Whether a value is `off` or `false`.
 // spec: conf-1
 pub fn is_off(text: &str) -> bool {
-    matches!(text, "off" | "false")
+    matches!(text, "off" | "false" | "False" | "FALSE")
 }
