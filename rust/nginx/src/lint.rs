@@ -14,6 +14,7 @@ pub(crate) mod bypass;
 pub(crate) mod dry_run;
 pub(crate) mod mistakes;
 pub(crate) mod outline;
+pub(crate) mod passwords;
 mod template;
 pub(crate) mod timing;
 

@@ -4,8 +4,9 @@ use std::iter;
 
 use arrayvec::ArrayVec;
 use gabion::admit::headers::Shown;
+use gabion::pipeline::internal::standing_of;
 use gabion::pipeline::Check;
-use gabion::rule::{Counted, Matching, Mode, RuleIdx, RuleTable};
+use gabion::rule::{Matching, Mode, RuleIdx, RuleTable};
 use gabion::stats::Counter;
 
 use super::{Delay, Directive, Origins, Scratch, Stage, State};
@@ -43,12 +44,17 @@ pub(crate) struct Evaluation<'r> {
 impl Scratch {
     /// Reads the latest decision, of a location with these origins.
     #[cold]
-    pub(crate) fn charged_by(&self, origins: &Origins) -> ChargedBy {
+    pub(crate) fn charged_by(&self, origins: &Origins, rules: &RuleTable) -> ChargedBy {
         let mut charged_by = ChargedBy::default();
         for finding in self.batch.findings() {
             let check = finding.check;
-            let charges = check.counted == Counted::Now && !check.holds() && check.hits > 0;
-            if charges && check.mode == Mode::Enforce && finding.counter() == Counter::Allowed {
+            let charges_on_admission = rules.rule(check.rule).is_some_and(|rule| {
+                rule.mode == Mode::Enforce && rule.charge.is_none() && !rules.holds(check.rule)
+            });
+            // An unlimited plan or an exemption must not put a client under the replaced limit.
+            let is_enforced = check.mode == Mode::Enforce || standing_of(check).is_some();
+            let has_passed = check.hits > 0 && finding.counter() == Counter::Allowed;
+            if charges_on_admission && is_enforced && has_passed {
                 match origins.directive_of(check.rule) {
                     Directive::Limit => charged_by.limit = true,
                     Directive::Domain => charged_by.domain = true,
@@ -152,19 +158,27 @@ impl<'r> State<'r> {
     }
 
     /// The earlier locations that have charged the request under their own rules, in place of those
-    /// that `target` inherits. One that has charged nothing leaves that to the target.
+    /// that `target` inherits for a stage. One that has charged nothing leaves that to the target,
+    /// and a charge before access checks replaces no rule that waits for them.
     fn replacing<'s>(
         &'s self,
+        stage: Stage,
         target: &'s Origins,
         directive: Directive,
         rules: &'s RuleTable,
     ) -> impl Iterator<Item = &'r Origins> + 's {
-        let earlier = self.evaluations_of_rules().flat_map(Evaluation::history);
+        let stages = [Stage::Rules, Stage::RulesAfterAccess].into_iter();
+        let latest = stages
+            .filter(move |own| own.covers(stage))
+            .filter_map(|own| self.latest(own));
+        let earlier = latest.flat_map(Evaluation::history);
         earlier.filter_map(move |each| {
             let own = each.origins?;
-            let has_replaced =
-                own.replaces(target, directive) && each.has_charged_instead(own, target, rules);
-            has_replaced.then_some(own)
+            if own.replaces(target, directive) && each.has_charged_instead(own, target, rules) {
+                Some(own)
+            } else {
+                None
+            }
         })
     }
 
@@ -172,12 +186,13 @@ impl<'r> State<'r> {
     #[cold]
     pub(crate) fn unreplaced_rules(
         &self,
+        stage: Stage,
         target: &Origins,
         named: &[RuleIdx],
         rules: &RuleTable,
     ) -> ArrayVec<RuleIdx, RULES_PER_REQUEST_MAX> {
         let mut kept = ArrayVec::from_iter(named.iter().copied());
-        for earlier in self.replacing(target, Directive::Limit, rules) {
+        for earlier in self.replacing(stage, target, Directive::Limit, rules) {
             kept.retain(|rule| earlier.rules.contains(rule));
         }
         kept
@@ -185,8 +200,13 @@ impl<'r> State<'r> {
 
     /// Whether an earlier location has replaced the domain of `target` with another, or with none.
     #[cold]
-    pub(crate) fn has_replaced_domain(&self, target: &Origins, rules: &RuleTable) -> bool {
-        self.replacing(target, Directive::Domain, rules)
+    pub(crate) fn has_replaced_domain(
+        &self,
+        stage: Stage,
+        target: &Origins,
+        rules: &RuleTable,
+    ) -> bool {
+        self.replacing(stage, target, Directive::Domain, rules)
             .any(|earlier| earlier.domain != target.domain)
     }
 

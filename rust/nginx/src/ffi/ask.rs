@@ -181,7 +181,7 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
         let (r, (state, _)) = (self.r, self.r.pool().state_with(())?);
         let origins = &self.loc.origins;
         let charged_by = if origins.replaces_any() {
-            scratch.charged_by(origins)
+            scratch.charged_by(origins, &self.ready.catalog.table)
         } else {
             ChargedBy::default()
         };
@@ -220,9 +220,9 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
         let unreplaced;
         if let Some(state) = earlier {
             let (origins, rules) = (&self.loc.origins, &self.ready.catalog.table);
-            unreplaced = state.unreplaced_rules(origins, &limits.rules, rules);
+            unreplaced = state.unreplaced_rules(stage, origins, &limits.rules, rules);
             scope.rules = &unreplaced;
-            if state.has_replaced_domain(origins, rules) {
+            if state.has_replaced_domain(stage, origins, rules) {
                 scope.domain = None;
             }
             if scope.domain.is_none() && state.has_met(scope.rules) {

@@ -8,6 +8,7 @@ use super::parser::Conf;
 use crate::lint::dry_run::misplaced_dry_runs;
 use crate::lint::mistakes::misread_templates;
 use crate::lint::outline::{self, Directive};
+use crate::lint::passwords::unlimited_guesses;
 
 /// The files that an `include` names, as nginx finds them.
 fn expand(pattern: String) -> Vec<String> {
@@ -36,6 +37,7 @@ pub(super) fn outline(cf: &Conf<'_>) -> Vec<Directive> {
     let outline = read(cf);
     let mut warnings = misread_templates(&outline);
     warnings.extend(misplaced_dry_runs(&outline));
+    warnings.extend(unlimited_guesses(&outline));
     for warning in warnings {
         log::say(log::WARN, &warning, "config_warning");
     }

@@ -147,6 +147,14 @@ impl<'c> Conf<'c> {
         }
     }
 
+    pub(super) fn has_content_handler_besides(&self, handler: Handler) -> bool {
+        let core = NgxHttpCoreModule::location_conf(self.raw());
+        match core.and_then(|core| core.handler).zip(raw(handler)) {
+            Some((own, other)) => !std::ptr::fn_addr_eq(own, other),
+            None => false,
+        }
+    }
+
     /// Appends `added` to a phase and returns all its handlers, which nginx runs
     /// from last to first. `None` before postconfiguration, or when nginx is out of memory.
     pub(super) fn phase(

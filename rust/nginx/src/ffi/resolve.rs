@@ -20,7 +20,7 @@ pub(super) fn merge(
     above: &LocConf,
     loc: &mut LocConf,
 ) -> Result<(), ConfError> {
-    loc.uninherited = Uninherited::of(loc, above, cf.block());
+    loc.uninherited = Uninherited::of(cf, loc, above);
     loc.level.inherit(&above.level);
     loc.origins.inherit(&above.origins, cf.block());
     // For `if` blocks. Nested locations do not inherit the handler that reads it.

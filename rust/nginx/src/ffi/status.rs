@@ -35,6 +35,11 @@ pub(super) fn directive(cf: &mut Conf<'_>, args: &[&str]) -> Result<(), ConfErro
     Ok(())
 }
 
+/// Whether the level that is being merged has another content handler, as from `proxy_pass`.
+pub(super) fn has_other_handler(cf: &Conf<'_>) -> bool {
+    cf.has_content_handler_besides(handler)
+}
+
 extern "C" fn handler(r: Request<'_>) -> ngx_int_t {
     caught(INTERNAL_ERROR, || {
         let form = r.loc().and_then(|loc| loc.report).unwrap_or(Form::Json);

@@ -2,6 +2,8 @@
 //! answer during a flood.
 
 use super::conf::{Limits, LocConf};
+use super::parser::Conf;
+use super::status;
 use crate::evaluate::Block;
 
 /// The directives that a level passes on to nested locations, but does not apply itself.
@@ -22,8 +24,11 @@ impl Uninherited {
     };
 
     /// For a level that has not been merged yet.
-    pub(super) fn of(loc: &LocConf, above: &LocConf, block: Block) -> Self {
-        let outer = match block {
+    pub(super) fn of(cf: &Conf<'_>, loc: &LocConf, above: &LocConf) -> Self {
+        // `gabion_admin` answers before any such handler, but `gabion_status` gives way to it.
+        let is_admin = loc.admin.is_some() || above.admin.is_some() && loc.report.is_none();
+        let outer = match cf.block() {
+            _ if !is_admin && !cf.is_stream() && status::has_other_handler(cf) => Self::default(),
             Block::Branch => above.uninherited,
             Block::Location if loc.admin.is_some() || loc.report.is_some() => Self::ALL,
             Block::Location | Block::Server => Self::default(),

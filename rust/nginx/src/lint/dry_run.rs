@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::outline::Directive;
+use super::passwords::endpoint;
 
 /// The directives that apply limits, each with the way to make those a dry run.
 const LIMITS: [(&str, &str); 6] = [
@@ -32,8 +33,10 @@ fn is_ours(name: &str) -> bool {
 /// The directive of this name, unless the level lacks it or has it off.
 fn active<'d>(level: &Level<'d>, name: &str) -> Option<&'d Directive> {
     let directive = *level.get(name)?;
-    let is_off = matches!(&directive.words[1..], [value] if value.eq_ignore_ascii_case("off"));
-    (!is_off).then_some(directive)
+    match &directive.words[1..] {
+        [value] if value.eq_ignore_ascii_case("off") => None,
+        _ => Some(directive),
+    }
 }
 
 /// The warning if a level has a limit that the dry run of `kind` leaves enforcing.
@@ -66,6 +69,14 @@ fn visit<'d>(
     reaches: &mut BTreeMap<*const Directive, Reach>,
 ) {
     let mut level = above.clone();
+    if endpoint(block).is_some() {
+        // It inherits none of the module's limits.
+        level.retain(|name, _| {
+            !LIMITS
+                .iter()
+                .any(|(limit, _)| limit == name && is_ours(name))
+        });
+    }
     for directive in block {
         let name = &*directive.words[0];
         let limit = name.trim_end_matches("_dry_run");

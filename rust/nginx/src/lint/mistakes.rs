@@ -128,7 +128,8 @@ fn values(directive: &Directive) -> impl Iterator<Item = (&Directive, &str)> {
 }
 
 fn default_of(directive: &Directive) -> Option<&str> {
-    let (_, value) = values(directive).find(|(entry, _)| entry.words[0] == "default")?;
+    let (_, value) =
+        values(directive).find(|(entry, _)| matches!(&*entry.words[0], "default" | "*"))?;
     Some(value)
 }
 
@@ -250,9 +251,9 @@ impl<'d> Defined<'d> {
         })
     }
 
-    /// Whether a map chooses between several constants, none of which is false.
+    /// Whether a `map`, `geo` or `split_clients` chooses between several constants, none of which is false.
     fn is_never_false(&self, name: &str) -> bool {
-        let Some(map) = self.only(name).filter(|only| only.words[0] == "map") else {
+        let Some(map) = self.only(name) else {
             return false;
         };
         let all = BTreeSet::from_iter(values(map).map(|(_, value)| value));

@@ -13,8 +13,16 @@ use crate::truth::is_true;
 const DEPTH_MAX: usize = 64;
 
 /// A directive is kept if one of its words contains one of these.
-const MARKS: [&str; 7] = [
-    "$", "limit_", "gabion", "return", "rewrite", "break", "internal",
+const MARKS: [&str; 9] = [
+    "$",
+    "limit_",
+    "gabion",
+    "return",
+    "rewrite",
+    "break",
+    "internal",
+    "auth_basic",
+    "satisfy",
 ];
 
 /// A map can be huge, so each of its files keeps only this many different constants, besides the
@@ -102,7 +110,10 @@ impl Scanner {
                 }
                 (Content::Entries, _) => false,
                 (Content::Directives, _) => {
-                    !block.is_empty() || words.iter().any(|word| is_marked(word))
+                    // A list of denied addresses can be huge.
+                    !block.is_empty()
+                        || words == ["deny", "all"]
+                        || words.iter().any(|word| is_marked(word))
                 }
             };
             if is_kept {

@@ -213,6 +213,7 @@ fn a_server_that_answers_by_itself_and_a_policy_that_nothing_applies_are_reporte
 }
 
 const MAPS: &str = "geo $office { default 0; 10.0.0.0/8 1; }
+    geo $side { default outer; 10.0.0.0/8 inner; }
     map $uri $is_static { default 0; ~css$ 1; } map $uri $is_api { ~^/api 1; }
     map $request_method $kind { default read; POST write; }
     map $request_method $is_write { default yes; GET no; }
@@ -249,6 +250,7 @@ fn a_condition_that_is_always_true_is_reported() {
         ("$office$is_static", "joins false values into \"00\""),
         ("$request_method", "$request_method is never empty"),
         ("$kind", "$kind is never empty"),
+        ("$side", "$side is never empty"),
         ("$http_x-trusted", "write $http_x_trusted"),
         ("$office", ""),
         ("${is_write}", ""),
@@ -348,10 +350,34 @@ fn a_dry_run_that_covers_only_limits_of_another_kind_is_reported() {
         (ours, "gabion_limit_req zone=q; gabion_limit r;", ""),
         (theirs, "limit_req zone=n; gabion_limit r;", ""),
         (ours, "gabion_limit_req_dry_run off; gabion_limit r;", ""),
+        (
+            "gabion_limit r;",
+            "gabion_status; limit_conn_dry_run on;",
+            "",
+        ),
         (ours, "gabion_limit off;", ""),
         (ours, "gabion off; gabion_limit r;", ""),
     ] {
         let server = format!("server {{ {server} location / {{ {location} }} }}");
         expect_in(&format!("{zones} {server}"), part);
+    }
+}
+
+#[test]
+fn a_password_that_an_admin_or_status_location_leaves_unlimited_is_reported() {
+    let rule = "gabion_limit_rule r $uri rate=9r/s;";
+    let guess = "anyone can guess its auth_basic password";
+    for (location, part) in [
+        ("gabion_admin;", guess),
+        ("gabion_status ready;", guess),
+        ("gabion_admin; satisfy any; deny all;", guess),
+        ("gabion_admin; allow 127.0.0.1; deny all;", ""),
+        ("gabion_admin; gabion_limit r;", ""),
+        ("gabion_status; auth_basic off;", ""),
+        ("empty_gif;", ""),
+    ] {
+        let server =
+            format!("server {{ auth_basic a; gabion_limit r; location /a {{ {location} }} }}");
+        expect_in(&format!("{rule} {server}"), part);
     }
 }

@@ -117,6 +117,10 @@ fn after_replacing(server: &str, first: &str) -> Vec<u16> {
     let policy = "limits:
 - {name: small, domain: small, match: request, descriptors: [], rate: 1r/w}
 - {name: large, domain: large, match: request, descriptors: [], rate: 99r/w}
+- {name: bucket, domain: bucket, match: request, descriptors: [], rate: 99r/w, burst: 9,
+   tiers: {by: method, rates: {GET: unlimited}}}
+- {name: window, domain: window, match: request, descriptors: [], rate: 99r/w,
+   tiers: {by: method, rates: {GET: unlimited}}}
 - {name: failures, domain: logins, match: request, descriptors: [], rate: 99r/w,
    charge: {after: response, status: [401]}}";
     folder.write("policy.yaml", policy);
@@ -144,6 +148,12 @@ fn a_target_does_not_regain_the_inherited_rules_that_were_replaced() {
     }
     for (server, limits) in [
         ("gabion_domain small", "gabion_domain large"),
+        ("gabion_domain small", "gabion_domain bucket"),
+        ("gabion_domain small", "gabion_domain window"),
+        (
+            "gabion_limit site; gabion_after_access on",
+            "gabion_limit api",
+        ),
         ("gabion_domain small", "gabion_domain off; gabion_limit api"),
         ("gabion_limit site", "gabion_limit off; gabion_domain large"),
     ] {
@@ -171,6 +181,13 @@ fn a_target_applies_its_own_rules_and_those_that_nothing_was_charged_for() {
         let statuses = after_replacing("gabion_limit site", &first);
         assert_eq!(statuses, [200, 429], "{first}");
     }
+}
+
+#[test]
+fn a_charge_before_access_checks_replaces_no_rule_that_waits_for_them() {
+    let server = "gabion_limit site; gabion_after_access site";
+    let first = "gabion_limit api; try_files /none /page";
+    assert_eq!(after_replacing(server, first), [200, 429]);
 }
 
 #[test]

@@ -10,6 +10,8 @@ const SITE: &str = "gabion_limit_zone zone=z:1m; gabion_rules_file policy.yaml;
         location /admin/ { gabion_admin; location /admin/app { empty_gif; } }
         location /branch/ { gabion_admin; limit_except POST { allow all; } }
         location = /state { gabion_status; if ($arg_a) { set $branch 1; } }
+        location = /other { gabion_status; empty_gif; }
+        location = /if { gabion_status; if ($arg_a) { proxy_pass http://127.0.0.1:PORT; } }
         location = /metrics { gabion_status prometheus; }
         location /guarded/ { gabion_admin; gabion_limit own; } }";
 
@@ -34,7 +36,9 @@ fn they_apply_only_the_limits_that_they_name() {
         ] {
             assert_eq!(nginx.get(path).status, 200, "{path} under {limit}");
         }
-        assert_eq!(nginx.get("/admin/app").status, 429, "{limit}");
+        for path in ["/admin/app", "/other", "/if?a=1"] {
+            assert_eq!(nginx.get(path).status, 429, "{path} under {limit}");
+        }
         assert_eq!(nginx.statuses("/guarded/metrics", 2), [200, 429], "{limit}");
     }
 }
