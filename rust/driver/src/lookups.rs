@@ -97,7 +97,7 @@ impl Comparison {
             tracing::error!(
                 event = "lookup_differs",
                 "lookup {name} has had other entries at {peer} for some time, so the two members \
-                 can limit a client differently; check that both can read its source, and get the same"
+                 can limit a client differently; check that both get the same from its source"
             );
         }
     }

@@ -181,13 +181,12 @@ impl Engine {
 
     fn decide(
         &self,
-        call @ Call {
-            policy, request, ..
-        }: Call<'_>,
+        call: Call<'_>,
         mut open: Option<&mut Open>,
         watch: &mut Watch,
         weight: &mut HitWeight,
     ) -> RateLimitResponse {
+        let (policy, request) = (call.policy, call.request);
         let descriptors = &request.descriptors;
         let clock = &self.core.clock;
         let is_first = open.as_ref().is_none_or(|open| !open.flight.is_resumed());

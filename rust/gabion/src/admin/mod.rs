@@ -88,7 +88,7 @@ pub struct Request {
     pub query: String,
     /// The `Accept` header.
     pub accept: Option<String>,
-    /// The `Authorization` header. A `Gabion-Token` header takes its place, as a scheme of that name.
+    /// The `Authorization` header. `Gabion-Token` takes its place, as a scheme of that name.
     pub authorization: Option<String>,
     /// The `Host` header.
     pub host: Option<String>,

@@ -13,7 +13,7 @@ use gabion_table::{Mem, Table};
 
 use super::known::{find, id_in, may_be_literal, Known, Listed};
 use super::query::{parse_descriptor, parse_entry, Descriptor, Query};
-use super::unmask::{is_masked, unmask, Unmasked};
+use super::unmask::{identify, is_masked};
 use super::{Admin, Response};
 use crate::instance::{override_name, Limit};
 use crate::internal::overrides::Override;
@@ -130,20 +130,20 @@ impl<'a> Target<'a> {
         listed: &Listed,
     ) -> Result<Vec<Counter<'i, A::Mem>>, Response> {
         let (_, text) = self.entries_for(None);
-        let unmasked = unmask(admin, &text);
-        if let Unmasked::Whole(whole) = unmasked {
-            let entries = vec![entry_of(&whole)];
+        let found = identify(admin, &text);
+        if let Some(whole) = found.as_ref().and_then(|found| found.whole.as_ref()) {
+            let entries = vec![entry_of(whole)];
             return Target { entries, ..*self }.counters_as_written(admin, listed);
         }
         let mut all = self.counters_as_written(admin, listed)?;
-        if let Unmasked::OfRule(index) = unmasked {
-            all.retain(|counter| counter.limit.index == index);
+        if let Some(found) = found {
+            all.retain(|own| own.key != found.key || found.rules.contains(&own.limit.index));
         } else if is_masked(&text) && id_in(&text).is_none() {
             // A client can send stars of its own.
             all.retain(|own| own.is_listed || is_counted(admin, &own.limit, own.key));
         }
         if all.is_empty() {
-            let error = "this masked key does not identify a counter of that limiter; write the \
+            let error = "this mask or id does not identify a counter of that limiter; write the \
                          whole key, or copy it with its #ID from that limiter's list";
             return Err(Response::error(404, error));
         }

@@ -213,7 +213,7 @@ mod tests {
             "k=example_live_abcdefghijklmnop1234",
             "k=ABCD-EFGH-1234-WXYZ",
             "url=https://a.example/b?token=c",
-            "url=https://ann:b@a.example/",
+            "url=redis://ann:b@localhost/",
             "path=/a?key=b",
             "path=/reset?t=9f86d081884c7d659a2feaa0c55ad015",
         ] {

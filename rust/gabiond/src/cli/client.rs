@@ -97,7 +97,7 @@ impl FromStr for Url {
     }
 }
 
-/// Unlike clap's own parser, it does not print an address that it refuses, which can have a password.
+/// Unlike clap's own parser, it does not print a refused address that may have a password.
 #[derive(Clone)]
 struct UrlParser;
 

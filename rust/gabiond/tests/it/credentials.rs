@@ -126,6 +126,9 @@ fn a_masked_key_means_the_same_client_under_another_rule() {
     assert_eq!(usage("daily")["state"], "exempt");
     let label = "POST /ban?rule=burst&for=1h&entry=api_key=***5c6ec9d5";
     member.json(label, 404);
+    let id = page["rules"][0]["keys"][0]["key"].as_str().unwrap();
+    let id = escaped(&id.replace("api_key=***", "id="));
+    member.json(&format!("POST /ban?rule=daily&for=1h&entry={id}"), 404);
 }
 
 // spec: ban-15

@@ -159,6 +159,21 @@ fn a_lone_member_keeps_its_leases_over_a_restart() {
     );
 }
 
+// spec: slt-12
+#[test]
+fn a_lease_is_charged_its_cost_by_a_member_whose_rule_no_longer_reserves() {
+    let disk = Scratch::new();
+    let path = disk.0.join("state");
+    let config = format!("storage: {{state_file: {path:?}}}\n{RULES}");
+    let mut member = Member::start(&config);
+    let id = slot(&member.hit("d both=a*60")).unwrap();
+    member.shut_down();
+    let member = Member::start(&config.replace("100r/mo, reserve: true, d", "100r/mo, d"));
+    assert!(release(&member, &id, "*70"));
+    assert_eq!(member.code("d both=a*31"), OVER);
+    assert_eq!(member.code("d both=a*30"), OK);
+}
+
 // spec: slt-12, state-11
 #[test]
 fn a_release_finds_its_lease_after_all_members_have_stopped() {

@@ -108,8 +108,8 @@ impl<'r> Subject<'r> for Request<'r> {
         }
     }
 
-    /// nginx ends each line with the request line, the upstream's URI and the referrer, any of which
-    /// can hold the key.
+    /// nginx ends each line with the request line, the upstream's URI and the referrer, any of
+    /// which can hold the key.
     fn with_masked_log(self, write: impl FnOnce(Log<'r>)) {
         let Some(ready) = self.ready() else {
             return write(self.log());

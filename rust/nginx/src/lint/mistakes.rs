@@ -251,7 +251,7 @@ impl<'d> Defined<'d> {
         })
     }
 
-    /// Whether a `map`, `geo` or `split_clients` chooses between several constants, none of which is false.
+    /// Whether a `map`, `geo` or `split_clients` chooses between constants that are all true.
     fn is_never_false(&self, name: &str) -> bool {
         let Some(map) = self.only(name) else {
             return false;

@@ -147,8 +147,11 @@ impl Lifecycle {
                 part: *part,
                 plan: check.and_then(|check| host.catalog().plan_of(&check)),
                 rule: check.map_or(0, |check| check.rule),
-                // A reload may yet bring the rule.
-                holds: check.map_or(Holds::Reservation, |check| check.meter.holds),
+                // It owes its cost even if the rule does not reserve here, or has yet to be loaded.
+                holds: match check {
+                    Some(check) if check.holds() => check.meter.holds,
+                    _ => Holds::Reservation,
+                },
                 legacy_key: None,
                 is_waived: false,
             });
