@@ -100,6 +100,8 @@ impl Site {
             ports.iter().fold(text, own)
         };
         let config = read("gabiond.yaml").replace(":9090", ":0");
+        // The tests read counters through gRPC.
+        let config = config.replace("envoy_bind: off", "envoy_bind: 127.0.0.1:0");
         let (member, scratch) = (Member::start_with(&config, &[]), Scratch::new());
         wait_for("gabiond is ready", || member.get("/readyz").0 == 200);
         for name in recipe.files {
@@ -485,7 +487,7 @@ fn haproxy_limits_while_clients_fill_maxconn() {
 fn haproxy_asks_each_healthy_member_and_no_other() {
     let [second, absent] = [(); 2].map(|()| reserve().unwrap());
     let config = from_guide("{key: remote_address}").replace("127.0.0.1:8082", &second.to_string());
-    let member = Member::start_with(&(config + "admin_bind: 127.0.0.1:0\n"), &[]);
+    let member = Member::start_with(&config.replace(":9090", ":0"), &[]);
     let site = Site::edited(&HAPROXY, &|name, text| match name {
         "haproxy.cfg" => format!("{text}server second {second} check\nserver no {absent} check\n"),
         _ => text,
