@@ -289,7 +289,7 @@ impl Ideal {
 
     fn crash(&mut self, member: Member, then_restart: Option<Member>) -> Result<(), Skip> {
         self.require_member(member)?;
-        let left = self.members.len() - 1 - usize::from(then_restart.is_some());
+        let left = (self.members.len() - 1).saturating_sub(usize::from(then_restart.is_some()));
         require(self.is_whole() && left > 0 && then_restart != Some(member))?;
         self.lose_own_counts(member);
         for counter in self.counters.values_mut() {
