@@ -99,6 +99,12 @@ class ASmallRepository(unittest.TestCase):
         self.git("mv", "bad/a", "elsewhere")
         self.assertEqual(self.needed("HEAD"), ["bad", "good"])
 
+    def test_markdown_needs_only_a_suite_that_names_it(self):
+        table = (self.root / "tools/suites.toml").read_text()
+        self.write("tools/suites.toml", table.replace("good/*", "*.md"))
+        self.write("bad/notes.md")
+        self.assertEqual(self.needed("HEAD"), ["good"])
+
     def test_a_suite_is_needed_by_its_own_script(self):
         self.write("tools/suites/good", "#!/bin/sh\n")
         self.assertEqual(self.needed("HEAD"), ["good"])
