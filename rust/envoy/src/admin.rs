@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use gabion::Limiter;
+use gabion::{AdminService, Limiter};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -23,7 +23,8 @@ pub(crate) struct Admin {
 
 impl Admin {
     pub(crate) async fn serve(self, limiter: Limiter) {
-        let (listener, mut connections) = (self.listen().await, JoinSet::new());
+        let listener = self.listen().await;
+        let mut connections = JoinSet::new();
         loop {
             while connections.try_join_next().is_some() {}
             if connections.len() >= CONNECTIONS_MAX {
@@ -33,23 +34,28 @@ impl Admin {
                 tokio::time::sleep(RETRY).await;
                 continue;
             };
-            let mut service = limiter.admin();
-            // The file is read for each connection, so that the token can be rotated. Without it,
-            // writes are refused.
-            match self
-                .token_file
-                .as_ref()
-                .map(|path| service.clone().token_file(path))
-            {
-                Some(Ok(with_token)) => service = with_token,
-                Some(Err(error)) => tracing::warn!(event = "admin_token_unreadable", "{error}"),
-                None if self.bind.ip().is_loopback() => service = service.loopback(),
-                None => {}
-            }
+            let service = self.service(&limiter);
             let service = service_fn(move |request| service.clone().call(request));
             let mut server = http1::Builder::new();
             let server = server.timer(TokioTimer::new());
             connections.spawn(server.serve_connection(TokioIo::new(socket), service));
+        }
+    }
+
+    /// The service for one connection. The token file is read each time, so that the token can be
+    /// rotated. If it cannot be read, writes are refused.
+    fn service(&self, limiter: &Limiter) -> AdminService {
+        let service = limiter.admin();
+        match &self.token_file {
+            Some(path) => match service.clone().token_file(path) {
+                Ok(with_token) => with_token,
+                Err(error) => {
+                    tracing::warn!(event = "admin_token_unreadable", "{error}");
+                    service
+                }
+            },
+            None if self.bind.ip().is_loopback() => service.loopback(),
+            None => service,
         }
     }
 
@@ -63,10 +69,13 @@ impl Admin {
                     tracing::info!(event = "admin_bound", %addr, "the admin API is listening");
                     return listener;
                 }
-                Err(error) if std::mem::take(&mut is_first) => tracing::warn!(
-                    event = "admin_bind_failed", addr = %self.bind, %error,
-                    "the admin API starts once its address is free"
-                ),
+                Err(error) if is_first => {
+                    is_first = false;
+                    tracing::warn!(
+                        event = "admin_bind_failed", addr = %self.bind, %error,
+                        "the admin API starts once its address is free"
+                    );
+                }
                 Err(_) => tokio::time::sleep(RETRY).await,
             }
         }

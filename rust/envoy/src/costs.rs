@@ -28,23 +28,30 @@ pub(crate) struct Costs(BTreeMap<String, Prices>);
 
 impl Prices {
     pub(crate) fn read(map: &mut MapReader<'_, '_>, problems: &Problems) -> Self {
-        let mut source = |key, purpose| {
-            let path = map.path_of(key);
-            Source::parse(map.node(key)?, &path, purpose, problems)
-        };
         Prices {
-            hits: source("hits", Purpose::Hits),
-            estimate: source("estimate", Purpose::Hits),
-            cost: source("cost", Purpose::FinalCost).map(Arc::new),
+            hits: read_source(map, "hits", Purpose::Hits, problems),
+            estimate: read_source(map, "estimate", Purpose::Hits, problems),
+            cost: read_source(map, "cost", Purpose::FinalCost, problems).map(Arc::new),
         }
     }
 
     /// What a rule must have room for when a request arrives, with the name of that setting.
     fn on_arrival(&self, reserves: bool) -> Option<(&'static str, &Source)> {
-        let estimate = self.estimate.as_ref().filter(|_| reserves);
-        let estimate = estimate.map(|source| ("estimate", source));
-        estimate.or(self.hits.as_ref().map(|source| ("hits", source)))
+        match &self.estimate {
+            Some(estimate) if reserves => Some(("estimate", estimate)),
+            _ => Some(("hits", self.hits.as_ref()?)),
+        }
     }
+}
+
+fn read_source(
+    map: &mut MapReader<'_, '_>,
+    key: &'static str,
+    purpose: Purpose,
+    problems: &Problems,
+) -> Option<Source> {
+    let path = map.path_of(key);
+    Source::parse(map.node(key)?, &path, purpose, problems)
 }
 
 impl Costs {
@@ -81,14 +88,17 @@ impl Costs {
     pub(crate) fn check(&self, rules: &[(&Rule, bool)], map: &MapReader<'_, '_>) {
         let names = Vec::from_iter(rules.iter().map(|(rule, _)| &*rule.name));
         for (name, prices) in &self.0 {
-            let named = || rules.iter().filter(|(rule, _)| rule.name == *name);
-            let is_late = prices.estimate.is_some() || prices.cost.is_some();
-            if named().next().is_none() {
+            let named: Vec<_> = rules
+                .iter()
+                .filter(|(rule, _)| rule.name == *name)
+                .collect();
+            let needs_reserve = prices.estimate.is_some() || prices.cost.is_some();
+            if named.is_empty() {
                 gabion::config::unknown(map, "costs", name, &[&names]);
-            } else if named().all(|(rule, _)| rule.is_concurrency()) {
+            } else if named.iter().all(|(rule, _)| rule.is_concurrency()) {
                 let why = "a request takes one of its slots, whatever it costs; remove it here";
                 map.problem("costs", format!("rule {name} has concurrency: {why}"));
-            } else if is_late && named().all(|(_, reserves)| !reserves) {
+            } else if needs_reserve && named.iter().all(|(_, reserves)| !reserves) {
                 let why = "add reserve: true to it, or write hits";
                 map.problem(
                     "costs",

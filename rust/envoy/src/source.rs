@@ -14,7 +14,12 @@ type Value<'s> = Option<Cow<'s, [u8]>>;
 pub(crate) enum Source {
     Value(String),
     Header(String),
-    Metadata(Metadata, String, String, LastType),
+    Metadata {
+        of: Metadata,
+        space: String,
+        key: String,
+        last_type: LastType,
+    },
     FilterState(String),
     /// A header or, failing that, a trailer.
     ResponseHeader(String),
@@ -36,31 +41,20 @@ impl Source {
         purpose: Purpose,
         problems: &Problems,
     ) -> Option<Self> {
-        let bad = |why: &str| {
-            problems.at(node.pos, path, why);
-            None
-        };
-        match (node.as_text(), purpose) {
-            (None, _) => {}
-            (Some(text), Purpose::Attribute) if is_off(text) => {
-                return Some(Self::Value(String::new()))
-            }
-            (Some(_), Purpose::Attribute) => {
-                return bad("write {header: NAME}, or {value: TEXT} for a constant")
-            }
-            (Some("response_bytes"), Purpose::FinalCost) => return Some(Self::ResponseBytes),
-            (Some(text), _) if text.parse::<u64>().is_ok() => {
-                return Some(Self::Value(text.into()))
-            }
-            (Some(_), _) => {
-                return bad("write a whole number, or a source such as {filter_state: KEY}")
-            }
+        if let Some(text) = node.as_text() {
+            return match Self::from_text(text, purpose) {
+                Ok(source) => Some(source),
+                Err(why) => {
+                    problems.at(node.pos, path, why);
+                    None
+                }
+            };
         }
         let mut map = MapReader::new(node, path, problems)?;
-        let mut found = Vec::from_iter(
-            map.text("filter_state")
-                .map(|key| Self::FilterState(key.into())),
-        );
+        let mut found = Vec::new();
+        if let Some(key) = map.text("filter_state") {
+            found.push(Self::FilterState(key.into()));
+        }
         found.extend(header(&mut map, "header").map(Self::Header));
         for (key, of) in [
             ("metadata", Metadata::Dynamic),
@@ -68,12 +62,12 @@ impl Source {
         ] {
             if let Some(space) = map.text(key) {
                 let key = map.required_text("key").unwrap_or_default();
-                found.push(Self::Metadata(
+                found.push(Self::Metadata {
                     of,
-                    space.into(),
-                    key.into(),
-                    LastType::default(),
-                ));
+                    space: space.into(),
+                    key: key.into(),
+                    last_type: LastType::default(),
+                });
             }
         }
         match purpose {
@@ -86,10 +80,24 @@ impl Source {
             Purpose::Hits => {}
         }
         map.finish();
-        match found.len() {
-            1 => found.pop(),
-            _ if problems.is_empty() => bad("name exactly one source, such as {header: NAME}"),
-            _ => None,
+        if found.len() == 1 {
+            return found.pop();
+        }
+        if problems.is_empty() {
+            let why = "name exactly one source, such as {header: NAME}";
+            problems.at(node.pos, path, why);
+        }
+        None
+    }
+
+    /// The short forms, which are text rather than a map.
+    fn from_text(text: &str, purpose: Purpose) -> Result<Self, &'static str> {
+        match purpose {
+            Purpose::Attribute if is_off(text) => Ok(Self::Value(String::new())),
+            Purpose::Attribute => Err("write {header: NAME}, or {value: TEXT} for a constant"),
+            Purpose::FinalCost if text == "response_bytes" => Ok(Self::ResponseBytes),
+            _ if text.parse::<u64>().is_ok() => Ok(Self::Value(text.into())),
+            _ => Err("write a whole number, or a source such as {filter_state: KEY}"),
         }
     }
 
@@ -97,14 +105,17 @@ impl Source {
         Some(match self {
             Self::Value(text) => text.as_bytes().into(),
             Self::Header(name) => host.header(Headers::Request, name)?.into(),
-            Self::Metadata(of, space, key, last) => host.metadata(*of, space, key, last)?,
+            Self::Metadata {
+                of,
+                space,
+                key,
+                last_type,
+            } => host.metadata(*of, space, key, last_type)?,
             Self::FilterState(key) => host.filter_state(key)?.into(),
-            Self::ResponseHeader(name) => {
-                let trailer = || host.header(Headers::ResponseTrailers, name);
-                host.header(Headers::Response, name)
-                    .or_else(trailer)?
-                    .into()
-            }
+            Self::ResponseHeader(name) => host
+                .header(Headers::Response, name)
+                .or_else(|| host.header(Headers::ResponseTrailers, name))?
+                .into(),
             Self::ResponseBytes => host.response_bytes()?.to_string().into_bytes().into(),
         })
     }
@@ -124,15 +135,14 @@ fn header(map: &mut MapReader<'_, '_>, key: &'static str) -> Option<String> {
 
 /// An attribute that needs no binding.
 pub(crate) fn standard<'s>(name: &str, host: &'s HostStream<'_>) -> Value<'s> {
-    let header = |name| host.header(Headers::Request, name);
     let field = Field::named(name)?;
     let text = match field {
-        Field::Path => header(":path")?,
-        Field::Method => header(":method")?,
-        Field::Forwarded => header("x-forwarded-for")?,
+        Field::Path => host.header(Headers::Request, ":path")?,
+        Field::Method => host.header(Headers::Request, ":method")?,
+        Field::Forwarded => host.header(Headers::Request, "x-forwarded-for")?,
         Field::Peer => without_port(host.peer()?),
         Field::RemoteAddress => without_port(host.remote_address()?),
-        Field::Host => header(":authority")?,
+        Field::Host => host.header(Headers::Request, ":authority")?,
     };
     Some(field.value(text, Router::Envoy))
 }

@@ -20,7 +20,8 @@ pub(crate) struct Stats {
     requests: Metric,
     fail_open: Metric,
     of_rules: [Metric; OF_RULES.len()],
-    gauges: [Metric; 2],
+    members: Metric,
+    unreachable_peers: Metric,
 }
 
 impl Stats {
@@ -30,8 +31,8 @@ impl Stats {
             fail_open: host.counter(&format!("{prefix}_fail_open"), ["cause"]),
             of_rules: OF_RULES
                 .map(|name| host.counter(&format!("{prefix}_rule_{name}"), ["domain", "rule"])),
-            gauges: ["members", "unreachable_peers"]
-                .map(|name| host.gauge(&format!("{prefix}_{name}"))),
+            members: host.gauge(&format!("{prefix}_members")),
+            unreachable_peers: host.gauge(&format!("{prefix}_unreachable_peers")),
         }
     }
 
@@ -47,16 +48,11 @@ impl Stats {
         let tally = &member.warnings().tally;
         report(self.requests, "requests", &["allowed"], tally.allowed.get());
         report(self.requests, "requests", &["denied"], tally.denied.get());
-        for cause in Cause::ALL
-            .into_iter()
-            .filter(|cause| tally.of_cause(*cause) > 0)
-        {
-            report(
-                self.fail_open,
-                "fail_open",
-                &[cause.name()],
-                tally.of_cause(cause),
-            );
+        for cause in Cause::ALL {
+            let total = tally.of_cause(cause);
+            if total > 0 {
+                report(self.fail_open, "fail_open", &[cause.name()], total);
+            }
         }
         member.each_rule(RULES_MAX, |domain, rule, counts| {
             let totals = [
@@ -70,7 +66,7 @@ impl Stats {
             }
         });
         let (members, unreachable) = member.members();
-        host.set(self.gauges[0], members);
-        host.set(self.gauges[1], unreachable);
+        host.set(self.members, members);
+        host.set(self.unreachable_peers, unreachable);
     }
 }

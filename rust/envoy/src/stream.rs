@@ -52,7 +52,13 @@ enum Next {
 pub(crate) struct Stream {
     /// `None` for the common request, which holds nothing and gets no headers.
     admitted: Cell<Option<Box<Admitted>>>,
-    waiting: Cell<Option<(Task, oneshot::Receiver<Next>)>>,
+    waiting: Cell<Option<Waiting>>,
+}
+
+struct Waiting {
+    /// Dropping it cancels the wait.
+    _task: Task,
+    result: oneshot::Receiver<Next>,
 }
 
 struct Admitted {
@@ -67,11 +73,16 @@ struct Admitted {
 }
 
 /// The settings of the request's route, and then of its filter.
-struct Settings<'s>([Option<&'s Route>; 2]);
+struct Settings<'s> {
+    route: Option<&'s Route>,
+    filter: &'s Route,
+}
 
 impl<'s> Settings<'s> {
-    fn get<T>(&self, setting: impl FnMut(&'s Route) -> Option<T>) -> Option<T> {
-        self.0.into_iter().flatten().find_map(setting)
+    fn get<T>(&self, mut setting: impl FnMut(&'s Route) -> Option<T>) -> Option<T> {
+        self.route
+            .and_then(&mut setting)
+            .or_else(|| setting(self.filter))
     }
 
     /// Describes the request to its member.
@@ -79,17 +90,20 @@ impl<'s> Settings<'s> {
     fn attempt<'m>(
         &self,
         member: &'m Member,
-        (domain, is_implied): (&str, bool),
+        domain: &str,
+        is_implied: bool,
         parked: Option<Parked>,
         host: &HostStream<'_>,
     ) -> Attempt<'m> {
-        let hits = self.get(|s| number(s.prices.hits.as_ref()?, host, "hits").or(Some(1)));
-        let estimate = self.get(|s| Some(number(s.prices.estimate.as_ref()?, host, "estimate")));
+        let hits = self.get(|s| s.prices.hits.as_ref());
+        let estimate = self.get(|s| s.prices.estimate.as_ref());
         let request = Request {
             domain,
             is_implied,
-            hits: hits.unwrap_or(1),
-            estimate: estimate.flatten(),
+            hits: hits
+                .and_then(|source| number(source, host, "hits"))
+                .unwrap_or(1),
+            estimate: estimate.and_then(|source| number(source, host, "estimate")),
         };
         let value = |name: &str| match self.get(|s| s.bind.get(name)) {
             Some(source) => source.read(host),
@@ -120,7 +134,7 @@ impl Stream {
     }
 
     pub(crate) fn wake(&self, filter: &Filter, host: &mut HostStream<'_>) -> Step {
-        match self.waiting.take().map(|(_, mut result)| result.try_recv()) {
+        match self.waiting.take().map(Waiting::finish) {
             Some(Ok(Next::Decide(parked))) => self.decide(filter, host, parked.map(|own| *own)),
             Some(Ok(Next::Pass)) => Step::Pass,
             Some(Err(_)) => {
@@ -132,7 +146,10 @@ impl Stream {
     }
 
     fn decide(&self, filter: &Filter, host: &mut HostStream<'_>, parked: Option<Parked>) -> Step {
-        let settings = Settings([host.route(), Some(&filter.route)]);
+        let settings = Settings {
+            route: host.route(),
+            filter: &filter.route,
+        };
         let domain = settings.get(|s| Some((s.domain.as_ref()?.as_deref(), s.is_implied)));
         let (Some(member), Some((Some(domain), is_implied))) = (&filter.member, domain) else {
             return Step::Pass;
@@ -145,7 +162,7 @@ impl Stream {
             std::env::var("GABION_PLANT").as_deref() != Ok(domain),
             "planted by a test"
         );
-        let admission = match settings.attempt(member, (domain, is_implied), parked, host) {
+        let admission = match settings.attempt(member, domain, is_implied, parked, host) {
             Attempt::Decided(admission) => admission,
             Attempt::Parked(parked) => {
                 let member = member.clone();
@@ -156,7 +173,8 @@ impl Stream {
             Attempt::UnknownDomain if is_implied && domain.is_empty() => return Step::Pass,
             Attempt::UnknownDomain => return unknown_domain(member, domain),
         };
-        let (decision, mut headers) = (*admission, Vec::new());
+        let decision = *admission;
+        let mut headers = Vec::new();
         let (when, families) = settings
             .get(|s| s.headers)
             .unwrap_or((When::Denied, FAMILIES));
@@ -185,11 +203,12 @@ impl Stream {
                 headers,
             })));
         }
-        decision.delay().map_or(Step::Pass, |delay| {
-            self.wait(host, async move {
-                tokio::time::sleep(delay).await;
-                Next::Pass
-            })
+        let Some(delay) = decision.delay() else {
+            return Step::Pass;
+        };
+        self.wait(host, async move {
+            tokio::time::sleep(delay).await;
+            Next::Pass
         })
     }
 
@@ -198,12 +217,16 @@ impl Stream {
         host: &HostStream<'_>,
         wait: impl Future<Output = Next> + Send + 'static,
     ) -> Step {
-        let (waker, (sender, result)) = (Waker(host.scheduler()), oneshot::channel());
+        let waker = Waker(host.scheduler());
+        let (sender, result) = oneshot::channel();
         let task = background::spawn(async move {
             let _waker = waker;
             drop(sender.send(wait.await));
         });
-        self.waiting.set(Some((task, result)));
+        self.waiting.set(Some(Waiting {
+            _task: task,
+            result,
+        }));
         Step::Wait
     }
 
@@ -216,9 +239,13 @@ impl Stream {
             host.set_response_header(name, &value);
         }
         if admitted.awaits_status {
-            let header = |name: &str| host.header(Headers::Response, name);
-            let status = header(":status").and_then(parse).unwrap_or(500);
-            outcome(status, header).inspect(|status| admitted.respond(*status));
+            let status = host
+                .header(Headers::Response, ":status")
+                .and_then(parse)
+                .unwrap_or(500);
+            if let Some(status) = outcome(status, |name| host.header(Headers::Response, name)) {
+                admitted.respond(status);
+            }
         }
         self.admitted.set(Some(admitted));
     }
@@ -242,22 +269,29 @@ impl Stream {
             return;
         }
         let is_unserved = status >= 400 && !host.has_reached_upstream();
-        let cost = |rule: &str| {
+        end_request(admitted.guard, status, is_unserved, |rule| {
             let own = admitted.costs.as_ref().and_then(|costs| costs.cost(rule));
             let source = own.or(admitted.cost.as_deref())?;
-            match is_unserved {
+            if is_unserved {
                 // Nobody has sent the cost of such a request, which is no error.
-                true => costs::parse(&source.read(host)?),
-                false => number(source, host, "cost"),
+                costs::parse(&source.read(host)?)
+            } else {
+                number(source, host, "cost")
             }
-        };
-        end_request(admitted.guard, status, is_unserved, cost);
+        });
     }
 }
 
 async fn after_gate(gate: Arc<Gate>) -> Next {
     gate.pass().await;
     Next::Decide(None)
+}
+
+impl Waiting {
+    /// Fails if the task has panicked.
+    fn finish(mut self) -> Result<Next, oneshot::error::TryRecvError> {
+        self.result.try_recv()
+    }
 }
 
 impl Admitted {
@@ -285,23 +319,21 @@ fn unknown_domain(member: &Member, domain: &str) -> Step {
 
 /// Describes any verdict but a plain admission, for access logs.
 fn annotate(host: &mut HostStream<'_>, decision: &Decision<'_>) {
-    let verdict = match (
-        decision.is_allowed(),
-        decision.delay(),
-        decision.would_deny(),
-    ) {
-        (false, ..) => "denied",
-        (true, Some(_), _) => "delayed",
-        (true, None, Some(_)) => "would_deny",
-        (true, None, None) => return,
+    let verdict = if !decision.is_allowed() {
+        "denied"
+    } else if decision.delay().is_some() {
+        "delayed"
+    } else if decision.would_deny().is_some() {
+        "would_deny"
+    } else {
+        return;
     };
-    let fields = [
-        ("verdict", Some(verdict)),
-        ("rule", decision.delayed_by().or(decision.rule())),
-        ("would_deny", decision.would_deny()),
-    ];
-    for (key, value) in fields {
-        value.inspect(|value| host.set_metadata(METADATA, key, value));
+    host.set_metadata(METADATA, "verdict", verdict);
+    if let Some(rule) = decision.delayed_by().or(decision.rule()) {
+        host.set_metadata(METADATA, "rule", rule);
+    }
+    if let Some(rule) = decision.would_deny() {
+        host.set_metadata(METADATA, "would_deny", rule);
     }
 }
 

@@ -20,8 +20,9 @@ fn main() -> ExitCode {
         eprintln!("usage: copy-module DIRECTORY");
         return ExitCode::from(2);
     };
-    let report = |error| eprintln!("cannot copy {MODULE} to {}: {error}", directory.display());
-    copy(directory.as_ref())
-        .map_err(report)
-        .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+    if let Err(error) = copy(directory.as_ref()) {
+        eprintln!("cannot copy {MODULE} to {}: {error}", directory.display());
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
 }

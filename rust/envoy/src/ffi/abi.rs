@@ -28,18 +28,20 @@ pub(super) struct Buffer {
 impl Buffer {
     pub(super) fn of(bytes: &(impl AsRef<[u8]> + ?Sized)) -> Self {
         let bytes = bytes.as_ref();
-        let (start, length) = (bytes.as_ptr(), bytes.len());
-        Buffer { start, length }
+        Buffer {
+            start: bytes.as_ptr(),
+            length: bytes.len(),
+        }
     }
 
     /// # Safety
     /// The bytes stay valid and unchanged for `'b`.
     pub(super) unsafe fn bytes<'b>(self) -> &'b [u8] {
-        match self.start.is_null() {
-            true => &[],
-            // SAFETY: as the caller guarantees.
-            false => unsafe { std::slice::from_raw_parts(self.start, self.length) },
+        if self.start.is_null() {
+            return &[];
         }
+        // SAFETY: as the caller guarantees.
+        unsafe { std::slice::from_raw_parts(self.start, self.length) }
     }
 }
 

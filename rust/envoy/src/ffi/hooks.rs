@@ -26,13 +26,19 @@ fn caught<T>(body: impl FnOnce() -> T) -> Option<T> {
 
 /// A null pointer makes Envoy reject the configuration.
 fn configured<T>(read: impl FnOnce() -> Result<T, String>) -> *mut T {
-    let report = |errors: &String| {
-        for error in errors.lines() {
-            tracing::error!(event = "config_rejected", "{error}");
+    let config = caught(|| match read() {
+        Ok(config) => Some(config),
+        Err(errors) => {
+            for error in errors.lines() {
+                tracing::error!(event = "config_rejected", "{error}");
+            }
+            None
         }
-    };
-    let read = caught(|| read().inspect_err(report).ok()).flatten();
-    read.map_or(null_mut(), |read| Box::into_raw(Box::new(read)))
+    });
+    match config.flatten() {
+        Some(config) => Box::into_raw(Box::new(config)),
+        None => null_mut(),
+    }
 }
 
 unsafe fn destroy<T>(boxed: *mut T) {
@@ -43,17 +49,23 @@ unsafe fn destroy<T>(boxed: *mut T) {
 }
 
 /// A stream and its filter. Hooks can nest, so they only ever share it.
-struct Bound(Stream, *const Filter);
+struct Bound {
+    stream: Stream,
+    filter: *const Filter,
+}
 
 unsafe fn on_stream<T>(
-    (host, bound): (Object, *const Bound),
+    host: Object,
+    bound: *const Bound,
     hook: impl FnOnce(&Stream, &Filter, &mut HostStream<'_>) -> T,
 ) -> Option<T> {
-    // SAFETY: both are arguments of the running hook.
-    let (Bound(stream, filter), mut host) = unsafe { (bound.as_ref()?, HostStream::new(host)) };
+    // SAFETY: it is an argument of the running hook.
+    let bound = unsafe { bound.as_ref()? };
+    // SAFETY: as above.
+    let mut host = unsafe { HostStream::new(host) };
     // SAFETY: a filter outlives its streams.
-    let filter = unsafe { &**filter };
-    let result = caught(|| hook(stream, filter, &mut host));
+    let filter = unsafe { &*bound.filter };
+    let result = caught(|| hook(&bound.stream, filter, &mut host));
     if result.is_none() {
         caught(|| filter.report_panic());
     }
@@ -77,7 +89,10 @@ extern "C" fn envoy_dynamic_module_on_program_init() -> *const c_char {
             libc::RTLD_LAZY | libc::RTLD_NOLOAD | libc::RTLD_NODELETE,
         );
     }
-    caught(crate::log::start).map_or(null(), |()| abi::version().as_ptr())
+    match caught(crate::log::start) {
+        Some(()) => abi::version().as_ptr(),
+        None => null(),
+    }
 }
 
 #[no_mangle]
@@ -87,7 +102,11 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_config_new(
     text: Buffer,
 ) -> *mut Filter {
     // SAFETY: as in the module's comment.
-    let (host, name, text) = unsafe { (HostFilter::new(host), name.bytes(), text.bytes()) };
+    let host = unsafe { HostFilter::new(host) };
+    // SAFETY: as above.
+    let name = unsafe { name.bytes() };
+    // SAFETY: as above.
+    let text = unsafe { text.bytes() };
     configured(|| Filter::new(&host, &String::from_utf8_lossy(name), text))
 }
 
@@ -125,7 +144,8 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_per_route_config_destro
 
 #[no_mangle]
 extern "C" fn envoy_dynamic_module_on_http_filter_new(filter: *const Filter) -> *mut Bound {
-    Box::into_raw(Box::new(Bound(Stream::default(), filter)))
+    let stream = Stream::default();
+    Box::into_raw(Box::new(Bound { stream, filter }))
 }
 
 #[no_mangle]
@@ -134,7 +154,7 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_request_headers(
     stream: *const Bound,
 ) -> u32 {
     // SAFETY: as in the module's comment.
-    match unsafe { on_stream((host, stream), Stream::start) } {
+    match unsafe { on_stream(host, stream, Stream::start) } {
         Some(Step::Pass) | None => CONTINUE,
         Some(Step::Answered) => STOP,
         Some(Step::Reject(rejection)) => {
@@ -152,12 +172,9 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_scheduled(
     stream: *const Bound,
 ) {
     // SAFETY: as in the module's comment.
-    let (step, host) = unsafe {
-        (
-            on_stream((host, stream), Stream::wake),
-            HostStream::new(host),
-        )
-    };
+    let step = unsafe { on_stream(host, stream, Stream::wake) };
+    // SAFETY: as above.
+    let host = unsafe { HostStream::new(host) };
     match step {
         Some(Step::Pass) | None => host.resume(),
         Some(Step::Reject(rejection)) => host.reject(&rejection),
@@ -171,7 +188,7 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_response_headers(
     stream: *const Bound,
 ) -> u32 {
     // SAFETY: as in the module's comment.
-    unsafe { on_stream((host, stream), |stream, _, host| stream.respond(host)) };
+    unsafe { on_stream(host, stream, |stream, _, host| stream.respond(host)) };
     CONTINUE
 }
 
@@ -181,7 +198,7 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_response_trailers(
     stream: *const Bound,
 ) -> u32 {
     // SAFETY: as in the module's comment.
-    unsafe { on_stream((host, stream), |stream, _, host| stream.on_trailers(host)) };
+    unsafe { on_stream(host, stream, |stream, _, host| stream.on_trailers(host)) };
     CONTINUE
 }
 
@@ -191,7 +208,7 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_stream_complete(
     stream: *const Bound,
 ) {
     // SAFETY: as in the module's comment.
-    unsafe { on_stream((host, stream), |stream, _, host| stream.complete(host)) };
+    unsafe { on_stream(host, stream, |stream, _, host| stream.complete(host)) };
 }
 
 #[no_mangle]

@@ -41,6 +41,10 @@ pub(crate) enum Metadata {
 #[derive(Default)]
 pub(crate) struct LastType(AtomicU8);
 
+const TYPE_STRING: u8 = 0;
+const TYPE_NUMBER: u8 = 1;
+const TYPE_BOOL: u8 = 2;
+
 /// Whether Envoy only checks its configuration. For the main thread.
 pub(crate) fn is_validating() -> bool {
     call!(is_validation_mode())
@@ -85,13 +89,17 @@ impl HostStream<'_> {
 
     fn get(&self, call: impl FnOnce(*mut Buffer) -> bool) -> Option<&[u8]> {
         let mut result = Buffer::of("");
+        if !call(&mut result) {
+            return None;
+        }
         // SAFETY: the result borrows `self`, which every setter takes mutably.
-        call(&mut result).then(|| unsafe { result.bytes() })
+        Some(unsafe { result.bytes() })
     }
 
     /// The first value of a header.
     pub(crate) fn header(&self, of: Headers, name: &str) -> Option<&[u8]> {
-        let (of, name) = (of as u32, Buffer::of(name));
+        let of = of as u32;
+        let name = Buffer::of(name);
         self.get(|to| call!(http_get_header(self.0, of, name, to, 0, null_mut())))
     }
 
@@ -103,21 +111,55 @@ impl HostStream<'_> {
         key: &str,
         last: &LastType,
     ) -> Option<Cow<'_, [u8]>> {
-        let (at, of, space, key) = (self.0, of as u32, Buffer::of(space), Buffer::of(key));
-        let (mut number, mut flag) = (0.0, false);
-        let mut read = |kind| match kind {
-            0 => (self.get(|to| call!(http_get_metadata_string(at, of, space, key, to))))
-                .map(Cow::from),
-            1 => call!(http_get_metadata_number(at, of, space, key, &mut number))
-                .then(|| number.to_string().into_bytes().into()),
-            _ => call!(http_get_metadata_bool(at, of, space, key, &mut flag))
-                .then(|| flag.to_string().into_bytes().into()),
-        };
         let first = last.0.load(Relaxed);
-        read(first).or_else(|| {
-            let mut others = (0..3).filter(|kind| *kind != first);
-            others.find_map(|kind| read(kind).inspect(|_| last.0.store(kind, Relaxed)))
-        })
+        if let Some(value) = self.metadata_of_type(first, of, space, key) {
+            return Some(value);
+        }
+        for other in [TYPE_STRING, TYPE_NUMBER, TYPE_BOOL] {
+            if other == first {
+                continue;
+            }
+            if let Some(value) = self.metadata_of_type(other, of, space, key) {
+                last.0.store(other, Relaxed);
+                return Some(value);
+            }
+        }
+        None
+    }
+
+    fn metadata_of_type(
+        &self,
+        value_type: u8,
+        of: Metadata,
+        space: &str,
+        key: &str,
+    ) -> Option<Cow<'_, [u8]>> {
+        let of = of as u32;
+        let space = Buffer::of(space);
+        let key = Buffer::of(key);
+        match value_type {
+            TYPE_STRING => {
+                let text =
+                    self.get(|to| call!(http_get_metadata_string(self.0, of, space, key, to)));
+                text.map(Cow::from)
+            }
+            TYPE_NUMBER => {
+                let mut number = 0.0;
+                let found = call!(http_get_metadata_number(
+                    self.0,
+                    of,
+                    space,
+                    key,
+                    &mut number
+                ));
+                found.then(|| number.to_string().into_bytes().into())
+            }
+            _ => {
+                let mut flag = false;
+                let found = call!(http_get_metadata_bool(self.0, of, space, key, &mut flag));
+                found.then(|| flag.to_string().into_bytes().into())
+            }
+        }
     }
 
     /// A copy, because the next call reuses Envoy's buffer.
@@ -150,8 +192,10 @@ impl HostStream<'_> {
     }
 
     pub(crate) fn response_bytes(&self) -> Option<u64> {
-        let (id, mut bytes) = (ATTRIBUTE_RESPONSE_SIZE, 0);
-        call!(http_filter_get_attribute_int(self.0, id, &mut bytes)).then_some(bytes)
+        let id = ATTRIBUTE_RESPONSE_SIZE;
+        let mut bytes = 0;
+        let found = call!(http_filter_get_attribute_int(self.0, id, &mut bytes));
+        found.then_some(bytes)
     }
 
     pub(crate) fn route(&self) -> Option<&crate::config::Route> {
@@ -161,33 +205,33 @@ impl HostStream<'_> {
     }
 
     pub(crate) fn set_response_header(&mut self, name: &str, value: &[u8]) {
-        let (of, name, value) = (
-            Headers::Response as u32,
-            Buffer::of(name),
-            Buffer::of(value),
-        );
+        let of = Headers::Response as u32;
+        let name = Buffer::of(name);
+        let value = Buffer::of(value);
         call!(http_set_header(self.0, of, name, value));
     }
 
     pub(crate) fn set_metadata(&mut self, space: &str, key: &str, value: &str) {
-        let [space, key, value] = [space, key, value].map(Buffer::of);
+        let space = Buffer::of(space);
+        let key = Buffer::of(key);
+        let value = Buffer::of(value);
         call!(http_set_dynamic_metadata_string(self.0, space, key, value))
     }
 
     /// Answers the request. Envoy may destroy the stream before this returns.
     pub(super) fn reject(self, rejection: &Rejection) {
-        let headers = rejection.headers.iter();
-        let headers =
-            Vec::from_iter(headers.map(|(name, value)| [Buffer::of(&**name), Buffer::of(value)]));
-        let (all, count) = (headers.as_ptr(), headers.len());
-        let [body, details] = [&*rejection.body, "request_rate_limited"].map(Buffer::of);
+        let headers: Vec<[Buffer; 2]> = rejection
+            .headers
+            .iter()
+            .map(|(name, value)| [Buffer::of(&**name), Buffer::of(value)])
+            .collect();
         call!(http_send_response(
             self.0,
             rejection.status.into(),
-            all,
-            count,
-            body,
-            details
+            headers.as_ptr(),
+            headers.len(),
+            Buffer::of(&rejection.body),
+            Buffer::of("request_rate_limited")
         ))
     }
 
@@ -220,7 +264,9 @@ impl HostFilter<'_> {
     }
 
     pub(crate) fn counter<const N: usize>(&self, name: &str, labels: [&str; N]) -> Metric {
-        let (name, labels, mut id) = (Buffer::of(name), labels.map(Buffer::of), usize::MAX);
+        let name = Buffer::of(name);
+        let labels = labels.map(Buffer::of);
+        let mut id = usize::MAX;
         call!(http_filter_config_define_counter(
             self.0,
             name,
@@ -232,7 +278,8 @@ impl HostFilter<'_> {
     }
 
     pub(crate) fn gauge(&self, name: &str) -> Metric {
-        let (name, mut id) = (Buffer::of(name), usize::MAX);
+        let name = Buffer::of(name);
+        let mut id = usize::MAX;
         call!(http_filter_config_define_gauge(
             self.0,
             name,
@@ -245,9 +292,12 @@ impl HostFilter<'_> {
 
     pub(crate) fn add(&self, counter: Metric, labels: &[&str], count: u64) {
         let labels = Vec::from_iter(labels.iter().map(Buffer::of));
-        let (id, all, length) = (counter.0, labels.as_ptr(), labels.len());
         call!(http_filter_config_increment_counter(
-            self.0, id, all, length, count
+            self.0,
+            counter.0,
+            labels.as_ptr(),
+            labels.len(),
+            count
         ));
     }
 

@@ -38,7 +38,10 @@ impl Gate {
         if !self.is_reached.swap(true, Ordering::AcqRel) {
             keeper::wake();
         }
-        if !self.is_open() && tokio::time::timeout(WAIT_MAX, opened).await.is_err() {
+        if self.is_open() {
+            return;
+        }
+        if tokio::time::timeout(WAIT_MAX, opened).await.is_err() {
             self.open();
         }
     }
