@@ -10,7 +10,6 @@ use gabion_discovery::{
 use gabion_driver::{
     new_incarnation, node_id_from_seed, random_node_id, ClusterClock, ClusterId, DriverConfig,
     DriverError, DriverHandle, KeySecret, Persistence, Replacer, StandingOrders, StateFile,
-    StateStatus,
 };
 use gabion_node::Tunables;
 use gabion_pump::Counters;
@@ -31,10 +30,10 @@ pub fn default_id() -> ClusterId {
 
 /// The hasher of counter keys that a cluster's members share.
 pub fn hasher(id: &ClusterId, secret: Option<[u8; 16]>) -> KeyHasher {
-    secret.map_or_else(
-        || KeyHasher::derived_from_cluster(id.text()),
-        KeyHasher::new,
-    )
+    match secret {
+        Some(secret) => KeyHasher::new(secret),
+        None => KeyHasher::derived_from_cluster(id.text()),
+    }
 }
 
 /// A member's key secret: its cluster's, or else the one in its state file, or else `random`.
@@ -43,8 +42,10 @@ pub fn key_secret(
     file: Option<&StateFile>,
     random: [u8; 16],
 ) -> KeySecret {
-    let own = || KeySecret::Generated(file.and_then(StateFile::stored_secret).unwrap_or(random));
-    shared.map_or_else(own, KeySecret::Shared)
+    match shared {
+        Some(hasher) => KeySecret::Shared(hasher),
+        None => KeySecret::Generated(file.and_then(StateFile::stored_secret).unwrap_or(random)),
+    }
 }
 
 /// The sources of a member's peers. Their answers are combined.
@@ -234,7 +235,8 @@ impl Cluster {
             on_offset: host.on_offset,
             orders: host.control,
         };
-        let (rules, limiters) = (specs.pump.clone(), specs.limiters.clone());
+        let rules = specs.pump.clone();
+        let limiters = specs.limiters.clone();
         let (driver, replacer) =
             gabion_driver::spawn_persistent(config, table, rules, limiters, host.persistence)?;
         driver.set_key_hasher(&hasher);
@@ -265,9 +267,13 @@ impl Cluster {
     ) -> Result<(DriverHandle, Replacer<T>), DriverError> {
         let durable = host.persistence.as_ref().filter(|p| p.is_durable());
         let status = durable.map(|p| p.status.clone());
-        let status = status.inspect(|status| status.expect_load(has_predecessor));
+        if let Some(status) = &status {
+            status.expect_load(has_predecessor);
+        }
         let started = self.start(table, specs, host)?;
-        status.inspect(StateStatus::wait_until_loaded);
+        if let Some(status) = &status {
+            status.wait_until_loaded();
+        }
         Ok(started)
     }
 }

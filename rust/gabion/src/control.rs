@@ -5,8 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use gabion_rule::{
-    applied, concerns, flag_name, limiter_name, Flag, FlagIdx, Order, Orders, Rule, RuleTable,
-    Share,
+    applied, concerns, flag_name, limiter_name, FlagIdx, Order, Orders, RuleTable, Share,
 };
 
 /// The reset generation of each rule and the override of each flag, in a rule table's order.
@@ -68,12 +67,18 @@ struct State {
 
 impl Switches {
     fn new(rules: &RuleTable) -> Self {
-        let limiter = |rule: &Rule| (limiter_name(&rule.domain, &rule.limiter), None);
+        let limiters = rules
+            .rules()
+            .iter()
+            .map(|rule| (limiter_name(&rule.domain, &rule.limiter), None));
         // 0 stands for no limiter.
-        let flag = |flag: &Flag| (0, Some(flag_name(&flag.name)));
+        let flags = rules
+            .flags()
+            .iter()
+            .map(|flag| (0, Some(flag_name(&flag.name))));
         Self {
-            generations: Words::new(rules.rules().iter().map(limiter)),
-            flags: Words::new(rules.flags().iter().map(flag)),
+            generations: Words::new(limiters),
+            flags: Words::new(flags),
         }
     }
 
@@ -100,14 +105,13 @@ impl Registry {
     pub fn board(&self, rules: &RuleTable) -> Arc<Switches> {
         let board = Arc::new(Switches::new(rules));
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
-        for (names, word) in board.generations.names.iter().zip(&board.generations.words) {
-            if let Some((&limiter, &era)) = all.generations.get_key_value(&names.0) {
+        for (&(limiter, _), word) in board.generations.names.iter().zip(&board.generations.words) {
+            if let Some(&era) = all.generations.get(&limiter) {
                 let orders = applied(Orders::default(), Order::Era { limiter, era });
                 word.store(orders.word(), Ordering::Relaxed); // not shared yet
             }
         }
-        for (flag, share) in &all.flags {
-            let (flag, share) = (*flag, *share);
+        for (&flag, &share) in &all.flags {
             board.apply(Order::Flag { flag, share });
         }
         all.subscribers.retain(|board| board.strong_count() > 0);
@@ -127,8 +131,9 @@ impl Registry {
                 all.flags.insert(flag, share);
             }
         }
-        let subscribers = all.subscribers.iter().filter_map(Weak::upgrade);
-        subscribers.for_each(|board| board.apply(order));
+        for board in all.subscribers.iter().filter_map(Weak::upgrade) {
+            board.apply(order);
+        }
     }
 
     /// The reset generation of a limiter; 0 before its first reset.

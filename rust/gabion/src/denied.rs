@@ -20,9 +20,10 @@ const LINES_PER_SECOND: u16 = 100;
 /// The most memory that denied keys and bans take: in their table, and to replicate or save them.
 pub fn memory_bound(rules: &RuleTable) -> (u64, u64) {
     const MIB: u64 = 1 << 20;
-    match rules.any_bans() {
-        true => (14 * MIB, 21 * MIB),
-        false => (5 * MIB, 5 * MIB),
+    if rules.any_bans() {
+        (14 * MIB, 21 * MIB)
+    } else {
+        (5 * MIB, 5 * MIB)
     }
 }
 
@@ -53,7 +54,8 @@ impl Denial<'_> {
         disclosure: Disclosure,
         text: &dyn Fn() -> Option<Text>,
     ) {
-        let (check, table) = (self.finding.check, rules.table());
+        let check = self.finding.check;
+        let table = rules.table();
         let Some(name) = table.counter_name(check.rule).or(self.override_name) else {
             return;
         };
@@ -68,7 +70,9 @@ impl Denial<'_> {
         if let (BanState::Began | BanState::Dropped, Some(rule)) =
             (check.ban, table.rule(check.rule))
         {
-            (check.ban == BanState::Began).then(|| keys.count_ban(name));
+            if check.ban == BanState::Began {
+                keys.count_ban(name);
+            }
             self.log(rule, seconds, disclosure, text);
         }
     }
@@ -91,9 +95,10 @@ impl Denial<'_> {
                 tracing::warn!(event = "ban_dropped", rule, "{text}");
             }
         } else if let Some(suppressed) = BANS.pass(self.now_ns, LINES_PER_SECOND) {
-            let (event, message) = match check.is_dry_run() {
-                true => ("would_ban", "would be banned"),
-                false => ("banned", "banned"),
+            let (event, message) = if check.is_dry_run() {
+                ("would_ban", "would be banned")
+            } else {
+                ("banned", "banned")
             };
             let text = text().unwrap_or_default();
             let masked = match disclosure {

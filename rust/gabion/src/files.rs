@@ -73,9 +73,10 @@ pub fn key_secret(path: &str) -> Result<[u8; 16], String> {
     let text = text(path, SECRET_BYTES)?;
     let digits = text.trim();
     let is_hex = digits.len() == 32 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let secret = u128::from_str_radix(digits, 16).ok().filter(|_| is_hex);
-    let expected = "32 hexadecimal digits are expected, as `openssl rand -hex 16`";
-    Ok(secret.ok_or(expected)?.to_be_bytes())
+    match u128::from_str_radix(digits, 16) {
+        Ok(secret) if is_hex => Ok(secret.to_be_bytes()),
+        _ => Err("32 hexadecimal digits are expected, as `openssl rand -hex 16`".to_owned()),
+    }
 }
 
 /// The admin token: the file's first line.
@@ -139,11 +140,11 @@ pub fn without_bom(bytes: Vec<u8>) -> Vec<u8> {
 /// A notice if a key file is world-readable.
 pub fn permission_notice(path: &str) -> Option<String> {
     let mode = std::fs::metadata(path).ok()?.mode() & 0o777;
-    let open = mode & 0o004 != 0;
-    open.then(|| {
-        format!(
-            "everybody on this machine can read the key file {path} (mode {mode:03o}), and \
-             anyone with the key can forge gossip. Run chmod 640 on it"
-        )
-    })
+    if mode & 0o004 == 0 {
+        return None;
+    }
+    Some(format!(
+        "everybody on this machine can read the key file {path} (mode {mode:03o}), and anyone \
+         with the key can forge gossip. Run chmod 640 on it"
+    ))
 }

@@ -241,7 +241,8 @@ impl<'a, M: Mem> Limit<'a, M> {
             name,
             domain,
             identity,
-            counter_name: (index.try_into().ok())
+            counter_name: RuleIdx::try_from(index)
+                .ok()
                 .and_then(|index| rules.counter_name(index))
                 .unwrap_or(identity.short()),
             rule,
@@ -260,7 +261,8 @@ impl<'a, M: Mem> Limit<'a, M> {
     }
 
     pub(crate) fn denied_keys(&self) -> Option<&'a DeniedKeys> {
-        Some(self.state.table?.0.denied_keys()?)
+        let (table, _) = self.state.table?;
+        Some(table.denied_keys()?)
     }
 
     pub(crate) fn is_dry_run(&self) -> bool {

@@ -167,9 +167,10 @@ where
     }
 
     fn call(&mut self, request: Request<In>) -> Self::Future {
-        let ((parts, body), layer) = (request.into_parts(), &self.layer);
-        let own = (layer.attributes)(&parts).into_iter();
-        let mut attributes: Attributes = own
+        let (parts, body) = request.into_parts();
+        let layer = &self.layer;
+        let mut attributes: Attributes = (layer.attributes)(&parts)
+            .into_iter()
             .map(|(key, value)| (key, value.as_ref().to_vec()))
             .collect();
         let own = attributes.len();
@@ -196,7 +197,8 @@ where
 }
 
 fn rejection(decision: &Decision<'_>, request: &Parts) -> Response<String> {
-    let (mut response, denial) = (Response::new(String::new()), decision.denial());
+    let mut response = Response::new(String::new());
+    let denial = decision.denial();
     let headers = response.headers_mut();
     for (name, value) in denial.iter().flat_map(|denial| &denial.headers) {
         insert(headers, name, value.as_bytes());

@@ -82,7 +82,9 @@ impl Limiter {
     pub fn check_n(&self, attributes: &[(&str, impl AsRef<[u8]>)], hits: u64) -> Decision<'_> {
         match (attributes, hits) {
             ([(name, value)], 1) => self.0.decide_one((name.as_bytes(), value.as_ref())),
-            _ => (self.0).decide_in(&[Attributes::of(&entries(attributes))], hits, None),
+            _ => self
+                .0
+                .decide_in(&[Attributes::of(&entries(attributes))], hits, None),
         }
     }
 

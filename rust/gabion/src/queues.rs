@@ -16,14 +16,17 @@ pub fn names(rules: &RuleTable) -> BTreeSet<u64> {
 
 /// The [`names`] in `before` whose rules a reload has changed or removed. spec: que-8
 pub(crate) fn changed(before: &RuleTable, after: &RuleTable) -> BTreeSet<u64> {
-    let digests = |table: &RuleTable| {
-        let digest = |(rule, name): (RuleIdx, u64)| (name, table.digests()[usize::from(rule)].0);
-        BTreeMap::from_iter(queue::rules(table).map(digest))
-    };
     let after = digests(after);
     let before = digests(before).into_iter();
     let changed = before.filter(|(name, digest)| after.get(name) != Some(digest));
     changed.map(|(name, _)| name).collect()
+}
+
+/// The digest of each rule with a queue, by its wire name.
+fn digests(table: &RuleTable) -> BTreeMap<u64, u64> {
+    queue::rules(table)
+        .map(|(rule, name)| (name, table.digests()[usize::from(rule)].0))
+        .collect()
 }
 
 /// The state of one rule's queue at this member.
@@ -40,7 +43,9 @@ impl State {
         let queue = Queue::of(instance.rules().extensions(rule))?;
         let name = limit.counter_name;
         let waiting = &instance.exact()["waiters"][format!("{name:016x}")];
-        let totals = (limit.denied_keys()).map(|keys| QueueTotals::read(keys, name));
+        let totals = limit
+            .denied_keys()
+            .map(|keys| QueueTotals::read(keys, name));
         Some(State {
             queue,
             waiting: waiting.as_u64().unwrap_or(0),

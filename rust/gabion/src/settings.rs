@@ -189,7 +189,11 @@ pub struct Missing {
 impl Missing {
     /// The notices for a member that gossips on `bind`.
     pub fn notices(self, bind: SocketAddr) -> impl Iterator<Item = String> {
-        let exposed = |name: Option<_>| name.filter(|_| !bind.ip().is_loopback());
+        let (auth_keys, key_secret) = if bind.ip().is_loopback() {
+            (None, None)
+        } else {
+            (self.auth_keys, self.key_secret)
+        };
         let notices = [
             (
                 self.cluster_id,
@@ -202,12 +206,12 @@ impl Missing {
                  to it",
             ),
             (
-                exposed(self.auth_keys),
+                auth_keys,
                 "gossip is not authenticated: whoever can send UDP to this port can raise counts. \
                  Set {} on all members, or keep the port inside a trusted network",
             ),
             (
-                exposed(self.key_secret),
+                key_secret,
                 "counter keys are hashed under a secret that follows from the cluster id, so \
                  collisions are computable by anyone who knows it, and whoever sees the gossip \
                  can read denied keys, except those that look like credentials. Set {}, the same \

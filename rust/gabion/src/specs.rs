@@ -69,7 +69,9 @@ impl TableSpecs {
         self.pump[at].identity = gabion_pump::LOCAL;
         let limiter = &mut self.limiters[at];
         // Under another name, peers that share a rule of the same identity cannot add to it.
-        (limiter.short, limiter.digest, limiter.limit) = (!limiter.short, LimiterSpec::UNLISTED, 0);
+        limiter.short = !limiter.short;
+        limiter.digest = LimiterSpec::UNLISTED;
+        limiter.limit = 0;
     }
 
     /// Replicates the token bucket at index `at` as precisely as callers need that lower its burst
@@ -86,6 +88,7 @@ impl TableSpecs {
         for spec in [&mut self.table[at], &mut self.pump[at]] {
             spec.plan = spec.plan.map_bucket(|_| plan.with_epoch(epoch_ns));
         }
-        (self.limiters[at].limit, self.limiters[at].epoch_ns) = (burst, epoch_ns);
+        self.limiters[at].limit = burst;
+        self.limiters[at].epoch_ns = epoch_ns;
     }
 }

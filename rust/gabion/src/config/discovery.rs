@@ -94,20 +94,24 @@ fn kubernetes(map: &mut MapReader<'_, '_>, peers_max: Option<usize>) -> Option<K
     if let Err(error) = watched.check() {
         map.problem("service_allow", error.to_string());
     }
-    let named = !watched.namespaces.is_empty() || !watched.services.is_empty();
-    switch
-        .unwrap_or(named)
-        .then_some(Kubernetes { watched, peers_max })
+    let is_named = !watched.namespaces.is_empty() || !watched.services.is_empty();
+    if !switch.unwrap_or(is_named) {
+        return None;
+    }
+    Some(Kubernetes { watched, peers_max })
 }
 
 fn word<T: std::str::FromStr>(map: &mut MapReader<'_, '_>, key: &'static str) -> Option<T>
 where
     T::Err: Display,
 {
-    let text = map.text(key)?;
-    let read = text.parse();
-    read.map_err(|error: T::Err| map.problem(key, error.to_string()))
-        .ok()
+    match map.text(key)?.parse::<T>() {
+        Ok(word) => Some(word),
+        Err(error) => {
+            map.problem(key, error.to_string());
+            None
+        }
+    }
 }
 
 fn words<T, E: Display>(
@@ -128,12 +132,13 @@ fn words<T, E: Display>(
 
 /// The peer sources of a member that is bound to `bind`.
 pub(super) fn peers(config: Discovery, bind: SocketAddr) -> Peers {
-    let pods = |kubernetes| Box::new(pods(kubernetes, bind, config.self_addr)) as _;
     Peers {
         dns: config.names().collect(),
         listed: config.addresses.into_iter().map(Into::into).collect(),
         file: config.file,
-        other: config.kubernetes.map(pods),
+        other: config
+            .kubernetes
+            .map(|kubernetes| Box::new(pods(kubernetes, bind, config.self_addr)) as _),
         ..Peers::default()
     }
 }

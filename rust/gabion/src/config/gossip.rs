@@ -42,9 +42,10 @@ impl Gossip {
             keys: self.keys,
             key_secret: self.key_secret,
             tunables: self.tunables,
-            peers: match with_peers {
-                true => peers(self.discovery, self.bind),
-                false => Peers::default(),
+            peers: if with_peers {
+                peers(self.discovery, self.bind)
+            } else {
+                Peers::default()
             },
             ..Cluster::new(self.bind)
         }
@@ -113,7 +114,8 @@ pub fn gossip(
 }
 
 fn cluster(map: &mut MapReader<'_, '_>) -> Option<ClusterId> {
-    let (name, hash) = (map.text("cluster_id"), map.text("cluster_id_hash"));
+    let name = map.text("cluster_id");
+    let hash = map.text("cluster_id_hash");
     let (key, text) = match (name, hash) {
         (Some(_), Some(_)) => {
             map.problem(
@@ -133,8 +135,13 @@ fn cluster(map: &mut MapReader<'_, '_>) -> Option<ClusterId> {
         );
         return None;
     }
-    let id = ClusterId::parse(text);
-    id.map_err(|error| map.problem(key, error.to_string())).ok()
+    match ClusterId::parse(text) {
+        Ok(id) => Some(id),
+        Err(error) => {
+            map.problem(key, error.to_string());
+            None
+        }
+    }
 }
 
 /// Reads the settings of one section that nginx also has.
@@ -144,15 +151,22 @@ pub fn tuning(map: &mut MapReader<'_, '_>, section: &str, notices: &mut Vec<Stri
         let Some(key) = setting.path.strip_prefix(section) else {
             continue;
         };
-        let text = map.node(key).and_then(|node| node.as_text());
+        if let Some(text) = map.node(key).and_then(|node| node.as_text()) {
+            if setting.apply_keyword(text, &mut tuning) {
+                continue;
+            }
+        }
         let value = match setting.syntax {
-            _ if text.is_some_and(|text| setting.apply_keyword(text, &mut tuning)) => None,
             Syntax::Number => map.u64_in(key, setting.range.clone()),
             Syntax::Size => map.size_bytes(key, setting.range.clone()),
             Syntax::Duration => map.duration_ns(key, setting.range.clone()),
         };
-        let notice = value.and_then(|value| setting.apply(value, &mut tuning));
-        notices.extend(notice.map(|notice| format!("{}: {notice}", setting.path)));
+        let Some(value) = value else {
+            continue;
+        };
+        if let Some(notice) = setting.apply(value, &mut tuning) {
+            notices.push(format!("{}: {notice}", setting.path));
+        }
     }
     tuning
 }

@@ -51,7 +51,8 @@ pub const FAMILIES: Families = Families {
 /// Which responses carry headers, and of which families.
 pub fn response_headers(map: &mut MapReader<'_, '_>) -> (When, Families) {
     let words = map.texts("response_headers").unwrap_or_default();
-    let (mut when, mut families) = (None, None);
+    let mut when = None;
+    let mut families = None;
     for word in words {
         if let Some(parsed) = When::of(word) {
             if when.replace(parsed).is_some() {

@@ -67,7 +67,9 @@ pub fn exact_timeout(map: &mut MapReader<'_, '_>, default_min_ns: u64) -> Option
         let why = "it exceeds exact_timeout_max; lower it, or raise that";
         map.problem("exact_timeout_min", why);
     }
-    min_ns.or(max_ns)?;
+    if min_ns.is_none() && max_ns.is_none() {
+        return None;
+    }
     let min_ns = min_ns.unwrap_or(default_min_ns);
     let max_ns = max_ns.unwrap_or(min_ns.max(Timeout::default().max_ns));
     Some(Timeout::new(min_ns, max_ns))

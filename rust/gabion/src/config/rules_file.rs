@@ -19,7 +19,8 @@ pub fn policy(
     base: &Path,
     problems: &Problems,
 ) -> (Policy, Vec<PathBuf>) {
-    let (mut all, mut from_files) = (read_limits(map, problems), Policy::default());
+    let mut all = read_limits(map, problems);
+    let mut from_files = Policy::default();
     let paths = map.texts("rules_file").unwrap_or_default();
     let paths = Vec::from_iter(paths.into_iter().map(|text| base.join(text)));
     for path in &paths {
@@ -33,7 +34,9 @@ pub fn policy(
                 map.problem("rules_file", format!("{}: {why}", path.display()));
             }
             Err(ReadError::Invalid(errors)) => {
-                errors.into_iter().for_each(|error| problems.add(error))
+                for error in errors {
+                    problems.add(error);
+                }
             }
         }
     }
@@ -94,9 +97,12 @@ pub(crate) fn join(all: &mut Policy, more: Policy) -> Vec<String> {
 
 /// Whether two declarations are equal apart from their location.
 fn is_same(one: &FlagSpec, other: &FlagSpec) -> bool {
-    let without_location = |flag: &FlagSpec| FlagSpec {
+    without_location(one) == without_location(other)
+}
+
+fn without_location(flag: &FlagSpec) -> FlagSpec {
+    FlagSpec {
         place: None,
         ..flag.clone()
-    };
-    without_location(one) == without_location(other)
+    }
 }

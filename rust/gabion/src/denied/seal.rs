@@ -54,8 +54,10 @@ fn open(hasher: &KeyHasher, key: Key, sealed: &[u8]) -> Option<Vec<u8>> {
     let (text, tag) = sealed.split_last_chunk::<TAG_BYTES>()?;
     let mut text = text.to_vec();
     let nonce = key.to_bytes().into();
-    let opened = cipher(hasher)?.decrypt_in_place_detached(&nonce, b"", &mut text, tag.into());
-    opened.ok().map(|()| text)
+    cipher(hasher)?
+        .decrypt_in_place_detached(&nonce, b"", &mut text, tag.into())
+        .ok()?;
+    Some(text)
 }
 
 /// Six bytes of a keyed hash of the text, then the text XOR a stream of such hashes.
@@ -66,7 +68,9 @@ fn open_of_0_2(hasher: &KeyHasher, key: Key, sealed: &[u8]) -> Option<Vec<u8>> {
     let entries = [(&b"check"[..], &check[..]), (b"key", &key)];
     for (chunk, block) in text.chunks_mut(12).zip(0..) {
         let pad = hasher.key(&CounterIdentity(*b"key text: stream"), &entries, block);
-        (chunk.iter_mut().zip(pad.to_bytes())).for_each(|(byte, pad)| *byte ^= pad);
+        for (byte, pad) in chunk.iter_mut().zip(pad.to_bytes()) {
+            *byte ^= pad;
+        }
     }
     let entries = [(&b"key"[..], &key[..]), (b"text", &text)];
     let hash = hasher.key(&CounterIdentity(*b"key text: check "), &entries, 0);

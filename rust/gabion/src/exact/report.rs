@@ -10,14 +10,6 @@ use crate::instance::Instance;
 
 /// The `exact` object of the snapshot. `waited` is by [`Waited::index`].
 pub fn json(status: &ExactStatus, waited: [u64; Waited::ALL.len()], timeout_ns: u64) -> Value {
-    let owner = |owner: &Owner| {
-        json!({
-            "member": format!("{:016x}", owner.member),
-            "node": format!("{:016x}", owner.node),
-            "address": owner.addr.map(|addr| addr.to_string()),
-        })
-    };
-    let by_name = |(name, count): (&u64, &u64)| (format!("{name:016x}"), *count);
     let mut limiters = Map::new();
     for (name, rule) in &status.rules {
         let owners = status.owners.iter().enumerate();
@@ -28,14 +20,26 @@ pub fn json(status: &ExactStatus, waited: [u64; Waited::ALL.len()], timeout_ns: 
         });
         limiters.insert(format!("{name:016x}"), state);
     }
+    let waiters: Value = waiters(status)
+        .iter()
+        .map(|(name, count)| (format!("{name:016x}"), *count))
+        .collect();
     json!({
         "decisions": decisions(waited),
         "timeout_ms": timeout_ns.div_ceil(1_000_000),
-        "owners": status.owners.iter().map(owner).collect::<Value>(),
+        "owners": status.owners.iter().map(owner_json).collect::<Value>(),
         "limiters": limiters,
-        "waiters": waiters(status).iter().map(by_name).collect::<Value>(),
+        "waiters": waiters,
         "dropped_gauges": status.dropped_gauges,
         "peer_timeouts": status.peer_timeouts,
+    })
+}
+
+fn owner_json(owner: &Owner) -> Value {
+    json!({
+        "member": format!("{:016x}", owner.member),
+        "node": format!("{:016x}", owner.node),
+        "address": owner.addr.map(|addr| addr.to_string()),
     })
 }
 
@@ -72,13 +76,11 @@ impl<'e> Exactness<'e> {
     }
 
     fn owners(&self) -> impl Iterator<Item = &'e Value> {
-        let (all, without) = (
-            self.exact["owners"].as_array(),
-            self.state()["without"].as_array(),
-        );
-        let has_rule = move |at: usize| without.is_some_and(|some| !some.contains(&at.into()));
-        let all = all.into_iter().flatten().enumerate();
-        all.filter_map(move |(at, owner)| has_rule(at).then_some(owner))
+        let all = self.exact["owners"].as_array().into_iter().flatten();
+        let without = self.state()["without"].as_array();
+        all.enumerate()
+            .filter(move |&(at, _)| without.is_some_and(|without| !without.contains(&at.into())))
+            .map(|(_, owner)| owner)
     }
 
     /// The `exact` field of a rule's status.
@@ -89,9 +91,10 @@ impl<'e> Exactness<'e> {
 
     /// The node id and address of a key's owner; the address is null for this member.
     fn owner(&self, key: Key) -> Option<Value> {
-        let member = |owner: &Value| u64::from_str_radix(owner["member"].as_str()?, 16).ok();
-        let ranked = |owner: &&Value| member(owner).map(|id| rank(id, (self.name, key)));
-        let owner = self.owners().max_by_key(ranked)?;
+        let owner = self.owners().max_by_key(|owner| {
+            let member = u64::from_str_radix(owner["member"].as_str()?, 16).ok()?;
+            Some(rank(member, (self.name, key)))
+        })?;
         Some(json!({"node": owner["node"], "address": owner["address"]}))
     }
 }
@@ -99,25 +102,28 @@ impl<'e> Exactness<'e> {
 /// Adds `exact`, with the key's `owner`, to each exact rule that applies in an explanation.
 pub fn name_owners(explanation: &mut Value, instance: &impl Instance) {
     let domain = explanation["domain"].as_str().unwrap_or("").to_owned();
-    let describe = |rule: &Value| {
-        let index = instance.rules().by_name(&domain, rule["rule"].as_str()?)?;
-        let key = u128::from_str_radix(rule["key"].as_str()?, 16).ok()?;
-        let key = Key::from_bytes(key.to_be_bytes()[4..].try_into().ok()?);
-        let exactness = Exactness::of(instance, index.into())?;
-        let mut exact = exactness.json();
-        exact["owner"] = exactness.owner(key).into();
-        Some(exact)
-    };
-    let descriptors = explanation.get_mut("descriptors");
-    for descriptor in descriptors
+    let Some(descriptors) = explanation
+        .get_mut("descriptors")
         .and_then(Value::as_array_mut)
-        .into_iter()
-        .flatten()
-    {
+    else {
+        return;
+    };
+    for descriptor in descriptors {
         for rule in descriptor["rules"].as_array_mut().into_iter().flatten() {
-            if let Some(exact) = describe(rule) {
+            if let Some(exact) = describe_rule(rule, &domain, instance) {
                 rule["exact"] = exact;
             }
         }
     }
+}
+
+/// The `exact` field for one rule of an explanation, or `None` if the rule is not exact.
+fn describe_rule(rule: &Value, domain: &str, instance: &impl Instance) -> Option<Value> {
+    let index = instance.rules().by_name(domain, rule["rule"].as_str()?)?;
+    let key = u128::from_str_radix(rule["key"].as_str()?, 16).ok()?;
+    let key = Key::from_bytes(key.to_be_bytes()[4..].try_into().ok()?);
+    let exactness = Exactness::of(instance, index.into())?;
+    let mut exact = exactness.json();
+    exact["owner"] = exactness.owner(key).into();
+    Some(exact)
 }

@@ -2,16 +2,25 @@
 
 /// A number of hits. A fraction is rounded up, and lists like nginx's `$upstream_*` are summed.
 pub fn parse(text: &[u8]) -> Option<u64> {
-    let is_digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-    let one = |text: &str| {
-        let (whole, fraction) = text.trim().split_once('.').unwrap_or((text.trim(), ""));
-        let is_number = !whole.is_empty() && is_digits(whole) && is_digits(fraction);
-        let part = u64::from(fraction.bytes().any(|digit| digit != b'0'));
-        is_number.then(|| whole.parse().unwrap_or(u64::MAX).saturating_add(part))
-    };
     let parts = std::str::from_utf8(text).ok()?.split(", ");
-    let mut parts = parts.flat_map(|part| part.split(" : "));
-    parts.try_fold(0u64, |sum, part| Some(sum.saturating_add(one(part)?)))
+    let mut sum = 0u64;
+    for part in parts.flat_map(|part| part.split(" : ")) {
+        sum = sum.saturating_add(parse_number(part.trim())?);
+    }
+    Some(sum)
+}
+
+fn parse_number(text: &str) -> Option<u64> {
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+    if whole.is_empty() || !is_digits(whole) || !is_digits(fraction) {
+        return None;
+    }
+    let round_up = u64::from(fraction.bytes().any(|digit| digit != b'0'));
+    Some(whole.parse().unwrap_or(u64::MAX).saturating_add(round_up))
+}
+
+fn is_digits(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 #[cfg(test)]

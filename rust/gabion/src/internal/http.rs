@@ -87,14 +87,17 @@ pub fn is_grpc(content_type: &[u8]) -> bool {
     content_type.starts_with(b"application/grpc")
 }
 
+/// gRPC has trailers, but gRPC-Web has them in the body.
+fn has_trailers(content_type: &[u8]) -> bool {
+    is_grpc(content_type) && !content_type.starts_with(b"application/grpc-")
+}
+
 /// The status that rules see for a response with this status and these headers. `None` if its
 /// trailers will tell: see [`outcome_in_trailers`]. spec: pol-22
 ///
 /// A failed gRPC call has status 200. Envoy also answers that way if a filter refuses a request
 /// that claims to be gRPC, which must not hide a failed login.
 pub fn outcome<'h>(status: u16, header: impl Fn(&str) -> Option<&'h [u8]>) -> Option<u16> {
-    // gRPC-Web has its trailers in the body.
-    let has_trailers = |kind: &[u8]| is_grpc(kind) && !kind.starts_with(b"application/grpc-");
     match (status, header("grpc-status")) {
         (200, code @ Some(_)) => Some(outcome_in_trailers(code)),
         (200, None) if header("content-type").is_some_and(has_trailers) => None,

@@ -25,6 +25,8 @@ use source::Reader;
 
 /// How often a follower looks at its file and its copy.
 const TICK: Duration = super::watch::EVERY;
+/// The same while a start waits, since another process may be loading what this one waits for.
+const TICK_UNSETTLED: Duration = TICK.checked_div(25).unwrap();
 /// How long a start or a reload waits for lookups, unless it holds up a proxy's event loop.
 pub const PATIENCE: Duration = Duration::from_secs(2);
 
@@ -75,10 +77,14 @@ impl Followers {
 
 /// Gives a list the entries of the earlier one with the same source.
 fn inherit(lookup: Followed<'_>, before: Option<&RuleTable>) {
-    let earlier = before.into_iter();
-    let mut earlier = earlier.flat_map(|rules| followed(rules.attributes().attributes()));
-    let same = earlier.find(|old| source::identity(old) == source::identity(&lookup));
-    if let Some((old, snapshot)) = same.and_then(|old| Some((old, old.list.snapshot()?))) {
+    let Some(before) = before else {
+        return;
+    };
+    let mut earlier = followed(before.attributes().attributes());
+    let Some(old) = earlier.find(|old| source::identity(old) == source::identity(&lookup)) else {
+        return;
+    };
+    if let Some(snapshot) = old.list.snapshot() {
         lookup.list.replace(snapshot);
         lookup.list.set_status((*old.list.status()).clone());
     }
@@ -89,11 +95,18 @@ fn run(mut follower: Follower, settled: mpsc::Sender<()>, stopped: &mpsc::Receiv
     follower.open();
     let mut settled = Some(settled);
     loop {
-        settled.take_if(|_| follower.is_settled());
+        if follower.is_settled() {
+            settled = None;
+        }
         follower.step(Instant::now());
-        settled.take_if(|_| follower.is_settled());
-        // Another process may be loading what this one waits for.
-        let pause = settled.as_ref().map_or(TICK, |_| TICK / 25);
+        if follower.is_settled() {
+            settled = None;
+        }
+        let pause = if settled.is_some() {
+            TICK_UNSETTLED
+        } else {
+            TICK
+        };
         if stopped.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
             return;
         }
@@ -116,25 +129,28 @@ pub enum Sources {
 
 /// Loads the lookups for a command that ends, and keeps no copy. Describes each result.
 pub fn load_once(rules: &RuleTable, sources: Sources) -> Vec<Result<String, String>> {
-    let lookups = followed(rules.attributes().attributes());
-    let wanted =
-        |lookup: &Followed<'_>| sources == Sources::All || lookup.source.every_ns().is_none();
-    let load = |lookup: Followed<'_>| {
-        let name = lookup.name;
-        let loaded = Reader::new(rules, lookup).load(None);
-        let loaded = loaded.map_err(|why| format!("lookup {name}: {why}"))?;
-        let count = loaded.as_ref().map_or(0, |(snapshot, _)| snapshot.count());
-        (loaded.into_iter()).for_each(|(snapshot, _)| lookup.list.replace(snapshot.into()));
-        lookup.list.set_status(Status {
-            is_final: true,
-            ..Status::default()
-        });
-        Ok(format!(
-            "lookup {name}: {} has {count} keys",
-            super::masking::masked_message(&lookup.source.shown())
-        ))
-    };
-    lookups.filter(wanted).map(load).collect()
+    followed(rules.attributes().attributes())
+        .filter(|lookup| sources == Sources::All || lookup.source.every_ns().is_none())
+        .map(|lookup| load_final(rules, lookup))
+        .collect()
+}
+
+fn load_final(rules: &RuleTable, lookup: Followed<'_>) -> Result<String, String> {
+    let name = lookup.name;
+    let loaded = Reader::new(rules, lookup).load(None);
+    let mut count = 0;
+    if let Some((snapshot, _)) = loaded.map_err(|why| format!("lookup {name}: {why}"))? {
+        count = snapshot.count();
+        lookup.list.replace(snapshot.into());
+    }
+    lookup.list.set_status(Status {
+        is_final: true,
+        ..Status::default()
+    });
+    Ok(format!(
+        "lookup {name}: {} has {count} keys",
+        super::masking::masked_message(&lookup.source.shown())
+    ))
 }
 
 /// # Errors

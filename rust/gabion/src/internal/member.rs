@@ -78,7 +78,8 @@ impl StartupSettings {
     /// The names of the settings that differ.
     pub fn differences(&self, other: &Self) -> Vec<&'static str> {
         let pairs = self.0.iter().zip(&other.0);
-        let mut names = Vec::from_iter(pairs.filter(|(was, is)| was != is).map(|(was, _)| was.0));
+        let changed = pairs.filter(|(was, is)| was != is);
+        let mut names: Vec<_> = changed.map(|((name, _), _)| *name).collect();
         if names.contains(&"gossip") {
             // Turning gossip on or off changes all of its settings; report only that.
             names.retain(|name| *name == "gossip" || !is_of_gossip(name));

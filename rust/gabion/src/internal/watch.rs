@@ -20,6 +20,8 @@ pub const EMPTY_POLLS: u32 = 8;
 
 /// A path and its metadata fingerprint, which is `None` if `stat` fails.
 type Fingerprint = (PathBuf, Option<[u64; 6]>);
+/// The position of the file's size in a [`fingerprint`].
+const SIZE: usize = 2;
 
 /// Watched paths, with their fingerprints at the last load (`loaded`) and the last poll (`last`).
 #[derive(Debug)]
@@ -70,19 +72,20 @@ impl Watch {
             return false;
         }
         // A file that was emptied or removed may be about to be rewritten, so wait a few polls.
-        let loaded: HashMap<_, _> = self.loaded.iter().map(|(path, was)| (path, *was)).collect();
-        let emptied = |(path, fingerprint): &Fingerprint| {
-            let is_empty = fingerprint.is_none_or(|fingerprint| fingerprint[2] == 0);
-            is_empty
-                && loaded
-                    .get(path)
-                    .is_some_and(|was| was.is_some_and(|was| was[2] > 0))
-        };
-        if self.last.iter().any(emptied) && self.empty_polls < EMPTY_POLLS {
+        if self.has_emptied_file() && self.empty_polls < EMPTY_POLLS {
             self.empty_polls += 1;
             return false;
         }
         quiet
+    }
+
+    /// Whether a file that had content at the last load is now empty or gone.
+    fn has_emptied_file(&self) -> bool {
+        let loaded: HashMap<_, _> = self.loaded.iter().map(|(path, was)| (path, *was)).collect();
+        self.last.iter().any(|(path, now)| {
+            let was = loaded.get(path).copied().flatten();
+            now.is_none_or(|now| now[SIZE] == 0) && was.is_some_and(|was| was[SIZE] > 0)
+        })
     }
 
     /// Marks the last polled state as loaded. Call it before reading the files, so that a change
@@ -109,7 +112,10 @@ fn poll(paths: &[PathBuf]) -> Vec<Fingerprint> {
         let metadata = std::fs::metadata(path).ok();
         let is_directory = metadata.as_ref().is_some_and(Metadata::is_dir);
         fingerprints.push((path.clone(), metadata.as_ref().map(fingerprint)));
-        if let (true, Ok(entries)) = (is_directory, std::fs::read_dir(path)) {
+        if !is_directory {
+            continue;
+        }
+        if let Ok(entries) = std::fs::read_dir(path) {
             let mut files: Vec<PathBuf> = entries
                 .filter_map(|entry| Some(entry.ok()?.path()))
                 .collect();

@@ -25,12 +25,14 @@ pub fn peer_ip(parts: &Parts) -> Option<IpAddr> {
 }
 
 pub(super) fn standard(parts: &Parts) -> impl Iterator<Item = (&'static str, Vec<u8>)> {
-    let header = || Authority::try_from(parts.headers.get(HOST)?.as_bytes()).ok();
-    let authority = parts.uri.authority().cloned().or_else(header);
+    let authority = parts
+        .uri
+        .authority()
+        .cloned()
+        .or_else(|| host_header(parts));
     let host = authority.as_ref().map_or("", Authority::host);
     let forwarded = parts.headers.get_all("x-forwarded-for").iter();
     let forwarded = Vec::from_iter(forwarded.map(HeaderValue::as_bytes)).join(&b',');
-    let value = |field: Field, text: &str| field.value(text.as_bytes(), Router::Library).into();
     let peer = peer_ip(parts).map(|ip| ("peer", ip.to_string().into()));
     let always = [
         ("method", value(Field::Method, parts.method.as_str())),
@@ -39,6 +41,14 @@ pub(super) fn standard(parts: &Parts) -> impl Iterator<Item = (&'static str, Vec
         ("forwarded", forwarded),
     ];
     always.into_iter().chain(peer)
+}
+
+fn host_header(parts: &Parts) -> Option<Authority> {
+    Authority::try_from(parts.headers.get(HOST)?.as_bytes()).ok()
+}
+
+fn value(field: Field, text: &str) -> Vec<u8> {
+    field.value(text.as_bytes(), Router::Library).into()
 }
 
 /// The URI as the client sent it. A nested axum router removes its prefix from `parts.uri`.

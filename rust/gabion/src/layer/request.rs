@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderValue, Response};
 
 use super::{insert, Attributes, Handler, ResponseBody};
 use crate::internal::http::outcome;
-use crate::limiter::admission::is_running;
+use crate::limiter::admission::{is_running, OwnedRequest};
 use crate::limiter::{entries, Attributes as Descriptor, Decision, Guard, Limiter, Open};
 
 /// The settings of a layer that do not depend on its types.
@@ -85,8 +85,12 @@ impl Settings {
 
     fn decide(&self, request: &Described, open: &mut Open) -> Decision<'_> {
         let all = &*entries(&request.attributes);
-        let (domain, own) = (None, Some(&all[..request.own]));
-        (self.limiter.0).decide_in(&[Descriptor { domain, all, own }], 1, Some(open))
+        let descriptor = Descriptor {
+            domain: None,
+            all,
+            own: Some(&all[..request.own]),
+        };
+        self.limiter.0.decide_in(&[descriptor], 1, Some(open))
     }
 
     fn admit(
@@ -107,15 +111,17 @@ impl Settings {
             headers.extend(response.headers_mut().drain());
             *response.headers_mut() = headers;
             response.extensions_mut().insert(Remaining(None));
-            queue_time.map(|time| response.extensions_mut().insert(time));
+            if let Some(time) = queue_time {
+                response.extensions_mut().insert(time);
+            }
             return Err(Box::new(response));
         }
         let guard = Guard::new(&self.limiter, open.flight, || {
             let owned = request.attributes.into_iter();
-            (
-                None,
-                vec![owned.map(|(key, value)| (key.into(), value)).collect()],
-            )
+            OwnedRequest {
+                domain: None,
+                descriptors: vec![owned.map(|(key, value)| (key.into(), value)).collect()],
+            }
         });
         Ok(Admitted {
             headers,
@@ -153,24 +159,28 @@ impl Admitted {
         mut self,
         response: Result<Response<B>, E>,
     ) -> Result<Response<B::Output>, E> {
-        let is_held = is_running(&self.guard) && {
-            let status = response.as_ref().map_or(Some(500), |ok| {
-                let header = |name: &str| ok.headers().get(name).map(HeaderValue::as_bytes);
-                outcome(ok.status().as_u16(), header)
-            });
-            status.is_none_or(|status| self.guard.respond(status))
+        let mut is_held = is_running(&self.guard);
+        if is_held {
+            if let Some(status) = status_of(&response) {
+                is_held = self.guard.respond(status);
+            }
+        }
+        let mut guard = if is_held {
+            Some(self.guard)
+        } else {
+            drop(self.guard);
+            None
         };
-        let mut guard = is_held.then_some(self.guard);
-        let (mut response, remaining) = (
-            response?.map(|body| body.allowed(&mut guard)),
-            self.remaining,
-        );
+        let mut response = response?.map(|body| body.allowed(&mut guard));
+        let remaining = self.remaining;
         if let Some(mut guard) = guard {
             guard.respond(200); // its body shows no trailers
             let outer = response.extensions_mut().get_or_insert_default::<Guards>();
             outer.0.push(Arc::new(guard));
         }
-        (self.queue_time).map(|time| response.extensions_mut().insert(time));
+        if let Some(time) = self.queue_time {
+            response.extensions_mut().insert(time);
+        }
         let inner = response.extensions().get::<Remaining>();
         if remaining.is_some() && inner.is_none_or(|inner| remaining < inner.0) {
             response.headers_mut().extend(self.headers);
@@ -178,4 +188,14 @@ impl Admitted {
         }
         Ok(response)
     }
+}
+
+/// The status that rules see, or `None` if the response's trailers will tell.
+fn status_of<B, E>(response: &Result<Response<B>, E>) -> Option<u16> {
+    let Ok(response) = response else {
+        return Some(500);
+    };
+    outcome(response.status().as_u16(), |name| {
+        response.headers().get(name).map(HeaderValue::as_bytes)
+    })
 }

@@ -14,7 +14,21 @@ use crate::internal::Flight;
 use crate::pipeline::{Check, Entry};
 
 /// Names and values that outlive the caller's.
-pub(crate) type Owned = Vec<(Vec<u8>, Vec<u8>)>;
+type OwnedDescriptor = Vec<(Vec<u8>, Vec<u8>)>;
+
+/// A copy of a request, for rules with a condition on its status.
+#[derive(Default)]
+pub(crate) struct OwnedRequest {
+    pub(crate) domain: Option<Vec<u8>>,
+    pub(crate) descriptors: Vec<OwnedDescriptor>,
+}
+
+pub(super) fn owned_descriptor(entries: &[Entry<'_>]) -> OwnedDescriptor {
+    entries
+        .iter()
+        .map(|(key, value)| (key.to_vec(), value.to_vec()))
+        .collect()
+}
 
 /// The result of [`Limiter::check_async`]. It dereferences to its [`Decision`].
 ///
@@ -46,7 +60,8 @@ impl Admission<'_> {
     /// How long the request waited in a rule's `queue`, whether or not it then got a slot. `None`
     /// if it did not have to, and zero if it would have under a dry run.
     pub fn queue_time(&self) -> Option<Duration> {
-        (self.queued).map(|queued| Duration::from_nanos(queued.waited_ns))
+        self.queued
+            .map(|queued| Duration::from_nanos(queued.waited_ns))
     }
 
     /// What the request holds, as a value that can move to another task.
@@ -77,34 +92,33 @@ pub struct Guard(Option<Running>);
 struct Running {
     limiter: Limiter,
     flight: Flight,
-    /// The domain and the descriptors, if a rule may have a condition on the status.
-    described: Option<Box<Described>>,
+    /// `None` unless a rule may have a condition on the status.
+    request: Option<Box<OwnedRequest>>,
     is_unserved: bool,
 }
-
-type Described = (Option<Vec<u8>>, Vec<Owned>);
 
 impl Guard {
     /// That of a request which holds nothing.
     #[cfg(feature = "kubernetes")]
     pub(super) const EMPTY: Guard = Guard(None);
 
-    /// `describe` returns the request's domain and descriptors.
+    /// `copy_request` is called only if a rule needs the copy.
     #[inline]
     pub(crate) fn new(
         limiter: &Limiter,
         flight: Flight,
-        describe: impl FnOnce() -> Described,
+        copy_request: impl FnOnce() -> OwnedRequest,
     ) -> Self {
-        Guard((!flight.is_over()).then(|| {
-            let tests_status = || limiter.0.runtime.engine().policy().tests_status;
-            let is_needed = flight.life.awaits_status() && tests_status();
-            Running {
-                limiter: limiter.clone(),
-                flight,
-                described: is_needed.then(|| Box::new(describe())),
-                is_unserved: false,
-            }
+        if flight.is_over() {
+            return Guard(None);
+        }
+        let needs_request =
+            flight.life.awaits_status() && limiter.0.runtime.engine().policy().tests_status;
+        Guard(Some(Running {
+            limiter: limiter.clone(),
+            flight,
+            request: needs_request.then(|| Box::new(copy_request())),
+            is_unserved: false,
         }))
     }
 
@@ -122,9 +136,9 @@ impl Guard {
     /// As [`Guard::settle`], with a cost for each rule by its name. A reservation without one is
     /// charged its estimate.
     pub fn settle_each(self, costs: &[(&str, u64)]) {
-        self.0
-            .iter()
-            .for_each(|own| own.limiter.warn_of_unknown(costs));
+        if let Some(running) = &self.0 {
+            running.limiter.warn_of_unknown(costs);
+        }
         end_request(self, 200, false, |rule| amounts::of_rule(costs, rule));
     }
 
@@ -132,18 +146,19 @@ impl Guard {
     #[doc(hidden)]
     #[inline]
     pub fn respond(&mut self, status: u16) -> bool {
-        self.0.as_mut().is_some_and(|running| {
-            running.respond(status);
-            !running.flight.is_over()
-        })
+        let Some(running) = &mut self.0 else {
+            return false;
+        };
+        running.respond(status);
+        !running.flight.is_over()
     }
 
     /// Says whether the request is still held back, so that a hang-up costs no estimate.
     #[cfg(feature = "tower")]
     pub(crate) fn set_unserved(&mut self, is_unserved: bool) {
-        self.0
-            .iter_mut()
-            .for_each(|own| own.is_unserved = is_unserved);
+        if let Some(running) = &mut self.0 {
+            running.is_unserved = is_unserved;
+        }
     }
 }
 
@@ -182,12 +197,20 @@ impl Running {
         if !self.flight.life.awaits_status() {
             return;
         }
-        let (domain, descriptors) = self.described.take().map(|all| *all).unwrap_or_default();
-        let text = descriptors.first().map(|_| status.to_string());
-        let with_status = |own| with_status(own, text.as_deref().unwrap_or_default());
-        let all = Vec::from_iter(descriptors.iter().map(with_status));
+        let request = self.request.take().map(|boxed| *boxed).unwrap_or_default();
+        let text = if request.descriptors.is_empty() {
+            String::new()
+        } else {
+            status.to_string()
+        };
+        let all = Vec::from_iter(
+            request
+                .descriptors
+                .iter()
+                .map(|own| with_status(own, &text)),
+        );
         let descriptors = &Vec::from_iter(all.iter().map(|all| Attributes {
-            domain: domain.as_deref(),
+            domain: request.domain.as_deref(),
             all,
             own: None,
         }));
@@ -217,7 +240,7 @@ impl Running {
     }
 }
 
-fn with_status<'e>(own: &'e Owned, status: &'e str) -> Vec<Entry<'e>> {
+fn with_status<'e>(own: &'e OwnedDescriptor, status: &'e str) -> Vec<Entry<'e>> {
     let status = (&b"status"[..], status.as_bytes());
     let own = own.iter().map(|(key, value)| (&**key, &**value));
     [status].into_iter().chain(own).collect()
@@ -338,36 +361,49 @@ impl Limiter {
         estimate: Estimate,
         amounts: Amounts<'_>,
     ) -> Admission<'_> {
-        let decide = |open: &mut Open| {
-            let all: SmallVec<[_; 4]> = descriptors.iter().map(|each| entries(each)).collect();
-            let all: SmallVec<[_; 4]> = all.iter().map(|each| Attributes::of(each)).collect();
-            let prices: Prices<'_> = &|rule, _| amounts::of_rule(amounts, rule);
-            let prices = (!amounts.is_empty()).then_some(prices);
-            (self.0).run(&all, hits, self.0.is_sampled(), Some(open), prices)
-        };
         let mut open = Open {
             estimate,
             ..Open::default()
         };
-        let mut decision = decide(&mut open);
-        while open.flight.is_parked() {
+        let decision = loop {
+            let decision = self.attempt_admission(descriptors, hits, amounts, &mut open);
+            if !open.flight.is_parked() {
+                break decision;
+            }
             self.0.wait(&mut open).await;
-            decision = decide(&mut open);
-        }
+        };
         let queued = open.flight.queued();
-        let guard = Guard::new(self, open.flight, || {
-            let own = |(key, value): Entry<'_>| (key.to_vec(), value.to_vec());
-            let all = descriptors.iter();
-            (
-                None,
-                all.map(|each| entries(each).into_iter().map(own).collect())
-                    .collect(),
-            )
+        let guard = Guard::new(self, open.flight, || OwnedRequest {
+            domain: None,
+            descriptors: descriptors
+                .iter()
+                .map(|each| owned_descriptor(&entries(each)))
+                .collect(),
         });
         Admission {
             decision,
             guard,
             queued,
         }
+    }
+
+    /// Decides a request, or parks it in `open`.
+    fn attempt_admission(
+        &self,
+        descriptors: &[&[(&str, impl AsRef<[u8]>)]],
+        hits: u64,
+        amounts: Amounts<'_>,
+        open: &mut Open,
+    ) -> Decision<'_> {
+        let all: SmallVec<[_; 4]> = descriptors.iter().map(|each| entries(each)).collect();
+        let all: SmallVec<[_; 4]> = all.iter().map(|each| Attributes::of(each)).collect();
+        let prices: Prices<'_> = &|rule, _| amounts::of_rule(amounts, rule);
+        let prices = if amounts.is_empty() {
+            None
+        } else {
+            Some(prices)
+        };
+        self.0
+            .run(&all, hits, self.0.is_sampled(), Some(open), prices)
     }
 }

@@ -17,8 +17,10 @@ pub(super) fn of_rule(amounts: Amounts<'_>, rule: &str) -> Option<u64> {
 pub(super) fn warn_of_unknown(amounts: Amounts<'_>, rules: &RuleTable, domain: &str) {
     static THROTTLE: Throttle = Throttle::new();
     let mut names = amounts.iter().map(|(name, _)| *name);
-    let unknown = names.find(|name| rules.by_name(domain, name).is_none());
-    if let Some(rule) = unknown.filter(|_| THROTTLE.pass(monotonic_ns())) {
+    let Some(rule) = names.find(|name| rules.by_name(domain, name).is_none()) else {
+        return;
+    };
+    if THROTTLE.pass(monotonic_ns()) {
         let text = "an estimate or a cost was ignored because the policy has no such rule";
         tracing::warn!(event = "cost_invalid", rule, "{text}");
     }

@@ -17,29 +17,47 @@ pub struct Decision<'l> {
     denied: bool,
     /// Rules are indices into these, so that a caller who wants only the verdict looks up none.
     labels: &'l Labels,
-    enforced: Option<(usize, Shown)>,
+    enforced: Option<Enforced>,
     /// The enforced rule's limit if its reading may have saturated, and otherwise 0.
     full_limit: u64,
     would_deny: Option<usize>,
     charges_response: bool,
     never_fits: bool,
-    /// The longest delay, and its rule.
-    delay: (u64, usize),
+    /// The longest of its rules.
+    delay: Delay,
+}
+
+/// The rule that a decision describes.
+#[derive(Clone, Copy)]
+struct Enforced {
+    label: usize,
+    shown: Shown,
+}
+
+/// How long a rule holds a request back. Ordered by the time first.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Delay {
+    ns: u64,
+    label: usize,
 }
 
 impl<'l> Decision<'l> {
     #[inline(always)]
     pub(super) fn new(policy: &Policy, labels: &'l Labels, summary: &Summary<'_>) -> Self {
-        let label = |found: Finding<'_>| policy.labels[usize::from(found.check.rule)];
         Decision {
             denied: summary.denied,
             labels,
-            enforced: summary.enforced.map(|found| (label(found), found.shown())),
-            would_deny: summary.would_deny.map(label),
+            enforced: summary.enforced.map(|found| Enforced {
+                label: policy.label(found.check.rule),
+                shown: found.shown(),
+            }),
+            would_deny: summary
+                .would_deny
+                .map(|found| policy.label(found.check.rule)),
             full_limit: 0,
             charges_response: false,
             never_fits: false,
-            delay: (0, 0),
+            delay: Delay::default(),
         }
     }
 
@@ -47,16 +65,21 @@ impl<'l> Decision<'l> {
     #[inline]
     pub(super) fn with_options(mut self, policy: &Policy, summary: &Summary<'_>) -> Self {
         self.full_limit = summary.enforced.map_or(0, Finding::limit);
-        let is_too_large = |found: Finding<'_>| {
-            found.check.mode == Mode::Enforce && found.check.hits > found.limit()
-        };
-        self.never_fits = summary.denied && summary.findings().any(is_too_large);
-        for found in summary.findings().filter(|_| !summary.denied) {
-            let (rule, rules) = (found.check.rule, &policy.ruleset.rules);
+        if summary.denied {
+            self.never_fits = summary
+                .findings()
+                .any(|found| found.check.mode == Mode::Enforce && found.check.hits > found.limit());
+            return self;
+        }
+        let rules = &policy.ruleset.rules;
+        for found in summary.findings() {
+            let rule = found.check.rule;
             self.charges_response |= found.check.counted == Counted::Read && !found.check.holds();
             if let (Some(after), Mode::Enforce) = (rules.extensions(rule).delay, found.check.mode) {
-                let delay_ns = found.delay_ns(&policy.plans[usize::from(rule)], after);
-                self.delay = self.delay.max((delay_ns, policy.labels[usize::from(rule)]));
+                self.delay = self.delay.max(Delay {
+                    ns: found.delay_ns(&policy.plans[usize::from(rule)], after),
+                    label: policy.label(rule),
+                });
             }
         }
         self
@@ -70,17 +93,17 @@ impl<'l> Decision<'l> {
 
     /// The rule's name.
     pub fn rule(&self) -> Option<&'l str> {
-        Some(&self.labels.get(self.enforced?.0).name)
+        Some(&self.labels.get(self.enforced?.label).name)
     }
 
     /// The window's limit, the token bucket's burst, or the number of slots. Saturates at 32 bits.
     pub fn limit(&self) -> Option<u32> {
-        Some(self.enforced?.1.reading.limit)
+        Some(self.enforced?.shown.reading.limit)
     }
 
     /// The hits left after this request. Saturates at 32 bits; the headers do not.
     pub fn remaining(&self) -> Option<u32> {
-        Some(self.enforced?.1.remaining())
+        Some(self.enforced?.shown.remaining())
     }
 
     /// Whether the request costs more than a rule's limit or burst, so that no retry can succeed.
@@ -90,7 +113,7 @@ impl<'l> Decision<'l> {
 
     /// How long a denied request must wait, unless it [never fits](Decision::never_fits).
     pub fn retry_after(&self) -> Option<Duration> {
-        self.enforced?.1.denied_for_ns.map(Duration::from_nanos)
+        self.enforced?.shown.denied_for_ns.map(Duration::from_nanos)
     }
 
     /// The name of a dry-run rule that would have denied the request.
@@ -100,12 +123,15 @@ impl<'l> Decision<'l> {
 
     /// How long an allowed request should wait before it is served, for a rule with `delay`.
     pub fn delay(&self) -> Option<Duration> {
-        (self.delay.0 > 0).then(|| Duration::from_nanos(self.delay.0))
+        (self.delay.ns > 0).then(|| Duration::from_nanos(self.delay.ns))
     }
 
     /// The name of the rule that asks for the [delay](Decision::delay).
     pub fn delayed_by(&self) -> Option<&'l str> {
-        self.delay().map(|_| &*self.labels.get(self.delay.1).name)
+        if self.delay.ns == 0 {
+            return None;
+        }
+        Some(&self.labels.get(self.delay.label).name)
     }
 
     /// Whether a rule expects a call of [`crate::Limiter::charge_response`].
@@ -115,13 +141,15 @@ impl<'l> Decision<'l> {
 
     /// The response that the denying rule configures, if any.
     pub fn denial(&self) -> Option<&'l Denial> {
-        let (label, _) = self.enforced.filter(|_| self.denied)?;
-        self.labels.get(label).denial.as_ref()
+        if !self.denied {
+            return None;
+        }
+        self.labels.get(self.enforced?.label).denial.as_ref()
     }
 
     /// Calls `add` with the name and value of each rate-limit header in `families`.
     pub fn headers(&self, families: Families, mut add: impl FnMut(&'static str, &[u8])) {
-        if let Some((label, shown)) = &self.enforced {
+        if let Some(Enforced { label, shown }) = &self.enforced {
             let text = &self.labels.get(*label).text;
             let shown = (shown, self.full_limit.max(shown.reading.limit.into()));
             let Ok(()) = full_headers::<Infallible>(families, text, shown, &mut |name, value| {

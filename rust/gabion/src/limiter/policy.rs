@@ -6,7 +6,7 @@ use std::sync::Arc;
 use gabion_admit::headers::RuleText;
 use gabion_admit::Plan;
 use gabion_rule::policy::FlagSpec;
-use gabion_rule::{Denial, Rule, RuleTable};
+use gabion_rule::{Denial, Rule, RuleIdx, RuleTable};
 
 use crate::internal::http::Needs;
 use crate::runtime::{self, Gate, Resources, Ruleset};
@@ -59,6 +59,12 @@ impl Policy {
             labels: labels.intern(ruleset.rules.rules()),
             ruleset,
         }
+    }
+
+    /// The index of a rule's [`Label`].
+    #[inline]
+    pub(super) fn label(&self, rule: RuleIdx) -> usize {
+        self.labels[usize::from(rule)]
     }
 }
 
@@ -116,7 +122,8 @@ impl Labels {
         for (at, label) in &self.0 {
             by_name.entry(&label.name).or_default().push(at);
         }
-        let intern = |rule: &Rule| {
+        let mut indices = Vec::with_capacity(rules.len());
+        for rule in rules {
             let label = Label {
                 name: rule.name.clone(),
                 text: RuleText::new(rule),
@@ -124,9 +131,12 @@ impl Labels {
             };
             let mut known = by_name.get(&*rule.name).into_iter().flatten().copied();
             let known = known.find(|at| self.0[*at] == label);
-            known.unwrap_or_else(|| self.0.push(label))
-        };
-        rules.iter().map(intern).collect()
+            indices.push(match known {
+                Some(index) => index,
+                None => self.0.push(label),
+            });
+        }
+        indices
     }
 }
 

@@ -16,10 +16,12 @@ use config::Started;
 use gabion_pipeline::internal::lifecycle::Estimate;
 use smallvec::SmallVec;
 
+use super::admission::{owned_descriptor, OwnedRequest};
 use super::inner::Inner;
 use super::request::Prices;
 use super::settings::{Loader, Settings};
 use super::{Admission, Attributes, Guard, Limiter, Open};
+use crate::internal::http::Needs;
 use crate::internal::unmatched::Sender;
 use crate::pipeline::Entry;
 use crate::runtime::{lock, Error, Options, Policy as _, Warnings};
@@ -67,8 +69,23 @@ pub enum Attempt<'m> {
 }
 
 fn remedy(cause: Cause) -> Option<&'static str> {
-    let is_full = matches!(cause, Cause::TableFull | Cause::Doorkeeper);
-    is_full.then_some("raise the rule's cardinality if it has one, or storage.table_bytes")
+    match cause {
+        Cause::TableFull | Cause::Doorkeeper => {
+            Some("raise the rule's cardinality if it has one, or storage.table_bytes")
+        }
+        _ => None,
+    }
+}
+
+/// The attribute with this index in `needs`, unless its value is missing or empty.
+#[inline]
+fn entry<'e>(
+    needs: &'e Needs,
+    values: &'e [Option<Cow<'_, [u8]>>],
+    at: usize,
+) -> Option<Entry<'e>> {
+    let value = values[at].as_deref().filter(|value| !value.is_empty())?;
+    Some((needs.attributes[at].as_bytes(), value))
 }
 
 fn loader(source: Source, started: &Arc<Mutex<Started>>) -> Loader {
@@ -87,9 +104,10 @@ impl Member {
     /// # Errors
     /// See [`enum@Error`].
     pub fn start(config: Config, source: Source, has_predecessor: bool) -> Result<Self, Error> {
-        let hasher = |g: &crate::config::Gossip| crate::cluster::hasher(&g.cluster, g.key_secret);
+        let gossip = config.gossip.as_ref();
         let options = Options {
-            shared_hasher: config.gossip.as_ref().map(hasher),
+            shared_hasher: gossip
+                .map(|gossip| crate::cluster::hasher(&gossip.cluster, gossip.key_secret)),
             state_file: config.state_file.clone(),
             has_predecessor,
             remedy: Some(remedy),
@@ -119,9 +137,8 @@ impl Member {
     /// The configuration is invalid. The active one stays.
     pub fn reconfigure(&self, source: Source) -> Result<(), Error> {
         let loader = loader(source, &self.started);
-        (self.0)
-            .reload(&*loader, Some(Arc::clone(&loader)))
-            .map(drop)
+        self.0.reload(&*loader, Some(Arc::clone(&loader)))?;
+        Ok(())
     }
 
     /// Decides a request without blocking. `value` returns an attribute by its name. A rule that
@@ -137,14 +154,15 @@ impl Member {
         let is_sampled = inner.is_sampled();
         if request.hits == 1 && parked.is_none() && !is_sampled {
             let engine = inner.runtime.engine();
-            let decided = (inner.lanes).decide_in(engine, &inner.reporter, request.domain, &value);
+            let decided = inner
+                .lanes
+                .decide_in(engine, &inner.reporter, request.domain, &value);
             if let Some(decision) = decided {
                 let tally = &engine.warnings.tally;
                 tally.requests(!decision.is_allowed()).add(1);
-                let guard = Guard::EMPTY;
                 return Attempt::Decided(Admission {
                     decision,
-                    guard,
+                    guard: Guard::EMPTY,
                     queued: None,
                 });
             }
@@ -162,36 +180,44 @@ impl Member {
         prices: Option<Prices<'_>>,
     ) -> Attempt<'_> {
         let policy = self.0.runtime.engine().policy();
-        let has_only_one = || request.is_implied && policy.needs.len() == 1;
-        let only = || policy.needs.first_key_value().filter(|_| has_only_one());
-        let Some((domain, needs)) = policy.needs.get_key_value(request.domain).or_else(only) else {
+        let mut found = policy.needs.get_key_value(request.domain);
+        if found.is_none() && request.is_implied && policy.needs.len() == 1 {
+            found = policy.needs.first_key_value();
+        }
+        let Some((domain, needs)) = found else {
             return Attempt::UnknownDomain;
         };
         let values = needs.attributes.iter().map(|name| value(name));
         let values: SmallVec<[_; 16]> = values.collect();
-        let entry = |at: usize| {
-            let value = values[at].as_deref().filter(|value| !value.is_empty())?;
-            Some((needs.attributes[at].as_bytes(), value))
-        };
-        let all: SmallVec<[Entry<'_>; 16]> = (0..values.len()).filter_map(entry).collect();
-        let whole = |keys: &Vec<usize>| keys.iter().map(|at| entry(*at)).collect();
-        let whole: SmallVec<[SmallVec<[Entry<'_>; 4]>; 8]> =
-            needs.descriptors.iter().filter_map(whole).collect();
+        let all: SmallVec<[Entry<'_>; 16]> = (0..values.len())
+            .filter_map(|at| entry(needs, &values, at))
+            .collect();
+        // The descriptors whose keys all have a value.
+        let whole: SmallVec<[SmallVec<[Entry<'_>; 4]>; 8]> = needs
+            .descriptors
+            .iter()
+            .filter_map(|keys| keys.iter().map(|at| entry(needs, &values, *at)).collect())
+            .collect();
         let domain = Some(domain.as_bytes());
+        let mut descriptors: SmallVec<[Attributes<'_>; 9]> = SmallVec::new();
         // Without descriptors, it is the request as a whole that matches nothing.
-        let parts = (needs.has_request_rules || whole.is_empty())
-            .then_some((&*all, &[][..]))
-            .into_iter()
-            .chain(whole.iter().map(|own| (&[][..], &**own)));
-        let descriptor = |(all, own)| Attributes {
-            domain,
-            all,
-            own: Some(own),
-        };
-        let descriptors: SmallVec<[_; 9]> = parts.map(descriptor).collect();
+        if needs.has_request_rules || whole.is_empty() {
+            descriptors.push(Attributes {
+                domain,
+                all: &all,
+                own: Some(&[]),
+            });
+        }
+        for own in &whole {
+            descriptors.push(Attributes {
+                domain,
+                all: &[],
+                own: Some(own),
+            });
+        }
         let mut open = parked.map_or_else(Open::default, |parked| parked.0);
         open.estimate = request.estimate.map_or(Estimate::Hits, Estimate::All);
-        let decision = (self.0).run(
+        let decision = self.0.run(
             &descriptors,
             request.hits,
             is_sampled,
@@ -202,9 +228,9 @@ impl Member {
             return Attempt::Parked(Parked(open));
         }
         let queued = open.flight.queued();
-        let guard = Guard::new(self, open.flight, || {
-            let own = |(key, value): &Entry<'_>| (key.to_vec(), value.to_vec());
-            (domain.map(Vec::from), vec![all.iter().map(own).collect()])
+        let guard = Guard::new(self, open.flight, || OwnedRequest {
+            domain: domain.map(Vec::from),
+            descriptors: vec![owned_descriptor(&all)],
         });
         Attempt::Decided(Admission {
             decision,

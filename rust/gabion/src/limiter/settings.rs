@@ -33,15 +33,22 @@ pub(super) struct Source {
 
 impl Source {
     pub(super) fn text(text: String) -> Self {
-        let (name, path) = ("policy".into(), None);
-        Source { name, text, path }
+        Source {
+            name: "policy".into(),
+            text,
+            path: None,
+        }
     }
 
     pub(super) fn file(path: &Path) -> Result<Self, Error> {
-        let read = |name: &str| files::text(name, gabion_rule::limits::MAX_DOCUMENT_BYTES as u64);
-        let text = files::named(path, read).map_err(Error::Policy)?;
-        let (name, path) = (path.display().to_string(), Some(path.into()));
-        Ok(Source { name, text, path })
+        let bytes_max = gabion_rule::limits::MAX_DOCUMENT_BYTES as u64;
+        let text =
+            files::named(path, |name| files::text(name, bytes_max)).map_err(Error::Policy)?;
+        Ok(Source {
+            name: path.display().to_string(),
+            text,
+            path: Some(path.into()),
+        })
     }
 
     pub(super) fn loader(&self) -> Option<Loader> {
@@ -129,11 +136,11 @@ impl Settings {
                 "{}: there are no rules, and a limiter needs one",
                 source.name
             ),
-            (domain, _) => {
-                let unknown = domain.map(|domain| format!("no rule has the domain {domain}; "));
-                let (unknown, all) = (unknown.unwrap_or_default(), domains.join(", "));
-                format!("{unknown}set Builder::domain to one of: {all}")
+            (Some(domain), _) => {
+                let all = domains.join(", ");
+                format!("no rule has the domain {domain}; set Builder::domain to one of: {all}")
             }
+            (None, _) => format!("set Builder::domain to one of: {}", domains.join(", ")),
         };
         Err(Error::Policy(problem))
     }

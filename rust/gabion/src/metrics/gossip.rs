@@ -43,21 +43,60 @@ const PEER_TIMES: [(&str, &str, &str); 4] = [
 /// Each value of a label, with its field in the status.
 type Fields = &'static [(&'static str, &'static str)];
 
-/// Name, help, label, part of the status, and fields.
-#[rustfmt::skip]
-const COUNTERS: [(&str, &str, &str, &str, Fields); 5] = [
-    ("gabion_gossip_frames", "Datagrams by direction", "direction", "driver_counters",
-        &[("in", "received"), ("out", "sent")]),
-    ("gabion_gossip_bytes", "Bytes of datagrams by direction", "direction", "driver_counters",
-        &[("in", "received_bytes"), ("out", "sent_bytes")]),
-    ("gabion_gossip_rows", "Rows by direction", "direction", "node_counters",
-        &[("in", "rows_in"), ("out", "rows_out")]),
-    ("gabion_clock_changes", "Changes of the cluster clock by kind", "kind", "node_counters",
-        &[("step", "clock_steps"), ("slew", "clock_slews")]),
-    ("gabion_gossip_errors", "Socket and gossip loop errors by kind", "kind", "driver_counters",
-        &[("send", "send_errors"), ("send_wait", "send_waits"), ("receive", "receive_errors"),
-          ("socket", "socket_faults"), ("bind", "bind_failures"), ("restart", "restarts"),
-          ("discovery_ended", "discovery_ended")]),
+/// A family of counters with one label.
+struct Family {
+    name: &'static str,
+    help: &'static str,
+    label: &'static str,
+    /// The object of the status that has its fields.
+    part: &'static str,
+    fields: Fields,
+}
+
+const COUNTERS: [Family; 5] = [
+    Family {
+        name: "gabion_gossip_frames",
+        help: "Datagrams by direction",
+        label: "direction",
+        part: "driver_counters",
+        fields: &[("in", "received"), ("out", "sent")],
+    },
+    Family {
+        name: "gabion_gossip_bytes",
+        help: "Bytes of datagrams by direction",
+        label: "direction",
+        part: "driver_counters",
+        fields: &[("in", "received_bytes"), ("out", "sent_bytes")],
+    },
+    Family {
+        name: "gabion_gossip_rows",
+        help: "Rows by direction",
+        label: "direction",
+        part: "node_counters",
+        fields: &[("in", "rows_in"), ("out", "rows_out")],
+    },
+    Family {
+        name: "gabion_clock_changes",
+        help: "Changes of the cluster clock by kind",
+        label: "kind",
+        part: "node_counters",
+        fields: &[("step", "clock_steps"), ("slew", "clock_slews")],
+    },
+    Family {
+        name: "gabion_gossip_errors",
+        help: "Socket and gossip loop errors by kind",
+        label: "kind",
+        part: "driver_counters",
+        fields: &[
+            ("send", "send_errors"),
+            ("send_wait", "send_waits"),
+            ("receive", "receive_errors"),
+            ("socket", "socket_faults"),
+            ("bind", "bind_failures"),
+            ("restart", "restarts"),
+            ("discovery_ended", "discovery_ended"),
+        ],
+    },
 ];
 
 fn count(value: &Value) -> u64 {
@@ -115,31 +154,37 @@ pub(super) fn write(state: &Value, peers_max: usize, page: &mut Page<'_, '_>) ->
         let value = seconds(state, pointer).unwrap_or(0.0);
         page.gauge(&format!("gabion_{name}_seconds"), help, value)?;
     }
-    for (name, help, label, part, fields) in COUNTERS {
-        let series = |&(value, field): &(_, &str)| ([(label, value)], count(&state[part][field]));
-        page.counters(name, help, fields.iter().map(series))?;
+    for family in &COUNTERS {
+        let counters = &state[family.part];
+        let series = family
+            .fields
+            .iter()
+            .map(|&(value, field)| ([(family.label, value)], count(&counters[field])));
+        page.counters(family.name, family.help, series)?;
     }
     discovery(list(&state["discovery"]), page)?;
     each_peer(peers, peers_max, page)
 }
 
 fn discovery(sources: &[Value], page: &mut Page<'_, '_>) -> fmt::Result {
-    let sources = || {
-        sources
-            .iter()
-            .filter_map(|s| Some((("source", s["source"].as_str()?), s)))
-    };
+    let sources = sources
+        .iter()
+        .filter_map(|s| Some((("source", s["source"].as_str()?), s)));
     page.gauges(
         "gabion_discovery_peers",
         "Peers in a discovery source's latest result",
-        sources().filter_map(|(label, source)| Some(([label], source["peers"].as_u64()?))),
+        sources
+            .clone()
+            .filter_map(|(label, source)| Some(([label], source["peers"].as_u64()?))),
     )?;
     page.gauges(
         "gabion_discovery_age_seconds",
         "Time since a discovery source last confirmed its peers",
-        sources().filter_map(|(label, source)| Some(([label], source["age_s"].as_f64()?))),
+        sources
+            .clone()
+            .filter_map(|(label, source)| Some(([label], source["age_s"].as_f64()?))),
     )?;
-    let errors = sources().flat_map(|(label, source)| {
+    let errors = sources.flat_map(|(label, source)| {
         let errors = source["errors"].as_object().into_iter().flatten();
         errors.map(move |(kind, n)| ([label, ("kind", kind.as_str())], count(n)))
     });
@@ -153,14 +198,20 @@ fn each_peer(peers: &[Value], peers_max: usize, page: &mut Page<'_, '_>) -> fmt:
         .rev()
         .filter_map(|peer| Some(([("peer", peer["address"].as_str()?)], peer)));
     let sorted: BTreeMap<_, _> = labelled.collect();
-    let peers = || sorted.iter().take(peers_max);
-    let up = peers().map(|(label, peer)| (*label, u64::from(peer["up"] == true)));
+    let peers: Vec<_> = sorted.into_iter().take(peers_max).collect();
+    let up = peers
+        .iter()
+        .map(|(label, peer)| (*label, u64::from(peer["up"] == true)));
     page.gauges("gabion_peer_up", "1 while the peer is up", up)?;
     for (name, pointer, help) in PEER_TIMES {
-        let series = peers().filter_map(|(label, peer)| Some((*label, seconds(peer, pointer)?)));
+        let series = peers
+            .iter()
+            .filter_map(|(label, peer)| Some((*label, seconds(peer, pointer)?)));
         page.gauges(&format!("gabion_peer_{name}_seconds"), help, series)?;
     }
-    let backlog = peers().map(|(label, peer)| (*label, count(&peer["backlog"])));
+    let backlog = peers
+        .iter()
+        .map(|(label, peer)| (*label, count(&peer["backlog"])));
     page.gauges("gabion_peer_backlog_rows", "Rows not yet sent", backlog)
 }
 
@@ -185,20 +236,50 @@ fn is_gauge(name: &str) -> bool {
 }
 
 fn has_own_family(part: &str, name: &str) -> bool {
-    let tables = COUNTERS.iter().filter(|row| row.3.starts_with(part));
-    let mut fields = tables.flat_map(|row| row.4);
+    let families = COUNTERS
+        .iter()
+        .filter(|family| family.part.starts_with(part));
+    let mut fields = families.flat_map(|family| family.fields);
     let traffic = "frames_in frames_out bytes_in bytes_out rows_resent frames_lost";
     let of_node = is_frame_drop(name) || is_row_drop(name) || traffic.split(' ').any(|n| n == name);
     fields.any(|(_, field)| *field == name) || (part == "node" && of_node)
 }
 
+/// One counter of the status.
+struct Event {
+    part: &'static str,
+    name: &'static str,
+    count: u64,
+}
+
+/// Reads those counters of one part that `zeros` names.
+fn read_events(
+    state: &Value,
+    part: &'static str,
+    zeros: impl IntoIterator<Item = (&'static str, u64)>,
+) -> Vec<Event> {
+    let counters = &state[format!("{part}_counters")];
+    zeros
+        .into_iter()
+        .map(|(name, _)| Event {
+            part,
+            name,
+            count: count(&counters[name]),
+        })
+        .collect()
+}
+
+fn by_cause(
+    events: &[Event],
+    is_cause: fn(&str) -> bool,
+) -> impl Iterator<Item = ([(&'static str, &'static str); 1], u64)> + '_ {
+    let causes = events.iter().filter(move |event| is_cause(event.name));
+    causes.map(|event| ([("cause", event.name)], event.count))
+}
+
 pub(super) fn events(state: &Value, repeat: bool, page: &mut Page<'_, '_>) -> fmt::Result {
-    let read = |part: &'static str| {
-        let counters = &state[format!("{part}_counters")];
-        move |(name, _): (&'static str, u64)| (part, name, count(&counters[name]))
-    };
-    let mut all = Vec::from_iter(NodeStats::default().named().map(read("node")));
-    all.retain(|(_, name, _)| !is_gauge(name));
+    let mut all = read_events(state, "node", NodeStats::default().named());
+    all.retain(|event| !is_gauge(event.name));
     for (name, help) in [
         ("rows_resent", "Rows sent again after a loss"),
         ("frames_lost", "Lost frames, detected by gaps in acks"),
@@ -206,17 +287,15 @@ pub(super) fn events(state: &Value, repeat: bool, page: &mut Page<'_, '_>) -> fm
         let value = count(&state["node_counters"][name]);
         page.counter(&format!("gabion_gossip_{name}"), help, value)?;
     }
-    let causes = |is_cause: fn(&str) -> bool| {
-        let causes = all.iter().filter(move |(_, name, _)| is_cause(name));
-        causes.map(|(_, name, n)| ([("cause", *name)], *n))
-    };
-    let (frames, rows) = (causes(is_frame_drop), causes(is_row_drop));
+    let frames = by_cause(&all, is_frame_drop);
+    let rows = by_cause(&all, is_row_drop);
     page.counters("gabion_gossip_frames_dropped", "Frames dropped", frames)?;
     page.counters("gabion_gossip_rows_dropped", "Rows not accepted", rows)?;
-    all.extend(PumpStats::default().named().map(read("pump")));
-    all.extend(DriverStats::default().named().map(read("driver")));
-    all.retain(|(part, name, _)| repeat || !has_own_family(part, name));
-    let series = |(part, name, n)| ([("event", name), ("part", part)], n);
-    let series = all.into_iter().map(series);
+    all.extend(read_events(state, "pump", PumpStats::default().named()));
+    all.extend(read_events(state, "driver", DriverStats::default().named()));
+    all.retain(|event| repeat || !has_own_family(event.part, event.name));
+    let series = all
+        .iter()
+        .map(|event| ([("event", event.name), ("part", event.part)], event.count));
     page.counters("gabion_gossip_events", "Other gossip counters", series)
 }

@@ -36,9 +36,10 @@ pub enum Format {
 impl Format {
     /// The format that an `Accept` header asks for.
     pub fn accepted_by(header: &str) -> Self {
-        match header.contains("application/openmetrics-text") {
-            true => Format::OpenMetrics,
-            false => Format::Prometheus,
+        if header.contains("application/openmetrics-text") {
+            Format::OpenMetrics
+        } else {
+            Format::Prometheus
         }
     }
 
@@ -67,15 +68,16 @@ impl Scrape {
         let keys = Limit::all(instance).find_map(|limit| limit.denied_keys());
         let dropped = keys.map_or(0, |keys| keys.bans_dropped());
         let count = instance.rules().rules().len();
-        let (repeat, exact) = (I::REPEATS_GOSSIP_EVENTS, instance.exact().clone());
+        let repeat = I::REPEATS_GOSSIP_EVENTS;
+        let exact = instance.exact().clone();
         let lookups = lookups::json(instance.rules(), &summary.gossip);
         Self(vec![samples(instance.samples())]).with(move |page| {
             lifecycle(&summary, page)?;
             requests(&summary, rules_max, page)?;
             rules::write(&series, count, page)?;
-            slots
-                .iter()
-                .try_for_each(|slots| rules::write_slots(&series, slots, page))?;
+            if let Some(slots) = &slots {
+                rules::write_slots(&series, slots, page)?;
+            }
             queues::write(&rules::queues(&series), page)?;
             rules::write_bans(&series, dropped, page)?;
             rules::write_exact(&series, &exact, page)?;
@@ -242,8 +244,14 @@ fn tables(tables: &[(Option<String>, TableStats)], page: &mut Page<'_, '_>) -> f
     page.gauges("gabion_table_rows", "Row slots of the counter table", rows)?;
     let live = all.clone().map(|(zone, stats)| (zone, stats.live));
     page.gauges("gabion_table_live_rows", "Rows that hold a key", live)?;
-    for (at, (name, help, _)) in table_counters(&none[0].1).into_iter().enumerate() {
-        let series = all.clone().map(|(zone, s)| (zone, table_counters(s)[at].2));
+    for (at, (name, help, _)) in table_counters(&TableStats::default())
+        .into_iter()
+        .enumerate()
+    {
+        let series = all.clone().map(|(zone, stats)| {
+            let (_, _, count) = table_counters(stats)[at];
+            (zone, count)
+        });
         page.counters(&format!("gabion_table_{name}"), help, series)?;
     }
     Ok(())

@@ -40,11 +40,11 @@ impl Page<'_, '_> {
         let mut family = self
             .encoder
             .encode_descriptor(name, help, None, MetricType::Counter)?;
-        all.into_iter().try_for_each(|(labels, count)| {
-            family
-                .encode_family(&labels)?
-                .encode_counter::<NoLabelSet, _, f64>(&count, None)
-        })
+        for (labels, count) in all {
+            let mut series = family.encode_family(&labels)?;
+            series.encode_counter::<NoLabelSet, _, f64>(&count, None)?;
+        }
+        Ok(())
     }
 
     /// Writes a family of counters of seconds.
@@ -54,11 +54,14 @@ impl Page<'_, '_> {
         help: &str,
         all: impl IntoIterator<Item = (L, f64)>,
     ) -> fmt::Result {
-        let mut family = (self.encoder).encode_descriptor(name, help, None, MetricType::Counter)?;
-        all.into_iter().try_for_each(|(labels, seconds)| {
+        let mut family = self
+            .encoder
+            .encode_descriptor(name, help, None, MetricType::Counter)?;
+        for (labels, seconds) in all {
             let mut series = family.encode_family(&labels)?;
-            series.encode_counter::<NoLabelSet, _, f64>(&seconds, None)
-        })
+            series.encode_counter::<NoLabelSet, _, f64>(&seconds, None)?;
+        }
+        Ok(())
     }
 
     /// Writes `process_cpu_seconds_total`.
@@ -79,8 +82,10 @@ impl Page<'_, '_> {
         let mut family = self
             .encoder
             .encode_descriptor(name, help, None, MetricType::Gauge)?;
-        all.into_iter()
-            .try_for_each(|(labels, value)| family.encode_family(&labels)?.encode_gauge(&value))
+        for (labels, value) in all {
+            family.encode_family(&labels)?.encode_gauge(&value)?;
+        }
+        Ok(())
     }
 
     /// Writes a histogram from upper bounds and non-cumulative counts. The last bound is infinite.

@@ -42,10 +42,10 @@ pub(super) fn write(all: &[(Labels<'_>, &Queues)], page: &mut Page<'_, '_>) -> f
     });
     let help = "Requests that found no free slot, by what became of them";
     page.counters("gabion_rule_queue_requests", help, outcomes)?;
-    let seconds = |own: &Queues| own.totals.waited_us as f64 / 1e6;
     page.time_counters(
         "gabion_rule_queue_wait_seconds",
         "The time that those requests waited",
-        all.iter().map(|(labels, own)| (*labels, seconds(own))),
+        all.iter()
+            .map(|(labels, own)| (*labels, own.totals.waited_us as f64 / 1e6)),
     )
 }

@@ -37,6 +37,16 @@ pub enum What {
     },
 }
 
+impl Change {
+    fn new(rule: &Rule, what: What) -> Self {
+        Change {
+            domain: rule.domain.clone(),
+            rule: rule.name.clone(),
+            what,
+        }
+    }
+}
+
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "rule {} of domain {}: ", self.rule, self.domain)?;
@@ -68,13 +78,6 @@ pub fn changes(before: &RuleTable, after: &RuleTable) -> Vec<Change> {
             .push(rule);
     }
     let mut found = Vec::new();
-    let mut note = |rule: &Rule, what| {
-        found.push(Change {
-            domain: rule.domain.clone(),
-            rule: rule.name.clone(),
-            what,
-        });
-    };
     let mut dependencies = Comparison::new(
         before.attributes().attributes(),
         after.attributes().attributes(),
@@ -84,7 +87,10 @@ pub fn changes(before: &RuleTable, after: &RuleTable) -> Vec<Change> {
     for (at, rule) in (0..=u16::MAX).zip(after.rules()) {
         let was = old.get_mut(&(rule.domain.as_str(), rule.name.as_str()));
         match was.and_then(Vec::pop) {
-            None => note(rule, What::Added(after.extensions(at).describe(rule))),
+            None => {
+                let description = after.extensions(at).describe(rule);
+                found.push(Change::new(rule, What::Added(description)));
+            }
             Some(was) => {
                 let extensions = before.attributes().attributes().extensions(was);
                 let mut parts = differences((was, extensions), (rule, after.extensions(at)));
@@ -94,7 +100,7 @@ pub fn changes(before: &RuleTable, after: &RuleTable) -> Vec<Change> {
                         || after
                             .lineage(at)
                             .is_some_and(|name| lineages.contains(&name));
-                    note(rule, What::Changed { parts, kept });
+                    found.push(Change::new(rule, What::Changed { parts, kept }));
                 }
             }
         }
@@ -103,7 +109,7 @@ pub fn changes(before: &RuleTable, after: &RuleTable) -> Vec<Change> {
         let left = old.get(&(rule.domain.as_str(), rule.name.as_str()));
         left.is_some_and(|left| left.iter().any(|other| std::ptr::eq(*other, *rule)))
     });
-    gone.for_each(|rule| note(rule, What::Removed));
+    found.extend(gone.map(|rule| Change::new(rule, What::Removed)));
     found
 }
 

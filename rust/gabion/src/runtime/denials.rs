@@ -30,23 +30,31 @@ pub struct Gate {
 
 impl Gate {
     pub(crate) const fn new() -> Self {
-        let (window, suppressed) = (AtomicU64::new(0), AtomicU64::new(0));
-        Self { window, suppressed }
+        Self {
+            window: AtomicU64::new(0),
+            suppressed: AtomicU64::new(0),
+        }
     }
 
     /// If a line may be logged, the number of lines suppressed before it. It does not retry: when
     /// two threads race, the loser's line is suppressed.
     pub fn pass(&self, now_ns: u64, per_second: u16) -> Option<u64> {
         // Relaxed: the numbers publish no other memory.
-        let (old, now_s) = (self.window.load(Ordering::Relaxed), now_ns / 1_000_000_000);
-        let begun = if old >> 16 == now_s { old } else { now_s << 16 };
-        let passed = begun & 0xffff < u64::from(per_second)
-            && self
-                .window
-                .compare_exchange(old, begun + 1, Ordering::Relaxed, Ordering::Relaxed)
-                .is_ok();
-        if passed {
-            return Some(self.suppressed.swap(0, Ordering::Relaxed));
+        let old = self.window.load(Ordering::Relaxed);
+        let now_s = now_ns / 1_000_000_000;
+        // Three lines in second 7 are 0x7_0003. Second 8 starts again at 0x8_0000.
+        let current = if old >> 16 == now_s { old } else { now_s << 16 };
+        let lines = current & 0xffff;
+        if lines < u64::from(per_second) {
+            let counted = self.window.compare_exchange(
+                old,
+                current + 1,
+                Ordering::Relaxed,
+                Ordering::Relaxed,
+            );
+            if counted.is_ok() {
+                return Some(self.suppressed.swap(0, Ordering::Relaxed));
+            }
         }
         self.suppressed.fetch_add(1, Ordering::Relaxed);
         None

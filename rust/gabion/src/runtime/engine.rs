@@ -91,14 +91,16 @@ impl<P> Engine<P> {
     /// Switches to `policy`. If there is a `handover`, it runs after the last decision under the
     /// old policy, and new decisions wait for it.
     pub(super) fn replace(&self, policy: P, handover: Option<impl FnOnce()>) {
-        let (policy, open) = (Arc::new(policy), handover.is_none().into());
-        let next = Arc::new(Active { policy, open });
+        let next = Arc::new(Active {
+            policy: Arc::new(policy),
+            open: AtomicBool::new(handover.is_none()),
+        });
         let mut before = self.active.swap(Arc::clone(&next));
         let mut earlier = self.earlier.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_in_use = |policy: &Weak<_>| policy.strong_count() > 0;
         let Some(handover) = handover else {
             earlier.retain(is_in_use);
-            return earlier.push(Arc::downgrade(&before));
+            earlier.push(Arc::downgrade(&before));
+            return;
         };
         // The swap turned each running decision's guard into a reference.
         let ended = wait(SWITCH_PATIENCE, || {
@@ -122,14 +124,23 @@ impl<P> Engine<P> {
     }
 }
 
+fn is_in_use<P>(policy: &Weak<Active<P>>) -> bool {
+    policy.strong_count() > 0
+}
+
 /// Returns whether `condition` became true within `timeout`.
 fn wait(timeout: Duration, mut condition: impl FnMut() -> bool) -> bool {
-    let (deadline, mut yields) = (Instant::now() + timeout, 0..YIELDS);
+    let deadline = Instant::now() + timeout;
+    let mut yields = 0;
     while !condition() {
-        match yields.next() {
-            _ if Instant::now() >= deadline => return false,
-            Some(_) => std::thread::yield_now(),
-            None => std::thread::sleep(SLEEP),
+        if Instant::now() >= deadline {
+            return false;
+        }
+        if yields < YIELDS {
+            yields += 1;
+            std::thread::yield_now();
+        } else {
+            std::thread::sleep(SLEEP);
         }
     }
     true

@@ -33,11 +33,15 @@ impl Throttle {
     /// Whether a line may be logged at `now_ns` of any clock. Of concurrent callers, one may.
     pub fn pass(&self, now_ns: u64) -> bool {
         let later_ns = now_ns.saturating_add(LOG_WINDOW.as_secs() * 1_000_000_000);
-        // A clock that was stepped back must not silence the line for long.
-        let due = |next_ns| (now_ns >= next_ns || next_ns > later_ns).then_some(later_ns);
         // Relaxed: the number publishes no other memory.
-        let relaxed = Ordering::Relaxed;
-        self.next_ns.fetch_update(relaxed, relaxed, due).is_ok()
+        let updated = self
+            .next_ns
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next_ns| {
+                // A clock that was stepped back must not silence the line for long.
+                let is_due = now_ns >= next_ns || next_ns > later_ns;
+                is_due.then_some(later_ns)
+            });
+        updated.is_ok()
     }
 }
 
@@ -87,8 +91,10 @@ pub struct Warnings {
     throttles: [Throttle; Cause::ALL.len()],
     evictions: Throttle,
     unmatched: Seen,
-    /// The table's statistics at the last report of evictions; its evicted rows without a lock.
-    reported: (Mutex<TableStats>, AtomicU64),
+    /// The table's statistics at the last report of evictions.
+    reported: Mutex<TableStats>,
+    /// Their evicted rows, to be read without the lock.
+    reported_rows: AtomicU64,
 }
 
 impl Warnings {
@@ -109,8 +115,10 @@ impl Warnings {
     #[cold]
     pub fn fail_open(&self, cause: Cause, count: u64) {
         if self.count(cause, count) {
-            let (total, remedy) = (self.tally.of_cause(cause), self.remedy(cause));
-            let (what, cause) = (describe(cause), cause.name());
+            let total = self.tally.of_cause(cause);
+            let remedy = self.remedy(cause);
+            let what = describe(cause);
+            let cause = cause.name();
             tracing::warn!(event = "fail_open", cause, total, "{what}{remedy}");
         }
     }
@@ -139,7 +147,8 @@ impl Warnings {
         request: Unmatched<'_>,
     ) {
         if self.report_match(matched) && self.remedy.is_some() {
-            (self.unmatched).report(policy, request, self.tally.unmatched.get());
+            self.unmatched
+                .report(policy, request, self.tally.unmatched.get());
         }
     }
 
@@ -158,7 +167,7 @@ impl Warnings {
     /// Logs the live keys that `table` has evicted since the last report, if any.
     #[inline]
     pub fn report_evictions(&self, table: &Counters) {
-        if table.evicted_rows() != self.reported.1.load(Ordering::Relaxed) {
+        if table.evicted_rows() != self.reported_rows.load(Ordering::Relaxed) {
             self.log_evictions(table);
         }
     }
@@ -169,11 +178,15 @@ impl Warnings {
             return;
         }
         let now = table.stats();
-        let before = std::mem::replace(&mut *super::lock(&self.reported.0), now);
-        self.reported.1.store(now.evicted_rows, Ordering::Relaxed);
-        let since = |of: fn(&TableStats) -> u64| of(&now).saturating_sub(of(&before));
-        let (hits, exhausted) = (since(|s| s.evicted_hits), since(|s| s.evicted_exhausted));
-        if let rows @ 1.. = since(|s| s.evicted_rows) {
+        let before = std::mem::replace(&mut *super::lock(&self.reported), now);
+        self.reported_rows
+            .store(now.evicted_rows, Ordering::Relaxed);
+        let rows = now.evicted_rows.saturating_sub(before.evicted_rows);
+        let hits = now.evicted_hits.saturating_sub(before.evicted_hits);
+        let exhausted = now
+            .evicted_exhausted
+            .saturating_sub(before.evicted_exhausted);
+        if rows > 0 {
             let remedy = self.remedy(Cause::TableFull);
             tracing::warn!(
                 event = "keys_evicted",

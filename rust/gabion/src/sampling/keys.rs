@@ -146,10 +146,7 @@ impl KeySketches {
 
     fn claim_sketch(&self, owner: u64, now_ns: u64) -> Option<usize> {
         let mem = &*self.0;
-        let own = (0..KEY_RULES).find(|sketch| match mem.load(OWNERS + sketch) {
-            0 => mem.cas(OWNERS + sketch, 0, owner).err().unwrap_or(owner) == owner,
-            found => found == owner,
-        });
+        let own = self.find_or_claim_unused(owner);
         let is_idle = |sketch: &usize| halvings(mem.load(PERIODS + sketch), now_ns) >= IDLE_PERIODS;
         let sketch = own.or_else(|| (0..KEY_RULES).find(is_idle))?;
         let last = mem.load(PERIODS + sketch);
@@ -159,10 +156,15 @@ impl KeySketches {
         } else {
             last + due * HALF_LIFE_NS
         };
-        if next == last || mem.cas(PERIODS + sketch, last, next).is_err() || due == 0 {
+        if next == last {
             return own;
         }
-        let times = own.map_or(u64::MAX, |_| due);
+        let has_advanced = mem.cas(PERIODS + sketch, last, next).is_ok();
+        if !has_advanced || due == 0 {
+            return own;
+        }
+        // A sketch that is taken from an idle rule is cleared.
+        let times = if own.is_some() { due } else { u64::MAX };
         for at in slots(sketch, 0..KEYS_PER_RULE).filter(|at| mem.load(at + HITS) > 0) {
             for word in [HITS, ERROR, OVER] {
                 mem.swap(at + word, halved(mem.load(at + word), times));
@@ -172,25 +174,51 @@ impl KeySketches {
         Some(sketch)
     }
 
+    /// The first sketch that `owner` has, or that had no owner and now has this one.
+    fn find_or_claim_unused(&self, owner: u64) -> Option<usize> {
+        for sketch in 0..KEY_RULES {
+            let mut found = self.0.load(OWNERS + sketch);
+            if found == 0 {
+                found = match self.0.cas(OWNERS + sketch, 0, owner) {
+                    Ok(_) => owner,
+                    Err(winner) => winner,
+                };
+            }
+            if found == owner {
+                return Some(sketch);
+            }
+        }
+        None
+    }
+
+    /// A slot's hits, which are 0 if they are from another reset generation.
+    fn hits_in(&self, at: usize, generation: u32) -> u64 {
+        if self.0.load(at + GENERATION) == u64::from(generation) {
+            self.0.load(at + HITS)
+        } else {
+            0
+        }
+    }
+
     fn claim_slot(
         &self,
         sketch: usize,
         sample: &KeySample<'_>,
         text: impl FnOnce() -> Text,
     ) -> Option<usize> {
-        let (mem, key) = (&*self.0, sample.key);
+        let mem = &*self.0;
+        let key = sample.key;
         let first = usize::from(key.b.to_le_bytes()[0]) * WAYS % KEYS_PER_RULE;
         let set = slots(sketch, first..first + WAYS).map(|at| (at, mem.load(at + TAG)));
         if let Some((at, _)) = set.clone().find(|(_, tag)| *tag == key.a) {
             return Some(at);
         }
-        let hits = |at| match mem.load(at + GENERATION) == u64::from(sample.generation) {
-            true => mem.load(at + HITS),
-            false => 0,
-        };
-        let candidates = set.filter(|(_, tag)| *tag != WRITING);
-        let (inherited, at, tag) = candidates.map(|(at, tag)| (hits(at), at, tag)).min()?;
-        let (text, mut bytes) = (text(), [0; TEXT_BYTES]);
+        let (inherited, at, tag) = set
+            .filter(|(_, tag)| *tag != WRITING)
+            .map(|(at, tag)| (self.hits_in(at, sample.generation), at, tag))
+            .min()?;
+        let text = text();
+        let mut bytes = [0; TEXT_BYTES];
         bytes[..text.len()].copy_from_slice(text.as_bytes());
         mem.cas(at + TAG, tag, WRITING).ok()?;
         for (word, chunk) in (at + TEXT..).zip(bytes.chunks(8)) {
@@ -273,15 +301,26 @@ impl KeySketches {
             for (Reverse((generation, hits)), at, due) in
                 slots.into_iter().take(question.per_rule.into())
             {
-                all.extend((Some(generation) == latest).then_some((Reverse(hits), owner, at, due)));
+                if Some(generation) == latest {
+                    all.push((Reverse(hits), owner, at, due));
+                }
             }
         }
         all.sort_unstable();
         let mut seen = BTreeSet::new();
-        let all = all.into_iter();
-        let all = all.filter_map(|(_, owner, at, due)| self.read(owner, at, due));
-        let all = all.filter(|busy| seen.insert((busy.counters, busy.used.key)));
-        all.take(question.most.into()).collect()
+        let mut busiest = Vec::new();
+        for (_, owner, at, due) in all {
+            if busiest.len() == usize::from(question.most) {
+                break;
+            }
+            let Some(busy) = self.read(owner, at, due) else {
+                continue;
+            };
+            if seen.insert((busy.counters, busy.used.key)) {
+                busiest.push(busy);
+            }
+        }
+        busiest
     }
 
     /// `None` if the slot is being written.

@@ -56,8 +56,10 @@ impl Latency {
 
     /// Counts per bucket (not cumulative), and the sum in nanoseconds.
     pub fn read(&self) -> ([u64; BOUNDS_NS.len() + 1], u64) {
-        let word = |at| self.0.as_ref().map_or(0, |mem| mem.load(at));
-        (std::array::from_fn(word), word(SUM_NS))
+        match &self.0 {
+            Some(mem) => (std::array::from_fn(|at| mem.load(at)), mem.load(SUM_NS)),
+            None => Default::default(),
+        }
     }
 }
 

@@ -54,8 +54,10 @@ impl Samples {
         entries: &[Entry<'_>],
         now_ns: u64,
     ) {
-        let is_wanted = self.keys.is_some() || finding.check.ban != BanState::Off;
-        if let Some(keys) = ruleset.denied_keys.as_ref().filter(|_| is_wanted) {
+        if self.keys.is_none() && finding.check.ban == BanState::Off {
+            return;
+        }
+        if let Some(keys) = &ruleset.denied_keys {
             let denial = Denial {
                 finding,
                 override_name,

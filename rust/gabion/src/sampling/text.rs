@@ -1,7 +1,7 @@
 //! Formats descriptors as short strings, without allocating.
 
 use std::collections::hash_map::RandomState;
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 use std::hash::BuildHasher as _;
 
 use arrayvec::ArrayString;
@@ -44,13 +44,17 @@ impl Formatter {
 
     /// `key=value,key=value`, truncated with `...`, and a hash of the whole.
     pub fn entries<'e>(&self, entries: impl Iterator<Item = (&'e [u8], &'e [u8])>) -> (Text, u64) {
-        let (mut text, mut whole, mut hash) = (Text::new(), true, FNV_START);
-        for (index, entry) in entries.enumerate() {
-            hash = fnv1a(fnv1a(hash, entry.0), b"=");
-            hash = fnv1a(fnv1a(hash, entry.1), b",");
-            whole = whole && self.one(&mut text, index, entry);
+        let mut text = Text::new();
+        let mut is_whole = true;
+        let mut hash = FNV_START;
+        for (index, (key, value)) in entries.enumerate() {
+            hash = fnv1a(fnv1a(hash, key), b"=");
+            hash = fnv1a(fnv1a(hash, value), b",");
+            if is_whole {
+                is_whole = self.push_entry(&mut text, index, key, value).is_ok();
+            }
         }
-        if !whole {
+        if !is_whole {
             cut(&mut text);
         }
         (text, hash)
@@ -59,41 +63,51 @@ impl Formatter {
     /// Formats a single value.
     pub fn value(&self, of: &[u8]) -> Text {
         let mut text = Text::new();
-        let whole = match &self.hashed {
-            None => bytes(&mut text, of),
-            Some(hasher) => write!(text, "#{:016x}", hasher.hash_one(of)).is_ok(),
-        };
-        if !whole {
+        if self.push_value(&mut text, of).is_err() {
             cut(&mut text);
         }
         text
     }
 
-    fn one(&self, text: &mut Text, index: usize, (key, value): (&[u8], &[u8])) -> bool {
-        let comma = if index > 0 { "," } else { "" };
-        put(text, comma)
-            && bytes(text, key)
-            && put(text, "=")
-            && match &self.hashed {
-                None => bytes(text, value),
-                Some(hasher) => write!(text, "#{:016x}", hasher.hash_one(value)).is_ok(),
-            }
+    /// Like the other `push_` functions, it fails when the text is full.
+    fn push_entry(&self, text: &mut Text, index: usize, key: &[u8], value: &[u8]) -> fmt::Result {
+        if index > 0 {
+            text.write_str(",")?;
+        }
+        push_bytes(text, key)?;
+        text.write_str("=")?;
+        self.push_value(text, value)
+    }
+
+    fn push_value(&self, text: &mut Text, value: &[u8]) -> fmt::Result {
+        match &self.hashed {
+            None => push_bytes(text, value),
+            Some(hasher) => write!(text, "#{:016x}", hasher.hash_one(value)),
+        }
     }
 }
 
 /// Turns each `\xNN` of a formatted value back into its byte.
 pub fn unescape(mut text: &[u8]) -> Vec<u8> {
-    let digit = |byte: &u8| u8::try_from(char::from(*byte).to_digit(16)?).ok();
     let mut bytes = Vec::new();
     while let [first, rest @ ..] = text {
         let code = match text {
-            [b'\\', b'x', high, low, ..] => digit(high).zip(digit(low)),
+            [b'\\', b'x', high, low, ..] => hex_digit(*high).zip(hex_digit(*low)),
             _ => None,
         };
-        bytes.push(code.map_or(*first, |(high, low)| high << 4 | low));
-        text = code.map_or(rest, |_| &text[4..]);
+        if let Some((high, low)) = code {
+            bytes.push(high << 4 | low);
+            text = &text[4..];
+        } else {
+            bytes.push(*first);
+            text = rest;
+        }
     }
     bytes
+}
+
+fn hex_digit(byte: u8) -> Option<u8> {
+    u8::try_from(char::from(byte).to_digit(16)?).ok()
 }
 
 /// The FNV-1a offset basis: the hash of no bytes.
@@ -109,9 +123,11 @@ pub fn fnv1a(hash: u64, bytes: &[u8]) -> u64 {
 /// A name, truncated with `...` to `N` bytes.
 pub fn name<const N: usize>(of: &str) -> ArrayString<N> {
     let mut text = ArrayString::new();
-    let whole = of.chars().all(|c| text.try_push(c).is_ok());
-    if !whole {
-        cut(&mut text);
+    for c in of.chars() {
+        if text.try_push(c).is_err() {
+            cut(&mut text);
+            break;
+        }
     }
     text
 }
@@ -119,10 +135,6 @@ pub fn name<const N: usize>(of: &str) -> ArrayString<N> {
 fn cut<const N: usize>(text: &mut ArrayString<N>) {
     while text.remaining_capacity() < MORE.len() && text.pop().is_some() {}
     let _ = text.try_push_str(MORE); // there is room now
-}
-
-fn put(text: &mut Text, part: &str) -> bool {
-    text.try_push_str(part).is_ok()
 }
 
 /// Whether `c` is a control character, or can break or reorder the line that shows it.
@@ -135,23 +147,29 @@ pub fn is_unprintable(c: char) -> bool {
 }
 
 /// Appends text. Unprintable characters and invalid UTF-8 are written as `\x1f`.
-fn bytes(text: &mut Text, of: &[u8]) -> bool {
-    of.utf8_chunks().all(|chunk| {
-        let valid = chunk.valid().chars().all(|c| {
+fn push_bytes(text: &mut Text, bytes: &[u8]) -> fmt::Result {
+    for chunk in bytes.utf8_chunks() {
+        for c in chunk.valid().chars() {
             if is_unprintable(c) {
-                let mut code = [0; 4];
-                escaped(text, c.encode_utf8(&mut code).as_bytes())
+                push_escaped(text, c.encode_utf8(&mut [0; 4]).as_bytes())?;
             } else {
-                text.try_push(c).is_ok()
+                text.write_char(c)?;
             }
-        });
-        valid && escaped(text, chunk.invalid())
-    })
+        }
+        push_escaped(text, chunk.invalid())?;
+    }
+    Ok(())
 }
 
-fn escaped(text: &mut Text, of: &[u8]) -> bool {
-    of.iter()
-        .all(|byte| text.remaining_capacity() >= 4 && write!(text, "\\x{byte:02x}").is_ok())
+fn push_escaped(text: &mut Text, bytes: &[u8]) -> fmt::Result {
+    for byte in bytes {
+        // An escape is written whole or not at all.
+        if text.remaining_capacity() < 4 {
+            return Err(fmt::Error);
+        }
+        write!(text, "\\x{byte:02x}")?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

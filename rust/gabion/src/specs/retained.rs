@@ -23,6 +23,14 @@ pub struct Retained {
     until_ns: BTreeMap<u64, u64>,
 }
 
+/// A removed rule whose counters stay.
+struct Removed {
+    /// Its index in the earlier table.
+    index: usize,
+    name: u64,
+    until_ns: u64,
+}
+
 impl Retained {
     /// Appends to `specs` the rules of `before` that it lacks, and returns them. `self` describes
     /// `before`, and `now_ns` is monotonic time.
@@ -38,18 +46,23 @@ impl Retained {
         fits: impl Fn(&[SubSpec]) -> bool,
     ) -> Retained {
         let configured: BTreeSet<u64> = specs.table.iter().map(counter_name).collect();
-        let removed = before.table.iter().enumerate().filter_map(|(at, spec)| {
+        let mut removed = Vec::new();
+        for (index, spec) in before.table.iter().enumerate() {
             let name = counter_name(spec);
             let known_ns = self.until_ns.get(&name).copied();
             let until_ns = known_ns.unwrap_or_else(|| now_ns + retention_ns(&spec.plan));
-            let keep = now_ns < until_ns && !configured.contains(&name) && wanted(name);
-            keep.then_some((at, name, until_ns))
-        });
-        let mut removed: Vec<_> = removed.collect();
+            if now_ns < until_ns && !configured.contains(&name) && wanted(name) {
+                removed.push(Removed {
+                    index,
+                    name,
+                    until_ns,
+                });
+            }
+        }
 
         let first = specs.table.len();
         let mut kept = removed.len().min(RULES_MAX.saturating_sub(first));
-        let tables = removed.iter().map(|(at, ..)| before.table[*at].clone());
+        let tables = removed.iter().map(|rule| before.table[rule.index].clone());
         specs.table.extend(tables);
         while kept > 0 && !fits(&specs.table[..first + kept]) {
             kept /= 2;
@@ -65,17 +78,17 @@ impl Retained {
         specs.table.truncate(first + kept);
         removed.truncate(kept);
 
-        for &(at, ..) in &removed {
-            let mut pump = before.pump[at].clone();
+        for rule in &removed {
+            let mut pump = before.pump[rule.index].clone();
             pump.plan = pump.plan.paced(Pacing::Fast);
             specs.pump.push(pump);
             specs.limiters.push(LimiterSpec {
                 digest: LimiterSpec::UNLISTED,
-                ..before.limiters[at]
+                ..before.limiters[rule.index]
             });
-            specs.names.push(before.names[at].clone());
+            specs.names.push(before.names[rule.index].clone());
         }
-        let until_ns = removed.into_iter().map(|(_, name, until)| (name, until));
+        let until_ns = removed.iter().map(|rule| (rule.name, rule.until_ns));
         Retained {
             until_ns: until_ns.collect(),
         }

@@ -19,27 +19,35 @@ impl Needs {
     /// Those of all rules in `table`.
     pub fn of(table: &RuleTable) -> Needs {
         let mut attributes = Vec::new();
-        let mut index = |name: &[u8]| {
-            let name = String::from_utf8_lossy(name);
-            let known = attributes.iter().position(|known| *known == name);
-            known.unwrap_or_else(|| {
-                attributes.push(name.into_owned());
-                attributes.len() - 1
-            })
-        };
-        let sources = table.sources().iter().filter(|_| table.any_requests());
-        for name in sources.filter(|name| name != b"status") {
-            index(name);
+        if table.any_requests() {
+            for name in table.sources().iter().filter(|name| name != b"status") {
+                intern(&mut attributes, name);
+            }
         }
-        let mut indices = |keys: Vec<Vec<u8>>| Vec::from_iter(keys.iter().map(|key| index(key)));
-        let all = descriptors(table.rules().iter());
-        let descriptors = all.into_iter().map(&mut indices).collect();
+        let descriptors = descriptors(table.rules().iter())
+            .iter()
+            .map(|keys| {
+                keys.iter()
+                    .map(|key| intern(&mut attributes, key))
+                    .collect()
+            })
+            .collect();
         Needs {
             attributes,
             descriptors,
             has_request_rules: table.any_requests(),
         }
     }
+}
+
+/// The index of `name` in `attributes`, to which it is added if it is new.
+fn intern(attributes: &mut Vec<String>, name: &[u8]) -> usize {
+    let name = String::from_utf8_lossy(name);
+    if let Some(index) = attributes.iter().position(|known| *known == name) {
+        return index;
+    }
+    attributes.push(name.into_owned());
+    attributes.len() - 1
 }
 
 /// The keys of each descriptor for the rules without `match: request`. One descriptor serves all

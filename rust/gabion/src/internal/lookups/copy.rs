@@ -41,7 +41,6 @@ impl Record {
     }
 
     fn of(json: &Value) -> Option<Record> {
-        let text = |value: &Value| value.as_str().map(str::to_owned);
         Some(Record {
             digest: json["digest"].as_u64()?,
             version: text(&json["version"])?,
@@ -52,26 +51,63 @@ impl Record {
     }
 }
 
+fn text(value: &Value) -> Option<String> {
+    value.as_str().map(str::to_owned)
+}
+
 /// A file, and its fingerprint when it was last read.
-struct Watched(PathBuf, Option<[u64; 6]>);
+struct Watched {
+    path: PathBuf,
+    seen: Option<[u64; 6]>,
+}
 
 impl Watched {
+    fn new(path: PathBuf) -> Self {
+        Watched { path, seen: None }
+    }
+
+    fn has_changed(&self) -> bool {
+        fs::metadata(&self.path).is_ok_and(|found| Some(fingerprint(&found)) != self.seen)
+    }
+
     /// Opens it if it has changed.
     fn open_if_new(&mut self) -> Option<File> {
-        let seen = fingerprint(&fs::metadata(&self.0).ok()?);
-        (self.1.replace(seen) != Some(seen)).then(|| File::open(&self.0).ok())?
+        let current = fingerprint(&fs::metadata(&self.path).ok()?);
+        if self.seen == Some(current) {
+            return None;
+        }
+        self.seen = Some(current);
+        File::open(&self.path).ok()
     }
 
     fn replace(&self, bytes: &[u8], is_durable: bool) -> io::Result<()> {
-        let temporary = self.0.with_added_extension("new");
-        let written = create(&temporary).and_then(|mut file| {
-            file.set_len(0)?;
-            file.write_all(bytes)?;
-            is_durable.then(|| file.sync_all()).transpose()?;
-            fs::rename(&temporary, &self.0)
-        });
-        written.inspect_err(|_| _ = fs::remove_file(&temporary))
+        let temporary = self.path.with_added_extension("new");
+        let written = self.write_through(&temporary, bytes, is_durable);
+        if written.is_err() {
+            let _ = fs::remove_file(&temporary);
+        }
+        written
     }
+
+    fn write_through(&self, temporary: &Path, bytes: &[u8], is_durable: bool) -> io::Result<()> {
+        let mut file = create(temporary)?;
+        file.set_len(0)?;
+        file.write_all(bytes)?;
+        if is_durable {
+            file.sync_all()?;
+        }
+        fs::rename(temporary, &self.path)
+    }
+}
+
+/// The outcome of [`Store::lock`].
+pub(super) enum Lock {
+    /// Closing the file releases it.
+    Acquired(File),
+    /// Another follower has it.
+    Busy,
+    /// The directory is unusable, so each process loads its own copy.
+    Unavailable(io::Error),
 }
 
 fn create(path: &Path) -> io::Result<File> {
@@ -105,11 +141,11 @@ impl Store {
         // A volume that is mounted for all users can then hold a private directory.
         let own = directory.map(|parent| parent.join(format!("gabion-lookups-{}", user())));
         let directory = own.unwrap_or_else(default_directory);
-        let path = |extension| directory.join(format!("{identity:016x}.{extension}"));
+        let stem = directory.join(format!("{identity:016x}"));
         Store {
-            copy: Watched(path("list"), None),
-            record: Watched(path("json"), None),
-            lock: path("lock"),
+            copy: Watched::new(stem.with_extension("list")),
+            record: Watched::new(stem.with_extension("json")),
+            lock: stem.with_extension("lock"),
             directory,
         }
     }
@@ -119,32 +155,36 @@ impl Store {
     }
 
     /// Makes the directory. Whoever can write there decides limits, so it must be this user's.
-    pub(super) fn prepare(&self) -> io::Result<()> {
+    fn prepare(&self) -> io::Result<()> {
         let mut builder = DirBuilder::new();
         builder
             .recursive(true)
             .mode(0o700)
             .create(&self.directory)?;
         let found = fs::symlink_metadata(&self.directory)?;
-        match found.is_dir() && found.uid() == user() && found.mode() & 0o002 == 0 {
-            true => Ok(()),
-            false => Err(io::Error::other("another user can write there")),
+        if !found.is_dir() || found.uid() != user() || found.mode() & 0o002 != 0 {
+            return Err(io::Error::other("another user can write there"));
         }
+        Ok(())
     }
 
-    /// The lock, which closing releases; `None` while another follower has it.
-    pub(super) fn lock(&self) -> io::Result<Option<File>> {
-        let file = create(&self.lock)?;
+    /// Makes the directory, and tries to take the lock.
+    pub(super) fn lock(&self) -> Lock {
+        let file = match self.prepare().and_then(|()| create(&self.lock)) {
+            Ok(file) => file,
+            Err(error) => return Lock::Unavailable(error),
+        };
         match file.try_lock() {
-            Ok(()) => Ok(Some(file)),
-            Err(TryLockError::WouldBlock) => Ok(None),
-            Err(TryLockError::Error(error)) => Err(error),
+            Ok(()) => Lock::Acquired(file),
+            Err(TryLockError::WouldBlock) => Lock::Busy,
+            Err(TryLockError::Error(error)) => Lock::Unavailable(error),
         }
     }
 
     /// The record and the copy, each if it has changed since the last call and is whole.
-    pub(super) fn news(&mut self) -> (Option<Record>, Option<Snapshot>) {
-        if !self.has_news() || self.prepare().is_err() {
+    pub(super) fn updates(&mut self) -> (Option<Record>, Option<Snapshot>) {
+        let has_changed = self.record.has_changed() || self.copy.has_changed();
+        if !has_changed || self.prepare().is_err() {
             return (None, None);
         }
         // The copy is replaced first, so in this order it is never older than the record.
@@ -155,17 +195,9 @@ impl Store {
         (record, copy)
     }
 
-    fn has_news(&self) -> bool {
-        [&self.record, &self.copy]
-            .iter()
-            .any(|Watched(path, seen)| {
-                fs::metadata(path).is_ok_and(|found| Some(fingerprint(&found)) != *seen)
-            })
-    }
-
     /// Whether the copy that was last read is still there.
     pub(super) fn has_copy(&self) -> bool {
-        self.copy.1.is_some() && self.copy.0.exists()
+        self.copy.seen.is_some() && self.copy.path.exists()
     }
 
     pub(super) fn save_copy(&self, snapshot: &Snapshot) -> io::Result<()> {

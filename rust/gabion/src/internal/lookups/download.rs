@@ -55,8 +55,10 @@ async fn fetch(remote: &Remote, etag: Option<&str>, max_bytes: u64) -> Result<Do
             .header(header::USER_AGENT, AGENT)
             .header(header::ACCEPT, "text/plain, text/csv, */*;q=0.1")
             .header(header::ACCEPT_ENCODING, "identity");
-        if let Some(token) = token.as_ref().filter(|_| url.origin() == first.origin()) {
-            request = request.header(header::AUTHORIZATION, token);
+        if let Some(token) = &token {
+            if url.origin() == first.origin() {
+                request = request.header(header::AUTHORIZATION, token);
+            }
         }
         if let Some(etag) = etag {
             request = request.header(header::IF_NONE_MATCH, etag);
@@ -75,21 +77,26 @@ async fn fetch(remote: &Remote, etag: Option<&str>, max_bytes: u64) -> Result<Do
 }
 
 fn follow(from: &Url, location: &str) -> Result<Url, String> {
-    let to = from.join(location).ok();
-    let is_safe = |to: &Url| ["https", from.scheme()].contains(&to.scheme());
-    (to.filter(is_safe)).ok_or_else(|| "it redirects to something that is not https".to_owned())
+    match from.join(location) {
+        Ok(to) if to.scheme() == "https" || to.scheme() == from.scheme() => Ok(to),
+        _ => Err("it redirects to something that is not https".to_owned()),
+    }
 }
 
 /// The file is read for each request, so that the token can be rotated.
 fn bearer(path: &Path) -> Result<HeaderValue, String> {
-    let problem = |why: &dyn std::fmt::Display| format!("token_file {}: {why}", path.display());
-    let bytes = files::read(path, files::SECRET_BYTES).map_err(|error| problem(&error))?;
+    read_bearer(path).map_err(|why| format!("token_file {}: {why}", path.display()))
+}
+
+fn read_bearer(path: &Path) -> Result<HeaderValue, String> {
+    let bytes = files::read(path, files::SECRET_BYTES).map_err(|error| error.to_string())?;
     let mut lines = bytes.trim_ascii().split(|byte| *byte == b'\n');
     let token = lines.next().unwrap_or_default().trim_ascii();
     let token = token.strip_prefix(b"Bearer ").unwrap_or(token);
-    let value = HeaderValue::from_bytes(&[b"Bearer ", token].concat()).ok();
-    let value = value.filter(|_| !token.is_empty());
-    let mut value = value.ok_or_else(|| problem(&"one line with the token is expected"))?;
+    let mut value = match HeaderValue::from_bytes(&[b"Bearer ", token].concat()) {
+        Ok(value) if !token.is_empty() => value,
+        _ => return Err("one line with the token is expected".to_owned()),
+    };
     value.set_sensitive(true);
     Ok(value)
 }
@@ -104,10 +111,13 @@ fn roots(ca_file: Option<&Path>) -> Result<RootCertStore, String> {
         None => rustls_native_certs::load_native_certs().certs,
     };
     let mut roots = RootCertStore::empty();
-    match (roots.add_parsable_certificates(certificates), ca_file) {
-        ((0, _), Some(path)) => Err(format!("ca_file {} has no PEM certificate", path.display())),
-        ((0, _), None) => Err("this system has no CA certificates; set ca_file".to_owned()),
-        _ => Ok(roots),
+    let (added, _ignored) = roots.add_parsable_certificates(certificates);
+    if added > 0 {
+        return Ok(roots);
+    }
+    match ca_file {
+        Some(path) => Err(format!("ca_file {} has no PEM certificate", path.display())),
+        None => Err("this system has no CA certificates; set ca_file".to_owned()),
     }
 }
 
@@ -133,19 +143,21 @@ fn text(response: &Response<Incoming>, name: HeaderName) -> Option<&str> {
     response.headers().get(name)?.to_str().ok()
 }
 
+fn lowercase(response: &Response<Incoming>, name: HeaderName) -> String {
+    text(response, name)
+        .unwrap_or_default()
+        .to_ascii_lowercase()
+}
+
 /// Refuses, by its headers, a body that is no list or whose end could not be told.
 fn check_headers(response: &Response<Incoming>, max_bytes: u64) -> Result<(), String> {
-    let lowercase = |name| {
-        text(response, name)
-            .unwrap_or_default()
-            .to_ascii_lowercase()
-    };
     let length = text(response, header::CONTENT_LENGTH).and_then(|text| text.parse::<u64>().ok());
-    let problem = if lowercase(header::CONTENT_TYPE).contains("html") {
+    let is_chunked = lowercase(response, header::TRANSFER_ENCODING).ends_with("chunked");
+    let problem = if lowercase(response, header::CONTENT_TYPE).contains("html") {
         "the server sent an HTML page; a list must have another Content-Type, such as text/plain"
-    } else if !["", "identity"].contains(&&*lowercase(header::CONTENT_ENCODING)) {
+    } else if !["", "identity"].contains(&&*lowercase(response, header::CONTENT_ENCODING)) {
         "the server sent a compressed body, which was not asked for"
-    } else if length.is_none() && !lowercase(header::TRANSFER_ENCODING).ends_with("chunked") {
+    } else if length.is_none() && !is_chunked {
         "the server sent neither Content-Length nor chunks, so a truncated list would pass unseen"
     } else if length > Some(max_bytes) {
         return Err(too_large(max_bytes));

@@ -1,19 +1,22 @@
 //! Follows one source: decides when to read it, and activates good copies. spec: lkp-3, lkp-6
 
+use std::fs::File;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use gabion_rule::internal::lists::{List, Snapshot, Status};
 
-use super::copy::{Record, Store};
+use super::copy::{Lock, Record, Store};
 use super::source::Reader;
 use crate::internal::masking::masked_message;
 
 /// How long a member without a copy is not ready, once it has tried the source.
 const GRACE: Duration = Duration::from_secs(15);
-/// The longest time until a failed source is tried again, with a copy and without.
-const RETRY_MS: [u64; 2] = [30_000, 2_000];
+/// The longest time until a failed source is tried again.
+const RETRY_MS: u64 = 30_000;
+/// The same while there is no copy.
+const RETRY_MISSING_MS: u64 = 2_000;
 /// How often it is recorded that a file is unchanged.
 const CONFIRM_MS: u64 = 60_000;
 const LOG_EVERY: Duration = Duration::from_secs(60);
@@ -32,7 +35,8 @@ pub(super) struct Follower {
     saved: Option<u64>,
     /// The fingerprint of the file at the last step.
     seen: Option<String>,
-    started: (Instant, u64),
+    started: Instant,
+    started_unix_ms: u64,
     awaits: bool,
     /// Replaced copies, which are freed here so that no request has to.
     retired: Vec<Arc<Snapshot>>,
@@ -51,7 +55,8 @@ impl Follower {
             list,
             record: Record::default(),
             saved: None,
-            started: (Instant::now(), unix_ms()),
+            started: Instant::now(),
+            started_unix_ms: unix_ms(),
             awaits: false,
             retired: Vec::new(),
             logged: None,
@@ -88,7 +93,7 @@ impl Follower {
     }
 
     fn was_tried(&self) -> bool {
-        self.record.attempted_ms >= self.started.1
+        self.record.attempted_ms >= self.started_unix_ms
     }
 
     fn digest(&self) -> Option<u64> {
@@ -105,24 +110,40 @@ impl Follower {
         let before = std::mem::replace(&mut self.seen, self.reader.file_version());
         // A file is read once two looks agree, so that it is not read while it is written.
         if self.seen == before && self.is_due() {
-            let lock = self.store.prepare().and_then(|()| self.store.lock());
-            if !matches!(lock, Ok(None)) {
-                self.adopt();
-                if self.is_due() {
-                    self.attempt(now);
-                    let saved = lock.and_then(|_lock| self.save());
-                    saved.unwrap_or_else(|error| self.log_store(&error));
-                }
+            match self.store.lock() {
+                Lock::Acquired(lock) => self.refresh(Ok(lock), now),
+                Lock::Unavailable(error) => self.refresh(Err(error), now),
+                Lock::Busy => {}
             }
         }
         self.retired.retain(|old| Arc::strong_count(old) > 1);
         self.publish(now);
     }
 
+    /// Reads the source, unless another process just has. Only the lock's holder saves the result.
+    fn refresh(&mut self, lock: io::Result<File>, now: Instant) {
+        self.adopt();
+        if !self.is_due() {
+            return;
+        }
+        self.attempt(now);
+        let saved = match lock {
+            Ok(_held) => self.save(),
+            Err(error) => Err(error),
+        };
+        if let Err(error) = saved {
+            self.log_store(&error);
+        }
+    }
+
     fn is_due(&self) -> bool {
         // A record from the future, after a step of the clock, is as good as an old one.
         let since_ms = unix_ms().abs_diff(self.record.attempted_ms);
-        let retry_ms = RETRY_MS[usize::from(self.list.is_missing())];
+        let retry_ms = if self.list.is_missing() {
+            RETRY_MISSING_MS
+        } else {
+            RETRY_MS
+        };
         let every_ms = self.reader.source.every_ns().unwrap_or(u64::MAX) / 1_000_000;
         match (&self.seen, &self.record.failure) {
             (Some(seen), Some((tried, _))) if seen != tried => true,
@@ -134,7 +155,7 @@ impl Follower {
 
     /// Takes what this or another process has saved.
     fn adopt(&mut self) {
-        let (record, copy) = self.store.news();
+        let (record, copy) = self.store.updates();
         if let Some(copy) = copy {
             copy.prefault();
             self.saved = Some(copy.digest());
@@ -160,8 +181,12 @@ impl Follower {
         match loaded {
             Ok(loaded) => {
                 let had_failed = self.record.failure.take().is_some();
-                (self.record.confirmed_ms, self.logged) = (self.record.attempted_ms, None);
-                let is_new = loaded.is_some_and(|(snapshot, version)| self.take(snapshot, version));
+                self.record.confirmed_ms = self.record.attempted_ms;
+                self.logged = None;
+                let is_new = match loaded {
+                    Some((snapshot, version)) => self.take(snapshot, version),
+                    None => false,
+                };
                 if is_new || had_failed {
                     self.log_loaded(now);
                 }
@@ -175,17 +200,22 @@ impl Follower {
 
     /// Returns whether the entries have changed.
     fn take(&mut self, snapshot: Snapshot, version: String) -> bool {
-        (self.record.digest, self.record.version) = (snapshot.digest(), version);
+        self.record.digest = snapshot.digest();
+        self.record.version = version;
         let is_new = self.digest() != Some(snapshot.digest());
-        is_new.then(|| self.activate(snapshot)).is_some()
+        if is_new {
+            self.activate(snapshot);
+        }
+        is_new
     }
 
     /// Saves the active entries, and exchanges them for the mapped file that processes share.
     fn save(&mut self) -> io::Result<()> {
-        let is_saved =
-            |own: &Arc<Snapshot>| self.saved == Some(own.digest()) && self.store.has_copy();
-        if let Some(snapshot) = self.list.snapshot().filter(|own| !is_saved(own)) {
-            self.store.save_copy(&snapshot)?;
+        if let Some(snapshot) = self.list.snapshot() {
+            let is_saved = self.saved == Some(snapshot.digest()) && self.store.has_copy();
+            if !is_saved {
+                self.store.save_copy(&snapshot)?;
+            }
         }
         self.store.save_record(&self.record)?;
         self.adopt();
@@ -197,11 +227,12 @@ impl Follower {
         let is_missing = self.list.is_missing();
         let record = &self.record;
         let is_unchanged = self.seen.as_ref().is_some_and(|seen| self.has(seen));
-        let confirmed_ms = match is_unchanged && record.failure.is_none() {
-            true => unix_ms(),
-            false => record.confirmed_ms,
+        let confirmed_ms = if is_unchanged && record.failure.is_none() {
+            unix_ms()
+        } else {
+            record.confirmed_ms
         };
-        let is_early = now.saturating_duration_since(self.started.0) < GRACE;
+        let is_early = now.saturating_duration_since(self.started) < GRACE;
         self.awaits &= !self.is_settled() || is_missing && is_early;
         let status = Status {
             confirmed_unix_s: Some(confirmed_ms / 1_000).filter(|s| *s > 0 && !is_missing),
@@ -234,20 +265,24 @@ impl Follower {
     }
 
     fn log_failure(&mut self, why: &str, now: Instant) {
-        let is_repeated = |(last, at): &(String, Instant)| last == why && now < *at + LOG_EVERY;
-        if !self.logged.as_ref().is_some_and(is_repeated) {
-            self.logged = Some((why.to_owned(), now));
-            let effect = match self.list.is_missing() {
-                true => "there is no copy yet",
-                false => "the last good copy stays active",
-            };
-            let name = &self.reader.name;
-            tracing::error!(event = "lookup_failed", "lookup {name}: {why} ({effect})");
+        if let Some((last, at)) = &self.logged {
+            if last == why && now < *at + LOG_EVERY {
+                return;
+            }
         }
+        self.logged = Some((why.to_owned(), now));
+        let effect = if self.list.is_missing() {
+            "there is no copy yet"
+        } else {
+            "the last good copy stays active"
+        };
+        let name = &self.reader.name;
+        tracing::error!(event = "lookup_failed", "lookup {name}: {why} ({effect})");
     }
 
     fn log_store(&mut self, error: &io::Error) {
-        if !std::mem::replace(&mut self.has_logged_store, true) {
+        if !self.has_logged_store {
+            self.has_logged_store = true;
             tracing::warn!(
                 event = "lookup_copy_failed",
                 "lookup {}: no copy can be kept in {}: {error}. Each process loads its own, and a \

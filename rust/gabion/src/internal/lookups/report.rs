@@ -69,7 +69,10 @@ const GAUGES: [Gauge; 5] = [
 /// Writes the families of the lookups in a result of [`json`], if there are any.
 pub(crate) fn write_metrics(lookups: &Value, page: &mut Page<'_, '_>) -> fmt::Result {
     let lookups = lookups.as_array().map_or(&[][..], Vec::as_slice);
-    for (name, help, value) in GAUGES.iter().filter(|_| !lookups.is_empty()) {
+    if lookups.is_empty() {
+        return Ok(());
+    }
+    for (name, help, value) in &GAUGES {
         let series = lookups.iter().filter_map(|lookup| {
             Some((
                 [("lookup", label(lookup["name"].as_str()?))],
@@ -85,7 +88,10 @@ pub(crate) fn write_metrics(lookups: &Value, page: &mut Page<'_, '_>) -> fmt::Re
 #[cold]
 pub fn report_invalid_limit(rules: &RuleTable, rule: RuleIdx, error: &RuleError) {
     static THROTTLE: Throttle = Throttle::new();
-    if let Some(rule) = rules.rule(rule).filter(|_| THROTTLE.pass(monotonic_ns())) {
+    let Some(rule) = rules.rule(rule) else {
+        return;
+    };
+    if THROTTLE.pass(monotonic_ns()) {
         // The value may be a client's text.
         let error =
             masked_message(&error.to_string()).replace(crate::sampling::text::is_unprintable, "?");

@@ -2,7 +2,7 @@
 
 use std::hash::Hasher as _;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use gabion_rule::attributes::Derivation;
 use gabion_rule::internal::lists::{Followed, Location, Snapshot, Source};
@@ -37,12 +37,15 @@ fn hash<'p>(parts: impl IntoIterator<Item = &'p [u8]>) -> u64 {
     hasher.finish()
 }
 
+fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+}
+
 /// The same for lookups that get the same entries, in every release.
 pub(super) fn identity(Followed { list, source, .. }: &Followed<'_>) -> u64 {
-    let whole = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let (url, path) = match &source.location {
-        Location::File(path) => ("", Some(whole(path))),
-        Location::Url(remote) => (&*remote.url, remote.token_file.as_deref().map(whole)),
+        Location::File(path) => ("", Some(absolute(path))),
+        Location::Url(remote) => (&*remote.url, remote.token_file.as_deref().map(absolute)),
     };
     hash([
         url.as_bytes(),
@@ -122,10 +125,10 @@ impl Reader {
                     FileError::TooLarge(..) => too_large(max_bytes),
                     other => other.to_string(),
                 })?;
-                match self.file_version() == version {
-                    true => Ok(Some((bytes, version.unwrap_or_default()))),
-                    false => Err("it changed while it was read; replace it by a rename".into()),
+                if self.file_version() != version {
+                    return Err("it changed while it was read; replace it by a rename".into());
                 }
+                Ok(Some((bytes, version.unwrap_or_default())))
             }
             #[cfg(feature = "lookup-url")]
             Location::Url(remote) => super::download::get(remote, known, max_bytes),

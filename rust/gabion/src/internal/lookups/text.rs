@@ -1,6 +1,7 @@
 //! Parses the text of a lookup: lines of `key value`, bare keys, or CSV. spec: lkp-5
 
 use std::borrow::Cow;
+use std::cell::RefCell;
 
 use csv_core::{ReadFieldResult, ReaderBuilder};
 use gabion_rule::internal::lists::{BadLine, Builder, Snapshot, BARE_VALUE};
@@ -61,8 +62,10 @@ struct Rows<'t> {
 
 /// A line without a comment at its end, or the semicolon of an nginx `map`.
 fn without_comment(line: &[u8]) -> &[u8] {
-    let starts = |pair: &[u8]| pair[0].is_ascii_whitespace() && matches!(pair[1], b'#' | b';');
-    let line = line[..line.windows(2).position(starts).unwrap_or(line.len())].trim_ascii();
+    let comment = line
+        .windows(2)
+        .position(|pair| pair[0].is_ascii_whitespace() && matches!(pair[1], b'#' | b';'));
+    let line = line[..comment.unwrap_or(line.len())].trim_ascii();
     line.strip_suffix(b";").unwrap_or(line)
 }
 
@@ -88,10 +91,9 @@ fn split_at_blanks(line: &[u8]) -> Fields<'_> {
     let mut fields = Fields::new();
     let blank = if rest.contains(&b'\t') { b'\t' } else { b' ' };
     while let [first, after @ ..] = rest {
-        let end = |text: &[u8], byte| text.iter().position(|own| *own == byte);
-        let (field, next) = match (first, end(after, b'"')) {
+        let (field, next) = match (first, memchr::memchr(b'"', after)) {
             (b'"', Some(at)) => (&after[..at], &after[at + 1..]),
-            _ => rest.split_at(end(rest, blank).unwrap_or(rest.len())),
+            _ => rest.split_at(memchr::memchr(blank, rest).unwrap_or(rest.len())),
         };
         fields.push(field.trim_ascii().into());
         rest = next.trim_ascii_start();
@@ -116,10 +118,12 @@ impl<'t> Rows<'t> {
             let whole = self.rest;
             let end = memchr::memchr(self.newline, whole).map_or(whole.len(), |at| at + 1);
             let line = whole[..end].trim_ascii();
-            (self.rest, self.line) = (&whole[end..], number.saturating_add(1));
+            self.rest = &whole[end..];
+            self.line = number.saturating_add(1);
             if is_skipped(line) {
                 continue;
-            } else if self.separator == Separator::Unknown {
+            }
+            if self.separator == Separator::Unknown {
                 self.separator = separator_of(line);
             }
             let fields = match self.separator {
@@ -143,15 +147,15 @@ impl<'t> Rows<'t> {
     fn quoted(&mut self, whole: &'t [u8], comma: u8, line: u32) -> Result<Fields<'t>, BadLine> {
         thread_local! {
             // Building a reader computes its state machine, which takes far longer than a row.
-            static READERS: std::cell::RefCell<[csv_core::Reader; 2]> =
-                [b',', b';'].map(|comma| ReaderBuilder::new().delimiter(comma).build()).into();
+            static COMMAS: RefCell<csv_core::Reader> = csv_reader(b',');
+            static SEMICOLONS: RefCell<csv_core::Reader> = csv_reader(b';');
         }
         let mut fields = Fields::new();
         let mut field = Vec::new();
         let mut read = 0;
         let mut buffer = [0; 256];
-        READERS.with_borrow_mut(|readers| loop {
-            let reader = &mut readers[usize::from(comma == b';')];
+        let reader = if comma == b';' { &SEMICOLONS } else { &COMMAS };
+        reader.with_borrow_mut(|reader| loop {
             let (result, taken, written) = reader.read_field(&whole[read..], &mut buffer);
             read += taken;
             field.extend_from_slice(&buffer[..written]);
@@ -164,15 +168,37 @@ impl<'t> Rows<'t> {
             }
         });
         fields.push(field.trim_ascii().to_vec().into());
-        let count = |byte| memchr::memchr_iter(byte, &whole[..read]).count();
-        if read == whole.len() && count(b'"') % 2 == 1 {
+        let record = &whole[..read];
+        if read == whole.len() && count(record, b'"') % 2 == 1 {
             let why = "a quote is not closed".to_owned();
             return Err(BadLine { line, why });
         }
-        let lines = u32::try_from(count(self.newline)).unwrap_or(u32::MAX);
-        (self.rest, self.line) = (&whole[read..], line.saturating_add(lines));
+        let lines = u32::try_from(count(record, self.newline)).unwrap_or(u32::MAX);
+        self.rest = &whole[read..];
+        self.line = line.saturating_add(lines);
         Ok(fields)
     }
+}
+
+fn csv_reader(delimiter: u8) -> RefCell<csv_core::Reader> {
+    RefCell::new(ReaderBuilder::new().delimiter(delimiter).build())
+}
+
+fn count(text: &[u8], byte: u8) -> usize {
+    memchr::memchr_iter(byte, text).count()
+}
+
+fn is(field: &[u8], word: &str) -> bool {
+    field.eq_ignore_ascii_case(word.as_bytes())
+}
+
+/// Whether a field could be a column's name, rather than a number or an address.
+fn is_word(field: &[u8]) -> bool {
+    !field.iter().any(|b| b.is_ascii_digit() || *b == b':')
+}
+
+fn is_number(field: &[u8]) -> bool {
+    field.iter().all(u8::is_ascii_digit)
 }
 
 /// The fields of a header row.
@@ -184,26 +210,25 @@ struct Header {
 impl Format<'_> {
     /// A doubtful row is taken as an entry, which does no harm.
     fn header(&self, row: &Fields<'_>) -> Result<Option<Header>, String> {
-        let is = |field: &[u8], word: &str| field.eq_ignore_ascii_case(word.as_bytes());
         let fields = row.len();
         if let Some(column) = self.column {
             let value = row.iter().position(|field| is(field, column));
             let value = value.ok_or(format!("the header row has no column {column}"))?;
             return Ok(Some(Header { fields, value }));
         }
-        let is_word = |field: &[u8]| !field.iter().any(|b| b.is_ascii_digit() || *b == b':');
         let key = row[0].to_ascii_lowercase();
         let is_key_name = is(&key, self.from)
             || [&b"key"[..], b"id"].contains(&&*key)
             || [&b"_id"[..], b"_key", b" id"]
                 .iter()
                 .any(|end| key.ends_with(end));
-        let named = row.iter().skip(1).position(|field| is(field, self.name));
-        if let Some(at) = named.filter(|_| is_word(&key)) {
-            return Ok(Some(Header {
-                fields,
-                value: at + 1,
-            }));
+        if is_word(&key) {
+            if let Some(at) = row.iter().skip(1).position(|field| is(field, self.name)) {
+                return Ok(Some(Header {
+                    fields,
+                    value: at + 1,
+                }));
+            }
         }
         let mut words = key.split(|byte| !byte.is_ascii_alphanumeric());
         let is_header = match row.get(1) {
@@ -222,7 +247,6 @@ impl Format<'_> {
 
     /// Refuses a row that would give its key a far lower limit than was meant.
     fn check_limit(&self, row: &Fields<'_>, header: Option<&Header>) -> Result<(), String> {
-        let is_number = |field: &[u8]| field.iter().all(u8::is_ascii_digit);
         match (&row[..], header) {
             ([_], None | Some(Header { fields: 1, .. })) => self.checker.check_bare(),
             ([_, high, low, ..], None)
@@ -258,11 +282,16 @@ fn entry<'r>(
     let value = row.get(header.map_or(1, |header| header.value));
     let key = &*row[0];
     let value = value.map_or(BARE_VALUE.as_bytes(), |value| value);
-    match key.iter().chain(value).any(u8::is_ascii_control) {
-        true => Err("it has a control character; a list must be text".to_owned()),
-        false if key.is_empty() => Err("its key is empty".to_owned()),
-        false => Ok(Some((key, value)).filter(|_| !value.is_empty())),
+    if key.iter().chain(value).any(u8::is_ascii_control) {
+        return Err("it has a control character; a list must be text".to_owned());
     }
+    if key.is_empty() {
+        return Err("its key is empty".to_owned());
+    }
+    if value.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some((key, value)))
 }
 
 /// # Errors
@@ -288,7 +317,8 @@ pub(super) fn parse(
     let mut is_empty = true;
     while let Some((line, row)) = rows.next()? {
         let bad = |why| BadLine { line, why };
-        if std::mem::take(&mut is_first) {
+        if is_first {
+            is_first = false;
             header = format.header(&row).map_err(bad)?;
             if header.is_some() {
                 continue;
