@@ -182,7 +182,7 @@ fn a_user_is_limited_by_the_account_that_authentication_returns() {
 }
 
 #[test]
-fn a_trial_only_logs_until_dry_run_is_removed() {
+fn a_trial_only_logs_until_it_is_enforced() {
     let text = TRIAL.text();
     let (nginx, _backend) = recipe(&text);
     assert_eq!(exhaust(nginx.address, "GET /", &[], 10).status, 200);
@@ -190,7 +190,7 @@ fn a_trial_only_logs_until_dry_run_is_removed() {
         let log = nginx.dir.read("limits.log");
         log.contains("200 REJECTED_DRY_RUN trial")
     });
-    let (nginx, _backend) = recipe(&replaced(text, &[(" dry_run", "")]));
+    let (nginx, _backend) = recipe(&replaced(text, &[("dry_run", "enforce")]));
     assert_limits_each_address(nginx.address, "GET /", 10);
 }
 
