@@ -59,12 +59,6 @@ impl Bell {
     }
 }
 
-/// A driver whose requests are served by other processes.
-pub trait Listens {
-    /// Lets it rest. From now on, every request must be passed to [`Bell::note_request`].
-    fn listen_to(&self, bell: &'static Bell);
-}
-
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;

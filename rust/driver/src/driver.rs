@@ -18,22 +18,21 @@ use gabion_wire::internal::Question;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
 
-use crate::bell::{Bell, Listens};
+use crate::bell::Bell;
 use crate::blueprint::{Blueprint, DriverConfig};
 use crate::clock::{monotonic_ns, ClusterClock, Steering};
 use crate::discovery::Discovery;
 use crate::error::DriverError;
 use crate::exact::{self, ExactLink};
 use crate::limits::{ORDERS_WAITING, RESTART_MAX_NS, RESTART_MIN_NS};
-use crate::lookups::Compares;
-use crate::monitor::{Hosting, Monitored};
+use crate::monitor::Hosting;
 use crate::orders::{Command, CommandQueue, OrderError, Registers, Reset};
 use crate::replace::{pair, Replacer};
 use crate::shared::Shared;
 use crate::socket::{Binder, UdpBinder};
 use crate::state::{self, Persistence};
 use crate::stats::{DriverSnapshot, DriverStats};
-use crate::survey::{Caller, Reporter, Survey, Surveys};
+use crate::survey::{Caller, Reporter, Survey};
 use crate::turn::{Loop, LoopState};
 use crate::wake::HitWaker;
 
@@ -197,55 +196,88 @@ impl DriverHandle {
             );
         }
     }
-}
 
-impl Monitored for DriverHandle {
-    fn set_hosting(&self, hosting: Hosting) {
+    /// Replaces what the monitor knows.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn set_hosting(&self, hosting: Hosting) {
         self.shared.hosting.store(Arc::new(hosting));
     }
 
-    fn is_warm(&self) -> bool {
+    /// Whether the table has the counts of the peers that answer. spec: rep-16
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn is_warm(&self) -> bool {
         self.shared.warm.load(Ordering::Acquire)
     }
 
-    fn problem(&self) -> Option<String> {
+    /// What has kept limits from being shared for some time, with its remedy.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn problem(&self) -> Option<String> {
         self.shared.problem.load().as_deref().cloned()
     }
-}
 
-impl Surveys for DriverHandle {
-    fn set_reporter(&self, reporter: Arc<Reporter>) {
+    /// Has the driver answer with these keys. Until then it says that it has no samples.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn set_reporter(&self, reporter: Arc<Reporter>) {
         self.shared.reporter.store(Some(reporter));
     }
 
-    async fn survey(&self, question: Question) -> Option<Survey> {
+    /// Asks the peers. `None` if gossip is not running, or too many callers wait.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub async fn survey(&self, question: Question) -> Option<Survey> {
         let (answer, answered) = oneshot::channel();
         let caller = Caller { question, answer };
         self.submit(Command::Survey(caller)).await.ok()?;
         answered.await.ok()
     }
-}
 
-impl Compares for DriverHandle {
-    fn set_attributes(&self, attributes: Attributes) {
+    /// Has the driver compare the lookups among these attributes.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn set_attributes(&self, attributes: Attributes) {
         self.shared.attributes.store(Arc::new(attributes));
     }
 
-    fn lookup_differences(&self) -> Arc<serde_json::Value> {
+    /// The lasting differences, as the status shows them.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn lookup_differences(&self) -> Arc<serde_json::Value> {
         self.shared.lookup_differences.load_full()
     }
 
-    fn is_signed(&self) -> bool {
+    /// Whether gossip is authenticated.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn is_signed(&self) -> bool {
         self.shared.is_signed.load(Ordering::Relaxed)
     }
 
-    fn rouse(&self) {
+    /// Has the driver read the table now.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn rouse(&self) {
         self.shared.waker.rouse();
     }
-}
 
-impl Listens for DriverHandle {
-    fn listen_to(&self, bell: &'static Bell) {
+    /// Lets a driver rest whose requests are served by other processes.
+    /// From now on, every request must be passed to [`Bell::note_request`].
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn listen_to(&self, bell: &'static Bell) {
         let waker = Arc::clone(&self.shared.waker);
         self.runtime.spawn(async move {
             if let Err(error) = bell.relay(waker).await {

@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use gabion_admit::exact::Ruling;
 use gabion_node::ownership::{ExactStatus, PARKED_MAX};
 use gabion_node::{Node, Now};
-use gabion_pump::internal::{Instruction, Lessor, Requests as _};
+use gabion_pump::internal::{Instruction, Lessor};
 use gabion_pump::{Command, Counters, Grants, Pump};
 use tokio::sync::mpsc::{unbounded_channel, UnboundedReceiver, UnboundedSender};
 
@@ -84,22 +84,20 @@ impl ExactLink {
     pub fn status(&self) -> Arc<ExactStatus> {
         self.common.status.load_full()
     }
-}
 
-/// The rest of an adapter's connection.
-pub trait Instructs {
     /// Queues an instruction. Returns false if the driver has ended.
-    fn instruct(&self, instruction: Instruction) -> bool;
-    /// Gives the driver access to the adapter's leases.
-    fn lend(&self, lessor: Box<dyn Lessor + Send>);
-}
-
-impl Instructs for ExactLink {
-    fn instruct(&self, instruction: Instruction) -> bool {
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn instruct(&self, instruction: Instruction) -> bool {
         self.push(Queued::Instruction(instruction), false)
     }
 
-    fn lend(&self, lessor: Box<dyn Lessor + Send>) {
+    /// Gives the driver access to the adapter's leases.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn lend(&self, lessor: Box<dyn Lessor + Send>) {
         self.push(Queued::Lessor(lessor), false);
     }
 }

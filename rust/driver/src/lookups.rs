@@ -3,9 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
 
-use gabion_node::internal::Lookups as _;
 use gabion_node::Node;
 use gabion_rule::attributes::Attributes;
 use gabion_rule::flag_name;
@@ -20,18 +18,6 @@ const SECOND_NS: u64 = 1_000_000_000;
 const GRACE_NS: u64 = 10 * SECOND_NS;
 const REPEAT_NS: u64 = 60 * SECOND_NS;
 const SHOWN_MAX: usize = 64;
-
-/// What an adapter and its driver tell each other about lookups and commands.
-pub trait Compares {
-    /// Has the driver compare the lookups among these attributes.
-    fn set_attributes(&self, attributes: Attributes);
-    /// The lasting differences, as the status shows them.
-    fn lookup_differences(&self) -> Arc<Value>;
-    /// Whether gossip is authenticated.
-    fn is_signed(&self) -> bool;
-    /// Has the driver read the table now.
-    fn rouse(&self);
-}
 
 #[derive(Clone, Copy)]
 struct Difference {

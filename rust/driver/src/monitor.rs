@@ -74,16 +74,6 @@ impl Default for Hosting {
     }
 }
 
-/// What an adapter and the monitor of its driver tell each other.
-pub trait Monitored {
-    /// Replaces what the monitor knows.
-    fn set_hosting(&self, hosting: Hosting);
-    /// Whether the table has the counts of the peers that answer. spec: rep-16
-    fn is_warm(&self) -> bool;
-    /// What has kept limits from being shared for some time, with its remedy.
-    fn problem(&self) -> Option<String>;
-}
-
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Peer {
     Reached,

@@ -129,22 +129,17 @@ impl<T> Replacer<T> {
     pub fn retained_limiters(&self) -> Arc<BTreeSet<u64>> {
         self.restored.retained.load_full()
     }
-}
 
-/// Moves a driver to another table without a pause. spec: rel-4
-pub trait Switches<T> {
     /// Has the driver run `step`, which moves decisions to the table of `next`, and go on with that
     /// table. Returns how long the driver took. If it does not answer within `patience`, the caller
     /// runs `step`, and the driver follows when it can.
     ///
-    /// Follow it with [`Switches::end_copy`] once the table has copied its predecessor's rows.
-    fn switch(&self, next: Next<T>, step: Step, patience: Duration) -> Option<Duration>;
-    /// Says that the table has all its rows.
-    fn end_copy(&self);
-}
-
-impl<T> Switches<T> for Replacer<T> {
-    fn switch(&self, next: Next<T>, step: Step, patience: Duration) -> Option<Duration> {
+    /// Follow it with [`Self::end_copy`] once the table has copied its predecessor's rows.
+    /// spec: rel-4
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn switch(&self, next: Next<T>, step: Step, patience: Duration) -> Option<Duration> {
         let (done, answer) = mpsc::channel();
         let step = Arc::new(Mutex::new(Some(step)));
         let switch = Switch {
@@ -157,7 +152,11 @@ impl<T> Switches<T> for Replacer<T> {
         took
     }
 
-    fn end_copy(&self) {
+    /// Says that the table has all its rows.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn end_copy(&self) {
         self.send(Request::EndCopy);
     }
 }

@@ -2,7 +2,6 @@
 //! operator looks. spec: srv-1 to srv-4
 
 use std::collections::{BTreeMap, VecDeque};
-use std::future::Future;
 use std::net::SocketAddr;
 
 use gabion_node::internal::{CarriesSurveys, Respondent, SurveyArrival};
@@ -54,14 +53,6 @@ pub struct Survey {
     pub gaps: Vec<(SocketAddr, Gap)>,
     /// Some peers that lack a limiter of this member, each with its wire name.
     pub lacking: Vec<(SocketAddr, u64)>,
-}
-
-/// A driver as a party to surveys.
-pub trait Surveys {
-    /// Has the driver answer with these keys. Until then it says that it has no samples.
-    fn set_reporter(&self, reporter: std::sync::Arc<Reporter>);
-    /// Asks the peers. `None` if gossip is not running, or too many callers wait.
-    fn survey(&self, question: Question) -> impl Future<Output = Option<Survey>> + Send;
 }
 
 /// A caller that waits for a survey.

@@ -13,11 +13,10 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
 use gabion_discovery::{Health, SelfAddress};
-use gabion_node::internal::ManualOrders as _;
 use gabion_node::{Effect, Input, Node, Now};
 use gabion_pipeline::internal::idle::Rest;
 use gabion_pipeline::wake::PollSchedule;
-use gabion_pump::internal::{Connection, Driven as _, Phase};
+use gabion_pump::internal::{Connection, Phase};
 use gabion_pump::{Counters, Pump};
 use gabion_wire::Origin;
 use tokio::sync::watch;

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::OnceLock;
 use std::task::Poll;
 
-use gabion_pipeline::internal::idle::{Attached as _, Idle};
+use gabion_pipeline::internal::idle::Idle;
 use gabion_pipeline::wake::{Allowance, HitWeight};
 use tokio::sync::Notify;
 

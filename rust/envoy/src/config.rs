@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use gabion::config::{address, file_of, response_headers, unknown, When};
 use gabion::internal::http::Field;
-use gabion::internal::Lists as _;
 use gabion::rule::internal::on_off::is_off;
 use gabion::rule::policy::yaml::{self, Node, Value};
 use gabion::rule::policy::{MapReader, PolicyError, Problems};

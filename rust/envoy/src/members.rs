@@ -13,7 +13,6 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use gabion::internal::watch::Watch;
-use gabion::internal::Follows as _;
 use gabion::proxy::Member;
 use gabion::stats::Cause;
 

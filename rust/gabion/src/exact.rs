@@ -12,7 +12,6 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 pub use gabion_admit::exact::{Claim, Counter, Ending, Hold, Lapse, Ruling, Timeout};
-use gabion_driver::internal::Instructs as _;
 use gabion_driver::{monotonic_ns, ExactLink};
 pub use gabion_pipeline::exact::{ending, endings, Names, Waited};
 use gabion_pipeline::internal::lifecycle::Ended;

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use gabion::driver::{monotonic_ns, ClusterClock, HitWeight};
 use gabion::internal::unmatched::note_absent;
 use gabion::internal::unmatched::Sender;
-use gabion::pipeline::internal::activity::Activity as _;
 use gabion::pipeline::internal::lifecycle::Decided;
 use gabion::pipeline::{Batch, Check, Descriptor, Finding, Rules as _};
 use gabion::rule::{Dropped, Mode, RuleIdx, Scan};

@@ -14,7 +14,7 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use gabion::cluster::{self, Cluster, Host};
-use gabion::driver::internal::{Bell, Compares as _, Listens as _, Monitored as _};
+use gabion::driver::internal::Bell;
 use gabion::driver::{monotonic_ns, ClusterClock, DriverHandle};
 use gabion::node::LimiterSpec;
 use gabion::specs::TableSpecs;

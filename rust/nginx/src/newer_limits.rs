@@ -4,7 +4,6 @@
 
 use gabion::rule::RuleIdx;
 use gabion::table::denied::DeniedKeys;
-use gabion::table::internal::Totals as _;
 
 use crate::catalog::Catalog;
 

@@ -8,7 +8,6 @@ mod records;
 use std::sync::Arc;
 
 use gabion::table::in_flight::{InUse, Refusal, Slot, SlotTable, Slots, Want};
-use gabion::table::internal::Overflow as _;
 use gabion::table::RawMem;
 
 use records::Records;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use gabion::driver::DriverHandle;
-use gabion::internal::survey::{self, Question, Surveys as _};
+use gabion::internal::survey::{self, Question};
 
 use crate::admin::Site;
 use crate::mailbox::Mailbox;

@@ -8,7 +8,6 @@ use gabion_admit::{Outcome, Reading, Verdict};
 use gabion_rule::denied::Scope;
 use gabion_rule::{Holds, Mode};
 use gabion_table::denied::{DeniedKeys, Struck};
-use gabion_table::internal::ManualKeys as _;
 use gabion_table::Charge;
 use smallvec::SmallVec;
 

@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use gabion_admit::exact::Ruling;
 use gabion_admit::{Outcome, Verdict};
 use gabion_rule::{Counted, Holds, Key, Mode};
-use gabion_table::internal::{KeyLimits as _, ManualKeys as _};
 use gabion_table::limits::CHARGES_MAX;
 use gabion_table::{Charge, FailOpen, Table};
 

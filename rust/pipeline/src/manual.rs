@@ -3,7 +3,6 @@
 use gabion_rule::internal::manual::Kind;
 use gabion_rule::Mode;
 use gabion_table::denied::DeniedKeys;
-use gabion_table::internal::ManualKeys as _;
 use gabion_table::{Mem, Table};
 
 use super::bans::MS_NS;

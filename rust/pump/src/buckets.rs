@@ -12,7 +12,7 @@ mod refunded;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion_node::internal::{Corrections as _, Renumbering};
+use gabion_node::internal::Renumbering;
 use gabion_node::{Node, Now, Record, Slot};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::{DirtyRow, SubSpec};

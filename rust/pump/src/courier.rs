@@ -11,7 +11,7 @@ mod releases;
 
 use std::collections::BTreeMap;
 
-use gabion_node::internal::{Arrival, Parcels as _, Peer};
+use gabion_node::internal::{Arrival, Peer};
 use gabion_node::Node;
 use gabion_rule::internal::in_flight::{Report, Transfer};
 use gabion_wire::internal::{Answer, LeaseRole, Parcel, Release};

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use gabion_node::internal::{Corrections as _, Lookups as _, ManualOrders as _};
 use gabion_node::{Node, Now};
 use gabion_rule::denied::{Dated, Denials, Scope, RECENT_MS};
 use gabion_rule::internal::secret::UNSENT;
 use gabion_rule::Key;
 use gabion_table::denied::{DeniedKeys, Entry, Subject};
-use gabion_table::internal::{manual_of, KeyLimits as _, ManualKeys as _};
+use gabion_table::internal::manual_of;
 use gabion_wire::{KeyReset, Tombstone};
 
 /// The interval between rounds, for every [`PEERS_PER_ROUND`] peers.

@@ -6,9 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use gabion_admit::exact::{Claim, Counter, Ending, Lapse, Ruling, Timeout};
-use gabion_node::internal::{
-    Attempts as _, OwnershipReloads as _, Parcels as _, Renumbering, Waiting as _,
-};
+use gabion_node::internal::Renumbering;
 use gabion_node::ownership::{Books, Event, ExactStatus, Ownership, Times};
 use gabion_node::{Node, Now};
 use gabion_rule::RuleIdx;
@@ -22,7 +20,6 @@ use crate::counters::Counters;
 use crate::courier::Courier;
 use crate::phase::Phase;
 use crate::pump::books::{Recent, TableBooks};
-use crate::pump::reload::Driven as _;
 use crate::slots::InFlight;
 use crate::Pump;
 

@@ -1,7 +1,6 @@
 //! Items that only Gabion's own crates use. They are unstable: any release may change them.
 
 pub use crate::courier::{Fate, Lessor};
-pub use crate::grants::requests::{Instruction, Requests};
+pub use crate::grants::requests::Instruction;
 pub use crate::phase::{Connection, Phase, Readiness, READY_AT_LAST_NS, READY_WITHOUT_PEERS_NS};
-pub use crate::pump::reload::{Driven, Reload};
-pub use crate::pump::rest::Restful;
+pub use crate::pump::reload::Reload;

@@ -5,15 +5,13 @@ use gabion_rule::{Key, RuleIdx};
 use crate::mem::Mem;
 use crate::Table;
 
-/// A table whose keys can be listed.
-pub trait Census {
+impl<M: Mem> Table<M> {
     /// Visits the keys that a rule has rows for, expired ones included, in evenly spread sets of at
     /// most `rows_max` rows together. Returns the number of rows that it looked at.
-    fn each_key(&self, rule: RuleIdx, rows_max: u64, visit: impl FnMut(Key)) -> u64;
-}
-
-impl<M: Mem> Census for Table<M> {
-    fn each_key(&self, rule: RuleIdx, rows_max: u64, mut visit: impl FnMut(Key)) -> u64 {
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn each_key(&self, rule: RuleIdx, rows_max: u64, mut visit: impl FnMut(Key)) -> u64 {
         let sub = self.sub(rule);
         sub.map_or(0, |sub| self.each_row(sub, rows_max, |row| visit(row.key)))
     }

@@ -5,7 +5,6 @@
 
 use crate::charge::Act;
 use crate::decide::position;
-use crate::internal::ManualKeys as _;
 use crate::layout::{Sub, HEAD, LINE, NARROW_LIMIT, RING, TAG_LINE};
 use crate::limits::NOW_MAX_NS;
 use crate::mem::{Fault, Mem};

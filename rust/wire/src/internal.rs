@@ -4,6 +4,6 @@ pub use crate::envelope::{Envelope, Piece};
 pub use crate::lookups::{read_lookups, write_lookups, LookupDigest};
 pub use crate::manual::{read_manual, write_manual, ManualEntry};
 pub use crate::parcels::{read_parcels, write_parcels, Answer, Parcel, Release};
-pub use crate::status::{LeaseRole, WithLeaseRole, WithRelease, WithRevision};
+pub use crate::status::LeaseRole;
 pub use crate::status::{RELEASE, RELEASE_WITH_DETOURS};
 pub use crate::survey::{BusyKey, Question, Surveying};

@@ -40,25 +40,25 @@ pub struct Status {
     release: u8,
 }
 
-/// What this release sends as [`WithRelease::release`].
+/// What this release sends as [`Status::release`].
 pub const RELEASE: u8 = 2;
 /// The first that takes envelopes. spec: wire-100
 pub const RELEASE_WITH_DETOURS: u8 = 2;
 
-/// The sender's release in a status. spec: rule-37
-pub trait WithRelease {
-    /// It is 0 for release 0.2, and 1 for 0.3.
-    fn release(&self) -> u8;
-    /// Sets it.
-    fn set_release(&mut self, release: u8);
-}
-
-impl WithRelease for Status {
-    fn release(&self) -> u8 {
+impl Status {
+    /// The sender's release: 0 for 0.2, and 1 for 0.3. spec: rule-37
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn release(&self) -> u8 {
         self.release
     }
 
-    fn set_release(&mut self, release: u8) {
+    /// Sets [`Self::release`].
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn set_release(&mut self, release: u8) {
         self.release = release;
     }
 }
@@ -75,38 +75,37 @@ pub enum LeaseRole {
     Lessor = 2,
 }
 
-/// The [`LeaseRole`] in a status.
-pub trait WithLeaseRole {
+impl Status {
     /// The sender's role.
-    fn lease_role(&self) -> LeaseRole;
-    /// Sets it.
-    fn set_lease_role(&mut self, role: LeaseRole);
-}
-
-impl WithLeaseRole for Status {
-    fn lease_role(&self) -> LeaseRole {
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn lease_role(&self) -> LeaseRole {
         self.lease_role
     }
 
-    fn set_lease_role(&mut self, role: LeaseRole) {
+    /// Sets [`Self::lease_role`].
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn set_lease_role(&mut self, role: LeaseRole) {
         self.lease_role = role;
     }
-}
 
-/// The revision of the sender's limiters in a status. spec: link-20
-pub trait WithRevision {
-    /// It is 0 until a reload changes the limiters, and for earlier releases.
-    fn revision(&self) -> u8;
-    /// Sets it.
-    fn set_revision(&mut self, revision: u8);
-}
-
-impl WithRevision for Status {
-    fn revision(&self) -> u8 {
+    /// The revision of the sender's limiters. It is 0 until a reload changes them, and for earlier
+    /// releases. spec: link-20
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn revision(&self) -> u8 {
         self.revision
     }
 
-    fn set_revision(&mut self, revision: u8) {
+    /// Sets [`Self::revision`].
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn set_revision(&mut self, revision: u8) {
         self.revision = revision;
     }
 }

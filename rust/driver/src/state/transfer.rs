@@ -4,7 +4,6 @@ use std::fs::File;
 use std::io::{self, BufReader, Seek as _, SeekFrom};
 use std::time::Duration;
 
-use gabion_node::internal::ManualOrders as _;
 use gabion_wire::Tombstone;
 
 use super::access::Access;

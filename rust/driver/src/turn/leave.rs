@@ -4,7 +4,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use gabion_node::Input;
-use gabion_pump::internal::Requests as _;
 use gabion_pump::Counters;
 
 use super::Loop;

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
-use gabion_pump::internal::{Driven as _, Reload};
+use gabion_pump::internal::Reload;
 use gabion_pump::Counters;
 use tokio::runtime::Handle;
 

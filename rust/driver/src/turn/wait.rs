@@ -3,10 +3,8 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use gabion_node::internal::Rests as _;
 use gabion_pipeline::internal::idle::Plan;
 use gabion_pipeline::wake::Sleep;
-use gabion_pump::internal::Restful as _;
 use gabion_pump::Counters;
 
 use super::Loop;

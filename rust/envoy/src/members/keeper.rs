@@ -5,7 +5,6 @@ use std::sync::OnceLock;
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use gabion::internal::Follows as _;
 use gabion::proxy::Member;
 
 use super::{versions, with_hosted, Entry, HOSTED};

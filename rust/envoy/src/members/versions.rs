@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use gabion::internal::Combines as _;
 use gabion::proxy::{self, Source};
 
 use super::Entry;

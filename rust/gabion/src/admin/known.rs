@@ -9,7 +9,6 @@ use gabion_rule::denied::Scope;
 use gabion_rule::internal::manual::{Kind, Manual};
 use gabion_rule::{Key, Mode, Rule};
 use gabion_table::denied::Entry;
-use gabion_table::internal::ManualKeys as _;
 use gabion_wire::internal::BusyKey;
 
 use super::reader::Reader;

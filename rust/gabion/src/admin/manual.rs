@@ -2,12 +2,10 @@
 
 use std::net::IpAddr;
 
-use gabion_driver::internal::Compares as _;
 use gabion_node::Reach;
 use gabion_rule::denied::Dated;
 use gabion_rule::internal::manual::{Kind, Manual, ACTIVE_MAX, SECONDS_MAX};
 use gabion_rule::{parse_duration_ns, DurationText};
-use gabion_table::internal::{KeyLimits as _, ManualKeys as _};
 use gabion_table::Mem;
 use serde_json::{json, Value};
 

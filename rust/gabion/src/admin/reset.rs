@@ -1,6 +1,5 @@
 //! The `reset` route: clears the counters that a request means, and lifts their bans.
 
-use gabion_driver::internal::Compares as _;
 use gabion_rule::denied::Dated;
 use gabion_rule::internal::manual::Kind;
 use gabion_table::Forget;

@@ -8,7 +8,6 @@ use gabion_rule::internal::manual::Kind;
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{Key, KeyHasher, Matching, OverrideUnit, Rule, RuleIdx, RuleTable, ValuePattern};
 use gabion_table::denied::Entry;
-use gabion_table::internal::ManualKeys as _;
 use gabion_table::{Mem, Table};
 
 use super::known::{find, id_in, may_be_literal, Known, Listed};

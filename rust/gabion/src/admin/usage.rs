@@ -8,7 +8,6 @@ use gabion_rule::internal::manual::Kind;
 use gabion_rule::internal::own_limits::{self, OwnLimit};
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{Entries, Key, KeyHasher, Matching, Mode, Rule, RuleIdx};
-use gabion_table::internal::ManualKeys as _;
 use serde_json::{json, Value};
 
 use super::keys::used;

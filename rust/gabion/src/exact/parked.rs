@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use dashmap::DashMap;
 use gabion_admit::internal::queue::Queueing;
-use gabion_driver::internal::Instructs as _;
 use gabion_driver::{monotonic_ns, ExactLink};
 use gabion_node::internal::Waiter;
 use gabion_pump::internal::Instruction;

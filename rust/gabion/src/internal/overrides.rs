@@ -2,7 +2,6 @@
 
 use gabion_rule::internal::overrides;
 use gabion_rule::{Key, KeyHasher, OverrideUnit, RuleIdx};
-use gabion_table::internal::KeyLimits as _;
 use gabion_table::{Mem, Table};
 
 use crate::pipeline::Entry;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base64::prelude::{Engine as _, BASE64_STANDARD};
+pub use gabion_driver::internal::Survey;
 use gabion_driver::internal::{Gap, Reporter};
-pub use gabion_driver::internal::{Survey, Surveys};
 use gabion_rule::internal::secret::UNSENT;
 use gabion_rule::KeyHasher;
 pub use gabion_wire::internal::Question;

@@ -10,7 +10,7 @@ use gabion_rule::internal::dependencies;
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{Matching, Mode, Rule, RuleIdx, RuleTable};
 
-use crate::pipeline::internal::activity::{Activity as _, UNMATCHED_MIN};
+use crate::pipeline::internal::activity::UNMATCHED_MIN;
 use crate::pipeline::{Entry, Matched};
 use crate::runtime::{Policy, Warnings};
 use crate::sampling::text::{fnv1a, Formatter, FNV_START};

@@ -15,7 +15,6 @@ use try_lock::{Locked, TryLock};
 use super::decision::Decision;
 use super::policy::Policy;
 use super::request::{count, Reporter};
-use crate::pipeline::internal::activity::Activity as _;
 use crate::pipeline::{Check, Entry, Finding, Prepared, Rules as _};
 use crate::runtime::Engine;
 use crate::stats::{RuleStats, Said, Tally};

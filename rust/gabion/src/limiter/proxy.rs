@@ -3,7 +3,7 @@
 //! The proxy names a domain for each request, and supplies the attributes that its rules read.
 
 pub(crate) mod config;
-pub(crate) mod follows;
+mod follows;
 pub(crate) mod priced;
 
 use std::borrow::Cow;

@@ -15,7 +15,6 @@ use crate::internal::unmatched::{note_absent, Sender, Unmatched};
 use crate::internal::zero_hits::warn_if_slot_is_skipped;
 use crate::internal::Flight;
 use crate::pipeline::bans::Ban;
-use crate::pipeline::internal::activity::Activity as _;
 use crate::pipeline::{
     Batch, Check, Descriptor, Entry, Finding, Matched, Rules as _, Store, Summary,
 };

@@ -4,7 +4,6 @@ use std::future::Future;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
-use gabion_driver::internal::{Compares as _, Monitored as _};
 use gabion_driver::DriverSnapshot;
 use gabion_rule::{KeyHasher, OverrideUnit, Rule, RuleIdx, RuleTable};
 use gabion_table::RawMem;
@@ -15,7 +14,6 @@ use crate::admin::{Admin, Descriptor, Response};
 use crate::in_flight::Usage;
 use crate::instance::{Instance, RuleState, State, Summary};
 use crate::metrics::Scrape;
-use crate::pipeline::internal::activity::Activity as _;
 use crate::pipeline::Rules as _;
 use crate::sampling::Samples;
 

@@ -45,7 +45,7 @@ use crate::internal::lookups::{self, Followers};
 use crate::internal::survey;
 use crate::sampling::Samples;
 use crate::specs::{Retained, TableSpecs};
-use gabion_driver::internal::{Reporter, Surveys as _};
+use gabion_driver::internal::Reporter;
 use std::collections::BTreeSet;
 
 /// A running member: its policy, counters, clock and gossip.

@@ -8,7 +8,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use gabion_driver::internal::Switches as _;
 use gabion_driver::{monotonic_ns, Next};
 use gabion_table::{Carried, Mem as _, SubSpec, Table, TableError};
 

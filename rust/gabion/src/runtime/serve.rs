@@ -8,7 +8,7 @@ use serde_json::json;
 use super::admin::{blocking, Adapter, View};
 use crate::admin::reader::{is_private_host, Reader, OWN_HOST_HEADER};
 use crate::admin::{self, Access, Request, Response};
-use crate::internal::survey::{unanswered, Survey, Surveys as _};
+use crate::internal::survey::{unanswered, Survey};
 
 const RELOAD: &str = "POST /reload    reloads the configuration and reports the result\n";
 

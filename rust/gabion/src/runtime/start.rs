@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use gabion_driver::internal::{Compares as _, Hosting, Monitored as _, Surveys as _};
+use gabion_driver::internal::Hosting;
 use gabion_driver::{ClusterClock, DriverError, KeySecret, Persistence, StateFile, StateStatus};
 use gabion_pump::{InFlight, Leases};
 use gabion_rule::KeyHasher;
@@ -192,7 +192,6 @@ impl<P: Policy> Runtime<P> {
             (self.engine.owners).configure(driver.exact(), (names, slots), timeout);
             #[cfg(feature = "exact")]
             if P::HAS_LEASES {
-                use gabion_driver::internal::Instructs as _;
                 let mut lessor = Lessor::new(&self.engine, self.state_path.clone());
                 lessor.adopt_saved();
                 driver.exact().lend(Box::new(lessor));

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use gabion_wire::internal::{LookupDigest, WithRevision as _};
+use gabion_wire::internal::LookupDigest;
 use gabion_wire::{LimitEntry, Origin, Status};
 
 use crate::api::{LimiterSpec, Note};

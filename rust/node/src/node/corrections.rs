@@ -5,17 +5,12 @@ use gabion_rule::{Key, RuleIdx};
 
 use crate::node::Node;
 
-/// What lowers a key's usage.
-pub trait Corrections {
+impl Node {
     /// Sends this member's count of a key with the next round, if the key counts refunds.
-    fn hurry_refund(&mut self, limiter: RuleIdx, key: Key, epoch: u64);
-    /// The cluster time in milliseconds of a key's latest reset under any limiter, among those that
-    /// had arrived at a value of [`Node::orders_head`].
-    fn reset_ms_at(&self, key: Key, position: u64) -> Option<u64>;
-}
-
-impl Corrections for Node {
-    fn hurry_refund(&mut self, limiter: RuleIdx, key: Key, epoch: u64) {
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn hurry_refund(&mut self, limiter: RuleIdx, key: Key, epoch: u64) {
         let cells = &self.cx.cells;
         let Some((shelf, id)) = cells
             .shelf_at(limiter, epoch)
@@ -32,7 +27,12 @@ impl Corrections for Node {
         }
     }
 
-    fn reset_ms_at(&self, key: Key, position: u64) -> Option<u64> {
+    /// The cluster time in milliseconds of a key's latest reset under any limiter, among those that
+    /// had arrived at a value of [`Node::orders_head`].
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn reset_ms_at(&self, key: Key, position: u64) -> Option<u64> {
         let resets = self.registers.tombstones().resets_of(key);
         let arrived = resets.filter(|(_, pos)| *pos <= position);
         arrived.map(|(reset, _)| reset.at_ms).max()

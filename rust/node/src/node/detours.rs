@@ -5,7 +5,7 @@
 //! ends. The frames are unchanged, so every protocol above the link works as before, and the replay
 //! window drops whichever copy arrives second.
 
-use gabion_wire::internal::{Envelope, Parcel, Piece, WithRelease as _, RELEASE_WITH_DETOURS};
+use gabion_wire::internal::{Envelope, Parcel, Piece, RELEASE_WITH_DETOURS};
 use gabion_wire::peek_header;
 
 use crate::membership::address::address_hash;

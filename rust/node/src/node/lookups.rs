@@ -3,42 +3,46 @@
 use std::net::SocketAddr;
 
 use gabion_rule::{Key, RuleIdx};
-use gabion_wire::internal::{LookupDigest, WithRelease as _};
+use gabion_wire::internal::LookupDigest;
 
 use crate::limits::EARLIER_PEER_MEMORY_NS;
 use crate::node::Node;
 
-/// The node's part in limits that differ by key.
-pub trait Lookups {
+impl Node {
     /// Sets the limit under which a key was last charged here; `None` if that is not known.
-    fn set_key_limit(&mut self, limiter: RuleIdx, key: Key, limit: Option<u32>);
-    /// Sets the digests that peers are told.
-    fn set_lookups(&mut self, digests: Vec<LookupDigest>);
-    /// The digests of the peers that are up.
-    fn lookups_of_peers(&self) -> impl Iterator<Item = (SocketAddr, LookupDigest)>;
-    /// Whether a member of release 0.2 or before was heard lately, and has not left.
-    fn has_earlier_peer(&self) -> bool;
-}
-
-impl Lookups for Node {
-    fn set_key_limit(&mut self, limiter: RuleIdx, key: Key, limit: Option<u32>) {
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn set_key_limit(&mut self, limiter: RuleIdx, key: Key, limit: Option<u32>) {
         self.cx.key_limits.set(limiter, key, limit);
     }
 
-    fn set_lookups(&mut self, digests: Vec<LookupDigest>) {
+    /// Sets the digests that peers are told.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn set_lookups(&mut self, digests: Vec<LookupDigest>) {
         if self.lookups != digests {
             self.lookups = digests;
             self.membership.announce_status(&mut self.cx);
         }
     }
 
-    fn lookups_of_peers(&self) -> impl Iterator<Item = (SocketAddr, LookupDigest)> {
+    /// The digests of the peers that are up.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn lookups_of_peers(&self) -> impl Iterator<Item = (SocketAddr, LookupDigest)> + '_ {
         let links = self.membership.links().iter();
         let up = links.filter(|link| link.is_up() && !link.is_alias());
         up.flat_map(|link| (link.status().lookups.iter()).map(|digest| (link.addr(), *digest)))
     }
 
-    fn has_earlier_peer(&self) -> bool {
+    /// Whether a member of release 0.2 or before was heard lately, and has not left.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn has_earlier_peer(&self) -> bool {
         let since_ns = self.cx.now.mono_ns.saturating_sub(EARLIER_PEER_MEMORY_NS);
         let links = self.membership.links().iter();
         let mut recent = links.filter(|link| !link.has_left() && link.last_in_ns() >= since_ns);

@@ -7,25 +7,21 @@ use gabion_wire::internal::ManualEntry;
 use crate::limits::MS;
 use crate::node::Node;
 
-/// The registers of what was given by hand.
-pub trait ManualOrders {
+impl Node {
     /// Replicates one that was given at this member.
-    fn publish_manual(&mut self, manual: Manual);
-    /// Merges saved ones.
-    fn merge_manual(&mut self, entries: Vec<ManualEntry>);
-    /// Those that arrived after a value of [`Node::orders_head`].
-    fn manual_since(&self, position: u64) -> impl Iterator<Item = &ManualEntry>;
-    /// Whether gossip is authenticated, so that exemptions are replicated.
-    fn is_signed(&self) -> bool;
-}
-
-impl ManualOrders for Node {
-    fn publish_manual(&mut self, manual: Manual) {
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn publish_manual(&mut self, manual: Manual) {
         let until_ms = manual.term.until_ms().max(manual.term.at_ms() + RECENT_MS);
         self.merge_manual(vec![ManualEntry { manual, until_ms }]);
     }
 
-    fn merge_manual(&mut self, entries: Vec<ManualEntry>) {
+    /// Merges saved ones.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn merge_manual(&mut self, entries: Vec<ManualEntry>) {
         let now_ms = self.cx.now.cluster_ns / MS;
         for entry in entries {
             let merged = self.registers.merge_manual(entry, now_ms);
@@ -33,11 +29,19 @@ impl ManualOrders for Node {
         }
     }
 
-    fn manual_since(&self, position: u64) -> impl Iterator<Item = &ManualEntry> {
+    /// Those that arrived after a value of [`Node::orders_head`].
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn manual_since(&self, position: u64) -> impl Iterator<Item = &ManualEntry> {
         self.registers.manual_after(position)
     }
 
-    fn is_signed(&self) -> bool {
+    /// Whether gossip is authenticated, so that exemptions are replicated.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn is_signed(&self) -> bool {
         self.membership.is_signed()
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use gabion_wire::internal::{Envelope, LeaseRole, Parcel, WithLeaseRole as _};
+use gabion_wire::internal::{Envelope, LeaseRole, Parcel};
 use gabion_wire::origin_weight;
 
 use crate::frame::Plan;
@@ -35,7 +35,7 @@ pub enum Arrival {
 }
 
 /// A node's queues. It takes no parcels about leases until it is
-/// [opened](Parcels::open_for_parcels).
+/// [opened](Node::open_for_parcels).
 #[derive(Debug, Default)]
 pub(super) struct Queues {
     /// `None` while nobody reads the arrivals.
@@ -100,22 +100,12 @@ impl Queues {
     }
 }
 
-/// A node as a carrier of parcels.
-pub trait Parcels {
+impl Node {
     /// Starts taking parcels, and tells the peers this member's role.
-    fn open_for_parcels(&mut self, role: LeaseRole);
-    /// The peers that parcels can be sent to. Scans every link.
-    fn parcel_peers(&self) -> Vec<Peer>;
-    /// Queues a parcel, unless the member's link is down or busy.
-    fn send_parcel(&mut self, member: u64, parcel: &Parcel);
-    /// Whether a peer has listed its limiters, and not the one that has this wire name here.
-    fn lacks_limiter(&self, member: u64, name: u64) -> bool;
-    /// The next thing that a peer has said.
-    fn next_arrival(&mut self) -> Option<Arrival>;
-}
-
-impl Parcels for Node {
-    fn open_for_parcels(&mut self, role: LeaseRole) {
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn open_for_parcels(&mut self, role: LeaseRole) {
         if self
             .parcels
             .role
@@ -127,7 +117,11 @@ impl Parcels for Node {
         }
     }
 
-    fn parcel_peers(&self) -> Vec<Peer> {
+    /// The peers that parcels can be sent to. Scans every link.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn parcel_peers(&self) -> Vec<Peer> {
         let peer = |link: &Link| {
             let status = link.status().peer()?;
             Some(Peer {
@@ -139,7 +133,11 @@ impl Parcels for Node {
         self.reachable_links().filter_map(peer).collect()
     }
 
-    fn send_parcel(&mut self, member: u64, parcel: &Parcel) {
+    /// Queues a parcel, unless the member's link is down or busy.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn send_parcel(&mut self, member: u64, parcel: &Parcel) {
         let is_its = |link: &&Link| link.origin().map(origin_weight) == Some(member);
         let known = self.link_to(member).filter(|link| link.is_up());
         let Some(at) = (known.or_else(|| self.reachable_links().find(is_its))).map(Link::id) else {
@@ -149,7 +147,11 @@ impl Parcels for Node {
         self.touch(at);
     }
 
-    fn lacks_limiter(&self, member: u64, name: u64) -> bool {
+    /// Whether a peer has listed its limiters, and not the one that has this wire name here.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn lacks_limiter(&self, member: u64, name: u64) -> bool {
         let (Some(link), Some(limiter)) = (self.link_to(member), self.limiter_named(name)) else {
             return false;
         };
@@ -157,7 +159,11 @@ impl Parcels for Node {
         is_listed && link.has_listed_limiters() && !link.enforces(limiter)
     }
 
-    fn next_arrival(&mut self) -> Option<Arrival> {
+    /// The next thing that a peer has said.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn next_arrival(&mut self) -> Option<Arrival> {
         self.parcels.arrivals.pop_front()
     }
 }

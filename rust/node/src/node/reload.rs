@@ -26,16 +26,12 @@ pub struct Settings {
     pub tunables: Tunables,
 }
 
-/// A node that takes new settings while it runs.
-pub trait Reloads {
+impl Node {
     /// Adopts `settings`, and returns where its limiters went.
-    fn reload(&mut self, settings: Settings, now: Now) -> Renumbering;
-    /// Reports every total of a limiter again.
-    fn report_totals(&mut self, limiter: RuleIdx);
-}
-
-impl Reloads for Node {
-    fn reload(&mut self, settings: Settings, now: Now) -> Renumbering {
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn reload(&mut self, settings: Settings, now: Now) -> Renumbering {
         self.advance_to(now);
         let mut limiters = Limiters::new(settings.limiters);
         for (limiter, name, series) in settings.buckets {
@@ -61,7 +57,11 @@ impl Reloads for Node {
         renumbering
     }
 
-    fn report_totals(&mut self, limiter: RuleIdx) {
+    /// Reports every total of a limiter again.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn report_totals(&mut self, limiter: RuleIdx) {
         for (_, shelf) in Vec::from_iter(self.cx.cells.shelves_of(limiter)) {
             for id in self.cx.cells.ids_on(shelf) {
                 self.cx.queue_undated_total(shelf, id);

@@ -2,11 +2,10 @@
 
 use std::net::SocketAddr;
 
-use gabion_wire::internal::{Parcel, Surveying, WithRelease as _};
+use gabion_wire::internal::{Parcel, Surveying};
 use gabion_wire::origin_weight;
 
 use crate::membership::link::Link;
-use crate::node::parcels::Parcels as _;
 use crate::node::Node;
 use crate::LimiterSpec;
 

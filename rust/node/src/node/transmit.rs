@@ -4,7 +4,6 @@
 use std::net::SocketAddr;
 
 use gabion_wire::internal::{LeaseRole, LookupDigest, RELEASE};
-use gabion_wire::internal::{WithLeaseRole as _, WithRelease as _, WithRevision as _};
 use gabion_wire::Status;
 
 use crate::api::Now;

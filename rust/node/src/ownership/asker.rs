@@ -391,7 +391,7 @@ impl Asker {
         }
     }
 
-    /// See [`super::attempts::Attempts::run`].
+    /// See [`super::Ownership::run`].
     pub(super) fn run(&mut self, at: ClaimId, claim: Claim, step: &mut Step<'_>) {
         self.unpark(at.0);
         if !self.asks.get(&at).is_some_and(|ask| ask.is_granted) {

@@ -4,15 +4,13 @@ use std::collections::BTreeSet;
 
 use super::Ownership;
 
-/// An [`Ownership`] that takes new rules while it runs.
-pub trait Reloads {
+impl Ownership {
     /// Announces `rules`, and has the peers send their slots in use again. Peers of earlier
     /// releases do not answer that; with those, call [`Ownership::restart`].
-    fn set_rules(&mut self, rules: BTreeSet<u64>);
-}
-
-impl Reloads for Ownership {
-    fn set_rules(&mut self, rules: BTreeSet<u64>) {
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn set_rules(&mut self, rules: BTreeSet<u64>) {
         self.roster.set_rules(rules, &mut self.out);
     }
 }

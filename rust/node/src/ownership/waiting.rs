@@ -20,35 +20,39 @@ pub struct Waiter {
     pub patience_ns: u64,
 }
 
-/// The queues of an [`Ownership`].
-pub trait Waiting {
+impl Ownership {
     /// As [`Ownership::ask`].
-    fn enqueue(&mut self, waiter: &Waiter, books: &mut dyn Books, times: Times);
-    /// Ends the waits under these rules, with no claim asked.
-    fn recall(&mut self, names: &BTreeSet<u64>, books: &mut dyn Books, times: Times);
-    /// Ends every wait by this monotonic time.
-    fn close_queues(&mut self, mono_ns: u64);
-    /// Whether only a message, a change of a slot or a deadline can give it work.
-    fn may_rest(&self) -> bool;
-}
-
-impl Waiting for Ownership {
-    fn enqueue(&mut self, waiter: &Waiter, books: &mut dyn Books, times: Times) {
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn enqueue(&mut self, waiter: &Waiter, books: &mut dyn Books, times: Times) {
         self.with_queues(books, times, |queuer| {
             let ticket = waiter.ticket;
             queuer.enqueue(ticket, &waiter.claims, &waiter.queueing, waiter.patience_ns);
         });
     }
 
-    fn recall(&mut self, names: &BTreeSet<u64>, books: &mut dyn Books, times: Times) {
+    /// Ends the waits under these rules, with no claim asked.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn recall(&mut self, names: &BTreeSet<u64>, books: &mut dyn Books, times: Times) {
         self.with_queues(books, times, |queuer| queuer.recall(names));
     }
 
-    fn close_queues(&mut self, mono_ns: u64) {
+    /// Ends every wait by this monotonic time.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn close_queues(&mut self, mono_ns: u64) {
         self.queues.close(mono_ns);
     }
 
-    fn may_rest(&self) -> bool {
+    /// Whether only a message, a change of a slot or a deadline can give it work.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn may_rest(&self) -> bool {
         self.asker.awaits_only_slots() && self.ledger.is_asleep()
     }
 }

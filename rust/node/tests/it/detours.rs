@@ -1,7 +1,7 @@
 //! Links with channels, whose frames go through a third member when the direct path fails.
 //! spec: link-21
 
-use gabion_node::internal::{Arrival, Parcels as _};
+use gabion_node::internal::Arrival;
 use gabion_node::ownership::{Event, Outgoing};
 use gabion_node::{Config, Input, Note};
 use gabion_wire::internal::{read_parcels, Answer, LeaseRole, Parcel};

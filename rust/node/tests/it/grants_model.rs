@@ -10,7 +10,6 @@ use std::rc::Rc;
 
 use gabion_admit::exact::{Claim, Counter, Ending, Hold, Ruling, Timeout};
 use gabion_admit::{Reading, Verdict};
-use gabion_node::internal::OwnershipReloads as _;
 use gabion_node::ownership::{rank, Books, Event, Ownership, Settled, Times};
 use gabion_rule::Key;
 use gabion_wire::Message;

@@ -9,27 +9,29 @@ pub const LAST_MATCH: usize = 11;
 /// The requests that pass before it is reported that they match nothing.
 pub const UNMATCHED_MIN: u64 = 100;
 
-/// Statistics that know a rule's last match.
-pub trait Activity {
+impl RuleStats {
     /// Notes a match at this cluster time.
-    fn note_match(&self, now_ns: u64);
-    /// In seconds since 1970.
-    fn last_match_s(&self) -> Option<u64>;
-    /// Counts a request that lacked the rule's key. Returns whether that is to be reported now.
-    fn note_absent(&self) -> bool;
-}
-
-impl Activity for RuleStats {
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     #[inline]
-    fn note_match(&self, now_ns: u64) {
+    pub fn note_match(&self, now_ns: u64) {
         self.0[LAST_MATCH].store(now_ns / 1_000_000_000, Relaxed); // a statistic needs no ordering
     }
 
-    fn last_match_s(&self) -> Option<u64> {
+    /// In seconds since 1970.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn last_match_s(&self) -> Option<u64> {
         Some(self.0[LAST_MATCH].load(Relaxed)).filter(|seconds| *seconds > 0)
     }
 
-    fn note_absent(&self) -> bool {
+    /// Counts a request that lacked the rule's key. Returns whether that is to be reported now.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn note_absent(&self) -> bool {
         let count = self.0[Counter::Absent as usize].fetch_add(1, Relaxed) + 1;
         count == UNMATCHED_MIN && self.last_match_s().is_none()
     }

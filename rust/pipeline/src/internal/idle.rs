@@ -17,14 +17,12 @@ const ACTIVE: u64 = 0;
 const QUIET: u64 = 1;
 const RESTING: u64 = 2;
 
-/// Tells whether a request would end a rest.
-pub trait Attached {
+impl Allowance {
     /// Whether an adapter in this process reports all its requests.
-    fn is_attached(&self) -> bool;
-}
-
-impl Attached for Allowance {
-    fn is_attached(&self) -> bool {
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn is_attached(&self) -> bool {
         self.attached.load(SeqCst)
     }
 }

@@ -5,7 +5,6 @@
 
 use std::collections::btree_map::{BTreeMap, Entry};
 
-use gabion_node::internal::Parcels as _;
 use gabion_rule::internal::in_flight::Transfer;
 use gabion_wire::internal::{Answer, Parcel};
 

@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion_node::internal::Parcels as _;
 use gabion_rule::internal::in_flight::{Report, Transfer};
 use gabion_wire::internal::{Parcel, Release};
 

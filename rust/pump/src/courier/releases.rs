@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion_node::internal::Parcels as _;
 use gabion_wire::internal::{Answer, LeaseRole, Parcel, Release};
 
 use super::{Round, MS};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use gabion_admit::exact::{Claim, Ruling};
-use gabion_node::internal::{Attempts as _, Waiter};
+use gabion_node::internal::Waiter;
 use gabion_node::Node;
 use gabion_table::in_flight::{Slot, Slots as _};
 use gabion_wire::internal::Release;
@@ -33,28 +33,12 @@ pub enum Instruction {
     Release(u64, Release),
 }
 
-/// The requests in flight of a member.
-pub trait Requests {
+impl Grants {
     /// Queues an instruction for the next turn.
-    fn instruct(&mut self, instruction: Instruction);
-    /// Delivers releases and leases. Call it before each [`Grants::turn`]. Returns the results of
-    /// [`Instruction::Release`], by ticket.
-    fn deliver(
-        &mut self,
-        node: &mut Node,
-        lessor: Option<&mut dyn Lessor>,
-        mono_ns: u64,
-    ) -> Vec<(u64, Vec<Ruling>)>;
-    /// Starts to hand the leases over. What is left at `until_ns` is given up.
-    fn hand_over_leases(&mut self, until_ns: u64);
-    /// Whether that has ended.
-    fn has_handed_over_leases(&self, mono_ns: u64) -> bool;
-    /// The weight of the slots that peers held when they fell silent, since the last call.
-    fn take_lost_weight(&mut self) -> u64;
-}
-
-impl Requests for Grants {
-    fn instruct(&mut self, instruction: Instruction) {
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn instruct(&mut self, instruction: Instruction) {
         match instruction {
             Instruction::Release(ticket, release) => {
                 self.courier.releases.add(release, Some(ticket));
@@ -63,7 +47,12 @@ impl Requests for Grants {
         }
     }
 
-    fn deliver(
+    /// Delivers releases and leases. Call it before each [`Grants::turn`]. Returns the results of
+    /// [`Instruction::Release`], by ticket.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn deliver(
         &mut self,
         node: &mut Node,
         lessor: Option<&mut dyn Lessor>,
@@ -88,15 +77,27 @@ impl Requests for Grants {
         Vec::from_iter(results.map(|(ticket, was_known)| settled(ticket, was_known)))
     }
 
-    fn hand_over_leases(&mut self, until_ns: u64) {
+    /// Starts to hand the leases over. What is left at `until_ns` is given up.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn hand_over_leases(&mut self, until_ns: u64) {
         self.courier.leave(until_ns);
     }
 
-    fn has_handed_over_leases(&self, mono_ns: u64) -> bool {
+    /// Whether that has ended.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn has_handed_over_leases(&self, mono_ns: u64) -> bool {
         self.courier.is_done(mono_ns)
     }
 
-    fn take_lost_weight(&mut self) -> u64 {
+    /// The weight of the slots that peers held when they fell silent, since the last call.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn take_lost_weight(&mut self) -> u64 {
         std::mem::take(&mut self.lost_weight)
     }
 }

@@ -11,7 +11,6 @@ use gabion_node::internal::Renumbering;
 use gabion_node::ownership::{Books, Settled};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::in_flight::{SlotTable, Slots as _};
-use gabion_table::internal::Watch as _;
 use gabion_table::Publish;
 use gabion_wire::Origin;
 

@@ -1,9 +1,7 @@
 //! Moves local counts from the table's rows into the node. spec: pmp-1 to pmp-3, pmp-12
 
-use gabion_node::internal::{Corrections as _, Lookups as _};
 use gabion_node::{Input, Node, Now};
 use gabion_rule::{Key, RuleIdx};
-use gabion_table::internal::KeyLimits as _;
 use gabion_table::DirtyRow;
 
 use super::{in_runs, Pump};

@@ -1,7 +1,7 @@
 //! Gives a running pump, its node and its grants the rules and the table of a reload. Only what the
 //! reload changed starts again. spec: rel-1 to rel-5
 
-use gabion_node::internal::{Reloads as _, Renumbering, Settings};
+use gabion_node::internal::{Renumbering, Settings};
 use gabion_node::{LimiterSpec, Node, Now};
 use gabion_rule::RuleIdx;
 use gabion_table::SubSpec;
@@ -23,7 +23,7 @@ pub struct Reload<'r, T: ?Sized> {
     pub old_table: &'r T,
     /// The counters from now on. They may be the same memory, or inherit from the old ones.
     pub table: &'r T,
-    /// Whether rows are still being copied into `table`, until [`Driven::end_copy`].
+    /// Whether rows are still being copied into `table`, until [`Pump::end_copy`].
     pub is_copying: bool,
     /// As for [`Pump::new`].
     pub rules: &'r [SubSpec],
@@ -39,49 +39,44 @@ pub struct Reload<'r, T: ?Sized> {
     pub node_tunables: gabion_node::Tunables,
 }
 
-/// What a driver needs of its pump between turns.
-pub trait Driven {
+impl Pump {
     /// Says what the driver knows of its way to the peers.
-    fn set_connection(&mut self, connection: Connection);
-    /// How far the member has caught up, as of the last turn.
-    fn phase(&self) -> Phase;
-    /// Whether it is warm, and has since written all that the node had to the table.
-    fn is_warm(&self) -> bool;
-    /// Whether a key that is reset now gets its new row in the next turn.
-    fn takes_resets(&self) -> bool;
-    /// Adopts a reload, and returns where the limiters went.
-    fn reload<T: Counters + ?Sized>(
-        &mut self,
-        reload: Reload<'_, T>,
-        node: &mut Node,
-        grants: &mut Grants,
-        now: Now,
-    ) -> Renumbering;
-    /// Notes that every row has been copied.
-    fn end_copy(&mut self);
-    /// Whether the pump has yet to pass over the rows of the last reload. Another reload should
-    /// wait for that, or it would announce them all at once.
-    fn is_rereading(&self) -> bool;
-}
-
-impl Driven for Pump {
-    fn set_connection(&mut self, connection: Connection) {
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn set_connection(&mut self, connection: Connection) {
         self.startup.connection = Some(connection);
     }
 
-    fn phase(&self) -> Phase {
+    /// How far the member has caught up, as of the last turn.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn phase(&self) -> Phase {
         self.startup.phase
     }
 
-    fn is_warm(&self) -> bool {
+    /// Whether it is warm, and has since written all that the node had to the table.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn is_warm(&self) -> bool {
         self.startup.has_written
     }
 
-    fn takes_resets(&self) -> bool {
+    /// Whether a key that is reset now gets its new row in the next turn.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn takes_resets(&self) -> bool {
         self.may_rebuild()
     }
 
-    fn reload<T: Counters + ?Sized>(
+    /// Adopts a reload, and returns where the limiters went.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn reload<T: Counters + ?Sized>(
         &mut self,
         reload: Reload<'_, T>,
         node: &mut Node,
@@ -122,11 +117,20 @@ impl Driven for Pump {
         renumbering
     }
 
-    fn end_copy(&mut self) {
+    /// Notes that every row has been copied.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn end_copy(&mut self) {
         self.is_copying = false;
     }
 
-    fn is_rereading(&self) -> bool {
+    /// Whether the pump has yet to pass over the rows of the last reload. Another reload should
+    /// wait for that, or it would announce them all at once.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn is_rereading(&self) -> bool {
         self.has_read && !self.scrub.has_passed()
     }
 }

@@ -1,20 +1,17 @@
 //! How long a driver may go without polling, if no request comes. spec: pmp-18
 
-use gabion_node::internal::Rests as _;
 use gabion_node::{Node, Now};
 
 use super::Pump;
 use crate::phase::Phase;
 use crate::Grants;
 
-/// A pump whose driver rests while its member is idle.
-pub trait Restful {
+impl Pump {
     /// The longest rest. It is 0 unless there has been a turn since the last call.
-    fn longest_rest_ns(&mut self, node: &Node, grants: &Grants, now: Now) -> u64;
-}
-
-impl Restful for Pump {
-    fn longest_rest_ns(&mut self, node: &Node, grants: &Grants, now: Now) -> u64 {
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn longest_rest_ns(&mut self, node: &Node, grants: &Grants, now: Now) -> u64 {
         let is_settled = std::mem::take(&mut self.has_slowed_down)
             && matches!(self.startup.phase, Phase::Ready(_))
             && !self.is_copying

@@ -16,7 +16,7 @@ use std::fmt;
 
 use gabion_pipeline::internal::leases::{Custody, Lease};
 use gabion_pipeline::internal::lifecycle::{End, Lifecycle};
-use gabion_pump::internal::{Instruction, Requests as _};
+use gabion_pump::internal::Instruction;
 use gabion_rule::internal::in_flight::Report;
 use gabion_rule::{Holds, Key};
 use gabion_table::in_flight::{InUse, Slots as _};

@@ -4,21 +4,21 @@ use gabion_rule::internal::queue::Queue;
 
 use crate::slots::Holders;
 
-/// A cluster whose requests can wait for a slot.
-pub trait Queues {
+impl Holders {
     /// Makes the first rules limit concurrency, each with its queue.
-    fn set_queues(&mut self, queues: &[Option<Queue>]);
-    /// Sends a request with a key for each of those rules, and returns its ticket.
-    fn enter_all(&mut self, member: usize, keys: &[u32]) -> u64;
-}
-
-impl Queues for Holders {
-    fn set_queues(&mut self, queues: &[Option<Queue>]) {
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn set_queues(&mut self, queues: &[Option<Queue>]) {
         self.queues = queues.to_vec();
         (0..self.world.members.len()).for_each(|member| self.configure(member));
     }
 
-    fn enter_all(&mut self, member: usize, keys: &[u32]) -> u64 {
+    /// Sends a request with a key for each of those rules, and returns its ticket.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn enter_all(&mut self, member: usize, keys: &[u32]) -> u64 {
         self.enter_with(member, keys)
     }
 }

@@ -6,7 +6,7 @@ use gabion_node::Now;
 use gabion_pipeline::internal::leases::{Lease, LeaseBook};
 use gabion_pipeline::internal::lifecycle::{Charging, Lifecycle};
 use gabion_pipeline::{Finding, Store as _};
-use gabion_pump::internal::{Fate, Instruction, Lessor, Requests as _};
+use gabion_pump::internal::{Fate, Instruction, Lessor};
 use gabion_pump::Command;
 use gabion_rule::internal::in_flight::{Report, Transfer};
 use gabion_rule::Key;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use gabion_pump::internal::{Driven as _, Reload};
+use gabion_pump::internal::Reload;
 
 use super::{limiters, make_table, node_tunables, signing_keys, sub_specs, Member};
 use crate::config::WorldConfig;

@@ -1,9 +1,7 @@
 //! A member's driver rests while it has no requests, as in production. spec: pmp-18
 
-use gabion_node::internal::Rests as _;
 use gabion_pipeline::internal::idle::Plan;
 use gabion_pipeline::wake::Sleep;
-use gabion_pump::internal::Restful as _;
 
 use super::Member;
 

@@ -4,7 +4,7 @@ use gabion_admit::exact::{Ending, Ruling};
 use gabion_node::internal::Waiter;
 use gabion_pipeline::internal::lifecycle::{Decided, End, Lifecycle, Terms};
 use gabion_pipeline::Batch;
-use gabion_pump::internal::{Instruction, Requests as _};
+use gabion_pump::internal::Instruction;
 use gabion_pump::Command;
 use gabion_rule::{Key, RuleIdx};
 

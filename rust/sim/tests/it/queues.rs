@@ -2,7 +2,6 @@
 
 use gabion_rule::internal::queue::Queue;
 use gabion_sim::config::{Fault, WorldConfig, MS, SECOND};
-use gabion_sim::internal::queues::Queues as _;
 use gabion_sim::network::{NetworkFault, CALM};
 use gabion_sim::rng::Rng;
 use gabion_sim::slots::Holders;

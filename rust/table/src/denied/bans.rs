@@ -2,7 +2,6 @@
 
 use gabion_rule::denied::Dated;
 
-use super::totals::Totals as _;
 use super::{
     DeniedKeys, Row, Subject, AT_ANY_URGENT, AT_DROPPED, AT_URGENT, BAN, REMOTE_STRIKES, SETTINGS,
     STRIKES,

@@ -20,21 +20,13 @@ fn place_of(key: Key) -> (usize, u64) {
     (AT_LIMITS + index(key.b % SLOTS as u64), key.a << 32)
 }
 
-/// What decisions and the driver tell each other about keys with limits of their own.
-pub trait KeyLimits {
+impl DeniedKeys {
     /// Records the limit under which a key is about to be charged.
-    fn note_limit(&self, key: Key, limit: u32);
-    /// That limit, unless another key has displaced it.
-    fn limit_of(&self, key: Key) -> Option<u32>;
-    /// Records whether a member runs that hashes an override's limit into its key. spec: rule-37
-    fn set_earlier_peer(&self, is_present: bool);
-    /// See [`KeyLimits::set_earlier_peer`].
-    fn has_earlier_peer(&self) -> bool;
-}
-
-impl KeyLimits for DeniedKeys {
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     #[inline]
-    fn note_limit(&self, key: Key, limit: u32) {
+    pub fn note_limit(&self, key: Key, limit: u32) {
         let (at, tag) = place_of(key);
         if self.0.len() >= END && self.0.load(at) != tag | u64::from(limit) {
             self.0.swap(at, tag | u64::from(limit));
@@ -42,21 +34,33 @@ impl KeyLimits for DeniedKeys {
         }
     }
 
+    /// That limit, unless another key has displaced it.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     #[inline]
-    fn limit_of(&self, key: Key) -> Option<u32> {
+    pub fn limit_of(&self, key: Key) -> Option<u32> {
         let (at, tag) = place_of(key);
         let has_any = self.0.load(AT_ANY_LIMIT) != 0 && self.0.len() >= END;
         let limit = has_any.then(|| self.0.load(at) ^ tag)?;
         u32::try_from(limit).ok().filter(|limit| *limit > 0)
     }
 
-    fn set_earlier_peer(&self, is_present: bool) {
+    /// Records whether a member runs that hashes an override's limit into its key. spec: rule-37
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn set_earlier_peer(&self, is_present: bool) {
         if self.has_earlier_peer() != is_present {
             self.0.swap(AT_EARLIER_PEER, is_present.into());
         }
     }
 
-    fn has_earlier_peer(&self) -> bool {
+    /// See [`Self::set_earlier_peer`].
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn has_earlier_peer(&self) -> bool {
         self.0.load(AT_EARLIER_PEER) != 0
     }
 }

@@ -35,29 +35,6 @@ pub fn manual_of(Entry { own, ban, .. }: &Entry) -> Option<Manual> {
     })
 }
 
-/// Reads and changes what was given by hand.
-pub trait ManualKeys {
-    /// Whether anything was ever given.
-    fn has_any_manual(&self) -> bool;
-    /// Whether a key has had a ban or an exemption lately.
-    fn may_be_manual(&self, key: Key) -> bool;
-    /// The end of a key's ban or exemption, if it is active.
-    fn manual_term(&self, kind: Kind, key: Key, now_ms: u64) -> Option<Dated>;
-    /// All that are active.
-    fn all_manual(&self, now_ms: u64) -> Vec<Manual>;
-    /// Stores one that was given here, after any that is known. Returns whether it found a row.
-    fn give(&self, manual: &Manual) -> bool;
-    /// Stores one from a peer or a file, unless a later one is known.
-    fn merge_manual(&self, manual: &Manual, now_ms: u64);
-
-    /// What holds for a key, and until when. Of a ban and an exemption, that is the later one.
-    fn manual(&self, key: Key, now_ms: u64) -> Option<(Kind, u64)> {
-        let terms = Kind::ALL.map(|kind| Some((self.manual_term(kind, key, now_ms)?, kind)));
-        let (term, kind) = (terms.into_iter().flatten()).max_by_key(|(term, _)| term.at_ms())?;
-        Some((kind, term.until_ms()))
-    }
-}
-
 impl DeniedKeys {
     #[cold]
     fn has_manual_row(&self, key: Key) -> bool {
@@ -72,31 +49,49 @@ impl DeniedKeys {
         self.raise(AT_MANUAL, bit_of(manual.key));
         Some(row)
     }
-}
 
-impl ManualKeys for DeniedKeys {
+    /// Whether anything was ever given.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     #[inline(always)]
-    fn has_any_manual(&self) -> bool {
+    pub fn has_any_manual(&self) -> bool {
         self.0.load(AT_MANUAL) != 0
     }
 
+    /// Whether a key has had a ban or an exemption lately.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     #[inline(always)]
-    fn may_be_manual(&self, key: Key) -> bool {
+    pub fn may_be_manual(&self, key: Key) -> bool {
         self.0.load(AT_MANUAL) & bit_of(key) != 0 && self.has_manual_row(key)
     }
 
-    fn manual_term(&self, kind: Kind, key: Key, now_ms: u64) -> Option<Dated> {
+    /// The end of a key's ban or exemption, if it is active.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn manual_term(&self, kind: Kind, key: Key, now_ms: u64) -> Option<Dated> {
         Some(self.ban((scope_of(kind), key), now_ms)).filter(|term| term.until_ms() > now_ms)
     }
 
-    fn all_manual(&self, now_ms: u64) -> Vec<Manual> {
+    /// All that are active.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn all_manual(&self, now_ms: u64) -> Vec<Manual> {
         let rows = self.rows().filter(|_| self.has_any_manual());
         let entries = rows.filter_map(|row| self.read(row));
         let active = entries.filter(|entry| entry.banned_for_ms(now_ms).is_some());
         active.filter_map(|entry| manual_of(&entry)).collect()
     }
 
-    fn give(&self, manual: &Manual) -> bool {
+    /// Stores one that was given here, after any that is known. Returns whether it found a row.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn give(&self, manual: &Manual) -> bool {
         let now_ms = manual.term.at_ms();
         let seconds = manual.term.value();
         let known = Kind::ALL.map(|kind| self.ban((scope_of(kind), manual.key), now_ms).at_ms());
@@ -106,7 +101,11 @@ impl ManualKeys for DeniedKeys {
         stored.inspect(|row| self.mark_urgent(*row)).is_some()
     }
 
-    fn merge_manual(&self, manual: &Manual, now_ms: u64) {
+    /// Stores one from a peer or a file, unless a later one is known.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn merge_manual(&self, manual: &Manual, now_ms: u64) {
         let term = manual.term.credible(now_ms);
         let row = match term.until_ms() > now_ms {
             true => self.manual_row(manual, now_ms).or_else(|| {
@@ -117,5 +116,15 @@ impl ManualKeys for DeniedKeys {
         };
         let later = |old: Dated| Some(term).filter(|new| *new > old.credible(now_ms));
         row.and_then(|row| self.update(row, BAN, &later));
+    }
+
+    /// What holds for a key, and until when. Of a ban and an exemption, that is the later one.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn manual(&self, key: Key, now_ms: u64) -> Option<(Kind, u64)> {
+        let terms = Kind::ALL.map(|kind| Some((self.manual_term(kind, key, now_ms)?, kind)));
+        let (term, kind) = (terms.into_iter().flatten()).max_by_key(|(term, _)| term.at_ms())?;
+        Some((kind, term.until_ms()))
     }
 }

@@ -4,16 +4,6 @@ use super::{DeniedKeys, AT_TOTALS, TOTALS};
 use crate::mem::Mem;
 use crate::word::index;
 
-/// Totals that outlive reloads, and that processes share.
-pub trait Totals {
-    /// Adds to the total with this name, if there is room for it.
-    fn add_to_total(&self, name: u64, amount: u64);
-    /// Replaces it, if there is room for it.
-    fn set_total(&self, name: u64, value: u64);
-    /// Its value.
-    fn total(&self, name: u64) -> u64;
-}
-
 /// The positions at which a total may be.
 fn positions(name: u64) -> impl Iterator<Item = usize> {
     let first = index(name % TOTALS as u64);
@@ -26,22 +16,32 @@ impl DeniedKeys {
         let is_own = |at: &usize| self.0.cas(*at, 0, name).err().unwrap_or(name) == name;
         positions(name).find(is_own).map(|at| at + 1)
     }
-}
 
-impl Totals for DeniedKeys {
-    fn add_to_total(&self, name: u64, amount: u64) {
+    /// Adds to the total with this name, if there is room for it.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn add_to_total(&self, name: u64, amount: u64) {
         if let Some(at) = self.claim_total(name) {
             self.0.fetch_add(at, amount);
         }
     }
 
-    fn set_total(&self, name: u64, value: u64) {
+    /// Replaces it, if there is room for it.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn set_total(&self, name: u64, value: u64) {
         if let Some(at) = self.claim_total(name) {
             self.0.swap(at, value);
         }
     }
 
-    fn total(&self, name: u64) -> u64 {
+    /// Its value.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn total(&self, name: u64) -> u64 {
         let own = positions(name).find(|at| self.0.load(*at) == name);
         own.map_or(0, |at| self.0.load(at + 1))
     }

@@ -195,16 +195,12 @@ impl<M: Mem> SlotTable<M> {
         });
         totals
     }
-}
 
-/// A table whose keys can be listed.
-pub trait Holders {
     /// The ids for which this member holds slots of the rule `name`. Peers send no rule.
-    fn ids_of(&self, name: u64) -> BTreeSet<u64>;
-}
-
-impl<M: Mem> Holders for SlotTable<M> {
-    fn ids_of(&self, name: u64) -> BTreeSet<u64> {
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn ids_of(&self, name: u64) -> BTreeSet<u64> {
         let mut ids = BTreeSet::new();
         self.each_marked(self.occupied(), false, &mut |(at, head)| {
             let is_held = head & (PENDING | REMOTE) == 0 && head & WEIGHT > 0;

@@ -6,36 +6,36 @@
 use super::{InUse, Refusal, Slot, SlotTable, Slots as _, Want};
 use crate::mem::Mem;
 
-/// A table of several parts. [`super::Slots`] takes and releases slots in the first.
-pub trait Overflow {
+impl<M: Mem> SlotTable<M> {
     /// Adds a last part.
-    fn append(&mut self, part: Self);
-
-    /// As [`super::Slots::take`], in the part at this position.
     ///
-    /// # Errors
-    /// Nothing was taken.
-    fn take_in(&self, part: usize, want: &Want) -> Result<(Slot, InUse), Refusal>;
-
-    /// Releases a slot that was taken in the part at this position.
-    fn release_in(&self, part: usize, slot: Slot);
-}
-
-impl<M: Mem> Overflow for SlotTable<M> {
-    fn append(&mut self, part: Self) {
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn append(&mut self, part: Self) {
         match &mut self.overflow {
             Some(next) => next.append(part),
             None => self.overflow = Some(Box::new(part)),
         }
     }
 
+    /// As [`super::Slots::take`], in the part at this position.
+    ///
+    /// # Errors
+    /// Nothing was taken.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     #[inline]
-    fn take_in(&self, part: usize, want: &Want) -> Result<(Slot, InUse), Refusal> {
+    pub fn take_in(&self, part: usize, want: &Want) -> Result<(Slot, InUse), Refusal> {
         self.take_from(self.parts().nth(part).ok_or(Refusal::Full)?, want)
     }
 
+    /// Releases a slot that was taken in the part at this position.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     #[inline]
-    fn release_in(&self, part: usize, slot: Slot) {
+    pub fn release_in(&self, part: usize, slot: Slot) {
         if let Some(part) = self.parts().nth(part) {
             part.release(slot);
         }

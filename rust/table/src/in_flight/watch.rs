@@ -3,15 +3,13 @@
 use super::{SlotTable, HEAD, NEAR, REMOTE, WATCHED, WEIGHT};
 use crate::mem::Mem;
 
-/// A table that reports changes on request.
-pub trait Watch {
+impl<M: Mem> SlotTable<M> {
     /// Makes changes of this member's slots for an id urgent. [`SlotTable::urgent_ids`] has the id
     /// after the next one, even if peers are not sent it.
-    fn watch(&self, id: u64);
-}
-
-impl<M: Mem> Watch for SlotTable<M> {
-    fn watch(&self, id: u64) {
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn watch(&self, id: u64) {
         self.each_row(id, |found| {
             let mut next = Some(found);
             while let Some((at, head)) = next {

@@ -7,7 +7,6 @@ use std::time::Instant;
 use gabion_rule::internal::own_limits::{self, OwnLimit};
 use gabion_rule::{Key, Rule};
 use gabion_table::in_flight::Slots as _;
-use gabion_table::internal::{Census as _, Holders as _, KeyLimits as _};
 use gabion_table::Mem;
 use serde_json::{json, Value};
 

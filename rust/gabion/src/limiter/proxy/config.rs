@@ -167,32 +167,24 @@ impl Config {
         }
         Ok((rules, setup))
     }
-}
 
-/// A configuration whose rules can be read.
-pub trait Lists {
     /// Each rule, with whether it reserves.
-    fn rules(&self) -> Vec<(&Rule, bool)>;
-}
-
-impl Lists for Config {
-    fn rules(&self) -> Vec<(&Rule, bool)> {
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn rules(&self) -> Vec<(&Rule, bool)> {
         let reserves = |rule| self.policy.attributes.extensions(rule).reserve;
         Vec::from_iter(self.policy.rules.iter().map(|rule| (rule, reserves(rule))))
     }
-}
 
-/// A configuration that can take the rules of another.
-pub trait Combines: Sized {
     /// Adds the domains of `older` that it lacks.
     ///
     /// # Errors
     /// The two declare a flag or an attribute differently, or their rules do not fit in the table.
-    fn with_domains_of(self, older: Self) -> Result<Self, String>;
-}
-
-impl Combines for Config {
-    fn with_domains_of(mut self, mut older: Self) -> Result<Self, String> {
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn with_domains_of(mut self, mut older: Self) -> Result<Self, String> {
         (older.policy.rules).retain(|rule| !self.needs.contains_key(&rule.domain));
         // The options of the newer rules must prevail over those that `older` has for their names.
         let newer = self.policy.attributes.clone();

@@ -10,7 +10,6 @@ use gabion_rule::internal::queue::Queue;
 use gabion_rule::{Holds, Mode, RuleIdx};
 use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::{Refusal, Slots, Want};
-use gabion_table::internal::Totals as _;
 use smallvec::SmallVec;
 
 use super::Host;
