@@ -6,8 +6,6 @@ from collections.abc import Iterator
 # The only product files that may name the variants of `Algorithm` and `Plan`.
 ALGORITHM_FILES = ("rust/rule/src/algorithm.rs", "rust/admit/src/plan.rs",
                    "rust/table/src/algorithm.rs")
-# Test tools and simulators. An oracle has to implement each algorithm on its own.
-NOT_PRODUCT = ("bench", "loadgen", "netlab", "oracle", "sim", "testkit", "wasm")
 VARIANT = re.compile(r"\b(?:Algorithm|Plan)::(?:Window\b|TokenBucket\b|Gcra\b|[*{])")
 TEST_MODULE = re.compile(r"^#\[cfg\(test\)\]\n(?:#\[[^\n]*\n)*mod \w+ \{$.*?^\}", re.M | re.S)
 
@@ -18,8 +16,8 @@ NUMBERED_TEST = re.compile(r"\bfn case_\d")
 
 
 def is_product(path: str) -> bool:
-    match = re.match(r"rust/([^/]+)/src/", path)
-    return bool(match and match[1] not in NOT_PRODUCT and not re.search(r"/tests(/|\.rs$)", path))
+    """Excludes rust/testing, whose oracles have to implement each algorithm on their own."""
+    return bool(re.match(r"rust/[^/]+/src/", path) and not re.search(r"/tests(/|\.rs$)", path))
 
 
 def lines_of(pattern: re.Pattern[str], text: str) -> Iterator[int]:

@@ -87,5 +87,5 @@ impl LocalError {
 /// The root of the source tree this was built from.
 pub fn source_root() -> PathBuf {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    here.ancestors().nth(2).unwrap_or(here).to_owned()
+    here.ancestors().nth(3).unwrap_or(here).to_owned()
 }

@@ -82,7 +82,7 @@ fn read(path: &Path) -> Scenario {
 /// The scenarios in a folder of `cases`, by name.
 pub(super) fn cases(folder: &str) -> Vec<(String, Scenario)> {
     let folder = source_root()
-        .join("envoy/e2e/tests/it/drawn/cases")
+        .join("rust/testing/e2e/tests/it/drawn/cases")
         .join(folder);
     let paths = std::fs::read_dir(folder).unwrap();
     let paths = BTreeSet::from_iter(paths.map(|entry| entry.unwrap().path()));

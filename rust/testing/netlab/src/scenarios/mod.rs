@@ -217,7 +217,7 @@ mod tests {
 
     #[test]
     fn names_are_distinct_and_in_the_document() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/dev/netlab.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/dev/netlab.md");
         let document = std::fs::read_to_string(path).unwrap();
         let mut names = BTreeSet::new();
         for scenario in ALL {
