@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
-use std::sync::{Arc, Mutex};
+use std::sync::{mpsc, Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
@@ -14,6 +14,7 @@ use gabion_discovery::{
 use tokio::time::timeout;
 
 const A: u16 = 1;
+const SOA: u16 = 6;
 const AAAA: u16 = 28;
 const SERVFAIL: u8 = 2;
 const NXDOMAIN: u8 = 3;
@@ -30,6 +31,10 @@ struct Zone {
     truncate: bool,
     /// Queries of this type get no reply.
     dropped: Option<u16>,
+    /// Responses without records have an SOA record, which makes them conclusive.
+    has_soa: bool,
+    /// No response is sent before this is set.
+    held_until: Option<Arc<OnceLock<()>>>,
     /// Records by name. When there are any, no other name exists.
     named: Vec<(&'static str, &'static str)>,
 }
@@ -53,6 +58,8 @@ struct Server {
     addr: SocketAddr,
     zone: Arc<Mutex<Zone>>,
     names: Arc<Mutex<BTreeSet<String>>>,
+    /// Set once the first UDP response has been sent.
+    has_replied: Arc<OnceLock<()>>,
 }
 
 impl Server {
@@ -71,6 +78,7 @@ impl Server {
             addr,
             zone: Arc::new(Mutex::new(zone)),
             names,
+            has_replied: Arc::default(),
         };
         let by_udp = server.clone();
         std::thread::spawn(move || {
@@ -78,6 +86,7 @@ impl Server {
             while let Ok((len, from)) = udp.recv_from(&mut question) {
                 if let Some(answer) = by_udp.answer(&question[..len], false) {
                     let _ = udp.send_to(&answer, from);
+                    let _ = by_udp.has_replied.set(());
                 }
             }
         });
@@ -123,6 +132,9 @@ impl Server {
         if zone.dropped == Some(kind) {
             return None;
         }
+        if let Some(event) = &zone.held_until {
+            event.wait();
+        }
         zone.select(&name);
         let code = zone.codes[usize::from(kind != A)];
         let cut = zone.truncate && !tcp;
@@ -142,8 +154,16 @@ impl Server {
             0x85 | u8::from(cut) << 1,
             0x80 | code,
         ];
-        out.extend([0, 1, count[0], count[1], 0, 0, 0, 0]);
+        let has_soa = zone.has_soa && records.is_empty();
+        out.extend([0, 1, count[0], count[1], 0, u8::from(has_soa), 0, 0]);
         out.extend(asked);
+        if has_soa {
+            // The root's name, then type, class IN, TTL, length, two names and five numbers.
+            out.push(0);
+            out.extend(SOA.to_be_bytes());
+            out.extend([0, 1, 0, 0, 0, 0, 0, 22]);
+            out.extend([0; 22]);
+        }
         for ip in records {
             let data = match ip {
                 IpAddr::V4(ip) => ip.octets().to_vec(),
@@ -277,6 +297,42 @@ async fn servers_that_refuse_fail_or_are_silent_do_not_hide_one_that_answers() {
         let source = DnsPeers::new("peers.gabion.test.", 7946).asking(servers.to_vec());
         let mut peers = Box::new(source).peers();
         assert_eq!(next(&mut peers).await, set(&["10.0.0.1:7946"]));
+    }
+}
+
+/// Keeps a paused clock from advancing by itself, which tokio does not do during a blocking task.
+/// It ends when the result is dropped, or after two minutes, so that a test cannot hang.
+fn stop_the_clock() -> mpsc::Sender<()> {
+    let (guard, dropped) = mpsc::channel();
+    tokio::task::spawn_blocking(move || dropped.recv_timeout(Duration::from_secs(120)));
+    guard
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fast_negative_reply_does_not_hide_an_earlier_server_that_knows_the_name() {
+    let _stopped = stop_the_clock();
+    let dir = tempfile::tempdir().expect("a directory");
+    let resolv_conf = dir.path().join("resolv.conf");
+    // With one query per server, the public server's first reply is the one that matters.
+    std::fs::write(&resolv_conf, "options no-aaaa\n").expect("a file");
+    // The name does not exist, or has no address.
+    for code in [NXDOMAIN, 0] {
+        let public = Server::start(Zone {
+            codes: [code; 2],
+            has_soa: true,
+            ..Zone::default()
+        });
+        // It replies second, and then needs a retry over TCP, so the client reads it second too.
+        let internal = Server::start(Zone {
+            held_until: Some(public.has_replied.clone()),
+            truncate: true,
+            ..zone(&["10.0.0.1"])
+        });
+        let resolver = Resolver::with_servers(vec![internal.addr, public.addr])
+            .files(resolv_conf.clone(), dir.path().join("hosts"));
+        let source = DnsPeers::new("peers.gabion.test.", 7946).with_resolver(resolver);
+        let mut peers = Box::new(source).peers();
+        assert_eq!(next(&mut peers).await, set(&["10.0.0.1:7946"]), "{code}");
     }
 }
 
