@@ -90,14 +90,15 @@ impl fmt::Display for PeerAddress {
 /// Text of only digits and dots, such as `10.0.0.256`, is a mistyped address and not a name.
 fn is_host_name(text: &str) -> bool {
     let name = text.strip_suffix('.').unwrap_or(text);
-    let is_label = |label: &str| {
-        (1..=63).contains(&label.len())
-            && label
-                .bytes()
-                .all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
-    };
     let is_numeric = name.bytes().all(|b| b.is_ascii_digit() || b == b'.');
     name.len() <= 253 && name.split('.').all(is_label) && !is_numeric
+}
+
+fn is_label(label: &str) -> bool {
+    (1..=63).contains(&label.len())
+        && label
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
 }
 
 #[cfg(test)]

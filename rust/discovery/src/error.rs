@@ -205,13 +205,16 @@ impl DiscoveryError {
 /// Makes untrusted text safe to log: one line of bounded length, without direction overrides.
 #[cfg(feature = "kubernetes")]
 pub(crate) fn sanitize(text: &str) -> String {
-    let is_bidi = |c| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    let plain = |c: char| if c.is_control() || is_bidi(c) { ' ' } else { c };
     text.trim()
         .chars()
-        .map(plain)
+        .map(|c| if c.is_control() || is_bidi(c) { ' ' } else { c })
         .take(crate::limits::MAX_TEXT_CHARS)
         .collect()
+}
+
+#[cfg(feature = "kubernetes")]
+fn is_bidi(c: char) -> bool {
+    matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// The two innermost causes of an error, which are the most specific.

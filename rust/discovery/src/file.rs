@@ -108,8 +108,9 @@ impl Watch {
                     self.unsettled = None;
                     // If no list was ever accepted, the file is parsed again when it returns, so
                     // that its error is reported again.
-                    self.parsed_content =
-                        self.parsed_content.take().filter(|_| self.last.is_some());
+                    if self.last.is_none() {
+                        self.parsed_content = None;
+                    }
                     self.reporter.report(error);
                 }
             }
@@ -130,11 +131,13 @@ impl Watch {
             Some((seen, since)) if seen == content => Some(since),
             _ => None,
         };
-        let needed = match (looks_finished(&content), self.parsed_content.is_none()) {
+        let needed = if !looks_finished(&content) {
+            Duration::from_millis(FILE_UNFINISHED_MS)
+        } else if self.parsed_content.is_some() {
+            Duration::from_millis(FILE_SETTLE_MS)
+        } else {
             // On the first read, a complete file is accepted at once.
-            (true, true) => Duration::ZERO,
-            (true, false) => Duration::from_millis(FILE_SETTLE_MS),
-            (false, _) => Duration::from_millis(FILE_UNFINISHED_MS),
+            Duration::ZERO
         };
         let since = first_seen.unwrap_or(now);
         if now.duration_since(since) < needed {
@@ -163,8 +166,8 @@ impl Watch {
 
 /// A file that another program is still writing often has no address yet, or half a last line.
 fn looks_finished(content: &[u8]) -> bool {
-    let written = |line: &[u8]| !matches!(line.trim_ascii_start().first(), None | Some(b'#'));
-    content.ends_with(b"\n") && content.split(|b| *b == b'\n').any(written)
+    let mut lines = content.split(|b| *b == b'\n').map(<[u8]>::trim_ascii_start);
+    content.ends_with(b"\n") && lines.any(|line| !line.is_empty() && !line.starts_with(b"#"))
 }
 
 async fn read(path: PathBuf) -> Result<Vec<u8>, DiscoveryError> {

@@ -9,6 +9,13 @@ use tokio::time::Instant;
 /// Sentinel for a value that has not been set.
 const NONE: u64 = u64::MAX;
 
+fn load(cell: &AtomicU64) -> Option<u64> {
+    match cell.load(Ordering::Relaxed) {
+        NONE => None,
+        value => Some(value),
+    }
+}
+
 /// A shared handle to the statistics of one source.
 #[derive(Clone, Debug)]
 pub struct Health(Arc<Inner>);
@@ -71,14 +78,13 @@ impl Health {
 
     /// Takes a snapshot.
     pub fn view(&self) -> HealthView {
-        let some = |cell: &AtomicU64| Some(cell.load(Ordering::Relaxed)).filter(|n| *n != NONE);
         let errors = self.0.errors.lock().unwrap_or_else(PoisonError::into_inner);
         let now_ms = self.0.began.elapsed().as_millis();
-        let age = |fresh_ms: u64| now_ms.saturating_sub(u128::from(fresh_ms)) as f64 / 1e3;
         HealthView {
             source: self.0.source,
-            peers: some(&self.0.peers),
-            age_s: some(&self.0.fresh_ms).map(age),
+            peers: load(&self.0.peers),
+            age_s: load(&self.0.fresh_ms)
+                .map(|fresh_ms| now_ms.saturating_sub(u128::from(fresh_ms)) as f64 / 1e3),
             errors: errors.iter().map(|(kind, count)| (*kind, *count)).collect(),
         }
     }

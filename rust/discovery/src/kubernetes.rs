@@ -69,24 +69,25 @@ impl Watched {
     /// # Errors
     /// [`DiscoveryError::Watched`] if they conflict or list too many names.
     pub fn check(&self) -> Result<(), DiscoveryError> {
-        let why = |why: String| Err(DiscoveryError::Watched { why });
         if self.namespaces.len() > MAX_NAMESPACES || self.services.len() > MAX_SERVICES {
-            return why(format!(
+            let why = format!(
                 "at most {MAX_NAMESPACES} namespaces and {MAX_SERVICES} Services can be watched"
-            ));
+            );
+            return Err(DiscoveryError::Watched { why });
         }
         let outside = self.services.iter().find(|service| {
             let namespace = service.namespace();
             !self.namespaces.is_empty()
                 && namespace.is_some_and(|name| !self.namespaces.iter().any(|own| own == name))
         });
-        match outside {
-            Some(service) => why(format!(
+        if let Some(service) = outside {
+            let why = format!(
                 "namespace_allow lacks the namespace of Service {service}; add it there, or leave \
                  namespace_allow out"
-            )),
-            None => Ok(()),
+            );
+            return Err(DiscoveryError::Watched { why });
         }
+        Ok(())
     }
 
     /// The namespaces to watch; `None` is the member's own.

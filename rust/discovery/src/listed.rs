@@ -191,7 +191,8 @@ impl State {
             return false;
         };
         let changed = !name.attempted || name.peers != resolution.peers;
-        (name.attempted, name.peers) = (true, resolution.peers);
+        name.attempted = true;
+        name.peers = resolution.peers;
         changed
     }
 
@@ -200,16 +201,13 @@ impl State {
             return None;
         }
         self.hold_until = None;
-        let resolved = || self.names.values().filter_map(|name| name.peers.as_ref());
+        let resolved = self.names.values().filter_map(|name| name.peers.as_ref());
         // A DNS outage is not an empty cluster.
-        if self.addresses.is_empty() && !self.names.is_empty() && resolved().next().is_none() {
+        if self.addresses.is_empty() && !self.names.is_empty() && resolved.clone().next().is_none()
+        {
             return None;
         }
-        let set = resolved()
-            .flatten()
-            .chain(&self.addresses)
-            .copied()
-            .collect();
+        let set = resolved.flatten().chain(&self.addresses).copied().collect();
         let set = self.bounded(set);
         if self.last.as_ref() == Some(&set) {
             return None;

@@ -78,10 +78,11 @@ impl PeerDiscovery for MergedPeers {
             last: None,
             reporter: ThrottledReporter::new(self.report, Health::new("all", &[])),
         };
-        let none = self.sources.is_empty();
-        let mut changed = (none || !union.remembered.is_empty())
-            .then(|| union.change())
-            .flatten();
+        let mut changed = if self.sources.is_empty() || !union.remembered.is_empty() {
+            union.change()
+        } else {
+            None
+        };
         let sources = self.sources.into_iter().map(PeerDiscovery::peers);
         let mut sources: VecDeque<_> = sources.enumerate().collect();
         stream::poll_fn(move |cx| {
@@ -92,7 +93,8 @@ impl PeerDiscovery for MergedPeers {
                 match source.as_mut().poll_next(cx) {
                     Poll::Ready(Some(set)) => {
                         union.latest[*i] = Some(set);
-                        (changed, pending) = (union.change(), 0);
+                        changed = union.change();
+                        pending = 0;
                     }
                     // A source that ends keeps its last set and does not end the others.
                     Poll::Ready(None) => {

@@ -44,16 +44,18 @@ fn is_local(addr: SocketAddr) -> bool {
     if addr.ip().is_loopback() {
         return true;
     }
+    source_for(addr).is_ok_and(|source| source.ip() == addr.ip())
+}
+
+/// The local address from which the kernel would send to `addr`.
+fn source_for(addr: SocketAddr) -> std::io::Result<SocketAddr> {
     let any: IpAddr = match addr.ip() {
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let source = || {
-        let socket = UdpSocket::bind((any, 0))?;
-        socket.connect(addr)?;
-        socket.local_addr()
-    };
-    source().is_ok_and(|source| source.ip() == addr.ip())
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(addr)?;
+    socket.local_addr()
 }
 
 /// Wraps a source, normalizing its addresses and removing unusable ones and this member's own.

@@ -38,6 +38,15 @@ pub(crate) enum Family {
     Failed(String),
 }
 
+impl Family {
+    fn ttl(&self) -> Option<Duration> {
+        match self {
+            Family::Found(_, ttl) => Some(*ttl),
+            Family::Nothing | Family::Failed(_) => None,
+        }
+    }
+}
+
 /// What a name resolved to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Answer {
@@ -207,11 +216,7 @@ impl Cached {
             }
             return self.retry();
         }
-        let found = |family: &Family| match family {
-            Family::Found(_, ttl) => Some(*ttl),
-            _ => None,
-        };
-        let ttl = [found(&v4), found(&v6)].into_iter().flatten().min();
+        let ttl = [v4.ttl(), v6.ttl()].into_iter().flatten().min();
         let Some(ttl) = ttl else {
             // No address was found and a query failed, so the old addresses are kept.
             self.empty_since = None;
@@ -239,8 +244,14 @@ impl Cached {
 
     /// The peers; `None` while there has been no answer.
     fn set(&self, port: u16) -> Option<PeerSet> {
-        let address = |ip: &IpAddr| canonical(SocketAddr::new(*ip, port));
-        let all = self.v4.iter().chain(&self.v6).map(address).filter(usable);
-        self.answered.then(|| all.collect())
+        if !self.answered {
+            return None;
+        }
+        let all = self
+            .v4
+            .iter()
+            .chain(&self.v6)
+            .map(|ip| canonical(SocketAddr::new(*ip, port)));
+        Some(all.filter(usable).collect())
     }
 }

@@ -34,6 +34,11 @@ impl OwnAddresses {
             addresses: of_pod.chain(known_as).chain([bind]).collect(),
         }
     }
+
+    /// Orders a pod's addresses: the preferred family first, then the lowest.
+    fn rank(&self, addr: SocketAddr) -> impl Ord {
+        (addr.is_ipv6() != self.v6, addr)
+    }
 }
 
 /// The cached slices of one namespace.
@@ -44,6 +49,12 @@ struct Namespace {
     /// Whether the initial list has arrived.
     listed: bool,
     slices: BTreeMap<Box<str>, CachedSlice>,
+}
+
+/// The address at which a pod is a peer, and whether it is this member's.
+struct Pod {
+    best: SocketAddr,
+    is_own: bool,
 }
 
 /// The cached slices of all namespaces.
@@ -111,9 +122,7 @@ impl SliceCache {
     /// The peers, excluding this member.
     pub(super) fn peers(&mut self) -> PeerSet {
         let mut peers = PeerSet::new();
-        let mut pods: BTreeMap<&str, (SocketAddr, bool)> = BTreeMap::new();
-        let v6 = self.own.v6;
-        let rank = |addr: &SocketAddr| (addr.is_ipv6() != v6, *addr);
+        let mut pods: BTreeMap<&str, Pod> = BTreeMap::new();
         for cached in self.slices() {
             let Ok(port) = cached.port else { continue };
             for end in &cached.endpoints {
@@ -127,18 +136,21 @@ impl SliceCache {
                         peers.insert(addr);
                     }
                     None => {}
-                    Some(pod) => {
-                        let (best, is_own) = pods.entry(pod).or_insert((addr, own));
-                        *is_own |= own;
-                        if rank(&addr) < rank(best) {
-                            *best = addr;
+                    Some(uid) => {
+                        let pod = pods.entry(uid).or_insert(Pod {
+                            best: addr,
+                            is_own: own,
+                        });
+                        pod.is_own |= own;
+                        if self.own.rank(addr) < self.own.rank(pod.best) {
+                            pod.best = addr;
                         }
                     }
                 }
             }
         }
-        let others = pods.into_values().filter(|(_, own)| !own);
-        peers.extend(others.map(|(addr, _)| addr));
+        let others = pods.into_values().filter(|pod| !pod.is_own);
+        peers.extend(others.map(|pod| pod.best));
         self.found = peers.len();
         while peers.len() > self.capacity {
             peers.pop_last();
@@ -183,43 +195,45 @@ impl SliceCache {
     }
 
     fn missing(&self) -> Option<DiscoveryError> {
-        let none = |services: String| {
-            let namespaces = self.describe_namespaces();
-            Some(DiscoveryError::NoService {
-                services,
-                namespaces,
-            })
-        };
-        if self.services.is_empty() {
-            let empty = self.namespaces.iter().all(|space| space.slices.is_empty());
-            return empty.then(|| "any Service".to_owned()).and_then(none);
+        let mut lost = Vec::new();
+        if self.services.is_empty() && self.slices().next().is_none() {
+            lost.push("any Service".to_owned());
         }
-        let lost = self.services.iter();
-        let lost = lost.filter(|service| self.slices_of(service).next().is_none());
-        let lost: Vec<String> = lost.map(|service| format!("Service {service}")).collect();
-        match lost.as_slice() {
-            [] => None,
-            _ => none(lost.join(", ")),
+        for service in &self.services {
+            if self.slices_of(service).next().is_none() {
+                lost.push(format!("Service {service}"));
+            }
         }
+        if lost.is_empty() {
+            return None;
+        }
+        Some(DiscoveryError::NoService {
+            services: lost.join(", "),
+            namespaces: self.describe_namespaces(),
+        })
     }
 
     fn portless(&self) -> Option<DiscoveryError> {
-        let (mut lacking, mut found): (Vec<String>, _) = (Vec::new(), None);
-        let is_real = |cached: &&CachedSlice| !cached.is_placeholder;
+        let mut lacking = Vec::new();
+        let mut found = None;
         if self.services.is_empty() {
             // Unrelated Services may lack the port, as long as one Service has it.
             if self.slices().any(|cached| cached.port.is_ok()) {
                 return None;
             }
-            if let Some(cached) = self.slices().find(is_real) {
+            if let Some(cached) = self.slices().find(|cached| !cached.is_placeholder) {
                 lacking.push(format!("every Service in {}", self.describe_namespaces()));
                 found = cached.port.as_ref().err();
             }
         }
         for service in &self.services {
-            let mut slices = self.slices_of(service).filter(is_real).peekable();
-            let first = slices.peek().and_then(|cached| cached.port.as_ref().err());
-            if let (Some(ports), true) = (first, slices.all(|cached| cached.port.is_err())) {
+            let mut slices = self
+                .slices_of(service)
+                .filter(|cached| !cached.is_placeholder);
+            let Some(Err(ports)) = slices.next().map(|cached| &cached.port) else {
+                continue;
+            };
+            if slices.all(|cached| cached.port.is_err()) {
                 lacking.push(format!("Service {service}"));
                 found = found.or(Some(ports));
             }

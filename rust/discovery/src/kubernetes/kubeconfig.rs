@@ -50,10 +50,8 @@ async fn from_files(paths: Vec<PathBuf>) -> Result<Connection, DiscoveryError> {
     config.connect_timeout = Some(Duration::from_millis(KUBE_CONNECT_MS));
     // The watch does its own retries, which honour Retry-After and are counted.
     config.default_retry = false;
-    let (namespace, server) = (
-        config.default_namespace.clone(),
-        config.cluster_url.to_string(),
-    );
+    let namespace = config.default_namespace.clone();
+    let server = config.cluster_url.to_string();
     let client = Client::try_from(config).map_err(|error| {
         let why = root_cause(&error);
         access(format!("no connection to {server} can be set up: {why}"))

@@ -10,6 +10,8 @@ use crate::error::DiscoveryError;
 const LABEL: &str =
     "use lower-case letters, digits and `-`, at most 63, with a letter or digit at \
                      both ends";
+const PORT: &str = "write the name of the Service's port, such as gossip (at most 15 lower-case \
+                    letters, digits and `-`), or its number, 1 to 65535";
 
 /// A Service, in one namespace or in every one that is watched.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,20 +74,14 @@ impl FromStr for GossipPort {
     type Err = DiscoveryError;
 
     fn from_str(text: &str) -> Result<Self, DiscoveryError> {
-        let bad = || {
-            invalid(
-                "port",
-                text,
-                "write the name of the Service's port, such as gossip (at most 15 lower-case \
-                 letters, digits and `-`), or its number, 1 to 65535",
-            )
-        };
         if text.bytes().all(|b| b.is_ascii_digit()) {
             let number = text.parse().ok().filter(|number| *number != 0);
-            return number.map(GossipPort::Number).ok_or_else(bad);
+            return number
+                .map(GossipPort::Number)
+                .ok_or_else(|| invalid("port", text, PORT));
         }
         if text.len() > 15 || !is_label(text) {
-            return Err(bad());
+            return Err(invalid("port", text, PORT));
         }
         Ok(GossipPort::Named(text.to_owned()))
     }
@@ -113,8 +109,11 @@ pub fn namespace(text: &str) -> Result<String, DiscoveryError> {
 
 /// The Services that are wanted in a namespace.
 pub(super) fn within(services: &[ServiceName], namespace: &str) -> Vec<ServiceName> {
-    let here = |service: &&ServiceName| service.namespace().is_none_or(|own| own == namespace);
-    services.iter().filter(here).cloned().collect()
+    services
+        .iter()
+        .filter(|service| service.namespace().is_none_or(|own| own == namespace))
+        .cloned()
+        .collect()
 }
 
 fn invalid(what: &'static str, text: &str, advice: &'static str) -> DiscoveryError {
@@ -127,11 +126,10 @@ fn invalid(what: &'static str, text: &str, advice: &'static str) -> DiscoveryErr
 
 /// Whether `text` is a DNS label, as namespace and Service names must be.
 pub(super) fn is_label(text: &str) -> bool {
-    let end = |b: Option<&u8>| b.is_some_and(u8::is_ascii_alphanumeric);
     let bytes = text.as_bytes();
     (1..=63).contains(&bytes.len())
-        && end(bytes.first())
-        && end(bytes.last())
+        && bytes.first().is_some_and(u8::is_ascii_alphanumeric)
+        && bytes.last().is_some_and(u8::is_ascii_alphanumeric)
         && bytes
             .iter()
             .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || *b == b'-')

@@ -101,14 +101,13 @@ impl Place {
 
     /// Builds a client and determines the member's own namespace.
     pub(super) async fn connect(&self) -> Result<Connection, DiscoveryError> {
-        let connector = self.connector.filter(|_| !self.kubeconfig.is_empty());
-        let mut connection = match (connector, &self.server) {
-            (Some(connect), _) => connect(self.kubeconfig.clone()).await?,
-            (None, Some((host, port))) => self.in_cluster(host, port)?,
-            (None, None) => match (self.connector, &self.at_home) {
-                (Some(connect), Some(path)) if path.exists() => connect(vec![path.clone()]).await?,
-                (connector, _) => return Err(access(no_cluster_message(connector.is_some()))),
-            },
+        let mut connection = match (self.connector, &self.server, &self.at_home) {
+            (Some(connect), ..) if !self.kubeconfig.is_empty() => {
+                connect(self.kubeconfig.clone()).await?
+            }
+            (_, Some((host, port)), _) => self.in_cluster(host, port)?,
+            (Some(connect), _, Some(path)) if path.exists() => connect(vec![path.clone()]).await?,
+            (connector, ..) => return Err(access(no_cluster_message(connector.is_some()))),
         };
         if let Some(namespace) = &self.namespace {
             connection.namespace = namespace.clone();
@@ -160,12 +159,13 @@ impl Place {
 }
 
 fn no_cluster_message(with_kubeconfig: bool) -> String {
-    let (unset, set) = match with_kubeconfig {
-        true => (
+    let (unset, set) = if with_kubeconfig {
+        (
             "neither KUBERNETES_SERVICE_HOST nor KUBECONFIG",
             ", set KUBECONFIG,",
-        ),
-        false => ("no KUBERNETES_SERVICE_HOST", ""),
+        )
+    } else {
+        ("no KUBERNETES_SERVICE_HOST", "")
     };
     format!(
         "no cluster is known here: {unset} is set. Run in a pod{set} or remove the Kubernetes \

@@ -54,6 +54,13 @@ struct Port {
     protocol: Option<String>,
 }
 
+impl Port {
+    /// `None` if it has no valid number.
+    fn number(&self) -> Option<u16> {
+        u16::try_from(self.port?).ok().filter(|number| *number != 0)
+    }
+}
+
 impl kube::Resource for Slice {
     type DynamicType = ();
     type Scope = NamespaceResourceScope;
@@ -143,16 +150,11 @@ impl Slice {
 
 /// Finds the gossip port, or describes the slice's ports for an error message.
 fn find(ports: &[Port], wanted: &GossipPort, named: bool) -> Result<u16, Box<str>> {
-    let number = |port: &Port| {
-        port.port
-            .and_then(|n| u16::try_from(n).ok())
-            .filter(|n| *n != 0)
-    };
     let found = match wanted {
         GossipPort::Named(name) => {
             let mut fits: Vec<&Port> = ports
                 .iter()
-                .filter(|port| port.name.as_deref() == Some(name) && number(port).is_some())
+                .filter(|port| port.name.as_deref() == Some(name) && port.number().is_some())
                 .collect();
             if *wanted == GossipPort::default() {
                 // UDP only: a TCP port of this name is more likely the gRPC service.
@@ -162,13 +164,13 @@ fn find(ports: &[Port], wanted: &GossipPort, named: bool) -> Result<u16, Box<str
                 }));
             }
             fits.sort_by_key(|port| port.protocol.as_deref() != Some("UDP"));
-            fits.first().and_then(|port| number(port))
+            fits.first().and_then(|port| port.number())
         }
         // A slice without ports, or with a port that has no number, exposes every port.
         GossipPort::Number(wanted) => {
             let all = ports.is_empty() || ports.iter().any(|port| port.port.is_none());
-            let has = || ports.iter().any(|port| number(port) == Some(*wanted));
-            (named || all || has()).then_some(*wanted)
+            let is_listed = ports.iter().any(|port| port.number() == Some(*wanted));
+            (named || all || is_listed).then_some(*wanted)
         }
     };
     found.ok_or_else(|| list(ports))

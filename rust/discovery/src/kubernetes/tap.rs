@@ -147,7 +147,8 @@ impl Service<Request<Body>> for Tap {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let (client, watch) = (self.client.clone(), Arc::clone(&self.watch));
+        let client = self.client.clone();
+        let watch = Arc::clone(&self.watch);
         let query = request.uri().query().unwrap_or_default();
         let watching = query.split('&').any(|part| part.starts_with("watch="));
         Box::pin(async move {
@@ -156,8 +157,7 @@ impl Service<Request<Body>> for Tap {
             }
             let most = Duration::from_millis(KUBE_ANSWER_MS);
             let sent = tokio::time::timeout(most, client.send(request)).await;
-            let late = |_| kube::Error::Service(timed_out(most));
-            let response = sent.map_err(late)??;
+            let response = sent.map_err(|_| kube::Error::Service(timed_out(most)))??;
             watch.answered(&response, watching);
             let success = response.status().is_success();
             Ok(response.map(|body| MonitoredBody {
@@ -189,12 +189,11 @@ pub(super) struct MonitoredBody {
 
 impl MonitoredBody {
     fn count_bytes(&mut self, data: &Bytes) -> Result<(), BoxError> {
-        let (most, since) = match self.watching && self.success {
-            true => {
-                let end = data.iter().rposition(|byte| *byte == b'\n');
-                (KUBE_MAX_EVENT_BYTES, end)
-            }
-            false => (KUBE_MAX_LIST_BYTES, None),
+        let (most, since) = if self.watching && self.success {
+            let end = data.iter().rposition(|byte| *byte == b'\n');
+            (KUBE_MAX_EVENT_BYTES, end)
+        } else {
+            (KUBE_MAX_LIST_BYTES, None)
         };
         self.bytes = match since {
             Some(end) => (data.len() - end - 1) as u64,
@@ -228,10 +227,10 @@ impl HttpBody for MonitoredBody {
         self.silence.as_mut().reset(Instant::now() + SILENCE);
         Poll::Ready(match frame {
             Some(Ok(frame)) => {
-                let taken = frame
-                    .data_ref()
-                    .map_or(Ok(()), |data| self.count_bytes(data));
-                Some(taken.map(|()| frame))
+                if let Some(data) = frame.data_ref() {
+                    self.count_bytes(data)?;
+                }
+                Some(Ok(frame))
             }
             Some(Err(error)) => {
                 // Counted here, because the watcher treats some of these errors as a normal end.

@@ -150,31 +150,25 @@ impl NamespaceWatch {
     }
 
     fn on_event(&mut self, event: Event<Slice>) -> Option<Update> {
-        let into_cached = |slice: Slice| {
-            let name = slice.name();
-            (
-                name,
-                slice.into_cached(&self.port, !self.services.is_empty()),
-            )
-        };
+        let is_named = !self.services.is_empty();
         match event {
             Event::Init => {
                 self.listed.clear();
                 None
             }
             Event::InitApply(slice) => {
-                let (name, cached) = into_cached(slice);
-                self.listed.insert(name, cached);
+                self.listed
+                    .insert(slice.name(), slice.into_cached(&self.port, is_named));
                 None
             }
             Event::InitDone => {
                 let name = self.name.clone().unwrap_or_default();
                 Some(Update::All(name, std::mem::take(&mut self.listed)))
             }
-            Event::Apply(slice) => {
-                let (name, cached) = into_cached(slice);
-                Some(Update::One(name, cached))
-            }
+            Event::Apply(slice) => Some(Update::One(
+                slice.name(),
+                slice.into_cached(&self.port, is_named),
+            )),
             Event::Delete(slice) => Some(Update::Gone(slice.name())),
         }
     }

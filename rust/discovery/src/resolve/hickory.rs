@@ -32,14 +32,10 @@ const STAGGER: Duration = Duration::from_millis(DNS_SEARCH_STAGGER_MS);
 impl Resolver {
     /// Reads both files. As in glibc, missing files and unknown lines or options are ignored.
     fn read_files(&self) -> (Config, Hosts) {
-        let read = |path: &Path| {
-            let bytes = std::fs::read(path).unwrap_or_default();
-            String::from_utf8_lossy(&bytes).replace('\u{feff}', "")
-        };
         let mut hosts = Hosts::default();
         // Reading valid UTF-8 from memory cannot fail.
-        let _ = hosts.read_hosts_conf(read(&self.hosts).as_bytes());
-        let Some(mut text) = self.resolv_conf.as_deref().map(read) else {
+        let _ = hosts.read_hosts_conf(read_text(&self.hosts).as_bytes());
+        let Some(mut text) = self.resolv_conf.as_deref().map(read_text) else {
             return (Config::new(), hosts);
         };
         for (variable, keyword) in [("LOCALDOMAIN", "search"), ("RES_OPTIONS", "options")] {
@@ -72,18 +68,26 @@ impl Resolver {
         let this = self.clone();
         let files = tokio::task::spawn_blocking(move || this.read_files()).await;
         let (config, hosts) = files.map_err(|error| error.to_string())?;
-        let listed = |kind| {
-            let found = hosts.lookup_static_host(&Query::query(name.clone(), kind));
-            found.map_or(Family::Nothing, |found| {
-                addresses(&found, Duration::from_millis(HOSTS_REFRESH_MS))
-            })
-        };
-        let (v4, v6) = (listed(RecordType::A), listed(RecordType::AAAA));
+        let v4 = listed_in(&hosts, &name, RecordType::A);
+        let v6 = listed_in(&hosts, &name, RecordType::AAAA);
         if v4.is_found() || v6.is_found() {
             return Ok(Answer { v4, v6 });
         }
         let clients = self.clients(&config).map_err(|error| error.to_string())?;
         Ok(search(&clients, &name, &config).await)
+    }
+}
+
+/// A file's text without byte-order marks; empty if it cannot be read.
+fn read_text(path: &Path) -> String {
+    let bytes = std::fs::read(path).unwrap_or_default();
+    String::from_utf8_lossy(&bytes).replace('\u{feff}', "")
+}
+
+fn listed_in(hosts: &Hosts, name: &Name, kind: RecordType) -> Family {
+    match hosts.lookup_static_host(&Query::query(name.clone(), kind)) {
+        Some(found) => addresses(&found, Duration::from_millis(HOSTS_REFRESH_MS)),
+        None => Family::Nothing,
     }
 }
 
@@ -127,14 +131,10 @@ fn candidates(name: &Name, config: &Config) -> Vec<Name> {
     if name.is_fqdn() || name.is_localhost() {
         return vec![absolute];
     }
-    let qualify = |domain| {
-        name.clone()
-            .append_domain(&Name::from_str_relaxed(domain).ok()?)
-            .ok()
-    };
     let mut names: Vec<Name> = config
         .get_last_search_or_domain()
-        .filter_map(qualify)
+        .filter_map(|domain| Name::from_str_relaxed(domain).ok())
+        .filter_map(|domain| name.clone().append_domain(&domain).ok())
         .collect();
     let has_enough_dots = u32::from(name.num_labels()) > config.ndots;
     names.insert(if has_enough_dots { 0 } else { names.len() }, absolute);
@@ -166,7 +166,6 @@ async fn search(clients: &[TokioResolver], name: &Name, config: &Config) -> Answ
 async fn both_families(clients: &[TokioResolver], name: Name, no_aaaa: bool) -> Answer {
     let a = pin!(query(clients, &name, RecordType::A));
     let aaaa = pin!(query(clients, &name, RecordType::AAAA));
-    let late = |kind| Some(no_reply(kind));
     let (v4, v6) = if no_aaaa {
         (a.await, None)
     } else {
@@ -175,11 +174,11 @@ async fn both_families(clients: &[TokioResolver], name: Name, no_aaaa: bool) -> 
             Either::Left((None, aaaa)) => (None, timeout(QUERY_TIMEOUT, aaaa).await.ok().flatten()),
             Either::Left((v4 @ Some(Family::Found(..)), aaaa)) => {
                 let v6 = timeout(QUERY_TIMEOUT, aaaa).await;
-                (v4, v6.unwrap_or_else(|_| late(RecordType::AAAA)))
+                (v4, v6.unwrap_or_else(|_| Some(no_reply(RecordType::AAAA))))
             }
             Either::Right((v6 @ Some(Family::Found(..)), a)) => {
                 let v4 = timeout(QUERY_TIMEOUT, a).await;
-                (v4.unwrap_or_else(|_| late(RecordType::A)), v6)
+                (v4.unwrap_or_else(|_| Some(no_reply(RecordType::A))), v6)
             }
             Either::Left((v4, aaaa)) => (v4, aaaa.await),
             Either::Right((v6, a)) => (a.await, v6),
