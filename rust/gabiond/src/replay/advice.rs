@@ -43,17 +43,19 @@ struct Key {
 impl Key {
     fn new(key: &str, rule: &OneRule<'_>) -> Self {
         let variable = nginx_variable(key, rule.bindings).to_lowercase();
-        let standard = |name: &str, header: Option<&str>| Self {
-            name: name.to_owned(),
-            header: header.map(str::to_owned),
-            nginx_variable: variable.clone(),
+        let standard = match &*variable {
+            "$remote_addr" => Some(("remote_address", None)),
+            "$uri" => Some(("path", Some(":path"))),
+            "$request_method" => Some(("method", Some(":method"))),
+            "$host" => Some(("host", Some(":authority"))),
+            _ => None,
         };
-        match &*variable {
-            "$remote_addr" => return standard("remote_address", None),
-            "$uri" => return standard("path", Some(":path")),
-            "$request_method" => return standard("method", Some(":method")),
-            "$host" => return standard("host", Some(":authority")),
-            _ => {}
+        if let Some((name, header)) = standard {
+            return Self {
+                name: name.to_owned(),
+                header: header.map(str::to_owned),
+                nginx_variable: variable,
+            };
         }
         let name = key.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
         // The names of headers in nginx's, Caddy's and Traefik's logs.
@@ -64,12 +66,14 @@ impl Key {
             None => format!("x_{}", name.to_lowercase()),
         };
         let is_own = NGINX_VARIABLES.split(' ').any(|p| variable.starts_with(p));
+        let nginx_variable = if is_own || rule.has_nginx_names {
+            variable
+        } else {
+            format!("$http_{header}")
+        };
         Self {
             name,
-            nginx_variable: match is_own || rule.has_nginx_names {
-                true => variable,
-                false => format!("$http_{header}"),
-            },
+            nginx_variable,
             header: Some(header.replace('_', "-")),
         }
     }
@@ -109,14 +113,16 @@ impl Advice<'_> {
 
     /// A YAML mapping from attributes to `source(header)`, after `before`. Empty without headers.
     fn headers(&self, before: &str, source: impl Fn(&str) -> String) -> String {
-        let entry = |key: &Key| {
-            let source = source(key.custom_header()?);
-            Some(format!("{}: {source}", scalar(&key.name)))
-        };
-        match Vec::from_iter(self.keys.iter().filter_map(entry)) {
-            entries if entries.is_empty() => String::new(),
-            entries => format!("{before}{{{}}} {CHECK_HEADERS}", entries.join(", ")),
+        let mut entries = Vec::new();
+        for key in &self.keys {
+            if let Some(header) = key.custom_header() {
+                entries.push(format!("{}: {}", scalar(&key.name), source(header)));
+            }
         }
+        if entries.is_empty() {
+            return String::new();
+        }
+        format!("{before}{{{}}} {CHECK_HEADERS}", entries.join(", "))
     }
 
     /// The rule, in which `address` names the client's address.
@@ -130,15 +136,21 @@ impl Advice<'_> {
     }
 
     fn nginx(&self) -> String {
-        let key = |key: &Key| format!("{}:{}", key.name, key.nginx_variable);
-        let keys = Vec::from_iter(self.keys.iter().map(key)).join(" ");
-        let check = keys.contains("$http_").then_some(CHECK_HEADERS);
+        let keys = self
+            .keys
+            .iter()
+            .map(|key| format!("{}:{}", key.name, key.nginx_variable));
+        let keys = Vec::from_iter(keys).join(" ");
         format!(
             "{}gabion_limit_zone zone=gabion:16m;\n{}{ENFORCE}\
              gabion_limit_rule per_client {keys} {} domain=edge mode=dry_run;\n\
              gabion_limit per_client;\n",
             self.if_behind_proxy(REAL_IP),
-            check.unwrap_or_default(),
+            if keys.contains("$http_") {
+                CHECK_HEADERS
+            } else {
+                ""
+            },
             self.rule.nginx_options()
         )
     }
@@ -165,13 +177,14 @@ impl Advice<'_> {
     }
 
     fn forward_auth(&self) -> String {
-        let limits = match self.is_behind_proxy {
-            true => format!(
+        let limits = if self.is_behind_proxy {
+            format!(
                 "# The proxy must trust its balancer's X-Forwarded-For. List only your balancers.\n\
                  attributes:\n  client_ip: {{client_address: {{{PRIVATE_PROXIES}}}}}\n{}",
                 self.limits("client_ip")
-            ),
-            false => self.limits("remote_address"),
+            )
+        } else {
+            self.limits("remote_address")
         };
         format!(
             "envoy_bind: 127.0.0.1:8081\nforward_auth_bind: 127.0.0.1:8082\n\

@@ -46,11 +46,10 @@ impl Balancers {
         // A rule that reads the header has its own list of trusted proxies.
         let inputs = policy.written.iter().map(|rule| policy.inputs(rule));
         let mut direct = inputs.filter(|of| !of.contains("forwarded")).flatten();
-        let position = |name: &str| policy.attributes.iter().position(|one| one == name);
         let address = direct.find(|name| is_address(name));
         Self {
-            address_at: address.and_then(|name| position(&name)),
-            forwarded_at: position("forwarded"),
+            address_at: address.and_then(|name| policy.position_of(&name)),
+            forwarded_at: policy.position_of("forwarded"),
             requests: 0,
             sampled: 0,
             relayed: 0,
@@ -63,8 +62,8 @@ impl Balancers {
         if self.requests > SAMPLED_FIRST_REQUESTS && self.requests % SAMPLED_ONE_IN != 0 {
             return;
         }
-        let value = |at: Option<usize>| unpack(record).nth(at?);
-        let Some(address) = value(self.address_at).and_then(parsed) else {
+        let address = self.address_at.and_then(|at| unpack(record).nth(at));
+        let Some(address) = address.and_then(parsed) else {
             return;
         };
         self.sampled += 1;
@@ -72,10 +71,12 @@ impl Balancers {
             self.addresses.insert(address);
         }
         // A server that has resolved the header logs one of its addresses.
-        let hops = value(self.forwarded_at).unwrap_or_default();
-        let hops = hops.split(|byte| *byte == b',');
+        let header = self.forwarded_at.and_then(|at| unpack(record).nth(at));
+        let hops = header.unwrap_or_default().split(|byte| *byte == b',');
         let hops = Vec::from_iter(hops.filter_map(|hop| parsed(&last_hop(hop))));
-        self.relayed += u64::from(!hops.is_empty() && !hops.contains(&address));
+        if !hops.is_empty() && !hops.contains(&address) {
+            self.relayed += 1;
+        }
     }
 
     /// A warning, if the addresses seem to be proxies. `keys` are those of a rule given by options.
@@ -88,17 +89,19 @@ impl Balancers {
                  X-Forwarded-For; add --bind {name}=forwarded to count the clients"
             ));
         }
-        let enough = match self.addresses.iter().all(is_private) {
-            true => PRIVATE_REQUESTS,
-            false => PUBLIC_REQUESTS,
+        let enough = if self.addresses.iter().all(is_private) {
+            PRIVATE_REQUESTS
+        } else {
+            PUBLIC_REQUESTS
         };
+        if self.addresses.len() > BALANCERS || self.sampled < enough {
+            return None;
+        }
         let first = self.addresses.first()?;
-        (self.addresses.len() <= BALANCERS && self.sampled >= enough).then(|| {
-            format!(
-                "the requests come from only {}, such as {first}; if those are load balancers, \
-                 log the client's address and name its field with --bind {name}=FIELD",
-                count(self.addresses.len() as u64, "host")
-            )
-        })
+        Some(format!(
+            "the requests come from only {}, such as {first}; if those are load balancers, \
+             log the client's address and name its field with --bind {name}=FIELD",
+            count(self.addresses.len() as u64, "host")
+        ))
     }
 }

@@ -30,16 +30,20 @@ impl Client {
     fn add(&mut self, later: &Client, name: impl FnOnce() -> String) {
         if later.denied > 0 {
             if self.denied == 0 {
-                (self.client, self.first_denial) = (name(), later.first_denial);
+                self.client = name();
+                self.first_denial = later.first_denial;
             }
             self.last_denial = later.last_denial;
         }
         self.requests += later.requests;
         self.denied += later.denied;
         self.bans += later.bans;
-        let scaled = |peak, limit| u128::from(peak) * u128::from(limit);
-        if self.peak == 0 || scaled(later.peak, self.limit) > scaled(self.peak, later.limit) {
-            (self.peak, self.limit) = (later.peak, later.limit);
+        // Compares `peak / limit` without dividing.
+        let is_higher = u128::from(later.peak) * u128::from(self.limit)
+            > u128::from(self.peak) * u128::from(later.limit);
+        if self.peak == 0 || is_higher {
+            self.peak = later.peak;
+            self.limit = later.limit;
         }
     }
 }
@@ -59,23 +63,32 @@ impl Clients {
         name: impl FnOnce() -> String,
     ) -> Result<(), String> {
         self.resident.entry(id).or_default().add(request, name);
-        match self.resident.len() < RESIDENT_CLIENTS {
-            true => Ok(()),
-            false => self.spill(),
+        if self.resident.len() >= RESIDENT_CLIENTS {
+            self.spill()?;
         }
+        Ok(())
     }
 
     fn spill(&mut self) -> Result<(), String> {
         if self.spools.is_empty() {
             self.spools = Spool::partitions()?;
         }
-        self.resident.drain().try_for_each(|((rule, key), c)| {
-            let (rule, first, last) = (rule.into(), c.first_denial.0, c.last_denial.0);
+        for ((rule, key), client) in self.resident.drain() {
             let numbers = [
-                rule, key.a, key.b, c.requests, c.denied, first, last, c.peak, c.limit, c.bans,
+                rule.into(),
+                key.a,
+                key.b,
+                client.requests,
+                client.denied,
+                client.first_denial.0,
+                client.last_denial.0,
+                client.peak,
+                client.limit,
+                client.bans,
             ];
-            self.spools[partition(key)].push(numbers, c.client.as_bytes())
-        })
+            self.spools[partition(key)].push(numbers, client.client.as_bytes())?;
+        }
+        Ok(())
     }
 
     /// Passes each client to `take` once, in no particular order.
@@ -84,7 +97,9 @@ impl Clients {
             self.spill()?;
         }
         let mut resident = self.resident;
-        (resident.drain()).for_each(|((rule, _), client)| take(rule, client));
+        for ((rule, _), client) in resident.drain() {
+            take(rule, client);
+        }
         for mut spool in self.spools {
             spool.read(
                 |[rule, a, b, requests, denied, first, last, peak, limit, bans], name| {
@@ -104,7 +119,9 @@ impl Clients {
                     Ok(())
                 },
             )?;
-            (resident.drain()).for_each(|((rule, _), client)| take(rule, client));
+            for ((rule, _), client) in resident.drain() {
+                take(rule, client);
+            }
         }
         Ok(())
     }

@@ -30,7 +30,7 @@ pub(super) fn bottomless(rate: Rate, epoch_ns: u64) -> GcraPlan {
     GcraPlan::new(rate.hits, rate.per_ns, u32::MAX, epoch_ns)
 }
 
-fn without_limit((rule, spec): (&Rule, &SubSpec)) -> SubSpec {
+fn without_limit(rule: &Rule, spec: &SubSpec) -> SubSpec {
     let plan = Plan::new(&rule.algorithm).map_window(|window| window.with_limit(OPEN_LIMIT));
     let plan = plan.map_bucket(|bucket| bottomless(rule.rate, bucket.epoch_ns()));
     SubSpec { plan, ..*spec }
@@ -38,21 +38,27 @@ fn without_limit((rule, spec): (&Rule, &SubSpec)) -> SubSpec {
 
 /// The attributes that a record has.
 fn entries<'r>(policy: &'r Policy, record: &'r [u8]) -> Entries<'r> {
-    let all = (policy.attributes.iter().map(String::as_bytes)).zip(unpack(record));
+    let all = policy
+        .attributes
+        .iter()
+        .map(String::as_bytes)
+        .zip(unpack(record));
     all.filter(|(_, value)| !value.is_empty()).collect()
 }
 
 /// The descriptor with these keys, if the request has them all.
 fn descriptor<'r>(keys: &[Vec<u8>], request: &[Entry<'r>]) -> Option<Entries<'r>> {
-    let entry = |key: &Vec<u8>| request.iter().find(|(name, _)| name == key).copied();
-    keys.iter().map(entry).collect()
+    keys.iter()
+        .map(|key| request.iter().find(|(name, _)| name == key).copied())
+        .collect()
 }
 
 /// Selects the rules for a request. Descriptor 0 is its attributes, and the `own` ones follow.
 fn select(
     policy: &Policy,
     batch: &mut Batch,
-    (request, own): (&[Entry<'_>], &[Vec<Vec<u8>>]),
+    request: &[Entry<'_>],
+    own: &[Vec<Vec<u8>>],
     skipped: impl FnMut(usize, RuleIdx, Dropped),
 ) {
     let domain = policy.written[0].domain.as_bytes();
@@ -69,7 +75,7 @@ fn select(
 
 /// The key of the first rule that applies to a request.
 pub(super) fn key_of(policy: &Policy, batch: &mut Batch, record: &[u8]) -> Option<Key> {
-    select(policy, batch, (&entries(policy, record), &[]), |_, _, _| {});
+    select(policy, batch, &entries(policy, record), &[], |_, _, _| {});
     Some(batch.checks.first()?.key)
 }
 
@@ -79,23 +85,30 @@ fn client_name(policy: &Policy, check: &Check, request: &[Entry<'_>]) -> String 
     let own = own.and_then(|at| descriptor(&policy.descriptors[at], request));
     let parts = &policy.written[usize::from(check.rule)].descriptors;
     Descriptor(own.as_deref().unwrap_or(request)).with_key(&policy.table, check.rule, |key| {
-        let is_shared = |name| parts.iter().any(|part| part.key == name && part.shared);
-        let key = key.iter().filter(|(name, _)| !is_shared(*name));
-        match Vec::from_iter(key.map(|(_, value)| printable(value))) {
-            values if values.is_empty() => "(everyone)".to_owned(),
-            values => values.join(" "),
+        let mut values = Vec::new();
+        for (name, value) in key {
+            if !parts.iter().any(|part| part.key == *name && part.shared) {
+                values.push(printable(value));
+            }
         }
+        if values.is_empty() {
+            return "(everyone)".to_owned();
+        }
+        values.join(" ")
     })
 }
 
 /// The counters and bans of a policy.
-struct Counts<'a>(&'a Policy, &'a Counters);
+struct Counts<'a> {
+    policy: &'a Policy,
+    counters: &'a Counters,
+}
 
 impl Store for Counts<'_> {
     type Mem = RawMem;
 
     fn counters(&self, _zone: u16) -> Option<&Counters> {
-        Some(self.1)
+        Some(self.counters)
     }
 
     fn legacy_key(&self, _check: &Check) -> Option<Key> {
@@ -103,7 +116,7 @@ impl Store for Counts<'_> {
     }
 
     fn ban(&self, check: &Check) -> Option<Ban> {
-        Ban::of(self.0, check)
+        Ban::of(self.policy, check)
     }
 }
 
@@ -120,13 +133,13 @@ pub(super) struct Decider<'p> {
 
 impl<'p> Decider<'p> {
     pub(super) fn new(policy: &'p Policy) -> Result<Self, String> {
-        let (rules, specs) = (policy.table.rules(), TableSpecs::of(&policy.table).table);
-        let unlimited = rules.iter().zip(&specs).map(without_limit);
-        let rule = |(rule, at)| RuleReport::new(rule, policy.table.extensions(at));
-        let (demand, table) = (
-            GrowingTable::new(unlimited.collect())?,
-            GrowingTable::new(specs)?,
-        );
+        let specs = TableSpecs::of(&policy.table).table;
+        let rules = policy.table.rules().iter().zip(&specs);
+        let unlimited = rules.map(|(rule, spec)| without_limit(rule, spec));
+        let demand = GrowingTable::new(unlimited.collect())?;
+        let table = GrowingTable::new(specs)?;
+        let rules = policy.written.iter().zip(0..=RuleIdx::MAX);
+        let reports = rules.map(|(rule, at)| RuleReport::new(rule, policy.table.extensions(at)));
         let bans = DeniedKeys::private().map_err(|error| error.to_string())?;
         table.counters.set_denied_keys(bans.into());
         Ok(Self {
@@ -135,14 +148,7 @@ impl<'p> Decider<'p> {
             demand,
             table,
             clients: Clients::default(),
-            report: Report::new(
-                policy
-                    .written
-                    .iter()
-                    .zip(0..=RuleIdx::MAX)
-                    .map(rule)
-                    .collect(),
-            ),
+            report: Report::new(reports.collect()),
             is_present: vec![false; policy.attributes.len()],
         })
     }
@@ -152,23 +158,29 @@ impl<'p> Decider<'p> {
         for (is_present, value) in self.is_present.iter_mut().zip(unpack(record)) {
             *is_present |= !value.is_empty();
         }
-        let (policy, all) = (self.policy, entries(self.policy, record));
+        let policy = self.policy;
+        let all = entries(policy, record);
         let has_status = all.last().is_some_and(|(name, _)| *name == b"status");
-        let request = &all[..all.len() - usize::from(has_status)];
-        let skipped = |_, rule: RuleIdx, why| {
-            let rule = &mut self.report.rules[usize::from(rule)];
-            rule.requests_without_key += u64::from(why == Dropped::Absent);
+        let request = if has_status {
+            &all[..all.len() - 1]
+        } else {
+            &all[..]
         };
         select(
             policy,
             &mut self.batch,
-            (request, &policy.descriptors),
-            skipped,
+            request,
+            &policy.descriptors,
+            |_, rule, why| {
+                if why == Dropped::Absent {
+                    self.report.rules[usize::from(rule)].requests_without_key += 1;
+                }
+            },
         );
         let is_denied = self.charge(request, now_ns, true)?;
         self.report.count(Time(now_ns / SECOND_NS), is_denied);
         if has_status {
-            select(policy, &mut self.batch, (&all, &[]), |_, _, _| {});
+            select(policy, &mut self.batch, &all, &[], |_, _, _| {});
             self.charge(request, now_ns, !is_denied)?;
         }
         Ok(())
@@ -181,26 +193,32 @@ impl<'p> Decider<'p> {
         now_ns: u64,
         is_real: bool,
     ) -> Result<bool, String> {
-        let (policy, now) = (self.policy, Time(now_ns / SECOND_NS));
-        let is_slot = |check: &Check| policy.written[usize::from(check.rule)].is_concurrency();
-        self.batch.checks.retain(|check| !is_slot(check));
+        let policy = self.policy;
+        let now = Time(now_ns / SECOND_NS);
+        self.batch
+            .checks
+            .retain(|check| !policy.written[usize::from(check.rule)].is_concurrency());
         self.table.prepare(self.batch.checks.len(), now_ns)?;
         self.demand.prepare(self.batch.checks.len(), now_ns)?;
-        let counts = Counts(policy, &self.table.counters);
-        let summary = match is_real {
-            true => self.batch.decide(&counts, now_ns, |_, _| {}),
-            false => self.batch.preview(&counts, now_ns),
+        let counts = Counts {
+            policy,
+            counters: &self.table.counters,
+        };
+        let summary = if is_real {
+            self.batch.decide(&counts, now_ns, |_, _| {})
+        } else {
+            self.batch.preview(&counts, now_ns)
         };
         for finding in summary.findings() {
-            let (check, is_denied) = (finding.check, finding.said() != Said::Allowed);
-            let (rule, mut client) = (
-                &mut self.report.rules[usize::from(check.rule)],
-                Client::default(),
-            );
+            let check = finding.check;
+            let is_denied = finding.said() != Said::Allowed;
+            let rule = &mut self.report.rules[usize::from(check.rule)];
+            let mut client = Client::default();
             if check.mode.counts() && check.counted != Counted::Read {
                 let mut charges = [Charge::new(check.index, check.key, 1, Mode::Enforce, 0)];
                 self.demand.counters.decide(&mut charges, now_ns);
-                (client.peak, client.limit) = (charges[0].verdict.reading.used, finding.limit());
+                client.peak = charges[0].verdict.reading.used;
+                client.limit = finding.limit();
             }
             if check.counted != Counted::Late {
                 rule.count(now, is_denied, self.report.interval_s);
@@ -208,11 +226,14 @@ impl<'p> Decider<'p> {
                 client.requests = 1;
             }
             if is_denied {
-                (client.denied, client.first_denial, client.last_denial) = (1, now, now);
+                client.denied = 1;
+                client.first_denial = now;
+                client.last_denial = now;
             }
             client.bans = u64::from(is_real && check.ban == BanState::Began);
-            let name = || client_name(policy, check, request);
-            self.clients.add((check.rule, check.key), &client, name)?;
+            self.clients.add((check.rule, check.key), &client, || {
+                client_name(policy, check, request)
+            })?;
         }
         Ok(summary.denied)
     }
@@ -220,23 +241,23 @@ impl<'p> Decider<'p> {
     /// The report, with the `top` most denied clients of each rule.
     pub(super) fn finish(self, mut input: Input, top: usize) -> Result<Report, String> {
         let mut report = self.report;
-        let add = |rule, client| report.rules[usize::from(rule)].add(client, top);
-        self.clients.drain(add)?;
+        self.clients
+            .drain(|rule, client| report.rules[usize::from(rule)].add(client, top))?;
         for (rule, at) in report.rules.iter_mut().zip(0..=RuleIdx::MAX) {
             rule.notes = self.policy.caveats(at, &self.is_present);
             let counts = [
                 (rule.requests_without_key, "skipped for lack of a key"),
                 (rule.uncounted, "allowed without being counted"),
             ];
-            let counts = counts.into_iter().filter(|(requests, _)| *requests > 0);
-            let note = |(requests, what)| format!("{} {what}", count(requests, "request"));
-            rule.notes.extend(counts.map(note));
+            for (requests, what) in counts {
+                if requests > 0 {
+                    rule.notes
+                        .push(format!("{} {what}", count(requests, "request")));
+                }
+            }
         }
-        report.notes = [
-            std::mem::take(&mut input.notes),
-            self.policy.warnings.clone(),
-        ]
-        .concat();
+        report.notes = std::mem::take(&mut input.notes);
+        report.notes.extend_from_slice(&self.policy.warnings);
         report.input = input;
         Ok(report)
     }

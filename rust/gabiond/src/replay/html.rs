@@ -37,8 +37,10 @@ fn escaped(text: &str) -> String {
 
 /// An element for each text. All text from logs and policies enters the page here.
 fn elements(tag: &str, texts: impl IntoIterator<Item = impl AsRef<str>>) -> String {
-    let element = |text: &str| format!("<{tag}>{}</{tag}>\n", escaped(text));
-    texts.into_iter().map(|t| element(t.as_ref())).collect()
+    texts
+        .into_iter()
+        .map(|text| format!("<{tag}>{}</{tag}>\n", escaped(text.as_ref())))
+        .collect()
 }
 
 /// Content that can be scrolled sideways, also by keyboard.
@@ -56,28 +58,34 @@ fn figure(class: &str, caption: &str, marks: &str) -> String {
 }
 
 /// Positions here and below are shares of the plotted area, from its bottom left corner.
-fn bar(class: &str, (from, to): (f64, f64), top: f64, title: &str) -> String {
-    let (x, width) = (LEFT + from * WIDTH, ((to - from) * WIDTH).max(0.5));
-    let (height, title) = ((top * HEIGHT).max(1.0), elements("title", [title]));
+fn bar(class: &str, from: f64, to: f64, top: f64, title: &str) -> String {
+    let x = LEFT + from * WIDTH;
+    let width = ((to - from) * WIDTH).max(0.5);
+    let height = (top * HEIGHT).max(1.0);
+    let title = elements("title", [title]);
     let y = BOTTOM - height;
     let area = format!(r#"x="{x:.2}" y="{y:.2}" width="{width:.2}" height="{height:.2}""#);
     format!(r#"<rect class="{class}" {area} shape-rendering="crispEdges">{title}</rect>"#)
 }
 
 fn y_tick(class: &str, at: f64, label: &str) -> String {
-    let (y, right, x) = (BOTTOM - at * HEIGHT, LEFT + WIDTH, LEFT - 8.0);
+    let y = BOTTOM - at * HEIGHT;
+    let right = LEFT + WIDTH;
+    let x = LEFT - 8.0;
     format!(r#"<line class="{class}" x1="{LEFT}" x2="{right}" y1="{y:.2}" y2="{y:.2}"/>"#)
         + &format!(r#"<text x="{x}" y="{y:.2}" dy="4" text-anchor="end">{label}</text>"#)
 }
 
 fn x_tick(at: f64, anchor: &str, label: &str) -> String {
-    let (x, y) = (LEFT + at * WIDTH, BOTTOM + 20.0);
+    let x = LEFT + at * WIDTH;
+    let y = BOTTOM + 20.0;
     format!(r#"<text x="{x:.2}" y="{y}" text-anchor="{anchor}">{label}</text>"#)
 }
 
 fn denials(report: &Report, rule: &RuleReport) -> String {
     let step_s = report.interval_s;
-    let [from_s, to_s] = [report.from.0, report.to.0 + step_s].map(|s| s / step_s * step_s);
+    let from_s = report.from.0 / step_s * step_s;
+    let to_s = (report.to.0 + step_s) / step_s * step_s;
     let x = |at_s: u64| (at_s - from_s) as f64 / (to_s - from_s) as f64;
     let most = rule
         .timeline
@@ -105,8 +113,9 @@ fn denials(report: &Report, rule: &RuleReport) -> String {
             one.start,
             share(one.denied, one.requests, "request")
         );
-        let span = (x(one.start.0), x(one.start.0 + step_s));
-        marks += &bar("denied", span, one.denied as f64 / top as f64, &title);
+        let from = x(one.start.0);
+        let to = x(one.start.0 + step_s);
+        marks += &bar("denied", from, to, one.denied as f64 / top as f64, &title);
     }
     let caption = format!("Requests denied in each {}", report.interval());
     figure("denials", &caption, &marks)
@@ -118,9 +127,11 @@ fn peaks(rule: &RuleReport) -> String {
     let Some(highest) = peaks.keys().next_back() else {
         return String::new();
     };
-    let (decades, clients) = (highest.ilog10().max(2) + 1, peaks.values().sum::<u64>());
+    let decades = highest.ilog10().max(2) + 1;
+    let clients: u64 = peaks.values().sum();
     let x = |rank: u64| (rank as f64).ln() / (clients as f64 + 1.0).ln();
-    let (mut marks, mut rank) = (String::new(), 1);
+    let mut marks = String::new();
+    let mut rank = 1;
     for (percent, alike) in peaks.iter().rev() {
         let class = if *percent > 100 { "denied" } else { "allowed" };
         let title = format!(
@@ -129,7 +140,7 @@ fn peaks(rule: &RuleReport) -> String {
             number(*percent)
         );
         let top = (*percent as f64).log10() / f64::from(decades);
-        marks += &bar(class, (x(rank), x(rank + alike)), top, &title);
+        marks += &bar(class, x(rank), x(rank + alike), top, &title);
         rank += alike;
     }
     for decade in 0..=decades {
@@ -162,12 +173,12 @@ pub(super) fn page(report: &Report) -> String {
             page += &(denials(report, rule) + &peaks(rule));
         }
         if !rule.top_clients.is_empty() {
-            let row = |client| format!("<tr>{}</tr>", elements("td", cells(client)));
-            let rows = String::from_iter(rule.top_clients.iter().map(row));
-            let (caption, header) = (
-                elements("caption", ["Hit hardest"]),
-                elements("th", COLUMNS),
-            );
+            let mut rows = String::new();
+            for client in &rule.top_clients {
+                rows += &format!("<tr>{}</tr>", elements("td", cells(client)));
+            }
+            let caption = elements("caption", ["Hit hardest"]);
+            let header = elements("th", COLUMNS);
             page += &wide(&format!("<table>{caption}<tr>{header}</tr>{rows}</table>"));
         }
         page += "</section>\n";

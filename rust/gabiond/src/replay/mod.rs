@@ -99,7 +99,9 @@ fn percent(text: &str) -> Result<f64, &'static str> {
 }
 
 fn binding(text: &str) -> Result<(String, String), &'static str> {
-    let (name, field) = (text.split_once('=')).ok_or("write it like user=http_x_user")?;
+    let (name, field) = text
+        .split_once('=')
+        .ok_or("write it like user=http_x_user")?;
     Ok((name.to_owned(), field.trim_start_matches('$').to_owned()))
 }
 
@@ -109,19 +111,20 @@ fn duration_ns(text: &str) -> Result<u64, String> {
 
 /// Refuses to overwrite anything but a page, since `--html *.log` names a log.
 fn check_page_path(path: &Path) -> Result<(), String> {
-    let (mut start, doctype) = (Vec::new(), html::DOCTYPE.as_bytes());
-    if let Some(file) = path
-        .is_file()
-        .then(|| std::fs::File::open(path).ok())
-        .flatten()
-    {
-        let _ = file.take(doctype.len() as u64).read_to_end(&mut start);
+    let doctype = html::DOCTYPE.as_bytes();
+    let mut start = Vec::new();
+    if path.is_file() {
+        if let Ok(file) = std::fs::File::open(path) {
+            let _ = file.take(doctype.len() as u64).read_to_end(&mut start);
+        }
     }
     let directory = path.parent().filter(|parent| *parent != "");
-    let problem = match directory.is_none_or(Path::is_dir) {
-        true if start.is_empty() || start.eq_ignore_ascii_case(doctype) => return Ok(()),
-        true => "it exists and is not a page",
-        false => "its directory does not exist",
+    let problem = if !directory.is_none_or(Path::is_dir) {
+        "its directory does not exist"
+    } else if !start.is_empty() && !start.eq_ignore_ascii_case(doctype) {
+        "it exists and is not a page"
+    } else {
+        return Ok(());
     };
     Err(format!(
         "--html {}: {problem}; name another file",
@@ -144,7 +147,9 @@ impl Replay {
             }
             self.logs.push("-".into());
         }
-        self.html.as_deref().map_or(Ok(()), check_page_path)?;
+        if let Some(path) = &self.html {
+            check_page_path(path)?;
+        }
         for key in &mut self.key {
             *key = key.trim().trim_start_matches('$').to_owned();
         }
@@ -153,17 +158,18 @@ impl Replay {
             let files = report.input.files.iter().filter(|file| file.requests > 0);
             let mut lines = files.flat_map(|file| &file.first_line);
             let line = lines.next().map_or("", String::as_str);
-            let (keys, why) = (self.key.join(","), report.rules[0].notes.join("; "));
+            let keys = self.key.join(",");
+            let why = report.rules[0].notes.join("; ");
             return Err(format!("--key {keys}: {why}. The first line is\n  {line}"));
         }
         if let Some(path) = &self.html {
             let written = std::fs::write(path, html::page(&report));
             written.map_err(|error| format!("--html {}: {error}", path.display()))?;
         }
-        match self.json {
-            true => Ok(serde_json::to_string_pretty(&report).map_err(|e| e.to_string())? + "\n"),
-            false => Ok(report.text()),
+        if self.json {
+            return Ok(serde_json::to_string_pretty(&report).map_err(|e| e.to_string())? + "\n");
         }
+        Ok(report.text())
     }
 
     fn report(&self, progress: &mut Progress) -> Result<Report, String> {
@@ -179,10 +185,11 @@ impl Replay {
             None => rule.policy()?,
         };
         policy.bindings.clone_from(&self.bind);
-        let is_read = |name: &String| name == "time" || policy.attributes.contains(name);
-        if let Some((name, _)) = self.bind.iter().find(|(name, _)| !is_read(name)) {
-            let read = policy.attributes.join(", ");
-            return Err(format!("--bind {name}: these rules read only time, {read}"));
+        for (name, _) in &self.bind {
+            if name != "time" && !policy.attributes.contains(name) {
+                let read = policy.attributes.join(", ");
+                return Err(format!("--bind {name}: these rules read only time, {read}"));
+            }
         }
         let attributes = Attributes::new(&policy.attributes, &self.bind);
         let logs = Logs::open(
@@ -202,7 +209,11 @@ impl Replay {
             decider.decide(now_ns, record)
         })?;
         let mut report = decider.finish(input, self.top)?;
-        let keys = self.config.as_ref().map_or(rule.keys, |_| &[]);
+        let keys = if self.config.is_some() {
+            &[]
+        } else {
+            rule.keys
+        };
         report.notes.extend(balancers.note(&policy, keys));
         Ok(report)
     }
@@ -235,7 +246,8 @@ impl Replay {
         let proxies = balancers.note(policy, rule.keys);
         let doubts = [proxies.clone(), input.skipped.lost_lines(input.requests())];
         suggestion.doubts.extend(doubts.into_iter().flatten());
-        let (policy, mut done) = (rule.policy()?, 0u64);
+        let policy = rule.policy()?;
+        let mut done = 0u64;
         let mut decider = Decider::new(&policy)?;
         requests.read(|[now_ns], record| {
             done += 1;

@@ -46,13 +46,31 @@ pub(super) struct OneRule<'o> {
 
 /// Text as a YAML value.
 pub(super) fn scalar(text: &str) -> String {
-    let is_plain = |c: char| c.is_alphanumeric() || "_./".contains(c);
-    match text
-        .split('-')
-        .all(|word| !word.is_empty() && word.chars().all(is_plain))
-    {
-        true => text.to_owned(),
-        false => json!(text).to_string(),
+    if text.split('-').all(is_plain_word) {
+        text.to_owned()
+    } else {
+        json!(text).to_string()
+    }
+}
+
+fn is_plain_word(word: &str) -> bool {
+    !word.is_empty()
+        && word
+            .chars()
+            .all(|c| c.is_alphanumeric() || "_./".contains(c))
+}
+
+/// Words an error about a rule's `key` in terms of the option that gave it.
+fn option_error(key: &str, message: &str) -> String {
+    let Some(option) = ["rate", "burst"]
+        .into_iter()
+        .find(|name| key.ends_with(name))
+    else {
+        return message.to_owned();
+    };
+    match message.split_once("; write window") {
+        Some((problem, _)) => format!("--{option}: {problem}; add --burst"),
+        None => format!("--{option}: {message}"),
     }
 }
 
@@ -72,9 +90,9 @@ impl OneRule<'_> {
 
     /// Whether the client's address is read from `X-Forwarded-For`.
     pub(super) fn is_behind_proxy(&self) -> bool {
-        let is_forwarded_address =
-            |(name, field): &(String, String)| is_address(name) && is_forwarded(field);
-        self.bindings.iter().any(is_forwarded_address)
+        self.bindings
+            .iter()
+            .any(|(name, field)| is_address(name) && is_forwarded(field))
     }
 
     fn binds_client_ip(&self) -> bool {
@@ -83,19 +101,24 @@ impl OneRule<'_> {
 
     /// A policy that derives `client_ip` with these options of `client_address`, if any are given.
     fn yaml(&self, client_address: Option<&str>) -> String {
-        let options = client_address.filter(|_| self.keys.iter().any(|key| key == "client_ip"));
-        let attributes = options.map(|options| {
-            format!("attributes:\n  client_ip: {{client_address: {{{options}}}}}\n")
-        });
+        let attributes = match client_address {
+            Some(options) if self.keys.iter().any(|key| key == "client_ip") => {
+                format!("attributes:\n  client_ip: {{client_address: {{{options}}}}}\n")
+            }
+            _ => String::new(),
+        };
         let rule = self.item(self.keys.iter().map(String::as_str));
-        format!("{}limits:\n{rule}", attributes.unwrap_or_default())
+        format!("{attributes}limits:\n{rule}")
     }
 
     /// An enforcing policy for any adapter. Envoy's action sends `remote_address`, and no `peer`.
     pub(super) fn shared_yaml(&self) -> String {
-        match self.is_behind_proxy() {
-            true => self.yaml(Some(&format!("peer: remote_address, {PRIVATE_PROXIES}"))),
-            false => self.yaml((!self.binds_client_ip()).then_some("peer: remote_address")),
+        if self.is_behind_proxy() {
+            self.yaml(Some(&format!("peer: remote_address, {PRIVATE_PROXIES}")))
+        } else if self.binds_client_ip() {
+            self.yaml(None)
+        } else {
+            self.yaml(Some("peer: remote_address"))
         }
     }
 
@@ -107,22 +130,24 @@ impl OneRule<'_> {
 
     /// Enforcing directives for the `http` context.
     pub(super) fn nginx(&self) -> String {
-        let key = |key: &String| format!("{key}:{}", nginx_variable(key, self.bindings));
-        let hint = match self
+        let keys = self
+            .keys
+            .iter()
+            .map(|key| format!("{key}:{}", nginx_variable(key, self.bindings)));
+        let has_bound_key = self
             .bindings
             .iter()
-            .any(|(name, _)| self.keys.contains(name))
-        {
-            true => {
-                "# Check that the key has the value that was logged. Behind a proxy, $remote_addr\n\
-                     # needs set_real_ip_from.\n"
-            }
-            false => "",
+            .any(|(name, _)| self.keys.contains(name));
+        let hint = if has_bound_key {
+            "# Check that the key has the value that was logged. Behind a proxy, $remote_addr\n\
+             # needs set_real_ip_from.\n"
+        } else {
+            ""
         };
         format!(
             "{hint}gabion_limit_zone zone=gabion:16m;\ngabion_limit_rule per_client {} {};\n\
              gabion_limit per_client;\n",
-            Vec::from_iter(self.keys.iter().map(key)).join(" "),
+            Vec::from_iter(keys).join(" "),
             self.nginx_options()
         )
     }
@@ -130,14 +155,11 @@ impl OneRule<'_> {
     pub(super) fn policy(&self) -> Result<Policy, String> {
         let yaml = self.yaml((!self.binds_client_ip()).then_some(""));
         let policy = parse_limits("", &yaml).map_err(|errors| {
-            let option = |key: &str| ["rate", "burst"].into_iter().find(|o| key.ends_with(o));
-            lines(errors.iter().map(|error| match option(&error.key) {
-                Some(option) => match error.message.split_once("; write window") {
-                    Some((problem, _)) => format!("--{option}: {problem}; add --burst"),
-                    None => format!("--{option}: {}", error.message),
-                },
-                None => error.message.clone(),
-            }))
+            lines(
+                errors
+                    .iter()
+                    .map(|error| option_error(&error.key, &error.message)),
+            )
         })?;
         Policy::new(policy.rules, &policy.attributes)
     }
@@ -157,7 +179,8 @@ impl Policy {
             return Err(format!("{}: there are no rules to replay", path.display()));
         }
         if rules.is_empty() || (domain.is_none() && domains.len() > 1) {
-            let (path, domains) = (path.display(), Vec::from_iter(domains).join(", "));
+            let path = path.display();
+            let domains = Vec::from_iter(domains).join(", ");
             return Err(format!("{path}: choose with --domain one of: {domains}"));
         }
         let mut policy = Self::new(rules, config.rules.attributes().attributes())?;
@@ -175,7 +198,8 @@ impl Policy {
     fn new(written: Vec<Rule>, derived: &Attributes) -> Result<Self, String> {
         let mut rules = written.clone();
         for rule in &mut rules {
-            (rule.pace, rule.cardinality) = (Pace::Fast, None);
+            rule.pace = Pace::Fast;
+            rule.cardinality = None;
         }
         let table = RuleTable::with_attributes(rules, derived).map_err(lines)?;
         let mut names = BTreeSet::from_iter(table.sources().iter());
@@ -198,6 +222,11 @@ impl Policy {
         })
     }
 
+    /// The position of an attribute in a record.
+    pub(super) fn position_of(&self, attribute: &str) -> Option<usize> {
+        self.attributes.iter().position(|name| name == attribute)
+    }
+
     pub(super) fn client_from(&self) -> ClientFrom {
         for attribute in self.table.attributes().attributes().iter() {
             if let Derivation::ClientAddress {
@@ -216,20 +245,28 @@ impl Policy {
     pub(super) fn inputs(&self, rule: &Rule) -> BTreeSet<String> {
         let conditions = rule.only_if.iter().chain(&rule.except_if);
         let clauses = conditions.flat_map(|alternative| &alternative.clauses);
-        let names = (rule.descriptors.iter().map(|part| &part.key[..]))
+        let names = rule
+            .descriptors
+            .iter()
+            .map(|part| &part.key[..])
             .chain(clauses.map(|clause| &clause.key[..]))
             .chain(rule.tiers.iter().map(|tiers| tiers.by()))
             .chain(own_limits::limit_from(rule))
             .chain(rule.switch.iter().filter_map(|s| s.flag.by.as_deref()))
             .chain(rule.charge.iter().map(|_| &b"status"[..]));
         let mut open = Vec::from_iter(names.map(|name| String::from_utf8_lossy(name).into_owned()));
-        let (mut visited, mut raw) = (BTreeSet::new(), BTreeSet::new());
+        let mut visited = BTreeSet::new();
+        let mut raw = BTreeSet::new();
         while let Some(name) = open.pop() {
+            if !visited.insert(name.clone()) {
+                continue;
+            }
             let mut all = self.table.attributes().attributes().iter();
             let derived = all.find(|one| one.name == name && rule.matching == Matching::Request);
             match derived.map(|attribute| &attribute.derivation) {
-                _ if !visited.insert(name.clone()) => {}
-                None => _ = raw.insert(name),
+                None => {
+                    raw.insert(name);
+                }
                 Some(Derivation::ClientAddress {
                     peer,
                     trusted_proxies,
@@ -244,30 +281,25 @@ impl Policy {
     /// Why the result of a rule is missing or approximate. `is_present` tells which attributes the
     /// logs have.
     pub(super) fn caveats(&self, index: RuleIdx, is_present: &[bool]) -> Vec<String> {
-        let (rule, options) = (
-            &self.written[usize::from(index)],
-            self.table.extensions(index),
-        );
+        let rule = &self.written[usize::from(index)];
+        let options = self.table.extensions(index);
         if rule.is_concurrency() {
             return vec!["it limits requests in flight, which a replay does not follow".into()];
         }
         let mut inputs = self.inputs(rule);
-        for (name, _) in self
-            .attributes
-            .iter()
-            .zip(is_present)
-            .filter(|(_, is)| **is)
-        {
-            inputs.remove(name);
-        }
-        let absent = |name| match self.bindings.iter().rfind(|(bound, _)| *bound == name) {
-            Some((_, field)) => {
-                format!("the logs have no field {field}, which --bind {name} names")
+        for (name, is_present) in self.attributes.iter().zip(is_present) {
+            if *is_present {
+                inputs.remove(name);
             }
-            None => format!("the logs have no {name}; --bind {name}=FIELD names its field"),
-        };
-        let flag = rule.switch.as_ref().map(|switch| &switch.flag);
-        let flag = flag.map(|f| format!("the flag {} has its default, {}", f.name, f.default));
+        }
+        let mut caveats = Vec::from_iter(inputs.iter().map(|name| self.absent(name)));
+        if let Some(switch) = &rule.switch {
+            let flag = &switch.flag;
+            caveats.push(format!(
+                "the flag {} has its default, {}",
+                flag.name, flag.default
+            ));
+        }
         let is_metered = options.reserve || options.overdraft != Default::default();
         let fixed = [
             (rule.mode == Mode::Disabled, "it is disabled"),
@@ -297,9 +329,22 @@ impl Policy {
                 "cardinality is ignored: every key is counted",
             ),
         ];
-        let fixed = fixed.into_iter().filter(|(applies, _)| *applies);
-        let caveats = inputs.into_iter().map(absent).chain(flag);
-        caveats.chain(fixed.map(|(_, text)| text.into())).collect()
+        for (applies, text) in fixed {
+            if applies {
+                caveats.push(text.to_owned());
+            }
+        }
+        caveats
+    }
+
+    /// The caveat for an attribute that no request had.
+    fn absent(&self, name: &str) -> String {
+        match self.bindings.iter().rfind(|(bound, _)| bound == name) {
+            Some((_, field)) => {
+                format!("the logs have no field {field}, which --bind {name} names")
+            }
+            None => format!("the logs have no {name}; --bind {name}=FIELD names its field"),
+        }
     }
 }
 

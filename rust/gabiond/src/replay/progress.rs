@@ -32,13 +32,20 @@ impl Progress {
     }
 
     pub(super) fn show(&mut self, text: std::fmt::Arguments<'_>) {
-        let (period, before, after) = match self.is_terminal {
-            true => (PROGRESS_TERMINAL, ERASE_LINE, ""),
-            false => (PROGRESS_LINES, "", "\n"),
+        let period = if self.is_terminal {
+            PROGRESS_TERMINAL
+        } else {
+            PROGRESS_LINES
         };
-        if self.shown.elapsed() >= period {
-            (self.shown, self.is_drawn) = (Instant::now(), self.is_terminal);
-            let _ = write!(std::io::stderr(), "{before}replay: {text}{after}");
+        if self.shown.elapsed() < period {
+            return;
+        }
+        self.shown = Instant::now();
+        if self.is_terminal {
+            self.is_drawn = true;
+            let _ = write!(std::io::stderr(), "{ERASE_LINE}replay: {text}");
+        } else {
+            let _ = writeln!(std::io::stderr(), "replay: {text}");
         }
     }
 }

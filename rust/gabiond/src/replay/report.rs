@@ -147,7 +147,9 @@ impl RuleReport {
         if client.denied > 0 {
             self.clients_denied += 1;
             let rank = (Reverse(client.denied), &client.client);
-            let at = (self.top_clients).partition_point(|c| (Reverse(c.denied), &c.client) < rank);
+            let at = self
+                .top_clients
+                .partition_point(|c| (Reverse(c.denied), &c.client) < rank);
             self.top_clients.insert(at, client);
             self.top_clients.truncate(top);
         }

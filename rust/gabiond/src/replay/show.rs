@@ -10,9 +10,10 @@ pub(super) fn printable(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
-            match is_unprintable(c) {
-                true => text.extend(c.escape_default()),
-                false => text.push(c),
+            if is_unprintable(c) {
+                text.extend(c.escape_default());
+            } else {
+                text.push(c);
             }
         }
         text.extend(chunk.invalid().escape_ascii().map(char::from));

@@ -31,9 +31,12 @@ impl<const N: usize> Spool<N> {
     }
 
     pub(super) fn push(&mut self, numbers: [u64; N], bytes: &[u8]) -> Result<(), String> {
-        let (numbers, length) = (numbers.map(u64::to_ne_bytes), bytes.len().to_ne_bytes());
-        let parts = [numbers.as_flattened(), &length, bytes];
-        (parts.iter().try_for_each(|part| self.0.write_all(part))).map_err(failed)
+        let numbers = numbers.map(u64::to_ne_bytes);
+        let length = bytes.len().to_ne_bytes();
+        for part in [numbers.as_flattened(), &length, bytes] {
+            self.0.write_all(part).map_err(failed)?;
+        }
+        Ok(())
     }
 
     /// Passes every record to `take`, in the order of writing.
@@ -43,9 +46,13 @@ impl<const N: usize> Spool<N> {
     ) -> Result<(), String> {
         self.0.rewind().map_err(failed)?;
         let mut reader = BufReader::new(self.0.get_ref());
-        let (mut numbers, mut length, mut bytes) = ([[0; 8]; N], 0usize.to_ne_bytes(), Vec::new());
+        let mut numbers = [[0; 8]; N];
+        let mut length = 0usize.to_ne_bytes();
+        let mut bytes = Vec::new();
         while !reader.fill_buf().map_err(failed)?.is_empty() {
-            (reader.read_exact(numbers.as_flattened_mut())).map_err(failed)?;
+            reader
+                .read_exact(numbers.as_flattened_mut())
+                .map_err(failed)?;
             reader.read_exact(&mut length).map_err(failed)?;
             bytes.resize(usize::from_ne_bytes(length), 0);
             reader.read_exact(&mut bytes).map_err(failed)?;

@@ -40,8 +40,15 @@ fn hits_per_minute(step: u64) -> u64 {
 }
 
 fn rate_of(step: u64) -> Rate {
-    let (hits, per_ns) = (hits_per_minute(step), 60 * SECOND_NS);
-    Rate { hits, per_ns }
+    Rate {
+        hits: hits_per_minute(step),
+        per_ns: 60 * SECOND_NS,
+    }
+}
+
+/// The burst that the rate of a step refills in [`SUGGESTED_BURST_S`].
+fn refilled_burst(step: u64) -> u64 {
+    (hits_per_minute(step) * SUGGESTED_BURST_S).div_ceil(60)
 }
 
 fn rate_text(step: u64) -> String {
@@ -49,6 +56,20 @@ fn rate_text(step: u64) -> String {
         hits @ ..60 => format!("{hits}r/m"),
         hits => format!("{}r/s", hits / 60),
     }
+}
+
+/// A rate, and the smallest burst that suffices with it.
+#[derive(Clone, Copy)]
+struct Candidate {
+    step: u64,
+    burst: u64,
+}
+
+/// One client's token bucket, in ticks.
+struct Bucket {
+    updated: u64,
+    debt: u64,
+    peak_debt: u64,
 }
 
 /// The time and key of every request, divided by key.
@@ -82,27 +103,39 @@ impl Arrivals {
     /// The smallest burst that spares the share at `rate`.
     fn burst_at(&mut self, rate: Rate) -> Result<u64, String> {
         let plan: GcraPlan = bottomless(rate, SECOND_NS);
-        let (mut clients_by_peak, mut buckets) = (BTreeMap::<u64, u64>::new(), HashMap::new());
+        let mut clients_by_peak = BTreeMap::<u64, u64>::new();
+        let mut buckets = HashMap::new();
         for spool in &mut self.spools {
             spool.read(|[now_ns, a, b], _| {
                 let now = plan.ticks(now_ns);
-                let (then, debt, peak) = buckets.entry((a, b)).or_insert((now, 0u64, 0));
-                *debt = plan.saturate(debt.saturating_sub(now.wrapping_sub(*then)), 1);
-                (*then, *peak) = (now, (*peak).max(*debt));
+                let bucket = buckets.entry((a, b)).or_insert(Bucket {
+                    updated: now,
+                    debt: 0,
+                    peak_debt: 0,
+                });
+                let elapsed = now.wrapping_sub(bucket.updated);
+                bucket.debt = plan.saturate(bucket.debt.saturating_sub(elapsed), 1);
+                bucket.updated = now;
+                bucket.peak_debt = bucket.peak_debt.max(bucket.debt);
                 Ok(())
             })?;
-            for (_, (_, _, peak)) in buckets.drain() {
-                *clients_by_peak.entry(plan.reading(peak).used).or_default() += 1;
+            for (_, bucket) in buckets.drain() {
+                *clients_by_peak
+                    .entry(plan.reading(bucket.peak_debt).used)
+                    .or_default() += 1;
             }
         }
-        let (clients, mut spared) = (clients_by_peak.values().sum::<u64>(), 0);
+        let clients: u64 = clients_by_peak.values().sum();
         // The margin absorbs the rounding of a decimal share.
         let wanted = clients as f64 * self.spare_percent / 100.0 - 1e-6;
-        let enough = clients_by_peak.into_iter().find(|(_, count)| {
+        let mut spared = 0;
+        for (peak, count) in clients_by_peak {
             spared += count;
-            spared as f64 >= wanted
-        });
-        Ok(enough.map_or(1, |(peak, _)| peak))
+            if spared as f64 >= wanted {
+                return Ok(peak);
+            }
+        }
+        Ok(1)
     }
 
     /// The lowest step whose burst is at most `allowed(step)`, and that burst.
@@ -110,12 +143,14 @@ impl Arrivals {
         &mut self,
         allowed: impl Fn(u64) -> u64,
         progress: &mut Progress,
-    ) -> Result<(u64, u64), String> {
-        let (mut too_low, mut step, mut best) = (0, 64, None);
+    ) -> Result<Candidate, String> {
+        let mut too_low = 0;
+        let mut step = 64;
+        let mut best = None;
         loop {
             progress.show(format_args!("trying {}", rate_text(step)));
             match self.burst_at(rate_of(step))? {
-                burst if burst <= allowed(step) => best = Some((step, burst)),
+                burst if burst <= allowed(step) => best = Some(Candidate { step, burst }),
                 burst if step >= SUGGESTED_HITS_PER_S => {
                     return Err(format!(
                         "--burst: no rate spares {}% of the clients with less than {burst}, since \
@@ -126,8 +161,8 @@ impl Arrivals {
                 _ => too_low = step,
             }
             step = match best {
-                Some(best) if best.0 == too_low + 1 => return Ok(best),
-                Some((enough, _)) => too_low.midpoint(enough),
+                Some(best) if best.step == too_low + 1 => return Ok(best),
+                Some(best) => too_low.midpoint(best.step),
                 None => step * 2,
             };
         }
@@ -140,14 +175,13 @@ impl Arrivals {
         given: Option<Rate>,
         progress: &mut Progress,
     ) -> Result<Suggestion, String> {
-        let refilled = |step| (hits_per_minute(step) * SUGGESTED_BURST_S).div_ceil(60);
         let burst = match (given, rule.burst) {
             (Some(rate), _) => self.burst_at(rate)?,
             (None, Some(burst)) => burst.into(),
-            (None, None) => self.lowest(refilled, progress)?.1,
+            (None, None) => self.lowest(refilled_burst, progress)?.burst,
         };
         if given.is_none() {
-            rule.rate = rate_text(self.lowest(|_| burst, progress)?.0);
+            rule.rate = rate_text(self.lowest(|_| burst, progress)?.step);
         }
         let burst = u32::try_from(burst).unwrap_or(u32::MAX);
         rule.burst = Some(burst);

@@ -25,7 +25,9 @@ pub(super) struct GrowingTable {
 
 /// How often rows must be scrubbed so that their clock cannot wrap. spec: adm-22
 fn scrub_period_ns(plan: &Plan) -> u64 {
-    let epochs_ns = (plan.epoch_ns()).saturating_mul(SCRUB_AGE_EPOCHS.unsigned_abs() / 2);
+    let epochs_ns = plan
+        .epoch_ns()
+        .saturating_mul(SCRUB_AGE_EPOCHS.unsigned_abs() / 2);
     let ticks_ns = plan.as_bucket().map(|bucket| bucket.ticks_to_ns(1 << 43));
     epochs_ns.min(ticks_ns.unwrap_or(u64::MAX))
 }
@@ -84,9 +86,12 @@ impl GrowingTable {
     }
 
     fn renew(&mut self, now_ns: u64) -> Result<(), String> {
-        let (mut fresh, specs) = (allocate(self.bytes, &self.specs)?, &self.specs[..]);
+        let mut fresh = allocate(self.bytes, &self.specs)?;
+        let specs = &self.specs[..];
         carry((&self.counters, specs), (&mut fresh, specs), now_ns);
-        (self.counters.denied_keys()).inspect(|keys| fresh.set_denied_keys(Arc::clone(keys)));
+        if let Some(keys) = self.counters.denied_keys() {
+            fresh.set_denied_keys(Arc::clone(keys));
+        }
         self.counters = Arc::new(fresh);
         Ok(())
     }

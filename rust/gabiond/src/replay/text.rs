@@ -37,6 +37,11 @@ pub(super) fn cells(client: &Client) -> [String; 6] {
     ]
 }
 
+fn row(cells: [String; 6]) -> String {
+    let [denied, requests, peak, first, last, client] = cells;
+    format!("  {denied:>10} {requests:>10} {peak:>10}  {first:20}  {last:20}  {client}")
+}
+
 fn notes(notes: &[String]) -> impl Iterator<Item = String> + '_ {
     notes.iter().map(|note| format!("Note: {note}"))
 }
@@ -47,22 +52,20 @@ impl Report {
     }
 
     pub(super) fn summary(&self) -> Vec<String> {
-        let (from, to, files) = (self.from, self.to, &self.input.files);
+        let Self { from, to, .. } = self;
+        let files = &self.input.files;
         let mut formats = Vec::from_iter(files.iter().filter_map(|file| file.format));
         formats.sort_unstable();
         formats.dedup();
-        let (logs, formats) = (count(files.len() as u64, "log"), formats.join(", "));
-        let mut lines = vec![format!(
-            "Read {logs} (format: {formats}) from {from} to {to}"
-        )];
+        let formats = formats.join(", ");
+        let logs = count(files.len() as u64, "log");
+        let read = format!("Read {logs} (format: {formats}) from {from} to {to}");
+        let mut denied = format!("Denied {}", share(self.denied, self.requests, "request"));
         let missing = self.rules.iter().filter(|rule| !rule.replayed).count() as u64;
-        lines.push(format!(
-            "Denied {}",
-            share(self.denied, self.requests, "request")
-        ));
         if missing > 0 {
-            lines[1] += &format!(", leaving out {} (see below)", count(missing, "rule"));
+            denied += &format!(", leaving out {} (see below)", count(missing, "rule"));
         }
+        let mut lines = vec![read, denied];
         lines.extend(notes(&self.notes));
         lines
     }
@@ -78,7 +81,9 @@ impl Report {
         let worst = rule.timeline.iter().min_by_key(|one| Reverse(one.denied));
         if let (Some(first), Some(last), Some(worst)) = (rule.first_denial, rule.last_denial, worst)
         {
-            let (most, interval, start) = (number(worst.denied), self.interval(), worst.start);
+            let most = number(worst.denied);
+            let interval = self.interval();
+            let start = worst.start;
             lines.push(format!("First at {first}, last at {last}"));
             lines.push(format!("Most in the {interval} from {start}: {most}"));
         }
@@ -98,11 +103,10 @@ impl Report {
         for rule in &self.rules {
             lines.push(format!("\nRule {}", rule.rule));
             lines.extend(self.summary_of(rule).iter().map(|line| format!("  {line}")));
-            let header = (!rule.top_clients.is_empty()).then(|| COLUMNS.map(str::to_owned));
-            let rows = header.into_iter().chain(rule.top_clients.iter().map(cells));
-            lines.extend(rows.map(|[denied, requests, peak, first, last, client]| {
-                format!("  {denied:>10} {requests:>10} {peak:>10}  {first:20}  {last:20}  {client}")
-            }));
+            if !rule.top_clients.is_empty() {
+                lines.push(row(COLUMNS.map(str::to_owned)));
+                lines.extend(rule.top_clients.iter().map(cells).map(row));
+            }
         }
         if let Some(suggestion) = &self.suggestion {
             lines.push(format!("\n{}", suggestion.summary()));

@@ -107,24 +107,55 @@ pub(in crate::replay) fn is_forwarded(field: &str) -> bool {
 }
 
 fn kind_of(name: &str) -> Option<&'static Kind> {
-    let is_named = |kind: &&Kind| kind.attributes.split(' ').any(|known| known == name);
-    KINDS.iter().find(is_named)
+    KINDS
+        .iter()
+        .find(|kind| kind.attributes.split(' ').any(|known| known == name))
+}
+
+/// A field that may hold an attribute.
+#[derive(Clone, Copy)]
+struct Candidate<'n> {
+    field: &'n str,
+    part: Part,
+}
+
+/// A candidate for each of the space-separated `fields`.
+fn each_of(fields: &str, part: Part) -> impl Iterator<Item = Candidate<'_>> {
+    fields
+        .split(' ')
+        .map(move |field| Candidate { field, part })
 }
 
 /// The fields that may hold an attribute, best first.
-fn candidates<'n>(name: &'n str, bindings: &'n [(String, String)]) -> Vec<(&'n str, Part)> {
-    let usual = kind_of(name).map(|kind| kind.fields);
-    let each = |(names, part): (&'n str, Part)| names.split(' ').map(move |name| (name, part));
-    match (bindings.iter().rfind(|(bound, _)| bound == name), usual) {
-        (Some((_, field)), _) => match usual.map_or(Part::Whole, |usual| usual[0].1) {
+fn candidates<'n>(name: &'n str, bindings: &'n [(String, String)]) -> Vec<Candidate<'n>> {
+    let binding = bindings.iter().rfind(|(bound, _)| bound == name);
+    match (binding, kind_of(name)) {
+        (Some((_, field)), Some(kind)) => {
+            let (_, part) = kind.fields[0];
             // Only the last address of a forwarded header is not the client's to choose.
-            Part::Address if is_forwarded(field) => each((FORWARDED, Part::LastHop)).collect(),
-            // `account=user` names an attribute, which a log may have under another name.
-            part if usual.is_none() => [vec![(&**field, part)], candidates(field, &[])].concat(),
-            part => vec![(field, part)],
-        },
-        (None, None) => vec![(name, Part::Whole)],
-        (None, Some(usual)) => usual.iter().copied().flat_map(each).collect(),
+            if matches!(part, Part::Address) && is_forwarded(field) {
+                return each_of(FORWARDED, Part::LastHop).collect();
+            }
+            vec![Candidate { field, part }]
+        }
+        // `account=user` names an attribute, which a log may have under another name.
+        (Some((_, field)), None) => {
+            let mut all = vec![Candidate {
+                field,
+                part: Part::Whole,
+            }];
+            all.extend(candidates(field, &[]));
+            all
+        }
+        (None, Some(kind)) => kind
+            .fields
+            .iter()
+            .flat_map(|&(fields, part)| each_of(fields, part))
+            .collect(),
+        (None, None) => vec![Candidate {
+            field: name,
+            part: Part::Whole,
+        }],
     }
 }
 
@@ -132,11 +163,15 @@ fn candidates<'n>(name: &'n str, bindings: &'n [(String, String)]) -> Vec<(&'n s
 /// forwarded header. Otherwise the usual one, if there is any.
 pub(in crate::replay) fn nginx_variable(name: &str, bindings: &[(String, String)]) -> String {
     const PREFIXES: &str = "http_ arg_ cookie_ ssl_ remote_ request_ server_ upstream_ realip_";
-    let field = match (candidates(name, bindings)[0], kind_of(name)) {
-        ((_, Part::LastHop), _) => "remote_addr",
-        ((field, _), _) if PREFIXES.split(' ').any(|p| field.starts_with(p)) => field,
-        (_, Some(_)) => candidates(name, &[])[0].0,
-        ((field, _), None) => candidates(field, &[])[0].0,
+    let best = candidates(name, bindings)[0];
+    let field = if matches!(best.part, Part::LastHop) {
+        "remote_addr"
+    } else if PREFIXES.split(' ').any(|p| best.field.starts_with(p)) {
+        best.field
+    } else if kind_of(name).is_some() {
+        candidates(name, &[])[0].field
+    } else {
+        candidates(best.field, &[])[0].field
     };
     format!("${}", field.replace(|c: char| !c.is_alphanumeric(), "_"))
 }
@@ -152,21 +187,39 @@ pub(in crate::replay) struct Attributes {
     /// The fields that are wanted, sorted. A parser fills one slot for each.
     fields: Vec<Vec<u8>>,
     /// For the time and then each attribute, the slots that may hold it.
-    sources: Vec<Vec<(usize, Part)>>,
+    sources: Vec<Vec<Source>>,
+}
+
+/// A [`Candidate`], by its field's slot.
+struct Source {
+    slot: usize,
+    part: Part,
+}
+
+impl Source {
+    fn new(candidate: &Candidate<'_>, sorted_fields: &[Vec<u8>]) -> Self {
+        let slot = sorted_fields
+            .partition_point(|field| field.iter().copied().lt(significant(candidate.field)));
+        Self {
+            slot,
+            part: candidate.part,
+        }
+    }
 }
 
 impl Attributes {
     pub(in crate::replay) fn new(names: &[String], bindings: &[(String, String)]) -> Self {
         let names = std::iter::once("time").chain(names.iter().map(String::as_str));
         let all = Vec::from_iter(names.map(|name| candidates(name, bindings)));
-        let wanted = all.iter().flatten().map(|(name, _)| *name);
+        let wanted = all.iter().flatten().map(|candidate| candidate.field);
         let wanted = wanted.chain(client::FIELDS);
         let mut fields = Vec::from_iter(wanted.map(|name| Vec::from_iter(significant(name))));
         fields.sort_unstable();
         fields.dedup();
-        let slot = |name| fields.partition_point(|f| f.iter().copied().lt(significant(name)));
-        let slots = |of: Vec<_>| Vec::from_iter(of.into_iter().map(|(n, part)| (slot(n), part)));
-        let sources = all.into_iter().map(slots).collect();
+        let sources = all
+            .iter()
+            .map(|each| each.iter().map(|one| Source::new(one, &fields)).collect())
+            .collect();
         Self { fields, sources }
     }
 
@@ -180,17 +233,20 @@ impl Attributes {
     }
 
     pub(super) fn time<'l>(&self, fields: &[&'l [u8]]) -> Option<&'l [u8]> {
-        Some(first(&self.sources[0], fields)?.0)
+        let (time, _) = first(&self.sources[0], fields)?;
+        Some(time)
     }
 
     /// Whether the field in this slot is the first choice for an attribute.
     pub(super) fn prefers(&self, slot: usize) -> bool {
-        self.sources.iter().any(|sources| sources[0].0 == slot)
+        self.sources.iter().any(|sources| sources[0].slot == slot)
     }
 
     /// Whether a line has any of the attributes.
     pub(super) fn has_any(&self, fields: &[&[u8]]) -> bool {
-        (self.sources[1..].iter()).any(|sources| first(sources, fields).is_some())
+        self.sources[1..]
+            .iter()
+            .any(|sources| first(sources, fields).is_some())
     }
 
     /// Appends the length and value of each attribute. An absent one is empty.
@@ -215,8 +271,10 @@ pub(in crate::replay) fn unpack(mut record: &[u8]) -> impl Iterator<Item = &[u8]
     })
 }
 
-fn first<'l>(sources: &[(usize, Part)], fields: &[&'l [u8]]) -> Option<(&'l [u8], Part)> {
-    let mut values = sources.iter().map(|(slot, part)| (fields[*slot], *part));
+fn first<'l>(sources: &[Source], fields: &[&'l [u8]]) -> Option<(&'l [u8], Part)> {
+    let mut values = sources
+        .iter()
+        .map(|source| (fields[source.slot], source.part));
     values.find(|(value, _)| !matches!(*value, [] | b"-"))
 }
 
@@ -234,10 +292,10 @@ impl Part {
                 [b'[', address @ .., b']'] | address => address.into(),
             },
             Part::Host => without_last_port(field).into(),
+            Part::UrlHost if field.starts_with(b"/") => Cow::default(),
             Part::UrlHost => {
                 let authority = field.split(|byte| b"/?".contains(byte)).nth(2);
-                let is_absolute = !field.starts_with(b"/");
-                without_last_port(authority.filter(|_| is_absolute).unwrap_or_default()).into()
+                without_last_port(authority.unwrap_or_default()).into()
             }
             Part::Encoded => percent_encoding::percent_decode(field).into(),
             Part::LastHop => {
@@ -266,23 +324,34 @@ fn unescape(field: &[u8]) -> Cow<'_, [u8]> {
     if !field.contains(&b'\\') {
         return field.into();
     }
-    let (mut plain, mut rest) = (Vec::new(), field);
-    while let Some(first) = rest.first() {
-        let hex = |end| u32::from_str_radix(str::from_utf8(rest.get(2..end)?).ok()?, 16).ok();
-        let escape = match rest {
-            [b'\\', b'x', ..] => hex(4).map(|byte| (vec![byte.to_le_bytes()[0]], 4)),
-            [b'\\', b'u', ..] => {
-                (hex(6).and_then(char::from_u32)).map(|c| (c.to_string().into(), 6))
+    let mut plain = Vec::new();
+    let mut rest = field;
+    while let Some(&first) = rest.first() {
+        match escape_at(rest) {
+            Some((bytes, length)) => {
+                plain.extend(bytes);
+                rest = &rest[length..];
             }
-            [b'\\', byte @ (b'"' | b'\\' | b'/'), ..] => Some((vec![*byte], 2)),
-            [b'\\', b't', ..] => Some((vec![b'\t'], 2)),
-            _ => None,
-        };
-        match &escape {
-            Some((bytes, _)) => plain.extend(bytes),
-            None => plain.push(*first),
+            None => {
+                plain.push(first);
+                rest = &rest[1..];
+            }
         }
-        rest = &rest[escape.map_or(1, |(_, length)| length)..];
     }
     plain.into()
+}
+
+/// What the escape at the start of `text` stands for, and its length.
+fn escape_at(text: &[u8]) -> Option<(Vec<u8>, usize)> {
+    match text {
+        [b'\\', b'x', ..] => Some((vec![hex(text.get(2..4)?)?.to_le_bytes()[0]], 4)),
+        [b'\\', b'u', ..] => Some((char::from_u32(hex(text.get(2..6)?)?)?.to_string().into(), 6)),
+        [b'\\', byte @ (b'"' | b'\\' | b'/'), ..] => Some((vec![*byte], 2)),
+        [b'\\', b't', ..] => Some((vec![b'\t'], 2)),
+        _ => None,
+    }
+}
+
+fn hex(digits: &[u8]) -> Option<u32> {
+    u32::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()
 }

@@ -48,7 +48,7 @@ pub(super) struct Columns(Vec<Option<usize>>);
 
 impl Columns {
     fn split<'l>(&self, line: &'l [u8], fields: &mut [&'l [u8]]) -> Option<()> {
-        let separator = memchr::memchr(b'\t', line).map_or(b' ', |_| b'\t');
+        let separator = if line.contains(&b'\t') { b'\t' } else { b' ' };
         let mut values = line.split(|byte| *byte == separator);
         for slot in &self.0 {
             let value = values.next()?;
@@ -70,8 +70,10 @@ pub(super) fn is_from_cloud(format: &str, line: &[u8]) -> bool {
         "EdgeStartTimestamp",
         "c-ip",
     ];
-    let has = |key| memmem::find(line, format!("\"{key}\"").as_bytes()).is_some();
-    matches!(format, AWS_NAME | W3C_NAME) || keys.into_iter().any(has)
+    matches!(format, AWS_NAME | W3C_NAME)
+        || keys
+            .iter()
+            .any(|key| memmem::find(line, format!("\"{key}\"").as_bytes()).is_some())
 }
 
 fn words(line: &[u8]) -> impl Iterator<Item = &[u8]> {
@@ -83,7 +85,6 @@ fn words(line: &[u8]) -> impl Iterator<Item = &[u8]> {
 fn starts_with_client(line: &[u8]) -> bool {
     let mut words = words(line);
     let client = words.next().unwrap_or_default();
-    let is_address = || str::from_utf8(client).is_ok_and(|text| text.parse::<IpAddr>().is_ok());
     match words.next() {
         Some(b"-") => true,
         // Traefik logs a whole X-Forwarded-For, which a client can start with any word.
@@ -92,7 +93,7 @@ fn starts_with_client(line: &[u8]) -> bool {
         }
         // HAProxy's IPv6 address and port can read as one address.
         Some([b'[', ..]) => false,
-        _ => is_address(),
+        _ => str::from_utf8(client).is_ok_and(|text| text.parse::<IpAddr>().is_ok()),
     }
 }
 
@@ -105,8 +106,11 @@ fn starts_with_host(line: &[u8]) -> bool {
 
 /// Whether the fifth to seventh words are a Classic Load Balancer's durations.
 fn has_elb_durations(line: &[u8]) -> bool {
-    let is_duration = |word: &&[u8]| str::from_utf8(word).is_ok_and(|w| w.parse::<f64>().is_ok());
-    words(line).skip(4).take(3).filter(is_duration).count() == 3
+    let numbers = words(line)
+        .skip(4)
+        .take(3)
+        .filter_map(|word| str::from_utf8(word).ok()?.parse::<f64>().ok());
+    numbers.count() == 3
 }
 
 /// The time and the object of Caddy's console format, which has a level, a logger and a message
@@ -114,9 +118,10 @@ fn has_elb_durations(line: &[u8]) -> bool {
 fn caddy_console(line: &[u8]) -> Option<(&str, &str)> {
     let mut columns = str::from_utf8(line).ok()?.splitn(5, '\t');
     let time = columns.next()?;
-    columns
-        .nth(1)
-        .filter(|name| name.contains("http.log.access"))?;
+    let logger = columns.nth(1)?;
+    if !logger.contains("http.log.access") {
+        return None;
+    }
     Some((time, columns.nth(1)?))
 }
 
@@ -140,18 +145,23 @@ impl Parser {
         client: ClientFrom,
         log_format: Option<&str>,
     ) -> Result<Self, String> {
-        let new = |text: &str, optional| Template::new(text, optional, &attributes);
-        let given = |text| new(&format_string(text).map_err(|error| error.to_string())?, 0);
-        let log_format = log_format.filter(|text| !is_built_in(text));
+        let given = match log_format {
+            Some(text) if !is_built_in(text) => {
+                let text = format_string(text).map_err(|error| error.to_string())?;
+                Some(Template::new(&text, 0, &attributes)?)
+            }
+            _ => None,
+        };
         let virtual_host = format!("$host:$server_port {COMMON}");
+        let alb = format!("$type {ELB} {ALB_END}");
         Ok(Self {
-            given: log_format.map(given).transpose()?,
-            common: new(COMMON, COMMON_OPTIONAL_FIELDS)?,
-            virtual_host: new(&virtual_host, COMMON_OPTIONAL_FIELDS)?,
-            envoy: new(ENVOY, 0)?,
-            haproxy: new(HAPROXY, 0)?,
-            elb: new(ELB, 0)?,
-            alb: new(&format!("$type {ELB} {ALB_END}"), ALB_OPTIONAL_FIELDS)?,
+            given,
+            common: Template::new(COMMON, COMMON_OPTIONAL_FIELDS, &attributes)?,
+            virtual_host: Template::new(&virtual_host, COMMON_OPTIONAL_FIELDS, &attributes)?,
+            envoy: Template::new(ENVOY, 0, &attributes)?,
+            haproxy: Template::new(HAPROXY, 0, &attributes)?,
+            elb: Template::new(ELB, 0, &attributes)?,
+            alb: Template::new(&alb, ALB_OPTIONAL_FIELDS, &attributes)?,
             times: Times::default(),
             client: LoggedClient::new(client, &attributes),
             attributes,
@@ -168,25 +178,36 @@ impl Parser {
 
     /// The columns of a W3C `#Fields` header.
     pub(super) fn columns(&self, names: &[u8]) -> Columns {
-        let slot = |name| self.attributes.slot(&Vec::from_iter(significant(name)));
         let names = String::from_utf8_lossy(names);
-        Columns(names.split_whitespace().map(slot).collect())
+        let slots = names
+            .split_whitespace()
+            .map(|name| self.attributes.slot(&Vec::from_iter(significant(name))));
+        Columns(slots.collect())
     }
 
     /// The built-in format that a line of text seems to have, and its name.
     fn template(&self, line: &[u8]) -> Option<(&Template, &'static str)> {
-        let word = |at| words(line).nth(at).unwrap_or_default();
-        Some(match line.first()? {
-            // A syslog priority would be taken for the start of an address.
-            b'<' => return None,
-            b'[' => (&self.envoy, ENVOY_NAME),
-            _ if starts_with_client(line) => (&self.common, "common or combined"),
-            _ if starts_with_host(line) => (&self.virtual_host, "vhost_combined"),
-            _ if matches!(word(1), [b'[', _, _, b'/', ..]) => (&self.haproxy, "HAProxy"),
-            _ if ALB_TYPES.contains(&word(0)) => (&self.alb, AWS_NAME),
-            _ if has_elb_durations(line) => (&self.elb, AWS_NAME),
-            _ => return None,
-        })
+        // A syslog priority would be taken for the start of an address.
+        if line.is_empty() || line.starts_with(b"<") {
+            None
+        } else if line.starts_with(b"[") {
+            Some((&self.envoy, ENVOY_NAME))
+        } else if starts_with_client(line) {
+            Some((&self.common, "common or combined"))
+        } else if starts_with_host(line) {
+            Some((&self.virtual_host, "vhost_combined"))
+        } else if matches!(words(line).nth(1), Some([b'[', _, _, b'/', ..])) {
+            Some((&self.haproxy, "HAProxy"))
+        } else if words(line)
+            .next()
+            .is_some_and(|word| ALB_TYPES.contains(&word))
+        {
+            Some((&self.alb, AWS_NAME))
+        } else if has_elb_durations(line) {
+            Some((&self.elb, AWS_NAME))
+        } else {
+            None
+        }
     }
 
     /// Appends the line's attributes to `record`, and returns its time and its format's name.
@@ -197,29 +218,33 @@ impl Parser {
         columns: Option<&Columns>,
         record: &mut Vec<u8>,
     ) -> Option<(u64, &'static str)> {
+        // Lines that end in a bare carriage return would otherwise be taken for one.
+        if line.is_empty() || memchr::memchr(b'\r', line).is_some() {
+            return None;
+        }
         let text;
         let attributes = &self.attributes;
         let fields: &mut Fields = &mut smallvec![&b""[..]; attributes.slots()];
         let mut time = None;
-        let (split, format) = match (&self.given, columns, line.first()?) {
-            // Lines that end in a bare carriage return would otherwise be taken for one.
-            _ if memchr::memchr(b'\r', line).is_some() => return None,
-            (Some(given), ..) => (given.split(line, fields), "--log-format"),
-            (_, _, b'{') => {
-                text = String::from_utf8_lossy(line);
-                (json::split(&text, attributes, fields), "JSON lines")
-            }
-            (_, Some(columns), _) => (columns.split(line, fields), W3C_NAME),
-            _ => match self.template(line) {
-                Some((template, name)) => (template.split(line, fields), name),
-                None => {
-                    let (start, object) = caddy_console(line)?;
-                    time = Some(start.as_bytes());
-                    (json::split(object, attributes, fields), "Caddy's console")
-                }
-            },
+        let format = if let Some(given) = &self.given {
+            given.split(line, fields)?;
+            "--log-format"
+        } else if line.starts_with(b"{") {
+            text = String::from_utf8_lossy(line);
+            json::split(&text, attributes, fields)?;
+            "JSON lines"
+        } else if let Some(columns) = columns {
+            columns.split(line, fields)?;
+            W3C_NAME
+        } else if let Some((template, name)) = self.template(line) {
+            template.split(line, fields)?;
+            name
+        } else {
+            let (start, object) = caddy_console(line)?;
+            time = Some(start.as_bytes());
+            json::split(object, attributes, fields)?;
+            "Caddy's console"
         };
-        split?;
         let time = time.or_else(|| attributes.time(fields))?;
         let time_ns = self.times.parse(time).or_else(|| {
             // W3C has the day and the time of day in two fields.

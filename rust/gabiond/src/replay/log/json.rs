@@ -17,9 +17,9 @@ pub(super) fn split<'l>(
     fields: &mut [&'l [u8]],
 ) -> Option<()> {
     let object: Object = serde_json::from_str(line).ok()?;
-    let has = |key: &str| object.contains_key(key);
     let logger = object.get("logger").map_or("", |name| name.get());
-    if is_json_wrapper(has) || repeats_requests(logger.trim_matches('"')) {
+    if is_json_wrapper(|key| object.contains_key(key)) || repeats_requests(logger.trim_matches('"'))
+    {
         return None;
     }
     fill(&object, &mut Vec::new(), 1, attributes, fields);
@@ -28,9 +28,10 @@ pub(super) fn split<'l>(
 
 /// Caddy and Traefik write their own messages to the same stream as requests.
 fn is_message(object: &Object<'_>) -> bool {
-    let has = |key: &str| object.contains_key(key);
     let of_requests = ["request", "RequestMethod", "method", "status", "path"];
-    has("level") && (has("msg") || has("message")) && !of_requests.into_iter().any(has)
+    object.contains_key("level")
+        && (object.contains_key("msg") || object.contains_key("message"))
+        && !of_requests.iter().any(|key| object.contains_key(key))
 }
 
 /// Caddy's other HTTP loggers repeat the requests that failed.
@@ -54,19 +55,23 @@ fn fill<'l>(
             if let Ok(nested) = serde_json::from_str(value) {
                 fill(&nested, name, depth + 1, attributes, fields);
             }
-        } else if let Some(slot) = attributes.slot(name).filter(|_| value != "null") {
-            fields[slot] = text(value);
+        } else if let Some(slot) = attributes.slot(name) {
+            if value != "null" {
+                fields[slot] = text(value);
+            }
         }
     }
 }
 
 /// A value without its quotes. Caddy lists the lines of a header, of which a proxy's is the last.
-fn text(value: &str) -> &[u8] {
-    let list = value
-        .starts_with("[\"")
-        .then(|| serde_json::from_str(value));
-    let last = list.and_then(|list| list.ok().and_then(|mut list: Vec<&RawValue>| list.pop()));
-    match last.map_or(value, RawValue::get).as_bytes() {
+fn text(mut value: &str) -> &[u8] {
+    if value.starts_with("[\"") {
+        let list: Vec<&RawValue> = serde_json::from_str(value).unwrap_or_default();
+        if let Some(&last) = list.last() {
+            value = last.get();
+        }
+    }
+    match value.as_bytes() {
         [b'"', text @ .., b'"'] | text => text,
     }
 }

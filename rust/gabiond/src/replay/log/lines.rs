@@ -20,8 +20,9 @@ pub(super) struct Lines {
     /// log never pays for wrappers.
     is_wrapped: bool,
     columns: Option<Columns>,
-    /// The start of an unfinished line of stdout, and of stderr.
-    pieces: [Vec<u8>; 2],
+    /// The start of an unfinished line of each stream.
+    stdout_pieces: Vec<u8>,
+    stderr_pieces: Vec<u8>,
 }
 
 impl Lines {
@@ -30,22 +31,24 @@ impl Lines {
             // A given format would take a wrapper for a part of its first field.
             is_wrapped: parser.has_given_format(),
             columns: None,
-            pieces: Default::default(),
+            stdout_pieces: Vec::new(),
+            stderr_pieces: Vec::new(),
         }
     }
 
     /// The start of a line whose last piece has not come.
     pub(super) fn unfinished(&self) -> Option<&[u8]> {
-        let mut pieces = self.pieces.iter().map(Vec::as_slice);
-        pieces.find(|piece| !piece.is_empty())
+        let pieces = [&self.stdout_pieces[..], &self.stderr_pieces[..]];
+        pieces.into_iter().find(|piece| !piece.is_empty())
     }
 
     /// Appends the attributes of a request to `record`.
     pub(super) fn read(&mut self, parser: &mut Parser, line: &[u8], record: &mut Vec<u8>) -> Line {
         for is_wrapped in [self.is_wrapped, !self.is_wrapped] {
-            let found = match is_wrapped {
-                true => self.wrapped(parser, line, record, WRAPPERS),
-                false => self.plain(parser, line, record),
+            let found = if is_wrapped {
+                self.wrapped(parser, line, record, WRAPPERS)
+            } else {
+                self.plain(parser, line, record)
             };
             match found {
                 Line::Unrecognised => continue,
@@ -83,12 +86,19 @@ impl Lines {
         record: &mut Vec<u8>,
         depth: usize,
     ) -> Line {
+        if depth == 0 {
+            return Line::Unrecognised;
+        }
         let line = line.strip_suffix(b"\n").unwrap_or(line);
         let line = line.strip_suffix(b"\r").unwrap_or(line);
-        let Some(mut inner) = wrapper::inner(line.trim_ascii_start()).filter(|_| depth > 0) else {
+        let Some(mut inner) = wrapper::inner(line.trim_ascii_start()) else {
             return Line::Unrecognised;
         };
-        let pieces = &mut self.pieces[usize::from(inner.is_stderr)];
+        let pieces = if inner.is_stderr {
+            &mut self.stderr_pieces
+        } else {
+            &mut self.stdout_pieces
+        };
         if inner.is_partial || !pieces.is_empty() {
             pieces.extend_from_slice(&inner.text);
             pieces.truncate(LINE_BYTES + 1);

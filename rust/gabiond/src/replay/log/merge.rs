@@ -99,6 +99,11 @@ pub(in crate::replay) struct Logs {
     is_spread: bool,
 }
 
+/// A line's text after its location, for a report.
+fn locate(log: &str, line: u64, text: &[u8]) -> String {
+    format!("{log}:{line}: {}", printable(text))
+}
+
 /// Receives the time and record of a request.
 type Take<'t> = &'t mut dyn FnMut(u64, &[u8]) -> Result<(), String>;
 
@@ -221,7 +226,8 @@ impl Logs {
     /// Adds the next lines of a log to what is pending.
     fn read_batch(&mut self, open: &mut Open) -> Result<(), String> {
         let file = &mut self.input.files[open.log];
-        let (mut buffer, mut record) = (Vec::new(), Vec::new());
+        let mut buffer = Vec::new();
+        let mut record = Vec::new();
         let mut earliest_ns = None::<u64>;
         for _ in 0..BATCH_LINES {
             let Some(is_complete) = open.source.read_line(&mut buffer) else {
@@ -230,12 +236,12 @@ impl Logs {
             };
             let line = buffer.strip_prefix("\u{feff}".as_bytes());
             let line = line.unwrap_or(&buffer);
-            let text = || printable(line.trim_ascii());
-            let located = || format!("{}:{}: {}", file.name, open.source.line, text());
+            let located = || locate(&file.name, open.source.line, line.trim_ascii());
             record.clear();
-            let found = match is_complete {
-                true => open.lines.read(&mut self.parser, line, &mut record),
-                false => Line::Oversize,
+            let found = if is_complete {
+                open.lines.read(&mut self.parser, line, &mut record)
+            } else {
+                Line::Oversize
             };
             if !matches!(found, Line::Nothing) {
                 file.first_line.get_or_insert_with(located);
@@ -246,7 +252,8 @@ impl Logs {
                 Line::Unrecognised => Cause::Unrecognised,
                 Line::Request(time_ns, format) => {
                     if file.format.is_none() {
-                        (file.format, file.first_ns) = (Some(format), time_ns);
+                        file.format = Some(format);
+                        file.first_ns = time_ns;
                         if is_from_cloud(format, line) {
                             open.disorder_ns = CLOUD_DISORDER_NS;
                         }
@@ -283,40 +290,45 @@ impl Logs {
         file.lines = open.source.line;
         file.error = open.source.error.take();
         if let Some(piece) = open.lines.unfinished() {
-            let located = || format!("{}:{}: {}", file.name, file.lines, printable(piece));
-            self.input.skipped.add(Cause::Unrecognised, piece, located);
+            self.input.skipped.add(Cause::Unrecognised, piece, || {
+                locate(&file.name, file.lines, piece)
+            });
         }
     }
 
     fn pass_on(&self, mut second: Second, take: Take<'_>) -> Result<(), String> {
         self.sort(&mut second);
-        for (time_ns, _, record) in second.requests {
-            take(time_ns, &second.records[record])?;
+        for request in second.requests {
+            take(request.time_ns, &second.records[request.record])?;
         }
         Ok(())
     }
 
     /// Requests with equal times keep the order of their log, and an older log comes first.
-    fn sort(&self, Second { requests, .. }: &mut Second) {
+    fn sort(&self, second: &mut Second) {
+        let requests = &mut second.requests;
         let files = &self.input.files;
         if self.is_spread {
-            requests.sort_by_key(|(_, log, _)| *log);
-            let logs = requests.chunk_by_mut(|one, other| one.1 == other.1);
-            for of_log in logs.filter(|of_log| !files[of_log[0].1].subsecond) {
+            requests.sort_by_key(|request| request.log);
+            for of_log in requests.chunk_by_mut(|one, other| one.log == other.log) {
+                if files[of_log[0].log].subsecond {
+                    continue;
+                }
                 let count = of_log.len() as u64;
-                for ((time_ns, ..), at) in of_log.iter_mut().zip(0..) {
-                    *time_ns += at * SECOND_NS / count;
+                for (request, at) in of_log.iter_mut().zip(0..) {
+                    request.time_ns += at * SECOND_NS / count;
                 }
             }
         }
-        requests.sort_by_key(|(time_ns, log, _)| (*time_ns, files[*log].first_ns, *log));
+        requests.sort_by_key(|request| (request.time_ns, files[request.log].first_ns, request.log));
     }
 
     fn finish(self) -> Result<Input, String> {
         let mut input = self.input;
         for file in &input.files {
             if let Some(error) = &file.error {
-                let (name, lines) = (&file.name, count(file.lines, "line"));
+                let name = &file.name;
+                let lines = count(file.lines, "line");
                 let note = format!("{name}: {error}; the results cover its first {lines}");
                 input.notes.push(note);
             }
@@ -336,7 +348,9 @@ impl Logs {
             input.notes.push(note);
         }
         input.notes.extend(input.skipped.notes());
-        (input.notes).extend(input.skipped.lost_requests(input.requests()));
+        input
+            .notes
+            .extend(input.skipped.lost_requests(input.requests()));
         if input.files.iter().any(|f| f.requests > 0 && !f.subsecond) {
             let note = if self.is_spread { SPREAD } else { AT_ONCE };
             input.notes.push(note.to_owned());

@@ -15,8 +15,15 @@ use crate::replay::spool::failed;
 #[derive(Default)]
 pub(super) struct Second {
     pub(super) records: Vec<u8>,
-    /// The time, log and record of each.
-    pub(super) requests: Vec<(u64, usize, Range<usize>)>,
+    pub(super) requests: Vec<Request>,
+}
+
+pub(super) struct Request {
+    pub(super) time_ns: u64,
+    /// The index of its log.
+    pub(super) log: usize,
+    /// Where its record is in [`Second::records`].
+    pub(super) record: Range<usize>,
 }
 
 impl Second {
@@ -27,13 +34,23 @@ impl Second {
     fn push(&mut self, time_ns: u64, log: usize, record: &[u8]) {
         let start = self.records.len();
         self.records.extend_from_slice(record);
-        (self.requests).push((time_ns, log, start..self.records.len()));
+        let record = start..self.records.len();
+        self.requests.push(Request {
+            time_ns,
+            log,
+            record,
+        });
     }
 
     /// Each request's time, log, length and record.
     fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.bytes());
-        for (time_ns, log, record) in &self.requests {
+        for Request {
+            time_ns,
+            log,
+            record,
+        } in &self.requests
+        {
             bytes.extend(time_ns.to_ne_bytes());
             bytes.extend(log.to_ne_bytes());
             bytes.extend(record.len().to_ne_bytes());

@@ -37,10 +37,15 @@ pub(in crate::replay) struct Skipped {
 
 /// Whether a line names a method, other than in nginx's error log, which containers mix in.
 pub(super) fn resembles_request(line: &[u8]) -> bool {
-    let has = |text: &str| memmem::find(line, text.as_bytes()).is_some();
     let methods = ["GET", "POST", "PUT", "HEAD", "DELETE", "PATCH", "OPTIONS"];
     let errors = [", client: ", "http.log.error", "http.handlers."];
-    methods.into_iter().any(has) && !errors.into_iter().any(has)
+    contains_any(line, &methods) && !contains_any(line, &errors)
+}
+
+fn contains_any(line: &[u8], texts: &[&str]) -> bool {
+    texts
+        .iter()
+        .any(|text| memmem::find(line, text.as_bytes()).is_some())
 }
 
 impl Skipped {
@@ -74,12 +79,13 @@ impl Skipped {
     /// number of the others.
     pub(in crate::replay) fn lost_requests(&self, read: u64) -> Option<String> {
         let lost = real_share(self.requests, read, "request")?;
-        let remedy = match self.by_cause.contains_key(&Cause::Late) {
-            true => &format!(
+        let remedy = if self.by_cause.contains_key(&Cause::Late) {
+            &format!(
                 "name each log as a file of its own, or add --reorder {}m",
                 self.reorder_s.div_ceil(60)
-            ),
-            false => "describe those lines with --log-format, or filter them out",
+            )
+        } else {
+            "describe those lines with --log-format, or filter them out"
         };
         Some(format!("{lost} were skipped; {remedy}"))
     }

@@ -13,22 +13,25 @@ use crate::replay::limits::LINE_BYTES;
 use crate::replay::show::printable;
 
 /// Adds the bytes that it reads to a total.
-struct Counted(Box<dyn Read>, Rc<Cell<u64>>);
+struct Counted {
+    input: Box<dyn Read>,
+    total: Rc<Cell<u64>>,
+}
 
 impl Read for Counted {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.0.read(buffer)?;
-        self.1.set(self.1.get() + count as u64);
+        let count = self.input.read(buffer)?;
+        self.total.set(self.total.get() + count as u64);
         Ok(count)
     }
 }
 
 /// What reports call a log.
 pub(super) fn name_of(path: &Path) -> String {
-    match path == "-" {
-        true => "standard input".to_owned(),
-        false => printable(path.as_os_str().as_encoded_bytes()),
+    if path == "-" {
+        return "standard input".to_owned();
     }
+    printable(path.as_os_str().as_encoded_bytes())
 }
 
 /// The size of a regular file. Fails if it is missing or unreadable, and leaves a pipe unopened.
@@ -57,8 +60,16 @@ impl Source {
         } else {
             Box::new(File::open(path).map_err(failed)?)
         };
-        let (mut input, mut magic) = (Counted(input, Rc::clone(read_bytes)), Vec::new());
-        (input.by_ref().take(4).read_to_end(&mut magic)).map_err(failed)?;
+        let mut input = Counted {
+            input,
+            total: Rc::clone(read_bytes),
+        };
+        let mut magic = Vec::new();
+        input
+            .by_ref()
+            .take(4)
+            .read_to_end(&mut magic)
+            .map_err(failed)?;
         let input = Cursor::new(magic.clone()).chain(input);
         let input: Box<dyn Read> = match magic[..] {
             [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(input)),
@@ -94,7 +105,8 @@ impl Source {
     /// `None` at the end.
     pub(super) fn read_line(&mut self, line: &mut Vec<u8>) -> Option<bool> {
         line.clear();
-        let mut read = (self.reader.by_ref().take(LINE_BYTES as u64 + 1)).read_until(b'\n', line);
+        let mut bounded = self.reader.by_ref().take(LINE_BYTES as u64 + 1);
+        let mut read = bounded.read_until(b'\n', line);
         let is_complete = line.len() <= LINE_BYTES || line.ends_with(b"\n");
         if !is_complete {
             read = self.reader.skip_until(b'\n');

@@ -28,6 +28,27 @@ struct Variable {
     ends_at_quote: bool,
 }
 
+impl Variable {
+    /// Where the text after this variable starts in `rest`, if it is there.
+    fn end_in(&self, rest: &[u8], is_last: bool) -> Option<usize> {
+        let after = &self.after[..];
+        if after.is_empty() && is_last {
+            Some(rest.len())
+        } else if after.is_empty() {
+            // Adjacent variables divide only at a path, as in `$host$request_uri`.
+            match memchr::memchr3(b'/', b' ', b'"', rest) {
+                Some(at) if rest[at] == b'/' => Some(at),
+                _ => Some(0),
+            }
+        } else if self.ends_at_quote {
+            let quote = separators(rest, b"\"").next();
+            quote.filter(|at| rest[*at..].starts_with(after))
+        } else {
+            separators(rest, after).nth(self.inside)
+        }
+    }
+}
+
 impl Template {
     pub(super) fn new(
         text: &str,
@@ -37,17 +58,20 @@ impl Template {
         let pattern = VARIABLE.as_ref().map_err(|error| error.to_string())?;
         let mut literals = pattern.split(text);
         let prefix = literals.next().unwrap_or_default().into();
-        let variable = |(name, after): (regex::Captures, &str)| Variable {
-            slot: attributes.slot(&Vec::from_iter(significant(&name[1]))),
-            after: after.into(),
-            ends_at_quote: optional > 0 && after == "\" \"",
-            inside: match (&name[1], after) {
-                ("time_local", " ") => 1,
-                ("request", " ") => 2,
-                _ => 0,
-            },
-        };
-        let variables = Vec::from_iter(pattern.captures_iter(text).zip(literals).map(variable));
+        let mut variables = Vec::new();
+        for (captures, after) in pattern.captures_iter(text).zip(literals) {
+            let name = &captures[1];
+            variables.push(Variable {
+                slot: attributes.slot(&Vec::from_iter(significant(name))),
+                after: after.into(),
+                ends_at_quote: optional > 0 && after == "\" \"",
+                inside: match (name, after) {
+                    ("time_local", " ") => 1,
+                    ("request", " ") => 2,
+                    _ => 0,
+                },
+            });
+        }
         if variables.is_empty() {
             return Err(format!(
                 "--log-format: {text} has no variables; describe a line with nginx's, also for \
@@ -70,18 +94,15 @@ impl Template {
         };
         for (variable, later) in self.variables.iter().zip((0..self.variables.len()).rev()) {
             let after = &variable.after[..];
-            let end = match after {
-                [] if later == 0 => Some(rest.len()),
-                // Adjacent variables divide only at a path, as in `$host$request_uri`.
-                [] => (memchr::memchr3(b'/', b' ', b'"', rest).filter(|at| rest[*at] == b'/'))
-                    .or(Some(0)),
-                _ if variable.ends_at_quote => {
-                    (separators(rest, b"\"").next()).filter(|at| rest[*at..].starts_with(after))
+            let end = variable.end_in(rest, later == 0);
+            let length = match end {
+                Some(end) => end,
+                // The line lacks the later variables.
+                None if later <= self.optional => {
+                    separators(rest, &after[..1]).next().unwrap_or(rest.len())
                 }
-                _ => separators(rest, after).nth(variable.inside),
+                None => return None,
             };
-            let last = || (later <= self.optional).then(|| separators(rest, &after[..1]).next());
-            let length = end.or_else(|| Some(last()?.unwrap_or(rest.len())))?;
             if let Some(slot) = variable.slot {
                 fields[slot] = &rest[..length];
             }
@@ -94,13 +115,16 @@ impl Template {
 
 /// The positions of `text` in `line`, other than an escaped quote or a space in a list.
 fn separators<'l>(line: &'l [u8], text: &'l [u8]) -> impl Iterator<Item = usize> + 'l {
-    let is_inside = move |before: &[u8]| match text {
+    let starts = memchr::memchr_iter(text[0], line);
+    starts.filter(move |at| line[*at..].starts_with(text) && !is_inside_value(text, &line[..*at]))
+}
+
+fn is_inside_value(separator: &[u8], before: &[u8]) -> bool {
+    match separator {
         [b'"', ..] => before.iter().rev().take_while(|b| **b == b'\\').count() % 2 == 1,
         b" " => before.ends_with(b","),
         _ => false,
-    };
-    let starts = memchr::memchr_iter(text[0], line);
-    starts.filter(move |at| line[*at..].starts_with(text) && !is_inside(&line[..*at]))
+    }
 }
 
 /// The format string of a `log_format` directive, of its quoted strings, or the text itself.
@@ -110,9 +134,10 @@ pub(super) fn format_string(text: &str) -> Result<String, regex::Error> {
     let is_quoted = Regex::new(&format!(r"{directive}|^\s*'.*'\s*;?\s*($|\n)"))?.is_match(text);
     let strings = Regex::new(string)?;
     let strings = strings.find_iter(text).map(|quoted| quoted.as_str());
-    let joined = match is_quoted {
-        true => strings.map(|quoted| &quoted[1..quoted.len() - 1]).collect(),
-        false => text.to_owned(),
+    let joined = if is_quoted {
+        strings.map(|quoted| &quoted[1..quoted.len() - 1]).collect()
+    } else {
+        text.to_owned()
     };
     let unescaped = joined.replace("\\t", "\t").replace("\\\"", "\"");
     Ok(unescaped.trim().to_owned())

@@ -25,8 +25,7 @@ fn parse(text: &str) -> Option<u64> {
     let text = text.trim_matches(['[', ']']);
     let timestamp = match text.as_bytes() {
         [_, _, b'/', ..] => {
-            let in_zone = |text: &str| Timestamp::strptime("%d/%b/%Y:%H:%M:%S%.f %z", text).ok();
-            in_zone(text).or_else(|| in_zone(&format!("{text} +0000")))
+            common_log_time(text).or_else(|| common_log_time(&format!("{text} +0000")))
         }
         [_, _, _, _, b'-', ..] => text.parse().ok().or_else(|| {
             let without_zone: civil::DateTime = text.parse().ok()?;
@@ -40,6 +39,10 @@ fn parse(text: &str) -> Option<u64> {
     };
     let ns = i64::try_from(timestamp?.as_nanosecond()).ok()?;
     u64::try_from(ns).ok().filter(|ns| *ns > 0)
+}
+
+fn common_log_time(text: &str) -> Option<Timestamp> {
+    Timestamp::strptime("%d/%b/%Y:%H:%M:%S%.f %z", text).ok()
 }
 
 /// Seconds, milliseconds, microseconds or nanoseconds, told apart by the number of digits.

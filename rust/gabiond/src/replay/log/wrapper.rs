@@ -82,8 +82,7 @@ pub(super) fn is_json_wrapper(has: impl Fn(&str) -> bool) -> bool {
 
 fn in_json(line: &[u8]) -> Option<Inner<'static>> {
     // Most objects are requests, which would be parsed twice.
-    let occurs = |key: &str| memchr::memmem::find(line, key.as_bytes()).is_some();
-    if !is_json_wrapper(occurs) {
+    if !is_json_wrapper(|key| memchr::memmem::find(line, key.as_bytes()).is_some()) {
         return None;
     }
     let object: Value = serde_json::from_str(&String::from_utf8_lossy(line)).ok()?;

@@ -9,6 +9,10 @@ use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 const END_OF_FRAME: [u8; 7] = [1, 0, 0, 0, 0, 0, 0];
 const DAMAGED: &str = "the zstd data is truncated or damaged";
 
+fn invalid(why: impl Into<String>) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, why.into())
+}
+
 pub(super) struct Zstd<R> {
     input: R,
     frame: FrameDecoder,
@@ -26,20 +30,25 @@ impl<R: BufRead> Zstd<R> {
     }
 
     fn decode_block(&mut self) {
-        let one = || BlockDecodingStrategy::UptoBlocks(1);
-        if self.frame.decode_blocks(&mut self.input, one()).is_err() {
+        let one_block = BlockDecodingStrategy::UptoBlocks(1);
+        if self
+            .frame
+            .decode_blocks(&mut self.input, one_block)
+            .is_err()
+        {
             self.is_damaged = true;
             // The decoder holds back megabytes of text until its frame ends.
-            let _ = self.frame.decode_blocks(&END_OF_FRAME[..], one());
+            let _ = self
+                .frame
+                .decode_blocks(&END_OF_FRAME[..], BlockDecodingStrategy::UptoBlocks(1));
         }
     }
 
     /// Returns whether the input has another frame.
     fn start_frame(&mut self) -> io::Result<bool> {
-        let invalid = |text: String| io::Error::new(ErrorKind::InvalidData, text);
         let written = self.frame.get_checksum_from_data();
         if written.is_some() && written != self.frame.get_calculated_checksum() {
-            return Err(invalid("the zstd data has a wrong checksum".to_owned()));
+            return Err(invalid("the zstd data has a wrong checksum"));
         }
         if self.input.fill_buf()?.is_empty() {
             return Ok(false);
@@ -50,12 +59,10 @@ impl<R: BufRead> Zstd<R> {
                 length,
                 ..
             })) => {
-                _ = io::copy(
-                    &mut self.input.by_ref().take(length.into()),
-                    &mut io::sink(),
-                )?
+                let mut skipped = self.input.by_ref().take(length.into());
+                io::copy(&mut skipped, &mut io::sink())?;
             }
-            Err(FrameDecoderError::ReadFrameHeaderError(_)) => return Err(invalid(DAMAGED.into())),
+            Err(FrameDecoderError::ReadFrameHeaderError(_)) => return Err(invalid(DAMAGED)),
             Err(error) => return Err(invalid(format!("{error}; decompress it into a pipe"))),
         }
         Ok(true)
@@ -66,7 +73,7 @@ impl<R: BufRead> Read for Zstd<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.frame.can_collect() == 0 {
             if self.is_damaged {
-                return Err(io::Error::new(ErrorKind::InvalidData, DAMAGED));
+                return Err(invalid(DAMAGED));
             }
             if !self.frame.is_finished() {
                 self.decode_block();
