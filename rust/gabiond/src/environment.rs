@@ -20,10 +20,13 @@ pub(crate) fn parsed<T>(
     expected: &str,
     parse: impl FnOnce(&str) -> Option<T>,
 ) -> Result<Option<T>, String> {
-    let error = |value: &str| invalid(name, format!("`{value}` is not {expected}"));
-    text(name)
-        .map(|value| parse(value.trim()).ok_or_else(|| error(&value)))
-        .transpose()
+    let Some(value) = text(name) else {
+        return Ok(None);
+    };
+    match parse(value.trim()) {
+        Some(parsed) => Ok(Some(parsed)),
+        None => Err(invalid(name, format!("`{value}` is not {expected}"))),
+    }
 }
 
 pub(crate) fn boolean(name: &str) -> Result<Option<bool>, String> {

@@ -24,7 +24,8 @@ pub(crate) struct Memory {
 impl Memory {
     pub(crate) fn of(
         table_bytes: u64,
-        (table, rules): (&RuleTable, &[SubSpec]),
+        table: &RuleTable,
+        rules: &[SubSpec],
         gossip: Option<&Tunables>,
     ) -> Self {
         let (denied_bytes, shared_bytes) = gabion::denied::memory_bound(table);
@@ -44,9 +45,12 @@ impl Memory {
     }
 }
 
+fn mib(bytes: u64) -> f64 {
+    bytes as f64 / f64::from(1 << 20)
+}
+
 impl fmt::Display for Memory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
         write!(
             f,
             "memory: {} MiB in total (table {:.1}, gossip {:.1}, process and rules {:.1}, \

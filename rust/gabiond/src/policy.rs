@@ -108,9 +108,10 @@ impl runtime::Policy for Policy {
     }
 
     fn overrides(&self) -> &[OverrideUnit] {
-        match self.settings.overrides {
-            true => &OverrideUnit::ALL,
-            false => &[],
+        if self.settings.overrides {
+            &OverrideUnit::ALL
+        } else {
+            &[]
         }
     }
 
@@ -154,7 +155,8 @@ impl Policy {
     }
 
     pub(crate) fn of(ruleset: Ruleset, settings: Settings, before: Option<&Policy>) -> Self {
-        let (table, rules) = (&*ruleset.rules, ruleset.rules.rules());
+        let table = &*ruleset.rules;
+        let rules = table.rules();
         let mut tallies = ruleset.inherit(before.map(|before| (&before.ruleset, &*before.tallies)));
         match before {
             Some(old) => tallies.extend_from_slice(&old.tallies[old.rules().rules().len()..]),
@@ -197,8 +199,10 @@ impl Policy {
         let Some(unit) = usize::from(index).checked_sub(self.rules().rules().len()) else {
             return self.rules().exact_name(index);
         };
-        let unit = OverrideUnit::ALL.get(unit).filter(|_| self.exact_overrides);
-        unit.map(|unit| unit.identity().short())
+        if !self.exact_overrides {
+            return None;
+        }
+        Some(OverrideUnit::ALL.get(unit)?.identity().short())
     }
 
     pub(crate) fn active(&self) -> Active<'_> {

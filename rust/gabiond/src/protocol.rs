@@ -56,12 +56,12 @@ fn restore_string_types(message: &mut prost_types::DescriptorProto) {
 
 /// Builds a descriptor from `(key, value)` pairs.
 pub fn descriptor(entries: &[(&str, &str)]) -> RateLimitDescriptor {
-    let entry = |(key, value): &(&str, &str)| Entry {
+    let entries = entries.iter().map(|(key, value)| Entry {
         key: bytes::Bytes::copy_from_slice(key.as_bytes()),
         value: bytes::Bytes::copy_from_slice(value.as_bytes()),
-    };
+    });
     RateLimitDescriptor {
-        entries: entries.iter().map(entry).collect(),
+        entries: entries.collect(),
         ..Default::default()
     }
 }

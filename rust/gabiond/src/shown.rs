@@ -51,17 +51,22 @@ impl Shown {
         let limit = rule.limit_in_hits(rule.algorithm.limit(), rule.unit());
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
         let as_limit = rule.algorithm.window_ns().and_then(unit_of);
-        let (requests_per_unit, unit) = match (as_limit, rate_per_unit(rule.rate)) {
-            _ if rule.is_concurrency() => (limit, Unit::Unknown),
-            (Some(unit), _) => (limit, unit),
-            (None, (least, _)) if least < limit => (limit, Unit::Unknown),
-            (None, rate) => rate,
+        let (rate, rate_unit) = rate_per_unit(rule.rate);
+        let (requests_per_unit, unit) = if rule.is_concurrency() {
+            (limit, Unit::Unknown)
+        } else if let Some(unit) = as_limit {
+            (limit, unit)
+        } else if rate < limit {
+            (limit, Unit::Unknown)
+        } else {
+            (rate, rate_unit)
         };
-        let denies_all = rule.mode == Mode::DenyAll;
-        let requests_per_unit = match rule.tiers {
-            _ if denies_all => Some(0),
-            Some(_) => None,
-            None => Some(requests_per_unit),
+        let requests_per_unit = if rule.mode == Mode::DenyAll {
+            Some(0)
+        } else if rule.tiers.is_some() {
+            None
+        } else {
+            Some(requests_per_unit)
         };
         // A tier reports its limit, which is a rate only if the window is one unit long.
         let unit = match (&rule.tiers, as_limit) {

@@ -23,36 +23,45 @@ impl Prepared {
     /// Without a setting, limit overrides are left out of a table that is too small for them.
     pub(crate) fn new(mut config: Config, process: Option<&Process>) -> Result<Self, TableError> {
         let calendar = process.is_some_and(|process| process.calendar_months);
-        let (gossip, storage) = (config.gossip.as_ref(), &config.storage);
+        let gossip = config.gossip.as_ref();
+        let storage = &config.storage;
         config.rules = with_member_settings(config.rules, gossip, config.runtime.member_place);
-        let with_overrides = |keys| {
-            let mut specs = TableSpecs::of(&config.rules);
-            if keys > 0 {
-                specs = overrides::append(specs, keys, calendar);
-            }
-            if !specs.table.is_empty() {
-                Counters::validate(table_bytes(storage), &specs.table)?;
-            }
-            Ok::<_, TableError>(specs)
-        };
-        let specs = match with_overrides(overrides::cardinality(storage)) {
+        let keys = overrides::cardinality(storage);
+        let specs = match lay_out(&config.rules, storage, keys, calendar) {
             Err(error) if storage.override_cardinality.is_none() => {
                 config.notices.push(format!(
                     "the table has no room for limits that requests bring, so these are ignored \
                      (storage.override_cardinality: 0 silences this): {error}"
                 ));
-                with_overrides(0)?
+                lay_out(&config.rules, storage, 0, calendar)?
             }
             specs => specs?,
         };
         let tunables = gossip.map(|gossip| &gossip.tunables);
-        let memory = Memory::of(storage.table_bytes, (&config.rules, &specs.pump), tunables);
+        let memory = Memory::of(storage.table_bytes, &config.rules, &specs.pump, tunables);
         Ok(Self {
             config,
             specs,
             memory,
         })
     }
+}
+
+/// The counters of the rules, and of limit overrides with up to `override_keys` keys, if they fit.
+fn lay_out(
+    rules: &RuleTable,
+    storage: &Storage,
+    override_keys: u32,
+    calendar: bool,
+) -> Result<TableSpecs, TableError> {
+    let mut specs = TableSpecs::of(rules);
+    if override_keys > 0 {
+        specs = overrides::append(specs, override_keys, calendar);
+    }
+    if !specs.table.is_empty() {
+        Counters::validate(table_bytes(storage), &specs.table)?;
+    }
+    Ok(specs)
 }
 
 pub(crate) fn table_bytes(storage: &Storage) -> usize {
@@ -71,16 +80,13 @@ fn with_member_settings(
         return rules;
     }
     let attributes = rules.attributes().attributes().clone();
-    let changed = rules.rules().iter().cloned().map(|mut rule| {
+    let mut changed = rules.rules().to_vec();
+    for rule in &mut changed {
         if let Some(ppm) = budget_ppm {
-            attributes
-                .extensions(&rule)
-                .inherit_error_budget(&mut rule, ppm);
+            attributes.extensions(rule).inherit_error_budget(rule, ppm);
         }
         rule.pace = rule.pace.at(place);
-        rule
-    });
+    }
     // Neither setting can make rules conflict. If the rebuild fails, the rules stay as they are.
-    RuleTable::with_attributes(changed.collect(), &attributes)
-        .map_or(rules, RuleTable::with_replayed_buckets)
+    RuleTable::with_attributes(changed, &attributes).map_or(rules, RuleTable::with_replayed_buckets)
 }

@@ -111,15 +111,16 @@ fn file_error(file: TlsFile, tls: &Tls, why: impl ToString) -> TlsError {
     }
 }
 
+fn read_file(file: TlsFile, tls: &Tls, path: &Path) -> Result<Vec<u8>, TlsError> {
+    gabion::files::read(path, CERTIFICATE_BYTES).map_err(|error| file_error(file, tls, error))
+}
+
 fn read(tls: &Tls) -> Result<Content, TlsError> {
-    let read = |file, path: &Path| {
-        gabion::files::read(path, CERTIFICATE_BYTES).map_err(|error| file_error(file, tls, error))
-    };
     Ok(Content {
-        certificate: read(TlsFile::Certificate, &tls.cert_file)?,
-        key: read(TlsFile::Key, &tls.key_file)?,
+        certificate: read_file(TlsFile::Certificate, tls, &tls.cert_file)?,
+        key: read_file(TlsFile::Key, tls, &tls.key_file)?,
         authority: match &tls.client_ca_file {
-            Some(path) => Some(read(TlsFile::ClientAuthority, path)?),
+            Some(path) => Some(read_file(TlsFile::ClientAuthority, tls, path)?),
             None => None,
         },
     })
@@ -304,9 +305,10 @@ impl Source {
             let source = Arc::clone(&self);
             let read = tokio::task::spawn_blocking(move || source.reload_if_changed(seen)).await;
             seen = read.unwrap_or_else(|error| Err(error.to_string()));
-            if warned.is_none_or(|at| at.elapsed() >= CERTIFICATE_WARN_EVERY)
-                && self.warn_of_expiry()
-            {
+            if warned.is_some_and(|at| at.elapsed() < CERTIFICATE_WARN_EVERY) {
+                continue;
+            }
+            if self.warn_of_expiry() {
                 warned = Some(Instant::now());
             }
         }

@@ -48,13 +48,18 @@ impl Variables {
     /// The variables of this process. Invalid UTF-8 is converted lossily, and left to the setting's
     /// own validation.
     pub fn of_process() -> Self {
-        let text = |os: std::ffi::OsString| os.to_string_lossy().into_owned();
-        Self::new(std::env::vars_os().map(|(name, value)| (text(name), text(value))))
+        Self::new(std::env::vars_os().map(|(name, value)| {
+            (
+                name.to_string_lossy().into_owned(),
+                value.to_string_lossy().into_owned(),
+            )
+        }))
     }
 
     /// Inserts the variables into the file's tree. Returns a notice for each ignored variable.
     pub(super) fn lay_over(&self, root: &mut Node) -> Result<Vec<String>, Vec<PolicyError>> {
-        let (mut notices, mut errors) = (Vec::new(), Vec::new());
+        let mut notices = Vec::new();
+        let mut errors = Vec::new();
         // An empty file is reported as empty, unless a variable says where the rules are.
         let sources = ["GABION_RULES_FILE", "GABION_REFERENCE_DIRECTORY"];
         let has_rules = self.all.iter().any(|(name, _)| sources.contains(&&**name));
@@ -152,21 +157,18 @@ fn entries(node: &mut Node, pos: Pos) -> Option<&mut Vec<Entry>> {
 }
 
 fn child<'m>(map: &'m mut Vec<Entry>, key: &str, pos: Pos) -> &'m mut Node {
-    let at = map
-        .iter()
-        .position(|entry| entry.key == key)
-        .unwrap_or_else(|| {
-            let value = Node {
-                pos,
-                value: Value::Null,
-            };
-            map.push(Entry {
-                key: key.to_owned(),
-                pos,
-                value,
-            });
-            map.len() - 1
-        });
+    if let Some(at) = map.iter().position(|entry| entry.key == key) {
+        return &mut map[at].value;
+    }
+    let at = map.len();
+    map.push(Entry {
+        key: key.to_owned(),
+        pos,
+        value: Node {
+            pos,
+            value: Value::Null,
+        },
+    });
     &mut map[at].value
 }
 
@@ -174,12 +176,13 @@ fn child<'m>(map: &'m mut Vec<Entry>, key: &str, pos: Pos) -> &'m mut Node {
 /// `GABION_PORT_8081_TCP_ADDR`.
 fn is_service_link(name: &str, value: &str) -> bool {
     let words: Vec<&str> = name.split('_').skip(1).collect();
-    words.contains(&"SERVICE") && (words.contains(&"HOST") || words.contains(&"PORT"))
-        || words.windows(2).any(|pair| {
-            pair[0] == "PORT" && !pair[1].is_empty() && pair[1].bytes().all(|b| b.is_ascii_digit())
-        })
-        || words.last() == Some(&"PORT")
-            && (value.starts_with("tcp://") || value.starts_with("udp://"))
+    let is_service =
+        words.contains(&"SERVICE") && (words.contains(&"HOST") || words.contains(&"PORT"));
+    let has_port_number = words.windows(2).any(|pair| {
+        pair[0] == "PORT" && !pair[1].is_empty() && pair[1].bytes().all(|b| b.is_ascii_digit())
+    });
+    let is_url = value.starts_with("tcp://") || value.starts_with("udp://");
+    is_service || has_port_number || (words.last() == Some(&"PORT") && is_url)
 }
 
 /// An error for an unknown variable that resembles a setting, or a notice for any other.

@@ -50,15 +50,21 @@ pub(super) fn read(
         return None;
     };
     let trusted_proxies = trusted_proxies(&mut map, bind.as_ref());
-    let (headers, reject_status) = (headers(&mut map, problems), reject_status(&mut map));
+    let headers = headers(&mut map, problems);
+    let reject_status = reject_status(&mut map);
     let domain = domain(&mut map, rules.map_or(&[], RuleTable::rules));
     map.finish();
-    let (Some(bind), table) = (bind, rules?) else {
+    let table = rules?;
+    let Some(bind) = bind else {
         notices.push("forward_auth has no effect without forward_auth_bind".to_owned());
         return None;
     };
-    let is_own = |rule: &&Rule| rule.domain == domain && rule.mode != Mode::Disabled;
-    let rules = Vec::from_iter(table.rules().iter().filter(is_own));
+    let rules = Vec::from_iter(
+        table
+            .rules()
+            .iter()
+            .filter(|rule| rule.domain == domain && rule.mode != Mode::Disabled),
+    );
     let warnings = unsupported(table, &rules).chain(missing(table, &rules, &headers));
     notices.extend(warnings.map(|warning| format!("{WARNING}{warning}")));
     Some(ForwardAuth {
@@ -78,28 +84,33 @@ fn trusted_proxies(map: &mut MapReader<'_, '_>, bind: Option<&Bind>) -> Option<N
     if entries.is_empty() && bind.and_then(Bind::tcp).is_some() {
         map.problem(KEY, "list the proxies that may call, such as [127.0.0.1]");
     }
-    let report = |errors: Vec<(usize, gabion::rule::RuleError)>| {
-        for (_, error) in errors {
-            map.problem(KEY, error.to_string());
+    match Networks::parse(KEY, &entries) {
+        Ok(networks) => Some(networks),
+        Err(errors) => {
+            for (_, error) in errors {
+                map.problem(KEY, error.to_string());
+            }
+            None
         }
-    };
-    Networks::parse(KEY, &entries).map_err(report).ok()
+    }
 }
 
 fn headers(map: &mut MapReader<'_, '_>, problems: &Problems) -> BTreeMap<Bytes, HeaderName> {
     let node = map.map("headers").and(map.node("headers"));
-    let entries = node.and_then(Node::as_map).unwrap_or_default().iter();
-    let read = entries.filter_map(|entry| {
-        let why = match entry.value.as_text().map(str::parse) {
-            _ if entry.key == "status" => "a request with a status would skip the rules; remove it",
-            Some(Ok(name)) => return Some((entry.key.clone().into(), name)),
-            _ => "expected the name of a header, such as x-user",
+    let mut headers = BTreeMap::new();
+    for entry in node.and_then(Node::as_map).unwrap_or_default() {
+        let why = if entry.key == "status" {
+            "a request with a status would skip the rules; remove it"
+        } else if let Some(Ok(name)) = entry.value.as_text().map(str::parse) {
+            headers.insert(entry.key.clone().into(), name);
+            continue;
+        } else {
+            "expected the name of a header, such as x-user"
         };
         let path = format!("forward_auth.headers.{}", entry.key);
         problems.at(entry.value.pos, &path, why);
-        None
-    });
-    read.collect()
+    }
+    headers
 }
 
 fn reject_status(map: &mut MapReader<'_, '_>) -> StatusCode {
@@ -132,15 +143,20 @@ fn domain(map: &mut MapReader<'_, '_>, rules: &[Rule]) -> String {
 fn unsupported<'r>(table: &'r RuleTable, rules: &'r [&Rule]) -> impl Iterator<Item = String> + 'r {
     rules.iter().filter_map(|rule| {
         let options = table.extensions(table.by_name(&rule.domain, &rule.name)?);
-        let what = match () {
-            () if rule.is_concurrency() => "never sees the end of a request, so it skips this rule",
-            () if options.reserve => "never sees the real cost, so it charges this rule one hit",
-            () if rule.charge.is_some() => "never sees the response, so it only reads this rule",
-            () if options.delay.is_some() => "does not delay, so it admits a burst at once",
-            () => return None,
+        let what = if rule.is_concurrency() {
+            "never sees the end of a request, so it skips this rule"
+        } else if options.reserve {
+            "never sees the real cost, so it charges this rule one hit"
+        } else if rule.charge.is_some() {
+            "never sees the response, so it only reads this rule"
+        } else if options.delay.is_some() {
+            "does not delay, so it admits a burst at once"
+        } else {
+            return None;
         };
         let place = rule.place.as_ref().map(|place| format!("{place}: "));
-        let (place, name) = (place.unwrap_or_default(), &rule.name);
+        let place = place.unwrap_or_default();
+        let name = &rule.name;
         Some(format!("{place}{name}: forward auth {what}"))
     })
 }
@@ -150,15 +166,12 @@ fn missing(table: &RuleTable, rules: &[&Rule], known: &BTreeMap<Bytes, HeaderNam
     let own = rules.iter().map(|rule| (*rule).clone()).collect();
     let own = RuleTable::with_attributes(own, table.attributes().attributes()).ok();
     let mut names = BTreeSet::from_iter(own.iter().flat_map(|own| Needs::of(own).attributes));
-    names.retain(|name| !known.contains_key(name.as_bytes()));
-    let warning = |name| {
+    names.retain(|name| !known.contains_key(name.as_bytes()) && Field::named(name).is_none());
+    let warnings = names.into_iter().map(|name| {
         format!(
             "forward auth has no attribute {name}, so it skips the rules that need it; name its \
              header in forward_auth.headers. A derived attribute needs match: request"
         )
-    };
-    let unknown = names
-        .into_iter()
-        .filter(|name| Field::named(name).is_none());
-    unknown.map(warning).collect()
+    });
+    warnings.collect()
 }

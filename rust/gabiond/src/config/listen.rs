@@ -114,7 +114,10 @@ impl Default for Server {
 pub(super) fn check_distinct(map: &MapReader<'_, '_>, binds: &[(&str, Option<&Bind>)]) {
     for (at, (key, b)) in binds.iter().enumerate() {
         for (other, a) in &binds[..at] {
-            if let Some((a, b)) = a.zip(*b).filter(|(a, b)| overlap(a, b)) {
+            let (Some(a), Some(b)) = (a, b) else {
+                continue;
+            };
+            if overlap(a, b) {
                 let text = format!("{b} cannot be bound beside {other} ({a}); change one of them");
                 map.problem(key, text);
             }
@@ -126,10 +129,12 @@ fn overlap(a: &Bind, b: &Bind) -> bool {
     let (Some(a), Some(b)) = (a.tcp(), b.tcp()) else {
         return a == b;
     };
-    let covers = |any: SocketAddr, one: SocketAddr| {
-        any.ip().is_unspecified() && (any.is_ipv6() || one.is_ipv4())
-    };
     a.port() != 0 && a.port() == b.port() && (a == b || covers(a, b) || covers(b, a))
+}
+
+/// Whether `any` is a wildcard address that includes `one`.
+fn covers(any: SocketAddr, one: SocketAddr) -> bool {
+    any.ip().is_unspecified() && (any.is_ipv6() || one.is_ipv4())
 }
 
 /// Reads a listen address. `None` if the key is absent, `off`, or invalid and already reported.
@@ -147,7 +152,13 @@ pub(super) fn bind(map: &mut MapReader<'_, '_>, key: &'static str) -> Option<Bin
             )),
         },
     };
-    parsed.map_err(|message| map.problem(key, message)).ok()
+    match parsed {
+        Ok(bind) => Some(bind),
+        Err(message) => {
+            map.problem(key, message);
+            None
+        }
+    }
 }
 
 fn socket_path(text: &str) -> Result<Bind, String> {
@@ -178,19 +189,17 @@ pub(super) fn server(map: &mut MapReader<'_, '_>) -> Server {
     let Some(mut map) = map.map("server") else {
         return server;
     };
-    let count = |count: u64| usize::try_from(count).unwrap_or(usize::MAX);
-    let number = |n: u64| u32::try_from(n).unwrap_or(u32::MAX);
     if let Some(n) = map.u64_in("max_connections", 1..=limits::CONNECTIONS_MAX) {
-        server.max_connections = count(n);
+        server.max_connections = usize::try_from(n).unwrap_or(usize::MAX);
     }
     if let Some(n) = map.u64_in("max_streams_per_connection", 1..=limits::STREAMS_MAX) {
-        server.max_streams = number(n);
+        server.max_streams = u32::try_from(n).unwrap_or(u32::MAX);
     }
     if let Some(n) = map.size_bytes("max_request_bytes", 1_024..=limits::REQUEST_BYTES_MAX) {
-        server.max_request_bytes = count(n);
+        server.max_request_bytes = usize::try_from(n).unwrap_or(usize::MAX);
     }
     if let Some(n) = map.size_bytes("max_header_bytes", 1_024..=limits::HEADER_BYTES_MAX) {
-        server.max_header_bytes = number(n);
+        server.max_header_bytes = u32::try_from(n).unwrap_or(u32::MAX);
     }
     times(&mut map, &mut server);
     if let Some(reflection) = map.bool("reflection") {
@@ -222,8 +231,7 @@ fn times(map: &mut MapReader<'_, '_>, server: &mut Server) {
     if let Some(age) = time_or_off(map, "max_connection_age") {
         server.max_connection_age = age;
     }
-    let (idle, every) = (server.idle_timeout, server.keepalive_interval);
-    if let (Some(idle), Some(every)) = (idle, every) {
+    if let (Some(idle), Some(every)) = (server.idle_timeout, server.keepalive_interval) {
         if idle < every {
             map.problem(
                 "idle_timeout",
@@ -259,10 +267,8 @@ fn socket_mode(map: &mut MapReader<'_, '_>) -> Option<u32> {
     match u32::from_str_radix(digits, 8) {
         Ok(mode) if mode <= 0o777 && !digits.starts_with('+') => Some(mode),
         _ => {
-            let message = format!(
-                "`{text}` is not a file mode; write three octal digits, such \
-                                   as 0660"
-            );
+            let message =
+                format!("`{text}` is not a file mode; write three octal digits, such as 0660");
             map.problem("socket_mode", message);
             None
         }

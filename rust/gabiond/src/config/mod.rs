@@ -264,7 +264,7 @@ impl FullConfig {
         let notices = variables.lay_over(&mut root).map_err(ConfigError::Faults)?;
         let problems = Problems::new(name);
         let read = MapReader::new(&root, "", &problems)
-            .and_then(|map| read::config(map, base, &problems, (notices, variables.xds.as_ref())));
+            .and_then(|map| read::config(map, base, &problems, notices, variables.xds.as_ref()));
         match read {
             Some(config) if problems.is_empty() => Ok(config),
             _ => Err(ConfigError::Faults(

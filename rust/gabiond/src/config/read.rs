@@ -11,7 +11,7 @@ use gabion::files;
 use gabion::internal::member;
 use gabion::rule::attributes::Attributes;
 use gabion::rule::policy::{MapReader, Policy, Problems};
-use gabion::rule::{Rule, RuleTable};
+use gabion::rule::{Mode, Rule, RuleTable};
 use gabion::settings::Tuning;
 use gabion::table::SubSpec;
 
@@ -31,7 +31,8 @@ pub(super) fn config(
     mut map: MapReader<'_, '_>,
     base: &Path,
     problems: &Problems,
-    (mut notices, xds): (Vec<String>, Option<&Files>),
+    mut notices: Vec<String>,
+    xds: Option<&Files>,
 ) -> Option<FullConfig> {
     let binds = Binds::read(&mut map, &mut notices);
     let server = listen::server(&mut map);
@@ -48,14 +49,11 @@ pub(super) fn config(
     }
     let drain_ns = map.duration_ns("drain_timeout", 0..=nanoseconds(limits::DRAIN_MAX));
     let answers = answers(&mut map);
-    let (policy, mut watched) = policy(&mut map, (base, xds), problems, &mut notices);
+    let (policy, mut watched) = policy(&mut map, base, xds, problems, &mut notices);
     let storage = storage(&mut map, base, &mut notices);
     let runtime = runtime(&mut map);
     let (log, observe, disclosure, traces) = observe::read(&mut map);
-    if let Some(path) = map.text("admin_token_file") {
-        watched.push(PathBuf::from(path)); // the token is rotated by changing the file
-    }
-    let admin_token = file_of(&mut map, "admin_token_file", files::admin_token);
+    let admin_token = admin_token(&mut map, &mut watched);
     let discovery = discovery(&mut map, storage.tuning.peers_max);
     let gossip = gossip(&mut map, discovery, &mut notices, &mut watched);
     let (gossip, mut state) = storage.driver(gossip, &policy.rules);
@@ -98,6 +96,16 @@ pub(super) fn config(
     Some(FullConfig { config, state })
 }
 
+fn admin_token(
+    map: &mut MapReader<'_, '_>,
+    watched: &mut Vec<PathBuf>,
+) -> Option<files::AdminToken> {
+    if let Some(path) = map.text("admin_token_file") {
+        watched.push(PathBuf::from(path)); // the token is rotated by changing the file
+    }
+    file_of(map, "admin_token_file", files::admin_token)
+}
+
 fn rule_table(
     map: &MapReader<'_, '_>,
     rules: Vec<Rule>,
@@ -108,9 +116,9 @@ fn rule_table(
         Ok(rules) => Some(rules.with_replayed_buckets()),
         Err(_) if !problems.is_empty() => None, // already reported, with a location
         Err(errors) => {
-            errors
-                .iter()
-                .for_each(|error| map.problem("limits", error.to_string()));
+            for error in &errors {
+                map.problem("limits", error.to_string());
+            }
             None
         }
     }
@@ -119,7 +127,8 @@ fn rule_table(
 /// The rules, flags and attributes from all sources, and the files to watch for changes.
 fn policy(
     map: &mut MapReader<'_, '_>,
-    (base, xds): (&Path, Option<&Files>),
+    base: &Path,
+    xds: Option<&Files>,
     problems: &Problems,
     notices: &mut Vec<String>,
 ) -> (Policy, Vec<PathBuf>) {
@@ -140,39 +149,32 @@ fn policy(
         policy.notices.extend(found.policy.notices);
         watched.extend(found.watched);
     }
-    notices.extend(
-        policy
-            .notices
-            .iter()
-            .map(|notice| match notice.is_warning() {
-                true => format!("{WARNING}{notice}"),
-                false => notice.to_string(),
-            }),
-    );
-    if policy
-        .rules
-        .iter()
-        .all(|rule| rule.mode == gabion::rule::Mode::Disabled)
-    {
-        notices.push(match policy.rules.is_empty() {
-            true => format!(
-                "{WARNING}there are no rules, so every request is admitted; {}",
-                no_rules_remedy(has_reference, xds.is_some())
-            ),
-            false => format!("{WARNING}every rule is disabled, so every request is admitted"),
-        });
+    for notice in &policy.notices {
+        let prefix = if notice.is_warning() { WARNING } else { "" };
+        notices.push(format!("{prefix}{notice}"));
+    }
+    if policy.rules.is_empty() {
+        notices.push(format!(
+            "{WARNING}there are no rules, so every request is admitted; {}",
+            no_rules_remedy(has_reference, xds.is_some())
+        ));
+    } else if policy.rules.iter().all(|rule| rule.mode == Mode::Disabled) {
+        notices.push(format!(
+            "{WARNING}every rule is disabled, so every request is admitted"
+        ));
     }
     (policy, watched)
 }
 
 fn no_rules_remedy(has_reference: bool, has_xds: bool) -> String {
-    match source_variable() {
-        _ if has_xds => {
-            "the xDS server has sent none for CONFIG_GRPC_XDS_NODE_ID so far".to_owned()
-        }
-        _ if has_reference => "check the directory of rule files".to_owned(),
-        Some(name) => format!("{name} is read only by /bin/ratelimit or with --reference-env"),
-        None => "add some under limits, or name a rules_file".to_owned(),
+    if has_xds {
+        "the xDS server has sent none for CONFIG_GRPC_XDS_NODE_ID so far".to_owned()
+    } else if has_reference {
+        "check the directory of rule files".to_owned()
+    } else if let Some(name) = source_variable() {
+        format!("{name} is read only by /bin/ratelimit or with --reference-env")
+    } else {
+        "add some under limits, or name a rules_file".to_owned()
     }
 }
 
@@ -191,7 +193,11 @@ impl StorageRead {
     fn driver(&self, gossip: Option<Gossip>, rules: &[Rule]) -> (Option<Gossip>, StateSettings) {
         let file = self.state_file.clone();
         let standalone = gossip.is_none() && file.is_some();
-        let driver = gossip.or_else(|| standalone.then(state::standalone_driver));
+        let driver = if standalone {
+            Some(state::standalone_driver())
+        } else {
+            gossip
+        };
         let sized = driver.map(|driver| self.size(driver, rules));
         let state = StateSettings {
             file,

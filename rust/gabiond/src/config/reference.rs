@@ -73,15 +73,15 @@ fn read(path: &Path, reading: Reading) -> Result<Directory, Vec<PolicyError>> {
             "{path}: it has no configuration files, so nothing is limited"
         ));
     }
-    let policy = reference::read(&walk.files, reading.options);
-    match (policy, walk.errors.is_empty()) {
-        (Ok(policy), true) => Ok(Directory {
+    match reference::read(&walk.files, reading.options) {
+        Ok(policy) if walk.errors.is_empty() => Ok(Directory {
             policy,
             notices: walk.notices,
             watched: walk.watched,
         }),
-        (policy, _) => {
-            walk.errors.extend(policy.err().unwrap_or_default());
+        Ok(_) => Err(walk.errors),
+        Err(errors) => {
+            walk.errors.extend(errors);
             Err(walk.errors)
         }
     }
@@ -94,16 +94,15 @@ pub(super) fn section(
     problems: &Problems,
 ) -> Option<Directory> {
     let mut map = map.map("reference")?;
-    let mut switch = |key| map.bool(key).unwrap_or(false);
     let reading = Reading {
-        ignore_dot_files: switch("ignore_dot_files"),
+        ignore_dot_files: map.bool("ignore_dot_files").unwrap_or(false),
         options: Options {
-            merge_domains: switch("merge_domains"),
-            shadow_mode: switch("shadow_mode"),
-            quota_mode: switch("quota_mode"),
+            merge_domains: map.bool("merge_domains").unwrap_or(false),
+            shadow_mode: map.bool("shadow_mode").unwrap_or(false),
+            quota_mode: map.bool("quota_mode").unwrap_or(false),
         },
     };
-    let calendar_months = switch("calendar_months");
+    let calendar_months = map.bool("calendar_months").unwrap_or(false);
     let pace = map.text("pace").unwrap_or("fast");
     if !["fast", "exact"].contains(&pace) {
         map.problem("pace", format!("{pace} is not one of: fast, exact"));
@@ -129,7 +128,9 @@ pub(super) fn section(
             Some(directory)
         }
         Err(errors) => {
-            errors.into_iter().for_each(|error| problems.add(error));
+            for error in errors {
+                problems.add(error);
+            }
             None
         }
     }
@@ -140,13 +141,32 @@ fn make_exact(policy: &mut Policy) {
     for rule in &policy.rules {
         let mut extensions = policy.attributes.extensions(rule).clone();
         extensions.exact = true;
-        (policy.attributes).set_extensions(&rule.domain, &rule.name, extensions);
+        policy
+            .attributes
+            .set_extensions(&rule.domain, &rule.name, extensions);
     }
 }
 
 fn is_yaml(path: &Path) -> bool {
     path.extension()
         .is_some_and(|end| end == "yaml" || end == "yml")
+}
+
+/// Whether a file's name is that of a note, a backup, or a copy of one of the `yaml` files.
+fn is_leftover(path: &Path, yaml: &BTreeSet<String>) -> bool {
+    let path = path.to_string_lossy();
+    let is_copy = path
+        .char_indices()
+        .any(|(end, _)| yaml.contains(&path[..end]));
+    is_copy || LEFTOVERS.iter().any(|end| path.ends_with(end))
+}
+
+/// Whether a file's content looks like envoyproxy/ratelimit's configuration.
+fn is_configuration(path: &Path) -> bool {
+    let bytes = read_config(path).unwrap_or_default();
+    let text = String::from_utf8_lossy(&bytes).replace(['"', '\'', ' '], "");
+    let is_native = text.lines().any(|line| line.starts_with("limits:"));
+    !is_native && (text.contains("domain:") || text.contains("descriptors:"))
 }
 
 fn error_at(path: &Path, message: String) -> PolicyError {
@@ -175,7 +195,8 @@ impl Walk {
     fn directory(&mut self, path: &Path, depth: usize) {
         if depth > REFERENCE_DEPTH {
             let why = format!("directories are nested deeper than {REFERENCE_DEPTH}");
-            return self.errors.push(error_at(path, why));
+            self.errors.push(error_at(path, why));
+            return;
         }
         self.watched.push(path.to_owned());
         let names = std::fs::read_dir(path).and_then(|entries| {
@@ -183,9 +204,11 @@ impl Walk {
             names.collect::<std::io::Result<BTreeSet<_>>>()
         });
         match names {
-            Ok(names) => names
-                .iter()
-                .for_each(|name| self.entry(path.join(name), &name.to_string_lossy(), depth)),
+            Ok(names) => {
+                for name in names {
+                    self.entry(path.join(&name), &name.to_string_lossy(), depth);
+                }
+            }
             Err(error) => {
                 let why = format!(
                     "the directory cannot be read: {error}. Name the directory that holds the \
@@ -199,29 +222,33 @@ impl Walk {
     fn entry(&mut self, path: PathBuf, name: &str, depth: usize) {
         // Kubernetes swaps a mounted ConfigMap through `..data` and similar entries. The links next
         // to them lead to the same files.
-        if name.starts_with("..") || self.reading.ignore_dot_files && name.starts_with('.') {
+        if name.starts_with("..") || (self.reading.ignore_dot_files && name.starts_with('.')) {
             return;
         }
         let metadata = match std::fs::metadata(&path) {
             Ok(metadata) => metadata,
             Err(error) => {
                 let why = format!("it cannot be read: {error}. Check the file and its permissions");
-                return self.errors.push(error_at(&path, why));
+                self.errors.push(error_at(&path, why));
+                return;
             }
         };
-        let skipped = if !metadata.is_dir() && is_yaml(&path) {
-            return self.file(&path);
+        if metadata.is_dir() && path.is_symlink() {
+            self.skip(&path, "a link to a directory is not followed");
+        } else if metadata.is_dir() {
+            self.directory(&path, depth + 1);
+        } else if is_yaml(&path) {
+            self.file(&path);
         } else if metadata.is_file() {
-            return self.others.push(path);
-        } else if !metadata.is_dir() {
-            "it is not a regular file"
-        } else if path.is_symlink() {
-            "a link to a directory is not followed"
+            self.others.push(path);
         } else {
-            return self.directory(&path, depth + 1);
-        };
-        let path = path.display();
-        self.notices.push(format!("{path}: not read: {skipped}"));
+            self.skip(&path, "it is not a regular file");
+        }
+    }
+
+    fn skip(&mut self, path: &Path, why: &str) {
+        self.notices
+            .push(format!("{}: not read: {why}", path.display()));
     }
 
     /// Reads files of any name, except for notes and editors' leftovers.
@@ -229,24 +256,11 @@ impl Walk {
         let yaml: BTreeSet<String> = self.files.iter().map(|file| file.name.clone()).collect();
         for path in std::mem::take(&mut self.others) {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
-            let is_copy = || {
-                let path = path.to_string_lossy();
-                path.char_indices()
-                    .any(|(end, _)| yaml.contains(&path[..end]))
-            };
-            let is_leftover = || is_copy() || LEFTOVERS.iter().any(|end| name.ends_with(end));
-            let is_configuration = || {
-                let bytes = read_config(&path).unwrap_or_default();
-                let text = String::from_utf8_lossy(&bytes).replace(['"', '\'', ' '], "");
-                let is_native = text.lines().any(|line| line.starts_with("limits:"));
-                !is_native && (text.contains("domain:") || text.contains("descriptors:"))
-            };
             let is_doubtful =
                 !yaml.is_empty() || name.starts_with('.') || name.starts_with("README");
-            if is_doubtful && (is_leftover() || !is_configuration()) {
+            if is_doubtful && (is_leftover(&path, &yaml) || !is_configuration(&path)) {
                 let why = "it looks like a note or a backup; end its name in .yaml to use it";
-                self.notices
-                    .push(format!("{}: not read: {why}", path.display()));
+                self.skip(&path, why);
             } else {
                 self.file(&path);
             }
@@ -260,7 +274,8 @@ impl Walk {
         }
         if self.files.len() >= REFERENCE_FILES {
             let why = format!("more than {REFERENCE_FILES} files; merge some of them");
-            return self.errors.push(error_at(path, why));
+            self.errors.push(error_at(path, why));
+            return;
         }
         match read_config(path) {
             Ok(bytes) => self.files.push(SourceFile {

@@ -7,7 +7,11 @@ use gabion::internal::member::StartupSettings;
 use crate::config::{Config, Runtime, StateSettings};
 
 pub(crate) fn startup_settings(config: &Config, state: &StateSettings) -> StartupSettings {
-    let gossip = config.gossip.as_ref().filter(|_| !state.standalone);
+    let gossip = if state.standalone {
+        None
+    } else {
+        config.gossip.as_ref()
+    };
     let auth = state.forward_auth.as_ref();
     let runtime = Runtime {
         member_place: None, // a reload applies this one
@@ -29,8 +33,9 @@ pub(crate) fn startup_settings(config: &Config, state: &StateSettings) -> Startu
         ("observe", &(&config.observe, state.disclosure)),
         ("traces", &config.traces),
     ];
-    let shared = StartupSettings::new(gossip, state.file.as_ref());
-    (own.iter()).fold(shared, |all, (name, value)| {
-        all.with(name, format!("{value:?}"))
-    })
+    let mut all = StartupSettings::new(gossip, state.file.as_ref());
+    for (name, value) in own {
+        all = all.with(name, format!("{value:?}"));
+    }
+    all
 }

@@ -52,16 +52,25 @@ impl From<Config> for FullConfig {
 impl FullConfig {
     pub(crate) fn without_state(self) -> Config {
         let Self { mut config, state } = self;
-        config.gossip.take_if(|_| state.standalone);
-        let file = state.file.map(|_| "storage.state_file");
-        let timeout = state.exact_timeout.map(|_| "the exact timeout");
-        let notice = |what| format!("{what} is ignored; use FullConfig and Member::start_full");
-        let ignored = file.into_iter().chain(timeout);
-        config.notices.extend(ignored.map(notice));
-        let port = |_| "forward_auth is ignored; only the gabiond program serves it".to_owned();
-        config.notices.extend(state.forward_auth.map(port));
+        if state.standalone {
+            config.gossip = None;
+        }
+        if state.file.is_some() {
+            config.notices.push(ignored("storage.state_file"));
+        }
+        if state.exact_timeout.is_some() {
+            config.notices.push(ignored("the exact timeout"));
+        }
+        if state.forward_auth.is_some() {
+            let notice = "forward_auth is ignored; only the gabiond program serves it";
+            config.notices.push(notice.to_owned());
+        }
         config
     }
+}
+
+fn ignored(what: &str) -> String {
+    format!("{what} is ignored; use FullConfig and Member::start_full")
 }
 
 /// Settings for a driver that has no peers and binds no socket.

@@ -16,19 +16,21 @@ pub(crate) fn write(member: &Member, page: &mut Page<'_, '_>) -> fmt::Result {
     ports::write(member.ports(), page)?;
     values::write(member, page)?;
     process::write(page, member.started_at())?;
-    let (tally, observer) = (member.engine().tally(), member.observer());
+    let tally = member.engine().tally();
     let refused = tally.of_cause(Cause::NoDomain) + tally.of_cause(Cause::NoDescriptors);
     let served = tally.allowed.get() + tally.denied.get() + tally.of_cause(Cause::Internal);
-    let failed = |kind| ports::failures(member.ports(), kind);
+    let malformed = ports::failures(member.ports(), Failure::Malformed);
+    let unsupported = ports::failures(member.ports(), Failure::Unsupported);
+    let too_large = ports::failures(member.ports(), Failure::TooLarge);
     page.counters(
         "gabion_grpc_requests",
         "Calls of ShouldRateLimit by gRPC status",
         [
             ([("code", "OK")], served),
             ([("code", "INVALID_ARGUMENT")], refused),
-            ([("code", "INTERNAL")], failed(Failure::Malformed)),
-            ([("code", "UNIMPLEMENTED")], failed(Failure::Unsupported)),
-            ([("code", "OUT_OF_RANGE")], failed(Failure::TooLarge)),
+            ([("code", "INTERNAL")], malformed),
+            ([("code", "UNIMPLEMENTED")], unsupported),
+            ([("code", "OUT_OF_RANGE")], too_large),
         ],
     )?;
     page.counter(
@@ -41,13 +43,13 @@ pub(crate) fn write(member: &Member, page: &mut Page<'_, '_>) -> fmt::Result {
         "Descriptors that matched no rule",
         tally.unmatched.get(),
     )?;
-    let (logged, thinned) = observer.denials_logged();
+    let (logged, throttled) = member.observer().denials_logged();
     page.counters(
         "gabion_denials",
         "Denials and would-be denials by whether they were logged or throttled",
         [
             ([("log", "written")], logged),
-            ([("log", "thinned")], thinned),
+            ([("log", "thinned")], throttled),
         ],
     )
 }

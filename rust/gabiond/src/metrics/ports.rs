@@ -1,10 +1,8 @@
 //! Metrics of the two servers' ports: connections and certificates.
 
 use std::fmt;
-use std::sync::Arc;
 
 use crate::net::{Failure, View};
-use crate::tls::Source;
 use gabion::metrics::Page;
 
 pub(super) fn failures(ports: &[(&'static str, View)], kind: Failure) -> u64 {
@@ -13,17 +11,16 @@ pub(super) fn failures(ports: &[(&'static str, View)], kind: Failure) -> u64 {
 }
 
 pub(super) fn write(ports: &[(&'static str, View)], page: &mut Page<'_, '_>) -> fmt::Result {
-    let label = |port: &'static str| [("port", port)];
-    let all = || ports.iter().map(|(port, view)| (label(port), view));
+    let all = ports.iter().map(|(port, view)| ([("port", *port)], view));
     page.gauges(
         "gabion_port_connections",
         "Connections that are open",
-        all().map(|(label, view)| (label, view.open())),
+        all.clone().map(|(label, view)| (label, view.open())),
     )?;
     page.gauges(
         "gabion_port_connections_max",
         "Connections that may be open at once; more wait",
-        all().map(|(label, view)| (label, view.most() as u64)),
+        all.clone().map(|(label, view)| (label, view.most() as u64)),
     )?;
     let events = ports.iter().flat_map(|(port, view)| {
         let counts = view.events().counts().into_iter();
@@ -41,25 +38,21 @@ pub(super) fn write(ports: &[(&'static str, View)], page: &mut Page<'_, '_>) -> 
         "gRPC streams reset before their verdict was sent, by reason",
         resets.map(|(reason, kind)| ([("reason", reason)], failures(ports, kind))),
     )?;
-    let tls = || {
-        ports
-            .iter()
-            .filter_map(|(port, view)| Some((*port, view.tls()?)))
-    };
-    let of = |pick: fn(&Arc<Source>) -> u64| tls().map(move |(port, tls)| (label(port), pick(tls)));
+    let tls = all.filter_map(|(label, view)| Some((label, view.tls()?)));
     page.gauges(
         "gabion_tls_certificate_expiry_timestamp_seconds",
         "When a port's certificate expires, seconds since 1970",
-        tls().filter_map(|(port, tls)| Some((label(port), tls.expires_unix_s()?))),
+        tls.clone()
+            .filter_map(|(label, tls)| Some((label, tls.expires_unix_s()?))),
     )?;
     page.counters(
         "gabion_tls_reloads",
         "Certificates reloaded from changed files",
-        of(|t| t.reloads()),
+        tls.clone().map(|(label, tls)| (label, tls.reloads())),
     )?;
     page.counters(
         "gabion_tls_refusals",
         "Changed certificate files that were refused; the old ones stay",
-        of(|t| t.refusals()),
+        tls.map(|(label, tls)| (label, tls.refusals())),
     )
 }

@@ -14,19 +14,18 @@ pub(super) fn write(page: &mut Page<'_, '_>, started: SystemTime) -> fmt::Result
     let pages = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let mut pages = pages.split(' ').map_while(|word| word.parse::<u64>().ok());
     let page_bytes = rustix::param::page_size() as u64;
-    let bytes = |pages: u64| pages.saturating_mul(page_bytes);
     if let Some(size) = pages.next() {
         page.gauge(
             "process_virtual_memory_bytes",
             "Virtual memory",
-            bytes(size),
+            size.saturating_mul(page_bytes),
         )?;
     }
     if let Some(resident) = pages.next() {
         page.gauge(
             "process_resident_memory_bytes",
             "Resident memory",
-            bytes(resident),
+            resident.saturating_mul(page_bytes),
         )?;
     }
     if let Ok(files) = std::fs::read_dir("/proc/self/fd") {

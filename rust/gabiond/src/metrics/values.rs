@@ -18,18 +18,17 @@ type Labels = (String, String, String);
 fn gather(policy: &Policy, series_max: usize) -> BTreeMap<Labels, RuleCounts> {
     let mut all = BTreeMap::<Labels, RuleCounts>::new();
     for (index, counted) in policy.counts_by_value() {
-        let rule = policy.rules().rules().get(index);
-        let rule = rule.filter(|_| index < series_max);
-        let others = || OTHERS.to_owned();
-        let (domain, name) = rule.map_or_else(
-            || (others(), others()),
-            |rule| (label(&rule.domain), label(&rule.name)),
-        );
-        let values = counted.values.filter(|_| rule.is_some());
-        let values = values.map_or_else(others, |(text, hash)| values_label(&text, hash));
-        all.entry((domain, name, values))
-            .or_default()
-            .add(counted.counts);
+        let labels = match policy.rules().rules().get(index) {
+            Some(rule) if index < series_max => {
+                let values = match counted.values {
+                    Some((text, hash)) => values_label(&text, hash),
+                    None => OTHERS.to_owned(),
+                };
+                (label(&rule.domain), label(&rule.name), values)
+            }
+            _ => (OTHERS.to_owned(), OTHERS.to_owned(), OTHERS.to_owned()),
+        };
+        all.entry(labels).or_default().add(counted.counts);
     }
     all
 }
@@ -37,11 +36,12 @@ fn gather(policy: &Policy, series_max: usize) -> BTreeMap<Labels, RuleCounts> {
 pub(super) fn write(member: &Member, page: &mut Page<'_, '_>) -> fmt::Result {
     let policy = member.engine().policy();
     let all = gather(&policy, member.observe().rule_series);
-    RULE_COUNTERS.into_iter().try_for_each(|(name, help, of)| {
+    for (name, help, of) in RULE_COUNTERS {
         let series = all.iter().map(|((domain, rule, values), counts)| {
             let labels = [("domain", &**domain), ("rule", rule), ("values", values)];
             (labels, of(counts))
         });
-        page.counters(&format!("gabion_rule_value_{name}"), help, series)
-    })
+        page.counters(&format!("gabion_rule_value_{name}"), help, series)?;
+    }
+    Ok(())
 }

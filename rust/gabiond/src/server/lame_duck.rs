@@ -67,12 +67,17 @@ async fn wait_for_callers(
     }
     let deadline = Instant::now() + drain_timeout / 2;
     let quiet = (drain_timeout / 5).min(MAX_QUIET);
-    let calls = || tally.allowed.get() + tally.denied.get();
-    let (mut calls_seen, mut quiet_since) = (calls(), Instant::now());
+    let mut calls_seen = calls(tally);
+    let mut quiet_since = Instant::now();
     while port.open() > 0 && Instant::now() < deadline && quiet_since.elapsed() < quiet {
         tokio::time::sleep(POLL_INTERVAL).await;
-        if calls() != calls_seen || checks.count() == checks_before {
-            (calls_seen, quiet_since) = (calls(), Instant::now());
+        if calls(tally) != calls_seen || checks.count() == checks_before {
+            calls_seen = calls(tally);
+            quiet_since = Instant::now();
         }
     }
+}
+
+fn calls(tally: &Tally) -> u64 {
+    tally.allowed.get() + tally.denied.get()
 }

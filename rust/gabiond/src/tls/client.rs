@@ -80,7 +80,9 @@ impl Remote {
         if self.uri.scheme_str() != Some("https") {
             return Ok(builder.with_root_certificates(roots).with_no_client_auth());
         }
-        let (ca, cert, key) = (&self.ca_variable, &self.cert_variable, &self.key_variable);
+        let ca = &self.ca_variable;
+        let cert = &self.cert_variable;
+        let key = &self.key_variable;
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         for root in read_pem(ca)? {
             roots.add(root).map_err(|error| invalid(ca, error))?;
@@ -93,9 +95,9 @@ impl Remote {
         }
         let builder = builder.with_root_certificates(roots);
         let chain = read_pem::<CertificateDer>(cert)?;
-        match (chain.is_empty(), read_pem::<PrivateKeyDer>(key)?.pop()) {
-            (true, None) => Ok(builder.with_no_client_auth()),
-            (false, Some(der)) => builder
+        match read_pem::<PrivateKeyDer>(key)?.pop() {
+            None if chain.is_empty() => Ok(builder.with_no_client_auth()),
+            Some(der) if !chain.is_empty() => builder
                 .with_client_auth_cert(chain, der)
                 .map_err(|error| invalid(key, error)),
             _ => Err(invalid(cert, format!("set it together with {key}"))),
@@ -111,21 +113,23 @@ fn read_pem<T: PemObject>(variable: &str) -> Result<Vec<T>, String> {
     let bytes = gabion::files::read(Path::new(&path), CERTIFICATE_BYTES)
         .map_err(|error| invalid(variable, format!("{path}: {error}")))?;
     let items: Result<Vec<T>, _> = T::pem_slice_iter(&super::pem(&bytes)).collect();
-    let items = items.ok().filter(|items| !items.is_empty());
-    items.ok_or_else(|| {
-        invalid(
+    match items {
+        Ok(items) if !items.is_empty() => Ok(items),
+        _ => Err(invalid(
             variable,
             format!("{path} is not a PEM file of the right kind"),
-        )
-    })
+        )),
+    }
 }
 
 /// Parses an HTTP URL, or `HOST:PORT` with the scheme that `tls` implies.
 pub(crate) fn parse_url(text: &str, tls: bool) -> Option<Uri> {
-    let scheme = match (text.contains("://"), tls) {
-        (true, _) => "",
-        (false, true) => "https://",
-        (false, false) => "http://",
+    let scheme = if text.contains("://") {
+        ""
+    } else if tls {
+        "https://"
+    } else {
+        "http://"
     };
     let uri: Uri = format!("{scheme}{text}").parse().ok()?;
     let host = uri.host().filter(|host| !host.is_empty())?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use hyper::header::{HeaderMap, HeaderName};
+use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use prost_types::Struct;
 use tonic::transport::{Channel, Endpoint};
 
@@ -72,12 +72,8 @@ impl Settings {
 
 fn server(url: &str) -> Result<Server, String> {
     let tls = boolean("CONFIG_GRPC_XDS_SERVER_USE_TLS")?.unwrap_or(false);
-    let bad_url = || {
-        let why = format!("`{url}` is not HOST:PORT or, without TLS, unix:PATH");
-        invalid("CONFIG_GRPC_XDS_SERVER_URL", why)
-    };
     if url.starts_with("unix:") && !tls {
-        let endpoint = Endpoint::from_shared(url.to_owned()).map_err(|_| bad_url())?;
+        let endpoint = Endpoint::from_shared(url.to_owned()).map_err(|_| bad_url(url))?;
         return Ok(Server::Unix(endpoint.into()));
     }
     let address = url
@@ -92,7 +88,7 @@ fn server(url: &str) -> Result<Server, String> {
     let remote = Remote {
         uri: uri
             .filter(|uri| !tls || uri.scheme_str() == Some("https"))
-            .ok_or_else(bad_url)?,
+            .ok_or_else(|| bad_url(url))?,
         ca_variable: "CONFIG_GRPC_XDS_SERVER_TLS_CACERT".into(),
         cert_variable: "CONFIG_GRPC_XDS_CLIENT_TLS_CERT".into(),
         key_variable: "CONFIG_GRPC_XDS_CLIENT_TLS_KEY".into(),
@@ -100,6 +96,11 @@ fn server(url: &str) -> Result<Server, String> {
     };
     remote.connector(&[])?; // reports bad certificate files at start-up
     Ok(Server::Tcp(remote.into()))
+}
+
+fn bad_url(url: &str) -> String {
+    let why = format!("`{url}` is not HOST:PORT or, without TLS, unix:PATH");
+    invalid("CONFIG_GRPC_XDS_SERVER_URL", why)
 }
 
 fn node() -> Node {
@@ -114,16 +115,14 @@ fn node() -> Node {
     }
 }
 
+fn header(pair: &str) -> Option<(HeaderName, HeaderValue)> {
+    let (name, value) = pair.split_once(':')?;
+    Some((name.trim().parse().ok()?, value.trim().parse().ok()?))
+}
+
 /// The error does not quote the value, which usually holds a credential.
 fn headers() -> Result<HeaderMap, String> {
     const NAME: &str = "CONFIG_GRPC_XDS_CLIENT_ADDITIONAL_HEADERS";
-    let header = |pair: &str| {
-        let (name, value) = pair.split_once(':')?;
-        Some((
-            name.trim().parse::<HeaderName>().ok()?,
-            value.trim().parse().ok()?,
-        ))
-    };
     let headers: Option<_> = text(NAME)
         .unwrap_or_default()
         .split_terminator(',')
