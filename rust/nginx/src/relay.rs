@@ -39,16 +39,16 @@ pub(crate) fn open(enlarge: impl FnOnce(BorrowedFd<'_>)) -> io::Result<()> {
 }
 
 /// Returns whether the pipe had room for a charge.
-pub(crate) fn send(part: &Part, plan: Option<Plan>) -> bool {
+pub(crate) fn send(part: &Part) -> bool {
     let limit = u64::from(part.limit.unwrap_or(0));
-    let rate = limit << 32 | u64::from(plan.map_or(0, Plan::to_bits));
+    let rate = limit << 32 | u64::from(part.plan.map_or(0, Plan::to_bits));
     let record: Record = [part.name, part.key.a, part.key.b, part.hits, rate].map(u64::to_ne_bytes);
     let write = |(_, writer): &(_, PipeWriter)| { writer }.write(record.as_flattened()).is_ok();
     PIPE.get().is_some_and(write)
 }
 
 /// Calls `take` with each charge that is waiting.
-pub(crate) fn receive(mut take: impl FnMut(&Part, Option<Plan>)) {
+pub(crate) fn receive(mut take: impl FnMut(&Part)) {
     let Some((reader, _)) = PIPE.get() else {
         return;
     };
@@ -62,8 +62,9 @@ pub(crate) fn receive(mut take: impl FnMut(&Part, Option<Plan>)) {
             key: Key::new(a, b),
             hits,
             limit: (limit > 0).then_some(limit),
+            plan: Plan::from_bits(plan),
         };
-        take(&part, Plan::from_bits(plan));
+        take(&part);
     }
 }
 
@@ -82,8 +83,8 @@ impl Collector<'_> {
     }
 
     /// Counts a charge, unless the reload has removed its rule.
-    pub(crate) fn charge(&self, part: &Part, plan: Option<Plan>) {
-        let check = self.late_check(part, plan, 0);
+    pub(crate) fn charge(&self, part: &Part) {
+        let check = self.late_check(part, 0);
         let Some((check, zone)) = check.and_then(|check| Some((check, self.zone(check.zone)?)))
         else {
             return;

@@ -4,6 +4,7 @@
 //! an answer, so they do not depend on a session or a channel. Older members skip the section.
 
 use gabion_rule::internal::in_flight::{Part, Report, Transfer};
+use gabion_rule::internal::own_limits::Plan;
 use gabion_rule::Key;
 
 use crate::decode::Frame;
@@ -16,6 +17,9 @@ use crate::writer::FrameWriter;
 
 const PARCELS_KIND: u8 = 20;
 const BAD: WireError = WireError::BadSection;
+/// In an offer, an entry with this name has the plan of the rule before it in place of hits.
+/// Release 0.3 takes it for a rule that it lacks, and so can read offers and saved leases.
+const PLAN_NAME: u64 = 0;
 
 /// A caller's request to end a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,11 +105,32 @@ impl Release {
     }
 }
 
+/// The parts, each followed by an entry for its plan while there is room.
+fn entries_of(parts: &[Part]) -> Vec<Part> {
+    let mut room = Transfer::PARTS_MAX.saturating_sub(parts.len());
+    let mut entries = Vec::new();
+    for part in parts {
+        entries.push(*part);
+        if let (Some(plan), 1..) = (part.plan, room) {
+            room -= 1;
+            entries.push(Part {
+                name: PLAN_NAME,
+                key: part.key,
+                hits: plan.to_bits().into(),
+                limit: None,
+                plan: None,
+            });
+        }
+    }
+    entries
+}
+
 fn write_transfer(transfer: &Transfer, out: &mut Sink<'_>) {
+    let entries = entries_of(&transfer.parts);
     out.u64(transfer.lease);
     out.varint(transfer.expiry_ns);
-    out.varint(transfer.parts.len() as u64);
-    for part in &transfer.parts {
+    out.varint(entries.len() as u64);
+    for part in &entries {
         out.u64(part.name);
         out.bytes(&part.key.to_bytes());
         out.varint(part.hits);
@@ -119,18 +144,25 @@ fn read_transfer(lease: u64, input: &mut Cursor<'_>) -> Result<Transfer, WireErr
     if count > Transfer::PARTS_MAX as u64 {
         return Err(BAD);
     }
-    let part = |_| {
-        Ok(Part {
+    let mut parts: Vec<Part> = Vec::new();
+    for _ in 0..count {
+        let entry = Part {
             name: input.u64(BAD)?,
             key: Key::from_bytes(input.array(BAD)?),
             hits: input.varint()?,
             limit: read_option(input)?,
-        })
-    };
+            plan: None,
+        };
+        if entry.name != PLAN_NAME {
+            parts.push(entry);
+        } else if let Some(part) = parts.last_mut().filter(|part| part.key == entry.key) {
+            part.plan = u32::try_from(entry.hits).ok().and_then(Plan::from_bits);
+        }
+    }
     Ok(Transfer {
         lease,
         expiry_ns,
-        parts: (0..count).map(part).collect::<Result<_, _>>()?,
+        parts,
     })
 }
 
@@ -232,6 +264,11 @@ mod tests {
             key: Key::new(1, 2),
             hits: u64::MAX,
             limit: Some(u32::MAX),
+            plan: None,
+        };
+        let planned = Part {
+            plan: Plan::from_bits(u32::MAX),
+            ..part
         };
         let all = [
             Parcel::Release(release),
@@ -243,6 +280,11 @@ mod tests {
                 lease: 5,
                 expiry_ns: u64::MAX,
                 parts: vec![part; Transfer::PARTS_MAX],
+            }),
+            Parcel::Offer(Transfer {
+                lease: 6,
+                expiry_ns: 1,
+                parts: [planned, part, planned].repeat(4),
             }),
             Parcel::Answer(9, Answer::Ended),
             Parcel::Answer(9, Answer::Refused),
@@ -262,5 +304,36 @@ mod tests {
             assert!((1..body.len()).all(|end| Parcel::decode_all(&body[..end]).is_err()));
         }
         assert!(Parcel::decode_all(&[14; 9]).is_err());
+    }
+
+    #[test]
+    fn plans_give_way_to_rules_in_a_full_offer() {
+        let planned = Part {
+            name: 7,
+            key: Key::new(1, 2),
+            hits: 3,
+            limit: Some(4),
+            plan: Plan::from_bits(5),
+        };
+        let offer = |parts| {
+            Parcel::Offer(Transfer {
+                lease: 1,
+                expiry_ns: 2,
+                parts,
+            })
+        };
+        let sent = offer(vec![planned; Transfer::PARTS_MAX - 1]);
+        let mut received = vec![
+            Part {
+                plan: None,
+                ..planned
+            };
+            Transfer::PARTS_MAX - 1
+        ];
+        received[0] = planned;
+        assert_eq!(
+            Parcel::decode_all(&sent.encode()),
+            Ok(vec![offer(received)])
+        );
     }
 }

@@ -174,6 +174,32 @@ fn a_lease_is_charged_its_cost_by_a_member_whose_rule_no_longer_reserves() {
     assert_eq!(member.code("d both=a*30"), OK);
 }
 
+// spec: slt-8
+#[test]
+fn a_saved_lease_is_charged_at_the_rate_that_its_tier_has_after_the_restart() {
+    let disk = Scratch::new();
+    let path = disk.0.join("state");
+    let config = |rate: &str| {
+        format!(
+            "storage: {{state_file: {path:?}}}
+limits:
+- {{name: tokens, domain: d, match: request, rate: 10r/y, burst: 10, reserve: true,
+   descriptors: [{{key: user}}], tiers: {{by: plan, rates: {{pro: {rate}}}}}}}
+"
+        )
+    };
+    for (rate, burst) in [("800r/y", 800), ("100r/y", 100)] {
+        let request = |hits: u64| format!("d user={burst},plan=pro*{hits}");
+        let mut member = Member::start(&config("200r/y"));
+        let id = slot(&member.hit(&request(10))).unwrap();
+        member.shut_down();
+        let mut member = Member::start(&config(rate));
+        assert!(release(&member, &id, "*70"));
+        assert_eq!(member.left(&request(0)), burst - 70, "{rate}");
+        member.shut_down();
+    }
+}
+
 // spec: slt-12, state-11
 #[test]
 fn a_release_finds_its_lease_after_all_members_have_stopped() {

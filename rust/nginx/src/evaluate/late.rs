@@ -4,7 +4,7 @@ use gabion::internal::cost;
 use gabion::pipeline::internal::lifecycle::{self, Catalog, Charging, Lifecycle};
 use gabion::pipeline::{Check, Finding};
 use gabion::rule::internal::in_flight::Part;
-use gabion::rule::internal::own_limits::Plan;
+
 use gabion::stats::Counter;
 
 use super::{Evaluator, Host, Variable};
@@ -22,9 +22,9 @@ impl<H: Host> lifecycle::Host for Evaluator<'_, H> {
             .filter(|_| check.full_limit() == Some(own))
     }
 
-    fn diverts(&self, check: &Check, part: &Part, plan: Option<Plan>) -> bool {
+    fn diverts(&self, check: &Check, part: &Part) -> bool {
         let is_outdated = self.zone(check.zone).is_some_and(|zone| zone.is_outdated());
-        is_outdated && relay::send(part, plan)
+        is_outdated && relay::send(part)
     }
 }
 

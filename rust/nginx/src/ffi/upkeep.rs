@@ -57,7 +57,7 @@ pub(super) fn collect(ready: &Ready) {
         worker: worker(),
         slots: ready.slots.get().map(|zone| zone as _),
     };
-    relay::receive(|part, plan| collector.charge(part, plan));
+    relay::receive(|part| collector.charge(part));
 }
 
 /// Each rule, with the memory in which its newest limit is.

@@ -19,7 +19,7 @@ mod waiting;
 
 use gabion_admit::exact::{Claim, Ending, Hold, Ruling};
 use gabion_rule::internal::in_flight::Part;
-use gabion_rule::internal::own_limits::Plan;
+
 use gabion_rule::{Counted, Holds, Key, RuleIdx};
 use gabion_table::in_flight::{Slot, Slots};
 use smallvec::SmallVec;
@@ -123,7 +123,6 @@ impl Decided {
 #[derive(Clone, Copy, Debug)]
 struct Pending {
     part: Part,
-    plan: Option<Plan>,
     /// The rule's index when the request began. A reload may have changed it.
     rule: RuleIdx,
     /// [`Holds::Nothing`] for a rule that counts the status.
@@ -302,8 +301,8 @@ impl Pending {
                 key: check.key,
                 hits: if check.holds() { check.hits } else { 1 },
                 limit: check.kept_limit(),
+                plan: None,
             },
-            plan: None,
             rule: check.rule,
             holds: check.meter.holds,
             legacy_key: None,
@@ -318,10 +317,11 @@ impl Pending {
         };
         let table = host.counters(check.zone);
         let is_legacy = table.is_some_and(|table| table.needs_legacy_key(check.index));
-        Some(Pending {
-            plan: host.catalog().plan_of(check),
-            legacy_key: is_legacy.then(|| host.legacy_key(check)).flatten(),
-            ..Pending::of(check, name)
-        })
+        let mut pending = Pending::of(check, name);
+        pending.part.plan = host.catalog().plan_of(check);
+        if is_legacy {
+            pending.legacy_key = host.legacy_key(check);
+        }
+        Some(pending)
     }
 }

@@ -104,6 +104,7 @@ fn lease(lease: u64, names: &[u64]) -> Transfer {
         key: Key::new(1, 2),
         hits: 1,
         limit: None,
+        plan: None,
     };
     Transfer {
         lease,

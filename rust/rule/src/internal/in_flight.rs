@@ -1,6 +1,7 @@
 //! What a request in flight owes to its rules, in a form that outlives reloads and can move to
 //! another member. See `docs/spec/slots.md`.
 
+use super::own_limits::Plan;
 use crate::key::Key;
 
 /// What one rule does when a request ends.
@@ -14,6 +15,8 @@ pub struct Part {
     pub hits: u64,
     /// The limit of the request's tier.
     pub limit: Option<u32>,
+    /// Where it has its rate from, if the rule is a token bucket with tiers.
+    pub plan: Option<Plan>,
 }
 
 /// How a request ended.

@@ -20,8 +20,8 @@ pub trait Catalog {
     fn plan_of(&self, _check: &Check) -> Option<Plan> {
         None
     }
-    /// As [`Catalog::check_of`], at the rate that `plan` has now.
-    fn late_check(&self, part: &Part, _plan: Option<Plan>, likely: RuleIdx) -> Option<Check> {
+    /// As [`Catalog::check_of`], at the rate that the part's plan has now.
+    fn late_check(&self, part: &Part, likely: RuleIdx) -> Option<Check> {
         self.check_of(part, likely)
     }
     /// Whether a rule charges a response with this status.
@@ -59,9 +59,12 @@ impl<R: Rules> Catalog for R {
         Plan::of(self.table().rule(check.rule)?, check.scale)
     }
 
-    fn late_check(&self, part: &Part, plan: Option<Plan>, likely: RuleIdx) -> Option<Check> {
+    fn late_check(&self, part: &Part, likely: RuleIdx) -> Option<Check> {
         let check = self.check_of(part, likely)?;
-        match plan.and_then(|plan| plan.kept_under(self.table().rule(check.rule)?)) {
+        match part
+            .plan
+            .and_then(|plan| plan.kept_under(self.table().rule(check.rule)?))
+        {
             None => Some(check),
             limit => self.check_of(&Part { limit, ..*part }, check.rule),
         }
@@ -109,7 +112,7 @@ pub trait Host: Store {
 
     /// Whether the adapter has passed a late charge on, because nobody reads its counters any more.
     /// The part has the hits to charge, and is for [`Catalog::late_check`].
-    fn diverts(&self, _check: &Check, _part: &Part, _plan: Option<Plan>) -> bool {
+    fn diverts(&self, _check: &Check, _part: &Part) -> bool {
         false
     }
 }

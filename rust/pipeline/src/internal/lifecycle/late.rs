@@ -95,7 +95,7 @@ impl Lifecycle {
         let mut batch = Batch::default();
         let all = self.pending.iter().enumerate();
         for (at, each) in all.filter(|(_, each)| is_due(each) && !each.is_waived) {
-            let check = host.catalog().late_check(&each.part, each.plan, each.rule);
+            let check = host.catalog().late_check(&each.part, each.rule);
             batch.checks.extend(check.map(|check| Check {
                 descriptor: at,
                 ..check.settled(Some(hits(&check)))
@@ -115,9 +115,9 @@ impl Lifecycle {
         };
         let endings = self.claims.endings_by(ending);
         batch.checks.retain(|check| {
-            let Pending { mut part, plan, .. } = self.pending[check.descriptor];
+            let mut part = self.pending[check.descriptor].part;
             part.hits = check.hits;
-            !host.diverts(check, &part, plan)
+            !host.diverts(check, &part)
         });
         let store = Late(host, &self.pending);
         batch.decide(&store, now_ns, |finding, _| (charging.record)(finding));
@@ -142,10 +142,11 @@ impl Lifecycle {
         };
         let mut claims = Vec::new();
         for part in parts {
-            let check = host.catalog().check_of(part, 0);
+            let check = host.catalog().late_check(part, 0);
+            // Release 0.3 sends no plan.
+            let plan = part.plan.or_else(|| host.catalog().plan_of(&check?));
             life.pending.push(Pending {
-                part: *part,
-                plan: check.and_then(|check| host.catalog().plan_of(&check)),
+                part: Part { plan, ..*part },
                 rule: check.map_or(0, |check| check.rule),
                 // It owes its cost even if the rule does not reserve here, or has yet to be loaded.
                 holds: match check {
