@@ -130,7 +130,7 @@ impl Ideal {
             (_, Some(limit)) => limit,
         };
         let is_charged_later = rule.charge.is_some() && !rule.reserve;
-        let need = match rule.concurrency.is_some() || is_charged_later {
+        let need = match rule.concurrency.is_some() {
             true => Span::exactly(1),
             false => Span::exactly(request.hits),
         };
