@@ -10,8 +10,17 @@ use gabion_testkit::envoy_config::ANY_PORT;
 
 use crate::drawn::scenario::Member;
 
-#[derive(Default)]
+/// A member's place in the network.
+struct Port {
+    member: Member,
+    /// The address to which it binds its gossip.
+    bound: SocketAddr,
+    /// Stands in for it. All peers know it under this one address, as on a network without NAT.
+    public: UdpSocket,
+}
+
 struct Shared {
+    ports: Vec<Port>,
     /// Both directions of each link that is cut.
     cut: Mutex<BTreeSet<[Member; 2]>>,
     is_stopped: AtomicBool,
@@ -19,19 +28,23 @@ struct Shared {
 
 pub(in crate::drawn) struct Relay {
     shared: Arc<Shared>,
-    /// A member, one of its peers, and the address under which it knows that peer.
-    addresses: Vec<([Member; 2], SocketAddr)>,
 }
 
-fn carry(shared: &Shared, link: [Member; 2], from: &UdpSocket, out: &UdpSocket, to: SocketAddr) {
+/// Passes on what arrives for one member, from the public address of its sender.
+fn carry(shared: &Shared, to: &Port) {
     let mut datagram = vec![0; 65_536];
-    from.set_read_timeout(Some(Duration::from_millis(200)))
-        .unwrap();
+    let timeout = Duration::from_millis(200);
+    to.public.set_read_timeout(Some(timeout)).unwrap();
     while !shared.is_stopped.load(Ordering::Relaxed) {
-        if let Ok(length) = from.recv(&mut datagram) {
-            if !shared.cut.lock().unwrap().contains(&link) {
-                let _ = out.send_to(&datagram[..length], to); // the member may be down
-            }
+        let Ok((length, source)) = to.public.recv_from(&mut datagram) else {
+            continue;
+        };
+        let Some(from) = shared.ports.iter().find(|port| port.bound == source) else {
+            continue;
+        };
+        let link = [from.member, to.member];
+        if !shared.cut.lock().unwrap().contains(&link) {
+            let _ = from.public.send_to(&datagram[..length], to.bound); // the member may be down
         }
     }
 }
@@ -39,36 +52,30 @@ fn carry(shared: &Shared, link: [Member; 2], from: &UdpSocket, out: &UdpSocket, 
 impl Relay {
     /// `members` has the address to which each binds its gossip.
     pub(super) fn start(members: &[(Member, SocketAddr)]) -> Self {
-        let mut relay = Relay {
-            shared: Arc::default(),
-            addresses: Vec::new(),
-        };
-        for (at, &a) in members.iter().enumerate() {
-            for &b in &members[..at] {
-                let [of_a, of_b] = [(); 2].map(|()| Arc::new(UdpSocket::bind(ANY_PORT).unwrap()));
-                relay.open([a.0, b.0], of_b.clone(), of_a.clone(), b.1);
-                relay.open([b.0, a.0], of_a, of_b, a.1);
-            }
+        let ports = members.iter().map(|&(member, bound)| Port {
+            member,
+            bound,
+            public: UdpSocket::bind(ANY_PORT).unwrap(),
+        });
+        let shared = Arc::new(Shared {
+            ports: ports.collect(),
+            cut: Mutex::default(),
+            is_stopped: AtomicBool::new(false),
+        });
+        for at in 0..members.len() {
+            let shared = Arc::clone(&shared);
+            std::thread::spawn(move || carry(&shared, &shared.ports[at]));
         }
-        relay
-    }
-
-    fn open(
-        &mut self,
-        link: [Member; 2],
-        from: Arc<UdpSocket>,
-        out: Arc<UdpSocket>,
-        to: SocketAddr,
-    ) {
-        self.addresses.push((link, from.local_addr().unwrap()));
-        let shared = Arc::clone(&self.shared);
-        std::thread::spawn(move || carry(&shared, link, &from, &out, to));
+        Relay { shared }
     }
 
     /// A member's peers, with the addresses under which it knows them.
     pub(in crate::drawn) fn peers_of(&self, member: Member) -> Vec<(Member, SocketAddr)> {
-        let own = self.addresses.iter().filter(|(link, _)| link[0] == member);
-        own.map(|(link, address)| (link[1], *address)).collect()
+        let ports = self.shared.ports.iter();
+        ports
+            .filter(|port| port.member != member)
+            .map(|port| (port.member, port.public.local_addr().unwrap()))
+            .collect()
     }
 
     pub(in crate::drawn) fn cut(&self, [a, b]: [Member; 2]) {
