@@ -4,7 +4,8 @@ Each API is reduced to named facts. A string, such as a signature, must stay the
 what users have to supply or handle, such as bounds or an exhaustive enum's variants, and must not
 grow. Not compared: lifetimes other than 'static, auto traits other than Send and Sync, the auto
 traits of returned futures and `impl Trait` types, type inference, and third-party versions.
-Whatever can be reached only through a module named `internal` is skipped.
+Whatever can be reached only through a module named `internal`, or through an item that is marked
+unstable, is skipped. So to mark an item that was released without the mark is to remove it.
 """
 
 import gc
@@ -21,7 +22,9 @@ Json = Any
 Fact = tuple[str, str | set[str]]
 OPEN = "a private field or #[non_exhaustive]"
 REMOVED = "<removed>"
-INTERNAL = re.compile(r"::internal\b(?!\()")
+# Stands before the name of a marked item in paths and in the names of facts.
+UNSTABLE = "::<unstable>"
+INTERNAL = re.compile(rf"::internal\b(?!\()|{UNSTABLE}")
 TYPES = ("struct", "enum", "union", "trait", "type_alias")
 
 
@@ -32,6 +35,13 @@ def tagged(value: Json) -> tuple[str, Json]:
 
 def parameters(inner: Json) -> list[Json]:
     return [p for p in inner["generics"]["params"] if "lifetime" not in p["kind"]]
+
+
+def mark(entry: Json) -> str:
+    """UNSTABLE if the item is #[doc(hidden)] and its documentation says "Unstable", else ''."""
+    if not entry or not re.search(r"\bUnstable\b", entry["docs"] or ""):
+        return ""
+    return UNSTABLE if "#[doc(hidden)]" in json.dumps(entry["attrs"]) else ""
 
 
 class Api:
@@ -51,6 +61,7 @@ class Api:
         found = roots + [x for crate, root in roots for x in self.walk(crate, (root,))]
         found.sort(key=lambda x: (x[0].split("::")[0] != x[1][0], x[0].count(":"), x[0]))
         found.sort(key=lambda x: bool(INTERNAL.search(x[0])))
+        self.paths = [path for path, _ in found]
         self.public = {path: item for path, item in found if not INTERNAL.search(path)}
         self.names = {item: path for path, item in reversed(found)}
         self.released_parameters: dict[str, int] = {}
@@ -77,11 +88,12 @@ class Api:
                 item, name = self.resolve(crate, use["id"]), use["name"]
             glob = kind == "use" and use["is_glob"]
             kind = self.inner(item)[0]
+            prefix = path + (mark(self.get((crate, number))) or mark(self.get(item)))
             if not glob:
                 # A function or macro may have the same name as a module.
-                yield f"{path}::{name}" + {"function": "()", "macro": "!"}.get(kind, ""), item
+                yield f"{prefix}::{name}" + {"function": "()", "macro": "!"}.get(kind, ""), item
             if (glob or kind == "module") and item not in parents:
-                yield from self.walk(path if glob else f"{path}::{name}", (*parents, item))
+                yield from self.walk(prefix if glob else f"{prefix}::{name}", (*parents, item))
 
     def facts(self) -> Iterator[Fact]:
         return (fact for fact in self.all_facts() if not INTERNAL.search(fact[0]))
@@ -224,7 +236,7 @@ class Scope:
                 yield f"{key}(dyn)", "dyn compatible"
             for n, member in members.items():
                 separator = "." if "struct_field" in member["inner"] else "::"
-                yield from scope.item(f"{key.strip()}{separator}{member['name']} ", n)
+                yield from scope.item(f"{key.strip()}{mark(member)}{separator}{member['name']} ", n)
         yield f"{key}(type)", description
 
     def impl(self, impl: Json) -> Iterator[Fact]:
@@ -246,7 +258,7 @@ class Scope:
         for number in impl["items"]:
             member = self.api.get((self.crate, number))
             if not impl["trait"] or "assoc_type" in member["inner"]:
-                for key, fact in scope.item(f"{owner}::{member['name']} ", number):
+                for key, fact in scope.item(f"{owner}{mark(member)}::{member['name']} ", number):
                     yield key, fact | bounds if isinstance(fact, set) else fact
 
 
@@ -267,14 +279,15 @@ def differences(old: Api, new: Api) -> Iterator[tuple[str, str]]:
         kind, inner = old.inner(item)
         if kind in TYPES:
             new.released_parameters[old.names[item]] = len(parameters(inner))
-    current, gone = dict(new.facts()), old.public.keys() - new.public.keys()
+    current, gone = dict(new.all_facts()), old.public.keys() - new.public.keys()
+    marked = {key.replace(UNSTABLE, "") for key in [*current, *new.paths] if UNSTABLE in key}
     for key, was in old.facts():
         now = current.get(key)
         if now is None:
             # A removed item is reported once, not for each of its facts and children.
             implied = REMOVED in key or key.rpartition("::")[0] in gone
             if not implied and not key.endswith(("(generics)", "(members)")):
-                yield key, "removed"
+                yield key, "marked unstable, but released as stable" if key in marked else "removed"
         elif isinstance(was, set) and isinstance(now, set):
             if OPEN not in was and now - was:
                 yield key, "gained " + ", ".join(sorted(now - was))

@@ -9,13 +9,28 @@ import sys
 import tempfile
 from pathlib import Path
 
-# Pairs of released and current source, with `+` for `pub`.
+MARK = '#[doc = "Unstable."] #[doc(hidden)] '
+
+# Pairs of released and current source, with `+` for `pub` and `@` for the mark.
 BASE = (
     "+struct Kept;",
     "+struct Kept; mod private { +struct Moved(+u8); +fn moved(_: u16) {} } +use private::*;",
 )
 
-BREAKING = {
+# The mark on what was released without it.
+REFUSED = {
+    "marked_function": ("+fn f() {}", "@+fn f() {}"),
+    "marked_hidden": ("#[doc(hidden)] +fn f() {}", "@+fn f() {}"),
+    "marked_method": ("+struct S; impl S { +fn f() {} }", "+struct S; impl S { @+fn f() {} }"),
+    "marked_type": ("+struct S;", "@+struct S;"),
+    "marked_module": ("+mod m { +fn f() {} }", "@+mod m { +fn f() {} }"),
+    "marked_reexport": ("+use base::Kept;", "@+use base::Kept;"),
+    "marked_field": ("+struct S { +a: u8 }", "+struct S { @+a: u8 }"),
+    "marked_variant": ("+enum E { A }", "+enum E { @A }"),
+}
+BREAKING = REFUSED | {
+    "hidden_variant": ("+enum E { A }", "+enum E { A, @B }"),
+    "hidden_required": ("+trait T {}", "+trait T { @fn f(&self); }"),
     "removed": ("+fn f() {}", "fn f() {}"),
     "reexport": ("+use base::Kept;", ""),
     "other_type": ("+struct A; +use A as B;", "+struct A; +struct B;"),
@@ -75,6 +90,18 @@ COMPATIBLE = {
         "+mod internal { +fn f(_: u8) {} +fn gone() {} +struct S; impl S { +fn m() {} } }",
         "+mod internal { +fn f(_: u16) {} +fn new() {} +struct S; impl S { +fn n() {} } }",
     ),
+    "new_with_mark": (
+        "+struct S { +a: u8, b: u8 } +trait T {} #[non_exhaustive] +enum E {}",
+        "+struct S { +a: u8, b: u8, @+c: u8 } +trait T { @fn f(&self) {} } "
+        "#[non_exhaustive] +enum E { @A } impl S { @+fn f() {} } @+fn f() {} @+use base::Kept; "
+        "@+struct N; impl N { +fn f() {} } @+mod m { +fn f() {} }",
+    ),
+    "released_with_mark": (
+        "+struct S; impl S { @+fn f(_: u8) {} @+fn gone() {} } @#[derive(Clone)] +struct Gone;",
+        "+struct S; impl S { @+fn f(_: u16) {} }",
+    ),
+    "stabilised": ("@+fn f() {}", "+fn f() {}"),
+    "half_marked": ("", '#[doc(hidden)] +fn hidden() {} #[doc = "Unstable."] +fn shown() {}'),
     "defaulted": (
         "+struct S<A>(A); impl<A> S<A> { +fn f<X>(self, _: X) -> S<A> { self } }",
         "+struct S<A, B = u8>(A, B); impl<B: Copy, A> S<A, B> { +fn f<X>(self, _: X) -> Self "
@@ -83,6 +110,7 @@ COMPATIBLE = {
 }
 # Some of what the compatible changes make public.
 ADDED = {"top::getter::S::a", "top::open_struct::S.c", "top::open_enum::E::B", "base::moved()"}
+ADDED |= {"top::stabilised::f()", "top::half_marked::hidden()", "top::half_marked::shown()"}
 
 
 def document(root, side):
@@ -92,7 +120,7 @@ def document(root, side):
     crates = [("base", BASE[side], ""), ("top", top, 'base.path = "../base"')]
     for name, source, dependencies in crates:
         (root / name / "src").mkdir(parents=True)
-        (root / name / "src/lib.rs").write_text(source.replace("+", "pub "))
+        (root / name / "src/lib.rs").write_text(source.replace("+", "pub ").replace("@", MARK))
         (root / name / "Cargo.toml").write_text(
             f'[package]\nname = "{name}"\nedition = "2021"\n[dependencies]\n{dependencies}'
         )
@@ -120,6 +148,9 @@ def main(root):
     added = {line.split(": ")[0] for line in lines if ": new, and public" in line}
     assert ADDED <= added, f"not found: {ADDED - added}"
     assert not [name for name in added if "::internal" in name], added
+    assert not [name for name in added if "_with_mark::" in name], added
+    refusals = "".join(line for line in lines if ": marked unstable, but released" in line)
+    assert {name for name in BREAKING if f"top::{name}::" in refusals} == REFUSED.keys(), refusals
     breaks = "".join(line for line in lines if ": new, and public" not in line)
     reported = {name for name in BREAKING | COMPATIBLE if f"top::{name}::" in breaks}
     assert not BREAKING.keys() - reported, f"not found: {BREAKING.keys() - reported}"
