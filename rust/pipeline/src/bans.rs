@@ -48,7 +48,8 @@ pub struct Ban {
 impl Ban {
     /// The result for [`Store::ban`].
     pub fn of(rules: &impl Rules, check: &Check) -> Option<Ban> {
-        let (table, rule) = (rules.table(), check.rule);
+        let table = rules.table();
+        let rule = check.rule;
         Some(Ban {
             scope: Scope::new(table.counter_name(rule)?, rules.generation(rule)),
             seconds: table.extensions(rule).ban_seconds?,
@@ -74,33 +75,50 @@ impl Check {
     /// The end of its ban by hand; `None` under a limit of 0.
     fn banned_until_ms(&self, store: &impl Store, now_ms: u64) -> Option<u64> {
         let keys = store.counters(self.zone)?.denied_keys()?;
-        let term = (self.standing != Standing::Closed).then(|| keys.manual(self.key, now_ms))?;
+        if self.standing == Standing::Closed {
+            return None;
+        }
+        let term = keys.manual(self.key, now_ms);
         Some(term.map_or(now_ms, |(_, until_ms)| until_ms))
     }
 
     fn ban_in<'s>(&self, store: &'s impl Store) -> Option<(&'s DeniedKeys, Ban)> {
         let can_overflow = matches!(self.mode, Mode::Enforce | Mode::DryRun) && !self.is_passive();
-        let mut ban = (self.ban != BanState::Off && can_overflow).then(|| store.ban(self))??;
+        if self.ban == BanState::Off || !can_overflow {
+            return None;
+        }
+        let mut ban = store.ban(self)?;
         ban.scope = ban.scope.with(self.is_dry_run(), store.is_shared(self));
         Some((store.counters(self.zone)?.denied_keys()?, ban))
     }
 }
 
-/// The positions of the checks whose keys are banned, with the end of each ban, and of those whose
-/// limit is 0.
+/// The checks whose keys are banned, or whose limit is 0.
 #[derive(Default)]
-pub(super) struct Banned(SmallVec<[(usize, Option<u64>); 8]>);
+pub(super) struct Banned(SmallVec<[BannedCheck; 8]>);
+
+struct BannedCheck {
+    /// Its position in the batch.
+    at: usize,
+    /// The end of the ban; `None` under a limit of 0.
+    until_ms: Option<u64>,
+}
 
 impl Batch {
     /// Finds the banned keys, and whether any of them denies the request.
     pub(super) fn find_bans(&mut self, store: &impl Store, now_ns: u64) -> (Banned, bool) {
-        let (mut banned, mut denies, now_ms) = (Banned::default(), false, now_ns / MS_NS);
+        let now_ms = now_ns / MS_NS;
+        let mut banned = Banned::default();
+        let mut denies = false;
         for (at, check) in self.checks.iter_mut().enumerate() {
             if check.is_refused() && !check.is_passive() {
                 let until_ms = check.banned_until_ms(store, now_ms);
-                check.ban = until_ms.map_or(BanState::Off, |_| BanState::Banned);
+                check.ban = match until_ms {
+                    Some(_) => BanState::Banned,
+                    None => BanState::Off,
+                };
                 denies |= check.mode == Mode::Enforce;
-                banned.0.push((at, until_ms));
+                banned.push(at, until_ms);
                 continue;
             }
             let Some((keys, ban)) = check.ban_in(store) else {
@@ -111,7 +129,7 @@ impl Batch {
             if until_ms > now_ms {
                 check.ban = BanState::Banned;
                 denies |= check.mode == Mode::Enforce;
-                banned.0.push((at, Some(until_ms)));
+                banned.push(at, Some(until_ms));
             }
         }
         (banned, denies)
@@ -127,23 +145,24 @@ impl Batch {
         now_ns: u64,
     ) {
         for at in 0..self.checks.len() {
-            let (check, verdict) = (self.checks[at], self.charges[at].verdict);
+            let check = self.checks[at];
+            let verdict = self.charges[at].verdict;
             let is_denied = verdict.outcome == Outcome::Denied;
-            let is_ruled =
-                |own: &(usize, Ruling)| own.0 == at && matches!(own.1, Ruling::Denied(_));
             // Grants and reservations may come back, so only charged hits overflow a rate.
             let is_over = match check.meter.holds {
-                Holds::Slot => is_denied || rulings.iter().any(is_ruled),
+                Holds::Slot => is_denied || is_denied_by_owner(rulings, at),
                 Holds::Reservation => is_denied && verdict.retry_after_ns != HELD_WAIT_NS,
                 Holds::Nothing => is_denied && !verdict.reading.is_share_used_up(),
             };
-            let is_new = check.ban == BanState::Clear && is_over;
-            let Some((keys, ban)) = is_new.then(|| check.ban_in(store)).flatten() else {
+            if check.ban != BanState::Clear || !is_over {
+                continue;
+            }
+            let Some((keys, ban)) = check.ban_in(store) else {
                 continue;
             };
             // Several descriptors can share a counter, and a request is one denial.
-            let is_same = |other: &Check| (other.rule, other.key) == (check.rule, check.key);
-            if self.checks[..at].iter().any(is_same) {
+            let mut earlier = self.checks[..at].iter();
+            if earlier.any(|other| other.rule == check.rule && other.key == check.key) {
                 continue;
             }
             let options = (ban.seconds, ban.after);
@@ -155,22 +174,37 @@ impl Batch {
                     Struck::Full => (BanState::Dropped, None),
                 };
             self.checks[at].ban = state;
-            banned
-                .0
-                .extend(until_ms.map(|until_ms| (at, Some(until_ms))));
+            if until_ms.is_some() {
+                banned.push(at, until_ms);
+            }
         }
     }
 }
 
+fn is_denied_by_owner(rulings: &[(usize, Ruling)], at: usize) -> bool {
+    rulings
+        .iter()
+        .any(|(ruled, ruling)| *ruled == at && matches!(ruling, Ruling::Denied(_)))
+}
+
 impl Banned {
+    fn push(&mut self, at: usize, until_ms: Option<u64>) {
+        self.0.push(BannedCheck { at, until_ms });
+    }
+
     /// Makes the verdicts denials that last as long as the ban, or as the limit if that is longer.
     pub(super) fn apply(&self, charges: &mut [Charge], now_ns: u64) {
-        for &(at, until_ms) in &self.0 {
+        for &BannedCheck { at, until_ms } in &self.0 {
             let found = charges[at].verdict;
-            let limit_ns = found.retry_after_ns * u64::from(found.outcome == Outcome::Denied);
-            let wait_ns = |until_ms: u64| (until_ms * MS_NS).saturating_sub(now_ns).max(limit_ns);
-            let reset_ns = until_ms.map_or(CLOSED_WAIT_NS, wait_ns);
-            let limit = until_ms.map_or(0, |_| found.reading.limit);
+            let mut limit = 0;
+            let mut reset_ns = CLOSED_WAIT_NS;
+            if let Some(until_ms) = until_ms {
+                limit = found.reading.limit;
+                reset_ns = (until_ms * MS_NS).saturating_sub(now_ns);
+                if found.outcome == Outcome::Denied {
+                    reset_ns = reset_ns.max(found.retry_after_ns);
+                }
+            }
             let reading = Reading {
                 limit,
                 remaining: 0,

@@ -29,7 +29,11 @@ impl Check {
     // spec: pol-16
     #[inline(always)]
     pub(super) fn charge(&self) -> Charge {
-        let hits = u32::try_from(self.hits).unwrap_or(u32::MAX) * u32::from(!self.refund);
+        let hits = if self.refund {
+            0
+        } else {
+            u32::try_from(self.hits).unwrap_or(u32::MAX)
+        };
         let mode = match self.mode {
             Mode::Enforce | Mode::DenyAll if self.is_passive() => Mode::DryRun,
             mode => mode,
@@ -37,13 +41,22 @@ impl Check {
         let mut charge =
             Charge::new(self.index, self.key, hits, mode, 0).ignoring_shares(self.is_exact);
         charge.limit = self.limit;
-        match (self.counted, self.overdraft) {
-            _ if self.meter.holds == Holds::Slot => charge.peeking(),
-            (Counted::Read, _) => charge.peeking(),
-            (_, Some(overdraft)) => charge.with_overdraft(overdraft),
-            (_, None) => charge,
+        if self.meter.holds == Holds::Slot || self.counted == Counted::Read {
+            charge.peeking()
+        } else if let Some(overdraft) = self.overdraft {
+            charge.with_overdraft(overdraft)
+        } else {
+            charge
         }
     }
+}
+
+/// How the charges of a batch are decided.
+struct Route {
+    /// One table call can decide them all.
+    one_call: bool,
+    /// Some token bucket is shared with release 0.1.
+    upgrading: bool,
 }
 
 impl Batch {
@@ -57,7 +70,10 @@ impl Batch {
         now_ns: u64,
         mut record: impl FnMut(Finding<'_>, bool),
     ) -> Summary<'_> {
-        let (one_call, upgrading) = self.prepare(store, now_ns);
+        let Route {
+            one_call,
+            upgrading,
+        } = self.prepare(store, now_ns);
         let denied = match self.checks.first() {
             None => false,
             Some(first) if one_call && self.rulings.is_empty() => {
@@ -65,8 +81,7 @@ impl Batch {
             }
             Some(_) => self.decide_slowly(store, now_ns),
         };
-        let (checks, charges) = (&*self.checks, &*self.charges);
-        let mut summary = Summary::new(denied, checks, charges);
+        let mut summary = Summary::new(denied, &self.checks, &self.charges);
         for finding in summary.findings() {
             if upgrading {
                 export_legacy(store, finding, denied, now_ns);
@@ -83,12 +98,13 @@ impl Batch {
         let rulings = std::mem::take(&mut self.rulings);
         let (mut banned, is_banned) = self.find_bans(store, now_ns);
         let refused = is_banned || rulings.iter().any(|(_, r)| matches!(r, Ruling::Denied(_)));
+        if !self.takes_slots {
+            // Nothing will settle a reservation, so its estimate is charged now.
+            for check in self.checks.iter_mut().filter(|check| check.reserves()) {
+                check.counted = Counted::Now;
+            }
+        }
         let mut slots = self.takes_slots.then_some(&mut self.slots);
-        let unsettled = self
-            .checks
-            .iter_mut()
-            .filter(|c| c.reserves() && slots.is_none());
-        unsettled.for_each(|check| check.counted = Counted::Now);
         let denied = merged(&self.checks, &mut self.charges, &mut |checks, charges| {
             let slots = slots.as_deref_mut();
             let action = Action::Decide { refused, slots };
@@ -119,18 +135,20 @@ impl Batch {
         });
         banned.apply(&mut self.charges, now_ns);
         let mut summary = Summary::new(denied || is_banned, &self.checks, &self.charges);
-        self.findings().for_each(|finding| summary.add(finding));
+        for finding in self.findings() {
+            summary.add(finding);
+        }
         summary
     }
 
-    /// Builds the charges. Returns whether one table call can decide them, and whether any token
-    /// bucket is shared with release 0.1. Such a bucket has a second, legacy key, whose usage is
-    /// imported here.
+    /// Builds the charges. A token bucket that is shared with release 0.1 has a second, legacy key,
+    /// whose usage is imported here.
     // spec: bkt-9
     #[inline(always)]
-    fn prepare(&mut self, store: &impl Store, now_ns: u64) -> (bool, bool) {
+    fn prepare(&mut self, store: &impl Store, now_ns: u64) -> Route {
         let checks = &mut *self.checks;
-        let (mut one_call, mut upgrading) = (checks.len() <= CHARGES_MAX, false);
+        let mut one_call = checks.len() <= CHARGES_MAX;
+        let mut upgrading = false;
         let zone = checks.first().map_or(0, |first| first.zone);
         self.charges.clear();
         for check in checks {
@@ -151,15 +169,20 @@ impl Batch {
                 upgrading = true;
             }
         }
-        (one_call, upgrading)
+        Route {
+            one_call,
+            upgrading,
+        }
     }
 }
 
 #[inline(always)]
 fn legacy<'s, S: Store>(store: &'s S, check: &Check) -> Option<(&'s Table<S::Mem>, Key)> {
     let table = store.counters(check.zone)?;
-    let shared = table.needs_legacy_key(check.index) && check.mode.counts();
-    Some((table, shared.then(|| store.legacy_key(check))??))
+    if !table.needs_legacy_key(check.index) || !check.mode.counts() {
+        return None;
+    }
+    Some((table, store.legacy_key(check)?))
 }
 
 #[cold]
@@ -189,6 +212,18 @@ fn in_zone(store: &impl Store, zone: u16, charges: &mut [Charge], now_ns: u64) -
 
 type Pass<'p> = dyn FnMut(&[Check], &mut [Charge]) -> bool + 'p;
 
+/// Equal for the checks whose hits are summed.
+fn counter_of(check: &Check) -> impl Ord {
+    let counted = check.counted as u8;
+    (
+        check.rule,
+        check.key,
+        check.kept_limit(),
+        check.refund,
+        counted,
+    )
+}
+
 /// Runs `pass` with one check per counter: checks that share a counter have their hits summed, and
 /// all get the verdict of the sum. Only different descriptors can share a counter.
 #[cold]
@@ -196,10 +231,10 @@ fn merged(checks: &[Check], charges: &mut [Charge], pass: &mut Pass<'_>) -> bool
     if checks.iter().all(|check| check.descriptor == 0) {
         return pass(checks, charges);
     }
-    let counter = |c: &Check| (c.rule, c.key, c.kept_limit(), c.refund, c.counted as u8);
-    let (mut positions, mut sums) = (BTreeMap::new(), Vec::<Check>::new());
+    let mut positions = BTreeMap::new();
+    let mut sums = Vec::<Check>::new();
     for check in checks {
-        let at = *positions.entry(counter(check)).or_insert(sums.len());
+        let at = *positions.entry(counter_of(check)).or_insert(sums.len());
         match sums.get_mut(at) {
             Some(sum) => sum.hits = sum.hits.saturating_add(check.hits),
             None => sums.push(*check),
@@ -208,8 +243,9 @@ fn merged(checks: &[Check], charges: &mut [Charge], pass: &mut Pass<'_>) -> bool
     let mut results: Vec<Charge> = sums.iter().map(Check::charge).collect();
     let denied = pass(&sums, &mut results);
     for (check, charge) in checks.iter().zip(charges) {
-        let result = &results[positions[&counter(check)]];
-        (charge.verdict, charge.fail_open) = (result.verdict, result.fail_open);
+        let result = &results[positions[&counter_of(check)]];
+        charge.verdict = result.verdict;
+        charge.fail_open = result.fail_open;
     }
     denied
 }
@@ -230,7 +266,8 @@ pub(super) fn peek(
             probe[0].mode = Mode::Enforce;
         }
         in_zone(store, check.zone, &mut probe, now_ns);
-        (charge.verdict, charge.fail_open) = (probe[0].verdict, probe[0].fail_open);
+        charge.verdict = probe[0].verdict;
+        charge.fail_open = probe[0].fail_open;
         if check.is_impossible() {
             charge.verdict = Verdict::denied(charge.verdict.reading, charge.verdict.retry_after_ns);
         }
@@ -248,16 +285,15 @@ pub(super) fn in_two_passes(
     refused: bool,
     now_ns: u64,
 ) -> bool {
-    let (mut denied, mut done) = (peek(store, checks, charges, now_ns) || refused, 0);
+    let mut denied = peek(store, checks, charges, now_ns) || refused;
+    let mut done = 0;
     let zones = checks.chunk_by(|a, b| a.zone == b.zone);
-    let mut calls = zones.flat_map(|zone| zone.chunks(CHARGES_MAX));
-    while let (false, Some(call)) = (denied, calls.next()) {
-        denied = in_zone(
-            store,
-            call[0].zone,
-            &mut charges[done..][..call.len()],
-            now_ns,
-        );
+    for call in zones.flat_map(|zone| zone.chunks(CHARGES_MAX)) {
+        if denied {
+            break;
+        }
+        let call_charges = &mut charges[done..][..call.len()];
+        denied = in_zone(store, call[0].zone, call_charges, now_ns);
         done += call.len();
     }
     for at in (done..checks.len()).filter(|at| checks[*at].overdraft.is_some()) {

@@ -67,12 +67,12 @@ impl<'e> Descriptor<'e> {
     /// Calls `take` with the name and value of each field in the `log` option of `rule`.
     // spec: pol-21
     pub fn log_values(self, table: &RuleTable, rule: RuleIdx, take: &mut dyn FnMut(&str, &[u8])) {
-        let mut show = |all: LogValues<'_>| all.iter().for_each(|(name, value)| take(name, value));
-        match table.rule(rule).map(|rule| rule.matching) {
-            Some(Matching::Request) => {
-                self.with_attributes(table, |values| show(table.log_values(rule, values)));
-            }
-            _ => show(table.log_values(rule, &self.entries())),
+        if table.rule(rule).map(|rule| rule.matching) == Some(Matching::Request) {
+            self.with_attributes(table, |values| {
+                for_each_value(table.log_values(rule, values), take);
+            });
+        } else {
+            for_each_value(table.log_values(rule, &self.entries()), take);
         }
     }
 
@@ -82,5 +82,11 @@ impl<'e> Descriptor<'e> {
         self.with_key(table, rule, |entries| {
             table.legacy_key(rules.hasher(), rule, entries, rules.generation(rule))
         })
+    }
+}
+
+fn for_each_value(values: LogValues<'_>, take: &mut dyn FnMut(&str, &[u8])) {
+    for (name, value) in values.iter() {
+        take(name, value);
     }
 }

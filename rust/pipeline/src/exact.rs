@@ -29,19 +29,28 @@ impl Check {
 
     /// Whether slots that are not `sure` to be in use could deny it.
     fn is_in_doubt(&self, store: &impl Store, sure: Sight) -> bool {
-        let slots = (self.holds() && self.is_enforced() && !self.is_seated).then(|| store.slots());
-        slots.flatten().is_some_and(|slots| {
-            let in_use = slots.read(self.slot_id(store));
-            let unsure = in_use.remote + in_use.own * u64::from(sure == Sight::None);
-            let is_over = in_use.own + in_use.remote + self.hits > self.full_limit;
-            unsure > 0 && (is_over || self.meter.holds == Holds::Reservation)
-        })
+        if !self.holds() || !self.is_enforced() || self.is_seated {
+            return false;
+        }
+        let Some(slots) = store.slots() else {
+            return false;
+        };
+        let in_use = slots.read(self.slot_id(store));
+        let unsure = match sure {
+            Sight::None => in_use.remote + in_use.own,
+            Sight::Own | Sight::All => in_use.remote,
+        };
+        let is_over = in_use.own + in_use.remote + self.hits > self.full_limit;
+        unsure > 0 && (is_over || self.meter.holds == Holds::Reservation)
     }
 
     /// The counter, if a claim can be made on it.
     fn counter(&self, names: Names<'_>) -> Option<Counter> {
-        let holds = self.meter.holds != Holds::Nothing;
-        Some((names(self).or(holds.then_some(self.meter.name))?, self.key))
+        match names(self) {
+            Some(name) => Some((name, self.key)),
+            None if self.meter.holds != Holds::Nothing => Some((self.meter.name, self.key)),
+            None => None,
+        }
     }
 }
 
@@ -72,30 +81,37 @@ impl Batch {
         }
         let mut claims = BTreeMap::<_, u32>::new();
         for finding in self.findings().filter(|f| f.charge.fail_open.is_none()) {
-            let (check, verdict) = (finding.check, finding.charge.verdict);
-            let is_crowded = check.holds() && finding.said() == Said::Denied;
-            let hold = match (check.asks(), check.meter.holds, check.counted) {
-                (false, ..) if is_crowded => Hold::Confirm,
-                (false, ..) => continue,
-                (true, Holds::Slot, _) => Hold::Slot,
-                (true, Holds::Reservation, _) => Hold::Response,
-                (true, _, Counted::Read) => until,
-                (true, ..) => Hold::Decision,
+            let check = finding.check;
+            let hold = if check.asks() {
+                match (check.meter.holds, check.counted) {
+                    (Holds::Slot, _) => Hold::Slot,
+                    (Holds::Reservation, _) => Hold::Response,
+                    (_, Counted::Read) => until,
+                    _ => Hold::Decision,
+                }
+            } else if check.holds() && finding.said() == Said::Denied {
+                Hold::Confirm
+            } else {
+                continue;
             };
-            let limit = check.full_limit().map(|_| check.limit_in_units());
+            let limit = match check.full_limit() {
+                Some(_) => check.limit_in_units(),
+                None => finding.charge.verdict.reading.limit,
+            };
             if let Some(counter) = check.counter(names) {
-                let limit = limit.unwrap_or(verdict.reading.limit);
                 let hits = claims.entry((counter, limit, hold)).or_default();
                 *hits = hits.saturating_add(check.weight().max(1));
             }
         }
-        let claim = |((counter, limit, hold), hits)| Claim {
-            counter,
-            hits,
-            limit,
-            hold,
-        };
-        claims.into_iter().map(claim).collect()
+        claims
+            .into_iter()
+            .map(|((counter, limit, hold), hits)| Claim {
+                counter,
+                hits,
+                limit,
+                hold,
+            })
+            .collect()
     }
 
     /// Makes the next decision follow the owners' rulings, and ignore the shares of `paced`.
@@ -103,9 +119,11 @@ impl Batch {
         self.rulings.clear();
         for (at, check) in self.checks.iter_mut().enumerate() {
             check.is_exact = names(check).is_some();
-            let own = rulings.iter().filter(|_| check.is_enforced());
-            let own = own.filter(|(claim, _)| Some(claim.counter) == check.counter(names));
-            self.rulings.extend(own.map(|(_, ruling)| (at, *ruling)));
+            for (claim, ruling) in rulings {
+                if check.is_enforced() && Some(claim.counter) == check.counter(names) {
+                    self.rulings.push((at, *ruling));
+                }
+            }
         }
     }
 }
@@ -125,9 +143,10 @@ pub(super) fn overrule(
         match *ruling {
             Ruling::Denied(verdict) if charge.verdict.outcome == Outcome::Allowed => {
                 let reset_ns = verdict.retry_after_ns;
-                charge.verdict = match is_plain || checks[*at].is_seated {
-                    true => verdict,
-                    false => Verdict::denied(Reading { reset_ns, ..local }, reset_ns),
+                charge.verdict = if is_plain || checks[*at].is_seated {
+                    verdict
+                } else {
+                    Verdict::denied(Reading { reset_ns, ..local }, reset_ns)
                 };
             }
             // The local reading may include later grants, and so give two requests one delay.
@@ -136,9 +155,11 @@ pub(super) fn overrule(
                     limit: local.limit,
                     remaining: before.remaining.saturating_sub(charge.hits),
                     // The reading of an unused counter has no reset time.
-                    reset_ns: Some(before.reset_ns)
-                        .filter(|ns| *ns > 0)
-                        .unwrap_or(local.reset_ns),
+                    reset_ns: if before.reset_ns > 0 {
+                        before.reset_ns
+                    } else {
+                        local.reset_ns
+                    },
                     used: before.used + u64::from(charge.hits),
                 };
             }
@@ -170,12 +191,12 @@ pub fn endings<'e>(
     summary: &'e Summary<'_>,
     now_ns: u64,
 ) -> impl Iterator<Item = (usize, Ending)> + 'e {
-    let end = move |(at, (claim, _)): (usize, &(Claim, Ruling))| match claim.hold {
+    let claims = rulings.iter().map(|(claim, _)| claim).enumerate();
+    claims.filter_map(move |(at, claim)| match claim.hold {
         Hold::Response if !summary.denied => None,
         Hold::Report if !summary.denied => Some((at, Ending::Running)),
         _ => Some((at, ending(claim.counter, names, summary, now_ns))),
-    };
-    rulings.iter().enumerate().filter_map(end)
+    })
 }
 
 /// How the wait of a parked request ended, for statistics.
@@ -201,12 +222,15 @@ impl Waited {
 
     /// Summarises a request's rulings.
     pub fn of(rulings: &[(Claim, Ruling)]) -> Waited {
-        let fold = |worst, (_, ruling): &(Claim, Ruling)| match (worst, *ruling) {
-            (_, Ruling::Denied(_)) => Waited::Denied,
-            (Waited::Granted, Ruling::Local(lapse)) => Waited::Local(lapse),
-            _ => worst,
-        };
-        rulings.iter().fold(Waited::Granted, fold)
+        let mut worst = Waited::Granted;
+        for (_, ruling) in rulings {
+            match *ruling {
+                Ruling::Denied(_) => return Waited::Denied,
+                Ruling::Local(lapse) if worst == Waited::Granted => worst = Waited::Local(lapse),
+                _ => {}
+            }
+        }
+        worst
     }
 
     /// Its position in [`Waited::ALL`].

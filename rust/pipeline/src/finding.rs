@@ -23,19 +23,15 @@ pub struct Finding<'b> {
 }
 
 impl<'b> Finding<'b> {
-    #[inline]
-    pub(super) fn new((check, charge): (&'b Check, &'b Charge)) -> Self {
-        Finding { check, charge }
-    }
-
     /// The rule's own verdict.
     #[inline]
     pub fn said(self) -> Said {
-        match self.check.mode {
-            _ if self.charge.verdict.outcome == Outcome::Allowed => Said::Allowed,
-            _ if self.check.is_passive() => Said::Allowed,
-            Mode::DryRun => Said::WouldDeny,
-            _ => Said::Denied,
+        if self.charge.verdict.outcome == Outcome::Allowed || self.check.is_passive() {
+            Said::Allowed
+        } else if self.check.mode == Mode::DryRun {
+            Said::WouldDeny
+        } else {
+            Said::Denied
         }
     }
 
@@ -75,10 +71,12 @@ impl<'b> Finding<'b> {
     #[doc(hidden)]
     #[inline]
     pub fn weight(self, denied: bool) -> u32 {
-        match denied {
-            false if self.check.holds() => self.check.weight() / self.check.scale.max(1),
-            true if self.check.ban == BanState::Began => 1,
-            _ => self.recorded_hits(denied),
+        if !denied && self.check.holds() {
+            self.check.weight() / self.check.scale.max(1)
+        } else if denied && self.check.ban == BanState::Began {
+            1
+        } else {
+            self.recorded_hits(denied)
         }
     }
 
@@ -136,29 +134,38 @@ impl<'b> Finding<'b> {
     /// enforced rule, one that did not fail open, less remaining, a later reset. `self` wins a tie.
     #[inline]
     pub fn tighter(self, other: Self) -> Self {
-        let rank = |finding: Self| {
-            let Charge {
-                verdict,
-                mode,
-                fail_open,
-                ..
-            } = finding.charge;
-            let wait_ns = (finding.said() == Said::Denied).then_some(verdict.retry_after_ns);
-            let enforced = matches!(mode, Mode::Enforce | Mode::DenyAll);
-            let reading = &verdict.reading;
-            (
-                wait_ns,
-                enforced,
-                fail_open.is_none(),
-                Reverse(reading.remaining),
-                reading.reset_ns,
-            )
-        };
-        if rank(other) > rank(self) {
+        if other.tightness() > self.tightness() {
             other
         } else {
             self
         }
+    }
+
+    /// The sort key of [`Finding::tighter`].
+    #[inline]
+    fn tightness(self) -> impl PartialOrd {
+        let Charge {
+            verdict,
+            mode,
+            fail_open,
+            ..
+        } = self.charge;
+        let wait_ns = (self.said() == Said::Denied).then_some(verdict.retry_after_ns);
+        let enforced = matches!(mode, Mode::Enforce | Mode::DenyAll);
+        let reading = &verdict.reading;
+        (
+            wait_ns,
+            enforced,
+            fail_open.is_none(),
+            Reverse(reading.remaining),
+            reading.reset_ns,
+        )
+    }
+
+    /// The tighter of this finding and the `best` so far, which wins a tie.
+    #[inline]
+    fn or_tighter(self, best: Option<Self>) -> Self {
+        best.map_or(self, |best| best.tighter(self))
     }
 }
 
@@ -202,12 +209,16 @@ impl<'b> Summary<'b> {
 
     #[inline(always)]
     pub(super) fn add(&mut self, finding: Finding<'b>) {
-        let tighter =
-            |best: Option<Finding<'b>>| Some(best.map_or(finding, |b| b.tighter(finding)));
+        if finding.charge.fail_open == Some(FailOpen::UnknownRule) {
+            return;
+        }
         match finding.check.mode {
-            _ if finding.charge.fail_open == Some(FailOpen::UnknownRule) => {}
-            Mode::Enforce | Mode::DenyAll => self.enforced = tighter(self.enforced),
-            Mode::DryRun if finding.said() == Said::Allowed => self.dry_run = tighter(self.dry_run),
+            Mode::Enforce | Mode::DenyAll => {
+                self.enforced = Some(finding.or_tighter(self.enforced))
+            }
+            Mode::DryRun if finding.said() == Said::Allowed => {
+                self.dry_run = Some(finding.or_tighter(self.dry_run));
+            }
             Mode::DryRun => self.would_deny = self.would_deny.or(Some(finding)),
             Mode::Unlimited | Mode::Disabled => {}
         }
@@ -216,14 +227,17 @@ impl<'b> Summary<'b> {
     /// The result of each check.
     #[inline]
     pub fn findings(&self) -> impl Iterator<Item = Finding<'b>> {
-        self.checks.iter().zip(self.charges).map(Finding::new)
+        self.checks
+            .iter()
+            .zip(self.charges)
+            .map(|(check, charge)| Finding { check, charge })
     }
 
     /// The finding that logs, variables and metadata describe: in an allowed request a dry run that
     /// would have denied it, or else the tightest enforced rule, or else the tightest dry run.
     #[inline]
     pub fn reported(&self) -> Option<Finding<'b>> {
-        let would_deny = self.would_deny.filter(|_| !self.denied);
+        let would_deny = if self.denied { None } else { self.would_deny };
         would_deny.or(self.enforced).or(self.dry_run)
     }
 }

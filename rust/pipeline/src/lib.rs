@@ -170,7 +170,8 @@ impl Check {
     #[doc(hidden)]
     #[inline]
     pub fn metered(mut self, meter: Meter, full_limit: u64) -> Self {
-        (self.meter, self.full_limit) = (meter, full_limit);
+        self.meter = meter;
+        self.full_limit = full_limit;
         match meter.holds {
             Holds::Slot => self.hits = self.hits.min(1),
             Holds::Reservation if !self.refund => self.counted = Counted::Read,
@@ -210,7 +211,8 @@ impl Check {
     /// The charge that ends this reservation: `cost`, or else the estimate. spec: slt-8
     #[doc(hidden)]
     pub fn settled(mut self, cost: Option<u64>) -> Self {
-        (self.counted, self.hits) = (Counted::Late, cost.unwrap_or(self.hits));
+        self.counted = Counted::Late;
+        self.hits = cost.unwrap_or(self.hits);
         self
     }
 
@@ -262,6 +264,6 @@ impl Batch {
         self.checks
             .iter()
             .zip(self.charges.iter())
-            .map(Finding::new)
+            .map(|(check, charge)| Finding { check, charge })
     }
 }

@@ -36,8 +36,11 @@ impl Check {
     /// A refund, or the cost of a request that was admitted before, is counted as ever.
     #[cold]
     pub(super) fn follow_manual(&mut self, keys: &DeniedKeys, now_ms: u64) {
-        match keys.manual(self.key, now_ms) {
-            _ if self.is_passive() || self.mode == Mode::Disabled => {}
+        let manual = keys.manual(self.key, now_ms);
+        if self.is_passive() || self.mode == Mode::Disabled {
+            return;
+        }
+        match manual {
             Some((Kind::Exemption, _)) => self.waive(Standing::Exempt),
             Some((Kind::Ban, _)) => {
                 let (mode, has_limit) = match (self.standing, self.mode) {
@@ -46,7 +49,8 @@ impl Check {
                     (Standing::Banned { has_limit }, mode) => (mode, has_limit),
                     (standing, mode) => (mode, standing != Standing::Closed),
                 };
-                (self.mode, self.overdraft) = (mode, None);
+                self.mode = mode;
+                self.overdraft = None;
                 self.standing = Standing::Banned { has_limit };
             }
             None => {}

@@ -58,8 +58,11 @@ pub(super) fn narrow(value: impl TryInto<u32>) -> u32 {
 impl Check {
     #[inline(always)]
     pub(super) fn is_metered(&self, store: &impl Store) -> bool {
-        let has_refunds = |table: &Table<_>| table.has_refunds(self.index);
-        self.full_limit > 0 || self.refund || store.counters(self.zone).is_some_and(has_refunds)
+        self.full_limit > 0
+            || self.refund
+            || store
+                .counters(self.zone)
+                .is_some_and(|table| table.has_refunds(self.index))
     }
 
     /// Its hits in the counter's units or parts, rounded up.
@@ -78,9 +81,10 @@ impl Check {
     /// A rule that counts alone must not see the slots of peers that share it.
     #[inline]
     pub(super) fn slot_id(&self, store: &impl Store) -> u64 {
-        match store.is_shared(self) {
-            true => self.key.slot_id(),
-            false => !self.key.slot_id(),
+        if store.is_shared(self) {
+            self.key.slot_id()
+        } else {
+            !self.key.slot_id()
         }
     }
 
@@ -113,7 +117,7 @@ impl Batch {
     #[doc(hidden)]
     #[inline]
     pub fn take_if_free(&mut self, store: &impl Store, add: impl Fn(&Check, Counter, u64)) -> bool {
-        let (Some(table), mut near) = (store.slots(), SmallVec::<[bool; 16]>::new()) else {
+        let Some(table) = store.slots() else {
             return false;
         };
         // All tables of a member share its denied keys.
@@ -124,21 +128,31 @@ impl Batch {
         if counters.is_some_and(|counters| has_manual(counters, &self.checks)) {
             return false;
         }
-        let is_free = self.checks.iter().all(|check| {
-            let taken = table.take(&check.want(store, check.full_limit));
-            taken.is_ok_and(|(slot, InUse { own, remote })| {
-                self.slots.push(slot);
-                near.push(is_near(own + remote + 1, narrow(check.full_limit)));
-                own + remote < check.full_limit
-            })
-        });
-        match is_free {
-            true => (self.checks.iter().zip(&near)).for_each(|(check, near)| {
+        let mut near = SmallVec::<[bool; 16]>::new();
+        let mut is_free = true;
+        for check in &self.checks {
+            let Ok((slot, in_use)) = table.take(&check.want(store, check.full_limit)) else {
+                is_free = false;
+                break;
+            };
+            let others = in_use.own + in_use.remote;
+            self.slots.push(slot);
+            near.push(is_near(others + 1, narrow(check.full_limit)));
+            if others >= check.full_limit {
+                is_free = false;
+                break;
+            }
+        }
+        if is_free {
+            for (check, near) in self.checks.iter().zip(&near) {
                 count_outcome(Counter::Allowed, *near, &|counter, n| {
                     add(check, counter, n)
                 });
-            }),
-            false => self.slots.drain(..).for_each(|slot| table.release(slot)),
+            }
+        } else {
+            for slot in self.slots.drain(..) {
+                table.release(slot);
+            }
         }
         is_free
     }
@@ -165,25 +179,30 @@ struct Offsets<'s, M: Mem> {
 
 impl<'s, M: Mem> Offsets<'s, M> {
     fn of(store: &'s impl Store<Mem = M>, at: usize, check: &'s Check) -> Option<Self> {
-        let table = store.counters(check.zone).filter(|_| check.mode.counts())?;
-        let plan = table
-            .plan(check.index)
-            .filter(|_| check.is_metered(store))?;
-        let (slots, needs_slots) = (store.slots(), check.meter.holds != Holds::Nothing);
-        let slots = slots.filter(|_| needs_slots);
-        let in_use = slots.map_or_else(InUse::default, |all| all.read(check.slot_id(store)));
+        let table = store.counters(check.zone)?;
+        if !check.mode.counts() {
+            return None;
+        }
+        let plan = table.plan(check.index)?;
+        if !check.is_metered(store) {
+            return None;
+        }
+        let needs_slots = check.meter.holds != Holds::Nothing;
+        let slots = if needs_slots { store.slots() } else { None };
+        let mut in_use = slots.map_or_else(InUse::default, |all| all.read(check.slot_id(store)));
+        if check.is_seated {
+            in_use = check.beside_seat(in_use);
+        }
+        let plain_limit = check.limit.unwrap_or(plan.limit());
         Some(Offsets {
             at,
             check,
             table,
-            limit: (check.full_limit()).unwrap_or(check.limit.unwrap_or(plan.limit()).into()),
+            limit: check.full_limit().unwrap_or(plain_limit.into()),
             unit: check.meter.unit.into(),
             refunded: 0,
             rest: 0,
-            in_use: match check.is_seated {
-                true => check.beside_seat(in_use),
-                false => in_use,
-            },
+            in_use,
             has_slot: check.is_seated,
             is_short: false,
             fail_open: (needs_slots && slots.is_none()).then_some(FailOpen::UnknownRule),
@@ -191,10 +210,11 @@ impl<'s, M: Mem> Offsets<'s, M> {
     }
 
     fn read(&mut self, now_ns: u64) {
-        let (table, Check { index, key, .. }) = (self.table, *self.check);
-        self.refunded = table.refunded(index, key, now_ns);
-        let rest = |key| i128::from(table.remainder(index, key, now_ns));
-        self.rest = rest(key) - rest(key.refunds());
+        let Check { index, key, .. } = *self.check;
+        self.refunded = self.table.refunded(index, key, now_ns);
+        let charged_rest = self.table.remainder(index, key, now_ns);
+        let refunded_rest = self.table.remainder(index, key.refunds(), now_ns);
+        self.rest = i128::from(charged_rest) - i128::from(refunded_rest);
     }
 
     /// The hits that are charged and not refunded, given the counter's units.
@@ -205,16 +225,17 @@ impl<'s, M: Mem> Offsets<'s, M> {
 
     /// Gives back the check's hits, as far as they were charged. spec: bud-5
     fn refund(&mut self, is_real: bool, now_ns: u64) {
-        let (table, Check { index, key, .. }) = (self.table, *self.check);
+        let table = self.table;
+        let Check { index, key, .. } = *self.check;
         self.read(now_ns);
-        let hits = (self.check.hits).min(self.charged(table.read(index, key, now_ns).used));
+        let charged = self.charged(table.read(index, key, now_ns).used);
+        let hits = self.check.hits.min(charged);
         self.is_short = hits < self.check.hits;
         if is_real && hits > 0 {
-            let (units, limit) = (
-                narrow(hits / self.unit),
-                narrow(self.limit.div_ceil(self.unit)),
-            );
-            self.is_short |= table.refund(index, key, (units, limit), now_ns) < units;
+            let units = narrow(hits / self.unit);
+            let limit = narrow(self.limit.div_ceil(self.unit));
+            let refunded = table.refund(index, key, (units, limit), now_ns);
+            self.is_short |= refunded < units;
             let lost = table.add_remainder(index, key.refunds(), narrow(hits % self.unit), now_ns);
             self.is_short |= lost.is_some();
         }
@@ -223,14 +244,21 @@ impl<'s, M: Mem> Offsets<'s, M> {
     /// The hits that must fit.
     fn needed(&self) -> u64 {
         let check = self.check;
-        let needs_one = check.overdraft == Some(Overdraft::AtLimit) || check.reserves();
-        check.hits.max(needs_one.into()) * u64::from(!check.refund)
+        if check.refund {
+            0
+        } else if check.overdraft == Some(Overdraft::AtLimit) || check.reserves() {
+            check.hits.max(1)
+        } else {
+            check.hits
+        }
     }
 
     /// The units that other requests hold, as far as they count against this one.
     fn held(&self, sight: Sight) -> u64 {
+        if self.check.is_passive() {
+            return 0;
+        }
         match (sight, self.check.mode) {
-            _ if self.check.is_passive() => 0,
             (Sight::All, _) | (_, Mode::DryRun) => self.in_use.own + self.in_use.remote,
             (Sight::Own, _) => self.in_use.own,
             (Sight::None, _) => 0,
@@ -239,24 +267,36 @@ impl<'s, M: Mem> Offsets<'s, M> {
 
     /// The charge in units, under the limit that leaves room for everything else.
     fn charge(&self, sight: Sight) -> Charge {
-        let (mut check, needed) = (*self.check, self.needed());
+        let needed = self.needed();
         let room = i128::from(self.limit) - self.rest - i128::from(needed % self.unit);
         let limit = room.div_euclid(self.unit.into()) + i128::from(self.refunded)
             - i128::from(self.held(sight));
-        (check.hits, check.limit) = (check.hits / self.unit, Some(narrow(limit.max(0))));
+        let mut check = *self.check;
+        check.hits /= self.unit;
+        check.limit = Some(narrow(limit.max(0)));
         check.overdraft = check.overdraft.map(|_| Overdraft::PastLimit);
         let mut charge = check.charge();
-        charge.peek = narrow(needed / self.unit).max((limit < 0).into());
+        charge.peek = narrow(needed / self.unit);
+        if limit < 0 {
+            // The table's limit stops at 0, which a check of no hits would pass.
+            charge.peek = charge.peek.max(1);
+        }
         charge
     }
 
     /// Takes the check's slot. `reading` is the counter's.
     fn take(&mut self, store: &impl Store, reading: Reading) -> Option<Slot> {
         let check = self.check;
-        let slots = store.slots().filter(|_| !check.is_seated)?;
+        let slots = store.slots()?;
+        if check.is_seated {
+            return None;
+        }
         let left = self.limit.saturating_sub(self.charged(reading.used));
         let want = check.want(store, left.div_ceil(self.unit));
-        let taken = (check.holds() && want.weight > 0).then(|| slots.take(&want))?;
+        if !check.holds() || want.weight == 0 {
+            return None;
+        }
+        let taken = slots.take(&want);
         match taken {
             Ok((_, in_use)) | Err(Refusal::NoRoom(in_use)) => self.in_use = in_use,
             Err(Refusal::Full) => self.fail_open = Some(FailOpen::TableFull),
@@ -267,18 +307,28 @@ impl<'s, M: Mem> Offsets<'s, M> {
 
     /// Charges the hits that make no whole unit, if the others were charged.
     fn charge_rest(&mut self, denied: bool, now_ns: u64) {
-        let (check, hits) = (self.check, narrow(self.check.hits % self.unit));
+        let check = self.check;
+        let hits = narrow(check.hits % self.unit);
         if check.charge().hits > 0 && (!denied || check.overdraft.is_some()) {
-            let lost = (self.table).add_remainder(check.index, check.key, hits, now_ns);
-            (self.rest, self.fail_open) = (self.rest + i128::from(hits), self.fail_open.or(lost));
+            let lost = self
+                .table
+                .add_remainder(check.index, check.key, hits, now_ns);
+            self.rest += i128::from(hits);
+            self.fail_open = self.fail_open.or(lost);
         }
     }
 
     /// Converts the table's result to the check's. `is_admitted` if the request was decided so.
-    fn restore(&self, charge: &mut Charge, (sight, is_admitted): (Sight, bool), now_ns: u64) {
-        let (check, found) = (self.check, charge.verdict);
-        let (charged, needed) = (self.charged(found.reading.used), self.needed());
-        let own = u64::from(self.has_slot && is_admitted) * check.hits;
+    fn restore(&self, charge: &mut Charge, sight: Sight, is_admitted: bool, now_ns: u64) {
+        let check = self.check;
+        let found = charge.verdict;
+        let charged = self.charged(found.reading.used);
+        let needed = self.needed();
+        let own = if self.has_slot && is_admitted {
+            check.hits
+        } else {
+            0
+        };
         let used = charged + (self.in_use.own + self.in_use.remote) * self.unit + own;
         let mut reading = Reading {
             limit: narrow(self.limit),
@@ -286,13 +336,13 @@ impl<'s, M: Mem> Offsets<'s, M> {
             reset_ns: found.reading.reset_ns,
             used,
         };
-        // The table does not test whether hits that a dry run only peeks at would fit.
-        let is_over = match check.mode {
-            _ if check.refund => self.is_short,
-            Mode::DryRun if check.holds() => {
-                needed.saturating_add(charged + self.held(sight) * self.unit) > self.limit
-            }
-            _ => found.outcome == Outcome::Denied,
+        let is_over = if check.refund {
+            self.is_short
+        } else if check.mode == Mode::DryRun && check.holds() {
+            // The table does not test whether hits that a dry run only peeks at would fit.
+            needed.saturating_add(charged + self.held(sight) * self.unit) > self.limit
+        } else {
+            found.outcome == Outcome::Denied
         };
         let verdict = if !is_over {
             Verdict::allowed(reading)
@@ -301,17 +351,22 @@ impl<'s, M: Mem> Offsets<'s, M> {
             Verdict::denied(reading, HELD_WAIT_NS)
         } else {
             let hits = if check.overdraft.is_some() { 1 } else { needed };
-            let ask = (
-                narrow(hits.div_ceil(self.unit)),
-                narrow(self.limit / self.unit),
-            );
-            let wait_ns = self.table.net_wait_ns(check.index, check.key, ask, now_ns);
-            let wait_ns = wait_ns.filter(|_| self.refunded > 0);
-            Verdict::denied(reading, wait_ns.unwrap_or(found.retry_after_ns))
+            let units = narrow(hits.div_ceil(self.unit));
+            let limit = narrow(self.limit / self.unit);
+            let wait_ns =
+                match self
+                    .table
+                    .net_wait_ns(check.index, check.key, (units, limit), now_ns)
+                {
+                    Some(net_wait_ns) if self.refunded > 0 => net_wait_ns,
+                    _ => found.retry_after_ns,
+                };
+            Verdict::denied(reading, wait_ns)
         };
         let fail_open = charge.fail_open.or(self.fail_open);
         *charge = check.charge();
-        (charge.verdict, charge.fail_open) = (verdict, fail_open);
+        charge.verdict = verdict;
+        charge.fail_open = fail_open;
     }
 }
 
@@ -323,9 +378,11 @@ pub(super) fn run<S: Store>(
     action: Action<'_>,
     now_ns: u64,
 ) -> bool {
-    let all = checks.iter().enumerate();
-    let all = all.filter_map(|(at, check)| Offsets::of(store, at, check));
-    let mut all: SmallVec<[Offsets<'_, S::Mem>; 8]> = all.collect();
+    let mut all: SmallVec<[Offsets<'_, S::Mem>; 8]> = checks
+        .iter()
+        .enumerate()
+        .filter_map(|(at, check)| Offsets::of(store, at, check))
+        .collect();
     let (sight, is_real) = match action {
         Action::Preview(sight) => (sight, false),
         Action::Decide { .. } => (Sight::Own, true),
@@ -339,20 +396,27 @@ pub(super) fn run<S: Store>(
     }
     let denied = match action {
         Action::Preview(_) => peek(store, checks, charges, now_ns),
-        Action::Decide { refused, slots } => {
+        Action::Decide { mut refused, slots } => {
             let mut taken = SmallVec::<[Slot; 8]>::new();
-            let takes = !refused && slots.is_some() && checks.iter().any(Check::holds);
             // Slots come before the charge, which reads the counters again. A reservation that is
             // settled in between is then seen in one or the other. spec: slt-8
-            let refused = refused || takes && peek(store, checks, charges, now_ns);
-            for offsets in all.iter_mut().filter(|_| takes && !refused) {
-                taken.extend(offsets.take(store, charges[offsets.at].verdict.reading));
-                charges[offsets.at] = offsets.charge(sight);
+            if !refused && slots.is_some() && checks.iter().any(Check::holds) {
+                refused = peek(store, checks, charges, now_ns);
+                if !refused {
+                    for offsets in &mut all {
+                        taken.extend(offsets.take(store, charges[offsets.at].verdict.reading));
+                        charges[offsets.at] = offsets.charge(sight);
+                    }
+                }
             }
             let denied = in_two_passes(store, checks, charges, refused, now_ns);
             match (slots, store.slots()) {
                 (Some(slots), _) if !denied => slots.extend(taken),
-                (_, Some(table)) => taken.into_iter().for_each(|slot| table.release(slot)),
+                (_, Some(table)) => {
+                    for slot in taken {
+                        table.release(slot);
+                    }
+                }
                 (_, None) => {}
             }
             denied
@@ -363,7 +427,7 @@ pub(super) fn run<S: Store>(
         if is_real && offsets.unit > 1 {
             offsets.charge_rest(denied, now_ns);
         }
-        offsets.restore(charge, (sight, is_real && !denied), now_ns);
+        offsets.restore(charge, sight, is_real && !denied, now_ns);
     }
     denied
 }

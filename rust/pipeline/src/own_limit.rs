@@ -1,4 +1,16 @@
-//! Gives a check the limit of its request: a tier's, that of `limit_from`, none, or nothing at all.
+//! Applies a limit that depends on the request, under a rule with `tiers` or `limit_from`.
+//!
+//! All keys of such a rule share one kind of counter, so the limit travels with each [`Check`].
+//! Take a rule of `100r/m` whose tiers are `pro: 1000r/m`, `blocked: 0` and `staff: unlimited`:
+//!
+//! - A `pro` request is checked against 1,000. A key that changes tier keeps its usage.
+//! - A `blocked` request is denied. It is not charged, and does not count towards a ban.
+//! - A `staff` request is never denied. A window still counts it, and a token bucket does not.
+//!
+//! A token bucket refills every key at one speed, so it counts *parts* of the burst instead of
+//! hits. A key with ten times the rate pays a tenth of the parts for a hit; that price is the
+//! check's `scale`. [`crate::scaled`] converts between the two.
+//!
 //! spec: pol-14, pol-24
 
 use gabion_rule::internal::own_limits::OwnLimit;
@@ -8,11 +20,12 @@ use gabion_table::limits::OPEN_LIMIT;
 use super::bans::BanState;
 use super::Check;
 
-/// What decides a check other than its counter.
+/// Whether a check's counter decides it, or something that overrides the counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Standing {
-    /// Nothing does.
+    /// The counter decides.
     Counted,
+    /// It has no limit. Holds the rule's mode, since the check's own is changed so as not to deny.
     /// It has no limit. Its rule has this mode.
     Unlimited(Mode),
     /// Its limit is zero.
@@ -24,43 +37,56 @@ pub(super) enum Standing {
 }
 
 impl Check {
-    /// The same check under a limit other than 0 or `unlimited`.
-    fn within(mut self, limit: OwnLimit) -> Check {
+    /// The same check with the numbers of `limit`. 0 and `unlimited` have none, and change nothing.
+    fn with_limit(mut self, limit: OwnLimit) -> Check {
         match limit {
             OwnLimit::Window { units, hits } => {
                 self.limit = Some(units);
-                self.full_limit = hits * u64::from(self.full_limit > 0);
+                // It stays 0 in a plain rule, which the table decides alone.
+                if self.full_limit > 0 {
+                    self.full_limit = hits;
+                }
             }
             OwnLimit::Bucket { burst, scale } => {
-                (self.limit, self.full_limit, self.scale) = (None, burst.into(), scale);
+                self.limit = None;
+                self.full_limit = burst.into();
+                self.scale = scale;
             }
             OwnLimit::Zero | OwnLimit::Unlimited => {}
         }
         self
     }
 
-    /// The same check under the request's `own` limit. `default` is its rule's.
+    /// The same check under the request's `own` limit. `default` is the rule's `rate`, whose
+    /// numbers remain if `own` has none.
     pub(super) fn limited(self, own: OwnLimit, default: OwnLimit) -> Check {
-        let mut check = self.within(default).within(own);
+        let mut check = self.with_limit(default).with_limit(own);
+        if !check.mode.counts() {
+            return check;
+        }
+        let is_bucket = check.scale > 0;
         match own {
-            _ if !check.mode.counts() => return check,
+            OwnLimit::Window { .. } | OwnLimit::Bucket { .. } => return check,
             OwnLimit::Zero => check.standing = Standing::Closed,
-            // A window goes on counting, for billing and for a later limit. A bucket would only
-            // pile up debt.
-            OwnLimit::Unlimited if check.scale > 0 => check.waive(Standing::Unlimited(self.mode)),
+            // A bucket that went on counting would only pile up debt.
+            OwnLimit::Unlimited if is_bucket => check.waive(Standing::Unlimited(self.mode)),
+            // A window goes on counting, for billing and for a later limit. It is charged as a dry
+            // run under the largest limit, so that it cannot deny.
             OwnLimit::Unlimited => {
                 let units = OPEN_LIMIT;
                 let hits = u64::from(units) * u64::from(check.meter.unit);
-                check = check.within(OwnLimit::Window { units, hits });
-                (check.standing, check.mode) = (Standing::Unlimited(self.mode), Mode::DryRun);
+                check = check.with_limit(OwnLimit::Window { units, hits });
+                check.standing = Standing::Unlimited(self.mode);
+                check.mode = Mode::DryRun;
             }
-            OwnLimit::Window { .. } | OwnLimit::Bucket { .. } => return check,
         }
-        (check.overdraft, check.ban) = (None, BanState::Off);
+        // Neither 0 nor `unlimited` can be overdrawn or lead to a ban.
+        check.overdraft = None;
+        check.ban = BanState::Off;
         check
     }
 
-    /// Lets its request pass, and count nothing now or later.
+    /// Makes the check admit its request and count nothing, now or after the response.
     pub(super) fn waive(&mut self, standing: Standing) {
         *self = Check {
             mode: Mode::Unlimited,
@@ -76,9 +102,14 @@ impl Check {
         };
     }
 
-    /// What a later charge needs of its limit. See [`gabion_rule::internal::own_limits::recall`].
+    /// The one number from which a charge after the response rebuilds this limit: a token bucket's
+    /// scale, or a window's limit. [`gabion_rule::internal::own_limits::recall`] is the inverse.
     pub(super) fn kept_limit(&self) -> Option<u32> {
-        Some(self.scale).filter(|scale| *scale > 0).or(self.limit)
+        if self.scale > 0 {
+            Some(self.scale)
+        } else {
+            self.limit
+        }
     }
 }
 

@@ -50,7 +50,8 @@ impl Prepared {
         location: (u16, RuleIdx),
         limit: Option<u32>,
     ) -> Option<Self> {
-        let fits = self.checks.is_empty() || self.zone == location.0;
+        let (zone, _) = location;
+        let fits = self.checks.is_empty() || self.zone == zone;
         let enforced = table.rule(rule)?.mode == Mode::Enforce;
         let overdraws = table.extensions(rule).overdraft != Overdraft::Off;
         let is_local = table.exact_name(rule).is_none() && table.meter(rule).is_none();
@@ -110,21 +111,26 @@ impl Prepared {
         mut record: impl FnMut(Finding<'_>, bool),
     ) -> Option<Summary<'_>> {
         let count = if ONE { 1 } else { self.checks.len() };
-        let checks = Some(&mut *self.checks).filter(|checks| checks.len() == count)?;
+        if self.checks.len() != count {
+            return None;
+        }
+        let checks = &mut *self.checks;
         let charges = self.charges.get_mut(..count)?;
         for (at, hasher) in self.hashers.get_mut(..count)?.iter_mut().enumerate() {
             if table.needs_legacy_key(checks[at].index) || table.has_refunds(checks[at].index) {
                 return None;
             }
             let key = key(&checks[at], hasher.as_mut())?;
-            (checks[at].key, charges[at].key) = (key, key);
+            checks[at].key = key;
+            charges[at].key = key;
         }
         if has_manual(table, checks) {
             return None;
         }
         let denied = table.denies(charges, now_ns());
         let mut summary = Summary::new(denied, checks, charges);
-        let (mut all_counted, mut least) = (!denied, (u64::MAX, Reverse(0)));
+        let mut all_counted = !denied;
+        let mut least_room = (u64::MAX, Reverse(0));
         for finding in summary.findings() {
             // Restating the constants removes the branches on them from `record`.
             let check = &Check {
@@ -143,16 +149,18 @@ impl Prepared {
             if !ONE && !denied && is_counted {
                 // The same for the common verdict.
                 let charge = &mut finding.charge.clone();
-                (charge.fail_open, charge.verdict.outcome) = (None, Outcome::Allowed);
-                record(Finding::new((check, charge)), false);
+                charge.fail_open = None;
+                charge.verdict.outcome = Outcome::Allowed;
+                record(Finding { check, charge }, false);
             } else {
                 record(Finding { check, ..finding }, denied);
             }
             // Among rules that counted the request, this is the order of `Finding::tighter`.
             let reading = &finding.charge.verdict.reading;
             let room = (reading.remaining.into(), Reverse(reading.reset_ns));
-            if room < least {
-                (least, summary.enforced) = (room, Some(finding));
+            if room < least_room {
+                least_room = room;
+                summary.enforced = Some(finding);
             }
             all_counted &= is_counted;
         }

@@ -48,8 +48,10 @@ impl InOrder {
     /// Computes it for one of the findings of `summary`. Descriptors that share a counter get one
     /// reading for all their hits, so the hits of later descriptors are left out here.
     pub fn of(finding: Finding<'_>, summary: &Summary<'_>) -> Self {
-        let (own, reading) = (finding.check, finding.charge.verdict.reading);
-        let (mut so_far, mut later) = (0u64, 0u64);
+        let own = finding.check;
+        let reading = finding.charge.verdict.reading;
+        let mut so_far = 0u64;
+        let mut later = 0u64;
         for Finding { check, .. } in summary.findings() {
             if (check.rule, check.key) == (own.rule, own.key) && !check.refund {
                 let is_later = check.descriptor > own.descriptor;
@@ -57,10 +59,13 @@ impl InOrder {
                 *sum = sum.saturating_add(check.hits);
             }
         }
-        let used = match !summary.denied || summary.denied_by_quotas || own.overdraft.is_some() {
-            _ if own.refund => reading.used,
-            true => reading.used.saturating_sub(later).max(so_far),
-            false => reading.used.saturating_add(so_far),
+        let was_charged = !summary.denied || summary.denied_by_quotas || own.overdraft.is_some();
+        let used = if own.refund {
+            reading.used
+        } else if was_charged {
+            reading.used.saturating_sub(later).max(so_far)
+        } else {
+            reading.used.saturating_add(so_far)
         };
         let over = finding.said() != Said::Allowed && (later == 0 || used > reading.limit.into());
         Self {
@@ -93,11 +98,20 @@ impl ReferenceMode {
             let is_limited = rule.mode != Mode::Unlimited || entry.zero;
             Some(ReferenceRule { entry, is_limited })
         }));
-        let first = rules.iter().flatten().next().map(|rule| rule.entry);
-        let (first, mut entry) = (first.or(forced.then(Entry::default))?, Entry::default());
-        (entry.global_shadow, entry.global_quota) = (first.global_shadow, first.global_quota);
-        let is_limited = true;
-        rules.extend(OverrideUnit::ALL.map(|_| Some(ReferenceRule { entry, is_limited })));
+        let mut entry = Entry::default();
+        match rules.iter().flatten().next() {
+            Some(first) => {
+                entry.global_shadow = first.entry.global_shadow;
+                entry.global_quota = first.entry.global_quota;
+            }
+            None if forced => {}
+            None => return None,
+        }
+        let for_override = ReferenceRule {
+            entry,
+            is_limited: true,
+        };
+        rules.extend(OverrideUnit::ALL.map(|_| Some(for_override)));
         Some(Self {
             quotas: table.rules().iter().map(|rule| rule.quota).collect(),
             global: entry,
@@ -122,17 +136,25 @@ impl ReferenceMode {
             return false;
         }
         // With QUOTA_MODE, a descriptor that matches nothing is a quota that is not used up.
-        let all = self.global.global_quota;
-        let (mut quotas, mut exceeded) = (if all { descriptors } else { 0 }, 0);
+        let all_are_quotas = self.global.global_quota;
+        let mut quotas = if all_are_quotas { descriptors } else { 0 };
+        let mut exceeded = 0;
         for finding in summary.findings() {
-            let rule = self.rules.get(usize::from(finding.check.rule)).copied();
-            match rule.flatten().filter(|r| r.is_quota() && !r.entry.no_limit) {
-                Some(rule) if rule.is_limited => {
-                    quotas += usize::from(!all);
-                    exceeded += usize::from(rule.is_exceeded(InOrder::of(finding, summary)));
+            let Some(Some(rule)) = self.rules.get(usize::from(finding.check.rule)) else {
+                continue;
+            };
+            if !rule.is_quota() || rule.entry.no_limit {
+                continue;
+            }
+            if rule.is_limited {
+                if !all_are_quotas {
+                    quotas += 1;
                 }
-                Some(_) => quotas -= usize::from(all),
-                None => {}
+                if rule.is_exceeded(InOrder::of(finding, summary)) {
+                    exceeded += 1;
+                }
+            } else if all_are_quotas {
+                quotas -= 1;
             }
         }
         quotas > 0 && exceeded == quotas
@@ -142,15 +164,22 @@ impl ReferenceMode {
     /// whose index lies beyond the configured rules.
     fn relax_overrides(&self, checks: &mut [Check]) {
         if self.global.global_shadow || self.global.global_quota {
-            let is_override = |check: &&mut Check| usize::from(check.rule) >= self.quotas.len();
-            let overrides = checks.iter_mut().filter(is_override);
-            overrides.for_each(|check| check.mode = Mode::DryRun);
+            for check in checks {
+                if usize::from(check.rule) >= self.quotas.len() {
+                    check.mode = Mode::DryRun;
+                }
+            }
         }
+    }
+
+    fn has_quota_mode(&self, rule: RuleIdx) -> bool {
+        self.quotas.get(usize::from(rule)) == Some(&true)
     }
 
     fn enforce_quotas(&self, summary: &mut Summary<'_>, descriptors: usize) {
         if !summary.denied && !self.is_shadow() && self.quotas_exhausted(summary, descriptors) {
-            (summary.denied, summary.denied_by_quotas) = (true, true);
+            summary.denied = true;
+            summary.denied_by_quotas = true;
             summary.enforced = summary.would_deny.take();
         }
     }
@@ -168,15 +197,20 @@ impl Batch {
         now_ns: u64,
         mut record: impl FnMut(Finding<'_>, bool),
     ) -> Summary<'_> {
-        mode.inspect(|mode| mode.relax_overrides(&mut self.checks));
+        if let Some(mode) = mode {
+            mode.relax_overrides(&mut self.checks);
+        }
         let mut summary = self.decide(store, now_ns, |_, _| {});
         let withheld = summary.denied;
-        mode.inspect(|mode| mode.enforce_quotas(&mut summary, descriptors));
-        let denying = mode.filter(|_| summary.denied_by_quotas);
+        if let Some(mode) = mode {
+            mode.enforce_quotas(&mut summary, descriptors);
+        }
+        let denying = if summary.denied_by_quotas { mode } else { None };
         for finding in summary.findings() {
-            let (mut check, mut finding) = (*finding.check, finding);
+            let mut check = *finding.check;
+            let mut finding = finding;
             // A quota that denies the request counts as an enforced rule.
-            if denying.is_some_and(|mode| mode.quotas.get(usize::from(check.rule)) == Some(&true)) {
+            if denying.is_some_and(|mode| mode.has_quota_mode(check.rule)) {
                 check.mode = Mode::Enforce;
                 finding.check = &check;
             }
@@ -192,9 +226,12 @@ impl Batch {
         store: &impl Store,
         now_ns: u64,
     ) -> Summary<'_> {
-        mode.inspect(|mode| mode.relax_overrides(&mut self.checks));
+        let Some(mode) = mode else {
+            return self.preview(store, now_ns);
+        };
+        mode.relax_overrides(&mut self.checks);
         let mut summary = self.preview(store, now_ns);
-        mode.inspect(|mode| mode.enforce_quotas(&mut summary, descriptors));
+        mode.enforce_quotas(&mut summary, descriptors);
         summary
     }
 }

@@ -27,18 +27,22 @@ impl Check {
         let scale = u64::from(self.scale);
         let used = parts.used.div_ceil(scale);
         let is_held = verdict.outcome == Outcome::Denied && verdict.retry_after_ns == HELD_WAIT_NS;
+        let reset_ns = if is_held {
+            parts.reset_ns
+        } else {
+            // The time until one more whole hit fits.
+            plan.drain_ns(&parts, narrow(used.min(burst).saturating_sub(1) * scale))
+        };
         verdict.reading = Reading {
             limit: narrow(burst),
             remaining: narrow(burst.saturating_sub(used)),
-            reset_ns: match is_held {
-                true => parts.reset_ns,
-                false => plan.drain_ns(&parts, narrow(used.min(burst).saturating_sub(1) * scale)),
-            },
+            reset_ns,
             used,
         };
         let fail_open = charge.fail_open;
         *charge = self.charge();
-        (charge.verdict, charge.fail_open) = (verdict, fail_open);
+        charge.verdict = verdict;
+        charge.fail_open = fail_open;
     }
 }
 
@@ -56,7 +60,10 @@ pub(super) fn run(
     let in_parts: SmallVec<[Check; 8]> = checks.iter().map(Check::in_parts).collect();
     let denied = metered::run(store, &in_parts, charges, action, now_ns);
     for (check, charge) in checks.iter().zip(charges) {
-        let table = (store.counters(check.zone)).filter(|_| check.scale > 0 && check.mode.counts());
+        if check.scale == 0 || !check.mode.counts() {
+            continue;
+        }
+        let table = store.counters(check.zone);
         if let Some(plan) = table.and_then(|table| table.plan(check.index)?.as_bucket()) {
             check.in_hits(plan, charge);
         }

@@ -70,8 +70,10 @@ impl Batch {
         add: impl FnOnce(&mut Selector<'_, R, F>) -> T,
     ) -> T {
         self.checks.clear();
-        let (flag, generation) = (|flag| rules.flag(flag), |rule| rules.generation(rule));
-        let (flags, mut aside) = (FlagStates::new(&flag), Aside::default());
+        let flag = |flag| rules.flag(flag);
+        let generation = |rule| rules.generation(rule);
+        let flags = FlagStates::new(&flag);
+        let mut aside = Aside::default();
         let mut selector = Selector {
             cost: Cost::ONE,
             scan: Scan::Indexed,
@@ -110,7 +112,8 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     ) -> Matched {
         let table = self.rules.table();
         let matched = descriptor.map_or_else(Matched::default, |own| self.whole(domain, own));
-        let (mut any, mut untrusted_peer) = (matched.any, None);
+        let mut any = matched.any;
+        let mut untrusted_peer = None;
         if table.any_requests() {
             attributes.with_attributes(table, |values| {
                 any |= self.domain(domain, values, &[]);
@@ -127,10 +130,15 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     /// Selects the rules of `domain` that match a whole descriptor.
     #[inline(always)]
     pub fn whole(&mut self, domain: &[u8], descriptor: Descriptor<'_>) -> Matched {
-        let (table, context, entries) = (self.rules.table(), self.context, descriptor.entries());
-        let is_on = |rule| table.ask_entries(rule, entries, &context).is_ok();
-        let select = |rule| self.rule_by_entries(rule, entries);
-        let report = table.for_each_match_if(domain, descriptor.0, is_on, select);
+        let table = self.rules.table();
+        let context = self.context;
+        let entries = descriptor.entries();
+        let report = table.for_each_match_if(
+            domain,
+            descriptor.0,
+            |rule| table.ask_entries(rule, entries, &context).is_ok(),
+            |rule| self.rule_by_entries(rule, entries),
+        );
         Matched {
             any: report.matched > 0,
             too_many_entries: report.too_many_entries,
@@ -145,8 +153,10 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         let mut any = false;
         let visit = |rule, result: Result<Applies, Dropped>| {
             any |= matches!(result, Ok(_) | Err(Dropped::Phase | Dropped::Status));
+            if except.contains(&rule) {
+                return;
+            }
             match result {
-                _ if except.contains(&rule) => {}
                 Ok(applies) => self.batch.push_with(self.rules, applies, self.cost, values),
                 Err(why) => (self.skipped)(self.cost.descriptor, rule, why),
             }
@@ -209,9 +219,11 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     #[inline(never)]
     fn drop_superseded(&mut self) {
         self.batch.checks.retain(|check| {
-            let why = self.rules.table().stands_aside(self.aside, check.rule);
-            why.inspect(|why| (self.skipped)(check.descriptor, check.rule, *why))
-                .is_none()
+            let Some(why) = self.rules.table().stands_aside(self.aside, check.rule) else {
+                return true;
+            };
+            (self.skipped)(check.descriptor, check.rule, why);
+            false
         });
     }
 }
@@ -233,14 +245,18 @@ impl Batch {
 
     /// Gives the last check the limit of its request.
     #[inline(never)]
-    fn limit_last(&mut self, rules: &impl Rules, values: &impl Values) -> Option<()> {
+    fn limit_last(&mut self, rules: &impl Rules, values: &impl Values) {
         let table = rules.table();
-        let check = self.checks.last_mut()?;
-        let invalid = |error: &_| rules.report_invalid_limit(check.rule, error);
-        let own = own_limits::of_request(table, check.rule, values, invalid);
-        let default = own_limits::default_of(table.rule(check.rule)?);
-        *check = check.limited(own.unwrap_or(OwnLimit::Unlimited), default);
-        Some(())
+        let Some(check) = self.checks.last_mut() else {
+            return;
+        };
+        let own = own_limits::of_request(table, check.rule, values, |error| {
+            rules.report_invalid_limit(check.rule, error);
+        });
+        if let Some(rule) = table.rule(check.rule) {
+            let default = own_limits::default_of(rule);
+            *check = check.limited(own.unwrap_or(OwnLimit::Unlimited), default);
+        }
     }
 }
 
@@ -249,20 +265,21 @@ impl Check {
     pub(super) fn recalled(rules: &impl Rules, applies: Applies, cost: Cost) -> Check {
         let table = rules.table();
         let check = Check::under(rules, applies, cost);
-        let deferred = table
-            .rule(check.rule)
-            .filter(|_| is_deferred(table, check.rule));
-        deferred.map_or(check, |rule| {
-            let own = own_limits::recall(rule, applies.limit);
-            check.limited(own, own_limits::default_of(rule))
-        })
+        match table.rule(check.rule) {
+            Some(rule) if is_deferred(table, check.rule) => {
+                let own = own_limits::recall(rule, applies.limit);
+                check.limited(own, own_limits::default_of(rule))
+            }
+            _ => check,
+        }
     }
 
     /// A check with the options of its rule.
     // spec: rule-34
     #[inline(always)]
     fn under(rules: &impl Rules, applies: Applies, cost: Cost) -> Check {
-        let (table, rule) = (rules.table(), applies.rule);
+        let table = rules.table();
+        let rule = applies.rule;
         let mode = table
             .rule(rule)
             .map_or(gabion_rule::Mode::Enforce, |rule| rule.mode);

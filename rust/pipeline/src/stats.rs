@@ -301,8 +301,9 @@ impl RuleCounts {
         self.would_deny += other.would_deny;
         self.near_limit += other.near_limit;
         self.hits += other.hits;
-        let reasons = self.left_out.iter_mut().zip(other.left_out);
-        reasons.for_each(|(mine, theirs)| *mine += theirs);
+        for (mine, theirs) in self.left_out.iter_mut().zip(other.left_out) {
+            *mine += theirs;
+        }
     }
 }
 

@@ -27,12 +27,15 @@ impl HitWeight {
     /// Includes `hits` that were charged to a key and left it at `reading`.
     #[inline]
     pub fn include(&mut self, hits: u32, reading: &Reading) {
-        let (hits, left) = (i64::from(hits), i64::from(reading.remaining));
-        self.0 = self.0.max(match hits {
-            0 => 0,
-            _ if reading.remaining <= reading.limit / 2 => WHOLE,
-            _ => hits * WHOLE / (left + hits),
-        });
+        let hits = i64::from(hits);
+        let weight = if hits == 0 {
+            0
+        } else if reading.remaining <= reading.limit / 2 {
+            WHOLE
+        } else {
+            hits * WHOLE / (i64::from(reading.remaining) + hits)
+        };
+        self.0 = self.0.max(weight);
     }
 }
 
@@ -53,10 +56,12 @@ impl Allowance {
     /// once per poll.
     #[inline]
     pub fn spend(&self, HitWeight(weight): HitWeight) -> bool {
+        if weight <= 0 || !(1..UNLIMITED).contains(&self.left.load(Ordering::Relaxed)) {
+            return false;
+        }
         // The release pairs with the acquire in `renew`, so the next poll sees these hits.
-        weight > 0
-            && (1..UNLIMITED).contains(&self.left.load(Ordering::Relaxed))
-            && (1..=weight).contains(&self.left.fetch_sub(weight, Ordering::AcqRel))
+        let left_before = self.left.fetch_sub(weight, Ordering::AcqRel);
+        (1..=weight).contains(&left_before)
     }
 
     /// Whether hits are waiting that should wake the driver.
@@ -149,13 +154,15 @@ impl PollSchedule {
     }
 
     fn next_poll_ns(&mut self, rounds: u64) -> u64 {
-        if std::mem::replace(&mut self.rounds, rounds) != rounds {
+        if self.rounds != rounds {
+            self.rounds = rounds;
             self.urgent_ns = self.polled_ns;
         }
         let calm_ns = self.polled_ns.saturating_sub(self.urgent_ns);
-        match self.woken {
-            true => self.due_ns.min(self.polled_ns + POLL_MIN_NS),
-            false => self.due_ns.max(self.polled_ns + calm_ns.min(POLL_MAX_NS)),
+        if self.woken {
+            self.due_ns.min(self.polled_ns + POLL_MIN_NS)
+        } else {
+            self.due_ns.max(self.polled_ns + calm_ns.min(POLL_MAX_NS))
         }
     }
 }

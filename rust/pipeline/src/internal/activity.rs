@@ -24,7 +24,8 @@ impl RuleStats {
     /// Unstable.
     #[doc(hidden)]
     pub fn last_match_s(&self) -> Option<u64> {
-        Some(self.0[LAST_MATCH].load(Relaxed)).filter(|seconds| *seconds > 0)
+        let seconds = self.0[LAST_MATCH].load(Relaxed);
+        (seconds > 0).then_some(seconds)
     }
 
     /// Counts a request that lacked the rule's key. Returns whether that is to be reported now.

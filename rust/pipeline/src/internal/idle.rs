@@ -41,7 +41,10 @@ impl Idle {
     /// is true at most once per rest.
     #[inline(always)]
     pub fn note_request(&self, now_ns: impl FnOnce() -> u64) -> bool {
-        self.state.load(SeqCst) != ACTIVE && self.activate(now_ns)
+        if self.state.load(SeqCst) == ACTIVE {
+            return false;
+        }
+        self.activate(now_ns)
     }
 
     #[cold]
@@ -51,6 +54,11 @@ impl Idle {
             self.woken_ns.store(now_ns(), SeqCst);
         }
         self.state.swap(ACTIVE, SeqCst) == RESTING
+    }
+
+    /// Changes the state if it is `from`. `Err` has the state that was found.
+    fn change(&self, from: u64, to: u64) -> Result<u64, u64> {
+        self.state.compare_exchange(from, to, SeqCst, SeqCst)
     }
 }
 
@@ -77,13 +85,15 @@ impl Rest {
     /// Lengthens a sleep if the member is idle.
     pub fn begin(&mut self, idle: &Idle, sleep: Sleep, plan: Plan) -> Sleep {
         let now_ns = plan.now_ns;
-        let change = |from, to| idle.state.compare_exchange(from, to, SeqCst, SeqCst);
-        if change(ACTIVE, QUIET).is_ok() {
+        if idle.change(ACTIVE, QUIET).is_ok() {
             self.quiet_since_ns = now_ns;
         }
         let poll_ns = now_ns.saturating_add(plan.longest_ns.min(REST_MAX_NS));
         let is_quiet = now_ns.saturating_sub(self.quiet_since_ns) >= QUIET_NS;
-        if !is_quiet || poll_ns <= sleep.poll_ns || change(QUIET, RESTING) == Err(ACTIVE) {
+        if !is_quiet || poll_ns <= sleep.poll_ns {
+            return sleep;
+        }
+        if idle.change(QUIET, RESTING) == Err(ACTIVE) {
             return sleep;
         }
         let timer_ns = plan.deadline_ns.unwrap_or(u64::MAX);

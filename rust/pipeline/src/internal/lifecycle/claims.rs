@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use gabion_admit::exact::{Claim, Counter, Ending, Hold, Lapse, Ruling};
 use gabion_admit::internal::queue::{complement, Place};
 use gabion_admit::{Reading, Verdict};
-use gabion_rule::Counted;
+use gabion_rule::{Counted, Key};
 use gabion_table::in_flight::{Slot, Slots, Want};
 
 use super::{Decided, Host};
@@ -31,7 +31,8 @@ pub struct Ended {
 enum State {
     Open,
     Ended(Ending),
-    Told,
+    /// The adapter has taken its ending.
+    Reported,
 }
 
 #[derive(Debug)]
@@ -55,15 +56,15 @@ impl Claims {
 
     /// Claims of which some may wait in a queue.
     pub(super) fn placed(claims: impl Iterator<Item = (Claim, Option<Place>)>) -> Self {
-        let asked = |(claim, place)| Asked {
+        let asked = claims.map(|(claim, place)| Asked {
             claim,
             place,
             ruling: Ruling::Local(Lapse::Timeout),
             attempt: None,
             state: State::Open,
             is_ruled: false,
-        };
-        Claims(claims.map(asked).collect())
+        });
+        Claims(asked.collect())
     }
 
     pub(super) fn places(&self) -> Vec<Option<Place>> {
@@ -87,7 +88,8 @@ impl Claims {
     }
 
     pub(super) fn is_denied(&self) -> bool {
-        (self.rulings()).any(|ruling| matches!(ruling, Ruling::Denied(_)))
+        self.rulings()
+            .any(|ruling| matches!(ruling, Ruling::Denied(_)))
     }
 
     pub(super) fn is_ruled(&self) -> bool {
@@ -106,7 +108,9 @@ impl Claims {
         for (asked, ruling) in self.0.iter_mut().zip(rulings) {
             asked.ruling = ruling;
         }
-        self.0.iter_mut().for_each(|asked| asked.is_ruled = true);
+        for asked in &mut self.0 {
+            asked.is_ruled = true;
+        }
     }
 
     /// Makes the batch's next decision follow the rulings.
@@ -145,8 +149,11 @@ impl Claims {
                 continue;
             };
             asked.state = State::Ended(how);
-            if let Some(attempt) = asked.attempt.take_if(|_| how != Ending::Running) {
-                slots.inspect(|table| table.release(attempt));
+            if how == Ending::Running {
+                continue;
+            }
+            if let (Some(attempt), Some(table)) = (asked.attempt.take(), slots) {
+                table.release(attempt);
             }
         }
     }
@@ -156,7 +163,7 @@ impl Claims {
             let State::Ended(how) = asked.state else {
                 return None;
             };
-            asked.state = State::Told;
+            asked.state = State::Reported;
             Some(Ended {
                 index,
                 claim: asked.claim,
@@ -172,7 +179,8 @@ impl Asked {
     fn of_check(&self) -> Claim {
         let mut claim = self.claim;
         if self.place.is_some() && claim.hold == Hold::Confirm {
-            claim.counter.1 = complement(claim.counter.1);
+            let (name, key) = claim.counter;
+            claim.counter = (name, complement(key));
         }
         claim
     }
@@ -180,28 +188,40 @@ impl Asked {
     /// Counts a request whose status will be charged. While the owner does not know of it or of
     /// another attempt here, it is denied if the attempts in flight could use up the rest of the
     /// limit. A reservation has its own slot.
-    fn count_attempt(&mut self, batch: &mut Batch, host: &impl Host, now_ns: u64) -> Option<()> {
+    fn count_attempt(&mut self, batch: &mut Batch, host: &impl Host, now_ns: u64) {
         let Claim { counter, hits, .. } = self.claim;
         let is_own = |check: &Check| awaited_counter(check, host) == Some(counter);
-        let is_awaited = self.claim.hold.outlasts_decision() && batch.checks.iter().any(is_own);
-        let slots = host.slots().filter(|_| is_awaited)?;
+        if !self.claim.hold.outlasts_decision() || !batch.checks.iter().any(is_own) {
+            return;
+        }
+        let Some(slots) = host.slots() else {
+            return;
+        };
+        let (name, key) = counter;
         let is_lapsed = matches!(self.ruling, Ruling::Local(_));
-        let id = |is_lapsed| !counter.1.slot_id() ^ u64::from(is_lapsed);
         let want = Want {
-            id: id(is_lapsed),
-            name: counter.0,
+            id: attempt_id(key, is_lapsed),
+            name,
             weight: hits,
             room: u64::MAX,
             is_enforced: false,
             is_shared: false,
         };
         // An attempt is charged before its slot is freed, so in this order none is missed.
-        let (attempt, alike) = slots.take(&want).ok()?;
+        let Ok((attempt, alike)) = slots.take(&want) else {
+            return;
+        };
         self.attempt = Some(attempt);
-        let unlike = slots.read(id(!is_lapsed)).own;
-        let others = Some(alike.own + unlike).filter(|_| is_lapsed || unlike > 0)?;
+        let unlike = slots.read(attempt_id(key, !is_lapsed)).own;
+        if !is_lapsed && unlike == 0 {
+            // The owner knows of every attempt here.
+            return;
+        }
+        let others = alike.own + unlike;
         let mut findings = batch.preview(host, now_ns).findings();
-        let found = findings.find(|found| is_own(found.check))?;
+        let Some(found) = findings.find(|found| is_own(found.check)) else {
+            return;
+        };
         let scale = u64::from(found.check.scale.max(1));
         let found = found.charge;
         let is_crowded =
@@ -214,14 +234,21 @@ impl Asked {
             };
             self.ruling = Ruling::Denied(Verdict::denied(reading, HELD_WAIT_NS));
         }
-        Some(())
     }
+}
+
+/// The slot id that counts a key's attempts. It is the complement of the key's own id, with the
+/// lowest bit flipped for those that were admitted without the owner.
+fn attempt_id(key: Key, is_lapsed: bool) -> u64 {
+    !key.slot_id() ^ u64::from(is_lapsed)
 }
 
 /// The counter of an exact check that is charged by the status of its response.
 fn awaited_counter(check: &Check, host: &impl Host) -> Option<Counter> {
-    let is_awaited = check.counted == Counted::Read && !check.holds();
-    Some((host.exact_name(check).filter(|_| is_awaited)?, check.key))
+    if check.counted != Counted::Read || check.holds() {
+        return None;
+    }
+    Some((host.exact_name(check)?, check.key))
 }
 
 /// What to tell the owners when a caller reports a response, under [`super::End::Reported`].
@@ -235,7 +262,13 @@ pub fn reports(
 ) -> Vec<(Counter, Ending)> {
     let names = &|check: &Check| host.exact_name(check);
     let summary = decided.summary(charged);
-    let counters = (admitted.checks.iter()).filter_map(|check| awaited_counter(check, host));
-    let report = |counter| (counter, ending(counter, names, &summary, decided.now_ns));
-    Vec::from_iter(BTreeSet::from_iter(counters).into_iter().map(report))
+    let counters: BTreeSet<Counter> = admitted
+        .checks
+        .iter()
+        .filter_map(|check| awaited_counter(check, host))
+        .collect();
+    counters
+        .into_iter()
+        .map(|counter| (counter, ending(counter, names, &summary, decided.now_ns)))
+        .collect()
 }

@@ -39,7 +39,8 @@ impl Outcome {
 
     /// Its stable name.
     pub fn name(self) -> &'static str {
-        Outcome::ALL[self as usize].1
+        let (_, name) = Outcome::ALL[self as usize];
+        name
     }
 }
 
@@ -104,7 +105,11 @@ impl Queued {
 #[inline]
 fn queue_of(check: &Check, host: &impl Host) -> Option<Queue> {
     let takes_slot = check.meter.holds == Holds::Slot && check.holds() && check.hits > 0;
-    takes_slot.then(|| host.queue(check)).flatten()
+    if takes_slot {
+        host.queue(check)
+    } else {
+        None
+    }
 }
 
 fn is_enforced(check: &Check) -> bool {
@@ -114,7 +119,10 @@ fn is_enforced(check: &Check) -> bool {
 /// Whether any check has a queue.
 #[inline]
 pub(super) fn has_any(batch: &Batch, host: &impl Host) -> bool {
-    (batch.checks.iter()).any(|check| queue_of(check, host).is_some())
+    batch
+        .checks
+        .iter()
+        .any(|check| queue_of(check, host).is_some())
 }
 
 /// Marks the enforced checks that have a queue as seated, and returns whether there are any.
@@ -139,9 +147,10 @@ pub(super) fn replace_limits(batch: &mut Batch, of: impl Fn(&Check) -> Option<u6
 
 /// A rule that counts alone is judged by its own member.
 pub(super) fn claim_of(check: &Check, host: &impl Host) -> Claim {
-    let (key, hold) = match host.is_shared(check) {
-        true => (check.key, Hold::Slot),
-        false => (complement(check.key), Hold::Confirm),
+    let (key, hold) = if host.is_shared(check) {
+        (check.key, Hold::Slot)
+    } else {
+        (complement(check.key), Hold::Confirm)
     };
     Claim {
         counter: (check.meter.name, key),
@@ -165,7 +174,10 @@ pub(super) fn claims(batch: &Batch, host: &impl Host) -> Vec<(Claim, Option<Plac
             queue,
             is_exact: check.is_exact,
         });
-        match claims.iter_mut().find(|own| is_for(&own.0, check, host)) {
+        match claims
+            .iter_mut()
+            .find(|(claim, _)| is_for(claim, check, host))
+        {
             Some((claim, _)) => claim.hits += check.weight(),
             None => claims.push((claim_of(check, host), place)),
         }
@@ -188,28 +200,46 @@ pub(super) fn seat(batch: &mut Batch, host: &impl Host, rivals: Rivals) -> bool 
         return true;
     };
     let mut taken = SmallVec::<[_; 2]>::new();
-    let take = |check: &mut Check| {
-        let id = check.slot_id(host);
-        let has_waiters = || table.read(mark_id(claim_of(check, host).counter.1)).remote > 0;
-        let room = match rivals {
-            Rivals::All if check.is_exact || has_waiters() => return false,
-            Rivals::All => check.full_limit.saturating_sub(table.read(id).remote),
-            Rivals::Own => check.full_limit,
+    let mut is_seated = true;
+    for check in batch.checks.iter_mut().filter(|check| check.is_seated) {
+        let Some(room) = room_for(check, table, host, rivals) else {
+            is_seated = false;
+            break;
         };
         match table.take(&check.want(host, room)) {
             Ok((slot, _)) => taken.push(slot),
-            Err(Refusal::NoRoom(_)) => return false,
             Err(Refusal::Full) => check.is_seated = false, // the decision fails open
+            Err(Refusal::NoRoom(_)) => {
+                is_seated = false;
+                break;
+            }
         }
-        true
-    };
-    let mut seated = batch.checks.iter_mut().filter(|check| check.is_seated);
-    let is_seated = seated.all(take);
-    match is_seated {
-        true => batch.slots.extend(taken),
-        false => taken.into_iter().for_each(|slot| table.release(slot)),
+    }
+    if is_seated {
+        batch.slots.extend(taken);
+    } else {
+        for slot in taken {
+            table.release(slot);
+        }
     }
     is_seated
+}
+
+/// The weight that this member may hold of a check's key; `None` if the check must join the queue.
+fn room_for(check: &Check, table: &dyn Slots, host: &impl Host, rivals: Rivals) -> Option<u64> {
+    if rivals == Rivals::Own {
+        return Some(check.full_limit);
+    }
+    if check.is_exact {
+        return None;
+    }
+    let (_, key) = claim_of(check, host).counter;
+    let has_waiters = table.read(mark_id(key)).remote > 0;
+    if has_waiters {
+        return None;
+    }
+    let remote = table.read(check.slot_id(host)).remote;
+    Some(check.full_limit.saturating_sub(remote))
 }
 
 /// Counts how each claim left its queue, and returns the exit that explains the request's verdict.
@@ -219,19 +249,27 @@ pub(super) fn count_exits(
     host: &impl Host,
     waited: Waited,
 ) -> Option<Queued> {
-    let exit = |(claim, ruling): (Claim, Ruling)| {
+    let mut shown: Option<Queued> = None;
+    for (claim, ruling) in rulings {
         let outcome = match Exit::of(ruling, &claim) {
             Some(Exit::TimedOut) => Outcome::TimedOut,
             Some(Exit::Full) => Outcome::Full,
             Some(Exit::Served) => Outcome::Served,
             Some(Exit::AtOnce) if waited.has_restarted => Outcome::Served,
-            Some(Exit::AtOnce) | None => return None,
+            Some(Exit::AtOnce) | None => continue,
         };
         let mut checks = batch.checks.iter();
-        let check = checks.find(|check| check.holds() && is_for(&claim, check, host))?;
-        Some(Queued::count(check, outcome, waited.for_ns, host))
-    };
-    (rulings.filter_map(exit)).max_by_key(|queued| queued.outcome != Outcome::Served)
+        let Some(check) = checks.find(|check| check.holds() && is_for(&claim, check, host)) else {
+            continue;
+        };
+        let queued = Queued::count(check, outcome, waited.for_ns, host);
+        // The last that was not served, or else the last.
+        if outcome != Outcome::Served || shown.is_none_or(|shown| shown.outcome == Outcome::Served)
+        {
+            shown = Some(queued);
+        }
+    }
+    shown
 }
 
 /// How long a request has waited.
@@ -247,8 +285,10 @@ pub fn rehearse(batch: &mut Batch, host: &impl Host) -> Option<Queued> {
     let table: &dyn Slots = host.slots()?;
     let mut queued = None;
     for check in batch.checks.iter_mut() {
-        let is_dry_run = check.mode == Mode::DryRun || check.is_trial;
-        let Some(queue) = queue_of(check, host).filter(|_| is_dry_run) else {
+        if !check.is_dry_run() {
+            continue;
+        }
+        let Some(queue) = queue_of(check, host) else {
             continue;
         };
         let in_use = table.read(check.slot_id(host));
@@ -259,7 +299,10 @@ pub fn rehearse(batch: &mut Batch, host: &impl Host) -> Option<Queued> {
             ..check.want(host, check.full_limit)
         };
         let would_wait = (1..=queue.size.into()).contains(&ahead);
-        if let Some((slot, _)) = would_wait.then(|| table.take(&want).ok()).flatten() {
+        if !would_wait {
+            continue;
+        }
+        if let Ok((slot, _)) = table.take(&want) {
             batch.slots.push(slot);
             check.is_seated = true;
             queued = Some(Queued::count(check, Outcome::WouldWait, 0, host));

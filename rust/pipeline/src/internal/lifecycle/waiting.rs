@@ -8,7 +8,7 @@ use super::claims::Claims;
 use super::queue::{self, Queued, Rivals, Waited};
 use super::{Host, Lifecycle, Terms};
 use crate::metered::Sight;
-use crate::{Batch, Check};
+use crate::Batch;
 
 /// A lapse that comes sooner is not the driver's, so asking again would end in the same way.
 const LAPSE_MIN_NS: u64 = 10_000_000;
@@ -64,13 +64,24 @@ impl Lifecycle {
         let others = claims_of_others(batch, host, terms, now_ns)?;
         // The preview has applied bans and exemptions by hand.
         queue::select(batch, host);
-        let has_newer_limits =
-            self.wait.is_some() && queue::replace_limits(batch, |check| host.newer_limit(check));
+        let mut has_newer_limits = false;
+        if self.wait.is_some() {
+            has_newer_limits = queue::replace_limits(batch, |check| host.newer_limit(check));
+        }
         if others.is_empty() && queue::seat(batch, host, Rivals::All) {
-            let waited_ns = (self.wait.as_ref()).map(|wait| now_ns.saturating_sub(wait.arrived_ns));
             let seated = batch.checks.iter().find(|check| check.is_seated);
-            self.queued = (seated.zip(waited_ns))
-                .map(|(check, ns)| Queued::count(check, queue::Outcome::Served, ns, host));
+            self.queued = match (seated, &self.wait) {
+                (Some(check), Some(wait)) => {
+                    let waited_ns = now_ns.saturating_sub(wait.arrived_ns);
+                    Some(Queued::count(
+                        check,
+                        queue::Outcome::Served,
+                        waited_ns,
+                        host,
+                    ))
+                }
+                _ => None,
+            };
             return None;
         }
         let mut claims = queue::claims(batch, host);
@@ -116,13 +127,15 @@ impl Lifecycle {
             });
         }
         if !is_denied && !queue::seat(batch, host, Rivals::Own) {
-            let is_granted = |(_, ruling)| matches!(ruling, Ruling::Granted(_));
-            let is_ruled = self.claims.of_queues().all(is_granted)
+            let mut rulings = self.claims.of_queues().map(|(_, ruling)| ruling);
+            let is_ruled = rulings.all(|ruling| matches!(ruling, Ruling::Granted(_)))
                 || now_ns.saturating_sub(wait.asked_ns) >= LAPSE_MIN_NS;
             if is_ruled && waited.for_ns < self.claims.longest_wait_ns() {
                 return false;
             }
-            (batch.checks.iter_mut()).for_each(|check| check.is_seated = false);
+            for check in &mut batch.checks {
+                check.is_seated = false;
+            }
         }
         self.claims.apply(batch, host, now_ns);
         self.queued = queue::count_exits(self.claims.of_queues(), batch, host, waited);
@@ -160,27 +173,30 @@ fn claims_of_others(
         return Some(claims);
     }
     // A slot may be freed before the decision, which must not then admit the request unseated.
-    let verdicts = batch.charges.iter().map(|charge| charge.verdict);
-    let checks = batch.checks.iter().zip(verdicts).enumerate();
-    let denying = checks.filter(|(_, (check, verdict))| {
-        verdict.outcome == Outcome::Denied && check.holds() && check.is_enforced()
-    });
-    (batch.rulings).extend(denying.map(|(at, (_, verdict))| (at, Ruling::Denied(verdict))));
+    for (at, (check, charge)) in batch.checks.iter().zip(&batch.charges).enumerate() {
+        if charge.verdict.outcome == Outcome::Denied && check.holds() && check.is_enforced() {
+            batch.rulings.push((at, Ruling::Denied(charge.verdict)));
+        }
+    }
     None
 }
 
 /// Peers' slots can fill another rule during the wait, so they are looked at afterwards.
 fn confirmations(batch: &Batch, claims: &[Claim], host: &impl Host) -> Vec<Claim> {
-    let is_open = |check: &&Check| {
-        let is_claimed = |claim: &Claim| claim.counter == (check.meter.name, check.key);
+    let mut all = Vec::new();
+    for check in &batch.checks {
         let holds = check.holds() && check.is_enforced() && check.hits > 0;
-        holds && !check.is_seated && host.is_shared(check) && !claims.iter().any(is_claimed)
-    };
-    let confirm = |check: &Check| Claim {
-        hold: Hold::Confirm,
-        ..queue::claim_of(check, host)
-    };
-    let mut all = Vec::from_iter(batch.checks.iter().filter(is_open).map(confirm));
+        if !holds || check.is_seated || !host.is_shared(check) {
+            continue;
+        }
+        let counter = (check.meter.name, check.key);
+        if !claims.iter().any(|claim| claim.counter == counter) {
+            all.push(Claim {
+                hold: Hold::Confirm,
+                ..queue::claim_of(check, host)
+            });
+        }
+    }
     all.sort_unstable();
     all.dedup();
     all
