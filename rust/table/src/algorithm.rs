@@ -34,8 +34,14 @@ pub(crate) enum Rewound {
     Contended,
 }
 
-/// The sizes of a row: (ring words, remote words, total words).
-fn row_shape(plan: &Plan) -> (usize, usize, usize) {
+/// The sizes of a row, in words.
+struct RowShape {
+    ring: usize,
+    remote: usize,
+    total: usize,
+}
+
+fn row_shape(plan: &Plan) -> RowShape {
     let (ring, remote) = match plan {
         // The ring has a spare word, so that a closing bucket never overwrites a counted one.
         // Remote totals cover the counted epochs, one past and two future ones.
@@ -47,7 +53,11 @@ fn row_shape(plan: &Plan) -> (usize, usize, usize) {
     // A last word holds the slice of `paced`, or the hits that do not make a whole unit yet.
     let has_units = plan.as_window().is_some_and(|w| w.unit() > 1);
     let last = usize::from(plan.pacing() == Pacing::Paced || has_units);
-    (ring, remote, RING + ring + remote + last)
+    RowShape {
+        ring,
+        remote,
+        total: RING + ring + remote + last,
+    }
 }
 
 /// How far ahead of now a head still counts. spec: adm-23
@@ -63,7 +73,11 @@ fn ahead_max(plan: &Plan) -> i64 {
 
 impl Sub {
     pub(crate) fn new(rule: RuleIdx, spec: &SubSpec) -> Sub {
-        let (ring, remote, words) = row_shape(&spec.plan);
+        let RowShape {
+            ring,
+            remote,
+            total: words,
+        } = row_shape(&spec.plan);
         let wide = matches!(spec.plan, Plan::Window(w) if w.limit >= NARROW_LIMIT);
         Sub {
             rule,
@@ -151,15 +165,17 @@ impl Sub {
     ) -> Option<(usize, u64)> {
         match &self.plan {
             Plan::Window(w) => {
-                let (epoch, word) = ancestor?.head_as_word(w.split(now_ns).0, generation);
+                let (now_epoch, _) = w.split(now_ns);
+                let (epoch, word) = ancestor?.head_as_word(now_epoch, generation);
                 Some((self.offset(RING + ring_index(self, epoch)), word))
             }
             // A local count of 0 records the epoch in which the row was created. An inherited row
             // has that word already. spec: adm-15
-            Plan::Gcra(g) => ancestor.is_none().then(|| {
-                let epoch = g.split(now_ns).0;
-                (RING + (epoch & 1) as usize, tagged(generation, epoch, 0))
-            }),
+            Plan::Gcra(g) if ancestor.is_none() => {
+                let (epoch, _) = g.split(now_ns);
+                Some((RING + (epoch & 1) as usize, tagged(generation, epoch, 0)))
+            }
+            Plan::Gcra(_) => None,
         }
     }
 
@@ -203,16 +219,18 @@ impl<M: Mem> Table<M> {
         op: RowOp,
         now_ns: u64,
     ) -> Option<Verdict> {
-        let (hits, limit, act) = (op.hits, op.limit, op.act);
+        let RowOp {
+            hits, limit, act, ..
+        } = op;
         match (&sub.plan, limit) {
             (Plan::Window(plan), _) if sub.shares && !op.ignores_shares => {
                 self.charge_shared(sub, plan, fmt, spot, op, now_ns)
             }
             (Plan::Window(plan), None) => {
-                self.charge_window(sub, plan, fmt, spot, (hits, act), now_ns, Open)
+                self.charge_window(sub, plan, fmt, spot, hits, act, now_ns, Open)
             }
             (Plan::Window(plan), Some(limit)) => {
-                self.charge_limited(sub, plan.with_limit(limit), fmt, spot, (hits, act), now_ns)
+                self.charge_limited(sub, plan.with_limit(limit), fmt, spot, hits, act, now_ns)
             }
             (Plan::Gcra(plan), Some(burst)) if plan.lineage().is_some() => {
                 self.charge_bucket(sub, &plan.with_burst(burst), fmt, spot, hits, act, now_ns)
@@ -269,17 +287,20 @@ impl<M: Mem> Table<M> {
 
     /// Adjusts a live row to a clock that stepped back `by_ns` to `now_ns`. spec: pmp-14
     pub(crate) fn rewind_row(&self, sub: &Sub, spot: Spot, by_ns: u64, now_ns: u64) -> Rewound {
-        let ahead = |now| epoch_ahead(&self.mem, sub.format.epoch(spot.head), now);
         match &sub.plan {
             Plan::Gcra(plan) if sub.is_replayed() => {
                 self.rewind_level(sub, plan, spot, by_ns, now_ns);
                 Rewound::Done
             }
             // A `paced` or `strict` row must keep its local count, which is what limits its share.
-            Plan::Window(w) if !sub.shares && ahead(w.split(now_ns).0) > 0 => {
-                match self.release(sub, spot) {
-                    true => Rewound::Done,
-                    false => Rewound::Contended,
+            Plan::Window(w) if !sub.shares => {
+                let (now_epoch, _) = w.split(now_ns);
+                if epoch_ahead(&self.mem, sub.format.epoch(spot.head), now_epoch) <= 0 {
+                    Rewound::Unaffected
+                } else if self.release(sub, spot) {
+                    Rewound::Done
+                } else {
+                    Rewound::Contended
                 }
             }
             _ => Rewound::Unaffected,

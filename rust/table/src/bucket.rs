@@ -60,7 +60,8 @@ impl<M: Mem> Table<M> {
         now_ns: u64,
     ) -> Option<Level> {
         let sub = self.sub(rule).filter(|sub| sub.is_replayed())?;
-        let (plan, lookup) = (sub.gcra()?, Lookup::of(sub, key));
+        let plan = sub.gcra()?;
+        let lookup = Lookup::of(sub, key);
         let debt_ticks = debt_ticks.min(u64::from(u32::MAX) << plan.tick_shift());
         // Only a debt above an eighth of the burst, or above one slot's refill, may evict a row.
         // The latter is the smaller where callers lower the burst.
@@ -71,17 +72,16 @@ impl<M: Mem> Table<M> {
         };
         let mut spot = match self.find_live(sub, &lookup, key, now_ns) {
             Some(spot) => spot,
-            _ if debt_ticks == 0 => return None,
-            _ => self.claim(sub, NARROW, &lookup, key, now_ns, who).ok()?,
+            None if debt_ticks == 0 => return None,
+            None => self.claim(sub, NARROW, &lookup, key, now_ns, who).ok()?,
         };
-        let (now, slot) = (plan.ticks(now_ns), plan.split(now_ns).0);
-        let ahead = |spot: Spot| tat_ahead(spot.head & TAT_MASK, now);
-        let owed = |spot: Spot| ahead(spot).max(0).unsigned_abs();
-        while debt_ticks > owed(spot) {
+        let now = plan.ticks(now_ns);
+        let (slot, _) = plan.split(now_ns);
+        while debt_ticks > owed_ticks(spot, now) {
             // Read after the head: a worker records its refund before it lowers the TAT.
             let refunded = self.unannounced_ticks(sub, plan, key.refunds(), announced, now_ns);
             let debt_ticks = debt_ticks.saturating_sub(refunded);
-            if debt_ticks <= owed(spot) {
+            if debt_ticks <= owed_ticks(spot, now) {
                 break;
             }
             if debt_ticks > plan.debt_max_ticks() {
@@ -96,13 +96,17 @@ impl<M: Mem> Table<M> {
             }
         }
         // Read after the head: a worker records its slot before it changes the TAT.
-        let firsts = [0, 1].map(|i| self.read_word(sub, spot, FIRST_HIT + i, slot));
-        let latest = firsts
-            .into_iter()
-            .flatten()
-            .fold(slot, |latest, (of, _)| latest.max(of));
-        (latest <= slot + 1 && self.still_alive(sub, NARROW, spot)).then(|| Level {
-            debt_ticks: self.debt(sub, plan, spot, ahead(spot)),
+        let mut latest = slot;
+        for i in [FIRST_HIT, FIRST_HIT + 1] {
+            if let Some((hit_slot, _)) = self.read_word(sub, spot, i, slot) {
+                latest = latest.max(hit_slot);
+            }
+        }
+        if latest > slot + 1 || !self.still_alive(sub, NARROW, spot) {
+            return None;
+        }
+        Some(Level {
+            debt_ticks: self.debt(sub, plan, spot, tat_ahead(spot.head & TAT_MASK, now)),
             through_ns: latest * plan.epoch_ns(),
         })
     }
@@ -118,11 +122,13 @@ impl<M: Mem> Table<M> {
         now_ns: u64,
     ) {
         // Local hits in slots that are now far ahead would be charged again when those slots come.
-        let past = plan.split(now_ns).0.saturating_sub(2);
+        let (slot, _) = plan.split(now_ns);
+        let past = slot.saturating_sub(2);
         for i in RING..CEILING {
             self.write_word(sub, spot, i, past, |ahead| (ahead? > 3).then_some(0));
         }
-        let (now, unstepped) = (plan.ticks(now_ns), plan.ticks(now_ns.saturating_add(by_ns)));
+        let now = plan.ticks(now_ns);
+        let unstepped = plan.ticks(now_ns.saturating_add(by_ns));
         loop {
             let tat = spot.head & TAT_MASK;
             let debt = tat_ahead(tat, unstepped).min(tat_ahead(tat, now)).max(0);
@@ -173,18 +179,16 @@ impl<M: Mem> Table<M> {
         spot: Spot,
         now_ns: u64,
     ) -> [(u64, u32); 2] {
-        let now = plan.split(now_ns).0;
+        let (now, _) = plan.split(now_ns);
         [0, 1].map(|i| {
             let (slot, hits) = self.read_word(sub, spot, RING + i, now).unwrap_or((now, 0));
-            let first = self
-                .read_word(sub, spot, FIRST_HIT + i, now)
-                .filter(|(of, _)| *of == slot);
-            let into_ns =
-                first.map_or(0, |(_, parts)| u64::from(parts)) * (plan.epoch_ns() / SLOT_PARTS);
-            (
-                slot.saturating_mul(plan.epoch_ns()).saturating_add(into_ns),
-                hits,
-            )
+            let parts = match self.read_word(sub, spot, FIRST_HIT + i, now) {
+                Some((hit_slot, parts)) if hit_slot == slot => u64::from(parts),
+                _ => 0,
+            };
+            let into_ns = parts * (plan.epoch_ns() / SLOT_PARTS);
+            let first_ns = slot.saturating_mul(plan.epoch_ns()).saturating_add(into_ns);
+            (first_ns, hits)
         })
     }
 
@@ -208,7 +212,8 @@ impl<M: Mem> Table<M> {
         slot: u64,
         value: impl Fn(Option<i64>) -> Option<u32>,
     ) {
-        let (at, generation) = (sub.row(spot.slot) + i, NARROW.generation(spot.head));
+        let at = sub.row(spot.slot) + i;
+        let generation = NARROW.generation(spot.head);
         loop {
             let old = self.mem.load(at);
             let ahead = epoch_ahead(&self.mem, tagged_epoch(old), slot);
@@ -216,9 +221,18 @@ impl<M: Mem> Table<M> {
                 return;
             };
             let new = tagged(generation, slot, value);
-            if !self.still_alive(sub, NARROW, spot) || self.mem.cas(at, old, new).is_ok() {
+            if !self.still_alive(sub, NARROW, spot) {
+                return;
+            }
+            if self.mem.cas(at, old, new).is_ok() {
                 return;
             }
         }
     }
+}
+
+/// The ticks by which a row's TAT is after `now`; 0 if the bucket is full.
+#[inline]
+fn owed_ticks(spot: Spot, now: u64) -> u64 {
+    tat_ahead(spot.head & TAT_MASK, now).max(0).unsigned_abs()
 }

@@ -128,7 +128,7 @@ impl<M: Mem> Table<M> {
                     pause();
                 }
                 if let Some(sub) = successors.get(&row.sub.rule) {
-                    self.take_over_row(sub, (old, row), exhausted, now, &mut carried);
+                    self.take_over_row(sub, old, row, exhausted, now, &mut carried);
                 }
             }
         }
@@ -142,12 +142,17 @@ impl<M: Mem> Table<M> {
     fn take_over_row(
         &self,
         sub: &Sub,
-        (old, row): (&Table<M>, Row<'_>),
+        old: &Table<M>,
+        row: Row<'_>,
         exhausted: bool,
         now: &dyn Fn() -> u64,
         carried: &mut Carried,
     ) {
-        let (from, key, spot) = (row.sub, row.key, row.spot);
+        let Row {
+            sub: from,
+            key,
+            spot,
+        } = row;
         let now_ns = now();
         let worth = old.worth(from, from.format, spot, now_ns);
         if worth.dead || worth.exhausted != exhausted {
@@ -244,11 +249,13 @@ impl<M: Mem> OldRow<M> {
         let sub = self.sub();
         // Hits in time slots of another rate or width are not copied, because they were already
         // replicated under those settings. spec: bkt-7
-        let slots = |sub: &Sub| sub.gcra().map(|g| (g.rate(), g.tick_shift(), g.epoch_ns()));
-        if successor.is_replayed() && slots(successor) != slots(sub) {
+        if successor.is_replayed() && slot_settings(successor) != slot_settings(sub) {
             return None;
         }
-        let at = (i < sub.words).then(|| sub.row(self.spot.slot) + sub.offset(i))?;
+        if i >= sub.words {
+            return None;
+        }
+        let at = sub.row(self.spot.slot) + sub.offset(i);
         let word = self.old.mem.load(at);
         tagged_is_of(word, sub.format.generation(self.spot.head))
             .then(|| tagged(generation, tagged_epoch(word), tagged_count(word)))
@@ -271,7 +278,8 @@ impl<M: Mem> OldRow<M> {
 
     /// `fresh`, a live head of the window `successor`, with the old row's epoch and count.
     pub(crate) fn window_head(&self, successor: &Sub, fresh: u64) -> u64 {
-        let (fmt, (epoch, count)) = (successor.format, self.head_fields());
+        let fmt = successor.format;
+        let (epoch, count) = self.head_fields();
         // A narrower head saturates, but above any limit of its rule.
         fmt.with(fresh, epoch, u64::from(count).min(fmt.count_max()))
     }
@@ -288,6 +296,12 @@ impl<M: Mem> OldRow<M> {
         let owed = u64::try_from(owed).unwrap_or(u64::MAX);
         to.ticks(now_ns).wrapping_add(owed.min(to.debt_max_ticks()))
     }
+}
+
+/// What gives the hits in a token bucket's time slots their meaning; `None` for a window.
+fn slot_settings(sub: &Sub) -> Option<impl PartialEq> {
+    let plan = sub.gcra()?;
+    Some((plan.rate(), plan.tick_shift(), plan.epoch_ns()))
 }
 
 #[cfg(test)]

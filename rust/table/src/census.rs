@@ -12,7 +12,9 @@ impl<M: Mem> Table<M> {
     /// Unstable.
     #[doc(hidden)]
     pub fn each_key(&self, rule: RuleIdx, rows_max: u64, mut visit: impl FnMut(Key)) -> u64 {
-        let sub = self.sub(rule);
-        sub.map_or(0, |sub| self.each_row(sub, rows_max, |row| visit(row.key)))
+        match self.sub(rule) {
+            Some(sub) => self.each_row(sub, rows_max, |row| visit(row.key)),
+            None => 0,
+        }
     }
 }

@@ -70,6 +70,7 @@ impl<M: Mem> Gate<M> for Open {
 impl<M: Mem> Table<M> {
     /// [`Table::charge_window`] for a charge with its own limit. Out of line, to keep the path
     /// without a limit override short.
+    #[allow(clippy::too_many_arguments)]
     #[inline(never)]
     pub(crate) fn charge_limited(
         &self,
@@ -77,10 +78,11 @@ impl<M: Mem> Table<M> {
         plan: WindowPlan,
         fmt: HeadFormat,
         spot: Spot,
-        (hits, act): (u32, Act),
+        hits: u32,
+        act: Act,
         now_ns: u64,
     ) -> Option<Verdict> {
-        self.charge_window(sub, &plan, fmt, spot, (hits, act), now_ns, Open)
+        self.charge_window(sub, &plan, fmt, spot, hits, act, now_ns, Open)
     }
 
     /// Applies `act` to a window's row. `None` if the row was freed or reused meanwhile.
@@ -92,29 +94,32 @@ impl<M: Mem> Table<M> {
         plan: &WindowPlan,
         fmt: HeadFormat,
         mut spot: Spot,
-        (hits, act): (u32, Act),
+        hits: u32,
+        act: Act,
         now_ns: u64,
         gate: impl Gate<M>,
     ) -> Option<Verdict> {
-        let now = plan.split(now_ns);
+        let now @ (now_epoch, _) = plan.split(now_ns);
         loop {
             let view = self.view(sub, plan, fmt, spot, now);
             let within = plan.fits(view.used, hits);
-            let check_gate = || gate.wait_ns(spot, &view, hits.max(1), act);
-            let share_wait = if within { check_gate() } else { None };
-            if let (Some(wait), true) = (share_wait, act != Act::Saturate || hits == 0) {
-                let denied = (hits, act, wait);
-                return self.deny_share(sub, plan, fmt, spot, &view, denied, now_ns);
-            }
+            let share_wait = if within {
+                gate.wait_ns(spot, &view, hits.max(1), act)
+            } else {
+                None
+            };
             let fits = within && share_wait.is_none();
             if !fits && (act != Act::Saturate || hits == 0) {
-                return self.deny_window(sub, plan, fmt, spot, &view, (hits, act), now_ns);
+                if let Some(wait) = share_wait {
+                    return self.deny_share(sub, plan, fmt, spot, &view, hits, act, wait, now_ns);
+                }
+                return self.deny_window(sub, plan, fmt, spot, &view, hits, act, now_ns);
             }
             if hits == 0 || matches!(act, Act::Read | Act::Peek) {
                 let verdict = Verdict::allowed(self.reading(sub, plan, spot, now, &view));
                 return self.still_alive(sub, fmt, spot).then_some(verdict);
             }
-            if view.epoch != now.0 || view.head_age != 0 || view.void {
+            if view.epoch != now_epoch || view.head_age != 0 || view.void {
                 // Rare: once per row and epoch.
                 if let Err(head) = self.close(sub, plan, fmt, spot, &view) {
                     if !fmt.same_owner(head, spot.head) {
@@ -127,12 +132,9 @@ impl<M: Mem> Table<M> {
             if self.mem.planted(Fault::MarkBeforeReserve) {
                 self.mark_dirty(sub, spot.slot);
             }
-            let count = view
-                .current
-                .saturating_add(u64::from(hits))
-                .min(fmt.count_max());
+            let count = view.current.saturating_add(u64::from(hits));
             // spec: adm-3. One CAS from the head that everything above was computed from.
-            let new = fmt.with(spot.head, view.epoch, count);
+            let new = fmt.with(spot.head, view.epoch, count.min(fmt.count_max()));
             match self.mem.cas(sub.row(spot.slot) + HEAD, spot.head, new) {
                 Ok(_) => {
                     self.mark_reserved(sub, spot.slot);
@@ -166,17 +168,18 @@ impl<M: Mem> Table<M> {
         fmt: HeadFormat,
         spot: Spot,
         view: &View,
-        (hits, act): (u32, Act),
+        hits: u32,
+        act: Act,
         now_ns: u64,
     ) -> Option<Verdict> {
-        let now = plan.split(now_ns);
+        let now @ (now_epoch, _) = plan.split(now_ns);
         let next = if act == Act::Read { 1 } else { hits };
         let wait = self.window_wait_ns(sub, plan, fmt, spot, now, next);
         if !self.still_alive(sub, fmt, spot) {
             return None;
         }
         if act != Act::Read {
-            self.mark_denied(sub, spot.slot, now.0);
+            self.mark_denied(sub, spot.slot, now_epoch);
         }
         let mut reading = window_reading(plan, now, view, view.used);
         if plan.closed > 0 {
@@ -286,11 +289,7 @@ impl<M: Mem> Table<M> {
                         self.mark_denied(sub, spot.slot, plan.split(now_ns).0);
                     }
                     if void && act != Act::Read {
-                        // The clock stepped back, so let the bucket drain from now. A smaller lead
-                        // only means that this worker stalled. spec: adm-13
-                        self.note(Stat::VoidEpochs, 1);
-                        let drains = with_tat(spot.head, now.wrapping_add(debt));
-                        let _ = self.mem.cas(at, spot.head, drains);
+                        self.replace_void_tat(at, spot.head, now.wrapping_add(debt));
                     }
                     return Some(Verdict::denied(plan.reading(debt), plan.wait_ns(refusal)));
                 }
@@ -303,9 +302,10 @@ impl<M: Mem> Table<M> {
                 self.mark_dirty(sub, spot.slot);
             }
             // A stalled dry run must not lower a TAT that others have written meanwhile.
-            let tat = match after == debt && ahead > 0 && !void {
-                true => spot.head,
-                false => now.wrapping_add(after),
+            let tat = if after == debt && ahead > 0 && !void {
+                spot.head
+            } else {
+                now.wrapping_add(after)
             };
             let mut recorded = hits;
             if plan.lineage().is_some() {
@@ -329,6 +329,14 @@ impl<M: Mem> Table<M> {
         }
     }
 
+    /// Lets a bucket drain from now after the clock stepped back. A lead too small to be void only
+    /// means that this worker stalled. spec: adm-13
+    #[inline(always)]
+    fn replace_void_tat(&self, at: usize, head: u64, tat: u64) {
+        self.note(Stat::VoidEpochs, 1);
+        let _ = self.mem.cas(at, head, with_tat(head, tat));
+    }
+
     /// Adds to the local count that is replicated. The TAT already has the hits, so a worker killed
     /// in between leaves one request unreplicated, but still counted here. spec: adm-16
     #[inline(never)]
@@ -343,20 +351,18 @@ impl<M: Mem> Table<M> {
     ) {
         let base = sub.row(spot.slot);
         let generation = fmt.generation(spot.head);
-        let epoch = plan.split(now_ns).0;
+        let (epoch, _) = plan.split(now_ns);
         let at = base + RING + (epoch & 1) as usize;
         loop {
             let old = self.mem.load(at);
             let ahead = epoch_ahead(&self.mem, tagged_epoch(old), epoch);
             let ours = tagged_is_of(old, generation);
-            let count = if ours && ahead >= 0 {
-                tagged_count(old)
-            } else {
-                0
-            };
-            let of = if ours && ahead == 2 { epoch + 2 } else { epoch };
-            let count = if ours && ahead > 2 { 0 } else { count };
-            let new = tagged(generation, of, count.saturating_add(hits));
+            // The word serves every second epoch. If it is already two ahead, this worker has
+            // stalled, and adds to that later count. One further ahead is from before a clock step.
+            let continues = ours && (0..=2).contains(&ahead);
+            let count = if continues { tagged_count(old) } else { 0 };
+            let count_epoch = if ours && ahead == 2 { epoch + 2 } else { epoch };
+            let new = tagged(generation, count_epoch, count.saturating_add(hits));
             if !fmt.same_owner(self.mem.load(base + HEAD), spot.head) {
                 return;
             }

@@ -80,9 +80,10 @@ impl<M: Mem> Table<M> {
         let generation = fmt.generation(spot.head);
         let ancestor = self.ancestor(sub, key);
         self.clear_denial(sub, spot.slot);
-        let cleared = (RING..sub.words).all(|i| {
+        let mut cleared = true;
+        for i in RING..sub.words {
             let inherited = ancestor.as_ref().and_then(|a| a.word(sub, i, generation));
-            self.put(base, spot, base + sub.offset(i), |old| match inherited {
+            cleared = self.put(base, spot, base + sub.offset(i), |old| match inherited {
                 Some(word) => word,
                 // Only a word whose short generation has wrapped could be mistaken for a current
                 // one.
@@ -90,17 +91,37 @@ impl<M: Mem> Table<M> {
                 // A key word left in a tail line could match a later claim of that line.
                 None if sub.offset(i) % LINE < HEAD => 0,
                 None => old,
-            })
-        });
-        let first = sub.first_word(ancestor.as_ref(), generation, now_ns);
-        let initialised = first.is_none_or(|(at, word)| self.put(base, spot, base + at, |_| word));
+            });
+            if !cleared {
+                break;
+            }
+        }
+        let initialised = match sub.first_word(ancestor.as_ref(), generation, now_ns) {
+            Some((at, word)) => self.put(base, spot, base + at, |_| word),
+            None => true,
+        };
+        if !cleared {
+            return false;
+        }
+        for line in 1..sub.lines {
+            if !self.put_tag(sub, spot, line, TAIL_FP) {
+                return false;
+            }
+        }
+        if !initialised {
+            return false;
+        }
         let [a, b] = sub.key_words(generation, key);
-        cleared
-            && (1..sub.lines).all(|line| self.put_tag(sub, spot, line, TAIL_FP))
-            && initialised
-            && self.put(base, spot, base + KEY_A, |_| a)
-            && self.put(base, spot, base + KEY_B, |_| b)
-            && (self.mem.planted(Fault::TagAfterLive) || self.put_tag(sub, spot, 0, lookup.fp()))
+        if !self.put(base, spot, base + KEY_A, |_| a) {
+            return false;
+        }
+        if !self.put(base, spot, base + KEY_B, |_| b) {
+            return false;
+        }
+        if self.mem.planted(Fault::TagAfterLive) {
+            return true;
+        }
+        self.put_tag(sub, spot, 0, lookup.fp())
     }
 
     fn put_tag(&self, sub: &Sub, spot: Spot, line: usize, fp: u64) -> bool {

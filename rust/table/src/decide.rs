@@ -41,14 +41,15 @@ impl<M: Mem> Table<M> {
     /// is inlined into each path so that the compiler can omit the rest.
     #[inline(always)]
     fn dispatch<T>(&self, charges: &mut [Charge], now_ns: u64, keep: impl Fn(Decision) -> T) -> T {
-        match charges {
-            _ if now_ns.wrapping_sub(1) >= NOW_MAX_NS => {}
-            [only] => return keep(self.decide_one(only, now_ns)),
-            _ => match self.decide_few(charges, now_ns) {
+        if is_plausible(now_ns) {
+            if let [only] = charges {
+                return keep(self.decide_one(only, now_ns));
+            }
+            match self.decide_few(charges, now_ns) {
                 Some(Ok(())) => return keep(allowed(charges)),
                 Some(Err(denial)) => return keep(denial),
                 None => {}
-            },
+            }
         }
         keep(self.decide_many(charges, now_ns))
     }
@@ -73,26 +74,29 @@ impl<M: Mem> Table<M> {
             return Reading::unused(0);
         };
         let op = RowOp::of(0, None, Act::Read);
-        self.peek(sub, key, op, now_ns).0.reading
+        let (verdict, _) = self.peek(sub, key, op, now_ns);
+        verdict.reading
     }
 
     #[inline(always)]
     fn decide_one(&self, charge: &mut Charge, now_ns: u64) -> Decision {
         let enforced = charge.mode == Mode::Enforce && charge.overdraft.is_none();
-        if let (true, Some(sub)) = (enforced, self.sub(charge.rule)) {
-            let outcome = match charge.limit {
-                _ if sub.fast.is_none() => self
-                    .admit_bucket(sub, charge, now_ns)
-                    .map(|()| Outcome::Allowed),
-                None => self.decide_fast(sub, charge, now_ns),
-                Some(_) => None,
-            };
-            return match outcome {
-                Some(outcome) => sole_decision(charge, outcome),
-                None => self.decide_own(sub, charge, now_ns),
-            };
+        let sub = match self.sub(charge.rule) {
+            Some(sub) if enforced => sub,
+            _ => return self.decide_many(std::slice::from_mut(charge), now_ns),
+        };
+        let outcome = if sub.fast.is_none() {
+            self.admit_bucket(sub, charge, now_ns)
+                .map(|()| Outcome::Allowed)
+        } else if charge.limit.is_none() {
+            self.decide_fast(sub, charge, now_ns)
+        } else {
+            None
+        };
+        match outcome {
+            Some(outcome) => sole_decision(charge, outcome),
+            None => self.decide_own(sub, charge, now_ns),
         }
-        self.decide_many(std::slice::from_mut(charge), now_ns)
     }
 
     /// Decides an enforced charge that no fast path took.
@@ -103,15 +107,18 @@ impl<M: Mem> Table<M> {
         }
         let op = charge.op(charge.hits, Act::Enforce);
         let (verdict, fail_open) = self.charge(sub, charge.key, op, None, now_ns);
-        (charge.verdict, charge.fail_open) = (verdict, fail_open);
+        charge.verdict = verdict;
+        charge.fail_open = fail_open;
         sole_decision(charge, verdict.outcome)
     }
 
     #[inline(never)]
     fn decide_many(&self, charges: &mut [Charge], now_ns: u64) -> Decision {
-        let clock_ok = now_ns.wrapping_sub(1) < NOW_MAX_NS;
+        let clock_ok = is_plausible(now_ns);
         for (i, charge) in charges.iter_mut().enumerate() {
-            (charge.fail_open, charge.spot, charge.merged) = (None, None, Some(charge.hits));
+            charge.fail_open = None;
+            charge.spot = None;
+            charge.merged = Some(charge.hits);
             let known = self.sub(charge.rule).is_some() && i < CHARGES_MAX;
             if !clock_ok {
                 self.fail_open(charge, FailOpen::BadClock);
@@ -122,9 +129,9 @@ impl<M: Mem> Table<M> {
         if clock_ok {
             merge(charges);
             self.prefetch(charges);
-            charges
-                .iter_mut()
-                .for_each(|charge| self.evaluate(charge, now_ns));
+            for charge in charges.iter_mut() {
+                self.evaluate(charge, now_ns);
+            }
         }
         if let Some(decider) = longest_wait(charges) {
             copy_verdicts(charges);
@@ -186,7 +193,9 @@ impl<M: Mem> Table<M> {
             Mode::Enforce | Mode::DryRun => {
                 let least = u32::from(charge.overdraft == Some(Overdraft::AtLimit));
                 let op = charge.op(hits.max(charge.peek).max(least), Act::Peek);
-                (charge.verdict, charge.spot) = self.peek(sub, charge.key, op, now_ns);
+                let (verdict, spot) = self.peek(sub, charge.key, op, now_ns);
+                charge.verdict = verdict;
+                charge.spot = spot;
                 if charge.overdraft.is_some() && hits > 0 {
                     self.overdraw(sub, charge, hits, now_ns);
                 }
@@ -203,7 +212,8 @@ impl<M: Mem> Table<M> {
             // The cost is not retried, so the wait is until the budget reopens.
             verdict = Verdict::denied(verdict.reading, verdict.reading.reset_ns);
         }
-        (charge.verdict, charge.fail_open) = (verdict, fail_open);
+        charge.verdict = verdict;
+        charge.fail_open = fail_open;
     }
 
     /// The verdict of `op` without charging, and the key's row if it has one.
@@ -256,7 +266,8 @@ impl<M: Mem> Table<M> {
             };
             let op = charge.op(hits, act);
             let (verdict, fail_open) = self.charge(sub, charge.key, op, charge.spot, now_ns);
-            (charge.verdict, charge.fail_open) = (verdict, fail_open);
+            charge.verdict = verdict;
+            charge.fail_open = fail_open;
             if verdict.outcome == Outcome::Denied && act == Act::Enforce {
                 denied = Some(charge.tag);
                 break;
@@ -313,9 +324,11 @@ impl<M: Mem> Table<M> {
         // Computed lazily, since it is rarely needed when the row is known.
         let mut lookup = None;
         for _ in 0..CLAIM_ATTEMPTS_MAX {
-            let mut lookup = || *lookup.get_or_insert_with(|| Lookup::of(sub, key));
             let found = match spot.take() {
-                None => self.find_or_inherit(sub, fmt, &lookup(), key, now_ns),
+                None => {
+                    let lookup = *lookup.get_or_insert_with(|| Lookup::of(sub, key));
+                    self.find_or_inherit(sub, fmt, &lookup, key, now_ns)
+                }
                 known => known,
             };
             let found = match found {
@@ -326,7 +339,8 @@ impl<M: Mem> Table<M> {
                         hits: op.hits,
                         limit: op.limit_in(sub),
                     };
-                    match self.claim(sub, fmt, &lookup(), key, now_ns, who) {
+                    let lookup = *lookup.get_or_insert_with(|| Lookup::of(sub, key));
+                    match self.claim(sub, fmt, &lookup, key, now_ns, who) {
                         Ok(found) => found,
                         Err(why) => return self.uncounted(sub, op, why),
                     }
@@ -352,6 +366,12 @@ impl<M: Mem> Table<M> {
         let reading = Reading::unused(op.limit_in(sub));
         (Verdict::allowed(reading), Some(why))
     }
+}
+
+/// Whether a time is in `1..=NOW_MAX_NS`. It takes one comparison, because 0 wraps to the maximum.
+#[inline(always)]
+pub(crate) fn is_plausible(now_ns: u64) -> bool {
+    now_ns.wrapping_sub(1) < NOW_MAX_NS
 }
 
 /// The decision of a request that is one enforcing charge.
@@ -413,7 +433,8 @@ fn copy_verdicts(charges: &mut [Charge]) {
         }
         let into = charges.iter().find(|o| o.merged.is_some() && o.is_like(c));
         if let Some((verdict, fail_open)) = into.map(|o| (o.verdict, o.fail_open)) {
-            (charges[i].verdict, charges[i].fail_open) = (verdict, fail_open);
+            charges[i].verdict = verdict;
+            charges[i].fail_open = fail_open;
         }
     }
 }
@@ -433,7 +454,8 @@ fn longest_wait(charges: &[Charge]) -> Option<u8> {
 /// the longest until that changes.
 #[inline(always)]
 fn allowed(charges: &[Charge]) -> Decision {
-    let (mut decider, mut least) = (None, (0, Reverse(0)));
+    let mut decider = None;
+    let mut least = (0, Reverse(0));
     for c in charges {
         let rank = (
             c.verdict.reading.remaining,
@@ -441,7 +463,8 @@ fn allowed(charges: &[Charge]) -> Decision {
         );
         let enforced = c.merged.is_some() && c.mode == Mode::Enforce && c.fail_open.is_none();
         if enforced && (decider.is_none() || rank < least) {
-            (decider, least) = (Some(c.tag), rank);
+            decider = Some(c.tag);
+            least = rank;
         }
     }
     Decision {
@@ -462,7 +485,8 @@ fn tightest_first<'r>(
     let ranks = &mut ranks[..charges.len().min(CHARGES_MAX)];
     for ((i, charge), rank) in (0u64..).zip(charges).zip(ranks.iter_mut()) {
         let is_late = u64::from(charge.mode == Mode::DryRun);
-        // The index in the low byte keeps the sort stable and identifies the charge.
+        // The index in the low byte keeps the sort stable and identifies the charge. Charge 2 with
+        // 5 remaining has the rank 0x0502, and 0x8000_0000_0000_0502 if it is a dry run.
         *rank = is_late << 63 | u64::from(charge.verdict.reading.remaining) << 8 | i;
     }
     if !is_fixed {

@@ -85,11 +85,18 @@ pub struct DeniedKeys(RawMem);
 
 /// A row's number, and the tag that it was found under.
 #[derive(Clone, Copy)]
-struct Row(usize, u64);
+struct Row {
+    number: usize,
+    tag: u64,
+}
 
 impl Row {
+    /// The position of one of its words. Row 18 is way 2 of set 1, so it is stored as row
+    /// `2 * SETS + 1`.
     fn word(self, word: usize) -> usize {
-        AT_ROWS + (self.0 % WAYS * SETS + self.0 / WAYS) * ROW_WORDS + word
+        let way = self.number % WAYS;
+        let set = self.number / WAYS;
+        AT_ROWS + (way * SETS + set) * ROW_WORDS + word
     }
 }
 
@@ -104,6 +111,7 @@ pub struct Entry {
     pub ban: Dated,
 }
 
+/// A hash of a key with bit 0 clear for [`PENDING`], and bit 63 set so that it is never 0.
 fn tag_of((scope, key): Subject) -> u64 {
     (key.slot_id() ^ scope.0.rotate_left(8)) & !PENDING | 1 << 63
 }
@@ -135,7 +143,10 @@ impl DeniedKeys {
         sets_of(subject).into_iter().find_map(|first| {
             let at = AT_TAGS + first;
             let ways = self.0.match8(at, tag) | self.0.match8(at + 8, tag) << 8;
-            (ways != 0).then(|| Row(first + ways.trailing_zeros() as usize, tag))
+            (ways != 0).then(|| Row {
+                number: first + ways.trailing_zeros() as usize,
+                tag,
+            })
         })
     }
 
@@ -144,14 +155,14 @@ impl DeniedKeys {
         self.find_tag(subject, tag_of(subject))
     }
 
-    fn holds(&self, Row(row, tag): Row) -> bool {
-        self.0.load_seq(AT_TAGS + row) == tag
+    fn holds(&self, row: Row) -> bool {
+        self.0.load_seq(AT_TAGS + row.number) == row.tag
     }
 
     /// A word that is stored XOR the tag; `None` if the row has gone to another key.
     #[inline]
     fn dated(&self, row: Row, word: usize) -> Option<Dated> {
-        let value = self.0.load_seq(row.word(word)) ^ row.1;
+        let value = self.0.load_seq(row.word(word)) ^ row.tag;
         self.holds(row).then_some(Dated(value))
     }
 
@@ -165,7 +176,11 @@ impl DeniedKeys {
         loop {
             let old = self.dated(row, word)?;
             let new = change(old)?;
-            if (self.0.cas(row.word(word), old.0 ^ row.1, new.0 ^ row.1)).is_ok() {
+            if self
+                .0
+                .cas(row.word(word), old.0 ^ row.tag, new.0 ^ row.tag)
+                .is_ok()
+            {
                 return Some(new);
             }
         }
@@ -174,38 +189,57 @@ impl DeniedKeys {
     /// The row of a key. A new one replaces the least recently denied key that is not banned.
     fn claim(&self, subject: Subject, may_ban: bool, now_ms: u64) -> Option<Row> {
         let tag = tag_of(subject);
-        let ways = match may_ban {
-            true => PLAIN_WAYS..WAYS,
-            false => 0..PLAIN_WAYS,
+        let ways = if may_ban {
+            PLAIN_WAYS..WAYS
+        } else {
+            0..PLAIN_WAYS
         };
         for attempt in 0..SPINS + WAYS {
             if let Some(row) = self.find(subject) {
                 return Some(row);
             }
             // Chosen before the second look, so that writers of one key compete for one row.
-            let Row(row, old) = self.victim(subject, ways.clone(), now_ms)?;
+            let Row { number, tag: old } = self.victim(subject, ways.clone(), now_ms)?;
             let is_taken = attempt < SPINS && self.find_tag(subject, tag | PENDING).is_some()
                 || self.find(subject).is_some();
-            if !is_taken && self.0.cas(AT_TAGS + row, old, tag | PENDING).is_ok() {
-                return Some(self.initialise(Row(row, tag), subject));
+            if is_taken {
+                continue;
+            }
+            if self.0.cas(AT_TAGS + number, old, tag | PENDING).is_ok() {
+                return Some(self.initialise(Row { number, tag }, subject));
             }
         }
         None
     }
 
+    /// A row with the tag that it has now.
+    fn row_at(&self, number: usize) -> Row {
+        let tag = self.0.load(AT_TAGS + number);
+        Row { number, tag }
+    }
+
+    /// The first row that is unused or has nothing recent, or else the least recently denied one.
+    /// It skips rows that are banned or being written.
     fn victim(&self, subject: Subject, ways: Range<usize>, now_ms: u64) -> Option<Row> {
-        let rows = ways.flat_map(|way| sets_of(subject).map(|first| first + way));
         let mut oldest: Option<(u64, Row)> = None;
-        for row in rows.map(|row| Row(row, self.0.load(AT_TAGS + row))) {
-            let ban = || Some(self.dated(row, BAN)?.credible(now_ms));
-            if row.1 == 0 {
+        for number in ways.flat_map(|way| sets_of(subject).map(|first| first + way)) {
+            let row = self.row_at(number);
+            if row.tag == 0 {
                 return Some(row);
-            } else if row.1 & PENDING == 0 && ban().is_some_and(|ban| ban.until_ms() <= now_ms) {
-                let last_ms = self.0.load(row.word(LAST_MS));
-                if last_ms != 0 && last_ms + RECENT_MS < now_ms && !self.has_strikes(row, now_ms) {
-                    return Some(row);
-                }
-                oldest = oldest.filter(|o| o.0 <= last_ms).or(Some((last_ms, row)));
+            }
+            if row.tag & PENDING != 0 {
+                continue;
+            }
+            let ban = self.dated(row, BAN);
+            if ban.is_none_or(|ban| ban.credible(now_ms).until_ms() > now_ms) {
+                continue;
+            }
+            let last_ms = self.0.load(row.word(LAST_MS));
+            if last_ms != 0 && last_ms + RECENT_MS < now_ms && !self.has_strikes(row, now_ms) {
+                return Some(row);
+            }
+            if oldest.is_none_or(|(oldest_ms, _)| last_ms < oldest_ms) {
+                oldest = Some((last_ms, row));
             }
         }
         oldest.map(|(_, row)| row)
@@ -213,9 +247,9 @@ impl DeniedKeys {
 
     fn initialise(&self, row: Row, (scope, key): Subject) -> Row {
         for (word, value) in [
-            (BAN, row.1),
-            (STRIKES, row.1),
-            (REMOTE_STRIKES, row.1),
+            (BAN, row.tag),
+            (STRIKES, row.tag),
+            (REMOTE_STRIKES, row.tag),
             (LAST_MS, 0),
             (COUNT, 0),
             (REMOTE_COUNT, 0),
@@ -228,7 +262,7 @@ impl DeniedKeys {
             self.0.swap(row.word(word), value);
         }
         self.raise(AT_USED, 1);
-        self.0.swap(AT_TAGS + row.0, row.1);
+        self.0.swap(AT_TAGS + row.number, row.tag);
         row
     }
 
@@ -240,20 +274,24 @@ impl DeniedKeys {
         }
     }
 
-    fn mark(&self, bitmap: usize, Row(row, _): Row) {
-        self.raise(bitmap + row / 64, 1 << (row % 64));
+    fn mark(&self, bitmap: usize, row: Row) {
+        self.raise(bitmap + row.number / 64, 1 << (row.number % 64));
     }
 
     /// Stores the time and the settings of a denial. After a long pause the counts start again.
-    fn touch(&self, row: Row, (limit, ban_seconds): (u32, u32), at_ms: u64, now_ms: u64) {
+    fn touch(&self, row: Row, limit: u32, ban_seconds: u32, at_ms: u64, now_ms: u64) {
         let settings = u64::from(ban_seconds) << 32 | u64::from(limit);
         if self.0.load(row.word(SETTINGS)) != settings {
             self.0.swap(row.word(SETTINGS), settings);
         }
         let last_ms = self.0.load(row.word(LAST_MS));
         let is_later = last_ms < at_ms || last_ms > now_ms + RECENT_MS;
-        if is_later && self.0.cas(row.word(LAST_MS), last_ms, at_ms).is_ok() {
-            (last_ms != 0 && last_ms.abs_diff(at_ms) > RECENT_MS).then(|| self.forget_denials(row));
+        if !is_later {
+            return;
+        }
+        let has_stored = self.0.cas(row.word(LAST_MS), last_ms, at_ms).is_ok();
+        if has_stored && last_ms != 0 && last_ms.abs_diff(at_ms) > RECENT_MS {
+            self.forget_denials(row);
         }
     }
 
@@ -266,10 +304,14 @@ impl DeniedKeys {
 
     /// A reader can see a mixture of two texts, which unsealing detects.
     fn store_text<T: AsRef<[u8]>>(&self, row: Row, sealed: impl FnOnce() -> Option<T>) {
-        let Some(sealed) = (self.0.load(row.word(TEXT)) == 0).then(sealed).flatten() else {
+        if self.0.load(row.word(TEXT)) != 0 {
+            return;
+        }
+        let Some(sealed) = sealed() else {
             return;
         };
-        let (sealed, mut bytes) = (sealed.as_ref(), [0; 8 * TEXT_WORDS]);
+        let sealed = sealed.as_ref();
+        let mut bytes = [0; 8 * TEXT_WORDS];
         if let (Some(text), Ok(len)) = (bytes.get_mut(1..=sealed.len()), sealed.len().try_into()) {
             text.copy_from_slice(sealed);
             bytes[0] = len;
@@ -290,27 +332,32 @@ impl DeniedKeys {
         now_ms: u64,
         sealed: impl FnOnce() -> Option<T>,
     ) {
-        if let Some(row) = self.claim(subject, settings.1 > 0, now_ms) {
-            self.touch(row, settings, now_ms, now_ms);
+        let (limit, ban_seconds) = settings;
+        if let Some(row) = self.claim(subject, ban_seconds > 0, now_ms) {
+            self.touch(row, limit, ban_seconds, now_ms, now_ms);
             self.0.fetch_add(row.word(COUNT), 1);
             self.store_text(row, sealed);
             self.mark(AT_CHANGED, row);
         }
     }
 
-    fn read(&self, row: usize) -> Option<Entry> {
-        let row = Row(row, self.0.load(AT_TAGS + row));
-        let load = |word| self.0.load(row.word(word));
-        if row.1 == 0 || row.1 & PENDING != 0 {
+    fn load(&self, row: Row, word: usize) -> u64 {
+        self.0.load(row.word(word))
+    }
+
+    fn read(&self, number: usize) -> Option<Entry> {
+        let row = self.row_at(number);
+        if row.tag == 0 || row.tag & PENDING != 0 {
             return None;
         }
-        let mut text = (TEXT..SCOPE).flat_map(|word| load(word).to_le_bytes());
-        let (len, settings) = (text.next()?, load(SETTINGS));
+        let mut text = (TEXT..SCOPE).flat_map(|word| self.load(row, word).to_le_bytes());
+        let len = text.next()?;
+        let settings = self.load(row, SETTINGS);
         let own = Denials {
-            scope: Scope(load(SCOPE)),
-            key: Key::new(load(KEY_A), load(KEY_B)),
-            last_ms: load(LAST_MS),
-            count: load(COUNT),
+            scope: Scope(self.load(row, SCOPE)),
+            key: Key::new(self.load(row, KEY_A), self.load(row, KEY_B)),
+            last_ms: self.load(row, LAST_MS),
+            count: self.load(row, COUNT),
             limit: (settings & u64::from(u32::MAX)).try_into().ok()?,
             ban_seconds: (settings >> 32).try_into().ok()?,
             strikes: self.dated(row, STRIKES)?,
@@ -318,18 +365,23 @@ impl DeniedKeys {
         };
         Some(Entry {
             own,
-            remote: load(REMOTE_COUNT),
+            remote: self.load(row, REMOTE_COUNT),
             ban: self.dated(row, BAN)?,
         })
     }
 
     /// The entry of a key.
     pub fn get(&self, subject: Subject) -> Option<Entry> {
-        self.read(self.find(subject)?.0)
+        self.read(self.find(subject)?.number)
     }
 
+    /// The rows to scan: none while the table is unused, so that it does not become resident.
     fn rows(&self) -> Range<usize> {
-        0..ROWS * usize::from(self.0.load(AT_USED) != 0)
+        if self.0.load(AT_USED) == 0 {
+            0..0
+        } else {
+            0..ROWS
+        }
     }
 
     /// The keys that a rule has banned, or that were denied recently.
@@ -348,8 +400,10 @@ impl Entry {
 
     /// Its recent denials at all members.
     pub fn denials(&self, now_ms: u64) -> u64 {
-        let is_recent = self.own.last_ms.abs_diff(now_ms) <= RECENT_MS;
-        self.own.count.saturating_add(self.remote) * u64::from(is_recent)
+        if self.own.last_ms.abs_diff(now_ms) > RECENT_MS {
+            return 0;
+        }
+        self.own.count.saturating_add(self.remote)
     }
 
     /// Whether it is banned or was denied recently.

@@ -1,5 +1,6 @@
 //! The dirty bitmap, which tells the driver which rows changed. Level 0 has a bit per row, and
-//! level 1 a bit per word of level 0.
+//! level 1 a bit per word of level 0. Row 4,291 is bit 3 of level-0 word 67, and that word is bit 3
+//! of level-1 word 1.
 //!
 //! A worker changes the row and then checks the bit; the driver clears the bit and then reads the
 //! row. Both use SeqCst, so if a worker finds the bit still set, the driver that clears it sees
@@ -21,7 +22,8 @@ impl<M: Mem> Table<M> {
     #[inline(always)]
     pub(crate) fn mark_dirty(&self, sub: &Sub, slot: usize) {
         let bit = sub.pool.first_bit + slot;
-        let (low, high) = (bit / 64, bit / 64 / 64);
+        let low = bit / 64;
+        let high = low / 64;
         // SeqCst load after the CAS of the head; pairs with the driver's swap.
         if self.mem.load_seq(self.layout.dirty0 + low) >> (bit % 64) & 1 == 0 {
             self.mem.fetch_or(self.layout.dirty0 + low, 1 << (bit % 64));
@@ -97,7 +99,8 @@ impl<M: Mem> Table<M> {
                 let first = self.mem.load(self.layout.dirty0 + low).trailing_zeros() % 64;
                 let (pool, slot) = self.layout.locate(low * 64 + first as usize);
                 self.mem.prefetch(pool.row(slot));
-                (lows, budget) = (lows & (lows - 1), budget - 1);
+                lows &= lows - 1;
+                budget -= 1;
             }
         }
     }
@@ -226,9 +229,9 @@ impl<M: Mem> Table<M> {
             out.push(epoch, count);
         }
         closed[..n].sort_unstable_by_key(|&(epoch, _)| std::cmp::Reverse(epoch));
-        closed[..n]
-            .iter()
-            .for_each(|&(epoch, count)| out.push(epoch, count));
+        for &(epoch, count) in &closed[..n] {
+            out.push(epoch, count);
+        }
         Ok(())
     }
 }
@@ -262,7 +265,8 @@ impl Counts<'_> {
     fn flush(&mut self) {
         if self.row.n > 0 {
             (self.f)(self.row);
-            (self.row.n, self.row.counts) = (0, [(0, 0); 2]);
+            self.row.n = 0;
+            self.row.counts = [(0, 0); 2];
         }
     }
 }

@@ -81,6 +81,18 @@ struct Survey<'t> {
     cheapest: Victim<'t>,
 }
 
+impl Survey<'_> {
+    /// Whether this set is the emptier one, or if `other` is full, the one with the cheaper row.
+    #[inline]
+    fn is_better_than(&self, other: &Survey<'_>, ways: usize) -> bool {
+        if other.occupied == ways {
+            self.cheapest.cost <= other.cheapest.cost
+        } else {
+            self.occupied < other.occupied
+        }
+    }
+}
+
 impl<M: Mem> Table<M> {
     /// Chooses a slot in the two candidate sets of a key whose lookup missed.
     pub(crate) fn choose(
@@ -118,19 +130,19 @@ impl<M: Mem> Table<M> {
             if found.occupied * WAYS < fill_ways * sub.pool.ways {
                 return Ok(Choice::Row(found.cheapest));
             }
-            // The emptier set; of two full ones, that with the cheaper row.
-            let better = |best: &Survey<'_>| match best.occupied == sub.pool.ways {
-                true => found.cheapest.cost <= best.cheapest.cost,
-                false => found.occupied < best.occupied,
-            };
-            if best.as_ref().is_none_or(better) {
+            if best
+                .as_ref()
+                .is_none_or(|best| found.is_better_than(best, sub.pool.ways))
+            {
                 best = Some(found);
             }
         }
-        let crowded =
-            |best: &Survey<'_>| best.occupied * WAYS >= FIRST_SET_FILL_WAYS * sub.pool.ways;
-        let best = best.filter(|best| !(matches!(who, Claimant::Spare) && crowded(best)));
-        let victim = best.ok_or(FailOpen::TableFull)?.cheapest;
+        let best = best.ok_or(FailOpen::TableFull)?;
+        let is_crowded = best.occupied * WAYS >= FIRST_SET_FILL_WAYS * sub.pool.ways;
+        if matches!(who, Claimant::Spare) && is_crowded {
+            return Err(FailOpen::TableFull);
+        }
+        let victim = best.cheapest;
         self.permit(sub, lookup, victim.cost, who, now_ns)?;
         Ok(Choice::Row(victim))
     }
@@ -138,21 +150,26 @@ impl<M: Mem> Table<M> {
     /// Whether a sample suggests that neither set has capacity to spare. In a large table that is
     /// mostly full, this saves reading all their rows for a total that does not need one.
     fn looks_crowded(&self, sub: &Sub, lookup: &Lookup, now_ns: u64) -> bool {
-        let (pool, ways) = (&sub.pool, FIRST_SET_FILL_WAYS);
+        let pool = &sub.pool;
         let is_full = sub.large
             && !pool.mixed
             && pool.ways == WAYS
             && self.stat(Stat::Live).saturating_mul(3) > 2 * pool.slots() as u64;
+        if !is_full {
+            return false;
+        }
         // A set fills in the order of its ways.
-        let sample = [ways - 1, index(lookup.fp() >> 1) % (ways - 1)];
-        let is_taken = |set, way| {
-            self.was_used(pool, set, way)
-                && self.appraise_row(sub, pool.slot(set, way), now_ns).cost > Cost::Expired
-        };
-        is_full
-            && sample
-                .iter()
-                .all(|way| lookup.sets.iter().all(|set| is_taken(*set, *way)))
+        let last_way = FIRST_SET_FILL_WAYS - 1;
+        for way in [last_way, index(lookup.fp() >> 1) % last_way] {
+            for set in lookup.sets {
+                let is_taken = self.was_used(pool, set, way)
+                    && self.appraise_row(sub, pool.slot(set, way), now_ns).cost > Cost::Expired;
+                if !is_taken {
+                    return false;
+                }
+            }
+        }
+        true
     }
 
     /// Checks that the claimant may evict at this cost.
@@ -169,10 +186,13 @@ impl<M: Mem> Table<M> {
             | (Cost::Own(_), Claimant::Spare)
             | (Cost::Own(RANK_EXHAUSTED..), Claimant::Remote) => Err(FailOpen::TableFull),
             (Cost::Own(_), Claimant::Request { hits, limit })
-                if hits.saturating_mul(DOORKEEPER_SHARE) < limit
-                    && !self.seen_recently(sub, lookup, now_ns) =>
+                if hits.saturating_mul(DOORKEEPER_SHARE) < limit =>
             {
-                Err(FailOpen::Doorkeeper)
+                if self.seen_recently(sub, lookup, now_ns) {
+                    Ok(())
+                } else {
+                    Err(FailOpen::Doorkeeper)
+                }
             }
             _ => Ok(()),
         }
@@ -198,24 +218,17 @@ impl<M: Mem> Table<M> {
     /// it has one by now, so that it is not evicted.
     fn survey(&self, sub: &Sub, set: usize, key: Key, now_ns: u64) -> Result<Survey<'_>, Spot> {
         let pool = &sub.pool;
-        let way = |n: usize| if sub.from_top { pool.ways - 1 - n } else { n };
-        let appraise = |n: usize| {
-            let victim = self.appraise_row(sub, pool.slot(set, way(n)), now_ns);
-            // A row that the key gains after this check is safe too: the eviction's CAS expects the
-            // head seen here.
-            match victim.evictee {
-                Evictee::Row(row, _) if (row.sub.rule, row.key) == (sub.rule, key) => Err(row.spot),
-                _ => Ok(victim),
-            }
-        };
-        (0..pool.ways).for_each(|way| self.mem.prefetch(sub.row(pool.slot(set, way))));
-        let mut cheapest = appraise(0)?;
+        for way in 0..pool.ways {
+            self.mem.prefetch(sub.row(pool.slot(set, way)));
+        }
+        let mut cheapest = self.appraise_for(sub, pool.slot(set, sub.nth_way(0)), key, now_ns)?;
         let mut occupied = usize::from(cheapest.cost > Cost::Expired);
         for n in 1..pool.ways {
-            if cheapest.cost == Cost::Nothing && !self.was_used(pool, set, way(n)) {
+            let way = sub.nth_way(n);
+            if cheapest.cost == Cost::Nothing && !self.was_used(pool, set, way) {
                 continue;
             }
-            let victim = appraise(n)?;
+            let victim = self.appraise_for(sub, pool.slot(set, way), key, now_ns)?;
             let taken = victim.cost > Cost::Expired;
             occupied += usize::from(taken);
             if victim.cost < cheapest.cost || taken && victim.cost == cheapest.cost {
@@ -223,6 +236,23 @@ impl<M: Mem> Table<M> {
             }
         }
         Ok(Survey { occupied, cheapest })
+    }
+
+    /// [`Table::appraise_row`], or `Err` with the row if it is that of `key`. A row that the key
+    /// gains after this check is safe too: the eviction's CAS expects the head seen here.
+    #[inline]
+    fn appraise_for(
+        &self,
+        sub: &Sub,
+        slot: usize,
+        key: Key,
+        now_ns: u64,
+    ) -> Result<Victim<'_>, Spot> {
+        let victim = self.appraise_row(sub, slot, now_ns);
+        match victim.evictee {
+            Evictee::Row(row, _) if row.sub.rule == sub.rule && row.key == key => Err(row.spot),
+            _ => Ok(victim),
+        }
     }
 
     /// The first line of a row of `sub` at `slot`, with the cost of its most valuable line.
@@ -267,19 +297,19 @@ impl<M: Mem> Table<M> {
 
     fn price<'t>(&self, sub: &Sub, row: Row<'t>, now_ns: u64) -> (Evictee<'t>, Cost) {
         let worth = self.worth(row.sub, row.sub.format, row.spot, now_ns);
-        let rank = || self.rank(row.sub, &worth, row.spot.slot, now_ns);
+        let slot = row.spot.slot;
         let cost = if worth.dead {
-            match self.can_free(row.sub, row.spot, now_ns) {
-                true => Cost::Nothing,
-                false => Cost::Expired,
+            if self.can_free(row.sub, row.spot, now_ns) {
+                Cost::Nothing
+            } else {
+                Cost::Expired
             }
         } else if row.sub.rule == sub.rule || self.mem.planted(Fault::EvictsAnyRule) {
-            Cost::Own(rank())
+            Cost::Own(self.rank(row.sub, &worth, slot, now_ns))
+        } else if let Some(weight) = self.weight(sub, row.sub, worth.exhausted) {
+            Cost::Foreign(Reverse(weight), self.rank(row.sub, &worth, slot, now_ns))
         } else {
-            let weight = self.weight(sub, row.sub, worth.exhausted);
-            weight.map_or(Cost::Forbidden, |weight| {
-                Cost::Foreign(Reverse(weight), rank())
-            })
+            Cost::Forbidden
         };
         (Evictee::Row(row, worth), cost)
     }
@@ -314,7 +344,8 @@ impl<M: Mem> Table<M> {
             .filter(|row| row.sub.rule == sub.rule && row.key != key);
         let mut least: Option<Victim<'t>> = None;
         for (_, row) in (0..CAPPED_SAMPLE_ROWS).zip(rows) {
-            let (line, (evictee, cost)) = (row.spot, self.price(sub, row, now_ns));
+            let line = row.spot;
+            let (evictee, cost) = self.price(sub, row, now_ns);
             if least.is_none_or(|least| cost <= least.cost) {
                 least = Some(Victim {
                     line,
@@ -335,12 +366,20 @@ impl<M: Mem> Table<M> {
         let at = sub.pool.recent + lookup.sets[0];
         let epoch = sub.plan.epoch_of(now_ns) & 0xff;
         let old = self.mem.load(at);
-        let known = |half: u64| half >> 8 == lookup.fp() && epoch.wrapping_sub(half) & 0xff <= 1;
-        if known(old & 0xffff_ffff) || known(old >> 32) {
+        if is_recent_entry(old & 0xffff_ffff, lookup.fp(), epoch)
+            || is_recent_entry(old >> 32, lookup.fp(), epoch)
+        {
             return true;
         }
         // If another worker's CAS wins, the key is not recorded and needs one more request.
         let _ = self.mem.cas(at, old, old << 32 | lookup.fp() << 8 | epoch);
         false
     }
+}
+
+/// Whether a doorkeeper entry has this fingerprint, and `epoch` or the one before, modulo 256. The
+/// entry 0xabcdef_ff is recent for the fingerprint 0xabcdef in the epochs 0xff and 0x00.
+#[inline]
+fn is_recent_entry(entry: u64, fp: u64, epoch: u64) -> bool {
+    entry >> 8 == fp && epoch.wrapping_sub(entry) & 0xff <= 1
 }

@@ -4,9 +4,8 @@
 //! charged.
 
 use crate::charge::Act;
-use crate::decide::position;
+use crate::decide::{is_plausible, position};
 use crate::layout::{Sub, HEAD, LINE, NARROW_LIMIT, RING, TAG_LINE};
-use crate::limits::NOW_MAX_NS;
 use crate::mem::{Fault, Mem};
 use crate::probe::Mix;
 use crate::types::{Charge, Decision};
@@ -90,7 +89,10 @@ impl<M: Mem> Table<M> {
         // The count cannot overflow: it is at most the limit, which the format can hold.
         // spec: adm-3
         let base = sub.pool.rows + slot * LINE;
-        if carries(fmt, head, hits) || self.mem.cas(base + HEAD, head, head + hits).is_err() {
+        if carries(fmt, head, hits) {
+            return None;
+        }
+        if self.mem.cas(base + HEAD, head, head + hits).is_err() {
             return None;
         }
         self.mark_reserved(sub, slot);
@@ -106,27 +108,34 @@ impl<M: Mem> Table<M> {
         charges: &mut [Charge],
         now_ns: u64,
     ) -> Option<Result<(), Decision>> {
-        let (mut ranks, mut rows, mut rules) = ([0u64; FEW], [None; FEW], 0u64);
+        let mut ranks = [0u64; FEW];
+        let mut rows = [None; FEW];
+        // A bit for each rule so far. Rules that share a bit only take the general path.
+        let mut rules = 0u64;
         let ranks = ranks.get_mut(..charges.len())?;
         for (i, charge) in charges.iter_mut().enumerate() {
-            let (sub, bit) = (self.sub(charge.rule)?, 1 << (charge.rule % 64));
+            let sub = self.sub(charge.rule)?;
+            let bit = 1 << (charge.rule % 64);
             let plain = charge.limit.is_none() && charge.overdraft.is_none() && charge.peek == 0;
             if !plain || charge.mode != Mode::Enforce || rules & bit != 0 {
                 return None;
             }
             rules |= bit;
-            let (plan, hits) = (sub.fast.as_ref()?, u64::from(charge.hits));
-            let probe = match plan.limit < NARROW_LIMIT {
-                true => self.probe_fixed(sub, plan, NARROW, charge, now_ns)?,
-                false => self
-                    .probe_fixed(sub, plan, WIDE, charge, now_ns)
-                    .filter(|probe| !carries(WIDE, probe.spot.head, hits))?,
+            let plan = sub.fast.as_ref()?;
+            let hits = u64::from(charge.hits);
+            let probe = if plan.limit < NARROW_LIMIT {
+                self.probe_fixed(sub, plan, NARROW, charge, now_ns)?
+            } else {
+                self.probe_fixed(sub, plan, WIDE, charge, now_ns)
+                    .filter(|probe| !carries(WIDE, probe.spot.head, hits))?
             };
             let left = u64::from(plan.limit).checked_sub(probe.before + hits)?;
             charge.verdict =
                 Verdict::allowed(plan.reading_within(probe.before + hits, probe.into_ns));
-            (charge.fail_open, charge.merged) = (None, Some(charge.hits));
+            charge.fail_open = None;
+            charge.merged = Some(charge.hits);
             rows[i] = Some((sub, probe.spot, hits));
+            // Least remaining quota first: charge 2 with 5 remaining has the rank 0x0502.
             ranks[i] = (left + hits) << 8 | i as u64;
         }
         if !ranks.is_sorted() && !self.mem.planted(Fault::FixedOrderReserve) {
@@ -138,11 +147,8 @@ impl<M: Mem> Table<M> {
             let Some((sub, Spot { slot, head }, hits)) = rows[at] else {
                 continue;
             };
-            if self
-                .mem
-                .cas(sub.pool.rows + slot * LINE + HEAD, head, head + hits)
-                .is_ok()
-            {
+            let head_at = sub.pool.rows + slot * LINE + HEAD;
+            if self.mem.cas(head_at, head, head + hits).is_ok() {
                 self.mark_reserved(sub, slot);
             } else if self.retry(sub, &mut charges[at], now_ns) == Outcome::Denied {
                 return Some(Err(self.lost_race(charges[at].tag, reserved)));
@@ -159,8 +165,10 @@ impl<M: Mem> Table<M> {
     #[inline(never)]
     fn retry(&self, sub: &Sub, charge: &mut Charge, now_ns: u64) -> Outcome {
         let op = charge.op(charge.hits, Act::Enforce);
-        (charge.verdict, charge.fail_open) = self.charge(sub, charge.key, op, None, now_ns);
-        charge.verdict.outcome
+        let (verdict, fail_open) = self.charge(sub, charge.key, op, None, now_ns);
+        charge.verdict = verdict;
+        charge.fail_open = fail_open;
+        verdict.outcome
     }
 
     /// Admits one hit on a replayed token bucket that has a row, under a burst of at most `limit`.
@@ -175,12 +183,15 @@ impl<M: Mem> Table<M> {
         limit: Option<u32>,
         now_ns: u64,
     ) -> Option<Reading> {
-        let has_time = now_ns.wrapping_sub(1) < NOW_MAX_NS;
+        let has_time = is_plausible(now_ns);
         let sub = self.sub(rule)?;
         if !has_time || self.needs_legacy_key(rule) || self.has_refunds(rule) {
             return None;
         }
-        if (self.denied_keys()).is_some_and(|keys| keys.may_be_manual(key)) {
+        if self
+            .denied_keys()
+            .is_some_and(|keys| keys.may_be_manual(key))
+        {
             return None;
         }
         let mut charge = Charge::new(rule, key, 1, Mode::Enforce, 0);
@@ -198,20 +209,28 @@ impl<M: Mem> Table<M> {
     #[inline(always)]
     fn admit_in(&self, sub: &Sub, charge: &mut Charge, now_ns: u64) -> Option<()> {
         let is_layout_2 = sub.pool.owner.is_none();
-        let plan = sub.gcra().filter(|_| is_layout_2 && sub.is_replayed())?;
+        let plan = sub.gcra()?;
+        if !is_layout_2 || !sub.is_replayed() {
+            return None;
+        }
         let spot = self.probe_first(sub, charge.key)?;
         if !NARROW.is_live(spot.head) || charge.hits == 0 || charge.peek > 0 {
             return None;
         }
-        let (now, slot) = (plan.ticks(now_ns), plan.split(now_ns).0);
+        let now = plan.ticks(now_ns);
+        let (slot, _) = plan.split(now_ns);
         let view = plan.with_burst(charge.limit.unwrap_or(u32::MAX));
         let debt = tat_ahead(spot.head & TAT_MASK, now).max(0).unsigned_abs();
         let after = view.admit(debt, charge.hits).ok()?;
-        (charge.verdict, charge.fail_open) = (Verdict::allowed(view.reading(after)), None);
+        charge.verdict = Verdict::allowed(view.reading(after));
+        charge.fail_open = None;
         if self.mem.planted(Fault::MarkBeforeReserve) {
             self.mark_dirty(sub, spot.slot);
         }
-        let (base, parity) = (sub.pool.rows + spot.slot * LINE, (slot & 1) as usize);
+        let base = sub.pool.rows + spot.slot * LINE;
+        let parity = (slot & 1) as usize;
+        // The high half of a count's word is its generation and slot. It also changes if `added`
+        // overflows the low half.
         let current = tagged(NARROW.generation(spot.head), slot, 0) >> 32;
         let own = self.mem.load(base + RING + parity);
         let added = own.wrapping_add(charge.hits.into());
@@ -248,6 +267,7 @@ impl<M: Mem> Table<M> {
         let base = sub.pool.rows + slot * LINE;
         let [a, b, head] = self.mem.load3(base);
         // As in `row_of`: the key words differ from the key's only by the head's generation.
+        // In generation 0x0105, both differ by 0x05 << 48.
         let generation = head & COMMON_GEN_MASK << 48;
         if a ^ key_a != generation || b ^ key_b != generation {
             return None;

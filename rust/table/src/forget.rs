@@ -55,7 +55,10 @@ impl<M: Mem> Table<M> {
             };
             // Empties the head and keeps its generation, like the scrub. A worker's CAS from the
             // old head then fails, and the next claim's generation invalidates the remaining words.
-            if fmt.is_live(spot.head) && self.release(sub, spot) {
+            if !fmt.is_live(spot.head) {
+                continue;
+            }
+            if self.release(sub, spot) {
                 return Forget::Forgotten;
             }
         }

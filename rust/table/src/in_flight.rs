@@ -42,6 +42,7 @@ const HEAD: usize = WAYS;
 const NAME: usize = 2 * WAYS;
 const SET_WORDS: usize = 3 * WAYS;
 
+// The fields of a head. 0x0800_0002_0000_0003 is a weight of 3 in generation 2, with `CHANGED`.
 const WEIGHT: u64 = u32::MAX as u64;
 const GENERATION: u64 = 0xff_ffff << 32;
 /// Its id is being written.
@@ -85,6 +86,14 @@ pub struct Want {
     pub is_enforced: bool,
     /// Whether peers learn of it.
     pub is_shared: bool,
+}
+
+impl Want {
+    /// Whether it is refused if this member's weight would be `own` with it.
+    #[inline(always)]
+    fn is_over(&self, own: u64) -> bool {
+        self.is_enforced && own > self.room
+    }
 }
 
 /// A slot that has been taken.
@@ -136,8 +145,20 @@ pub struct SlotTable<M: Mem = RawMem> {
 /// A row's position, and its head when it was found.
 type Row = (usize, u64);
 
+/// `flag` or 0.
+#[inline(always)]
+fn flag_if(is_set: bool, flag: u64) -> u64 {
+    flag * u64::from(is_set)
+}
+
 fn is_free(head: u64) -> bool {
     head & (WEIGHT | PENDING | PUBLISHED | WATCHED) == 0
+}
+
+/// Maps the low half of `bits` to `0..end`, as a fraction of 2^32: 0x4000_0000 gives `end / 4`.
+#[inline]
+fn scale(bits: u64, end: usize) -> usize {
+    index(((bits & u64::from(u32::MAX)) * end as u64) >> 32)
 }
 
 impl<M: Mem> SlotTable<M> {
@@ -183,10 +204,12 @@ impl<M: Mem> SlotTable<M> {
     /// The same for its two back sets, which differ.
     #[inline]
     fn back(&self, id: u64) -> [usize; 2] {
-        let below = |bits: u64, end: usize| index(((bits & WEIGHT) * end as u64) >> 32);
         let sets = self.sets - FRONT_SETS;
-        let (first, second) = (below(id, sets), below(id >> 32, sets - 1));
-        [first, second + usize::from(second >= first)].map(|set| self.rows(FRONT_SETS + set).start)
+        let first = scale(id, sets);
+        // The second is chosen among the others, so it skips the first.
+        let second = scale(id >> 32, sets - 1);
+        let second = second + usize::from(second >= first);
+        [first, second].map(|set| self.rows(FRONT_SETS + set).start)
     }
 
     /// The row at a position, if it belongs to an id.
@@ -228,32 +251,37 @@ impl<M: Mem> SlotTable<M> {
     /// The weight of an id, and its first row of a `kind`: 0 or [`REMOTE`].
     #[inline(always)]
     fn find(&self, id: u64, kind: u64) -> (InUse, Option<Row>) {
-        let (mut in_use, mut first) = (InUse::default(), None);
+        let mut in_use = InUse::default();
+        let mut first = None;
         self.each_row(id, |(at, head)| {
-            match head & REMOTE {
-                0 => in_use.own += head & WEIGHT,
-                _ => in_use.remote += head & WEIGHT,
+            if head & REMOTE == 0 {
+                in_use.own += head & WEIGHT;
+            } else {
+                in_use.remote += head & WEIGHT;
             }
             first = first.or((head & REMOTE == kind).then_some((at, head)));
         });
         (in_use, first)
     }
 
+    /// The free rows of the set that starts at `first`.
+    #[inline]
+    fn free_rows(&self, first: usize) -> impl Iterator<Item = Row> + '_ {
+        let rows = (first..first + WAYS).map(|at| (at, self.mem.load(at + HEAD)));
+        rows.filter(|(_, head)| is_free(*head))
+    }
+
     /// Gives a free row to an id: one of its front set, or else of the emptier back set.
     /// `Ok(None)` if another writer took the row first.
     #[inline(never)]
     fn claim(&self, id: u64, name: u64, flags: u64) -> Result<Option<Row>, Refusal> {
-        let free = |first: usize| {
-            let rows = (first..first + WAYS).map(|at| (at, self.mem.load(at + HEAD)));
-            rows.filter(|(_, head)| is_free(*head))
-        };
-        let back = || {
-            self.back(id)
-                .into_iter()
-                .max_by_key(|set| free(*set).count())
-        };
-        let row = free(self.front(id)).next().or_else(|| free(back()?).next());
+        let row = self.free_rows(self.front(id)).next().or_else(|| {
+            let back = self.back(id).into_iter();
+            let emptier = back.max_by_key(|set| self.free_rows(*set).count())?;
+            self.free_rows(emptier).next()
+        });
         let (at, old) = row.ok_or(Refusal::Full)?;
+        // The next generation, which wraps within its bits, and no weight.
         let head = (old & GENERATION).wrapping_add(1 << 32) & GENERATION | flags;
         if self.mem.cas(at + HEAD, old, head | PENDING).is_err() {
             return Ok(None);
@@ -302,32 +330,38 @@ impl<M: Mem> SlotTable<M> {
     #[inline(always)]
     fn take_from(&self, part: &Self, want: &Want) -> Result<(Slot, InUse), Refusal> {
         let &Want { id, weight, .. } = want;
-        let (members, record) = (self.mem.load(AT_MEMBERS), 0);
-        let is_over = |own: u64| want.is_enforced && own > want.room;
+        let members = self.mem.load(AT_MEMBERS);
         for _ in 0..CLAIM_ATTEMPTS_MAX {
             let (mut before, row) = part.find(id, 0);
             if self.overflow.is_some() {
                 before = self.read_parts(id);
             }
             let own = before.own + u64::from(weight);
-            if is_over(own) {
+            if want.is_over(own) {
                 return Err(Refusal::NoRoom(before));
             }
             let row = match row {
-                None => part.claim(id, want.name, PRIVATE * u64::from(!want.is_shared))?,
+                None => part.claim(id, want.name, flag_if(!want.is_shared, PRIVATE))?,
                 found => found,
             };
-            let Some(row) = row.filter(|_| own <= WEIGHT) else {
+            let Some(row @ (_, head)) = row else {
                 continue;
             };
+            if own > WEIGHT {
+                continue;
+            }
             let is_near = own * 2 * members > want.room.saturating_sub(before.remote);
-            let near = NEAR * u64::from(is_near && members > 1 && want.is_shared);
-            if !part.change(row, ((row.1 & !NEAR) + u64::from(weight)) | near) {
+            let near = flag_if(is_near && members > 1 && want.is_shared, NEAR);
+            if !part.change(row, ((head & !NEAR) + u64::from(weight)) | near) {
                 continue;
             }
             // Concurrent claims can give an id two rows, which one CAS does not protect.
-            let slot = Slot { id, weight, record };
-            if !is_over(self.read(id).own) {
+            let slot = Slot {
+                id,
+                weight,
+                record: 0,
+            };
+            if !want.is_over(self.read(id).own) {
                 return Ok((slot, before));
             }
             part.release(slot);
@@ -342,7 +376,8 @@ impl<M: Mem> Slots for SlotTable<M> {
         if self.overflow.is_some() {
             return self.read_parts(id);
         }
-        self.find(id, 0).0
+        let (in_use, _) = self.find(id, 0);
+        in_use
     }
 
     fn take(&self, want: &Want) -> Result<(Slot, InUse), Refusal> {
@@ -355,7 +390,11 @@ impl<M: Mem> Slots for SlotTable<M> {
             // Passing a contended row would move weight to an earlier one. See `each_row`.
             let mut next = Some(found);
             while let Some(row @ (at, head)) = next {
-                let taken = left.min(head & WEIGHT) * u64::from(head & REMOTE == 0);
+                let taken = if head & REMOTE == 0 {
+                    left.min(head & WEIGHT)
+                } else {
+                    0
+                };
                 let kept = if head & WEIGHT == taken { !SEEN } else { !0 };
                 if taken == 0 || self.change(row, (head - taken) & kept) {
                     left -= taken;

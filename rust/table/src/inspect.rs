@@ -1,10 +1,12 @@
 //! Inspects a table's words, for tests and the traces of the interleaving explorer.
 
+use std::ops::Range;
+
 use crate::layout::{
-    Pool, AT_DRAIN, AT_STATS, HEAD, HEADER_WORDS, KEY_A, KEY_B, REFS_A_WORD, RING, TAG_LINE,
+    Pool, Sub, AT_DRAIN, AT_STATS, HEAD, HEADER_WORDS, KEY_A, KEY_B, REFS_A_WORD, RING, TAG_LINE,
 };
 use crate::mem::Mem;
-use crate::word::{tagged_count, tagged_epoch, tagged_is_of, State, TAT_MASK};
+use crate::word::{tagged_count, tagged_epoch, tagged_is_of, Spot, State, TAT_MASK};
 use crate::Table;
 use gabion_rule::{Key, RuleIdx};
 
@@ -55,28 +57,30 @@ impl<M: Mem> Table<M> {
     #[doc(hidden)]
     pub fn inspect(&self, f: &mut dyn FnMut(RowView)) {
         for pool in &self.layout.pools {
-            (0..pool.slots()).for_each(|slot| f(self.row_view(pool, slot)));
+            for slot in 0..pool.slots() {
+                f(self.row_view(pool, slot));
+            }
         }
     }
 
     fn row_view(&self, pool: &Pool, slot: usize) -> RowView {
-        let (base, spot) = (pool.row(slot), self.spot(pool, slot));
-        let (head, row) = (spot.head, self.identify(pool, spot));
+        let base = pool.row(slot);
+        let spot = self.spot(pool, slot);
+        let head = spot.head;
+        let row = self.identify(pool, spot);
         let unowned = &self.layout.subs[usize::from(pool.owner.unwrap_or(0))];
         let sub = row.map_or(unowned, |row| row.sub);
-        let (rule, whole) = (sub.rule, row.is_some());
+        let whole = row.is_some();
         let generation = sub.format.generation(head);
         let key = Key::new(self.mem.load(base + KEY_A), self.mem.load(base + KEY_B));
-        let words = |from: usize, n: usize| -> Vec<(u64, u32)> {
-            (from..from + n)
-                .filter(|_| whole)
-                .map(|i| self.mem.load(base + sub.offset(i)))
-                .filter(|&w| tagged_is_of(w, generation))
-                .map(|w| (tagged_epoch(w), tagged_count(w)))
-                .collect()
-        };
+        let mut ring = Vec::new();
+        let mut remote = Vec::new();
+        if whole {
+            ring = self.counts_in(sub, spot, RING..RING + sub.ring);
+            remote = self.counts_in(sub, spot, sub.remote_at..sub.remote_at + sub.remote);
+        }
         RowView {
-            rule,
+            rule: sub.rule,
             row: u32::try_from(slot).unwrap_or(u32::MAX),
             generation,
             state: match sub.format.state(head) {
@@ -89,10 +93,20 @@ impl<M: Mem> Table<M> {
             epoch: sub.format.epoch(head),
             count: sub.format.count(head),
             tat: head & TAT_MASK,
-            ring: words(RING, sub.ring),
-            remote: words(sub.remote_at, sub.remote),
+            ring,
+            remote,
             dirty: self.is_dirty(sub, slot),
         }
+    }
+
+    /// The (epoch, count) of each of a row's `words` that is of its generation.
+    fn counts_in(&self, sub: &Sub, spot: Spot, words: Range<usize>) -> Vec<(u64, u32)> {
+        let generation = sub.format.generation(spot.head);
+        words
+            .map(|i| self.mem.load(sub.row(spot.slot) + sub.offset(i)))
+            .filter(|&word| tagged_is_of(word, generation))
+            .map(|word| (tagged_epoch(word), tagged_count(word)))
+            .collect()
     }
 
     /// A name for word `i`, such as `row1.head`.
@@ -146,21 +160,24 @@ impl<M: Mem> Table<M> {
     }
 }
 
+/// The offset of word `i` in the area of `len` words at `start`, if it lies there.
+fn offset_in(i: usize, start: usize, len: usize) -> Option<usize> {
+    i.checked_sub(start).filter(|offset| *offset < len)
+}
+
 fn within(pool: &Pool, i: usize) -> Option<String> {
-    let sets = pool.sets;
-    let at = |start: usize, n: usize| (start..start + n).contains(&i).then(|| i - start);
-    if let Some(k) = at(pool.tags, sets * TAG_LINE) {
+    if let Some(k) = offset_in(i, pool.tags, pool.sets * TAG_LINE) {
         return Some(format!("set{}.tag[{}]", k / TAG_LINE, k % TAG_LINE));
     }
-    if let Some(k) = at(pool.refs, pool.slots().div_ceil(REFS_A_WORD)) {
+    if let Some(k) = offset_in(i, pool.refs, pool.slots().div_ceil(REFS_A_WORD)) {
         return Some(format!("refs[{k}]"));
     }
-    if let Some(k) = at(pool.recent, sets) {
+    if let Some(k) = offset_in(i, pool.recent, pool.sets) {
         return Some(format!("set{k}.recent"));
     }
-    let k = at(pool.rows, pool.slots() * pool.slot_words)?;
-    let (row, word) = (k / pool.slot_words, k % pool.slot_words);
-    let name = match word {
+    let k = offset_in(i, pool.rows, pool.slots() * pool.slot_words)?;
+    let row = k / pool.slot_words;
+    let name = match k % pool.slot_words {
         KEY_A => "key_a".into(),
         KEY_B => "key_b".into(),
         HEAD => "head".into(),

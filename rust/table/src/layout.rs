@@ -227,6 +227,16 @@ impl Sub {
         self.first_set + index(n) * self.lines
     }
 
+    /// The way that the rule's rows fill `n`th.
+    #[inline]
+    pub(crate) fn nth_way(&self, n: usize) -> usize {
+        if self.from_top {
+            self.pool.ways - 1 - n
+        } else {
+            n
+        }
+    }
+
     /// First word of row `slot`.
     #[inline(always)]
     pub(crate) fn row(&self, slot: usize) -> usize {
@@ -236,12 +246,14 @@ impl Sub {
     /// Offset of a row's word `i`, from [`RING`] on. It skips the head of each tail line.
     #[inline(always)]
     pub(crate) fn offset(&self, i: usize) -> usize {
-        // Division by 7, exact for every length of row.
+        // Multiplying by 9,363 / 2^16 divides by 7, exactly for every length of row. Words 3 to 9
+        // stay in place, 10 to 16 move up by one past the head at 10, 17 to 23 by two, and so on.
         let seventh = if self.lines > 1 { 9_363 } else { 0 };
         i + (((i - RING) * seventh) >> 16)
     }
 
-    /// The key words of the rule's row for `key` in one generation.
+    /// The key words of the rule's row for `key` in one generation. For rule 0x0102 in generation
+    /// 5, they are 0x0205 and 0x0105, each followed by 48 bits of the key.
     #[inline(always)]
     pub(crate) fn key_words(&self, generation: u64, key: Key) -> [u64; 2] {
         let generation = (generation & self.key_gen_mask) << 48;
@@ -271,16 +283,16 @@ impl Layout {
     ) -> Result<Layout, TableError> {
         let mut subs = subs_of(rules)?;
         let ways = geometry.map_or(WAYS, |g| g.ways.clamp(1, WAYS));
-        let lines = || subs.iter().map(|sub| sub.lines);
+        let lines = subs.iter().map(|sub| sub.lines);
         let sets = match geometry {
-            Some(g) => index(g.sets.clamp(1, SETS_MAX)) * lines().sum::<usize>(),
+            Some(g) => index(g.sets.clamp(1, SETS_MAX)) * lines.clone().sum::<usize>(),
             None => sets_in(words, &subs, rules.len())?,
         };
-        let shortest = lines().min().unwrap_or(1);
+        let shortest = lines.min().unwrap_or(1);
         let mut end = HEADER_WORDS;
         take(&mut end, subs.len());
         let pool = Pool {
-            mixed: lines().any(|lines| lines != shortest),
+            mixed: subs.iter().any(|sub| sub.lines != shortest),
             ..Pool::new(sets, ways, LINE, &mut end)
         };
         let mut next_set = 0usize;
@@ -408,7 +420,8 @@ pub(crate) fn subs_of(rules: &[SubSpec]) -> Result<Vec<Sub>, TableError> {
         let twin = Sub::push_twin(&mut subs, rule, spec);
         let sub = &mut subs[usize::from(rule)];
         sub.identity = CounterIdentity(u128::from(lineage).to_le_bytes());
-        (sub.plan, sub.twin) = (spec.plan.map_bucket(GcraPlan::in_slots), twin);
+        sub.plan = spec.plan.map_bucket(GcraPlan::in_slots);
+        sub.twin = twin;
     }
     Ok(subs)
 }
@@ -433,21 +446,18 @@ pub(crate) fn set_cost_64ths(slot_words: usize) -> u64 {
 fn sets_in(words: usize, subs: &[Sub], rules: usize) -> Result<usize, TableError> {
     // Five areas are rounded up to a line.
     let fixed = HEADER_WORDS + subs.len() + 5 * LINE;
-    let words_for = |sets: u64, slot_words| {
-        fixed.saturating_add(index((sets * set_cost_64ths(slot_words)).div_ceil(64)))
-    };
     let least = subs
         .iter()
         .map(|sub| sub.lines)
         .fold(rules.div_ceil(WAYS), usize::max);
-    let need = words_for(least as u64, LINE);
+    let need = words_for(fixed, least as u64, LINE);
     if need > words {
         return Err(too_small(words, need, rules));
     }
     // Caps may add up to more than the pool, but one that is out of reach alone is a mistake.
     let needs = subs
         .iter()
-        .filter_map(|sub| Some(words_for(sub.cap? / WAYS as u64, sub.words)));
+        .filter_map(|sub| Some(words_for(fixed, sub.cap? / WAYS as u64, sub.words)));
     if let Some(need) = needs.max().filter(|need| *need > words) {
         return Err(TableError::CardinalityTooLarge {
             have_bytes: words as u64 * 8,
@@ -456,9 +466,16 @@ fn sets_in(words: usize, subs: &[Sub], rules: usize) -> Result<usize, TableError
     }
     let sets = ((words - fixed) as u64).saturating_mul(64) / set_cost_64ths(LINE);
     // When every rule is capped, sets that none would use are left out.
-    let usable = |sub: &Sub| Some(sub.cap?.div_ceil(CAPPED_ROWS_PER_SET) * sub.lines as u64);
-    let usable = subs.iter().map(usable).sum::<Option<u64>>();
+    let usable: Option<u64> = subs
+        .iter()
+        .map(|sub| Some(sub.cap?.div_ceil(CAPPED_ROWS_PER_SET) * sub.lines as u64))
+        .sum();
     Ok(index(sets.min(usable.unwrap_or(sets)).min(SETS_MAX)))
+}
+
+/// The words of `sets` sets of such slots, and `fixed` more.
+fn words_for(fixed: usize, sets: u64, slot_words: usize) -> usize {
+    fixed.saturating_add(index((sets * set_cost_64ths(slot_words)).div_ceil(64)))
 }
 
 fn too_small(have: usize, need: usize, rules: usize) -> TableError {
@@ -477,7 +494,9 @@ fn digest(version: u64, subs: &[Sub], rules: &[SubSpec], words: usize) -> u64 {
     hash.eat(version);
     hash.eat(words as u64);
     for (sub, rule) in subs.iter().zip(rules) {
-        rule.identity.0.iter().for_each(|&b| hash.eat(u64::from(b)));
+        for byte in rule.identity.0 {
+            hash.eat(u64::from(byte));
+        }
         hash.eat(sub.sets);
         hash.eat(sub.pool.ways as u64);
         hash.eat((sub.lines * sub.pool.slot_words) as u64);

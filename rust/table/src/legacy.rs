@@ -43,14 +43,7 @@ impl<M: Mem> Table<M> {
     /// Before a decision: raises the debt of `key` to what is owed under `legacy_key`, less its
     /// refunds, which that release does not count.
     pub fn import_legacy(&self, rule: RuleIdx, key: Key, legacy_key: Key, now_ns: u64) {
-        let debt = || {
-            let twin = self.twin(self.sub(rule)?)?;
-            let (plan, lookup) = (twin.gcra()?, Lookup::of(twin, legacy_key));
-            let spot = self.find_or_inherit(twin, NARROW, &lookup, legacy_key, now_ns)?;
-            let ahead = tat_ahead(spot.head & TAT_MASK, plan.ticks(now_ns));
-            NARROW.is_live(spot.head).then(|| plan.debt(ahead))
-        };
-        if let Some(debt) = debt() {
+        if let Some(debt) = self.legacy_debt(rule, legacy_key, now_ns) {
             let replayed = self.merge_level(rule, key.refunds(), 0, now_ns);
             let debt = debt.saturating_sub(replayed.map_or(0, |level| level.debt_ticks));
             // Only the driver knows which local refunds it has replayed, so assume none.
@@ -58,16 +51,23 @@ impl<M: Mem> Table<M> {
         }
     }
 
+    /// The ticks that `legacy_key` owes in the twin of `rule`, if it has a live row there.
+    fn legacy_debt(&self, rule: RuleIdx, legacy_key: Key, now_ns: u64) -> Option<u64> {
+        let twin = self.twin(self.sub(rule)?)?;
+        let plan = twin.gcra()?;
+        let lookup = Lookup::of(twin, legacy_key);
+        let spot = self.find_or_inherit(twin, NARROW, &lookup, legacy_key, now_ns)?;
+        let ahead = tat_ahead(spot.head & TAT_MASK, plan.ticks(now_ns));
+        NARROW.is_live(spot.head).then(|| plan.debt(ahead))
+    }
+
     /// After a decision that recorded `hits`: counts them for members of release 0.1 as well.
     pub fn export_legacy(&self, rule: RuleIdx, legacy_key: Key, hits: u32, now_ns: u64) {
-        let twin = self.sub(rule).and_then(|sub| self.twin(sub));
-        if let Some(twin) = twin.filter(|_| self.has_legacy_peers()) {
-            let op = RowOp {
-                ignores_shares: false,
-                hits,
-                limit: None,
-                act: Act::Saturate,
-            };
+        let Some(twin) = self.sub(rule).and_then(|sub| self.twin(sub)) else {
+            return;
+        };
+        if self.has_legacy_peers() {
+            let op = RowOp::of(hits, None, Act::Saturate);
             self.charge(twin, legacy_key, op, None, now_ns);
         }
     }

@@ -16,7 +16,8 @@ impl<M: Mem> Table<M> {
         let Some(sub) = self.sub(rule) else {
             return Occupancy::default();
         };
-        self.sample(sub, now_ns, rows_max).0
+        let (occupancy, _) = self.sample(sub, now_ns, rows_max);
+        occupancy
     }
 
     /// Estimates a rule's unexpired keys from its row count and the share of expired rows among at

@@ -33,6 +33,7 @@ impl<M: Mem> Table<M> {
     /// The row that starts at `spot`; `None` when its key words are of another generation.
     pub(crate) fn identify(&self, pool: &Pool, spot: Spot) -> Option<Row<'_>> {
         let [a, b] = [KEY_A, KEY_B].map(|i| self.mem.load(pool.row(spot.slot) + i));
+        // The top byte of each key word is one byte of the rule index.
         let marked = u16::from_le_bytes([a, b].map(|word| word.to_be_bytes()[0]));
         let sub = self.layout.any(pool.owner.unwrap_or(marked))?;
         let key = Key::new(a, b);
@@ -44,8 +45,10 @@ impl<M: Mem> Table<M> {
     /// The live row that starts at `slot`.
     pub(crate) fn live_row(&self, pool: &Pool, slot: usize) -> Option<Row<'_>> {
         let spot = self.spot(pool, slot);
-        let live = self.layout.format_in(pool).is_live(spot.head);
-        live.then(|| self.identify(pool, spot))?
+        if !self.layout.format_in(pool).is_live(spot.head) {
+            return None;
+        }
+        self.identify(pool, spot)
     }
 
     /// The live rows that start in `set`. Slots that were never used are not touched.
@@ -90,7 +93,8 @@ impl<M: Mem> Table<M> {
 
     /// Frees a live row, tail lines included. False when its head has changed.
     pub(crate) fn release(&self, sub: &Sub, spot: Spot) -> bool {
-        let (at, empty) = (sub.row(spot.slot) + HEAD, sub.format.emptied(spot.head));
+        let at = sub.row(spot.slot) + HEAD;
+        let empty = sub.format.emptied(spot.head);
         let released = self.mem.cas(at, spot.head, empty).is_ok();
         if released {
             self.count_rows(sub, -1);

@@ -52,23 +52,28 @@ impl Mix {
     /// A set other than the first, unless there is only one.
     #[inline(always)]
     pub(crate) fn second(self, sub: &Sub) -> usize {
-        let (first, second) = (scale(self.once, sub.sets), scale(self.twice(), sub.sets));
-        sub.set(match second == first {
-            false => second,
-            true if first + 1 < sub.sets => first + 1,
-            true => 0,
+        let first = scale(self.once, sub.sets);
+        let second = scale(self.twice(), sub.sets);
+        sub.set(if second != first {
+            second
+        } else if first + 1 < sub.sets {
+            first + 1
+        } else {
+            0
         })
     }
 
     #[inline(always)]
     pub(crate) fn fp_twice(self) -> u64 {
-        // Never 0, so that a tag that was never set does not match.
+        // Never 0, so that a tag that was never set does not match. A hash that ends in 0xabcdee
+        // gives 0x00abcdef_00abcdef.
         let fp = self.once & FP_MASK | 1;
         fp << 32 | fp
     }
 }
 
-/// Maps a hash to `0..n`.
+/// Maps a hash to `0..n` without a division: its high half is read as a fraction of 2^32, so one
+/// that starts with 0x4000_0000 gives `n / 4`.
 #[inline(always)]
 fn scale(hash: u64, n: u64) -> u64 {
     (hash >> 32).wrapping_mul(n) >> 32
@@ -158,15 +163,18 @@ impl<M: Mem> Table<M> {
         let Some(sub) = self.sub(rule).filter(|s| s.large && s.pool.owner.is_none()) else {
             return;
         };
-        let (pool, mut missed) = (&sub.pool, 0u64);
-        let mixes = || keys.iter().take(64).map(|key| Mix::of(sub, *key));
-        let prefetch_tags = |set| self.mem.prefetch(pool.tags + set * TAG_LINE);
-        mixes().for_each(|mix| prefetch_tags(mix.first(sub)));
-        for (at, mix) in mixes().enumerate() {
+        let pool = &sub.pool;
+        let mixes = keys.iter().take(64).map(|key| Mix::of(sub, *key));
+        for mix in mixes.clone() {
+            self.mem.prefetch(pool.tags + mix.first(sub) * TAG_LINE);
+        }
+        // A bit for each key that is not in its first set.
+        let mut missed = 0u64;
+        for (at, mix) in mixes.enumerate() {
             match self.first_tagged(sub, mix.first(sub), mix.fp_twice()) {
                 Some(slot) => self.mem.prefetch(pool.row(slot)),
                 None => {
-                    prefetch_tags(mix.second(sub));
+                    self.mem.prefetch(pool.tags + mix.second(sub) * TAG_LINE);
                     missed |= 1 << at;
                 }
             }
@@ -191,7 +199,8 @@ impl<M: Mem> Table<M> {
         for i in 0..sub.pool.tag_words {
             let hits = tag_hits(self.mem.load(line + i), fp_twice);
             if hits != 0 {
-                return Some(set + (i * 2 + (hits.trailing_zeros() >> 5) as usize) * sub.pool.sets);
+                let way = i * 2 + (hits.trailing_zeros() >> 5) as usize;
+                return Some(set + way * sub.pool.sets);
             }
         }
         None
@@ -212,7 +221,7 @@ impl<M: Mem> Table<M> {
         for i in 0..sub.pool.tag_words {
             let mut hits = tag_hits(self.mem.load(line + i), fp_twice);
             while hits != 0 {
-                // Bits 31 and 63 flag the low and the high half.
+                // Bits 31 and 63 flag the low and the high half; `>> 5` makes them 0 and 1.
                 let way = i * 2 + (hits.trailing_zeros() >> 5) as usize;
                 let slot = sub.pool.slot(set, way);
                 if slot != except {

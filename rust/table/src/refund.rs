@@ -35,7 +35,10 @@ impl<M: Mem> Table<M> {
 
     /// Makes [`Table::has_refunds`] true for the life of the counters.
     pub fn expect_refunds(&self, rule: RuleIdx) {
-        if let Some(sub) = self.sub(rule).filter(|_| !self.has_refunds(rule)) {
+        let Some(sub) = self.sub(rule) else {
+            return;
+        };
+        if !self.has_refunds(rule) {
             self.mem.fetch_or(AT_REFUNDS, bit(sub));
         }
     }
@@ -43,16 +46,19 @@ impl<M: Mem> Table<M> {
     /// How much of what [`Table::read`] shows for a window has been refunded. It also makes room
     /// for the next charge, which refunds let take the count past the limit.
     pub fn refunded(&self, rule: RuleIdx, key: Key, now_ns: u64) -> u64 {
-        let Some((sub, plan)) = self.window(rule).filter(|_| self.has_refunds(rule)) else {
+        let Some((sub, plan)) = self.window(rule) else {
             return 0;
         };
+        if !self.has_refunds(rule) {
+            return 0;
+        }
         self.spill(sub, plan, key, now_ns);
         let (charged, net) = self.net_history(sub, plan, key, now_ns);
-        let into_ns = plan.split(now_ns).1;
+        let (_, into_ns) = plan.split(now_ns);
         plan.sum(&charged, into_ns) - plan.sum(&net, into_ns)
     }
 
-    /// The time until `hits` fit under `limit` in a window, allowing for refunds.
+    /// The time until the (hits, limit) of `ask` fit in a window, allowing for refunds.
     pub fn net_wait_ns(
         &self,
         rule: RuleIdx,
@@ -62,8 +68,10 @@ impl<M: Mem> Table<M> {
     ) -> Option<u64> {
         let (sub, plan) = self.window(rule)?;
         let (_, net) = self.net_history(sub, plan, key, now_ns);
-        let (hits, plan) = (ask.0, plan.with_limit(ask.1));
-        Some(plan.wait_ns(&net, plan.split(now_ns).1, hits))
+        let (hits, limit) = ask;
+        let plan = plan.with_limit(limit);
+        let (_, into_ns) = plan.split(now_ns);
+        Some(plan.wait_ns(&net, into_ns, hits))
     }
 
     /// The verdict on (hits, limit) after refunds, without charging and without the shares of
@@ -75,16 +83,21 @@ impl<M: Mem> Table<M> {
         ask: (u32, u32),
         now_ns: u64,
     ) -> Option<Verdict> {
-        let ((hits, limit), refunded) = (ask, self.refunded(rule, key, now_ns));
+        let (hits, limit) = ask;
+        let refunded = self.refunded(rule, key, now_ns);
         let raised = u32::try_from(u64::from(limit) + refunded).unwrap_or(u32::MAX);
         let charge = Charge::new(rule, key, hits, Mode::Enforce, 0).with_limit(raised);
         let mut charges = [charge.peeking().ignoring_shares(true)];
-        let (denied, mut verdict) = (self.denies(&mut charges, now_ns), charges[0].verdict);
+        let denied = self.denies(&mut charges, now_ns);
+        let mut verdict = charges[0].verdict;
         if refunded > 0 {
             verdict.reading.limit = limit;
             verdict.reading.used = verdict.reading.used.saturating_sub(refunded);
-            let wait_ns = denied.then(|| self.net_wait_ns(rule, key, ask, now_ns));
-            verdict.retry_after_ns = wait_ns.flatten().unwrap_or(0);
+            verdict.retry_after_ns = if denied {
+                self.net_wait_ns(rule, key, ask, now_ns).unwrap_or(0)
+            } else {
+                0
+            };
         }
         charges[0].fail_open.is_none().then_some(verdict)
     }
@@ -96,12 +109,12 @@ impl<M: Mem> Table<M> {
             return 0;
         };
         self.expect_refunds(rule);
-        match (sub.plan.as_window(), sub.gcra()) {
-            (Some(plan), _) => self.refund_window(sub, plan, key, (hits, limit), now_ns),
+        let refunded = match (sub.plan.as_window(), sub.gcra()) {
+            (Some(plan), _) => self.refund_window(sub, plan, key, hits, limit, now_ns),
             (_, Some(plan)) => self.refund_bucket(sub, plan, key, hits, now_ns),
             _ => None,
-        }
-        .unwrap_or(0)
+        };
+        refunded.unwrap_or(0)
     }
 
     /// Lowers a token bucket's debt to at most `ticks`, corrected by the local hits and refunds
@@ -114,11 +127,13 @@ impl<M: Mem> Table<M> {
         announced: Announced<'_>,
         now_ns: u64,
     ) {
-        if let Some((sub, plan)) = self.sub(rule).and_then(|sub| Some((sub, sub.gcra()?))) {
-            let missing = |key| self.unannounced_ticks(sub, plan, key, announced, now_ns);
-            let net = || (ticks + missing(key)).saturating_sub(missing(key.refunds()));
-            self.lower(sub, plan, key, &|debt| debt.min(net()), now_ns);
-        }
+        let Some(sub) = self.sub(rule) else { return };
+        let Some(plan) = sub.gcra() else { return };
+        self.lower(sub, plan, key, now_ns, &|debt| {
+            let charged = ticks + self.unannounced_ticks(sub, plan, key, announced, now_ns);
+            let refunded = self.unannounced_ticks(sub, plan, key.refunds(), announced, now_ns);
+            debt.min(charged.saturating_sub(refunded))
+        });
     }
 
     /// The local hits in a key's row beyond those `announced`, in ticks; 0 without refunds.
@@ -130,13 +145,17 @@ impl<M: Mem> Table<M> {
         announced: Announced<'_>,
         now_ns: u64,
     ) -> u64 {
-        let find = || self.live(sub, key, now_ns);
-        let Some(spot) = self.has_refunds(sub.rule).then(find).flatten() else {
+        if !self.has_refunds(sub.rule) {
+            return 0;
+        }
+        let Some(spot) = self.live(sub, key, now_ns) else {
             return 0;
         };
-        let missing = |(at_ns, hits): (u64, u32)| hits.saturating_sub(announced(key, at_ns));
-        let [first, second] = self.local_slots(sub, plan, spot, now_ns).map(missing);
-        (u64::from(first) + u64::from(second)) << plan.tick_shift()
+        let mut missing = 0;
+        for (at_ns, hits) in self.local_slots(sub, plan, spot, now_ns) {
+            missing += u64::from(hits.saturating_sub(announced(key, at_ns)));
+        }
+        missing << plan.tick_shift()
     }
 
     fn window(&self, rule: RuleIdx) -> Option<(&Sub, &WindowPlan)> {
@@ -145,16 +164,18 @@ impl<M: Mem> Table<M> {
     }
 
     fn history(&self, sub: &Sub, plan: &WindowPlan, key: Key, now_ns: u64) -> ByAge {
-        let by_age = |spot| self.by_age(sub, plan, spot, now_ns);
-        (self.live(sub, key, now_ns)).map_or([0; CLOSED_BUCKETS_MAX + 1], by_age)
+        match self.live(sub, key, now_ns) {
+            Some(spot) => self.by_age(sub, plan, spot, now_ns),
+            None => [0; CLOSED_BUCKETS_MAX + 1],
+        }
     }
 
     /// A key's hits by age, before and after its refunds.
     fn net_history(&self, sub: &Sub, plan: &WindowPlan, key: Key, now_ns: u64) -> (ByAge, ByAge) {
         let charged = self.history(sub, plan, key, now_ns);
-        let (mut net, counted) = (charged, ..=usize::from(plan.closed));
         let refunds = self.history(sub, plan, key.refunds(), now_ns);
-        plan.cancel(&mut net[counted], &refunds);
+        let mut net = charged;
+        plan.cancel(&mut net[..=usize::from(plan.closed)], &refunds);
         (charged, net)
     }
 
@@ -163,18 +184,21 @@ impl<M: Mem> Table<M> {
         sub: &Sub,
         plan: &WindowPlan,
         key: Key,
-        (hits, limit): (u32, u32),
+        hits: u32,
+        limit: u32,
         now_ns: u64,
     ) -> Option<u32> {
         self.spill(sub, plan, key.refunds(), now_ns);
-        let sum = |by_age: ByAge| plan.sum(&by_age, plan.split(now_ns).1);
-        (0..CLAIM_ATTEMPTS_MAX).find_map(|_| {
+        let (_, into_ns) = plan.split(now_ns);
+        for _ in 0..CLAIM_ATTEMPTS_MAX {
             // Read first, so that a concurrent refund of the same hits makes the charge fail.
-            let before = sum(self.history(sub, plan, key.refunds(), now_ns));
-            let used = sum(self.net_history(sub, plan, key, now_ns).1);
+            let before = plan.sum(&self.history(sub, plan, key.refunds(), now_ns), into_ns);
+            let (_, net) = self.net_history(sub, plan, key, now_ns);
+            let used = plan.sum(&net, into_ns);
             // The limit must stay within reach of a count that includes all refunded hits.
             let most = (before + used).min((u32::MAX - limit).into());
-            let hits = u32::try_from(most.saturating_sub(before).min(hits.into())).ok()?;
+            let hits =
+                u32::try_from(most.saturating_sub(before)).map_or(hits, |room| room.min(hits));
             if hits == 0 {
                 return Some(0);
             }
@@ -183,25 +207,29 @@ impl<M: Mem> Table<M> {
             self.charge(sub, Key::REFUND_MARK, mark, spot, now_ns);
             let op = RowOp::of(hits, most.try_into().ok(), Act::Enforce);
             let spot = self.live_or_claimed(sub, key.refunds(), now_ns).ok();
-            match self.charge(sub, key.refunds(), op, spot, now_ns) {
-                (_, Some(_)) => Some(0),
-                (verdict, None) => (verdict.outcome == Outcome::Allowed).then_some(hits),
+            let (verdict, fail_open) = self.charge(sub, key.refunds(), op, spot, now_ns);
+            if fail_open.is_some() {
+                return Some(0);
             }
-        })
+            if verdict.outcome == Outcome::Allowed {
+                return Some(hits);
+            }
+        }
+        None
     }
 
     /// Empties a narrow head before it can saturate, by moving the key to a new row whose remote
     /// totals hold all its hits. The driver handles that as an eviction. spec: bud-8
     fn spill(&self, sub: &Sub, plan: &WindowPlan, key: Key, now_ns: u64) {
-        let is_high = |head| sub.format == NARROW && NARROW.count(head) >= NARROW_LIMIT.into();
-        let Some(spot) = self
-            .live(sub, key, now_ns)
-            .filter(|spot| is_high(spot.head))
-        else {
+        let Some(spot) = self.live(sub, key, now_ns) else {
             return;
         };
+        if sub.format != NARROW || NARROW.count(spot.head) < NARROW_LIMIT.into() {
+            return;
+        }
         let by_age = self.by_age(sub, plan, spot, now_ns);
-        let epochs = (0..=plan.split(now_ns).0).rev();
+        let (now_epoch, _) = plan.split(now_ns);
+        let epochs = (0..=now_epoch).rev();
         if self.release(sub, spot) {
             for (epoch, total) in epochs.zip(by_age).filter(|(_, total)| *total > 0) {
                 self.publish_remote_or_claim(sub.rule, key, epoch, total, now_ns);
@@ -222,22 +250,37 @@ impl<M: Mem> Table<M> {
         let ticks = (u64::from(hits) << plan.tick_shift()).min(self.debt(sub, plan, spot, ahead));
         let hits = u32::try_from(ticks.div_ceil(1 << plan.tick_shift())).ok()?;
         // Recorded first, so that a driver that sees the lower debt does not raise it again.
-        let slots = [(Key::REFUND_MARK, 1), (key.refunds(), hits)].map(|(key, hits)| {
-            let claim = || self.live_or_claimed(sub, key, now_ns).ok();
-            let spot = (ticks > 0 && sub.is_replayed()).then(claim).flatten()?;
-            self.note_first_hit(sub, plan, spot, now_ns);
-            self.add_local(sub, plan, NARROW, spot, hits, now_ns);
-            Some(spot.slot)
-        });
-        self.lower(sub, plan, key, &|debt| debt.saturating_sub(ticks), now_ns);
+        let mut slots = [None; 2];
+        if ticks > 0 && sub.is_replayed() {
+            slots = [
+                self.record_local(sub, plan, Key::REFUND_MARK, 1, now_ns),
+                self.record_local(sub, plan, key.refunds(), hits, now_ns),
+            ];
+        }
+        self.lower(sub, plan, key, now_ns, &|debt| debt.saturating_sub(ticks));
         for slot in slots.into_iter().flatten() {
             self.mark_reserved(sub, slot);
         }
         Some(hits)
     }
 
+    /// Adds hits for replication to a replayed bucket's row, without debt. Returns its slot.
+    fn record_local(
+        &self,
+        sub: &Sub,
+        plan: &GcraPlan,
+        key: Key,
+        hits: u32,
+        now_ns: u64,
+    ) -> Option<usize> {
+        let spot = self.live_or_claimed(sub, key, now_ns).ok()?;
+        self.note_first_hit(sub, plan, spot, now_ns);
+        self.add_local(sub, plan, NARROW, spot, hits, now_ns);
+        Some(spot.slot)
+    }
+
     /// Replaces a token bucket's debt by a lower one.
-    fn lower(&self, sub: &Sub, plan: &GcraPlan, key: Key, new: &dyn Fn(u64) -> u64, now_ns: u64) {
+    fn lower(&self, sub: &Sub, plan: &GcraPlan, key: Key, now_ns: u64, new: &dyn Fn(u64) -> u64) {
         let Some(mut spot) = self.live(sub, key, now_ns) else {
             return;
         };

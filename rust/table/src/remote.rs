@@ -35,14 +35,15 @@ impl<M: Mem> Table<M> {
         total: u64,
         now_ns: u64,
     ) -> Publish {
-        self.find_and_raise(rule, key, (epoch, total), now_ns, Age::Recent)
+        self.find_and_raise(rule, key, epoch, total, now_ns, Age::Recent)
     }
 
     pub(crate) fn find_and_raise(
         &self,
         rule: RuleIdx,
         key: Key,
-        (epoch, total): (u64, u64),
+        epoch: u64,
+        total: u64,
         now_ns: u64,
         age: Age,
     ) -> Publish {
@@ -50,7 +51,7 @@ impl<M: Mem> Table<M> {
             return Publish::Stale;
         };
         match self.find_live(sub, &Lookup::of(sub, key), key, now_ns) {
-            Some(spot) => self.raise(sub, spot, (epoch, total), now_ns, age),
+            Some(spot) => self.raise(sub, spot, epoch, total, now_ns, age),
             None => Publish::Absent,
         }
     }
@@ -65,7 +66,7 @@ impl<M: Mem> Table<M> {
         total: u64,
         now_ns: u64,
     ) -> Publish {
-        self.claim_and_raise(rule, key, (epoch, total), now_ns, Claimant::Remote)
+        self.claim_and_raise(rule, key, epoch, total, now_ns, Claimant::Remote)
     }
 
     /// As [`Table::publish_remote_or_claim`], but only takes a free row, in a set that is less than
@@ -78,14 +79,15 @@ impl<M: Mem> Table<M> {
         total: u64,
         now_ns: u64,
     ) -> Publish {
-        self.claim_and_raise(rule, key, (epoch, total), now_ns, Claimant::Spare)
+        self.claim_and_raise(rule, key, epoch, total, now_ns, Claimant::Spare)
     }
 
     fn claim_and_raise(
         &self,
         rule: RuleIdx,
         key: Key,
-        (epoch, total): (u64, u64),
+        epoch: u64,
+        total: u64,
         now_ns: u64,
         who: Claimant,
     ) -> Publish {
@@ -94,7 +96,7 @@ impl<M: Mem> Table<M> {
         };
         let lookup = Lookup::of(sub, key);
         match self.claim(sub, sub.format, &lookup, key, now_ns, who) {
-            Ok(spot) => self.raise(sub, spot, (epoch, total), now_ns, Age::Recent),
+            Ok(spot) => self.raise(sub, spot, epoch, total, now_ns, Age::Recent),
             Err(_) => Publish::Absent,
         }
     }
@@ -116,7 +118,8 @@ impl<M: Mem> Table<M> {
         &self,
         sub: &Sub,
         spot: Spot,
-        (epoch, total): (u64, u64),
+        epoch: u64,
+        total: u64,
         now_ns: u64,
         age: Age,
     ) -> Publish {
@@ -158,10 +161,11 @@ impl<M: Mem> Table<M> {
         if let Some(plan) = sub.gcra() {
             let is_recent = age == Age::Recent && (before.is_some() || predates);
             let before = before.unwrap_or(0);
-            let left = |total| plan.debt_without_baseline(total, epoch, now_ns);
-            let ticks = match is_recent {
-                true => u64::from(total.saturating_sub(before)) << plan.tick_shift(),
-                false => left(total).saturating_sub(left(before)),
+            let ticks = if is_recent {
+                u64::from(total.saturating_sub(before)) << plan.tick_shift()
+            } else {
+                let owed = plan.debt_without_baseline(total, epoch, now_ns);
+                owed.saturating_sub(plan.debt_without_baseline(before, epoch, now_ns))
             };
             self.fold(sub, plan, spot, ticks, now_ns)
         } else if fmt.same_owner(self.mem.load(base + HEAD), spot.head) {

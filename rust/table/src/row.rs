@@ -3,6 +3,8 @@
 //! Nothing here writes. A word counts only if it has the generation of the head that the reader
 //! started from, so words of the row's earlier or later keys are ignored.
 
+use std::cmp::Ordering;
+
 use crate::layout::{Sub, HEAD, RING};
 use crate::mem::{Fault, Mem};
 use crate::word::{
@@ -90,6 +92,7 @@ impl<M: Mem> Table<M> {
         let (used, oldest_age) = if plan.closed == 0 {
             let at = sub.row(spot.slot) + sub.remote_at + remote_index(sub, time.epoch);
             let word = self.mem.load(at);
+            // The high half of a word is its generation and epoch, so one comparison checks both.
             let of_now = tagged(fmt.generation(spot.head), time.epoch, 0) >> 32;
             let counts = word >> 32 == of_now || self.mem.planted(Fault::RejectSkipsRecheck);
             let remote = if counts { tagged_count(word) } else { 0 };
@@ -118,7 +121,9 @@ impl<M: Mem> Table<M> {
         count: u64,
     ) -> (u64, u64) {
         let closed = u64::from(plan.closed);
-        let (mut younger, mut oldest, mut oldest_age) = (0u64, 0u64, 0u64);
+        let mut younger = 0u64;
+        let mut oldest = 0u64;
+        let mut oldest_age = 0u64;
         self.each_counted(sub, plan, fmt, spot, time, count, |age, hits| {
             if hits > 0 {
                 oldest_age = oldest_age.max(age);
@@ -251,22 +256,17 @@ impl<M: Mem> Table<M> {
     ) -> u64 {
         let time = self.head_time(sub, fmt, spot.head, now);
         let count = if time.void { 0 } else { fmt.count(spot.head) };
-        let closed = u64::from(plan.closed);
-        let counted = |age: u64, hits: u64| match age.cmp(&closed) {
-            std::cmp::Ordering::Less => hits,
-            std::cmp::Ordering::Equal if closed > 0 => plan.oldest_share(hits, time.into_ns),
-            std::cmp::Ordering::Equal => hits,
-            std::cmp::Ordering::Greater => 0,
-        };
-        let mut own = counted(time.head_age, count);
-        let (base, generation) = (sub.row(spot.slot), fmt.generation(spot.head));
+        let mut own = counted_part(plan, time.into_ns, time.head_age, count);
+        let base = sub.row(spot.slot);
+        let generation = fmt.generation(spot.head);
         for i in RING..RING + sub.ring {
             let word = self.mem.load(base + sub.offset(i));
             let age = epoch_ahead(&self.mem, time.epoch, tagged_epoch(word));
-            let younger = u64::try_from(age).is_ok_and(|age| age > time.head_age);
-            if younger && tagged_is_of(word, generation) {
+            let is_before_head = u64::try_from(age).is_ok_and(|age| age > time.head_age);
+            if is_before_head && tagged_is_of(word, generation) {
+                let hits = u64::from(tagged_count(word));
                 own =
-                    own.saturating_add(counted(age.unsigned_abs(), u64::from(tagged_count(word))));
+                    own.saturating_add(counted_part(plan, time.into_ns, age.unsigned_abs(), hits));
             }
         }
         own
@@ -283,6 +283,16 @@ impl<M: Mem> Table<M> {
     }
 }
 
+/// How many `hits` of a bucket of this age count, `into_ns` into the current epoch.
+#[inline]
+fn counted_part(plan: &WindowPlan, into_ns: u64, age: u64, hits: u64) -> u64 {
+    match age.cmp(&u64::from(plan.closed)) {
+        Ordering::Equal if plan.closed > 0 => plan.oldest_share(hits, into_ns),
+        Ordering::Less | Ordering::Equal => hits,
+        Ordering::Greater => 0,
+    }
+}
+
 /// The reading of a view with `used` hits.
 #[inline(always)]
 pub(crate) fn window_reading(
@@ -292,7 +302,8 @@ pub(crate) fn window_reading(
     used: u64,
 ) -> Reading {
     let mut reading = plan.reading(used, view.into_ns);
-    if view.epoch != now.0 && reading.reset_ns != 0 {
+    let (now_epoch, _) = now;
+    if view.epoch != now_epoch && reading.reset_ns != 0 {
         reading.reset_ns += lag_ns(plan, now, view.epoch);
     }
     reading

@@ -4,8 +4,7 @@
 
 use crate::algorithm::Rewound;
 use crate::layout::{Pool, Sub, HEAD, RING};
-use crate::limits::CLAIM_ATTEMPTS_MAX;
-use crate::limits::SCRUB_AGE_EPOCHS;
+use crate::limits::{CLAIM_ATTEMPTS_MAX, SCRUB_AGE_EPOCHS};
 use crate::mem::Mem;
 use crate::pool::Row;
 use crate::stats::Stat;
@@ -63,28 +62,24 @@ impl<M: Mem> Table<M> {
         if self.is_unused() {
             return;
         }
-        let slots =
-            (slots.start..slots.end.min(self.layout.slots)).map(|bit| self.layout.locate(bit));
-        for (pool, slot) in slots.filter(|(pool, slot)| self.slot_was_used(pool, *slot)) {
+        for bit in slots.start..slots.end.min(self.layout.slots) {
+            let (pool, slot) = self.layout.locate(bit);
+            if !self.slot_was_used(pool, slot) {
+                continue;
+            }
             // Repeats when a worker changes the head before it is freed.
             for _ in 0..CLAIM_ATTEMPTS_MAX {
-                let head = self.mem.load(pool.row(slot) + HEAD);
-                let live = self
-                    .layout
-                    .format_in(pool)
-                    .is_live(head)
-                    .then_some(Spot { slot, head });
-                let Some(Row { sub, key, spot }) = live.and_then(|spot| self.identify(pool, spot))
-                else {
+                let Some(Row { sub, key, spot }) = self.live_row(pool, slot) else {
                     break;
                 };
                 match self.rewind_row(sub, spot, by_ns, now_ns) {
                     Rewound::Unaffected => break,
-                    Rewound::Contended => continue,
-                    Rewound::Done => {}
+                    Rewound::Contended => {}
+                    Rewound::Done => {
+                        f(sub.rule, key);
+                        break;
+                    }
                 }
-                f(sub.rule, key);
-                break;
             }
         }
     }
@@ -107,7 +102,10 @@ impl<M: Mem> Table<M> {
         match fmt.state(head) {
             State::Empty | State::Tail => {}
             State::Pending => {
-                if self.is_stale_claim(head, now_ns) && self.mem.cas(at, head, empty).is_ok() {
+                if !self.is_stale_claim(head, now_ns) {
+                    return;
+                }
+                if self.mem.cas(at, head, empty).is_ok() {
                     self.note(Stat::Takeovers, 1);
                 }
             }
@@ -117,7 +115,9 @@ impl<M: Mem> Table<M> {
                 };
                 let dead = self.worth(sub, sub.format, spot, now_ns).dead;
                 if dead && self.can_free(sub, spot, now_ns) {
-                    self.note(Stat::Scrubbed, u64::from(self.release(sub, spot)));
+                    if self.release(sub, spot) {
+                        self.note(Stat::Scrubbed, 1);
+                    }
                     return;
                 }
                 if !self.denied_recently(sub, slot, now_ns) {

@@ -15,7 +15,8 @@ use crate::Table;
 impl<M: Mem> Table<M> {
     /// Makes the chosen row pending in a new generation; `None` when it loses a race.
     pub(crate) fn seize(&self, sub: &Sub, victim: Victim<'_>, now_ns: u64) -> Option<Spot> {
-        let (fmt, slot) = (sub.format, victim.line.slot);
+        let fmt = sub.format;
+        let slot = victim.line.slot;
         let mut lines = [victim.line; ROW_LINES_MAX];
         let lines = lines.get_mut(..sub.lines)?;
         for (n, line) in lines.iter_mut().enumerate().skip(1) {
@@ -42,7 +43,12 @@ impl<M: Mem> Table<M> {
             let affordable = tail.cost <= Cost::Expired
                 || victim.cost > Cost::Expired && tail.cost != Cost::Forbidden;
             let marked = fmt.make(generation, State::Tail, distance);
-            if !(affordable && tail.line == line && self.take(sub, tail, marked)) {
+            let is_taken = if affordable && tail.line == line {
+                self.take(sub, tail, marked)
+            } else {
+                false
+            };
+            if !is_taken {
                 let _ = self.mem.cas(sub.row(slot) + HEAD, head, fmt.emptied(head));
                 return None;
             }
@@ -53,15 +59,14 @@ impl<M: Mem> Table<M> {
     /// Gives one line the head `new`, which ends the row that it belonged to.
     fn take(&self, sub: &Sub, victim: Victim<'_>, new: u64) -> bool {
         let Victim { line, evictee, .. } = victim;
-        let replace = || {
-            self.mem
-                .cas(sub.row(line.slot) + HEAD, line.head, new)
-                .is_ok()
-        };
+        let at = sub.row(line.slot) + HEAD;
         if sub.format.state(line.head) == State::Tail {
-            return self.evict(sub, evictee) && replace();
+            if !self.evict(sub, evictee) {
+                return false;
+            }
+            return self.mem.cas(at, line.head, new).is_ok();
         }
-        let replaced = replace();
+        let replaced = self.mem.cas(at, line.head, new).is_ok();
         if replaced {
             self.count_loss(evictee);
         }
@@ -100,13 +105,20 @@ impl<M: Mem> Table<M> {
 }
 
 /// A generation later than that of every line, so that a late write to any of their old rows is
-/// ignored.
+/// ignored. Generations wrap, so each is measured from the first line's: with 8 bits, lines of
+/// generations 254 and 1 are 0 and 3 ahead, and the result is 2.
 fn generation_after(fmt: HeadFormat, lines: &[Spot]) -> u64 {
-    let generations = || lines.iter().map(|line| fmt.generation(line.head));
-    let (first, mask) = (fmt.generation(lines[0].head), fmt.generation_mask());
-    let ahead = generations().map(|g| sign_extend(g.wrapping_sub(first), mask.count_ones()));
+    let generations = lines.iter().map(|line| fmt.generation(line.head));
+    let first = fmt.generation(lines[0].head);
+    let mask = fmt.generation_mask();
+    let ahead = generations
+        .clone()
+        .map(|g| sign_extend(g.wrapping_sub(first), mask.count_ones()));
     let mut next = first.wrapping_add_signed(ahead.max().unwrap_or(0));
-    while generations().any(|g| (g ^ next) & COMMON_GEN_MASK == 0) {
+    while generations
+        .clone()
+        .any(|g| (g ^ next) & COMMON_GEN_MASK == 0)
+    {
         next += 1;
     }
     next & mask

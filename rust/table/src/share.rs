@@ -54,10 +54,8 @@ impl<M: Mem> Shares<'_, M> {
         if let Some(wait) = self.table.unknown_ns(self.plan, self.now_ns) {
             return Some(wait);
         }
-        let (part, now) = (
-            self.plan.pacing.part_of(self.plan.limit),
-            self.plan.split(self.now_ns),
-        );
+        let part = self.plan.pacing.part_of(self.plan.limit);
+        let now = self.plan.split(self.now_ns);
         let own = self
             .table
             .local_used(self.sub, self.plan, self.fmt, spot, now);
@@ -130,7 +128,7 @@ impl<M: Mem> Table<M> {
             now_ns,
         };
         let mut verdict =
-            self.charge_window(sub, plan, fmt, spot, (op.hits, op.act), now_ns, shares)?;
+            self.charge_window(sub, plan, fmt, spot, op.hits, op.act, now_ns, shares)?;
         if let Pacing::Strict { .. } = plan.pacing {
             let head = self.mem.load(sub.row(spot.slot) + HEAD);
             if fmt.same_owner(head, spot.head) {
@@ -155,7 +153,9 @@ impl<M: Mem> Table<M> {
         fmt: HeadFormat,
         spot: Spot,
         view: &View,
-        (hits, act, wait_ns): (u32, Act, u64),
+        hits: u32,
+        act: Act,
+        wait_ns: u64,
         now_ns: u64,
     ) -> Option<Verdict> {
         if !self.still_alive(sub, fmt, spot) {
@@ -211,10 +211,10 @@ impl<M: Mem> Table<M> {
         match self.mem.load(AT_COMPLETE_SINCE) {
             0 => {
                 let fresh = started_ns.saturating_add(CLOCK_SLACK_NS).max(1);
-                self.mem
-                    .cas(AT_COMPLETE_SINCE, 0, fresh)
-                    .err()
-                    .unwrap_or(fresh)
+                match self.mem.cas(AT_COMPLETE_SINCE, 0, fresh) {
+                    Ok(_) => fresh,
+                    Err(earlier) => earlier,
+                }
             }
             complete_since => complete_since,
         }

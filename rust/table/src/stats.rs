@@ -69,26 +69,25 @@ impl<M: Mem> Table<M> {
 
     /// The counters, each read on its own.
     pub fn stats(&self) -> TableStats {
-        let of = |stat: Stat| self.stat(stat);
         TableStats {
             rows: self.layout.rows,
             // A worker killed between a claim and its count leaves it off by one.
-            live: u64::try_from(of(Stat::Live) as i64).unwrap_or(0),
-            claims: of(Stat::Claims),
-            full_admits: of(Stat::FullAdmits),
-            doorkeeper_hits: of(Stat::DoorkeeperHits),
-            evicted_rows: of(Stat::EvictedRows),
-            evicted_hits: of(Stat::EvictedHits),
-            evicted_exhausted: of(Stat::EvictedExhausted),
-            phantom_hits: of(Stat::PhantomHits),
-            takeovers: of(Stat::Takeovers),
-            withdrawals: of(Stat::Withdrawals),
-            void_epochs: of(Stat::VoidEpochs),
-            unknown_rules: of(Stat::UnknownRules),
-            bad_clock: of(Stat::BadClock),
-            scrubbed: of(Stat::Scrubbed),
-            remarked: of(Stat::Remarked),
-            share_denials: of(Stat::ShareDenials),
+            live: u64::try_from(self.stat(Stat::Live) as i64).unwrap_or(0),
+            claims: self.stat(Stat::Claims),
+            full_admits: self.stat(Stat::FullAdmits),
+            doorkeeper_hits: self.stat(Stat::DoorkeeperHits),
+            evicted_rows: self.stat(Stat::EvictedRows),
+            evicted_hits: self.stat(Stat::EvictedHits),
+            evicted_exhausted: self.stat(Stat::EvictedExhausted),
+            phantom_hits: self.stat(Stat::PhantomHits),
+            takeovers: self.stat(Stat::Takeovers),
+            withdrawals: self.stat(Stat::Withdrawals),
+            void_epochs: self.stat(Stat::VoidEpochs),
+            unknown_rules: self.stat(Stat::UnknownRules),
+            bad_clock: self.stat(Stat::BadClock),
+            scrubbed: self.stat(Stat::Scrubbed),
+            remarked: self.stat(Stat::Remarked),
+            share_denials: self.stat(Stat::ShareDenials),
         }
     }
 }

@@ -211,7 +211,8 @@ impl DirtyRow {
 
     /// Whether it is the row of a replayed token bucket, whose counts are [`DirtyRow::slots`].
     pub fn is_replayed(&self) -> bool {
-        self.counts[0].0 & Self::TIMED != 0
+        let (epoch, _) = self.counts[0];
+        epoch & Self::TIMED != 0
     }
 
     /// For each time slot, in no particular order, the cluster time of its first local hit and the

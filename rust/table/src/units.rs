@@ -16,12 +16,14 @@ use crate::Table;
 impl<M: Mem> Table<M> {
     /// A key's remainder in the current epoch.
     pub fn remainder(&self, rule: RuleIdx, key: Key, now_ns: u64) -> u32 {
-        let read = || {
-            let sub = self.sub(rule).filter(|sub| unit_of(sub) > 1)?;
-            let (at, empty) = remainder_at(sub, self.live(sub, key, now_ns)?, now_ns);
-            Some(remainder_in(self.mem.load(at), empty))
+        let Some(sub) = self.sub(rule).filter(|sub| unit_of(sub) > 1) else {
+            return 0;
         };
-        read().unwrap_or(0)
+        let Some(spot) = self.live(sub, key, now_ns) else {
+            return 0;
+        };
+        let (at, empty) = remainder_at(sub, spot, now_ns);
+        remainder_in(self.mem.load(at), empty)
     }
 
     /// Adds less than a unit to a key's remainder, and charges the unit that this may complete.
@@ -46,12 +48,17 @@ impl<M: Mem> Table<M> {
             if !self.still_alive(sub, sub.format, spot) {
                 return Some(FailOpen::TableFull);
             }
-            if (self.mem.cas(at, old, empty | u64::from(sum % unit_of(sub)))).is_ok() {
+            let new = empty | u64::from(sum % unit_of(sub));
+            if self.mem.cas(at, old, new).is_ok() {
                 break sum;
             }
         };
         let op = RowOp::of(sum / unit_of(sub), None, Act::Saturate);
-        (op.hits > 0).then(|| self.charge(sub, key, op, None, now_ns).1)?
+        if op.hits == 0 {
+            return None;
+        }
+        let (_, fail_open) = self.charge(sub, key, op, None, now_ns);
+        fail_open
     }
 
     /// The live row of a key.
@@ -67,9 +74,11 @@ impl<M: Mem> Table<M> {
         key: Key,
         now_ns: u64,
     ) -> Result<Spot, FailOpen> {
-        let (lookup, who) = (Lookup::of(sub, key), Claimant::Remote);
-        let claim = || self.claim(sub, sub.format, &lookup, key, now_ns, who);
-        self.live(sub, key, now_ns).map_or_else(claim, Ok)
+        if let Some(spot) = self.live(sub, key, now_ns) {
+            return Ok(spot);
+        }
+        let lookup = Lookup::of(sub, key);
+        self.claim(sub, sub.format, &lookup, key, now_ns, Claimant::Remote)
     }
 }
 
@@ -81,10 +90,16 @@ pub(crate) fn unit_of(sub: &Sub) -> u32 {
 /// The position of a row's remainder, and the word for a remainder of 0.
 fn remainder_at(sub: &Sub, spot: Spot, now_ns: u64) -> (usize, u64) {
     let at = sub.row(spot.slot) + sub.offset(sub.words - 1);
-    let (generation, epoch) = (sub.format.generation(spot.head), sub.plan.epoch_of(now_ns));
+    let generation = sub.format.generation(spot.head);
+    let epoch = sub.plan.epoch_of(now_ns);
     (at, tagged(generation, epoch, 0))
 }
 
+/// The remainder in `word`; 0 unless its high half, the generation and epoch, is that of `empty`.
 fn remainder_in(word: u64, empty: u64) -> u32 {
-    tagged_count(word) * u32::from(word >> 32 == empty >> 32)
+    if word >> 32 == empty >> 32 {
+        tagged_count(word)
+    } else {
+        0
+    }
 }

@@ -13,6 +13,10 @@
 //! tagged  gen10 | epoch22 | count32               closed bucket, remote total, local count
 //! tag     gen8  | fp24                            two to a word, low half first
 //! ```
+//!
+//! A live row (state 2) of generation 5, with 7 hits in epoch 3, has the head
+//! `5 << 48 | 2 << 46 | 3 << 24 | 7`, or 0x0005_8000_0300_0007. In the second form, a count of
+//! 0x0100_0007 gives 0x0105_8000_0300_0007. As a tagged word, the 7 hits are 0x0140_0003_0000_0007.
 
 use crate::mem::{Fault, Mem};
 
@@ -161,12 +165,13 @@ pub(crate) fn with_tat(head: u64, tat: u64) -> u64 {
     head & !TAT_MASK | tat & TAT_MASK
 }
 
-/// `a - b` of 46-bit tick clocks.
+/// `a - b` of 46-bit tick clocks. Tick 1 is 2 ahead of tick 2^46 - 1.
 #[inline(always)]
 pub(crate) fn tat_ahead(a: u64, b: u64) -> i64 {
     sign_extend(a.wrapping_sub(b), TAT_BITS)
 }
 
+/// Reads the low `bits` of `value` as a signed number: with 8 bits, 0x1fe is -2 and 0x17f is 127.
 #[inline(always)]
 pub(crate) fn sign_extend(value: u64, bits: u32) -> i64 {
     ((value << (64 - bits)) as i64) >> (64 - bits)
@@ -206,6 +211,7 @@ pub(crate) fn tagged_count(word: u64) -> u32 {
 pub(crate) fn tag_half(word: u64, way: usize) -> u64 {
     word >> ((way & 1) * 32) & 0xffff_ffff
 }
+/// `word` with a new tag in half `way & 1`. Generation 5 and fingerprint 0xabcdef are 0x05abcdef.
 #[inline(always)]
 pub(crate) fn with_tag_half(word: u64, way: usize, generation: u64, fp: u64) -> u64 {
     let shift = (way & 1) * 32;
@@ -214,6 +220,9 @@ pub(crate) fn with_tag_half(word: u64, way: usize, generation: u64, fp: u64) -> 
 }
 
 /// Bits 31 and 63: whether the low and the high half of `word` carry the fingerprint.
+///
+/// For the fingerprint 0xabcdef, the half 0x05abcdef differs by 0, and 0 + 0x7fff_ffff leaves the
+/// top bit clear: a hit. The half 0x05abcdee differs by 1, and the sum 0x8000_0000 sets it.
 #[inline(always)]
 pub(crate) fn tag_hits(word: u64, fp_twice: u64) -> u64 {
     const FPS: u64 = FP_MASK << 32 | FP_MASK;

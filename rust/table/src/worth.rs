@@ -39,6 +39,7 @@ impl<M: Mem> Table<M> {
         } else {
             0
         };
+        // The share decides, then the life: half the limit with 3 epochs left is 512 << 8 | 3.
         let mut rank = (worth.share + dirty) << 8 | worth.life.min(255);
         if worth.exhausted {
             rank += RANK_EXHAUSTED;
@@ -154,13 +155,13 @@ impl<M: Mem> Table<M> {
     }
 }
 
-/// The four-bit denial mark for an epoch; never 0.
+/// The four-bit denial mark for an epoch; never 0. Epochs 5 and 13 both have 0b1101.
 #[inline(always)]
 fn denial_mark(epoch: u64) -> u64 {
     8 | epoch & 7
 }
 
-/// The word and the shift of a row's denial mark.
+/// The word and the shift of a row's denial mark. That of slot 18 is bits 8 to 11 of word 1.
 #[inline(always)]
 fn denial_at(sub: &Sub, slot: usize) -> (usize, usize) {
     (sub.pool.refs + slot / REFS_A_WORD, slot % REFS_A_WORD * 4)

@@ -32,40 +32,63 @@ impl DeniedKeys {
     /// Counts an overflow, and bans the key for `seconds` if that makes `needed` in the cluster.
     pub fn strike(&self, subject: Subject, (seconds, needed): (u32, u32), now_ms: u64) -> Struck {
         let Some(row) = self.claim(subject, true, now_ms) else {
-            self.0.fetch_add(AT_DROPPED, 1);
+            self.count_dropped();
             return Struck::Full;
         };
         let limit = u32::try_from(self.0.load(row.word(SETTINGS)) & u64::from(u32::MAX));
-        self.touch(row, (limit.unwrap_or(0), seconds), now_ms, now_ms);
-        let latest = || self.dated(row, BAN).unwrap_or_default().credible(now_ms);
-        let before = latest();
+        self.touch(row, limit.unwrap_or(0), seconds, now_ms, now_ms);
+        let before = self.ban_in(row, now_ms);
         let at_ms = now_ms.max(before.at_ms() + 1);
-        let counted = |strikes: Dated| Some(strikes).filter(|s| s.counts(before, seconds, now_ms));
         let own = self.update(row, STRIKES, &|old| {
-            let old = counted(old).unwrap_or(Dated::new(at_ms, 0));
-            Some(Dated::new(old.at_ms(), old.value() + 1))
+            if old.counts(before, seconds, now_ms) {
+                Some(Dated::new(old.at_ms(), old.value() + 1))
+            } else {
+                Some(Dated::new(at_ms, 1))
+            }
         });
-        let remote = self.dated(row, REMOTE_STRIKES).and_then(counted);
+        let remote = self
+            .dated(row, REMOTE_STRIKES)
+            .filter(|strikes| strikes.counts(before, seconds, now_ms));
         let strikes: u32 = own.into_iter().chain(remote).map(Dated::value).sum();
         let begun = self.update(row, BAN, &|old| {
             let is_free = old.credible(now_ms) == before && before.until_ms() <= now_ms;
             (is_free && strikes >= needed).then(|| Dated::new(at_ms, seconds))
         });
         self.mark_urgent(row);
-        match (begun, latest().until_ms()) {
+        match (begun, self.ban_in(row, now_ms).until_ms()) {
             (Some(ban), _) => Struck::Began(ban.until_ms()),
             (None, until_ms) if until_ms > now_ms => Struck::Banned(until_ms),
             (None, _) => Struck::Counted,
         }
     }
 
+    fn ban_in(&self, row: Row, now_ms: u64) -> Dated {
+        self.dated(row, BAN).unwrap_or_default().credible(now_ms)
+    }
+
+    /// Counts a ban or a strike that found no row.
+    pub(super) fn count_dropped(&self) {
+        self.0.fetch_add(AT_DROPPED, 1);
+    }
+
+    /// Stores a ban or a reset, unless the row has a later one. Returns whether it was stored.
+    pub(super) fn store_if_later(&self, row: Row, ban: Dated, now_ms: u64) -> bool {
+        let stored = self.update(row, BAN, &|old| (ban > old.credible(now_ms)).then_some(ban));
+        stored.is_some()
+    }
+
     /// Ends a key's ban, and forgets its denials and strikes. A key without a row is reset at
     /// peers only if `may_be_banned`.
     pub fn lift(&self, subject: Subject, may_be_banned: bool, now_ms: u64) {
-        let claim = || may_be_banned.then(|| self.claim(subject, true, now_ms))?;
-        if let Some(row) = self.find(subject).or_else(claim) {
-            let reset = |old: Dated| Dated::new(now_ms.max(old.credible(now_ms).at_ms() + 1), 0);
-            self.update(row, BAN, &|old| Some(reset(old)));
+        let mut row = self.find(subject);
+        if row.is_none() && may_be_banned {
+            row = self.claim(subject, true, now_ms);
+        }
+        if let Some(row) = row {
+            self.update(row, BAN, &|old| {
+                let at_ms = now_ms.max(old.credible(now_ms).at_ms() + 1);
+                Some(Dated::new(at_ms, 0))
+            });
             self.forget_denials(row);
             self.mark_urgent(row);
         }
@@ -73,20 +96,21 @@ impl DeniedKeys {
 
     /// Stores a peer's ban or reset, unless a later one is known.
     pub fn merge_ban(&self, subject: Subject, ban: Dated, now_ms: u64) {
-        let row = match ban.credible(now_ms).until_ms() > now_ms {
-            true => self.claim(subject, true, now_ms).or_else(|| {
-                self.0.fetch_add(AT_DROPPED, 1);
-                None
-            }),
-            false => self.find(subject),
+        let ban = ban.credible(now_ms);
+        let is_active = ban.until_ms() > now_ms;
+        let row = if is_active {
+            self.claim(subject, true, now_ms)
+        } else {
+            self.find(subject)
         };
-        let Some(row) = row else { return };
-        let later =
-            |old: Dated| Some(ban.credible(now_ms)).filter(|new| *new > old.credible(now_ms));
-        if self
-            .update(row, BAN, &later)
-            .is_some_and(|new| new.value() == 0)
-        {
+        let Some(row) = row else {
+            if is_active {
+                self.count_dropped();
+            }
+            return;
+        };
+        let is_stored = self.store_if_later(row, ban, now_ms);
+        if is_stored && ban.value() == 0 {
             self.forget_denials(row);
         }
     }
@@ -94,8 +118,10 @@ impl DeniedKeys {
     pub(super) fn has_strikes(&self, row: Row, now_ms: u64) -> bool {
         let seconds = u32::try_from(self.0.load(row.word(SETTINGS)) >> 32).unwrap_or(0);
         let ban = self.dated(row, BAN).unwrap_or_default();
-        let mut all = [STRIKES, REMOTE_STRIKES].into_iter();
-        all.any(|word| (self.dated(row, word)).is_some_and(|s| s.counts(ban, seconds, now_ms)))
+        [STRIKES, REMOTE_STRIKES]
+            .into_iter()
+            .filter_map(|word| self.dated(row, word))
+            .any(|strikes| strikes.counts(ban, seconds, now_ms))
     }
 
     pub(super) fn mark_urgent(&self, row: Row) {

@@ -13,12 +13,13 @@ impl DeniedKeys {
     fn take(&self, bitmap: usize, cursor: &mut usize, most: usize) -> Vec<Entry> {
         let mut taken = Vec::new();
         for _ in 0..self.rows().len() / 64 {
-            let (word, at) = (*cursor, bitmap + *cursor);
+            let word = *cursor;
+            let at = bitmap + word;
             *cursor = (word + 1) % (ROWS / 64);
-            let mut bits = match self.0.load_seq(at) {
-                0 => continue,
-                _ => self.0.swap(at, 0),
-            };
+            if self.0.load_seq(at) == 0 {
+                continue;
+            }
+            let mut bits = self.0.swap(at, 0);
             while bits != 0 && taken.len() < most {
                 taken.extend(self.read(word * 64 + bits.trailing_zeros() as usize));
                 bits &= bits - 1;
@@ -51,20 +52,25 @@ impl DeniedKeys {
 
     /// Makes a new driver take every key again.
     pub fn mark_all(&self, now_ms: u64) {
-        for (row, entry) in self.rows().filter_map(|row| Some((row, self.read(row)?))) {
+        for number in self.rows() {
+            let Some(entry) = self.read(number) else {
+                continue;
+            };
+            let row = Row { number, tag: 0 }; // a mark does not depend on the tag
             if entry.banned_for_ms(now_ms).is_some() {
-                self.mark_urgent(Row(row, 0));
+                self.mark_urgent(row);
             } else if entry.own.count > 0 && entry.is_listed(now_ms) {
-                self.mark(AT_CHANGED, Row(row, 0));
+                self.mark(AT_CHANGED, row);
             }
         }
     }
 
     /// Stores one peer's `latest` denials, with the `count` and the `strikes` of all peers.
     pub fn set_remote(&self, latest: &Denials, (count, strikes): (u64, Dated), now_ms: u64) {
-        let (subject, at_ms) = ((latest.scope, latest.key), latest.last_ms.min(now_ms));
+        let subject = (latest.scope, latest.key);
+        let at_ms = latest.last_ms.min(now_ms);
         if let Some(row) = self.claim(subject, latest.ban_seconds > 0, now_ms) {
-            self.touch(row, (latest.limit, latest.ban_seconds), at_ms, now_ms);
+            self.touch(row, latest.limit, latest.ban_seconds, at_ms, now_ms);
             self.0.swap(row.word(REMOTE_COUNT), count);
             self.update(row, REMOTE_STRIKES, &|_| Some(strikes));
             self.store_text(row, || Some(&latest.sealed));

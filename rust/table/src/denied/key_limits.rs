@@ -42,7 +42,11 @@ impl DeniedKeys {
     pub fn limit_of(&self, key: Key) -> Option<u32> {
         let (at, tag) = place_of(key);
         let has_any = self.0.load(AT_ANY_LIMIT) != 0 && self.0.len() >= END;
-        let limit = has_any.then(|| self.0.load(at) ^ tag)?;
+        if !has_any {
+            return None;
+        }
+        // The word of another key leaves bits in the upper half, and so is no `u32`.
+        let limit = self.0.load(at) ^ tag;
         u32::try_from(limit).ok().filter(|limit| *limit > 0)
     }
 

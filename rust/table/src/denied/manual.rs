@@ -7,7 +7,7 @@ use gabion_rule::denied::{Dated, Scope};
 use gabion_rule::internal::manual::{Kind, Manual};
 use gabion_rule::Key;
 
-use super::{DeniedKeys, Entry, Row, AT_DROPPED, AT_MANUAL, BAN, LAST_MS, SETTINGS};
+use super::{DeniedKeys, Entry, Row, AT_MANUAL, BAN, LAST_MS, SETTINGS};
 use crate::mem::Mem;
 
 fn scope_of(kind: Kind) -> Scope {
@@ -27,7 +27,9 @@ fn bit_of(key: Key) -> u64 {
 /// What an entry stands for, if it was given by hand.
 pub fn manual_of(Entry { own, ban, .. }: &Entry) -> Option<Manual> {
     Some(Manual {
-        kind: (Kind::ALL.into_iter()).find(|kind| scope_of(*kind) == own.scope)?,
+        kind: Kind::ALL
+            .into_iter()
+            .find(|kind| scope_of(*kind) == own.scope)?,
         key: own.key,
         scope: Scope(u64::from(own.ban_seconds) << 32 | u64::from(own.limit)),
         term: *ban,
@@ -38,7 +40,9 @@ pub fn manual_of(Entry { own, ban, .. }: &Entry) -> Option<Manual> {
 impl DeniedKeys {
     #[cold]
     fn has_manual_row(&self, key: Key) -> bool {
-        (Kind::ALL.iter()).any(|kind| self.find((scope_of(*kind), key)).is_some())
+        Kind::ALL
+            .iter()
+            .any(|kind| self.find((scope_of(*kind), key)).is_some())
     }
 
     fn manual_row(&self, manual: &Manual, now_ms: u64) -> Option<Row> {
@@ -73,7 +77,8 @@ impl DeniedKeys {
     /// Unstable.
     #[doc(hidden)]
     pub fn manual_term(&self, kind: Kind, key: Key, now_ms: u64) -> Option<Dated> {
-        Some(self.ban((scope_of(kind), key), now_ms)).filter(|term| term.until_ms() > now_ms)
+        let term = self.ban((scope_of(kind), key), now_ms);
+        (term.until_ms() > now_ms).then_some(term)
     }
 
     /// All that are active.
@@ -94,11 +99,20 @@ impl DeniedKeys {
     pub fn give(&self, manual: &Manual) -> bool {
         let now_ms = manual.term.at_ms();
         let seconds = manual.term.value();
-        let known = Kind::ALL.map(|kind| self.ban((scope_of(kind), manual.key), now_ms).at_ms());
-        let term = Dated::new(now_ms.max(known[0] + 1).max(known[1] + 1), seconds);
-        let row = self.manual_row(manual, now_ms);
-        let stored = row.filter(|row| self.update(*row, BAN, &|_| Some(term)).is_some());
-        stored.inspect(|row| self.mark_urgent(*row)).is_some()
+        let mut at_ms = now_ms;
+        for kind in Kind::ALL {
+            let known = self.ban((scope_of(kind), manual.key), now_ms);
+            at_ms = at_ms.max(known.at_ms() + 1);
+        }
+        let term = Dated::new(at_ms, seconds);
+        let Some(row) = self.manual_row(manual, now_ms) else {
+            return false;
+        };
+        let is_stored = self.update(row, BAN, &|_| Some(term)).is_some();
+        if is_stored {
+            self.mark_urgent(row);
+        }
+        is_stored
     }
 
     /// Stores one from a peer or a file, unless a later one is known.
@@ -107,15 +121,17 @@ impl DeniedKeys {
     #[doc(hidden)]
     pub fn merge_manual(&self, manual: &Manual, now_ms: u64) {
         let term = manual.term.credible(now_ms);
-        let row = match term.until_ms() > now_ms {
-            true => self.manual_row(manual, now_ms).or_else(|| {
-                self.0.fetch_add(AT_DROPPED, 1);
-                None
-            }),
-            false => self.find((scope_of(manual.kind), manual.key)),
+        let is_active = term.until_ms() > now_ms;
+        let row = if is_active {
+            self.manual_row(manual, now_ms)
+        } else {
+            self.find((scope_of(manual.kind), manual.key))
         };
-        let later = |old: Dated| Some(term).filter(|new| *new > old.credible(now_ms));
-        row.and_then(|row| self.update(row, BAN, &later));
+        if let Some(row) = row {
+            self.store_if_later(row, term, now_ms);
+        } else if is_active {
+            self.count_dropped();
+        }
     }
 
     /// What holds for a key, and until when. Of a ban and an exemption, that is the later one.
@@ -124,7 +140,10 @@ impl DeniedKeys {
     #[doc(hidden)]
     pub fn manual(&self, key: Key, now_ms: u64) -> Option<(Kind, u64)> {
         let terms = Kind::ALL.map(|kind| Some((self.manual_term(kind, key, now_ms)?, kind)));
-        let (term, kind) = (terms.into_iter().flatten()).max_by_key(|(term, _)| term.at_ms())?;
+        let (term, kind) = terms
+            .into_iter()
+            .flatten()
+            .max_by_key(|(term, _)| term.at_ms())?;
         Some((kind, term.until_ms()))
     }
 }

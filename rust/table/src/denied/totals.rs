@@ -13,8 +13,13 @@ fn positions(name: u64) -> impl Iterator<Item = usize> {
 impl DeniedKeys {
     /// The word of a total, which is added if it is new.
     fn claim_total(&self, name: u64) -> Option<usize> {
-        let is_own = |at: &usize| self.0.cas(*at, 0, name).err().unwrap_or(name) == name;
-        positions(name).find(is_own).map(|at| at + 1)
+        for at in positions(name) {
+            match self.0.cas(at, 0, name) {
+                Err(other) if other != name => {}
+                _ => return Some(at + 1),
+            }
+        }
+        None
     }
 
     /// Adds to the total with this name, if there is room for it.

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::{
-    is_free, Row, SlotTable, AT_ANY_URGENT, AT_BACK, AT_MEMBERS, BACK_CHECKED, BACK_USED, CHANGED,
-    FRONT_SETS, HEAD, NAME, NEAR, PENDING, PRIVATE, PUBLISHED, REMOTE, SEEN, WEIGHT,
+    flag_if, is_free, Row, SlotTable, AT_ANY_URGENT, AT_BACK, AT_MEMBERS, BACK_CHECKED, BACK_USED,
+    CHANGED, FRONT_SETS, HEAD, NAME, NEAR, PENDING, PRIVATE, PUBLISHED, REMOTE, SEEN, WEIGHT,
 };
 use crate::limits::CLAIM_ATTEMPTS_MAX;
 use crate::mem::Mem;
@@ -25,14 +25,17 @@ impl<M: Mem> SlotTable<M> {
     /// Calls `f` with the rows in use in the sets of a bitmap. With `clear`, it takes the bits.
     fn each_marked(&self, bitmap: Range<usize>, clear: bool, f: &mut dyn FnMut(Row)) {
         for (word, at) in bitmap.enumerate() {
-            let mut bits = match self.mem.load_seq(at) {
-                1.. if clear => self.mem.swap(at, 0),
-                bits => bits,
-            };
+            let mut bits = self.mem.load_seq(at);
+            if clear && bits != 0 {
+                bits = self.mem.swap(at, 0);
+            }
             while bits != 0 {
-                let rows = self.rows(word * 64 + bits.trailing_zeros() as usize);
-                let rows = rows.map(|at| (at, self.mem.load_seq(at + HEAD)));
-                rows.filter(|(_, head)| !is_free(*head)).for_each(&mut *f);
+                for at in self.rows(word * 64 + bits.trailing_zeros() as usize) {
+                    let head = self.mem.load_seq(at + HEAD);
+                    if !is_free(head) {
+                        f((at, head));
+                    }
+                }
                 bits &= bits - 1;
             }
         }
@@ -46,7 +49,10 @@ impl<M: Mem> SlotTable<M> {
             self.each_marked(self.urgent(), true, &mut |(at, head)| {
                 let is_due = is_shared(head) && head & (NEAR | CHANGED) == NEAR | CHANGED;
                 let id = self.mem.load(at); // a row that is no longer watched may get another
-                ids.extend((self.unwatch(at, head) || is_due).then_some(id));
+                let was_watched = self.unwatch(at, head);
+                if was_watched || is_due {
+                    ids.push(id);
+                }
             });
         }
         if let Some(overflow) = &self.overflow {
@@ -61,7 +67,9 @@ impl<M: Mem> SlotTable<M> {
         let mut ids = Vec::new();
         self.each_marked(self.occupied(), false, &mut |(at, head)| {
             if !is_shared(head) || head & CHANGED == 0 {
-            } else if head & (SEEN | PUBLISHED) != 0 {
+                return;
+            }
+            if head & (SEEN | PUBLISHED) != 0 {
                 ids.push(self.mem.load(at));
             } else {
                 let _ = self.mem.cas(at + HEAD, head, head | SEEN);
@@ -73,7 +81,7 @@ impl<M: Mem> SlotTable<M> {
             let is_used = back.any(|at| self.mem.load_seq(at) != 0);
             let _ = self
                 .mem
-                .cas(AT_BACK, BACK_CHECKED, BACK_USED * u64::from(is_used));
+                .cas(AT_BACK, BACK_CHECKED, flag_if(is_used, BACK_USED));
         }
         if let Some(overflow) = &self.overflow {
             ids.extend(overflow.round());
@@ -82,51 +90,62 @@ impl<M: Mem> SlotTable<M> {
     }
 
     fn forget_empty_sets(&self) {
-        let is_empty = |set| (self.rows(set)).all(|at| is_free(self.mem.load_seq(at + HEAD)));
         for (word, at) in self.occupied().enumerate() {
-            let empty = |bits: u64| {
-                let marked = (0..64).filter(|bit| bits >> bit & 1 == 1);
-                let empty = marked.filter(|bit| is_empty(word * 64 + bit));
-                empty.fold(0, |bits, bit| bits | 1 << bit)
-            };
             let bits = self.mem.load_seq(at);
-            let cleared = if bits == 0 { 0 } else { empty(bits) };
+            if bits == 0 {
+                continue;
+            }
+            let cleared = self.empty_sets(word, bits);
             if cleared != 0 && self.mem.cas(at, bits, bits & !cleared).is_ok() {
                 // A request may have come in between, and found the bit still set.
-                self.mem.fetch_or(at, cleared & !empty(cleared));
+                self.mem
+                    .fetch_or(at, cleared & !self.empty_sets(word, cleared));
             }
         }
+    }
+
+    /// Those `bits` of a bitmap word whose sets have only free rows.
+    fn empty_sets(&self, word: usize, bits: u64) -> u64 {
+        let mut empty = 0;
+        for bit in (0..64).filter(|bit| bits >> bit & 1 == 1) {
+            let mut rows = self.rows(word * 64 + bit);
+            if rows.all(|at| is_free(self.mem.load_seq(at + HEAD))) {
+                empty |= 1 << bit;
+            }
+        }
+        empty
     }
 
     /// This member's weight of an id, if peers have another. They must then be sent it.
     pub fn publish(&self, id: u64) -> Option<u32> {
         let mut total = 0;
-        let mut is_news = false;
+        let mut is_update = false;
         for part in self.parts() {
             let (weight, has_changed) = part.mark_published(id);
             total += weight;
-            is_news |= has_changed;
+            is_update |= has_changed;
         }
-        is_news.then(|| u32::try_from(total).unwrap_or(u32::MAX))
+        is_update.then(|| u32::try_from(total).unwrap_or(u32::MAX))
     }
 
     /// Returns the weight of an id in this part, and whether peers have another.
     fn mark_published(&self, id: u64) -> (u64, bool) {
-        let (mut total, mut is_news) = (0, false);
+        let mut total = 0;
+        let mut has_changed = false;
         self.each_row(id, |(at, mut head)| {
             while is_shared(head) && self.mem.load(at) == id {
-                let published = PUBLISHED * u64::from(head & WEIGHT > 0);
+                let published = flag_if(head & WEIGHT > 0, PUBLISHED);
                 let sent = head & !(CHANGED | PUBLISHED) | published;
                 if let Err(newer) = self.mem.cas(at + HEAD, head, sent) {
                     head = newer;
                     continue;
                 }
                 total += head & WEIGHT;
-                is_news |= head & CHANGED != 0 && !is_free(head);
+                has_changed |= head & CHANGED != 0 && !is_free(head);
                 break;
             }
         });
-        (total, is_news)
+        (total, has_changed)
     }
 
     /// Whether peers have a weight of this member for an id.
@@ -142,7 +161,9 @@ impl<M: Mem> SlotTable<M> {
     fn ids_with(&self, flags: u64) -> Vec<u64> {
         let mut ids = Vec::new();
         self.each_marked(self.occupied(), false, &mut |(at, head)| {
-            ids.extend((head & flags != 0).then(|| self.mem.load(at)));
+            if head & flags != 0 {
+                ids.push(self.mem.load(at));
+            }
         });
         if let Some(overflow) = &self.overflow {
             ids.extend(overflow.ids_with(flags));
@@ -172,14 +193,21 @@ impl<M: Mem> SlotTable<M> {
     }
 
     fn store_remote(&self, id: u64, weight: u64) -> bool {
-        (0..CLAIM_ATTEMPTS_MAX).any(|_| {
-            let row = match self.find(id, REMOTE).1 {
+        for _ in 0..CLAIM_ATTEMPTS_MAX {
+            let (_, found) = self.find(id, REMOTE);
+            let row = match found {
                 None if weight == 0 => return true,
                 None => self.claim(id, 0, REMOTE).ok().flatten(),
                 found => found,
             };
-            row.is_some_and(|row| self.change(row, row.1 & !WEIGHT | weight.min(WEIGHT)))
-        })
+            let Some(row @ (_, head)) = row else {
+                continue;
+            };
+            if self.change(row, head & !WEIGHT | weight.min(WEIGHT)) {
+                return true;
+            }
+        }
+        false
     }
 
     /// This member's weight, by the name of the rule.

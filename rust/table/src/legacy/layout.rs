@@ -11,7 +11,8 @@ impl Layout {
     pub(crate) fn plan_v1(words: usize, rules: &[SubSpec]) -> Result<Layout, TableError> {
         let mut subs = subs_of(rules)?;
         divide(words, &mut subs);
-        let (mut end, mut first_bit) = (HEADER_WORDS, 0);
+        let mut end = HEADER_WORDS;
+        let mut first_bit = 0;
         for sub in &mut subs {
             sub.pool = Pool {
                 owner: Some(sub.rule),
@@ -26,8 +27,11 @@ impl Layout {
                 )
             };
             first_bit += sub.pool.slots();
-            (sub.lines, sub.cap, sub.fast) = (1, None, None);
-            (sub.key_marks, sub.key_gen_mask) = ([0; 2], u64::MAX);
+            sub.lines = 1;
+            sub.cap = None;
+            sub.fast = None;
+            sub.key_marks = [0; 2];
+            sub.key_gen_mask = u64::MAX;
             if sub.format == WIDE {
                 sub.format = WIDE_V1;
             }

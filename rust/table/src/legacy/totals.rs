@@ -29,7 +29,7 @@ impl<M: Mem> Table<M> {
         total: u64,
         now_ns: u64,
     ) -> Publish {
-        self.find_and_raise(rule, key, (epoch, total), now_ns, Age::Unknown)
+        self.find_and_raise(rule, key, epoch, total, now_ns, Age::Unknown)
     }
 
     /// Preserves the evidence that the row predates `epoch`. This epoch's count has overwritten the
@@ -107,11 +107,8 @@ impl<M: Mem> Table<M> {
             if after == debt {
                 return Publish::Published;
             }
-            if self
-                .mem
-                .cas(at, head, with_tat(head, now.wrapping_add(after)))
-                .is_ok()
-            {
+            let raised = with_tat(head, now.wrapping_add(after));
+            if self.mem.cas(at, head, raised).is_ok() {
                 return Publish::Published;
             }
         }

@@ -29,7 +29,10 @@ impl Allocation {
     pub(super) fn zeroed(bytes: usize) -> Option<Allocation> {
         let is_huge = bytes >= HUGE_FROM_BYTES;
         let align = if is_huge { HUGE_PAGE_BYTES } else { LINE_BYTES };
-        let size = bytes.checked_add(align).filter(|_| bytes > 0)?;
+        if bytes == 0 {
+            return None;
+        }
+        let size = bytes.checked_add(align)?;
         let start = system::allocate(size, is_huge)?;
         Some(Allocation { start, size, align })
     }
@@ -61,9 +64,10 @@ mod system {
             return None;
         }
         // Some hosts use huge pages unasked, and each key would then make 2 MiB resident.
-        let advice = match is_huge {
-            true => libc::MADV_HUGEPAGE,
-            false => libc::MADV_NOHUGEPAGE,
+        let advice = if is_huge {
+            libc::MADV_HUGEPAGE
+        } else {
+            libc::MADV_NOHUGEPAGE
         };
         // SAFETY: the advice changes no content. It is only a hint, so a failure is ignored.
         unsafe { libc::madvise(start, size, advice) };
