@@ -1,9 +1,17 @@
 //! The pump's bookkeeping: bases, totals for future epochs, and which key each row last held.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_node::internal::Renumbering;
 use gabion_rule::{Key, RuleIdx};
+
+/// The bounds of a range over all keys.
+const KEY_MIN: Key = Key { a: 0, b: 0 };
+const KEY_MAX: Key = Key {
+    a: u64::MAX,
+    b: u64::MAX,
+};
 
 /// Bases per (rule, epoch, key): local hits that were announced to the node but are no longer in a
 /// row, for example after an eviction.
@@ -56,12 +64,12 @@ impl Bases {
     pub(crate) fn set(&mut self, rule: RuleIdx, epoch: u64, key: Key, base: u32) -> bool {
         let full = self.map.len() >= self.max;
         match self.map.entry((rule, epoch, key)) {
-            std::collections::btree_map::Entry::Occupied(mut held) => {
+            Entry::Occupied(mut held) => {
                 held.insert(base);
                 true
             }
-            std::collections::btree_map::Entry::Vacant(_) if full => false,
-            std::collections::btree_map::Entry::Vacant(free) => {
+            Entry::Vacant(_) if full => false,
+            Entry::Vacant(free) => {
                 free.insert(base);
                 true
             }
@@ -79,14 +87,14 @@ impl Bases {
 
     /// The first rule from `from` on that has a base.
     fn next_rule(&self, from: RuleIdx) -> Option<RuleIdx> {
-        let mut rest = self.map.range((from, 0, Key { a: 0, b: 0 })..);
-        rest.next().map(|(entry, _)| entry.0)
+        let (&(rule, ..), _) = self.map.range((from, 0, KEY_MIN)..).next()?;
+        Some(rule)
     }
 
     /// Drops at most `budget` bases of `rule` older than `oldest` (an epoch).
     pub(crate) fn expire(&mut self, rule: RuleIdx, oldest: u64, budget: usize) {
-        let low = (rule, 0, Key { a: 0, b: 0 });
-        let high = (rule, oldest, Key { a: 0, b: 0 });
+        let low = (rule, 0, KEY_MIN);
+        let high = (rule, oldest, KEY_MIN);
         for _ in 0..budget {
             let Some((&dead, _)) = self.map.range(low..high).next() else {
                 return;
@@ -130,24 +138,17 @@ impl FutureTotals {
 
     /// The first rule from `from` on that has an entry.
     pub(crate) fn next_rule(&self, from: RuleIdx) -> Option<RuleIdx> {
-        let mut rest = self.set.range((from, 0, Key { a: 0, b: 0 })..);
-        rest.next().map(|entry| entry.0)
+        let &(rule, ..) = self.set.range((from, 0, KEY_MIN)..).next()?;
+        Some(rule)
     }
 
     /// Removes and returns an entry of `rule` whose epoch is `epoch_now` or older.
     pub(crate) fn take(&mut self, rule: RuleIdx, epoch_now: u64) -> Option<(u64, Key)> {
-        let low = (rule, 0, Key { a: 0, b: 0 });
-        let high = (
-            rule,
-            epoch_now,
-            Key {
-                a: u64::MAX,
-                b: u64::MAX,
-            },
-        );
-        let &first = self.set.range(low..=high).next()?;
-        self.set.remove(&first);
-        Some((first.1, first.2))
+        let low = (rule, 0, KEY_MIN);
+        let high = (rule, epoch_now, KEY_MAX);
+        let &(_, epoch, key) = self.set.range(low..=high).next()?;
+        self.set.remove(&(rule, epoch, key));
+        Some((epoch, key))
     }
 }
 
@@ -168,15 +169,28 @@ pub(crate) enum RowChange {
 /// the count is seen to be lower than announced. So an unknown rule gives `Same`.
 #[derive(Debug, Default)]
 pub(crate) struct RowHistory {
-    /// For each rule: the first rule of its pool, which holds the entries; the number of entries
-    /// that it holds itself; and those entries, allocated on the first visit.
-    rules: Vec<(RuleIdx, usize, Vec<u32>)>,
+    rules: Vec<RuleRows>,
+}
+
+/// One rule's part of a [`RowHistory`].
+#[derive(Debug)]
+struct RuleRows {
+    /// The first rule of its pool, which holds the tags.
+    pool: RuleIdx,
+    /// The number of tags that it holds itself.
+    rows: usize,
+    /// Allocated on the first visit.
+    tags: Vec<u32>,
 }
 
 impl RowHistory {
     /// Adds the next rule, with capacity for `rows` rows.
     pub(crate) fn push_rule(&mut self, pool: RuleIdx, rows: usize) {
-        self.rules.push((pool, rows, Vec::new()));
+        self.rules.push(RuleRows {
+            pool,
+            rows,
+            tags: Vec::new(),
+        });
     }
 
     pub(crate) fn ready(&self) -> bool {
@@ -192,24 +206,27 @@ impl RowHistory {
         key: Key,
     ) -> RowChange {
         // Includes 15 bits of the key, to detect a generation that wrapped while the driver was
-        // stalled. Never 0, which means "never seen".
+        // stalled. Never 0, which means "never seen". Generation 5 of a key whose halves end in
+        // 0xab and 0xcc has the tag 0x0005_abcd.
         let [a, ..] = key.a.to_le_bytes();
         let [b, ..] = key.b.to_le_bytes();
         let tag = u32::from(generation) << 16 | u32::from(a) << 8 | u32::from(b) | 1;
-        let pool = self.rules.get(usize::from(rule)).map(|(pool, ..)| *pool);
-        let slots = pool.and_then(|pool| self.rules.get_mut(usize::from(pool)));
-        let slot = slots.map(|(_, rows, slots)| {
-            if slots.is_empty() {
-                *slots = vec![0; *rows];
-            }
-            // Counters that do not describe their pools may name rows beyond a rule's capacity.
-            slots.resize(slots.len().max(row as usize + 1), 0);
-            &mut slots[row as usize]
-        });
-        match slot.map(|slot| std::mem::replace(slot, tag)) {
-            Some(0) => RowChange::First,
-            Some(held) if held != tag => RowChange::Changed,
-            _ => RowChange::Same,
+        let pool = self.rules.get(usize::from(rule)).map(|rule| rule.pool);
+        let Some(pool) = pool.and_then(|pool| self.rules.get_mut(usize::from(pool))) else {
+            return RowChange::Same;
+        };
+        if pool.tags.is_empty() {
+            pool.tags = vec![0; pool.rows];
+        }
+        // Counters that do not describe their pools may name rows beyond a rule's capacity.
+        let row = row as usize;
+        if row >= pool.tags.len() {
+            pool.tags.resize(row + 1, 0);
+        }
+        match std::mem::replace(&mut pool.tags[row], tag) {
+            0 => RowChange::First,
+            held if held == tag => RowChange::Same,
+            _ => RowChange::Changed,
         }
     }
 }

@@ -63,9 +63,11 @@ pub(crate) struct Buckets {
 
 impl Buckets {
     pub(crate) fn new(specs: &[SubSpec], tunables: &Tunables) -> Self {
-        let bucket = |(rule, spec)| Some((rule, Bucket::of(spec)?));
         Buckets {
-            rules: (0..=RuleIdx::MAX).zip(specs).filter_map(bucket).collect(),
+            rules: (0..=RuleIdx::MAX)
+                .zip(specs)
+                .filter_map(|(rule, spec)| Some((rule, Bucket::of(spec)?)))
+                .collect(),
             bases: Bases::new(tunables.bases_max),
             timers: BTreeSet::new(),
             timers_max: tunables.early_max,
@@ -114,18 +116,28 @@ impl Buckets {
     pub(crate) fn reload(&mut self, new: Buckets, renumbering: &Renumbering, now: Now) {
         let mut old = std::mem::replace(&mut self.rules, new.rules);
         renumbering.map(&mut old, |rule| rule);
-        let rules = &self.rules;
-        let stays_as = |rule, is_same: fn(&Bucket, &Bucket) -> bool| {
-            let both = old.get(&rule).zip(rules.get(&rule));
-            both.is_some_and(|(old, new)| is_same(old, new))
-        };
-        let is_unchanged = |rule| stays_as(rule, Bucket::eq);
-        let has_same_slots = |rule| stays_as(rule, |old, new| old.series == new.series);
-        let changed = Vec::from_iter(rules.keys().copied().filter(|rule| !is_unchanged(*rule)));
+        let mut changed = Vec::new();
+        let mut unchanged = BTreeSet::new();
+        let mut same_slots = BTreeSet::new();
+        for (&rule, bucket) in &self.rules {
+            let before = old.get(&rule);
+            if before == Some(bucket) {
+                unchanged.insert(rule);
+            } else {
+                changed.push(rule);
+            }
+            if before.is_some_and(|before| before.series == bucket.series) {
+                same_slots.insert(rule);
+            }
+        }
         self.rates.reload(renumbering, &changed, now);
-        self.carried.renumber(renumbering, is_unchanged);
-        self.bases
-            .renumber(renumbering, has_same_slots, new.bases.max());
+        self.carried
+            .renumber(renumbering, |rule| unchanged.contains(&rule));
+        self.bases.renumber(
+            renumbering,
+            |rule| same_slots.contains(&rule),
+            new.bases.max(),
+        );
         self.timers_max = new.timers_max;
         renumbering.set(&mut self.timers, |(_, rule, _)| rule);
         renumbering.set(&mut self.waiting, |(rule, _)| rule);
@@ -139,7 +151,8 @@ impl Buckets {
 
     /// Notes that a rule has refunds. Some may have arrived before this was known. spec: bud-6
     pub(crate) fn expect_refunds(&mut self, rule: RuleIdx) {
-        self.needs_rescan |= self.refunded.insert(rule) && self.rules.contains_key(&rule);
+        let is_new = self.refunded.insert(rule);
+        self.needs_rescan |= is_new && self.rules.contains_key(&rule);
     }
 
     pub(crate) fn has_refunds(&self, rule: RuleIdx) -> bool {
@@ -154,11 +167,13 @@ impl Buckets {
         row: &DirtyRow,
         claimed: bool,
     ) -> bool {
-        let (rule, key, now_ns) = (row.rule, row.key, m.now.cluster_ns);
+        let DirtyRow { rule, key, .. } = *row;
+        let now_ns = m.now.cluster_ns;
         let Some(&Bucket { series, .. }) = self.rules.get(&rule) else {
             return false;
         };
-        let (mut raised, mut rebased) = (false, false);
+        let mut raised = false;
+        let mut rebased = false;
         let refunded_debt = self.refunded_debt(m, rule, key);
         let mut new_hits = 0;
         for (first_ns, hits) in row.slots() {
@@ -174,7 +189,8 @@ impl Buckets {
                 known.saturating_sub(hits)
             };
             if least > base && self.bases.set(rule, slot.start_ns, key, least) {
-                (base, rebased) = (least, true);
+                base = least;
+                rebased = true;
             }
             // The node may have evicted its record of when the base's hits came.
             let undated = base > 0 && known == 0;
@@ -185,15 +201,16 @@ impl Buckets {
             };
             let hits = base.saturating_add(hits);
             new_hits += u64::from(hits.saturating_sub(known));
-            raised |= m
-                .node
-                .record(rule, key, slot, Record::Hits { hits, first_ns }, m.now);
+            let record = Record::Hits { hits, first_ns };
+            raised |= m.node.record(rule, key, slot, record, m.now);
             if raised && m.table.has_refunds(rule) {
                 m.node.hurry_refund(rule, key, slot.epoch());
             }
         }
-        if let (Some(before), true) = (refunded_debt, raised) {
-            self.add_to_refunded_debt(m, (rule, key), before, new_hits);
+        if raised {
+            if let Some(before) = refunded_debt {
+                self.add_to_refunded_debt(m, rule, key, before, new_hits);
+            }
         }
         // Announced hits that the row lacks are from an earlier row, or precede a change of rate.
         let current = series.at(now_ns);
@@ -223,8 +240,10 @@ impl Buckets {
             .iter()
             .flat_map(DirtyRow::slots)
             .any(|(at_ns, _)| slot.at(at_ns) == slot);
-        if let (false, Some((known, _))) = (holds_own, m.node.own_hits(rule, key, slot)) {
-            self.bases.set(rule, slot.start_ns, key, known);
+        if !holds_own {
+            if let Some((known, _)) = m.node.own_hits(rule, key, slot) {
+                self.bases.set(rule, slot.start_ns, key, known);
+            }
         }
         Some((slot.epoch(), self.bases.get(rule, slot.start_ns, key)))
     }
@@ -255,11 +274,13 @@ impl Buckets {
         rows.flat_map(DirtyRow::slots).any(|(at_ns, _)| {
             let slot = bucket.series.at(at_ns);
             let mut excess = self.announced(m, rule, key, at_ns);
-            m.node.each_record(rule, key, &mut |other, record| {
-                if let (true, Record::Hits { hits, .. }) = (other == slot, record) {
-                    excess = excess.saturating_sub(hits);
-                }
-            });
+            m.node
+                .each_record(rule, key, &mut |other, record| match record {
+                    Record::Hits { hits, .. } if other == slot => {
+                        excess = excess.saturating_sub(hits)
+                    }
+                    _ => {}
+                });
             excess > 0 && slot.after_ns(Slot::LIVE) > m.now.cluster_ns
         })
     }
@@ -343,15 +364,21 @@ impl Buckets {
         key: Key,
     ) {
         let is_early = self.catch_up.holds_keys(m.node) && !is_marker(key);
-        if !(is_early && !has_row(m, rule, key) && self.hold(rule, key)) {
-            self.replay(m, rule, key, false);
+        if is_early && !has_row(m, rule, key) {
+            let is_held = self.hold(rule, key);
+            if is_held {
+                return;
+            }
         }
+        self.replay(m, rule, key, false);
     }
 
     /// Adds a key to those that wait, unless they are too many.
     fn hold(&mut self, rule: RuleIdx, key: Key) -> bool {
         let has_room = self.waiting.len() < self.timers_max;
-        self.waiting.extend(has_room.then_some((rule, key)));
+        if has_room {
+            self.waiting.insert((rule, key));
+        }
         has_room
     }
 
@@ -365,8 +392,15 @@ impl Buckets {
         if !(self.catch_up.holds_rows(m.node) || m.node.is_restoring() && self.has_refunds(rule)) {
             return false;
         }
-        (self.needs_rescan, self.owes_checkpoints) = (true, true);
-        has_row(m, rule, key) || self.catch_up.is_loading(m.node) && self.hold(rule, key)
+        self.needs_rescan = true;
+        self.owes_checkpoints = true;
+        if has_row(m, rule, key) {
+            true
+        } else if self.catch_up.is_loading(m.node) {
+            self.hold(rule, key)
+        } else {
+            false
+        }
     }
 
     fn is_rescan_due(&self, node: &Node) -> bool {
@@ -379,7 +413,11 @@ impl Buckets {
             self.owes_checkpoints = false;
             self.rates.forget_outdated();
         }
-        self.is_rescan_due(node) && std::mem::take(&mut self.needs_rescan)
+        let is_due = self.is_rescan_due(node);
+        if is_due {
+            self.needs_rescan = false;
+        }
+        is_due
     }
 
     /// Whether keys without a row wait for their replay.
@@ -405,28 +443,31 @@ impl Buckets {
 
     /// The cluster time at which a key is next replayed.
     pub(crate) fn next_timer_ns(&self) -> u64 {
-        match self.waiting.is_empty() {
-            true => self.timers.first().map_or(u64::MAX, |timer| timer.0),
-            false => 0,
+        if self.has_waiting_keys() {
+            return 0;
         }
+        self.timers.first().map_or(u64::MAX, |(at_ns, ..)| *at_ns)
     }
 
     /// Replays at most `budget` waiting keys and as many whose timers are due. Drops expired bases.
     pub(crate) fn turn<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>, budget: usize) {
         let now_ns = m.now.cluster_ns;
         self.carried.expire(now_ns);
-        let is_held = self.catch_up.holds_keys(m.node);
-        for _ in (0..budget).take_while(|_| !is_held) {
-            let Some((rule, key)) = self.waiting.pop_first() else {
-                break;
-            };
-            self.replay(m, rule, key, false);
+        if !self.catch_up.holds_keys(m.node) {
+            for _ in 0..budget {
+                let Some((rule, key)) = self.waiting.pop_first() else {
+                    break;
+                };
+                self.replay(m, rule, key, false);
+            }
         }
         for _ in 0..budget {
-            let Some(&(_, rule, key)) = self.timers.first().filter(|timer| timer.0 <= now_ns)
-            else {
+            let Some(&(at_ns, rule, key)) = self.timers.first() else {
                 break;
             };
+            if at_ns > now_ns {
+                break;
+            }
             self.timers.pop_first();
             self.replay(m, rule, key, false);
         }

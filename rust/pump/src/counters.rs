@@ -231,11 +231,15 @@ macro_rules! delegate_by_rule {
         }
 
         fn prefetch_rows(&self, rule: RuleIdx, keys: &[Key]) {
-            $route(self, rule).inspect(|(table, rule)| Table::prefetch_rows(table, *rule, keys));
+            if let Some((table, rule)) = $route(self, rule) {
+                Table::prefetch_rows(table, rule, keys);
+            }
         }
 
         fn expect_refunds(&self, rule: RuleIdx) {
-            $route(self, rule).inspect(|(table, rule)| Table::expect_refunds(table, *rule));
+            if let Some((table, rule)) = $route(self, rule) {
+                Table::expect_refunds(table, rule);
+            }
         }
 
         fn has_refunds(&self, rule: RuleIdx) -> bool {
@@ -261,17 +265,19 @@ macro_rules! delegate_by_rule {
         }
 
         fn clear_key(&self, rule: RuleIdx, key: Key) -> bool {
-            $route(self, rule).is_none_or(|(table, rule)| {
-                Table::forget_legacy(table, rule, key);
-                Table::forget(table, rule, key) != Forget::Busy
-            })
+            let Some((table, rule)) = $route(self, rule) else {
+                return true;
+            };
+            Table::forget_legacy(table, rule, key);
+            Table::forget(table, rule, key) != Forget::Busy
         }
     };
     ($route:expr => $($name:ident)*) => {$(
         fn $name(&self, rule: RuleIdx, key: Key, epoch: u64, total: u64, now_ns: u64) -> Publish {
-            $route(self, rule).map_or(Publish::Stale, |(table, rule)| {
-                Table::$name(table, rule, key, epoch, total, now_ns)
-            })
+            match $route(self, rule) {
+                Some((table, rule)) => Table::$name(table, rule, key, epoch, total, now_ns),
+                None => Publish::Stale,
+            }
         }
     )*};
 }
@@ -395,7 +401,9 @@ impl<M: Mem> Joined<M> {
     }
 
     fn is_fenced(&self, part: &Part<M>) -> bool {
-        self.fence.as_ref().is_some_and(|f| f.0(part.position))
+        self.fence
+            .as_ref()
+            .is_some_and(|AssertUnwindSafe(is_fenced)| is_fenced(part.position))
     }
 
     /// Passes on a row under its joint rule index, unless the fence closed while it was read.
@@ -404,6 +412,17 @@ impl<M: Mem> Joined<M> {
             row.rule = row.rule.saturating_add(part.first);
             f(row);
         }
+    }
+
+    /// The table that holds a slot of the joint sequence, and the slot's number there.
+    fn part_at(&self, mut slot: u64) -> Option<(&Part<M>, u64)> {
+        for part in &self.parts {
+            if slot < part.rows {
+                return Some((part, slot));
+            }
+            slot -= part.rows;
+        }
+        None
     }
 
     fn part_of(&self, rule: RuleIdx) -> Option<(&Table<M>, RuleIdx)> {
@@ -452,15 +471,9 @@ impl<M: Mem> Counters for Joined<M> {
         let mut left = u64::try_from(rows).unwrap_or(u64::MAX).min(total);
         *cursor %= total;
         while left > 0 {
-            let mut within = *cursor;
-            let part = self.parts.iter().find(|part| {
-                let here = within < part.rows;
-                if !here {
-                    within -= part.rows;
-                }
-                here
-            });
-            let Some(part) = part else { return };
+            let Some((part, mut within)) = self.part_at(*cursor) else {
+                return;
+            };
             let count = left.min(part.rows - within);
             let rows = usize::try_from(count).unwrap_or(usize::MAX);
             part.table.scrub(&mut within, rows, now_ns, &mut |row| {
@@ -487,9 +500,9 @@ impl<M: Mem> Counters for Joined<M> {
     }
 
     fn set_legacy_peers(&self, present: bool) {
-        self.parts
-            .iter()
-            .for_each(|p| p.table.set_legacy_peers(present));
+        for part in &self.parts {
+            part.table.set_legacy_peers(present);
+        }
     }
 
     fn denied_keys(&self) -> Option<&Arc<DeniedKeys>> {
@@ -513,9 +526,9 @@ impl<M: Mem> Counters for Joined<M> {
     }
 
     fn set_rebuilds(&self, rebuilds: u64) {
-        self.parts
-            .iter()
-            .for_each(|p| p.table.set_rebuilds(rebuilds));
+        for part in &self.parts {
+            part.table.set_rebuilds(rebuilds);
+        }
     }
 
     /// Tables differ if one was copied during a renewal. Returning the oldest record makes the pump
@@ -527,22 +540,28 @@ impl<M: Mem> Counters for Joined<M> {
     fn set_renewal(&self, renewal: Renewal) {
         // The fence may have closed while the renewal read the rows.
         if !self.is_superseded() {
-            self.parts.iter().for_each(|p| p.table.set_renewal(renewal));
+            for part in &self.parts {
+                part.table.set_renewal(renewal);
+            }
         }
     }
 
     fn mark_started(&self, now_ns: u64) {
-        self.parts.iter().for_each(|p| p.table.mark_started(now_ns));
+        for part in &self.parts {
+            part.table.mark_started(now_ns);
+        }
     }
 
     fn set_crowd(&self, crowd: Crowd) {
-        self.parts.iter().for_each(|p| p.table.set_crowd(crowd));
+        for part in &self.parts {
+            part.table.set_crowd(crowd);
+        }
     }
 
     fn forget_before(&self, now_ns: u64) {
-        self.parts
-            .iter()
-            .for_each(|p| p.table.forget_before(now_ns));
+        for part in &self.parts {
+            part.table.forget_before(now_ns);
+        }
     }
 }
 

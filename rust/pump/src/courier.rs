@@ -77,6 +77,10 @@ impl Round<'_> {
         self.peers.get_or_insert_with(|| self.node.parcel_peers())
     }
 
+    fn is_up(&mut self, member: u64) -> bool {
+        self.peers().iter().any(|peer| peer.member == member)
+    }
+
     /// Whether a peer is of release 0.2, which sends a release only to the lease's issuer.
     fn has_earlier_peer(&mut self) -> bool {
         let mut peers = self.peers().iter();
@@ -133,7 +137,9 @@ impl Courier {
         if now_ns >= self.roll_call_ns {
             self.roll_call_ns = now_ns + ROLL_CALL_NS;
             self.seen.retain(|_, up_ns| now_ns < *up_ns + EXPECTED_NS);
-            (self.seen).extend(round.peers().iter().map(|peer| (peer.member, now_ns)));
+            for peer in round.peers() {
+                self.seen.insert(peer.member, now_ns);
+            }
             if round.has_earlier_peer() {
                 round.lessor.free_adopted();
             }
@@ -144,9 +150,9 @@ impl Courier {
                 Arrival::Left(member) => {
                     self.left.insert(member, ());
                     self.seen.remove(&member);
-                    self.handover
-                        .iter_mut()
-                        .for_each(|own| own.give_up_on(member));
+                    if let Some(handover) = &mut self.handover {
+                        handover.give_up_on(member);
+                    }
                 }
             }
         }
@@ -164,8 +170,7 @@ impl Courier {
             }
         }
         if let Some(handover) = &mut self.handover {
-            let is_up = |member: &u64| round.peers().iter().any(|peer| peer.member == *member);
-            let expects_peer = !self.seen.keys().all(is_up);
+            let expects_peer = self.seen.keys().any(|member| !round.is_up(*member));
             handover.turn(expects_peer, round);
             // When all members stop, a lease may be in the state file of one that has left.
             if handover.is_done() && self.releases.is_idle() {
@@ -184,8 +189,9 @@ impl Courier {
             Parcel::Survey(..) | Parcel::Envelope(_) => return,
             Parcel::Release(release) => (release.lease, self.end_here(&release, round)),
             Parcel::Entrust(release) => {
-                let is_taken = self.handover.is_none() && self.releases.add(release, None);
-                let answer = if is_taken {
+                let answer = if self.handover.is_some() {
+                    Answer::Leaving
+                } else if self.releases.add(release, None) {
                     Answer::Entrusted
                 } else {
                     Answer::Leaving
@@ -194,8 +200,10 @@ impl Courier {
             }
             Parcel::Offer(transfer) => (transfer.lease, self.consider(from, &transfer, round)),
             Parcel::Answer(lease, answer @ (Answer::Accepted | Answer::Refused)) => {
-                let handover = self.handover.iter_mut();
-                return handover.for_each(|own| own.on_answer(from, lease, answer, round));
+                if let Some(handover) = &mut self.handover {
+                    handover.on_answer(from, lease, answer, round);
+                }
+                return;
             }
             Parcel::Answer(lease, answer) => {
                 return self.releases.on_answer(from, lease, answer, round)
@@ -221,12 +229,15 @@ impl Courier {
     fn consider(&mut self, from: u64, transfer: &Transfer, round: &mut Round<'_>) -> Answer {
         // A lease that this member has passed on can come back, and that offer is a new one.
         let offer = from ^ transfer.lease;
-        let answer = self.offered.get(offer).unwrap_or_else(|| {
-            match self.handover.is_none() && round.lessor.adopt(transfer) {
-                true => Answer::Accepted,
-                false => Answer::Refused,
-            }
-        });
+        let answer = if let Some(earlier) = self.offered.get(offer) {
+            earlier
+        } else if self.handover.is_some() {
+            Answer::Refused
+        } else if round.lessor.adopt(transfer) {
+            Answer::Accepted
+        } else {
+            Answer::Refused
+        };
         self.offered.insert(offer, answer);
         if answer == Answer::Accepted {
             self.stays_until_ns = round.now_ns + LINGER_NS;
@@ -242,11 +253,11 @@ impl Courier {
 
     /// Whether the member can stop without losing a lease or a release.
     pub(crate) fn is_done(&self, now_ns: u64) -> bool {
-        let is_done = |own: &Handover| {
-            let has_lingered = now_ns >= self.stays_until_ns.min(own.until_ns);
-            own.is_done() && self.releases.is_idle() && has_lingered
+        let Some(handover) = &self.handover else {
+            return false;
         };
-        self.handover.as_ref().is_some_and(is_done)
+        let has_lingered = now_ns >= self.stays_until_ns.min(handover.until_ns);
+        handover.is_done() && self.releases.is_idle() && has_lingered
     }
 
     pub(crate) fn deadline_ns(&self) -> Option<u64> {

@@ -60,7 +60,8 @@ impl Exchange {
         now: Now,
     ) -> bool {
         let now_ms = now.cluster_ns / 1_000_000;
-        if !std::mem::replace(&mut self.is_started, true) {
+        if !self.is_started {
+            self.is_started = true;
             keys.mark_all(now_ms);
             self.started_ms = now_ms;
         }
@@ -131,7 +132,8 @@ impl Exchange {
     }
 
     fn merge_bans(&mut self, keys: &DeniedKeys, node: &Node, waits: bool, now_ms: u64) -> bool {
-        let (mut has_changed, head) = (false, node.orders_head());
+        let head = node.orders_head();
+        let mut has_changed = false;
         if self.register_cursor < head {
             for entry in node.manual_since(self.register_cursor) {
                 keys.merge_manual(&entry.manual, now_ms);
@@ -140,17 +142,20 @@ impl Exchange {
             // An unsigned frame could otherwise forge an exemption. spec: ban-14
             let bans = node.bans_since(self.register_cursor);
             for (subject, ban) in bans.filter(|((scope, _), _)| scope.is_shared()) {
-                match ban.reset_ms() {
-                    0 => keys.merge_ban(subject, ban, now_ms),
-                    _ => _ = self.lifts.insert(subject, ban),
+                if ban.reset_ms() == 0 {
+                    keys.merge_ban(subject, ban, now_ms);
+                } else {
+                    self.lifts.insert(subject, ban);
                 }
                 has_changed = true;
             }
             self.register_cursor = head;
         }
-        while let Some((subject, lift)) = (!waits).then(|| self.lifts.pop_first()).flatten() {
-            keys.merge_ban(subject, lift, now_ms);
-            self.forget_before(subject, lift.reset_ms());
+        if !waits {
+            while let Some((subject, lift)) = self.lifts.pop_first() {
+                keys.merge_ban(subject, lift, now_ms);
+                self.forget_before(subject, lift.reset_ms());
+            }
         }
         has_changed
     }
@@ -164,7 +169,8 @@ impl Exchange {
     }
 
     fn receive(&mut self, keys: &DeniedKeys, member: u64, denials: &Denials, now_ms: u64) {
-        let (subject, seconds) = ((denials.scope, denials.key), denials.ban_seconds);
+        let subject = (denials.scope, denials.key);
+        let seconds = denials.ban_seconds;
         if self.reports.len() == REPORTS_MAX {
             self.reports.pop_first(); // a random key, whose total is then too low
         }
@@ -180,9 +186,13 @@ impl Exchange {
         }
         let ban = keys.ban(subject, now_ms);
         let since_ms = ban.reset_ms().max(now_ms.saturating_sub(RECENT_MS));
-        let (mut count, mut strikes, mut first_ms) = (0u64, 0u32, now_ms);
+        let mut count = 0u64;
+        let mut strikes = 0u32;
+        let mut first_ms = now_ms;
         for (_, report) in self.reports.range((subject, 0)..=(subject, u64::MAX)) {
-            count = count.saturating_add(report.count * u64::from(report.last_ms >= since_ms));
+            if report.last_ms >= since_ms {
+                count = count.saturating_add(report.count);
+            }
             if report.strikes.counts(ban, seconds, now_ms) {
                 strikes = strikes.saturating_add(report.strikes.value());
                 first_ms = first_ms.min(report.strikes.at_ms());

@@ -86,7 +86,8 @@ impl Grants {
 
     /// Call it when the node and the pump have been replaced.
     pub fn restart(&mut self) {
-        (self.is_started, self.is_ready) = (false, false);
+        self.is_started = false;
+        self.is_ready = false;
     }
 
     pub(crate) fn renumber(&mut self, renumbering: &Renumbering, changed: &[RuleIdx]) {
@@ -121,14 +122,13 @@ impl Grants {
             round_trip_ns: node.channel_round_trip_ns(),
             timeout: self.timeout,
         };
-        let (table_of_slots, m) = (self.slots.as_ref(), Member { table, node, now });
-        let slots = table_of_slots.map(|slots| Arc::clone(&slots.table));
+        let slots = self.slots.as_ref().map(|slots| Arc::clone(&slots.table));
         let mut recent = std::mem::take(&mut self.recent);
         let books = &mut TableBooks {
             pump,
             recent: &mut recent,
             slots: slots.as_deref(),
-            m,
+            m: Member { table, node, now },
             has_watched: false,
         };
         let mut rulings = Vec::new();
@@ -137,7 +137,8 @@ impl Grants {
             self.ownership.handle(event, books, times);
         }
         let is_ready = self.is_ready && !self.is_leaving;
-        (self.ownership).set_ready(is_ready, books.m.node.is_opening_channels());
+        self.ownership
+            .set_ready(is_ready, books.m.node.is_opening_channels());
         for command in std::mem::take(&mut self.commands) {
             rulings.extend(self.execute(command, books, times));
         }
@@ -148,8 +149,10 @@ impl Grants {
         }
         let messages = ownership.advance(books, times);
         books.expire();
-        if let Some(slots) = self.slots.as_mut().filter(|_| books.has_watched) {
-            slots.note_activity(now.mono_ns);
+        if books.has_watched {
+            if let Some(slots) = &mut self.slots {
+                slots.note_activity(now.mono_ns);
+            }
         }
         if messages.iter().any(|out| out.after_counts) {
             books.checkpoint_all();
@@ -173,9 +176,10 @@ impl Grants {
     fn release_deferred(&mut self, node: &mut Node, now: Now) {
         if let Some(prompt_ns) = self.prompt_ns {
             let is_due = now.mono_ns >= prompt_ns;
-            let next_ns = match is_due {
-                true => now.mono_ns + PROMPT_NS,
-                false => prompt_ns,
+            let next_ns = if is_due {
+                now.mono_ns + PROMPT_NS
+            } else {
+                prompt_ns
             };
             self.prompt_ns = node.release_deferred(is_due).then_some(next_ns);
         }
@@ -193,12 +197,18 @@ impl Grants {
             }
             Event::Message(from, Message::Settle { id, lease, cost }) => {
                 let leases = self.slots.as_ref().and_then(|slots| slots.leases.as_ref());
-                let was_known = leases.is_some_and(|leases| leases.settle(lease, cost));
-                (self.ownership).send(from, Message::Settled { id, was_known });
+                let was_known = match leases {
+                    Some(leases) => leases.settle(lease, cost),
+                    None => false,
+                };
+                self.ownership
+                    .send(from, Message::Settled { id, was_known });
             }
             Event::Message(_, Message::Settled { id, was_known }) => {
                 let is_taken = self.courier.releases.on_settled(id, was_known);
-                return (!is_taken).then(|| settled(id, was_known));
+                if !is_taken {
+                    return Some(settled(id, was_known));
+                }
             }
             _ => {}
         }
@@ -245,7 +255,9 @@ impl Grants {
             Command::Report(counter, how) => ownership.report(counter, how, books, times),
             Command::Settle(id, (member, lease), cost) => {
                 let is_sent = ownership.send(member, Message::Settle { id, lease, cost });
-                return (!is_sent).then(|| settled(id, false));
+                if !is_sent {
+                    return Some(settled(id, false));
+                }
             }
         }
         None
@@ -258,7 +270,8 @@ impl Grants {
         for command in &self.commands {
             if let Instruction::Command(Command::Configure(rules, timeout)) = command {
                 has_other_rules |= *rules != self.rules;
-                (self.rules, self.timeout) = (rules.clone(), *timeout);
+                self.rules.clone_from(rules);
+                self.timeout = *timeout;
             } else if let Instruction::Command(Command::Share(slots)) = command {
                 self.slots.clone_from(slots);
             }
@@ -275,30 +288,35 @@ impl Grants {
         if !self.is_started || self.ownership.me() != node.member_id() {
             self.ownership.restart(node.member_id(), self.rules.clone());
             node.reset_channels(self.is_enabled());
-            (self.recent, self.is_started) = (Recent::default(), true);
+            self.recent = Recent::default();
+            self.is_started = true;
         }
     }
 
     /// The monotonic time at which a turn is due even if nothing else happens.
     pub fn deadline_ns(&self, node: &Node) -> Option<u64> {
+        let courier_ns = self.courier.deadline_ns();
+        if !self.is_enabled() {
+            return courier_ns;
+        }
         let now = node.has_channel_events().then_some(0);
-        let poll_ns = (self.slots.as_ref()).and_then(|slots| slots.deadline_ns(self.turned_ns));
+        let poll_ns = self
+            .slots
+            .as_ref()
+            .and_then(|slots| slots.deadline_ns(self.turned_ns));
         let ping_ns = (node.peers_up() > 0).then_some(self.ping_ns);
         let owners_ns = self.ownership.deadline_ns();
-        let deadlines = [now, owners_ns, self.prompt_ns, poll_ns, ping_ns];
-        let soonest_ns = deadlines.into_iter().flatten().min();
-        let soonest_ns = soonest_ns.filter(|_| self.is_enabled());
-        soonest_ns
-            .into_iter()
-            .chain(self.courier.deadline_ns())
-            .min()
+        let deadlines = [now, owners_ns, self.prompt_ns, poll_ns, ping_ns, courier_ns];
+        deadlines.into_iter().flatten().min()
     }
 
     pub(crate) fn longest_rest_ns(&self) -> u64 {
-        match self.is_enabled() {
-            false => u64::MAX,
-            true if self.may_rest() => REST_MAX_NS,
-            true => 0,
+        if !self.is_enabled() {
+            u64::MAX
+        } else if self.may_rest() {
+            REST_MAX_NS
+        } else {
+            0
         }
     }
 
@@ -319,16 +337,19 @@ impl Grants {
 
     /// Which rules are exact at present, and who owns their keys.
     pub fn status(&self, node: &Node, now: Now) -> ExactStatus {
-        match self.is_enabled() {
-            true => node.exact_status(&self.ownership, now),
-            false => ExactStatus::default(),
+        if self.is_enabled() {
+            node.exact_status(&self.ownership, now)
+        } else {
+            ExactStatus::default()
         }
     }
 }
 
 fn settled(ticket: u64, was_known: bool) -> (u64, Vec<Ruling>) {
-    match was_known {
-        true => (ticket, vec![Ruling::Unasked]),
-        false => (ticket, vec![Ruling::Local(Lapse::NoOwner)]),
-    }
+    let ruling = if was_known {
+        Ruling::Unasked
+    } else {
+        Ruling::Local(Lapse::NoOwner)
+    };
+    (ticket, vec![ruling])
 }

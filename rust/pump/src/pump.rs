@@ -128,8 +128,9 @@ impl RulePlan {
 fn in_runs(counters: impl Iterator<Item = (RuleIdx, Key)>, mut f: impl FnMut(RuleIdx, &[Key])) {
     let mut counters = counters.take(limits::PREFETCH_ROWS).peekable();
     while let Some((rule, key)) = counters.next() {
-        let (mut keys, mut len) = ([key; limits::PREFETCH_ROWS], 1);
-        while let Some((_, key)) = counters.next_if(|next| next.0 == rule) {
+        let mut keys = [key; limits::PREFETCH_ROWS];
+        let mut len = 1;
+        while let Some((_, key)) = counters.next_if(|(next_rule, _)| *next_rule == rule) {
             keys[len] = key;
             len += 1;
         }
@@ -261,8 +262,10 @@ impl Pump {
             &mut Member { table, node, now },
             self.tunables.effects_per_turn,
         );
-        let (keys, await_resets) = (table.denied_keys(), !self.resets.is_empty());
-        let has_bans = keys.is_some_and(|keys| self.denials.turn(keys, node, await_resets, now));
+        let has_bans = match table.denied_keys() {
+            Some(keys) => self.denials.turn(keys, node, !self.resets.is_empty(), now),
+            None => false,
+        };
         let idle = dirty_rows == 0 && remote_totals == 0 && found_rows == 0 && !has_bans;
         let full = dirty_rows >= self.tunables.dirty_rows_per_turn
             || more_effects
@@ -273,10 +276,10 @@ impl Pump {
             || self.rewind.has_rows_left();
         let has_advanced = self.advance_phase(node, full, now);
         self.choose_pause(node, idle);
-        let next_turn_ns = match (full || has_advanced, node.hurries_ns()) {
-            (true, _) => 0,
-            (false, Some(soon)) => self.pause_ns.min(soon.max(limits::PAUSE_BURST_NS)),
-            (false, None) => self.pause_ns,
+        let next_turn_ns = match node.hurries_ns() {
+            _ if full || has_advanced => 0,
+            Some(soon) => self.pause_ns.min(soon.max(limits::PAUSE_BURST_NS)),
+            None => self.pause_ns,
         };
         self.has_slowed_down = next_turn_ns >= self.tunables.pause_idle_max_ns;
         Turn {
@@ -311,15 +314,20 @@ impl Pump {
     fn choose_pause(&mut self, node: &Node, idle: bool) {
         let is_pressing = std::mem::take(&mut self.buckets.saw_half_used) || node.has_urgent_rows();
         let is_calm = !is_pressing && node.stats().cells >= limits::CALM_FROM_CELLS;
-        self.pause_ns = match (idle || is_calm, self.scrub.first_pass_done) {
-            (_, false) => self.tunables.pause_busy_ns,
+        let Tunables {
+            pause_busy_ns,
+            pause_idle_max_ns,
+            ..
+        } = self.tunables;
+        self.pause_ns = if !self.scrub.first_pass_done {
+            pause_busy_ns
+        } else if idle || is_calm {
+            self.pause_ns.saturating_mul(2).clamp(1, pause_idle_max_ns)
+        } else if node.peer_count() == 0 {
             // Without peers there is nothing to replicate.
-            (false, true) if node.peer_count() == 0 => self.tunables.pause_idle_max_ns,
-            (false, true) => self.tunables.pause_busy_ns,
-            (true, true) => self
-                .pause_ns
-                .saturating_mul(2)
-                .clamp(1, self.tunables.pause_idle_max_ns),
+            pause_idle_max_ns
+        } else {
+            pause_busy_ns
         };
     }
 
@@ -438,16 +446,20 @@ impl Pump {
         let is_first = !self.scrub.first_pass_done;
         self.stats.scrub_passes += self.scrub.advance(due);
         if is_first && self.scrub.first_pass_done {
-            (self.rules.iter_mut()).for_each(|rule| rule.has_copies = false);
+            for rule in &mut self.rules {
+                rule.has_copies = false;
+            }
         }
         found
     }
 
     fn expire(&mut self, now: Now) {
-        // One epoch more than is live, for members whose clock is behind.
-        let live = |rule| self.rules[usize::from(rule)].live(now.cluster_ns);
-        let oldest = |rule| live(rule).start().saturating_sub(1);
+        let oldest_kept = |rule| {
+            // One epoch more than is live, for members whose clock is behind.
+            let live = self.rules[usize::from(rule)].live(now.cluster_ns);
+            live.start().saturating_sub(1)
+        };
         self.bases
-            .expire_all(oldest, self.tunables.dirty_rows_per_turn);
+            .expire_all(oldest_kept, self.tunables.dirty_rows_per_turn);
     }
 }

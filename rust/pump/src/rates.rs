@@ -1,5 +1,22 @@
-//! Records when a token bucket's rate changed, as *markers* on reserved keys, so that its history
-//! can be replayed with the refill of each period. spec: bkt-10, bkt-12
+//! Records when a token bucket's rate changed, so that a replay refills each period at its rate.
+//!
+//! Members replicate a bucket's hits, grouped in time *slots*, and each computes the debt by
+//! replaying them. Suppose that a key spends 100 tokens under `10r/s`, and a reload sets `1r/s` ten
+//! seconds later. The bucket is full by then, but a replay at the new rate alone would show 90
+//! tokens owed. So the first member to have a new rate publishes a *marker*: that rate, and the
+//! time at which it began. A rule's markers make up its [`Timeline`].
+//!
+//! A marker has no message of its own. It is stored as a checkpoint record of a reserved key, and
+//! so is replicated, saved and expired like any history. The record's slot carries the rate, and
+//! its value is the milliseconds from the change to the end of the slot. A change 200 ms into a
+//! slot of 512 ms has the value 312. Records merge by maximum, so the earliest time wins.
+//!
+//! A marker can arrive after rows were raised by a replay that lacked it. The timeline of that
+//! replay is then kept as *outdated*, so that a rescan can recognise those rows and lower them.
+//!
+//! Rates are compared by their [codes](crate::replay::rate_code); a higher code is a faster rate.
+//!
+//! spec: bkt-10, bkt-12
 
 use std::collections::BTreeMap;
 
@@ -29,14 +46,23 @@ pub(crate) fn is_marker(key: Key) -> bool {
     key.a == 0 && (FIRST_KEY..FIRST_KEY + KEYS).contains(&key.b)
 }
 
+/// A rule's timeline as it was last read from the node.
+#[derive(Debug)]
+struct Cached {
+    /// Monotonic time. The timeline is read at most once a turn, unless a marker is missing.
+    read_ns: u64,
+    timeline: Timeline,
+}
+
+/// The timelines of all token buckets.
 #[derive(Debug, Default)]
 pub(crate) struct Rates {
     /// Monotonic time of the first turn.
     started_ns: u64,
     /// Monotonic time at which a reload last changed a rule's rate or burst, or added the rule.
     changed_ns: BTreeMap<RuleIdx, u64>,
-    /// Each rule's timeline, and the monotonic time at which it was read.
-    timelines: BTreeMap<RuleIdx, (u64, Timeline)>,
+    /// The timelines that a replay has used.
+    timelines: BTreeMap<RuleIdx, Cached>,
     /// Timelines that rows were raised under before earlier markers arrived.
     outdated: BTreeMap<RuleIdx, Timeline>,
     /// Whether a timeline has become outdated since [`Rates::take_change`].
@@ -78,7 +104,8 @@ impl Rates {
     }
 
     /// The timeline for a key's `history`, and the outdated one if there is any. `own` has this
-    /// member's rate and its widest slots. The first member to see an earlier rate marks its own.
+    /// member's rate and its widest slots. If the history shows a change of rate that nobody has
+    /// marked, this member marks it.
     pub(crate) fn timelines<T: ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -86,20 +113,30 @@ impl Rates {
         own: Slot,
         history: &[Entry],
     ) -> (&Timeline, Option<&Timeline>) {
-        let is_earlier = |entry @ (slot, _): &&Entry| {
-            slot.rate < own.rate
-                || slot.rate > own.rate && date_ns(entry) < self.since_ns(rule, m.now)
-        };
-        let earlier = history.iter().filter(is_earlier);
-        let earlier_ns = earlier.map(|(slot, _)| slot.width_ns).max();
-        let is_current = |(read_ns, known): &(u64, Timeline)| {
-            *read_ns == m.now.mono_ns && (earlier_ns.is_none() || !known.markers.is_empty())
-        };
-        if !self.timelines.get(&rule).is_some_and(is_current) {
-            let width_ns = own.width_ns.max(earlier_ns.unwrap_or(0));
-            self.read(m, rule, Slot { width_ns, ..own }, earlier_ns.is_some());
+        let earlier_width_ns = history
+            .iter()
+            .filter(|entry| self.has_earlier_rate(entry, rule, own, m.now))
+            .map(|(slot, _)| slot.width_ns)
+            .max();
+        let has_earlier = earlier_width_ns.is_some();
+        let is_current = self.timelines.get(&rule).is_some_and(|cached| {
+            let lacks_marker = has_earlier && cached.timeline.markers.is_empty();
+            cached.read_ns == m.now.mono_ns && !lacks_marker
+        });
+        if !is_current {
+            // Wider slots expire later, and the marker must last as long as the hits it concerns.
+            let width_ns = own.width_ns.max(earlier_width_ns.unwrap_or(0));
+            self.read(m, rule, Slot { width_ns, ..own }, has_earlier);
         }
-        (&self.timelines[&rule].1, self.outdated.get(&rule))
+        (&self.timelines[&rule].timeline, self.outdated.get(&rule))
+    }
+
+    /// Whether an entry's rate is taken to have come before this member's. Any slower rate is. A
+    /// faster one is only if the entry is older than this member's rate, since a later entry may be
+    /// from a member that has already moved on.
+    fn has_earlier_rate(&self, entry: &Entry, rule: RuleIdx, own: Slot, now: Now) -> bool {
+        let (slot, _) = entry;
+        slot.rate < own.rate || (slot.rate > own.rate && date_ns(entry) < self.since_ns(rule, now))
     }
 
     /// Whether rows must be replayed again, because they may owe too much.
@@ -112,8 +149,8 @@ impl Rates {
         self.outdated.clear();
     }
 
-    /// Reads the markers, and adds one if this member's rate followed a marked one, or if a history
-    /// `has_earlier` rates.
+    /// Reads a rule's markers into its timeline. Adds a marker for this member's rate if the last
+    /// one has another rate and is older, or if there is none and a history `has_earlier` rates.
     fn read<T: ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -127,7 +164,8 @@ impl Rates {
             Some(last) if last.slot.rate != own.rate && last.at_ns < start_ns => {
                 let width_ns = own.width_ns.max(last.slot.width_ns);
                 let slot = Slot { width_ns, ..own }.at(start_ns);
-                // This slot's checkpoints include the faster refill, and outlive the last marker.
+                // After a slowdown, this slot's checkpoints include refill at the faster rate, and
+                // outlive the marker of that rate. So it is marked again in this slot.
                 if last.slot.rate > own.rate && last.at_ns < slot.start_ns {
                     let rate = last.slot.rate;
                     mark(m, rule, Slot { rate, ..slot }, slot.start_ns);
@@ -139,19 +177,31 @@ impl Rates {
         }
         markers.dedup_by_key(|marker| marker.slot.rate);
         let timeline = Timeline { markers, start_ns };
-        let Some((_, old)) = self.timelines.insert(rule, (m.now.mono_ns, timeline)) else {
+        let cached = Cached {
+            read_ns: m.now.mono_ns,
+            timeline,
+        };
+        let Some(old) = self.timelines.insert(rule, cached) else {
             return;
         };
-        let is_update = |marker: &Marker| {
-            // One that takes the place of an expired marker of its rate changes nothing.
-            let earlier = old.markers.iter().rfind(|old| old.at_ns <= marker.at_ns);
-            marker.at_ns < start_ns && earlier.is_none_or(|old| old.slot.rate != marker.slot.rate)
-        };
-        if self.timelines[&rule].1.markers.iter().any(is_update) {
-            self.outdated.entry(rule).or_insert(old);
+        if changes_past(&self.timelines[&rule].timeline, &old.timeline) {
+            self.outdated.entry(rule).or_insert(old.timeline);
             self.has_changed = true;
         }
     }
+}
+
+/// Whether `new` has a marker from before this member's rate began, at a time for which `old` has
+/// another rate or none. One that only takes the place of an expired marker of its rate does not.
+fn changes_past(new: &Timeline, old: &Timeline) -> bool {
+    let mut past = new
+        .markers
+        .iter()
+        .filter(|marker| marker.at_ns < new.start_ns);
+    past.any(|marker| {
+        let in_force = old.markers.iter().rfind(|old| old.at_ns <= marker.at_ns);
+        in_force.is_none_or(|old| old.slot.rate != marker.slot.rate)
+    })
 }
 
 /// A monotonic time as cluster time, rounded down to a millisecond.
@@ -171,6 +221,7 @@ fn stored<T: ?Sized>(m: &Member<'_, T>, rule: RuleIdx) -> Vec<Marker> {
                 markers.push(Marker { at_ns, slot });
             }
         });
+        // The reserved keys are used in order.
         if markers.len() == known {
             break;
         }
@@ -182,18 +233,23 @@ fn stored<T: ?Sized>(m: &Member<'_, T>, rule: RuleIdx) -> Vec<Marker> {
 /// Records that the rate of `slot` began at `at_ns`, unless the slot has expired or the saved
 /// markers are still to come.
 fn mark<T: ?Sized>(m: &mut Member<'_, T>, rule: RuleIdx, slot: Slot, at_ns: u64) -> Marker {
-    let is_free = |key: &Key| {
-        let mut is_free = true;
-        m.node
-            .each_record(rule, *key, &mut |other, _| is_free &= other != slot);
-        is_free
-    };
     if slot.after_ns(Slot::LIVE) > m.now.cluster_ns && !m.node.is_restoring() {
-        if let Some(key) = (0..KEYS).map(reserved).find(is_free) {
+        if let Some(key) = (0..KEYS)
+            .map(reserved)
+            .find(|key| is_free(m, rule, *key, slot))
+        {
             // Records merge by maximum, so this keeps the earliest.
             let record = Record::Checkpoint((slot.after_ns(1) - at_ns) / MS);
             m.node.record(rule, key, slot, record, m.now);
         }
     }
     Marker { at_ns, slot }
+}
+
+/// Whether a reserved key has no marker in `slot` yet.
+fn is_free<T: ?Sized>(m: &Member<'_, T>, rule: RuleIdx, key: Key, slot: Slot) -> bool {
+    let mut is_free = true;
+    m.node
+        .each_record(rule, key, &mut |other, _| is_free &= other != slot);
+    is_free
 }

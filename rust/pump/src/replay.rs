@@ -44,11 +44,12 @@ pub(crate) fn is_of(series: Slot, (slot, _): &Entry) -> bool {
 
 /// The hits of some entries, without any refill.
 pub(crate) fn sum_hits<'e>(entries: impl Iterator<Item = &'e Entry>) -> i64 {
-    let hits = |(_, record): &Entry| match record {
-        Record::Hits { hits, .. } => i64::from(*hits),
-        Record::Checkpoint(_) => 0,
-    };
-    entries.map(hits).sum()
+    entries
+        .map(|(_, record)| match record {
+            Record::Hits { hits, .. } => i64::from(*hits),
+            Record::Checkpoint(_) => 0,
+        })
+        .sum()
 }
 
 /// Subtracts refunds from a history: each cancels the latest hits up to its own slot, and lowers
@@ -58,11 +59,15 @@ pub(crate) fn cancel(history: &mut [Entry], refunds: &[Entry]) {
         let Record::Hits { hits: mut left, .. } = *refund else {
             continue;
         };
-        let earlier = |(slot, _): &&mut Entry| slot.start_ns < refunded_in.after_ns(1);
-        for (_, record) in history.iter_mut().rev().filter(earlier) {
+        for (slot, record) in history.iter_mut().rev() {
+            if slot.start_ns >= refunded_in.after_ns(1) {
+                continue;
+            }
             match record {
                 Record::Hits { hits, .. } => {
-                    (*hits, left) = (hits.saturating_sub(left), left.saturating_sub(*hits));
+                    let cancelled = left.min(*hits);
+                    *hits -= cancelled;
+                    left -= cancelled;
                 }
                 Record::Checkpoint(debt) => {
                     *debt = debt.saturating_sub(u64::from(left) << TICK_SHIFT_MAX);
@@ -128,20 +133,25 @@ impl Replay<'_> {
     /// The ticks that refill between two times at the rate with this code.
     fn refilled(&self, rate: u16, from_ns: u64, until_ns: u64) -> i128 {
         if rate == self.series.rate {
-            let (multiplier, shift) = self.plan.rate();
-            let ticks = |ns: u64| ((u128::from(ns) * u128::from(multiplier)) >> shift) as i128;
-            return ticks(until_ns) - ticks(from_ns);
+            return self.ticks_at_own_rate(until_ns) - self.ticks_at_own_rate(from_ns);
         }
         self.refilled_by_code(rate, from_ns, until_ns)
     }
 
-    /// The same at the rounded rate that the code stands for.
+    /// The ticks that refill from time 0 until `ns` at this member's rate, without wrapping.
+    fn ticks_at_own_rate(&self, ns: u64) -> i128 {
+        let (multiplier, shift) = self.plan.rate();
+        ((u128::from(ns) * u128::from(multiplier)) >> shift) as i128
+    }
+
+    /// As [`Replay::refilled`], at the rounded rate that the code stands for. Code 899 is
+    /// `32 * 28 + 3`, so a second refills `10^9 * (32 + 3) / 2^(63 - 28)` hits, which is 1.02.
     fn refilled_by_code(&self, rate: u16, from_ns: u64, until_ns: u64) -> i128 {
         let scaled = i128::from(until_ns - from_ns) * i128::from(32 + (rate & 31));
         scaled << self.plan.tick_shift() >> (RATE_BIAS + 5 - u32::from(rate >> 5))
     }
 
-    /// The same, except within `periods`.
+    /// As [`Replay::refilled`], but at the rates of `periods` within those.
     fn refilled_with<'a>(
         &self,
         rate: u16,
@@ -180,7 +190,8 @@ impl Replay<'_> {
     /// burst leave no more debt than this member's burst. spec: bkt-7
     pub(crate) fn run<'e>(&self, entries: impl Iterator<Item = &'e Entry>) -> Replayed {
         let shift = self.plan.tick_shift();
-        let (mut tat, mut anchor) = (-TICKS_MAX, None);
+        let mut tat = -TICKS_MAX;
+        let mut anchor = None;
         let mut allowed = i64::from(self.plan.burst()) << shift;
         for entry @ &(slot, record) in entries {
             let (floor, rounding, hits) = match record {
@@ -197,7 +208,8 @@ impl Replay<'_> {
             let charged = i64::from(hits) << shift;
             let next = tat.max(floor).saturating_add(charged);
             if is_of(self.series, entry) {
-                (tat, allowed) = (next, allowed.saturating_add(charged));
+                tat = next;
+                allowed = allowed.saturating_add(charged);
             } else {
                 let capped_ns = self.refill.capped_ns.max(order(entry)).min(self.now_ns);
                 tat = next
@@ -217,10 +229,10 @@ impl Replay<'_> {
     /// The same for a `tat` that allows for `refunds`. Replay subtracts those of the slot from its
     /// checkpoints, so they are added back.
     pub(crate) fn gross_checkpoint(&self, slot: Slot, tat: i64, refunds: &[Entry]) -> Record {
-        let overlaps = |(other, _): &&Entry| {
+        let overlapping = refunds.iter().filter(|(other, _)| {
             slot.start_ns < other.after_ns(1) && other.start_ns < slot.after_ns(1)
-        };
-        let refunded = sum_hits(refunds.iter().filter(overlaps)) << self.plan.tick_shift();
+        });
+        let refunded = sum_hits(overlapping) << self.plan.tick_shift();
         self.checkpoint(slot, tat.saturating_add(refunded))
     }
 

@@ -56,7 +56,9 @@ impl InFlight {
         }
         if mono_ns >= self.round_ns {
             self.round_ns = mono_ns + ROUND_NS;
-            self.leases.iter().for_each(|leases| leases.expire(mono_ns));
+            if let Some(leases) = &self.leases {
+                leases.expire(mono_ns);
+            }
             ids.extend(self.table.round());
         }
         ids

@@ -27,13 +27,15 @@ pub(crate) struct Timeline {
 impl Timeline {
     /// How a key with this sorted `history` has refilled, for a member that writes `series`.
     pub(crate) fn refill(&self, history: &[Entry], series: Slot, now_ns: u64) -> Refill {
-        let is_ours = |entry: &&Entry| is_of(series, entry);
-        if self.markers.is_empty() && history.iter().all(|entry| is_ours(&entry)) {
+        if self.markers.is_empty() && history.iter().all(|entry| is_of(series, entry)) {
             return Refill::default();
         }
         let own = series.rate;
         let first_marked_ns = self.markers.first().map_or(now_ns, |first| first.at_ns);
-        let mut periods = Vec::from_iter(unmarked(history, first_marked_ns.min(now_ns)));
+        let mut periods = Vec::new();
+        if let Some((oldest, _)) = history.first() {
+            periods.extend(unmarked(history, oldest.rate, first_marked_ns.min(now_ns)));
+        }
         let mut marked = Vec::new();
         for (at, marker) in self.markers.iter().enumerate() {
             let next = self.markers.get(at + 1);
@@ -42,7 +44,9 @@ impl Timeline {
                 until_ns: next.map_or(now_ns, |next| next.at_ns.min(now_ns)),
                 rate: marker.slot.rate,
             };
-            marked.extend((next.is_some() || period.rate == own).then_some(period));
+            if next.is_some() || period.rate == own {
+                marked.push(period);
+            }
             // A slower rate may have been another member's alone.
             let was_met = next.is_some()
                 && period.from_ns < self.start_ns
@@ -55,7 +59,10 @@ impl Timeline {
             periods.extend(after_faster_hits(history, Period { rate, ..period }));
         }
         periods.retain(|period| period.rate != own && period.from_ns < period.until_ns);
-        let hits = history.iter().filter(is_ours).filter(is_hits);
+        let hits = history
+            .iter()
+            .filter(|entry| is_of(series, entry))
+            .filter(is_hits);
         Refill {
             periods,
             marked,
@@ -71,7 +78,7 @@ fn is_hits((_, record): &&Entry) -> bool {
 /// The date and rate of the hits that were admitted within a period, at a faster rate than its own.
 fn faster_hits(history: &[Entry], period: Period) -> impl Iterator<Item = (u64, u16)> + '_ {
     let hits = history.iter().filter(is_hits);
-    let dated = hits.map(|entry| (date_ns(entry), entry.0.rate));
+    let dated = hits.map(|entry @ (slot, _)| (date_ns(entry), slot.rate));
     dated.filter(move |(at_ns, rate)| {
         *rate > period.rate && (period.from_ns..period.until_ns).contains(at_ns)
     })
@@ -79,9 +86,12 @@ fn faster_hits(history: &[Entry], period: Period) -> impl Iterator<Item = (u64, 
 
 /// Divides a marked period at the last hit of a faster rate, which held until then.
 fn after_faster_hits(history: &[Entry], period: Period) -> [Period; 2] {
-    let latest =
-        |(last_ns, fastest): (u64, u16), (at_ns, rate)| (last_ns.max(at_ns), fastest.max(rate));
-    let (at_ns, rate) = faster_hits(history, period).fold((period.from_ns, period.rate), latest);
+    let mut at_ns = period.from_ns;
+    let mut rate = period.rate;
+    for (hit_ns, hit_rate) in faster_hits(history, period) {
+        at_ns = at_ns.max(hit_ns);
+        rate = rate.max(hit_rate);
+    }
     [
         Period {
             until_ns: at_ns,
@@ -97,28 +107,27 @@ fn after_faster_hits(history: &[Entry], period: Period) -> [Period; 2] {
 
 /// The time before the first marker. It has the rate of the oldest entry, up to the first hit of a
 /// faster one.
-fn unmarked(history: &[Entry], until_ns: u64) -> impl Iterator<Item = Period> {
-    let divided = history.first().map(|(oldest, _)| {
-        let period = Period {
-            from_ns: 0,
-            until_ns,
-            rate: oldest.rate,
-        };
-        let earliest = |(first_ns, fastest): (u64, u16), (at_ns, rate)| {
-            (first_ns.min(at_ns), fastest.max(rate))
-        };
-        let (at_ns, rate) = faster_hits(history, period).fold((until_ns, period.rate), earliest);
-        [
-            Period {
-                until_ns: at_ns,
-                ..period
-            },
-            Period {
-                from_ns: at_ns,
-                rate,
-                ..period
-            },
-        ]
-    });
-    divided.into_iter().flatten()
+fn unmarked(history: &[Entry], oldest_rate: u16, until_ns: u64) -> [Period; 2] {
+    let period = Period {
+        from_ns: 0,
+        until_ns,
+        rate: oldest_rate,
+    };
+    let mut at_ns = until_ns;
+    let mut rate = oldest_rate;
+    for (hit_ns, hit_rate) in faster_hits(history, period) {
+        at_ns = at_ns.min(hit_ns);
+        rate = rate.max(hit_rate);
+    }
+    [
+        Period {
+            until_ns: at_ns,
+            ..period
+        },
+        Period {
+            from_ns: at_ns,
+            rate,
+            ..period
+        },
+    ]
 }

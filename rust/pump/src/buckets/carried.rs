@@ -74,12 +74,13 @@ impl Carried {
         replay: &Replay<'_>,
         history: &[Entry],
     ) -> u64 {
-        let carry = self
-            .all
-            .get(&at)
-            .filter(|carry| replay.now_ns >= carry.whole_until_ns);
-        let tat = carry.map(|carry| carry.tat(replay, history, |ns| ns >= carry.slot.start_ns));
-        tat.unwrap_or(0).max(0).unsigned_abs()
+        match self.all.get(&at) {
+            Some(carry) if replay.now_ns >= carry.whole_until_ns => {
+                let tat = carry.tat(replay, history, |ns| ns >= carry.slot.start_ns);
+                tat.max(0).unsigned_abs()
+            }
+            _ => 0,
+        }
     }
 
     /// Updates a key's carried debt, given the `tat` that its history and that debt give now, and
@@ -89,7 +90,8 @@ impl Carried {
         at: (RuleIdx, Key),
         replay: &Replay<'_>,
         history: &[Entry],
-        (tat, anchor): (i64, Option<Slot>),
+        tat: i64,
+        anchor: Option<Slot>,
     ) -> Missing {
         let mut missing = Missing::default();
         let known = self.all.get(&at).copied();
@@ -103,15 +105,20 @@ impl Carried {
         }
         // A carry takes the bucket never to have been full since its slot began. Made for a debt
         // that is paid, it would charge a peer's earlier hit as if that had only just happened.
-        let since_ns = anchor.filter(|_| known.is_none()).map_or(0, |a| a.start_ns);
+        let since_ns = match (known, anchor) {
+            (None, Some(anchor)) => anchor.start_ns,
+            _ => 0,
+        };
         let narrow = history.iter().filter(|(slot, _)| {
             slot.width_ns < replay.series.width_ns && slot.after_ns(1) > since_ns
         });
-        let expiry_ns = narrow.map(|(slot, _)| slot.after_ns(Slot::LIVE)).min();
-        let outlasts = |expiry_ns: &u64| tat > replay.ticks(*expiry_ns).max(0);
-        let Some(expiry_ns) = expiry_ns.filter(|ns| known.is_some() || outlasts(ns)) else {
+        let Some(expiry_ns) = narrow.map(|(slot, _)| slot.after_ns(Slot::LIVE)).min() else {
             return missing;
         };
+        if known.is_none() && tat <= replay.ticks(expiry_ns).max(0) {
+            // The debt is paid before the slots expire.
+            return missing;
+        }
         let slot = known.map_or(replay.series.at(replay.now_ns), |carry| carry.slot);
         let now = replay.plan.ticks(replay.now_ns).cast_signed();
         let carry = Carry {
@@ -144,7 +151,8 @@ impl Carried {
     pub(super) fn expire(&mut self, now_ns: u64) {
         if now_ns.abs_diff(self.expired_ns) >= EXPIRE_EVERY_NS {
             self.expired_ns = now_ns;
-            (self.all).retain(|_, carry| now_ns < carry.slot.after_ns(Slot::LIVE));
+            self.all
+                .retain(|_, carry| now_ns < carry.slot.after_ns(Slot::LIVE));
         }
     }
 }

@@ -19,8 +19,10 @@ pub(super) struct Bucket {
 impl Bucket {
     /// `None` unless the rule is a replayed token bucket that members share.
     pub(super) fn of(spec: &SubSpec) -> Option<Bucket> {
-        let is_shared = |plan: &&GcraPlan| plan.lineage().is_some() && spec.identity != LOCAL;
-        let plan = *spec.plan.as_bucket().filter(is_shared)?;
+        let plan = *spec.plan.as_bucket()?;
+        if plan.lineage().is_none() || spec.identity == LOCAL {
+            return None;
+        }
         let series = Slot {
             start_ns: 0,
             width_ns: plan.in_slots().epoch_ns(),

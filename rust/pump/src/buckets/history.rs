@@ -34,7 +34,8 @@ impl Buckets {
             self.rates.refresh(m, rule, bucket.widest());
             self.needs_rescan |= self.rates.take_change();
             return;
-        } else if self.postpone(m, rule, key) {
+        }
+        if self.postpone(m, rule, key) {
             return;
         }
         let now_ns = m.now.cluster_ns;
@@ -58,7 +59,7 @@ impl Buckets {
             m.table.lower_level(rule, key, debt, &announced, now_ns);
         }
         let level = m.table.merge_net_level(rule, key, debt, &announced, now_ns);
-        self.carry_debt(m, (rule, key), &replay, (debt, replayed.anchor));
+        self.carry_debt(m, rule, key, &replay, debt, replayed.anchor);
         // spec: bkt-6
         if let Some(level) = level.filter(|level| own_row && level.debt_ticks > debt + tolerance) {
             let slot = series.at(level.through_ns);
@@ -73,15 +74,17 @@ impl Buckets {
             }
         }
         let debt = level.map_or(debt, |level| level.debt_ticks);
-        let outlasts = |_: &Slot| own_row && debt > plan.ticks(series.after_ns(RENEW_SLOTS));
-        if let Some(slot) = long.filter(outlasts).map(|long| long.at(now_ns)) {
-            m.node
-                .record(rule, key, slot, replay.coarse_checkpoint(slot, debt), m.now);
+        if let Some(long) = long {
+            if own_row && debt > plan.ticks(series.after_ns(RENEW_SLOTS)) {
+                let slot = long.at(now_ns);
+                m.node
+                    .record(rule, key, slot, replay.coarse_checkpoint(slot, debt), m.now);
+            }
         }
         let used = debt.div_ceil(1 << plan.tick_shift());
         self.saw_half_used |= used >= u64::from(plan.burst() / 2);
         m.node.reconsider(rule, key, series.at(now_ns), used);
-        self.keep_debt(m, (rule, key), &replay, replayed);
+        self.keep_debt(m, rule, key, &replay, replayed);
     }
 
     /// Replays a key's history, which `history` and `refunds` hold afterwards.
@@ -124,8 +127,11 @@ impl Buckets {
                 Record::Hits { first_ns, .. } => first_ns < current.after_ns(1),
                 Record::Checkpoint(_) => slot.start_ns <= now_ns,
             };
-            early |= !due;
-            self.history.extend(due.then_some((slot, record)));
+            if due {
+                self.history.push((slot, record));
+            } else {
+                early = true;
+            }
         });
         self.history.sort_unstable_by_key(order);
         if early {
@@ -134,8 +140,9 @@ impl Buckets {
         self.refunds.clear();
         if self.has_refunds(rule) && !self.history.is_empty() {
             node.each_record(rule, key.refunds(), &mut |slot, record| {
-                let is_refund = matches!(record, Record::Hits { .. });
-                self.refunds.extend(is_refund.then_some((slot, record)));
+                if matches!(record, Record::Hits { .. }) {
+                    self.refunds.push((slot, record));
+                }
             });
             self.refunds.sort_unstable_by_key(order);
             cancel(&mut self.history, &self.refunds);
@@ -146,19 +153,26 @@ impl Buckets {
     fn carry_debt<T: ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
-        (rule, key): (RuleIdx, Key),
+        rule: RuleIdx,
+        key: Key,
         replay: &Replay<'_>,
-        (debt, anchor): (u64, Option<Slot>),
+        debt: u64,
+        anchor: Option<Slot>,
     ) {
         if self.catch_up.holds_keys(m.node) {
-            let is_narrow = |(slot, _): &(Slot, Record)| slot.width_ns < replay.series.width_ns;
-            if self.history.iter().any(is_narrow) {
+            if self
+                .history
+                .iter()
+                .any(|(slot, _)| slot.width_ns < replay.series.width_ns)
+            {
                 self.hold(rule, key);
             }
             return;
         }
-        let owed = (debt.cast_signed(), anchor);
-        let missing = (self.carried).update((rule, key), replay, &self.history, owed);
+        let tat = debt.cast_signed();
+        let missing = self
+            .carried
+            .update((rule, key), replay, &self.history, tat, anchor);
         if let Some((slot, tat)) = missing.checkpoint {
             let checkpoint = replay.gross_checkpoint(slot, tat, &self.refunds);
             m.node.record(rule, key, slot, checkpoint, m.now);
@@ -172,30 +186,39 @@ impl Buckets {
     fn keep_debt<T: ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
-        (rule, key): (RuleIdx, Key),
+        rule: RuleIdx,
+        key: Key,
         replay: &Replay<'_>,
         replayed: Replayed,
     ) {
-        let outlives =
-            |slot: &Slot| replayed.tat > replay.ticks(slot.after_ns(OUTLIVE_SLOTS)).max(0);
-        let is_carried = |slot: &Slot| slot.width_ns < replay.series.width_ns;
-        let Some(mut anchor) = replayed.anchor.filter(|at| outlives(at) && !is_carried(at)) else {
+        let Some(mut anchor) = replayed.anchor else {
             return;
         };
+        let is_carried = anchor.width_ns < replay.series.width_ns;
+        if is_carried || !outlives(replay, replayed, anchor) {
+            return;
+        }
         if replay.now_ns >= anchor.after_ns(RENEW_SLOTS) {
             let is_last_call = replay.now_ns >= anchor.after_ns(OUTLIVE_SLOTS);
             if self.catch_up.holds_keys(m.node) && !is_last_call {
                 return self.wake(anchor.at(replay.now_ns).after_ns(1), rule, key);
             }
-            anchor = (replay.series).at(replay.now_ns - replay.series.after_ns(SETTLED_SLOTS));
+            anchor = replay
+                .series
+                .at(replay.now_ns - replay.series.after_ns(SETTLED_SLOTS));
             let settled = self.history.iter();
             let settled = settled.take_while(|entry| order(entry) < anchor.after_ns(1));
             let checkpoint =
                 replay.gross_checkpoint(anchor, replay.run(settled).tat, &self.refunds);
             m.node.record(rule, key, anchor, checkpoint, m.now);
         }
-        if outlives(&anchor) {
+        if outlives(replay, replayed, anchor) {
             self.wake(anchor.after_ns(RENEW_SLOTS), rule, key);
         }
     }
+}
+
+/// Whether a debt lasts until `slot` is about to expire.
+fn outlives(replay: &Replay<'_>, replayed: Replayed, slot: Slot) -> bool {
+    replayed.tat > replay.ticks(slot.after_ns(OUTLIVE_SLOTS)).max(0)
 }

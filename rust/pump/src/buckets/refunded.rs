@@ -32,7 +32,8 @@ impl Buckets {
     pub(super) fn add_to_refunded_debt<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
-        (rule, key): (RuleIdx, Key),
+        rule: RuleIdx,
+        key: Key,
         before: u64,
         hits: u64,
     ) {

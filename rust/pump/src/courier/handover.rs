@@ -172,6 +172,8 @@ impl Handover {
 
 impl Offer {
     fn send(&self, round: &mut Round<'_>) {
-        (round.node).send_parcel(self.heir, &Parcel::Offer(self.share.clone()));
+        round
+            .node
+            .send_parcel(self.heir, &Parcel::Offer(self.share.clone()));
     }
 }

@@ -30,7 +30,9 @@ impl<T: Copy> Memory<T> {
             self.order.push_back(id);
         }
         if self.order.len() > ENTRIES_MAX {
-            self.order.pop_front().map(|old| self.values.remove(&old));
+            if let Some(oldest) = self.order.pop_front() {
+                self.values.remove(&oldest);
+            }
         }
     }
 }

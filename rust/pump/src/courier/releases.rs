@@ -40,6 +40,7 @@ struct Pending {
 pub(crate) struct Releases {
     /// By lease.
     pending: BTreeMap<u64, Pending>,
+    /// (time, lease), soonest first.
     due: BTreeSet<(u64, u64)>,
     missed: usize,
     /// When this member stops.
@@ -64,8 +65,10 @@ impl Releases {
             return true;
         }
         if known.is_some() || self.pending.len() >= PENDING_MAX {
-            self.results.extend(ticket.map(|ticket| (ticket, false)));
-            self.refused.extend(ticket.map(|_| release));
+            if let Some(ticket) = ticket {
+                self.results.push((ticket, false));
+                self.refused.push(release);
+            }
             return false;
         }
         let pending = Pending {
@@ -85,8 +88,9 @@ impl Releases {
     /// Takes an earlier release's answer. Returns whether it is for a pending release.
     pub(crate) fn on_settled(&mut self, lease: u64, was_known: bool) -> bool {
         let is_pending = self.pending.contains_key(&lease);
-        self.from_channels
-            .extend(is_pending.then_some((lease, was_known)));
+        if is_pending {
+            self.from_channels.push((lease, was_known));
+        }
         is_pending
     }
 
@@ -96,21 +100,26 @@ impl Releases {
             round.lessor.miss(release.report);
         }
         while let Some((lease, was_known)) = self.from_channels.pop() {
-            match was_known {
-                true => self.close(lease, true),
-                false => self.give_up(lease, round),
+            if was_known {
+                self.close(lease, true);
+            } else {
+                self.give_up(lease, round);
             }
         }
         let now_ns = round.now_ns;
         loop {
-            let &(_, lease) = self.due.first().filter(|due| due.0 <= now_ns)?;
+            let &(due_ns, lease) = self.due.first()?;
+            if due_ns > now_ns {
+                return None;
+            }
             let pending = self.pending.get_mut(&lease)?;
             let is_first = pending.started_ns.is_none();
             let age_ns = now_ns - *pending.started_ns.get_or_insert(now_ns);
             let is_cut_short = !is_first && self.last_ns.is_some_and(|ns| now_ns >= ns);
             if age_ns >= PATIENCE_NS || is_cut_short {
-                self.cut_short
-                    .extend(is_cut_short.then_some(pending.release));
+                if is_cut_short {
+                    self.cut_short.push(pending.release);
+                }
                 self.give_up(lease, round);
                 continue;
             }
@@ -199,10 +208,9 @@ impl Releases {
             Answer::Ended | Answer::Entrusted => self.close(lease, true),
             Answer::Unknown if is_issuer => self.give_up(lease, round),
             Answer::Unknown => {
-                pending
-                    .unsure
-                    .iter_mut()
-                    .for_each(|all| _ = all.remove(&from));
+                if let Some(unsure) = &mut pending.unsure {
+                    unsure.remove(&from);
+                }
                 self.miss_if_unknown(lease, round);
             }
             Answer::Leaving if is_issuer && !pending.has_moved => {
@@ -215,27 +223,30 @@ impl Releases {
 
     /// Reports a release, once, that every member has answered with "unknown".
     fn miss_if_unknown(&mut self, lease: u64, round: &mut Round<'_>) {
-        let is_unknown = |pending: &&mut Pending| {
-            !pending.is_missed && pending.unsure.as_ref().is_some_and(BTreeSet::is_empty)
-        };
-        let Some(pending) = self.pending.get_mut(&lease).filter(is_unknown) else {
+        let Some(pending) = self.pending.get_mut(&lease) else {
             return;
         };
+        let is_unknown = pending.unsure.as_ref().is_some_and(BTreeSet::is_empty);
+        if pending.is_missed || !is_unknown {
+            return;
+        }
         if self.missed >= MISSED_MAX {
             return self.give_up(lease, round);
         }
         self.missed += 1;
         pending.is_missed = true;
         round.lessor.miss(pending.release.report);
-        (self.results).extend(pending.ticket.take().map(|ticket| (ticket, false)));
+        if let Some(ticket) = pending.ticket.take() {
+            self.results.push((ticket, false));
+        }
     }
 
     fn give_up(&mut self, lease: u64, round: &mut Round<'_>) {
-        let pending = self
-            .pending
-            .get(&lease)
-            .filter(|pending| !pending.is_missed);
-        pending.inspect(|pending| round.lessor.miss(pending.release.report));
+        if let Some(pending) = self.pending.get(&lease) {
+            if !pending.is_missed {
+                round.lessor.miss(pending.release.report);
+            }
+        }
         self.close(lease, false);
     }
 
@@ -243,7 +254,9 @@ impl Releases {
         if let Some(pending) = self.pending.remove(&lease) {
             self.due.remove(&(pending.due_ns, lease));
             self.missed -= usize::from(pending.is_missed);
-            (self.results).extend(pending.ticket.map(|ticket| (ticket, was_known)));
+            if let Some(ticket) = pending.ticket {
+                self.results.push((ticket, was_known));
+            }
         }
     }
 
@@ -270,7 +283,9 @@ impl Releases {
     }
 
     pub(super) fn deadline_ns(&self) -> Option<u64> {
-        let has_news = !self.from_channels.is_empty() || !self.refused.is_empty();
-        (has_news.then_some(0)).or(self.due.first().map(|due| due.0))
+        if !self.from_channels.is_empty() || !self.refused.is_empty() {
+            return Some(0);
+        }
+        self.due.first().map(|(due_ns, _)| *due_ns)
     }
 }

@@ -63,13 +63,18 @@ impl Grants {
             None if self.is_enabled() => self.courier.listen(node),
             None => {}
         }
-        let is_enabled = self.is_enabled();
+        if !self.is_enabled() {
+            self.courier.releases.for_channels.clear();
+        }
         let releases = &mut self.courier.releases;
-        for release in releases.for_channels.drain(..).filter(|_| is_enabled) {
+        for release in releases.for_channels.drain(..) {
             let message = Message::Settle {
                 id: release.lease,
                 lease: release.lease,
-                cost: (release.report.cost).or(release.report.is_unserved.then_some(0)),
+                cost: release
+                    .report
+                    .cost
+                    .or(release.report.is_unserved.then_some(0)),
             };
             self.ownership.send(release.issuer, message);
         }
@@ -106,11 +111,14 @@ impl Grants {
     /// Frees the slots of the attempts that were reported, and notes what silent peers held.
     pub(super) fn follow_attempts(&mut self) {
         for at in self.ownership.take_reported() {
-            let attempt = self.attempts.remove(&at).zip(self.slots.as_ref());
-            attempt.inspect(|(slot, slots)| slots.table.release(*slot));
+            if let (Some(attempt), Some(slots)) = (self.attempts.remove(&at), &self.slots) {
+                slots.table.release(attempt);
+            }
         }
         for (member, weight) in self.ownership.take_forgotten() {
-            self.lost_weight += weight * u64::from(!self.courier.has_left(member));
+            if !self.courier.has_left(member) {
+                self.lost_weight += weight;
+            }
         }
     }
 }

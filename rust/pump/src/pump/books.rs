@@ -58,25 +58,34 @@ struct Debt {
 impl Debt {
     /// Returns the new theoretical arrival time.
     fn add(&mut self, plan: &GcraPlan, charge: (u64, u32)) -> u64 {
-        let apply = |tat: u64, &(tick, hits): &(u64, u32)| {
-            tat.max(tick)
-                .saturating_add(u64::from(hits) << plan.tick_shift())
-        };
         let at = self.charges.partition_point(|earlier| *earlier < charge);
         self.charges.insert(at, charge);
         let excess = self.charges.len().saturating_sub(CHARGES_MAX);
-        self.tat = (self.charges.drain(..excess)).fold(self.tat, |tat, old| apply(tat, &old));
-        self.charges.iter().fold(self.tat, apply)
+        for old in self.charges.drain(..excess) {
+            self.tat = tat_after(plan, self.tat, old);
+        }
+        self.charges
+            .iter()
+            .fold(self.tat, |tat, charge| tat_after(plan, tat, *charge))
     }
+}
+
+/// The theoretical arrival time after one more charge.
+fn tat_after(plan: &GcraPlan, tat: u64, (tick, hits): (u64, u32)) -> u64 {
+    tat.max(tick)
+        .saturating_add(u64::from(hits) << plan.tick_shift())
 }
 
 impl Recent {
     /// Follows a reload. A debt is in the ticks of its bucket, so it ends if that `has_changed`.
     pub(crate) fn renumber(&mut self, renumbering: &Renumbering, has_changed: &[RuleIdx]) {
         renumbering.map(&mut self.keys, |(rule, _)| rule);
-        (self.queue).retain_mut(|(_, (rule, _))| renumbering.apply(rule));
+        self.queue
+            .retain_mut(|(_, (rule, _))| renumbering.apply(rule));
         for ((rule, _), reports) in &mut self.keys {
-            (reports.debt).take_if(|_| has_changed.binary_search(rule).is_ok());
+            if has_changed.binary_search(rule).is_ok() {
+                reports.debt = None;
+            }
         }
     }
 
@@ -113,22 +122,23 @@ impl<T: Counters + ?Sized> TableBooks<'_, T> {
     }
 
     /// Announces a key's local hits. Returns whether it has a row.
-    fn absorb(&mut self, (rule, key): (RuleIdx, Key)) -> bool {
+    fn absorb(&mut self, rule: RuleIdx, key: Key) -> bool {
         let (used, rows) = export(&self.m, rule, key);
         self.pump.absorb_all(&mut self.m, &rows);
         used.is_some()
     }
 
     /// Writes all that is known of a key into its row, and gives it one if it has any hits.
-    fn refresh(&mut self, (rule, key): (RuleIdx, Key)) {
-        let has_row = self.absorb((rule, key));
+    fn refresh(&mut self, rule: RuleIdx, key: Key) {
+        let has_row = self.absorb(rule, key);
         if self.bucket(rule).is_some() {
             if !has_row {
                 self.pump.buckets.replay(&mut self.m, rule, key, false);
             }
             return;
         }
-        let (table, node, now) = (self.m.table, &mut *self.m.node, self.m.now);
+        let Member { table, now, .. } = self.m;
+        let node = &mut *self.m.node;
         if !has_row {
             self.pump.claim_as(table, node, now, (rule, key), true);
         }
@@ -154,24 +164,28 @@ impl<T: Counters + ?Sized> TableBooks<'_, T> {
     }
 
     /// Replicates the part of a token bucket's debt that its history does not show. spec: bkt-6
-    fn checkpoint(&mut self, (rule, key): (RuleIdx, Key)) {
+    fn checkpoint(&mut self, rule: RuleIdx, key: Key) {
         let is_stale = self.pump.rewind.is_running() || self.pump.resets.contains(&(rule, key));
-        if self.bucket(rule).is_some() && !is_stale && self.absorb((rule, key)) {
+        if self.bucket(rule).is_none() || is_stale {
+            return;
+        }
+        let has_row = self.absorb(rule, key);
+        if has_row {
             self.pump.buckets.replay(&mut self.m, rule, key, true);
         }
     }
 
     /// Leaves recent debts to whichever member owns their keys next.
     pub(crate) fn checkpoint_all(&mut self) {
-        for at in Vec::from_iter(self.recent.keys.keys().copied()) {
-            self.checkpoint(at);
+        for (rule, key) in Vec::from_iter(self.recent.keys.keys().copied()) {
+            self.checkpoint(rule, key);
         }
     }
 
     /// Drops the reports that gossip has had time to replace.
     pub(crate) fn expire(&mut self) {
         let now_ns = self.m.now.mono_ns;
-        while let Some(&(due_ns, at)) = self.recent.queue.front() {
+        while let Some(&(due_ns, at @ (rule, key))) = self.recent.queue.front() {
             let is_full = self.recent.keys.len() > KEYS_MAX;
             if due_ns > now_ns && !is_full {
                 break;
@@ -182,7 +196,7 @@ impl<T: Counters + ?Sized> TableBooks<'_, T> {
                 self.recent.queue.push_back((now_ns + KEPT_NS, at));
             } else {
                 self.recent.keys.remove(&at);
-                self.checkpoint(at);
+                self.checkpoint(rule, key);
             }
         }
     }
@@ -191,12 +205,15 @@ impl<T: Counters + ?Sized> TableBooks<'_, T> {
 impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
     fn peek(&mut self, claim: &Claim) -> Option<Verdict> {
         let (rule, key) = self.locate(claim.counter)?;
-        self.refresh((rule, key));
-        let (table, now_ns) = (self.m.table, self.m.now.cluster_ns);
-        let verdict = table.peek(rule, key, (claim.hits, claim.limit), now_ns)?;
+        self.refresh(rule, key);
+        let now_ns = self.m.now.cluster_ns;
+        let verdict = self
+            .m
+            .table
+            .peek(rule, key, (claim.hits, claim.limit), now_ns)?;
         if verdict.outcome == Outcome::Denied {
             // Lets the other members deny without asking.
-            self.checkpoint((rule, key));
+            self.checkpoint(rule, key);
         }
         Some(verdict)
     }
@@ -205,11 +222,13 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
         let Some((rule, key)) = self.locate(counter) else {
             return [0; 2];
         };
-        self.absorb((rule, key));
+        self.absorb(rule, key);
         let plan = self.pump.rules[usize::from(rule)].plan;
-        let count = |epoch| self.m.node.own_count(rule, key, epoch);
-        let epoch = plan.as_window().map(|_| plan.epoch_of(at_ns));
-        epoch.map_or([0; 2], |epoch| [count(epoch), count(epoch + 1)])
+        if plan.as_window().is_none() {
+            return [0; 2];
+        }
+        let epoch = plan.epoch_of(at_ns);
+        [epoch, epoch + 1].map(|epoch| self.m.node.own_count(rule, key, epoch))
     }
 
     fn set_granting(&mut self, counter: Counter, is_granting: bool) {
@@ -219,27 +238,33 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
         let Some(plan) = self.bucket(rule) else {
             return;
         };
-        let (table, now) = (self.m.table, self.m.now);
-        self.recent.touch((rule, key), now.mono_ns).debt = is_granting.then(|| {
+        let Member { table, now, .. } = self.m;
+        let debt = if is_granting {
             let level = table.merge_level(rule, key, 0, now.cluster_ns);
-            Debt {
+            Some(Debt {
                 tat: plan.ticks(now.cluster_ns) + level.map_or(0, |level| level.debt_ticks),
                 charges: VecDeque::new(),
                 rebuilds: table.rebuilds(),
-            }
-        });
+            })
+        } else {
+            None
+        };
+        self.recent.touch((rule, key), now.mono_ns).debt = debt;
     }
 
     fn settle(&mut self, counter: Counter, settled: Settled) {
         let Some((rule, key)) = self.locate(counter) else {
             return;
         };
-        let (table, now) = (self.m.table, self.m.now);
+        let Member { table, now, .. } = self.m;
         let at_ns = settled.at_ns.min(now.cluster_ns);
         if let Some(plan) = self.bucket(rule) {
             let debt = &mut self.recent.touch((rule, key), now.mono_ns).debt;
             debt.take_if(|debt| debt.rebuilds != table.rebuilds() || self.pump.rewind.is_running());
-            if let Some(debt) = debt.as_mut().filter(|_| settled.hits > 0) {
+            if settled.hits == 0 {
+                return;
+            }
+            if let Some(debt) = debt {
                 let tat = debt.add(&plan, (plan.ticks(at_ns), settled.hits));
                 let ticks = tat.saturating_sub(plan.ticks(now.cluster_ns));
                 table.merge_level(rule, key, ticks, now.cluster_ns);
@@ -255,7 +280,7 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
                 let known = counts.entry((epoch, origin)).or_default();
                 *known = count.max(*known);
             }
-            self.refresh((rule, key));
+            self.refresh(rule, key);
         }
     }
 
@@ -277,17 +302,24 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
 
     fn published(&self) -> Vec<(u64, u32)> {
         let ids = self.slots.into_iter().flat_map(SlotTable::published_ids);
-        let gauge = |id| (id, u32::try_from(self.own_slots(id)).unwrap_or(u32::MAX));
-        ids.map(gauge).collect()
+        ids.map(|id| (id, u32::try_from(self.own_slots(id)).unwrap_or(u32::MAX)))
+            .collect()
     }
 
     fn set_remote(&mut self, id: u64, weight: u64) -> bool {
-        self.slots.is_none_or(|slots| slots.set_remote(id, weight))
+        match self.slots {
+            Some(slots) => slots.set_remote(id, weight),
+            None => true,
+        }
     }
 
     fn watch(&mut self, id: u64) -> bool {
         self.has_watched = true;
-        self.slots.inspect(|slots| slots.watch(id)).is_some()
+        let Some(slots) = self.slots else {
+            return false;
+        };
+        slots.watch(id);
+        true
     }
 
     fn remote_ids(&self) -> Vec<u64> {

@@ -28,11 +28,11 @@ impl Pump {
             return Publish::Unchanged;
         }
         let total = total.saturating_sub(node.forgiven(rule, key, epoch));
-        let publish = match node.take_undated(rule, key, epoch) {
-            true => T::publish_undated,
-            false => T::publish_remote,
+        let answer = if node.take_undated(rule, key, epoch) {
+            table.publish_undated(rule, key, epoch, total, now.cluster_ns)
+        } else {
+            table.publish_remote(rule, key, epoch, total, now.cluster_ns)
         };
-        let answer = publish(table, rule, key, epoch, total, now.cluster_ns);
         if answer == Publish::Stale && epoch > plan.epoch_of(now.cluster_ns) {
             if self.early.keep(rule, epoch, key) {
                 self.stats.early_kept += 1;
@@ -113,8 +113,8 @@ impl Pump {
     fn prefetch_totals<T: Counters + ?Sized>(&self, table: &T, node: &Node) {
         in_runs(node.next_totals(limits::PREFETCH_ROWS), |rule, keys| {
             table.prefetch_rows(rule, keys);
-            let is_bucket = |rule: &RulePlan| rule.plan.as_bucket().is_some();
-            if self.rules.get(usize::from(rule)).is_some_and(is_bucket) {
+            let plan = self.rules.get(usize::from(rule));
+            if plan.is_some_and(|plan| plan.plan.as_bucket().is_some()) {
                 node.prefetch(rule, keys);
             }
         });
@@ -169,33 +169,30 @@ impl Pump {
         is_needed: bool,
     ) {
         let plan = self.rules[usize::from(rule)];
-        let total_of = |epoch: u64| {
-            let own = u64::from(node.own_count(rule, key, epoch));
-            let total = node.remote_total(rule, key, epoch).saturating_add(own);
-            total.saturating_sub(node.forgiven(rule, key, epoch))
-        };
         let live = plan.live(now.cluster_ns);
-        let sum = live
-            .clone()
-            .fold(0u64, |sum, epoch| sum.saturating_add(total_of(epoch)));
+        let totals = live.clone().map(|epoch| net_total(node, rule, key, epoch));
+        let sum = totals.fold(0u64, u64::saturating_add);
         if is_needed && sum == 0 {
             return;
         }
         // A key without the row of its refunds would be denied too early.
         let is_needed = is_needed || self.buckets.has_refunds(rule);
         let small = !is_needed && sum <= plan.limit / self.members(node).saturating_mul(2);
-        let publish = match small {
-            true => T::publish_remote_if_room,
-            false => T::publish_remote_or_claim,
-        };
         let mut claimed = false;
         for epoch in live {
-            let total = total_of(epoch);
-            if total > 0 {
-                let answer = publish(table, rule, key, epoch, total, now.cluster_ns);
-                claimed |= answer == Publish::Published;
+            let total = net_total(node, rule, key, epoch);
+            if total == 0 {
+                continue;
+            }
+            let answer = if small {
+                table.publish_remote_if_room(rule, key, epoch, total, now.cluster_ns)
+            } else {
+                table.publish_remote_or_claim(rule, key, epoch, total, now.cluster_ns)
+            };
+            if answer == Publish::Published {
+                claimed = true;
                 let own = node.own_count(rule, key, epoch);
-                if answer == Publish::Published && own > 0 {
+                if own > 0 {
                     self.bases.set(rule, epoch, key, own);
                 }
             }
@@ -217,4 +214,11 @@ impl Pump {
             hint.max(peers.saturating_add(1))
         })
     }
+}
+
+/// A key's hits in an epoch at all members, less those that a reset has forgiven.
+pub(super) fn net_total(node: &Node, rule: RuleIdx, key: Key, epoch: u64) -> u64 {
+    let own = u64::from(node.own_count(rule, key, epoch));
+    let total = node.remote_total(rule, key, epoch).saturating_add(own);
+    total.saturating_sub(node.forgiven(rule, key, epoch))
 }

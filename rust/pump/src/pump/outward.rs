@@ -29,7 +29,9 @@ impl Pump {
             let counters = batch.iter().map(|row| (row.rule, row.key));
             in_runs(counters, |rule, keys| m.node.prefetch(rule, keys));
             for row in batch {
-                new += usize::from(self.absorb(m.table, m.node, m.now, row));
+                if self.absorb(m.table, m.node, m.now, row) {
+                    new += 1;
+                }
             }
         }
         new

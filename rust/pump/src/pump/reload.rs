@@ -92,13 +92,20 @@ impl Pump {
             tunables: reload.node_tunables,
         };
         let renumbering = node.reload(settings, now);
-        node.set_place((reload.rules.iter()).find_map(|rule| rule.plan.pacing().place()));
+        node.set_place(
+            reload
+                .rules
+                .iter()
+                .find_map(|rule| rule.plan.pacing().place()),
+        );
         self.tunables = reload.tunables;
         self.members_hint = reload.members_hint;
         let changed = self.renumber(reload.rules, &renumbering);
         self.buckets.reload(buckets, &renumbering, now);
         grants.renumber(&renumbering, &changed);
-        changed.iter().for_each(|rule| node.report_totals(*rule));
+        for rule in changed {
+            node.report_totals(rule);
+        }
 
         self.is_copying = reload.is_copying;
         self.seen = RowHistory::default();
@@ -107,7 +114,8 @@ impl Pump {
         self.rewind.resize(self.scrub.rows_total);
         self.shares = Shares::new(self.tunables.pause_idle_max_ns);
         // The table has copied these when it was made, which was before the last turns.
-        (reload.table).set_rebuilds(reload.old_table.rebuilds().max(reload.table.rebuilds()));
+        let rebuilds = reload.old_table.rebuilds().max(reload.table.rebuilds());
+        reload.table.set_rebuilds(rebuilds);
         if let Some(renewal) = reload.old_table.renewal().filter(|r| r.incarnation != 0) {
             reload.table.set_renewal(renewal);
         }
@@ -165,8 +173,10 @@ impl Pump {
             is_same[usize::from(to)] = old.plan == new.plan;
         }
         let is_configured = |rule| usize::from(rule) < specs.len();
-        (self.bases).renumber(renumbering, is_configured, self.tunables.bases_max);
-        (self.early).renumber(renumbering, specs.len(), self.tunables.early_max);
+        self.bases
+            .renumber(renumbering, is_configured, self.tunables.bases_max);
+        self.early
+            .renumber(renumbering, specs.len(), self.tunables.early_max);
         renumbering.set(&mut self.resets, |(rule, _)| rule);
         renumbering.set(&mut self.repeated_resets, |(rule, _)| rule);
         let all = (0..=RuleIdx::MAX).zip(is_same);
@@ -177,12 +187,14 @@ impl Pump {
 
 /// A token bucket's local hits are copied only into slots of the same rate and width. spec: bkt-7
 fn keeps_local_counts(old: &RulePlan, new: &RulePlan) -> bool {
-    let slots = |rule: &RulePlan| {
-        let plan = rule
-            .plan
-            .as_bucket()
-            .filter(|plan| plan.lineage().is_some())?;
-        Some((plan.rate(), plan.tick_shift(), plan.in_slots().epoch_ns()))
-    };
-    slots(old) == slots(new)
+    slot_settings(old) == slot_settings(new)
+}
+
+/// What gives the hits in a replayed token bucket's slots their meaning; `None` for other rules.
+fn slot_settings(rule: &RulePlan) -> Option<impl PartialEq> {
+    let plan = rule
+        .plan
+        .as_bucket()
+        .filter(|plan| plan.lineage().is_some())?;
+    Some((plan.rate(), plan.tick_shift(), plan.in_slots().epoch_ns()))
 }

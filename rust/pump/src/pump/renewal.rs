@@ -61,7 +61,8 @@ impl Pump {
         now: Now,
     ) -> bool {
         self.rebuild_reset_rows(table, node, now);
-        let (mut cursor, mut rows) = (0, Vec::new());
+        let mut cursor = 0;
+        let mut rows = Vec::new();
         let mut left = usize::try_from(self.scrub.rows_total).unwrap_or(usize::MAX);
         while left > 0 {
             let step = left.min(self.tunables.scrub_rows_per_turn.max(1));

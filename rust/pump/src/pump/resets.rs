@@ -6,6 +6,7 @@ use gabion_node::{Base, Node, Now, Slot};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::DirtyRow;
 
+use super::inward::net_total;
 use super::{Pump, RulePlan};
 use crate::buckets::{Buckets, Member};
 use crate::counters::Counters;
@@ -21,18 +22,18 @@ impl Pump {
     pub(super) fn queue_resets(&mut self, node: &mut Node, now: Now) {
         for (rule, key) in node.take_reset_keys() {
             let plan = self.rules.get(usize::from(rule));
-            let is_before = |ms| {
-                node.last_reset_ms(rule, key)
-                    .is_some_and(|reset_ms| reset_ms < ms)
-            };
-            if plan.is_some_and(RulePlan::is_local) && is_before(self.buckets.start_ns(now) / MS) {
+            if plan.is_some_and(RulePlan::is_local)
+                && was_reset_before(node, rule, key, self.buckets.start_ns(now) / MS)
+            {
                 continue;
             }
             let is_bucket = plan.is_some_and(|plan| plan.plan.as_bucket().is_some());
-            match is_bucket && is_before(self.inherited_rebuilds.saturating_add(1)) {
-                true => self.repeated_resets.insert((rule, key)),
-                false => self.repeated_resets.remove(&(rule, key)),
-            };
+            let after_rebuild_ms = self.inherited_rebuilds.saturating_add(1);
+            if is_bucket && was_reset_before(node, rule, key, after_rebuild_ms) {
+                self.repeated_resets.insert((rule, key));
+            } else {
+                self.repeated_resets.remove(&(rule, key));
+            }
             self.buckets.forget_carried(rule, key);
             self.resets.insert((rule, key));
         }
@@ -50,17 +51,22 @@ impl Pump {
         }
         // With peers of release 0.1, keys are cleared both here and below, because a request may
         // copy debt back from a legacy row until that is gone.
-        for &(rule, key) in self.resets.iter().filter(|_| node.has_legacy_peer()) {
-            table.clear_key(rule, key);
+        if node.has_legacy_peer() {
+            for &(rule, key) in &self.resets {
+                table.clear_key(rule, key);
+            }
         }
         let rebuild = (table.rebuilds() + 1).max(now.cluster_ns / MS);
         for (rule, key) in self.resets.clone() {
             let member = &mut Member { table, node, now };
-            if usize::from(rule) >= self.rules.len() || self.rebuild_row(member, rule, key, rebuild)
-            {
-                self.resets.remove(&(rule, key));
-                self.repeated_resets.remove(&(rule, key));
+            if usize::from(rule) < self.rules.len() {
+                let is_rebuilt = self.rebuild_row(member, rule, key, rebuild);
+                if !is_rebuilt {
+                    continue;
+                }
             }
+            self.resets.remove(&(rule, key));
+            self.repeated_resets.remove(&(rule, key));
         }
         table.set_rebuilds(rebuild);
     }
@@ -74,10 +80,16 @@ impl Pump {
         key: Key,
         rebuild: u64,
     ) -> bool {
-        let (table, now) = (m.table, m.now);
+        let table = m.table;
+        let now = m.now;
         let may_stay = !m.node.is_retired() && !m.node.has_legacy_peer();
-        let kept = may_stay.then(|| self.correct_row(m, rule, key)).flatten();
-        let (stays, rows) = (kept.is_some(), kept.unwrap_or_default());
+        let kept = if may_stay {
+            self.correct_row(m, rule, key)
+        } else {
+            None
+        };
+        let stays = kept.is_some();
+        let rows = kept.unwrap_or_default();
         if !stays {
             // Hits since the last export would be lost with the row.
             let (_, last) = export(m, rule, key);
@@ -90,9 +102,10 @@ impl Pump {
         for epoch in self.rules[usize::from(rule)].live(now.cluster_ns) {
             let holds_own = rows.iter().any(|row| {
                 let counts = &row.counts[..usize::from(row.n)];
-                !row.is_replayed() && counts.iter().any(|count| count.0 == epoch)
+                !row.is_replayed() && counts.iter().any(|(counted, _)| *counted == epoch)
             });
-            if let (false, own @ 1..) = (holds_own, m.node.own_count(rule, key, epoch)) {
+            let own = m.node.own_count(rule, key, epoch);
+            if own > 0 && !holds_own {
                 self.bases.set(rule, epoch, key, own);
             }
             bases.push((epoch, self.bases.get(rule, epoch, key)));
@@ -128,7 +141,8 @@ impl Pump {
         if plan.plan.as_window().is_some() {
             // Totals may still be waiting among the node's effects.
             for epoch in plan.live(m.now.cluster_ns) {
-                if let total @ 1.. = m.node.remote_total(rule, key, epoch) {
+                let total = m.node.remote_total(rule, key, epoch);
+                if total > 0 {
                     self.publish(m.table, m.node, m.now, rule, key, epoch, total);
                 }
             }
@@ -139,11 +153,13 @@ impl Pump {
             if self.buckets.holds_forgiven(m, rule, key, &rows) {
                 return None;
             }
+            let used = used?;
             // A replay gives only a lower bound.
             let is_repeated = self.repeated_resets.contains(&(rule, key));
-            if is_repeated && used? <= Buckets::recorded_hits(m.node, rule, key)
-                || used? == self.used_in_node(m, rule, key)?
-            {
+            if is_repeated && used <= Buckets::recorded_hits(m.node, rule, key) {
+                return Some(rows);
+            }
+            if used == self.used_in_node(m, rule, key)? {
                 return Some(rows);
             }
             self.buckets.set_level(m, rule, key);
@@ -162,12 +178,12 @@ impl Pump {
         if plan.plan.as_bucket().is_some() {
             return self.buckets.owed(m, rule, key);
         }
-        let used = |epoch| {
-            let own = u64::from(m.node.own_count(rule, key, epoch));
-            (own + m.node.remote_total(rule, key, epoch))
-                .saturating_sub(m.node.forgiven(rule, key, epoch))
-        };
-        Some(plan.live(m.now.cluster_ns).map(used).sum())
+        let epochs = plan.live(m.now.cluster_ns);
+        Some(
+            epochs
+                .map(|epoch| net_total(m.node, rule, key, epoch))
+                .sum(),
+        )
     }
 
     /// Restores the bases of an earlier pump, unless the table was copied before their rebuild.
@@ -201,6 +217,11 @@ impl Pump {
             self.absorb_all(member, &rows);
         }
     }
+}
+
+fn was_reset_before(node: &Node, rule: RuleIdx, key: Key, ms: u64) -> bool {
+    node.last_reset_ms(rule, key)
+        .is_some_and(|reset_ms| reset_ms < ms)
 }
 
 /// The hits that a key has used, if it has a row, and its local counts.
