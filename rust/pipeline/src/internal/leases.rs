@@ -46,12 +46,14 @@ pub fn charge_unmoved(
     host: &impl Host,
     charging: &mut Charging<'_>,
 ) {
-    let cost = |check: &Check| {
+    let cost_if_moved = |check: &Check| {
         let name = host.catalog().counter_name(check.rule)?;
-        let has_moved = (moved.iter()).any(|part| part.name == name && part.key == check.key);
+        let has_moved = moved
+            .iter()
+            .any(|part| part.name == name && part.key == check.key);
         has_moved.then_some(0)
     };
-    request.finish(host, cost, false, charging);
+    request.finish(host, cost_if_moved, false, charging);
 }
 
 impl Lease<Lifecycle> {
@@ -107,10 +109,11 @@ impl<T> LeaseBook<T> {
 
     /// Adds a lease that it [has room](LeaseBook::has_room) for.
     pub fn insert(&mut self, lease: u64, entry: Lease<T>) {
-        match entry.is_record {
-            true => self.records.insert((entry.expiry_ns, lease)),
-            false => self.open.insert((entry.expiry_ns, lease)),
-        };
+        if entry.is_record {
+            self.records.insert((entry.expiry_ns, lease));
+        } else {
+            self.open.insert((entry.expiry_ns, lease));
+        }
         if entry.custody == Custody::Adopted && !entry.is_record {
             self.adopted.insert(lease);
         }
@@ -120,10 +123,11 @@ impl<T> LeaseBook<T> {
     /// Takes a lease or its record out.
     pub fn remove(&mut self, lease: u64) -> Option<Lease<T>> {
         let entry = self.all.remove(&lease)?;
-        match entry.is_record {
-            true => self.records.remove(&(entry.expiry_ns, lease)),
-            false => self.open.remove(&(entry.expiry_ns, lease)),
-        };
+        if entry.is_record {
+            self.records.remove(&(entry.expiry_ns, lease));
+        } else {
+            self.open.remove(&(entry.expiry_ns, lease));
+        }
         if entry.custody == Custody::Adopted {
             self.adopted.remove(&lease);
         }
@@ -154,7 +158,10 @@ impl<T> LeaseBook<T> {
 
     /// Calls `expire` for each lease that is due. It returns the request if it still takes a cost.
     pub fn expire(&mut self, now_ns: u64, mut expire: impl FnMut(u64, Lease<T>) -> Option<T>) {
-        while let Some(&(expiry_ns, lease)) = self.open.first().filter(|due| due.0 <= now_ns) {
+        while let Some(&(expiry_ns, lease)) = self.open.first() {
+            if expiry_ns > now_ns {
+                break;
+            }
             let Some(entry) = self.remove(lease) else {
                 break;
             };

@@ -71,14 +71,19 @@ impl Terms {
         let names = &|check: &Check| host.exact_name(check);
         let mut claims = batch.claims(names, self.hold(), host, now_ns);
         if self.estimate == Estimate::Hits {
-            let has_hits = |claim: &Claim| {
-                let mut checks = batch.checks.iter();
-                checks.any(|check| check.key == claim.counter.1 && check.hits > 0)
-            };
-            claims.retain(|claim| !claim.hold.outlasts_decision() || has_hits(claim));
+            claims.retain(|claim| !claim.hold.outlasts_decision() || has_hits(batch, claim));
         }
         claims
     }
+}
+
+/// Whether a check of the claim's key has hits.
+fn has_hits(batch: &Batch, claim: &Claim) -> bool {
+    let (_, key) = claim.counter;
+    batch
+        .checks
+        .iter()
+        .any(|check| check.key == key && check.hits > 0)
 }
 
 /// What the reservations of a request hold.
@@ -158,8 +163,9 @@ impl Lifecycle {
         self.end = terms.end;
         batch.takes_slots = true;
         if let Estimate::All(hits) = terms.estimate {
-            let reserving = batch.checks.iter_mut().filter(|check| check.reserves());
-            reserving.for_each(|check| check.hits = hits);
+            for check in batch.checks.iter_mut().filter(|check| check.reserves()) {
+                check.hits = hits;
+            }
         }
         if self.wait.is_some() || queue::has_any(batch, host) {
             return self.begin_queued(batch, host, terms, now_ns);
@@ -216,13 +222,20 @@ impl Lifecycle {
             return self.abandon(host.slots());
         }
         let sees_status = self.end == End::Seen;
-        let outlasts = |check: &&Check| match check.counted {
-            _ if check.holds() => check.is_held(),
-            Counted::Read => sees_status && check.mode.counts() && check.hits > 0,
-            Counted::Now | Counted::Late => false,
-        };
-        let checks = batch.checks.iter().filter(outlasts);
-        (self.pending).extend(checks.filter_map(|check| Pending::under(check, host)));
+        for check in &batch.checks {
+            let outlasts_decision = if check.holds() {
+                check.is_held()
+            } else {
+                let awaits_status = check.counted == Counted::Read && sees_status;
+                awaits_status && check.mode.counts() && check.hits > 0
+            };
+            if !outlasts_decision {
+                continue;
+            }
+            if let Some(pending) = Pending::under(check, host) {
+                self.pending.push(pending);
+            }
+        }
     }
 
     /// The slots and reservations of a batch that was admitted without a life cycle.
@@ -252,7 +265,9 @@ impl Lifecycle {
     pub fn expire(&mut self, slots: Option<&dyn Slots>) {
         self.claims.end(slots, |_| Some(Ending::Unused));
         for slot in self.slots.drain(..) {
-            slots.inspect(|table| table.release(slot));
+            if let Some(table) = slots {
+                table.release(slot);
+            }
         }
         self.pending.retain(|each| each.holds != Holds::Slot);
     }
@@ -281,8 +296,9 @@ impl Lifecycle {
 
     /// Whether [`Lifecycle::finish`] needs a cost.
     pub fn awaits_cost(&self) -> bool {
-        let reserves = |each: &Pending| each.holds == Holds::Reservation && !each.is_waived;
-        self.pending.iter().any(reserves)
+        self.pending
+            .iter()
+            .any(|each| each.holds == Holds::Reservation && !each.is_waived)
     }
 }
 
@@ -311,9 +327,10 @@ impl Pending {
     }
 
     fn under(check: &Check, host: &impl Host) -> Option<Self> {
-        let name = match check.meter.is_plain() {
-            true => host.catalog().counter_name(check.rule)?,
-            false => check.meter.name,
+        let name = if check.meter.is_plain() {
+            host.catalog().counter_name(check.rule)?
+        } else {
+            check.meter.name
         };
         let table = host.counters(check.zone);
         let is_legacy = table.is_some_and(|table| table.needs_legacy_key(check.index));

@@ -61,10 +61,8 @@ impl<R: Rules> Catalog for R {
 
     fn late_check(&self, part: &Part, likely: RuleIdx) -> Option<Check> {
         let check = self.check_of(part, likely)?;
-        match part
-            .plan
-            .and_then(|plan| plan.kept_under(self.table().rule(check.rule)?))
-        {
+        let rule = self.table().rule(check.rule);
+        match part.plan.and_then(|plan| plan.kept_under(rule?)) {
             None => Some(check),
             limit => self.check_of(&Part { limit, ..*part }, check.rule),
         }

@@ -39,12 +39,7 @@ impl Lifecycle {
         for each in &mut self.pending {
             // A client could otherwise take its response without paying, by leaving early.
             let is_due = each.holds == Holds::Reservation && HANG_UPS.contains(&status);
-            let catalog = host.catalog();
-            let charges = |check: Check| {
-                catalog.charges(check.rule, status) && (check.holds() || !host.is_exempt(&check))
-            };
-            each.is_waived =
-                !is_due && !catalog.check_of(&each.part, each.rule).is_none_or(charges);
+            each.is_waived = !is_due && !each.charges_status(status, host);
         }
         let hits = |check: &Check| cost(check).unwrap_or(check.hits);
         self.charge(host, Holds::Nothing, hits, charging);
@@ -59,7 +54,11 @@ impl Lifecycle {
         is_unserved: bool,
         charging: &mut Charging<'_>,
     ) {
-        let hits = |check: &Check| cost(check).unwrap_or(check.hits * u64::from(!is_unserved));
+        let hits = |check: &Check| match cost(check) {
+            Some(cost) => cost,
+            None if is_unserved => 0,
+            None => check.hits,
+        };
         self.charge(host, Holds::Reservation, hits, charging);
         self.abandon(host.slots());
     }
@@ -88,49 +87,70 @@ impl Lifecycle {
         hits: impl Fn(&Check) -> u64,
         charging: &mut Charging<'_>,
     ) {
-        let is_due = |each: &Pending| each.holds == holds;
-        if !self.pending.iter().any(is_due) {
+        if !self.pending.iter().any(|each| each.holds == holds) {
             return;
         }
         let mut batch = Batch::default();
-        let all = self.pending.iter().enumerate();
-        for (at, each) in all.filter(|(_, each)| is_due(each) && !each.is_waived) {
-            let check = host.catalog().late_check(&each.part, each.rule);
-            batch.checks.extend(check.map(|check| Check {
-                descriptor: at,
-                ..check.settled(Some(hits(&check)))
-            }));
+        for (at, each) in self.pending.iter().enumerate() {
+            if each.holds != holds || each.is_waived {
+                continue;
+            }
+            if let Some(check) = host.catalog().late_check(&each.part, each.rule) {
+                batch.checks.push(Check {
+                    descriptor: at,
+                    ..check.settled(Some(hits(&check)))
+                });
+            }
         }
         let now_ns = charging.now_ns;
-        let ending = |claim: &Claim| {
-            let is_own = |key: Key| key == claim.counter.1;
-            let checks = batch.checks.iter().filter(|check| is_own(check.key));
-            let weight = checks.fold(0_u32, |sum, check| sum.saturating_add(check.weight()));
-            let mut due = self.pending.iter().filter(|each| is_due(each));
-            (due.any(|each| is_own(each.part.key))).then_some(match (weight, holds) {
-                (0, _) => Ending::Unused,
-                (_, Holds::Reservation) => Ending::Settled(now_ns, weight),
-                _ => Ending::Charged(now_ns),
-            })
-        };
-        let endings = self.claims.endings_by(ending);
+        let endings = self
+            .claims
+            .endings_by(|claim| self.ending_of(claim, holds, &batch, now_ns));
         batch.checks.retain(|check| {
             let mut part = self.pending[check.descriptor].part;
             part.hits = check.hits;
             !host.diverts(check, &part)
         });
-        let store = Late(host, &self.pending);
+        let store = Late {
+            host,
+            pending: &self.pending,
+        };
         batch.decide(&store, now_ns, |finding, _| (charging.record)(finding));
-        let ending = |claim: &Claim| Some(endings.iter().find(|own| own.0 == *claim)?.1);
-        self.claims.end(host.slots(), ending);
-        self.pending.retain(|each| !is_due(each));
+        self.claims.end(host.slots(), |claim| {
+            let (_, ending) = endings.iter().find(|(ended, _)| ended == claim)?;
+            Some(*ending)
+        });
+        self.pending.retain(|each| each.holds != holds);
+    }
+
+    /// How a claim ends when `batch` charges the pending checks of one kind. `None` if it is for
+    /// none of them.
+    fn ending_of(&self, claim: &Claim, holds: Holds, batch: &Batch, now_ns: u64) -> Option<Ending> {
+        let (_, key) = claim.counter;
+        if !self
+            .pending
+            .iter()
+            .any(|each| each.holds == holds && each.part.key == key)
+        {
+            return None;
+        }
+        let checks = batch.checks.iter().filter(|check| check.key == key);
+        let weight = checks.map(Check::weight).fold(0, u32::saturating_add);
+        Some(match (weight, holds) {
+            (0, _) => Ending::Unused,
+            (_, Holds::Reservation) => Ending::Settled(now_ns, weight),
+            _ => Ending::Charged(now_ns),
+        })
     }
 
     /// What another member needs to take the request over. Costs come first.
     pub fn parts(&self) -> Vec<Part> {
-        let of = |holds| self.pending.iter().filter(move |each| each.holds == holds);
-        let all = of(Holds::Reservation).chain(of(Holds::Slot));
-        Vec::from_iter(all.map(|each| each.part).take(Transfer::PARTS_MAX))
+        [Holds::Reservation, Holds::Slot]
+            .into_iter()
+            .flat_map(|holds| self.pending.iter().filter(move |each| each.holds == holds))
+            .map(|each| each.part)
+            .take(Transfer::PARTS_MAX)
+            .collect()
     }
 
     /// Takes over a request that another member admitted, whatever the limits. Also returns the
@@ -163,44 +183,62 @@ impl Lifecycle {
                 is_enforced: false,
                 ..check.want(host, check.limit_in_units().into())
             };
-            let slots = host.slots().filter(|_| want.weight > 0);
-            (life.slots).extend(slots.and_then(|table| Some(table.take(&want).ok()?.0)));
+            if let (Some(table), 1..) = (host.slots(), want.weight) {
+                if let Ok((slot, _)) = table.take(&want) {
+                    life.slots.push(slot);
+                }
+            }
             let is_granted = check.reserves() && check.hits > 0 && check.mode == Mode::Enforce;
-            claims.extend(
-                host.exact_name(&check)
-                    .filter(|_| is_granted)
-                    .map(|name| Claim {
-                        counter: (name, check.key),
-                        hits: want.weight,
-                        limit: check.limit_in_units(),
-                        hold: Hold::Response,
-                    }),
-            );
+            if !is_granted {
+                continue;
+            }
+            if let Some(name) = host.exact_name(&check) {
+                claims.push(Claim {
+                    counter: (name, check.key),
+                    hits: want.weight,
+                    limit: check.limit_in_units(),
+                    hold: Hold::Response,
+                });
+            }
         }
         life.hold(&claims);
         (life, claims)
     }
 }
 
+impl Pending {
+    /// Whether its rule charges a response with this status. True if a reload has removed the rule.
+    fn charges_status(&self, status: &[u8], host: &impl Host) -> bool {
+        let catalog = host.catalog();
+        let Some(check) = catalog.check_of(&self.part, self.rule) else {
+            return true;
+        };
+        catalog.charges(check.rule, status) && (check.holds() || !host.is_exempt(&check))
+    }
+}
+
 /// The host of a late charge, whose checks have the position of a [`Pending`] as their descriptor.
-struct Late<'l, H>(&'l H, &'l [Pending]);
+struct Late<'l, H> {
+    host: &'l H,
+    pending: &'l [Pending],
+}
 
 impl<H: Host> Store for Late<'_, H> {
     type Mem = H::Mem;
 
     fn counters(&self, zone: u16) -> Option<&Table<H::Mem>> {
-        self.0.counters(zone)
+        self.host.counters(zone)
     }
 
     fn legacy_key(&self, check: &Check) -> Option<Key> {
-        self.1.get(check.descriptor)?.legacy_key
+        self.pending.get(check.descriptor)?.legacy_key
     }
 
     fn slots(&self) -> Option<&dyn Slots> {
-        self.0.slots()
+        self.host.slots()
     }
 
     fn is_shared(&self, check: &Check) -> bool {
-        self.0.is_shared(check)
+        self.host.is_shared(check)
     }
 }
