@@ -3,6 +3,8 @@
 use gabion_rule::limits::CALENDAR_MONTH_NS;
 
 const DAY_NS: u64 = 86_400_000_000_000;
+/// The days from 1 March of the year 0 to 1 January 1970.
+const DAYS_TO_1970: u64 = 719_468;
 /// The length of the longest month.
 pub(crate) const LONGEST_NS: u64 = 31 * DAY_NS;
 
@@ -10,9 +12,13 @@ pub(crate) const LONGEST_NS: u64 = 31 * DAY_NS;
 pub(crate) fn start_ns(month: u64) -> u64 {
     // Years start in March here, which puts the leap day last.
     let from_march = month + 1970 * 12 - 2;
-    let (year, month) = (from_march / 12, from_march % 12);
-    let days = year * 365 + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5;
-    (days - 719_468).saturating_mul(DAY_NS)
+    let year = from_march / 12;
+    let month = from_march % 12;
+    let leap_days = year / 4 - year / 100 + year / 400;
+    // From March, every five months have 153 days. This gives 0, 31, 61, 92, 122, 153, 184, ...
+    let days_into_year = (153 * month + 2) / 5;
+    let days = year * 365 + leap_days + days_into_year;
+    (days - DAYS_TO_1970).saturating_mul(DAY_NS)
 }
 
 /// The month of `now_ns`, and the offset into it. Offsets are shifted so that every month ends at
@@ -21,7 +27,11 @@ pub(crate) fn start_ns(month: u64) -> u64 {
 pub(crate) fn split(now_ns: u64) -> (u64, u64) {
     // Months start within four days of a multiple of their mean length.
     let nearest = now_ns.saturating_add(CALENDAR_MONTH_NS / 2) / CALENDAR_MONTH_NS;
-    let month = nearest - u64::from(now_ns < start_ns(nearest));
+    let month = if now_ns < start_ns(nearest) {
+        nearest - 1
+    } else {
+        nearest
+    };
     let rest_ns = start_ns(month + 1).saturating_sub(now_ns).max(1);
     (month, LONGEST_NS - rest_ns)
 }

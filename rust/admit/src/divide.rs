@@ -26,7 +26,8 @@ impl Divisor {
     /// Quotient and remainder.
     ///
     /// With r = 2^64/by - reciprocal <= 1, the estimate is short of n/by by n*r/2^64 < 1, so its
-    /// floor is the quotient or one less.
+    /// floor is the quotient or one less. For 30 / 10 the estimate is 2, which leaves 10 and is
+    /// corrected to 3.
     #[inline(always)]
     pub(crate) fn divide(self, n: u64) -> (u64, u64) {
         let estimate = high(n, self.reciprocal);

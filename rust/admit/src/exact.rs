@@ -124,9 +124,10 @@ impl Timeout {
 
     /// How long an adapter waits for a driver that is paused or stalled.
     pub fn backstop_ns(&self, claims: &[Claim], round_trip_ns: u64) -> u64 {
-        match claims.iter().any(|claim| claim.hold.is_for_slot()) {
-            true => 2 * self.max_ns,
-            false => 2 * self.for_claims(claims.len(), round_trip_ns),
+        if claims.iter().any(|claim| claim.hold.is_for_slot()) {
+            2 * self.max_ns
+        } else {
+            2 * self.for_claims(claims.len(), round_trip_ns)
         }
     }
 

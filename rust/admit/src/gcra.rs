@@ -46,12 +46,15 @@ impl GcraPlan {
     /// A bucket that holds `burst` hits, refills `hits` per `per_ns`, and is replicated in epochs
     /// of `epoch_ns`. Zeroes are read as 1.
     pub fn new(hits: u64, per_ns: u64, burst: u32, epoch_ns: u64) -> GcraPlan {
-        let (hits, per_ns, burst) = (hits.max(1), per_ns.max(1), burst.max(1));
+        let hits = hits.max(1);
+        let per_ns = per_ns.max(1);
+        let burst = burst.max(1);
         // A tick is a 1024th of the time that one hit takes to refill, but at least a quarter of a
         // nanosecond: finer ticks would only make the clock wrap sooner. spec: adm-12
         let quarters = (per_ns / hits).saturating_mul(1 << TICK_FINEST_SHIFT);
         let tick_shift = quarters.checked_ilog2().unwrap_or(0).min(TICK_SHIFT_MAX);
-        // There are hits * 2^k / per_ns ticks in a nanosecond.
+        // There are hits * 2^k / per_ns ticks in a nanosecond. At 10 hits a second, k is 10: a hit
+        // is 1,024 ticks, and 10,240 ticks pass in a second.
         let (to_ticks, to_ticks_shift) = ratio(u128::from(hits) << tick_shift, u128::from(per_ns));
         let (to_ns, to_ns_shift) = ratio(u128::from(per_ns), u128::from(hits) << tick_shift);
         let mut plan = GcraPlan {
@@ -102,6 +105,7 @@ impl GcraPlan {
     /// grouped for replay: an eighth of the epoch, rounded down to `SLOT_MIN_NS` times a power of
     /// two, and at least `SLOT_MIN_NS`. spec: bkt-2
     pub fn in_slots(self) -> GcraPlan {
+        // An epoch of 10 s: an eighth is 1.25 s, and the slot is 256 ms << 2 = 1.024 s.
         let shift = (self.epoch_ns() / SLOTS_PER_EPOCH / SLOT_MIN_NS).checked_ilog2();
         let epochs = Divisor::new(SLOT_MIN_NS << shift.unwrap_or(0).min(SLOT_SHIFT_MAX));
         GcraPlan { epochs, ..self }
@@ -113,7 +117,11 @@ impl GcraPlan {
     pub fn long_slot_ns(&self) -> Option<u64> {
         let fill_ns = self.ticks_to_ns(self.depth_ticks);
         let long = self.with_epoch(fill_ns.saturating_mul(2)).in_slots();
-        (fill_ns / 2 > self.epoch_ns()).then(|| long.epoch_ns())
+        if fill_ns / 2 > self.epoch_ns() {
+            Some(long.epoch_ns())
+        } else {
+            None
+        }
     }
 
     /// The same counter as a caller with a smaller burst sees it. spec: bkt-8
@@ -133,11 +141,11 @@ impl GcraPlan {
 
     /// Nanoseconds until a bucket that admitted a request with `reading` owes at most `hits`.
     pub fn drain_ns(&self, reading: &Reading, hits: u32) -> u64 {
-        let whole = reading.used.checked_sub(u64::from(hits) + 1);
-        whole.map_or(0, |whole| {
-            self.ticks_to_ns(whole << self.tick_shift)
-                .saturating_add(reading.reset_ns)
-        })
+        let Some(whole) = reading.used.checked_sub(u64::from(hits) + 1) else {
+            return 0;
+        };
+        self.ticks_to_ns(whole << self.tick_shift)
+            .saturating_add(reading.reset_ns)
     }
 
     /// The debt that remote hits may add beyond the depth, to allow for their delay.
@@ -200,8 +208,11 @@ impl GcraPlan {
     #[inline(always)]
     pub fn ticks_to_ns(&self, ticks: u64) -> u64 {
         let product = u128::from(ticks) * u128::from(self.to_ns);
-        let below = product.checked_sub(1);
-        below.map_or(0, |below| clamp_u64((below >> self.to_ns_shift) + 1))
+        if product == 0 {
+            return 0;
+        }
+        // Divides by 2^shift and rounds up: with a shift of 2, 8 gives 2 and 9 gives 3.
+        clamp_u64(((product - 1) >> self.to_ns_shift) + 1)
     }
 
     /// The debt of a TAT that is `ahead` ticks after now, which may be negative. A TAT beyond the
@@ -272,6 +283,7 @@ impl GcraPlan {
             let short = if debt > self.depth_ticks {
                 debt - self.depth_ticks + hit
             } else {
+                // With 1,024 ticks to a hit and 2,500 left, 452 are towards the third: 572 to go.
                 hit - (left & (hit - 1))
             };
             self.ticks_to_ns(short.min(debt))
@@ -291,7 +303,8 @@ impl GcraPlan {
     }
 }
 
-/// (m, s) with m / 2^s just at or above `over` / `under`, m as large as 64 bits allow.
+/// (m, s) with m / 2^s just at or above `over` / `under`, m as large as 64 bits allow. For 1 / 3,
+/// m is `0xaaaa_aaaa_aaaa_aaab` and s is 65.
 fn ratio(over: u128, under: u128) -> (u64, u32) {
     // Finds the largest s with ceil(over * 2^s / under) < 2^64. Nothing overflows, because `under`
     // is below 2^74 and the remainder is below `under`.
@@ -301,12 +314,14 @@ fn ratio(over: u128, under: u128) -> (u64, u32) {
     // Long division, one bit at a time, until the quotient fills 64 bits.
     while whole < 1 << 63 && shift < 127 {
         rest <<= 1;
-        let bit = u128::from(rest >= under);
-        whole = (whole << 1) | bit;
-        rest -= bit * under;
+        whole <<= 1;
+        if rest >= under {
+            whole |= 1;
+            rest -= under;
+        }
         shift += 1;
     }
-    let rounded = whole + u128::from(rest != 0);
+    let rounded = if rest == 0 { whole } else { whole + 1 };
     if rounded > u128::from(u64::MAX) {
         // The quotient was all ones, or the ratio is too large to represent: drop one bit.
         return (clamp_u64(rounded.div_ceil(2)), shift.saturating_sub(1));

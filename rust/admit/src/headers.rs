@@ -69,20 +69,15 @@ impl RuleText {
     /// Precomputes the header text of a rule.
     pub fn new(rule: &Rule) -> Self {
         let mut text = RuleText::named(&rule.name, rule.algorithm.period_ns());
-        text.window_s *= u64::from(!rule.is_concurrency());
+        if rule.is_concurrency() {
+            text.window_s = 0;
+        }
         text
     }
 
     /// Precomputes the header text of a limit with this name and window.
     pub fn named(name: &str, window_ns: u64) -> Self {
-        let plain = |c: char| {
-            if c == ' ' || c.is_ascii_graphic() {
-                c
-            } else {
-                '?'
-            }
-        };
-        let name: String = name.chars().map(plain).collect();
+        let name = name.replace(|c: char| c != ' ' && !c.is_ascii_graphic(), "?");
         let quoted = format!("\"{}\"", name.replace('\\', "\\\\").replace('"', "\\\""));
         let window_s = window_ns.div_ceil(SECOND_NS).max(1);
         RuleText {
@@ -126,10 +121,9 @@ impl Shown {
 
     /// Whole seconds until the answer can change; at least 1 on a denial.
     pub fn reset_s(&self) -> u64 {
-        let reset_s = self.reading.reset_ns.div_ceil(SECOND_NS);
         match self.denied_for_ns {
             Some(wait_ns) => retry_after_seconds(wait_ns),
-            None => reset_s,
+            None => self.reading.reset_ns.div_ceil(SECOND_NS),
         }
     }
 }
@@ -166,10 +160,8 @@ pub fn full_headers<E>(
     let mut digits = [itoa::Buffer::new(); 4];
     let [limit, left, reset, window] = &mut digits;
     let limit = limit.format(full);
-    let (left, reset) = (
-        left.format(shown.remaining_of(full)),
-        reset.format(shown.reset_s()),
-    );
+    let left = left.format(shown.remaining_of(full));
+    let reset = reset.format(shown.reset_s());
     if families.x {
         send("X-RateLimit-Limit", limit.as_bytes())?;
         send("X-RateLimit-Remaining", left.as_bytes())?;
@@ -179,19 +171,21 @@ pub fn full_headers<E>(
         }
     }
     if families.ietf {
-        let mut text = Text(ArrayVec::new());
+        let mut text = Text {
+            bytes: ArrayVec::new(),
+        };
         text.add(&rule.quoted).add(";q=").add(limit);
         match rule.window_s {
             0 => text.add(";qu=\"concurrent-requests\""),
             seconds => text.add(";w=").add(window.format(seconds)),
         };
-        send("RateLimit-Policy", &text.0)?;
-        text.0.truncate(rule.quoted.len());
+        send("RateLimit-Policy", &text.bytes)?;
+        text.bytes.truncate(rule.quoted.len());
         text.add(";r=").add(left).add(";t=").add(reset);
         if shown.is_on_share() {
             text.add(";share");
         }
-        send("RateLimit", &text.0)?;
+        send("RateLimit", &text.bytes)?;
     }
     if families.name {
         send("RateLimit-Name", rule.name.as_bytes())?;
@@ -204,12 +198,14 @@ pub fn full_headers<E>(
 
 /// Builds a header value on the stack, five times as fast as `fmt`. Text that does not fit is
 /// dropped, which the bound on rule names rules out.
-struct Text(ArrayVec<u8, HEADER_BYTES_MAX>);
+struct Text {
+    bytes: ArrayVec<u8, HEADER_BYTES_MAX>,
+}
 
 impl Text {
     #[inline(always)]
     fn add(&mut self, text: &str) -> &mut Self {
-        let _ = self.0.try_extend_from_slice(text.as_bytes());
+        let _ = self.bytes.try_extend_from_slice(text.as_bytes());
         self
     }
 }

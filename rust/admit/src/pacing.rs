@@ -7,6 +7,8 @@
 
 use gabion_rule::Pace;
 
+use crate::limits::{SLICE_SHIFT_MAX, SLICE_SHIFT_MIN};
+
 /// How the members share a window's limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Pacing {
@@ -82,21 +84,22 @@ pub struct Crowd {
 impl Crowd {
     /// The membership for a cluster whose replication lag is at most `lag_ns`. spec: pace-3
     pub fn new(members: usize, place: usize, lag_ns: u64) -> Crowd {
-        let (least, most) = (
-            crate::limits::SLICE_SHIFT_MIN,
-            crate::limits::SLICE_SHIFT_MAX,
-        );
-        let shift = 64 - lag_ns.max(1).saturating_sub(1).leading_zeros();
+        // The logarithm, rounded up: 5 ms is between 2^22 and 2^23 ns, and gives 23.
+        let shift = u64::BITS - lag_ns.saturating_sub(1).leading_zeros();
+        let shift = u8::try_from(shift).unwrap_or(SLICE_SHIFT_MAX);
         Crowd {
             members: u16::try_from(members).unwrap_or(u16::MAX),
             place: u16::try_from(place).unwrap_or(u16::MAX),
-            slice_shift: u8::try_from(shift).unwrap_or(most).clamp(least, most),
+            slice_shift: shift.clamp(SLICE_SHIFT_MIN, SLICE_SHIFT_MAX),
         }
     }
 
     /// Packs it into one word. Only [`Crowd::default`] gives 0.
     pub fn to_word(self) -> u64 {
-        u64::from(self.members) | u64::from(self.place) << 16 | u64::from(self.slice_shift) << 32
+        // 3 members, rank 2 and a shift of 21 are 0x15_0002_0003.
+        u64::from(self.members)
+            | (u64::from(self.place) << 16)
+            | (u64::from(self.slice_shift) << 32)
     }
 
     /// The inverse of [`Crowd::to_word`].
@@ -120,7 +123,8 @@ impl Crowd {
     /// turn replicate before the next begins. spec: pace-4
     #[inline]
     pub fn has_turn(self, slice: u64) -> bool {
-        slice & 1 == 0 && (slice >> 1) % u64::from(self.members.max(1)) == u64::from(self.place)
+        // Of 3 members, the one with rank 1 has slices 2, 8, 14 and so on.
+        slice % 2 == 0 && (slice / 2) % u64::from(self.members.max(1)) == u64::from(self.place)
     }
 
     /// Whether `hits` more fit in this member's share. `taken` is what it has admitted in this
@@ -148,6 +152,7 @@ impl Crowd {
     #[inline]
     pub fn slice_rest_ns(self, now_ns: u64) -> u64 {
         let length = 1u64 << self.slice_shift;
+        // The mask takes the remainder: with slices of 8, 21 & 7 = 5 have passed and 3 are left.
         length - (now_ns & (length - 1))
     }
 }

@@ -113,10 +113,11 @@ impl Plan {
     /// The epoch (bucket number since the Unix epoch) that `now_ns` is in.
     #[inline]
     pub fn epoch_of(&self, now_ns: u64) -> u64 {
-        match self {
-            Plan::Window(w) => w.split(now_ns).0,
-            Plan::Gcra(g) => g.split(now_ns).0,
-        }
+        let (epoch, _) = match self {
+            Plan::Window(w) => w.split(now_ns),
+            Plan::Gcra(g) => g.split(now_ns),
+        };
+        epoch
     }
 
     /// Length of an epoch, ns. For calendar months, their mean length.
@@ -146,8 +147,14 @@ impl Plan {
     #[inline]
     pub fn epoch_rest_ns(&self, now_ns: u64) -> u64 {
         match self {
-            Plan::Window(w) => w.bucket_ns - w.split(now_ns).1,
-            Plan::Gcra(g) => g.epoch_ns() - g.split(now_ns).1,
+            Plan::Window(w) => {
+                let (_, into_ns) = w.split(now_ns);
+                w.bucket_ns - into_ns
+            }
+            Plan::Gcra(g) => {
+                let (_, into_ns) = g.split(now_ns);
+                g.epoch_ns() - into_ns
+            }
         }
     }
 }

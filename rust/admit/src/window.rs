@@ -90,8 +90,10 @@ impl WindowPlan {
     pub fn cancel(&self, by_age: &mut [u64], refunds: &[u64]) {
         let mut left = 0;
         for (hits, refunded) in by_age.iter_mut().zip(refunds) {
-            let cancelled = (left + refunded).min(*hits);
-            (*hits, left) = (*hits - cancelled, left + refunded - cancelled);
+            left += refunded;
+            let cancelled = left.min(*hits);
+            *hits -= cancelled;
+            left -= cancelled;
         }
     }
 
@@ -122,10 +124,18 @@ impl WindowPlan {
     #[inline]
     pub fn unknown_ns(&self, born_ns: u64, now_ns: u64) -> Option<u64> {
         let (epoch, into_ns) = self.split(now_ns);
-        let first =
-            born_ns.checked_sub(1).map_or(0, |ns| self.split(ns).0 + 1) + u64::from(self.closed);
-        let missing = first.checked_sub(epoch).filter(|epochs| *epochs > 0)?;
-        Some(missing.saturating_mul(self.bucket_ns) - into_ns)
+        let first_whole_epoch = match born_ns.checked_sub(1) {
+            Some(before_ns) => {
+                let (epoch_before, _) = self.split(before_ns);
+                epoch_before + 1
+            }
+            None => 0,
+        };
+        let known_from = first_whole_epoch + u64::from(self.closed);
+        if epoch >= known_from {
+            return None;
+        }
+        Some((known_from - epoch).saturating_mul(self.bucket_ns) - into_ns)
     }
 
     /// The hits of the oldest bucket that still count, `into_ns` into the current epoch. That is
@@ -198,26 +208,24 @@ impl WindowPlan {
     pub fn wait_ns(&self, by_age: &[u64], into_ns: u64, hits: u32) -> u64 {
         let closed = usize::from(self.closed);
         let into_ns = into_ns.min(self.bucket_ns - 1);
-        let at = |age: usize| by_age.get(age).copied().unwrap_or(0);
-        let step_start_ns = |step: usize| match step {
-            0 => 0,
-            _ => self.bucket_ns.saturating_mul(step as u64) - into_ns,
-        };
         // After `step` more buckets have closed, the oldest counted bucket is the one that now has
         // age `closed - step`. Younger ones count in full.
-        let mut rest: u128 = (0..=closed).map(|age| u128::from(at(age))).sum();
+        let mut rest: u128 = by_age
+            .iter()
+            .take(closed + 1)
+            .map(|&count| u128::from(count))
+            .sum();
         for step in 0..=closed {
-            let oldest_age = closed - step;
-            rest -= u128::from(at(oldest_age));
+            let oldest = by_age.get(closed - step).copied().unwrap_or(0);
+            rest -= u128::from(oldest);
             let younger = clamp_u64(rest);
             let Some(quota) =
                 u64::from(self.limit).checked_sub(younger.saturating_add(u64::from(hits)))
             else {
                 continue;
             };
-            let start_ns = step_start_ns(step);
+            let start_ns = self.until_closed_ns(step, into_ns);
             let into_step_ns = if step == 0 { into_ns } else { 0 };
-            let oldest = at(oldest_age);
             if self.oldest_share(oldest, into_step_ns) <= quota {
                 return start_ns.max(1);
             }
@@ -228,14 +236,22 @@ impl WindowPlan {
                     .max(1);
             }
         }
-        step_start_ns(closed + 1).max(1)
+        self.until_closed_ns(closed + 1, into_ns).max(1)
+    }
+
+    /// Nanoseconds from `into_ns` until this many more buckets have closed.
+    fn until_closed_ns(&self, buckets: usize, into_ns: u64) -> u64 {
+        if buckets == 0 {
+            return 0;
+        }
+        self.bucket_ns.saturating_mul(buckets as u64) - into_ns
     }
 
     /// Nanoseconds from `into_ns` until the prorated count of `oldest` has fallen to `quota`, which
     /// must be below its current value.
     fn fade_ns(&self, oldest: u64, into_ns: u64, quota: u64) -> u64 {
-        // floor(oldest * inside / bucket) <= quota is equivalent to inside <= ((quota + 1) * bucket
-        // - 1) / oldest.
+        // floor(oldest * inside / bucket) <= quota is equivalent to
+        // inside <= ((quota + 1) * bucket - 1) / oldest.
         let inside_ns = clamp_u64(
             ((u128::from(quota) + 1) * u128::from(self.bucket_ns) - 1) / u128::from(oldest.max(1)),
         );

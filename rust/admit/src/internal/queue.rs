@@ -53,17 +53,11 @@ impl Exit {
     /// as far as they are known: none, those that hold the slots, or also a waiter.
     pub fn ruling(self, claim: &Claim) -> Ruling {
         let limit = claim.limit;
-        let behind = |waiters: u64| Reading {
-            limit,
-            remaining: 0,
-            reset_ns: SECOND_NS,
-            used: u64::from(limit) + waiters,
-        };
         match self {
             Exit::AtOnce => Ruling::Granted(Reading::unused(limit)),
-            Exit::Served => Ruling::Granted(behind(0)),
-            Exit::TimedOut => Ruling::Denied(Verdict::denied(behind(0), SECOND_NS)),
-            Exit::Full => Ruling::Denied(Verdict::denied(behind(1), SECOND_NS)),
+            Exit::Served => Ruling::Granted(all_taken(limit, 0)),
+            Exit::TimedOut => Ruling::Denied(Verdict::denied(all_taken(limit, 0), SECOND_NS)),
+            Exit::Full => Ruling::Denied(Verdict::denied(all_taken(limit, 1), SECOND_NS)),
         }
     }
 
@@ -71,6 +65,16 @@ impl Exit {
     pub fn of(ruling: Ruling, claim: &Claim) -> Option<Exit> {
         let all = [Exit::AtOnce, Exit::Served, Exit::TimedOut, Exit::Full];
         all.into_iter().find(|exit| exit.ruling(claim) == ruling)
+    }
+}
+
+/// The reading of a key whose slots are all taken, with `waiters` in its queue.
+fn all_taken(limit: u32, waiters: u64) -> Reading {
+    Reading {
+        limit,
+        remaining: 0,
+        reset_ns: SECOND_NS,
+        used: u64::from(limit) + waiters,
     }
 }
 
@@ -83,7 +87,8 @@ pub fn mark_id(key: Key) -> u64 {
 /// The key whose [`Key::slot_id`] is the complement of this one's. A rule that counts alone keeps
 /// its slots there.
 pub fn complement(key: Key) -> Key {
-    // The id is `a ^ b << 16`, of halves with 48 bits: `b` covers all but its lowest 16.
+    // The id is `a ^ (b << 16)`, of halves with 48 bits: `b` covers all but its lowest 16. So the
+    // zero key becomes 0xffff ^ 0xffff_ffff_ffff_0000, which is all ones.
     Key::new(key.a ^ 0xffff, key.b ^ 0xffff_ffff_ffff)
 }
 
