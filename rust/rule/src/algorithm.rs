@@ -64,10 +64,14 @@ pub enum Algorithm {
 impl Algorithm {
     /// The number of buckets in the window, rounded up; 1 for a token bucket.
     pub fn buckets(&self) -> u64 {
-        let window = self.window_ns().zip(self.bucket_ns());
-        window.map_or(1, |(window_ns, bucket_ns)| {
-            window_ns.div_ceil(bucket_ns.max(1))
-        })
+        match *self {
+            Algorithm::Window {
+                window_ns,
+                bucket_ns,
+                ..
+            } => window_ns.div_ceil(bucket_ns.max(1)),
+            Algorithm::TokenBucket { .. } => 1,
+        }
     }
 
     /// The most hits that can be admitted at once.

@@ -50,24 +50,17 @@ impl Bindings {
             .charge
             .as_ref()
             .and_then(|charge| charge.switch.as_ref());
+        let log_fields = rule.log.iter().flat_map(|log| &log.fields);
         Ok(Bindings {
             status: binder.bind(Some(STATUS.as_bytes()))?,
-            keys: {
-                let keys = rule.descriptors.iter();
-                let refs = keys.map(|part| binder.bind(Some(&part.key)));
-                refs.collect::<Result<_, _>>()?
-            },
+            keys: binder.bind_all(rule.descriptors.iter().map(|part| part.key.as_slice()))?,
             only_if: binder.refs(&rule.only_if)?,
             except_if: binder.refs(&rule.except_if)?,
             tier: binder.bind(rule.tiers.as_ref().map(Tiers::by))?,
             limit_from: binder.bind(rule.limit_from())?,
             flag_by: binder.bind(by(rule.switch.as_ref()))?,
             charge_flag_by: binder.bind(by(charge_switch))?,
-            log: {
-                let fields = rule.log.iter().flat_map(|log| &log.fields);
-                let refs = fields.map(|name| binder.bind(Some(name.as_bytes())));
-                refs.collect::<Result<_, _>>()?
-            },
+            log: binder.bind_all(log_fields.map(|name| name.as_bytes()))?,
         })
     }
 }
@@ -90,12 +83,21 @@ impl Binder<'_> {
         }
     }
 
+    fn bind_all<'n>(
+        &mut self,
+        names: impl Iterator<Item = &'n [u8]>,
+    ) -> Result<Box<[AttributeRef]>, RuleError> {
+        names.map(|name| self.bind(Some(name))).collect()
+    }
+
     fn refs(&mut self, list: &[Alternative]) -> Result<ClauseRefs, RuleError> {
         let mut all = Vec::with_capacity(list.len());
         for alternative in list {
-            let clauses = alternative.clauses.iter();
-            let refs = clauses.map(|clause| self.bind(Some(&clause.key)));
-            all.push(refs.collect::<Result<_, _>>()?);
+            let names = alternative
+                .clauses
+                .iter()
+                .map(|clause| clause.key.as_slice());
+            all.push(self.bind_all(names)?);
         }
         Ok(all.into())
     }

@@ -41,6 +41,11 @@ impl<'s, 'e> Sorted<'s, 'e> {
         self.entries[usize::from(self.order[position])]
     }
 
+    pub(crate) fn value(&self, position: usize) -> &'e [u8] {
+        let (_, value) = self.at(position);
+        value
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&'e [u8], &'e [u8])> + '_ {
         (0..self.len()).map(|position| self.at(position))
     }

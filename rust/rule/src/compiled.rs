@@ -68,14 +68,8 @@ impl CompiledRules {
                 .charge
                 .as_ref()
                 .and_then(|charge| charge.switch.as_ref());
-            let mut flag_index = |switch: Option<&Switch>| {
-                let Some(switch) = switch else { return 0 };
-                *known.entry(switch.flag.name.clone()).or_insert_with(|| {
-                    compiled.flags.push(switch.flag.clone());
-                    FlagIdx::try_from(compiled.flags.len() - 1).unwrap_or(FlagIdx::MAX)
-                })
-            };
-            let (flag, charge_flag) = (flag_index(rule.switch.as_ref()), flag_index(charge));
+            let flag = compiled.flag_index(rule.switch.as_ref(), &mut known);
+            let charge_flag = compiled.flag_index(charge, &mut known);
             let is_request = rule.matching == Matching::Request && rule.mode != Mode::Disabled;
             let mut bindings = None;
             if is_request || !rule.is_plain() {
@@ -95,6 +89,25 @@ impl CompiledRules {
         }
         Ok(compiled)
     }
+
+    /// The index of a switch's flag, which is added on first use; 0 without a switch. `known` has
+    /// the indexes so far, by name.
+    fn flag_index(
+        &mut self,
+        switch: Option<&Switch>,
+        known: &mut BTreeMap<String, FlagIdx>,
+    ) -> FlagIdx {
+        let Some(Switch { flag, .. }) = switch else {
+            return 0;
+        };
+        if let Some(&index) = known.get(&flag.name) {
+            return index;
+        }
+        let index = FlagIdx::try_from(self.flags.len()).unwrap_or(FlagIdx::MAX);
+        self.flags.push(flag.clone());
+        known.insert(flag.name.clone(), index);
+        index
+    }
 }
 
 fn defers_limit(rule: &Rule) -> bool {
@@ -111,10 +124,16 @@ fn lists_of(rule: &Rule, attributes: &Attributes) -> Box<[Arc<List>]> {
     read.map(|lookup| Arc::clone(lookup.list)).collect()
 }
 
+/// See [`CompiledRule::shared`]. If only `user` is shared among `user` and `path`, it is `0b10`.
 // spec: rule-22
 fn shared_positions(rule: &Rule) -> u32 {
     let mut sorted: Vec<_> = rule.descriptors.iter().collect();
     sorted.sort_by(|a, b| a.key.cmp(&b.key));
-    let bits = sorted.iter().zip(0u32..).filter(|(d, _)| d.shared);
-    bits.fold(0, |bits, (_, at)| bits | 1u32.checked_shl(at).unwrap_or(0))
+    let mut bits = 0;
+    for (at, descriptor) in (0u32..).zip(sorted) {
+        if descriptor.shared {
+            bits |= 1u32.checked_shl(at).unwrap_or(0);
+        }
+    }
+    bits
 }

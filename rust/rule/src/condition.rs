@@ -36,6 +36,16 @@ pub enum Test {
     Within(Networks),
 }
 
+impl Test {
+    #[inline]
+    fn passes(&self, value: &[u8]) -> bool {
+        match self {
+            Test::Like(patterns) => patterns.iter().any(|pattern| pattern.matches(value)),
+            Test::Within(networks) => networks.contains_text(value),
+        }
+    }
+}
+
 /// One reference per clause, grouped by alternative.
 pub(crate) type ClauseRefs = Box<[Box<[AttributeRef]>]>;
 
@@ -91,12 +101,14 @@ impl Clause {
             Found::Absent => b"",
             Found::Failed => return None,
         };
-        let passes = |value: &[u8]| match &self.test {
-            Test::Like(patterns) => patterns.iter().any(|pattern| pattern.matches(value)),
-            Test::Within(networks) => networks.contains_text(value),
+        if self.test.passes(value) {
+            return Some(true);
+        }
+        let normal = match forms {
+            Forms::Given => None,
+            Forms::Any => values.normal_form(&self.key, at),
         };
-        let normal_form = || values.normal_form(&self.key, at);
-        Some(passes(value) || forms == Forms::Any && normal_form().is_some_and(passes))
+        Some(normal.is_some_and(|normal| self.test.passes(normal)))
     }
 }
 

@@ -1,9 +1,8 @@
 //! Checks that involve several rules. `spec` validates each rule on its own.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use crate::error::RuleError;
-use crate::identity::CounterIdentity;
 use crate::limits::MAX_RULES;
 use crate::rule::Rule;
 
@@ -19,44 +18,33 @@ pub(crate) fn check_conflicts(rules: &[Rule]) -> Vec<RuleError> {
         }];
     }
     let mut errors: Vec<(usize, RuleError)> = Vec::new();
-    let mut order: Vec<(CounterIdentity, usize)> = rules
-        .iter()
-        .enumerate()
-        .map(|(i, rule)| (rule.identity(), i))
-        .collect();
-    // Compare the 64-bit wire form, so that a collision there (odds 2^-64) is rejected too.
-    order.sort_by_key(|(identity, i)| (identity.short(), *i));
-    for same in order.chunk_by(|a, b| a.0.short() == b.0.short()) {
-        for (_, i) in &same[1..] {
-            let (first, second) = (&rules[same[0].1], &rules[*i]);
-            errors.push((
-                *i,
-                RuleError::SameCounters {
-                    first: first.name.clone(),
-                    first_place: first.place.clone(),
-                    second: second.name.clone(),
-                    second_place: second.place.clone(),
-                },
-            ));
-        }
-    }
-    let duplicates: BTreeSet<usize> = errors.iter().map(|(i, _)| *i).collect();
-    let mut names: Vec<usize> = (0..rules.len()).collect();
-    let name_of = |i: usize| (&rules[i].domain, &rules[i].name);
-    names.sort_by_key(|i| (name_of(*i), *i));
-    for same in names.chunk_by(|a, b| name_of(*a) == name_of(*b)) {
-        for i in &same[1..] {
-            if duplicates.contains(i) {
-                continue;
-            }
-            errors.push((
-                *i,
-                RuleError::SameName {
-                    name: rules[*i].name.clone(),
-                    first_place: rules[same[0]].place.clone(),
-                    second_place: rules[*i].place.clone(),
-                },
-            ));
+    // Identities are compared in their 64-bit wire form, so that a collision there (odds 2^-64) is
+    // rejected too.
+    let mut first_by_identity = BTreeMap::new();
+    let mut first_by_name = BTreeMap::new();
+    for (index, rule) in rules.iter().enumerate() {
+        let same_counters = *first_by_identity
+            .entry(rule.identity().short())
+            .or_insert(index);
+        let same_name = *first_by_name
+            .entry((&rule.domain, &rule.name))
+            .or_insert(index);
+        if same_counters != index {
+            let first = &rules[same_counters];
+            let error = RuleError::SameCounters {
+                first: first.name.clone(),
+                first_place: first.place.clone(),
+                second: rule.name.clone(),
+                second_place: rule.place.clone(),
+            };
+            errors.push((index, error));
+        } else if same_name != index {
+            let error = RuleError::SameName {
+                name: rule.name.clone(),
+                first_place: rules[same_name].place.clone(),
+                second_place: rule.place.clone(),
+            };
+            errors.push((index, error));
         }
     }
     errors.extend(crate::precedence::unknown_replaced(rules));

@@ -119,29 +119,35 @@ impl FromStr for Share {
     type Err = ShareError;
 
     fn from_str(text: &str) -> Result<Share, ShareError> {
-        let refused = || ShareError(crate::duration::shorten(text));
-        match text {
-            "on" => return Ok(Share::ON),
-            "off" => return Ok(Share::OFF),
-            _ => {}
-        }
-        let digits = text.strip_suffix('%').ok_or_else(refused)?;
-        if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
-            return Err(refused());
-        }
-        let percent = digits.parse().map_err(|_| refused())?;
-        Share::percent(percent).ok_or_else(refused)
+        let share = match text {
+            "on" => Some(Share::ON),
+            "off" => Some(Share::OFF),
+            _ => parse_percentage(text),
+        };
+        share.ok_or_else(|| ShareError(crate::duration::shorten(text)))
     }
+}
+
+fn parse_percentage(text: &str) -> Option<Share> {
+    let digits = text.strip_suffix('%')?;
+    if !crate::scalar::is_digits(digits) {
+        return None;
+    }
+    Share::percent(digits.parse().ok()?)
 }
 
 /// A rule's reset generation and flag value, packed into one word that can be stored atomically.
 ///
 /// Bits 0 to 31 hold the generation. Bits 32 to 39 hold the flag's percentage plus one, or 0 if the
-/// flag has its default.
+/// flag has its default. Generation 3 with a flag at 25% is `0x1a_0000_0003`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Orders(u64);
 
 impl Orders {
+    const GENERATION_MASK: u64 = 0xffff_ffff;
+    const SHARE_SHIFT: u32 = 32;
+    const SHARE_MASK: u64 = 0xff << Self::SHARE_SHIFT;
+
     /// Wraps the packed form.
     pub const fn from_word(word: u64) -> Orders {
         Orders(word)
@@ -154,28 +160,29 @@ impl Orders {
 
     /// The reset generation; 0 until the first reset.
     pub const fn era(self) -> u32 {
-        (self.0 & 0xffff_ffff) as u32
+        (self.0 & Self::GENERATION_MASK) as u32
     }
 
     /// The value that the rule's flag was set to; `None` if it has its default.
     pub const fn share(self) -> Option<Share> {
-        match (self.0 >> 32 & 0xff) as u8 {
+        match ((self.0 >> Self::SHARE_SHIFT) & 0xff) as u8 {
             0 => None,
-            more => Share::percent(more - 1),
+            plus_one => Share::percent(plus_one - 1),
         }
     }
 
     /// Raises the reset generation to `era`. Never lowers it.
     #[must_use]
     pub fn with_era(self, era: u32) -> Orders {
-        Orders(self.0 & !0xffff_ffff | u64::from(era.max(self.era())))
+        let generation = era.max(self.era());
+        Orders((self.0 & !Self::GENERATION_MASK) | u64::from(generation))
     }
 
     /// Sets the flag, or restores its default with `None`.
     #[must_use]
     pub fn with_share(self, share: Option<Share>) -> Orders {
         let bits = share.map_or(0, |share| u64::from(share.0) + 1);
-        Orders(self.0 & !(0xff << 32) | bits << 32)
+        Orders((self.0 & !Self::SHARE_MASK) | (bits << Self::SHARE_SHIFT))
     }
 }
 
@@ -200,9 +207,10 @@ pub enum Order {
 
 /// Whether a command affects the rule with these ids, from [`crate::Rule::order_names`].
 pub fn concerns(names: (u64, Option<u64>), order: Order) -> bool {
+    let (own_limiter, own_flag) = names;
     match order {
-        Order::Era { limiter, .. } => limiter == names.0,
-        Order::Flag { flag, .. } => Some(flag) == names.1,
+        Order::Era { limiter, .. } => limiter == own_limiter,
+        Order::Flag { flag, .. } => Some(flag) == own_flag,
     }
 }
 

@@ -43,11 +43,7 @@ impl Denial {
                 why: format!("it must be 1 to {MAX_RAW_BODY_BYTES} bytes; omit it for the default"),
             });
         }
-        let plain = |text: &str| {
-            let good = |b: u8| b == b' ' || b.is_ascii_graphic();
-            (1..=MAX_CONTENT_TYPE_BYTES).contains(&text.len()) && text.bytes().all(good)
-        };
-        if let Some(text) = content_type.filter(|text| !plain(text)) {
+        if let Some(text) = content_type.filter(|text| !is_content_type(text)) {
             return Err(RuleError::Malformed {
                 setting: "raw_body_type",
                 text: shorten(text),
@@ -68,32 +64,22 @@ impl Denial {
     /// The header is invalid, reserved or a duplicate, or there are too many. It is not added.
     // spec: pol-18
     pub fn add_header(&mut self, name: &str, value: &str) -> Result<(), RuleError> {
-        let bad = |text: &str, why: String, hint| RuleError::Malformed {
-            setting: "raw_headers",
-            text: shorten(text),
-            why,
-            hint,
-        };
-        let token = |b: u8| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b);
-        let fits = |text: &str| (1..=MAX_RAW_HEADER_BYTES).contains(&text.len());
-        if !fits(name) || !name.bytes().all(token) {
+        if !is_header_name(name) {
             let why = "it is not a valid header name".to_owned();
-            return Err(bad(name, why, "a name like X-Registry"));
+            return Err(bad_header(name, why, "a name like X-Registry"));
         }
         let lower = name.to_ascii_lowercase();
         if RESERVED_HEADERS.contains(&lower.as_str()) {
             let why = "a rule cannot set this header".to_owned();
-            return Err(bad(
+            return Err(bad_header(
                 name,
                 why,
                 "another header, or raw_body_type for Content-Type",
             ));
         }
-        let good = |b: u8| b == b' ' || b == b'\t' || b.is_ascii_graphic();
-        let is_padded = value.trim_matches([' ', '\t']) != value;
-        if !fits(value) || is_padded || !value.bytes().all(good) {
+        if !is_header_value(value) {
             let why = format!("it must be 1 to {MAX_RAW_HEADER_BYTES} visible ASCII characters");
-            return Err(bad(
+            return Err(bad_header(
                 value,
                 why,
                 "a value on one line, without spaces around it",
@@ -105,14 +91,43 @@ impl Denial {
             .any(|(other, _)| other.eq_ignore_ascii_case(name))
         {
             let why = "this header is listed twice".to_owned();
-            return Err(bad(name, why, "each header once"));
+            return Err(bad_header(name, why, "each header once"));
         }
         if self.headers.len() == MAX_RAW_HEADERS {
             let why = format!("a rule has at most {MAX_RAW_HEADERS} headers");
-            return Err(bad(name, why, "fewer headers"));
+            return Err(bad_header(name, why, "fewer headers"));
         }
         self.headers.push((name.to_owned(), value.to_owned()));
         Ok(())
+    }
+}
+
+fn is_content_type(text: &str) -> bool {
+    (1..=MAX_CONTENT_TYPE_BYTES).contains(&text.len())
+        && text.bytes().all(|b| b == b' ' || b.is_ascii_graphic())
+}
+
+fn is_header_name(name: &str) -> bool {
+    (1..=MAX_RAW_HEADER_BYTES).contains(&name.len())
+        && name
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b))
+}
+
+fn is_header_value(value: &str) -> bool {
+    (1..=MAX_RAW_HEADER_BYTES).contains(&value.len())
+        && value.trim_matches([' ', '\t']) == value
+        && value
+            .bytes()
+            .all(|b| b == b' ' || b == b'\t' || b.is_ascii_graphic())
+}
+
+fn bad_header(text: &str, why: String, hint: &'static str) -> RuleError {
+    RuleError::Malformed {
+        setting: "raw_headers",
+        text: shorten(text),
+        why,
+        hint,
     }
 }
 

@@ -30,8 +30,9 @@ impl Scope {
     /// The same counters in a dry run, or in a rule that is not shared.
     #[inline]
     pub fn with(self, is_dry_run: bool, is_shared: bool) -> Scope {
-        let dry_run = Self::DRY_RUN * u64::from(is_dry_run);
-        Scope(self.base().0 | dry_run | (Self::LOCAL * u64::from(!is_shared)))
+        let dry_run = if is_dry_run { Self::DRY_RUN } else { 0 };
+        let local = if is_shared { 0 } else { Self::LOCAL };
+        Scope(self.base().0 | dry_run | local)
     }
 
     /// The inverse of [`Scope::with`].
@@ -42,7 +43,8 @@ impl Scope {
 
     /// Every result of [`Scope::with`].
     pub fn variants(self) -> [Scope; 4] {
-        [0, 1, 2, 3].map(|flags| Scope(self.base().0 | flags))
+        [0, Self::LOCAL, Self::DRY_RUN, Self::LOCAL | Self::DRY_RUN]
+            .map(|flags| Scope(self.base().0 | flags))
     }
 
     /// Whether its denials and bans are only reported.
@@ -57,6 +59,8 @@ impl Scope {
 }
 
 /// A number with a time, in one word. The later of two is the greater.
+///
+/// The time is above the 22 bits of the number: 5 at 1 ms is `0x40_0005`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Dated(pub u64);
 
@@ -64,7 +68,7 @@ impl Dated {
     /// The value saturates at 22 bits.
     #[inline]
     pub fn new(at_ms: u64, value: u32) -> Dated {
-        Dated(at_ms << VALUE_BITS | u64::from(value.min(VALUE_MAX)))
+        Dated((at_ms << VALUE_BITS) | u64::from(value.min(VALUE_MAX)))
     }
 
     /// Cluster time.
@@ -82,18 +86,29 @@ impl Dated {
     /// Itself, or nothing if only a wrong clock can have written it.
     #[inline]
     pub fn credible(self, now_ms: u64) -> Dated {
-        Dated(self.0 * u64::from(self.at_ms() <= now_ms + SKEW_MS))
+        if self.at_ms() <= now_ms + SKEW_MS {
+            self
+        } else {
+            Dated(0)
+        }
     }
 
     /// The end of a ban, whose value is its length in seconds. One of 0 seconds records a reset.
     #[inline]
     pub fn until_ms(self) -> u64 {
-        (self.at_ms() + u64::from(self.value()) * 1_000) * u64::from(self.value() > 0)
+        match self.value() {
+            0 => 0,
+            seconds => self.at_ms() + u64::from(seconds) * 1_000,
+        }
     }
 
     /// The time of the reset that a ban records; 0 if it is a real one.
     pub fn reset_ms(self) -> u64 {
-        self.at_ms() * u64::from(self.value() == 0)
+        if self.value() == 0 {
+            self.at_ms()
+        } else {
+            0
+        }
     }
 
     /// Whether these strikes count towards a ban of `seconds`, given the key's latest `ban`.

@@ -80,7 +80,8 @@ pub fn parse_duration_ns(setting: &'static str, text: &str) -> Result<u64, RuleE
         why: "it is longer than 584 years".into(),
     };
     let mut rest = text.trim();
-    let (mut total, mut previous_unit) = (0u64, u64::MAX);
+    let mut total = 0u64;
+    let mut previous_unit = u64::MAX;
     if rest.is_empty() {
         return Err(malformed("it is empty".into()));
     }
@@ -112,7 +113,8 @@ pub fn parse_duration_ns(setting: &'static str, text: &str) -> Result<u64, RuleE
         }
         let ns = u64::try_from(scaled / number.scale).map_err(|_| out_of_range())?;
         total = total.checked_add(ns).ok_or_else(out_of_range)?;
-        (previous_unit, rest) = (unit, after.trim_start());
+        previous_unit = unit;
+        rest = after.trim_start();
     }
     Ok(total)
 }
@@ -146,11 +148,15 @@ impl fmt::Display for DurationText {
 pub(crate) fn shorten(text: &str) -> String {
     if text.chars().take(65).any(char::is_control) {
         // Keep the message on one line.
-        let shown = text.chars().take(65).map(|c| match c.is_control() {
-            true => c.escape_default().to_string(),
-            false => c.to_string(),
-        });
-        return shorten(&shown.collect::<String>());
+        let mut shown = String::new();
+        for c in text.chars().take(65) {
+            if c.is_control() {
+                shown.extend(c.escape_default());
+            } else {
+                shown.push(c);
+            }
+        }
+        return shorten(&shown);
     }
     match text.char_indices().nth(64) {
         Some((end, _)) => format!("{}...", &text[..end]),

@@ -73,19 +73,18 @@ impl fmt::Display for Miss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Miss::Domain => f.write_str("it belongs to another domain"),
-            Miss::Keys { missing, extra } => {
-                let list = |keys: &[String]| keys.join(", ");
-                match (missing.is_empty(), extra.is_empty()) {
-                    (false, true) => write!(f, "the descriptor lacks {}", list(missing)),
-                    (true, _) => write!(f, "the rule does not name {}", list(extra)),
-                    (false, false) => write!(
-                        f,
-                        "the descriptor lacks {}, and the rule does not name {}",
-                        list(missing),
-                        list(extra)
-                    ),
-                }
+            Miss::Keys { missing, extra } if missing.is_empty() => {
+                write!(f, "the rule does not name {}", extra.join(", "))
             }
+            Miss::Keys { missing, extra } if extra.is_empty() => {
+                write!(f, "the descriptor lacks {}", missing.join(", "))
+            }
+            Miss::Keys { missing, extra } => write!(
+                f,
+                "the descriptor lacks {}, and the rule does not name {}",
+                missing.join(", "),
+                extra.join(", ")
+            ),
             Miss::Order => {
                 f.write_str("the keys are in another order, which matters with match: path")
             }
@@ -114,21 +113,24 @@ impl RuleTable {
     pub fn explain(&self, domain: &[u8], entries: &[(&[u8], &[u8])]) -> Vec<Option<Miss>> {
         let mut matches = Vec::new();
         let report = self.for_each_match(domain, entries, |rule| matches.push(rule));
-        let miss = |(rule, index): (&Rule, RuleIdx)| {
-            if matches.binary_search(&index).is_ok() {
-                return None;
-            }
-            if rule.domain.as_bytes() != domain {
-                return Some(Miss::Domain);
-            }
-            if report.too_many_entries {
-                return Some(Miss::TooManyEntries);
-            }
-            let miss = first_mismatch(rule, entries)
-                .or((rule.mode == Mode::Disabled).then_some(Miss::Disabled));
-            Some(miss.unwrap_or_else(|| self.displaced_by(rule, index, domain, entries)))
-        };
-        self.rules().iter().zip(0..).map(miss).collect()
+        let mut misses = Vec::with_capacity(self.rules().len());
+        for (rule, index) in self.rules().iter().zip(0..) {
+            let miss = if matches.binary_search(&index).is_ok() {
+                None
+            } else if rule.domain.as_bytes() != domain {
+                Some(Miss::Domain)
+            } else if report.too_many_entries {
+                Some(Miss::TooManyEntries)
+            } else if let Some(mismatch) = first_mismatch(rule, entries) {
+                Some(mismatch)
+            } else if rule.mode == Mode::Disabled {
+                Some(Miss::Disabled)
+            } else {
+                Some(self.displaced_by(rule, index, domain, entries))
+            };
+            misses.push(miss);
+        }
+        misses
     }
 
     /// Finds what takes precedence over a rule whose patterns match the descriptor.
@@ -139,36 +141,38 @@ impl RuleTable {
         domain: &[u8],
         entries: &[(&[u8], &[u8])],
     ) -> Miss {
-        let fits = |other: &&(&Rule, RuleIdx)| {
-            let (other, at) = *other;
+        let others = self.rules().iter().zip(0..).filter(|(other, at)| {
             *at != index
                 && other.domain.as_bytes() == domain
                 && other.mode != Mode::Disabled
                 && first_mismatch(other, entries).is_none()
-        };
-        let others: Vec<(&Rule, RuleIdx)> = self.rules().iter().zip(0..).collect();
-        let name = |found: &(&Rule, RuleIdx)| found.0.name.clone();
-        let fitting = || others.iter().filter(fits);
-        let earlier = fitting().find(|(other, at)| {
+        });
+        let earlier = others.clone().find(|(other, at)| {
             rule.matching == Matching::Path && other.matching == Matching::Path && *at < index
         });
-        if let Some(found) = earlier {
-            let (rule, how) = (name(found), Behind::Earlier);
-            return Miss::Behind { rule, how };
+        if let Some((other, _)) = earlier {
+            return Miss::Behind {
+                rule: other.name.clone(),
+                how: Behind::Earlier,
+            };
         }
-        let shield =
-            fitting().find(|(other, _)| other.mode == Mode::Unlimited && covers(rule, other));
-        match shield {
-            Some(found) if rule.mode != Mode::Unlimited => Miss::Behind {
-                rule: name(found),
-                how: Behind::Shielded,
-            },
-            _ if self.extensions(index).reference.is_some() => Miss::Behind {
+        if rule.mode != Mode::Unlimited {
+            for (other, _) in others {
+                if other.mode == Mode::Unlimited && covers(rule, other) {
+                    return Miss::Behind {
+                        rule: other.name.clone(),
+                        how: Behind::Shielded,
+                    };
+                }
+            }
+        }
+        if self.extensions(index).reference.is_some() {
+            return Miss::Behind {
                 rule: "another branch".to_owned(),
                 how: Behind::Earlier,
-            },
-            _ => Miss::BeyondTheCap,
+            };
         }
+        Miss::BeyondTheCap
     }
 
     /// Enabled rules that can never apply, each with the rule that always takes precedence. The
@@ -183,34 +187,36 @@ impl RuleTable {
             let overrides = rule.mode == Mode::Unlimited || !rule.replaces.is_empty();
             rule.matching == Matching::All && rule.is_plain() && overrides
         });
-        let hidden = |(rule, index): (&Rule, RuleIdx)| {
-            let (by, how) = match rule.matching {
-                _ if rule.mode == Mode::Disabled => None,
+        let mut hidden = Vec::new();
+        for (rule, index) in rules.iter().zip(0..=RuleIdx::MAX) {
+            if rule.mode == Mode::Disabled {
+                continue;
+            }
+            let found = match rule.matching {
                 Matching::Request => None,
-                Matching::Path => {
-                    let first = *paths.covering(rule).filter_map(<[_]>::first).min()?;
-                    (first < index).then_some((first, Behind::Earlier))
-                }
+                Matching::Path => match paths.covering(rule).filter_map(<[_]>::first).min() {
+                    Some(&first) if first < index => Some((first, Behind::Earlier)),
+                    _ => None,
+                },
                 Matching::All => overriding
                     .covering(rule)
                     .flatten()
                     .filter_map(|by| Some((*by, self.overrides(*by, index)?)))
                     .min_by_key(|(by, _)| *by),
-            }?;
-            let rule = self.rule(by)?.name.clone();
-            Some((index, Miss::Behind { rule, how }))
-        };
-        rules
-            .iter()
-            .zip(0..=RuleIdx::MAX)
-            .filter_map(hidden)
-            .collect()
+            };
+            if let Some((by, how)) = found {
+                let rule = rules[usize::from(by)].name.clone();
+                hidden.push((index, Miss::Behind { rule, how }));
+            }
+        }
+        hidden
     }
 
     /// Why rule `by` takes precedence over rule `index`, if it does. The caller ensures that `by`
     /// matches everything that `index` does.
     fn overrides(&self, by: RuleIdx, index: RuleIdx) -> Option<Behind> {
-        let (wide, rule) = (self.rule(by)?, self.rule(index)?);
+        let wide = self.rule(by)?;
+        let rule = self.rule(index)?;
         if wide.mode == Mode::Unlimited && rule.mode != Mode::Unlimited && covers(rule, wide) {
             return Some(Behind::Shielded);
         }
@@ -228,14 +234,17 @@ impl RuleTable {
         let Some(rule) = self.rule(index) else {
             return "there is no such rule".to_owned();
         };
-        let name = |of: RuleIdx| self.rule(of).map_or("?", |rule| rule.name.as_str());
         let bindings = self.compiled(index).and_then(|rule| rule.bindings.as_ref());
         match why {
-            Dropped::Flag => rule.switch.as_ref().map_or_else(String::new, |switch| {
+            Dropped::Flag => {
+                let Some(switch) = &rule.switch else {
+                    return String::new();
+                };
                 let is = if switch.on { "off" } else { "on" };
-                let (word, flag) = (switch.word(), &switch.flag.name);
+                let word = switch.word();
+                let flag = &switch.flag.name;
                 format!("{word}: the flag {flag} is {is} for this request")
-            }),
+            }
             Dropped::OnlyIf => {
                 let misses =
                     bindings.map(|refs| failed_clauses(&rule.only_if, &refs.only_if, values));
@@ -246,27 +255,9 @@ impl RuleTable {
                     .and_then(|refs| first_holding(&rule.except_if, &refs.except_if, values));
                 format!("except_if holds: {}", first_holding.unwrap_or_default())
             }
-            Dropped::Absent | Dropped::Value => {
-                let parts = rule.descriptors.iter();
-                let absent = |key: &[u8], at| matches!(values.value(key, at), Found::Absent);
-                let mut pairs = parts.zip(bindings.iter().flat_map(|refs| refs.keys.iter()));
-                let lacking = pairs.find(|(part, at)| match values.value(&part.key, **at) {
-                    Found::Value(value) => part.fallback.is_none() && !part.value.matches(value),
-                    _ => part.fallback.is_none(),
-                });
-                match lacking {
-                    Some((part, at)) if absent(&part.key, *at) => {
-                        format!("the request has no {}", shown(&part.key))
-                    }
-                    Some((part, at)) => format!(
-                        "{}: the rule requires \"{}\", not \"{}\"",
-                        shown(&part.key),
-                        shown(&part.value.text()),
-                        shown(values.value(&part.key, *at).value().unwrap_or_default())
-                    ),
-                    None => "a value does not match".to_owned(),
-                }
-            }
+            Dropped::Absent | Dropped::Value => bindings
+                .and_then(|refs| failed_key(rule, &refs.keys, values))
+                .unwrap_or_else(|| "a value does not match".to_owned()),
             Dropped::Unreadable if crate::internal::lists::is_awaited_by(self, index) => {
                 "a lookup that it needs has never been loaded".to_owned()
             }
@@ -279,25 +270,51 @@ impl RuleTable {
                 let status = status.and_then(Found::value).unwrap_or_default();
                 format!("it is not charged for the status {}", shown(status))
             }
-            Dropped::Replaced(by) => format!("{} replaces it", name(by)),
-            Dropped::AfterLast(by) => format!("{} is the last rule (last: true)", name(by)),
+            Dropped::Replaced(by) => format!("{} replaces it", self.name_of(by)),
+            Dropped::AfterLast(by) => format!("{} is the last rule (last: true)", self.name_of(by)),
             Dropped::TooMany => "more rules apply than can be evaluated".to_owned(),
         }
     }
+
+    fn name_of(&self, index: RuleIdx) -> &str {
+        self.rule(index).map_or("?", |rule| &rule.name)
+    }
+}
+
+/// Describes the first entry of a rule's key that the request does not supply.
+fn failed_key(rule: &Rule, refs: &[AttributeRef], values: &impl Values) -> Option<String> {
+    for (part, at) in rule.descriptors.iter().zip(refs) {
+        if part.fallback.is_some() {
+            continue;
+        }
+        let value = match values.value(&part.key, *at) {
+            Found::Absent => return Some(format!("the request has no {}", shown(&part.key))),
+            Found::Value(value) if part.value.matches(value) => continue,
+            Found::Value(value) => value,
+            Found::Failed => b"",
+        };
+        return Some(format!(
+            "{}: the rule requires \"{}\", not \"{}\"",
+            shown(&part.key),
+            shown(&part.value.text()),
+            shown(value)
+        ));
+    }
+    None
 }
 
 /// Describes the first failing clause of each alternative, with the attribute's value.
 fn failed_clauses(alternatives: &[Alternative], refs: &ClauseRefs, values: &impl Values) -> String {
-    let all = alternatives
-        .iter()
-        .zip(refs)
-        .filter_map(|(alternative, refs)| {
-            let mut clauses = alternative.clauses.iter().zip(refs);
-            let (clause, at) = clauses
-                .find(|(clause, at)| clause.holds(**at, values, Forms::Any) != Some(true))?;
-            Some(format!("{clause} ({})", value_text(clause, *at, values)))
-        });
-    all.collect::<Vec<_>>().join("; ")
+    let mut failed = Vec::new();
+    for (alternative, refs) in alternatives.iter().zip(refs) {
+        for (clause, at) in alternative.clauses.iter().zip(refs) {
+            if clause.holds(*at, values, Forms::Any) != Some(true) {
+                failed.push(format!("{clause} ({})", value_text(clause, *at, values)));
+                break;
+            }
+        }
+    }
+    failed.join("; ")
 }
 
 /// The first alternative that holds.
@@ -328,20 +345,10 @@ fn first_mismatch(rule: &Rule, entries: &[(&[u8], &[u8])]) -> Option<Miss> {
     let sorted = Sorted::new(entries)?;
     let mut patterns: Vec<&DescriptorPattern> = rule.descriptors.iter().collect();
     patterns.sort_by(|a, b| a.key.cmp(&b.key));
-    let (mut missing, mut extra) = (Vec::new(), Vec::new());
     let has: Vec<&[u8]> = sorted.keys().collect();
     let wants: Vec<&[u8]> = patterns.iter().map(|d| d.key.as_slice()).collect();
-    let times = |keys: &[&[u8]], key: &[u8]| keys.iter().filter(|k| **k == key).count();
-    for (at, key) in wants.iter().enumerate() {
-        if times(&wants[..=at], key) > times(&has, key) {
-            missing.push(shown(key));
-        }
-    }
-    for (at, key) in has.iter().enumerate() {
-        if times(&has[..=at], key) > times(&wants, key) {
-            extra.push(shown(key));
-        }
-    }
+    let missing = surplus(&wants, &has);
+    let extra = surplus(&has, &wants);
     if !missing.is_empty() || !extra.is_empty() {
         return Some(Miss::Keys { missing, extra });
     }
@@ -357,6 +364,18 @@ fn first_mismatch(rule: &Rule, entries: &[(&[u8], &[u8])]) -> Option<Miss> {
         wants: shown(&pattern.value.text()),
         has: shown(value),
     })
+}
+
+/// The occurrences of `keys` that have no counterpart in `others`.
+fn surplus(keys: &[&[u8]], others: &[&[u8]]) -> Vec<String> {
+    let mut found = Vec::new();
+    for (at, key) in keys.iter().enumerate() {
+        let so_far = keys[..=at].iter().filter(|other| *other == key).count();
+        if so_far > others.iter().filter(|other| *other == key).count() {
+            found.push(shown(key));
+        }
+    }
+    found
 }
 
 #[cfg(test)]

@@ -93,36 +93,45 @@ impl Extensions {
     /// Checks the options that go with `concurrency` and `reserve`.
     fn check_holds(&self, rule: &Rule) -> Result<(), RuleError> {
         let is_slot = rule.is_concurrency();
+        if !is_slot && !self.reserve {
+            if self.expiry_ns.is_none() {
+                return Ok(());
+            }
+            return Err(RuleError::Conflict {
+                first: "rate",
+                second: "expiry",
+                why: "only a rule with concurrency or reserve: true holds anything; remove it",
+            });
+        }
         let first = if is_slot { "concurrency" } else { "reserve" };
         let late = "it sets when a request is charged, and this rule does that itself; remove it";
-        let (second, why) = match () {
-            () if !is_slot && !self.reserve && self.expiry_ns.is_some() => {
-                let why = "only a rule with concurrency or reserve: true holds anything; remove it";
-                let (first, second) = ("rate", "expiry");
-                return Err(RuleError::Conflict { first, second, why });
-            }
-            () if !is_slot && !self.reserve => return Ok(()),
-            () if rule.pace != Pace::Fast => ("pace", "slots have no shares; use fast or exact"),
-            () if is_slot && rule.charge.is_some() => ("charge", late),
-            () if rule.charge.iter().any(|charge| charge.switch.is_some()) => (
+        let (second, why) = if rule.pace != Pace::Fast {
+            ("pace", "slots have no shares; use fast or exact")
+        } else if is_slot && rule.charge.is_some() {
+            ("charge", late)
+        } else if rule.charge.iter().any(|charge| charge.switch.is_some()) {
+            (
                 "charge",
                 "a reservation is always charged late; remove the flag",
-            ),
-            () if self.overdraft != Overdraft::Off => ("overdraft", late),
-            () if is_slot && self.reserve => ("reserve", "a reservation needs a rate; remove one"),
-            () if is_slot && rule.cardinality.is_some() => {
-                ("cardinality", "a key takes memory only while it is in use")
-            }
-            () => return Ok(()),
+            )
+        } else if self.overdraft != Overdraft::Off {
+            ("overdraft", late)
+        } else if is_slot && self.reserve {
+            ("reserve", "a reservation needs a rate; remove one")
+        } else if is_slot && rule.cardinality.is_some() {
+            ("cardinality", "a key takes memory only while it is in use")
+        } else {
+            return Ok(());
         };
         Err(RuleError::Conflict { first, second, why })
     }
 
     /// The rule's `pace` as written in a configuration.
     pub fn pace_word(&self, rule: &Rule) -> &'static str {
-        match self.exact {
-            true => crate::pace::EXACT,
-            false => rule.pace.word(),
+        if self.exact {
+            crate::pace::EXACT
+        } else {
+            rule.pace.word()
         }
     }
 
@@ -147,14 +156,19 @@ impl Extensions {
 }
 
 fn check_delay(rule: &Rule) -> Result<(), RuleError> {
-    let (first, why) = match (rule.algorithm.burst(), &rule.tiers) {
-        (None, _) => ("window", "only a token bucket delays requests; add burst="),
-        (_, Some(_)) => (
-            "tiers",
-            "a delay needs one rate for all keys; write a rule for each tier with only_if",
-        ),
-        _ => return Ok(()),
-    };
-    let second = "delay";
-    Err(RuleError::Conflict { first, second, why })
+    if rule.algorithm.burst().is_none() {
+        return Err(RuleError::Conflict {
+            first: "window",
+            second: "delay",
+            why: "only a token bucket delays requests; add burst=",
+        });
+    }
+    if rule.tiers.is_some() {
+        return Err(RuleError::Conflict {
+            first: "tiers",
+            second: "delay",
+            why: "a delay needs one rate for all keys; write a rule for each tier with only_if",
+        });
+    }
+    Ok(())
 }

@@ -30,6 +30,17 @@ const OVERRIDE_KEY: &[u8; 16] = b"gabion override1";
 const DIGEST_KEY: &[u8; 16] = b"gabion digest  1";
 const FLAG_BY_KEY: &[u8; 16] = b"gabion flag by 1";
 
+/// The tags of the optional parts of an identity. Tags 1 to 4 name the algorithms.
+const TAG_KEY_ORDER: u8 = 5;
+const TAG_UNIT: u8 = 6;
+const TAG_SCALED: u8 = 7;
+
+/// The tags of a descriptor's value patterns. [`VALUE_SHARED`] is added to a shared wildcard's.
+const VALUE_ANY: u8 = 0;
+const VALUE_EXACT: u8 = 1;
+const VALUE_PREFIX: u8 = 2;
+const VALUE_SHARED: u8 = 3;
+
 /// 128-bit identity of a limiter's counters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CounterIdentity(pub [u8; 16]);
@@ -44,7 +55,10 @@ impl CounterIdentity {
 
 impl fmt::Display for CounterIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        for byte in self.0 {
+            write!(f, "{byte:02x}")?;
+        }
+        Ok(())
     }
 }
 
@@ -67,26 +81,47 @@ impl fmt::Display for LimitDigest {
 
 /// Hashes integers in little endian and prefixes texts with their length, so that the encoding is
 /// unambiguous.
-struct Encoder(SipHasher24);
+struct Encoder {
+    hasher: SipHasher24,
+}
 
 impl Encoder {
     fn new(key: &[u8; 16]) -> Self {
-        let mut encoder = Encoder(SipHasher24::new_with_key(key));
+        let hasher = SipHasher24::new_with_key(key);
+        let mut encoder = Encoder { hasher };
         encoder.byte(ENCODING);
         encoder
     }
 
     fn byte(&mut self, value: u8) {
-        self.0.write(&[value]);
+        self.hasher.write(&[value]);
     }
 
     fn number(&mut self, value: u64) {
-        self.0.write(&value.to_le_bytes());
+        self.hasher.write(&value.to_le_bytes());
     }
 
     fn text(&mut self, bytes: &[u8]) {
         self.number(bytes.len() as u64);
-        self.0.write(bytes);
+        self.hasher.write(bytes);
+    }
+
+    /// Writes a name, the number of texts, and the texts.
+    fn list(&mut self, name: &str, texts: &[Vec<u8>]) {
+        self.text(name.as_bytes());
+        self.number(texts.len() as u64);
+        for text in texts {
+            self.text(text);
+        }
+    }
+
+    fn identity(&self) -> CounterIdentity {
+        CounterIdentity(self.hasher.finish128().as_bytes())
+    }
+
+    /// The first 64 bits of the hash.
+    fn finish(&self) -> u64 {
+        self.hasher.finish128().h1
     }
 }
 
@@ -97,7 +132,7 @@ impl Rule {
     /// too.
     // spec: rule-11
     pub fn identity(&self) -> CounterIdentity {
-        CounterIdentity(encode_identity(self, true).0.finish128().as_bytes())
+        encode_identity(self, true).identity()
     }
 
     /// A digest of the identity and of most settings that affect verdicts, such as the limit, mode,
@@ -112,22 +147,22 @@ impl Rule {
 /// on rate or burst. Rules whose identities then collide also hash their names.
 // spec: bkt-1
 pub(crate) fn stable_identities(rules: &[Rule]) -> Vec<CounterIdentity> {
-    let finish = |out: &Encoder| CounterIdentity(out.0.finish128().as_bytes());
     let encoded: Vec<Encoder> = rules
         .iter()
         .map(|rule| encode_identity(rule, false))
         .collect();
     let mut uses = BTreeMap::<CounterIdentity, u32>::new();
     for out in &encoded {
-        *uses.entry(finish(out)).or_default() += 1;
+        *uses.entry(out.identity()).or_default() += 1;
     }
-    let identity = |(mut out, rule): (Encoder, &Rule)| {
-        if uses[&finish(&out)] > 1 {
+    let mut identities = Vec::with_capacity(rules.len());
+    for (mut out, rule) in encoded.into_iter().zip(rules) {
+        if uses[&out.identity()] > 1 {
             out.text(rule.name.as_bytes());
         }
-        finish(&out)
-    };
-    encoded.into_iter().zip(rules).map(identity).collect()
+        identities.push(out.identity());
+    }
+    identities
 }
 
 fn encode_identity(rule: &Rule, with_epoch: bool) -> Encoder {
@@ -139,29 +174,32 @@ fn encode_identity(rule: &Rule, with_epoch: bool) -> Encoder {
     out.number(sorted.len() as u64);
     for descriptor in sorted {
         out.text(&descriptor.key);
-        let shared = if descriptor.shared { 3 } else { 0 };
+        let shared = if descriptor.shared { VALUE_SHARED } else { 0 };
         match &descriptor.value {
             ValuePattern::Prefix(prefix) if !prefix.is_empty() => {
-                out.byte(2 + shared);
+                out.byte(VALUE_PREFIX + shared);
                 out.text(prefix);
             }
-            ValuePattern::Any | ValuePattern::Prefix(_) => out.byte(shared),
+            ValuePattern::Any | ValuePattern::Prefix(_) => out.byte(VALUE_ANY + shared),
             ValuePattern::Exact(value) => {
-                out.byte(1);
+                out.byte(VALUE_EXACT);
                 out.text(value);
             }
         }
     }
     let (tag, numbers) = rule.algorithm.identity_fields(with_epoch);
     out.byte(tag);
-    numbers.into_iter().for_each(|number| out.number(number));
+    for number in numbers {
+        out.number(number);
+    }
     encode_order(rule, &mut out);
-    if let unit @ 2.. = rule.unit() {
-        out.byte(6);
+    let unit = rule.unit();
+    if unit > 1 {
+        out.byte(TAG_UNIT);
         out.number(unit.into());
     }
     if is_scaled(rule) {
-        out.byte(7);
+        out.byte(TAG_SCALED);
     }
     out
 }
@@ -171,7 +209,7 @@ fn encode_identity(rule: &Rule, with_epoch: bool) -> Encoder {
 pub(crate) fn override_identity(window_ns: u64) -> CounterIdentity {
     let mut out = Encoder::new(OVERRIDE_KEY);
     out.number(window_ns);
-    CounterIdentity(out.0.finish128().as_bytes())
+    out.identity()
 }
 
 /// The identity under which the values of a flag's `by` attribute are hashed.
@@ -179,103 +217,101 @@ pub(crate) fn override_identity(window_ns: u64) -> CounterIdentity {
 pub(crate) fn flag_identity(flag: &str) -> CounterIdentity {
     let mut out = Encoder::new(FLAG_BY_KEY);
     out.text(flag.as_bytes());
-    CounterIdentity(out.0.finish128().as_bytes())
+    out.identity()
 }
 
 /// Paths that differ only in their order are different paths. In canonical order nothing is
 /// written, so that such a rule shares its counters with one that matches in any order.
 fn encode_order(rule: &Rule, out: &mut Encoder) {
-    let ordered = rule.descriptors.windows(2).all(|w| w[0].key <= w[1].key);
+    let ordered = rule
+        .descriptors
+        .is_sorted_by_key(|descriptor| &descriptor.key);
     if rule.matching == Matching::Path && !ordered {
-        out.byte(5);
-        rule.descriptors.iter().for_each(|d| out.text(&d.key));
+        out.byte(TAG_KEY_ORDER);
+        for descriptor in &rule.descriptors {
+            out.text(&descriptor.key);
+        }
     }
 }
 
 fn digest_of(rule: &Rule) -> LimitDigest {
     let mut out = Encoder::new(DIGEST_KEY);
-    out.0.write(&rule.identity().0);
+    out.hasher.write(&rule.identity().0);
     for number in rule.algorithm.digest_fields() {
         out.number(number);
     }
     out.text(rule.mode.word().as_bytes());
     out.text(rule.pace.word().as_bytes());
-    rule.pace
-        .members()
-        .into_iter()
-        .for_each(|members| out.number(u64::from(members)));
+    if let Some(members) = rule.pace.members() {
+        out.number(u64::from(members));
+    }
     out.number(u64::from(rule.error_budget_ppm));
     if rule.matching != Matching::All {
         out.text(rule.matching.word().as_bytes());
     }
-    rule.replaces
-        .iter()
-        .for_each(|name| out.text(name.as_bytes()));
+    for name in &rule.replaces {
+        out.text(name.as_bytes());
+    }
     // Writes nothing for a rule without these settings, which keeps its digest from earlier
     // releases.
     encode_optional(rule, &mut out);
-    LimitDigest(out.0.finish128().h1)
+    LimitDigest(out.finish())
 }
 
 // spec: rule-13
 fn encode_optional(rule: &Rule, out: &mut Encoder) {
-    let mut part = |name: &str, texts: &[Vec<u8>]| {
-        out.text(name.as_bytes());
-        out.number(texts.len() as u64);
-        texts.iter().for_each(|text| out.text(text));
-    };
     for (name, list) in [("only_if", &rule.only_if), ("except_if", &rule.except_if)] {
         for alternative in list {
-            part(name, &[]);
-            for Clause { key, test } in &alternative.clauses {
-                let texts: Vec<Vec<u8>> = match test {
-                    Test::Like(patterns) => patterns.iter().map(Glob::text).collect(),
-                    Test::Within(networks) => {
-                        let entries = networks.entries().iter();
-                        entries.map(|entry| entry.as_bytes().to_vec()).collect()
-                    }
-                };
-                part(
-                    if matches!(test, Test::Like(_)) {
-                        "like"
-                    } else {
-                        "in"
-                    },
-                    std::slice::from_ref(key),
-                );
-                part("", &texts);
+            out.list(name, &[]);
+            for clause in &alternative.clauses {
+                encode_clause(clause, out);
             }
         }
     }
-    for part_of_key in &rule.descriptors {
-        if let Some(fallback) = &part_of_key.fallback {
-            part(
+    for descriptor in &rule.descriptors {
+        if let Some(fallback) = &descriptor.fallback {
+            out.list(
                 "fallback",
-                &[part_of_key.key.clone(), fallback.value.clone()],
+                &[descriptor.key.clone(), fallback.value.clone()],
             );
-            part("known", &fallback.known);
+            out.list("known", &fallback.known);
         }
     }
     if let Some(tiers) = &rule.tiers {
-        part("tiers", &[tiers.by().to_vec()]);
+        out.list("tiers", &[tiers.by().to_vec()]);
         for tier in tiers.all() {
             let limit = match rule.algorithm.burst() {
                 Some(_) => tier.rate.reduced().to_string(),
                 None => tier.limit.to_string(),
             };
-            part(&limit, std::slice::from_ref(&tier.value));
+            out.list(&limit, std::slice::from_ref(&tier.value));
         }
         if let Some(name) = tiers.limit_from() {
-            part("limit_from", &[name.to_vec()]);
+            out.list("limit_from", &[name.to_vec()]);
         }
     }
     if let Some(charge) = &rule.charge {
         let statuses: Vec<Vec<u8>> = charge.statuses.iter().map(Glob::text).collect();
-        part("charge", &statuses);
+        out.list("charge", &statuses);
     }
     if rule.last {
-        part("last", &[]);
+        out.list("last", &[]);
     }
+}
+
+fn encode_clause(clause: &Clause, out: &mut Encoder) {
+    let (name, texts): (&str, Vec<Vec<u8>>) = match &clause.test {
+        Test::Like(patterns) => ("like", patterns.iter().map(Glob::text).collect()),
+        Test::Within(networks) => {
+            let entries = networks.entries().iter();
+            (
+                "in",
+                entries.map(|entry| entry.as_bytes().to_vec()).collect(),
+            )
+        }
+    };
+    out.list(name, std::slice::from_ref(&clause.key));
+    out.list("", &texts);
 }
 
 /// The digest of a rule with its extensions, of which `overdraft: true` and `reserve` change it.
@@ -288,57 +324,64 @@ fn extended_digest(rule: &Rule, extensions: &Extensions) -> LimitDigest {
     let mut out = Encoder::new(DIGEST_KEY);
     out.number(rule.digest().0);
     out.text(option);
-    LimitDigest(out.0.finish128().h1)
+    LimitDigest(out.finish())
 }
 
 fn with_queue(digest: LimitDigest, extensions: &Extensions) -> LimitDigest {
-    Queue::of(extensions).map_or(digest, |queue| {
-        let mut out = Encoder::new(DIGEST_KEY);
-        out.number(digest.0);
-        out.number(queue.size.into());
-        out.number(queue.timeout_ns);
-        LimitDigest(out.0.finish128().h1)
-    })
+    let Some(queue) = Queue::of(extensions) else {
+        return digest;
+    };
+    let mut out = Encoder::new(DIGEST_KEY);
+    out.number(digest.0);
+    out.number(queue.size.into());
+    out.number(queue.timeout_ns);
+    LimitDigest(out.finish())
 }
 
 /// The digests that members compare. They also cover a rule's queue, its ban, its flags and the
 /// derived attributes that it reads. A rule without those keeps its digest from earlier releases.
 // spec: rule-13
 pub(crate) fn digests_of(rules: &[Rule], attributes: &Attributes) -> Vec<LimitDigest> {
-    let all = attributes.iter();
-    let by_name =
-        BTreeMap::from_iter(all.map(|own| (&*own.name, derivation_digest(&own.derivation))));
-    let digest = |rule: &Rule| {
-        let extensions = attributes.extensions(rule);
-        let own = with_queue(extended_digest(rule, extensions), extensions);
-        let derived = dependencies::derived(rule, attributes);
-        let has_flags = dependencies::flags(rule).next().is_some();
-        if derived.is_empty() && !has_flags && extensions.ban_seconds.is_none() {
-            return own;
-        }
-        let mut out = Encoder::new(DIGEST_KEY);
-        out.number(own.0);
-        out.number(extensions.ban_seconds.unwrap_or(0).into());
-        out.number(extensions.ban_after.unwrap_or(1).into());
-        let of_charge = rule
-            .charge
-            .as_ref()
-            .and_then(|charge| charge.switch.as_ref());
-        for switch in [rule.switch.as_ref(), of_charge] {
-            out.text(switch.map_or("", |switch| switch.word()).as_bytes());
-        }
-        for flag in dependencies::flags(rule) {
-            out.text(flag.name.as_bytes());
-            out.byte(flag.default.get());
-            out.text(flag.by.as_deref().unwrap_or_default());
-        }
-        for name in derived.into_keys() {
-            out.text(name.as_bytes());
-            out.number(by_name[name]);
-        }
-        LimitDigest(out.0.finish128().h1)
-    };
-    rules.iter().map(digest).collect()
+    let by_name = attributes
+        .iter()
+        .map(|attribute| (&*attribute.name, derivation_digest(&attribute.derivation)))
+        .collect();
+    rules
+        .iter()
+        .map(|rule| full_digest(rule, attributes, &by_name))
+        .collect()
+}
+
+/// One of [`digests_of`]. `by_name` has the digest of each derived attribute.
+fn full_digest(rule: &Rule, attributes: &Attributes, by_name: &BTreeMap<&str, u64>) -> LimitDigest {
+    let extensions = attributes.extensions(rule);
+    let own = with_queue(extended_digest(rule, extensions), extensions);
+    let derived = dependencies::derived(rule, attributes);
+    let has_flags = dependencies::flags(rule).next().is_some();
+    if derived.is_empty() && !has_flags && extensions.ban_seconds.is_none() {
+        return own;
+    }
+    let mut out = Encoder::new(DIGEST_KEY);
+    out.number(own.0);
+    out.number(extensions.ban_seconds.unwrap_or(0).into());
+    out.number(extensions.ban_after.unwrap_or(1).into());
+    let of_charge = rule
+        .charge
+        .as_ref()
+        .and_then(|charge| charge.switch.as_ref());
+    for switch in [rule.switch.as_ref(), of_charge] {
+        out.text(switch.map_or("", |switch| switch.word()).as_bytes());
+    }
+    for flag in dependencies::flags(rule) {
+        out.text(flag.name.as_bytes());
+        out.byte(flag.default.get());
+        out.text(flag.by.as_deref().unwrap_or_default());
+    }
+    for name in derived.into_keys() {
+        out.text(name.as_bytes());
+        out.number(by_name[name]);
+    }
+    LimitDigest(out.finish())
 }
 
 /// Leaves out the names of the inputs, which differ between adapters.
@@ -352,8 +395,9 @@ fn derivation_digest(derivation: &Derivation) -> u64 {
         } => {
             out.text(b"client_address");
             out.byte(*ipv6_prefix);
-            let entries = dependencies::entries(trusted_proxies);
-            entries.iter().for_each(|entry| out.text(entry.as_bytes()));
+            for entry in dependencies::entries(trusted_proxies) {
+                out.text(entry.as_bytes());
+            }
         }
         Derivation::Capture { pattern, .. } => {
             out.text(b"capture");
@@ -361,15 +405,17 @@ fn derivation_digest(derivation: &Derivation) -> u64 {
         }
         Derivation::Lookup { values, .. } => {
             out.text(b"lookup");
-            let texts = values.pairs().flat_map(|(key, value)| [key, value]);
-            texts.for_each(|text| out.text(text.as_bytes()));
+            for (key, value) in values.pairs() {
+                out.text(key.as_bytes());
+                out.text(value.as_bytes());
+            }
             // Members compare the entries of a source apart, and may name it differently.
-            values
-                .list()
-                .inspect(|list| out.byte(list.has_networks.into()));
+            if let Some(list) = values.list() {
+                out.byte(list.has_networks.into());
+            }
         }
     }
-    out.0.finish128().h1
+    out.finish()
 }
 
 /// A hash of the digests of a set of rules, independent of their order.
@@ -378,6 +424,8 @@ pub(crate) fn fingerprint_of(digests: &[LimitDigest]) -> u64 {
     sorted.sort_unstable();
     let mut out = Encoder::new(DIGEST_KEY);
     out.number(sorted.len() as u64);
-    sorted.iter().for_each(|digest| out.number(digest.0));
-    out.0.finish128().h1
+    for digest in sorted {
+        out.number(digest.0);
+    }
+    out.finish()
 }

@@ -65,6 +65,30 @@ struct Group {
     signatures: Vec<Signature>,
 }
 
+impl Group {
+    /// Builds a group from its sorted rows, of which there is at least one.
+    fn new(rows: &[Row<'_>]) -> Self {
+        let first = &rows[0];
+        Group {
+            hash: group_hash(first.domain, first.keys.iter().copied()),
+            domain: first.domain.into(),
+            keys: to_parts(&first.keys),
+            signatures: rows
+                .chunk_by(|a, b| a.shapes == b.shapes)
+                .map(Signature::new)
+                .collect(),
+        }
+    }
+
+    fn max_matches(&self) -> usize {
+        self.signatures.iter().map(Signature::max_matches).sum()
+    }
+}
+
+fn to_parts(texts: &[&[u8]]) -> Parts {
+    texts.iter().map(|text| Box::from(*text)).collect()
+}
+
 /// Groups of rules, sorted by hash.
 #[derive(Debug)]
 pub(crate) struct Index {
@@ -80,25 +104,9 @@ impl Index {
             .filter(|(rule, _)| select(rule) && rule.mode != Mode::Disabled);
         let mut rows: Vec<Row<'_>> = live.map(|(rule, index)| Row::new(rule, index)).collect();
         rows.sort_by(Row::order);
-        let own = |texts: &[&[u8]]| texts.iter().map(|text| Box::from(*text)).collect::<Parts>();
-        let signature = |rows: &[Row<'_>]| Signature {
-            shapes: rows[0].shapes.as_slice().into(),
-            matches_all: rows[0].shapes.iter().all(|shape| *shape == Shape::Any),
-            rules: rows.iter().map(|row| row.index).collect(),
-            parts: rows.iter().map(|row| own(&row.parts)).collect(),
-        };
-        let group = |rows: &[Row<'_>]| Group {
-            hash: group_hash(rows[0].domain, rows[0].keys.iter().copied()),
-            domain: rows[0].domain.into(),
-            keys: own(&rows[0].keys),
-            signatures: rows
-                .chunk_by(|a, b| a.shapes == b.shapes)
-                .map(signature)
-                .collect(),
-        };
         let mut groups: Vec<Group> = rows
             .chunk_by(|a, b| a.order_of_groups(b) == Ordering::Equal)
-            .map(group)
+            .map(Group::new)
             .collect();
         groups.sort_by_key(|group| group.hash);
         Self { groups }
@@ -137,15 +145,17 @@ impl Index {
             if shapes.any(|(wide, narrow)| *wide == Shape::Exact && *narrow != Shape::Exact) {
                 return &[][..];
             }
-            signature.run(|at| row.parts[at])
+            signature.matching(|at| row.parts[at])
         })
     }
 
     /// An upper bound on the rules that match one descriptor.
     pub(crate) fn max_matches(&self) -> usize {
-        let longest = |of: &Signature| of.parts.chunk_by(|a, b| a == b).map(<[_]>::len).max();
-        let bound = |group: &Group| group.signatures.iter().filter_map(longest).sum();
-        self.groups.iter().map(bound).max().unwrap_or(0)
+        self.groups
+            .iter()
+            .map(Group::max_matches)
+            .max()
+            .unwrap_or(0)
     }
 
     /// An error for each group that has too many signatures.
@@ -158,60 +168,94 @@ impl Index {
 /// the rules could make groups collide, and that would only slow down lookups.
 #[inline(always)]
 fn group_hash<'k>(domain: &[u8], keys: impl Iterator<Item = &'k [u8]>) -> u64 {
+    keys.fold(mix_text(0, domain), mix_text)
+}
+
+/// Mixes in a text's length, then its bytes, eight at a time.
+#[inline]
+fn mix_text(mut hash: u64, text: &[u8]) -> u64 {
+    hash = mix(hash, text.len() as u64);
+    let mut words = text.chunks_exact(8);
+    for word in &mut words {
+        hash = mix(hash, big_endian(word));
+    }
+    mix(hash, big_endian(words.remainder()))
+}
+
+#[inline(always)]
+fn mix(hash: u64, word: u64) -> u64 {
     const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
-    let mix = |hash: u64, word: u64| (hash ^ word).wrapping_mul(ODD).rotate_left(29);
-    let add = |hash: u64, text: &[u8]| {
-        let mut words = text.chunks_exact(8);
-        let hash = words
-            .by_ref()
-            .fold(mix(hash, text.len() as u64), |hash, word| {
-                mix(
-                    hash,
-                    word.iter()
-                        .fold(0, |word, byte| word << 8 | u64::from(*byte)),
-                )
-            });
-        let rest = words.remainder().iter();
-        mix(
-            hash,
-            rest.fold(0, |word, byte| word << 8 | u64::from(*byte)),
-        )
-    };
-    keys.fold(add(0, domain), add)
+    (hash ^ word).wrapping_mul(ODD).rotate_left(29)
+}
+
+/// Reads up to eight bytes as a number: `[0x12, 0x34]` is `0x1234`.
+#[inline(always)]
+fn big_endian(bytes: &[u8]) -> u64 {
+    bytes
+        .iter()
+        .fold(0, |word, byte| (word << 8) | u64::from(*byte))
 }
 
 impl Signature {
+    /// Builds a signature from its sorted rows, of which there is at least one.
+    fn new(rows: &[Row<'_>]) -> Self {
+        let shapes = rows[0].shapes.as_slice();
+        Signature {
+            shapes: shapes.into(),
+            matches_all: shapes.iter().all(|shape| *shape == Shape::Any),
+            rules: rows.iter().map(|row| row.index).collect(),
+            parts: rows.iter().map(|row| to_parts(&row.parts)).collect(),
+        }
+    }
+
+    /// The most rules that require the same values.
+    fn max_matches(&self) -> usize {
+        self.parts
+            .chunk_by(|a, b| a == b)
+            .map(<[_]>::len)
+            .max()
+            .unwrap_or(0)
+    }
+
     /// The rules that match the given value at every position, in ascending order.
-    pub(crate) fn run<'v>(&self, value: impl Fn(usize) -> &'v [u8]) -> &[RuleIdx] {
+    pub(crate) fn matching<'v>(&self, value: impl Fn(usize) -> &'v [u8]) -> &[RuleIdx] {
         if self.matches_all {
             return &self.rules;
         }
-        let mut fits = self.shapes.iter().zip(0..);
-        if !fits.all(|(shape, at)| shape.part(value(at)).is_some()) {
-            return &[];
-        }
-        let compare = |parts: &[Box<[u8]>]| -> Ordering {
-            for ((part, shape), at) in parts.iter().zip(&self.shapes).zip(0..) {
-                let order = order(part, shape.part(value(at)).unwrap_or_default());
-                if order != Ordering::Equal {
-                    return order;
-                }
+        for (at, shape) in self.shapes.iter().enumerate() {
+            if shape.part(value(at)).is_none() {
+                return &[];
             }
-            Ordering::Equal
-        };
+        }
         let start = self
             .parts
-            .partition_point(|parts| compare(parts) == Ordering::Less);
+            .partition_point(|parts| self.compare(parts, &value).is_lt());
         let rest = &self.parts[start..];
-        let equal = |parts: &Parts| compare(parts) == Ordering::Equal;
+        let is_equal = |parts: &Parts| self.compare(parts, &value).is_eq();
         // Usually at most one rule matches, so check the next two before a binary search.
-        let near = rest.iter().take(2).take_while(|rule| equal(rule)).count();
+        let near = rest
+            .iter()
+            .take(2)
+            .take_while(|parts| is_equal(parts))
+            .count();
         let len = if near < 2 {
             near
         } else {
-            rest.partition_point(equal)
+            rest.partition_point(is_equal)
         };
         &self.rules[start..start + len]
+    }
+
+    /// Compares the values that a rule requires with those of a descriptor.
+    #[inline]
+    fn compare<'v>(&self, parts: &[Box<[u8]>], value: &impl Fn(usize) -> &'v [u8]) -> Ordering {
+        for (at, (part, shape)) in parts.iter().zip(&self.shapes).enumerate() {
+            let order = order(part, shape.part(value(at)).unwrap_or_default());
+            if order != Ordering::Equal {
+                return order;
+            }
+        }
+        Ordering::Equal
     }
 }
 
@@ -233,7 +277,8 @@ fn order_all<'a, 'b, A: AsRef<[u8]> + 'a>(
     a: impl IntoIterator<Item = &'a A>,
     b: impl IntoIterator<Item = &'b [u8]>,
 ) -> Ordering {
-    let (mut a, mut b) = (a.into_iter(), b.into_iter());
+    let mut a = a.into_iter();
+    let mut b = b.into_iter();
     loop {
         match (a.next(), b.next()) {
             (None, None) => return Ordering::Equal,
@@ -288,7 +333,10 @@ impl<'r> Row<'r> {
 
 fn too_many_signatures(group: &Group) -> Option<RuleError> {
     let count = group.signatures.len();
-    (count > MAX_SIGNATURES_PER_GROUP).then(|| RuleError::TooManySignatures {
+    if count <= MAX_SIGNATURES_PER_GROUP {
+        return None;
+    }
+    Some(RuleError::TooManySignatures {
         domain: String::from_utf8_lossy(&group.domain).into_owned(),
         keys: group
             .keys

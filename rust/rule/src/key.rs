@@ -14,9 +14,13 @@ use crate::control::Share;
 use crate::identity::{flag_identity, CounterIdentity};
 use crate::override_unit::OverrideUnit;
 
-const HALF: u64 = (1 << 48) - 1;
+/// The 48 bits of one half of a key.
+const HALF_MASK: u64 = (1 << 48) - 1;
 /// What [`Key::refunds`] adds to the halves of a key.
-const REFUNDS: (u64, u64) = (0x9e37_79b9_7f4b, 0xc2b2_ae3d_27d5);
+const REFUNDS_OFFSET: Key = Key {
+    a: 0x9e37_79b9_7f4b,
+    b: 0xc2b2_ae3d_27d5,
+};
 /// The fixed key for deriving a secret from a cluster id. Anyone can compute that secret.
 const CLUSTER_KEY: &[u8; 16] = b"gabion cluster 1";
 
@@ -33,8 +37,8 @@ impl Key {
     /// A key from two halves; bits above the 48th are dropped.
     pub fn new(a: u64, b: u64) -> Key {
         Key {
-            a: a & HALF,
-            b: b & HALF,
+            a: a & HALF_MASK,
+            b: b & HALF_MASK,
         }
     }
 
@@ -48,15 +52,15 @@ impl Key {
     /// The key under which this key's refunds are counted. spec: bud-5
     #[doc(hidden)]
     pub fn refunds(self) -> Key {
-        Key::new(self.a + REFUNDS.0, self.b + REFUNDS.1)
+        Key::new(self.a + REFUNDS_OFFSET.a, self.b + REFUNDS_OFFSET.b)
     }
 
     /// The inverse of [`Key::refunds`].
     #[doc(hidden)]
     pub fn refunded(self) -> Key {
         Key::new(
-            self.a.wrapping_sub(REFUNDS.0),
-            self.b.wrapping_sub(REFUNDS.1),
+            self.a.wrapping_sub(REFUNDS_OFFSET.a),
+            self.b.wrapping_sub(REFUNDS_OFFSET.b),
         )
     }
 
@@ -64,7 +68,8 @@ impl Key {
     #[doc(hidden)]
     #[inline]
     pub fn slot_id(self) -> u64 {
-        self.a ^ self.b << 16
+        // `a` fills bits 0 to 47, and `b` bits 16 to 63: a = 0xff_00ff, b = 0x0f give 0xf0_00ff.
+        self.a ^ (self.b << 16)
     }
 
     /// The wire form: both halves, little endian, six bytes each.
@@ -92,7 +97,9 @@ impl Share {
         // Mix the bits, so that the outcome is independent of the key's position in the counter
         // table.
         let mixed = (key.a ^ key.b.rotate_left(16)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
-        (mixed * 100) >> 32 < u64::from(self.get())
+        // Scale the 32 bits to 0..100: 0x8000_0000 gives 50, so it is on from a share of 51%.
+        let percentile = (mixed * 100) >> 32;
+        percentile < u64::from(self.get())
     }
 }
 
@@ -114,8 +121,10 @@ pub struct KeyHasher {
 impl KeyHasher {
     /// Hashes under a configured secret. All members of a cluster need the same one.
     pub fn new(secret: [u8; 16]) -> Self {
-        let is_public = false;
-        KeyHasher { secret, is_public }
+        KeyHasher {
+            secret,
+            is_public: false,
+        }
     }
 
     /// Hashes under a secret derived from the cluster id. Anyone who knows the id can then compute
@@ -141,7 +150,8 @@ impl KeyHasher {
     }
 
     /// Like [`KeyHasher::key`], but hashes the values selected by `shared` as empty, so that they
-    /// share one counter. Bit `i` selects position `i` in canonical order.
+    /// share one counter. Bit `i` selects position `i` in canonical order: with the keys `path` and
+    /// `user`, `0b10` selects `user`.
     // spec: rule-22
     pub fn key_sharing(
         &self,
@@ -161,15 +171,16 @@ impl KeyHasher {
 
     /// The state before the first of `count` values.
     #[inline(always)]
-    fn start(&self, identity: &CounterIdentity, era: u32, count: usize) -> SipHasher24 {
-        let [a, b, c, d, e, f, g, h, rest @ ..] = self.secret;
-        let [k0, k1] = [[a, b, c, d, e, f, g, h], rest].map(u64::from_le_bytes);
+    fn start(&self, identity: &CounterIdentity, generation: u32, count: usize) -> SipHasher24 {
+        let [k0, k1] = halves(self.secret).map(u64::from_le_bytes);
         let mut hasher = SipHasher24::new_with_keys(k0, k1);
         // Whole words at known offsets compile to bare rounds, without the hasher's buffering.
-        let [a, b, c, d, e, f, g, h, rest @ ..] = identity.0;
-        hasher.write_u64(u64::from_ne_bytes([a, b, c, d, e, f, g, h]));
-        hasher.write_u64(u64::from_ne_bytes(rest));
-        hasher.write_u64((u64::from(era) << 32 | (count as u64 & 0xFFFF_FFFF)).to_le());
+        let [first, second] = halves(identity.0);
+        hasher.write_u64(u64::from_ne_bytes(first));
+        hasher.write_u64(u64::from_ne_bytes(second));
+        // Generation 3 with 2 values is 0x0000_0003_0000_0002.
+        let word = (u64::from(generation) << 32) | (count as u64 & 0xFFFF_FFFF);
+        hasher.write_u64(word.to_le());
         hasher
     }
 
@@ -198,19 +209,11 @@ impl KeyHasher {
         hasher.write(&unit.identity().0);
         hasher.write(&hits.to_le_bytes());
         hasher.write(&(entries.len() as u64).to_le_bytes());
-        let mut write = |text: &[u8]| {
-            hasher.write(&(text.len() as u64).to_le_bytes());
-            hasher.write(text);
-        };
-        write(domain);
-        let mut both = |key: &[u8], value: &[u8]| {
-            write(key);
-            write(value);
-        };
-        match Sorted::new(entries) {
-            Some(sorted) => sorted.iter().for_each(|(key, value)| both(key, value)),
-            None => entries.iter().for_each(|(key, value)| both(key, value)),
-        }
+        write_text(&mut hasher, domain);
+        for_each_in_order(entries, |key, value| {
+            write_text(&mut hasher, key);
+            write_text(&mut hasher, value);
+        });
         let hash = hasher.finish128();
         Key::new(hash.h1, hash.h2)
     }
@@ -220,40 +223,44 @@ impl KeyHasher {
 /// which saves nearly half of the rounds for an address.
 pub struct ValueHasher {
     identity: CounterIdentity,
-    /// Cached states: after hashing the latest reset generation, and then the latest value length.
-    by_generation: (Option<u32>, SipHasher24),
-    by_length: (usize, SipHasher24),
+    /// The reset generation of the latest key, and the state after hashing it.
+    generation: Option<u32>,
+    after_generation: SipHasher24,
+    /// The length of the latest value, and the state after hashing that too.
+    length: usize,
+    after_length: SipHasher24,
 }
 
 impl ValueHasher {
     pub(crate) fn new(identity: CounterIdentity) -> Self {
         ValueHasher {
             identity,
-            by_generation: Default::default(),
-            by_length: Default::default(),
+            generation: None,
+            after_generation: SipHasher24::default(),
+            length: 0,
+            after_length: SipHasher24::default(),
         }
     }
 
     /// The key of `value`. Every call must pass the same `hasher`.
     #[inline(always)]
     pub fn key(&mut self, hasher: &KeyHasher, value: &[u8], generation: u32) -> Key {
-        if self.by_generation.0 != Some(generation) || self.by_length.0 != value.len() {
+        if self.generation != Some(generation) || self.length != value.len() {
             self.refresh(hasher, value.len(), generation);
         }
-        let hash = self.by_length.1.hash(value);
+        let hash = self.after_length.hash(value);
         Key::new(hash.h1, hash.h2)
     }
 
     #[inline(never)]
     fn refresh(&mut self, hasher: &KeyHasher, length: usize, generation: u32) {
-        if self.by_generation.0 != Some(generation) {
-            self.by_generation = (
-                Some(generation),
-                hasher.start(&self.identity, generation, 1),
-            );
+        if self.generation != Some(generation) {
+            self.generation = Some(generation);
+            self.after_generation = hasher.start(&self.identity, generation, 1);
         }
-        self.by_length = (length, self.by_generation.1);
-        self.by_length.1.write_u64((length as u64).to_le());
+        self.length = length;
+        self.after_length = self.after_generation;
+        self.after_length.write_u64((length as u64).to_le());
     }
 }
 
@@ -261,6 +268,27 @@ impl fmt::Debug for ValueHasher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("ValueHasher(secret hidden)")
     }
+}
+
+#[inline(always)]
+fn halves(bytes: [u8; 16]) -> [[u8; 8]; 2] {
+    let [a, b, c, d, e, f, g, h, rest @ ..] = bytes;
+    [[a, b, c, d, e, f, g, h], rest]
+}
+
+/// Visits the entries in canonical order, or as given if there are too many to sort.
+#[inline(always)]
+fn for_each_in_order(entries: &[(&[u8], &[u8])], mut visit: impl FnMut(&[u8], &[u8])) {
+    match Sorted::new(entries) {
+        Some(sorted) => sorted.iter().for_each(|(key, value)| visit(key, value)),
+        None => entries.iter().for_each(|(key, value)| visit(key, value)),
+    }
+}
+
+/// Hashes a text after its length.
+fn write_text(hasher: &mut SipHasher24, text: &[u8]) {
+    hasher.write(&(text.len() as u64).to_le_bytes());
+    hasher.write(text);
 }
 
 #[inline(always)]
@@ -279,14 +307,11 @@ fn with_values(
     entries: &[(&[u8], &[u8])],
     mut shared: u32,
 ) -> SipHasher24 {
-    let mut write = |value: &[u8]| {
-        write_value(&mut hasher, if shared & 1 == 1 { &[] } else { value });
+    for_each_in_order(entries, |_, value| {
+        let is_shared = shared & 1 == 1;
+        write_value(&mut hasher, if is_shared { &[] } else { value });
         shared >>= 1;
-    };
-    match Sorted::new(entries) {
-        Some(sorted) => sorted.iter().for_each(|(_, value)| write(value)),
-        None => entries.iter().for_each(|(_, value)| write(value)),
-    }
+    });
     hasher
 }
 

@@ -43,16 +43,7 @@ pub struct LogLine {
 impl LogLine {
     /// Returns every validation error.
     pub(crate) fn errors(&self) -> Vec<RuleError> {
-        let setting = "log";
         let mut errors = Vec::new();
-        let mut malformed = |text: &str, why: String, hint| {
-            errors.push(RuleError::Malformed {
-                setting,
-                text: shorten(text),
-                why,
-                hint,
-            });
-        };
         if let Some(message) = &self.message {
             let good = (1..=MAX_LOG_MESSAGE_BYTES).contains(&message.len());
             if !good || message.chars().any(char::is_control) {
@@ -60,38 +51,50 @@ impl LogLine {
                     "a message must have 1 to {MAX_LOG_MESSAGE_BYTES} bytes and no control \
                      characters"
                 );
-                malformed(message, why, "a message like \"rate limit exceeded\"");
+                errors.push(malformed(
+                    message,
+                    why,
+                    "a message like \"rate limit exceeded\"",
+                ));
             }
         }
         for (at, name) in self.fields.iter().enumerate() {
-            let plain = |b: u8| b.is_ascii_alphanumeric() || b"_-.".contains(&b);
-            let fits = (1..=MAX_LOG_NAME_BYTES).contains(&name.len());
-            if !fits || !name.bytes().all(plain) {
+            if !is_field_name(name) {
                 let why = format!(
                     "a field name must be 1 to {MAX_LOG_NAME_BYTES} letters, digits, _, - and ."
                 );
-                malformed(
-                    name,
-                    why,
-                    "the name of an attribute, or derive one with a valid name",
-                );
+                let hint = "the name of an attribute, or derive one with a valid name";
+                errors.push(malformed(name, why, hint));
             } else if BUILT_IN_FIELDS.contains(&name.as_str()) || self.fields[..at].contains(name) {
                 let why = "the log line already has this field".to_owned();
-                malformed(
-                    name,
-                    why,
-                    "another attribute, or derive this one under a new name",
-                );
+                let hint = "another attribute, or derive this one under a new name";
+                errors.push(malformed(name, why, hint));
             }
         }
         if self.fields.len() > MAX_LOG_FIELDS {
             errors.push(RuleError::OutOfRange {
-                setting,
+                setting: "log",
                 text: format!("{} fields", self.fields.len()),
                 why: format!("a rule can log at most {MAX_LOG_FIELDS}"),
             });
         }
         errors
+    }
+}
+
+fn is_field_name(name: &str) -> bool {
+    (1..=MAX_LOG_NAME_BYTES).contains(&name.len())
+        && name
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"_-.".contains(&b))
+}
+
+fn malformed(text: &str, why: String, hint: &'static str) -> RuleError {
+    RuleError::Malformed {
+        setting: "log",
+        text: shorten(text),
+        why,
+        hint,
     }
 }
 

@@ -31,49 +31,46 @@ enum Position {
 // spec: attr-14
 pub(crate) fn of_rule(rule: &Rule) -> impl Iterator<Item = Notice> + '_ {
     let mut found = Vec::new();
-    let mut check = |key: &[u8], text: &[u8], position| found.extend(warning(key, text, position));
     let alternatives = rule.only_if.iter().chain(&rule.except_if);
-    for clause in alternatives.flat_map(|alternative| &alternative.clauses) {
+    let clauses = alternatives.flat_map(|alternative| &alternative.clauses);
+    for clause in clauses.clone() {
         if let Test::Like(patterns) = &clause.test {
             for pattern in patterns {
-                check(&clause.key, &pattern.text(), Position::Pattern);
+                found.extend(warning(&clause.key, &pattern.text(), Position::Pattern));
             }
         }
     }
     for pattern in rule.charge.iter().flat_map(|charge| &charge.statuses) {
-        check(STATUS.as_bytes(), &pattern.text(), Position::Pattern);
+        found.extend(warning(
+            STATUS.as_bytes(),
+            &pattern.text(),
+            Position::Pattern,
+        ));
     }
     for entry in &rule.descriptors {
         if entry.value != ValuePattern::Any {
-            check(&entry.key, &entry.value.text(), Position::Descriptor);
+            found.extend(warning(
+                &entry.key,
+                &entry.value.text(),
+                Position::Descriptor,
+            ));
         }
         for known in entry.fallback.iter().flat_map(|fallback| &fallback.known) {
-            check(&entry.key, known, Position::Exact);
+            found.extend(warning(&entry.key, known, Position::Exact));
         }
     }
     if let Some(tiers) = &rule.tiers {
         for tier in tiers.all() {
-            check(tiers.by(), &tier.value, Position::Exact);
+            found.extend(warning(tiers.by(), &tier.value, Position::Exact));
         }
     }
-    let alternatives = rule.only_if.iter().chain(&rule.except_if);
-    let tested = alternatives
-        .flat_map(|one| &one.clauses)
-        .map(|clause| &clause.key);
-    let keys = rule
-        .descriptors
-        .iter()
-        .map(|entry| &entry.key)
-        .chain(tested);
-    let keys = keys.filter_map(|key| Some(("key", std::str::from_utf8(key).ok()?)));
-    for (setting, name) in keys.chain([("domain", &*rule.domain)]) {
-        found.extend(retyped(name).map(|plain| NoticeKind::PlainText {
-            key: setting.to_owned(),
-            value: name.to_owned(),
-            what: PASTED,
-            advice: format!("write {plain:?}"),
-        }));
+    let keys = rule.descriptors.iter().map(|entry| &entry.key);
+    for key in keys.chain(clauses.map(|clause| &clause.key)) {
+        if let Ok(key) = std::str::from_utf8(key) {
+            found.extend(pasted_name("key", key));
+        }
     }
+    found.extend(pasted_name("domain", &rule.domain));
     if rule.matching == Matching::Request && needs_status(rule) {
         found.push(NoticeKind::NeedsStatus);
     }
@@ -81,6 +78,17 @@ pub(crate) fn of_rule(rule: &Rule) -> impl Iterator<Item = Notice> + '_ {
         rule: rule.name.clone(),
         place: rule.place.clone(),
         kind,
+    })
+}
+
+/// The warning about a name with typographic or invisible characters.
+fn pasted_name(setting: &str, name: &str) -> Option<NoticeKind> {
+    let plain = retyped(name)?;
+    Some(NoticeKind::PlainText {
+        key: setting.to_owned(),
+        value: name.to_owned(),
+        what: PASTED,
+        advice: format!("write {plain:?}"),
     })
 }
 
@@ -110,50 +118,66 @@ pub(crate) fn of_attributes(attributes: &Attributes) -> Vec<Notice> {
 
 /// The warnings about tiers and limits that seem meant to read a lookup, and do not.
 pub(crate) fn of_limits(rules: &[Rule], attributes: &Attributes) -> Vec<Notice> {
-    let is_used = |name| {
-        rules
-            .iter()
-            .any(|rule| derived(rule, attributes).contains_key(name))
-    };
-    let lookups = attributes
-        .iter()
-        .filter(|own| matches!(own.derivation, Derivation::Lookup { .. }));
     let mut found = Vec::new();
-    for lookup in lookups.map(|own| &*own.name).filter(|name| !is_used(*name)) {
-        found.extend(rules.iter().filter_map(|rule| {
-            let tiers = rule.tiers.as_ref()?;
-            let names = [Some(tiers.by()), tiers.limit_from()].into_iter().flatten();
-            let mut names = names.map(|name| String::from_utf8_lossy(name).into_owned());
-            let written = names.find(|name| name != lookup && nearest(name, [lookup]).is_some())?;
-            let lookup = lookup.to_owned();
-            Some(Notice {
-                rule: rule.name.clone(),
-                place: rule.place.clone(),
-                kind: NoticeKind::MisspeltLookup { written, lookup },
-            })
-        }));
+    for attribute in attributes.iter() {
+        let lookup = attribute.name.as_str();
+        if !matches!(attribute.derivation, Derivation::Lookup { .. })
+            || rules
+                .iter()
+                .any(|rule| derived(rule, attributes).contains_key(lookup))
+        {
+            continue;
+        }
+        found.extend(
+            rules
+                .iter()
+                .filter_map(|rule| misspelt_lookup(rule, lookup)),
+        );
     }
     found
+}
+
+/// The warning about a rule whose tier or limit comes from a name that resembles `lookup`.
+fn misspelt_lookup(rule: &Rule, lookup: &str) -> Option<Notice> {
+    let tiers = rule.tiers.as_ref()?;
+    let written = std::iter::once(tiers.by())
+        .chain(tiers.limit_from())
+        .map(|name| String::from_utf8_lossy(name).into_owned())
+        .find(|name| name != lookup && nearest(name, [lookup]).is_some())?;
+    Some(Notice {
+        rule: rule.name.clone(),
+        place: rule.place.clone(),
+        kind: NoticeKind::MisspeltLookup {
+            written,
+            lookup: lookup.to_owned(),
+        },
+    })
 }
 
 /// Whether a rule applies only once there is a status, when it is too late to deny.
 fn needs_status(rule: &Rule) -> bool {
     let status = STATUS.as_bytes();
-    let rejects_absent = |test: &Test| match test {
-        Test::Like(patterns) => !patterns.iter().any(|p| p.matches(b"")),
-        Test::Within(_) => true,
-    };
     let in_conditions = rule.only_if.iter().all(|alternative| {
         let mut clauses = alternative.clauses.iter();
         clauses.any(|clause| clause.key == status && rejects_absent(&clause.test))
     });
-    let mut keys = rule.descriptors.iter();
-    in_conditions && !rule.only_if.is_empty()
-        || keys.any(|entry| entry.key == status && entry.fallback.is_none())
+    let in_key = rule
+        .descriptors
+        .iter()
+        .any(|entry| entry.key == status && entry.fallback.is_none());
+    (in_conditions && !rule.only_if.is_empty()) || in_key
+}
+
+fn rejects_absent(test: &Test) -> bool {
+    match test {
+        Test::Like(patterns) => !patterns.iter().any(|pattern| pattern.matches(b"")),
+        Test::Within(_) => true,
+    }
 }
 
 fn warning(key: &[u8], text: &[u8], position: Position) -> Option<NoticeKind> {
-    let (subject, value) = (Subject::of(key), std::str::from_utf8(text).ok()?);
+    let value = std::str::from_utf8(text).ok()?;
+    let subject = Subject::of(key);
     let key = String::from_utf8_lossy(key).into_owned();
     let (what, suggestion) = match mistake(subject, value, position) {
         Some(found) => found,
@@ -162,21 +186,18 @@ fn warning(key: &[u8], text: &[u8], position: Position) -> Option<NoticeKind> {
     };
     let advice = match suggestion {
         Suggestion::Advice(advice) => advice.to_owned(),
-        Suggestion::Patterns(patterns) => {
-            let is_plain = |text: &String| notation(subject, text, position).is_none();
-            match (&patterns[..], position) {
-                ([only], Position::Pattern) => format!("write {only:?}"),
-                (all, Position::Pattern) => format!("write {all:?}"),
-                ([only], _) if is_plain(only) => format!("write {only:?}"),
-                ([_], _) if subject == Subject::Method => {
-                    format!("write {:?}", value.to_ascii_uppercase())
-                }
-                (all, _) if subject == Subject::Status => {
-                    format!("count responses with charge: {{after: response, status: {all:?}}}")
-                }
-                (all, _) => format!("use a condition instead: only_if: [{{{key}: {all:?}}}]"),
+        Suggestion::Patterns(patterns) => match (&patterns[..], position) {
+            ([only], Position::Pattern) => format!("write {only:?}"),
+            (all, Position::Pattern) => format!("write {all:?}"),
+            ([only], _) if notation(subject, only, position).is_none() => format!("write {only:?}"),
+            ([_], _) if subject == Subject::Method => {
+                format!("write {:?}", value.to_ascii_uppercase())
             }
-        }
+            (all, _) if subject == Subject::Status => {
+                format!("count responses with charge: {{after: response, status: {all:?}}}")
+            }
+            (all, _) => format!("use a condition instead: only_if: [{{{key}: {all:?}}}]"),
+        },
     };
     Some(NoticeKind::PlainText {
         key,
@@ -199,12 +220,12 @@ impl Suggestion {
 
 /// Names the notation in `text` if conditions support it and `position` does not.
 fn notation(subject: Subject, text: &str, position: Position) -> Option<&'static str> {
-    let is_notation = || Notation::parse(subject, text).is_some();
+    let is_notation = Notation::parse(subject, text).is_some();
     match subject {
-        Subject::Method if is_notation() => Some("a method that is not in capitals"),
-        Subject::Status if is_notation() => Some("a range of statuses"),
+        Subject::Method if is_notation => Some("a method that is not in capitals"),
+        Subject::Status if is_notation => Some("a range of statuses"),
         Subject::Address if is_ipv6_client(text) => None,
-        Subject::Address if is_notation() => Some("a network"),
+        Subject::Address if is_notation => Some("a network"),
         Subject::Path if has_placeholder(text) => Some("a path template"),
         _ if position == Position::Exact && text.contains('*') => Some("a wildcard"),
         _ => None,
@@ -254,9 +275,11 @@ fn mistake(subject: Subject, text: &str, position: Position) -> Option<(&'static
         Subject::Path => path_mistake(text, position),
         Subject::Route => None,
         Subject::Other if position == Position::Pattern && text.starts_with('/') => {
+            if !has_placeholder(text) || text.contains("{}") {
+                return None;
+            }
             let advice = "placeholders work only on the attribute path; write * for each";
-            (has_placeholder(text) && !text.contains("{}"))
-                .then_some(("a path template", Suggestion::Advice(advice)))
+            Some(("a path template", Suggestion::Advice(advice)))
         }
         Subject::Address | Subject::Other => address_mistake(subject, text),
     }
@@ -264,15 +287,17 @@ fn mistake(subject: Subject, text: &str, position: Position) -> Option<(&'static
 
 /// Undoes a word processor's or input method's substitutions, if that leaves plain ASCII.
 fn retyped(text: &str) -> Option<String> {
+    if text.is_ascii() {
+        return None;
+    }
     let plain = text.chars().filter_map(|c| match c {
         '\u{200b}' | '\u{2060}' | '\u{feff}' | '\u{ad}' | '“' | '”' | '‘' | '’' => None,
         '\u{a0}' => Some(' '),
         '！'..='～' => char::from_u32(u32::from(c) - 0xfee0),
         c => Some(c),
     });
-    (!text.is_ascii())
-        .then(|| plain.collect())
-        .filter(|plain: &String| plain.is_ascii())
+    let plain: String = plain.collect();
+    plain.is_ascii().then_some(plain)
 }
 
 fn is_regex(text: &str) -> bool {
@@ -280,7 +305,8 @@ fn is_regex(text: &str) -> bool {
         "/.*", ".+", "\\d", "\\w", "\\.", "\\/", "[0-9]", "[^", "[a-z", "[A-Z", "(?", "(.*",
     ];
     let has_group = text.contains('(') && text.contains('|');
-    text.len() > 1 && (text.starts_with(['^', '~']) || text.ends_with('$'))
+    let is_anchored = text.len() > 1 && (text.starts_with(['^', '~']) || text.ends_with('$'));
+    is_anchored
         || text.starts_with(".*")
         || has_group
         || marks.iter().any(|mark| text.contains(mark))
@@ -305,13 +331,16 @@ fn regex_as_patterns(text: &str) -> Option<Vec<String>> {
     for (from, to) in [(".*", "*"), (".+", "*"), ("\\.", "."), ("\\/", "/")] {
         text = text.replace(from, to);
     }
-    let patterns = expand(&text, ['(', '|', ')']).unwrap_or_else(|| vec![text]);
-    let is_left = |text: &String| text.contains(['(', ')', '[', '\\', '|', '?', '+', '^', '$']);
-    (!patterns.iter().any(is_left)).then_some(patterns)
+    let patterns = expand(&text, '(', '|', ')').unwrap_or_else(|| vec![text]);
+    let syntax = ['(', ')', '[', '\\', '|', '?', '+', '^', '$'];
+    if patterns.iter().any(|pattern| pattern.contains(syntax)) {
+        return None;
+    }
+    Some(patterns)
 }
 
 /// Expands the first group, such as `(a|b)`, into one string per alternative.
-fn expand(text: &str, [open, separator, close]: [char; 3]) -> Option<Vec<String>> {
+fn expand(text: &str, open: char, separator: char, close: char) -> Option<Vec<String>> {
     let (before, rest) = text.split_once(open)?;
     let (group, after) = rest.split_once(close)?;
     let each = group.split(separator);
@@ -321,7 +350,7 @@ fn expand(text: &str, [open, separator, close]: [char; 3]) -> Option<Vec<String>
 /// Splits a value that looks like a list written in one string.
 fn list(subject: Subject, text: &str) -> Option<Vec<String>> {
     if subject == Subject::Path {
-        if let Some(paths) = expand(text, ['{', ',', '}']).filter(|all| all.len() > 1) {
+        if let Some(paths) = expand(text, '{', ',', '}').filter(|all| all.len() > 1) {
             return Some(paths);
         }
     }
@@ -332,21 +361,34 @@ fn list(subject: Subject, text: &str) -> Option<Vec<String>> {
     if is_strict && Notation::parse(subject, text).is_some() {
         return None;
     }
-    let separates = |c: char| c == '|' || c == ',' || is_strict && (c == ' ' || c == ';');
-    let items = text.split(separates).map(str::trim);
-    let items: Vec<&str> = items.filter(|item| !item.is_empty()).collect();
-    let is_word = |item: &str| {
-        item.chars()
-            .all(|c| c.is_alphabetic() || "_-*.".contains(c))
+    let separators: &[char] = if is_strict {
+        &['|', ',', ' ', ';']
+    } else {
+        &['|', ',']
     };
-    let is_value = |item: &&str| match subject {
+    let items: Vec<&str> = text
+        .split(separators)
+        .map(str::trim)
+        .filter(|item| !item.is_empty())
+        .collect();
+    if items.len() < 2 || !items.iter().all(|item| looks_like_value(subject, item)) {
+        return None;
+    }
+    Some(items.into_iter().map(str::to_owned).collect())
+}
+
+fn looks_like_value(subject: Subject, item: &str) -> bool {
+    match subject {
         Subject::Path => item.starts_with('/'),
         Subject::Status => item.starts_with(|c: char| c.is_ascii_digit()),
         Subject::Address => item.contains(['.', ':']),
-        _ => is_word(item) || item.starts_with('/'),
-    };
-    let is_list = items.len() > 1 && items.iter().all(is_value);
-    is_list.then(|| items.into_iter().map(str::to_owned).collect())
+        _ => {
+            item.starts_with('/')
+                || item
+                    .chars()
+                    .all(|c| c.is_alphabetic() || "_-*.".contains(c))
+        }
+    }
 }
 
 fn method_mistake(text: &str) -> Option<(&'static str, Suggestion)> {
@@ -360,7 +402,10 @@ fn method_mistake(text: &str) -> Option<(&'static str, Suggestion)> {
         ));
     }
     let is_unknown = text.bytes().all(|b| b.is_ascii_uppercase()) && !METHODS.contains(&text);
-    let near = nearest(text, METHODS).filter(|_| is_unknown && text.len() > 2)?;
+    if !is_unknown || text.len() <= 2 {
+        return None;
+    }
+    let near = nearest(text, METHODS)?;
     Some(("a misspelt method", Suggestion::one(near)))
 }
 
@@ -387,9 +432,11 @@ fn status_mistake(text: &str) -> Option<(&'static str, Suggestion)> {
 }
 
 fn path_mistake(text: &str, position: Position) -> Option<(&'static str, Suggestion)> {
-    if let Some((_, rest)) = text.split_once("://").filter(|_| !text.starts_with('/')) {
-        let path = rest.find('/').map_or("/*", |at| &rest[at..]);
-        return Some(("a URL", Suggestion::one(path)));
+    if !text.starts_with('/') {
+        if let Some((_, rest)) = text.split_once("://") {
+            let path = rest.find('/').map_or("/*", |at| &rest[at..]);
+            return Some(("a URL", Suggestion::one(path)));
+        }
     }
     // Envoy can label a descriptor with any word, and sends the query along with a real path.
     let is_pattern = position == Position::Pattern;
@@ -410,17 +457,20 @@ fn path_mistake(text: &str, position: Position) -> Option<(&'static str, Suggest
     }
     let respelt: Vec<String> = text.split('/').map(respell_segment).collect();
     let respelt = respelt.join("/");
-    (respelt != text).then(|| ("another router's placeholder", Suggestion::one(respelt)))
+    if respelt == text {
+        return None;
+    }
+    Some(("another router's placeholder", Suggestion::one(respelt)))
 }
 
 /// Turns `:id`, `<id>`, `{id:int}` and `{rest=**}` into `{id}` or `*`.
 fn respell_segment(segment: &str) -> String {
-    let braced = segment
-        .strip_prefix('{')
-        .filter(|_| !has_placeholder(segment));
-    let inner = (braced.and_then(|rest| rest.strip_suffix('}')))
-        .or_else(|| segment.strip_prefix('<')?.strip_suffix('>'))
-        .or_else(|| segment.strip_prefix(':').filter(|name| !name.is_empty()));
+    let inner = match segment.split_at_checked(1) {
+        Some(("{", rest)) if !has_placeholder(segment) => rest.strip_suffix('}'),
+        Some(("<", rest)) => rest.strip_suffix('>'),
+        Some((":", name)) if !name.is_empty() => Some(name),
+        _ => None,
+    };
     match inner {
         None => segment.to_owned(),
         Some(inner) if inner.contains('*') || inner.ends_with("...") => "*".to_owned(),
@@ -433,13 +483,21 @@ fn respell_segment(segment: &str) -> String {
 
 fn address_mistake(subject: Subject, text: &str) -> Option<(&'static str, Suggestion)> {
     let (first, rest) = text.split_once(['/', '-'])?;
-    let is_address = |text: &str| text.trim().parse::<IpAddr>().is_ok();
-    let is_numeric = |text: &str| text.bytes().all(|b| b.is_ascii_digit() || b == b'.');
     let looks_like = match subject {
-        Subject::Address => is_address(first) || is_numeric(first) && is_numeric(rest),
+        Subject::Address => is_address(first) || (is_numeric(first) && is_numeric(rest)),
         _ => is_address(first) && is_address(rest),
     };
+    if !looks_like || Notation::parse(subject, text).is_some() {
+        return None;
+    }
     let advice = "write networks by their first address and length, like 10.0.0.0/8";
-    (looks_like && Notation::parse(subject, text).is_none())
-        .then_some(("a range of addresses", Suggestion::Advice(advice)))
+    Some(("a range of addresses", Suggestion::Advice(advice)))
+}
+
+fn is_address(text: &str) -> bool {
+    text.trim().parse::<IpAddr>().is_ok()
+}
+
+fn is_numeric(text: &str) -> bool {
+    text.bytes().all(|b| b.is_ascii_digit() || b == b'.')
 }

@@ -14,9 +14,12 @@ pub(crate) fn merge<'l, L: Iterator<Item = &'l [RuleIdx]>>(
     lists: impl Fn() -> L,
     mut visit: impl FnMut(RuleIdx),
 ) -> u32 {
-    let (mut visited, mut last) = (0, None);
+    let mut visited = 0;
+    let mut last = None;
     loop {
-        let (mut batch, mut left) = (Matches::new(), 0);
+        let mut batch = Matches::new();
+        let mut left = 0;
+        // The lists come from a chain of iterators, for which `for_each` optimizes best.
         lists().for_each(|list| {
             let done = last.map_or(0, |last| list.partition_point(|rule| *rule <= last));
             left += list.len() - done;

@@ -58,15 +58,17 @@ impl Meter {
     }
 
     pub(crate) fn of(rule: &Rule, extensions: &Extensions, name: u64) -> Meter {
-        let holds = match () {
-            () if rule.is_concurrency() => Holds::Slot,
-            () if extensions.reserve => Holds::Reservation,
-            () => Holds::Nothing,
-        };
-        match rule.mode.counts() {
-            true => Meter::new(name, rule.unit(), holds),
-            false => Meter::PLAIN,
+        if !rule.mode.counts() {
+            return Meter::PLAIN;
         }
+        let holds = if rule.is_concurrency() {
+            Holds::Slot
+        } else if extensions.reserve {
+            Holds::Reservation
+        } else {
+            Holds::Nothing
+        };
+        Meter::new(name, rule.unit(), holds)
     }
 }
 
@@ -77,27 +79,30 @@ fn hits_in(rate: Rate, window_ns: u64) -> u128 {
 
 /// The unit of a rule with these rates. spec: bud-1
 pub(crate) fn unit_for(rates: impl Iterator<Item = Rate>, window_ns: u64) -> u32 {
-    let most = rates.map(|rate| hits_in(rate, window_ns)).max();
-    let most = most.filter(|hits| *hits > u32::MAX.into() && window_ns != IN_FLIGHT_NS);
-    let fits = |hits| {
-        UNITS
-            .into_iter()
-            .find(|u| hits <= UNITS_MAX * u128::from(*u))
-    };
-    most.map_or(1, |hits| fits(hits).unwrap_or(UNITS[UNITS.len() - 1]))
+    let most = rates
+        .map(|rate| hits_in(rate, window_ns))
+        .max()
+        .unwrap_or(0);
+    if most <= u32::MAX.into() || window_ns == IN_FLIGHT_NS {
+        return 1;
+    }
+    let [.., largest] = UNITS;
+    UNITS
+        .into_iter()
+        .find(|unit| most <= UNITS_MAX * u128::from(*unit))
+        .unwrap_or(largest)
 }
 
 /// The units that `rate` allows in a window.
 // spec: rule-3, bud-1
 pub(crate) fn limit_of(rate: Rate, window_ns: u64, unit: u32) -> Result<u32, RuleError> {
     let limit = rate.limit_over(nominal_ns(rate, window_ns)?);
-    let window = || crate::DurationText(window_ns).to_string();
     let units = limit.div_ceil(unit.into());
     if limit == 0 {
         let least = crate::DurationText(rate.least_window_ns()).to_string();
         return Err(RuleError::LimitBelowOne {
             rate: rate.to_string(),
-            window: window(),
+            window: crate::DurationText(window_ns).to_string(),
             least,
         });
     }
@@ -106,17 +111,20 @@ pub(crate) fn limit_of(rate: Rate, window_ns: u64, unit: u32) -> Result<u32, Rul
             "the rule's largest limit makes members share counts in units of {unit} hits, which is \
              too coarse for this one; give it a rule of its own with only_if"
         );
-        let setting = "rate";
-        let text = rate.to_string();
-        return Err(RuleError::OutOfRange { setting, text, why });
+        return Err(RuleError::OutOfRange {
+            setting: "rate",
+            text: rate.to_string(),
+            why,
+        });
     }
-    let fitting = u32::try_from(units).ok();
-    let fitting = fitting.filter(|_| unit == 1 || units <= UNITS_MAX);
-    fitting.ok_or_else(|| RuleError::LimitTooLarge {
-        rate: rate.to_string(),
-        window: window(),
-        limit,
-    })
+    match u32::try_from(units) {
+        Ok(fitting) if unit == 1 || units <= UNITS_MAX => Ok(fitting),
+        _ => Err(RuleError::LimitTooLarge {
+            rate: rate.to_string(),
+            window: crate::DurationText(window_ns).to_string(),
+            limit,
+        }),
+    }
 }
 
 impl Rule {
@@ -141,20 +149,27 @@ impl Rule {
         let unit = unit_for(self.limits().map(|(rate, _)| rate), window_ns);
         // A program can build a rule whose limit does not follow from its rate.
         let units = hits_in(self.rate, window_ns).div_ceil(unit.into());
-        match units == self.algorithm.limit().into() {
-            true => unit,
-            false => 1,
+        if units == self.algorithm.limit().into() {
+            unit
+        } else {
+            1
         }
     }
 
     /// In hits, a limit of the rule or of one of its tiers that is given in [`Rule::unit`]s.
     pub fn limit_in_hits(&self, units: u32, unit: u32) -> u64 {
-        let exact = || {
-            let (rate, _) = self.limits().find(|(_, limit)| *limit == units)?;
-            u64::try_from(hits_in(rate, self.algorithm.window_ns()?)).ok()
-        };
-        let rounded = u64::from(units) * u64::from(unit);
-        (unit > 1).then(exact).flatten().unwrap_or(rounded)
+        if unit > 1 {
+            if let Some(hits) = self.exact_hits(units) {
+                return hits;
+            }
+        }
+        u64::from(units) * u64::from(unit)
+    }
+
+    /// The hits of the first rate whose limit was rounded up to `units`.
+    fn exact_hits(&self, units: u32) -> Option<u64> {
+        let (rate, _) = self.limits().find(|(_, limit)| *limit == units)?;
+        u64::try_from(hits_in(rate, self.algorithm.window_ns()?)).ok()
     }
 
     /// The limit to report, in hits: the algorithm's, or 0 if the rule denies everything.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::duration::DurationText as D;
+use crate::duration::DurationText;
 use crate::error::{At, Notice, NoticeKind};
 use crate::rule::Rule;
 
@@ -39,10 +39,10 @@ impl fmt::Display for NoticeKind {
             } => write!(
                 f,
                 "bucket={} would need {} buckets for window={}; bucket={} is used",
-                D(*from_ns),
+                DurationText(*from_ns),
                 window_ns.div_ceil((*from_ns).max(1)),
-                D(*window_ns),
-                D(*to_ns)
+                DurationText(*window_ns),
+                DurationText(*to_ns)
             ),
             NoticeKind::WindowRoundedUp {
                 window_ns,
@@ -50,8 +50,8 @@ impl fmt::Display for NoticeKind {
             } => write!(
                 f,
                 "the bucket does not divide window={}; the limit holds over {}",
-                D(*window_ns),
-                D(*counted_ns)
+                DurationText(*window_ns),
+                DurationText(*counted_ns)
             ),
             NoticeKind::EmptyValue { key } => write!(
                 f,

@@ -13,7 +13,7 @@ use crate::overdraft::Overdraft;
 use crate::policy::print::{self, scalar};
 use crate::rate::{parse_ppm, Rate};
 use crate::reference::{drop_native_notices, parse_metadata};
-use crate::rule::Rule;
+use crate::rule::{Mode, Rule};
 use crate::scalar::parse_bool;
 use crate::spec::RuleSpec;
 
@@ -43,66 +43,123 @@ pub(crate) enum Input {
     Structured,
 }
 
-/// Every option but `name`, in the order in which they are printed. In a row, `or` gives the
-/// default, which printing omits.
-#[rustfmt::skip]
+/// Every option but `name`, in the order in which they are printed. A row has the key, where its
+/// text goes, and its value in a rule. Printing omits a value that equals the default.
 pub static OPTIONS: &[RuleOption] = &[
-    spec("domain", |s| &mut s.domain, |r, _| text(&r.domain)),
-    spec("limiter", |s| &mut s.limiter, |r, _| text(&r.limiter)).or(|r, _| text(&r.name)),
-    spec("match", |s| &mut s.matching, |r, _| text(r.matching.word()))
-        .or(|_, _| text("all")).yaml_only(),
-    // A disabled rule keeps its rate, which gives its window and so its counters.
-    spec("rate", |s| &mut s.rate, |r, _| text(r.rate).filter(|_| !r.is_concurrency()))
-        .or(|r, _| text(Rate::UNUSED).filter(|_| !r.mode.counts())),
-    spec("window", |s| &mut s.window, window).or(|r, _| text(DurationText(r.rate.unit_ns()))),
-    spec("bucket", |s| &mut s.bucket,
-        |r, e| window(r, e).and(text(DurationText(r.algorithm.bucket_ns()?))))
-        .or(window),
-    spec("sliding", |s| &mut s.sliding, |r, _| text(r.algorithm.sliding()?.word()))
-        .or(|_, _| text("live")),
-    spec("burst", |s| &mut s.burst, |r, _| text(r.algorithm.burst()?)),
-    option("concurrency", Input::Shorthand(concurrency),
-        |r, _| r.is_concurrency().then(|| r.algorithm.limit().to_string())),
-    extension("queue", |e, t| queue::parse_size(t).map(|n| e.queue_size = Some(n)),
-        |_, e| text(Queue::of(e)?.size)),
-    extension("queue_timeout", |e, t| queue::parse_timeout(t).map(|n| e.queue_timeout_ns = Some(n)),
-        |_, e| text(DurationText(Queue::of(e)?.timeout_ns))),
-    extension("reserve", |e, t| switch("reserve", t).map(|on| e.reserve = on),
-        |_, e| Some(e.reserve.to_string())).or(FALSE),
-    extension("expiry", |e, t| expiry(t).map(|ns| e.expiry_ns = Some(ns)),
-        |_, e| text(DurationText(e.expiry_ns?))).yaml_only(),
-    extension("delay", |e, t| count("delay", t).map(|n| e.delay = Some(n)), |_, e| text(e.delay?)),
-    extension("ban", |e, t| ban::parse_seconds(t).map(|s| e.ban_seconds = Some(s)),
-        |_, e| text(DurationText(u64::from(e.ban_seconds?) * 1_000_000_000))),
-    extension("ban_after", |e, t| ban::parse_denials(t).map(|n| e.ban_after = Some(n)),
-        |_, e| text(e.ban_after?)),
-    spec("cardinality", |s| &mut s.cardinality, |r, _| text(r.cardinality?)),
-    spec("mode", |s| &mut s.mode, |r, _| text(r.mode_word())).or(|_, _| text("enforce")),
-    structured("if_flag", |r, _| flag(r, "if_flag")),
-    structured("unless_flag", |r, _| flag(r, "unless_flag")),
-    spec("pace", |s| &mut s.pace, |r, e| text(e.pace_word(r))).or(|_, _| text("fast")),
-    spec("members", |s| &mut s.members, |r, _| text(r.pace.members()?)),
-    structured("last", |r, _| Some(r.last.to_string())).or(FALSE),
-    spec("error_budget", |s| &mut s.error_budget,
-        |r, e| e.sets_error_budget(r).then(|| format!("{}ppm", r.error_budget_ppm))),
-    extension("overdraft", |e, t| Overdraft::parse(t).map(|value| e.overdraft = value),
-        |_, e| Some(e.overdraft.word().to_owned())).or(FALSE),
-    extension("reference", |e, t| t.parse().map(|entry| e.reference = Some(entry)),
-        |_, e| text(e.reference?)).yaml_only(),
-    extension("metadata", |e, t| parse_metadata(t).map(|json| e.metadata = Some(json)),
-        |_, e| text(e.metadata.as_ref()?)).yaml_only(),
-    structured("replaces", |r, _| print::names(&r.replaces)),
-    structured("metric_values", |r, _| print::names(&r.metric_values)),
-    structured("only_if", |r, _| print::conditions(&r.only_if)),
-    structured("except_if", |r, _| print::conditions(&r.except_if)),
-    structured("tiers", |r, _| r.listed_tiers().as_ref().map(print::tiers)),
-    structured("limit_from", |r, _| text(String::from_utf8_lossy(r.limit_from()?))),
-    structured("charge", |r, _| r.charge.as_ref().map(print::charge)),
-    structured("log", |r, _| r.log.as_ref().map(print::log)),
-    structured("raw_body", |r, _| text(r.denial.as_ref()?.body.as_ref()?)),
-    structured("raw_body_type", |r, _| text(r.denial.as_ref()?.content_type.as_ref()?)),
-    structured("raw_headers", |r, _| print::headers(r.denial.as_ref()?)),
-    structured("descriptors", |r, _| Some(print::descriptors(&r.descriptors))),
+    spec(
+        "domain",
+        |spec| &mut spec.domain,
+        |rule, _| yaml(&rule.domain),
+    ),
+    spec(
+        "limiter",
+        |spec| &mut spec.limiter,
+        |rule, _| yaml(&rule.limiter),
+    )
+    .with_default(|rule, _| yaml(&rule.name)),
+    spec(
+        "match",
+        |spec| &mut spec.matching,
+        |rule, _| yaml(rule.matching.word()),
+    )
+    .with_default(|_, _| yaml("all"))
+    .yaml_only(),
+    spec("rate", |spec| &mut spec.rate, rate).with_default(default_rate),
+    spec("window", |spec| &mut spec.window, window)
+        .with_default(|rule, _| yaml(DurationText(rule.rate.unit_ns()))),
+    spec("bucket", |spec| &mut spec.bucket, bucket).with_default(window),
+    spec(
+        "sliding",
+        |spec| &mut spec.sliding,
+        |rule, _| yaml(rule.algorithm.sliding()?.word()),
+    )
+    .with_default(|_, _| yaml("live")),
+    spec(
+        "burst",
+        |spec| &mut spec.burst,
+        |rule, _| yaml(rule.algorithm.burst()?),
+    ),
+    option(
+        "concurrency",
+        Input::Shorthand(set_concurrency),
+        concurrency,
+    ),
+    extension("queue", set_queue, |_, ext| yaml(Queue::of(ext)?.size)),
+    extension("queue_timeout", set_queue_timeout, |_, ext| {
+        yaml(DurationText(Queue::of(ext)?.timeout_ns))
+    }),
+    extension("reserve", set_reserve, |_, ext| {
+        Some(ext.reserve.to_string())
+    })
+    .with_default(FALSE),
+    extension("expiry", set_expiry, |_, ext| {
+        yaml(DurationText(ext.expiry_ns?))
+    })
+    .yaml_only(),
+    extension("delay", set_delay, |_, ext| yaml(ext.delay?)),
+    extension("ban", set_ban, |_, ext| {
+        yaml(DurationText(u64::from(ext.ban_seconds?) * 1_000_000_000))
+    }),
+    extension("ban_after", set_ban_after, |_, ext| yaml(ext.ban_after?)),
+    spec(
+        "cardinality",
+        |spec| &mut spec.cardinality,
+        |rule, _| yaml(rule.cardinality?),
+    ),
+    spec(
+        "mode",
+        |spec| &mut spec.mode,
+        |rule, _| yaml(rule.mode_word()),
+    )
+    .with_default(|_, _| yaml("enforce")),
+    structured("if_flag", |rule, _| flag(rule, "if_flag")),
+    structured("unless_flag", |rule, _| flag(rule, "unless_flag")),
+    spec(
+        "pace",
+        |spec| &mut spec.pace,
+        |rule, ext| yaml(ext.pace_word(rule)),
+    )
+    .with_default(|_, _| yaml("fast")),
+    spec(
+        "members",
+        |spec| &mut spec.members,
+        |rule, _| yaml(rule.pace.members()?),
+    ),
+    structured("last", |rule, _| Some(rule.last.to_string())).with_default(FALSE),
+    spec("error_budget", |spec| &mut spec.error_budget, error_budget),
+    extension("overdraft", set_overdraft, |_, ext| {
+        Some(ext.overdraft.word().to_owned())
+    })
+    .with_default(FALSE),
+    extension("reference", set_reference, |_, ext| yaml(ext.reference?)).yaml_only(),
+    extension("metadata", set_metadata, |_, ext| {
+        yaml(ext.metadata.as_ref()?)
+    })
+    .yaml_only(),
+    structured("replaces", |rule, _| print::names(&rule.replaces)),
+    structured("metric_values", |rule, _| print::names(&rule.metric_values)),
+    structured("only_if", |rule, _| print::conditions(&rule.only_if)),
+    structured("except_if", |rule, _| print::conditions(&rule.except_if)),
+    structured("tiers", |rule, _| {
+        rule.listed_tiers().as_ref().map(print::tiers)
+    }),
+    structured("limit_from", |rule, _| {
+        yaml(String::from_utf8_lossy(rule.limit_from()?))
+    }),
+    structured("charge", |rule, _| rule.charge.as_ref().map(print::charge)),
+    structured("log", |rule, _| rule.log.as_ref().map(print::log)),
+    structured("raw_body", |rule, _| {
+        yaml(rule.denial.as_ref()?.body.as_ref()?)
+    }),
+    structured("raw_body_type", |rule, _| {
+        yaml(rule.denial.as_ref()?.content_type.as_ref()?)
+    }),
+    structured("raw_headers", |rule, _| {
+        print::headers(rule.denial.as_ref()?)
+    }),
+    structured("descriptors", |rule, _| {
+        Some(print::descriptors(&rule.descriptors))
+    }),
 ];
 
 const FALSE: Value = |_, _| Some("false".to_owned());
@@ -134,7 +191,7 @@ const fn structured(key: &'static str, value: Value) -> RuleOption {
 }
 
 impl RuleOption {
-    const fn or(self, default: Value) -> Self {
+    const fn with_default(self, default: Value) -> Self {
         RuleOption { default, ..self }
     }
 
@@ -148,7 +205,19 @@ impl RuleOption {
     /// The option's value as YAML, unless omitting it means the same.
     pub fn unless_default(&self, rule: &Rule, extensions: &Extensions) -> Option<String> {
         let value = (self.value)(rule, extensions)?;
-        ((self.default)(rule, extensions).as_ref() != Some(&value)).then_some(value)
+        let default = (self.default)(rule, extensions);
+        if default.as_ref() == Some(&value) {
+            return None;
+        }
+        Some(value)
+    }
+
+    /// The option's value for [`differences`], which ignores a rate that the mode does not use.
+    fn compared(&self, rule: &Rule, extensions: &Extensions) -> Option<String> {
+        if self.key == "rate" && matches!(rule.mode, Mode::DenyAll | Mode::Unlimited) {
+            return None;
+        }
+        (self.value)(rule, extensions)
     }
 }
 
@@ -159,11 +228,8 @@ impl Extensions {
     /// `text` is not a valid value.
     #[doc(hidden)]
     pub fn set(&mut self, key: &str, text: &str) -> Result<(), RuleError> {
-        match OPTIONS
-            .iter()
-            .find(|option| option.key == key)
-            .map(|option| option.input)
-        {
+        let option = OPTIONS.iter().find(|option| option.key == key);
+        match option.map(|option| option.input) {
             Some(Input::Extension(parse)) => parse(self, text),
             _ => Ok(()),
         }
@@ -176,10 +242,10 @@ impl Extensions {
         if self.exact {
             line += " pace=exact";
         }
-        for option in OPTIONS
-            .iter()
-            .filter(|o| matches!(o.input, Input::Extension(_)))
-        {
+        for option in OPTIONS {
+            if !matches!(option.input, Input::Extension(_)) {
+                continue;
+            }
             match option.unless_default(rule, self).as_deref() {
                 None | Some("reference" | "tree") => {}
                 Some("true") => line += &format!(" {}", option.key),
@@ -201,18 +267,25 @@ pub fn differences(
     old: (&Rule, &Extensions),
     new: (&Rule, &Extensions),
 ) -> Vec<(&'static str, String, String)> {
-    let changed = |option: &RuleOption| {
-        let [old, new] = [old, new].map(|(rule, extensions)| match rule.mode {
-            crate::Mode::DenyAll | crate::Mode::Unlimited if option.key == "rate" => None,
-            _ => (option.value)(rule, extensions),
-        });
-        (old != new).then(|| (option.key, print::summary(old), print::summary(new)))
-    };
-    let units = [old, new].map(|(rule, _)| rule.unit());
-    let unit = (units[0] != units[1])
-        .then(|| ("hits per count", units[0].to_string(), units[1].to_string()));
-    let options = OPTIONS.iter().filter(|_| old != new).filter_map(changed);
-    options.chain(unit).collect()
+    let mut all = Vec::new();
+    if old == new {
+        return all;
+    }
+    let (old_rule, old_extensions) = old;
+    let (new_rule, new_extensions) = new;
+    for option in OPTIONS {
+        let was = option.compared(old_rule, old_extensions);
+        let is = option.compared(new_rule, new_extensions);
+        if was != is {
+            all.push((option.key, print::summary(was), print::summary(is)));
+        }
+    }
+    let old_unit = old_rule.unit();
+    let new_unit = new_rule.unit();
+    if old_unit != new_unit {
+        all.push(("hits per count", old_unit.to_string(), new_unit.to_string()));
+    }
+    all
 }
 
 /// A rule whose options are being read.
@@ -228,11 +301,17 @@ pub struct Draft {
 impl Draft {
     /// Sets a scalar option. [`Draft::build`] reports an invalid value.
     pub fn set(&mut self, option: &RuleOption, text: &str) {
-        match option.input {
-            Input::Spec(field) => *field(&mut self.spec) = Some(text.to_owned()),
-            Input::Extension(parse) => self.errors.extend(parse(&mut self.extensions, text).err()),
-            Input::Shorthand(set) => self.errors.extend(set(&mut self.spec, text).err()),
-            Input::Structured => {}
+        let result = match option.input {
+            Input::Spec(field) => {
+                *field(&mut self.spec) = Some(text.to_owned());
+                Ok(())
+            }
+            Input::Extension(parse) => parse(&mut self.extensions, text),
+            Input::Shorthand(set) => set(&mut self.spec, text),
+            Input::Structured => Ok(()),
+        };
+        if let Err(error) = result {
+            self.errors.push(error);
         }
         let budget = self.spec.error_budget.as_deref().map(parse_ppm);
         self.extensions.error_budget_explicit = budget == Some(Ok(DEFAULT_ERROR_BUDGET_PPM));
@@ -270,16 +349,62 @@ impl Draft {
     }
 }
 
-fn text(value: impl ToString) -> Option<String> {
+fn yaml(value: impl ToString) -> Option<String> {
     Some(scalar(&value.to_string()))
 }
 
+/// A disabled rule keeps its rate, which gives its window and so its counters.
+fn rate(rule: &Rule, _: &Extensions) -> Option<String> {
+    if rule.is_concurrency() {
+        return None;
+    }
+    yaml(rule.rate)
+}
+
+fn default_rate(rule: &Rule, _: &Extensions) -> Option<String> {
+    if rule.mode.counts() {
+        return None;
+    }
+    yaml(Rate::UNUSED)
+}
+
 fn window(rule: &Rule, _: &Extensions) -> Option<String> {
-    text(DurationText(rule.algorithm.window_ns()?)).filter(|_| !rule.is_concurrency())
+    if rule.is_concurrency() {
+        return None;
+    }
+    yaml(DurationText(rule.algorithm.window_ns()?))
+}
+
+fn bucket(rule: &Rule, _: &Extensions) -> Option<String> {
+    if rule.is_concurrency() {
+        return None;
+    }
+    yaml(DurationText(rule.algorithm.bucket_ns()?))
+}
+
+fn concurrency(rule: &Rule, _: &Extensions) -> Option<String> {
+    if !rule.is_concurrency() {
+        return None;
+    }
+    Some(rule.algorithm.limit().to_string())
+}
+
+fn error_budget(rule: &Rule, extensions: &Extensions) -> Option<String> {
+    if !extensions.sets_error_budget(rule) {
+        return None;
+    }
+    Some(format!("{}ppm", rule.error_budget_ppm))
+}
+
+fn flag(rule: &Rule, key: &str) -> Option<String> {
+    match &rule.switch {
+        Some(switch) if switch.word() == key => yaml(&switch.flag.name),
+        _ => None,
+    }
 }
 
 /// Replaces the settings of a rate, which have been read by now. spec: slt-1
-fn concurrency(spec: &mut RuleSpec, text: &str) -> Result<(), RuleError> {
+fn set_concurrency(spec: &mut RuleSpec, text: &str) -> Result<(), RuleError> {
     let slots = text.trim().parse().ok().filter(|slots: &u32| *slots > 0);
     let others = [
         (
@@ -297,7 +422,8 @@ fn concurrency(spec: &mut RuleSpec, text: &str) -> Result<(), RuleError> {
             second,
             why: "a rule limits either a rate or the requests in flight; write two rules",
         }),
-        None => slots.map(drop).ok_or_else(|| not_slots(text)),
+        None if slots.is_none() => Err(not_slots(text)),
+        None => Ok(()),
     }
 }
 
@@ -310,34 +436,72 @@ pub(crate) fn not_slots(text: &str) -> RuleError {
     }
 }
 
-fn switch(setting: &'static str, text: &str) -> Result<bool, RuleError> {
-    parse_bool(text).ok_or_else(|| RuleError::Malformed {
-        setting,
+fn set_queue(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
+    extensions.queue_size = Some(queue::parse_size(text)?);
+    Ok(())
+}
+
+fn set_queue_timeout(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
+    extensions.queue_timeout_ns = Some(queue::parse_timeout(text)?);
+    Ok(())
+}
+
+fn set_reserve(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
+    extensions.reserve = parse_bool(text).ok_or_else(|| RuleError::Malformed {
+        setting: "reserve",
         text: shorten(text),
         why: "the estimate is the request's number of hits, not a setting".to_owned(),
         hint: "true or false",
-    })
+    })?;
+    Ok(())
 }
 
-fn expiry(text: &str) -> Result<u64, RuleError> {
+fn set_expiry(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
     const RANGE_NS: std::ops::RangeInclusive<u64> = 100_000_000..=7 * 86_400_000_000_000;
-    let ns = Some(parse_duration_ns("expiry", text)?).filter(|ns| RANGE_NS.contains(ns));
-    ns.ok_or_else(|| RuleError::OutOfRange {
-        setting: "expiry",
-        text: shorten(text),
-        why: "it is 100ms to 1w".to_owned(),
-    })
+    let ns = parse_duration_ns("expiry", text)?;
+    if !RANGE_NS.contains(&ns) {
+        return Err(RuleError::OutOfRange {
+            setting: "expiry",
+            text: shorten(text),
+            why: "it is 100ms to 1w".to_owned(),
+        });
+    }
+    extensions.expiry_ns = Some(ns);
+    Ok(())
 }
 
-fn flag(rule: &Rule, key: &str) -> Option<String> {
-    text(&rule.switch.as_ref().filter(|s| s.word() == key)?.flag.name)
-}
-
-fn count(setting: &'static str, text: &str) -> Result<u32, RuleError> {
-    text.parse().map_err(|_| RuleError::Malformed {
-        setting,
+fn set_delay(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
+    let requests = text.parse().map_err(|_| RuleError::Malformed {
+        setting: "delay",
         text: shorten(text),
         why: "it is not a number of requests".to_owned(),
         hint: "a whole number from 0",
-    })
+    })?;
+    extensions.delay = Some(requests);
+    Ok(())
+}
+
+fn set_ban(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
+    extensions.ban_seconds = Some(ban::parse_seconds(text)?);
+    Ok(())
+}
+
+fn set_ban_after(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
+    extensions.ban_after = Some(ban::parse_denials(text)?);
+    Ok(())
+}
+
+fn set_overdraft(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
+    extensions.overdraft = Overdraft::parse(text)?;
+    Ok(())
+}
+
+fn set_reference(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
+    extensions.reference = Some(text.parse()?);
+    Ok(())
+}
+
+fn set_metadata(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
+    extensions.metadata = Some(parse_metadata(text)?);
+    Ok(())
 }

@@ -125,7 +125,10 @@ pub(crate) fn check_pace(
     }
     let limit = u64::from(algorithm?.limit());
     let least = HITS_PER_MEMBER_MIN * u64::from(members);
-    (limit < least).then(|| RuleError::OutOfRange {
+    if limit >= least {
+        return None;
+    }
+    Some(RuleError::OutOfRange {
         setting: "members",
         text: members.to_string(),
         why: format!(

@@ -14,8 +14,11 @@ use crate::limits::{
     MAX_NEVER_MATCH_COMPARISONS, MAX_SIGNATURES_PER_GROUP, MAX_SUGGESTED_LIMITERS,
 };
 use crate::matches::RuleIdx;
-use crate::rule::{DescriptorPattern, Matching, Mode, Rule, ValuePattern};
+use crate::rule::{Matching, Mode, Rule, ValuePattern};
 use crate::scalar::nearest;
+
+/// A limiter number that no list of replaced limiters holds.
+const IRREPLACEABLE: u32 = u32::MAX;
 
 /// Which limiters each rule replaces, with limiters numbered for fast lookup.
 #[derive(Debug, Default)]
@@ -45,24 +48,28 @@ impl Replacing {
             return Self::default();
         }
         let numbers = numbers(rules);
-        let number = |domain: &str, name: &str| numbers.get(&(domain, name)).copied();
-        let replaced = |rule: &Rule| {
-            let names = rule.replaces.iter();
-            let mut found: Vec<u32> = names.filter_map(|n| number(&rule.domain, n)).collect();
-            found.sort_unstable();
-            found.dedup();
-            found.into_boxed_slice()
-        };
-        // An unlimited rule cannot be replaced, unless it stands in for an envoyproxy/ratelimit
-        // limit of zero in shadow or quota mode. No list of replaced limiters holds `u32::MAX`.
-        let limiter = |(rule, extensions): (&Rule, &Extensions)| match rule.mode {
-            Mode::Unlimited if !extensions.reference.is_some_and(|entry| entry.zero) => u32::MAX,
-            _ => number(&rule.domain, &rule.limiter).unwrap_or(u32::MAX),
-        };
-        Self {
-            limiters: rules.iter().zip(extensions).map(limiter).collect(),
-            replaced: rules.iter().map(replaced).collect(),
+        let mut replacing = Self::default();
+        for (rule, extensions) in rules.iter().zip(extensions) {
+            let domain = rule.domain.as_str();
+            // An unlimited rule cannot be replaced, unless it stands in for an envoyproxy/ratelimit
+            // limit of zero in shadow or quota mode.
+            let is_zero = extensions.reference.is_some_and(|entry| entry.zero);
+            let limiter = match numbers.get(&(domain, rule.limiter.as_str())) {
+                Some(&number) if rule.mode != Mode::Unlimited || is_zero => number,
+                _ => IRREPLACEABLE,
+            };
+            replacing.limiters.push(limiter);
+
+            let mut replaced: Vec<u32> = rule
+                .replaces
+                .iter()
+                .filter_map(|name| numbers.get(&(domain, name.as_str())).copied())
+                .collect();
+            replaced.sort_unstable();
+            replaced.dedup();
+            replacing.replaced.push(replaced.into());
         }
+        replacing
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -91,12 +98,16 @@ pub(crate) fn unknown_replaced(rules: &[Rule]) -> Vec<(usize, RuleError)> {
     let mut errors = Vec::new();
     for (index, rule) in rules.iter().enumerate() {
         let domain = rule.domain.as_str();
-        let unknown = |name: &&String| !numbers.contains_key(&(domain, name.as_str()));
-        for name in rule.replaces.iter().filter(unknown) {
-            let known = numbers.keys().filter(|(of, _)| *of == domain);
-            let near = (errors.len() < MAX_SUGGESTED_LIMITERS)
-                .then(|| nearest(name, known.map(|(_, limiter)| *limiter)))
-                .flatten();
+        for name in &rule.replaces {
+            if numbers.contains_key(&(domain, name.as_str())) {
+                continue;
+            }
+            let near = if errors.len() < MAX_SUGGESTED_LIMITERS {
+                let known = numbers.keys().filter(|(of, _)| *of == domain);
+                nearest(name, known.map(|(_, limiter)| *limiter))
+            } else {
+                None
+            };
             errors.push((
                 index,
                 RuleError::UnknownReplaced {
@@ -117,9 +128,15 @@ pub(crate) fn covers(wide: &Rule, narrow: &Rule) -> bool {
     let patterns = &narrow.descriptors;
     patterns.iter().enumerate().all(|(at, pattern)| {
         // With duplicate keys, the nth occurrence in one rule pairs with the nth in the other.
-        let same = |d: &&DescriptorPattern| d.key == pattern.key;
-        let nth = patterns[..at].iter().filter(same).count();
-        let wide = wide.descriptors.iter().filter(same).nth(nth);
+        let nth = patterns[..at]
+            .iter()
+            .filter(|d| d.key == pattern.key)
+            .count();
+        let wide = wide
+            .descriptors
+            .iter()
+            .filter(|d| d.key == pattern.key)
+            .nth(nth);
         wide.is_some_and(|wide| covers_value(&wide.value, &pattern.value))
     })
 }
@@ -139,20 +156,33 @@ fn covers_value(wide: &ValuePattern, narrow: &ValuePattern) -> bool {
 /// (later, earlier) pairs.
 // spec: rule-23
 pub(crate) fn never_match(rules: &[Rule]) -> Vec<(usize, usize)> {
-    let is_path = |rule: &Rule| rule.matching == Matching::Path && rule.mode != Mode::Disabled;
-    let paths = Index::new(rules, is_path);
+    let paths = Index::new(rules, is_enabled_path);
     let mut lookups_left = MAX_NEVER_MATCH_COMPARISONS;
-    let hidden = |(at, rule)| {
+    let mut hidden = Vec::new();
+    for (at, rule) in rules.iter().enumerate() {
+        if !is_enabled_path(rule) {
+            continue;
+        }
         let lists = paths.covering(rule);
         // Building the table will reject such a group, so bound the time spent on it here.
         if lists.len() > MAX_SIGNATURES_PER_GROUP {
-            lookups_left = lookups_left.checked_sub(lists.len())?;
+            if lookups_left < lists.len() {
+                continue;
+            }
+            lookups_left -= lists.len();
         }
-        let first = usize::from(*lists.filter_map(<[_]>::first).min()?);
-        (first < at).then_some((at, first))
-    };
-    let candidates = rules.iter().enumerate().filter(|(_, rule)| is_path(rule));
-    candidates.filter_map(hidden).collect()
+        let Some(&first) = lists.filter_map(<[_]>::first).min() else {
+            continue;
+        };
+        if usize::from(first) < at {
+            hidden.push((at, usize::from(first)));
+        }
+    }
+    hidden
+}
+
+fn is_enabled_path(rule: &Rule) -> bool {
+    rule.matching == Matching::Path && rule.mode != Mode::Disabled
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use arrayvec::ArrayString;
 use crate::duration::{parse_duration_ns, shorten, unit_ns, DurationText};
 use crate::error::RuleError;
 use crate::limits::{MAX_ERROR_BUDGET_PPM, MAX_RATE_DIGITS, MAX_WINDOW_NS, MIN_BUCKET_NS};
-use crate::scalar::Decimal;
+use crate::scalar::{is_digits, Decimal};
 
 /// Units of a rate with their length in nanoseconds.
 // spec: rule-1
@@ -38,6 +38,13 @@ pub struct Rate {
     pub per_ns: u64,
 }
 
+/// A rate's period as a unit times a power of ten.
+struct Period {
+    unit: &'static str,
+    unit_ns: u64,
+    power: u32,
+}
+
 impl Rate {
     /// A placeholder for rules that count nothing and have no rate.
     pub(crate) const UNUSED: Rate = Rate {
@@ -48,21 +55,27 @@ impl Rate {
     /// The period with which the rate prints, in nanoseconds. `5r/10s` and `0.5r/s` are the same
     /// rate, so a rule's window may differ from this even where it was not written.
     pub fn unit_ns(&self) -> u64 {
-        // No unit is a power of ten times another one, so this finds at most one.
-        self.unit().map_or(self.per_ns, |(_, unit_ns, _)| unit_ns)
+        self.period().map_or(self.per_ns, |period| period.unit_ns)
     }
 
-    fn unit(&self) -> Option<(&'static str, u64, u32)> {
-        UNITS.into_iter().find_map(|(name, unit_ns)| {
+    fn period(&self) -> Option<Period> {
+        // No unit is a power of ten times another one, so at most one fits.
+        for (unit, unit_ns) in UNITS {
             if self.per_ns == 0 || self.per_ns % unit_ns != 0 {
-                return None;
+                continue;
             }
             let scale = self.per_ns / unit_ns;
             let power = scale.ilog10();
             // Parsing drops a fraction's trailing zeros, so `10r/10s` did not come from `1.0r/s`.
-            (10u64.pow(power) == scale && (power == 0 || self.hits % 10 != 0))
-                .then_some((name, unit_ns, power))
-        })
+            if 10u64.pow(power) == scale && (power == 0 || self.hits % 10 != 0) {
+                return Some(Period {
+                    unit,
+                    unit_ns,
+                    power,
+                });
+            }
+        }
+        None
     }
 
     /// The same rate in lowest terms.
@@ -87,10 +100,11 @@ impl Rate {
     }
 }
 
-fn gcd(a: u64, b: u64) -> u64 {
-    let (mut a, mut b) = (a, b);
+fn gcd(mut a: u64, mut b: u64) -> u64 {
     while b != 0 {
-        (a, b) = (b, a % b);
+        let rest = a % b;
+        a = b;
+        b = rest;
     }
     a
 }
@@ -132,9 +146,8 @@ impl Rate {
             let text = shorten(text);
             return Err(RuleError::ZeroRate { text });
         }
-        let hits = u64::try_from(count.digits)
-            .ok()
-            .filter(|hits| (hits.ilog10() as usize) < MAX_RATE_DIGITS)
+        let hits = count
+            .hits()
             .ok_or_else(|| out_of_range("a rate has at most 18 digits"))?;
         let per_ns = u64::try_from(count.scale.saturating_mul(period_ns.into()))
             .map_err(|_| out_of_range("too many digits after the point for this unit"))?;
@@ -143,54 +156,74 @@ impl Rate {
 
     /// Parses a rate, or a whole number of hits in `per_ns`. Either may be 0.
     pub(crate) fn parse_or_count(text: &str, per_ns: u64) -> Result<Rate, RuleError> {
-        let (count, has_period) = split_rate(text).map_or((text, false), |(n, _)| (n, true));
+        let (count, has_period) = match split_rate(text) {
+            Some((count, _)) => (count, true),
+            None => (text, false),
+        };
         let whole = parse_count(count).filter(|count| count.scale == 1);
-        let hits = whole.and_then(|count| u64::try_from(count.digits).ok());
-        let is_short = |hits: &u64| *hits == 0 || (hits.ilog10() as usize) < MAX_RATE_DIGITS;
-        match hits.filter(is_short) {
+        match whole.and_then(Decimal::hits) {
             Some(hits) if hits == 0 || !has_period => Ok(Rate { hits, per_ns }),
             _ => text.parse(),
         }
     }
 }
 
+impl Decimal {
+    /// Its digits as the hits of a rate; `None` if there are more than [`MAX_RATE_DIGITS`].
+    fn hits(self) -> Option<u64> {
+        let hits = u64::try_from(self.digits).ok()?;
+        let digits = hits.checked_ilog10().unwrap_or(0) as usize + 1;
+        (digits <= MAX_RATE_DIGITS).then_some(hits)
+    }
+}
+
 /// Splits `100r/s`, `100 per second` or `100rps` into count and period.
 fn split_rate(text: &str) -> Option<(&str, &str)> {
-    let abbreviated = || {
-        let (count, suffix) = text.split_at_checked(text.len().checked_sub(3)?)?;
-        let mut suffix = ArrayString::<3>::from(suffix).ok()?;
-        suffix.make_ascii_lowercase();
-        match suffix.as_str() {
-            "rps" | "qps" => Some((count, "s")),
-            "rpm" | "qpm" => Some((count, "m")),
-            "rph" => Some((count, "h")),
-            "rpd" => Some((count, "d")),
-            _ => None,
-        }
-    };
-    text.split_once('/')
-        .or_else(|| text.split_once(" per "))
-        .or_else(abbreviated)
+    if let Some(parts) = text.split_once('/').or_else(|| text.split_once(" per ")) {
+        return Some(parts);
+    }
+    let (count, suffix) = text.split_at_checked(text.len().checked_sub(3)?)?;
+    let mut suffix = ArrayString::<3>::from(suffix).ok()?;
+    suffix.make_ascii_lowercase();
+    match suffix.as_str() {
+        "rps" | "qps" => Some((count, "s")),
+        "rpm" | "qpm" => Some((count, "m")),
+        "rph" => Some((count, "h")),
+        "rpd" => Some((count, "d")),
+        _ => None,
+    }
 }
 
 /// Parses `100`, `0.5r`, `100 requests`, `2.5k`, `30G tokens` or `5TB`.
 fn parse_count(text: &str) -> Option<Decimal> {
-    const NOUNS: &str = "r req reqs request requests hit hits token tokens byte bytes";
-    const PREFIXES: [(char, u32); 5] = [('k', 3), ('K', 3), ('M', 6), ('G', 9), ('T', 12)];
-    let (mut count, mut noun) = Decimal::split(text)?;
-    let is_noun = |word: &str| {
-        let word = word.trim();
-        word.is_empty() || NOUNS.split(' ').any(|noun| noun.eq_ignore_ascii_case(word))
-    };
-    let prefix = |&(letter, power): &(char, u32)| Some((noun.strip_prefix(letter)?, power));
-    if let Some((rest, power)) = PREFIXES.iter().find_map(prefix).filter(|_| !is_noun(noun)) {
-        let cancelled = count.scale.min(10u128.pow(power));
-        count.digits = count.digits.saturating_mul(10u128.pow(power) / cancelled);
-        count.scale /= cancelled;
-        // A `B` by itself could mean billions.
-        noun = if rest.trim() == "B" { "" } else { rest };
+    let (mut count, suffix) = Decimal::split(text)?;
+    if is_noun(suffix) {
+        return Some(count);
     }
-    is_noun(noun).then_some(count)
+    let (prefix, noun) = suffix.split_at_checked(1)?;
+    let factor: u128 = match prefix {
+        "k" | "K" => 1_000,
+        "M" => 1_000_000,
+        "G" => 1_000_000_000,
+        "T" => 1_000_000_000_000,
+        _ => return None,
+    };
+    // A `B` means bytes only after a prefix. By itself it could mean billions.
+    if noun.trim() != "B" && !is_noun(noun) {
+        return None;
+    }
+    // `2.5k` is 25 / 10 times 1,000, which becomes 2,500 / 1.
+    let cancelled = count.scale.min(factor);
+    count.digits = count.digits.saturating_mul(factor / cancelled);
+    count.scale /= cancelled;
+    Some(count)
+}
+
+/// Whether the text after a count is empty, or names what is counted.
+fn is_noun(word: &str) -> bool {
+    const NOUNS: &str = "r req reqs request requests hit hits token tokens byte bytes";
+    let word = word.trim();
+    word.is_empty() || NOUNS.split(' ').any(|noun| noun.eq_ignore_ascii_case(word))
 }
 
 /// Checks that the period of a rate can serve as its window.
@@ -198,7 +231,8 @@ pub(crate) fn bounded_period(rate: Rate, period_ns: u64) -> Result<u64, RuleErro
     if (MIN_BUCKET_NS..=MAX_WINDOW_NS).contains(&period_ns) {
         return Ok(period_ns);
     }
-    let (min, max) = (DurationText(MIN_BUCKET_NS), DurationText(MAX_WINDOW_NS));
+    let min = DurationText(MIN_BUCKET_NS);
+    let max = DurationText(MAX_WINDOW_NS);
     Err(RuleError::OutOfRange {
         setting: "rate",
         text: rate.to_string(),
@@ -208,7 +242,7 @@ pub(crate) fn bounded_period(rate: Rate, period_ns: u64) -> Result<u64, RuleErro
 
 impl fmt::Display for Rate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some((unit, _, power)) = self.unit() else {
+        let Some(Period { unit, power, .. }) = self.period() else {
             return write!(f, "{}r/{}", self.hits, DurationText(self.per_ns));
         };
         let scale = 10u64.pow(power);
@@ -234,39 +268,42 @@ pub(crate) fn parse_ppm(text: &str) -> Result<u32, RuleError> {
         why: why.to_owned(),
         hint: "a share like 1%, 0.5%, 100bps or 10000ppm",
     };
-    let units = [("%", 10_000u32, 4), ("bps", 100, 2), ("ppm", 1, 0)];
-    let found = units
-        .iter()
-        .find_map(|(u, ppm, d)| text.strip_suffix(u).map(|n| (n.trim(), *ppm, *d)));
-    let (number, ppm, decimals) = found.ok_or_else(|| malformed("a unit is missing"))?;
+    // `ppm` is one of the unit, and `decimals` how many places after the point it allows.
+    let (number, ppm, decimals) = if let Some(number) = text.strip_suffix('%') {
+        (number, 10_000u32, 4)
+    } else if let Some(number) = text.strip_suffix("bps") {
+        (number, 100, 2)
+    } else if let Some(number) = text.strip_suffix("ppm") {
+        (number, 1, 0)
+    } else {
+        return Err(malformed("a unit is missing"));
+    };
+    let number = number.trim();
     let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
-    let digits = |t: &str| !t.is_empty() && t.bytes().all(|b| b.is_ascii_digit());
-    if !digits(whole) || !digits(fraction) {
+    if !is_digits(whole) || !is_digits(fraction) {
         return Err(malformed("it is not a plain number"));
     }
     let fraction = fraction.trim_end_matches('0');
     if fraction.len() > decimals {
         return Err(malformed("it is finer than one part per million"));
     }
-    let range = || RuleError::OutOfRange {
-        setting,
-        text: shorten(text),
-        why: "it must be 0% to 100%".to_owned(),
-    };
-    let whole = whole
-        .parse::<u32>()
-        .ok()
-        .and_then(|w| w.checked_mul(ppm))
-        .ok_or_else(range)?;
     let part = fraction
         .bytes()
         .zip(1u32..)
         .map(|(digit, place)| u32::from(digit - b'0') * (ppm / 10u32.pow(place)))
         .sum::<u32>();
-    whole
-        .checked_add(part)
-        .filter(|total| *total <= MAX_ERROR_BUDGET_PPM)
-        .ok_or_else(range)
+    let total = whole
+        .parse::<u32>()
+        .ok()
+        .and_then(|whole| whole.checked_mul(ppm)?.checked_add(part));
+    match total {
+        Some(total) if total <= MAX_ERROR_BUDGET_PPM => Ok(total),
+        _ => Err(RuleError::OutOfRange {
+            setting,
+            text: shorten(text),
+            why: "it must be 0% to 100%".to_owned(),
+        }),
+    }
 }
 
 #[cfg(test)]

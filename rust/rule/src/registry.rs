@@ -17,6 +17,7 @@ use crate::policy::reader::{MapReader, Problems};
 use crate::policy::toml;
 use crate::policy::yaml::{nearest, Node};
 use crate::rule::{Matching, Mode, Rule};
+use crate::scalar::is_digits;
 use crate::spec::{DescriptorSpec, RuleSpec};
 
 /// The domain of the rules.
@@ -51,12 +52,13 @@ const ADMIN_BODY: &str = r#"{"error":"rate limit exceeded"}"#;
 pub fn parse(file: &str, text: &str) -> Result<Policy, Vec<PolicyError>> {
     let root = toml::parse(file, text)?;
     let problems = Problems::new(file);
-    let policy = block(&root, &problems).and_then(|(node, path)| {
-        let mut map = MapReader::new(node, path, &problems)?;
-        let policy = read(&mut map, text, &problems);
-        map.finish();
-        policy
-    });
+    let mut policy = None;
+    if let Some((node, path)) = block(&root, &problems) {
+        if let Some(mut map) = MapReader::new(node, path, &problems) {
+            policy = read(&mut map, text, &problems);
+            map.finish();
+        }
+    }
     match policy {
         Some(policy) if problems.is_empty() => Ok(policy),
         _ => Err(problems.into_errors()),
@@ -103,31 +105,50 @@ struct Block {
 }
 
 fn read(map: &mut MapReader<'_, '_>, text: &str, problems: &Problems) -> Option<Policy> {
-    let mut plain = |key, like: &str| check_unquoted(map, text, key, like);
-    let plain_enabled = plain("enabled", "true");
-    let plain_global = plain("global_rps", DEFAULT_GLOBAL_RPS);
-    let plain_per_ip = plain("per_ip_rps", DEFAULT_PER_IP_RPS);
-    let plain_burst = plain("burst", &DEFAULT_BURST.to_string());
-    let enabled = plain_enabled.then(|| map.bool("enabled")).flatten();
-    let global = plain_global.then(|| rate(map, "global_rps", DEFAULT_GLOBAL_RPS));
-    let per_ip = plain_per_ip.then(|| rate(map, "per_ip_rps", DEFAULT_PER_IP_RPS));
-    let burst = plain_burst.then(|| map.u64_in("burst", 1..=u64::from(u32::MAX)));
-    let burst = burst.flatten();
+    let plain_enabled = check_unquoted(map, text, "enabled", "true");
+    let plain_global = check_unquoted(map, text, "global_rps", DEFAULT_GLOBAL_RPS);
+    let plain_per_ip = check_unquoted(map, text, "per_ip_rps", DEFAULT_PER_IP_RPS);
+    let plain_burst = check_unquoted(map, text, "burst", &DEFAULT_BURST.to_string());
+    let enabled = if plain_enabled {
+        map.bool("enabled")
+    } else {
+        None
+    };
+    let global = if plain_global {
+        rate(map, "global_rps", DEFAULT_GLOBAL_RPS)
+    } else {
+        None
+    };
+    let per_ip = if plain_per_ip {
+        rate(map, "per_ip_rps", DEFAULT_PER_IP_RPS)
+    } else {
+        None
+    };
+    let burst = if plain_burst {
+        map.u64_in("burst", 1..=u64::from(u32::MAX))
+    } else {
+        None
+    };
     let trusted = read_networks(map, "trusted_proxies", problems);
     let block = Block {
         enabled: enabled.unwrap_or(true),
-        global: global.flatten()?,
-        per_ip: per_ip.flatten()?,
+        global: global?,
+        per_ip: per_ip?,
         burst: burst.unwrap_or(DEFAULT_BURST).to_string(),
         burst_is_written: burst.is_some(),
         place: problems.place(map.pos()),
     };
     let attributes = attributes(trusted?, &block);
     let rules = rules(&block, map);
+    let attributes = match attributes {
+        Ok(attributes) => attributes,
+        Err(error) => {
+            map.problem("", error.to_string());
+            return None;
+        }
+    };
     Some(Policy {
-        attributes: attributes
-            .map_err(|error| map.problem("", error.to_string()))
-            .ok()?,
+        attributes,
         rules: rules?,
         ..Policy::default()
     })
@@ -181,8 +202,7 @@ fn plain_decimal(text: &str) -> Result<String, &'static str> {
     };
     let (mantissa, exponent) = number.split_once('e').unwrap_or((&number, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, "0"));
-    let digits = |t: &str| !t.is_empty() && t.bytes().all(|b| b.is_ascii_digit());
-    if !digits(whole) || !digits(fraction) {
+    if !is_digits(whole) || !is_digits(fraction) {
         return Err(NO_NUMBER);
     }
     let exponent: i32 = exponent.parse().map_err(|_| NO_NUMBER)?;
@@ -197,18 +217,20 @@ fn plain_decimal(text: &str) -> Result<String, &'static str> {
     let wide = usize::try_from(exponent.unsigned_abs()).unwrap_or(0);
     let zeros = "0".repeat(wide);
     let row = format!("{zeros}{all}{zeros}");
-    let point = match exponent < 0 {
-        true => whole.len(),
-        false => wide + whole.len() + wide,
+    let point = if exponent < 0 {
+        whole.len()
+    } else {
+        wide + whole.len() + wide
     };
     let (whole, fraction) = row.split_at(point);
     let whole = whole.trim_start_matches('0');
     let fraction = fraction.trim_end_matches('0');
     let whole = if whole.is_empty() { "0" } else { whole };
-    Ok(match fraction.is_empty() {
-        true => whole.to_owned(),
-        false => format!("{whole}.{fraction}"),
-    })
+    if fraction.is_empty() {
+        Ok(whole.to_owned())
+    } else {
+        Ok(format!("{whole}.{fraction}"))
+    }
 }
 
 fn attributes(trusted: Networks, block: &Block) -> Result<Attributes, RuleError> {
@@ -222,7 +244,10 @@ fn attributes(trusted: Networks, block: &Block) -> Result<Attributes, RuleError>
         },
         place: Some(block.place.clone()),
     };
-    Attributes::new(vec![client]).map_err(|mut errors| errors.swap_remove(0).1)
+    Attributes::new(vec![client]).map_err(|mut errors| {
+        let (_, first) = errors.swap_remove(0);
+        first
+    })
 }
 
 /// Builds the four rules. Errors are reported at the key that caused them, and only for the first
@@ -238,14 +263,14 @@ fn rules(block: &Block, map: &MapReader<'_, '_>) -> Option<Vec<Rule>> {
         ("admin_per_ip", "per_ip_rps", true, admin),
     ];
     let mut rules = Vec::with_capacity(parts.len());
-    for (at, (name, key, per_ip, paths)) in parts.into_iter().enumerate() {
+    for (name, key, per_ip, paths) in parts {
         let built = spec(block, name, per_ip, paths).and_then(|spec| match spec.build_all() {
             Ok((rule, _)) => Ok(rule),
             Err(mut errors) => Err(errors.swap_remove(0)),
         });
         match built {
             Ok(rule) => rules.push(rule),
-            Err(error) if at < 2 => {
+            Err(error) if paths == api => {
                 let of_burst = block.burst_is_written && error.setting() == "burst";
                 let key = if of_burst { "burst" } else { key };
                 map.problem(key, error.to_string());
@@ -269,19 +294,14 @@ fn spec(block: &Block, name: &str, per_ip: bool, paths: &[&str]) -> Result<RuleS
         ..DescriptorSpec::default()
     };
     let rate = if per_ip { &block.per_ip } else { &block.global };
-    // A disabled rule uses neither rate nor burst, so both are omitted.
-    let number = |text: &String| block.enabled.then(|| text.clone());
-    Ok(RuleSpec {
+    let mut spec = RuleSpec {
         name: name.to_owned(),
         domain: Some(DOMAIN.to_owned()),
         matching: Some(Matching::Request.word().to_owned()),
-        descriptors: per_ip.then_some(client).into_iter().collect(),
+        descriptors: if per_ip { vec![client] } else { Vec::new() },
         only_if: vec![Alternative {
             clauses: vec![clause],
         }],
-        rate: number(rate),
-        burst: number(&block.burst),
-        mode: (!block.enabled).then(|| Mode::Disabled.word().to_owned()),
         denial: Some(denial(paths.contains(&"/v2/*"))?),
         log: Some(LogLine {
             message: Some(MESSAGE.to_owned()),
@@ -289,7 +309,15 @@ fn spec(block: &Block, name: &str, per_ip: bool, paths: &[&str]) -> Result<RuleS
         }),
         place: Some(block.place.clone()),
         ..RuleSpec::default()
-    })
+    };
+    if block.enabled {
+        spec.rate = Some(rate.clone());
+        spec.burst = Some(block.burst.clone());
+    } else {
+        // A disabled rule uses neither rate nor burst, so both are omitted.
+        spec.mode = Some(Mode::Disabled.word().to_owned());
+    }
+    Ok(spec)
 }
 
 fn denial(api: bool) -> Result<Denial, RuleError> {
@@ -297,7 +325,8 @@ fn denial(api: bool) -> Result<Denial, RuleError> {
         return Denial::new(ADMIN_BODY, Some(JSON));
     }
     let mut denial = Denial::new(API_BODY, Some(JSON))?;
-    denial.add_header(API_HEADER.0, API_HEADER.1)?;
+    let (name, value) = API_HEADER;
+    denial.add_header(name, value)?;
     Ok(denial)
 }
 

@@ -5,6 +5,8 @@
 //! unreadable attribute is skipped as [`Dropped::Unreadable`]. Nothing here locks or counts hits,
 //! and only [`Aside`] can allocate.
 
+mod evaluation;
+
 use std::cell::RefCell;
 use std::fmt;
 
@@ -12,17 +14,13 @@ use arrayvec::ArrayVec;
 use smallvec::SmallVec;
 
 use crate::attributes::{AttributeRef, Found};
-use crate::bindings::{Bindings, STATUS};
-use crate::compiled::CompiledRule;
-use crate::condition::{any_holds, Forms};
-use crate::control::{Flag, Share, Switch};
+use crate::control::{Flag, Share};
 use crate::internal::{lists, normal_form};
-use crate::key::{flag_key, Key, KeyHasher};
+use crate::key::{Key, KeyHasher};
 use crate::limits::{MAX_DESCRIPTOR_ENTRIES, MAX_FLAGS, MAX_MATCHED_RULES, MAX_STANDING};
 use crate::request_index::Scan;
-use crate::rule::{DescriptorPattern, Rule};
 use crate::table::{RuleIdx, RuleTable};
-use crate::tier::ChargeAfter;
+use evaluation::{key_entries, Evaluation, Terms};
 
 pub use crate::attributes::value::Values;
 pub use crate::compiled::FlagIdx;
@@ -193,16 +191,11 @@ impl Aside {
         let Some(rule) = table.rule(index) else {
             return;
         };
-        let keep = |of: &mut SmallVec<[RuleIdx; MAX_STANDING]>| {
-            if !of.contains(&index) {
-                of.push(index);
-            }
-        };
-        if !rule.replaces.is_empty() {
-            keep(&mut self.replacing);
+        if !rule.replaces.is_empty() && !self.replacing.contains(&index) {
+            self.replacing.push(index);
         }
-        if rule.last {
-            keep(&mut self.lasts);
+        if rule.last && !self.lasts.contains(&index) {
+            self.lasts.push(index);
         }
     }
 }
@@ -221,12 +214,18 @@ impl RuleTable {
         dropped: &mut dyn FnMut(RuleIdx, Dropped),
     ) {
         out.clear();
-        let visit = |index, outcome| match outcome {
-            Ok(_) if out.is_full() => dropped(index, Dropped::TooMany),
-            Ok(applies) => out.push(applies),
-            Err(why) => dropped(index, why),
-        };
-        self.for_each_request_rule(domain, values, context, aside, Scan::All, visit);
+        self.for_each_request_rule(
+            domain,
+            values,
+            context,
+            aside,
+            Scan::All,
+            |index, outcome| match outcome {
+                Ok(_) if out.is_full() => dropped(index, Dropped::TooMany),
+                Ok(applies) => out.push(applies),
+                Err(why) => dropped(index, why),
+            },
+        );
     }
 
     /// Evaluates a domain's rules with `match: request` against one set of attributes and visits
@@ -249,24 +248,60 @@ impl RuleTable {
         // A rule can replace an earlier one, so these are found first.
         if self.any_aside() {
             rules.for_each(scan, values, |index| {
-                let applies = || self.evaluation(index, values, context)?.fits();
-                let may_apply =
-                    || lists::is_awaited_by(self, index) && applies() == Err(Dropped::Unreadable);
-                // spec: lkp-6
-                if normal_form::displaces(self, index, values) && applies().is_ok() || may_apply() {
+                if self.displaces_others(index, values, context) {
                     aside.note(self, index);
                 }
             });
         }
-        let evaluate = |index| {
-            let evaluation = self.evaluation(index, values, context)?;
-            let fit = evaluation.fits()?;
-            match self.stands_aside(aside, index) {
-                Some(why) => Err(why),
-                None => evaluation.charge(fit),
-            }
-        };
-        rules.for_each(scan, values, |index| visit(index, evaluate(index)));
+        rules.for_each(scan, values, |index| {
+            visit(index, self.evaluate(index, values, context, aside));
+        });
+    }
+
+    /// Whether a rule's `replaces` and `last` take effect for this request. They do if the rule
+    /// applies, and also if it might apply but for a lookup that has not loaded yet.
+    // spec: lkp-6
+    #[inline]
+    fn displaces_others(
+        &self,
+        index: RuleIdx,
+        values: &impl Values,
+        context: &Context<'_>,
+    ) -> bool {
+        if normal_form::displaces(self, index, values) && self.check(index, values, context).is_ok()
+        {
+            return true;
+        }
+        lists::is_awaited_by(self, index)
+            && matches!(self.check(index, values, context), Err(Dropped::Unreadable))
+    }
+
+    /// Checks a rule on its own, without computing its key.
+    #[inline]
+    fn check(
+        &self,
+        index: RuleIdx,
+        values: &impl Values,
+        context: &Context<'_>,
+    ) -> Result<Terms, Dropped> {
+        Evaluation::new(self, index, values, context)?.check()
+    }
+
+    /// As [`RuleTable::ask`], but a rule in `aside` can displace this one.
+    #[inline]
+    fn evaluate(
+        &self,
+        index: RuleIdx,
+        values: &impl Values,
+        context: &Context<'_>,
+        aside: &Aside,
+    ) -> Result<Applies, Dropped> {
+        let evaluation = Evaluation::new(self, index, values, context)?;
+        let terms = evaluation.check()?;
+        match self.stands_aside(aside, index) {
+            Some(why) => Err(why),
+            None => evaluation.apply(terms),
+        }
     }
 
     /// Evaluates one `match: request` rule on its own: phase, flag, conditions and key. Ignores
@@ -280,8 +315,9 @@ impl RuleTable {
         values: &impl Values,
         context: &Context<'_>,
     ) -> Result<Applies, Dropped> {
-        let evaluation = self.evaluation(index, values, context)?;
-        evaluation.charge(evaluation.fits()?)
+        let evaluation = Evaluation::new(self, index, values, context)?;
+        let terms = evaluation.check()?;
+        evaluation.apply(terms)
     }
 
     /// Evaluates the flag, conditions and key of a rule that matched this descriptor. Ignores other
@@ -319,13 +355,12 @@ impl RuleTable {
         values: Entries<'_>,
         context: &Context<'_>,
     ) -> Result<Option<u32>, Dropped> {
-        let evaluation = self.evaluation(index, &values, context)?;
-        let key = || {
-            let key = self.legacy_key(context.hasher, index, values.entries, 0);
-            key.ok_or(Dropped::Unreadable)
-        };
-        evaluation.is_switched_on(key)?;
-        evaluation.conditions_hold()?;
+        let evaluation = Evaluation::new(self, index, &values, context)?;
+        evaluation.check_flag(|| {
+            self.legacy_key(context.hasher, index, values.entries, 0)
+                .ok_or(Dropped::Unreadable)
+        })?;
+        evaluation.check_conditions()?;
         evaluation.tier()
     }
 
@@ -343,237 +378,38 @@ impl RuleTable {
     /// Whether another rule's `replaces` or `last` displaces this one, and which.
     // spec: rule-21, pol-5
     pub fn stands_aside(&self, aside: &Aside, index: RuleIdx) -> Option<Dropped> {
-        let replaced = |index: RuleIdx| {
-            let mut by = aside.replacing.iter().copied();
-            by.find(|by| self.replaces(*by, index))
-        };
-        if let Some(by) = replaced(index) {
+        if let Some(by) = self.replaced_by(aside, index) {
             return Some(Dropped::Replaced(by));
         }
-        let domain = |at: RuleIdx| self.rule(at).map(|rule| &rule.domain);
-        let stops = |last: &RuleIdx| {
-            let precedes = *last < index && domain(*last) == domain(index);
-            precedes && self.may_displace(*last, index) && replaced(*last).is_none()
-        };
-        let by = aside.lasts.iter().copied().find(stops);
-        by.map(Dropped::AfterLast)
-    }
-
-    fn evaluation<'a, V: Values>(
-        &'a self,
-        index: RuleIdx,
-        values: &'a V,
-        context: &'a Context<'a>,
-    ) -> Result<Evaluation<'a, V>, Dropped> {
-        let rule = self.rule(index).ok_or(Dropped::Unreadable)?;
-        let compiled = self.compiled(index).ok_or(Dropped::Unreadable)?;
-        let bindings = compiled.bindings.as_ref().ok_or(Dropped::Unreadable)?;
-        Ok(Evaluation {
-            table: self,
-            index,
-            rule,
-            compiled,
-            bindings,
-            values,
-            context,
-        })
-    }
-}
-
-/// The evaluation of one rule against one request.
-struct Evaluation<'a, V> {
-    table: &'a RuleTable,
-    index: RuleIdx,
-    rule: &'a Rule,
-    compiled: &'a CompiledRule,
-    bindings: &'a Bindings,
-    values: &'a V,
-    context: &'a Context<'a>,
-}
-
-impl<V: Values> Evaluation<'_, V> {
-    /// Checks phase, flag, conditions, key and tier, and returns when to charge and under which
-    /// limit. A rule that passes is charged unless another displaces it.
-    fn fits(&self) -> Result<(Counted, Option<u32>), Dropped> {
-        let counted = self.counted()?;
-        self.is_switched_on(|| self.flag_key())?;
-        self.conditions_hold()?;
-        let keys = self.rule.descriptors.iter().zip(&self.bindings.keys);
-        let mut values = keys.map(|(part, at)| key_value(part, *at, self.values));
-        values.try_for_each(|value| value.map(|_| ()))?;
-        Ok((counted, self.tier()?))
-    }
-
-    /// Computes the key of a rule that applies.
-    fn charge(&self, (counted, limit): (Counted, Option<u32>)) -> Result<Applies, Dropped> {
-        Ok(Applies {
-            rule: self.index,
-            key: self.key((self.context.era)(self.index))?,
-            limit,
-            counted,
-        })
-    }
-
-    fn is_switched_on(&self, key: impl FnOnce() -> Result<Key, Dropped>) -> Result<(), Dropped> {
-        match &self.rule.switch {
-            Some(switch) => self.test_flag(switch, self.compiled.flag, self.bindings.flag_by, key),
-            None => Ok(()),
+        for &last in &aside.lasts {
+            if last < index
+                && self.domain_of(last) == self.domain_of(index)
+                && self.may_displace(last, index)
+                && self.replaced_by(aside, last).is_none()
+            {
+                return Some(Dropped::AfterLast(last));
+            }
         }
+        None
     }
 
-    /// Tests a flag, failing with [`Dropped::Flag`]. `key` computes the rule's key in reset
-    /// generation 0, and is called only for a partial rollout without `by`.
-    // spec: ord-7, ord-9, pol-12
-    fn test_flag(
-        &self,
-        switch: &Switch,
-        index: FlagIdx,
-        by: AttributeRef,
-        key: impl FnOnce() -> Result<Key, Dropped>,
-    ) -> Result<(), Dropped> {
-        let flag = &switch.flag;
-        let share = self.context.flags.share(index, flag);
-        let on = match (share.is_partial(), &flag.by) {
-            (false, _) => share == Share::ON,
-            (true, None) => share.admits(key()?),
-            (true, Some(name)) => match self.values.value(name, by) {
-                Found::Value(value) => {
-                    share.admits(flag_key(self.context.hasher, &flag.name, value))
-                }
-                Found::Absent => false,
-                Found::Failed => return Err(Dropped::Unreadable),
-            },
-        };
-        if on == switch.on {
-            Ok(())
-        } else {
-            Err(Dropped::Flag)
-        }
+    /// The first rule in `aside` that replaces this one.
+    #[inline]
+    fn replaced_by(&self, aside: &Aside, index: RuleIdx) -> Option<RuleIdx> {
+        aside
+            .replacing
+            .iter()
+            .copied()
+            .find(|by| self.replaces(*by, index))
     }
 
-    /// When to charge, given whether the request has a response status.
-    // spec: pol-16, pol-17
-    fn counted(&self) -> Result<Counted, Dropped> {
-        let status = match self.values.value(STATUS.as_bytes(), self.bindings.status) {
-            Found::Value(status) => Some(status),
-            Found::Absent => None,
-            Found::Failed => return Err(Dropped::Unreadable),
-        };
-        let charge = match &self.rule.charge {
-            // The end of the request settles a reservation, and no second evaluation.
-            Some(_) if self.table.holds(self.index) => None,
-            Some(charge) if self.is_deferred(charge)? => Some(charge),
-            _ => None,
-        };
-        match (charge, status) {
-            (None, None) => Ok(Counted::Now),
-            (Some(_), None) => Ok(Counted::Read),
-            (None, Some(_)) => Err(Dropped::Phase),
-            (Some(charge), Some(status)) if charge.fits(status) => Ok(Counted::Late),
-            (Some(_), Some(_)) => Err(Dropped::Status),
-        }
-    }
-
-    /// Whether the charge is deferred until the response, which can depend on a flag.
-    // spec: pol-17
-    fn is_deferred(&self, charge: &ChargeAfter) -> Result<bool, Dropped> {
-        let Some(switch) = &charge.switch else {
-            return Ok(true);
-        };
-        let (flag, by) = (self.compiled.charge_flag, self.bindings.charge_flag_by);
-        match self.test_flag(switch, flag, by, || self.flag_key()) {
-            Ok(()) => Ok(true),
-            Err(Dropped::Flag) => Ok(false),
-            Err(why) => Err(why),
-        }
-    }
-
-    // spec: pol-7, pol-9
-    fn conditions_hold(&self) -> Result<(), Dropped> {
-        let holds = |list, refs, forms| {
-            any_holds(list, refs, self.values, forms).ok_or(Dropped::Unreadable)
-        };
-        let (rule, bindings) = (self.rule, self.bindings);
-        if !rule.only_if.is_empty() && !holds(&rule.only_if, &bindings.only_if, Forms::Any)? {
-            return Err(Dropped::OnlyIf);
-        }
-        if holds(&rule.except_if, &bindings.except_if, Forms::Given)? {
-            return Err(Dropped::ExceptIf);
-        }
-        Ok(())
-    }
-
-    /// The limit of the request's tier, or else the rule's own. `None` if the rule has no tiers.
-    // spec: pol-14
-    fn tier(&self) -> Result<Option<u32>, Dropped> {
-        let Some(tiers) = &self.rule.tiers else {
-            return Ok(None);
-        };
-        let own = Some(self.rule.algorithm.limit());
-        let has_failed = |name| self.values.value(name, self.bindings.limit_from) == Found::Failed;
-        match self.values.value(tiers.by(), self.bindings.tier) {
-            Found::Failed => Err(Dropped::Unreadable),
-            _ if self.compiled.defers_limit => match tiers.limit_from().is_some_and(has_failed) {
-                true => Err(Dropped::Unreadable),
-                false => Ok(None),
-            },
-            Found::Value(value) => Ok(tiers.limit_for(value).or(own)),
-            Found::Absent => Ok(own),
-        }
-    }
-
-    /// The key that selects this request in a partial rollout.
-    fn flag_key(&self) -> Result<Key, Dropped> {
-        let entries = key_entries(self.rule, self.bindings, self.values)?;
-        let key = self
-            .table
-            .legacy_key(self.context.hasher, self.index, &entries, 0);
-        key.ok_or(Dropped::Unreadable)
-    }
-
-    /// The rule's key in a reset generation.
-    fn key(&self, era: u32) -> Result<Key, Dropped> {
-        let entries = key_entries(self.rule, self.bindings, self.values)?;
-        let key = self
-            .table
-            .key(self.context.hasher, self.index, &entries, era);
-        key.ok_or(Dropped::Unreadable)
+    fn domain_of(&self, index: RuleIdx) -> Option<&str> {
+        Some(&self.rule(index)?.domain)
     }
 }
 
 /// The attribute names and values that form a rule's key, in the rule's order.
 pub type KeyEntries<'v> = ArrayVec<(&'v [u8], &'v [u8]), MAX_DESCRIPTOR_ENTRIES>;
-
-fn key_entries<'v>(
-    rule: &'v Rule,
-    bindings: &Bindings,
-    values: &'v impl Values,
-) -> Result<KeyEntries<'v>, Dropped> {
-    let mut entries = KeyEntries::new();
-    for (part, at) in rule.descriptors.iter().zip(&bindings.keys) {
-        let entry = (part.key.as_slice(), key_value(part, *at, values)?);
-        // Cannot fail: a rule has at most `MAX_DESCRIPTOR_ENTRIES` entries.
-        let _ = entries.try_push(entry);
-    }
-    Ok(entries)
-}
-
-/// The value of one entry of a rule's key, after applying its fallback.
-// spec: pol-3, pol-6
-fn key_value<'v>(
-    part: &'v DescriptorPattern,
-    at: AttributeRef,
-    values: &'v impl Values,
-) -> Result<&'v [u8], Dropped> {
-    match (values.value(&part.key, at), &part.fallback) {
-        (Found::Value(value), Some(fallback)) => Ok(fallback.known_or_own(value)),
-        (Found::Absent, Some(fallback)) => Ok(&fallback.value),
-        (Found::Value(value), None) if part.value.matches(value) => Ok(value),
-        (Found::Value(_), None) => Err(Dropped::Value),
-        (Found::Absent, None) => Err(Dropped::Absent),
-        (Found::Failed, _) => Err(Dropped::Unreadable),
-    }
-}
 
 #[cfg(test)]
 mod tests;

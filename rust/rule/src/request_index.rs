@@ -30,7 +30,9 @@ pub enum Scan {
 
 /// The enabled `match: request` rules, by domain.
 #[derive(Debug)]
-pub(crate) struct RequestIndex(BTreeMap<Box<[u8]>, DomainIndex>);
+pub(crate) struct RequestIndex {
+    domains: BTreeMap<Box<[u8]>, DomainIndex>,
+}
 
 impl RequestIndex {
     // spec: pol-2
@@ -38,39 +40,38 @@ impl RequestIndex {
         let mut domains = BTreeMap::<&str, Vec<_>>::new();
         for ((rule, compiled), index) in rules.iter().zip(&compiled.rules).zip(0..=RuleIdx::MAX) {
             if rule.matching == Matching::Request && rule.mode != Mode::Disabled {
-                let required = compiled
-                    .bindings
-                    .as_ref()
-                    .map(|bindings| requirements(rule, bindings));
-                let domain = domains.entry(&rule.domain).or_default();
-                domain.push((index, required.unwrap_or_default()));
+                let required = match &compiled.bindings {
+                    Some(bindings) => requirements(rule, bindings),
+                    None => Vec::new(),
+                };
+                domains
+                    .entry(&rule.domain)
+                    .or_default()
+                    .push((index, required));
             }
         }
-        let indexed = domains
+        let domains = domains
             .iter()
-            .map(|(name, rules)| (name.as_bytes().into(), DomainIndex::new(rules)));
-        Self(indexed.collect())
+            .map(|(name, rules)| (name.as_bytes().into(), DomainIndex::new(rules)))
+            .collect();
+        Self { domains }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.domains.is_empty()
     }
 
     pub(crate) fn domain(&self, name: &[u8]) -> Option<&DomainIndex> {
-        self.0.get(name)
+        self.domains.get(name)
     }
 
     /// An upper bound on the rules that apply to one set of attributes.
     pub(crate) fn max_matches(&self) -> usize {
-        let longest = |lookup: &Lookup| {
-            let forms = 1 + usize::from(normal_form::NAMES.contains(&&*lookup.name));
-            let longest = lookup.by_value.values().map(Vec::len).max()?;
-            Some(lookup.rules.len().min(forms * longest))
-        };
-        let bound = |domain: &DomainIndex| {
-            domain.unindexed.len() + domain.lookups.iter().filter_map(longest).sum::<usize>()
-        };
-        self.0.values().map(bound).max().unwrap_or(0)
+        self.domains
+            .values()
+            .map(DomainIndex::max_matches)
+            .max()
+            .unwrap_or(0)
     }
 }
 
@@ -89,7 +90,8 @@ impl DomainIndex {
         for requirement in rules.iter().flat_map(|(_, required)| required) {
             *uses.entry(requirement).or_default() += 1;
         }
-        let (mut unindexed, mut lookups) = (Vec::new(), BTreeMap::new());
+        let mut unindexed = Vec::new();
+        let mut lookups = BTreeMap::new();
         for (rule, required) in rules {
             let Some(rarest) = required.iter().min_by_key(|one| uses.get(one)) else {
                 unindexed.push(*rule);
@@ -115,6 +117,10 @@ impl DomainIndex {
         }
     }
 
+    fn max_matches(&self) -> usize {
+        self.unindexed.len() + self.lookups.iter().map(Lookup::max_matches).sum::<usize>()
+    }
+
     /// Visits the candidates for a request in configuration order.
     pub(crate) fn for_each(
         &self,
@@ -123,21 +129,30 @@ impl DomainIndex {
         mut visit: impl FnMut(RuleIdx),
     ) {
         if scan == Scan::All || self.rules.len() <= MAX_REQUEST_RULES {
-            return self.rules.iter().copied().for_each(visit);
-        }
-        let indexed = || {
-            self.lookups
-                .iter()
-                .flat_map(|lookup| lookup.candidates(values))
-        };
-        // Both forms of a value can lead to one rule.
-        let mut last = None;
-        let once = |rule| {
-            if last.replace(rule) != Some(rule) {
+            for &rule in &self.rules {
                 visit(rule);
             }
-        };
-        merge(|| indexed().chain([self.unindexed.as_slice()]), once);
+            return;
+        }
+        let mut previous = None;
+        merge(
+            || self.candidates(values),
+            |rule| {
+                // Both forms of a value can lead to one rule.
+                if previous != Some(rule) {
+                    previous = Some(rule);
+                    visit(rule);
+                }
+            },
+        );
+    }
+
+    /// The sorted lists of the rules that can apply to a request.
+    fn candidates<'a>(&'a self, values: &'a impl Values) -> impl Iterator<Item = &'a [RuleIdx]> {
+        self.lookups
+            .iter()
+            .flat_map(|lookup| lookup.candidates(values))
+            .chain([self.unindexed.as_slice()])
     }
 }
 
@@ -154,20 +169,32 @@ struct Lookup {
 impl Lookup {
     /// The rules for the attribute's value, and for its normal form.
     fn candidates(&self, values: &impl Values) -> [&[RuleIdx]; 2] {
-        let rules_for = |value: &[u8]| {
-            let part = self.shape.part(value);
-            let rules = part.and_then(|part| self.by_value.get(part));
-            rules.map_or(&[][..], Vec::as_slice)
-        };
         match values.value(&self.name, self.attribute) {
             Found::Value(value) => {
                 let normal = values.normal_form(&self.name, self.attribute);
-                [rules_for(value), normal.map_or(&[], rules_for)]
+                let for_normal = normal.map_or(&[][..], |normal| self.rules_for(normal));
+                [self.rules_for(value), for_normal]
             }
             Found::Absent => [&[], &[]],
             // Evaluating the rules is what reports the failure.
             Found::Failed => [&self.rules, &[]],
         }
+    }
+
+    #[inline]
+    fn rules_for(&self, value: &[u8]) -> &[RuleIdx] {
+        let Some(part) = self.shape.part(value) else {
+            return &[];
+        };
+        self.by_value.get(part).map_or(&[], Vec::as_slice)
+    }
+
+    /// An upper bound on the candidates for one request.
+    fn max_matches(&self) -> usize {
+        let has_normal_form = normal_form::Kind::of(&self.name).is_some();
+        let forms = if has_normal_form { 2 } else { 1 };
+        let longest = self.by_value.values().map(Vec::len).max().unwrap_or(0);
+        self.rules.len().min(forms * longest)
     }
 }
 
@@ -182,24 +209,26 @@ struct Requirement<'r> {
 
 fn requirements<'r>(rule: &'r Rule, bindings: &Bindings) -> Vec<Requirement<'r>> {
     let mut found = Vec::new();
-    let mut add = |name, attribute, (shape, values)| {
-        found.push(Requirement {
-            attribute,
-            shape,
-            values,
-            name,
-        });
-    };
     for (entry, attribute) in rule.descriptors.iter().zip(&bindings.keys) {
         let (shape, value) = Shape::of(&entry.value);
         if shape != Shape::Any && entry.fallback.is_none() {
-            add(&entry.key, *attribute, (shape, BTreeSet::from([value])));
+            found.push(Requirement {
+                attribute: *attribute,
+                shape,
+                values: BTreeSet::from([value]),
+                name: &entry.key,
+            });
         }
     }
     if let ([alternative], [attributes]) = (&*rule.only_if, &*bindings.only_if) {
         for (clause, attribute) in alternative.clauses.iter().zip(attributes) {
-            if let Some(literals) = literals(&clause.test) {
-                add(&clause.key, *attribute, literals);
+            if let Some((shape, values)) = literals(&clause.test) {
+                found.push(Requirement {
+                    attribute: *attribute,
+                    shape,
+                    values,
+                    name: &clause.key,
+                });
             }
         }
     }

@@ -116,22 +116,16 @@ impl ValuePattern {
 
     /// The text that parses to this pattern.
     pub fn text(&self) -> Vec<u8> {
-        let doubled = |body: &[u8]| {
-            let slashes = body.iter().rev().take_while(|b| **b == b'\\').count();
-            let mut out = body.to_vec();
-            out.extend(std::iter::repeat_n(b'\\', slashes));
-            out
-        };
         match self {
             ValuePattern::Any => b"*".to_vec(),
             ValuePattern::Prefix(prefix) => {
-                let mut out = doubled(prefix);
+                let mut out = double_trailing_backslashes(prefix);
                 out.push(b'*');
                 out
             }
             ValuePattern::Exact(value) => match value.strip_suffix(b"*") {
                 Some(body) => {
-                    let mut out = doubled(body);
+                    let mut out = double_trailing_backslashes(body);
                     out.extend_from_slice(b"\\*");
                     out
                 }
@@ -148,6 +142,13 @@ impl ValuePattern {
             ValuePattern::Prefix(prefix) => value.starts_with(prefix),
         }
     }
+}
+
+fn double_trailing_backslashes(body: &[u8]) -> Vec<u8> {
+    let slashes = body.iter().rev().take_while(|b| **b == b'\\').count();
+    let mut out = body.to_vec();
+    out.extend(std::iter::repeat_n(b'\\', slashes));
+    out
 }
 
 /// One entry of a rule's descriptor.
@@ -176,8 +177,12 @@ pub struct Fallback {
 impl Fallback {
     /// Returns `value` if it is known, and the fallback value otherwise. Does not allocate.
     pub fn known_or_own<'v>(&'v self, value: &'v [u8]) -> &'v [u8] {
-        let known = || self.known.binary_search_by(|k| k.as_slice().cmp(value));
-        if self.known.is_empty() || known().is_ok() {
+        if self.known.is_empty()
+            || self
+                .known
+                .binary_search_by(|k| k.as_slice().cmp(value))
+                .is_ok()
+        {
             value
         } else {
             &self.value
@@ -277,9 +282,16 @@ impl Rule {
     /// The smallest limit above 0 among the rule and its tiers; 1 with `limit_from`.
     pub fn limit_min(&self) -> u32 {
         let tiers = self.tiers.as_ref().map_or(&[][..], Tiers::all);
-        let limits = tiers.iter().map(|tier| tier.limit).filter(|n| *n > 0);
-        let limits = limits.chain(self.limit_from().map(|_| 1));
-        limits.fold(self.algorithm.limit(), u32::min)
+        let smallest = tiers
+            .iter()
+            .map(|tier| tier.limit)
+            .filter(|limit| *limit > 0)
+            .fold(self.algorithm.limit(), u32::min);
+        if self.limit_from().is_some() {
+            smallest.min(1)
+        } else {
+            smallest
+        }
     }
 
     /// The attribute whose value is a request's limit.
@@ -382,9 +394,10 @@ impl Rule {
         }
         if let Some(charge) = &self.charge {
             f.write_str(" charge=response")?;
-            let patterns = charge.statuses.iter().map(|pattern| pattern.text());
-            let texts: Vec<String> = patterns
-                .map(|text| String::from_utf8_lossy(&text).into_owned())
+            let texts: Vec<String> = charge
+                .statuses
+                .iter()
+                .map(|pattern| String::from_utf8_lossy(&pattern.text()).into_owned())
                 .collect();
             if !texts.is_empty() {
                 write!(f, "({})", texts.join("|"))?;

@@ -32,6 +32,11 @@ pub fn parse_size_bytes(text: &str) -> Option<u64> {
     u64::try_from(number.digits.checked_mul(1 << shift)? / number.scale).ok()
 }
 
+/// Whether the text is one or more ASCII digits.
+pub(crate) fn is_digits(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit())
+}
+
 /// An exact non-negative decimal number: `digits / scale`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Decimal {
@@ -47,16 +52,22 @@ impl Decimal {
         let rest = text.trim_start_matches(|c: char| c.is_ascii_digit() || c == '_' || c == '.');
         let number = &text[..text.len() - rest.len()];
         let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
-        let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
         if !whole.split('_').all(is_digits) || !is_digits(fraction) {
             return None;
         }
         let fraction = fraction.trim_end_matches('0');
-        let digits = whole.bytes().chain(fraction.bytes());
-        let append =
-            |sum: u128, digit: u8| sum.saturating_mul(10).saturating_add((digit - b'0').into());
+        let mut digits = 0u128;
+        for digit in whole
+            .bytes()
+            .chain(fraction.bytes())
+            .filter(u8::is_ascii_digit)
+        {
+            digits = digits
+                .saturating_mul(10)
+                .saturating_add((digit - b'0').into());
+        }
         let decimal = Decimal {
-            digits: digits.filter(u8::is_ascii_digit).fold(0, append),
+            digits,
             scale: 10u128.checked_pow(u32::try_from(fraction.len()).ok()?)?,
         };
         Some((decimal, rest.trim_start()))

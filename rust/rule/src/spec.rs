@@ -6,23 +6,20 @@
 use crate::condition::Alternative;
 use crate::control::Switch;
 use crate::denial::Denial;
-use crate::duration::{parse_duration_ns, shorten, DurationText};
+use crate::duration::shorten;
 use crate::error::{Notice, NoticeKind, Place, RuleError};
-use crate::limits::{
-    DEFAULT_ERROR_BUDGET_PPM, MAX_HITS_PER_SECOND, MAX_LIVE_BUCKETS, MAX_NAME_BYTES, MAX_REPLACED,
-    MAX_WINDOW_NS, MIN_BUCKET_NS,
-};
+use crate::limits::{DEFAULT_ERROR_BUDGET_PPM, MAX_NAME_BYTES, MAX_REPLACED};
 use crate::log_line::LogLine;
-use crate::meter::{limit_of, unit_for};
 use crate::pace::{check_pace, pace_of, Pace};
-use crate::rate::{bounded_period, parse_ppm, Rate};
-use crate::rule::{Algorithm, Fallback, Matching, Mode, Rule, Sliding, ValuePattern, QUOTA};
+use crate::rate::parse_ppm;
+use crate::rule::{Fallback, Matching, Mode, Rule, Sliding, ValuePattern, QUOTA};
 use crate::scalar::Decimal;
 use crate::tier::ChargeAfter;
 
 pub(crate) mod calendar;
 mod canonical;
 mod descriptors;
+mod limit;
 mod vocabulary;
 
 pub use vocabulary::TiersSpec;
@@ -38,6 +35,14 @@ pub struct DescriptorSpec {
     pub shared: bool,
     /// The substitute for an absent or unknown value, with `match: request`.
     pub fallback: Option<Fallback>,
+}
+
+impl DescriptorSpec {
+    /// Whether it has a counter for each of several values.
+    fn varies(&self) -> bool {
+        let value = self.value.as_deref().map(ValuePattern::parse);
+        !self.shared && !matches!(value, Some(ValuePattern::Exact(_)))
+    }
 }
 
 /// The settings of one rule, as written in a configuration.
@@ -126,57 +131,57 @@ impl RuleSpec {
         check.compatibility(matching, &descriptors);
         check.log(matching, &descriptors);
         check.replaces();
-        let mode = check.mode();
+        let mode = check.mode().unwrap_or_default();
         check.metric_values();
-        let pace = check.pace();
+        let pace = check.pace().unwrap_or_default();
         let sliding = check.sliding();
         let cardinality = check.cardinality();
         let budget = check.error_budget();
-        let limit = check.limit(mode.unwrap_or_default(), sliding);
+        let limit = check.limit(mode, sliding);
         let algorithm = limit.as_ref().map(|(_, algorithm)| algorithm);
         check.errors.extend(check_pace(
-            pace.unwrap_or_default(),
+            pace,
             self.burst.is_some(),
             self.tiers.is_some(),
             algorithm,
         ));
-        check.pace_of_units(pace.unwrap_or_default());
+        check.pace_of_units(pace);
         let tiers = check.tiers(limit);
-        let (errors, mut notices) = (check.errors, check.notices);
-        match (name, domain, limiter, limit) {
-            (Some(name), Some(domain), Some(limiter), Some((rate, algorithm)))
-                if errors.is_empty() =>
-            {
-                let rule = Rule {
-                    name,
-                    domain,
-                    limiter,
-                    descriptors,
-                    matching,
-                    replaces: self.replaces.clone(),
-                    rate,
-                    algorithm,
-                    mode: mode.unwrap_or_default(),
-                    quota: self.mode.as_deref() == Some(QUOTA),
-                    metric_values: self.metric_values.clone(),
-                    pace: pace.unwrap_or_default(),
-                    cardinality,
-                    error_budget_ppm: budget.unwrap_or(DEFAULT_ERROR_BUDGET_PPM),
-                    switch: self.switch.clone(),
-                    only_if: self.only_if.clone(),
-                    except_if: self.except_if.clone(),
-                    tiers,
-                    last: self.last,
-                    charge: self.charge.clone(),
-                    denial: self.denial.clone(),
-                    log: self.log.clone(),
-                    place: self.place.clone(),
-                };
-                notices.extend(crate::lookalikes::of_rule(&rule));
-                Ok((rule, notices))
-            }
-            _ => Err(errors),
+        let (Some(name), Some(domain), Some(limiter), Some((rate, algorithm))) =
+            (name, domain, limiter, limit)
+        else {
+            return Err(check.errors);
+        };
+        if !check.errors.is_empty() {
+            return Err(check.errors);
         }
+        let rule = Rule {
+            name,
+            domain,
+            limiter,
+            descriptors,
+            matching,
+            replaces: self.replaces.clone(),
+            rate,
+            algorithm,
+            mode,
+            quota: self.mode.as_deref() == Some(QUOTA),
+            metric_values: self.metric_values.clone(),
+            pace,
+            cardinality,
+            error_budget_ppm: budget.unwrap_or(DEFAULT_ERROR_BUDGET_PPM),
+            switch: self.switch.clone(),
+            only_if: self.only_if.clone(),
+            except_if: self.except_if.clone(),
+            tiers,
+            last: self.last,
+            charge: self.charge.clone(),
+            denial: self.denial.clone(),
+            log: self.log.clone(),
+            place: self.place.clone(),
+        };
+        check.notices.extend(crate::lookalikes::of_rule(&rule));
+        Ok((rule, check.notices))
     }
 }
 
@@ -200,13 +205,23 @@ struct Validator<'s> {
 }
 
 impl Validator<'_> {
+    /// Returns the value, or records the error.
     fn keep<T>(&mut self, result: Result<T, RuleError>) -> Option<T> {
-        result.map_err(|error| self.errors.push(error)).ok()
+        match result {
+            Ok(value) => Some(value),
+            Err(error) => {
+                self.errors.push(error);
+                None
+            }
+        }
     }
 
     fn notice(&mut self, kind: NoticeKind) {
-        let (rule, place) = (self.spec.name.clone(), self.spec.place.clone());
-        self.notices.push(Notice { rule, place, kind });
+        self.notices.push(Notice {
+            rule: self.spec.name.clone(),
+            place: self.spec.place.clone(),
+            kind,
+        });
     }
 
     /// Checks that a name is not empty, not too long, and free of control characters.
@@ -248,11 +263,10 @@ impl Validator<'_> {
         known: &'static str,
     ) {
         let suggestion = crate::scalar::nearest(text, words.iter().copied());
-        let (text, suggestion) = (shorten(text), suggestion.map(str::to_owned));
         self.errors.push(RuleError::UnknownWord {
             setting,
-            text,
-            suggestion,
+            text: shorten(text),
+            suggestion: suggestion.map(str::to_owned),
             known,
         });
     }
@@ -281,11 +295,7 @@ impl Validator<'_> {
         let spec = self.spec;
         for key in &spec.metric_values {
             let mut entries = spec.descriptors.iter();
-            let varies = |entry: &DescriptorSpec| {
-                let value = entry.value.as_deref().map(ValuePattern::parse);
-                !entry.shared && !matches!(value, Some(ValuePattern::Exact(_)))
-            };
-            if !entries.any(|entry| entry.key == key.as_bytes() && varies(entry)) {
+            if !entries.any(|entry| entry.key == key.as_bytes() && entry.varies()) {
                 self.errors.push(RuleError::Malformed {
                     setting: "metric_values",
                     text: shorten(key),
@@ -337,14 +347,10 @@ impl Validator<'_> {
             self.unknown_word("pace", text, &words, "fast, exact, paced, strict");
             return None;
         }
-        let errors_before = self.errors.len();
-        let members = spec
-            .members
-            .as_deref()
-            .and_then(|text| self.integer("members", text));
-        if self.errors.len() > errors_before {
-            return None;
-        }
+        let members = match &spec.members {
+            Some(text) => Some(self.integer("members", text)?),
+            None => None,
+        };
         let pace = pace_of(spec.pace.as_deref(), spec.members.as_ref(), members);
         self.keep(pace)
     }
@@ -411,164 +417,6 @@ impl Validator<'_> {
         let parsed = parse_ppm(text);
         self.keep(parsed)
     }
-
-    fn limit(&mut self, mode: Mode, sliding: Sliding) -> Option<(Rate, Algorithm)> {
-        let spec = self.spec;
-        let used = mode.counts();
-        let rate = match spec.rate.as_deref() {
-            Some(text) => {
-                if !used {
-                    self.notice(NoticeKind::RateUnused { mode: mode.word() });
-                }
-                let parsed = Rate::parse_with_period(text);
-                self.keep(parsed)
-            }
-            None if used => {
-                self.errors.push(RuleError::Missing {
-                    setting: "rate",
-                    hint: "a rate like 100r/s, or concurrency; mode=disabled, deny and unlimited \
-                           need none",
-                });
-                None
-            }
-            None => Some((Rate::UNUSED, Rate::UNUSED.per_ns)),
-        };
-        match spec.burst.as_deref() {
-            Some(burst) => self.token_bucket(rate.map(|(rate, _)| rate), burst),
-            None => self.window(rate, sliding),
-        }
-    }
-
-    // spec: rule-6
-    fn token_bucket(&mut self, rate: Option<Rate>, burst: &str) -> Option<(Rate, Algorithm)> {
-        let spec = self.spec;
-        let others = [
-            ("window", &spec.window),
-            ("bucket", &spec.bucket),
-            ("sliding", &spec.sliding),
-        ];
-        for (second, text) in others {
-            if text.is_some() {
-                self.errors.push(RuleError::Conflict {
-                    first: "burst",
-                    second,
-                    why: "burst= makes a token bucket, which has no window; keep one of the two",
-                });
-            }
-        }
-        let depth = self.integer("burst", burst);
-        let (rate, depth) = (rate?, depth?);
-        // hits / per_s > MAX_HITS_PER_SECOND, without division.
-        let too_fast = u128::from(rate.hits) * 1_000_000_000
-            > u128::from(MAX_HITS_PER_SECOND) * u128::from(rate.per_ns);
-        if too_fast {
-            self.errors.push(RuleError::OutOfRange {
-                setting: "rate",
-                text: rate.to_string(),
-                why: format!("a token bucket gives at most {MAX_HITS_PER_SECOND} hits per second"),
-            });
-            return None;
-        }
-        let algorithm = Algorithm::token_bucket(rate, depth);
-        if algorithm.is_none() {
-            self.errors.push(RuleError::OutOfRange {
-                setting: "burst",
-                text: shorten(burst),
-                why: format!(
-                    "at {rate} it would take longer than {} to fill; lower it",
-                    DurationText(MAX_WINDOW_NS)
-                ),
-            });
-        }
-        Some((rate, algorithm?))
-    }
-
-    // spec: rule-3, rule-4, rule-5
-    fn window(&mut self, rate: Option<(Rate, u64)>, sliding: Sliding) -> Option<(Rate, Algorithm)> {
-        let spec = self.spec;
-        let before = self.errors.len();
-        let given = |setting, text: &Option<String>| {
-            text.as_deref()
-                .map(|t| parse_duration_ns(setting, t).and_then(|ns| bounded(setting, t, ns)))
-        };
-        let window = given("window", &spec.window).and_then(|result| self.keep(result));
-        let bucket = given("bucket", &spec.bucket).and_then(|result| self.keep(result));
-        let (rate, period_ns) = rate?;
-        if self.errors.len() > before {
-            return None;
-        }
-        let window_ns = window.or_else(|| self.keep(bounded_period(rate, period_ns)))?;
-        let bucket_ns = bucket.unwrap_or(window_ns);
-        if bucket_ns > window_ns {
-            self.errors.push(RuleError::OutOfRange {
-                setting: "bucket",
-                text: DurationText(bucket_ns).to_string(),
-                why: format!(
-                    "it is longer than window={}; leave bucket out for a fixed window",
-                    DurationText(window_ns)
-                ),
-            });
-            return None;
-        }
-        self.keep(calendar::check(window_ns, bucket_ns, sliding))?;
-        let tiers = spec.tiers.iter().flat_map(|tiers| &tiers.rates);
-        let tiers = tiers.filter(|(value, _)| !value.is_empty());
-        let tiers = tiers.filter_map(|(_, text)| Rate::parse_or_count(text, rate.unit_ns()).ok());
-        self.unit = unit_for(tiers.chain([rate]), window_ns);
-        let checked = limit_of(rate, window_ns, self.unit);
-        let limit = self.keep(checked)?;
-        let bucket_ns = self.coarsened(window_ns, bucket_ns, sliding);
-        let counted_ns = window_ns.div_ceil(bucket_ns).saturating_mul(bucket_ns);
-        if counted_ns != window_ns {
-            self.notice(NoticeKind::WindowRoundedUp {
-                window_ns,
-                counted_ns,
-            });
-        }
-        let algorithm = Algorithm::window(limit, window_ns, bucket_ns, sliding);
-        Some((rate, algorithm))
-    }
-
-    /// The bucket length to use. If the window would need more than [`MAX_LIVE_BUCKETS`], this is
-    /// the smallest multiple of `bucket_ns` that fits, with a notice. A multiple up to twice that
-    /// long is preferred if it divides the window.
-    // spec: rule-5
-    fn coarsened(&mut self, window_ns: u64, bucket_ns: u64, sliding: Sliding) -> u64 {
-        let most = match sliding {
-            Sliding::Live => MAX_LIVE_BUCKETS,
-            Sliding::Strict | Sliding::Weighted => MAX_LIVE_BUCKETS - 1,
-        };
-        if window_ns.div_ceil(bucket_ns) <= most {
-            return bucket_ns;
-        }
-        let least = window_ns.div_ceil(most).div_ceil(bucket_ns);
-        // `least` can reach 540,000,000 (400 days in 1 ms buckets), so the search stops 4,096
-        // multiples above it.
-        let tried = least..=least.saturating_mul(2).min(least.saturating_add(4096));
-        let even = tried.into_iter().find(|k| window_ns % (bucket_ns * k) == 0);
-        let to_ns = bucket_ns * even.unwrap_or(least);
-        self.notice(NoticeKind::BucketCoarsened {
-            from_ns: bucket_ns,
-            to_ns,
-            window_ns,
-        });
-        to_ns
-    }
-}
-
-fn bounded(setting: &'static str, text: &str, ns: u64) -> Result<u64, RuleError> {
-    if (MIN_BUCKET_NS..=MAX_WINDOW_NS).contains(&ns) {
-        return Ok(ns);
-    }
-    Err(RuleError::OutOfRange {
-        setting,
-        text: shorten(text),
-        why: format!(
-            "it is {} to {}",
-            DurationText(MIN_BUCKET_NS),
-            DurationText(MAX_WINDOW_NS)
-        ),
-    })
 }
 
 #[cfg(test)]

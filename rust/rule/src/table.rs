@@ -52,8 +52,7 @@ pub struct RuleTable {
     pub(crate) requests: RequestIndex,
     compiled: CompiledRules,
     replacing: Replacing,
-    /// Whether any rule is unlimited.
-    shields: bool,
+    any_unlimited: bool,
     any_exact: bool,
     /// By rule; empty if all are plain.
     meters: Vec<Meter>,
@@ -117,16 +116,20 @@ impl RuleTable {
             replacing: Replacing::of(&rules, &extensions),
             forest: Forest::new(&rules, &extensions),
             extensions,
-            shields: rules.iter().any(|rule| rule.mode == Mode::Unlimited),
+            any_unlimited: rules.iter().any(|rule| rule.mode == Mode::Unlimited),
             rules,
         };
         Ok(table.with_meters())
     }
 
     fn with_meters(mut self) -> RuleTable {
-        let all = (self.rules.iter().zip(&self.extensions)).zip(&self.key_identities);
-        let all = all.map(|((rule, extensions), id)| Meter::of(rule, extensions, id.short()));
-        self.meters = all.collect();
+        self.meters = self
+            .rules
+            .iter()
+            .zip(&self.extensions)
+            .zip(&self.key_identities)
+            .map(|((rule, extensions), identity)| Meter::of(rule, extensions, identity.short()))
+            .collect();
         self.any_holds = self.meters.iter().any(|m| m.holds != Holds::Nothing);
         if self.meters.iter().all(Meter::is_plain) {
             self.meters = Vec::new();
@@ -144,8 +147,11 @@ impl RuleTable {
     /// The rule whose [`Meter::name`] this is. Takes time linear in the rules.
     #[doc(hidden)]
     pub fn metered(&self, name: u64) -> Option<RuleIdx> {
-        let is_named = |meter: &Meter| meter.name == name && !meter.is_plain();
-        self.meters.iter().position(is_named)?.try_into().ok()
+        let index = self
+            .meters
+            .iter()
+            .position(|meter| meter.name == name && !meter.is_plain())?;
+        index.try_into().ok()
     }
 
     /// Whether a rule has `concurrency` or `reserve`.
@@ -175,7 +181,10 @@ impl RuleTable {
     /// [`RuleTable::with_replayed_buckets`].
     pub fn lineage(&self, rule: RuleIdx) -> Option<u64> {
         let stable = self.key_identities.get(usize::from(rule))?;
-        (*stable != self.identities[usize::from(rule)]).then(|| stable.short())
+        if *stable == self.identities[usize::from(rule)] {
+            return None;
+        }
+        Some(stable.short())
     }
 
     /// Whether any rule has an [`RuleTable::exact_name`].
@@ -186,8 +195,10 @@ impl RuleTable {
 
     /// The wire name of a rule's counters, if their owners are asked: [`Extensions::asks_owner`].
     pub fn exact_name(&self, rule: RuleIdx) -> Option<u64> {
-        let asks = self.extensions(rule).asks_owner(self.rule(rule)?);
-        self.counter_name(rule).filter(|_| asks)
+        if !self.extensions(rule).asks_owner(self.rule(rule)?) {
+            return None;
+        }
+        self.counter_name(rule)
     }
 
     /// Whether any rule has `ban`. Takes time linear in the rules.
@@ -241,7 +252,11 @@ impl RuleTable {
             && self.extensions(index).reference.is_none();
         let alone = rule.matching != Matching::Request && rule.replaces.is_empty() && !rule.last;
         let identity = *self.key_identities.get(usize::from(index))?;
-        (counts_each && alone && self.is_plain(index)).then(|| ValueHasher::new(identity))
+        if counts_each && alone && self.is_plain(index) {
+            Some(ValueHasher::new(identity))
+        } else {
+            None
+        }
     }
 
     #[inline]
@@ -257,13 +272,10 @@ impl RuleTable {
         let shared = self.compiled(rule).map_or(0, |compiled| compiled.shared);
         if self.forest.is_some() && self.extensions(rule).reference.is_some() {
             let key =
-                |identity: &_, entries: &[_]| hasher.key_sharing(identity, entries, era, shared);
-            return Some(reference::counter_key(
-                self.rule(rule)?,
-                identity,
-                entries,
-                key,
-            ));
+                reference::counter_key(self.rule(rule)?, identity, entries, |identity, entries| {
+                    hasher.key_sharing(identity, entries, era, shared)
+                });
+            return Some(key);
         }
         Some(hasher.key_sharing(identity, entries, era, shared))
     }
@@ -284,11 +296,14 @@ impl RuleTable {
     /// other.
     // spec: pol-4
     pub(crate) fn may_displace(&self, rule: RuleIdx, other: RuleIdx) -> bool {
-        let is_dry = |index| {
-            self.rule(index)
-                .is_some_and(|rule| rule.mode == Mode::DryRun)
-        };
-        !is_dry(rule) || is_dry(other) || self.extensions(rule).reference.is_some()
+        !self.is_dry_run(rule)
+            || self.is_dry_run(other)
+            || self.extensions(rule).reference.is_some()
+    }
+
+    fn is_dry_run(&self, index: RuleIdx) -> bool {
+        self.rule(index)
+            .is_some_and(|rule| rule.mode == Mode::DryRun)
     }
 
     /// Whether any enabled rule has `match: request`. If not, [`RuleTable::gather`] can be skipped.
@@ -395,8 +410,9 @@ impl RuleTable {
 
     /// Finds a rule by domain and name.
     pub fn by_name(&self, domain: &str, name: &str) -> Option<RuleIdx> {
-        let name_of = |index: &RuleIdx| full_name(&self.rules, *index);
-        let found = self.names.binary_search_by_key(&(domain, name), name_of);
+        let found = self
+            .names
+            .binary_search_by_key(&(domain, name), |index| full_name(&self.rules, *index));
         found.ok().map(|at| self.names[at])
     }
 
@@ -409,9 +425,9 @@ impl RuleTable {
     /// An upper bound on the rules that apply to one descriptor or set of attributes. It takes time
     /// linear in the rules, so call it when they are loaded.
     pub fn max_matches(&self) -> usize {
-        self.groups.max_matches()
-            + usize::from(!self.paths.is_empty() || self.forest.is_some())
-            + self.requests.max_matches()
+        // Only the first path rule applies.
+        let has_paths = !self.paths.is_empty() || self.forest.is_some();
+        self.groups.max_matches() + usize::from(has_paths) + self.requests.max_matches()
     }
 
     /// Overwrites `out` with the first [`MAX_MATCHED_RULES`] rules that match a descriptor and
@@ -425,7 +441,9 @@ impl RuleTable {
         *out = Matches::new();
         let mut skipped = 0;
         let report = self.for_each_match(domain, entries, |rule| {
-            skipped += u32::from(out.len() == MAX_MATCHED_RULES);
+            if out.len() == MAX_MATCHED_RULES {
+                skipped += 1;
+            }
             out.insert(rule);
         });
         MatchReport { skipped, ..report }
@@ -461,30 +479,45 @@ impl RuleTable {
         let signatures = self.groups.signatures(domain, || sorted.keys());
         report.lookups = lookups(signatures.len());
         let path = self.match_path(domain, entries, &mut report);
+        // The matches are not stored, so each pass over them searches again.
         let lists = || {
-            let runs = signatures.iter().map(|of| of.run(|at| sorted.at(at).1));
-            runs.chain([path.as_slice()])
+            signatures
+                .iter()
+                .map(|signature| signature.matching(|at| sorted.value(at)))
+                .chain([path.as_slice()])
         };
-        let rule = |index: &RuleIdx| &self.rules[usize::from(*index)];
-        let unlimited = || {
-            let exempts = |index: &&RuleIdx| {
-                let rule = rule(index);
-                rule.mode == Mode::Unlimited && (rule.switch.is_none() || is_on(**index))
-            };
-            lists().flatten().filter(exempts).map(rule)
-        };
-        let any_shield = self.shields && unlimited().next().is_some();
-        let is_shielded = |wide: &Rule| {
-            wide.mode != Mode::Unlimited && unlimited().any(|narrow| covers(wide, narrow))
-        };
+        let any_exempts = self.any_unlimited && self.exempting(lists(), &is_on).next().is_some();
         report.matched = merge(lists, |index| {
-            if any_shield && is_shielded(rule(&index)) {
+            if any_exempts && self.is_exempt_from(index, self.exempting(lists(), &is_on)) {
                 report.shielded += 1;
             } else {
                 visit(index);
             }
         });
         report
+    }
+
+    /// The unlimited rules in `lists` that have no flag, or whose flag `is_on`.
+    fn exempting<'a>(
+        &'a self,
+        lists: impl Iterator<Item = &'a [RuleIdx]>,
+        is_on: &'a impl Fn(RuleIdx) -> bool,
+    ) -> impl Iterator<Item = &'a Rule> {
+        lists.flatten().filter_map(move |&index| {
+            let rule = &self.rules[usize::from(index)];
+            let exempts = rule.mode == Mode::Unlimited && (rule.switch.is_none() || is_on(index));
+            exempts.then_some(rule)
+        })
+    }
+
+    /// Whether one of the `unlimited` rules exempts what it matches from the rule at `index`.
+    fn is_exempt_from<'a>(
+        &self,
+        index: RuleIdx,
+        mut unlimited: impl Iterator<Item = &'a Rule>,
+    ) -> bool {
+        let wide = &self.rules[usize::from(index)];
+        wide.mode != Mode::Unlimited && unlimited.any(|narrow| covers(wide, narrow))
     }
 
     /// The first `match: path` or reference rule that matches the descriptor.
@@ -500,11 +533,16 @@ impl RuleTable {
         if self.paths.is_empty() {
             return in_tree;
         }
-        let keys = || entries.iter().map(|(key, _)| *key);
-        let signatures = self.paths.signatures(domain, keys);
+        let signatures = self
+            .paths
+            .signatures(domain, || entries.iter().map(|(key, _)| *key));
         report.lookups += lookups(signatures.len());
-        let runs = signatures.iter().map(|of| of.run(|at| entries[at].1));
-        runs.filter_map(<[_]>::first).copied().chain(in_tree).min()
+        signatures
+            .iter()
+            .filter_map(|signature| signature.matching(|at| entries[at].1).first())
+            .copied()
+            .chain(in_tree)
+            .min()
     }
 }
 

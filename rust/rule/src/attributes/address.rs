@@ -28,11 +28,13 @@ pub(crate) fn parse_hop(text: &[u8]) -> Option<IpAddr> {
     let text = trim(text);
     if let Some(rest) = text.strip_prefix(b"[") {
         let end = rest.iter().position(|b| *b == b']')?;
-        let (inner, port) = (&rest[..end], &rest[end + 1..]);
+        let inner = &rest[..end];
+        let port = &rest[end + 1..];
         let port_is_good = port.is_empty() || port.strip_prefix(b":").is_some_and(is_port);
-        return (port_is_good && inner.contains(&b':'))
-            .then(|| parse_address(inner))
-            .flatten();
+        if !port_is_good || !inner.contains(&b':') {
+            return None;
+        }
+        return parse_address(inner);
     }
     // One colon separates a port: an IPv6 address has two or more.
     let mut colons = text.iter().enumerate().filter(|(_, b)| **b == b':');
@@ -69,22 +71,17 @@ pub(crate) fn is_private(address: IpAddr) -> bool {
 pub(crate) fn network_of(address: IpAddr, length: u8) -> (IpAddr, IpAddr) {
     match address {
         IpAddr::V4(v4) => {
+            // For 10.1.2.3/24 the host bits are 0.0.0.255, which gives 10.1.2.0 to 10.1.2.255.
             let host = u32::MAX.checked_shr(length.into()).unwrap_or(0);
-            let bits = v4.to_bits();
-            let ends = (bits & !host, bits | host);
-            (
-                IpAddr::V4(Ipv4Addr::from_bits(ends.0)),
-                IpAddr::V4(Ipv4Addr::from_bits(ends.1)),
-            )
+            let first = Ipv4Addr::from_bits(v4.to_bits() & !host);
+            let last = Ipv4Addr::from_bits(v4.to_bits() | host);
+            (IpAddr::V4(first), IpAddr::V4(last))
         }
         IpAddr::V6(v6) => {
             let host = u128::MAX.checked_shr(length.into()).unwrap_or(0);
-            let bits = v6.to_bits();
-            let ends = (bits & !host, bits | host);
-            (
-                IpAddr::V6(Ipv6Addr::from_bits(ends.0)),
-                IpAddr::V6(Ipv6Addr::from_bits(ends.1)),
-            )
+            let first = Ipv6Addr::from_bits(v6.to_bits() & !host);
+            let last = Ipv6Addr::from_bits(v6.to_bits() | host);
+            (IpAddr::V6(first), IpAddr::V6(last))
         }
     }
 }
@@ -122,6 +119,7 @@ impl AddressText {
     fn write_octets(&mut self, octets: [u8; 4]) -> fmt::Result {
         for (at, octet) in octets.into_iter().enumerate() {
             let digits = [octet / 100, octet / 10 % 10, octet % 10].map(|digit| b'0' + digit);
+            // The leading zeros to skip: two of `007`, one of `042`.
             let zeros = usize::from(octet < 100) + usize::from(octet < 10);
             if at > 0 {
                 self.write_str(".")?;

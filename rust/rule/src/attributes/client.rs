@@ -34,10 +34,11 @@ pub(crate) fn client<'f, E>(
         return Ok(Client::Address(walk(peer, is_trusted, forwarded()?)));
     }
     let from_private = is_private(peer) && forwarded().is_ok_and(|text| !trim(text).is_empty());
-    Ok(match from_private {
-        true => Client::PrivatePeer(peer),
-        false => Client::Address(peer),
-    })
+    if from_private {
+        Ok(Client::PrivatePeer(peer))
+    } else {
+        Ok(Client::Address(peer))
+    }
 }
 
 /// Returns the rightmost untrusted address. If the scan reaches an invalid element or the start of

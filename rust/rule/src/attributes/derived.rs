@@ -113,13 +113,15 @@ impl LookupTable {
             });
         }
         all.sort_unstable();
-        if let Some(two) = all.windows(2).find(|two| two[0].0 == two[1].0) {
-            return Err(RuleError::Malformed {
-                setting,
-                text: shorten(&two[0].0),
-                why: "it is listed twice".to_owned(),
-                hint: "each value once",
-            });
+        for ((key, _), (next, _)) in all.iter().zip(&all[1..]) {
+            if key == next {
+                return Err(RuleError::Malformed {
+                    setting,
+                    text: shorten(key),
+                    why: "it is listed twice".to_owned(),
+                    hint: "each value once",
+                });
+            }
         }
         Ok(LookupTable {
             pairs: all.into(),
@@ -145,8 +147,8 @@ impl LookupTable {
 
     /// Checks the lengths of a key and its value.
     pub(crate) fn check_pair(key: &str, value: &str) -> Result<(), RuleError> {
-        let good = |text: &str| (1..=MAX_VALUE_BYTES).contains(&text.len());
-        if good(key) && good(value) {
+        let lengths = 1..=MAX_VALUE_BYTES;
+        if lengths.contains(&key.len()) && lengths.contains(&value.len()) {
             return Ok(());
         }
         Err(RuleError::OutOfRange {
@@ -158,10 +160,12 @@ impl LookupTable {
 
     /// Looks up a key.
     pub fn get(&self, value: &[u8]) -> Option<&str> {
-        let found = self
+        let at = self
             .pairs
-            .binary_search_by(|pair| pair.0.as_bytes().cmp(value));
-        found.ok().map(|at| &*self.pairs[at].1)
+            .binary_search_by(|(key, _)| key.as_bytes().cmp(value))
+            .ok()?;
+        let (_, found) = &self.pairs[at];
+        Some(found)
     }
 
     /// The pairs in the order of their keys.
@@ -212,13 +216,14 @@ impl Attributes {
             }
         }
         for (index, attribute) in list.iter().enumerate() {
-            let unknown = attribute.derivation.trusted_lookups();
-            let unknown = unknown.filter(|name| networks_named(&list, name).is_none());
-            errors.extend(unknown.map(|name| {
-                let why = "trusted_proxies names it, but this file has no such lookup".to_owned();
-                let hint = "the name of a lookup with networks: true";
-                (index, malformed(name, why, hint))
-            }));
+            for name in attribute.derivation.trusted_lookups() {
+                if networks_named(&list, name).is_none() {
+                    let why =
+                        "trusted_proxies names it, but this file has no such lookup".to_owned();
+                    let hint = "the name of a lookup with networks: true";
+                    errors.push((index, malformed(name, why, hint)));
+                }
+            }
         }
         if list.len() > MAX_DERIVED_ATTRIBUTES {
             let error = RuleError::OutOfRange {
@@ -248,14 +253,13 @@ impl Attributes {
 
     /// Sets the [`Extensions`] of the rule `name`.
     pub fn set_extensions(&mut self, domain: &str, name: &str, extensions: Extensions) {
-        let (all, name) = (
-            Arc::make_mut(&mut self.extensions),
-            (domain.into(), name.into()),
-        );
-        match extensions == *Extensions::NONE {
-            true => all.remove(&name),
-            false => all.insert(name, extensions),
-        };
+        let all = Arc::make_mut(&mut self.extensions);
+        let name = (domain.into(), name.into());
+        if extensions == *Extensions::NONE {
+            all.remove(&name);
+        } else {
+            all.insert(name, extensions);
+        }
     }
 
     /// Adds the rule options that `other` holds.
@@ -269,12 +273,12 @@ impl Attributes {
     /// As for [`Attributes::new`], with indexes into the combined list.
     pub fn merge(&self, other: &Attributes) -> Result<Attributes, Vec<(usize, RuleError)>> {
         let mut list = self.derived.to_vec();
-        let alike = |one: &Attribute| {
-            let same = |two: &&Attribute| two.name == one.name;
-            let declared = self.derived.iter().find(same);
-            declared.is_some_and(|two| two.derivation == one.derivation)
-        };
-        list.extend(other.derived.iter().filter(|one| !alike(one)).cloned());
+        for attribute in other.iter() {
+            let declared = self.iter().find(|own| own.name == attribute.name);
+            if declared.is_none_or(|own| own.derivation != attribute.derivation) {
+                list.push(attribute.clone());
+            }
+        }
         let mut merged = Attributes::new(list)?;
         merged.add_extensions(self);
         merged.add_extensions(other);
@@ -299,7 +303,8 @@ impl Attributes {
     /// The distinct raw attributes that `name` depends on, in no particular order. A raw attribute
     /// depends on itself.
     pub fn sources_of(&self, name: &str) -> Vec<String> {
-        let (mut sources, mut open) = (Vec::new(), vec![name.to_owned()]);
+        let mut sources = Vec::new();
+        let mut open = vec![name.to_owned()];
         let mut seen = Vec::new();
         while let Some(name) = open.pop() {
             if seen.contains(&name) {
@@ -351,13 +356,21 @@ fn check_name(name: &str) -> Result<(), RuleError> {
 fn find_cycle(list: &[Attribute], names: &BTreeMap<&str, usize>) -> Option<(usize, RuleError)> {
     // An attribute is settled once all its inputs are. Any other is in a cycle or depends on one.
     let mut settled = vec![false; list.len()];
-    let inputs = |at: usize| {
-        let derived = list[at].derivation.inputs();
-        derived.filter_map(|name| names.get(name).copied())
-    };
+    let inputs: Vec<Vec<usize>> = list
+        .iter()
+        .map(|attribute| {
+            attribute
+                .derivation
+                .inputs()
+                .filter_map(|name| names.get(name).copied())
+                .collect()
+        })
+        .collect();
     for _ in 0..list.len() {
         for at in 0..list.len() {
-            settled[at] = settled[at] || inputs(at).all(|input| settled[input]);
+            if inputs[at].iter().all(|&input| settled[input]) {
+                settled[at] = true;
+            }
         }
     }
     let open = settled.iter().position(|settled| !settled)?;
@@ -365,7 +378,7 @@ fn find_cycle(list: &[Attribute], names: &BTreeMap<&str, usize>) -> Option<(usiz
     let mut trail = vec![open];
     let first = loop {
         let last = *trail.last()?;
-        let next = inputs(last).find(|input| !settled[*input])?;
+        let next = *inputs[last].iter().find(|&&input| !settled[input])?;
         if let Some(first) = trail.iter().position(|at| *at == next) {
             trail.push(next);
             break first;

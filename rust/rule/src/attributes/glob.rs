@@ -3,6 +3,8 @@
 //! Matching takes at most O(pattern length x value length) steps and does not allocate. A printed
 //! pattern parses to an equal one for the same kind of attribute.
 
+use std::ops::Range;
+
 use super::notation::{placeholder, Notation, Subject};
 use crate::duration::shorten;
 use crate::error::RuleError;
@@ -32,6 +34,26 @@ enum Piece {
     Placeholder(Box<[u8]>),
     /// A notation such as `4xx`, which tests the whole value. It is always the only piece.
     Whole(Box<Notation>),
+}
+
+/// The most recent wildcard of a match in progress.
+#[derive(Clone, Copy)]
+struct Wildcard {
+    /// Its index among the pieces.
+    piece: usize,
+    /// The bytes of the value that it matches so far.
+    start: usize,
+    end: usize,
+}
+
+impl Wildcard {
+    fn empty(piece: usize, at: usize) -> Self {
+        Wildcard {
+            piece,
+            start: at,
+            end: at,
+        }
+    }
 }
 
 impl Glob {
@@ -118,9 +140,9 @@ impl Glob {
                 if !literal.is_empty() {
                     pieces.push(Piece::Text(std::mem::take(&mut literal).into()));
                 }
-                pieces.push(match (byte, at + width == text.len()) {
-                    (b'*', true) => Piece::Rest,
-                    (b'*', false) => Piece::Run,
+                pieces.push(match byte {
+                    b'*' if at + width == text.len() => Piece::Rest,
+                    b'*' => Piece::Run,
                     _ if captures && width == 2 => Piece::Capture,
                     _ => Piece::Placeholder(text[at..at + width].into()),
                 });
@@ -156,35 +178,36 @@ impl Glob {
 
     /// The non-empty text that `{}` matched, or `None` if the value does not match.
     pub(crate) fn capture<'v>(&self, value: &'v [u8]) -> Option<&'v [u8]> {
-        let (start, end) = self.find(value)?;
-        value.get(start..end).filter(|found| !found.is_empty())
+        value
+            .get(self.find(value)?)
+            .filter(|found| !found.is_empty())
     }
 
-    /// Matches a value and returns the capture's byte range, or (0, 0) if there is no capture.
+    /// Matches a value and returns the capture's byte range, which is empty if there is no capture.
     ///
     /// Wildcards are non-greedy, and a mismatch extends only the most recent one. Extending an
     /// earlier one cannot help: that would move the text between them, which is possible only if it
     /// has no `/`, and then the later wildcard can absorb the difference.
-    fn find(&self, value: &[u8]) -> Option<(usize, usize)> {
+    fn find(&self, value: &[u8]) -> Option<Range<usize>> {
+        let mut captured = 0..0;
         if value.is_empty() {
-            return self.pieces.is_empty().then_some((0, 0));
+            return self.pieces.is_empty().then_some(captured);
         }
-        let mut captured = (0, 0);
-        // The most recent wildcard: its piece index and the byte range that it matches so far.
-        let mut run: Option<(usize, usize, usize)> = None;
-        let (mut piece, mut at) = (0, 0);
+        let mut latest: Option<Wildcard> = None;
+        let mut piece = 0;
+        let mut at = 0;
         loop {
             let fits = match self.pieces.get(piece) {
                 None => at == value.len(),
                 Some(Piece::Rest) => return Some(captured),
                 Some(Piece::Text(text)) => value[at..].starts_with(text),
                 Some(Piece::Run) => {
-                    run = Some((piece, at, at));
+                    latest = Some(Wildcard::empty(piece, at));
                     true
                 }
                 Some(Piece::Whole(notation)) => return notation.matches(value).then_some(captured),
                 Some(Piece::Capture | Piece::Placeholder(_)) => {
-                    run = Some((piece, at, at));
+                    latest = Some(Wildcard::empty(piece, at));
                     // Report a mismatch, so that the code below consumes the required first byte.
                     false
                 }
@@ -198,15 +221,17 @@ impl Glob {
                 piece += 1;
                 continue;
             }
-            let (of, start, end) = run?;
-            if value.get(end).is_none_or(|byte| *byte == b'/') {
+            // Backtrack: the wildcard takes one more byte.
+            let wildcard = latest.as_mut()?;
+            if value.get(wildcard.end).is_none_or(|byte| *byte == b'/') {
                 return None;
             }
-            run = Some((of, start, end + 1));
-            if matches!(self.pieces[of], Piece::Capture) {
-                captured = (start, end + 1);
+            wildcard.end += 1;
+            if matches!(self.pieces[wildcard.piece], Piece::Capture) {
+                captured = wildcard.start..wildcard.end;
             }
-            (piece, at) = (of + 1, end + 1);
+            piece = wildcard.piece + 1;
+            at = wildcard.end;
         }
     }
 
@@ -219,7 +244,7 @@ impl Glob {
             match piece {
                 Piece::Text(text) => {
                     for (at, byte) in text.iter().enumerate() {
-                        let wild = *byte == b'*' || captures && text[at..].starts_with(b"{}");
+                        let wild = *byte == b'*' || (captures && text[at..].starts_with(b"{}"));
                         if wild {
                             double_slashes(&mut out);
                             out.push(b'\\');

@@ -44,7 +44,7 @@ pub struct Status {
 /// Lists are equal if they are declared alike, whatever they hold at the moment.
 impl PartialEq for List {
     fn eq(&self, other: &List) -> bool {
-        (&self.source, self.has_networks) == (&other.source, other.has_networks)
+        self.source == other.source && self.has_networks == other.has_networks
     }
 }
 
@@ -60,7 +60,10 @@ pub(crate) struct Listed {
 impl Listed {
     #[inline]
     pub(crate) fn bytes(&self) -> &[u8] {
-        (self.snapshot.as_ref()).map_or(&[], |snapshot| snapshot.value_at(self.offset))
+        match self.snapshot.as_ref() {
+            Some(snapshot) => snapshot.value_at(self.offset),
+            None => &[],
+        }
     }
 }
 
@@ -112,6 +115,8 @@ impl List {
     /// Whether one of its networks has the address.
     pub(crate) fn contains(&self, address: IpAddr) -> bool {
         let snapshot = self.snapshot.load();
-        (snapshot.as_ref()).is_some_and(|snapshot| snapshot.find_address(address).is_some())
+        snapshot
+            .as_ref()
+            .is_some_and(|snapshot| snapshot.find_address(address).is_some())
     }
 }

@@ -37,15 +37,23 @@ impl Networks {
         setting: &'static str,
         entries: &[T],
     ) -> Result<Networks, Vec<(usize, RuleError)>> {
-        let (mut v4, mut v6, mut errors) = (Vec::new(), Vec::new(), Vec::new());
+        let mut v4 = Vec::new();
+        let mut v6 = Vec::new();
+        let mut errors = Vec::new();
         for (index, entry) in entries.iter().enumerate() {
-            match networks_of(setting, entry.as_ref()) {
-                Ok(ranges) => ranges.into_iter().for_each(|range| match range {
+            let ranges = match networks_of(setting, entry.as_ref()) {
+                Ok(ranges) => ranges,
+                Err(error) => {
+                    errors.push((index, error));
+                    continue;
+                }
+            };
+            for range in ranges {
+                match range {
                     (IpAddr::V4(a), IpAddr::V4(b)) => v4.push((a.to_bits(), b.to_bits())),
                     (IpAddr::V6(a), IpAddr::V6(b)) => v6.push((a.to_bits(), b.to_bits())),
                     _ => debug_assert!(false, "both ends are of one family"),
-                }),
-                Err(error) => errors.push((index, error)),
+                }
             }
         }
         let count = v4.len() + v6.len();
@@ -74,18 +82,19 @@ impl Networks {
 
     /// The names of the lookups in the list. [`Networks::contains`] leaves their networks out.
     pub(crate) fn lookups(&self) -> impl Iterator<Item = &str> {
-        (self.entries.iter()).filter_map(|entry| entry.strip_prefix(LOOKUP))
+        self.entries
+            .iter()
+            .filter_map(|entry| entry.strip_prefix(LOOKUP))
     }
 
     /// The name and publication date of each preset in the list that can become outdated.
     // spec: attr-4
     pub fn dated_presets(&self) -> impl Iterator<Item = (&'static str, &'static str)> + '_ {
-        let names = self
-            .entries
+        self.entries
             .iter()
-            .filter_map(|e| e.strip_prefix("preset:"));
-        let presets = names.filter_map(preset).filter(|p| !p.as_of.is_empty());
-        presets.map(|preset| (preset.name, preset.as_of))
+            .filter_map(|entry| preset(entry.strip_prefix("preset:")?))
+            .filter(|preset| !preset.as_of.is_empty())
+            .map(|preset| (preset.name, preset.as_of))
     }
 
     /// Whether the address is inside one of the networks. IPv4-mapped IPv6 counts as IPv4.
@@ -100,10 +109,11 @@ impl Networks {
         let Some(slash) = text.iter().position(|b| *b == b'/') else {
             return parse_address(text).is_some_and(|address| self.contains(address));
         };
-        parse_block(&text[..slash], &text[slash + 1..]).is_some_and(|(address, length)| {
-            let (first, last) = network_of(address, length);
-            self.contains_range(first, last)
-        })
+        let Some((address, length)) = parse_block(&text[..slash], &text[slash + 1..]) else {
+            return false;
+        };
+        let (first, last) = network_of(address, length);
+        self.contains_range(first, last)
     }
 
     fn contains_range(&self, first: IpAddr, last: IpAddr) -> bool {
@@ -126,8 +136,8 @@ impl<T: Copy + Ord + num::Next> Ranges<T> {
         for (first, last) in ranges {
             match merged.last_mut() {
                 // Overlapping or adjacent.
-                Some(open) if first <= open.1 || open.1.next() == Some(first) => {
-                    open.1 = open.1.max(last);
+                Some((_, end)) if first <= *end || end.next() == Some(first) => {
+                    *end = last.max(*end);
                 }
                 _ => merged.push((first, last)),
             }
@@ -136,8 +146,8 @@ impl<T: Copy + Ord + num::Next> Ranges<T> {
     }
 
     fn contains(&self, first: T, last: T) -> bool {
-        let after = self.0.partition_point(|range| range.0 <= first);
-        after > 0 && last <= self.0[after - 1].1
+        let after = self.0.partition_point(|(start, _)| *start <= first);
+        self.0[..after].last().is_some_and(|(_, end)| last <= *end)
     }
 }
 
@@ -208,21 +218,23 @@ pub(super) fn parse_network(
     setting: &'static str,
     entry: &str,
 ) -> Result<(IpAddr, IpAddr), RuleError> {
-    let malformed = |why: String| RuleError::Malformed {
+    let malformed = |why: &str| RuleError::Malformed {
         setting,
         text: shorten(entry),
-        why,
+        why: why.to_owned(),
         hint: HINT,
     };
     let Some((address, length)) = entry.split_once('/') else {
-        let address = parse_address(entry.as_bytes())
-            .ok_or_else(|| malformed("it is not an address".to_owned()))?;
+        let Some(address) = parse_address(entry.as_bytes()) else {
+            return Err(malformed("it is not an address"));
+        };
         return Ok((address, address));
     };
-    let (address, length) =
-        parse_block(address.as_bytes(), length.as_bytes()).ok_or_else(|| {
-            malformed("it is not a valid CIDR block (/0 to /32, or /128 for IPv6)".into())
-        })?;
+    let Some((address, length)) = parse_block(address.as_bytes(), length.as_bytes()) else {
+        return Err(malformed(
+            "it is not a valid CIDR block (/0 to /32, or /128 for IPv6)",
+        ));
+    };
     let (first, last) = network_of(address, length);
     if first != address {
         return Err(RuleError::Malformed {

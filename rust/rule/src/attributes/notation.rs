@@ -84,9 +84,9 @@ impl Notation {
     /// `None` if the text is an ordinary pattern for this subject.
     // spec: attr-13
     pub(crate) fn parse(subject: Subject, text: &str) -> Option<Self> {
-        let is_method = |method: &&str| *method != text && method.eq_ignore_ascii_case(text);
         let meaning = match subject {
-            Subject::Method => METHODS.iter().any(is_method).then_some(Meaning::AnyCase)?,
+            Subject::Method if is_method_in_other_case(text) => Meaning::AnyCase,
+            Subject::Method => return None,
             Subject::Status => Meaning::Statuses(statuses(text)?),
             // A single address in its usual form stays text, which the index can look up.
             _ if text.parse().is_ok_and(|ip: IpAddr| ip.to_string() == text) => return None,
@@ -98,40 +98,54 @@ impl Notation {
 
     #[inline(never)]
     pub(super) fn matches(&self, value: &[u8]) -> bool {
-        *self.text == *value
-            || match &self.meaning {
-                Meaning::AnyCase => self.text.eq_ignore_ascii_case(value),
-                Meaning::Statuses(range) => status(value).is_some_and(|s| range.contains(&s)),
-                Meaning::Within(networks) => networks.contains_text(value),
-            }
+        if *self.text == *value {
+            return true;
+        }
+        match &self.meaning {
+            Meaning::AnyCase => self.text.eq_ignore_ascii_case(value),
+            Meaning::Statuses(range) => status(value).is_some_and(|s| range.contains(&s)),
+            Meaning::Within(networks) => networks.contains_text(value),
+        }
     }
+}
+
+fn is_method_in_other_case(text: &str) -> bool {
+    METHODS
+        .iter()
+        .any(|method| *method != text && method.eq_ignore_ascii_case(text))
 }
 
 /// Parses a three-digit status code.
 pub(crate) fn status(text: &[u8]) -> Option<u16> {
-    let is_status = text.len() == 3 && text.iter().all(u8::is_ascii_digit);
-    is_status.then(|| text.iter().fold(0, |n, b| n * 10 + u16::from(b - b'0')))
+    if text.len() != 3 || !text.iter().all(u8::is_ascii_digit) {
+        return None;
+    }
+    Some(text.iter().fold(0, |n, b| n * 10 + u16::from(b - b'0')))
 }
 
 /// A class such as `4xx` or `40x`, or a range such as `400-499`.
 fn statuses(text: &str) -> Option<RangeInclusive<u16>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let end = |text: &str, fill: &str| {
-        let text = text.trim();
-        let digits = text.trim_end_matches(['x', 'X']);
-        let filled = digits.to_owned() + &fill.repeat(text.len() - digits.len());
-        status(filled.as_bytes())
-    };
-    let range = end(first, "0")?..=end(last, "9")?;
+    let range = fill_status(first, "0")?..=fill_status(last, "9")?;
     let is_notation = text.contains(['-', 'x', 'X']);
     (is_notation && !range.is_empty()).then_some(range)
+}
+
+/// Parses a status with `digit` in place of each trailing `x`.
+fn fill_status(text: &str, digit: &str) -> Option<u16> {
+    let text = text.trim();
+    let digits = text.trim_end_matches(['x', 'X']);
+    let filled = digits.to_owned() + &digit.repeat(text.len() - digits.len());
+    status(filled.as_bytes())
 }
 
 /// The length of the `{name}` that `text` starts with.
 pub(crate) fn placeholder(text: &[u8]) -> Option<usize> {
     let inner = text.strip_prefix(b"{")?;
-    let is_name = |byte: &&u8| byte.is_ascii_alphanumeric() || b"_-".contains(byte);
-    let name = inner.iter().take_while(is_name).count();
+    let name = inner
+        .iter()
+        .take_while(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(byte))
+        .count();
     // `{3}` is a regular expression's repetition.
     let is_named = !inner[..name].first().is_some_and(u8::is_ascii_digit);
     (is_named && inner.get(name) == Some(&b'}')).then_some(name + 2)

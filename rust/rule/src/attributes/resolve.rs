@@ -18,7 +18,7 @@ use super::list::{List, Listed};
 use super::networks::Networks;
 use super::value::{AttributeRef, Found, Values};
 use crate::error::RuleError;
-use crate::internal::normal_form::{self, Normal};
+use crate::internal::normal_form::{Kind, Normal};
 use crate::limits::{MAX_DERIVED_ATTRIBUTES, MAX_SOURCE_ATTRIBUTES};
 
 /// An adapter's raw attributes for a request whose data lives for `'r`.
@@ -127,7 +127,6 @@ impl BoundAttributes {
             steps: Vec::with_capacity(attributes.iter().len()),
         };
         for attribute in attributes.iter() {
-            let mut input = |name: &String| bound.reference(name.as_bytes(), names);
             let step = match &attribute.derivation {
                 Derivation::ClientAddress {
                     peer,
@@ -135,23 +134,27 @@ impl BoundAttributes {
                     trusted_proxies,
                     ipv6_prefix,
                 } => Step::Client {
-                    peer: input(peer)?,
-                    forwarded: input(forwarded)?,
+                    peer: bound.reference(peer.as_bytes(), names)?,
+                    forwarded: bound.reference(forwarded.as_bytes(), names)?,
                     trusted: Trusted {
                         networks: trusted_proxies.clone(),
-                        lists: (trusted_proxies.lookups())
+                        lists: trusted_proxies
+                            .lookups()
                             .filter_map(|name| networks_named(attributes.iter(), name).cloned())
                             .collect(),
                     },
                     ipv6_prefix: *ipv6_prefix,
                 },
                 Derivation::Capture { from, pattern } => {
-                    Step::Capture(input(from)?, pattern.clone())
+                    Step::Capture(bound.reference(from.as_bytes(), names)?, pattern.clone())
                 }
-                Derivation::Lookup { from, values } => match values.list() {
-                    Some(list) => Step::List(input(from)?, Arc::clone(list)),
-                    None => Step::Lookup(input(from)?, values.clone()),
-                },
+                Derivation::Lookup { from, values } => {
+                    let from = bound.reference(from.as_bytes(), names)?;
+                    match values.list() {
+                        Some(list) => Step::List(from, Arc::clone(list)),
+                        None => Step::Lookup(from, values.clone()),
+                    }
+                }
             };
             bound.steps.push(step);
         }
@@ -201,8 +204,9 @@ pub struct Resolver<'r, S> {
     source: &'r S,
     derived: ArrayVec<OnceCell<Derived<'r>>, MAX_DERIVED_ATTRIBUTES>,
     untrusted_peer: Cell<Option<IpAddr>>,
-    /// In the order of [`normal_form::NAMES`].
-    normal_forms: [OnceCell<Option<Normal<'r>>>; 2],
+    /// The normal forms; `None` inside if the value is in that form already.
+    normal_path: OnceCell<Option<Normal<'r>>>,
+    normal_host: OnceCell<Option<Normal<'r>>>,
 }
 
 impl<'r, S: Source<'r>> Resolver<'r, S> {
@@ -215,7 +219,8 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
             source,
             derived: steps.map(|_| OnceCell::new()).collect(),
             untrusted_peer: Cell::new(None),
-            normal_forms: Default::default(),
+            normal_path: OnceCell::new(),
+            normal_host: OnceCell::new(),
         }
     }
 
@@ -276,13 +281,15 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
     fn derived(&self, index: u8) -> Option<&Derived<'r>> {
         let cell = self.derived.get(usize::from(index));
         debug_assert!(cell.is_some(), "the reference is of this configuration");
-        cell?.get().or_else(|| self.fill(cell?, index))
+        let cell = cell?;
+        cell.get().or_else(|| self.fill(cell, index))
     }
 
     #[inline(never)]
     fn fill<'c>(&self, cell: &'c OnceCell<Derived<'r>>, index: u8) -> Option<&'c Derived<'r>> {
         // Cannot fail: there are no cycles, so `derive` does not set this cell.
-        let _ = cell.set(self.derive(self.bound.steps.get(usize::from(index))?));
+        let step = self.bound.steps.get(usize::from(index))?;
+        let _ = cell.set(self.derive(step));
         cell.get()
     }
 
@@ -307,7 +314,10 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
                 Found::Failed => Found::Failed,
             }),
             Step::List(from, list) => match self.input(*from) {
-                Found::Value(key) => list.get(key).map_or_else(Derived::Bytes, Derived::Listed),
+                Found::Value(key) => match list.get(key) {
+                    Ok(listed) => Derived::Listed(listed),
+                    Err(missing) => Derived::Bytes(missing),
+                },
                 Found::Absent => Derived::Bytes(Found::Absent),
                 Found::Failed => Derived::Bytes(Found::Failed),
             },
@@ -352,12 +362,15 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
             Found::Absent => return Err(Missing::Absent),
             Found::Failed => return Err(Missing::Failed),
         };
-        let is_trusted = |address| trusted.contains(address);
-        let found = client(peer, is_trusted, || match self.value(forwarded) {
-            Found::Value(text) => Ok(text),
-            Found::Absent => Ok(&[][..]),
-            Found::Failed => Err(Missing::Failed),
-        })?;
+        let found = client(
+            peer,
+            |address| trusted.contains(address),
+            || match self.value(forwarded) {
+                Found::Value(text) => Ok(text),
+                Found::Absent => Ok(&[][..]),
+                Found::Failed => Err(Missing::Failed),
+            },
+        )?;
         match found {
             Client::Address(address) => Ok(address),
             Client::PrivatePeer(peer) => {
@@ -376,16 +389,20 @@ impl<'r, S: Source<'r>> Values for Resolver<'r, S> {
     }
 
     fn normal_form(&self, name: &[u8], at: AttributeRef) -> Option<&[u8]> {
-        let kind = normal_form::NAMES.iter().position(|own| *own == name)?;
+        let kind = Kind::of(name)?;
         let AttributeRef::Source(slot) = at else {
             return None;
         };
-        let compute = || {
-            let value = self.raw(slot).value()?;
-            let normal = normal_form::of(kind, self.source.as_sent(slot).unwrap_or(value));
-            (*normal != *value).then_some(normal)
+        let cell = match kind {
+            Kind::Path => &self.normal_path,
+            Kind::Host => &self.normal_host,
         };
-        self.normal_forms[kind].get_or_init(compute).as_deref()
+        let normal = cell.get_or_init(|| {
+            let value = self.raw(slot).value()?;
+            let normal = kind.normalize(self.source.as_sent(slot).unwrap_or(value));
+            (*normal != *value).then_some(normal)
+        });
+        normal.as_deref()
     }
 }
 

@@ -14,9 +14,10 @@ pub enum Found<'a> {
 impl<'a> Found<'a> {
     /// Wraps a value, treating an empty one as absent.
     pub fn of(value: &'a [u8]) -> Found<'a> {
-        match value.is_empty() {
-            true => Found::Absent,
-            false => Found::Value(value),
+        if value.is_empty() {
+            Found::Absent
+        } else {
+            Found::Value(value)
         }
     }
 

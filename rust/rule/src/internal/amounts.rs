@@ -5,20 +5,32 @@ use crate::rule::Rule;
 
 /// The most hits that any request may have under a rule; `None` if that has no bound.
 fn largest_limit(rule: &Rule) -> Option<u64> {
-    let hits = |limit| match limit {
+    if !rule.mode.counts() || rule.limit_from().is_some() || rule.is_concurrency() {
+        return None;
+    }
+    let mut largest = most_hits(own_limits::default_of(rule))?;
+    for limit in own_limits::of_tiers(rule) {
+        largest = largest.max(most_hits(limit)?);
+    }
+    Some(largest)
+}
+
+/// The most hits that one request may have; `None` if that has no bound.
+fn most_hits(limit: OwnLimit) -> Option<u64> {
+    match limit {
         OwnLimit::Zero => Some(0),
         OwnLimit::Unlimited => None,
         OwnLimit::Window { hits, .. } => Some(hits),
         OwnLimit::Bucket { burst, .. } => Some(burst.into()),
-    };
-    let has_bound = rule.mode.counts() && rule.limit_from().is_none() && !rule.is_concurrency();
-    let own = hits(own_limits::default_of(rule)).filter(|_| has_bound)?;
-    own_limits::of_tiers(rule).try_fold(own, |most, limit| Some(most.max(hits(limit)?)))
+    }
 }
 
 /// A warning if `amount`, the value of `setting`, exceeds every limit of the rule.
 pub fn warning(rule: &Rule, setting: &str, amount: u64) -> Option<String> {
-    let largest = largest_limit(rule).filter(|largest| amount > *largest)?;
+    let largest = largest_limit(rule)?;
+    if amount <= largest {
+        return None;
+    }
     let limit = match rule.algorithm.burst() {
         Some(_) => "burst",
         None => "rate",

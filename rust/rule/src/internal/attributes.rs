@@ -6,13 +6,22 @@ use crate::request::Values;
 use crate::table::{RuleIdx, RuleTable};
 
 /// The entries that an operator has given.
-pub struct Given<'g>(&'g RuleTable, &'g [(&'g [u8], &'g [u8])]);
+pub struct Given<'g> {
+    table: &'g RuleTable,
+    entries: &'g [(&'g [u8], &'g [u8])],
+}
+
+impl<'g> Given<'g> {
+    fn find(&self, name: &[u8]) -> Option<&'g [u8]> {
+        let (_, value) = self.entries.iter().find(|(key, _)| *key == name)?;
+        Some(value)
+    }
+}
 
 impl<'g> Source<'g> for Given<'g> {
     fn raw(&self, slot: u16) -> Found<'g> {
-        let name = self.0.sources().name(slot);
-        let entry = self.1.iter().find(|(key, _)| *key == name);
-        entry.map_or(Found::Absent, |(_, value)| Found::of(value))
+        let name = self.table.sources().name(slot);
+        self.find(name).map_or(Found::Absent, Found::of)
     }
 }
 
@@ -22,13 +31,12 @@ pub fn with_given<T>(
     entries: &[(&[u8], &[u8])],
     f: impl for<'v> FnOnce(&Resolver<'v, Given<'v>>) -> T,
 ) -> T {
-    let given = Given(table, entries);
+    let given = Given { table, entries };
     let values = Resolver::new(table.attributes(), &given);
     for (index, attribute) in table.attributes().attributes().iter().enumerate() {
-        let entry = entries
-            .iter()
-            .find(|(key, _)| *key == attribute.name.as_bytes());
-        entry.inspect(|(_, value)| values.assume(index, value));
+        if let Some(value) = given.find(attribute.name.as_bytes()) {
+            values.assume(index, value);
+        }
     }
     f(&values)
 }
@@ -51,11 +59,17 @@ pub fn excludes(table: &RuleTable, index: RuleIdx, known: &[u8], values: &impl V
     let Some(bindings) = &compiled.bindings else {
         return false;
     };
-    let is_decided = |list: &[Alternative]| {
-        let mut clauses = list.iter().flat_map(|alternative| &alternative.clauses);
-        !list.is_empty() && clauses.all(|clause| follows(table, &clause.key, known))
-    };
-    let holds = |list, refs| any_holds(list, refs, values, Forms::Any);
-    is_decided(&rule.only_if) && holds(&rule.only_if, &bindings.only_if) == Some(false)
-        || is_decided(&rule.except_if) && holds(&rule.except_if, &bindings.except_if) == Some(true)
+    if depends_only_on(table, &rule.only_if, known)
+        && any_holds(&rule.only_if, &bindings.only_if, values, Forms::Any) == Some(false)
+    {
+        return true;
+    }
+    depends_only_on(table, &rule.except_if, known)
+        && any_holds(&rule.except_if, &bindings.except_if, values, Forms::Any) == Some(true)
+}
+
+/// Whether there are conditions, and the attribute `known` decides them all.
+fn depends_only_on(table: &RuleTable, list: &[Alternative], known: &[u8]) -> bool {
+    let mut clauses = list.iter().flat_map(|alternative| &alternative.clauses);
+    !list.is_empty() && clauses.all(|clause| follows(table, &clause.key, known))
 }

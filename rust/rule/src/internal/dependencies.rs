@@ -26,7 +26,9 @@ pub(crate) fn flags(rule: &Rule) -> impl Iterator<Item = &Flag> {
 fn named(rule: &Rule) -> impl Iterator<Item = &[u8]> {
     let alternatives = rule.only_if.iter().chain(&rule.except_if);
     let clauses = alternatives.flat_map(|alternative| &alternative.clauses);
-    (rule.descriptors.iter().map(|part| &*part.key))
+    rule.descriptors
+        .iter()
+        .map(|part| &*part.key)
         .chain(clauses.map(|clause| &*clause.key))
         .chain(rule.tiers.iter().map(|tiers| tiers.by()))
         .chain(rule.tiers.iter().filter_map(|tiers| tiers.limit_from()))
@@ -86,15 +88,18 @@ impl<'a> Comparison<'a> {
     pub fn differences(&mut self, old: &Rule, new: &Rule) -> Vec<Difference> {
         let mut all = Vec::new();
         for is in flags(new) {
-            let was = flags(old).find(|was| was.name == is.name && *was != is);
-            let difference = was.map(|was| ("flag", flag_text(was), flag_text(is)));
-            all.extend(difference.filter(|difference| !all.contains(difference)));
+            if let Some(was) = flags(old).find(|was| was.name == is.name && *was != is) {
+                let difference = ("flag", flag_text(was), flag_text(is));
+                if !all.contains(&difference) {
+                    all.push(difference);
+                }
+            }
         }
         let mut names = derived(old, self.old);
         names.append(&mut derived(new, self.new));
         for name in names.into_keys() {
-            let find = |list: &'a Attributes| list.iter().find(|own| own.name == name);
-            let [was, is] = [self.old, self.new].map(|list| Some(&find(list)?.derivation));
+            let was = derivation_of(self.old, name);
+            let is = derivation_of(self.new, name);
             all.extend_from_slice(
                 self.known
                     .entry(name)
@@ -105,7 +110,13 @@ impl<'a> Comparison<'a> {
     }
 }
 
-fn flag_text(Flag { name, default, by }: &Flag) -> String {
+fn derivation_of<'a>(attributes: &'a Attributes, name: &str) -> Option<&'a Derivation> {
+    let attribute = attributes.iter().find(|own| own.name == name)?;
+    Some(&attribute.derivation)
+}
+
+fn flag_text(flag: &Flag) -> String {
+    let Flag { name, default, by } = flag;
     match by {
         Some(by) => format!("{name} (default {default}, by {})", by.escape_ascii()),
         None => format!("{name} (default {default})"),
@@ -114,7 +125,8 @@ fn flag_text(Flag { name, default, by }: &Flag) -> String {
 
 fn compare(name: &str, was: Option<&Derivation>, is: Option<&Derivation>) -> Vec<Difference> {
     let mut all = Vec::new();
-    let [old_text, new_text] = [was, is].map(outline);
+    let old_text = outline(was);
+    let new_text = outline(is);
     if old_text != new_text {
         all.push((
             "attribute",
@@ -124,9 +136,7 @@ fn compare(name: &str, was: Option<&Derivation>, is: Option<&Derivation>) -> Vec
     }
     match was.zip(is) {
         Some((Derivation::Lookup { values: old, .. }, Derivation::Lookup { values: new, .. }))
-            if [old, new]
-                .iter()
-                .all(|table| table.pairs().next().is_some()) =>
+            if old.pairs().next().is_some() && new.pairs().next().is_some() =>
         {
             all.extend(compare_lookups(name, old, new));
         }
@@ -158,10 +168,10 @@ fn outline(derivation: Option<&Derivation>) -> String {
         None => "not derived".to_owned(),
         Some(Derivation::Lookup { from, values }) => {
             let list = values.list();
-            let networks = list
-                .filter(|list| list.has_networks)
-                .map(|_| " in networks");
-            let mut text = format!("lookup of {from}{}", networks.unwrap_or_default());
+            let mut text = format!("lookup of {from}");
+            if list.is_some_and(|list| list.has_networks) {
+                text += " in networks";
+            }
             if let Some(source) = list.and_then(|list| list.source.as_ref()) {
                 for (key, value) in crate::policy::lookup::settings(source) {
                     let value = if key == "url" { source.shown() } else { value };
@@ -199,28 +209,30 @@ fn compare_lookups(name: &str, old: &LookupTable, new: &LookupTable) -> Vec<Diff
     let keys = BTreeSet::from_iter(old.pairs().chain(new.pairs()).map(|(key, _)| key));
     let mut moves = BTreeMap::<_, usize>::new();
     for key in keys {
-        let values = [old, new].map(|table| table.get(key.as_bytes()));
-        if values[0] != values[1] {
-            *moves.entry(values).or_default() += 1;
+        let was = old.get(key.as_bytes());
+        let is = new.get(key.as_bytes());
+        if was != is {
+            *moves.entry((was, is)).or_default() += 1;
         }
     }
-    let others: usize = moves.values().skip(SHOWN_MAX).sum();
-    let count = |keys: usize| format!("{keys} {}", if keys == 1 { "key" } else { "keys" });
-    let describe = |(values, keys): ([Option<&str>; 2], usize)| {
-        let [was, is] = values.map(|value| value.unwrap_or("none").escape_debug());
-        (
+    let mut all = Vec::new();
+    for ((was, is), keys) in moves.iter().take(SHOWN_MAX) {
+        let was = was.unwrap_or("none").escape_debug();
+        let is = is.unwrap_or("none").escape_debug();
+        all.push((
             "lookup",
-            format!("{name} of {}: {was}", count(keys)),
+            format!("{name} of {}: {was}", count_keys(*keys)),
             is.to_string(),
-        )
-    };
-    let rest = || {
-        (
-            "lookup",
-            format!("{name} of {} more: ...", count(others)),
-            "...".to_owned(),
-        )
-    };
-    let shown = moves.into_iter().take(SHOWN_MAX).map(describe);
-    shown.chain((others > 0).then(rest)).collect()
+        ));
+    }
+    let others: usize = moves.values().skip(SHOWN_MAX).sum();
+    if others > 0 {
+        let was = format!("{name} of {} more: ...", count_keys(others));
+        all.push(("lookup", was, "...".to_owned()));
+    }
+    all
+}
+
+fn count_keys(keys: usize) -> String {
+    format!("{keys} {}", if keys == 1 { "key" } else { "keys" })
 }

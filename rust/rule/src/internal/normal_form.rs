@@ -36,32 +36,60 @@ impl Deref for Normal<'_> {
 }
 
 /// The attributes that have a normal form.
-pub(crate) const NAMES: [&[u8]; 2] = [b"path", b"host"];
+#[derive(Clone, Copy)]
+pub(crate) enum Kind {
+    Path,
+    Host,
+}
 
-/// The normal form of the attribute `NAMES[kind]`.
-pub(crate) fn of(kind: usize, text: &[u8]) -> Normal<'_> {
-    [path, host][kind](text)
+impl Kind {
+    /// That of the attribute called `name`.
+    #[inline]
+    pub(crate) fn of(name: &[u8]) -> Option<Kind> {
+        match name {
+            b"path" => Some(Kind::Path),
+            b"host" => Some(Kind::Host),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn normalize(self, text: &[u8]) -> Normal<'_> {
+        match self {
+            Kind::Path => path(text),
+            Kind::Host => host(text),
+        }
+    }
 }
 
 /// A request target's path as nginx normalizes it: decoded, without dot segments or repeated
 /// slashes. `?` and `#` stay encoded, or rules would stop there.
 pub fn path(target: &[u8]) -> Normal<'_> {
     let target = without_query(target);
-    let is_odd = |two: &[u8]| matches!(two, b"//" | b"/." | [_, b'%']);
-    if target.starts_with(b"/") && !target.windows(2).any(is_odd) {
+    if target.starts_with(b"/")
+        && !target
+            .windows(2)
+            .any(|two| matches!(two, b"//" | b"/." | [_, b'%']))
+    {
         return Normal::Borrowed(target);
     }
     let has_scheme = !target.starts_with(b"/") && target.windows(3).any(|part| part == b"://");
-    let mut rest = match has_scheme {
-        true => (target.splitn(4, |byte| *byte == b'/').nth(3)).unwrap_or_default(),
-        false => target,
+    let mut rest = if has_scheme {
+        // The path follows the third slash of `http://host/path`.
+        target
+            .splitn(4, |byte| *byte == b'/')
+            .nth(3)
+            .unwrap_or_default()
+    } else {
+        target
     };
     let mut path = Buffer::from_slice(b"/");
     while let Some(byte) = next_decoded(&mut rest) {
         match byte {
             b'/' => {
                 drop_dot_segment(&mut path);
-                path.extend((!path.ends_with(b"/")).then_some(b'/'));
+                if !path.ends_with(b"/") {
+                    path.push(b'/');
+                }
             }
             b'?' => path.extend_from_slice(b"%3F"),
             b'#' => path.extend_from_slice(b"%23"),
@@ -74,12 +102,21 @@ pub fn path(target: &[u8]) -> Normal<'_> {
 
 /// Takes the next byte of a path, or the next percent-escape, which it decodes.
 pub fn next_decoded(text: &mut &[u8]) -> Option<u8> {
+    if let [b'%', high, low, rest @ ..] = *text {
+        if let Some(byte) = hex_byte(*high, *low) {
+            *text = rest;
+            return Some(byte);
+        }
+    }
     let (&first, rest) = text.split_first()?;
-    let digit = |at: usize| char::from(*rest.get(at)?).to_digit(16);
-    let escaped = || u8::try_from(digit(0)? * 16 + digit(1)?).ok();
-    let decoded = (first == b'%').then(escaped).flatten();
-    *text = &rest[decoded.map_or(0, |_| 2)..];
-    decoded.or(Some(first))
+    *text = rest;
+    Some(first)
+}
+
+fn hex_byte(high: u8, low: u8) -> Option<u8> {
+    let high = char::from(high).to_digit(16)?;
+    let low = char::from(low).to_digit(16)?;
+    u8::try_from(high * 16 + low).ok()
 }
 
 /// Resolves a final `.` or `..`, which leaves a directory.
@@ -96,9 +133,10 @@ fn drop_dot_segment(path: &mut Buffer) {
 pub fn host(authority: &[u8]) -> Normal<'_> {
     let name = without_port(authority);
     let name = name.strip_suffix(b".").unwrap_or(name);
-    match name.iter().any(u8::is_ascii_uppercase) {
-        true => Normal::Rewritten(name.iter().map(u8::to_ascii_lowercase).collect()),
-        false => Normal::Borrowed(name),
+    if name.iter().any(u8::is_ascii_uppercase) {
+        Normal::Rewritten(name.iter().map(u8::to_ascii_lowercase).collect())
+    } else {
+        Normal::Borrowed(name)
     }
 }
 
@@ -109,20 +147,31 @@ pub fn without_port(address: &[u8]) -> &[u8] {
         return rest.split(|byte| *byte == b']').next().unwrap_or(rest);
     }
     let mut parts = address.split(|byte| *byte == b':');
-    let name = parts.next().filter(|_| parts.nth(1).is_none());
-    name.unwrap_or(address)
+    let name = parts.next().unwrap_or(address);
+    let has_second_colon = parts.nth(1).is_some();
+    if has_second_colon {
+        address
+    } else {
+        name
+    }
 }
 
 /// Whether a rule that applies may displace others. It needs the path that the request is routed
 /// by for that, or a client could spell a request so that it looks exempt.
 pub fn displaces(table: &RuleTable, index: RuleIdx, values: &impl Values) -> bool {
-    let Some((rule, compiled)) = table.rule(index).zip(table.compiled(index)) else {
+    let (Some(rule), Some(compiled)) = (table.rule(index), table.compiled(index)) else {
         return false;
     };
-    let holds = |refs| any_holds(&rule.only_if, refs, values, Forms::Given) == Some(true);
-    let bindings = compiled.bindings.as_ref();
-    (rule.last || !rule.replaces.is_empty())
-        && (rule.only_if.is_empty() || bindings.is_some_and(|own| holds(&own.only_if)))
+    if !rule.last && rule.replaces.is_empty() {
+        return false;
+    }
+    if rule.only_if.is_empty() {
+        return true;
+    }
+    let Some(bindings) = &compiled.bindings else {
+        return false;
+    };
+    any_holds(&rule.only_if, &bindings.only_if, values, Forms::Given) == Some(true)
 }
 
 #[cfg(test)]

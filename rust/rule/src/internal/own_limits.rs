@@ -9,7 +9,7 @@ mod plan;
 pub use plan::Plan;
 
 use crate::attributes::list::BARE_VALUE;
-use crate::attributes::{Attributes, Derivation};
+use crate::attributes::{Attributes, Derivation, Found};
 use crate::duration::shorten;
 use crate::error::RuleError;
 use crate::meter::limit_of;
@@ -85,14 +85,14 @@ impl Basis {
             let hits = UNLIMITED_HITS;
             return Ok(Rate { hits, per_ns });
         }
-        match (self.is_concurrency(), text.parse::<u32>()) {
-            (true, Ok(slots)) => Ok(Rate {
-                hits: slots.into(),
-                per_ns,
-            }),
-            (true, Err(_)) => Err(crate::options::not_slots(text)),
-            (false, _) => Rate::parse_or_count(text, per_ns),
+        if !self.is_concurrency() {
+            return Rate::parse_or_count(text, per_ns);
         }
+        let slots: u32 = text.parse().map_err(|_| crate::options::not_slots(text))?;
+        Ok(Rate {
+            hits: slots.into(),
+            per_ns,
+        })
     }
 
     /// The limit that a rate gives. Allocates only for an error.
@@ -100,12 +100,12 @@ impl Basis {
         match (rate.hits, self.algorithm.window_ns()) {
             (0, _) => Ok(OwnLimit::Zero),
             (UNLIMITED_HITS, _) => Ok(OwnLimit::Unlimited),
-            (_, Some(window_ns)) => Ok(OwnLimit::Window {
-                units: limit_of(rate, window_ns, self.unit)?,
-                hits: (rate.limit_over(nominal_ns(rate, window_ns)?))
-                    .try_into()
-                    .unwrap_or(u64::MAX),
-            }),
+            (_, Some(window_ns)) => {
+                let units = limit_of(rate, window_ns, self.unit)?;
+                let hits = rate.limit_over(nominal_ns(rate, window_ns)?);
+                let hits = u64::try_from(hits).unwrap_or(u64::MAX);
+                Ok(OwnLimit::Window { units, hits })
+            }
             (_, None) => self.bucket(rate),
         }
     }
@@ -153,20 +153,25 @@ pub fn limit_from(rule: &Rule) -> Option<&[u8]> {
 
 /// The algorithm that a rule's counters follow.
 pub fn counted_algorithm(rule: &Rule) -> Algorithm {
-    match is_scaled(rule) {
-        true => rule.algorithm.with_burst_in(parts_of(&rule.algorithm)),
-        false => rule.algorithm,
+    if is_scaled(rule) {
+        rule.algorithm.with_burst_in(parts_of(&rule.algorithm))
+    } else {
+        rule.algorithm
     }
 }
 
 /// The limit of requests that have none of their own.
 pub fn default_of(rule: &Rule) -> OwnLimit {
     let unit = rule.unit();
-    let scaled = is_scaled(rule).then(|| Basis::of(rule, unit).bucket(rule.rate).ok());
-    scaled.flatten().unwrap_or_else(|| OwnLimit::Window {
+    if is_scaled(rule) {
+        if let Ok(bucket) = Basis::of(rule, unit).bucket(rule.rate) {
+            return bucket;
+        }
+    }
+    OwnLimit::Window {
         units: rule.algorithm.limit(),
         hits: rule.limit_in_hits(rule.algorithm.limit(), unit),
-    })
+    }
 }
 
 /// The limits of a rule's tiers.
@@ -202,9 +207,10 @@ pub fn default_scale(rule: &Rule) -> u32 {
 
 /// The number for [`recall`] that stands for the limit in a reading.
 pub fn kept_of(rule: &Rule, limit: u32) -> u32 {
-    match is_scaled(rule) && limit < u32::MAX {
-        true => parts_of(&rule.algorithm).checked_div(limit).unwrap_or(0),
-        false => limit,
+    if is_scaled(rule) && limit < u32::MAX {
+        parts_of(&rule.algorithm).checked_div(limit).unwrap_or(0)
+    } else {
+        limit
     }
 }
 
@@ -229,29 +235,32 @@ pub fn of_request(
     };
     let bindings = table.compiled(index)?.bindings.as_ref()?;
     let basis = Basis::of(rule, table.meter(index).map_or(1, |meter| meter.unit));
-    let read = |name, at| match values.value(name, at) {
-        crate::attributes::Found::Failed => None,
-        found => Some(found.value()),
-    };
-    let own = match tiers.limit_from() {
-        Some(name) => read(name, bindings.limit_from)?,
-        None => None,
-    };
-    if let Some(value) = own.filter(|value| !tiers.is_tier_in_limit_from(value)) {
-        match basis.read(value) {
-            Ok(limit) => return Some(limit),
-            Err(error) => invalid(&error),
+    if let Some(name) = tiers.limit_from() {
+        match values.value(name, bindings.limit_from) {
+            Found::Failed => return None,
+            Found::Value(value) if !tiers.is_tier_in_limit_from(value) => match basis.read(value) {
+                Ok(limit) => return Some(limit),
+                Err(error) => invalid(&error),
+            },
+            Found::Value(_) | Found::Absent => {}
         }
     }
-    let tier = read(tiers.by(), bindings.tier)?.and_then(|value| tiers.find(value));
+    let tier = match values.value(tiers.by(), bindings.tier) {
+        Found::Failed => return None,
+        Found::Value(value) => tiers.find(value),
+        Found::Absent => None,
+    };
     let limit = tier.and_then(|tier| basis.limit(tier.rate).ok());
     Some(limit.unwrap_or_else(|| default_of(rule)))
 }
 
 /// Checks the values of one attribute against the rules that take their limit or tier from it.
 #[derive(Clone, Debug, Default)]
-pub struct Checker(Vec<Reader>);
+pub struct Checker {
+    readers: Vec<Reader>,
+}
 
+/// A rule that takes its limit or tier from the attribute.
 #[derive(Clone, Debug)]
 struct Reader {
     rule: String,
@@ -262,6 +271,30 @@ struct Reader {
 }
 
 impl Reader {
+    /// `None` if the rule takes neither from the attribute called `name`.
+    fn new(rule: &Rule, name: &[u8]) -> Option<Reader> {
+        if rule.matching != crate::Matching::Request {
+            return None;
+        }
+        let own = rule.tiers.as_ref()?;
+        let mut tiers = Vec::new();
+        if own.by() == name {
+            tiers.extend(own.all().iter().map(|tier| tier.value.clone()));
+        }
+        let basis = if own.limit_from() == Some(name) {
+            Some(Basis::of(rule, rule.unit()))
+        } else if tiers.is_empty() {
+            return None;
+        } else {
+            None
+        };
+        Some(Reader {
+            rule: rule.name.clone(),
+            tiers,
+            basis,
+        })
+    }
+
     fn has_tier(&self, value: &[u8]) -> bool {
         self.tiers
             .binary_search_by(|own| own[..].cmp(value))
@@ -270,19 +303,21 @@ impl Reader {
 
     fn check(&self, value: &[u8]) -> Result<(), String> {
         let rule = &self.rule;
-        let other_case = || {
-            self.tiers
-                .iter()
-                .find(|own| own.eq_ignore_ascii_case(value))
-        };
+        if self.has_tier(value) {
+            return Ok(());
+        }
         let error = match self.basis.map(|basis| basis.read(value)) {
-            _ if self.has_tier(value) => return Ok(()),
             Some(Ok(_)) => return Ok(()),
-            read => read.and_then(Result::err),
+            Some(Err(error)) => Some(error),
+            None => None,
         };
+        let other_case = self
+            .tiers
+            .iter()
+            .find(|own| own.eq_ignore_ascii_case(value));
         let is_word = !value.first().is_some_and(u8::is_ascii_digit) && !self.tiers.is_empty();
         let shown = shorten(&String::from_utf8_lossy(value));
-        match (other_case(), error) {
+        match (other_case, error) {
             (Some(tier), _) => Err(format!(
                 "rule {rule} spells the tier {shown:?} as \"{}\"",
                 tier.escape_ascii()
@@ -301,30 +336,24 @@ impl Reader {
 impl Checker {
     /// For the derived attribute called `name`.
     pub fn new(rules: &[Rule], name: &str) -> Checker {
-        let reading = rules.iter().filter_map(|rule| {
-            let tiers = rule.tiers.as_ref()?;
-            let named = tiers.all().iter().filter(|_| tiers.by() == name.as_bytes());
-            let is_limit = tiers.limit_from() == Some(name.as_bytes());
-            let reader = Reader {
-                rule: rule.name.clone(),
-                tiers: named.map(|tier| tier.value.clone()).collect(),
-                basis: is_limit.then(|| Basis::of(rule, rule.unit())),
-            };
-            let is_read = is_limit || !reader.tiers.is_empty();
-            (is_read && rule.matching == crate::Matching::Request).then_some(reader)
-        });
-        Checker(reading.collect())
+        let readers = rules
+            .iter()
+            .filter_map(|rule| Reader::new(rule, name.as_bytes()))
+            .collect();
+        Checker { readers }
     }
 
     /// Whether the values are limits.
     pub fn has_limits(&self) -> bool {
-        self.0.iter().any(|reader| reader.basis.is_some())
+        self.readers.iter().any(|reader| reader.basis.is_some())
     }
 
     /// # Errors
     /// The first rule that cannot use the value, and why.
     pub fn check(&self, value: &[u8]) -> Result<(), String> {
-        self.0.iter().try_for_each(|reader| reader.check(value))
+        self.readers
+            .iter()
+            .try_for_each(|reader| reader.check(value))
     }
 
     /// A bare key is more likely a line that was cut off, or an error message, than a limit of 1.
@@ -332,29 +361,37 @@ impl Checker {
     /// # Errors
     /// The first rule that needs a value.
     pub fn check_bare(&self) -> Result<(), String> {
-        let needs_value = |reader: &&Reader| !reader.has_tier(BARE_VALUE.as_bytes());
-        let reader = self.0.iter().find(needs_value);
-        reader.map_or(Ok(()), |Reader { rule, .. }| {
-            Err(format!("it has no value, and rule {rule} needs one"))
-        })
+        for reader in &self.readers {
+            if !reader.has_tier(BARE_VALUE.as_bytes()) {
+                let rule = &reader.rule;
+                return Err(format!("it has no value, and rule {rule} needs one"));
+            }
+        }
+        Ok(())
     }
 }
 
-/// Checks the values that are written in the policy.
+/// Checks the values that are written in the policy, and reports the first bad one of each lookup.
 pub(crate) fn check_lookups(rules: &[Rule], attributes: &Attributes) -> Vec<RuleError> {
-    let check = |attribute: &crate::attributes::Attribute| {
+    let mut errors = Vec::new();
+    for attribute in attributes.iter() {
         let Derivation::Lookup { values, .. } = &attribute.derivation else {
-            return None;
+            continue;
         };
         let checker = Checker::new(rules, &attribute.name);
-        let mut all = values.pairs().take_while(|_| checker.has_limits());
-        all.find_map(|(_, value)| {
-            Some(RuleError::OutOfRange {
-                why: checker.check(value.as_bytes()).err()?,
-                setting: "values",
-                text: shorten(value),
-            })
-        })
-    };
-    attributes.iter().filter_map(check).collect()
+        if !checker.has_limits() {
+            continue;
+        }
+        for (_, value) in values.pairs() {
+            if let Err(why) = checker.check(value.as_bytes()) {
+                errors.push(RuleError::OutOfRange {
+                    setting: "values",
+                    text: shorten(value),
+                    why,
+                });
+                break;
+            }
+        }
+    }
+    errors
 }

@@ -39,8 +39,9 @@ impl Queue {
 
 /// The wire name of a rule's counters, if its requests can wait in a queue.
 pub fn name(table: &RuleTable, rule: RuleIdx) -> Option<u64> {
-    let is_enforced = table.rule(rule)?.mode == Mode::Enforce;
-    Queue::of(table.extensions(rule)).filter(|_| is_enforced)?;
+    if table.rule(rule)?.mode != Mode::Enforce || Queue::of(table.extensions(rule)).is_none() {
+        return None;
+    }
     table.counter_name(rule)
 }
 
@@ -61,9 +62,11 @@ pub(crate) fn parse_size(text: &str) -> Result<u32, RuleError> {
 }
 
 pub(crate) fn parse_timeout(text: &str) -> Result<u64, RuleError> {
-    let timeout_ns = Some(parse_duration_ns("queue_timeout", text)?);
-    let timeout_ns = timeout_ns.filter(|ns| TIMEOUT_RANGE_NS.contains(ns));
-    timeout_ns.ok_or_else(|| RuleError::OutOfRange {
+    let timeout_ns = parse_duration_ns("queue_timeout", text)?;
+    if TIMEOUT_RANGE_NS.contains(&timeout_ns) {
+        return Ok(timeout_ns);
+    }
+    Err(RuleError::OutOfRange {
         setting: "queue_timeout",
         text: shorten(text),
         why: "it is 1ms to 1h".to_owned(),

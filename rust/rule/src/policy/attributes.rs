@@ -45,21 +45,25 @@ pub(super) fn read_attributes(map: &mut MapReader<'_, '_>, problems: &Problems) 
         .iter()
         .map(|(_, attribute)| attribute.clone())
         .collect();
-    Attributes::new(list).unwrap_or_else(|errors| {
-        for (index, error) in errors {
-            let at = read.get(index);
-            let pos = at.map_or(node.pos, |(pos, _)| *pos);
-            let name = at.map_or(String::new(), |(_, a)| format!(".{}", shorten(&a.name)));
-            report(problems, pos, &format!("{path}{name}"), &error);
+    let errors = match Attributes::new(list) {
+        Ok(attributes) => return attributes,
+        Err(errors) => errors,
+    };
+    for (index, error) in errors {
+        match read.get(index) {
+            Some((pos, attribute)) => {
+                let path = format!("{path}.{}", shorten(&attribute.name));
+                report(problems, *pos, &path, &error);
+            }
+            None => report(problems, node.pos, &path, &error),
         }
-        Attributes::default()
-    })
+    }
+    Attributes::default()
 }
 
 fn read_derivation(node: &Node, path: &str, problems: &Problems) -> Option<Derivation> {
     let mut map = MapReader::new(node, path, problems)?;
-    let known = ["client_address", "capture", "lookup"].map(|kind| (kind, map.has(kind)));
-    let given: Vec<&'static str> = known.iter().filter(|k| k.1).map(|k| k.0).collect();
+    let given = map.present(&["client_address", "capture", "lookup"]);
     let derivation = match given[..] {
         [kind] => {
             let inner = map.map(kind);
@@ -87,8 +91,8 @@ fn read_derivation(node: &Node, path: &str, problems: &Problems) -> Option<Deriv
 
 // spec: attr-6, attr-8
 fn read_client_address(mut map: MapReader<'_, '_>, problems: &Problems) -> Option<Derivation> {
-    let mut name = |key, default: &str| map.text(key).unwrap_or(default).to_owned();
-    let (peer, forwarded) = (name("peer", "peer"), name("forwarded", "forwarded"));
+    let peer = map.text("peer").unwrap_or("peer").to_owned();
+    let forwarded = map.text("forwarded").unwrap_or("forwarded").to_owned();
     let trusted = read_networks(&mut map, "trusted_proxies", problems);
     let prefix = map.u64_in("ipv6_prefix", 1..=u64::from(WHOLE_IPV6));
     let prefix = prefix.and_then(|prefix| u8::try_from(prefix).ok());
@@ -121,10 +125,15 @@ pub(crate) fn read_networks(
         Err(errors) => errors,
     };
     for (index, error) in errors {
-        let item = items.get(index);
-        let pos = item.or(node).map_or_else(|| map.pos(), |node| node.pos);
-        let path = item.map_or(path.clone(), |_| format!("{path}[{index}]"));
-        report(problems, pos, &path, &error);
+        match items.get(index) {
+            Some(item) => report(problems, item.pos, &format!("{path}[{index}]"), &error),
+            None => report(
+                problems,
+                node.map_or(map.pos(), |node| node.pos),
+                &path,
+                &error,
+            ),
+        }
     }
     None
 }
@@ -138,7 +147,8 @@ fn read_capture(mut map: MapReader<'_, '_>, problems: &Problems) -> Option<Deriv
     let path = map.path_of("pattern");
     map.finish();
     match Derivation::capture(from.unwrap_or("-"), pattern?) {
-        Ok(capture) => from.map(|_| capture),
+        Ok(_) if from.is_none() => None,
+        Ok(capture) => Some(capture),
         Err(error) => {
             report(problems, pos, &path, &error);
             None
@@ -191,8 +201,8 @@ pub fn attributes_to_yaml(attributes: &Attributes) -> String {
                 }
             }
             Derivation::Capture { from, pattern } => {
-                let pattern = String::from_utf8_lossy(&pattern.text()).into_owned();
-                let (from, pattern) = (scalar(from), scalar(&pattern));
+                let pattern = scalar(&String::from_utf8_lossy(&pattern.text()));
+                let from = scalar(from);
                 let _ = writeln!(out, "    capture: {{from: {from}, pattern: {pattern}}}");
             }
             Derivation::Lookup { from, values } => lookup::print(&mut out, from, values),

@@ -17,6 +17,21 @@ pub struct PolicyError {
     pub suggestion: Option<String>,
 }
 
+/// Ends a truncated list of errors with an entry that gives the number left out, if any were.
+pub(crate) fn note_omitted(errors: &mut Vec<PolicyError>, more: usize) {
+    if more == 0 {
+        return;
+    }
+    if let Some(last) = errors.last() {
+        errors.push(PolicyError {
+            place: last.place.clone(),
+            key: String::new(),
+            message: format!("{more} more errors after this one are not shown"),
+            suggestion: None,
+        });
+    }
+}
+
 impl fmt::Display for PolicyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: ", self.place)?;

@@ -52,7 +52,8 @@ pub fn flags_to_yaml(flags: &[FlagSpec]) -> String {
     for flag in flags {
         let by = flag.by.as_ref();
         let by = by.map_or(String::new(), |by| format!(", by: {}", scalar(by)));
-        let (name, default) = (scalar(&flag.name), scalar(&flag.default.to_string()));
+        let name = scalar(&flag.name);
+        let default = scalar(&flag.default.to_string());
         let _ = writeln!(out, "  {name}: {{default: {default}{by}}}");
     }
     out

@@ -72,7 +72,8 @@ pub(super) fn read_flags(map: &mut MapReader<'_, '_>, problems: &Problems) -> Ve
             );
             problems.at(entry.pos, &path, message);
         }
-        let (mut default, mut by) = (Share::ON, None);
+        let mut default = Share::ON;
+        let mut by = None;
         if !entry.value.is_null() {
             let Some(mut inner) = MapReader::new(&entry.value, &path, problems) else {
                 continue;
@@ -117,14 +118,17 @@ pub(super) fn read_switch(
         "flag",
         "write if_flag, which applies the rule while the flag is on, or unless_flag",
     );
-    let words = [("if_flag", true), ("unless_flag", false)];
-    if words.iter().filter(|(word, _)| map.has(word)).count() == 2 {
-        map.problem(
-            "unless_flag",
-            "if_flag and unless_flag cannot be combined; keep one of the two",
-        );
-    }
-    let (word, on) = words.into_iter().find(|(word, _)| map.has(word))?;
+    let (word, on) = match map.present(&["if_flag", "unless_flag"])[..] {
+        [] => return None,
+        [word] => (word, word == "if_flag"),
+        _ => {
+            map.problem(
+                "unless_flag",
+                "if_flag and unless_flag cannot be combined; keep one of the two",
+            );
+            ("if_flag", true)
+        }
+    };
     let name = map.text(word)?;
     let pos = map.node(word)?.pos;
     match declared(name, flags) {

@@ -7,7 +7,7 @@ use super::attributes::report;
 use super::print::scalar;
 use super::reader::{MapReader, Problems};
 use super::yaml::{Entry, Node};
-use crate::attributes::list::{Builder, List, Location, Remote, Source};
+use crate::attributes::list::{BadLine, Builder, List, Location, Remote, Snapshot, Source};
 use crate::attributes::{Derivation, LookupTable};
 use crate::duration::{shorten, DurationText};
 
@@ -22,16 +22,22 @@ const OF_SOURCES: [&str; 4] = ["column", "min_keys", "max_size", "copy_dir"];
 pub(super) fn read(mut map: MapReader<'_, '_>, problems: &Problems) -> Option<Derivation> {
     let from = map.required_text("from");
     let has_networks = map.bool("networks").unwrap_or(false);
-    let given = Vec::from_iter(KINDS.into_iter().filter(|key| map.node(key).is_some()));
-    let mut refuse = |keys: [&'static str; 4], is_allowed: bool, needed: &str| {
-        for key in keys {
-            if map.has(key) && !is_allowed {
-                map.problem(key, format!("it requires {needed}; leave it out"));
-            }
+    let mut given = Vec::new();
+    for key in KINDS {
+        if map.node(key).is_some() {
+            given.push(key);
         }
-    };
-    refuse(OF_URLS, given.contains(&"url"), "url");
-    refuse(OF_SOURCES, given != ["values"], "file or url");
+    }
+    for key in map.present(&OF_URLS) {
+        if !given.contains(&"url") {
+            map.problem(key, "it requires url; leave it out");
+        }
+    }
+    for key in map.present(&OF_SOURCES) {
+        if given == ["values"] {
+            map.problem(key, "it requires file or url; leave it out");
+        }
+    }
     let values = match given[..] {
         ["values"] => read_values(&mut map, has_networks, problems),
         [_] => read_source(&mut map, problems)
@@ -59,16 +65,17 @@ pub(super) fn read(mut map: MapReader<'_, '_>, problems: &Problems) -> Option<De
 fn read_source(map: &mut MapReader<'_, '_>, problems: &Problems) -> Option<Source> {
     let policy = problems.place(map.pos()).file;
     let base = Path::new(&*policy).parent().unwrap_or(Path::new(""));
-    let path = |map: &mut MapReader<'_, '_>, key| map.text(key).map(|text| base.join(text));
-    let location = match path(map, "file") {
+    let location = match read_path(map, "file", base) {
         Some(file) => Location::File(file),
         None => Location::Url(Remote {
-            every_ns: (map.duration_ns("every", SECOND_NS / 2..=7 * 86_400 * SECOND_NS))
+            every_ns: map
+                .duration_ns("every", SECOND_NS / 2..=7 * 86_400 * SECOND_NS)
                 .unwrap_or(EVERY_NS),
-            timeout_ns: (map.duration_ns("timeout", SECOND_NS / 10..=3_600 * SECOND_NS))
+            timeout_ns: map
+                .duration_ns("timeout", SECOND_NS / 10..=3_600 * SECOND_NS)
                 .unwrap_or(TIMEOUT_NS),
-            token_file: path(map, "token_file"),
-            ca_file: path(map, "ca_file"),
+            token_file: read_path(map, "token_file", base),
+            ca_file: read_path(map, "ca_file", base),
             url: read_url(map)?,
         }),
     };
@@ -77,8 +84,12 @@ fn read_source(map: &mut MapReader<'_, '_>, problems: &Problems) -> Option<Sourc
         column: map.text("column").map(str::to_owned),
         min_keys: map.u64_in("min_keys", 0..=u32::MAX.into()).unwrap_or(1),
         max_bytes: map.size_bytes("max_size", 1..=4 << 30).unwrap_or(MAX_BYTES),
-        copy_dir: path(map, "copy_dir"),
+        copy_dir: read_path(map, "copy_dir", base),
     })
+}
+
+fn read_path(map: &mut MapReader<'_, '_>, key: &'static str, base: &Path) -> Option<PathBuf> {
+    Some(base.join(map.text(key)?))
 }
 
 fn read_url(map: &mut MapReader<'_, '_>) -> Option<String> {
@@ -111,14 +122,24 @@ fn read_values(
         problems.at(node.pos, &path, message);
         return None;
     };
-    let pairs = Vec::from_iter(entries.iter().map(|entry| pair(entry, &path, problems)));
-    let pairs = pairs.into_iter().collect::<Option<Vec<_>>>()?;
-    let table = LookupTable::new(pairs.iter().copied());
-    let table = (table.inspect_err(|error| report(problems, node.pos, &path, error))).ok()?;
-    match has_networks {
-        true => Some(table.with_list(networks_of(&pairs, node, &path, problems)?)),
-        false => Some(table),
+    let mut pairs = Vec::with_capacity(entries.len());
+    for entry in entries {
+        pairs.extend(read_pair(entry, &path, problems));
     }
+    if pairs.len() < entries.len() {
+        return None; // The invalid entries were already reported.
+    }
+    let table = match LookupTable::new(pairs.iter().copied()) {
+        Ok(table) => table,
+        Err(error) => {
+            report(problems, node.pos, &path, &error);
+            return None;
+        }
+    };
+    if !has_networks {
+        return Some(table);
+    }
+    Some(table.with_list(networks_of(&pairs, node, &path, problems)?))
 }
 
 /// The list of a mapping `node` whose keys are networks.
@@ -128,11 +149,7 @@ fn networks_of(
     path: &str,
     problems: &Problems,
 ) -> Option<List> {
-    let mut builder = Builder::new(true, [0; 16]);
-    let added = (pairs.iter().zip(1..)).try_for_each(|((key, value), number)| {
-        builder.add(number, key.as_bytes(), value.as_bytes(), &|_| Ok(()))
-    });
-    match added.and_then(|()| builder.finish()) {
+    match snapshot_of(pairs) {
         Ok(snapshot) => {
             let list = List::new(None, true);
             list.replace(snapshot.into());
@@ -147,7 +164,16 @@ fn networks_of(
     }
 }
 
-fn pair<'e>(entry: &'e Entry, path: &str, problems: &Problems) -> Option<(&'e str, &'e str)> {
+/// Builds a snapshot of networks. An error counts entries as lines.
+fn snapshot_of(pairs: &[(&str, &str)]) -> Result<Snapshot, BadLine> {
+    let mut builder = Builder::new(true, [0; 16]);
+    for ((key, value), number) in pairs.iter().zip(1..) {
+        builder.add(number, key.as_bytes(), value.as_bytes(), &|_| Ok(()))?;
+    }
+    builder.finish()
+}
+
+fn read_pair<'e>(entry: &'e Entry, path: &str, problems: &Problems) -> Option<(&'e str, &'e str)> {
     let path = || format!("{path}.{}", shorten(&entry.key));
     let Some(value) = entry.value.as_text() else {
         let message = format!("expected a single value, found {}", entry.value.kind());
@@ -185,25 +211,36 @@ pub(super) fn print(out: &mut String, from: &str, values: &LookupTable) {
 
 /// The settings of a source that are not their defaults.
 pub(crate) fn settings(source: &Source) -> Vec<(&'static str, String)> {
-    let path = |path: &PathBuf| path.display().to_string();
-    let duration = |ns, default| (ns != default).then(|| DurationText(ns).to_string());
-    let mut all = match &source.location {
-        Location::File(file) => vec![("file", Some(path(file)))],
-        Location::Url(remote) => vec![
-            ("url", Some(remote.url.clone())),
-            ("every", duration(remote.every_ns, EVERY_NS)),
-            ("timeout", duration(remote.timeout_ns, TIMEOUT_NS)),
-            ("token_file", remote.token_file.as_ref().map(path)),
-            ("ca_file", remote.ca_file.as_ref().map(path)),
-        ],
-    };
-    let number = |number: u64, default| (number != default).then(|| number.to_string());
-    all.extend([
-        ("column", source.column.clone()),
-        ("min_keys", number(source.min_keys, 1)),
-        ("max_size", number(source.max_bytes, MAX_BYTES)),
-        ("copy_dir", source.copy_dir.as_ref().map(path)),
-    ]);
-    let given = |(key, value): (_, Option<_>)| Some((key, value?));
-    all.into_iter().filter_map(given).collect()
+    let mut all = Vec::new();
+    match &source.location {
+        Location::File(file) => all.push(("file", file.display().to_string())),
+        Location::Url(remote) => {
+            all.push(("url", remote.url.clone()));
+            if remote.every_ns != EVERY_NS {
+                all.push(("every", DurationText(remote.every_ns).to_string()));
+            }
+            if remote.timeout_ns != TIMEOUT_NS {
+                all.push(("timeout", DurationText(remote.timeout_ns).to_string()));
+            }
+            if let Some(file) = &remote.token_file {
+                all.push(("token_file", file.display().to_string()));
+            }
+            if let Some(file) = &remote.ca_file {
+                all.push(("ca_file", file.display().to_string()));
+            }
+        }
+    }
+    if let Some(column) = &source.column {
+        all.push(("column", column.clone()));
+    }
+    if source.min_keys != 1 {
+        all.push(("min_keys", source.min_keys.to_string()));
+    }
+    if source.max_bytes != MAX_BYTES {
+        all.push(("max_size", source.max_bytes.to_string()));
+    }
+    if let Some(directory) = &source.copy_dir {
+        all.push(("copy_dir", directory.display().to_string()));
+    }
+    all
 }

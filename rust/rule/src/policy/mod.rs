@@ -69,9 +69,10 @@ pub fn parse_limits(file_name: &str, yaml: &str) -> Result<Policy, Vec<PolicyErr
 // spec: rule-16, attr-11
 pub fn parse_file(file_name: &str, text: &str) -> Result<Policy, Vec<PolicyError>> {
     let suffix = file_name.rsplit('.').next().unwrap_or_default();
-    match suffix.eq_ignore_ascii_case("toml") {
-        true => crate::registry::parse(file_name, text),
-        false => parse_limits(file_name, text),
+    if suffix.eq_ignore_ascii_case("toml") {
+        crate::registry::parse(file_name, text)
+    } else {
+        parse_limits(file_name, text)
     }
 }
 
@@ -84,8 +85,10 @@ pub fn read_limits(map: &mut MapReader<'_, '_>, problems: &Problems) -> Policy {
     let path = map.path_of("limits");
     let items = map.list("limits").unwrap_or_default();
     if let Some(excess) = items.get(MAX_RULES) {
-        let (count, most) = (items.len(), MAX_RULES);
-        let error = RuleError::TooManyRules { count, most };
+        let error = RuleError::TooManyRules {
+            count: items.len(),
+            most: MAX_RULES,
+        };
         problems.at(excess.pos, &path, error.to_string());
         return Policy::default();
     }
@@ -128,10 +131,10 @@ fn read_rule(
     let mut map = MapReader::new(node, path, problems)?;
     let mut draft = Draft::default();
     draft.spec.name = map.text("name").unwrap_or_default().to_owned();
-    for option in OPTIONS
-        .iter()
-        .filter(|o| !matches!(o.input, Input::Structured))
-    {
+    for option in OPTIONS {
+        if matches!(option.input, Input::Structured) {
+            continue;
+        }
         if option.key == "queue" && map.node("queue").is_some_and(|own| own.as_map().is_some()) {
             read_queue(&mut map, &mut draft.extensions);
         } else if let Some(text) = map.text(option.key) {
@@ -186,20 +189,7 @@ fn report(map: &MapReader<'_, '_>, node: &Node, problems: &Problems, error: &Rul
         _ => None,
     };
     let pos = named.or(value.map(|value| value.pos)).unwrap_or(node.pos);
-    let suggestion = match error {
-        RuleError::UnknownWord { suggestion, .. } => suggestion.clone(),
-        _ => None,
-    };
-    let message = match error {
-        RuleError::UnknownWord { text, known, .. } => format!("{text} is not one of: {known}"),
-        _ => error.to_string(),
-    };
-    problems.report(
-        problems.place(pos),
-        &map.path_of(setting),
-        message,
-        suggestion,
-    );
+    attributes::report(problems, pos, &map.path_of(setting), error);
 }
 
 /// The position of the first key or scalar equal to `text`, at or below `node`.
@@ -207,14 +197,17 @@ fn position_of(node: &Node, text: &str) -> Option<Pos> {
     if node.as_text() == Some(text) {
         return Some(node.pos);
     }
-    let entries = node.as_map().unwrap_or_default();
-    let items = node.as_list().unwrap_or_default();
-    let in_entry = entries.iter().find_map(|entry| {
-        let here = entry.key == text;
-        here.then_some(entry.pos)
-            .or_else(|| position_of(&entry.value, text))
-    });
-    in_entry.or_else(|| items.iter().find_map(|item| position_of(item, text)))
+    for entry in node.as_map().unwrap_or_default() {
+        if entry.key == text {
+            return Some(entry.pos);
+        }
+        if let Some(pos) = position_of(&entry.value, text) {
+            return Some(pos);
+        }
+    }
+    node.as_list()?
+        .iter()
+        .find_map(|item| position_of(item, text))
 }
 
 fn names(map: &mut MapReader<'_, '_>, key: &'static str) -> Vec<String> {
@@ -225,12 +218,8 @@ fn names(map: &mut MapReader<'_, '_>, key: &'static str) -> Vec<String> {
 fn read_descriptors(map: &mut MapReader<'_, '_>, problems: &Problems) -> Vec<DescriptorSpec> {
     let path = map.path_of("descriptors");
     let mut specs = Vec::new();
-    for (index, item) in map
-        .list("descriptors")
-        .unwrap_or_default()
-        .iter()
-        .enumerate()
-    {
+    let items = map.list("descriptors").unwrap_or_default();
+    for (index, item) in items.iter().enumerate() {
         let path = format!("{path}[{index}]");
         let Some(mut entry) = MapReader::new(item, &path, problems) else {
             continue;

@@ -25,79 +25,112 @@ pub(crate) fn summary(value: Option<String>) -> String {
 }
 
 pub(crate) fn descriptors(entries: &[DescriptorPattern]) -> String {
-    let entry = |entry: &DescriptorPattern| {
-        let fallback = entry.fallback.as_ref();
-        let known = fallback.map(|f| &f.known).filter(|known| !known.is_empty());
-        let any = entry.value == ValuePattern::Any;
-        mapping([
-            ("key", Some(bytes(&entry.key))),
-            ("value", (!any).then(|| bytes(&entry.value.text()))),
-            ("fallback", fallback.map(|f| bytes(&f.value))),
-            ("known", known.map(|all| list(all.iter().map(|k| bytes(k))))),
-            ("shared", entry.shared.then(|| "true".to_owned())),
-        ])
-    };
-    block(entries.iter().map(entry)).unwrap_or_else(|| "[]".to_owned())
+    block(entries.iter().map(descriptor)).unwrap_or_else(|| "[]".to_owned())
+}
+
+fn descriptor(entry: &DescriptorPattern) -> String {
+    let mut fields = vec![("key", bytes(&entry.key))];
+    if entry.value != ValuePattern::Any {
+        fields.push(("value", bytes(&entry.value.text())));
+    }
+    if let Some(fallback) = &entry.fallback {
+        fields.push(("fallback", bytes(&fallback.value)));
+        if !fallback.known.is_empty() {
+            fields.push((
+                "known",
+                list(fallback.known.iter().map(|value| bytes(value))),
+            ));
+        }
+    }
+    if entry.shared {
+        fields.push(("shared", "true".to_owned()));
+    }
+    mapping(fields)
 }
 
 pub(crate) fn conditions(alternatives: &[Alternative]) -> Option<String> {
-    let clause = |clause: &Clause| {
-        let test = match &clause.test {
-            Test::Like(patterns) => list(patterns.iter().map(|p| bytes(&p.text()))),
-            Test::Within(networks) => {
-                let entries = networks.entries().iter().map(|entry| scalar(entry));
-                mapping([("networks", Some(list(entries)))])
-            }
-        };
-        (bytes(&clause.key), Some(test))
-    };
     block(
         alternatives
             .iter()
-            .map(|a| mapping(a.clauses.iter().map(clause))),
+            .map(|alternative| mapping(alternative.clauses.iter().map(clause))),
     )
 }
 
+/// The key and the value of a clause.
+fn clause(clause: &Clause) -> (String, String) {
+    let test = match &clause.test {
+        Test::Like(patterns) => list(patterns.iter().map(|pattern| bytes(&pattern.text()))),
+        Test::Within(networks) => {
+            let entries = networks.entries().iter().map(|entry| scalar(entry));
+            mapping([("networks", list(entries))])
+        }
+    };
+    (bytes(&clause.key), test)
+}
+
 pub(crate) fn tiers(tiers: &TiersSpec) -> String {
-    let rates = tiers.rates.iter();
-    let rates = mapping(rates.map(|(value, rate)| (bytes(value), Some(scalar(rate)))));
-    format!("{{by: {}, rates: {rates}}}", bytes(&tiers.by))
+    let rates = tiers
+        .rates
+        .iter()
+        .map(|(value, rate)| (bytes(value), scalar(rate)));
+    mapping([("by", bytes(&tiers.by)), ("rates", mapping(rates))])
 }
 
 pub(crate) fn charge(charge: &ChargeAfter) -> String {
-    let statuses = charge.statuses.iter().map(|status| bytes(&status.text()));
-    let status = (!charge.statuses.is_empty()).then(|| list(statuses));
-    let flag = charge.switch.iter();
-    let flag = flag.map(|switch| (switch.word(), Some(scalar(&switch.flag.name))));
-    let entries = [("after", Some("response".to_owned())), ("status", status)];
-    mapping(entries.into_iter().chain(flag))
+    let mut fields = vec![("after", "response".to_owned())];
+    if !charge.statuses.is_empty() {
+        let statuses = charge.statuses.iter().map(|status| bytes(&status.text()));
+        fields.push(("status", list(statuses)));
+    }
+    if let Some(switch) = &charge.switch {
+        fields.push((switch.word(), scalar(&switch.flag.name)));
+    }
+    mapping(fields)
 }
 
 pub(crate) fn log(log: &LogLine) -> String {
-    let message = log.message.as_deref().map(scalar);
-    mapping([("message", message), ("fields", names(&log.fields))])
+    let mut fields = Vec::new();
+    if let Some(message) = &log.message {
+        fields.push(("message", scalar(message)));
+    }
+    if let Some(names) = names(&log.fields) {
+        fields.push(("fields", names));
+    }
+    mapping(fields)
 }
 
 pub(crate) fn headers(denial: &Denial) -> Option<String> {
-    let headers = denial.headers.iter();
-    let headers = headers.map(|(name, value)| (scalar(name), Some(scalar(value))));
-    (!denial.headers.is_empty()).then(|| mapping(headers))
+    if denial.headers.is_empty() {
+        return None;
+    }
+    Some(mapping(
+        denial
+            .headers
+            .iter()
+            .map(|(name, value)| (scalar(name), scalar(value))),
+    ))
 }
 
 pub(crate) fn names(names: &[String]) -> Option<String> {
-    (!names.is_empty()).then(|| list(names.iter().map(|name| scalar(name))))
+    if names.is_empty() {
+        return None;
+    }
+    Some(list(names.iter().map(|name| scalar(name))))
 }
 
+/// A block list; `None` without items.
 fn block(items: impl Iterator<Item = String>) -> Option<String> {
     let block = items.fold(String::new(), |block, item| block + ITEM + &item);
     (!block.is_empty()).then_some(block)
 }
 
-/// A flow mapping of the entries that have a value.
-fn mapping(entries: impl IntoIterator<Item = (impl std::fmt::Display, Option<String>)>) -> String {
-    let entries = entries.into_iter();
-    let entries = entries.filter_map(|(key, value)| Some(format!("{key}: {}", value?)));
-    format!("{{{}}}", entries.collect::<Vec<_>>().join(", "))
+/// A flow mapping.
+fn mapping(entries: impl IntoIterator<Item = (impl std::fmt::Display, String)>) -> String {
+    let entries: Vec<_> = entries
+        .into_iter()
+        .map(|(key, value)| format!("{key}: {value}"))
+        .collect();
+    format!("{{{}}}", entries.join(", "))
 }
 
 fn bytes(text: &[u8]) -> String {
@@ -110,10 +143,12 @@ fn list(items: impl Iterator<Item = String>) -> String {
 
 /// Formats a YAML scalar, in double quotes unless it is unambiguous without them.
 pub(crate) fn scalar(text: &str) -> String {
-    let bare = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '/' | '.');
-    let starts = text.starts_with(|c: char| c.is_ascii_alphanumeric());
-    let empty = ["null", "true", "false", "yes", "no", "on", "off", "y", "n"];
-    if starts && text.chars().all(bare) && !empty.contains(&text.to_ascii_lowercase().as_str()) {
+    let keywords = ["null", "true", "false", "yes", "no", "on", "off", "y", "n"];
+    let is_bare = text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '/' | '.'));
+    if is_bare && !keywords.contains(&text.to_ascii_lowercase().as_str()) {
         return text.to_owned();
     }
     let mut out = String::from("\"");

@@ -7,12 +7,12 @@ use std::cell::RefCell;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use super::error::PolicyError;
+use super::error::{note_omitted, PolicyError};
 use super::yaml::{nearest, Node, Pos, Value};
 use crate::duration::{parse_duration_ns, shorten, DurationText};
 use crate::error::{Place, RuleError};
 use crate::limits::MAX_REPORTED_ERRORS;
-use crate::scalar::{parse_bool, parse_size_bytes};
+use crate::scalar::{is_digits, parse_bool, parse_size_bytes};
 
 /// Collects the errors in one file. All readers of the document share it by reference.
 #[derive(Debug)]
@@ -78,12 +78,13 @@ impl Problems {
 
     /// Whether an error was reported for the key at `path` or a key below it.
     pub(super) fn has_at(&self, path: &str) -> bool {
-        let at = |error: &PolicyError| {
-            let rest = error.key.strip_prefix(path);
-            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
-        };
+        let found = self.found.borrow();
+        let is_reported = found
+            .iter()
+            .filter_map(|error| error.key.strip_prefix(path))
+            .any(|rest| rest.is_empty() || rest.starts_with(['.', '[']));
         // Discarded errors may have been about this key, and the file is rejected anyway.
-        self.found.borrow().iter().any(at) || *self.more.borrow() > 0
+        is_reported || *self.more.borrow() > 0
     }
 
     /// Whether nothing was reported.
@@ -95,17 +96,7 @@ impl Problems {
     pub fn into_errors(self) -> Vec<PolicyError> {
         let mut errors = self.found.into_inner();
         errors.sort_by(|a, b| a.place.cmp(&b.place));
-        let more = self.more.into_inner();
-        if let (true, Some(last)) = (more > 0, errors.last()) {
-            let (place, key) = (last.place.clone(), String::new());
-            let message = format!("{more} more errors after this one are not shown");
-            errors.push(PolicyError {
-                place,
-                key,
-                message,
-                suggestion: None,
-            });
-        }
+        note_omitted(&mut errors, self.more.into_inner());
         errors
     }
 }
@@ -184,6 +175,15 @@ impl<'d, 'p> MapReader<'d, 'p> {
         self.node.get(key).is_some()
     }
 
+    /// Those of `keys` that are present, with or without a value. All of them count as read.
+    pub(super) fn present(&mut self, keys: &[&'static str]) -> Vec<&'static str> {
+        self.known.extend(keys);
+        keys.iter()
+            .copied()
+            .filter(|key| self.node.get(key).is_some())
+            .collect()
+    }
+
     /// Reports `advice` if this obsolete key is present.
     pub fn renamed(&mut self, key: &'static str, advice: &str) {
         if self.node.get(key).is_some() {
@@ -229,7 +229,7 @@ impl<'d, 'p> MapReader<'d, 'p> {
         let message = match parse_u64(text) {
             Some(number) if range.contains(&number) => return Some(number),
             Some(_) => format!("{text} is outside {} to {}", range.start(), range.end()),
-            None if !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit()) => {
+            None if is_digits(text) => {
                 format!(
                     "{} is outside {} to {}",
                     shorten(text),
@@ -249,7 +249,8 @@ impl<'d, 'p> MapReader<'d, 'p> {
         match parse_duration_ns(key, text) {
             Ok(ns) if range.contains(&ns) => return Some(ns),
             Ok(_) => {
-                let (least, most) = (DurationText(*range.start()), DurationText(*range.end()));
+                let least = DurationText(*range.start());
+                let most = DurationText(*range.end());
                 self.problem(key, format!("{text} is outside {least} to {most}"));
             }
             Err(error) => self.rule_problem(key, &error),

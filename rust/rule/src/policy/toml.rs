@@ -7,7 +7,7 @@ use ::toml::de::{DeTable, DeValue};
 
 use super::error::PolicyError;
 use super::reader::Problems;
-use super::yaml::{Entry, Node, Pos, Value};
+use super::yaml::{saturate, to_index, Entry, Node, Pos, Value};
 use crate::limits::{MAX_DOCUMENT_BYTES, MAX_DOCUMENT_NODES};
 use crate::scalar::strip_bom;
 
@@ -44,12 +44,11 @@ pub fn parse(file: &str, text: &str) -> Result<Node, Vec<PolicyError>> {
     let (root, errors) = DeTable::parse_recoverable(text);
     for error in errors {
         let at = error.span().map_or(0, |span| span.start);
-        let hint = match text
-            .get(at..)
-            .is_some_and(|rest| rest.starts_with('\u{a0}'))
-        {
-            true => "; this is a no-break space (U+00A0): use a plain space",
-            false => "",
+        let rest = text.get(at..).unwrap_or_default();
+        let hint = if rest.starts_with('\u{a0}') {
+            "; this is a no-break space (U+00A0): use a plain space"
+        } else {
+            ""
         };
         let message = format!("this is not TOML: {}{hint}", error.message());
         problems.at(index.at(at), "", message);
@@ -65,12 +64,11 @@ pub fn parse(file: &str, text: &str) -> Result<Node, Vec<PolicyError>> {
 
 /// Whether the value at `pos` is a quoted string.
 pub fn is_quoted(text: &str, pos: Pos) -> bool {
-    let before = |n: u32| usize::try_from(n.saturating_sub(1)).unwrap_or(usize::MAX);
     let line = strip_bom(text)
         .split('\n')
-        .nth(before(pos.line))
+        .nth(to_index(pos.line))
         .unwrap_or("");
-    matches!(line.chars().nth(before(pos.column)), Some('"' | '\''))
+    matches!(line.chars().nth(to_index(pos.column)), Some('"' | '\''))
 }
 
 /// Converts byte offsets to lines and columns.
@@ -82,6 +80,7 @@ struct LineIndex<'t> {
     blocks: Vec<usize>,
 }
 
+/// Counts the bytes that start a character. The others are `0b10xx_xxxx`, as in `é`, `c3 a9`.
 fn characters(utf8: &[u8]) -> usize {
     utf8.iter().filter(|byte| **byte & 0xc0 != 0x80).count()
 }
@@ -110,7 +109,6 @@ impl<'t> LineIndex<'t> {
         let line = self.lines.partition_point(|start| *start <= offset);
         let start = self.lines.get(line.saturating_sub(1)).copied();
         let before = self.characters_before(offset) - self.characters_before(start.unwrap_or(0));
-        let saturate = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
         Pos {
             line: saturate(line),
             column: saturate(before + 1),

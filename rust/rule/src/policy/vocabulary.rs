@@ -12,7 +12,6 @@ use crate::attributes::{Glob, Networks};
 use crate::condition::{Alternative, Clause, Test};
 use crate::denial::Denial;
 use crate::duration::shorten;
-use crate::error::RuleError;
 use crate::extensions::Extensions;
 use crate::internal::queue::{parse_size, parse_timeout};
 use crate::log_line::LogLine;
@@ -43,17 +42,15 @@ pub(super) fn read_conditions(
             problems.at(item.pos, &path, message);
             continue;
         };
-        let clauses = entries.iter().filter_map(|entry| {
+        let mut clauses = Vec::new();
+        for entry in entries {
             let path = format!("{path}.{}", shorten(&entry.key));
-            let test = read_test(key, entry, &path, problems)?;
-            Some(Clause {
-                key: entry.key.clone().into_bytes(),
-                test,
-            })
-        });
-        alternatives.push(Alternative {
-            clauses: clauses.collect(),
-        });
+            if let Some(test) = read_test(key, entry, &path, problems) {
+                let key = entry.key.clone().into_bytes();
+                clauses.push(Clause { key, test });
+            }
+        }
+        alternatives.push(Alternative { clauses });
     }
     alternatives
 }
@@ -200,28 +197,24 @@ pub(super) fn read_charge(
     problems: &Problems,
 ) -> Option<ChargeAfter> {
     let mut charge = map.map("charge")?;
-    let after = match charge.has("after") {
-        true => charge.word("after", &["request", "response"]),
-        false => {
-            charge.problem("after", "this key is required: request or response");
-            None
-        }
+    let after = if charge.has("after") {
+        charge.word("after", &["request", "response"])
+    } else {
+        charge.problem("after", "this key is required: request or response");
+        None
     };
     let path = charge.path_of("status");
     let mut statuses = Vec::new();
     let listed = charge.node("status");
     for (path, node) in listed.map_or_else(Vec::new, |node| one_or_more(node, &path)) {
-        match node
-            .as_text()
-            .map(|text| Glob::parse_for("status", Subject::Status, text))
-        {
-            Some(Ok(pattern)) => statuses.push(pattern),
-            Some(Err(error)) => problems.at(node.pos, &path, error.to_string()),
-            None => problems.at(
-                node.pos,
-                &path,
-                format!("expected a status like 401 or 5*, found {}", node.kind()),
-            ),
+        let Some(text) = node.as_text() else {
+            let message = format!("expected a status like 401 or 5*, found {}", node.kind());
+            problems.at(node.pos, &path, message);
+            continue;
+        };
+        match Glob::parse_for("status", Subject::Status, text) {
+            Ok(pattern) => statuses.push(pattern),
+            Err(error) => problems.at(node.pos, &path, error.to_string()),
         }
     }
     if statuses.len() > crate::limits::MAX_PATTERNS {
@@ -239,13 +232,18 @@ pub(super) fn read_charge(
 }
 
 /// Reads `queue: {size: N, timeout: TIME}`.
-pub(super) fn read_queue(map: &mut MapReader<'_, '_>, extensions: &mut Extensions) -> Option<()> {
-    let mut queue = map.map("queue")?;
-    let size = queue.required_text("size").map(parse_size).transpose();
-    extensions.queue_size = size
-        .inspect_err(|error| queue.problem("size", error.to_string()))
-        .unwrap_or(Some(0))
-        .or(Some(0));
+pub(super) fn read_queue(map: &mut MapReader<'_, '_>, extensions: &mut Extensions) {
+    let Some(mut queue) = map.map("queue") else {
+        return;
+    };
+    // A size that is missing or invalid counts as 0, so that it is reported only once.
+    extensions.queue_size = Some(0);
+    if let Some(text) = queue.required_text("size") {
+        match parse_size(text) {
+            Ok(size) => extensions.queue_size = Some(size),
+            Err(error) => queue.problem("size", error.to_string()),
+        }
+    }
     match queue.text("timeout").map(parse_timeout).transpose() {
         Ok(timeout_ns) => extensions.queue_timeout_ns = timeout_ns,
         Err(error) => queue.problem("timeout", error.to_string()),
@@ -257,7 +255,6 @@ pub(super) fn read_queue(map: &mut MapReader<'_, '_>, extensions: &mut Extension
             "the queue has a timeout; keep one of the two",
         );
     }
-    Some(())
 }
 
 /// Reads `fallback` and `known` of a descriptor.
@@ -285,14 +282,11 @@ pub(super) fn read_log(map: &mut MapReader<'_, '_>) -> Option<LogLine> {
         fields: fields.into_iter().map(str::to_owned).collect(),
     };
     log.finish();
-    Some(line).filter(|line| *line != LogLine::default())
+    (line != LogLine::default()).then_some(line)
 }
 
 /// Reads `raw_body`, `raw_body_type` and `raw_headers`.
 pub(super) fn read_denial(map: &mut MapReader<'_, '_>, problems: &Problems) -> Option<Denial> {
-    let report = |map: &mut MapReader<'_, '_>, key: &'static str, error: &RuleError| {
-        map.problem(key, error.to_string());
-    };
     let body = map.text("raw_body");
     let content_type = map.text("raw_body_type");
     if body.is_none() && content_type.is_some() && !map.has("raw_body") {
@@ -305,7 +299,7 @@ pub(super) fn read_denial(map: &mut MapReader<'_, '_>, problems: &Problems) -> O
     if let Some(body) = body {
         match Denial::new(body, content_type) {
             Ok(made) => denial = Some(made),
-            Err(error) => report(map, error.setting(), &error),
+            Err(error) => map.problem(error.setting(), error.to_string()),
         }
     }
     let path = map.path_of("raw_headers");
@@ -329,7 +323,7 @@ pub(super) fn read_denial(map: &mut MapReader<'_, '_>, problems: &Problems) -> O
             problems.at(entry.pos, &path, error.to_string());
         }
     }
-    Some(with_headers).filter(|denial| *denial != Denial::default())
+    (with_headers != Denial::default()).then_some(with_headers)
 }
 
 #[cfg(test)]

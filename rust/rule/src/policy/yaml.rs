@@ -229,23 +229,23 @@ fn first_document(file: &str, text: &str) -> Result<Document, Vec<PolicyError>> 
 /// Adds advice for two common mistakes: an unquoted `*`, which YAML reads as an alias, and a
 /// no-break space.
 fn with_hint(text: &str, pos: Pos, message: String) -> String {
-    let before = |n: u32| usize::try_from(n.saturating_sub(1)).unwrap_or(usize::MAX);
-    let line = text.lines().nth(before(pos.line)).unwrap_or_default();
-    if line.chars().nth(before(pos.column)) == Some('*') {
+    let line = text.lines().nth(to_index(pos.line)).unwrap_or_default();
+    if line.chars().nth(to_index(pos.column)) == Some('*') {
         return format!("{message}; write a value that starts with a star in quotes, like \"*\"");
     }
     // The parser may notice a no-break space only some lines later.
-    let mut lines = text.lines().take(before(pos.line).saturating_add(1));
-    let misplaced = |line: &str| {
-        line.contains(":\u{a0}") || line.trim_start_matches([' ', '-']).starts_with('\u{a0}')
-    };
-    if let Some(at) = lines.position(misplaced) {
+    let mut lines = text.lines().take(to_index(pos.line).saturating_add(1));
+    if let Some(at) = lines.position(has_misplaced_no_break_space) {
         return format!(
             "{message}; line {} has a no-break space (U+00A0): use a plain space",
             at + 1
         );
     }
     message
+}
+
+fn has_misplaced_no_break_space(line: &str) -> bool {
+    line.contains(":\u{a0}") || line.trim_start_matches([' ', '-']).starts_with('\u{a0}')
 }
 
 fn single_error(file: &str, pos: Pos, message: String) -> Vec<PolicyError> {
@@ -257,7 +257,12 @@ fn single_error(file: &str, pos: Pos, message: String) -> Vec<PolicyError> {
     }]
 }
 
-fn saturate(n: usize) -> u32 {
+/// Converts a line or a column, which counts from 1, to an index from 0.
+pub(super) fn to_index(n: u32) -> usize {
+    usize::try_from(n.saturating_sub(1)).unwrap_or(usize::MAX)
+}
+
+pub(super) fn saturate(n: usize) -> u32 {
     u32::try_from(n).unwrap_or(u32::MAX)
 }
 

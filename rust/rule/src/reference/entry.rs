@@ -47,7 +47,7 @@ impl Entry {
         match &level.value {
             ValuePattern::Exact(value) => [&level.key, b"_", value, b""],
             ValuePattern::Prefix(prefix) => [&level.key, b"_", prefix, b"*"],
-            ValuePattern::Any if self.stars >> at & 1 == 1 => [&level.key, b"_", b"", b"*"],
+            ValuePattern::Any if has_level(self.stars, at) => [&level.key, b"_", b"", b"*"],
             ValuePattern::Any => [&level.key, b"", b"", b""],
         }
     }
@@ -65,16 +65,30 @@ impl Entry {
         ]
     }
 
+    /// Applies one word of the text form; `None` if it is unknown.
     fn set(&mut self, word: &str) -> Option<()> {
-        let bit = |level: &str| 1u32.checked_shl(level.parse().ok()?);
         match word.split_once('=') {
-            Some(("measured", level)) => self.measured |= bit(level)?,
-            Some(("star", level)) => self.stars |= bit(level)?,
+            Some(("measured", level)) => self.measured |= parse_level(level)?,
+            Some(("star", level)) => self.stars |= parse_level(level)?,
             _ if word == "tree" => {}
-            _ => *self.flags().into_iter().find(|flag| flag.0 == word)?.1 = true,
+            _ => {
+                let (_, flag) = self.flags().into_iter().find(|(name, _)| *name == word)?;
+                *flag = true;
+            }
         }
         Some(())
     }
+}
+
+/// Whether a level is in a set. The root is the lowest bit, so `0b101` has levels 0 and 2.
+#[inline]
+fn has_level(levels: u32, level: usize) -> bool {
+    (levels >> level) & 1 == 1
+}
+
+/// The set that has only the level with this number.
+fn parse_level(text: &str) -> Option<u32> {
+    1u32.checked_shl(text.parse().ok()?)
 }
 
 impl FromStr for Entry {
@@ -97,11 +111,14 @@ impl FromStr for Entry {
 impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("tree")?;
-        for (word, _) in { *self }.flags().into_iter().filter(|flag| *flag.1) {
-            write!(f, " {word}")?;
+        let mut copy = *self;
+        for (word, is_set) in copy.flags() {
+            if *is_set {
+                write!(f, " {word}")?;
+            }
         }
-        for (word, bits) in [("measured", self.measured), ("star", self.stars)] {
-            for level in (0..u32::BITS).filter(|level| bits >> level & 1 == 1) {
+        for (word, levels) in [("measured", self.measured), ("star", self.stars)] {
+            for level in (0..u32::BITS as usize).filter(|level| has_level(levels, *level)) {
                 write!(f, " {word}={level}")?;
             }
         }

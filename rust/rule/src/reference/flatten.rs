@@ -40,6 +40,15 @@ impl<'b> Item<'b> {
     fn limit(&self) -> Option<&'b Limit> {
         self.branch().limit.as_ref()
     }
+
+    /// One bit for each level that `has` a property, from the root in the lowest bit. If the first
+    /// and the third have it, that is `0b101`.
+    fn levels(&self, has: fn(&Branch) -> bool) -> u32 {
+        self.chain
+            .iter()
+            .rev()
+            .fold(0, |bits, branch| (bits << 1) | u32::from(has(branch)))
+    }
 }
 
 /// Adds the rules of one domain.
@@ -61,8 +70,17 @@ pub(super) fn domain(
     let needed = needed(&items);
     let mut taken = names.singles.iter().map(|s| (*s).to_owned()).collect();
     let mut built = Vec::new();
-    let items = items.iter().filter(|item| needed[item.index]).map(Some);
-    for item in items.chain(domain.branches.is_empty().then_some(None)) {
+    // `None` stands for the placeholder of a domain without descriptors.
+    let wanted: Vec<Option<&Item<'_>>> = if domain.branches.is_empty() {
+        vec![None]
+    } else {
+        items
+            .iter()
+            .filter(|item| needed[item.index])
+            .map(Some)
+            .collect()
+    };
+    for item in wanted {
         let spec = match item {
             Some(item) => spec(domain, item, options, &names, &mut taken, notices),
             None => placeholder(domain),
@@ -113,26 +131,29 @@ fn placeholder(domain: &Domain) -> RuleSpec {
 }
 
 fn extensions(item: Option<&Item<'_>>, options: Options) -> Extensions {
-    let (branch, limit) = (item.map(Item::branch), item.and_then(Item::limit));
-    let levels = |has: fn(&Branch) -> bool| {
-        let chain = item.iter().flat_map(|item| item.chain.iter().rev());
-        chain.fold(0, |bits, branch| bits << 1 | u32::from(has(branch)))
+    let mut entry = Entry {
+        no_limit: true,
+        global_shadow: options.shadow_mode,
+        global_quota: options.quota_mode,
+        ..Entry::default()
     };
+    if let Some(item) = item {
+        let branch = item.branch();
+        entry.shadow = branch.shadow;
+        entry.quota = branch.quota;
+        entry.detailed = branch.detailed;
+        entry.measured = item.levels(|branch| branch.measured);
+        entry.stars = item.levels(|branch| branch.value == BranchValue::Wildcard(String::new()));
+        if let Some(limit) = item.limit() {
+            entry.no_limit = false;
+            entry.zero = matches!(limit.rate, Some((0, _)));
+            entry.named = limit.name.is_some();
+        }
+    }
     Extensions {
         overdraft: Overdraft::Reference,
-        metadata: branch.and_then(|branch| branch.metadata.clone()),
-        reference: Some(Entry {
-            no_limit: limit.is_none(),
-            zero: limit.is_some_and(|limit| matches!(limit.rate, Some((0, _)))),
-            named: limit.is_some_and(|limit| limit.name.is_some()),
-            shadow: branch.is_some_and(|branch| branch.shadow),
-            quota: branch.is_some_and(|branch| branch.quota),
-            global_shadow: options.shadow_mode,
-            global_quota: options.quota_mode,
-            detailed: branch.is_some_and(|branch| branch.detailed),
-            measured: levels(|branch| branch.measured),
-            stars: levels(|branch| branch.value == BranchValue::Wildcard(String::new())),
-        }),
+        metadata: item.and_then(|item| item.branch().metadata.clone()),
+        reference: Some(entry),
         ..Extensions::default()
     }
 }
@@ -169,14 +190,16 @@ fn needed(items: &[Item<'_>]) -> Vec<bool> {
     for item in items.iter().filter(|item| item.limit().is_some()) {
         last_limit.insert(item.keys(), item.index);
     }
-    let needed = |item: &Item<'_>| {
-        item.limit().is_some()
-            || item.branch().branches.is_empty()
-            || last_limit
-                .get(&item.keys())
-                .is_some_and(|last| *last > item.index)
-    };
-    items.iter().map(needed).collect()
+    items
+        .iter()
+        .map(|item| {
+            item.limit().is_some()
+                || item.branch().branches.is_empty()
+                || last_limit
+                    .get(&item.keys())
+                    .is_some_and(|last| *last > item.index)
+        })
+        .collect()
 }
 
 /// The limit names that a domain defines and refers to.
@@ -191,7 +214,8 @@ struct Names<'b> {
 
 impl<'b> Names<'b> {
     fn new(items: &[Item<'b>]) -> Self {
-        let (mut singles, mut given) = (BTreeSet::new(), BTreeSet::new());
+        let mut singles = BTreeSet::new();
+        let mut given = BTreeSet::new();
         let mut reserved = BTreeSet::new();
         for limit in items.iter().filter_map(Item::limit) {
             reserved.extend(limit.replaces.iter().map(String::as_str));
@@ -232,18 +256,9 @@ fn spec(
     while given.is_none() && names.reserved.contains(limiter.as_str()) {
         limiter.push('~');
     }
-    let mut notice = |what: String| {
-        notices.push(Notice {
-            rule: name.clone(),
-            place: Some(branch.place.clone()),
-            kind: NoticeKind::Reference { what },
-        });
-    };
     let rate = item.limit().and_then(|limit| limit.rate);
-    let (shadow, quota) = (
-        branch.shadow || options.shadow_mode,
-        branch.quota || options.quota_mode,
-    );
+    let shadow = branch.shadow || options.shadow_mode;
+    let quota = branch.quota || options.quota_mode;
     let mode = match rate {
         None => Some("unlimited"),
         // It needs no counter, because `Entry::zero` marks it as always exceeded.
@@ -258,9 +273,12 @@ fn spec(
         if names.given.contains(other.as_str()) {
             replaces.push(other.clone());
         } else {
-            notice(format!(
-                "it replaces {other}, but no limit in the domain has that name"
-            ));
+            let what = format!("it replaces {other}, but no limit in the domain has that name");
+            notices.push(Notice {
+                rule: name.clone(),
+                place: Some(branch.place.clone()),
+                kind: NoticeKind::Reference { what },
+            });
         }
     }
     RuleSpec {
@@ -281,19 +299,14 @@ fn spec(
 /// The keys whose values appear in the rule's metrics: those with `value_to_metric`, or all of them
 /// with `detailed_metric`. Exact values and shared wildcards cannot vary, so they are left out.
 fn metric_values(item: &Item<'_>) -> Vec<String> {
-    let limited = item
-        .branch()
-        .limit
-        .as_ref()
-        .is_some_and(|l| l.rate.is_some());
-    let all = item.branch().detailed;
-    let varies = |branch: &&&Branch| {
-        let exact = matches!(branch.value, BranchValue::Exact(_));
-        (all || branch.measured) && !branch.shared && !exact
-    };
     let mut keys: Vec<String> = Vec::new();
-    for branch in item.chain.iter().filter(varies).filter(|_| limited) {
-        if !keys.contains(&branch.key) {
+    if item.limit().is_none_or(|limit| limit.rate.is_none()) {
+        return keys;
+    }
+    let all = item.branch().detailed;
+    for branch in &item.chain {
+        let varies = !branch.shared && !matches!(branch.value, BranchValue::Exact(_));
+        if (all || branch.measured) && varies && !keys.contains(&branch.key) {
             keys.push(branch.key.clone());
         }
     }
@@ -318,18 +331,15 @@ fn entry(branch: &Branch) -> DescriptorSpec {
 /// The path as the service's metrics name it, with control characters escaped.
 fn printable(chain: &[&Branch]) -> String {
     let composites: Vec<String> = chain.iter().map(|branch| branch.composite()).collect();
-    let joined = composites.join(".");
-    if !joined.chars().any(char::is_control) {
-        return joined;
-    }
-    let escaped = |c: char| {
+    let mut escaped = String::new();
+    for c in composites.join(".").chars() {
         if c.is_control() {
-            c.escape_default().to_string()
+            escaped.extend(c.escape_default());
         } else {
-            c.to_string()
+            escaped.push(c);
         }
-    };
-    joined.chars().map(escaped).collect()
+    }
+    escaped
 }
 
 /// Reserves a unique name, adding a numeric suffix if `base` is taken.
@@ -354,11 +364,11 @@ fn remove_unreachable(rules: &mut Vec<Rule>, notices: &mut Vec<Notice>) {
         return;
     }
     let hidden: BTreeSet<usize> = hidden.into_iter().map(|(later, _)| later).collect();
-    let mut at = 0;
-    rules.retain(|_| {
-        at += 1;
-        !hidden.contains(&(at - 1))
-    });
+    for (at, rule) in std::mem::take(rules).into_iter().enumerate() {
+        if !hidden.contains(&at) {
+            rules.push(rule);
+        }
+    }
     let left: BTreeSet<String> = rules.iter().map(|rule| rule.limiter.clone()).collect();
     for rule in rules {
         rule.replaces.retain(|name| left.contains(name));

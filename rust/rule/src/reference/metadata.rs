@@ -21,8 +21,10 @@ pub(super) fn to_json(node: &Node, quoted: &BTreeSet<Pos>) -> String {
             format!("[{}]", items.join(", "))
         }
         Value::Map(entries) => {
-            let field = |e: &yaml::Entry| string(&e.key) + ": " + &to_json(&e.value, quoted);
-            let fields: Vec<_> = entries.iter().map(field).collect();
+            let fields: Vec<_> = entries
+                .iter()
+                .map(|entry| format!("{}: {}", string(&entry.key), to_json(&entry.value, quoted)))
+                .collect();
             format!("{{{}}}", fields.join(", "))
         }
     }
@@ -30,15 +32,17 @@ pub(super) fn to_json(node: &Node, quoted: &BTreeSet<Pos>) -> String {
 
 /// Validates and normalizes the `metadata` option of a native rule.
 pub(crate) fn parse(text: &str) -> Result<String, RuleError> {
-    let document = yaml::parse_first("", text.as_bytes()).ok();
-    let document = document.filter(|document| document.root.as_map().is_some());
-    let json = document.map(|document| to_json(&document.root, &document.quoted));
-    json.ok_or_else(|| RuleError::Malformed {
-        setting: "metadata",
-        text: crate::duration::shorten(text),
-        why: "it is not a JSON object".to_owned(),
-        hint: "an object in quotes, like '{\"tier\": \"gold\"}'",
-    })
+    match yaml::parse_first("", text.as_bytes()) {
+        Ok(document) if document.root.as_map().is_some() => {
+            Ok(to_json(&document.root, &document.quoted))
+        }
+        _ => Err(RuleError::Malformed {
+            setting: "metadata",
+            text: crate::duration::shorten(text),
+            why: "it is not a JSON object".to_owned(),
+            hint: "an object in quotes, like '{\"tier\": \"gold\"}'",
+        }),
+    }
 }
 
 pub(super) fn boolean(text: &str) -> Option<bool> {
@@ -50,12 +54,22 @@ pub(super) fn boolean(text: &str) -> Option<bool> {
 }
 
 fn number(text: &str) -> Option<f64> {
+    if text.starts_with('_') {
+        return None;
+    }
     let digits = text.replace('_', "");
-    let integer = |(prefix, radix)| u32::from_str_radix(digits.strip_prefix(prefix)?, radix).ok();
-    let radixes = [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8)];
-    let number = radixes.into_iter().find_map(integer).map(f64::from);
-    let number = number.or_else(|| digits.parse().ok())?;
-    (number.is_finite() && !text.starts_with('_')).then_some(number)
+    for (prefix, radix) in [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8)] {
+        let Some(rest) = digits.strip_prefix(prefix) else {
+            continue;
+        };
+        if let Ok(integer) = u32::from_str_radix(rest, radix) {
+            return Some(integer.into());
+        }
+    }
+    digits
+        .parse()
+        .ok()
+        .filter(|number: &f64| number.is_finite())
 }
 
 fn string(text: &str) -> String {

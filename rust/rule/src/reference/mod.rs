@@ -12,7 +12,7 @@ use crate::error::Place;
 use crate::limits::{CALENDAR_MONTH_NS, MAX_REPORTED_ERRORS};
 use crate::override_unit::OverrideUnit;
 use crate::policy::document::Policy;
-use crate::policy::error::PolicyError;
+use crate::policy::error::{note_omitted, PolicyError};
 use crate::rule::Algorithm;
 
 pub(crate) mod entry;
@@ -37,7 +37,9 @@ pub use tree::Options;
 /// Every error found in any of the files.
 // spec: rule-24
 pub fn read(files: &[SourceFile], options: Options) -> Result<Policy, Vec<PolicyError>> {
-    let (mut domains, mut errors, mut notices) = (Vec::new(), Vec::new(), Vec::new());
+    let mut domains = Vec::new();
+    let mut errors = Vec::new();
+    let mut notices = Vec::new();
     let mut positions = BTreeMap::new();
     for file in files {
         match read::domain(file, &mut notices) {
@@ -45,9 +47,9 @@ pub fn read(files: &[SourceFile], options: Options) -> Result<Policy, Vec<Policy
             Err(found) => errors.extend(found),
         }
     }
-    domains
-        .iter()
-        .for_each(|domain| tree::find_duplicates(domain, &mut errors));
+    for domain in &domains {
+        tree::find_duplicates(domain, &mut errors);
+    }
     if !errors.is_empty() {
         return Err(bounded(errors));
     }
@@ -58,17 +60,18 @@ pub fn read(files: &[SourceFile], options: Options) -> Result<Policy, Vec<Policy
     for domain in &domains {
         flatten::domain(domain, options, &mut policy, &mut errors);
     }
-    let start = || Place::new(files.first().map_or("", |file| file.name.as_str()), 0, 0);
-    errors.extend(
-        check_conflicts(&policy.rules)
-            .into_iter()
-            .map(|error| PolicyError {
-                place: error.place().cloned().unwrap_or_else(start),
-                key: String::new(),
-                message: error.to_string(),
-                suggestion: None,
-            }),
-    );
+    let first_file = files.first().map_or("", |file| file.name.as_str());
+    for error in check_conflicts(&policy.rules) {
+        errors.push(PolicyError {
+            place: error
+                .place()
+                .cloned()
+                .unwrap_or_else(|| Place::new(first_file, 0, 0)),
+            key: String::new(),
+            message: error.to_string(),
+            suggestion: None,
+        });
+    }
     if !errors.is_empty() {
         return Err(bounded(errors));
     }
@@ -80,8 +83,9 @@ pub fn use_calendar_months(policy: &mut Policy) {
     for rule in &mut policy.rules {
         let old = rule.algorithm;
         if old.window_ns() == Some(OverrideUnit::Month.window_ns()) {
-            let (month_ns, sliding) = (CALENDAR_MONTH_NS, old.sliding().unwrap_or_default());
-            rule.algorithm = Algorithm::window(old.limit(), month_ns, month_ns, sliding);
+            let sliding = old.sliding().unwrap_or_default();
+            rule.algorithm =
+                Algorithm::window(old.limit(), CALENDAR_MONTH_NS, CALENDAR_MONTH_NS, sliding);
         }
     }
 }
@@ -90,14 +94,7 @@ pub fn use_calendar_months(policy: &mut Policy) {
 fn bounded(mut errors: Vec<PolicyError>) -> Vec<PolicyError> {
     let more = errors.len().saturating_sub(MAX_REPORTED_ERRORS);
     errors.truncate(MAX_REPORTED_ERRORS);
-    if let (true, Some(last)) = (more > 0, errors.last()) {
-        errors.push(PolicyError {
-            place: last.place.clone(),
-            key: String::new(),
-            message: format!("{more} more errors after this one are not shown"),
-            suggestion: None,
-        });
-    }
+    note_omitted(&mut errors, more);
     errors
 }
 

@@ -100,10 +100,11 @@ impl FileReader<'_, '_> {
     fn branches(&mut self, map: &mut MapReader<'_, '_>) -> Vec<Branch> {
         let path = map.path_of("descriptors");
         let items = map.list("descriptors").unwrap_or_default();
-        let items = items.iter().enumerate();
-        items
-            .filter_map(|(at, node)| self.branch(node, format!("{path}[{at}]")))
-            .collect()
+        let mut branches = Vec::new();
+        for (at, node) in items.iter().enumerate() {
+            branches.extend(self.branch(node, format!("{path}[{at}]")));
+        }
+        branches
     }
 
     fn branch(&mut self, node: &Node, path: String) -> Option<Branch> {
@@ -125,7 +126,8 @@ impl FileReader<'_, '_> {
                  or remove this key",
             );
         }
-        let (shadow, quota) = (flag(&mut map, "shadow_mode"), flag(&mut map, "quota_mode"));
+        let shadow = flag(&mut map, "shadow_mode");
+        let quota = flag(&mut map, "quota_mode");
         let detailed = flag(&mut map, "detailed_metric");
         let measured = flag(&mut map, "value_to_metric");
         let branches = self.branches(&mut map);
@@ -168,7 +170,11 @@ impl FileReader<'_, '_> {
         let replaces = replaces(&mut map, self.problems, name);
         self.misplaced(&mut map, node, key, IN_LIMIT);
         let rate = if unlimited {
-            if unit.is_some_and(|unit| UNITS.iter().any(|u| u.0.eq_ignore_ascii_case(unit))) {
+            if unit.is_some_and(|unit| {
+                UNITS
+                    .iter()
+                    .any(|(word, _)| word.eq_ignore_ascii_case(unit))
+            }) {
                 map.problem(
                     "unit",
                     "unit and unlimited cannot be combined; remove one of the two",
@@ -215,7 +221,11 @@ impl FileReader<'_, '_> {
             let found = homes.into_iter().find_map(|(keys, home)| {
                 Some((*keys.iter().find(|key| **key == entry.key)?, home))
             });
-            if let Some((key, home)) = found.filter(|(key, _)| map.has(key)) {
+            let Some((key, home)) = found else {
+                continue;
+            };
+            // Asking for the key also keeps it from being reported as unknown.
+            if map.has(key) {
                 self.notice(
                     name,
                     entry.pos,
@@ -254,10 +264,11 @@ fn flag(map: &mut MapReader<'_, '_>, key: &'static str) -> bool {
     let Some(text) = map.text(key) else {
         return false;
     };
-    metadata::boolean(text).unwrap_or_else(|| {
+    let value = metadata::boolean(text);
+    if value.is_none() {
         map.problem(key, "it is neither true nor false");
-        false
-    })
+    }
+    value.unwrap_or(false)
 }
 
 fn unit_of(

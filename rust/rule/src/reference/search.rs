@@ -99,20 +99,29 @@ impl Node {
 
     fn exact(&self, text: Joined<'_>) -> Option<usize> {
         let len = text.len();
-        let order = |name: &[u8]| name.len().cmp(&len).then_with(|| text.compare(name, 0));
-        let found = self.children.binary_search_by(|(name, _)| order(name));
-        found.ok().map(|at| self.children[at].1)
+        let found = self
+            .children
+            .binary_search_by(|(name, _)| name.len().cmp(&len).then_with(|| text.compare(name, 0)));
+        let (_, child) = self.children[found.ok()?];
+        Some(child)
     }
 
+    /// The child of the first wildcard, as written, that matches.
     fn wildcard(&self, text: Joined<'_>) -> Option<usize> {
-        let first = |(_, group): (_, &Vec<Wildcard>)| {
-            let order = |wildcard: &Wildcard| text.compare(&wildcard.prefix, 0);
-            let from = group.partition_point(|wildcard| order(wildcard).is_lt());
-            let mut candidates = group[from..].iter().take_while(|w| order(w).is_eq());
-            candidates.find_map(|wildcard| wildcard.matches(text))
-        };
-        self.wildcards.range(..=text.len()).filter_map(first).min()
+        self.wildcards
+            .range(..=text.len())
+            .filter_map(|(_, group)| first_match(group, text))
+            .min()
     }
+}
+
+/// The child of the first wildcard that matches, in a group whose prefixes have one length.
+fn first_match(group: &[Wildcard], text: Joined<'_>) -> Option<usize> {
+    let from = group.partition_point(|wildcard| text.compare(&wildcard.prefix, 0).is_lt());
+    group[from..]
+        .iter()
+        .take_while(|wildcard| text.compare(&wildcard.prefix, 0).is_eq())
+        .find_map(|wildcard| wildcard.matches(text))
 }
 
 impl Forest {
@@ -121,9 +130,12 @@ impl Forest {
         let mut nodes = vec![Node::default()];
         let mut known = BTreeMap::new();
         for ((rule, extensions), index) in rules.iter().zip(extensions).zip(0..=RuleIdx::MAX) {
-            let Some(entry) = extensions.reference.filter(|_| rule.mode != Mode::Disabled) else {
+            let Some(entry) = extensions.reference else {
                 continue;
             };
+            if rule.mode == Mode::Disabled {
+                continue;
+            }
             let mut at = 0;
             for name in std::iter::once(rule.domain.clone().into_bytes()).chain(entry.path(rule)) {
                 at = *known.entry((at, name)).or_insert_with_key(|(_, name)| {
@@ -138,7 +150,9 @@ impl Forest {
         for node in &mut nodes {
             node.children
                 .sort_by(|(a, _), (b, _)| (a.len(), a).cmp(&(b.len(), b)));
-            node.wildcards.values_mut().for_each(|group| group.sort());
+            for group in node.wildcards.values_mut() {
+                group.sort();
+            }
         }
         (nodes.len() > 1).then_some(Forest { nodes })
     }
@@ -146,11 +160,15 @@ impl Forest {
     /// The rule at the node to which a descriptor's entries lead, if any.
     // spec: rule-24
     pub(crate) fn find(&self, domain: &[u8], entries: &[(&[u8], &[u8])]) -> Option<RuleIdx> {
-        let mut node = &self.nodes[self.nodes[0].exact(Joined([domain, b"", b""]))?];
+        let root = &self.nodes[0];
+        let mut node = &self.nodes[root.exact(Joined([domain, b"", b""]))?];
         for (key, value) in entries {
             let text = Joined([key, b"_", value]);
-            let child = node.exact(text).or_else(|| node.wildcard(text));
-            node = &self.nodes[child.or_else(|| node.exact(Joined([key, b"", b""])))?];
+            let child = node
+                .exact(text)
+                .or_else(|| node.wildcard(text))
+                .or_else(|| node.exact(Joined([key, b"", b""])))?;
+            node = &self.nodes[child];
         }
         node.rule
     }
@@ -164,13 +182,13 @@ pub(crate) fn counter_key<'e>(
     entries: &[(&'e [u8], &'e [u8])],
     key: impl Fn(&CounterIdentity, &[(&'e [u8], &'e [u8])]) -> Key,
 ) -> Key {
-    let levels = || rule.descriptors.iter().zip(entries);
-    if levels().all(|(level, (key, _))| level.key == *key) {
+    let levels = rule.descriptors.iter().zip(entries);
+    if levels.clone().all(|(level, (key, _))| level.key == *key) {
         return key(identity, entries);
     }
     let mut identity = *identity;
     let mut renamed = ArrayVec::<_, MAX_DESCRIPTOR_ENTRIES>::new();
-    for (level, &(key, mut value)) in levels().take(MAX_DESCRIPTOR_ENTRIES) {
+    for (level, &(key, mut value)) in levels.take(MAX_DESCRIPTOR_ENTRIES) {
         match &level.value {
             ValuePattern::Exact(exact) if !exact.contains(&b'*') && !level.key.contains(&b'*') => {
                 value = exact;

@@ -62,6 +62,14 @@ pub(super) enum BranchValue {
     Absent,
 }
 
+/// How a branch matches, in the order in which the branches of a level are tried.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Priority {
+    Exact,
+    Wildcard,
+    KeyAlone,
+}
+
 /// A `rate_limit` block.
 #[derive(Debug)]
 pub(super) struct Limit {
@@ -81,13 +89,12 @@ impl Branch {
         }
     }
 
-    /// The order in which the branches of a level are tried: exact, wildcard, then key alone.
-    pub(super) fn priority(&self) -> u8 {
+    pub(super) fn priority(&self) -> Priority {
         match &self.value {
-            _ if self.key.contains('*') => 1,
-            BranchValue::Exact(value) => u8::from(value.contains('*')),
-            BranchValue::Wildcard(_) => 1,
-            BranchValue::Absent => 2,
+            _ if self.key.contains('*') => Priority::Wildcard,
+            BranchValue::Exact(value) if !value.contains('*') => Priority::Exact,
+            BranchValue::Exact(_) | BranchValue::Wildcard(_) => Priority::Wildcard,
+            BranchValue::Absent => Priority::KeyAlone,
         }
     }
 }

@@ -6,8 +6,10 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use super::*;
+use crate::key::flag_key;
 use crate::policy::{parse_limits, policy_to_yaml, Policy};
 use crate::rule::Mode;
+use crate::rule::Rule;
 use proptest::prelude::*;
 
 /// A flag's index in `FLAGS`, and whether it must be on.

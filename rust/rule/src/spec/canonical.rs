@@ -9,7 +9,10 @@ impl Rule {
     pub(crate) fn listed_tiers(&self) -> Option<TiersSpec> {
         let mut spec = self.tiers_spec()?;
         spec.rates.retain(|(value, _)| !value.is_empty());
-        Some(spec).filter(|spec| !spec.rates.is_empty())
+        if spec.rates.is_empty() {
+            return None;
+        }
+        Some(spec)
     }
 
     fn tiers_spec(&self) -> Option<TiersSpec> {
@@ -21,7 +24,6 @@ impl Rule {
 
     /// The settings that build this rule again, in canonical form.
     pub fn to_spec(&self) -> RuleSpec {
-        let duration = |ns| DurationText(ns).to_string();
         RuleSpec {
             name: self.name.clone(),
             domain: Some(self.domain.clone()),
@@ -31,7 +33,10 @@ impl Rule {
                 .iter()
                 .map(|d| DescriptorSpec {
                     key: d.key.clone(),
-                    value: (d.value != ValuePattern::Any).then(|| d.value.text()),
+                    value: match &d.value {
+                        ValuePattern::Any => None,
+                        value => Some(value.text()),
+                    },
                     shared: d.shared,
                     fallback: d.fallback.clone(),
                 })
@@ -39,8 +44,14 @@ impl Rule {
             matching: Some(self.matching.word().to_owned()),
             replaces: self.replaces.clone(),
             rate: Some(self.rate.to_string()),
-            window: self.algorithm.window_ns().map(duration),
-            bucket: self.algorithm.bucket_ns().map(duration),
+            window: self
+                .algorithm
+                .window_ns()
+                .map(|ns| DurationText(ns).to_string()),
+            bucket: self
+                .algorithm
+                .bucket_ns()
+                .map(|ns| DurationText(ns).to_string()),
             sliding: self.algorithm.sliding().map(|s| s.word().to_owned()),
             burst: self.algorithm.burst().map(|burst| burst.to_string()),
             cardinality: self.cardinality.map(|c| c.to_string()),

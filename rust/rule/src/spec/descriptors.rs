@@ -91,8 +91,8 @@ impl Validator<'_> {
                 hint: "the good values in known instead of value",
             });
         }
-        let values = || std::iter::once(&given.value).chain(&given.known);
-        if values().any(|value| value.is_empty() || value.len() > MAX_VALUE_BYTES) {
+        let mut values = std::iter::once(&given.value).chain(&given.known);
+        if values.any(|value| value.is_empty() || value.len() > MAX_VALUE_BYTES) {
             self.errors.push(RuleError::OutOfRange {
                 setting,
                 text: shorten(&String::from_utf8_lossy(&part.key)),

@@ -1,7 +1,10 @@
 //! Which settings build a rule, and the errors and notices for the others.
 
 use super::*;
+use crate::duration::DurationText;
+use crate::limits::MAX_LIVE_BUCKETS;
 use crate::options::{Input, OPTIONS};
+use crate::rule::Algorithm;
 use proptest::prelude::*;
 
 const SECOND: u64 = 1_000_000_000;

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 
 use super::Validator;
 use crate::condition::{Alternative, Test};
-use crate::control::Switch;
 use crate::duration::shorten;
 use crate::error::RuleError;
 use crate::internal::own_limits::{Basis, OwnLimit};
@@ -32,12 +31,17 @@ impl TiersSpec {
     }
 
     pub(super) fn written(tiers: &Tiers, is_concurrency: bool) -> Self {
-        let rates = tiers.all().iter();
-        let rates = rates.map(|tier| (tier.value.clone(), tier.text(is_concurrency)));
-        let name = tiers.limit_from().map(String::from_utf8_lossy);
+        let mut rates: Vec<_> = tiers
+            .all()
+            .iter()
+            .map(|tier| (tier.value.clone(), tier.text(is_concurrency)))
+            .collect();
+        if let Some(name) = tiers.limit_from() {
+            rates.push((Vec::new(), String::from_utf8_lossy(name).into()));
+        }
         TiersSpec {
             by: tiers.by().to_vec(),
-            rates: (rates.chain(name.map(|name| (Vec::new(), name.into())))).collect(),
+            rates,
         }
     }
 
@@ -85,21 +89,20 @@ impl Validator<'_> {
                 hint: "match: request, or leave fallback out",
             });
         }
-        let clauses = |list: &[Alternative]| {
+        for (setting, list) in [("only_if", &spec.only_if), ("except_if", &spec.except_if)] {
             let clauses = list.iter().flat_map(|alternative| &alternative.clauses);
-            clauses.map(|clause| clause.key.clone()).collect::<Vec<_>>()
-        };
-        self.sees("only_if", clauses(&spec.only_if), matching, parts);
-        self.sees("except_if", clauses(&spec.except_if), matching, parts);
-        let from = spec.tiers.as_ref().and_then(TiersSpec::limit_from);
-        let by = spec.tiers.iter().map(|tiers| tiers.by.clone());
-        let by = by.filter(|by| Some(by) != from.as_ref());
-        self.sees("tiers", by.collect(), matching, parts);
-        self.sees("limit_from", Vec::from_iter(from), matching, parts);
-        let switch = spec.switch.as_ref();
-        let by = switch.and_then(|switch| switch.flag.by.clone());
-        let word = switch.map_or("if_flag", Switch::word);
-        self.sees(word, by.into_iter().collect(), matching, parts);
+            self.check_visible(setting, clauses.map(|clause| &*clause.key), matching, parts);
+        }
+        if let Some(tiers) = &spec.tiers {
+            let from = tiers.limit_from();
+            if from.as_ref() != Some(&tiers.by) {
+                self.check_visible("tiers", [&*tiers.by], matching, parts);
+            }
+            self.check_visible("limit_from", from.as_deref(), matching, parts);
+        }
+        if let Some(switch) = &spec.switch {
+            self.check_visible(switch.word(), switch.flag.by.as_deref(), matching, parts);
+        }
     }
 
     /// Checks that the logged fields are available to the rule.
@@ -110,27 +113,28 @@ impl Validator<'_> {
         };
         self.errors.extend(log.errors());
         if matching != Matching::Request {
-            let names = log.fields.iter().map(|name| name.clone().into_bytes());
-            self.sees("log", names.collect(), matching, parts);
+            let names = log.fields.iter().map(String::as_bytes);
+            self.check_visible("log", names, matching, parts);
         }
     }
 
     /// Checks that all `names` are keys of the descriptor.
     // spec: pol-8
-    fn sees(
+    fn check_visible<'n>(
         &mut self,
         setting: &'static str,
-        names: Vec<Vec<u8>>,
+        names: impl IntoIterator<Item = &'n [u8]>,
         matching: Matching,
         parts: &[DescriptorPattern],
     ) {
-        let mut told = BTreeSet::new();
+        let mut reported = BTreeSet::new();
         for name in names {
-            if parts.iter().any(|part| part.key == name) || !told.insert(name.clone()) {
+            if parts.iter().any(|part| part.key == name) || reported.contains(name) {
                 continue;
             }
+            reported.insert(name);
             let keys: Vec<String> = parts.iter().map(|part| text(&part.key)).collect();
-            let key = text(&name);
+            let key = text(name);
             let near = crate::scalar::nearest(&key, keys.iter().map(String::as_str));
             self.errors.push(RuleError::NeverSeen {
                 setting,
@@ -169,26 +173,47 @@ impl Validator<'_> {
     }
 
     fn conditions(&mut self, setting: &'static str, list: &[Alternative]) {
-        let mut bound = |count: usize, most: usize, what: &str, advice: &str| {
-            if count > most {
-                self.errors.push(RuleError::OutOfRange {
-                    setting,
-                    text: format!("{count} {what}"),
-                    why: format!("there are at most {most}; {advice}"),
-                });
-            }
-        };
         let advice = "put several patterns of one key into a list";
-        bound(list.len(), MAX_ALTERNATIVES, "alternatives", advice);
+        self.at_most(
+            setting,
+            list.len(),
+            MAX_ALTERNATIVES,
+            "alternatives",
+            advice,
+        );
         for alternative in list {
             let advice = "an alternative names each attribute once";
-            bound(alternative.clauses.len(), MAX_CLAUSES, "keys", advice);
+            self.at_most(
+                setting,
+                alternative.clauses.len(),
+                MAX_CLAUSES,
+                "keys",
+                advice,
+            );
             for clause in &alternative.clauses {
                 if let Test::Like(patterns) = &clause.test {
                     let advice = "use prefixes, or a lookup attribute";
-                    bound(patterns.len(), MAX_PATTERNS, "patterns", advice);
+                    self.at_most(setting, patterns.len(), MAX_PATTERNS, "patterns", advice);
                 }
             }
+        }
+    }
+
+    /// Checks that a setting has no more than `most` of `what`.
+    fn at_most(
+        &mut self,
+        setting: &'static str,
+        count: usize,
+        most: usize,
+        what: &str,
+        advice: &str,
+    ) {
+        if count > most {
+            self.errors.push(RuleError::OutOfRange {
+                setting,
+                text: format!("{count} {what}"),
+                why: format!("there are at most {most}; {advice}"),
+            });
         }
     }
 
@@ -211,13 +236,8 @@ impl Validator<'_> {
                 hint: "by: the attribute, and rates: a rate for each value",
             });
         }
-        if given.rates.len() > MAX_TIERS {
-            self.errors.push(RuleError::OutOfRange {
-                setting,
-                text: format!("{} rates", given.rates.len()),
-                why: format!("there are at most {MAX_TIERS}; group values with a lookup attribute"),
-            });
-        }
+        let advice = "group values with a lookup attribute";
+        self.at_most(setting, given.rates.len(), MAX_TIERS, "rates", advice);
         let mut tiers = Vec::new();
         for (value, rate) in given.rates.iter().filter(|(value, _)| !value.is_empty()) {
             if value.len() > MAX_VALUE_BYTES {
@@ -227,9 +247,12 @@ impl Validator<'_> {
                     why: format!("a tier's value has 1 to {MAX_VALUE_BYTES} bytes"),
                 });
             }
-            let tier = basis.map(|basis| tier(&basis, value, rate));
-            let tier = tier.map(|tier| tier.map_err(|error| in_tier(value, &error)));
-            tiers.extend(tier.and_then(|tier| self.keep(tier)));
+            if let Some(basis) = &basis {
+                match tier(basis, value, rate) {
+                    Ok(tier) => tiers.push(tier),
+                    Err(error) => self.errors.push(in_tier(value, &error)),
+                }
+            }
         }
         Some(Tiers::new(given.by.clone(), tiers, given.limit_from()))
     }

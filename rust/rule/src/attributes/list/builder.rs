@@ -7,7 +7,10 @@ use std::net::IpAddr;
 
 use siphasher::sip::SipHasher13;
 
-use super::snapshot::{bucket_of, text_at, Snapshot, HEADER_BYTES, MAGIC, NO_VALUE, VERSION};
+use super::snapshot::{
+    bucket_of, text_at, Snapshot, HASH_RECORD_BYTES, HEADER_BYTES, INDEX_RECORD_BYTES,
+    IPV4_RECORD_BYTES, IPV6_RECORD_BYTES, LENGTH_BYTES, MAGIC, NO_VALUE, VERSION,
+};
 use crate::attributes::networks::parse_network;
 use crate::error::RuleError;
 
@@ -35,6 +38,12 @@ struct Entry<K> {
     /// An offset into the values.
     value: u32,
     line: u32,
+}
+
+impl<K> Entry<K> {
+    fn value_in<'v>(&self, values: &'v [u8]) -> Option<&'v [u8]> {
+        text_at(&values[self.value as usize..])
+    }
 }
 
 /// The first and the last address. In this order a network comes before those inside it.
@@ -102,11 +111,7 @@ impl Builder {
         }
         let range = parse_network("networks", &String::from_utf8_lossy(key));
         let (first, last) = range.map_err(|error| bad(reason(&error)))?;
-        let bits = |address| match address {
-            IpAddr::V4(address) => u128::from(address.to_bits()),
-            IpAddr::V6(address) => address.to_bits(),
-        };
-        let key = (bits(first), Reverse(bits(last)));
+        let key = (to_bits(first), Reverse(to_bits(last)));
         match first {
             IpAddr::V4(_) => self.ipv4.push(Entry { key, value, line }),
             IpAddr::V6(_) => self.ipv6.push(Entry { key, value, line }),
@@ -123,9 +128,10 @@ impl Builder {
             return Ok(*offset);
         }
         check(value)?;
-        let offset = u32::try_from(self.values.len()).ok();
-        let offset = offset.filter(|offset| *offset != NO_VALUE);
-        let offset = offset.ok_or("the values take more than 4 GB")?;
+        let offset = match u32::try_from(self.values.len()) {
+            Ok(offset) if offset != NO_VALUE => offset,
+            _ => return Err("the values take more than 4 GB".to_owned()),
+        };
         push_text(&mut self.values, value)?;
         if self.offsets.len() < SHARED_VALUES_MAX {
             self.offsets.insert(value.into(), offset);
@@ -150,10 +156,10 @@ impl Builder {
         let ipv4 = ranges_of(&self.ipv4, u32::MAX.into());
         let ipv6 = ranges_of(&self.ipv6, u128::MAX);
         let lengths = [
-            4 * index.len(),
-            12 * self.hashed.len(),
-            8 * ipv4.len(),
-            20 * ipv6.len(),
+            INDEX_RECORD_BYTES * index.len(),
+            HASH_RECORD_BYTES * self.hashed.len(),
+            IPV4_RECORD_BYTES * ipv4.len(),
+            IPV6_RECORD_BYTES * ipv6.len(),
             self.values.len(),
             self.keys.len(),
         ];
@@ -183,12 +189,19 @@ impl Builder {
     }
 }
 
+fn to_bits(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(address) => u128::from(address.to_bits()),
+        IpAddr::V6(address) => address.to_bits(),
+    }
+}
+
 /// Keeps the first of equal texts, so that no key is listed twice.
 fn without_repeats(mut texts: &[u8]) -> Vec<u8> {
     let mut seen = BTreeSet::new();
     let mut kept = Vec::new();
     while let Some(text) = text_at(texts) {
-        let (whole, rest) = texts.split_at(2 + text.len());
+        let (whole, rest) = texts.split_at(LENGTH_BYTES + text.len());
         if seen.insert(text) {
             kept.extend_from_slice(whole);
         }
@@ -208,12 +221,11 @@ fn reason(error: &RuleError) -> String {
 /// Sorts by key, and drops repeated entries.
 fn sort_distinct<K: Copy + Ord>(entries: &mut Vec<Entry<K>>, values: &[u8]) -> Result<(), BadLine> {
     entries.sort_unstable_by_key(|entry| entry.key);
-    let value = |entry: &Entry<K>| text_at(&values[entry.value as usize..]);
-    for pair in entries.windows(2) {
-        if pair[0].key == pair[1].key && value(&pair[0]) != value(&pair[1]) {
-            let first = pair[0].line.min(pair[1].line);
+    for (entry, next) in entries.iter().zip(entries.iter().skip(1)) {
+        if entry.key == next.key && entry.value_in(values) != next.value_in(values) {
+            let first = entry.line.min(next.line);
             return Err(BadLine {
-                line: pair[0].line.max(pair[1].line),
+                line: entry.line.max(next.line),
                 why: format!("line {first} gives the same key another value"),
             });
         }
@@ -238,29 +250,35 @@ fn index_of(hashed: &[Entry<u64>]) -> Vec<u32> {
 /// Divides the addresses up to `highest` into ranges that each have the value of the longest
 /// network around them. Returns where each range begins, with that value.
 fn ranges_of(networks: &[Entry<Network>], highest: u128) -> Vec<(u128, u32)> {
-    let mut ranges: Vec<(u128, u32)> = Vec::new();
-    let mut begin = |first: u128, value: u32| {
-        ranges.pop_if(|(empty, _)| *empty == first);
-        if ranges.last().map_or(NO_VALUE, |(_, last)| *last) != value {
-            ranges.push((first, value));
-        }
-    };
+    let mut ranges = Vec::new();
     // The last address and the value of the networks around the current one, outermost first.
     let mut open: Vec<(u128, u32)> = Vec::new();
-    for next in networks.iter().map(Some).chain([None]) {
-        let has_ended = |(last, _): &mut (u128, u32)| next.is_none_or(|next| *last < next.key.0);
-        while let Some((last, _)) = open.pop_if(has_ended) {
-            if last < highest {
-                begin(last + 1, open.last().map_or(NO_VALUE, |(_, value)| *value));
-            }
+    for network in networks {
+        let (first, Reverse(last)) = network.key;
+        while let Some((end, _)) = open.pop_if(|(end, _)| *end < first) {
+            begin_range(&mut ranges, end + 1, last_value(&open));
         }
-        if let Some(&Entry { key, value, .. }) = next {
-            let (first, Reverse(last)) = key;
-            begin(first, value);
-            open.push((last, value));
+        begin_range(&mut ranges, first, network.value);
+        open.push((last, network.value));
+    }
+    while let Some((end, _)) = open.pop() {
+        if end < highest {
+            begin_range(&mut ranges, end + 1, last_value(&open));
         }
     }
     ranges
+}
+
+/// Begins a range at `first`. It replaces an empty range, and extends one with the same value.
+fn begin_range(ranges: &mut Vec<(u128, u32)>, first: u128, value: u32) {
+    ranges.pop_if(|(start, _)| *start == first);
+    if last_value(ranges) != value {
+        ranges.push((first, value));
+    }
+}
+
+fn last_value(entries: &[(u128, u32)]) -> u32 {
+    entries.last().map_or(NO_VALUE, |(_, value)| *value)
 }
 
 #[cfg(test)]

@@ -23,6 +23,13 @@ use crate::attributes::address::parse_hop;
 pub(super) const MAGIC: [u8; 8] = *b"gabionlk";
 pub(super) const VERSION: u32 = 1;
 pub(super) const HEADER_BYTES: usize = 96;
+/// The sizes of the records of each section.
+pub(super) const INDEX_RECORD_BYTES: usize = 4;
+pub(super) const HASH_RECORD_BYTES: usize = 12;
+pub(super) const IPV4_RECORD_BYTES: usize = 8;
+pub(super) const IPV6_RECORD_BYTES: usize = 20;
+/// The size of the length before a key or a value.
+pub(super) const LENGTH_BYTES: usize = 2;
 /// Marks the addresses between two networks.
 pub(super) const NO_VALUE: u32 = u32::MAX;
 
@@ -58,6 +65,20 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     Some(*first)
 }
 
+/// Reads the length of the section that starts at `end`, and moves `end` past it.
+fn take_section(header: &mut &[u8], end: &mut usize) -> Option<Range<usize>> {
+    let length = usize::try_from(u64::from_le_bytes(take(header)?)).ok()?;
+    let start = *end;
+    *end = start.checked_add(length)?;
+    Some(start..*end)
+}
+
+/// The key at `position` in the section of keys, and the position of the next.
+fn key_at(keys: &[u8], position: usize) -> Option<(&[u8], usize)> {
+    let key = text_at(keys.get(position..)?)?;
+    Some((key, position + LENGTH_BYTES + key.len()))
+}
+
 /// The text at the start of `bytes`, after its length.
 #[inline]
 pub(super) fn text_at(mut bytes: &[u8]) -> Option<&[u8]> {
@@ -65,7 +86,8 @@ pub(super) fn text_at(mut bytes: &[u8]) -> Option<&[u8]> {
     bytes.get(..length.into())
 }
 
-/// Maps the range of hashes evenly onto `0..buckets`, keeping their order.
+/// Maps the range of hashes evenly onto `0..buckets`, keeping their order. The hash 2^63 is halfway
+/// through that range, so it selects bucket 5 of 10.
 #[inline]
 pub(super) fn bucket_of(hash: u64, buckets: usize) -> usize {
     usize::try_from((u128::from(hash) * buckets as u128) >> 64).unwrap_or(0)
@@ -74,7 +96,8 @@ pub(super) fn bucket_of(hash: u64, buckets: usize) -> usize {
 /// The offset at the end of a record.
 #[inline]
 fn offset_of(record: &[u8]) -> Option<u32> {
-    Some(u32::from_le_bytes(*record.last_chunk()?)).filter(|offset| *offset != NO_VALUE)
+    let offset = u32::from_le_bytes(*record.last_chunk()?);
+    (offset != NO_VALUE).then_some(offset)
 }
 
 impl Snapshot {
@@ -90,24 +113,26 @@ impl Snapshot {
         let digest = u64::from_le_bytes(take(header)?);
         let count = u64::from_le_bytes(take(header)?);
         let mut end = HEADER_BYTES;
-        let mut section = || {
-            let start = end;
-            end = end.checked_add(u64::from_le_bytes(take(header)?).try_into().ok()?)?;
-            Some(start..end)
-        };
-        let [index, hashes, ipv4, ipv6, values, keys] = std::array::from_fn(|_| section());
-        (end == all.len()).then_some(())?;
+        let index = take_section(header, &mut end)?;
+        let hashes = take_section(header, &mut end)?;
+        let ipv4 = take_section(header, &mut end)?;
+        let ipv6 = take_section(header, &mut end)?;
+        let values = take_section(header, &mut end)?;
+        let keys = take_section(header, &mut end)?;
+        if end != all.len() {
+            return None;
+        }
         Some(Snapshot {
             has_networks,
             hasher,
             digest,
             count,
-            index: index?,
-            hashes: hashes?,
-            ipv4: ipv4?,
-            ipv6: ipv6?,
-            values: values?,
-            keys: keys?,
+            index,
+            hashes,
+            ipv4,
+            ipv6,
+            values,
+            keys,
             bytes,
         })
     }
@@ -143,8 +168,7 @@ impl Snapshot {
     /// next. The first is at 0.
     pub fn keys(&self, from: usize) -> impl Iterator<Item = (&[u8], usize)> {
         let all = &self.bytes()[self.keys.clone()];
-        let at = move |at: usize| text_at(all.get(at..)?).map(|key| (key, at + 2 + key.len()));
-        std::iter::successors(at(from), move |(_, next)| at(*next))
+        std::iter::successors(key_at(all, from), move |(_, next)| key_at(all, *next))
     }
 
     #[inline]
@@ -158,29 +182,38 @@ impl Snapshot {
     #[inline]
     pub(super) fn find(&self, key: &[u8]) -> Option<u32> {
         if self.has_networks {
-            return self.find_address(parse_hop(key.split(|byte| *byte == b'/').next()?)?);
+            let address = key.split(|byte| *byte == b'/').next()?;
+            return self.find_address(parse_hop(address)?);
         }
         let hash = self.hasher.hash(key);
         let all = self.bytes();
-        let (index, _) = all.get(self.index.clone())?.as_chunks::<4>();
+        let (index, _) = all
+            .get(self.index.clone())?
+            .as_chunks::<INDEX_RECORD_BYTES>();
         let bucket = bucket_of(hash, index.len().checked_sub(1)?);
-        let start_of = |bucket: usize| Some(u32::from_le_bytes(*index.get(bucket)?) as usize);
-        let (hashes, _) = all.get(self.hashes.clone())?.as_chunks::<12>();
-        let candidates = hashes.get(start_of(bucket)?..start_of(bucket + 1)?)?;
-        let is_key = |record: &&[u8; 12]| record[..8] == hash.to_le_bytes();
-        offset_of(candidates.iter().find(is_key)?)
+        let (hashes, _) = all
+            .get(self.hashes.clone())?
+            .as_chunks::<HASH_RECORD_BYTES>();
+        let start = u32::from_le_bytes(*index.get(bucket)?) as usize;
+        let end = u32::from_le_bytes(*index.get(bucket + 1)?) as usize;
+        let record = hashes
+            .get(start..end)?
+            .iter()
+            .find(|record| record[..8] == hash.to_le_bytes())?;
+        offset_of(record)
     }
 
     pub(super) fn find_address(&self, address: IpAddr) -> Option<u32> {
         match address.to_canonical() {
-            IpAddr::V4(address) => self.find_range::<8>(&self.ipv4, |record| {
-                record.first_chunk().map(|first| u32::from_le_bytes(*first)) <= Some(address.into())
-            }),
-            IpAddr::V6(address) => self.find_range::<20>(&self.ipv6, |record| {
+            IpAddr::V4(address) => self.find_range::<IPV4_RECORD_BYTES>(&self.ipv4, |record| {
                 record
                     .first_chunk()
-                    .map(|first| u128::from_le_bytes(*first))
-                    <= Some(address.into())
+                    .is_none_or(|first| u32::from_le_bytes(*first) <= address.to_bits())
+            }),
+            IpAddr::V6(address) => self.find_range::<IPV6_RECORD_BYTES>(&self.ipv6, |record| {
+                record
+                    .first_chunk()
+                    .is_none_or(|first| u128::from_le_bytes(*first) <= address.to_bits())
             }),
         }
     }

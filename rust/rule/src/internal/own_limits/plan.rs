@@ -12,7 +12,8 @@ const NAMED: u32 = 1 << 31;
 
 /// Where a request has its rate from, in terms that outlast a reload. Open requests are many, so
 /// it is one word: [`NAMED`] and a hash of a tier's name, or else the bits of an `f32` with the
-/// nanoseconds in which one hit refills.
+/// nanoseconds in which one hit refills. The tier `a` is `0xe40c_292c`, and one hit a second is
+/// `0x4e6e_6b28`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Plan(NonZeroU32);
 
@@ -30,10 +31,11 @@ impl Plan {
         if scale == default_scale(rule) {
             return Some(Plan::DEFAULT);
         }
-        match tiers(rule).find(|tier| scale_of(rule, tier) == Some(scale)) {
-            Some(tier) => Plan::from_bits(name_bits(tier)),
-            None => Plan::from_bits(((f64::from(scale) * part_ns(rule)) as f32).to_bits()),
+        if let Some(tier) = tiers(rule).find(|tier| scale_of(rule, tier) == Some(scale)) {
+            return Plan::from_bits(name_bits(tier));
         }
+        let hit_ns = (f64::from(scale) * part_ns(rule)) as f32;
+        Plan::from_bits(hit_ns.to_bits())
     }
 
     /// The number for [`super::recall`] under a rule as it is now. `None` if that has no such tier
