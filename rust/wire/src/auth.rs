@@ -51,13 +51,31 @@ pub struct Auth<'k> {
 /// all members.
 #[derive(Clone)]
 pub struct KeyRing {
-    /// Each key's id and initial HMAC state. Never empty.
-    keys: Vec<(u8, HmacSha256)>,
+    /// Never empty.
+    keys: Vec<SigningKey>,
+}
+
+#[derive(Clone)]
+struct SigningKey {
+    id: u8,
+    /// The HMAC state after the key, which each frame starts from.
+    initial: HmacSha256,
+}
+
+impl SigningKey {
+    /// The HMAC state after a frame's receiver and its bytes.
+    fn hmac(&self, receiver: &Receiver, bytes: &[u8]) -> HmacSha256 {
+        let mut mac = self.initial.clone();
+        mac.update(&receiver.node.to_le_bytes());
+        mac.update(&receiver.session.to_le_bytes());
+        mac.update(bytes);
+        mac
+    }
 }
 
 impl fmt::Debug for KeyRing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ids: Vec<u8> = self.keys.iter().map(|(id, _)| *id).collect();
+        let ids: Vec<u8> = self.ids().collect();
         f.debug_struct("KeyRing")
             .field("ids", &ids)
             .finish_non_exhaustive()
@@ -117,9 +135,10 @@ impl KeyRing {
     /// # Errors
     /// [`KeyFileError`] with the line; it never quotes the line.
     pub fn parse(text: &str) -> Result<KeyRing, KeyFileError> {
-        let mut keys: Vec<(u8, HmacSha256)> = Vec::new();
+        let mut keys: Vec<SigningKey> = Vec::new();
         for (i, raw) in text.lines().flat_map(|line| line.split('\r')).enumerate() {
-            let (line, text) = (i + 1, raw.trim());
+            let line = i + 1;
+            let text = raw.trim();
             if text.is_empty() || text.starts_with('#') {
                 continue;
             }
@@ -134,15 +153,15 @@ impl KeyRing {
             if !(MIN_KEY_BYTES..=MAX_KEY_BYTES).contains(&key.len()) {
                 return Err(KeyFileError::BadLength { line });
             }
-            if keys.iter().any(|(other, _)| *other == id) {
+            if keys.iter().any(|other| other.id == id) {
                 return Err(KeyFileError::DuplicateId { line, id });
             }
             if keys.len() == MAX_KEYS {
                 return Err(KeyFileError::TooMany { line });
             }
-            let mac =
+            let initial =
                 HmacSha256::new_from_slice(&key).map_err(|_| KeyFileError::BadLength { line })?;
-            keys.push((id, mac));
+            keys.push(SigningKey { id, initial });
         }
         if keys.is_empty() {
             return Err(KeyFileError::NoKey);
@@ -152,27 +171,17 @@ impl KeyRing {
 
     /// Id of the key that signs.
     pub fn signing_id(&self) -> u8 {
-        self.keys[0].0
+        self.keys[0].id
     }
 
     /// Ids of all accepted keys, the signing one first.
     pub fn ids(&self) -> impl Iterator<Item = u8> + '_ {
-        self.keys.iter().map(|(id, _)| *id)
-    }
-
-    fn keyed(base: &HmacSha256, receiver: &Receiver, bytes: &[u8]) -> HmacSha256 {
-        let mut mac = base.clone();
-        mac.update(&receiver.node.to_le_bytes());
-        mac.update(&receiver.session.to_le_bytes());
-        mac.update(bytes);
-        mac
+        self.keys.iter().map(|key| key.id)
     }
 
     /// The MAC of everything up to and including the key id. spec: wire-51
     pub(crate) fn mac(&self, receiver: &Receiver, signed: &[u8]) -> [u8; MAC_BYTES] {
-        let full = Self::keyed(&self.keys[0].1, receiver, signed)
-            .finalize()
-            .into_bytes();
+        let full = self.keys[0].hmac(receiver, signed).finalize().into_bytes();
         let mut out = [0u8; MAC_BYTES];
         out.copy_from_slice(&full[..MAC_BYTES]);
         out
@@ -195,14 +204,14 @@ impl KeyRing {
             .ok_or(WireError::TooShort)?;
         let (signed, mac) = bytes.split_at(trailer + 1);
         let id = signed[trailer];
-        let (_, base) = self
+        let key = self
             .keys
             .iter()
-            .find(|(known, _)| *known == id)
+            .find(|key| key.id == id)
             .ok_or(WireError::UnknownKey)?;
         let intro = header.flags & FLAG_INTRODUCTION != 0;
         let receiver = if intro { &Receiver::UNKNOWN } else { me };
-        Self::keyed(base, receiver, signed)
+        key.hmac(receiver, signed)
             .verify_truncated_left(mac)
             .map_err(|_| WireError::BadMac)?;
         Ok(id)
@@ -213,13 +222,12 @@ fn parse_hex(hex: &str) -> Option<Vec<u8>> {
     if hex.len() % 2 != 0 {
         return None;
     }
-    let digit = |b: u8| {
-        char::from(b)
-            .to_digit(16)
-            .and_then(|d| u8::try_from(d).ok())
-    };
     hex.as_bytes()
         .chunks_exact(2)
-        .map(|pair| Some(digit(pair[0])? << 4 | digit(pair[1])?))
+        .map(|pair| Some(hex_digit(pair[0])? * 16 + hex_digit(pair[1])?))
         .collect()
+}
+
+fn hex_digit(byte: u8) -> Option<u8> {
+    u8::try_from(char::from(byte).to_digit(16)?).ok()
 }

@@ -4,7 +4,7 @@
 use gabion_rule::Key;
 
 use crate::error::{WireError, WriteError};
-use crate::limits::{KEY_BYTES, MAX_EPOCH, MAX_PARTITIONS_LOG2, MAX_PLACE, MAX_SEQ};
+use crate::limits::{MAX_EPOCH, MAX_PARTITIONS_LOG2, MAX_PLACE, MAX_SEQ};
 use crate::register::{EraEntry, FlagEntry};
 use crate::varint::{Cursor, Sink};
 
@@ -49,7 +49,8 @@ pub struct Row {
 pub struct Ack {
     /// Largest sequence number received, at least 1.
     pub largest: u64,
-    /// Bit i: `largest - 1 - i` was received, or lies below 1 and was never sent.
+    /// Bit i: `largest - 1 - i` was received, or lies below 1 and was never sent. If `largest` is 9
+    /// and only frame 7 is missing, it is `!0b10`.
     pub before: u64,
     /// Microseconds between the arrival of `largest` and this frame.
     pub delay_us: u32,
@@ -320,7 +321,7 @@ pub struct RowsIter<'a> {
 }
 
 fn read_row(c: &mut Cursor<'_>) -> Result<Row, WireError> {
-    let key = Key::from_bytes(c.array::<KEY_BYTES>(SHORT)?);
+    let key = c.key()?;
     match c.varint_u32(WireError::BadCount)? {
         0 => Err(WireError::BadCount),
         count => Ok(Row { key, count }),
@@ -419,13 +420,10 @@ fixed_iter!(
 );
 
 pub(crate) fn read_heard<'a>(c: &mut Cursor<'a>) -> Result<Heard<'a>, WireError> {
-    let silent = match c.u8(SHORT)? {
-        0 => false,
-        1 => true,
-        _ => return Err(WireError::BadSection),
-    };
+    let silent = c.bool()?;
     let ids = IdIter::read(c)?;
-    if { ids }.any(|id| id == 0) {
+    let mut all = ids;
+    if all.any(|id| id == 0) {
         return Err(WireError::BadOrigin);
     }
     Ok(Heard { silent, ids })

@@ -55,7 +55,10 @@ impl<'a> Frame<'a> {
     /// The body of the first section of a kind that [`Section`] has no variant for.
     pub(crate) fn extension(&self, wanted: u8) -> Option<&'a [u8]> {
         let mut cursor = Cursor::new(self.sections);
-        while self.unknown > 0 && !cursor.is_empty() {
+        if self.unknown == 0 {
+            return None;
+        }
+        while !cursor.is_empty() {
             let (kind, body) = next_body(&mut cursor).ok()?;
             if kind == wanted {
                 return Some(body);

@@ -3,49 +3,53 @@
 //! Older members skip it. [`crate::Frame::sections`] yields it as an unknown section too, and
 //! [`crate::Frame::denials`] reads it.
 
-use gabion_rule::denied::{Dated, Denials, Scope, SEALED_BYTES_MAX};
-use gabion_rule::Key;
+use gabion_rule::denied::{Dated, Denials, Scope};
 
 use crate::error::{WireError, WriteError};
+use crate::limits::KEY_BYTES;
 use crate::varint::{varint_len, Cursor};
 use crate::writer::FrameWriter;
 
 pub(crate) const DENIALS_KIND: u8 = 19;
+/// The times that fit a [`Dated`] are below this.
+const TIME_END_MS: u64 = 1 << 42;
+const BAD: WireError = WireError::BadSection;
 
 fn varints(of: &Denials) -> [u64; 6] {
-    let (limit, seconds, len) = (of.limit.into(), of.ban_seconds.into(), of.sealed.len());
     [
         of.last_ms,
         of.count,
-        limit,
-        seconds,
+        of.limit.into(),
+        of.ban_seconds.into(),
         of.strikes.0,
-        len as u64,
+        of.sealed.len() as u64,
     ]
 }
 
 /// The length of one key's entry.
 pub fn denials_bytes(of: &Denials) -> usize {
-    8 + 12 + varints(of).map(varint_len).iter().sum::<usize>() + of.sealed.len()
+    8 + KEY_BYTES + varints(of).map(varint_len).iter().sum::<usize>() + of.sealed.len()
 }
 
 pub(crate) fn decode(bytes: &[u8]) -> Result<Vec<Denials>, WireError> {
-    let (mut input, mut all, bad) = (Cursor::new(bytes), Vec::new(), WireError::BadSection);
+    let mut input = Cursor::new(bytes);
+    let mut all = Vec::new();
     while !input.is_empty() {
+        let scope = Scope(input.u64(BAD)?);
+        let key = input.key()?;
+        let last_ms = input.varint()?;
+        if last_ms >= TIME_END_MS {
+            return Err(BAD);
+        }
         all.push(Denials {
-            scope: Scope(input.u64(bad)?),
-            key: Key::from_bytes(input.array(bad)?),
-            last_ms: Some(input.varint()?)
-                .filter(|ms| *ms < 1 << 42)
-                .ok_or(bad)?,
+            scope,
+            key,
+            last_ms,
             count: input.varint()?,
-            limit: input.varint_u32(bad)?,
-            ban_seconds: input.varint_u32(bad)?,
+            limit: input.varint_u32(BAD)?,
+            ban_seconds: input.varint_u32(BAD)?,
             strikes: Dated(input.varint()?),
-            sealed: match input.u8(bad)?.into() {
-                len @ ..=SEALED_BYTES_MAX => input.bytes(len, bad)?.to_vec(),
-                _ => return Err(bad),
-            },
+            sealed: input.sealed()?,
         });
     }
     Ok(all)
@@ -61,8 +65,8 @@ impl FrameWriter<'_> {
         self.section(DENIALS_KIND, |out| {
             for denials in all {
                 out.u64(denials.scope.0);
-                out.bytes(&denials.key.to_bytes());
-                varints(denials).into_iter().for_each(|n| out.varint(n));
+                out.key(denials.key);
+                out.varints(&varints(denials));
                 out.bytes(&denials.sealed);
             }
             Ok(())
@@ -72,6 +76,9 @@ impl FrameWriter<'_> {
 
 #[cfg(test)]
 mod tests {
+    use gabion_rule::denied::SEALED_BYTES_MAX;
+    use gabion_rule::Key;
+
     use super::*;
     use crate::{Header, Section, MAX_FRAME_BYTES};
 

@@ -9,6 +9,9 @@ use siphasher::sip::SipHasher13;
 use crate::body::Origin;
 use crate::limits::MAX_PARTITIONS_LOG2;
 
+/// The 48 bits of one half of a key.
+const HALF_MASK: u64 = (1 << 48) - 1;
+
 /// One row's contribution to a digest. A digest is the wrapping sum over its rows, so it can be
 /// updated incrementally: subtract a row's old contribution and add the new one. spec: wire-41
 ///
@@ -16,9 +19,12 @@ use crate::limits::MAX_PARTITIONS_LOG2;
 pub fn row_digest(key: Key, count: u32) -> u64 {
     let mut h = SipHasher13::new_with_keys(0x6761_6269_6f6e_2e64, 0x6967_6573_742e_7631);
     // The key's 12 bytes and then the count's 4, as whole words, which need no buffering.
-    let [a, b] = [key.a, key.b].map(|half| half & ((1 << 48) - 1));
-    h.write_u64((a | b << 48).to_le());
-    h.write_u64((b >> 16 | u64::from(count) << 32).to_le());
+    // With a = 0x0605_0403_0201, b = 0x0c0b_0a09_0807 and a count of 0x0d, the words are
+    // 0x0807_0605_0403_0201 and 0x0000_000d_0c0b_0a09.
+    let a = key.a & HALF_MASK;
+    let b = key.b & HALF_MASK;
+    h.write_u64((a | (b << 48)).to_le());
+    h.write_u64(((b >> 16) | (u64::from(count) << 32)).to_le());
     h.finish()
 }
 
@@ -28,6 +34,7 @@ pub fn origin_weight(origin: Origin) -> u64 {
     let mut h = SipHasher13::new_with_keys(0x6761_6269_6f6e_2e6f, 0x7269_6769_6e2e_7631);
     h.write(&origin.node.to_le_bytes());
     h.write(&origin.incarnation.to_le_bytes());
+    // Multiplying by an odd weight loses no bits of a digest.
     h.finish() | 1
 }
 
@@ -35,8 +42,8 @@ pub fn origin_weight(origin: Origin) -> u64 {
 /// capped at [`MAX_PARTITIONS_LOG2`]. spec: wire-42
 pub fn partition_of(key: Key, parts_log2: u8) -> u32 {
     let bits = u32::from(parts_log2.min(MAX_PARTITIONS_LOG2));
-    // `a` holds 48 bits.
-    let part = (key.a & ((1 << 48) - 1)) >> (48 - bits);
+    // `a` holds 48 bits: 0xc000_0000_0000 starts with 0b11, and is in partition 3 of 4.
+    let part = (key.a & HALF_MASK) >> (48 - bits);
     u32::try_from(part).unwrap_or(u32::MAX)
 }
 

@@ -10,6 +10,32 @@ use crate::varint::{Cursor, Sink};
 use crate::writer::FrameWriter;
 
 pub(crate) const GRANTS_KIND: u8 = 18;
+const BAD: WireError = WireError::BadSection;
+
+/// The first byte of each message. Where a message has a boolean, true adds 1 to its tag.
+mod tag {
+    pub(super) const PING: u8 = 1;
+    pub(super) const GREETED: u8 = 2;
+    pub(super) const SYNCED: u8 = 3;
+    pub(super) const RULE: u8 = 4;
+    pub(super) const ADDED: u8 = 5;
+    pub(super) const REMOVED: u8 = 6;
+    pub(super) const FULL: u8 = 7;
+    pub(super) const ENDED: u8 = 8;
+    pub(super) const ANSWER: u8 = 9;
+    pub(super) const RELEASE: u8 = 10;
+    pub(super) const RELEASE_CHARGED: u8 = 11;
+    /// An ask also adds twice its `until`: a held ask with `until` 2 has 12 + 4 + 1 = 17.
+    pub(super) const ASK: u8 = 12;
+    pub(super) const ASK_LAST: u8 = 19;
+    pub(super) const GAUGE: u8 = 20;
+    pub(super) const CONFIRM: u8 = 22;
+    pub(super) const CONFIRM_REPLY: u8 = 23;
+    pub(super) const SETTLE: u8 = 24;
+    pub(super) const SETTLE_WITH_COST: u8 = 25;
+    pub(super) const SETTLED: u8 = 26;
+    pub(super) const SETTLED_KNOWN: u8 = 27;
+}
 
 /// A part of the ordered stream of messages from one member to another.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -125,118 +151,147 @@ impl Message {
         out.finish().unwrap_or(usize::MAX)
     }
 
-    fn write(&self, out: &mut Sink<'_>) {
-        let mut put = |tag, name: Option<u64>, key: Option<Key>, varints: &[u64]| {
-            out.u8(tag);
-            name.into_iter().for_each(|name| out.u64(name));
-            key.into_iter().for_each(|key| out.bytes(&key.to_bytes()));
-            varints.iter().for_each(|value| out.varint(*value));
-        };
+    fn tag(&self) -> u8 {
         match *self {
-            Message::Ping => put(1, None, None, &[]),
-            Message::Greeted => put(2, None, None, &[]),
-            Message::Synced => put(3, None, None, &[]),
-            Message::Rule(name) => put(4, Some(name), None, &[]),
-            Message::Added(member) => put(5, Some(member), None, &[]),
-            Message::Removed(member) => put(6, Some(member), None, &[]),
-            Message::Full(id) => put(7, None, None, &[id]),
-            Message::Ended(id) => put(8, None, None, &[id]),
+            Message::Ping => tag::PING,
+            Message::Greeted => tag::GREETED,
+            Message::Synced => tag::SYNCED,
+            Message::Rule(_) => tag::RULE,
+            Message::Added(_) => tag::ADDED,
+            Message::Removed(_) => tag::REMOVED,
+            Message::Full(_) => tag::FULL,
+            Message::Ended(_) => tag::ENDED,
+            Message::Answer { .. } => tag::ANSWER,
+            Message::Release { charged, .. } => tag::RELEASE + u8::from(charged),
+            Message::Ask { held, until, .. } => tag::ASK + 2 * until.min(3) + u8::from(held),
+            Message::Gauge { .. } => tag::GAUGE,
+            Message::Confirm { is_reply, .. } => tag::CONFIRM + u8::from(is_reply),
+            Message::Settle { cost, .. } => tag::SETTLE + u8::from(cost.is_some()),
+            Message::Settled { was_known, .. } => tag::SETTLED + u8::from(was_known),
+        }
+    }
+
+    fn write(&self, out: &mut Sink<'_>) {
+        out.u8(self.tag());
+        match *self {
+            Message::Ping | Message::Greeted | Message::Synced => {}
+            Message::Rule(name) => out.u64(name),
+            Message::Added(member) | Message::Removed(member) => out.u64(member),
+            Message::Full(id) | Message::Ended(id) | Message::Settled { id, .. } => out.varint(id),
             Message::Answer {
                 id,
                 used,
                 reset_ns,
                 wait_ns,
-            } => put(9, None, None, &[id, used, reset_ns, wait_ns]),
+            } => out.varints(&[id, used, reset_ns, wait_ns]),
             Message::Release {
                 id,
-                counter: (name, key),
-                charged,
+                counter,
                 at_ns,
                 counts: [count, next],
                 cost,
+                ..
             } => {
-                let varints = [id, at_ns, count.into(), next.into(), cost.into()];
-                put(10 | u8::from(charged), Some(name), Some(key), &varints);
+                write_counter(counter, out);
+                out.varints(&[id, at_ns, count.into(), next.into(), cost.into()]);
             }
             Message::Ask {
                 id,
-                counter: (name, key),
+                counter,
                 hits,
                 limit,
-                held,
-                until,
+                ..
             } => {
-                let tag = 12 + 2 * until.min(3) + u8::from(held);
-                put(tag, Some(name), Some(key), &[id, hits.into(), limit.into()]);
+                write_counter(counter, out);
+                out.varints(&[id, hits.into(), limit.into()]);
             }
-            Message::Gauge { id, weight } => put(20, Some(id), None, &[weight.into()]),
-            Message::Confirm {
-                counter: (name, key),
-                token,
-                is_reply,
-            } => put(22 | u8::from(is_reply), Some(name), Some(key), &[token]),
-            Message::Settle { id, lease, cost } => match cost {
-                None => put(24, Some(lease), None, &[id]),
-                Some(cost) => put(25, Some(lease), None, &[id, cost]),
-            },
-            Message::Settled { id, was_known } => put(26 | u8::from(was_known), None, None, &[id]),
+            Message::Gauge { id, weight } => {
+                out.u64(id);
+                out.varint(weight.into());
+            }
+            Message::Confirm { counter, token, .. } => {
+                write_counter(counter, out);
+                out.varint(token);
+            }
+            Message::Settle { id, lease, cost } => {
+                out.u64(lease);
+                out.varint(id);
+                if let Some(cost) = cost {
+                    out.varint(cost);
+                }
+            }
         }
     }
 
     fn read(input: &mut Cursor<'_>) -> Result<Message, WireError> {
-        let bad = WireError::BadSection;
-        Ok(match input.u8(bad)? {
-            1 => Message::Ping,
-            2 => Message::Greeted,
-            3 => Message::Synced,
-            4 => Message::Rule(input.u64(bad)?),
-            5 => Message::Added(input.u64(bad)?),
-            6 => Message::Removed(input.u64(bad)?),
-            7 => Message::Full(input.varint()?),
-            8 => Message::Ended(input.varint()?),
-            9 => Message::Answer {
+        let tag = input.u8(BAD)?;
+        Ok(match tag {
+            tag::PING => Message::Ping,
+            tag::GREETED => Message::Greeted,
+            tag::SYNCED => Message::Synced,
+            tag::RULE => Message::Rule(input.u64(BAD)?),
+            tag::ADDED => Message::Added(input.u64(BAD)?),
+            tag::REMOVED => Message::Removed(input.u64(BAD)?),
+            tag::FULL => Message::Full(input.varint()?),
+            tag::ENDED => Message::Ended(input.varint()?),
+            tag::ANSWER => Message::Answer {
                 id: input.varint()?,
                 used: input.varint()?,
                 reset_ns: input.varint()?,
                 wait_ns: input.varint()?,
             },
-            tag @ 10..=11 => Message::Release {
-                counter: (input.u64(bad)?, Key::from_bytes(input.array(bad)?)),
+            tag::RELEASE | tag::RELEASE_CHARGED => Message::Release {
+                counter: read_counter(input)?,
                 id: input.varint()?,
                 at_ns: input.varint()?,
-                counts: [input.varint_u32(bad)?, input.varint_u32(bad)?],
-                cost: input.varint_u32(bad)?,
-                charged: tag & 1 != 0,
+                counts: [input.varint_u32(BAD)?, input.varint_u32(BAD)?],
+                cost: input.varint_u32(BAD)?,
+                charged: tag == tag::RELEASE_CHARGED,
             },
-            tag @ 12..=19 => Message::Ask {
-                counter: (input.u64(bad)?, Key::from_bytes(input.array(bad)?)),
+            tag::ASK..=tag::ASK_LAST => Message::Ask {
+                counter: read_counter(input)?,
                 id: input.varint()?,
-                hits: input.varint_u32(bad)?,
-                limit: input.varint_u32(bad)?,
-                held: tag & 1 != 0,
-                until: (tag - 12) / 2,
+                hits: input.varint_u32(BAD)?,
+                limit: input.varint_u32(BAD)?,
+                held: (tag - tag::ASK) % 2 == 1,
+                until: (tag - tag::ASK) / 2,
             },
-            20 => Message::Gauge {
-                id: input.u64(bad)?,
-                weight: input.varint_u32(bad)?,
+            tag::GAUGE => Message::Gauge {
+                id: input.u64(BAD)?,
+                weight: input.varint_u32(BAD)?,
             },
-            tag @ 22..=23 => Message::Confirm {
-                counter: (input.u64(bad)?, Key::from_bytes(input.array(bad)?)),
+            tag::CONFIRM | tag::CONFIRM_REPLY => Message::Confirm {
+                counter: read_counter(input)?,
                 token: input.varint()?,
-                is_reply: tag & 1 != 0,
+                is_reply: tag == tag::CONFIRM_REPLY,
             },
-            tag @ 24..=25 => Message::Settle {
-                lease: input.u64(bad)?,
+            tag::SETTLE => Message::Settle {
+                lease: input.u64(BAD)?,
                 id: input.varint()?,
-                cost: (tag == 25).then(|| input.varint()).transpose()?,
+                cost: None,
             },
-            tag @ 26..=27 => Message::Settled {
+            tag::SETTLE_WITH_COST => Message::Settle {
+                lease: input.u64(BAD)?,
                 id: input.varint()?,
-                was_known: tag & 1 != 0,
+                cost: Some(input.varint()?),
             },
-            _ => return Err(bad),
+            tag::SETTLED | tag::SETTLED_KNOWN => Message::Settled {
+                id: input.varint()?,
+                was_known: tag == tag::SETTLED_KNOWN,
+            },
+            _ => return Err(BAD),
         })
     }
+}
+
+fn write_counter(counter: (u64, Key), out: &mut Sink<'_>) {
+    let (name, key) = counter;
+    out.u64(name);
+    out.key(key);
+}
+
+fn read_counter(input: &mut Cursor<'_>) -> Result<(u64, Key), WireError> {
+    Ok((input.u64(BAD)?, input.key()?))
 }
 
 impl FrameWriter<'_> {
@@ -246,10 +301,15 @@ impl FrameWriter<'_> {
     /// As [`FrameWriter::ack`].
     pub fn grants(&mut self, segment: &Segment) -> Result<(), WriteError> {
         self.section(GRANTS_KIND, |out| {
-            let s = segment;
-            let head = [s.generation, s.echo, s.received, s.first];
-            head.into_iter().for_each(|value| out.varint(value));
-            s.messages.iter().for_each(|message| message.write(out));
+            out.varints(&[
+                segment.generation,
+                segment.echo,
+                segment.received,
+                segment.first,
+            ]);
+            for message in &segment.messages {
+                message.write(out);
+            }
             Ok(())
         })
     }

@@ -134,7 +134,8 @@ impl Header {
 /// [`WireError::TooShort`], [`WireError::TooLong`], [`WireError::BadVersion`],
 /// [`WireError::UnknownFlag`], [`WireError::BadVarint`], [`WireError::BadHeader`].
 pub fn peek_header(bytes: &[u8]) -> Result<Header, WireError> {
-    Ok(split_header(bytes)?.0)
+    let (header, _) = split_header(bytes)?;
+    Ok(header)
 }
 
 /// The header and what follows it (sections, and the trailer of a signed frame).
@@ -147,6 +148,7 @@ pub(crate) fn split_header(bytes: &[u8]) -> Result<(Header, &[u8]), WireError> {
     }
     let mut c = Cursor::new(bytes);
     let version = c.u8(WireError::TooShort)?;
+    // Only the layout must be the same: 0x11 is accepted, and 0x20 is not.
     if version >> 4 != VERSION >> 4 {
         return Err(WireError::BadVersion);
     }

@@ -20,7 +20,10 @@ pub struct LookupDigest {
 impl LookupDigest {
     /// The length of a section of `count` digests, at most.
     pub fn section_bytes(count: usize) -> usize {
-        (3 + 12 * count) * usize::from(count > 0)
+        if count == 0 {
+            return 0;
+        }
+        3 + 12 * count
     }
 }
 

@@ -3,7 +3,6 @@
 
 use gabion_rule::denied::{Dated, Scope, SEALED_BYTES_MAX};
 use gabion_rule::internal::manual::{Kind, Manual};
-use gabion_rule::Key;
 
 use crate::decode::Frame;
 use crate::error::{WireError, WriteError};
@@ -38,7 +37,7 @@ impl ManualEntry {
             Kind::Ban => BAN,
             Kind::Exemption => EXEMPTION,
         });
-        out.bytes(&manual.key.to_bytes());
+        out.key(manual.key);
         out.u64(manual.scope.0);
         out.varint(manual.term.0);
         out.varint(self.until_ms);
@@ -62,14 +61,11 @@ impl ManualEntry {
                 EXEMPTION => Kind::Exemption,
                 _ => return Err(bad),
             };
-            let key = Key::from_bytes(input.array(bad)?);
+            let key = input.key()?;
             let scope = Scope(input.u64(bad)?);
             let term = Dated(input.varint()?);
             let until_ms = input.varint()?;
-            let sealed = match input.u8(bad)?.into() {
-                len @ ..=SEALED_BYTES_MAX => input.bytes(len, bad)?.to_vec(),
-                _ => return Err(bad),
-            };
+            let sealed = input.sealed()?;
             let manual = Manual {
                 kind,
                 key,
@@ -101,6 +97,8 @@ pub fn write_manual(writer: &mut FrameWriter<'_>, encoded: &[u8]) -> Result<(), 
 
 #[cfg(test)]
 mod tests {
+    use gabion_rule::Key;
+
     use super::*;
 
     #[test]

@@ -11,7 +11,7 @@ use crate::limits::REPLAY_WINDOW_FRAMES;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SeqWindow<const WIDTH: u32> {
     largest: u64,
-    /// Bit i: `largest - i` was accepted.
+    /// Bit i: `largest - i` was accepted. After 5 and 7 it is `0b101`, and 8 makes it `0b1011`.
     accepted: u128,
 }
 
@@ -52,7 +52,7 @@ impl<const WIDTH: u32> SeqWindow<WIDTH> {
         if back >= u64::from(WIDTH) {
             return Err(WireError::TooOld);
         }
-        if self.accepted >> back & 1 == 1 {
+        if (self.accepted >> back) & 1 == 1 {
             return Err(WireError::Replayed);
         }
         Ok(())
@@ -69,8 +69,12 @@ impl<const WIDTH: u32> SeqWindow<WIDTH> {
             self.accepted = 1;
         } else if seq > self.largest {
             let ahead = seq - self.largest;
-            let shift = u32::try_from(ahead).ok().filter(|s| *s < WIDTH);
-            self.accepted = shift.map_or(0, |s| self.accepted << s) & Self::MASK | 1;
+            let kept = if ahead < u64::from(WIDTH) {
+                (self.accepted << ahead) & Self::MASK
+            } else {
+                0
+            };
+            self.accepted = kept | 1;
             self.largest = seq;
         } else {
             self.accepted |= 1 << (self.largest - seq);
@@ -81,8 +85,8 @@ impl<const WIDTH: u32> SeqWindow<WIDTH> {
     /// Bit i: `largest - 1 - i` was accepted. Numbers below 1 were never sent and count as
     /// accepted, which keeps acks short at the start of a session. spec: wire-31
     pub fn taken_before(&self) -> u64 {
-        let low = u64::MAX;
-        let seen = u64::try_from(self.accepted >> 1 & u128::from(low)).unwrap_or(low);
+        // After 1 and 3, `seen` is 0b10. Only two frames precede 3, so `never_sent` is !0b11.
+        let seen = u64::try_from((self.accepted >> 1) & u128::from(u64::MAX)).unwrap_or(u64::MAX);
         let sent_before = self.largest.saturating_sub(1);
         let never_sent = if sent_before >= 64 {
             0
@@ -134,7 +138,10 @@ impl ReplayWindow {
     /// The ack for the frames accepted so far; `None` before the first frame.
     pub fn ack(&self, delay_us: u32) -> Option<Ack> {
         let largest = self.window.largest();
-        (largest > 0).then(|| Ack {
+        if largest == 0 {
+            return None;
+        }
+        Some(Ack {
             largest,
             before: self.window.taken_before(),
             delay_us,

@@ -52,9 +52,11 @@ impl<'a> Spread<'a> {
     pub fn origins(&self) -> impl ExactSizeIterator<Item = Origin> + 'a {
         self.origins.chunks_exact(ORIGIN_BYTES).map(|bytes| {
             let mut c = Cursor::new(bytes);
-            let mut word = || c.u64(SHORT).unwrap_or(1);
-            let (node, incarnation) = (word(), word());
-            Origin { node, incarnation }
+            // Neither read can fail, because the chunk has both words.
+            Origin {
+                node: c.u64(SHORT).unwrap_or(1),
+                incarnation: c.u64(SHORT).unwrap_or(1),
+            }
         })
     }
 
@@ -96,9 +98,10 @@ impl<'a> Spread<'a> {
         while !c.is_empty() {
             let key = c.array::<KEY_BYTES>(SHORT)?;
             // Adjacent entries must differ in key, to keep the encoding canonical. spec: wire-2
-            if last.replace(key) == Some(key) {
+            if last == Some(key) {
                 return Err(WireError::BadSection);
             }
+            last = Some(key);
             let counts = c.varint()?;
             if counts == 0 {
                 return Err(WireError::EmptySection);
@@ -134,7 +137,7 @@ impl<'a> Iterator for SpreadKeys<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         let mut c = Cursor::new(self.rest);
-        let key = Key::from_bytes(c.array::<KEY_BYTES>(SHORT).ok()?);
+        let key = c.key().ok()?;
         let left = c.varint().ok()?;
         let counts = SpreadCounts {
             rest: c.rest(),
@@ -164,11 +167,7 @@ impl Iterator for SpreadCounts<'_> {
 
 impl WholeDigest {
     pub(crate) fn read(c: &mut Cursor<'_>) -> Result<Self, WireError> {
-        let answer = match c.u8(SHORT)? {
-            0 => false,
-            1 => true,
-            _ => return Err(WireError::BadSection),
-        };
+        let answer = c.bool()?;
         let digest = Digest::read(c)?;
         if digest.scope.origin.is_some() {
             return Err(WireError::BadSection);

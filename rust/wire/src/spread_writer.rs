@@ -26,8 +26,11 @@ impl SpreadBody<'_> {
         if self.origins.iter().any(|o| o.node == 0) {
             return Err(WriteError::OutOfBounds("origin"));
         }
-        let fits = |r: &SpreadRow| usize::from(r.origin) <= self.origins.len() && r.count > 0;
-        if !self.rows.iter().all(fits) {
+        if self
+            .rows
+            .iter()
+            .any(|row| usize::from(row.origin) > self.origins.len() || row.count == 0)
+        {
             return Err(WriteError::OutOfBounds("row"));
         }
         Ok(())
@@ -42,7 +45,7 @@ impl SpreadBody<'_> {
             out.u64(o.incarnation);
         }
         for run in self.rows.chunk_by(|a, b| a.key == b.key) {
-            out.bytes(&run[0].key.to_bytes());
+            out.key(run[0].key);
             out.varint(run.len() as u64);
             for row in run {
                 out.varint(u64::from(row.origin));

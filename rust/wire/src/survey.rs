@@ -1,9 +1,9 @@
 //! The parcels by which a member asks its peers for their busiest keys. spec: wire-99
 
-use gabion_rule::denied::SEALED_BYTES_MAX;
 use gabion_rule::Key;
 
 use crate::error::WireError;
+use crate::limits::KEY_BYTES;
 use crate::varint::{varint_len, Cursor, Sink};
 
 const BAD: WireError = WireError::BadSection;
@@ -63,19 +63,24 @@ pub enum Surveying {
 }
 
 impl BusyKey {
+    fn varints(&self) -> [u64; 4] {
+        [
+            self.generation.into(),
+            self.hits,
+            self.hits_error,
+            self.limit.into(),
+        ]
+    }
+
     fn encoded_len(&self) -> usize {
-        let numbers = [self.generation.into(), self.hits, self.hits_error];
-        let numbers = numbers.into_iter().chain([self.limit.into()]);
-        8 + 12 + numbers.map(varint_len).sum::<usize>() + 1 + self.sealed.len()
+        let varints: usize = self.varints().into_iter().map(varint_len).sum();
+        8 + KEY_BYTES + varints + 1 + self.sealed.len()
     }
 
     fn write(&self, out: &mut Sink<'_>) {
         out.u64(self.counters);
-        out.bytes(&self.key.to_bytes());
-        out.varint(self.generation.into());
-        out.varint(self.hits);
-        out.varint(self.hits_error);
-        out.varint(self.limit.into());
+        out.key(self.key);
+        out.varints(&self.varints());
         out.varint(self.sealed.len() as u64);
         out.bytes(&self.sealed);
     }
@@ -83,15 +88,12 @@ impl BusyKey {
     fn read(input: &mut Cursor<'_>) -> Result<BusyKey, WireError> {
         Ok(BusyKey {
             counters: input.u64(BAD)?,
-            key: Key::from_bytes(input.array(BAD)?),
+            key: input.key()?,
             generation: input.varint_u32(BAD)?,
             hits: input.varint()?,
             hits_error: input.varint()?,
             limit: input.varint_u32(BAD)?,
-            sealed: match usize::from(input.u8(BAD)?) {
-                length @ ..=SEALED_BYTES_MAX => input.bytes(length, BAD)?.to_vec(),
-                _ => return Err(BAD),
-            },
+            sealed: input.sealed()?,
         })
     }
 }
@@ -133,7 +135,9 @@ impl Surveying {
             Surveying::Keys { part, parts, keys } => {
                 out.bytes(&[*part, *parts]);
                 out.varint(keys.len() as u64);
-                keys.iter().for_each(|key| key.write(out));
+                for key in keys {
+                    key.write(out);
+                }
             }
             Surveying::Untracked => {}
         }
@@ -142,7 +146,10 @@ impl Surveying {
     pub(crate) fn read(tag: u8, input: &mut Cursor<'_>) -> Result<Surveying, WireError> {
         match tag {
             QUESTION_TAG => Ok(Surveying::Question(Question {
-                counters: Some(input.u64(BAD)?).filter(|counters| *counters != 0),
+                counters: match input.u64(BAD)? {
+                    0 => None,
+                    counters => Some(counters),
+                },
                 per_rule: input.u8(BAD)?,
                 most: input.u8(BAD)?,
             })),
@@ -151,8 +158,11 @@ impl Surveying {
                 if part >= parts || parts > Self::PARTS_MAX {
                     return Err(BAD);
                 }
-                let keys = (0..input.varint()?).map(|_| BusyKey::read(input));
-                let keys = keys.collect::<Result<_, _>>()?;
+                let count = input.varint()?;
+                let mut keys = Vec::new();
+                for _ in 0..count {
+                    keys.push(BusyKey::read(input)?);
+                }
                 Ok(Surveying::Keys { part, parts, keys })
             }
             _ => Ok(Surveying::Untracked),
@@ -162,6 +172,8 @@ impl Surveying {
 
 #[cfg(test)]
 mod tests {
+    use gabion_rule::denied::SEALED_BYTES_MAX;
+
     use super::*;
     use crate::limits::{MAX_FRAME_BYTES, TRAILER_BYTES};
     use crate::parcels::Parcel;

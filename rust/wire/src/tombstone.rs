@@ -61,21 +61,20 @@ impl Tombstone {
     pub fn encode(&self, bytes: &mut Vec<u8>) {
         let mut buf = [0; Self::MAX_BYTES];
         let mut out = Sink::new(&mut buf);
-        let varints: &[u64] = match self {
+        match self {
             Tombstone::Reset(reset) => {
                 out.u8(RESET);
-                out.bytes(&reset.key.to_bytes());
+                out.key(reset.key);
                 out.u64(reset.limiter);
-                &[reset.epoch, reset.forgiven, reset.at_ms, reset.until_ms]
+                out.varints(&[reset.epoch, reset.forgiven, reset.at_ms, reset.until_ms]);
             }
             Tombstone::Retirement(retirement) => {
                 out.u8(RETIREMENT);
                 out.u64(retirement.origin.node);
                 out.u64(retirement.origin.incarnation);
-                &[retirement.at_ms, retirement.until_ms]
+                out.varints(&[retirement.at_ms, retirement.until_ms]);
             }
-        };
-        varints.iter().for_each(|value| out.varint(*value));
+        }
         let len = out.finish().unwrap_or(0);
         bytes.extend_from_slice(&buf[..len]);
     }
@@ -85,11 +84,13 @@ impl Tombstone {
     /// # Errors
     /// One is truncated or has an unknown tag.
     pub fn decode_all(bytes: &[u8]) -> Result<Vec<Tombstone>, WireError> {
-        let (mut input, mut all, bad) = (Cursor::new(bytes), Vec::new(), WireError::BadSection);
+        let mut input = Cursor::new(bytes);
+        let mut all = Vec::new();
+        let bad = WireError::BadSection;
         while !input.is_empty() {
             all.push(match input.u8(bad)? {
                 RESET => Tombstone::Reset(KeyReset {
-                    key: Key::from_bytes(input.array(bad)?),
+                    key: input.key()?,
                     limiter: input.u64(bad)?,
                     epoch: input.varint()?,
                     forgiven: input.varint()?,

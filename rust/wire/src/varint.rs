@@ -1,5 +1,11 @@
 //! Byte-level primitives: a bounds-checked reader and writer for little-endian integers and varints
 //! (LEB128, shortest form only).
+//!
+//! A varint has seven bits in each byte, the lowest first, and the top bit of a byte says that
+//! another follows. So 300, which is `0b10_0101100`, is `0xac 0x02`.
+
+use gabion_rule::denied::SEALED_BYTES_MAX;
+use gabion_rule::Key;
 
 use crate::error::WireError;
 
@@ -57,6 +63,30 @@ impl<'a> Cursor<'a> {
 
     pub(crate) fn u64(&mut self, short: WireError) -> Result<u64, WireError> {
         Ok(u64::from_le_bytes(self.array(short)?))
+    }
+
+    /// A byte of a section's body that must be 0 or 1.
+    pub(crate) fn bool(&mut self) -> Result<bool, WireError> {
+        match self.u8(WireError::BadSection)? {
+            0 => Ok(false),
+            1 => Ok(true),
+            _ => Err(WireError::BadSection),
+        }
+    }
+
+    /// A counter key in a section's body.
+    #[inline]
+    pub(crate) fn key(&mut self) -> Result<Key, WireError> {
+        Ok(Key::from_bytes(self.array(WireError::BadSection)?))
+    }
+
+    /// The encrypted text of a key, after a byte with its length.
+    pub(crate) fn sealed(&mut self) -> Result<Vec<u8>, WireError> {
+        let len = usize::from(self.u8(WireError::BadSection)?);
+        if len > SEALED_BYTES_MAX {
+            return Err(WireError::BadSection);
+        }
+        Ok(self.bytes(len, WireError::BadSection)?.to_vec())
     }
 
     /// A varint in its shortest form. spec: wire-3
@@ -124,6 +154,17 @@ impl<'b> Sink<'b> {
 
     pub(crate) fn u64(&mut self, v: u64) {
         self.bytes(&v.to_le_bytes());
+    }
+
+    #[inline]
+    pub(crate) fn key(&mut self, key: Key) {
+        self.bytes(&key.to_bytes());
+    }
+
+    pub(crate) fn varints(&mut self, values: &[u64]) {
+        for &value in values {
+            self.varint(value);
+        }
     }
 
     pub(crate) fn varint(&mut self, v: u64) {

@@ -58,14 +58,13 @@ impl<'b> FrameWriter<'b> {
         let trailer = if auth.is_some() { TRAILER_BYTES } else { 0 };
         let end = cap.checked_sub(trailer).ok_or(WriteError::Full)?;
         let mut flags = header.flags & FLAGS_OF_CALLER;
-        if let Some(a) = &auth {
+        if let Some(auth) = &auth {
             flags |= FLAG_SIGNED;
-            let bit = if a.receiver.is_unknown() {
-                FLAG_INTRODUCTION
+            if auth.receiver.is_unknown() {
+                flags |= FLAG_INTRODUCTION;
             } else {
-                0
-            };
-            flags = flags & !FLAG_INTRODUCTION | bit;
+                flags &= !FLAG_INTRODUCTION;
+            }
         }
         let mut sink = Sink::new(&mut buf[..end]);
         Header {
@@ -150,7 +149,9 @@ impl<'b> FrameWriter<'b> {
             scope.write(out);
             out.u8(parts_log2);
             out.varint(u64::from(first));
-            sums.iter().for_each(|s| out.u32(*s));
+            for &sum in sums {
+                out.u32(sum);
+            }
             Ok(())
         })
     }
@@ -170,7 +171,9 @@ impl<'b> FrameWriter<'b> {
         }
         self.section(SectionKind::Heard as u8, |out| {
             out.u8(u8::from(silent));
-            ids.iter().for_each(|id| out.u64(*id));
+            for &id in ids {
+                out.u64(id);
+            }
             Ok(())
         })
     }
@@ -198,7 +201,9 @@ impl<'b> FrameWriter<'b> {
         }
         eras.iter().try_for_each(EraEntry::check)?;
         self.section(SectionKind::Eras as u8, |out| {
-            eras.iter().for_each(|era| era.write(out));
+            for era in eras {
+                era.write(out);
+            }
             Ok(())
         })
     }
@@ -211,7 +216,9 @@ impl<'b> FrameWriter<'b> {
         }
         flags.iter().try_for_each(FlagEntry::check)?;
         self.section(SectionKind::Flags as u8, |out| {
-            flags.iter().for_each(|flag| flag.write(out));
+            for flag in flags {
+                flag.write(out);
+            }
             Ok(())
         })
     }
@@ -429,7 +436,7 @@ impl RowsWriter<'_, '_> {
         }
         let at = self.frame.at + SECTION_HEAD_BYTES + self.body_bytes;
         let mut sink = Sink::new(&mut self.frame.buf[at..at + size]);
-        sink.bytes(&key.to_bytes());
+        sink.key(key);
         sink.varint(u64::from(count));
         debug_assert_eq!(sink.finish(), Some(size));
         self.body_bytes += size;
