@@ -45,7 +45,22 @@ pub const RELEASE: u8 = 2;
 /// The first that takes envelopes. spec: wire-100
 pub const RELEASE_WITH_DETOURS: u8 = 2;
 
+/// What a member does with the leases of requests in flight. spec: slt-9
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LeaseRole {
+    /// It is of a release that has no parcels, and may have leases.
+    #[default]
+    Earlier = 0,
+    /// It has none.
+    Without = 1,
+    /// It has leases, and takes parcels.
+    Lessor = 2,
+}
+
 impl Status {
+    /// The longest encoding, section header included.
+    pub const MAX_BYTES: usize = 3 + 4 + 3 * 10 + 3 * 5 + 5;
+
     /// The sender's release: 0 for 0.2, and 1 for 0.3. spec: rule-37
     ///
     /// Unstable.
@@ -61,21 +76,7 @@ impl Status {
     pub fn set_release(&mut self, release: u8) {
         self.release = release;
     }
-}
 
-/// What a member does with the leases of requests in flight. spec: slt-9
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum LeaseRole {
-    /// It is of a release that has no parcels, and may have leases.
-    #[default]
-    Earlier = 0,
-    /// It has none.
-    Without = 1,
-    /// It has leases, and takes parcels.
-    Lessor = 2,
-}
-
-impl Status {
     /// The sender's role.
     ///
     /// Unstable.
@@ -108,16 +109,10 @@ impl Status {
     pub fn set_revision(&mut self, revision: u8) {
         self.revision = revision;
     }
-}
-
-impl Status {
-    /// The longest encoding, section header included.
-    pub const MAX_BYTES: usize = 3 + 4 + 3 * 10 + 3 * 5 + 5;
 
     /// Bytes after the known fields belong to a later release and are ignored.
     pub(crate) fn read(body: &[u8]) -> Result<Status, WireError> {
         let mut body = Cursor::new(body);
-        let unzigzag = |n: u64| (n >> 1) as i64 ^ -((n & 1) as i64);
         Ok(Status {
             key_fingerprint: body.u32(WireError::BadSection)?,
             host_offset_ms: unzigzag(body.varint()?),
@@ -139,6 +134,16 @@ impl Status {
     }
 }
 
+/// Maps small numbers of either sign to short varints: 0, -1, 1, -2 become 0, 1, 2, 3.
+fn zigzag(n: i64) -> u64 {
+    ((n << 1) ^ (n >> 63)) as u64
+}
+
+/// The inverse of [`zigzag`].
+fn unzigzag(n: u64) -> i64 {
+    (n >> 1) as i64 ^ -((n & 1) as i64)
+}
+
 impl FrameWriter<'_> {
     /// Writes the sender's status.
     ///
@@ -147,15 +152,16 @@ impl FrameWriter<'_> {
     pub fn status(&mut self, status: &Status) -> Result<(), WriteError> {
         self.section(STATUS_KIND, |out| {
             out.u32(status.key_fingerprint);
-            out.varint((status.host_offset_ms << 1 ^ status.host_offset_ms >> 63) as u64);
+            out.varint(zigzag(status.host_offset_ms));
             out.varint(status.clock_age_ms);
             out.varint(status.counts);
             out.varint(u64::from(status.snapshot_wanted));
             out.varint(u64::from(status.snapshot_served));
             out.varint(u64::from(status.legacy_for_s));
-            let role = match status.exact {
-                true => status.lease_role,
-                false => LeaseRole::Earlier,
+            let role = if status.exact {
+                status.lease_role
+            } else {
+                LeaseRole::Earlier
             };
             let optional = [
                 status.leaving.into(),
