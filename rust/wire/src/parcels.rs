@@ -16,6 +16,12 @@ use crate::varint::{Cursor, Sink};
 use crate::writer::FrameWriter;
 
 const PARCELS_KIND: u8 = 20;
+const RELEASE_TAG: u8 = 1;
+const ENTRUST_TAG: u8 = 2;
+const OFFER_TAG: u8 = 3;
+/// An answer's tag is the first of these plus its discriminant, so [`Answer::Leaving`] has 6.
+const FIRST_ANSWER_TAG: u8 = 4;
+const LAST_ANSWER_TAG: u8 = 9;
 const BAD: WireError = WireError::BadSection;
 /// In an offer, an entry with this name has the plan of the rule before it in place of hits.
 /// Release 0.3 takes it for a rule that it lacks, and so can read offers and saved leases.
@@ -51,6 +57,20 @@ pub enum Answer {
     Refused = 5,
 }
 
+impl Answer {
+    fn from_tag(tag: u8) -> Result<Answer, WireError> {
+        match tag.wrapping_sub(FIRST_ANSWER_TAG) {
+            0 => Ok(Answer::Ended),
+            1 => Ok(Answer::Unknown),
+            2 => Ok(Answer::Leaving),
+            3 => Ok(Answer::Entrusted),
+            4 => Ok(Answer::Accepted),
+            5 => Ok(Answer::Refused),
+            _ => Err(BAD),
+        }
+    }
+}
+
 /// A message about one lease or one survey, or a frame for another member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Parcel {
@@ -70,7 +90,9 @@ pub enum Parcel {
 
 fn write_option(value: Option<u64>, out: &mut Sink<'_>) {
     out.u8(value.is_some().into());
-    value.into_iter().for_each(|value| out.varint(value));
+    if let Some(value) = value {
+        out.varint(value);
+    }
 }
 
 fn read_option<T: TryFrom<u64>>(input: &mut Cursor<'_>) -> Result<Option<T>, WireError> {
@@ -111,7 +133,10 @@ fn entries_of(parts: &[Part]) -> Vec<Part> {
     let mut entries = Vec::new();
     for part in parts {
         entries.push(*part);
-        if let (Some(plan), 1..) = (part.plan, room) {
+        let Some(plan) = part.plan else {
+            continue;
+        };
+        if room > 0 {
             room -= 1;
             entries.push(Part {
                 name: PLAN_NAME,
@@ -175,16 +200,20 @@ impl Parcel {
         let mut buffer = [0; MAX_FRAME_BYTES];
         let mut out = Sink::new(&mut buffer);
         match self {
-            Parcel::Release(release) | Parcel::Entrust(release) => {
-                out.u8(1 + u8::from(matches!(self, Parcel::Entrust(_))));
+            Parcel::Release(release) => {
+                out.u8(RELEASE_TAG);
+                release.write(&mut out);
+            }
+            Parcel::Entrust(release) => {
+                out.u8(ENTRUST_TAG);
                 release.write(&mut out);
             }
             Parcel::Offer(transfer) => {
-                out.u8(3);
+                out.u8(OFFER_TAG);
                 write_transfer(transfer, &mut out);
             }
             Parcel::Answer(lease, answer) => {
-                out.u8(4 + *answer as u8);
+                out.u8(FIRST_ANSWER_TAG + *answer as u8);
                 out.u64(*lease);
             }
             Parcel::Survey(token, message) => message.write(*token, &mut out),
@@ -205,15 +234,10 @@ impl Parcel {
             let tag = input.u8(BAD)?;
             let lease = input.u64(BAD)?;
             all.push(match tag {
-                1 => Parcel::Release(Release::read(lease, &mut input)?),
-                2 => Parcel::Entrust(Release::read(lease, &mut input)?),
-                3 => Parcel::Offer(read_transfer(lease, &mut input)?),
-                4 => Parcel::Answer(lease, Answer::Ended),
-                5 => Parcel::Answer(lease, Answer::Unknown),
-                6 => Parcel::Answer(lease, Answer::Leaving),
-                7 => Parcel::Answer(lease, Answer::Entrusted),
-                8 => Parcel::Answer(lease, Answer::Accepted),
-                9 => Parcel::Answer(lease, Answer::Refused),
+                RELEASE_TAG => Parcel::Release(Release::read(lease, &mut input)?),
+                ENTRUST_TAG => Parcel::Entrust(Release::read(lease, &mut input)?),
+                OFFER_TAG => Parcel::Offer(read_transfer(lease, &mut input)?),
+                FIRST_ANSWER_TAG..=LAST_ANSWER_TAG => Parcel::Answer(lease, Answer::from_tag(tag)?),
                 QUESTION_TAG..=UNTRACKED_TAG => {
                     Parcel::Survey(lease, Surveying::read(tag, &mut input)?)
                 }
