@@ -353,14 +353,11 @@ impl<'s, M: Mem> Offsets<'s, M> {
             let hits = if check.overdraft.is_some() { 1 } else { needed };
             let units = narrow(hits.div_ceil(self.unit));
             let limit = narrow(self.limit / self.unit);
-            let wait_ns =
-                match self
-                    .table
-                    .net_wait_ns(check.index, check.key, (units, limit), now_ns)
-                {
-                    Some(net_wait_ns) if self.refunded > 0 => net_wait_ns,
-                    _ => found.retry_after_ns,
-                };
+            let Check { index, key, .. } = *check;
+            let wait_ns = match self.table.net_wait_ns(index, key, (units, limit), now_ns) {
+                Some(net_wait_ns) if self.refunded > 0 => net_wait_ns,
+                _ => found.retry_after_ns,
+            };
             Verdict::denied(reading, wait_ns)
         };
         let fail_open = charge.fail_open.or(self.fail_open);

@@ -26,7 +26,6 @@ pub(super) enum Standing {
     /// The counter decides.
     Counted,
     /// It has no limit. Holds the rule's mode, since the check's own is changed so as not to deny.
-    /// It has no limit. Its rule has this mode.
     Unlimited(Mode),
     /// Its limit is zero.
     Closed,

@@ -49,7 +49,7 @@ pub(crate) fn is_marker(key: Key) -> bool {
 /// A rule's timeline as it was last read from the node.
 #[derive(Debug)]
 struct Cached {
-    /// Monotonic time. The timeline is read at most once a turn, unless a marker is missing.
+    /// Monotonic time. Replays of one turn share a timeline, unless it lacks a marker.
     read_ns: u64,
     timeline: Timeline,
 }
@@ -234,10 +234,8 @@ fn stored<T: ?Sized>(m: &Member<'_, T>, rule: RuleIdx) -> Vec<Marker> {
 /// markers are still to come.
 fn mark<T: ?Sized>(m: &mut Member<'_, T>, rule: RuleIdx, slot: Slot, at_ns: u64) -> Marker {
     if slot.after_ns(Slot::LIVE) > m.now.cluster_ns && !m.node.is_restoring() {
-        if let Some(key) = (0..KEYS)
-            .map(reserved)
-            .find(|key| is_free(m, rule, *key, slot))
-        {
+        let mut keys = (0..KEYS).map(reserved);
+        if let Some(key) = keys.find(|key| is_free(m, rule, *key, slot)) {
             // Records merge by maximum, so this keeps the earliest.
             let record = Record::Checkpoint((slot.after_ns(1) - at_ns) / MS);
             m.node.record(rule, key, slot, record, m.now);

@@ -176,11 +176,8 @@ impl DeniedKeys {
         loop {
             let old = self.dated(row, word)?;
             let new = change(old)?;
-            if self
-                .0
-                .cas(row.word(word), old.0 ^ row.tag, new.0 ^ row.tag)
-                .is_ok()
-            {
+            let at = row.word(word);
+            if self.0.cas(at, old.0 ^ row.tag, new.0 ^ row.tag).is_ok() {
                 return Some(new);
             }
         }

@@ -130,11 +130,9 @@ impl<M: Mem> Table<M> {
             if found.occupied * WAYS < fill_ways * sub.pool.ways {
                 return Ok(Choice::Row(found.cheapest));
             }
-            if best
-                .as_ref()
-                .is_none_or(|best| found.is_better_than(best, sub.pool.ways))
-            {
-                best = Some(found);
+            match &best {
+                Some(best) if !found.is_better_than(best, sub.pool.ways) => {}
+                _ => best = Some(found),
             }
         }
         let best = best.ok_or(FailOpen::TableFull)?;

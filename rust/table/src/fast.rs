@@ -188,10 +188,8 @@ impl<M: Mem> Table<M> {
         if !has_time || self.needs_legacy_key(rule) || self.has_refunds(rule) {
             return None;
         }
-        if self
-            .denied_keys()
-            .is_some_and(|keys| keys.may_be_manual(key))
-        {
+        let denied_keys = self.denied_keys();
+        if denied_keys.is_some_and(|keys| keys.may_be_manual(key)) {
             return None;
         }
         let mut charge = Charge::new(rule, key, 1, Mode::Enforce, 0);

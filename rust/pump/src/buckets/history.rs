@@ -160,11 +160,8 @@ impl Buckets {
         anchor: Option<Slot>,
     ) {
         if self.catch_up.holds_keys(m.node) {
-            if self
-                .history
-                .iter()
-                .any(|(slot, _)| slot.width_ns < replay.series.width_ns)
-            {
+            let mut widths = self.history.iter().map(|(slot, _)| slot.width_ns);
+            if widths.any(|width_ns| width_ns < replay.series.width_ns) {
                 self.hold(rule, key);
             }
             return;

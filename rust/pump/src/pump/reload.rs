@@ -92,12 +92,8 @@ impl Pump {
             tunables: reload.node_tunables,
         };
         let renumbering = node.reload(settings, now);
-        node.set_place(
-            reload
-                .rules
-                .iter()
-                .find_map(|rule| rule.plan.pacing().place()),
-        );
+        let mut pacings = reload.rules.iter().map(|rule| rule.plan.pacing());
+        node.set_place(pacings.find_map(|pacing| pacing.place()));
         self.tunables = reload.tunables;
         self.members_hint = reload.members_hint;
         let changed = self.renumber(reload.rules, &renumbering);

@@ -179,11 +179,8 @@ impl Pump {
             return self.buckets.owed(m, rule, key);
         }
         let epochs = plan.live(m.now.cluster_ns);
-        Some(
-            epochs
-                .map(|epoch| net_total(m.node, rule, key, epoch))
-                .sum(),
-        )
+        let totals = epochs.map(|epoch| net_total(m.node, rule, key, epoch));
+        Some(totals.sum())
     }
 
     /// Restores the bases of an earlier pump, unless the table was copied before their rebuild.

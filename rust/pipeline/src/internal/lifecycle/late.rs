@@ -127,11 +127,8 @@ impl Lifecycle {
     /// none of them.
     fn ending_of(&self, claim: &Claim, holds: Holds, batch: &Batch, now_ns: u64) -> Option<Ending> {
         let (_, key) = claim.counter;
-        if !self
-            .pending
-            .iter()
-            .any(|each| each.holds == holds && each.part.key == key)
-        {
+        let mut due = self.pending.iter().filter(|each| each.holds == holds);
+        if !due.any(|each| each.part.key == key) {
             return None;
         }
         let checks = batch.checks.iter().filter(|check| check.key == key);
@@ -183,7 +180,8 @@ impl Lifecycle {
                 is_enforced: false,
                 ..check.want(host, check.limit_in_units().into())
             };
-            if let (Some(table), 1..) = (host.slots(), want.weight) {
+            let slots = if want.weight > 0 { host.slots() } else { None };
+            if let Some(table) = slots {
                 if let Ok((slot, _)) = table.take(&want) {
                     life.slots.push(slot);
                 }

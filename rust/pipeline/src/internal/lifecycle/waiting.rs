@@ -73,12 +73,8 @@ impl Lifecycle {
             self.queued = match (seated, &self.wait) {
                 (Some(check), Some(wait)) => {
                     let waited_ns = now_ns.saturating_sub(wait.arrived_ns);
-                    Some(Queued::count(
-                        check,
-                        queue::Outcome::Served,
-                        waited_ns,
-                        host,
-                    ))
+                    let outcome = queue::Outcome::Served;
+                    Some(Queued::count(check, outcome, waited_ns, host))
                 }
                 _ => None,
             };
