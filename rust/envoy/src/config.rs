@@ -66,20 +66,20 @@ fn parse<T>(
     text: &[u8],
     read: impl FnOnce(&Node, &mut MapReader<'_, '_>, &Problems) -> T,
 ) -> Result<T, String> {
-    let lines = |errors: Vec<PolicyError>| {
-        Vec::from_iter(errors.iter().map(ToString::to_string)).join("\n")
-    };
-    let (root, problems) = (
-        yaml::parse_bytes(name, text).map_err(lines)?,
-        Problems::new(name),
-    );
-    let read = MapReader::new(&root, "", &problems).map(|mut map| {
-        let read = read(&root, &mut map, &problems);
+    let root = yaml::parse_bytes(name, text).map_err(lines)?;
+    let problems = Problems::new(name);
+    if let Some(mut map) = MapReader::new(&root, "", &problems) {
+        let config = read(&root, &mut map, &problems);
         map.finish();
-        read
-    });
-    read.filter(|_| problems.is_empty())
-        .ok_or_else(|| lines(problems.into_errors()))
+        if problems.is_empty() {
+            return Ok(config);
+        }
+    }
+    Err(lines(problems.into_errors()))
+}
+
+fn lines(errors: Vec<PolicyError>) -> String {
+    Vec::from_iter(errors.iter().map(ToString::to_string)).join("\n")
 }
 
 impl Route {
@@ -94,8 +94,9 @@ impl Route {
         let entries = map.map("bind").and(map.node("bind")).and_then(Node::as_map);
         for entry in entries.unwrap_or_default() {
             let path = format!("bind.{}", entry.key);
-            let source = Source::parse(&entry.value, &path, Purpose::Attribute, problems);
-            bind.extend(source.map(|source| (entry.key.clone(), source)));
+            if let Some(source) = Source::parse(&entry.value, &path, Purpose::Attribute, problems) {
+                bind.insert(entry.key.clone(), source);
+            }
         }
         Route {
             bind,
@@ -103,7 +104,9 @@ impl Route {
             prices: Prices::read(map, problems),
             costs: Costs::read(map, problems).map(Arc::new),
             domain: map.text("domain").map(unless_off),
-            reject_status: (map.u64_in("reject_status", 400..=599)).and_then(|n| n.try_into().ok()),
+            reject_status: map
+                .u64_in("reject_status", 400..=599)
+                .and_then(|n| n.try_into().ok()),
             headers: map.has("response_headers").then(|| response_headers(map)),
         }
     }
@@ -116,35 +119,32 @@ impl Config {
                 "filter_config of {name} is missing or empty; it needs limits or a rules_file"
             ));
         }
-        parse(
-            &format!("filter_config of {name}"),
-            text,
-            |root, map, problems| {
-                let mut config = Config {
-                    member: proxy::Config::read(map, problems),
-                    admin: admin(map),
-                    owners: owners(map),
-                    route: Route::read(map, problems),
-                    fingerprint: fingerprint(root, &OWN_KEYS),
-                    settings_fingerprint: fingerprint(
-                        root,
-                        &[&OWN_KEYS[..], &POLICY_KEYS].concat(),
-                    ),
-                };
-                if problems.is_empty() {
-                    config.check_domains(map);
-                    config.check_costs(map);
-                }
-                config
-            },
-        )
+        parse(&format!("filter_config of {name}"), text, Self::read)
+    }
+
+    fn read(root: &Node, map: &mut MapReader<'_, '_>, problems: &Problems) -> Self {
+        let mut config = Config {
+            member: proxy::Config::read(map, problems),
+            admin: admin(map),
+            owners: owners(map),
+            route: Route::read(map, problems),
+            fingerprint: fingerprint(root, &OWN_KEYS),
+            settings_fingerprint: fingerprint(root, &[&OWN_KEYS[..], &POLICY_KEYS].concat()),
+        };
+        if problems.is_empty() {
+            config.check_domains(map);
+            config.check_costs(map);
+        }
+        config
     }
 
     /// Routes are configured separately, so only the filter's own costs can be checked.
     fn check_costs(&mut self, map: &MapReader<'_, '_>) {
         let rules = self.member.rules();
         let costs = self.route.costs.as_deref();
-        costs.inspect(|costs| costs.check(&rules, map));
+        if let Some(costs) = costs {
+            costs.check(&rules, map);
+        }
         let domain = self.route.domain.as_ref().and_then(Option::as_ref);
         let own = rules
             .iter()
@@ -177,30 +177,30 @@ impl Config {
             _ => {}
         }
         let mut notices = Vec::new();
+        let default_domain = self.route.domain.as_ref().and_then(Option::as_deref);
         for (domain, attributes) in self.member.domains() {
-            let is_bound =
-                |name: &str| Field::named(name).is_some() || self.route.bind.contains_key(name);
-            for name in attributes.iter().filter(|name| !is_bound(name)) {
+            for name in attributes {
+                if Field::named(name).is_some() || self.route.bind.contains_key(name) {
+                    continue;
+                }
                 let text = format!(
                     "the rules of {domain} read {name}, which is not bound; write bind: {{{name}: \
                      {{header: NAME}}}}, or {{{name}: off}} if only routes bind it. An \
                      attribute that the policy derives needs match: request"
                 );
-                match self
-                    .route
-                    .domain
-                    .iter()
-                    .flatten()
-                    .any(|default| default == domain)
-                {
-                    true => map.problem("bind", text),
-                    false => notices.push(text),
+                if default_domain == Some(domain) {
+                    map.problem("bind", text);
+                } else {
+                    notices.push(text);
                 }
             }
         }
-        let reads_peer = |(_, names): (_, &[String])| names.iter().any(|name| name == "peer");
+        let reads_peer = self
+            .member
+            .domains()
+            .any(|(_, names)| names.iter().any(|name| name == "peer"));
         let is_guessed = !ffi::knows_peer() && !self.route.bind.contains_key("peer");
-        if is_guessed && self.member.domains().any(reads_peer) {
+        if is_guessed && reads_peer {
             notices.push(NO_PEER.to_owned());
         }
         self.member.notices.extend(notices);
@@ -236,9 +236,11 @@ fn fingerprint(node: &Node, except: &[&str]) -> u64 {
     match &node.value {
         Value::Null => {}
         Value::Text(text) => text.hash(&mut hasher),
-        Value::List(items) => items
-            .iter()
-            .for_each(|item| fingerprint(item, &[]).hash(&mut hasher)),
+        Value::List(items) => {
+            for item in items {
+                fingerprint(item, &[]).hash(&mut hasher);
+            }
+        }
         Value::Map(entries) => {
             let kept = entries
                 .iter()

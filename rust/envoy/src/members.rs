@@ -84,15 +84,17 @@ impl Filter {
         });
         let is_running = !ffi::is_validating();
         let is_new = is_running && member.is_none();
-        let started = versions::check(&version, &others).and_then(|()| {
-            if is_new {
-                member = Some(start(config.member, &version)?);
-            } else if !is_running {
-                let warn = |notice| tracing::warn!(event = "config_warning", "{notice}");
-                config.member.notices.iter().for_each(warn);
+        let mut started = versions::check(&version, &others);
+        if started.is_ok() && is_new {
+            match start(config.member, &version) {
+                Ok(new) => member = Some(new),
+                Err(error) => started = Err(error),
             }
-            Ok(())
-        });
+        } else if started.is_ok() && !is_running {
+            for notice in &config.member.notices {
+                tracing::warn!(event = "config_warning", "{notice}");
+            }
+        }
         with_hosted(name, |hosted| hosted.changed_at = Some(Instant::now()));
         started?;
         let entry = Entry {
@@ -110,7 +112,9 @@ impl Filter {
             hosted.filters.insert(hosted.last_id, entry.clone());
             hosted.last_id
         });
-        entry.scheduler.inspect(|scheduler| scheduler.schedule());
+        if let Some(scheduler) = entry.scheduler {
+            scheduler.schedule();
+        }
         Ok(Filter {
             name: name.to_owned(),
             id,
@@ -125,23 +129,30 @@ impl Filter {
     pub(crate) fn on_main_thread(&self, host: &HostFilter<'_>) {
         let (was_accepted, reported) = with_hosted(&self.name, |hosted| {
             let is_newest = hosted.filters.keys().next_back() == Some(&self.id);
-            let entry = hosted.filters.get_mut(&self.id);
-            let accept = |entry: &mut Entry| std::mem::replace(&mut entry.is_accepted, true);
-            let reported = is_newest.then(|| std::mem::take(&mut hosted.reported));
-            (entry.is_none_or(accept), reported)
+            let was_accepted = match hosted.filters.get_mut(&self.id) {
+                Some(entry) => std::mem::replace(&mut entry.is_accepted, true),
+                None => true,
+            };
+            let reported = if is_newest {
+                Some(std::mem::take(&mut hosted.reported))
+            } else {
+                None
+            };
+            (was_accepted, reported)
         });
         if !was_accepted {
             keeper::wake();
         }
-        if let Some((mut reported, member)) = reported.zip(self.member.as_ref()) {
+        if let (Some(mut reported), Some(member)) = (reported, &self.member) {
             self.stats.report(host, member, &mut reported);
             with_hosted(&self.name, |hosted| hosted.reported = reported);
         }
     }
 
     pub(crate) fn report_panic(&self) {
-        let warnings = self.member.iter().map(Member::warnings);
-        warnings.for_each(|warnings| warnings.fail_open(Cause::Internal, 1));
+        if let Some(member) = &self.member {
+            member.warnings().fail_open(Cause::Internal, 1);
+        }
     }
 }
 
@@ -149,7 +160,9 @@ impl Drop for Filter {
     fn drop(&mut self) {
         // Its scheduler is deleted after the lock is released.
         let _entry = with_hosted(&self.name, |hosted| {
-            hosted.changed_at = hosted.changed_at.map(|_| Instant::now());
+            if hosted.changed_at.is_some() {
+                hosted.changed_at = Some(Instant::now());
+            }
             hosted.filters.remove(&self.id)
         });
     }
@@ -157,7 +170,6 @@ impl Drop for Filter {
 
 fn start(config: gabion::proxy::Config, version: &Arc<Version>) -> Result<Member, String> {
     let watch = Watch::new(config.watched.clone());
-    let no_thread = |error| format!("no thread could be started: {error}");
     keeper::start().map_err(no_thread)?;
     let has_predecessor = is_hot_restart();
     if has_predecessor && !config.keeps_counts() {
@@ -173,6 +185,10 @@ fn start(config: gabion::proxy::Config, version: &Arc<Version>) -> Result<Member
         std::thread::sleep(Duration::from_millis(5));
     }
     Ok(member)
+}
+
+fn no_thread(error: std::io::Error) -> String {
+    format!("no thread could be started: {error}")
 }
 
 /// Whether Envoy was started with a `--restart-epoch` above zero.

@@ -79,9 +79,8 @@ impl std::fmt::Debug for Owners {
 impl Owners {
     /// Owners that log nothing.
     pub fn silent() -> Self {
-        let is_silent = true;
         Self {
-            is_silent,
+            is_silent: true,
             ..Self::default()
         }
     }
@@ -126,14 +125,19 @@ impl Owners {
 
     /// Reports the response to a request that any member admitted under [`Hold::Report`].
     pub fn report(&self, counter: Counter, how: Ending) {
-        let link = self.link.get().filter(|link| !link.is_overloaded());
-        link.inspect(|link| _ = link.send(Command::Report(counter, how)));
+        if let Some(link) = self.link.get().filter(|link| !link.is_overloaded()) {
+            link.send(Command::Report(counter, how));
+        }
     }
 
     /// Has the waiters of the rules with these names selected again.
     pub(crate) fn recall(&self, names: BTreeSet<u64>) {
-        let link = self.link.get().filter(|_| !names.is_empty());
-        link.inspect(|link| _ = link.instruct(Instruction::Recall(names)));
+        if names.is_empty() {
+            return;
+        }
+        if let Some(link) = self.link.get() {
+            link.instruct(Instruction::Recall(names));
+        }
     }
 
     /// Ends every wait, once the driver has ended. spec: que-9
@@ -145,24 +149,25 @@ impl Owners {
     /// Counts how a wait ended, and logs a lapse.
     pub fn count(&self, waited: Waited) {
         let total = self.waited[waited.index()].fetch_add(1, Ordering::Relaxed) + 1;
-        if let (Waited::Local(lapse), false) = (waited, self.is_silent) {
-            if self.throttle.pass(monotonic_ns()) {
-                let cause = Waited::ALL[waited.index()].1;
-                tracing::warn!(event = "exact_lapsed", cause, total, "{}", describe(lapse));
-            }
+        let Waited::Local(lapse) = waited else {
+            return;
+        };
+        if !self.is_silent && self.throttle.pass(monotonic_ns()) {
+            let (_, cause) = Waited::ALL[waited.index()];
+            tracing::warn!(event = "exact_lapsed", cause, total, "{}", describe(lapse));
         }
     }
 
     /// See [`report::json`]. Null while this member is not asking.
     pub fn json(&self) -> Value {
         let waited = self.waited.each_ref().map(|n| n.load(Ordering::Relaxed));
-        let link = self.link.get().filter(|_| self.is_asking());
-        let timeout = self.timeout.load();
-        let json = |link: &ExactLink| {
-            let timeout_ns = timeout.for_claims(1, link.round_trip_ns());
-            report::json(&link.status(), waited, timeout_ns)
-        };
-        link.map(json).into()
+        match self.link.get() {
+            Some(link) if self.is_asking() => {
+                let timeout_ns = self.timeout.load().for_claims(1, link.round_trip_ns());
+                report::json(&link.status(), waited, timeout_ns)
+            }
+            _ => Value::Null,
+        }
     }
 }
 
@@ -185,8 +190,11 @@ impl Permit {
 
     /// Ends the claim with this index, unless it has ended.
     pub fn end(&mut self, index: usize, how: Ending) {
-        let was_open = self.open.get_mut(index).is_some_and(std::mem::take);
-        if let (true, Some(link)) = (was_open, &self.link) {
+        if self.open.get(index) != Some(&true) {
+            return;
+        }
+        self.open[index] = false;
+        if let Some(link) = &self.link {
             // No request waits for a charge while most of the limit is left.
             let has_room = matches!(self.rulings.get(index),
                 Some((_, Ruling::Granted(before))) if before.remaining / 2 > before.limit / 4);
@@ -197,16 +205,12 @@ impl Permit {
 
     /// Ends a claim. Returns the slot of its attempt if no driver will free that.
     pub(crate) fn end_attempt(&mut self, ended: Ended) -> Option<Slot> {
-        let run = |(attempt, link): (Slot, &ExactLink)| {
-            link.instruct(Instruction::Run(
-                (self.ticket, ended.index),
-                ended.claim,
-                attempt,
-            ))
-        };
-        if ended.attempt.zip(self.link.as_ref()).is_some_and(run) {
-            self.open[ended.index] = false;
-            return None;
+        if let (Some(attempt), Some(link)) = (ended.attempt, &self.link) {
+            let run = Instruction::Run((self.ticket, ended.index), ended.claim, attempt);
+            if link.instruct(run) {
+                self.open[ended.index] = false;
+                return None;
+            }
         }
         self.end(ended.index, ended.how);
         ended.attempt
@@ -227,7 +231,8 @@ impl Permit {
     /// Ends the claims that a charge for the response has used.
     pub fn settle_response(&mut self, names: Names<'_>, summary: &Summary<'_>, now_ns: u64) {
         for index in 0..self.rulings.len() {
-            match ending(self.rulings[index].0.counter, names, summary, now_ns) {
+            let (claim, _) = self.rulings[index];
+            match ending(claim.counter, names, summary, now_ns) {
                 Ending::Unused => {}
                 how => self.end(index, how),
             }
@@ -237,6 +242,8 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        (0..self.open.len()).for_each(|index| self.end(index, Ending::Unused));
+        for index in 0..self.open.len() {
+            self.end(index, Ending::Unused);
+        }
     }
 }

@@ -35,7 +35,9 @@ pub(super) fn start() -> std::io::Result<()> {
 
 /// Has the thread look at the filters now.
 pub(super) fn wake() {
-    THREAD.get().inspect(|thread| thread.unpark());
+    if let Some(thread) = THREAD.get() {
+        thread.unpark();
+    }
 }
 
 /// Each member, with its accepted filters from the newest to the oldest.
@@ -65,14 +67,18 @@ fn run() {
             };
             follow(&name, &member, &filters, reached);
             serve_admin(&name, &member, first.version.admin.as_ref());
-            match member.is_warm() {
-                true => filters[..reached]
-                    .iter()
-                    .for_each(|entry| entry.gate.open()),
-                false => pause = pause.min(CATCH_UP_POLL),
+            if member.is_warm() {
+                for entry in &filters[..reached] {
+                    entry.gate.open();
+                }
+            } else {
+                pause = pause.min(CATCH_UP_POLL);
             }
-            let scheduler = accepted[0].scheduler.as_ref().filter(|_| is_tick);
-            scheduler.inspect(|scheduler| scheduler.schedule());
+            if is_tick {
+                if let Some(scheduler) = &accepted[0].scheduler {
+                    scheduler.schedule();
+                }
+            }
         }
         thread::park_timeout(pause);
     }
@@ -82,14 +88,16 @@ fn run() {
 fn follow(name: &str, member: &Member, filters: &[Entry], reached: usize) {
     let versions = versions::active(filters.iter().map(|entry| &entry.version));
     let wanted = Vec::from_iter(versions.iter().map(|version| version.fingerprint));
-    if with_hosted(name, |hosted| {
+    let applied = with_hosted(name, |hosted| {
         std::mem::replace(&mut hosted.applied, wanted.clone())
-    }) == wanted
-    {
+    });
+    if applied == wanted {
         return;
     }
-    let is_superseded = |entry: &Entry| !wanted.contains(&entry.version.fingerprint);
-    if filters[..reached].iter().any(is_superseded) {
+    if filters[..reached]
+        .iter()
+        .any(|entry| !wanted.contains(&entry.version.fingerprint))
+    {
         let text = "older filters now follow the newest rules for their domains. That is normal \
                     while they drain; give filters an owner to keep listeners apart";
         tracing::info!(event = "filters_superseded", name, "{text}");
@@ -104,27 +112,43 @@ fn follow(name: &str, member: &Member, filters: &[Entry], reached: usize) {
 }
 
 fn serve_admin(name: &str, member: &Member, wanted: Option<&Admin>) {
-    let serve = |admin: &Admin| background::spawn(admin.clone().serve((**member).clone()));
     with_hosted(name, |hosted| {
-        if wanted != hosted.admin.as_ref().map(|(admin, _)| admin) {
-            hosted.admin = wanted.map(|admin| (admin.clone(), serve(admin)));
+        if wanted == hosted.admin.as_ref().map(|(admin, _)| admin) {
+            return;
         }
+        hosted.admin = match wanted {
+            Some(admin) => {
+                let task = background::spawn(admin.clone().serve((**member).clone()));
+                Some((admin.clone(), task))
+            }
+            None => None,
+        };
     });
 }
 
 fn stop_if_unused(name: &str) {
     let member = with_hosted(name, |hosted| {
         let is_unused = hosted.changed_at.is_some_and(|at| at.elapsed() >= LINGER);
-        (is_unused && hosted.filters.is_empty()).then(|| std::mem::take(hosted).member)?
+        if is_unused && hosted.filters.is_empty() {
+            std::mem::take(hosted).member
+        } else {
+            None
+        }
     });
-    member.inspect(|member| _ = member.shutdown(LEAVE));
+    if let Some(member) = member {
+        member.shutdown(LEAVE);
+    }
 }
 
 /// Hands the counts over when Envoy exits. The main thread's local storage is gone by then.
 extern "C" fn leave() {
     let thread = thread::Builder::new().spawn(|| {
         let running = Vec::from_iter(lock(&HOSTED).values().filter_map(|h| h.member.clone()));
-        running.iter().for_each(|member| _ = member.shutdown(LEAVE));
+        for member in &running {
+            member.shutdown(LEAVE);
+        }
     });
-    drop(thread.map(thread::JoinHandle::join));
+    if let Ok(thread) = thread {
+        let _ = thread.join();
+    }
 }

@@ -53,8 +53,10 @@ impl Version {
         if self.of_settings != other.of_settings {
             return Some("member settings".to_owned());
         }
-        let domain = self.shared_domain(other);
-        let domain = domain.filter(|_| self.fingerprint != other.fingerprint)?;
+        if self.fingerprint == other.fingerprint {
+            return None;
+        }
+        let domain = self.shared_domain(other)?;
         Some(format!("policies for the domain {domain}"))
     }
 
@@ -117,8 +119,11 @@ pub(super) fn check(new: &Arc<Version>, others: &[Entry]) -> Result<(), String> 
     let all = [new].into_iter().chain(others.iter().map(|o| &o.version));
     let together = active(all);
     if together.len() > 1 {
-        let explain = |why| format!("the filters named {name} cannot share a member: {why}");
-        source(together)().map_err(explain)?;
+        if let Err(why) = source(together)() {
+            return Err(format!(
+                "the filters named {name} cannot share a member: {why}"
+            ));
+        }
     }
     Ok(())
 }
@@ -130,14 +135,19 @@ fn conflict(name: &str, what: &str) -> String {
     )
 }
 
+/// Whether the filter of `entry` has another owner than `new`.
+fn is_foreign(entry: &Entry, new: &Version) -> bool {
+    if entry.version.owners.is_empty() {
+        // An update may give a listener its first owner.
+        !entry.is_accepted && !new.owners.is_empty()
+    } else {
+        entry.version.owners.is_disjoint(&new.owners)
+    }
+}
+
 /// Filters of different owners never replace each other, so they conflict whenever they come.
 fn check_owner(new: &Version, others: &[Entry]) -> Result<(), String> {
-    let is_foreign = |entry: &&Entry| match entry.version.owners.is_empty() {
-        // An update may give a listener its first owner.
-        true => !entry.is_accepted && !new.owners.is_empty(),
-        false => entry.version.owners.is_disjoint(&new.owners),
-    };
-    for other in others.iter().filter(is_foreign) {
+    for other in others.iter().filter(|other| is_foreign(other, new)) {
         if let Some(domain) = new.shared_domain(&other.version) {
             return Err(format!(
                 "{} brings rules for the domain {domain} of the member {}, which {} has; one of \
@@ -148,10 +158,12 @@ fn check_owner(new: &Version, others: &[Entry]) -> Result<(), String> {
             ));
         }
     }
-    let is_newcomer = !new.owners.is_empty() && others.iter().all(|other| is_foreign(&other));
-    let newest = others.first().filter(|_| is_newcomer);
-    match newest.is_some_and(|newest| newest.version.of_settings != new.of_settings) {
-        true => Err(conflict(&new.name, "member settings")),
-        false => Ok(()),
+    let is_newcomer = !new.owners.is_empty() && others.iter().all(|other| is_foreign(other, new));
+    let differs = others
+        .first()
+        .is_some_and(|newest| newest.version.of_settings != new.of_settings);
+    if is_newcomer && differs {
+        return Err(conflict(&new.name, "member settings"));
     }
+    Ok(())
 }

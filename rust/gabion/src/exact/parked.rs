@@ -32,13 +32,16 @@ struct Request {
 }
 
 /// The wait for the rulings under a ticket. Removes the request however it ends.
-struct Waiting<'p>(&'p Parked, u64);
+struct Waiting<'p> {
+    parked: &'p Parked,
+    ticket: u64,
+}
 
 impl Future for Waiting<'_> {
     type Output = Result<Vec<Ruling>, Lapse>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let mut request = self.0.requests.entry(self.1).or_default();
+        let mut request = self.parked.requests.entry(self.ticket).or_default();
         request.waker = Some(cx.waker().clone());
         request.rulings.take().map_or(Poll::Pending, Poll::Ready)
     }
@@ -46,7 +49,7 @@ impl Future for Waiting<'_> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.0.requests.remove(&self.1);
+        self.parked.requests.remove(&self.ticket);
     }
 }
 
@@ -54,21 +57,28 @@ impl Parked {
     pub(super) fn receiver(self: &Arc<Self>) -> impl Fn(u64, Vec<Ruling>) + Send + Sync {
         let parked = Arc::clone(self);
         move |ticket, rulings| {
-            let waker = parked.requests.get_mut(&ticket).and_then(|mut request| {
-                request.rulings = Some(Ok(rulings));
-                request.waker.take()
-            });
-            waker.into_iter().for_each(Waker::wake);
+            let Some(mut request) = parked.requests.get_mut(&ticket) else {
+                return;
+            };
+            request.rulings = Some(Ok(rulings));
+            let waker = request.waker.take();
+            drop(request); // its lock is released before the task runs
+            if let Some(waker) = waker {
+                waker.wake();
+            }
         }
     }
 
     /// Ends the waits that no driver will answer.
     pub(super) fn wake_all(&self) {
-        let wakers = self.requests.iter_mut().filter_map(|mut request| {
+        let mut wakers = Vec::new();
+        for mut request in self.requests.iter_mut() {
             request.rulings.get_or_insert(Err(Lapse::NoOwner));
-            request.waker.take()
-        });
-        Vec::from_iter(wakers).into_iter().for_each(Waker::wake);
+            wakers.extend(request.waker.take());
+        }
+        for waker in wakers {
+            waker.wake();
+        }
     }
 
     /// Sends an instruction, and returns the wait for the rulings under its ticket. It is not
@@ -76,11 +86,15 @@ impl Parked {
     fn ask(
         &self,
         link: &ExactLink,
-        (ticket, instruction): (u64, Instruction),
+        ticket: u64,
+        instruction: Instruction,
         timeout_ns: u64,
     ) -> Result<Timeout<Waiting<'_>>, Lapse> {
         self.requests.insert(ticket, Request::default());
-        let waiting = Waiting(self, ticket);
+        let waiting = Waiting {
+            parked: self,
+            ticket,
+        };
         if !link.instruct(instruction) {
             return Err(Lapse::NoOwner);
         }
@@ -119,7 +133,9 @@ pub fn has_parked(owners: &Owners) -> bool {
 /// Ends every wait in a queue within this time, because the member stops. spec: que-9
 pub fn close_queues(owners: &Owners, within: Duration) {
     let close = Instruction::CloseQueues(nanoseconds(Some(within)));
-    owners.link.get().inspect(|link| _ = link.instruct(close));
+    if let Some(link) = owners.link.get() {
+        link.instruct(close);
+    }
 }
 
 impl Owners {
@@ -135,8 +151,11 @@ impl Owners {
             .iter()
             .map(|claim| (*claim, Ruling::Unasked))
             .collect();
-        let is_sent = |link: &&ExactLink| link.send(Command::Hold(permit.ticket, claims));
-        permit.link = self.link.get().filter(is_sent).cloned();
+        if let Some(link) = self.link.get() {
+            if link.send(Command::Hold(permit.ticket, claims)) {
+                permit.link = Some(link.clone());
+            }
+        }
         permit
     }
 
@@ -162,8 +181,13 @@ impl Owners {
         }
         permit.link = Some(link.clone());
         // The driver keeps the deadline. This one is for a driver that is paused or stalled.
-        let timeout_ns = (self.timeout.load()).backstop_ns(claims, link.round_trip_ns());
-        let queue_ns = (queueing.as_ref()).map_or(0, |own| own.time_left_ns(monotonic_ns()));
+        let timeout_ns = self
+            .timeout
+            .load()
+            .backstop_ns(claims, link.round_trip_ns());
+        let queue_ns = queueing
+            .as_ref()
+            .map_or(0, |own| own.time_left_ns(monotonic_ns()));
         let timeout_ns = (timeout_ns + queue_ns).min(patience_ns);
         let patience_ns = patience_ns / 4 * 3;
         let ask = match queueing {
@@ -175,7 +199,7 @@ impl Owners {
                 patience_ns,
             })),
         };
-        self.parked.ask(link, (permit.ticket, ask), timeout_ns)
+        self.parked.ask(link, permit.ticket, ask, timeout_ns)
     }
 
     /// This member's id among its peers.
@@ -192,9 +216,12 @@ impl Owners {
     ) -> Option<Option<bool>> {
         let link = self.link.get().filter(|link| !link.is_overloaded())?;
         let ticket = self.parked.tickets.fetch_add(1, Ordering::Relaxed);
-        let instruction = (ticket, Instruction::Release(ticket, release));
+        let instruction = Instruction::Release(ticket, release);
         let timeout_ns = self.timeout.load().max_ns.min(nanoseconds(patience));
-        let wait = self.parked.ask(link, instruction, timeout_ns).ok()?;
+        let wait = self
+            .parked
+            .ask(link, ticket, instruction, timeout_ns)
+            .ok()?;
         let Ok(rulings) = wait.await else {
             return Some(None);
         };

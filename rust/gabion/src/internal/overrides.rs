@@ -32,11 +32,17 @@ impl Override<'_> {
             return (key, key);
         };
         let earlier = hasher.override_key(self.unit, limit, self.domain, self.entries);
-        let [used, used_earlier] = [key, earlier].map(|key| table.read(index, key, now_ns).used);
-        let is_mixed = || (table.denied_keys()).is_some_and(|keys| keys.has_earlier_peer());
-        match used_earlier > used || used == 0 && is_mixed() {
-            true => (earlier, key),
-            false => (key, earlier),
+        let used = table.read(index, key, now_ns).used;
+        let used_earlier = table.read(index, earlier, now_ns).used;
+        if used_earlier > used
+            || used == 0
+                && table
+                    .denied_keys()
+                    .is_some_and(|keys| keys.has_earlier_peer())
+        {
+            (earlier, key)
+        } else {
+            (key, earlier)
         }
     }
 }

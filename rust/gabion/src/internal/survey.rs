@@ -15,7 +15,7 @@ use serde_json::{json, Value};
 use crate::denied::seal;
 use crate::instance::Instance;
 use crate::runtime::{Policy, Runtime};
-use crate::sampling::{KeyUse, Samples};
+use crate::sampling::Samples;
 
 /// Each reason for which a peer's keys can be missing, with its name.
 pub(crate) const GAPS: [(Gap, &str); 4] = [
@@ -36,7 +36,6 @@ pub fn reporter(
     let hasher = hasher.clone();
     Some(Arc::new(Box::new(move |question| {
         let busiest = sketches.busiest(question, &private, gabion_driver::monotonic_ns());
-        let sealed = |used: &KeyUse| seal(&hasher, used.key, &used.text);
         let keys = busiest.into_iter().map(|busy| BusyKey {
             counters: busy.counters,
             generation: busy.generation,
@@ -45,7 +44,7 @@ pub fn reporter(
             hits_error: busy.used.hits_error,
             limit: busy.used.limit,
             // spec: ban-11
-            sealed: sealed(&busy.used)
+            sealed: seal(&hasher, busy.used.key, &busy.used.text)
                 .filter(|sealed| !sealed.starts_with(UNSENT))
                 .map_or_else(Vec::new, |sealed| sealed.to_vec()),
         });

@@ -56,19 +56,26 @@ impl Seen {
             return;
         }
         let period = monotonic_ns() / REPEAT_NS;
-        if self.period.load(Relaxed) != period && self.period.swap(period, Relaxed) != period {
-            self.hashes.iter().for_each(|hash| hash.store(0, Relaxed));
+        if self.period.load(Relaxed) != period {
+            let is_first_in_period = self.period.swap(period, Relaxed) != period;
+            if is_first_in_period {
+                for hash in &self.hashes {
+                    hash.store(0, Relaxed);
+                }
+            }
         }
         let hash = request
             .names()
             .fold(fnv1a(FNV_START, request.domain), fnv1a)
             | 1;
         let mut slots = self.hashes.iter();
-        let slot = slots.find(|slot| [0, hash].contains(&slot.load(Relaxed)));
-        let is_first = |slot: &AtomicU64| {
-            slot.load(Relaxed) == 0 && slot.compare_exchange(0, hash, Relaxed, Relaxed).is_ok()
+        let Some(slot) = slots.find(|slot| [0, hash].contains(&slot.load(Relaxed))) else {
+            return;
         };
-        if slot.is_some_and(is_first) {
+        if slot.load(Relaxed) != 0 {
+            return;
+        }
+        if slot.compare_exchange(0, hash, Relaxed, Relaxed).is_ok() {
             request.log(policy);
         }
     }
@@ -92,26 +99,35 @@ impl Unmatched<'_> {
     }
 
     #[cold]
-    fn log(&self, policy: &impl Policy) -> Option<()> {
+    fn log(&self, policy: &impl Policy) {
         let table = &*policy.ruleset().rules;
         let text = String::from_utf8_lossy(self.domain);
         let domains = BTreeSet::from_iter(table.rules().iter().map(|rule| &*rule.domain));
         let is_known = domains.contains(&*text);
-        let meant = is_known.then_some(&*text);
-        let meant = meant.or_else(|| nearest(&text, domains.iter().copied()));
+        let meant = if is_known {
+            Some(&*text)
+        } else {
+            nearest(&text, domains.iter().copied())
+        };
         let rules = table.rules().iter().enumerate();
         let rules = rules.filter(|(_, rule)| meant.is_none_or(|meant| rule.domain == meant));
-        let (at, rule) = rules.min_by_key(|(_, rule)| self.misfits(table, rule))?;
-        let has_matched = policy.stats(at)?.last_match_s().is_some();
+        let Some((at, rule)) = rules.min_by_key(|(_, rule)| self.misfits(table, rule)) else {
+            return;
+        };
+        let Some(stats) = policy.stats(at) else {
+            return;
+        };
+        let has_matched = stats.last_match_s().is_some();
         let is_normal = self.misfits(table, rule) == 0
             || rule.mode == Mode::Disabled
             || has_matched && self.sender != Sender::Program;
         if is_known && is_normal {
-            return None;
+            return;
         }
-        let wants = match is_known {
-            true => format!("needs the keys {}", shown(self.needs(table, rule))),
-            false => format!("is in the domain {}", rule.domain),
+        let wants = if is_known {
+            format!("needs the keys {}", shown(self.needs(table, rule)))
+        } else {
+            format!("is in the domain {}", rule.domain)
         };
         tracing::warn!(
             event = "unmatched",
@@ -121,7 +137,6 @@ impl Unmatched<'_> {
             "a check matched no rule and was allowed; the nearest rule, {}, {wants}",
             rule.name
         );
-        Some(())
     }
 
     /// The names that a request must have for the rule.
@@ -131,27 +146,36 @@ impl Unmatched<'_> {
         if rule.matching != Matching::Request {
             return keys.collect();
         }
-        let tested = |name: &&[u8]| {
-            let mut alternatives = rule.only_if.iter();
-            alternatives.all(|each| each.clauses.iter().any(|clause| clause.key == *name))
-        };
         let clauses = rule.only_if.iter().flat_map(|each| &each.clauses);
-        let conditions = clauses.map(|clause| &*clause.key).filter(tested);
+        let mut names: BTreeSet<&[u8]> = clauses
+            .map(|clause| &*clause.key)
+            .filter(|name| is_always_tested(rule, name))
+            .collect();
         // A proxy's missing keys are reported by `never_matched`.
-        let all = conditions.chain(keys.filter(|_| self.sender == Sender::Program));
+        if self.sender == Sender::Program {
+            names.extend(keys);
+        }
         let raw = dependencies::raw(rule, table.attributes().attributes());
-        all.filter(|name| raw.contains(name)).collect()
+        names.retain(|name| raw.contains(name));
+        names
     }
 
     /// The names that are missing for the rule, or that it cannot ignore.
     fn misfits(&self, table: &RuleTable, rule: &Rule) -> usize {
         let needs = self.needs(table, rule);
         let names = BTreeSet::from_iter(self.names());
-        match rule.matching == Matching::Request || self.sender == Sender::Attributes {
-            true => needs.difference(&names).count(),
-            false => needs.symmetric_difference(&names).count(),
+        if rule.matching == Matching::Request || self.sender == Sender::Attributes {
+            needs.difference(&names).count()
+        } else {
+            needs.symmetric_difference(&names).count()
         }
     }
+}
+
+/// Whether every alternative of the rule's `only_if` tests this attribute.
+fn is_always_tested(rule: &Rule, name: &[u8]) -> bool {
+    let mut alternatives = rule.only_if.iter();
+    alternatives.all(|each| each.clauses.iter().any(|clause| clause.key == name))
 }
 
 /// The warning about a rule whose key was missing in each of its first requests.
@@ -166,10 +190,10 @@ pub fn never_matched(rule: &Rule) -> String {
 
 /// Counts that a request lacked a rule's key, and warns if all have.
 pub fn note_absent(policy: &impl Policy, index: RuleIdx) {
-    if policy
-        .stats(index.into())
-        .is_some_and(|stats| stats.note_absent())
-    {
+    let Some(stats) = policy.stats(index.into()) else {
+        return;
+    };
+    if stats.note_absent() {
         if let Some(rule) = policy.ruleset().rules.rule(index) {
             let text = never_matched(rule);
             tracing::warn!(event = "never_matched", rule = rule.name, "{text}");

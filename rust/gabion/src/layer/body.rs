@@ -52,8 +52,18 @@ impl<B: BodyExt> Keeps for B {
     type Keeping = MapErr<B, Box<dyn FnMut(B::Error) -> B::Error + Send + Sync>>;
 
     fn keeping(self, mut guard: Option<Guard>) -> Self::Keeping {
-        guard.iter_mut().for_each(|guard| _ = guard.respond(200)); // this type shows no trailers
-        self.map_err(Box::new(move |error| (&guard, error).1))
+        if let Some(guard) = &mut guard {
+            guard.respond(200); // this type shows no trailers
+        }
+        self.map_err(Box::new(holding(guard)))
+    }
+}
+
+/// A function for `map_err` that changes nothing. The body that owns it thereby owns the guard.
+fn holding<E>(guard: Option<Guard>) -> impl FnMut(E) -> E + Send + Sync + 'static {
+    move |error| {
+        let _held = &guard;
+        error
     }
 }
 
@@ -89,7 +99,7 @@ macro_rules! body {
         body!([$($params)*] $body => Self, |body: Self, guard: Option<Guard>| match guard {
             None => body,
             Some(guard) if awaits_status(&guard) => $erase(watching(body, guard)),
-            guard => $erase(body.map_err(move |error| (&guard, error).1)),
+            guard => $erase(body.map_err(holding(guard))),
         }, |text| $erase(full(text).map_err(|no| match no {})));
     };
     ([$($params:tt)*] $body:ty) => {

@@ -97,8 +97,9 @@ impl Builder {
     /// Sets how long a request waits for the owners of exact keys: `min` plus four round trips for
     /// each key, but at most `max`. The defaults are 50 and 500 ms.
     pub fn exact_timeout(mut self, min: Duration, max: Duration) -> Self {
-        let ns = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-        self.settings.exact_timeout = Timeout::new(ns(min), ns(max));
+        let min_ns = u64::try_from(min.as_nanos()).unwrap_or(u64::MAX);
+        let max_ns = u64::try_from(max.as_nanos()).unwrap_or(u64::MAX);
+        self.settings.exact_timeout = Timeout::new(min_ns, max_ns);
         self
     }
 
@@ -155,10 +156,18 @@ impl Builder {
             ..Samples::private(EVERY_DEFAULT, true, self.samples_keys)
         };
         let loaded = self.settings.read(&self.source)?;
-        let settings = (self.settings, self.source.loader());
-        let inner = Arc::new(Inner::start(settings, loaded, options, samples)?);
-        if let Some(watch) = self.watch.filter(|_| self.follows_file) {
-            inner.follow(watch).map_err(DriverError::Thread)?;
+        let loader = self.source.loader();
+        let inner = Arc::new(Inner::start(
+            self.settings,
+            loader,
+            loaded,
+            options,
+            samples,
+        )?);
+        if self.follows_file {
+            if let Some(watch) = self.watch {
+                inner.follow(watch).map_err(DriverError::Thread)?;
+            }
         }
         Ok(Limiter(inner))
     }

@@ -4,23 +4,23 @@ use std::io;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Weak};
 
-use super::inner::Inner;
-use super::settings::Loader;
+use super::inner::{Inner, ReloadRequest};
 use crate::internal::watch::{Watch, EVERY};
 
-/// A reload, and a sender that is dropped when it is over.
-pub(super) type Request = (Loader, mpsc::Sender<()>);
-
-/// Starts the thread, which ends with the limiter or with the returned sender.
-pub(super) fn start(inner: &Arc<Inner>, watch: Watch) -> io::Result<mpsc::Sender<Request>> {
-    let (sender, requests) = mpsc::channel();
-    let inner = Arc::downgrade(inner);
-    let thread = std::thread::Builder::new().name("gabion-reload".into());
-    thread.spawn(move || follow(&inner, watch, &requests))?;
-    Ok(sender)
+impl Inner {
+    /// Starts to reload whenever the files of the policy differ from what `watch` has seen. The
+    /// thread ends with the limiter.
+    pub(super) fn follow(self: &Arc<Self>, watch: Watch) -> io::Result<()> {
+        let (sender, requests) = mpsc::channel();
+        let inner = Arc::downgrade(self);
+        let thread = std::thread::Builder::new().name("gabion-reload".into());
+        thread.spawn(move || run(&inner, watch, &requests))?;
+        self.follower.get_or_init(|| sender);
+        Ok(())
+    }
 }
 
-fn follow(inner: &Weak<Inner>, mut watch: Watch, requests: &mpsc::Receiver<Request>) {
+fn run(inner: &Weak<Inner>, mut watch: Watch, requests: &mpsc::Receiver<ReloadRequest>) {
     // It applies even if it was refused, since its files may yet be mended.
     let mut requested = None;
     loop {
@@ -35,15 +35,20 @@ fn follow(inner: &Weak<Inner>, mut watch: Watch, requests: &mpsc::Receiver<Reque
         };
         let (watched, active) = inner.origin();
         watch.set_paths(&watched);
-        let has_changed = watch.is_due() && watch.mark_loaded();
-        if let Some((loader, _)) = &request {
-            requested = Some(Arc::clone(loader));
+        let mut has_changed = false;
+        if watch.is_due() {
+            has_changed = watch.mark_loaded();
         }
-        let loader = requested.clone().or(active);
-        if let Some(loader) = loader.filter(|_| has_changed || request.is_some()) {
+        if let Some(request) = &request {
+            requested = Some(Arc::clone(&request.loader));
+        } else if !has_changed {
+            continue;
+        }
+        if let Some(loader) = requested.clone().or(active) {
             // The limiter logs and counts the result.
             let _ = inner.reload(&*loader, Some(Arc::clone(&loader)));
-            watch.set_paths(&inner.origin().0);
+            let (watched, _) = inner.origin();
+            watch.set_paths(&watched);
         }
     }
 }

@@ -8,7 +8,6 @@ use gabion_rule::Rule;
 use serde_json::Value;
 
 use super::decision::Decision;
-use super::follower;
 use super::lanes::Lanes;
 use super::policy::{Labels, Policy};
 use super::request::{Attributes, Open, Prices, Reporter, Request};
@@ -16,10 +15,9 @@ use super::settings::{Loaded, Loader, Settings, Source};
 use crate::admin::{Descriptor, Response};
 use crate::instance::Instance;
 use crate::internal::unmatched::Sender;
-use crate::internal::watch::Watch;
 use crate::metrics::Scrape;
 use crate::pipeline::Entry;
-use crate::runtime::{blocking, lock, Adapter, Error, Options, Runtime, Throttle};
+use crate::runtime::{blocking, lock, Adapter, Applied, Error, Options, Runtime, Throttle};
 use crate::sampling::{is_due, Samples};
 use crate::stats::Cause;
 
@@ -30,31 +28,53 @@ pub(crate) struct Inner {
     pub(super) runtime: Runtime<Policy>,
     pub(super) lanes: Lanes,
     pub(super) reporter: Reporter,
-    /// With what reads the active policy again, if it can be. Locked for the whole of a reload.
-    settings: Mutex<(Settings, Option<Loader>)>,
+    /// Locked for the whole of a reload.
+    config: Mutex<Config>,
     /// The policy that [`Instance`] describes, which lends it out for the life of the limiter.
     pub(super) lent: OnceLock<Arc<Policy>>,
     /// Set if its files are watched.
-    pub(super) follower: OnceLock<mpsc::Sender<follower::Request>>,
+    pub(super) follower: OnceLock<mpsc::Sender<ReloadRequest>>,
+}
+
+struct Config {
+    settings: Settings,
+    /// What reads the active policy again, if it can be.
+    loader: Option<Loader>,
+}
+
+/// A reload for the thread that watches the files.
+#[cfg_attr(not(feature = "exact"), allow(dead_code))]
+pub(super) struct ReloadRequest {
+    pub(super) loader: Loader,
+    /// Dropped when the reload is over.
+    pub(super) _done: mpsc::Sender<()>,
 }
 
 fn remedy(cause: Cause) -> Option<&'static str> {
-    let is_full = matches!(cause, Cause::TableFull | Cause::Doorkeeper);
-    is_full.then_some("raise the rule's cardinality if it has one, or Builder::memory")
+    match cause {
+        Cause::TableFull | Cause::Doorkeeper => {
+            Some("raise the rule's cardinality if it has one, or Builder::memory")
+        }
+        _ => None,
+    }
 }
 
 impl Inner {
     pub(super) fn start(
-        (settings, loader): (Settings, Option<Loader>),
-        (rules, setup): Loaded,
+        settings: Settings,
+        loader: Option<Loader>,
+        loaded: Loaded,
         mut options: Options,
         samples: Samples,
     ) -> Result<Self, Error> {
+        let (rules, setup) = loaded;
         let labels = Labels::default();
         options.remedy.get_or_insert(remedy);
-        let policy = |resources| Policy::new(rules, &labels, resources, None);
+        let runtime = Runtime::start(options, setup, |resources| {
+            Policy::new(rules, &labels, resources, None)
+        })?;
         let inner = Inner {
-            runtime: Runtime::start(options, setup, policy)?,
+            runtime,
             lanes: Lanes::closed(),
             reporter: Reporter {
                 labels,
@@ -62,19 +82,20 @@ impl Inner {
                 sender: Sender::Program,
                 local_checks: Throttle::new(),
             },
-            settings: Mutex::new((settings, loader)),
+            config: Mutex::new(Config { settings, loader }),
             lent: OnceLock::new(),
             follower: OnceLock::new(),
         };
         inner.runtime.answer_from(&inner.reporter.samples);
-        inner.set_lanes(true);
+        inner.open_lanes();
         Ok(inner)
     }
 
     /// Charges one hit for a request with one attribute.
     #[inline]
     pub(super) fn decide_one(&self, entry: Entry<'_>) -> Decision<'_> {
-        let (engine, is_sampled) = (self.runtime.engine(), self.is_sampled());
+        let engine = self.runtime.engine();
+        let is_sampled = self.is_sampled();
         if !is_sampled {
             if let Some(decision) = self.lanes.decide(engine, &self.reporter, entry) {
                 return decision;
@@ -114,7 +135,8 @@ impl Inner {
         mut open: Option<&mut Open>,
         prices: Option<Prices<'_>>,
     ) -> Decision<'_> {
-        let (engine, started) = (self.runtime.engine(), is_sampled.then(Instant::now));
+        let engine = self.runtime.engine();
+        let started = is_sampled.then(Instant::now);
         let decision = engine.decide(|policy, weight| {
             let request = Request {
                 policy,
@@ -142,29 +164,26 @@ impl Inner {
         self.lanes.flush(&self.runtime.engine().warnings.tally);
     }
 
-    fn set_lanes(&self, open: bool) {
+    fn open_lanes(&self) {
         let engine = self.runtime.engine();
-        let policy = open.then(|| engine.policy());
-        self.lanes.set(policy.as_ref(), &engine.warnings.tally);
+        self.lanes
+            .set(Some(&engine.policy()), &engine.warnings.tally);
+    }
+
+    fn close_lanes(&self) {
+        self.lanes.set(None, &self.runtime.engine().warnings.tally);
     }
 
     /// The files of the policy, and what reads it again.
     pub(super) fn origin(&self) -> (Vec<PathBuf>, Option<Loader>) {
-        let (settings, loader) = &*lock(&self.settings);
-        (settings.watched.clone(), loader.clone())
-    }
-
-    /// Starts to reload whenever the files of the policy differ from what `watch` has seen.
-    pub(super) fn follow(self: &Arc<Self>, watch: Watch) -> std::io::Result<()> {
-        let requests = follower::start(self, watch)?;
-        self.follower.get_or_init(|| requests);
-        Ok(())
+        let config = lock(&self.config);
+        (config.settings.watched.clone(), config.loader.clone())
     }
 
     pub(super) fn reload_from(&self, source: Result<Source, Error>) -> Result<(), Error> {
         let loader = source.as_ref().ok().and_then(Source::loader);
-        self.reload(|settings| settings.read(&source?), loader)
-            .map(drop)
+        self.reload(|settings| settings.read(&source?), loader)?;
+        Ok(())
     }
 
     /// Logs and counts the result, and returns its description.
@@ -173,19 +192,21 @@ impl Inner {
         load: impl FnOnce(&mut Settings) -> Result<Loaded, Error>,
         loader: Option<Loader>,
     ) -> Result<String, Error> {
-        let (settings, active) = &mut *lock(&self.settings);
-        let applied = load(settings).and_then(|(rules, setup)| {
-            self.set_lanes(false);
-            let applied = self.runtime.reload(setup, |resources, before| {
-                Policy::new(rules, &self.reporter.labels, resources, Some(before))
-            });
-            self.set_lanes(true);
-            applied.inspect(|_| *active = loader)
-        });
+        let mut config = lock(&self.config);
+        let applied = match load(&mut config.settings) {
+            Ok(loaded) => self.activate(loaded),
+            Err(error) => Err(error),
+        };
+        if applied.is_ok() {
+            config.loader = loader;
+        }
         let refusal = applied.as_ref().err().map(ToString::to_string);
         if let Some(error) = &refusal {
-            let (event, error) = ("reload_refused", error.replace('\n', "; "));
-            tracing::error!(event, "the new configuration was refused: {error}");
+            let error = error.replace('\n', "; ");
+            tracing::error!(
+                event = "reload_refused",
+                "the new configuration was refused: {error}"
+            );
         }
         self.runtime.record_reload(refusal);
         let applied = applied?;
@@ -194,6 +215,24 @@ impl Inner {
             tracing::info!(event = "rule_changed", "reload: {change}");
         }
         Ok(applied.to_string())
+    }
+
+    fn activate(&self, loaded: Loaded) -> Result<Applied, Error> {
+        let (rules, setup) = loaded;
+        self.close_lanes();
+        let applied = self.runtime.reload(setup, |resources, before| {
+            Policy::new(rules, &self.reporter.labels, resources, Some(before))
+        });
+        self.open_lanes();
+        applied
+    }
+
+    /// Reads the active policy again from where it came.
+    fn reload_again(&self) -> Result<String, String> {
+        let loader = lock(&self.config).loader.clone();
+        let loader = loader.ok_or("the policy is not from a file; call Limiter::reload")?;
+        let reloaded = self.reload(&*loader, Some(Arc::clone(&loader)));
+        reloaded.map_err(|error| error.to_string())
     }
 }
 
@@ -239,19 +278,13 @@ impl Adapter for Inner {
             hits: hits.into(),
             is_sampled: false,
         };
-        let context = (engine.clock.now_ns(), &self.reporter.labels);
-        request.explain(domain.as_bytes(), context, bound)
+        let now_ns = engine.clock.now_ns();
+        request.explain(domain.as_bytes(), now_ns, &self.reporter.labels, bound)
     }
 
     async fn reload(self: &Arc<Self>) -> Result<String, Response> {
         let inner = Arc::clone(self);
-        let reload = move || {
-            let loader = lock(&inner.settings).1.clone();
-            let loader = loader.ok_or("the policy is not from a file; call Limiter::reload")?;
-            let reloaded = Inner::reload(&inner, &*loader, Some(Arc::clone(&loader)));
-            reloaded.map_err(|error| error.to_string())
-        };
-        let refused = |error: String| Response::error(409, error);
-        blocking(reload).await?.map_err(refused)
+        let reloaded = blocking(move || inner.reload_again()).await?;
+        reloaded.map_err(|error| Response::error(409, error))
     }
 }

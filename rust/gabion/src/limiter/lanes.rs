@@ -57,8 +57,10 @@ struct Open {
     own: Option<Lane>,
     /// For a proxy, by domain.
     domains: Vec<(Box<str>, Lane)>,
-    /// Allowed and denied checks of `own`, not yet added to the tally.
-    requests: [u64; 2],
+    /// Allowed checks of `own`, not yet added to the tally.
+    allowed: u64,
+    /// The same for denied ones.
+    denied: u64,
 }
 
 struct Lane {
@@ -76,17 +78,23 @@ struct Lane {
 
 impl Open {
     fn new(policy: &Arc<Policy>) -> Self {
+        let mut domains = Vec::new();
         let mut rules = 0;
-        let lanes = (policy.needs.keys().take(PROXY_RULES_MAX))
-            .filter_map(|domain| Some((domain.as_str().into(), Lane::new(policy, domain)?)));
-        let fitting = lanes.take_while(|(_, lane)| {
+        for domain in policy.needs.keys().take(PROXY_RULES_MAX) {
+            let Some(lane) = Lane::new(policy, domain) else {
+                continue;
+            };
             rules += lane.stats.len();
-            rules <= PROXY_RULES_MAX
-        });
+            if rules > PROXY_RULES_MAX {
+                break;
+            }
+            domains.push((domain.as_str().into(), lane));
+        }
         Open {
             own: Lane::new(policy, &policy.domain).filter(|lane| lane.attributes.len() == 1),
-            domains: fitting.collect(),
-            requests: [0; 2],
+            domains,
+            allowed: 0,
+            denied: 0,
         }
     }
 
@@ -95,11 +103,14 @@ impl Open {
     }
 
     fn flush(&mut self, tally: &Tally) {
-        let [allowed, denied] = std::mem::take(&mut self.requests);
-        tally.allowed.add(allowed);
-        tally.denied.add(denied);
-        let domains = self.domains.iter_mut().map(|(_, lane)| lane);
-        self.own.iter_mut().chain(domains).for_each(Lane::flush);
+        tally.allowed.add(std::mem::take(&mut self.allowed));
+        tally.denied.add(std::mem::take(&mut self.denied));
+        if let Some(lane) = &mut self.own {
+            lane.flush();
+        }
+        for (_, lane) in &mut self.domains {
+            lane.flush();
+        }
     }
 }
 
@@ -117,8 +128,9 @@ impl Lane {
             }
             rules.push((attribute, index));
         }
-        let first = rules.first()?.1;
-        let count = usize::from(rules.last()?.1 - first) + 1;
+        let &(_, first) = rules.first()?;
+        let &(_, last) = rules.last()?;
+        let count = usize::from(last - first) + 1;
         // The order of the general path, which breaks ties between rules.
         rules.sort_unstable();
         let mut attributes = Vec::<Box<str>>::new();
@@ -162,11 +174,16 @@ impl Lane {
         reporter: &'l Reporter,
         values: &[&[u8]],
     ) -> Option<Decision<'l>> {
-        let (ruleset, mut weight) = (&self.policy.ruleset, HitWeight::default());
+        let ruleset = &self.policy.ruleset;
+        let mut weight = HitWeight::default();
         let table = ruleset.counters.as_deref()?;
-        let attribute_of = |check: &Check| match ONE {
-            true => 0,
-            false => self.attribute_of[usize::from(check.rule - self.first)],
+        // A closure, because it must borrow only these fields beside `prepared`.
+        let attribute_of = |check: &Check| {
+            if ONE {
+                0
+            } else {
+                self.attribute_of[usize::from(check.rule - self.first)]
+            }
         };
         let key = |check: &Check, hasher: &mut ValueHasher| {
             let value = values[attribute_of(check)];
@@ -178,8 +195,9 @@ impl Lane {
         let record = |finding: Finding<'_>, denied| {
             let stats = &self.stats[usize::from(finding.check.rule - self.first)];
             stats.note_match(decided_ns.get());
-            let add = |counter, n| stats.add_unshared(counter, n);
-            count(engine, finding, denied, &mut weight, add);
+            count(engine, finding, denied, &mut weight, |counter, n| {
+                stats.add_unshared(counter, n)
+            });
         };
         let now_ns = || {
             decided_ns.set(engine.clock.now_ns());
@@ -195,7 +213,9 @@ impl Lane {
             for finding in summary.findings().filter(|f| f.said() != Said::Allowed) {
                 let at = attribute_of(finding.check);
                 let key = [(self.attributes[at].as_bytes(), values[at])];
-                (reporter.samples).record_denial(ruleset, (finding, None), &key, now_ns);
+                reporter
+                    .samples
+                    .record_denial(ruleset, (finding, None), &key, now_ns);
             }
         }
         Some(Decision::new(&self.policy, &reporter.labels, &summary))
@@ -239,9 +259,16 @@ impl Lanes {
         (name, value): Entry<'_>,
     ) -> Option<Decision<'l>> {
         let open = &mut *self.enter()?;
-        let lane = (open.own.as_mut()).filter(|lane| is_same(&lane.attributes[0], name))?;
+        let lane = open.own.as_mut()?;
+        if !is_same(&lane.attributes[0], name) {
+            return None;
+        }
         let decision = lane.decide_any(engine, reporter, &[value])?;
-        open.requests[usize::from(!decision.is_allowed())] += 1;
+        if decision.is_allowed() {
+            open.allowed += 1;
+        } else {
+            open.denied += 1;
+        }
         Some(decision)
     }
 
@@ -277,11 +304,12 @@ impl Lanes {
 
     /// Opens the lanes for `policy` if it allows that, or closes them. When this returns, no check
     /// runs under the previous policy.
-    pub(super) fn set(&self, policy: Option<&Arc<Policy>>, tally: &Tally) {
-        let mut policy = policy;
+    pub(super) fn set(&self, mut policy: Option<&Arc<Policy>>, tally: &Tally) {
         for slot in &*self.0 {
             let next = policy.map(Open::new).unwrap_or_default();
-            policy = policy.filter(|_| !next.is_closed());
+            if next.is_closed() {
+                policy = None; // the other slots would find the same
+            }
             let mut before = std::mem::replace(&mut *slot.lock(), next);
             before.flush(tally);
         }

@@ -124,8 +124,8 @@ impl Member {
             ..Samples::private(EVERY_DEFAULT, true, true)
         };
         let loaded = config.load(&mut lock(&started))?;
-        let settings = (settings, Some(loader(source, &started)));
-        let mut inner = Inner::start(settings, loaded, options, samples)?;
+        let loader = Some(loader(source, &started));
+        let mut inner = Inner::start(settings, loader, loaded, options, samples)?;
         inner.reporter.sender = Sender::Attributes;
         let limiter = Limiter(Arc::new(inner));
         Ok(Member { limiter, started })

@@ -38,8 +38,26 @@ pub(crate) struct Attributes<'r> {
 
 impl<'r> Attributes<'r> {
     pub(super) fn of(all: &'r [Entry<'r>]) -> Self {
-        let (domain, own) = (None, Some(all));
-        Self { domain, all, own }
+        Self {
+            domain: None,
+            all,
+            own: Some(all),
+        }
+    }
+
+    /// The entries by which it is reported if it matches no rule.
+    #[inline]
+    fn unmatched<'u>(&'u self, sender: Sender, domain: &'u [u8]) -> Unmatched<'u> {
+        let is_whole_request = sender == Sender::Attributes && !self.all.is_empty();
+        let entries = match self.own {
+            Some(own) if !is_whole_request => own,
+            _ => self.all,
+        };
+        Unmatched {
+            sender,
+            domain,
+            entries,
+        }
     }
 }
 
@@ -83,35 +101,31 @@ impl Request<'_> {
         prices: Option<Prices<'_>>,
     ) -> Decision<'l> {
         let is_first = open.as_ref().is_none_or(|open| !open.flight.is_resumed());
-        let (policy, warnings, mut batch) = (self.policy, &engine.warnings, Batch::default());
-        let stats = |rule: RuleIdx| &policy.states[usize::from(rule)].stats;
-        let skipped = |at: usize, rule, why| {
-            let is_request = |_: &_| is_first && self.descriptors[at].own.is_some();
-            match Counter::of_skipped(why).filter(is_request) {
-                Some(Counter::Absent) => note_absent(policy, rule),
-                Some(counter) => stats(rule).add(counter, 1),
-                None => {}
-            }
-        };
-        let domain = (policy.domain.as_bytes(), Scan::Indexed);
-        self.select(&mut batch, domain, skipped, |domain, each, matched| {
-            let sender = reporter.sender;
-            let is_whole_request = sender == Sender::Attributes && !each.all.is_empty();
-            let own = each.own.filter(|_| !is_whole_request);
-            let entries = own.unwrap_or(each.all);
-            if is_first {
-                Unmatched {
-                    sender,
-                    domain,
-                    entries,
+        let policy = self.policy;
+        let warnings = &engine.warnings;
+        let mut batch = Batch::default();
+        // A request that resumes after a wait has been reported already.
+        self.select(
+            &mut batch,
+            policy.domain.as_bytes(),
+            Scan::Indexed,
+            |at, rule, why| {
+                if is_first {
+                    self.count_skipped(at, rule, why);
                 }
-                .report(matched, policy, warnings);
-            }
-        });
-        if let Some((open, prices)) = open.as_deref_mut().zip(prices) {
+            },
+            |domain, each, matched| {
+                if is_first {
+                    each.unmatched(reporter.sender, domain)
+                        .report(matched, policy, warnings);
+                }
+            },
+        );
+        if let (Some(open), Some(prices)) = (open.as_deref_mut(), prices) {
             self.price(&mut batch, open, prices);
         }
-        let (now_ns, rules) = (engine.clock.now_ns(), &policy.ruleset.rules);
+        let now_ns = engine.clock.now_ns();
+        let rules = &policy.ruleset.rules;
         let may_wait = rules.any_exact() || rules.any_holds();
         match &mut open {
             Some(open) if may_wait => {
@@ -124,11 +138,13 @@ impl Request<'_> {
             _ => {}
         }
         let summary = batch.decide(self, now_ns, |finding, denied| {
-            let add = |counter, n| stats(finding.check.rule).add(counter, n);
-            count(engine, finding, denied, weight, add);
-            stats(finding.check.rule).note_match(now_ns);
+            let stats = &policy.states[usize::from(finding.check.rule)].stats;
+            count(engine, finding, denied, weight, |counter, n| {
+                stats.add(counter, n)
+            });
+            stats.note_match(now_ns);
             if self.is_sampled || finding.said() != Said::Allowed {
-                self.show(finding, &reporter.samples, now_ns);
+                self.record(finding, &reporter.samples, now_ns);
             }
         });
         if let Some(counters) = &policy.ruleset.counters {
@@ -137,11 +153,28 @@ impl Request<'_> {
         let decision =
             Decision::new(policy, &reporter.labels, &summary).with_options(policy, &summary);
         // A reload may have removed the rules that a resumed request has claims for.
-        if let Some(open) = open.filter(|_| may_wait || !is_first || decision.charges_response()) {
-            let decided = Decided::of(&summary, now_ns);
-            self.conclude(&mut batch, open, decided);
+        if let Some(open) = open {
+            if may_wait || !is_first || decision.charges_response() {
+                let decided = Decided::of(&summary, now_ns);
+                self.conclude(&mut batch, open, decided);
+            }
         }
         decision
+    }
+
+    /// Counts that selection skipped a rule for the descriptor at position `at`.
+    #[inline]
+    fn count_skipped(&self, at: usize, rule: RuleIdx, why: Dropped) {
+        let Some(counter) = Counter::of_skipped(why) else {
+            return;
+        };
+        if self.descriptors[at].own.is_none() {
+            return; // a charge for a response is no request
+        }
+        match counter {
+            Counter::Absent => note_absent(self.policy, rule),
+            _ => self.policy.states[usize::from(rule)].stats.add(counter, 1),
+        }
     }
 
     /// Gives each check the hits or the estimate of its own rule.
@@ -152,16 +185,19 @@ impl Request<'_> {
             Estimate::All(estimate) => Some(estimate),
             Estimate::Hits | Estimate::Each => None,
         };
-        let takes_slot = |check: &Check| check.holds() && !check.reserves();
         for check in batch.checks.iter_mut().filter(|check| !takes_slot(check)) {
             let own = prices(&rules[usize::from(check.rule)].name, check.reserves());
-            let hits = own.or(of_all.filter(|_| check.reserves()));
-            check.hits = hits.unwrap_or(check.hits);
+            match (own, of_all) {
+                (Some(hits), _) => check.hits = hits,
+                (None, Some(estimate)) if check.reserves() => check.hits = estimate,
+                (None, _) => {}
+            }
         }
         // A request that any rule charges is more than a read, and so takes its slots.
         if batch.checks.iter().any(|check| check.hits > 0) {
-            let slots = batch.checks.iter_mut().filter(|check| takes_slot(check));
-            slots.for_each(|check| check.hits = 1);
+            for check in batch.checks.iter_mut().filter(|check| takes_slot(check)) {
+                check.hits = 1;
+            }
         }
     }
 
@@ -182,30 +218,25 @@ impl Request<'_> {
     // spec: exa-1
     #[cold]
     fn warn_if_inexact(&self, engine: &Engine<Policy>, batch: &Batch, by: &Reporter, now_ns: u64) {
-        let (rules, counters) = (&self.policy.ruleset.rules, &self.policy.ruleset.counters);
+        let rules = &self.policy.ruleset.rules;
+        let counters = &self.policy.ruleset.counters;
         let members = u32::from(counters.as_ref().map_or(0, |table| table.crowd().members));
-        let mut needs_slot = batch.checks.iter().filter(|c| c.holds() && !c.reserves());
-        if let Some(check) = needs_slot.next().filter(|_| by.local_checks.pass(now_ns)) {
-            let (event, rule) = (
-                "slot_not_taken",
-                &rules.rules()[usize::from(check.rule)].name,
-            );
-            tracing::warn!(
-                event,
-                rule,
-                "a synchronous check holds no slot; use check_async"
-            );
+        if let Some(check) = batch.checks.iter().find(|check| takes_slot(check)) {
+            if by.local_checks.pass(now_ns) {
+                tracing::warn!(
+                    event = "slot_not_taken",
+                    rule = rules.rules()[usize::from(check.rule)].name,
+                    "a synchronous check holds no slot; use check_async"
+                );
+            }
         }
-        let asked = batch
-            .checks
-            .iter()
-            .filter(|check| rules.exact_name(check.rule).is_some());
-        for check in asked.filter(|_| engine.owners.is_asking()) {
-            let (rule, plan) = (
-                &rules.rules()[usize::from(check.rule)].name,
-                &self.policy.plans,
-            );
-            let limit = check.limit.unwrap_or(plan[usize::from(check.rule)].limit());
+        for check in &batch.checks {
+            if rules.exact_name(check.rule).is_none() || !engine.owners.is_asking() {
+                continue;
+            }
+            let index = usize::from(check.rule);
+            let rule = &rules.rules()[index].name;
+            let limit = check.limit.unwrap_or(self.policy.plans[index].limit());
             if rules.extensions(check.rule).exact {
                 if by.local_checks.pass(now_ns) {
                     let text = "a synchronous check decided an exact rule locally; use check_async";
@@ -226,7 +257,8 @@ impl Request<'_> {
     pub(super) fn explain(
         &self,
         domain: &[u8],
-        (now_ns, labels): (u64, &Labels),
+        now_ns: u64,
+        labels: &Labels,
         bound: &dyn Fn(usize, &Rule) -> Value,
     ) -> Value {
         let preview = Preview {
@@ -247,20 +279,25 @@ impl Request<'_> {
     fn select(
         &self,
         batch: &mut Batch,
-        (domain, scan): (&[u8], Scan),
+        domain: &[u8],
+        scan: Scan,
         skipped: impl FnMut(usize, RuleIdx, Dropped),
         mut matched: impl FnMut(&[u8], &Attributes<'_>, Matched),
     ) {
         batch.select(&self.policy.ruleset, skipped, |selector| {
-            (selector.scan, selector.cost.hits) = (scan, self.hits);
+            selector.scan = scan;
+            selector.cost.hits = self.hits;
             for (at, each) in self.descriptors.iter().enumerate() {
-                let (domain, own) = (each.domain.unwrap_or(domain), each.own);
+                let domain = each.domain.unwrap_or(domain);
+                let own = each.own;
                 selector.cost.descriptor = at;
                 let found = match (each.all, own) {
                     ([], Some(own @ [_, ..])) => selector.whole(domain, Descriptor(own)),
                     (all, _) => selector.request(domain, own.map(Descriptor), Descriptor(all)),
                 };
-                own.inspect(|_| matched(domain, each, found));
+                if own.is_some() {
+                    matched(domain, each, found);
+                }
             }
         });
     }
@@ -276,21 +313,31 @@ impl Request<'_> {
 
     /// Records a sampled or denied key, and logs a denial by a rule that has `log`.
     #[inline(never)]
-    fn show(&self, finding: Finding<'_>, samples: &Samples, now_ns: u64) -> Option<()> {
-        let (check, verdict, said) = (finding.check, finding.charge.verdict, finding.said());
-        let (ruleset, index) = (&self.policy.ruleset, usize::from(check.rule));
-        let (table, descriptor) = (ruleset.table(), self.descriptor(check)?);
-        let rule = table.rule(check.rule)?;
+    fn record(&self, finding: Finding<'_>, samples: &Samples, now_ns: u64) {
+        let check = finding.check;
+        let ruleset = &self.policy.ruleset;
+        let table = ruleset.table();
+        let (Some(descriptor), Some(rule)) = (self.descriptor(check), table.rule(check.rule))
+        else {
+            return;
+        };
+        let verdict = finding.charge.verdict;
+        let said = finding.said();
         descriptor.with_key(table, check.rule, |key| {
             if self.is_sampled {
                 samples.record_key(ruleset, finding, key);
             }
-            if said != Said::Allowed {
-                samples.record_denial(ruleset, (finding, None), key, now_ns);
+            if said == Said::Allowed {
+                return;
             }
-            let line = rule.log.as_ref().filter(|_| said != Said::Allowed)?;
-            let gate = &self.policy.states[index].denials;
-            let suppressed = gate.pass(now_ns, DENIALS_PER_SECOND)?;
+            samples.record_denial(ruleset, (finding, None), key, now_ns);
+            let Some(line) = &rule.log else {
+                return;
+            };
+            let gate = &self.policy.states[usize::from(check.rule)].denials;
+            let Some(suppressed) = gate.pass(now_ns, DENIALS_PER_SECOND) else {
+                return;
+            };
             let values = |take: &mut Take<'_>| descriptor.log_values(table, check.rule, take);
             let line = VerdictLine::new(
                 (&rule.name, &rule.domain, key),
@@ -299,9 +346,12 @@ impl Request<'_> {
                 &samples.formatter,
             );
             line.with_id(check.key).log_denial(suppressed);
-            Some(())
-        })
+        });
     }
+}
+
+fn takes_slot(check: &Check) -> bool {
+    check.holds() && !check.reserves()
 }
 
 /// Adds a finding to its rule's statistics through `add`, to the warnings, and to `weight`.
@@ -355,8 +405,14 @@ impl Host for Request<'_> {
             return false;
         }
         let mut batch = Batch::default();
-        let domain = (self.policy.domain.as_bytes(), Scan::Indexed);
-        self.select(&mut batch, domain, |_, _, _| {}, |_, _, _| {});
+        let domain = self.policy.domain.as_bytes();
+        self.select(
+            &mut batch,
+            domain,
+            Scan::Indexed,
+            |_, _, _| {},
+            |_, _, _| {},
+        );
         batch.checks.iter().all(|late| late.rule != check.rule)
     }
 }
@@ -374,7 +430,8 @@ impl Previewed for Preview<'_> {
     }
 
     fn select(&self, batch: &mut Batch, skip: Skip<'_>) {
-        (self.request).select(batch, (self.domain, Scan::All), skip, |_, _, _| {});
+        self.request
+            .select(batch, self.domain, Scan::All, skip, |_, _, _| {});
     }
 
     fn preview<'b>(&self, batch: &'b mut Batch) -> Summary<'b> {

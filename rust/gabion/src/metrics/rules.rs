@@ -4,7 +4,7 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::fmt;
 
-use gabion_rule::Rate;
+use gabion_rule::{Rate, Rule};
 use serde_json::Value;
 
 use super::queues::Queues;
@@ -31,7 +31,8 @@ pub const RULE_COUNTERS: [RuleCounter; 5] = [
 /// The values of one rule, or of all that share a series.
 #[derive(Default)]
 pub(super) struct Series {
-    names: (String, String),
+    domain: String,
+    rule: String,
     counts: RuleCounts,
     capacity: u64,
     live: u64,
@@ -44,22 +45,51 @@ pub(super) struct Series {
     in_flight: Option<u64>,
     /// Set if any of its rules has a queue.
     queues: Option<Queues>,
-    /// The banned keys of its rules and the bans started here, if any has `ban`.
-    bans: Option<[u64; 2]>,
-    /// Limit, error budget and refill rate; set only for a rule with its own series.
-    settings: Option<(u64, f64, Option<f64>)>,
+    /// Set if any of its rules has `ban`.
+    bans: Option<Bans>,
+    /// Set only for a rule with its own series.
+    settings: Option<Settings>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Bans {
+    /// The keys that are banned now.
+    keys: u64,
+    /// The bans that this member has started.
+    started: u64,
+}
+
+#[derive(Clone, Copy)]
+struct Settings {
+    limit: u64,
+    error_budget: f64,
+    /// `None` unless the rule is a token bucket.
+    refill_per_second: Option<f64>,
+}
+
+impl Settings {
+    fn of(rule: &Rule) -> Self {
+        let Rate { hits, per_ns, .. } = rule.rate;
+        let is_bucket = rule.algorithm.burst().is_some();
+        Settings {
+            limit: rule.full_limit(),
+            error_budget: f64::from(rule.error_budget_ppm) / 1e6,
+            refill_per_second: is_bucket.then(|| hits as f64 / seconds(per_ns.max(1))),
+        }
+    }
 }
 
 impl Series {
-    fn named(names: (String, String)) -> Self {
+    fn named(domain: String, rule: String) -> Self {
         Self {
-            names,
+            domain,
+            rule,
             ..Self::default()
         }
     }
 
     fn labels(&self) -> [(&'static str, &str); 2] {
-        [("domain", &self.names.0), ("rule", &self.names.1)]
+        [("domain", &self.domain), ("rule", &self.rule)]
     }
 }
 
@@ -69,31 +99,33 @@ pub(super) fn gather(
     series_max: usize,
     table_rows: u64,
 ) -> Vec<Series> {
-    let (rules, now_ns) = (instance.rules(), instance.now_ns());
+    let rules = instance.rules();
+    let now_ns = instance.now_ns();
     let rows_max = Limit::scan_budget(Limit::all(instance), now_ns);
-    let others = || (OTHERS.to_owned(), OTHERS.to_owned());
     // Prometheus rejects a page that repeats a set of labels.
-    let mut taken = BTreeSet::from([others()]);
+    let mut taken = BTreeSet::from([(OTHERS.to_owned(), OTHERS.to_owned())]);
     let units = instance.overrides().iter();
     taken.extend(units.map(|unit| (OVERRIDE_DOMAIN.to_owned(), override_name(*unit))));
-    let (mut all, mut shared) = (Vec::new(), None);
+    let mut all = Vec::new();
+    let mut shared = None;
     let listed = OnceCell::new();
     for (limit, index) in Limit::all(instance).zip(0..=u16::MAX) {
-        let (names, next) = ((label(limit.domain), label(&limit.name)), all.len());
-        let series = if limit.rule.is_none() || (next < series_max && taken.insert(names.clone())) {
-            all.push(Series::named(names));
-            all[next].settings = limit.rule.map(|rule| {
-                let Rate { hits, per_ns, .. } = rule.rate;
-                let refill = rule
-                    .algorithm
-                    .burst()
-                    .map(|_| hits as f64 / seconds(per_ns.max(1)));
-                let budget = f64::from(rule.error_budget_ppm) / 1e6;
-                (rule.full_limit(), budget, refill)
-            });
+        let domain = label(limit.domain);
+        let name = label(&limit.name);
+        let next = all.len();
+        let has_own_series = if limit.rule.is_none() {
+            true
+        } else if next < series_max {
+            taken.insert((domain.clone(), name.clone()))
+        } else {
+            false
+        };
+        let series = if has_own_series {
+            all.push(Series::named(domain, name));
+            all[next].settings = limit.rule.map(Settings::of);
             &mut all[next]
         } else {
-            shared.get_or_insert_with(|| Series::named(others()))
+            shared.get_or_insert_with(|| Series::named(OTHERS.to_owned(), OTHERS.to_owned()))
         };
         let bound = limit.state.bound.unwrap_or_default();
         series.counts.add(limit.state.counts);
@@ -110,10 +142,14 @@ pub(super) fn gather(
         if let Some(queue) = crate::queues::State::of(instance, &limit) {
             series.queues.get_or_insert_default().add(&queue);
         }
-        if let Some(keys) = limit.denied_keys().filter(|_| limit.may_ban(rules)) {
-            let [banned, started] = series.bans.get_or_insert_default();
-            *banned += (listed.get_or_init(|| Listed::of(instance))).banned(limit.scope());
-            *started += keys.bans_started(limit.counter_name);
+        if limit.may_ban(rules) {
+            if let Some(keys) = limit.denied_keys() {
+                let bans = series.bans.get_or_insert_default();
+                bans.keys += listed
+                    .get_or_init(|| Listed::of(instance))
+                    .banned(limit.scope());
+                bans.started += keys.bans_started(limit.counter_name);
+            }
         }
         series.conditional |= limit.rule.is_some_and(|rule| {
             rule.matching == gabion_rule::Matching::Request
@@ -131,7 +167,7 @@ pub(super) fn gather(
 }
 
 pub(super) fn write(all: &[Series], rules: usize, page: &mut Page<'_, '_>) -> fmt::Result {
-    let settings = || all.iter().filter_map(|s| Some((s.labels(), s.settings?)));
+    let settings = all.iter().filter_map(|s| Some((s.labels(), s.settings?)));
     page.gauge(
         "gabion_rules",
         "Rules in the active configuration",
@@ -140,7 +176,7 @@ pub(super) fn write(all: &[Series], rules: usize, page: &mut Page<'_, '_>) -> fm
     page.gauge(
         "gabion_rules_sharing_a_series",
         "Rules that are summed into one series",
-        (rules - settings().count()) as u64,
+        (rules - settings.clone().count()) as u64,
     )?;
     for (name, help, value) in RULE_COUNTERS {
         let series = all.iter().map(|s| (s.labels(), value(&s.counts)));
@@ -175,17 +211,19 @@ pub(super) fn write(all: &[Series], rules: usize, page: &mut Page<'_, '_>) -> fm
     page.gauges(
         "gabion_rule_limit_hits",
         "The rule's limit in its window, or its burst",
-        settings().map(|(labels, (limit, ..))| (labels, limit)),
+        settings.clone().map(|(labels, own)| (labels, own.limit)),
     )?;
     page.gauges(
         "gabion_rule_error_budget_ratio",
         "Fraction of the limit by which members' counts may differ",
-        settings().map(|(labels, (_, budget, _))| (labels, budget)),
+        settings
+            .clone()
+            .map(|(labels, own)| (labels, own.error_budget)),
     )?;
     page.gauges(
         "gabion_rule_refill_hits_per_second",
         "Refill rate of the rule's token bucket",
-        settings().filter_map(|(labels, (.., refill))| Some((labels, refill?))),
+        settings.filter_map(|(labels, own)| Some((labels, own.refill_per_second?))),
     )
 }
 
@@ -215,20 +253,15 @@ pub(super) fn queues(all: &[Series]) -> Vec<([(&'static str, &str); 2], &Queues)
 
 /// Writes the families of `ban`, if any rule has it.
 pub(super) fn write_bans(all: &[Series], dropped: u64, page: &mut Page<'_, '_>) -> fmt::Result {
-    let rules = |at: usize| {
-        all.iter()
-            .filter_map(move |s| Some((s.labels(), s.bans?[at])))
-    };
-    if rules(0).next().is_none() {
+    let rules = all.iter().filter_map(|s| Some((s.labels(), s.bans?)));
+    if rules.clone().next().is_none() {
         return Ok(());
     }
     let help = "Keys that any member has banned under the rule, dry runs included";
-    page.gauges("gabion_rule_banned_keys", help, rules(0))?;
-    page.counters(
-        "gabion_rule_bans",
-        "Bans that this member started",
-        rules(1),
-    )?;
+    let keys = rules.clone().map(|(labels, bans)| (labels, bans.keys));
+    page.gauges("gabion_rule_banned_keys", help, keys)?;
+    let started = rules.map(|(labels, bans)| (labels, bans.started));
+    page.counters("gabion_rule_bans", "Bans that this member started", started)?;
     let help = "Bans that were not stored because too many keys are banned";
     page.counter("gabion_bans_dropped", help, dropped)
 }
@@ -244,8 +277,10 @@ pub(super) fn write_exact(all: &[Series], exact: &Value, page: &mut Page<'_, '_>
     } else if exact.is_null() {
         return Ok(());
     }
-    let count = |name| exact["decisions"][name].as_u64().unwrap_or(0);
-    let results = Waited::ALL.map(|(_, name)| ([("result", name)], count(name)));
+    let results = Waited::ALL.map(|(_, name)| {
+        let count = exact["decisions"][name].as_u64().unwrap_or(0);
+        ([("result", name)], count)
+    });
     let help = "Requests that waited for owners; all but granted and denied were decided locally";
     page.counters("gabion_exact_decisions", help, results)?;
     let timeouts = exact["peer_timeouts"].as_u64().unwrap_or(0);

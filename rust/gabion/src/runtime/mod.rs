@@ -14,11 +14,13 @@ pub(crate) mod serve;
 mod start;
 mod warnings;
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use gabion_driver::internal::Reporter;
 use gabion_driver::{DriverHandle, Persistence, Replacer};
 use gabion_node::Tunables;
 use gabion_rule::{flag_name, KeyHasher};
@@ -45,8 +47,6 @@ use crate::internal::lookups::{self, Followers};
 use crate::internal::survey;
 use crate::sampling::Samples;
 use crate::specs::{Retained, TableSpecs};
-use gabion_driver::internal::Reporter;
-use std::collections::BTreeSet;
 
 /// A running member: its policy, counters, clock and gossip.
 pub struct Runtime<P> {
@@ -110,14 +110,17 @@ impl<P: Policy> Runtime<P> {
 
     /// The driver, if this member is in a cluster.
     pub fn gossip(&self) -> Option<Arc<DriverHandle>> {
-        self.driver().filter(|_| !self.is_alone)
+        if self.is_alone {
+            return None;
+        }
+        self.driver()
     }
 
     /// Has this member answer surveys from these samples.
     pub(crate) fn answer_from(&self, samples: &Samples) {
         let reporter = survey::reporter(samples, &self.hasher, BTreeSet::new());
         self.reporter.store(reporter.clone());
-        if let Some((driver, reporter)) = self.driver().zip(reporter) {
+        if let (Some(driver), Some(reporter)) = (self.driver(), reporter) {
             driver.set_reporter(reporter);
         }
     }
@@ -139,8 +142,10 @@ impl<P: Policy> Runtime<P> {
     /// The declared flags, with their overrides.
     pub fn flags(&self) -> Vec<FlagState> {
         let policy = self.engine.policy();
-        let state = |flag| FlagState::new(flag, self.registry.flag(flag_name(&flag.name)));
-        policy.ruleset().flags.iter().map(state).collect()
+        let flags = policy.ruleset().flags.iter();
+        flags
+            .map(|flag| FlagState::new(flag, self.registry.flag(flag_name(&flag.name))))
+            .collect()
     }
 
     /// The [`Setup::notices`] of the active configuration.
@@ -170,12 +175,14 @@ impl<P: Policy> Runtime<P> {
 
     /// A member is ready once it has its peers' counts and its lookups, or has stopped waiting.
     pub fn state(&self) -> State {
-        match self.gossip() {
-            _ if self.draining.load(Ordering::Relaxed) => State::Draining,
-            Some(driver) if !driver.is_caught_up() => State::Starting,
-            _ if lookups::is_awaited(&self.engine.policy().ruleset().rules) => State::Starting,
-            _ => State::Ready,
+        if self.draining.load(Ordering::Relaxed) {
+            return State::Draining;
         }
+        let is_catching_up = self.gossip().is_some_and(|driver| !driver.is_caught_up());
+        if is_catching_up || lookups::is_awaited(&self.engine.policy().ruleset().rules) {
+            return State::Starting;
+        }
+        State::Ready
     }
 
     /// Reports [`State::Draining`] from now on. Decisions and gossip continue.
@@ -187,21 +194,22 @@ impl<P: Policy> Runtime<P> {
     /// the last save of the state file. Returns whether it left in time.
     pub fn shutdown(&self, timeout: Duration) -> bool {
         self.start_draining();
-        self.driver().is_none_or(|driver| {
-            #[cfg(feature = "exact")]
-            crate::internal::close_queues(&self.engine.owners, Duration::ZERO);
-            let left = driver.shutdown(timeout);
-            self.engine.owners.end_waits();
-            if !left && !self.is_alone {
-                tracing::warn!(
-                    event = "leave_timeout",
-                    "gossip did not end in time; peers will time this member out"
-                );
-            }
-            if self.has_state_file() {
-                driver.wait_until_saved();
-            }
-            left
-        })
+        let Some(driver) = self.driver() else {
+            return true;
+        };
+        #[cfg(feature = "exact")]
+        crate::internal::close_queues(&self.engine.owners, Duration::ZERO);
+        let left = driver.shutdown(timeout);
+        self.engine.owners.end_waits();
+        if !left && !self.is_alone {
+            tracing::warn!(
+                event = "leave_timeout",
+                "gossip did not end in time; peers will time this member out"
+            );
+        }
+        if self.has_state_file() {
+            driver.wait_until_saved();
+        }
+        left
     }
 }

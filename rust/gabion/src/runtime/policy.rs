@@ -87,12 +87,8 @@ impl Ruleset {
         if rules.any_holds() || crate::exact::holds_grants(&rules) {
             resources.slot_memory.allocate();
         }
-        if let Some((counters, keys)) = resources
-            .counters
-            .as_ref()
-            .zip(resources.denied_keys.clone())
-        {
-            counters.set_denied_keys(keys);
+        if let (Some(counters), Some(keys)) = (&resources.counters, &resources.denied_keys) {
+            counters.set_denied_keys(Arc::clone(keys));
         }
         Self {
             denied_keys: resources.denied_keys,
@@ -120,9 +116,12 @@ impl Ruleset {
             kept.extend(names.zip(states));
         }
         // Each is taken once, so two rules of one name are counted apart.
-        let rules = self.rules.rules().iter();
-        let states = rules.map(|rule| kept.remove(&(&rule.domain, &rule.name)).cloned());
-        states.map(Option::unwrap_or_default).collect()
+        let mut states = Vec::with_capacity(self.rules.rules().len());
+        for rule in self.rules.rules() {
+            let state = kept.remove(&(&rule.domain, &rule.name));
+            states.push(state.cloned().unwrap_or_default());
+        }
+        states
     }
 }
 

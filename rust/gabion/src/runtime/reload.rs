@@ -54,8 +54,9 @@ pub struct Applied {
 
 impl fmt::Display for Applied {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ms = |time: Duration| time.as_secs_f64() * 1e3;
-        let (took, rules, changed) = (ms(self.took), self.rules, self.changes.len());
+        let took = milliseconds(self.took);
+        let rules = self.rules;
+        let changed = self.changes.len();
         write!(
             f,
             "the configuration was reloaded in {took:.1} ms: {rules} rules active, {changed} \
@@ -75,9 +76,15 @@ impl fmt::Display for Applied {
                 }
             }
         }
-        let paused = |time| write!(f, "; gossip paused for {:.1} ms", ms(time));
-        self.gossip_rested.map_or(Ok(()), paused)
+        if let Some(time) = self.gossip_rested {
+            write!(f, "; gossip paused for {:.1} ms", milliseconds(time))?;
+        }
+        Ok(())
     }
+}
+
+fn milliseconds(time: Duration) -> f64 {
+    time.as_secs_f64() * 1e3
 }
 
 /// The table of the next policy.
@@ -91,13 +98,15 @@ enum NextTable {
 
 impl NextTable {
     fn new(
-        (specs, bytes): (&[SubSpec], usize),
-        before: Option<(&Arc<Counters>, &TableSpecs)>,
+        specs: &[SubSpec],
+        bytes: usize,
+        old: Option<&Arc<Counters>>,
+        old_specs: &TableSpecs,
     ) -> Result<Self, TableError> {
         if specs.is_empty() {
             return Ok(Self::Fresh(None));
         }
-        let Some((old, old_specs)) = before else {
+        let Some(old) = old else {
             return Ok(Self::Fresh(Some(Table::private(bytes, specs)?.into())));
         };
         if old.mem().len() == bytes / 8 {
@@ -129,14 +138,18 @@ impl<P: Policy> Runtime<P> {
         setup: Setup,
         policy: impl FnOnce(Resources, &P) -> P,
     ) -> Result<Applied, Error> {
-        let (started, mut installed) = (Instant::now(), lock(&self.installed));
-        let (mut specs, bytes) = (setup.specs, setup.table_bytes);
+        let started = Instant::now();
+        let mut installed = lock(&self.installed);
+        let mut specs = setup.specs;
+        let bytes = setup.table_bytes;
         self.restore_returning(&mut installed, &specs)?;
-        let (before, old) = (self.engine.policy(), &installed.specs);
-        let both = (old, &mut specs);
-        let retained = (installed.retained).carry_over(both, monotonic_ns(), |_| true, fits(bytes));
+        let before = self.engine.policy();
+        let both = (&installed.specs, &mut specs);
+        let retained = installed
+            .retained
+            .carry_over(both, monotonic_ns(), |_| true, fits(bytes));
         let counters = before.ruleset().counters.as_ref();
-        let table = NextTable::new((&specs.table, bytes), counters.zip(Some(old)))?;
+        let table = NextTable::new(&specs.table, bytes, counters, &installed.specs)?;
         let mut next = None;
         match (table.counters(), &mut installed.link, setup.cluster) {
             (Some(counters), Some(link), cluster) => {
@@ -147,13 +160,16 @@ impl<P: Policy> Runtime<P> {
             }
             _ => {}
         }
-        (installed.specs, installed.retained, installed.table_bytes) = (specs, retained, bytes);
+        installed.specs = specs;
+        installed.retained = retained;
+        installed.table_bytes = bytes;
         let policy = policy(self.resources(&table), &before);
         let rules = &policy.ruleset().rules;
         let occasion = Occasion::Reload(Some(&before.ruleset().rules));
         installed.followers = Followers::start(rules, occasion, self.lookup_patience);
-        let (changes, rules) = (changes(&before.ruleset().rules, rules), rules.rules().len());
-        let recalled = crate::queues::changed(&before.ruleset().rules, &policy.ruleset().rules);
+        let changes = changes(&before.ruleset().rules, rules);
+        let recalled = crate::queues::changed(&before.ruleset().rules, rules);
+        let rules = rules.rules().len();
         drop(before);
         let gossip_rested = self.switch(&installed, policy, &table, next);
         let took = started.elapsed();
@@ -193,17 +209,23 @@ impl<P: Policy> Runtime<P> {
         if saved.is_empty() {
             return Ok(());
         }
-        let (mut staged, bytes) = (active.specs.clone(), active.table_bytes);
-        let (both, is_saved) = ((coming, &mut staged), |name| saved.contains(&name));
-        let returning = Retained::default().carry_over(both, monotonic_ns(), is_saved, fits(bytes));
+        let mut staged = active.specs.clone();
+        let bytes = active.table_bytes;
+        let returning = Retained::default().carry_over(
+            (coming, &mut staged),
+            monotonic_ns(),
+            |name| saved.contains(&name),
+            fits(bytes),
+        );
         if returning.count() == 0 {
             return Ok(());
         }
         let before = self.engine.policy();
-        let old = before.ruleset().counters.as_ref().zip(Some(&active.specs));
-        let table = NextTable::new((&staged.table, bytes), old)?;
-        let update = |counters| link.update(None, true, counters, &staged);
-        let next = table.counters().map(update);
+        let old = before.ruleset().counters.as_ref();
+        let table = NextTable::new(&staged.table, bytes, old, &active.specs)?;
+        let next = table
+            .counters()
+            .map(|counters| link.update(None, true, counters, &staged));
         active.specs = staged;
         self.switch(
             active,
@@ -212,8 +234,10 @@ impl<P: Policy> Runtime<P> {
             next,
         );
         self.copy_rows(active, table);
-        let restored = |link: &Link| link.replacer.wait_until_restored(RESTORE_TIMEOUT);
-        if !active.link.iter().all(restored) {
+        let Some(link) = &active.link else {
+            return Ok(());
+        };
+        if !link.replacer.wait_until_restored(RESTORE_TIMEOUT) {
             tracing::warn!(
                 event = "restore_timeout",
                 "rules are back before all their counts; the rest is still loading"
@@ -248,7 +272,7 @@ impl<P: Policy> Runtime<P> {
         let _before = self.engine.policy();
         let engine = Arc::clone(&self.engine);
         let step = move || engine.replace(policy, handover);
-        let Some((link, next)) = installed.link.as_ref().zip(next) else {
+        let (Some(link), Some(next)) = (&installed.link, next) else {
             step();
             return None;
         };
@@ -294,7 +318,8 @@ impl Link {
     ) -> Next<Counters> {
         let mut discovery = None;
         if let Some(cluster) = cluster {
-            (self.keys, self.tunables) = (cluster.keys, cluster.tunables);
+            self.keys = cluster.keys;
+            self.tunables = cluster.tunables;
             if !keep_peers {
                 self.members_hint = cluster.peers.expected();
                 discovery = Some(cluster.peers.discovery());

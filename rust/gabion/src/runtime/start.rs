@@ -106,12 +106,14 @@ impl<P: Policy> Runtime<P> {
             [] => None,
             specs => Some(Arc::new(Table::private(setup.table_bytes, specs)?)),
         };
-        // spec: pace-7
-        counters.iter().for_each(|c| c.mark_started(clock.now_ns()));
+        if let Some(counters) = &counters {
+            counters.mark_started(clock.now_ns()); // spec: pace-7
+        }
         let mut random = [0; 16];
         getrandom::fill(&mut random).map_err(|why| Error::Random(why.to_string()))?;
         let secret = key_secret(options.shared_hasher, options.state_file.as_ref(), random);
-        let (hasher, registry) = (secret.hasher(), Arc::default());
+        let hasher = secret.hasher();
+        let registry = Arc::default();
         let policy = Arc::new(policy(Resources {
             hasher: hasher.clone(),
             counters: counters.clone(),
@@ -133,7 +135,8 @@ impl<P: Policy> Runtime<P> {
             is_alone,
             #[cfg(feature = "exact")]
             state_path: options.state_file.as_ref().map(|file| file.path.clone()),
-            persistence: (options.state_file)
+            persistence: options
+                .state_file
                 .map(|file| Persistence::new(file, secret, StateStatus::default(), is_alone)),
             has_predecessor: options.has_predecessor,
             lookup_patience,
@@ -149,7 +152,7 @@ impl<P: Policy> Runtime<P> {
             draining: false.into(),
         };
         let mut installed = lock(&runtime.installed);
-        if let Some((cluster, counters)) = setup.cluster.zip(counters) {
+        if let (Some(cluster), Some(counters)) = (setup.cluster, counters) {
             installed.link = Some(runtime.start_driver(cluster, &installed.specs, counters)?);
         }
         runtime.configure_owners(&mut installed, setup.exact_timeout);
@@ -166,36 +169,36 @@ impl<P: Policy> Runtime<P> {
         let mut queues = crate::queues::names(&policy.ruleset().rules);
         let counts_in_flight = has_leases || holds_grants(&policy.ruleset().rules);
         let is_needed = !self.is_alone || counts_in_flight || !queues.is_empty();
-        let counters = policy.ruleset().counters.clone();
-        if let (true, None, Some(counters)) =
-            (is_needed && self.is_alone, &installed.link, counters)
-        {
-            let started = self.start_driver(Cluster::new(STANDALONE), &installed.specs, counters);
-            installed.link = started
-                .inspect_err(|error| {
-                    tracing::error!(
+        if is_needed && self.is_alone && installed.link.is_none() {
+            if let Some(counters) = policy.ruleset().counters.clone() {
+                match self.start_driver(Cluster::new(STANDALONE), &installed.specs, counters) {
+                    Ok(link) => installed.link = Some(link),
+                    Err(error) => tracing::error!(
                         event = "gossip_start_failed",
                         "requests in flight are not counted: {error}"
-                    );
-                })
-                .ok();
-        }
-        if let Some(driver) = self.driver() {
-            driver.set_attributes(policy.ruleset().rules.attributes().attributes().clone());
-            let mut names = match is_needed {
-                true => policy.exact_names(),
-                false => BTreeSet::new(),
-            };
-            names.append(&mut queues);
-            let slots = slots.filter(|_| is_needed);
-            let slots = slots.map(|table| InFlight::new(Arc::clone(table), self.leases()));
-            (self.engine.owners).configure(driver.exact(), (names, slots), timeout);
-            #[cfg(feature = "exact")]
-            if P::HAS_LEASES {
-                let mut lessor = Lessor::new(&self.engine, self.state_path.clone());
-                lessor.adopt_saved();
-                driver.exact().lend(Box::new(lessor));
+                    ),
+                }
             }
+        }
+        let Some(driver) = self.driver() else {
+            return;
+        };
+        driver.set_attributes(policy.ruleset().rules.attributes().attributes().clone());
+        let mut names = BTreeSet::new();
+        let mut in_flight = None;
+        if is_needed {
+            names = policy.exact_names();
+            in_flight = slots.map(|table| InFlight::new(Arc::clone(table), self.leases()));
+        }
+        names.append(&mut queues);
+        self.engine
+            .owners
+            .configure(driver.exact(), (names, in_flight), timeout);
+        #[cfg(feature = "exact")]
+        if P::HAS_LEASES {
+            let mut lessor = Lessor::new(&self.engine, self.state_path.clone());
+            lessor.adopt_saved();
+            driver.exact().lend(Box::new(lessor));
         }
     }
 
@@ -214,15 +217,16 @@ impl<P: Policy> Runtime<P> {
         specs: &TableSpecs,
         counters: Arc<Counters>,
     ) -> Result<Link, DriverError> {
-        let (keys, tunables) = (cluster.keys.clone(), cluster.tunables.clone());
+        let keys = cluster.keys.clone();
+        let tunables = cluster.tunables.clone();
         let members_hint = cluster.peers.expected();
         let mut host = Host::new(&self.engine.clock, &self.registry);
         host.persistence.clone_from(&self.persistence);
         if self.is_alone && host.persistence.is_none() {
             let memory = Persistence::in_memory(KeySecret::Shared(self.hasher.clone()));
-            host.persistence
-                .insert(memory.map_err(DriverError::Thread)?)
-                .standalone = true;
+            let mut memory = memory.map_err(DriverError::Thread)?;
+            memory.standalone = true;
+            host.persistence = Some(memory);
         }
         let (driver, replacer) = cluster.take_over(counters, specs, host, self.has_predecessor)?;
         driver.set_hosting(Hosting {

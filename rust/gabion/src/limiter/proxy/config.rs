@@ -60,22 +60,27 @@ impl Config {
             state_file,
             tuning,
         } = Storage::read(map, Path::new(""), &mut notices, |_, _| {});
-        let ordinal = map.map("runtime").and_then(|mut map| {
-            let ordinal = config::ordinal(&mut map);
-            map.finish();
-            ordinal
-        });
-        let disclosure = map.map("observe").and_then(|mut map| {
-            let word = map.word("values", &Disclosure::WORDS);
-            map.finish();
-            word.and_then(Disclosure::from_word)
-        });
+        let mut ordinal = None;
+        if let Some(mut runtime) = map.map("runtime") {
+            ordinal = config::ordinal(&mut runtime);
+            runtime.finish();
+        }
+        let mut disclosure = None;
+        if let Some(mut observe) = map.map("observe") {
+            disclosure = observe
+                .word("values", &Disclosure::WORDS)
+                .and_then(Disclosure::from_word);
+            observe.finish();
+        }
         config::check_ordinal(&policy.rules, ordinal, map);
         let discovery = config::discovery(map, tuning.peers_max);
         let gossip = config::gossip(map, discovery, &mut notices, &mut watched);
         if let Some(ppm) = gossip.as_ref().and_then(|gossip| gossip.error_budget_ppm) {
             for rule in &mut policy.rules {
-                (policy.attributes.extensions(rule)).inherit_error_budget(rule, ppm);
+                policy
+                    .attributes
+                    .extensions(rule)
+                    .inherit_error_budget(rule, ppm);
             }
         }
         let timeout = Timeout::default();
@@ -92,17 +97,21 @@ impl Config {
             notices,
             watched,
         };
-        match problems.is_empty().then(|| config.check()) {
-            Some(Err(Error::Table(why))) => map.problem("storage", format!("table_bytes: {why}")),
-            Some(Err(why)) => map.problem("limits", why.to_string()),
-            _ => {}
+        if problems.is_empty() {
+            match config.check() {
+                Ok(()) => {}
+                Err(Error::Table(why)) => map.problem("storage", format!("table_bytes: {why}")),
+                Err(why) => map.problem("limits", why.to_string()),
+            }
         }
         config
     }
 
     /// Each domain, with the names of the attributes that its rules read.
     pub fn domains(&self) -> impl Iterator<Item = (&str, &[String])> {
-        (self.needs.iter()).map(|(domain, needs)| (&**domain, &*needs.attributes))
+        self.needs
+            .iter()
+            .map(|(domain, needs)| (&**domain, &*needs.attributes))
     }
 
     /// Whether its counts can outlive the process.
@@ -138,11 +147,12 @@ impl Config {
 
     /// Logs the notices, among them the settings that differ from those `started` with.
     pub(super) fn load(mut self, started: &mut Started) -> Result<Loaded, Error> {
-        let (mut settings, next) = (self.settings(), self.started());
+        let mut settings = self.settings();
+        let next = self.started();
         let changed = started.fixed.differences(&next.fixed);
         if !changed.is_empty() {
             let names = changed.join(", ");
-            (self.notices).push(format!(
+            self.notices.push(format!(
                 "changed, but in effect only after a restart: {names}"
             ));
         }
@@ -156,11 +166,12 @@ impl Config {
             (_, None) if self.state_file.is_some() => Some(Cluster::new(STANDALONE)),
             _ => None,
         };
-        if let Some((cluster, cells)) = settings.cluster.as_mut().zip(self.tuning.max_cells) {
+        if let (Some(cluster), Some(cells)) = (&mut settings.cluster, self.tuning.max_cells) {
             cluster.tunables.max_cells = cells;
         }
         let (mut rules, mut setup) = settings.prepare(self.policy, String::new())?;
-        (rules.needs, setup.notices) = (self.needs, self.notices);
+        rules.needs = self.needs;
+        setup.notices = self.notices;
         if started.discovery.is_some() && setup.cluster.is_some() {
             setup.keep_peers = started.discovery == next.discovery;
             started.discovery = next.discovery;
@@ -173,8 +184,10 @@ impl Config {
     /// Unstable.
     #[doc(hidden)]
     pub fn rules(&self) -> Vec<(&Rule, bool)> {
-        let reserves = |rule| self.policy.attributes.extensions(rule).reserve;
-        Vec::from_iter(self.policy.rules.iter().map(|rule| (rule, reserves(rule))))
+        let rules = self.policy.rules.iter();
+        rules
+            .map(|rule| (rule, self.policy.attributes.extensions(rule).reserve))
+            .collect()
     }
 
     /// Adds the domains of `older` that it lacks.
@@ -185,21 +198,23 @@ impl Config {
     /// Unstable.
     #[doc(hidden)]
     pub fn with_domains_of(mut self, mut older: Self) -> Result<Self, String> {
-        (older.policy.rules).retain(|rule| !self.needs.contains_key(&rule.domain));
+        older
+            .policy
+            .rules
+            .retain(|rule| !self.needs.contains_key(&rule.domain));
         // The options of the newer rules must prevail over those that `older` has for their names.
         let newer = self.policy.attributes.clone();
         let conflicts = config::join(&mut self.policy, older.policy);
         if !conflicts.is_empty() {
             return Err(conflicts.join("; "));
         }
-        for rule in self
-            .policy
-            .rules
-            .iter()
-            .filter(|rule| self.needs.contains_key(&rule.domain))
-        {
-            let own = newer.extensions(rule).clone();
-            (self.policy.attributes).set_extensions(&rule.domain, &rule.name, own);
+        for rule in &self.policy.rules {
+            if self.needs.contains_key(&rule.domain) {
+                let own = newer.extensions(rule).clone();
+                self.policy
+                    .attributes
+                    .set_extensions(&rule.domain, &rule.name, own);
+            }
         }
         self.needs = needs(&self.policy).into();
         self.watched.append(&mut older.watched);
@@ -213,9 +228,11 @@ fn needs(policy: &Policy) -> BTreeMap<String, Needs> {
     for rule in &policy.rules {
         domains.entry(&rule.domain).or_default().push(rule.clone());
     }
-    let of = |(domain, rules): (&str, _)| {
-        let table = RuleTable::with_attributes(rules, &policy.attributes).ok()?;
-        Some((domain.to_owned(), Needs::of(&table)))
-    };
-    domains.into_iter().filter_map(of).collect()
+    let mut needs = BTreeMap::new();
+    for (domain, rules) in domains {
+        if let Ok(table) = RuleTable::with_attributes(rules, &policy.attributes) {
+            needs.insert(domain.to_owned(), Needs::of(&table));
+        }
+    }
+    needs
 }

@@ -4,6 +4,7 @@ use std::sync::mpsc;
 
 use super::{loader, Member, Source};
 use crate::internal::watch::Watch;
+use crate::limiter::inner::ReloadRequest;
 
 impl Member {
     /// Starts the thread, which also reloads when [`super::Config::watched`] differ from what
@@ -24,9 +25,15 @@ impl Member {
     /// Unstable.
     #[doc(hidden)]
     pub fn switch_to(&self, source: Source) {
+        let Some(thread) = self.0.follower.get() else {
+            return;
+        };
         let (done, over) = mpsc::channel();
-        let request = (loader(source, &self.started), done);
-        if let Some(Ok(())) = self.0.follower.get().map(|thread| thread.send(request)) {
+        let request = ReloadRequest {
+            loader: loader(source, &self.started),
+            _done: done,
+        };
+        if thread.send(request).is_ok() {
             let _ = over.recv();
         }
     }
