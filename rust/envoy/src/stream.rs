@@ -8,7 +8,6 @@ use std::sync::Arc;
 use gabion::config::{When, FAMILIES};
 use gabion::driver::monotonic_ns;
 use gabion::internal::http::{is_grpc, outcome, outcome_in_trailers, CLIENT_CLOSED};
-use gabion::internal::{attempt_priced, awaits_status, end_request, is_running, queued};
 use gabion::proxy::{Attempt, Member, Parked, Request};
 use gabion::runtime::Throttle;
 use gabion::stats::Cause;
@@ -113,7 +112,7 @@ impl<'s> Settings<'s> {
             None => member.attempt(request, parked, value),
             Some(costs) => {
                 let prices = |rule: &str, reserves| costs.on_arrival(rule, reserves, host);
-                attempt_priced(member, request, parked, value, &prices)
+                member.attempt_priced(request, parked, value, &prices)
             }
         }
     }
@@ -185,7 +184,7 @@ impl Stream {
         let cost = settings.get(|s| s.prices.cost.clone());
         let costs = settings.get(|s| s.costs.clone());
         annotate(host, &decision);
-        if let Some((outcome, waited)) = queued(&admission) {
+        if let Some((outcome, waited)) = admission.queued() {
             host.set_metadata(METADATA, "queue", outcome.name());
             host.set_metadata(METADATA, "queue_ms", &waited.as_millis().to_string());
         }
@@ -193,9 +192,9 @@ impl Stream {
             return Step::Reject(rejection(host, &decision, status, headers).into());
         }
         let guard = admission.into_guard();
-        if is_running(&guard) || !headers.is_empty() {
+        if guard.is_running() || !headers.is_empty() {
             self.admitted.set(Some(Box::new(Admitted {
-                awaits_status: awaits_status(&guard),
+                awaits_status: guard.awaits_status(),
                 guard,
                 status: None,
                 cost,
@@ -269,7 +268,7 @@ impl Stream {
             return;
         }
         let is_unserved = status >= 400 && !host.has_reached_upstream();
-        end_request(admitted.guard, status, is_unserved, |rule| {
+        admitted.guard.end(status, is_unserved, |rule| {
             let own = admitted.costs.as_ref().and_then(|costs| costs.cost(rule));
             let source = own.or(admitted.cost.as_deref())?;
             if is_unserved {

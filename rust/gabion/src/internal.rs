@@ -20,8 +20,4 @@ pub use crate::exact::parked::{acquire, close_queues, has_parked};
 pub use crate::in_flight::flight::Flight;
 #[cfg(feature = "exact")]
 pub use crate::in_flight::leases::release_lease;
-#[cfg(feature = "exact")]
-pub use crate::limiter::admission::{awaits_status, end_request, is_running, queued};
-#[cfg(all(feature = "exact", feature = "kubernetes"))]
-pub use crate::limiter::proxy::priced::attempt_priced;
 pub use crate::queues::names as queue_names;

@@ -10,7 +10,6 @@ use http_body::Frame;
 use http_body_util::combinators::{BoxBody, MapErr, MapFrame, UnsyncBoxBody};
 use http_body_util::{BodyExt, Either, Empty, Full, Limited, StreamBody};
 
-use crate::internal::awaits_status;
 use crate::internal::http::outcome_in_trailers;
 use crate::limiter::Guard;
 
@@ -98,7 +97,7 @@ macro_rules! body {
     ([$($params:tt)*] $body:ty, $erase:expr) => {
         body!([$($params)*] $body => Self, |body: Self, guard: Option<Guard>| match guard {
             None => body,
-            Some(guard) if awaits_status(&guard) => $erase(watching(body, guard)),
+            Some(guard) if guard.awaits_status() => $erase(watching(body, guard)),
             guard => $erase(body.map_err(holding(guard))),
         }, |text| $erase(full(text).map_err(|no| match no {})));
     };
@@ -123,7 +122,7 @@ impl<B: From<String> + Any> ResponseBody<FromString> for B {
             use axum::body::Body;
             match guard.take() {
                 None => {}
-                Some(guard) if awaits_status(&guard) => {
+                Some(guard) if guard.awaits_status() => {
                     *body = Body::new(watching(std::mem::take(body), guard));
                 }
                 guard => *body = Body::new(std::mem::take(body).keeping(guard)),
@@ -148,7 +147,7 @@ body!([] hyper::body::Incoming);
 #[cfg(feature = "tonic")]
 body!([] tonic::body::Body => Self, |body: Self, guard: Option<Guard>| match guard {
     None => body,
-    Some(guard) if awaits_status(&guard) => Self::new(watching(body, guard)),
+    Some(guard) if guard.awaits_status() => Self::new(watching(body, guard)),
     guard => Self::new(body.keeping(guard)),
 }, |text| Self::new(full(text)));
 #[cfg(feature = "tower-http")]

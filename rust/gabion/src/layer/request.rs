@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderValue, Response};
 
 use super::{insert, Attributes, Handler, ResponseBody};
 use crate::internal::http::outcome;
-use crate::limiter::admission::{is_running, OwnedRequest};
+use crate::limiter::admission::OwnedRequest;
 use crate::limiter::{entries, Attributes as Descriptor, Decision, Guard, Limiter, Open};
 
 /// The settings of a layer that do not depend on its types.
@@ -159,7 +159,7 @@ impl Admitted {
         mut self,
         response: Result<Response<B>, E>,
     ) -> Result<Response<B::Output>, E> {
-        let mut is_held = is_running(&self.guard);
+        let mut is_held = self.guard.is_running();
         if is_held {
             if let Some(status) = status_of(&response) {
                 is_held = self.guard.respond(status);

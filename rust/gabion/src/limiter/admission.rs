@@ -64,6 +64,15 @@ impl Admission<'_> {
             .map(|queued| Duration::from_nanos(queued.waited_ns))
     }
 
+    /// What became of a request that found no free slot under a rule with a queue, and after how
+    /// long.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn queued(&self) -> Option<(QueueOutcome, Duration)> {
+        Some((self.queued?.outcome, self.queue_time()?))
+    }
+
     /// What the request holds, as a value that can move to another task.
     pub fn into_guard(self) -> Guard {
         self.guard
@@ -130,7 +139,7 @@ impl Guard {
     /// Ends a request that succeeded, and charges its reservations the real cost, even if that
     /// exceeds the limit. Rules with `charge: {after: response}` see status 200.
     pub fn settle(self, cost: u64) {
-        end_request(self, 200, false, |_| Some(cost));
+        self.end(200, false, |_| Some(cost));
     }
 
     /// As [`Guard::settle`], with a cost for each rule by its name. A reservation without one is
@@ -139,7 +148,7 @@ impl Guard {
         if let Some(running) = &self.0 {
             running.limiter.warn_of_unknown(costs);
         }
-        end_request(self, 200, false, |rule| amounts::of_rule(costs, rule));
+        self.end(200, false, |rule| amounts::of_rule(costs, rule));
     }
 
     /// Charges for the response, and returns whether the request still holds anything.
@@ -160,35 +169,36 @@ impl Guard {
             running.is_unserved = is_unserved;
         }
     }
-}
 
-/// Whether a request holds anything, or has yet to be charged.
-#[inline]
-pub fn is_running(guard: &Guard) -> bool {
-    guard.0.is_some()
-}
+    /// Whether the request holds anything, or has yet to be charged.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_running(&self) -> bool {
+        self.0.is_some()
+    }
 
-/// Whether a rule has yet to learn the status of a request.
-#[inline]
-pub fn awaits_status(guard: &Guard) -> bool {
-    guard.0.iter().any(|own| own.flight.life.awaits_status())
-}
+    /// Whether a rule has yet to learn the status of the request.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline]
+    pub fn awaits_status(&self) -> bool {
+        self.0
+            .as_ref()
+            .is_some_and(|running| running.flight.life.awaits_status())
+    }
 
-/// What became of a request that found no free slot under a rule with a queue, and after how long.
-pub fn queued(admission: &Admission<'_>) -> Option<(QueueOutcome, Duration)> {
-    Some((admission.queued?.outcome, admission.queue_time()?))
-}
-
-/// Ends a request. `cost` gives that of each reservation, by the name of its rule. `is_unserved`
-/// if no upstream received the request.
-pub fn end_request(
-    mut guard: Guard,
-    status: u16,
-    is_unserved: bool,
-    cost: impl Fn(&str) -> Option<u64>,
-) {
-    if let Some(mut running) = guard.0.take() {
-        running.end(status, is_unserved, cost);
+    /// Ends the request. `cost` gives that of each reservation, by the name of its rule.
+    /// `is_unserved` if no upstream received the request.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn end(mut self, status: u16, is_unserved: bool, cost: impl Fn(&str) -> Option<u64>) {
+        if let Some(mut running) = self.0.take() {
+            running.end(status, is_unserved, cost);
+        }
     }
 }
 

@@ -2,9 +2,8 @@
 //!
 //! The proxy names a domain for each request, and supplies the attributes that its rules read.
 
-pub(crate) mod config;
+mod config;
 mod follows;
-pub(crate) mod priced;
 
 use std::borrow::Cow;
 use std::ops::Deref;
@@ -168,6 +167,21 @@ impl Member {
             }
         }
         self.select_and_decide(request, parked, is_sampled, value, None)
+    }
+
+    /// As [`Member::attempt`]. `prices` gives the hits of the rule with a name, or its estimate if
+    /// it reserves. With `None` the rule has those of the request.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn attempt_priced<'v>(
+        &self,
+        request: Request<'_>,
+        parked: Option<Parked>,
+        value: impl Fn(&str) -> Option<Cow<'v, [u8]>>,
+        prices: &dyn Fn(&str, bool) -> Option<u64>,
+    ) -> Attempt<'_> {
+        self.select_and_decide(request, parked, self.0.is_sampled(), value, Some(prices))
     }
 
     #[inline(never)]
