@@ -6,7 +6,6 @@ pub mod explain;
 pub mod http;
 pub mod lookups;
 pub mod masking;
-#[cfg(feature = "kubernetes")]
 pub mod member;
 pub mod overrides;
 pub mod survey;

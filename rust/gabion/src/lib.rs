@@ -33,7 +33,7 @@
 //! | `tower` | On | `RateLimitLayer` and `AdminService` |
 //! | `axum`, `tonic`, `tower-http` | On | Their bodies; axum's full path and peer address |
 //! | `tonic-server` | Off | tonic's peer address |
-//! | `kubernetes` | Off | `KubernetesPeers` |
+//! | `kubernetes` | Off | `KubernetesPeers`, and `discovery.kubernetes` for a proxy |
 //! | `lookup-url` | Off | An HTTP client, for a `lookup` with a `url` |
 
 #![forbid(unsafe_code)]
@@ -64,12 +64,12 @@ pub use limiter::{Builder, Decision, Limiter};
 #[doc(inline)]
 pub use runtime::Error;
 
-// What follows is for adapters: the two modules and gabiond. Start at `runtime` and `pipeline`.
+// What follows is for adapters: the two modules and gabiond. Start at `runtime` and `pipeline`,
+// or for a new proxy at `proxy`, which needs only the feature `exact`.
 #[doc(hidden)]
 pub mod admin;
 #[doc(hidden)]
 pub mod cluster;
-#[cfg(feature = "kubernetes")]
 #[doc(hidden)]
 pub mod config;
 #[doc(hidden)]
@@ -99,7 +99,7 @@ pub mod specs;
 #[doc(hidden)]
 pub mod status;
 
-#[cfg(all(feature = "exact", feature = "kubernetes"))]
+#[cfg(feature = "exact")]
 #[doc(hidden)]
 pub use limiter::proxy;
 #[doc(hidden)]

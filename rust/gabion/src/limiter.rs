@@ -24,7 +24,7 @@ mod inner;
 mod lanes;
 mod observe;
 mod policy;
-#[cfg(all(feature = "exact", feature = "kubernetes"))]
+#[cfg(feature = "exact")]
 pub mod proxy;
 mod request;
 mod settings;

@@ -4,8 +4,11 @@ use std::fmt::Display;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+#[cfg(feature = "kubernetes")]
 use gabion_discovery::kubernetes::{namespace, Place, Watched};
-use gabion_discovery::{KubernetesPeers, PeerAddress};
+#[cfg(feature = "kubernetes")]
+use gabion_discovery::KubernetesPeers;
+use gabion_discovery::PeerAddress;
 use gabion_rule::policy::MapReader;
 
 use super::address;
@@ -27,10 +30,14 @@ pub struct Discovery {
     pub self_addr: Option<SocketAddr>,
 }
 
-/// Discovery through Kubernetes EndpointSlices.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// Discovery through Kubernetes EndpointSlices. It needs the feature `kubernetes`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+// Without the feature nobody can make one, so enabling it breaks no code.
+#[cfg_attr(feature = "kubernetes", derive(Default))]
+#[cfg_attr(not(feature = "kubernetes"), non_exhaustive)]
 pub struct Kubernetes {
     /// Namespaces, Services and the port.
+    #[cfg(feature = "kubernetes")]
     pub watched: Watched,
     /// The most endpoints to use as peers; `None` uses the node's capacity.
     pub peers_max: Option<usize>,
@@ -84,6 +91,7 @@ pub fn discovery(map: &mut MapReader<'_, '_>, peers_max: Option<usize>) -> Optio
 }
 
 /// Enabled by `kubernetes: true`, or implicitly by listing a namespace or a Service.
+#[cfg(feature = "kubernetes")]
 fn kubernetes(map: &mut MapReader<'_, '_>, peers_max: Option<usize>) -> Option<Kubernetes> {
     let switch = map.bool("kubernetes");
     let watched = Watched {
@@ -101,6 +109,21 @@ fn kubernetes(map: &mut MapReader<'_, '_>, peers_max: Option<usize>) -> Option<K
     Some(Kubernetes { watched, peers_max })
 }
 
+/// Reports the keys that would enable it.
+#[cfg(not(feature = "kubernetes"))]
+fn kubernetes(map: &mut MapReader<'_, '_>, _peers_max: Option<usize>) -> Option<Kubernetes> {
+    let switch = map.bool("kubernetes");
+    let namespaces = map.texts("namespace_allow").unwrap_or_default();
+    let services = map.texts("service_allow").unwrap_or_default();
+    let _ = map.text("gossip_port"); // so that it is not reported as unknown
+    if switch.unwrap_or(!namespaces.is_empty() || !services.is_empty()) {
+        let why = "this needs the crate's feature kubernetes; enable that, or use static or dns";
+        map.problem("kubernetes", why);
+    }
+    None
+}
+
+#[cfg(feature = "kubernetes")]
 fn word<T: std::str::FromStr>(map: &mut MapReader<'_, '_>, key: &'static str) -> Option<T>
 where
     T::Err: Display,
@@ -131,11 +154,13 @@ fn words<T, E: Display>(
 }
 
 /// The peer sources of a member that is bound to `bind`.
+#[cfg_attr(not(feature = "kubernetes"), allow(unused_variables))]
 pub(super) fn peers(config: Discovery, bind: SocketAddr) -> Peers {
     Peers {
         dns: config.names().collect(),
         listed: config.addresses.into_iter().map(Into::into).collect(),
         file: config.file,
+        #[cfg(feature = "kubernetes")]
         other: config
             .kubernetes
             .map(|kubernetes| Box::new(pods(kubernetes, bind, config.self_addr)) as _),
@@ -143,6 +168,7 @@ pub(super) fn peers(config: Discovery, bind: SocketAddr) -> Peers {
     }
 }
 
+#[cfg(feature = "kubernetes")]
 fn pods(config: Kubernetes, bind: SocketAddr, own: Option<SocketAddr>) -> KubernetesPeers {
     let place = Place::here().with_kubeconfig();
     for notice in place.notices() {

@@ -108,7 +108,6 @@ struct Running {
 
 impl Guard {
     /// That of a request which holds nothing.
-    #[cfg(feature = "kubernetes")]
     pub(super) const EMPTY: Guard = Guard(None);
 
     /// `copy_request` is called only if a rule needs the copy.

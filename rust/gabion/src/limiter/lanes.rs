@@ -273,7 +273,7 @@ impl Lanes {
     }
 
     /// The same for a proxy's request, whose attributes `value` reads. Counts no request.
-    #[cfg(all(feature = "exact", feature = "kubernetes"))]
+    #[cfg(feature = "exact")]
     #[inline]
     pub(super) fn decide_in<'l, 'v>(
         &self,
