@@ -163,7 +163,8 @@ impl Usage {
 
     /// The weight of a key's slots in the cluster, or here if its rule is local.
     pub(crate) fn of_key(&self, key: Key) -> u64 {
-        let [shared, local] = [key.slot_id(), !key.slot_id()].map(|id| self.table.read(id));
+        let shared = self.table.read(key.slot_id());
+        let local = self.table.read(!key.slot_id());
         shared.own + shared.remote + local.own
     }
 

@@ -83,14 +83,15 @@ impl Flight {
         let queueing = self.life.queueing(gabion_driver::monotonic_ns());
         let permit = crate::exact::parked::acquire(owners, claims, queueing, patience).await;
         self.has_waited = true;
-        (self.life).resume(permit.rulings().iter().map(|(_, ruling)| *ruling));
+        self.life
+            .resume(permit.rulings().iter().map(|(_, ruling)| *ruling));
         self.permit = Some(Box::new(permit));
     }
 
     /// See [`Lifecycle::conclude`].
     pub fn conclude(&mut self, batch: &mut Batch, host: &impl Host, decided: Decided) {
         self.life.conclude(batch, host, decided);
-        self.tell(host.slots());
+        self.send_endings(host.slots());
     }
 
     /// See [`Lifecycle::is_over`].
@@ -100,13 +101,15 @@ impl Flight {
     }
 
     /// Passes the endings to the driver.
-    pub(crate) fn tell(&mut self, slots: Option<&dyn Slots>) {
+    pub(crate) fn send_endings(&mut self, slots: Option<&dyn Slots>) {
         let Some(permit) = &mut self.permit else {
             return;
         };
         for ended in self.life.endings() {
-            let unsent = permit.end_attempt(ended).zip(slots);
-            unsent.inspect(|(attempt, table)| table.release(*attempt));
+            let unsent = permit.end_attempt(ended);
+            if let (Some(attempt), Some(table)) = (unsent, slots) {
+                table.release(attempt);
+            }
         }
     }
 }
@@ -122,7 +125,11 @@ impl<P: Policy> Engine<P> {
         self.decide(|policy, weight| {
             let record = &mut |finding: Finding<'_>| {
                 let stats = policy.stats(finding.check.rule.into());
-                finding.count(false, |counter, n| _ = stats.inspect(|s| s.add(counter, n)));
+                finding.count(false, |counter, n| {
+                    if let Some(stats) = stats {
+                        stats.add(counter, n);
+                    }
+                });
                 if let Some(why) = finding.charge.fail_open {
                     self.warnings.fail_open(why.into(), 1);
                 }
@@ -132,7 +139,7 @@ impl<P: Policy> Engine<P> {
             let charges = flight.life.awaits_status() || flight.life.awaits_cost();
             let now_ns = if charges { self.clock.now_ns() } else { 0 };
             step(&mut flight.life, policy, &mut Charging { now_ns, record });
-            flight.tell(policy.ruleset().slots());
+            flight.send_endings(policy.ruleset().slots());
         });
     }
 

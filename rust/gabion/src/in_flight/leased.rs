@@ -13,9 +13,9 @@ pub(crate) enum Leased {
 
 impl From<Flight> for Leased {
     fn from(flight: Flight) -> Self {
-        match Single::of(&flight.life).filter(|_| flight.permit.is_none()) {
-            Some(single) => Leased::Single(single),
-            None => Leased::Whole(flight.into()),
+        match Single::of(&flight.life) {
+            Some(single) if flight.permit.is_none() => Leased::Single(single),
+            _ => Leased::Whole(flight.into()),
         }
     }
 }

@@ -34,9 +34,14 @@ impl LeaseId {
     /// `None` unless the text has the form of an id.
     pub fn parse(text: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(text).ok()?.trim();
-        let half = |digits| u64::from_str_radix(text.get(digits)?, 16).ok();
-        let (member, lease) = (half(0..16)?, half(16..32)?);
-        (text.len() == 32).then_some(Self { member, lease })
+        if text.len() != 32 {
+            return None;
+        }
+        let (member, lease) = text.split_at_checked(16)?;
+        Some(Self {
+            member: u64::from_str_radix(member, 16).ok()?,
+            lease: u64::from_str_radix(lease, 16).ok()?,
+        })
     }
 }
 
@@ -60,9 +65,10 @@ pub(crate) struct Leases {
 
 impl Default for Leases {
     fn default() -> Self {
-        let shard = |_| LeaseBook::new(LEASES_MAX / SHARDS, RECORDS_MAX / SHARDS).into();
         Leases {
-            shards: std::array::from_fn(shard),
+            shards: std::array::from_fn(|_| {
+                LeaseBook::new(LEASES_MAX / SHARDS, RECORDS_MAX / SHARDS).into()
+            }),
             numbers: RandomState::new(),
             serial: 0.into(),
             ended: Default::default(),
@@ -104,8 +110,9 @@ impl Leases {
     /// Counts and logs a release that found no lease.
     pub(super) fn miss(&self, report: Report) {
         let cost = report.cost.unwrap_or(0);
-        let add = |sum: u64| Some(sum.saturating_add(cost));
-        let _ = self.missed_cost.fetch_update(Relaxed, Relaxed, add);
+        let _ = self
+            .missed_cost
+            .fetch_update(Relaxed, Relaxed, |sum| Some(sum.saturating_add(cost)));
         self.count(End::Unknown);
     }
 
@@ -133,7 +140,8 @@ impl Leases {
 
 impl<P: Policy> Engine<P> {
     /// Keeps what a request holds for at most `life_ns`. Its cost is taken after that too.
-    pub fn lease(&self, Held(mut flight): Held, life_ns: u64) -> Option<LeaseId> {
+    pub fn lease(&self, held: Held, life_ns: u64) -> Option<LeaseId> {
+        let Held(mut flight) = held;
         let lease = self.leases.next_number();
         let mut shard = self.leases.shard(lease);
         if !shard.has_room(lease) {
@@ -184,7 +192,7 @@ impl<P: Policy> Engine<P> {
                     return None;
                 }
                 flight.life.expire(slots);
-                flight.tell(slots);
+                flight.send_endings(slots);
                 self.leases.count(End::Expired);
                 flight.life.awaits_cost().then(|| flight.into())
             });
@@ -200,18 +208,20 @@ pub async fn release_lease<P: Policy>(
     report: Report,
     patience: Option<Duration>,
 ) -> Option<bool> {
-    if id.is_some_and(|id| engine.end_here(id.lease, report)) {
-        return Some(true);
-    }
-    if let Some(id) = id.filter(|_| P::HAS_LEASES) {
-        let release = Release {
-            issuer: id.member,
-            lease: id.lease,
-            token: engine.leases.next_number(),
-            report,
-        };
-        if let Some(result) = engine.owners.deliver(release, patience).await {
-            return result;
+    if let Some(id) = id {
+        if engine.end_here(id.lease, report) {
+            return Some(true);
+        }
+        if P::HAS_LEASES {
+            let release = Release {
+                issuer: id.member,
+                lease: id.lease,
+                token: engine.leases.next_number(),
+                report,
+            };
+            if let Some(result) = engine.owners.deliver(release, patience).await {
+                return result;
+            }
         }
     }
     engine.leases.miss(report);

@@ -43,10 +43,14 @@ impl<P: Policy> Lessor<P> {
     pub(crate) fn adopt_saved(&mut self) {
         use gabion_pump::internal::Lessor as _;
         self.looked_ns = monotonic_ns();
-        let parcels = self.state_file.as_deref().map(saved::take);
-        for parcel in parcels.into_iter().flatten() {
+        let Some(state_file) = &self.state_file else {
+            return;
+        };
+        for parcel in saved::take(state_file) {
             match parcel {
-                Parcel::Offer(transfer) => _ = self.adopt(&transfer),
+                Parcel::Offer(transfer) => {
+                    self.adopt(&transfer);
+                }
                 Parcel::Entrust(release) => self.releases.push(release),
                 _ => {}
             }
@@ -55,8 +59,10 @@ impl<P: Policy> Lessor<P> {
 
     /// Saves what no peer has taken, and returns whether that worked.
     fn save(&self, parcels: impl Iterator<Item = Parcel>) -> bool {
-        let path = self.state_file.as_deref();
-        path.is_some_and(|path| saved::write(path, &Vec::from_iter(parcels)))
+        match &self.state_file {
+            Some(path) => saved::write(path, &Vec::from_iter(parcels)),
+            None => false,
+        }
     }
 }
 
@@ -75,7 +81,9 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
     }
 
     fn miss(&mut self, report: Report) {
-        (self.engine.upgrade()).inspect(|engine| engine.leases.miss(report));
+        if let Some(engine) = self.engine.upgrade() {
+            engine.leases.miss(report);
+        }
     }
 
     fn adopt(&mut self, transfer: &Transfer) -> bool {
@@ -89,7 +97,9 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
         let now_ns = engine.clock.now_ns();
         let (adopted, claims) = Lease::adopt(transfer, engine.policy().ruleset(), now_ns);
         let mut flight = Flight::of(adopted.request);
-        flight.permit = (!claims.is_empty()).then(|| engine.owners.hold(claims).into());
+        if !claims.is_empty() {
+            flight.permit = Some(engine.owners.hold(claims).into());
+        }
         let entry = Lease {
             request: flight.into(),
             expiry_ns: monotonic_ns().saturating_add(adopted.expiry_ns - now_ns),
@@ -111,7 +121,7 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
             requests += shard.free_adopted(|_, request| {
                 let mut flight = request.into_flight();
                 flight.life.expire(slots);
-                flight.tell(slots);
+                flight.send_endings(slots);
                 flight.into()
             });
         }
@@ -139,23 +149,29 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
         }
         let mono_ns = monotonic_ns();
         let now_ns = engine.clock.now_ns();
-        let transfer = |(lease, entry): (&u64, &Lease<Leased>)| Transfer {
+        let transfers = self.packed.iter().map(|(lease, entry)| Transfer {
             lease: *lease,
             expiry_ns: match entry.expiry_ns.checked_sub(mono_ns) {
                 Some(left_ns) => now_ns.saturating_add(left_ns),
                 None => 0,
             },
             parts: entry.request.parts(),
-        };
-        self.packed.iter().map(transfer).collect()
+        });
+        transfers.collect()
     }
 
     fn unpack(&mut self, transfers: &[Transfer], fate: Fate) {
-        let Some(engine) = self.engine.upgrade().filter(|_| !transfers.is_empty()) else {
+        if transfers.is_empty() {
+            return;
+        }
+        let Some(engine) = self.engine.upgrade() else {
             return;
         };
-        let offers = transfers.iter().cloned().map(Parcel::Offer);
-        let is_kept = fate == Fate::Moved || fate == Fate::Stranded && self.save(offers);
+        let is_kept = match fate {
+            Fate::Moved => true,
+            Fate::Stranded => self.save(transfers.iter().cloned().map(Parcel::Offer)),
+            _ => false,
+        };
         let policy = engine.policy();
         let slots = policy.ruleset().slots();
         let mut requests = 0_u64;
@@ -176,10 +192,12 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
                 }
             }
             flight.life.abandon(slots);
-            flight.tell(slots);
+            flight.send_endings(slots);
+        }
+        if is_kept || requests == 0 {
+            return;
         }
         let consequence = match fate {
-            _ if is_kept || requests == 0 => return,
             Fate::Stranded => "no peer or state file took them, so their estimates were charged",
             Fate::RolledBack => "release 0.2 cannot take them, so their estimates were charged",
             _ => "the peer that was to take them did not answer, so their costs may be lost",
@@ -204,12 +222,16 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
 
 impl<P: Policy> gabion_pump::Leases for Lessor<P> {
     fn settle(&self, lease: u64, cost: Option<u64>) -> bool {
-        let engine = self.engine.upgrade();
-        engine.is_some_and(|engine| engine.end_here(lease, Report::costing(cost)))
+        let Some(engine) = self.engine.upgrade() else {
+            return false;
+        };
+        engine.end_here(lease, Report::costing(cost))
     }
 
     fn expire(&self, mono_ns: u64) {
-        (self.engine.upgrade()).inspect(|engine| engine.expire_leases(mono_ns));
+        if let Some(engine) = self.engine.upgrade() {
+            engine.expire_leases(mono_ns);
+        }
     }
 
     fn is_empty(&self) -> bool {

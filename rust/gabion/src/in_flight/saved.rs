@@ -3,7 +3,7 @@
 //! A file is named after the state file, with `.leases-` and 16 hexadecimal digits appended.
 //! Whoever removes it owns its leases, so they are taken once even while two processes overlap.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -25,60 +25,76 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 pub(super) fn write(state_file: &Path, parcels: &[Parcel]) -> bool {
     let path = with_suffix(state_file, &format!("{INFIX}{:016x}", random_node_id()));
     let unfinished = with_suffix(&path, ".tmp");
-    let write = || {
-        let mut bytes = MAGIC.to_vec();
-        bytes.extend(parcels.iter().flat_map(Parcel::encode));
-        let mut options = File::options();
-        let mut file = options
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&unfinished)?;
-        file.write_all(&bytes)?;
-        file.sync_all()?;
-        fs::rename(&unfinished, &path)
-    };
-    let report = |error: &io::Error| {
+    if let Err(error) = write_through(&unfinished, &path, parcels) {
         let _ = fs::remove_file(&unfinished);
         let path = path.display();
         tracing::error!(event = "slots_save_failed", "cannot write {path}: {error}");
-    };
-    write().inspect_err(report).is_ok()
+        return false;
+    }
+    true
+}
+
+fn write_through(unfinished: &Path, path: &Path, parcels: &[Parcel]) -> io::Result<()> {
+    let mut bytes = MAGIC.to_vec();
+    bytes.extend(parcels.iter().flat_map(Parcel::encode));
+    let mut file = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(unfinished)?;
+    file.write_all(&bytes)?;
+    file.sync_all()?;
+    fs::rename(unfinished, path)
 }
 
 /// Removes the files beside `state_file`, and returns their parcels.
 pub(super) fn take(state_file: &Path) -> Vec<Parcel> {
     let prefix = with_suffix(Path::new(state_file.file_name().unwrap_or_default()), INFIX);
-    let is_ours = |entry: &fs::DirEntry| {
-        let name = entry.file_name();
-        let digits = (name.as_encoded_bytes()).strip_prefix(prefix.as_os_str().as_encoded_bytes());
-        digits.is_some_and(|all| all.len() == 16 && all.iter().all(u8::is_ascii_hexdigit))
-    };
     let directory = state_file.parent().filter(|path| *path != Path::new(""));
-    let entries = fs::read_dir(directory.unwrap_or(Path::new("."))).into_iter();
-    let files = entries.flatten().flatten().filter(is_ours);
-    files.flat_map(|file| take_one(&file.path())).collect()
+    let Ok(entries) = fs::read_dir(directory.unwrap_or(Path::new("."))) else {
+        return Vec::new();
+    };
+    let mut parcels = Vec::new();
+    for entry in entries.flatten() {
+        if is_lease_file(&entry.file_name(), prefix.as_os_str()) {
+            parcels.extend(take_one(&entry.path()));
+        }
+    }
+    parcels
 }
 
+fn is_lease_file(name: &OsStr, prefix: &OsStr) -> bool {
+    let digits = name
+        .as_encoded_bytes()
+        .strip_prefix(prefix.as_encoded_bytes());
+    digits.is_some_and(|all| all.len() == 16 && all.iter().all(u8::is_ascii_hexdigit))
+}
+
+/// Sets a file aside if it cannot be used.
 fn take_one(path: &Path) -> Vec<Parcel> {
-    let read = || {
-        let bytes = fs::read(path)?;
-        let parcels = bytes.strip_prefix(MAGIC).map(Parcel::decode_all);
-        let parcels = parcels.and_then(Result::ok);
-        let parcels = parcels.ok_or(io::Error::other("it is damaged, or from a later release"))?;
-        fs::remove_file(path).map(|()| parcels)
-    };
-    read().unwrap_or_else(|error: io::Error| {
-        if error.kind() != io::ErrorKind::NotFound {
+    match read_and_remove(path) {
+        Ok(parcels) => parcels,
+        // Another process has taken it.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        Err(error) => {
             let _ = fs::rename(path, with_suffix(path, ".rejected"));
             tracing::error!(
                 event = "slots_load_failed",
                 "{} is set aside, and the costs of its requests are lost: {error}",
                 path.display()
             );
+            Vec::new()
         }
-        Vec::new()
-    })
+    }
+}
+
+fn read_and_remove(path: &Path) -> io::Result<Vec<Parcel>> {
+    let bytes = fs::read(path)?;
+    let Some(Ok(parcels)) = bytes.strip_prefix(MAGIC).map(Parcel::decode_all) else {
+        return Err(io::Error::other("it is damaged, or from a later release"));
+    };
+    fs::remove_file(path)?;
+    Ok(parcels)
 }
 
 #[cfg(test)]
