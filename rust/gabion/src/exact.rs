@@ -5,6 +5,7 @@
 #[cfg(feature = "exact")]
 pub(crate) mod parked;
 pub mod report;
+mod snapshot;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,7 +23,7 @@ use gabion_table::in_flight::Slot;
 use serde_json::Value;
 
 use crate::pipeline::{Batch, Store, Summary};
-use crate::runtime::Throttle;
+use crate::throttle::Throttle;
 
 /// The wire names of the exact rules.
 pub fn names(rules: &RuleTable) -> BTreeSet<u64> {
@@ -164,7 +165,7 @@ impl Owners {
         match self.link.get() {
             Some(link) if self.is_asking() => {
                 let timeout_ns = self.timeout.load().for_claims(1, link.round_trip_ns());
-                report::json(&link.status(), waited, timeout_ns)
+                snapshot::json(&link.status(), waited, timeout_ns)
             }
             _ => Value::Null,
         }

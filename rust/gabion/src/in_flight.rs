@@ -1,34 +1,28 @@
-//! What requests in flight hold in one process: slots, reservations and their release.
-//! See `docs/spec/slots.md`.
+//! What requests in flight hold in one process: slots, reservations and leases. The runtime
+//! charges and frees them. See `docs/spec/slots.md`.
 
 pub(crate) mod flight;
 #[cfg(feature = "exact")]
-mod leased;
+pub(crate) mod leased;
 #[cfg(feature = "exact")]
 pub(crate) mod leases;
 #[cfg(feature = "exact")]
-mod lessor;
-#[cfg(feature = "exact")]
-mod saved;
+pub(crate) mod saved;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use gabion_pipeline::internal::lifecycle::{Catalog, Host, Lifecycle};
-use gabion_rule::internal::in_flight::Report;
+use gabion_pipeline::internal::lifecycle::Lifecycle;
 use gabion_rule::{Holds, Key, RuleIdx, RuleTable};
-use gabion_table::in_flight::{SlotTable, Slots};
+use gabion_table::in_flight::{SlotTable, Slots as _};
 use gabion_table::RawMem;
 #[cfg(feature = "exact")]
 pub use leases::LeaseId;
 use serde_json::{json, Value};
-#[cfg(feature = "exact")]
-pub(crate) use {leases::Leases, lessor::Lessor};
 
 use self::flight::Flight;
 use crate::exact::Permit;
-use crate::pipeline::{Batch, Check, Store};
-use crate::runtime::{Counters, Engine, Policy, Ruleset};
+use crate::pipeline::Batch;
 
 /// The least memory for slots, which has rows for 170,000 keys.
 const BYTES_MIN: usize = 4 << 20;
@@ -61,9 +55,9 @@ impl SlotMemory {
     }
 }
 
-/// What an admitted request holds until it is passed to [`Engine::release`].
+/// What an admitted request holds until it is passed to [`crate::runtime::Engine::release`].
 #[derive(Default)]
-pub struct Held(Flight);
+pub struct Held(pub(crate) Flight);
 
 impl From<Flight> for Held {
     fn from(flight: Flight) -> Self {
@@ -99,36 +93,6 @@ impl Held {
     /// Whether there is nothing to release.
     pub fn is_empty(&self) -> bool {
         self.0.is_over()
-    }
-}
-
-impl<P: Policy> Engine<P> {
-    /// Ends a request: charges each reservation `cost`, or else its estimate, and frees the slots.
-    pub fn release(&self, mut held: Held, cost: Option<u64>) {
-        self.settle(&mut held.0, Report::costing(cost));
-    }
-}
-
-impl Store for Ruleset {
-    type Mem = RawMem;
-
-    #[inline]
-    fn counters(&self, _zone: u16) -> Option<&Counters> {
-        self.counters.as_deref()
-    }
-
-    fn legacy_key(&self, _check: &Check) -> Option<Key> {
-        None
-    }
-
-    fn slots(&self) -> Option<&dyn Slots> {
-        Some(&**self.slot_memory.table()?)
-    }
-}
-
-impl Host for Ruleset {
-    fn catalog(&self) -> &impl Catalog {
-        self
     }
 }
 

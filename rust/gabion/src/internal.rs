@@ -17,6 +17,6 @@ pub mod zero_hits;
 #[cfg(feature = "exact")]
 pub use crate::exact::parked::{acquire, close_queues, has_parked};
 pub use crate::in_flight::flight::Flight;
-#[cfg(feature = "exact")]
-pub use crate::in_flight::leases::release_lease;
 pub use crate::queues::names as queue_names;
+#[cfg(feature = "exact")]
+pub use crate::runtime::leases::release_lease;

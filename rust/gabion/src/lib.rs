@@ -44,6 +44,8 @@ pub mod internal;
 mod layer;
 mod limiter;
 mod queues;
+mod sync;
+mod throttle;
 
 #[doc(inline)]
 pub use cluster::{Cluster, Peers};

@@ -1,14 +1,12 @@
 //! A request's life cycle in a process that has its own driver.
 
 use gabion_pipeline::internal::lifecycle::{
-    Charging, Decided, End, Estimate, Host, Lifecycle, Queued, Terms,
+    Decided, End, Estimate, Host, Lifecycle, Queued, Terms,
 };
-use gabion_rule::internal::in_flight::Report;
 use gabion_table::in_flight::Slots;
 
 use crate::exact::{Claim, Owners, Permit};
-use crate::pipeline::{Batch, Finding};
-use crate::runtime::{Engine, Policy};
+use crate::pipeline::Batch;
 
 /// A [`Lifecycle`] whose claims go to the driver. Dropping it returns its grants, not its slots.
 #[derive(Default)]
@@ -16,7 +14,7 @@ pub struct Flight {
     pub(crate) life: Lifecycle,
     /// What it has yet to wait for.
     claims: Vec<Claim>,
-    pub(super) permit: Option<Box<Permit>>,
+    pub(crate) permit: Option<Box<Permit>>,
     has_waited: bool,
 }
 
@@ -27,7 +25,7 @@ impl std::fmt::Debug for Flight {
 }
 
 impl Flight {
-    pub(super) fn of(life: Lifecycle) -> Self {
+    pub(crate) fn of(life: Lifecycle) -> Self {
         Flight {
             life,
             ..Flight::default()
@@ -111,42 +109,5 @@ impl Flight {
                 table.release(attempt);
             }
         }
-    }
-}
-
-impl<P: Policy> Engine<P> {
-    /// Runs a step of a life cycle under the active policy, and counts what it charges.
-    pub(crate) fn step(
-        &self,
-        flight: &mut Flight,
-        step: impl FnOnce(&mut Lifecycle, &P, &mut Charging<'_>),
-    ) {
-        use crate::pipeline::Store as _;
-        self.decide(|policy, weight| {
-            let record = &mut |finding: Finding<'_>| {
-                let stats = policy.stats(finding.check.rule.into());
-                finding.count(false, |counter, n| {
-                    if let Some(stats) = stats {
-                        stats.add(counter, n);
-                    }
-                });
-                if let Some(why) = finding.charge.fail_open {
-                    self.warnings.fail_open(why.into(), 1);
-                }
-                weight.include(finding.weight(false), &finding.charge.verdict.reading);
-            };
-            // Most requests only free a slot, and reading the clock would double that work.
-            let charges = flight.life.awaits_status() || flight.life.awaits_cost();
-            let now_ns = if charges { self.clock.now_ns() } else { 0 };
-            step(&mut flight.life, policy, &mut Charging { now_ns, record });
-            flight.send_endings(policy.ruleset().slots());
-        });
-    }
-
-    /// Ends a request. See [`Lifecycle::settle`].
-    pub(crate) fn settle(&self, flight: &mut Flight, report: Report) {
-        self.step(flight, |life, policy, charging| {
-            life.settle(policy.ruleset(), report, charging);
-        });
     }
 }

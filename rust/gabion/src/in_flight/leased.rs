@@ -21,7 +21,7 @@ impl From<Flight> for Leased {
 }
 
 impl Leased {
-    pub(super) fn into_flight(self) -> Flight {
+    pub(crate) fn into_flight(self) -> Flight {
         match self {
             Leased::Single(single) => Flight::of(single.into()),
             Leased::Whole(flight) => *flight,
@@ -29,7 +29,7 @@ impl Leased {
     }
 
     /// See [`Lifecycle::parts`].
-    pub(super) fn parts(&self) -> Vec<Part> {
+    pub(crate) fn parts(&self) -> Vec<Part> {
         match self {
             Leased::Single(single) => Lifecycle::from(*single).parts(),
             Leased::Whole(flight) => flight.life.parts(),

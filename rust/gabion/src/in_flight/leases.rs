@@ -4,18 +4,15 @@ use std::fmt;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard};
-use std::time::Duration;
 
 use gabion_driver::monotonic_ns;
-use gabion_pipeline::internal::leases::{Custody, Lease, LeaseBook};
+use gabion_pipeline::internal::leases::LeaseBook;
 use gabion_rule::internal::in_flight::Report;
-use gabion_wire::internal::Release;
 
 use super::leased::Leased;
-use super::{Held, LEASE_RESULTS};
-use crate::pipeline::Store as _;
-use crate::runtime::{lock, Engine, Policy, Throttle};
-use crate::stats::Cause;
+use super::LEASE_RESULTS;
+use crate::sync::lock;
+use crate::throttle::Throttle;
 
 /// The most open leases of a member. Further requests are admitted, and hold nothing.
 const LEASES_MAX: usize = 1 << 20;
@@ -26,8 +23,8 @@ const SHARDS: usize = 16;
 /// Names a lease in the whole cluster. It is written as 32 hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LeaseId {
-    member: u64,
-    lease: u64,
+    pub(crate) member: u64,
+    pub(crate) lease: u64,
 }
 
 impl LeaseId {
@@ -84,7 +81,7 @@ impl fmt::Debug for Leases {
 }
 
 #[derive(Clone, Copy)]
-enum End {
+pub(crate) enum End {
     Released,
     Expired,
     Unknown,
@@ -95,20 +92,20 @@ impl Leases {
         self.ended.each_ref().map(|(count, _)| count.load(Relaxed))
     }
 
-    pub(super) fn shard(&self, lease: u64) -> MutexGuard<'_, LeaseBook<Leased>> {
+    pub(crate) fn shard(&self, lease: u64) -> MutexGuard<'_, LeaseBook<Leased>> {
         lock(&self.shards[usize::from(lease.to_le_bytes()[0]) % SHARDS])
     }
 
-    pub(super) fn shards(&self) -> impl Iterator<Item = MutexGuard<'_, LeaseBook<Leased>>> {
+    pub(crate) fn shards(&self) -> impl Iterator<Item = MutexGuard<'_, LeaseBook<Leased>>> {
         self.shards.iter().map(lock)
     }
 
-    fn next_number(&self) -> u64 {
+    pub(crate) fn next_number(&self) -> u64 {
         self.numbers.hash_one(self.serial.fetch_add(1, Relaxed))
     }
 
     /// Counts and logs a release that found no lease.
-    pub(super) fn miss(&self, report: Report) {
+    pub(crate) fn miss(&self, report: Report) {
         let cost = report.cost.unwrap_or(0);
         let _ = self
             .missed_cost
@@ -116,7 +113,7 @@ impl Leases {
         self.count(End::Unknown);
     }
 
-    fn count(&self, end: End) {
+    pub(crate) fn count(&self, end: End) {
         let (count, throttle) = &self.ended[end as usize];
         let total = count.fetch_add(1, Relaxed) + 1;
         match end {
@@ -136,94 +133,4 @@ impl Leases {
             _ => {}
         }
     }
-}
-
-impl<P: Policy> Engine<P> {
-    /// Keeps what a request holds for at most `life_ns`. Its cost is taken after that too.
-    pub fn lease(&self, held: Held, life_ns: u64) -> Option<LeaseId> {
-        let Held(mut flight) = held;
-        let lease = self.leases.next_number();
-        let mut shard = self.leases.shard(lease);
-        if !shard.has_room(lease) {
-            drop(shard);
-            self.warnings.fail_open(Cause::TableFull, 1);
-            self.settle(&mut flight, Report::default());
-            return None;
-        }
-        let entry = Lease {
-            is_record: !flight.life.holds_any(),
-            request: flight.into(),
-            expiry_ns: monotonic_ns().saturating_add(life_ns),
-            custody: Custody::Issued,
-        };
-        shard.insert(lease, entry);
-        let member = self.owners.member();
-        Some(LeaseId { member, lease })
-    }
-
-    /// Ends a lease of this member as [`Engine::release`] does, and returns whether it had it.
-    pub fn end_own_lease(&self, id: LeaseId, cost: Option<u64>) -> bool {
-        self.end_here(id.lease, Report::costing(cost))
-    }
-
-    /// Ends a lease at whichever member has it, and returns whether one has confirmed that in time.
-    /// Reports a lease that none has.
-    pub async fn end_lease(&self, id: Option<LeaseId>, cost: Option<u64>) -> bool {
-        release_lease(self, id, Report::costing(cost), None).await == Some(true)
-    }
-
-    pub(super) fn end_here(&self, lease: u64, report: Report) -> bool {
-        let Some(entry) = self.leases.shard(lease).remove(lease) else {
-            return false;
-        };
-        self.settle(&mut entry.request.into_flight(), report);
-        self.leases.count(End::Released);
-        true
-    }
-
-    pub(super) fn expire_leases(&self, mono_ns: u64) {
-        let policy = self.policy();
-        let slots = policy.ruleset().slots();
-        for mut shard in self.leases.shards() {
-            shard.expire(mono_ns, |_, entry| {
-                let mut flight = entry.request.into_flight();
-                if entry.custody == Custody::Unreachable {
-                    self.settle(&mut flight, Report::default());
-                    return None;
-                }
-                flight.life.expire(slots);
-                flight.send_endings(slots);
-                self.leases.count(End::Expired);
-                flight.life.awaits_cost().then(|| flight.into())
-            });
-        }
-    }
-}
-
-/// Ends a lease at whichever member has it, and returns whether one had. `None` if that is not
-/// known within `patience` or the exact timeout; the release is still delivered. spec: slt-11
-pub async fn release_lease<P: Policy>(
-    engine: &Engine<P>,
-    id: Option<LeaseId>,
-    report: Report,
-    patience: Option<Duration>,
-) -> Option<bool> {
-    if let Some(id) = id {
-        if engine.end_here(id.lease, report) {
-            return Some(true);
-        }
-        if P::HAS_LEASES {
-            let release = Release {
-                issuer: id.member,
-                lease: id.lease,
-                token: engine.leases.next_number(),
-                report,
-            };
-            if let Some(result) = engine.owners.deliver(release, patience).await {
-                return result;
-            }
-        }
-    }
-    engine.leases.miss(report);
-    Some(false)
 }

@@ -22,7 +22,7 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 }
 
 /// Returns whether the parcels were saved, and logs why if not.
-pub(super) fn write(state_file: &Path, parcels: &[Parcel]) -> bool {
+pub(crate) fn write(state_file: &Path, parcels: &[Parcel]) -> bool {
     let path = with_suffix(state_file, &format!("{INFIX}{:016x}", random_node_id()));
     let unfinished = with_suffix(&path, ".tmp");
     if let Err(error) = write_through(&unfinished, &path, parcels) {
@@ -48,7 +48,7 @@ fn write_through(unfinished: &Path, path: &Path, parcels: &[Parcel]) -> io::Resu
 }
 
 /// Removes the files beside `state_file`, and returns their parcels.
-pub(super) fn take(state_file: &Path) -> Vec<Parcel> {
+pub(crate) fn take(state_file: &Path) -> Vec<Parcel> {
     let prefix = with_suffix(Path::new(state_file.file_name().unwrap_or_default()), INFIX);
     let directory = state_file.parent().filter(|path| *path != Path::new(""));
     let Ok(entries) = fs::read_dir(directory.unwrap_or(Path::new("."))) else {

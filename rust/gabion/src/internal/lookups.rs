@@ -8,7 +8,7 @@ mod copy;
 #[cfg(feature = "lookup-url")]
 mod download;
 mod follower;
-pub(crate) mod report;
+mod report;
 mod source;
 mod text;
 

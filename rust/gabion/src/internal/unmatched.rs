@@ -11,8 +11,8 @@ use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{Matching, Mode, Rule, RuleIdx, RuleTable};
 
 use crate::pipeline::internal::activity::UNMATCHED_MIN;
-use crate::pipeline::{Entry, Matched};
-use crate::runtime::{Policy, Warnings};
+use crate::pipeline::Entry;
+use crate::runtime::Policy;
 use crate::sampling::text::{fnv1a, Formatter, FNV_START};
 
 /// Each set of names is reported once in this time.
@@ -88,12 +88,6 @@ fn shown<'n>(names: impl IntoIterator<Item = &'n [u8]>) -> String {
 }
 
 impl Unmatched<'_> {
-    /// Counts and logs what selection has `matched` for this request.
-    #[inline]
-    pub fn report(self, matched: Matched, policy: &impl Policy, warnings: &Warnings) {
-        warnings.report_request(matched, policy, self);
-    }
-
     fn names(&self) -> impl Iterator<Item = &[u8]> {
         self.entries.iter().map(|(name, _)| *name)
     }

@@ -4,7 +4,7 @@ use gabion_driver::monotonic_ns;
 use gabion_rule::RuleTable;
 
 use crate::pipeline::{Batch, Check};
-use crate::runtime::Throttle;
+use crate::throttle::Throttle;
 
 /// Warns if a request takes no slot, though another rule reserves for it or charges it.
 /// A call that only reads is not reported.

@@ -3,7 +3,7 @@
 use gabion_driver::monotonic_ns;
 use gabion_rule::RuleTable;
 
-use crate::runtime::Throttle;
+use crate::throttle::Throttle;
 
 /// Rule names, each with a number of hits.
 pub(super) type Amounts<'a> = &'a [(&'a str, u64)];

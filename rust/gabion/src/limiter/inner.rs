@@ -17,9 +17,10 @@ use crate::instance::Instance;
 use crate::internal::unmatched::Sender;
 use crate::metrics::Scrape;
 use crate::pipeline::Entry;
-use crate::runtime::{blocking, lock, Adapter, Applied, Error, Options, Runtime, Throttle};
+use crate::runtime::{blocking, Adapter, Applied, Error, Options, Runtime, Throttle};
 use crate::sampling::{is_due, Samples};
 use crate::stats::Cause;
+use crate::sync::lock;
 
 /// The most rules, and the most peers, that get metric series of their own.
 const SERIES_MAX: usize = 512;

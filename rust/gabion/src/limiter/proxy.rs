@@ -23,9 +23,10 @@ use super::{Admission, Attributes, Guard, Limiter, Open};
 use crate::internal::http::Needs;
 use crate::internal::unmatched::Sender;
 use crate::pipeline::Entry;
-use crate::runtime::{lock, Error, Options, Policy as _, Warnings};
+use crate::runtime::{Error, Options, Policy as _, Warnings};
 use crate::sampling::{Samples, EVERY_DEFAULT};
 use crate::stats::{Cause, RuleCounts};
+use crate::sync::lock;
 
 /// A start runs on the proxy's main thread, so it waits only for a lookup that loads at once.
 const LOOKUP_PATIENCE: Duration = Duration::from_millis(100);

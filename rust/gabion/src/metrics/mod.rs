@@ -2,6 +2,7 @@
 
 mod gossip;
 mod label;
+mod lookups;
 mod page;
 mod queues;
 mod rules;
@@ -17,7 +18,6 @@ pub use page::Page;
 pub use rules::{RuleCounter, RULE_COUNTERS};
 
 use crate::instance::{Instance, Limit, State, Summary};
-use crate::internal::lookups;
 use crate::sampling::{Samples, BOUNDS_NS};
 use crate::stats::Cause;
 
@@ -70,7 +70,7 @@ impl Scrape {
         let count = instance.rules().rules().len();
         let repeat = I::REPEATS_GOSSIP_EVENTS;
         let exact = instance.exact().clone();
-        let lookups = lookups::json(instance.rules(), &summary.gossip);
+        let lookups = crate::internal::lookups::json(instance.rules(), &summary.gossip);
         Self(vec![samples(instance.samples())]).with(move |page| {
             lifecycle(&summary, page)?;
             requests(&summary, rules_max, page)?;
@@ -81,7 +81,7 @@ impl Scrape {
             queues::write(&rules::queues(&series), page)?;
             rules::write_bans(&series, dropped, page)?;
             rules::write_exact(&series, &exact, page)?;
-            lookups::report::write_metrics(&lookups, page)?;
+            lookups::write(&lookups, page)?;
             tables(&summary.tables, page)?;
             state_file(&summary, page)?;
             gossip::write(&summary.gossip, peers_max, page)?;

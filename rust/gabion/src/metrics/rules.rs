@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use gabion_rule::{Rate, Rule};
+use gabion_table::Mem;
 use serde_json::Value;
 
 use super::queues::Queues;
@@ -88,6 +89,14 @@ impl Series {
         }
     }
 
+    fn add_totals(&mut self, limit: &Limit<'_, impl Mem>) {
+        let bound = limit.state.bound.unwrap_or_default();
+        self.counts.add(limit.state.counts);
+        self.capacity += limit.capacity();
+        self.bound_hits = self.bound_hits.max(bound.bound_hits);
+        self.staleness_ns = self.staleness_ns.max(bound.staleness_ns);
+    }
+
     fn labels(&self) -> [(&'static str, &str); 2] {
         [("domain", &self.domain), ("rule", &self.rule)]
     }
@@ -127,12 +136,8 @@ pub(super) fn gather(
         } else {
             shared.get_or_insert_with(|| Series::named(OTHERS.to_owned(), OTHERS.to_owned()))
         };
-        let bound = limit.state.bound.unwrap_or_default();
-        series.counts.add(limit.state.counts);
-        series.capacity += limit.capacity();
+        series.add_totals(&limit);
         series.live += limit.live_keys(now_ns, rows_max);
-        series.bound_hits = series.bound_hits.max(bound.bound_hits);
-        series.staleness_ns = series.staleness_ns.max(bound.staleness_ns);
         if let Some(exact) = Exactness::of(instance, limit.index) {
             series.is_exact = Some(series.is_exact != Some(false) && exact.reason().is_none());
         }

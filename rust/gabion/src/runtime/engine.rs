@@ -34,7 +34,7 @@ pub struct Engine<P> {
     /// Answers for the keys of exact rules.
     pub owners: Owners,
     #[cfg(feature = "exact")]
-    pub(crate) leases: crate::in_flight::Leases,
+    pub(crate) leases: crate::in_flight::leases::Leases,
     pub(super) waker: OnceLock<Arc<HitWaker>>,
 }
 

@@ -7,8 +7,14 @@ mod admin;
 mod changes;
 mod denials;
 mod engine;
+mod flights;
+#[cfg(feature = "exact")]
+pub(crate) mod leases;
+#[cfg(feature = "exact")]
+mod lessor;
 mod policy;
 mod reload;
+mod samples;
 #[cfg(feature = "tower")]
 pub(crate) mod serve;
 mod start;
@@ -16,7 +22,7 @@ mod warnings;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -38,7 +44,9 @@ pub use reload::{Applied, Counts, GOSSIP_PAUSE};
 pub use serve::serve;
 pub use start::{Error, Options, Setup};
 pub(crate) use warnings::describe as describe_cause;
-pub use warnings::{Throttle, Warnings, LOG_WINDOW};
+pub use warnings::Warnings;
+
+pub use crate::throttle::{Throttle, LOG_WINDOW};
 
 use crate::admin::commands::Controller;
 use crate::control::Registry;
@@ -47,6 +55,7 @@ use crate::internal::lookups::{self, Followers};
 use crate::internal::survey;
 use crate::sampling::Samples;
 use crate::specs::{Retained, TableSpecs};
+use crate::sync::lock;
 
 /// A running member: its policy, counters, clock and gossip.
 pub struct Runtime<P> {
@@ -90,10 +99,6 @@ struct Link {
     keys: Option<KeyRing>,
     tunables: Tunables,
     members_hint: u32,
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl<P: Policy> Runtime<P> {
@@ -198,7 +203,7 @@ impl<P: Policy> Runtime<P> {
             return true;
         };
         #[cfg(feature = "exact")]
-        crate::internal::close_queues(&self.engine.owners, Duration::ZERO);
+        crate::exact::parked::close_queues(&self.engine.owners, Duration::ZERO);
         let left = driver.shutdown(timeout);
         self.engine.owners.end_waits();
         if !left && !self.is_alone {

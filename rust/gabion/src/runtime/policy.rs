@@ -3,15 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use gabion_pipeline::internal::lifecycle::{Catalog, Host};
 use gabion_rule::policy::FlagSpec;
-use gabion_rule::{FlagIdx, KeyHasher, OverrideUnit, RuleError, RuleIdx, RuleTable, Share};
+use gabion_rule::{FlagIdx, Key, KeyHasher, OverrideUnit, RuleError, RuleIdx, RuleTable, Share};
 use gabion_table::denied::DeniedKeys;
+use gabion_table::in_flight::Slots;
 use gabion_table::{RawMem, Table};
 
 use crate::control::{Registry, Switches};
 use crate::in_flight::SlotMemory;
 use crate::internal::lookups::report_invalid_limit;
-use crate::pipeline::Rules;
+use crate::pipeline::{Check, Rules, Store};
 use crate::stats::{RuleCounts, RuleStats};
 
 /// A counter table in the memory of this process.
@@ -148,5 +150,28 @@ impl Rules for Ruleset {
 
     fn report_invalid_limit(&self, rule: RuleIdx, error: &RuleError) {
         report_invalid_limit(&self.rules, rule, error);
+    }
+}
+
+impl Store for Ruleset {
+    type Mem = RawMem;
+
+    #[inline]
+    fn counters(&self, _zone: u16) -> Option<&Counters> {
+        self.counters.as_deref()
+    }
+
+    fn legacy_key(&self, _check: &Check) -> Option<Key> {
+        None
+    }
+
+    fn slots(&self) -> Option<&dyn Slots> {
+        Some(&**self.slot_memory.table()?)
+    }
+}
+
+impl Host for Ruleset {
+    fn catalog(&self) -> &impl Catalog {
+        self
     }
 }

@@ -11,11 +11,12 @@ use std::time::{Duration, Instant};
 use gabion_driver::{monotonic_ns, Next};
 use gabion_table::{Carried, Mem as _, SubSpec, Table, TableError};
 
-use super::{changes, lock, Change, Counters, Error, Installed, Link, Policy};
+use super::{changes, Change, Counters, Error, Installed, Link, Policy};
 use super::{Resources, Runtime, Setup};
 use crate::cluster::Cluster;
 use crate::internal::lookups::{Followers, Occasion};
 use crate::specs::{Retained, TableSpecs};
+use crate::sync::lock;
 
 /// The longest wait of a reload for the gossip thread to take the new rules.
 pub const GOSSIP_PAUSE: Duration = Duration::from_secs(5);

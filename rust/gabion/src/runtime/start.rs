@@ -13,15 +13,16 @@ use gabion_rule::KeyHasher;
 use gabion_table::denied::DeniedKeys;
 use gabion_table::{Table, TableError};
 
+#[cfg(feature = "exact")]
+use super::lessor::Lessor;
 use super::warnings::Remedy;
-use super::{lock, Counters, Engine, Installed, Link, Policy, Resources, Runtime, Warnings};
+use super::{Counters, Engine, Installed, Link, Policy, Resources, Runtime, Warnings};
 use crate::cluster::{key_secret, Cluster, Host, STANDALONE};
 use crate::exact::{holds_grants, Timeout};
-#[cfg(feature = "exact")]
-use crate::in_flight::Lessor;
 use crate::in_flight::SlotMemory;
 use crate::internal::lookups::{self, Followers, Occasion};
 use crate::specs::TableSpecs;
+use crate::sync::lock;
 
 /// Why a limiter could not be built or reloaded.
 #[derive(thiserror::Error)]

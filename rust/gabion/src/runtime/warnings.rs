@@ -3,47 +3,16 @@
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use gabion_driver::monotonic_ns;
 use gabion_table::TableStats;
 
-use super::policy::Counters;
-use super::Policy;
+use super::policy::{Counters, Policy};
 use crate::internal::unmatched::{Seen, Unmatched};
 use crate::pipeline::Matched;
 use crate::stats::{Cause, Tally};
-
-/// A throttled line is logged at most once in this time.
-pub const LOG_WINDOW: Duration = Duration::from_secs(10);
-
-/// Lets one line through per [`LOG_WINDOW`], without a lock.
-#[derive(Debug, Default)]
-pub struct Throttle {
-    next_ns: AtomicU64,
-}
-
-impl Throttle {
-    /// A throttle that lets its first line through.
-    pub const fn new() -> Self {
-        let next_ns = AtomicU64::new(0);
-        Self { next_ns }
-    }
-
-    /// Whether a line may be logged at `now_ns` of any clock. Of concurrent callers, one may.
-    pub fn pass(&self, now_ns: u64) -> bool {
-        let later_ns = now_ns.saturating_add(LOG_WINDOW.as_secs() * 1_000_000_000);
-        // Relaxed: the number publishes no other memory.
-        let updated = self
-            .next_ns
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next_ns| {
-                // A clock that was stepped back must not silence the line for long.
-                let is_due = now_ns >= next_ns || next_ns > later_ns;
-                is_due.then_some(later_ns)
-            });
-        updated.is_ok()
-    }
-}
+use crate::sync::lock;
+use crate::throttle::Throttle;
 
 /// What happened to a request, without the adapter's [`Remedy`].
 pub(crate) fn describe(cause: Cause) -> &'static str {
@@ -138,20 +107,6 @@ impl Warnings {
         false
     }
 
-    /// As [`Warnings::report_match`], and logs a request whose names fit no rule.
-    #[inline]
-    pub(crate) fn report_request(
-        &self,
-        matched: Matched,
-        policy: &impl Policy,
-        request: Unmatched<'_>,
-    ) {
-        if self.report_match(matched) && self.remedy.is_some() {
-            self.unmatched
-                .report(policy, request, self.tally.unmatched.get());
-        }
-    }
-
     #[cold]
     fn untrusted_peer(&self, peer: IpAddr) {
         if self.count(Cause::UntrustedForwarded, 1) {
@@ -178,7 +133,7 @@ impl Warnings {
             return;
         }
         let now = table.stats();
-        let before = std::mem::replace(&mut *super::lock(&self.reported), now);
+        let before = std::mem::replace(&mut *lock(&self.reported), now);
         self.reported_rows
             .store(now.evicted_rows, Ordering::Relaxed);
         let rows = now.evicted_rows.saturating_sub(before.evicted_rows);
@@ -208,19 +163,15 @@ impl Warnings {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_throttle_passes_once_per_window_even_after_a_step_back() {
-        const SECOND_NS: u64 = 1_000_000_000;
-        let throttle = Throttle::default();
-        assert!(throttle.pass(50 * SECOND_NS));
-        assert!(!throttle.pass(50 * SECOND_NS + 1));
-        assert!(!throttle.pass(60 * SECOND_NS - 1));
-        assert!(throttle.pass(60 * SECOND_NS));
-        assert!(throttle.pass(7 * SECOND_NS), "the clock was stepped back");
-        assert!(!throttle.pass(7 * SECOND_NS + 1));
+impl Unmatched<'_> {
+    /// As [`Warnings::report_match`], and logs this request if its names fit no rule.
+    #[inline]
+    pub fn report(self, matched: Matched, policy: &impl Policy, warnings: &Warnings) {
+        let is_unmatched = warnings.report_match(matched);
+        if is_unmatched && warnings.remedy.is_some() {
+            warnings
+                .unmatched
+                .report(policy, self, warnings.tally.unmatched.get());
+        }
     }
 }

@@ -8,10 +8,7 @@ pub mod text;
 
 use gabion_table::RawMem;
 
-use crate::denied::Denial;
-use crate::pipeline::bans::BanState;
 use crate::pipeline::{Entry, Finding, Rules};
-use crate::runtime::Ruleset;
 use crate::stats::Said;
 
 pub use keys::{KeySample, KeySketches, KeyUse, TopKeys, HALF_LIFE_S, KEYS_PER_RULE, KEY_RULES};
@@ -43,29 +40,6 @@ impl Samples {
             formatter: text::Formatter::new(values_shown),
             latency: Latency::default(),
             keys: memory.and_then(Result::ok).map(KeySketches::new),
-        }
-    }
-
-    /// Records a denial if keys are tracked or its rule bans them. A limit override has a name.
-    pub fn record_denial(
-        &self,
-        ruleset: &Ruleset,
-        (finding, override_name): (Finding<'_>, Option<u64>),
-        entries: &[Entry<'_>],
-        now_ns: u64,
-    ) {
-        if self.keys.is_none() && finding.check.ban == BanState::Off {
-            return;
-        }
-        if let Some(keys) = &ruleset.denied_keys {
-            let denial = Denial {
-                finding,
-                override_name,
-                is_shared: true,
-                now_ns,
-            };
-            let text = || Some(self.formatter.entries(entries.iter().copied()).0);
-            denial.record_with(keys, ruleset, self.formatter.disclosure, &text);
         }
     }
 

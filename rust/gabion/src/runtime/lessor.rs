@@ -10,16 +10,17 @@ use gabion_pump::internal::Fate;
 use gabion_rule::internal::in_flight::{Report, Transfer};
 use gabion_wire::internal::{Parcel, Release};
 
-use super::flight::Flight;
-use super::leased::Leased;
-use super::saved;
+use super::engine::Engine;
+use super::policy::Policy;
+use crate::in_flight::flight::Flight;
+use crate::in_flight::leased::Leased;
+use crate::in_flight::saved;
 use crate::pipeline::Store as _;
-use crate::runtime::{Engine, Policy};
 
 /// How often unknown releases cause a look for leases that a predecessor has saved since.
 const LOOK_NS: u64 = 250_000_000;
 
-pub(crate) struct Lessor<P> {
+pub(super) struct Lessor<P> {
     engine: Weak<Engine<P>>,
     state_file: Option<PathBuf>,
     looked_ns: u64,
@@ -29,7 +30,7 @@ pub(crate) struct Lessor<P> {
 }
 
 impl<P: Policy> Lessor<P> {
-    pub(crate) fn new(engine: &Arc<Engine<P>>, state_file: Option<PathBuf>) -> Self {
+    pub(super) fn new(engine: &Arc<Engine<P>>, state_file: Option<PathBuf>) -> Self {
         Lessor {
             engine: Arc::downgrade(engine),
             state_file,
@@ -40,7 +41,7 @@ impl<P: Policy> Lessor<P> {
     }
 
     /// Takes over what earlier processes have saved beside the state file.
-    pub(crate) fn adopt_saved(&mut self) {
+    pub(super) fn adopt_saved(&mut self) {
         use gabion_pump::internal::Lessor as _;
         self.looked_ns = monotonic_ns();
         let Some(state_file) = &self.state_file else {

@@ -1,0 +1,51 @@
+//! Runs the steps of a request in flight under the active policy.
+
+use gabion_pipeline::internal::lifecycle::{Charging, Lifecycle};
+use gabion_rule::internal::in_flight::Report;
+
+use super::engine::Engine;
+use super::policy::Policy;
+use crate::in_flight::flight::Flight;
+use crate::in_flight::Held;
+use crate::pipeline::{Finding, Store as _};
+
+impl<P: Policy> Engine<P> {
+    /// Ends a request: charges each reservation `cost`, or else its estimate, and frees the slots.
+    pub fn release(&self, mut held: Held, cost: Option<u64>) {
+        self.settle(&mut held.0, Report::costing(cost));
+    }
+
+    /// Runs a step of a life cycle under the active policy, and counts what it charges.
+    pub(crate) fn step(
+        &self,
+        flight: &mut Flight,
+        step: impl FnOnce(&mut Lifecycle, &P, &mut Charging<'_>),
+    ) {
+        self.decide(|policy, weight| {
+            let record = &mut |finding: Finding<'_>| {
+                let stats = policy.stats(finding.check.rule.into());
+                finding.count(false, |counter, n| {
+                    if let Some(stats) = stats {
+                        stats.add(counter, n);
+                    }
+                });
+                if let Some(why) = finding.charge.fail_open {
+                    self.warnings.fail_open(why.into(), 1);
+                }
+                weight.include(finding.weight(false), &finding.charge.verdict.reading);
+            };
+            // Most requests only free a slot, and reading the clock would double that work.
+            let charges = flight.life.awaits_status() || flight.life.awaits_cost();
+            let now_ns = if charges { self.clock.now_ns() } else { 0 };
+            step(&mut flight.life, policy, &mut Charging { now_ns, record });
+            flight.send_endings(policy.ruleset().slots());
+        });
+    }
+
+    /// Ends a request. See [`Lifecycle::settle`].
+    pub(crate) fn settle(&self, flight: &mut Flight, report: Report) {
+        self.step(flight, |life, policy, charging| {
+            life.settle(policy.ruleset(), report, charging);
+        });
+    }
+}

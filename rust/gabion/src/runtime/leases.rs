@@ -1,0 +1,105 @@
+//! Gives out, ends and expires the leases of an engine. spec: slt-9
+
+use std::time::Duration;
+
+use gabion_driver::monotonic_ns;
+use gabion_pipeline::internal::leases::{Custody, Lease};
+use gabion_rule::internal::in_flight::Report;
+use gabion_wire::internal::Release;
+
+use super::engine::Engine;
+use super::policy::Policy;
+use crate::in_flight::leases::{End, LeaseId};
+use crate::in_flight::Held;
+use crate::pipeline::Store as _;
+use crate::stats::Cause;
+
+impl<P: Policy> Engine<P> {
+    /// Keeps what a request holds for at most `life_ns`. Its cost is taken after that too.
+    pub fn lease(&self, held: Held, life_ns: u64) -> Option<LeaseId> {
+        let Held(mut flight) = held;
+        let lease = self.leases.next_number();
+        let mut shard = self.leases.shard(lease);
+        if !shard.has_room(lease) {
+            drop(shard);
+            self.warnings.fail_open(Cause::TableFull, 1);
+            self.settle(&mut flight, Report::default());
+            return None;
+        }
+        let entry = Lease {
+            is_record: !flight.life.holds_any(),
+            request: flight.into(),
+            expiry_ns: monotonic_ns().saturating_add(life_ns),
+            custody: Custody::Issued,
+        };
+        shard.insert(lease, entry);
+        let member = self.owners.member();
+        Some(LeaseId { member, lease })
+    }
+
+    /// Ends a lease of this member as [`Engine::release`] does, and returns whether it had it.
+    pub fn end_own_lease(&self, id: LeaseId, cost: Option<u64>) -> bool {
+        self.end_here(id.lease, Report::costing(cost))
+    }
+
+    /// Ends a lease at whichever member has it, and returns whether one has confirmed that in time.
+    /// Reports a lease that none has.
+    pub async fn end_lease(&self, id: Option<LeaseId>, cost: Option<u64>) -> bool {
+        release_lease(self, id, Report::costing(cost), None).await == Some(true)
+    }
+
+    pub(super) fn end_here(&self, lease: u64, report: Report) -> bool {
+        let Some(entry) = self.leases.shard(lease).remove(lease) else {
+            return false;
+        };
+        self.settle(&mut entry.request.into_flight(), report);
+        self.leases.count(End::Released);
+        true
+    }
+
+    pub(super) fn expire_leases(&self, mono_ns: u64) {
+        let policy = self.policy();
+        let slots = policy.ruleset().slots();
+        for mut shard in self.leases.shards() {
+            shard.expire(mono_ns, |_, entry| {
+                let mut flight = entry.request.into_flight();
+                if entry.custody == Custody::Unreachable {
+                    self.settle(&mut flight, Report::default());
+                    return None;
+                }
+                flight.life.expire(slots);
+                flight.send_endings(slots);
+                self.leases.count(End::Expired);
+                flight.life.awaits_cost().then(|| flight.into())
+            });
+        }
+    }
+}
+
+/// Ends a lease at whichever member has it, and returns whether one had. `None` if that is not
+/// known within `patience` or the exact timeout; the release is still delivered. spec: slt-11
+pub async fn release_lease<P: Policy>(
+    engine: &Engine<P>,
+    id: Option<LeaseId>,
+    report: Report,
+    patience: Option<Duration>,
+) -> Option<bool> {
+    if let Some(id) = id {
+        if engine.end_here(id.lease, report) {
+            return Some(true);
+        }
+        if P::HAS_LEASES {
+            let release = Release {
+                issuer: id.member,
+                lease: id.lease,
+                token: engine.leases.next_number(),
+                report,
+            };
+            if let Some(result) = engine.owners.deliver(release, patience).await {
+                return result;
+            }
+        }
+    }
+    engine.leases.miss(report);
+    Some(false)
+}
