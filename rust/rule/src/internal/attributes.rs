@@ -65,11 +65,32 @@ pub fn excludes(table: &RuleTable, index: RuleIdx, known: &[u8], values: &impl V
         return true;
     }
     depends_only_on(table, &rule.except_if, known)
-        && any_holds(&rule.except_if, &bindings.except_if, values, Forms::Any) == Some(true)
+        && any_holds(&rule.except_if, &bindings.except_if, values, Forms::Given) == Some(true)
 }
 
 /// Whether there are conditions, and the attribute `known` decides them all.
 fn depends_only_on(table: &RuleTable, list: &[Alternative], known: &[u8]) -> bool {
     let mut clauses = list.iter().flat_map(|alternative| &alternative.clauses);
     !list.is_empty() && clauses.all(|clause| follows(table, &clause.key, known))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::policy::parse_limits;
+
+    // spec: pol-23
+    #[test]
+    fn no_other_spelling_of_an_excepted_path_is_excluded() {
+        let text = "limits: [{name: r, domain: d, match: request, rate: 1r/h, \
+                    descriptors: [{key: path}], except_if: [{path: /health}]}]";
+        let table = RuleTable::build(parse_limits("test", text).unwrap().rules).unwrap();
+        for (path, is_excluded) in [("/health", true), ("//health", false), ("/a", false)] {
+            let given = [(&b"path"[..], path.as_bytes())];
+            let found = with_given(&table, &given, |values| {
+                excludes(&table, 0, b"path", values)
+            });
+            assert_eq!(found, is_excluded, "{path}");
+        }
+    }
 }
