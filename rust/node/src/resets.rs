@@ -1,7 +1,21 @@
 //! Computes what resetting a key forgives, and what still counts afterwards. spec: ord-12 to ord-14
 //!
-//! Counts never fall, so a reset records the amount to subtract in each epoch. A token bucket
-//! ignores slots that ended before the reset, and drops the earliest hits of later ones.
+//! Replicated counts merge by maximum, so a peer would restore any count that a reset lowered. A
+//! reset therefore leaves the counts alone and replicates a [`KeyReset`], a tombstone that says how
+//! much of one epoch's count is *forgiven*. Each member subtracts that amount.
+//!
+//! For a window, an epoch is one period of counting. If a key has 70 hits when it is reset, 70 are
+//! forgiven. After 5 more hits the replicated count is 75, of which 5 count against the limit.
+//!
+//! A token bucket is replayed from its history, which is stored in short periods called [`Slot`]s.
+//! Each slot has an epoch number of its own and holds one of two kinds of [`Record`]:
+//!
+//! - Hits: how many one member admitted in the slot, and when the first arrived. A reset drops the
+//!   earliest, up to the forgiven amount. With 4 forgiven, records of 3 and 5 hits become one of 4.
+//! - A checkpoint: the bucket's debt (tokens spent and not refilled), which stands in for older
+//!   hits. It counts only if it exceeds the forgiven amount. Otherwise it may predate the reset.
+//!
+//! Slots that ended before the reset are ignored altogether, so they need no tombstone.
 
 use gabion_rule::{Key, RuleIdx};
 use gabion_wire::KeyReset;
@@ -31,6 +45,7 @@ impl Counter<'_> {
         )
     }
 
+    /// The amount to subtract from the key's count in `epoch`; 0 if it has not been reset.
     pub(crate) fn forgiven(&self, epoch: u64) -> u64 {
         self.reset_in(epoch).map_or(0, |reset| reset.forgiven)
     }
@@ -41,70 +56,83 @@ impl Counter<'_> {
         if self.tombstones.is_empty() {
             return None;
         }
-        let name = self
-            .limiters
-            .wire_name(self.limiter, self.limiters.series(self.limiter)?.epoch())?;
-        let times = self
-            .tombstones
+        let series = self.limiters.series(self.limiter)?;
+        let name = self.limiters.wire_name(self.limiter, series.epoch())?;
+        let latest_plausible_ms = self.now_ns.saturating_add(SECOND) / MS;
+        self.tombstones
             .resets(self.key, name, 0)
-            .map(|reset| reset.at_ms);
-        times
-            .filter(|at_ms| *at_ms <= self.now_ns.saturating_add(SECOND) / MS)
+            .map(|reset| reset.at_ms)
+            .filter(|at_ms| *at_ms <= latest_plausible_ms)
             .max()
     }
 
-    /// The epochs that hold the key, with its cell.
+    /// Each epoch in which the key has counts, with the id of the cell that holds them.
     fn cells(&self) -> impl Iterator<Item = (u64, u32)> + '_ {
         let shelves = self.cells.shelves_of(self.limiter);
         shelves.filter_map(|(epoch, shelf)| Some((epoch, self.cells.find(shelf, self.key)?)))
     }
 
+    /// Whether the key has counts in any epoch.
     pub(crate) fn is_known(&self) -> bool {
         self.cells().next().is_some()
     }
 
-    /// All hits of a cell, or its highest checkpoint.
-    fn level(&self, epoch: u64, id: u32) -> u64 {
+    /// What a reset must forgive to cancel a cell: all its hits, or its highest checkpoint.
+    fn amount_to_forgive(&self, epoch: u64, id: u32) -> u64 {
         let Some(slot) = Slot::of(epoch) else {
             return self.cells.total(id);
         };
-        let mut level = 0;
+        let mut amount = 0;
         self.cells
             .each_value(id, |value| match slot.decode(epoch, value) {
-                Record::Hits { hits, .. } => level += u64::from(hits),
-                Record::Checkpoint(debt) => level = level.max(debt),
+                Record::Hits { hits, .. } => amount += u64::from(hits),
+                Record::Checkpoint(debt) => amount = amount.max(debt),
             });
-        level
+        amount
     }
 
-    /// The resets that forgive everything in the `wanted` epochs as of `at_ms`.
-    fn resets(&self, at_ms: u64, wanted: impl Fn(u64) -> bool, also: Option<u64>) -> Vec<KeyReset> {
-        let end_ms = |epoch| self.cells.deadlines_ns(self.limiter, epoch).1.div_ceil(MS);
-        let epochs = self.cells().map(|(epoch, _)| epoch).chain(also);
-        let until_ms = epochs.map(end_ms).max().unwrap_or(0);
-        let is_open = |epoch| Slot::of(epoch).is_none_or(|slot| slot.after_ns(1) / MS > at_ms);
-        let cells = self
-            .cells()
-            .filter(|(epoch, _)| wanted(*epoch) && is_open(*epoch));
-        let levels = cells.map(|(epoch, id)| (epoch, self.level(epoch, id)));
-        let reset = |(epoch, level): (u64, u64)| {
-            Some(KeyReset {
-                key: self.key,
-                limiter: self.limiters.wire_name(self.limiter, epoch)?,
-                epoch,
-                forgiven: level.max(self.forgiven(epoch)),
-                at_ms,
-                until_ms,
-            })
-        };
-        levels
-            .chain(also.map(|epoch| (epoch, 0)))
-            .filter_map(reset)
-            .collect()
+    /// The tombstones of a reset at `at_ms`: one for each `wanted` epoch in which the key has
+    /// counts, and one for the `current` epoch even if it has none. They all last until the latest
+    /// epoch expires.
+    fn resets(
+        &self,
+        at_ms: u64,
+        wanted: impl Fn(u64) -> bool,
+        current: Option<u64>,
+    ) -> Vec<KeyReset> {
+        let mut until_ms = 0;
+        for epoch in self.cells().map(|(epoch, _)| epoch).chain(current) {
+            let (_, expires_ns) = self.cells.deadlines_ns(self.limiter, epoch);
+            until_ms = until_ms.max(expires_ns.div_ceil(MS));
+        }
+        let mut resets = Vec::new();
+        for (epoch, id) in self.cells() {
+            if wanted(epoch) && !is_slot_ended_by(epoch, at_ms) {
+                let amount = self.amount_to_forgive(epoch, id);
+                resets.extend(self.tombstone(epoch, amount, at_ms, until_ms));
+            }
+        }
+        if let Some(epoch) = current {
+            resets.extend(self.tombstone(epoch, 0, at_ms, until_ms));
+        }
+        resets
+    }
+
+    /// A tombstone that forgives `amount`, or what an earlier reset forgave if that is more. `None`
+    /// if the limiter has no wire name for the epoch.
+    fn tombstone(&self, epoch: u64, amount: u64, at_ms: u64, until_ms: u64) -> Option<KeyReset> {
+        Some(KeyReset {
+            key: self.key,
+            limiter: self.limiters.wire_name(self.limiter, epoch)?,
+            epoch,
+            forgiven: amount.max(self.forgiven(epoch)),
+            at_ms,
+            until_ms,
+        })
     }
 
     /// The resets that forgive all known hits. The current epoch always gets one, so that every
-    /// member clears its row.
+    /// member clears the key's row in its counter table.
     pub(crate) fn reset_all(&self) -> Vec<KeyReset> {
         let current = match self.limiters.series(self.limiter) {
             Some(series) => Some(series.at(self.now_ns).epoch()),
@@ -137,15 +165,24 @@ impl Counter<'_> {
                     self.cells
                         .each_value(id, |value| records.push(slot.decode(epoch, value)));
                     forgive(&mut records, self.forgiven(epoch), at_ns);
-                    records.into_iter().for_each(|record| f(slot, record));
+                    for record in records {
+                        f(slot, record);
+                    }
                 }
+                // The slot ended before the reset.
                 Some(_) => {}
             }
         }
     }
 }
 
+/// Whether `epoch` is a token bucket's slot that had ended by `at_ms`.
+fn is_slot_ended_by(epoch: u64, at_ms: u64) -> bool {
+    Slot::of(epoch).is_some_and(|slot| slot.after_ns(1) / MS <= at_ms)
+}
+
 /// Removes a slot's earliest `forgiven` hits, and dates the others no earlier than the reset.
+/// Removes checkpoints that do not exceed `forgiven`.
 fn forgive(records: &mut Vec<Record>, mut forgiven: u64, at_ns: u64) {
     records.sort_unstable_by_key(|record| match record {
         Record::Hits { first_ns, .. } => *first_ns,
@@ -156,7 +193,8 @@ fn forgive(records: &mut Vec<Record>, mut forgiven: u64, at_ns: u64) {
         Record::Hits { hits, first_ns } => {
             let taken = u32::try_from(forgiven).unwrap_or(u32::MAX).min(*hits);
             forgiven -= u64::from(taken);
-            (*hits, *first_ns) = (*hits - taken, at_ns.max(*first_ns));
+            *hits -= taken;
+            *first_ns = at_ns.max(*first_ns);
             *hits > 0
         }
     });
