@@ -20,6 +20,7 @@ use crate::membership::link::Link;
 use crate::membership::Membership;
 use crate::replication::emit::{is_far_from_limit, share_hits};
 use crate::replication::Replication;
+use crate::slot::Slot;
 use crate::stalls::{Stalls, REST_TURN_NS};
 use crate::store::origins::{OriginIdx, NO_ORIGIN};
 
@@ -86,17 +87,29 @@ pub fn bound_at_rest_hits(limit: u32, error_budget_ppm: u32, members: u64) -> u6
 fn unseen_milli(
     held: u64,
     jump: u64,
-    (burst_milli, per_second): (u64, u64),
+    burst_milli: u64,
+    per_second: u64,
     spacing_ns: u64,
     lag_ns: u64,
 ) -> u64 {
-    let within_lag = |burst_milli: u64, per_second: u64| {
-        let steady = u128::from(per_second) * u128::from(lag_ns) / u128::from(SECOND / MILLI);
-        let at_once = held.max(jump).saturating_mul(MILLI).max(burst_milli);
-        at_once.saturating_add(u64::try_from(steady).unwrap_or(u64::MAX))
-    };
-    let by_jumps = jump.saturating_mul(SECOND) / spacing_ns.max(1);
-    within_lag(burst_milli, per_second).min(within_lag(0, by_jumps))
+    let at_once_milli = held.max(jump).saturating_mul(MILLI);
+    let by_rate = at_once_milli
+        .max(burst_milli)
+        .saturating_add(milli_within(lag_ns, per_second));
+    let jumps_per_second = jump.saturating_mul(SECOND) / spacing_ns.max(1);
+    let by_jumps = at_once_milli.saturating_add(milli_within(lag_ns, jumps_per_second));
+    by_rate.min(by_jumps)
+}
+
+/// The thousandths of a hit that arrive within `ns` at a steady rate.
+fn milli_within(ns: u64, per_second: u64) -> u64 {
+    let milli = u128::from(per_second) * u128::from(ns) / u128::from(SECOND / MILLI);
+    u64::try_from(milli).unwrap_or(u64::MAX)
+}
+
+/// The thousandths of a hit that a token bucket refills in `ns`; 0 for a window. spec: bnd-11
+fn refill_milli(series: Option<Slot>, ns: u64) -> u64 {
+    series.map_or(0, |series| series.refill_milli(ns))
 }
 
 /// A summary of the links, shared by the bounds of all limiters.
@@ -112,6 +125,17 @@ struct Reach {
     /// The worst lag of any reachable peer, assuming an idle driver.
     inward_ns: u64,
     unacknowledged_ns: u64,
+}
+
+impl Reach {
+    /// The lag of an origin's updates; `None` if they reach nobody.
+    fn lag_of(&self, origin: OriginIdx) -> Option<u64> {
+        match origin {
+            NO_ORIGIN if self.reached > 0 => Some(self.own_lag_ns),
+            NO_ORIGIN => None,
+            other => self.lags.get(&other).copied(),
+        }
+    }
 }
 
 /// The components of a node that the bounds are computed from.
@@ -165,12 +189,9 @@ impl Estimate<'_> {
         };
         // If the node was last called more than a turn ago, its driver is stalled right now.
         let asleep_ns = self.stalls.absence_ns(self.cx.now.mono_ns, now_ns);
-        let turns = |turn_ns: u64| match asleep_ns > REST_TURN_NS {
-            true => asleep_ns,
-            false => turn_ns,
-        };
-        let busy_ns = turns(BUSY_TURN_NS);
-        let rest_ns = turns(REST_TURN_NS);
+        let is_stalled = asleep_ns > REST_TURN_NS;
+        let busy_ns = if is_stalled { asleep_ns } else { BUSY_TURN_NS };
+        let rest_ns = if is_stalled { asleep_ns } else { REST_TURN_NS };
         for link in self.membership.links().iter() {
             if link.is_alias() || !(link.is_configured() || link.is_up()) {
                 continue;
@@ -223,37 +244,35 @@ impl Estimate<'_> {
         let series = self.cx.limiters.series(limiter);
         let spec = &self.at_largest_limit(limiter, spec);
         let limit = u64::from(spec.limit);
-        let refill = |ns| series.map_or(0, |series| series.refill_milli(ns)); // spec: bnd-11
-        let share = share_hits(limit, spec.error_budget_ppm, self.cx.members);
-        let lately_ns = now_ns.saturating_sub(self.cx.t.heartbeat_ns + reach.unacknowledged_ns);
-        let batches =
-            self.replication.held_since(lately_ns) && is_far_from_limit(spec, 1, self.cx.members);
-        let waits = share > 1 || batches;
-        // A token bucket holds back a share in each slot that a heartbeat touches.
-        let slots = series.filter(|_| waits).map_or(1, |series| {
-            self.cx.t.heartbeat_ns.div_ceil(series.width_ns.max(1)) + 1
-        });
-        let held = share.saturating_mul(slots).min(limit);
+        let (held, waits) = self.held_back(spec, series, reach, now_ns);
         let each = held * MILLI;
         // Sum over this member and its reachable peers, minus the smallest term: the last member to
         // admit knows its own hits.
-        let (mut sum, mut busy, mut least) = (0u64, 0u64, u64::MAX);
+        let mut sum = 0u64;
+        let mut busy = 0u64;
+        let mut least = u64::MAX;
         let mut staleness_ns = reach.inward_ns;
         for (origin, flow) in self.flows.of(limiter, now_ns) {
-            let lag = match origin {
-                NO_ORIGIN if reach.reached > 0 => Some(reach.own_lag_ns),
-                NO_ORIGIN => None,
-                other => reach.lags.get(&other).copied(),
+            let Some(lag) = reach.lag_of(origin) else {
+                continue;
             };
-            let Some(lag) = lag else { continue };
             let spacing = Replication::floor_ns(self.forwarding, self.cx);
-            let most = refill(lag).saturating_add(limit * MILLI);
-            let all_keys = (flow.burst_milli(), flow.per_second());
-            let unseen = unseen_milli(held, flow.jump(), all_keys, spacing, lag).min(most);
-            (sum, busy, least) = (sum.saturating_add(unseen), busy + 1, least.min(unseen));
+            let most = refill_milli(series, lag).saturating_add(limit * MILLI);
+            let unseen = unseen_milli(
+                held,
+                flow.jump(),
+                flow.burst_milli(),
+                flow.per_second(),
+                spacing,
+                lag,
+            )
+            .min(most);
+            sum = sum.saturating_add(unseen);
+            busy += 1;
+            least = least.min(unseen);
             if origin == NO_ORIGIN {
-                staleness_ns =
-                    staleness_ns.max(self.outward_ns(flow.run_ns(), waits, reach, now_ns));
+                let outward_ns = self.outward_ns(flow.run_ns(), waits, reach, now_ns);
+                staleness_ns = staleness_ns.max(outward_ns);
             }
         }
         let idle = (reach.reached + 1).saturating_sub(busy);
@@ -270,8 +289,8 @@ impl Estimate<'_> {
         let lacks_counts = self.cx.cells.lacks_counts(limiter, self.cx.now.cluster_ns);
         let unseen = reach.unreachable + if lacks_counts { reach.reached } else { 0 };
         let reached = if lacks_counts { 0 } else { reached };
-        let unreachable =
-            (unseen * limit).saturating_add(refill(reach.unreachable_ns).div_ceil(MILLI));
+        let refilled = refill_milli(series, reach.unreachable_ns).div_ceil(MILLI);
+        let unreachable = (unseen * limit).saturating_add(refilled);
         let held_back = held.saturating_mul(reach.reached).min(reached);
         RuleBound {
             bound_hits: reached.saturating_add(unreachable),
@@ -282,16 +301,36 @@ impl Estimate<'_> {
         }
     }
 
+    /// The most hits of one key that a member holds back, and whether any wait for the flush.
+    fn held_back(
+        &self,
+        spec: &LimiterSpec,
+        series: Option<Slot>,
+        reach: &Reach,
+        now_ns: u64,
+    ) -> (u64, bool) {
+        let limit = u64::from(spec.limit);
+        let share = share_hits(limit, spec.error_budget_ppm, self.cx.members);
+        let lately_ns = now_ns.saturating_sub(self.cx.t.heartbeat_ns + reach.unacknowledged_ns);
+        let batches =
+            self.replication.held_since(lately_ns) && is_far_from_limit(spec, 1, self.cx.members);
+        let waits = share > 1 || batches;
+        // A token bucket holds back a share in each slot that a heartbeat touches.
+        let slots = match series {
+            Some(series) if waits => self.cx.t.heartbeat_ns.div_ceil(series.width_ns.max(1)) + 1,
+            _ => 1,
+        };
+        (share.saturating_mul(slots).min(limit), waits)
+    }
+
     /// Replaying a token bucket dates a hit up to a slot early, by a clock that may be off by the
     /// link's delay. That can forgive the refill in this time, or the hits in it if they are fewer.
     /// spec: bnd-11
     fn misdated_milli(&self, limiter: RuleIdx, reach: &Reach, now_ns: u64) -> u64 {
-        let Some(series) = self
-            .cx
-            .limiters
-            .series(limiter)
-            .filter(|_| reach.reached > 0)
-        else {
+        if reach.reached == 0 {
+            return 0;
+        }
+        let Some(series) = self.cx.limiters.series(limiter) else {
             return 0;
         };
         let early_ns = series.width_ns + reach.inward_ns;
@@ -304,16 +343,19 @@ impl Estimate<'_> {
 
     /// The maximum age of a local hit that a peer lacks; 0 if there were no recent hits.
     /// spec: bnd-7
-    fn outward_ns(&self, (first, last): (u64, u64), waits: bool, reach: &Reach, now: u64) -> u64 {
+    fn outward_ns(&self, run_ns: (u64, u64), waits: bool, reach: &Reach, now: u64) -> u64 {
+        let (first, last) = run_ns;
         let wait = self.cx.t.heartbeat_ns;
-        let held_ns = match waits {
-            true => wait.min(now.saturating_sub(first)),
-            false => 0,
+        let held_ns = if waits {
+            wait.min(now.saturating_sub(first))
+        } else {
+            0
         };
         let quiet = now.saturating_sub(last) > wait.saturating_add(reach.unacknowledged_ns);
-        match quiet {
-            true => 0,
-            false => reach.unacknowledged_ns + held_ns,
+        if quiet {
+            0
+        } else {
+            reach.unacknowledged_ns + held_ns
         }
     }
 
@@ -363,11 +405,11 @@ mod tests {
     #[test]
     fn hits_in_flight_are_the_lower_rate_times_the_lag() {
         // 100 a second for 20 ms, two at once at most.
-        assert_eq!(unseen_milli(1, 2, (2_000, 100), MS, 20 * MS), 4_000);
+        assert_eq!(unseen_milli(1, 2, 2_000, 100, MS, 20 * MS), 4_000);
         // The same rate in clumps of seven.
-        assert_eq!(unseen_milli(1, 2, (7_000, 100), MS, 20 * MS), 9_000);
+        assert_eq!(unseen_milli(1, 2, 7_000, 100, MS, 20 * MS), 9_000);
         // Many keys: no single key rises by more than one per round.
-        assert_eq!(unseen_milli(1, 1, (900_000, 1_000_000), MS, 2 * MS), 3_000);
-        assert_eq!(unseen_milli(9, 0, (0, 0), MS, SECOND), 9_000);
+        assert_eq!(unseen_milli(1, 1, 900_000, 1_000_000, MS, 2 * MS), 3_000);
+        assert_eq!(unseen_milli(9, 0, 0, 0, MS, SECOND), 9_000);
     }
 }

@@ -109,7 +109,7 @@ impl Channel {
     }
 
     fn send_by(&mut self, now_ns: u64, may_wait: bool) {
-        let due_ns = now_ns + u64::from(may_wait) * DELAY_NS;
+        let due_ns = if may_wait { now_ns + DELAY_NS } else { now_ns };
         self.send_ns = Some(self.send_ns.map_or(due_ns, |earlier| earlier.min(due_ns)));
     }
 
@@ -130,8 +130,9 @@ impl Channel {
             return;
         }
         if segment.generation > self.theirs {
-            env.events
-                .extend(self.is_open().then_some(Event::Closed(self.member)));
+            if self.is_open() {
+                env.events.push_back(Event::Closed(self.member));
+            }
             env.events.push_back(Event::Opened(self.member));
             *self = Channel {
                 member: self.member,
@@ -160,7 +161,8 @@ impl Channel {
             if self.queue.is_empty() {
                 self.queue.shrink_to(WINDOW);
             }
-            (self.acked, self.sent) = (segment.received, self.sent.saturating_sub(fresh));
+            self.acked = segment.received;
+            self.sent = self.sent.saturating_sub(fresh);
             self.timer = (self.sent > 0).then(|| Timer::start(env.now_ns, env.round_trip_ns));
         }
         let wanted = self.received..self.received + WINDOW as u64;
@@ -180,11 +182,14 @@ impl Channel {
         }
         self.retry(env);
         let unsent = self.queue.iter().take(WINDOW).skip(self.sent);
-        let fits = |message: &&Message| {
-            let left = bytes.checked_sub(message.bytes());
-            left.inspect(|left| bytes = *left).is_some()
-        };
-        let messages: Vec<Message> = unsent.take_while(fits).copied().collect();
+        let mut messages = Vec::new();
+        for message in unsent {
+            let Some(left) = bytes.checked_sub(message.bytes()) else {
+                break;
+            };
+            bytes = left;
+            messages.push(*message);
+        }
         let first = self.acked + self.sent as u64;
         self.sent += messages.len();
         self.send_ns = (self.sent < self.queue.len().min(WINDOW)).then_some(env.now_ns);
@@ -214,12 +219,15 @@ impl Channel {
         }
         self.is_silent |= timed_out;
         let backoff_ns = (DELAY_NS << timer.tries.min(8)).min(RETRY_MAX_NS);
-        let delay_ns = match self.is_silent {
-            true => PROBE_NS,
-            false => env.round_trip_ns + backoff_ns,
+        let delay_ns = if self.is_silent {
+            PROBE_NS
+        } else {
+            env.round_trip_ns + backoff_ns
         };
-        (timer.retry_ns, timer.tries) = (env.now_ns + delay_ns, timer.tries.saturating_add(1));
-        (self.timer, self.sent) = (Some(timer), 0);
+        timer.retry_ns = env.now_ns + delay_ns;
+        timer.tries = timer.tries.saturating_add(1);
+        self.timer = Some(timer);
+        self.sent = 0;
     }
 }
 

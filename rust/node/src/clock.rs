@@ -149,7 +149,9 @@ impl Clock {
     }
 
     pub(crate) fn on_report(&mut self, peer: u64, report: (i64, u64), sent_ns: u64, now_ns: u64) {
-        self.hosts.on_report(peer, report, sent_ns, now_ns);
+        let (offset_ms, age_ms) = report;
+        self.hosts
+            .on_report(peer, offset_ms, age_ms, sent_ns, now_ns);
     }
 
     pub(crate) fn retain_reports(&mut self, peers: &BTreeSet<u64>) {
@@ -208,9 +210,12 @@ impl Clock {
         let noise = trips.get(trips.len() / 2).copied().unwrap_or(0);
         let noise = i64::try_from(noise).unwrap_or(i64::MAX);
         let by = self.consensus(noise, now_ns);
-        let lacks_age = |peer: &u64| self.hosts.age_ns(*peer, now_ns).is_none();
         let undecided = (1..=TIE_WAIT_ROUNDS).contains(&self.ties)
-            && (self.peers.len() + 1 < members || self.peers.keys().any(lacks_age));
+            && (self.peers.len() + 1 < members
+                || self
+                    .peers
+                    .keys()
+                    .any(|peer| self.hosts.age_ns(*peer, now_ns).is_none()));
         let by = if undecided { 0 } else { by };
         let newest = self.peers.iter();
         let newest = newest.filter_map(|(peer, samples)| Some((*peer, *samples.last()?)));
@@ -229,9 +234,10 @@ impl Clock {
         self.compared = !far && !undecided && !self.peers.is_empty();
         // Peers drift towards the hosts at the same rate, so this part does not shift their
         // samples.
-        let decay = match far || self.is_tied() {
-            true => 0,
-            false => self.hosts.decay_ns(self.peers.keys().copied(), members),
+        let decay = if far || self.is_tied() {
+            0
+        } else {
+            self.hosts.decay_ns(self.peers.keys().copied(), members)
         };
         if by == 0 && decay == 0 {
             return None;
@@ -261,7 +267,8 @@ impl Clock {
             .chain([0])
             .collect();
         offsets.sort_unstable();
-        let (low, high) = (offsets[(offsets.len() - 1) / 2], offsets[offsets.len() / 2]);
+        let low = offsets[(offsets.len() - 1) / 2];
+        let high = offsets[offsets.len() / 2];
         if high.saturating_sub(low) / 2 <= self.step_ns.max(noise_ns) {
             self.ties = 0;
             return low + (high - low) / 2;
@@ -284,11 +291,11 @@ impl Clock {
             .chain([(self.hosts.own_age_ns(now_ns), self.node, 0)])
             .collect();
         let oldest = members.iter().map(|(age, ..)| *age).max().unwrap_or(0);
-        let margin = AGE_MARGIN_NS
-            << self
-                .ties
-                .saturating_sub(TIE_WAIT_ROUNDS)
-                .min(AGE_MARGIN_DOUBLINGS);
+        let doublings = self
+            .ties
+            .saturating_sub(TIE_WAIT_ROUNDS)
+            .min(AGE_MARGIN_DOUBLINGS);
+        let margin = AGE_MARGIN_NS << doublings;
         let seniors = members
             .into_iter()
             .filter(|(age, ..)| oldest - age <= margin);

@@ -47,9 +47,9 @@ impl Compactor {
     /// Shortens the protection of a member that sent a leave message or was replaced at its
     /// address.
     pub(crate) fn note_exit(&mut self, incarnation: u64, now_ns: u64) {
-        self.protected
-            .entry(incarnation)
-            .and_modify(|until_ns| *until_ns = now_ns + SETTLE_NS);
+        if let Some(until_ns) = self.protected.get_mut(&incarnation) {
+            *until_ns = now_ns + SETTLE_NS;
+        }
     }
 
     /// Takes the current digest of every compactable origin, and returns those to retire: none,
@@ -63,10 +63,12 @@ impl Compactor {
         self.protected.retain(|_, until_ns| now_ns < *until_ns);
         self.settled
             .retain(|origin, (digest, _)| digests.get(origin) == Some(digest));
-        let wait_ns = match self.standalone {
-            true if digests.len() >= CRASH_LOOP_ORIGINS => 0,
-            false if !has_peers => ISOLATED_NS,
-            _ => SETTLE_NS,
+        let wait_ns = if self.standalone && digests.len() >= CRASH_LOOP_ORIGINS {
+            0
+        } else if !self.standalone && !has_peers {
+            ISOLATED_NS
+        } else {
+            SETTLE_NS
         };
         let mut eligible = Vec::new();
         for (origin, digest) in digests {
@@ -101,9 +103,12 @@ impl Compactor {
             .filter(|origin| eligible.binary_search(origin).is_err());
         let running = ineligible.chain([&me]).map(|origin| origin.incarnation);
         let spared: BTreeSet<u64> = running.chain(self.protected.keys().copied()).collect();
-        let (mut ranges, mut start) = (Vec::new(), DATED.start);
+        let mut ranges = Vec::new();
+        let mut start = DATED.start;
         for gap in spared.range(DATED.start..end).copied().chain([end]) {
-            ranges.extend((start < gap).then_some(start..gap));
+            if start < gap {
+                ranges.push(start..gap);
+            }
             start = gap + 1;
         }
         let recent = eligible.iter().map(|origin| origin.incarnation);

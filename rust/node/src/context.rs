@@ -15,7 +15,7 @@ use crate::outbox::Outbox;
 use crate::slot::Slot;
 use crate::stats::NodeStats;
 use crate::store::origins::OriginIdx;
-use crate::store::{Cells, Refused, Shelf};
+use crate::store::{Cells, Refused};
 
 pub(crate) struct Context {
     pub(crate) me: Origin,
@@ -38,15 +38,18 @@ pub(crate) struct Context {
 
 /// Whether an epoch of a limiter is too far ahead to be accepted at `now`. spec: time-5
 pub(crate) fn is_future(spec: &LimiterSpec, epoch: u64, t: &Tunables, now: Now) -> bool {
-    let numbered = |slot: Slot| (slot.start_ns / slot.width_ns, slot.width_ns);
-    let (epoch, epoch_ns) = Slot::of(epoch).map_or((epoch, spec.epoch_ns), numbered);
+    let (epoch, epoch_ns) = match Slot::of(epoch) {
+        Some(slot) => (slot.start_ns / slot.width_ns, slot.width_ns),
+        None => (epoch, spec.epoch_ns),
+    };
     let ahead = t.max_skew_ns.div_ceil(epoch_ns).min(FUTURE_EPOCHS_MAX);
     epoch > (now.cluster_ns / epoch_ns).saturating_add(ahead)
 }
 
 impl Context {
     pub(crate) fn new(config: Config, now_ns: u64) -> Self {
-        let (limiters, t) = (Limiters::new(config.limiters), config.tunables);
+        let limiters = Limiters::new(config.limiters);
+        let t = config.tunables;
         Context {
             me: Origin {
                 node: config.node.max(1),
@@ -70,11 +73,15 @@ impl Context {
     }
 
     pub(crate) fn effect(&mut self, effect: Effect) {
-        self.stats.effects_dropped += u64::from(!self.outbox.push(effect));
+        if !self.outbox.push(effect) {
+            self.stats.effects_dropped += 1;
+        }
     }
 
     pub(crate) fn note(&mut self, note: Note) {
-        self.stats.effects_dropped += u64::from(!self.outbox.note(note, self.now.mono_ns));
+        if !self.outbox.note(note, self.now.mono_ns) {
+            self.stats.effects_dropped += 1;
+        }
     }
 
     /// Queues a cell whose remote total rose, to be reported once when effects are polled.
@@ -85,9 +92,11 @@ impl Context {
     /// Like [`Context::queue_total`], for a rise by hits that may be old. spec: bkt-9
     pub(crate) fn queue_undated_total(&mut self, shelf: u32, id: u32) {
         self.queue_total(id);
-        let is_legacy =
-            |s: &&Shelf| Slot::of(s.epoch).is_none() && self.limiters.series(s.limiter).is_some();
-        if let Some(s) = self.cells.shelf(shelf).filter(is_legacy) {
+        let Some(s) = self.cells.shelf(shelf) else {
+            return;
+        };
+        let is_legacy = Slot::of(s.epoch).is_none() && self.limiters.series(s.limiter).is_some();
+        if is_legacy {
             self.outbox
                 .mark_undated((s.limiter, self.cells.cell(id).key(), s.epoch));
         }
@@ -123,9 +132,10 @@ impl Context {
     pub(crate) fn classify_epoch(&self, limiter: RuleIdx, epoch: u64) -> Option<Ordering> {
         let spec = self.limiters.get(usize::from(limiter))?;
         let unnamed = self.limiters.wire_name(limiter, epoch).is_none();
+        let (_, drop_ns) = self.cells.deadlines_ns(limiter, epoch);
         Some(if unnamed || is_future(spec, epoch, &self.t, self.now) {
             Ordering::Greater
-        } else if self.cells.deadlines_ns(limiter, epoch).1 <= self.now.cluster_ns {
+        } else if drop_ns <= self.now.cluster_ns {
             Ordering::Less
         } else {
             Ordering::Equal

@@ -18,7 +18,7 @@ const BAN_EPOCH: u64 = u64::MAX;
 const SECTION_HEAD_BYTES: usize = 3;
 
 /// The register of a ban or of its lifting, which expires at `until_ms`.
-pub(crate) fn ban_tombstone((scope, key): (Scope, Key), ban: Dated, until_ms: u64) -> Tombstone {
+pub(crate) fn ban_tombstone(scope: Scope, key: Key, ban: Dated, until_ms: u64) -> Tombstone {
     Tombstone::Reset(KeyReset {
         key,
         limiter: scope.0,
@@ -51,23 +51,28 @@ impl DenialLog {
     /// Moves a key to the end of the log. A full log drops its first entry.
     pub(crate) fn push(&mut self, denials: Denials, banned_until_ms: u64) {
         self.head += 1;
-        let old = (self.positions).insert((denials.scope, denials.key), self.head);
-        old.inspect(|old| _ = self.log.remove(old));
+        if let Some(old) = self
+            .positions
+            .insert((denials.scope, denials.key), self.head)
+        {
+            self.log.remove(&old);
+        }
         let until_ms = banned_until_ms.max(denials.last_ms + RECENT_MS);
         self.log.insert(self.head, (denials, until_ms));
         if self.log.len() > MAX_DENIED_KEYS {
-            let first = self.log.pop_first();
-            first.inspect(|(_, (old, _))| _ = self.positions.remove(&(old.scope, old.key)));
+            if let Some((_, (oldest, _))) = self.log.pop_first() {
+                self.positions.remove(&(oldest.scope, oldest.key));
+            }
         }
     }
 
     pub(crate) fn expire(&mut self, now_ms: u64) {
         self.log.retain(|_, (denials, until_ms)| {
-            *until_ms > now_ms
-                || self
-                    .positions
-                    .remove(&(denials.scope, denials.key))
-                    .is_none()
+            if *until_ms > now_ms {
+                return true;
+            }
+            let position = self.positions.remove(&(denials.scope, denials.key));
+            position.is_none()
         });
     }
 
@@ -85,7 +90,8 @@ impl DenialLog {
                 return;
             }
             plan.denials.push(denials.clone());
-            (plan.denial_cursor).get_or_insert(std::mem::replace(cursor, *position));
+            plan.denial_cursor.get_or_insert(*cursor);
+            *cursor = *position;
         }
         *cursor = self.head;
     }

@@ -19,21 +19,43 @@ const SLOTS: u64 = 50;
 /// Slots in a second.
 const SLOTS_PER_SECOND: u64 = 10;
 
+/// The largest value in the current period, and in the previous one.
+#[derive(Clone, Copy, Debug, Default)]
+struct Maximum<T> {
+    current: T,
+    previous: T,
+}
+
+impl<T: Copy + Default + Ord> Maximum<T> {
+    fn record(&mut self, value: T) {
+        self.current = self.current.max(value);
+    }
+
+    fn start_period(&mut self) {
+        self.previous = std::mem::take(&mut self.current);
+    }
+
+    fn get(&self) -> T {
+        self.current.max(self.previous)
+    }
+}
+
 /// The recent hits of one origin for one limiter.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Flow {
     slot: u64,
     in_slot: u64,
-    /// Hits in the busiest slot of the current and the previous period.
-    peak: [u64; 2],
-    /// Largest single increase of one count, in the current and the previous period.
-    jump: [u32; 2],
+    /// Hits in the busiest slot.
+    peak: Maximum<u64>,
+    /// Largest single increase of one count.
+    jump: Maximum<u32>,
     /// Level of a leaky bucket that fills with hits and drains at the peak rate, in thousandths.
     backlog_milli: u64,
-    /// Its highest level in the current and the previous period.
-    burst_milli: [u64; 2],
+    /// Its highest level.
+    burst_milli: Maximum<u64>,
     /// Times of the first and last hit since the last pause of a heartbeat or more.
-    run_ns: (u64, u64),
+    first_hit_ns: u64,
+    last_hit_ns: u64,
 }
 
 impl Flow {
@@ -45,36 +67,38 @@ impl Flow {
         match (slot / SLOTS).saturating_sub(self.slot / SLOTS) {
             0 => {}
             1 => {
-                self.peak = [0, self.peak[0]];
-                self.jump = [0, self.jump[0]];
-                self.burst_milli = [0, self.burst_milli[0]];
+                self.peak.start_period();
+                self.jump.start_period();
+                self.burst_milli.start_period();
             }
             _ => {
                 *self = Flow {
-                    run_ns: self.run_ns,
+                    first_hit_ns: self.first_hit_ns,
+                    last_hit_ns: self.last_hit_ns,
                     ..Flow::default()
                 }
             }
         }
-        (self.slot, self.in_slot) = (slot, 0);
+        self.slot = slot;
+        self.in_slot = 0;
     }
 
     fn note(&mut self, now_ns: u64, hits: u64, jump: u32, pause_ns: u64) {
         self.roll(now_ns);
         self.in_slot = self.in_slot.saturating_add(hits);
-        self.peak[0] = self.peak[0].max(self.in_slot);
-        self.jump[0] = self.jump[0].max(jump);
+        self.peak.record(self.in_slot);
+        self.jump.record(jump);
         let drained = self
             .per_second()
-            .saturating_mul(now_ns.saturating_sub(self.run_ns.1))
+            .saturating_mul(now_ns.saturating_sub(self.last_hit_ns))
             / MS;
         let left = self.backlog_milli.saturating_sub(drained);
         self.backlog_milli = left.saturating_add(hits.saturating_mul(1_000));
-        self.burst_milli[0] = self.burst_milli[0].max(self.backlog_milli);
-        if self.run_ns.1 == 0 || now_ns > self.run_ns.1.saturating_add(pause_ns) {
-            self.run_ns.0 = now_ns;
+        self.burst_milli.record(self.backlog_milli);
+        if self.last_hit_ns == 0 || now_ns > self.last_hit_ns.saturating_add(pause_ns) {
+            self.first_hit_ns = now_ns;
         }
-        self.run_ns.1 = now_ns;
+        self.last_hit_ns = now_ns;
     }
 
     /// The flow at `now_ns`, with expired periods dropped.
@@ -85,27 +109,26 @@ impl Flow {
 
     /// Hits per second in the busiest slot.
     pub(crate) fn per_second(&self) -> u64 {
-        let peak = self.peak[0].max(self.peak[1]);
-        peak.saturating_mul(SLOTS_PER_SECOND)
+        self.peak.get().saturating_mul(SLOTS_PER_SECOND)
     }
 
     /// The most that any interval had beyond [`Flow::per_second`], in thousandths of a hit.
     pub(crate) fn burst_milli(&self) -> u64 {
-        self.burst_milli[0].max(self.burst_milli[1])
+        self.burst_milli.get()
     }
 
     /// The largest jump of one count, hits.
     pub(crate) fn jump(&self) -> u64 {
-        u64::from(self.jump[0].max(self.jump[1]))
+        u64::from(self.jump.get())
     }
 
     /// Monotonic times of the first and last hit in the latest uninterrupted run.
     pub(crate) fn run_ns(&self) -> (u64, u64) {
-        self.run_ns
+        (self.first_hit_ns, self.last_hit_ns)
     }
 
     fn is_idle(&self) -> bool {
-        self.peak == [0; 2]
+        self.peak.get() == 0
     }
 }
 
@@ -119,15 +142,18 @@ impl Flows {
     /// Records `hits` from `origin`, of which `jump` is the largest increase of a single count.
     pub(crate) fn note(
         &mut self,
-        (limiter, origin): (RuleIdx, OriginIdx),
+        limiter: RuleIdx,
+        origin: OriginIdx,
         now_ns: u64,
-        (hits, jump): (u64, u32),
+        hits: u64,
+        jump: u32,
         pause_ns: u64,
     ) {
         let full = self.flows.len() >= FLOWS_MAX;
-        let name = match full && !self.flows.contains_key(&(limiter, origin)) {
-            true => (limiter, NO_ORIGIN),
-            false => (limiter, origin),
+        let name = if full && !self.flows.contains_key(&(limiter, origin)) {
+            (limiter, NO_ORIGIN)
+        } else {
+            (limiter, origin)
         };
         let flow = self.flows.entry(name).or_default();
         flow.note(now_ns, hits, jump, pause_ns);
@@ -189,7 +215,7 @@ mod tests {
         let mut flows = Flows::default();
         let origins = u16::try_from(FLOWS_MAX + 100).unwrap();
         for origin in 0..origins {
-            flows.note((0, origin), SLOT, (1, 1), SLOT);
+            flows.note(0, origin, SLOT, 1, 1, SLOT);
         }
         assert!(flows.flows.len() <= FLOWS_MAX + 1);
         let hits: u64 = flows.of(0, SLOT).map(|(_, f)| f.per_second() / 10).sum();

@@ -15,7 +15,6 @@ use gabion_wire::FLAG_SPARSE;
 use crate::context::Context;
 use crate::frame::SpreadPlan;
 use crate::limits::{Fanout, AUTO_MEMBERS, MS, SECOND};
-use crate::membership::link::Link;
 use crate::membership::{set_for_link, LinkEvent, Membership};
 use crate::store::origins::OriginIdx;
 
@@ -69,7 +68,9 @@ pub(crate) struct Forwarding {
     entropy_next_ns: u64,
     /// For each link, the numbers of the packets to send.
     queues: Vec<VecDeque<u64>>,
-    answer_tokens: (u64, u64),
+    /// The token bucket for forwarding repaired rows, and when it was last refilled.
+    answer_tokens: u64,
+    answer_tokens_ns: u64,
 }
 
 /// ceil(ln n), computed in integers so that every machine agrees.
@@ -104,7 +105,10 @@ impl Forwarding {
 
     pub(crate) fn forget_old(&mut self, now_ns: u64) {
         while self.packets.len() > PACKETS_MAX
-            || (self.packets.front()).is_some_and(|p| p.at_ns + PACKET_LIFE_NS <= now_ns)
+            || self
+                .packets
+                .front()
+                .is_some_and(|p| p.at_ns + PACKET_LIFE_NS <= now_ns)
         {
             self.packets.pop_front();
             self.first += 1;
@@ -134,18 +138,24 @@ impl Forwarding {
             self.heard_ns = Some(now_ns);
             return true;
         }
-        let (tokens, at) = self.answer_tokens;
-        let gained = now_ns.saturating_sub(at) / MS * (ANSWERS_PER_SECOND / 1_000);
-        let tokens = (tokens + gained).min(ANSWERS_PER_SECOND);
-        let may = rows <= tokens;
-        self.answer_tokens = (tokens - if may { rows } else { 0 }, now_ns);
+        let gained =
+            now_ns.saturating_sub(self.answer_tokens_ns) / MS * (ANSWERS_PER_SECOND / 1_000);
+        self.answer_tokens = (self.answer_tokens + gained).min(ANSWERS_PER_SECOND);
+        self.answer_tokens_ns = now_ns;
+        let may = rows <= self.answer_tokens;
+        if may {
+            self.answer_tokens -= rows;
+        }
         may
     }
 
     /// Members that are configured or up, this one included. spec: dis-11
     fn members_seen(membership: &Membership) -> usize {
-        let counts = |l: &&Link| (l.is_configured() || l.is_up()) && !l.is_alias();
-        membership.links().iter().filter(counts).count() + 1
+        let peers = membership
+            .links()
+            .iter()
+            .filter(|l| (l.is_configured() || l.is_up()) && !l.is_alias());
+        peers.count() + 1
     }
 
     /// How many peers a round is sent to. spec: dis-2
@@ -176,7 +186,8 @@ impl Forwarding {
             cx.stats.forwarding = u64::from(active);
             cx.due.invalidate();
         }
-        let slow = (members.saturating_sub(1))
+        let slow = members
+            .saturating_sub(1)
             .div_ceil(KEEPALIVES_PER_SECOND)
             .max(1) as u64;
         membership.slow_down(active, slow);
@@ -265,7 +276,8 @@ impl Forwarding {
         // In a large cluster, a few random probes usually find enough without a full scan.
         let mut found = Vec::with_capacity(k);
         let link_count = membership.links().len() as u64;
-        for _ in 0..if link_count > 4 * k as u64 { 3 * k } else { 0 } {
+        let probes = if link_count > 4 * k as u64 { 3 * k } else { 0 };
+        for _ in 0..probes {
             let at = usize::try_from(rng() % link_count).unwrap_or(0);
             if Self::is_responsive(at, membership) == Some(true) && !found.contains(&at) {
                 found.push(at);
@@ -282,7 +294,8 @@ impl Forwarding {
         rng: &mut dyn FnMut() -> u64,
         membership: &Membership,
     ) -> Vec<usize> {
-        let (mut responsive, mut unresponsive) = (Vec::new(), Vec::new());
+        let mut responsive = Vec::new();
+        let mut unresponsive = Vec::new();
         for at in 0..membership.links().len() {
             match Self::is_responsive(at, membership) {
                 Some(true) => responsive.push(at),
@@ -365,19 +378,22 @@ impl Forwarding {
         let Some(link) = membership.links().get(at) else {
             return;
         };
+        let (from, to) = lost;
         if link.tx().time_outs() >= UNANSWERED {
-            cx.stats.packets_given_up += lost.1 - lost.0;
+            cx.stats.packets_given_up += to - from;
             return;
         }
-        for number in (lost.0..lost.1).rev() {
+        for number in (from..to).rev() {
             self.queues[at].push_front(number);
         }
     }
 
     /// When a round or anti-entropy is due.
     pub(crate) fn spread_deadline_ns(&self, cx: &Context) -> Option<u64> {
-        let someone = cx.stats.peers_up > 0 && !cx.leaving;
-        self.deadline_ns(cx.now.mono_ns).filter(|_| someone)
+        if cx.stats.peers_up == 0 || cx.leaving {
+            return None;
+        }
+        self.deadline_ns(cx.now.mono_ns)
     }
 
     /// Rounds until an update has reached every member, including one spare for those it missed.
@@ -385,9 +401,10 @@ impl Forwarding {
         if !self.active {
             return 1;
         }
-        let (members, k) = (self.members, Self::fanout(self.members, cx));
-        let (mut reached, mut hops) = (1usize, 1);
-        while reached < members {
+        let k = Self::fanout(self.members, cx);
+        let mut reached = 1usize;
+        let mut hops = 1;
+        while reached < self.members {
             reached = reached.saturating_mul(k.max(2));
             hops += 1;
         }

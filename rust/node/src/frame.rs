@@ -70,9 +70,10 @@ pub(crate) struct Request {
 
 impl Request {
     pub(crate) fn write(&self, w: &mut FrameWriter<'_>) -> Result<(), WriteError> {
-        match self.whole {
-            true => w.whole_request(&self.scope, self.parts_log2, self.first, &self.sums),
-            false => w.digest_request(&self.scope, self.parts_log2, self.first, &self.sums),
+        if self.whole {
+            w.whole_request(&self.scope, self.parts_log2, self.first, &self.sums)
+        } else {
+            w.digest_request(&self.scope, self.parts_log2, self.first, &self.sums)
         }
     }
 }
@@ -181,12 +182,24 @@ impl Plan {
         if let Some(names) = &self.unreached {
             complete &= w.heard(true, names).is_ok();
         }
-        complete &= self.ordinal.is_none_or(|ordinal| w.place(ordinal).is_ok());
-        complete &= self.status.is_none_or(|status| w.status(&status).is_ok());
-        complete &= self.lookups.is_empty() || write_lookups(w, &self.lookups).is_ok();
-        complete &= self.segment.iter().all(|s| w.grants(s).is_ok());
-        complete &= self.parcels.is_empty() || write_parcels(w, &self.parcels).is_ok();
-        complete &= self.denials.is_empty() || w.denials(&self.denials).is_ok();
+        if let Some(ordinal) = self.ordinal {
+            complete &= w.place(ordinal).is_ok();
+        }
+        if let Some(status) = &self.status {
+            complete &= w.status(status).is_ok();
+        }
+        if !self.lookups.is_empty() {
+            complete &= write_lookups(w, &self.lookups).is_ok();
+        }
+        if let Some(segment) = &self.segment {
+            complete &= w.grants(segment).is_ok();
+        }
+        if !self.parcels.is_empty() {
+            complete &= write_parcels(w, &self.parcels).is_ok();
+        }
+        if !self.denials.is_empty() {
+            complete &= w.denials(&self.denials).is_ok();
+        }
         complete &= packets(w);
         complete &= self.write_rows(w, cx);
         // Digests follow the rows, so the receiver compares them after applying the rows.
@@ -208,29 +221,32 @@ impl Plan {
     fn write_rows(&self, w: &mut FrameWriter<'_>, cx: &Context) -> bool {
         let mut rows = self.rows.clone();
         rows.sort_unstable();
-        rows.chunk_by(|a, b| (a.shelf, a.origin) == (b.shelf, b.origin))
-            .all(|run| {
-                let Some(s) = cx.cells.shelf(run[0].shelf) else {
-                    return true;
-                };
-                let Some(limiter) = cx.limiters.wire_name(s.limiter, s.epoch) else {
-                    return true;
-                };
-                let origin = run[0].origin.and_then(|o| cx.cells.origins().name(o));
-                let scope = Scope {
-                    limiter,
-                    epoch: s.epoch,
-                    origin,
-                };
-                let Ok(mut section) = w.rows(&scope) else {
-                    return false;
-                };
-                let all = run.iter().all(|row| {
-                    let count = cx.cells.announced(row.id, row.origin);
-                    section.push(cx.cells.cell(row.id).key(), count).is_ok()
-                });
-                section.finish().is_ok() && all
-            })
+        for run in rows.chunk_by(|a, b| (a.shelf, a.origin) == (b.shelf, b.origin)) {
+            let Some(s) = cx.cells.shelf(run[0].shelf) else {
+                continue;
+            };
+            let Some(limiter) = cx.limiters.wire_name(s.limiter, s.epoch) else {
+                continue;
+            };
+            let origin = run[0].origin.and_then(|o| cx.cells.origins().name(o));
+            let scope = Scope {
+                limiter,
+                epoch: s.epoch,
+                origin,
+            };
+            let Ok(mut section) = w.rows(&scope) else {
+                return false;
+            };
+            let pushed = run.iter().try_for_each(|row| {
+                let count = cx.cells.announced(row.id, row.origin);
+                section.push(cx.cells.cell(row.id).key(), count)
+            });
+            let finished = section.finish();
+            if pushed.is_err() || finished.is_err() {
+                return false;
+            }
+        }
+        true
     }
 
     /// Adds a frame that was written to the statistics.
@@ -318,6 +334,7 @@ impl Plan {
     }
 }
 
-fn varint_len(count: u32) -> usize {
+/// The bytes of a varint, which holds 7 bits in each: 127 takes one, and 128 takes two.
+pub(crate) fn varint_len(count: u32) -> usize {
     (u32::BITS - (count | 1).leading_zeros()).div_ceil(7) as usize
 }

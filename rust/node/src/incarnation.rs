@@ -4,6 +4,9 @@
 //! ```text
 //! marker12 | minutes since 1970, 26 bits | random26
 //! ```
+//!
+//! For example, minute 3 and the random bits 5 give `0xda7 << 52 | 3 << 26 | 5`, which is
+//! `0xda70_0000_0c00_0005`.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,12 +17,12 @@ const RANDOM_BITS: u32 = 26;
 const MINUTE_BITS: u32 = 26;
 
 /// All dated incarnations. Earlier releases draw all 64 bits at random.
-pub(crate) const DATED: Range<u64> = 0xda7 << 52..0xda8 << 52;
+pub(crate) const DATED: Range<u64> = (0xda7 << 52)..(0xda8 << 52);
 
 /// The incarnation for a member that starts at Unix time `now_ns`, with low bits from `random`.
 pub fn dated_incarnation(now_ns: u64, random: u64) -> u64 {
     let minutes = (now_ns / (60 * SECOND)).min((1 << MINUTE_BITS) - 1);
-    DATED.start | minutes << RANDOM_BITS | random >> (64 - RANDOM_BITS)
+    DATED.start | (minutes << RANDOM_BITS) | (random >> (64 - RANDOM_BITS))
 }
 
 /// A set of incarnations, as ranges that neither overlap nor touch.

@@ -61,9 +61,9 @@ impl Limiters {
 
     /// Makes the name of an added limiter unknown again. Its index is not reused.
     pub(crate) fn forget(&mut self, name: u64) -> Option<RuleIdx> {
-        self.added(name).inspect(|_| {
-            self.by_name.remove(&name);
-        })
+        let index = self.added(name)?;
+        self.by_name.remove(&name);
+        Some(index)
     }
 
     pub(crate) fn shortest_epoch_ns(&self) -> u64 {
@@ -88,25 +88,29 @@ impl Limiters {
         let bucket = RuleIdx::try_from(at)
             .ok()
             .and_then(|at| self.buckets.get(&at));
-        let bucket = bucket.filter(|_| !has_legacy_peer);
-        bucket.map_or(self[at].short, |(name, _)| *name)
+        match bucket {
+            Some((name, _)) if !has_legacy_peer => *name,
+            _ => self[at].short,
+        }
     }
 
     /// Each limiter with the name of its counts. That of a token bucket outlasts a change of rate.
     pub(crate) fn counter_names(&self) -> impl Iterator<Item = (RuleIdx, u64)> + '_ {
-        let name = |(index, spec): (RuleIdx, &LimiterSpec)| match self.buckets.get(&index) {
-            Some((name, _)) => (index, *name),
-            None => (index, spec.short),
-        };
-        (0..=RuleIdx::MAX).zip(&self.specs).map(name)
+        (0..=RuleIdx::MAX)
+            .zip(&self.specs)
+            .map(|(index, spec)| match self.buckets.get(&index) {
+                Some((name, _)) => (index, *name),
+                None => (index, spec.short),
+            })
     }
 
     /// Adds a limiter for the counts of one that is not configured; `None` when every index is
     /// taken.
     pub(crate) fn push_retained(&mut self, limiter: &RetainedLimiter) -> Option<RuleIdx> {
-        let index = RuleIdx::try_from(self.len())
-            .ok()
-            .filter(|_| self.len() < MAX_LIMITERS)?;
+        if self.len() >= MAX_LIMITERS {
+            return None;
+        }
+        let index = RuleIdx::try_from(self.len()).ok()?;
         let is_bucket = limiter.epoch_ns == 0;
         self.by_name.insert(limiter.name, index);
         self.specs.push(LimiterSpec {

@@ -136,9 +136,12 @@ impl Membership {
 
     /// Records whether a peer sends infrequent keepalives; true if that changed. spec: dis-9
     pub(crate) fn heard_sparse(&mut self, at: usize, sparse: bool) -> bool {
-        self.links
-            .get_mut(at)
-            .is_some_and(|link| std::mem::replace(&mut link.sparse, sparse) != sparse)
+        let Some(link) = self.links.get_mut(at) else {
+            return false;
+        };
+        let has_changed = link.sparse != sparse;
+        link.sparse = sparse;
+        has_changed
     }
 
     pub(crate) fn peers_up(&self) -> usize {
@@ -155,8 +158,11 @@ impl Membership {
     /// Recounts the peers that are up, and the members that share an error budget.
     fn count_peers(&mut self, cx: &mut Context) {
         cx.stats.peers_up = self.peers_up() as u64;
-        let named = |l: &&Link| l.alias_of.is_none() && (l.configured || l.up);
-        cx.members = self.links.iter().filter(named).count() as u64 + 1;
+        let peers = self
+            .links
+            .iter()
+            .filter(|l| l.alias_of.is_none() && (l.configured || l.up));
+        cx.members = peers.count() as u64 + 1;
     }
 
     /// Whether the peer is caught up and updates flow in both directions. spec: bnd-6
@@ -170,8 +176,10 @@ impl Membership {
     }
 
     pub(crate) fn reaches(&self, node: u64, now: Now, cx: &Context) -> bool {
-        let of = |link: &&Link| link.origin().is_some_and(|o| o.node == node);
-        let mut links = self.links.iter().filter(of);
+        let mut links = self
+            .links
+            .iter()
+            .filter(|link| link.origin().is_some_and(|o| o.node == node));
         links.any(|link| self.is_reached(link, now.mono_ns, cx))
     }
 

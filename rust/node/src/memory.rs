@@ -31,8 +31,11 @@ impl Tunables {
     pub fn set_cell_budget(&mut self, cells: u32, live_epochs: impl IntoIterator<Item = u32>) {
         let defaults = Tunables::default();
         // One more epoch than is accepted at a time, since expiry runs a little late.
-        let kept = |live| u64::from(live) + GRACE_EPOCHS + FUTURE_EPOCHS_MAX + 1;
-        let epochs: u64 = live_epochs.into_iter().map(kept).sum();
+        let extra = GRACE_EPOCHS + FUTURE_EPOCHS_MAX + 1;
+        let epochs: u64 = live_epochs
+            .into_iter()
+            .map(|live| u64::from(live) + extra)
+            .sum();
         let epochs = u32::try_from(epochs).unwrap_or(u32::MAX);
         self.max_cells = cells;
         self.max_chunks = cells.saturating_mul(2);
@@ -71,7 +74,8 @@ impl Tunables {
 
     /// Most (limiter, epoch, origin) digests held at once.
     pub(crate) fn max_origin_sums(&self) -> u64 {
-        let (shelves, origins) = (u64::from(self.max_shelves), u64::from(self.max_origins));
+        let shelves = u64::from(self.max_shelves);
+        let origins = u64::from(self.max_origins);
         let typical = shelves + origins.min(Tunables::default().max_origins.into());
         (shelves * origins).min(SUMS_PER_SHELF * typical + u64::from(self.max_chunks) / 8)
     }

@@ -127,7 +127,8 @@ impl Node {
         self.membership.start_session(session, &mut self.cx);
         self.dispatch_events();
         self.repair.restart_full_lists();
-        (self.cx.leaving, self.handing_over) = (false, false);
+        self.cx.leaving = false;
+        self.handing_over = false;
     }
 
     /// Processes one input.
@@ -185,9 +186,12 @@ impl Node {
     }
 
     fn begin_hand_over(&mut self, everything: bool) {
-        let (forwarding, cx) = (&mut self.forwarding, &mut self.cx);
-        self.replication
-            .begin_hand_over(everything, forwarding, &self.membership, cx);
+        self.replication.begin_hand_over(
+            everything,
+            &mut self.forwarding,
+            &self.membership,
+            &mut self.cx,
+        );
     }
 
     /// Updates the node's time, recording any stall since the last call.
@@ -200,9 +204,8 @@ impl Node {
     /// Stretches the ack delay when send rounds are far apart, so that acks are piggybacked on the
     /// next round instead of needing their own frames. spec: link-7, rep-3
     fn pace_acks(&mut self) {
-        let next_round_ns = (Replication::floor_ns(&self.forwarding, &self.cx).saturating_mul(5)
-            / 4)
-        .min(self.cx.t.rto_max_ns / 4);
+        let floor_ns = Replication::floor_ns(&self.forwarding, &self.cx);
+        let next_round_ns = (floor_ns.saturating_mul(5) / 4).min(self.cx.t.rto_max_ns / 4);
         self.cx.t.ack_delay_ns = self.ack_delay_ns.max(next_round_ns);
     }
 

@@ -57,7 +57,8 @@ impl Outbox {
     pub(crate) fn renumber(&mut self, renumbering: &Renumbering) {
         renumbering.set(&mut self.resets, |(limiter, _)| limiter);
         renumbering.set(&mut self.undated, |(limiter, ..)| limiter);
-        (self.returned).retain_mut(|(limiter, _)| renumbering.apply(limiter));
+        self.returned
+            .retain_mut(|(limiter, _)| renumbering.apply(limiter));
         self.effects.retain_mut(|effect| match effect {
             Effect::Note(Note::LimitDiffers { limiter, .. }) => renumbering.apply(limiter),
             _ => true,
@@ -75,7 +76,10 @@ impl Outbox {
 
     /// Queues a note unless it is throttled; false when the queue is full.
     pub(crate) fn note(&mut self, note: Note, now_ns: u64) -> bool {
-        !self.notes.admit(note, now_ns) || self.push(Effect::Note(note))
+        if !self.notes.admit(note, now_ns) {
+            return true;
+        }
+        self.push(Effect::Note(note))
     }
 
     pub(crate) fn key_was_reset(&mut self, limiter: RuleIdx, key: Key) {
@@ -145,13 +149,13 @@ impl Outbox {
             let Some(s) = cells.shelf(shelf) else {
                 continue;
             };
-            let (limiter, epoch, total) = (s.limiter, s.epoch, cells.remote_total(id));
+            let total = cells.remote_total(id);
             if total > 0 {
                 let key = cells.cell(id).key();
                 return Some(Effect::RemoteTotal {
-                    limiter,
+                    limiter: s.limiter,
                     key,
-                    epoch,
+                    epoch: s.epoch,
                     total,
                 });
             }

@@ -167,7 +167,8 @@ impl Ownership {
     /// Starts as member `me` with these exact limiters, and no peers. Requests that are parked or
     /// hold grants continue.
     pub fn restart(&mut self, me: u64, rules: BTreeSet<u64>) {
-        (self.roster, self.ledger) = (Roster::new(me, rules), Ledger::default());
+        self.roster = Roster::new(me, rules);
+        self.ledger = Ledger::default();
         self.out.clear();
         self.asker.forget(|_| true);
         self.gauges.doubt(|_| true);
@@ -254,21 +255,23 @@ impl Ownership {
     pub fn hold(&mut self, ticket: u64, claims: &[Claim], books: &mut dyn Books, times: Times) {
         let (asker, _, mut step) = self.parts(books, times);
         for (index, claim) in claims.iter().enumerate() {
-            asker.send_ask((ticket, index), (*claim, true), &mut step);
+            asker.send_ask((ticket, index), *claim, true, &mut step);
         }
     }
 
     /// Ends a request's claim with this index. A request that is still parked is abandoned.
     pub fn end(&mut self, claim: (u64, usize), how: Ending, books: &mut dyn Books, times: Times) {
+        let (ticket, _) = claim;
         self.with_queues(books, times, |queuer| {
-            queuer.leave(claim.0);
+            queuer.leave(ticket);
             queuer.asker.end(claim, how, queuer.step);
         });
     }
 
     /// Ends the oldest grant of a counter that any member holds until it is reported.
     pub fn report(&mut self, counter: Counter, how: Ending, books: &mut dyn Books, times: Times) {
-        asker::report(counter, how, &mut self.parts(books, times).2);
+        let (_, _, mut step) = self.parts(books, times);
+        asker::report(counter, how, &mut step);
     }
 
     /// Sends peers the weights of these ids, where they have changed.
@@ -292,7 +295,8 @@ impl Ownership {
 
     /// Processes an event of a channel.
     pub fn handle(&mut self, event: Event, books: &mut dyn Books, times: Times) {
-        (self.gauges).handle(event, &self.roster, books, &mut self.out);
+        self.gauges
+            .handle(event, &self.roster, books, &mut self.out);
         self.roster.handle(event, &mut self.out);
         if let Event::Closed(member) = event {
             self.out.retain(|out| out.to != member);
@@ -307,7 +311,9 @@ impl Ownership {
             Event::Message(from, message) => {
                 let reply = asker.handle(from, message, &mut step);
                 ledger.handle(from, message, &mut step);
-                if let Some((ticket, reply)) = reply.filter(|own| self.queues.contains(own.0)) {
+                if let Some((ticket, reply)) =
+                    reply.filter(|(ticket, _)| self.queues.contains(*ticket))
+                {
                     self.with_queues(books, times, |queuer| queuer.on_reply(ticket, reply));
                 }
             }
@@ -326,13 +332,15 @@ impl Ownership {
             self.roster.announce(&mut self.out);
         }
         self.gauges.advance(&self.roster, books, times.mono_ns);
-        let (me, mut for_peers) = (self.me(), Vec::new());
+        let me = self.me();
+        let mut for_peers = Vec::new();
         loop {
             while !self.out.is_empty() {
                 for out in std::mem::take(&mut self.out) {
-                    match out.to == me {
-                        true => self.handle(Event::Message(me, out.message), books, times),
-                        false => for_peers.push(out),
+                    if out.to == me {
+                        self.handle(Event::Message(me, out.message), books, times);
+                    } else {
+                        for_peers.push(out);
                     }
                 }
             }
@@ -348,7 +356,8 @@ impl Ownership {
                 });
             }
             for mark in self.queues.marks.drain(..) {
-                (self.gauges).set_mark(mark, &self.roster, books, &mut self.out);
+                self.gauges
+                    .set_mark(mark, &self.roster, books, &mut self.out);
             }
             if self.out.is_empty() {
                 return for_peers;

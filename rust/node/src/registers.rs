@@ -41,11 +41,16 @@ impl Changes {
     pub(crate) const MAX_BYTES: usize = 3 * SECTION_HEAD_BYTES + FLAG_BYTES * REGISTERS_PER_FRAME;
 
     pub(crate) fn bytes(&self) -> usize {
+        let manual_bytes = if self.manual.is_empty() {
+            0
+        } else {
+            SECTION_HEAD_BYTES + self.manual.len()
+        };
         3 * SECTION_HEAD_BYTES
             + ERA_BYTES * self.eras.len()
             + FLAG_BYTES * self.flags.len()
             + self.tombstones.len()
-            + (SECTION_HEAD_BYTES + self.manual.len()) * usize::from(!self.manual.is_empty())
+            + manual_bytes
     }
 
     pub(crate) fn eras_and_flags(&self) -> usize {
@@ -181,11 +186,9 @@ impl Registers {
     }
 
     pub(crate) fn eras(&self) -> impl Iterator<Item = EraEntry> + '_ {
-        let entry = |(limiter, (era, _)): (&u64, &(u32, u64))| EraEntry {
-            limiter: *limiter,
-            era: *era,
-        };
-        self.eras.iter().map(entry)
+        self.eras
+            .iter()
+            .map(|(&limiter, &(era, _))| EraEntry { limiter, era })
     }
 
     pub(crate) fn flags(&self) -> impl Iterator<Item = FlagEntry> + '_ {
@@ -271,8 +274,12 @@ impl Registers {
         let mut revived = BTreeMap::new();
         self.tombstones
             .expire(now, |tombstone, expiry, pos| match expiry {
-                Expiry::Lingers => _ = self.log.remove(&pos),
-                Expiry::Revived => _ = revived.insert(pos, *tombstone),
+                Expiry::Lingers => {
+                    self.log.remove(&pos);
+                }
+                Expiry::Revived => {
+                    revived.insert(pos, *tombstone);
+                }
                 Expiry::Dropped => dropped.push(*tombstone),
             });
         for tombstone in revived.into_values() {
@@ -326,9 +333,11 @@ impl Registers {
     /// Whether the next register after `cursor` may be sent. `is_lacked` says whether the peer may
     /// lack the one at a position.
     pub(crate) fn has_next(&self, cursor: u64, is_lacked: &dyn Fn(u64) -> bool) -> bool {
-        let next = || self.log.range(cursor + 1..).next();
-        self.has_changes_after(cursor)
-            && next().is_none_or(|(_, name)| !self.awaits_reset(name, cursor, is_lacked))
+        if !self.has_changes_after(cursor) {
+            return false;
+        }
+        let next = self.log.range(cursor + 1..).next();
+        next.is_none_or(|(_, name)| !self.awaits_reset(name, cursor, is_lacked))
     }
 
     /// One frame's worth of the registers that changed after `cursor`, and the next cursor. Flags
@@ -339,7 +348,8 @@ impl Registers {
         signed: bool,
         is_lacked: &dyn Fn(u64) -> bool,
     ) -> (Changes, u64) {
-        let (mut changes, mut end) = (Changes::default(), self.head);
+        let mut changes = Changes::default();
+        let mut end = self.head;
         for (pos, name) in self.log.range(cursor + 1..).take(REGISTERS_PER_FRAME) {
             let most_bytes = match name {
                 Name::Manual(_) => SECTION_HEAD_BYTES + ManualEntry::MAX_BYTES,
@@ -355,11 +365,14 @@ impl Registers {
                     limiter: *limiter,
                     era: self.era(*limiter),
                 }),
-                Name::Flag(flag) => changes.flags.extend(self.flag(*flag).filter(|_| signed)),
+                Name::Flag(_) if !signed => {}
+                Name::Flag(flag) => changes.flags.extend(self.flag(*flag)),
                 Name::Tombstone(tombstone) => tombstone.encode(&mut changes.tombstones),
                 Name::Manual((Kind::Exemption, _)) if !signed => {}
                 Name::Manual(name) => {
-                    (self.manual(name)).inspect(|entry| entry.encode(&mut changes.manual));
+                    if let Some(entry) = self.manual(name) {
+                        entry.encode(&mut changes.manual);
+                    }
                 }
             }
         }
@@ -384,7 +397,8 @@ impl Registers {
     }
 }
 
-fn flag_entry(flag: u64, (version, node, percent): FlagValue) -> FlagEntry {
+fn flag_entry(flag: u64, value: FlagValue) -> FlagEntry {
+    let (version, node, percent) = value;
     FlagEntry {
         flag,
         version,

@@ -22,24 +22,28 @@ impl Renumbering {
 
     /// Gives an item its new index. Returns false if its limiter is gone.
     pub fn apply(&self, limiter: &mut RuleIdx) -> bool {
-        self.get(*limiter).map(|new| *limiter = new).is_some()
+        let Some(new) = self.get(*limiter) else {
+            return false;
+        };
+        *limiter = new;
+        true
     }
 
     /// Renumbers the items of a set, in each of which `limiter` finds the index.
     pub fn set<K: Ord>(&self, set: &mut BTreeSet<K>, limiter: fn(&mut K) -> &mut RuleIdx) {
-        let renumbered = |mut item| self.apply(limiter(&mut item)).then_some(item);
-        *set = std::mem::take(set)
-            .into_iter()
-            .filter_map(renumbered)
-            .collect();
+        for mut item in std::mem::take(set) {
+            if self.apply(limiter(&mut item)) {
+                set.insert(item);
+            }
+        }
     }
 
     /// Renumbers the keys of a map.
     pub fn map<K: Ord, V>(&self, map: &mut BTreeMap<K, V>, limiter: fn(&mut K) -> &mut RuleIdx) {
-        let renumbered = |(mut key, value)| self.apply(limiter(&mut key)).then_some((key, value));
-        *map = std::mem::take(map)
-            .into_iter()
-            .filter_map(renumbered)
-            .collect();
+        for (mut key, value) in std::mem::take(map) {
+            if self.apply(limiter(&mut key)) {
+                map.insert(key, value);
+            }
+        }
     }
 }

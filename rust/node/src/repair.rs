@@ -122,12 +122,18 @@ impl Repairer {
         let now = cx.now.mono_ns;
         let peer = link.origin();
         let (r, first, n) = self.repairs.next_request(at, link.tx().srtt_ns, now)?;
-        let (limiter, epoch, origin, bits) = (r.limiter, r.epoch, r.origin, r.parts_log2);
+        let Repair {
+            limiter,
+            epoch,
+            origin,
+            parts_log2: bits,
+            ..
+        } = *r;
         let own = origin == cx.me;
         let idx = cx.cells.origins().find(origin);
         let whole = origin == ALL;
         let sums = match cx.cells.shelf_at(limiter, epoch) {
-            _ if whole => Self::whole_request_sums((limiter, epoch), bits, first, n as usize, cx),
+            _ if whole => Self::whole_request_sums(limiter, epoch, bits, first, n as usize, cx),
             Some(shelf) if own || idx.is_some() => {
                 let which = if own { None } else { idx };
                 cx.cells

@@ -54,7 +54,8 @@ impl Replication {
             LinkEvent::Up(_) => {
                 // spec: rep-12
                 stream.cursor = stream.resume.take().unwrap_or(self.log.start());
-                (stream.up_at, stream.register_cursor) = (self.log.head(), 0);
+                stream.up_at = self.log.head();
+                stream.register_cursor = 0;
                 stream.denial_cursor = 0;
                 let status = membership
                     .links()

@@ -71,6 +71,8 @@ pub(crate) fn of_range(range: Range<u64>) -> Retirement {
     }
 }
 
+/// Packs the epochs into `at_ms` as `1 | live_epochs7 | epoch_ns56`. Two live epochs of one second
+/// give `0x8200_0000_3b9a_ca00`.
 pub(crate) fn of_limiter(limiter: RetainedLimiter) -> Retirement {
     let live_epochs = u64::from(limiter.live_epochs.min(127));
     Retirement {
@@ -78,7 +80,7 @@ pub(crate) fn of_limiter(limiter: RetainedLimiter) -> Retirement {
             node: LIMITER_NODE,
             incarnation: limiter.name,
         },
-        at_ms: NEVER | live_epochs << EPOCH_BITS | limiter.epoch_ns.min((1 << EPOCH_BITS) - 1),
+        at_ms: NEVER | (live_epochs << EPOCH_BITS) | limiter.epoch_ns.min((1 << EPOCH_BITS) - 1),
         until_ms: limiter.until_ms,
     }
 }

@@ -12,6 +12,10 @@
 //!
 //! The midpoint is in units of 128 ms, so its lowest set bit gives the slot's width. Hits and debt
 //! are floating-point numbers, rounded down, that order like integers. spec: bkt-2, bkt-3
+//!
+//! For example, the slot from 1,024 ms to 1,536 ms has its midpoint at 1,280 ms, which is 10 units,
+//! or `0b1010`. The lowest set bit, 2, is half the width, so the slot spans units 8 to 12. Three
+//! hits, the first of them a quarter into the slot, have the count `3 << 10 | 256`.
 
 const UNIT_NS: u64 = 128_000_000;
 const MARK_BIT: u32 = 47;
@@ -75,26 +79,35 @@ impl Slot {
     }
 
     /// Thousandths of a hit that refill in `ns` at this slot's rate, rounded up.
+    ///
+    /// The rate code is `exponent6 | mantissa5`, for (32 + mantissa) / 2^(63 - exponent) hits per
+    /// nanosecond. The code `28 << 5` thus means 32 / 2^35, or about 0.93 hits per second.
     pub(crate) fn refill_milli(self, ns: u64) -> u64 {
-        let scaled = u128::from(32 + (self.rate & 31)) * u128::from(ns) * 1_000;
-        u64::try_from(scaled.div_ceil(1 << (63 - (self.rate >> 5 & 63)))).unwrap_or(u64::MAX)
+        let mantissa = self.rate & 31;
+        let exponent = (self.rate >> 5) & 63;
+        let scaled = u128::from(32 + mantissa) * u128::from(ns) * 1_000;
+        u64::try_from(scaled.div_ceil(1 << (63 - exponent))).unwrap_or(u64::MAX)
     }
 
     /// The slot that an epoch number stands for; `None` for the epoch of a window.
     pub fn of(epoch: u64) -> Option<Slot> {
-        let midpoint = epoch >> MIDPOINT_SHIFT & MIDPOINT_MASK;
+        let midpoint = (epoch >> MIDPOINT_SHIFT) & MIDPOINT_MASK;
+        // The lowest set bit: 0b1010 gives 0b0010.
         let half = midpoint & midpoint.wrapping_neg();
-        (epoch >> MARK_BIT == 1 && half > 0).then(|| Slot {
+        if epoch >> MARK_BIT != 1 || half == 0 {
+            return None;
+        }
+        Some(Slot {
             start_ns: (midpoint - half) * UNIT_NS,
             width_ns: 2 * half * UNIT_NS,
-            rate: u16::try_from(epoch >> 1 & u64::from(Slot::RATE_MAX)).unwrap_or(0),
+            rate: u16::try_from((epoch >> 1) & u64::from(Slot::RATE_MAX)).unwrap_or(0),
         })
     }
 
     /// The epoch number of its hits; that of its checkpoints is one more.
     pub fn epoch(self) -> u64 {
         let midpoint = ((self.start_ns + self.width_ns / 2) / UNIT_NS) & MIDPOINT_MASK;
-        1 << MARK_BIT | midpoint << MIDPOINT_SHIFT | u64::from(self.rate) << 1
+        (1 << MARK_BIT) | (midpoint << MIDPOINT_SHIFT) | (u64::from(self.rate) << 1)
     }
 
     pub(crate) fn holds_checkpoints(epoch: u64) -> bool {
@@ -108,7 +121,7 @@ impl Slot {
                 let first = first_ns % self.width_ns / (self.width_ns >> FIRST_BITS);
                 (
                     self.epoch(),
-                    compress(hits.into(), HITS_MANTISSA_BITS) << FIRST_BITS | first,
+                    (compress(hits.into(), HITS_MANTISSA_BITS) << FIRST_BITS) | first,
                 )
             }
             Record::Checkpoint(debt) => (self.epoch() | 1, compress(debt, DEBT_MANTISSA_BITS)),
@@ -131,22 +144,30 @@ impl Slot {
 
 /// The hits between two counts of any epoch. A checkpoint adds none.
 pub(crate) fn hits_between(epoch: u64, old: u32, new: u32) -> u32 {
-    let hits = |value| match Slot::of(epoch).map(|slot| slot.decode(epoch, value)) {
-        None => value,
+    hits_in(epoch, new).saturating_sub(hits_in(epoch, old))
+}
+
+/// The hits that a count of any epoch stands for.
+fn hits_in(epoch: u64, count: u32) -> u32 {
+    match Slot::of(epoch).map(|slot| slot.decode(epoch, count)) {
+        None => count,
         Some(Record::Hits { hits, .. }) => hits,
         Some(Record::Checkpoint(_)) => 0,
-    };
-    hits(new).saturating_sub(hits(old))
+    }
 }
 
 /// Merges two origins' counts of any epoch into one; 0 means none. A slot's hits take the earlier
 /// date, so the result never causes more debt than its parts. spec: rep-24
 pub(crate) fn combine(epoch: u64, a: u64, b: u64) -> u64 {
-    let Some(slot) = Slot::of(epoch).filter(|_| a > 0 && b > 0) else {
+    if a == 0 || b == 0 {
+        return a + b;
+    }
+    let Some(slot) = Slot::of(epoch) else {
         return a + b;
     };
-    let record = |value: u64| slot.decode(epoch, u32::try_from(value).unwrap_or(u32::MAX));
-    match (record(a), record(b)) {
+    let record_a = slot.decode(epoch, u32::try_from(a).unwrap_or(u32::MAX));
+    let record_b = slot.decode(epoch, u32::try_from(b).unwrap_or(u32::MAX));
+    match (record_a, record_b) {
         (
             Record::Hits { hits, first_ns },
             Record::Hits {
@@ -154,19 +175,25 @@ pub(crate) fn combine(epoch: u64, a: u64, b: u64) -> u64 {
                 first_ns: other_ns,
             },
         ) => {
-            let (hits, first_ns) = (hits.saturating_add(more), first_ns.min(other_ns));
-            slot.encode(Record::Hits { hits, first_ns }).1.into()
+            let (_, count) = slot.encode(Record::Hits {
+                hits: hits.saturating_add(more),
+                first_ns: first_ns.min(other_ns),
+            });
+            count.into()
         }
         _ => a.max(b),
     }
 }
 
 /// Encodes a value as a float with `bits` of mantissa, rounding down. Exact below 2^(`bits` + 1).
+///
+/// With 2 bits, 13 (`0b1101`) is shifted by 1 and becomes `(1 << 2) + 0b110`, or 10.
 fn compress(value: u64, bits: u32) -> u64 {
     let shift = (value >> bits).checked_ilog2().unwrap_or(0);
     (u64::from(shift) << bits) + (value >> shift)
 }
 
+/// The inverse of [`compress`]. With 2 bits, the code 10 gives `(10 - (1 << 2)) << 1`, or 12.
 fn expand(code: u64, bits: u32) -> u64 {
     let shift = (code >> bits).saturating_sub(1);
     (code - (shift << bits)) << shift

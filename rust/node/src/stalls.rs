@@ -42,9 +42,8 @@ impl Stalls {
     /// The longest stall that may have delayed collecting or sending an update up to `age_ns` old.
     /// spec: bnd-4
     pub(crate) fn stalled_ns(&self, age_ns: u64, now_ns: u64) -> u64 {
-        let within = |ns: u64| self.longest_ns(now_ns.saturating_sub(ns));
-        let leaves_ns = within(age_ns);
-        within(age_ns.saturating_add(leaves_ns))
+        let leaves_ns = self.longest_ns(now_ns.saturating_sub(age_ns));
+        self.longest_ns(now_ns.saturating_sub(age_ns.saturating_add(leaves_ns)))
     }
 
     fn push(&mut self, end_ns: u64, for_ns: u64) {
@@ -54,8 +53,8 @@ impl Stalls {
         self.kept.push_back((end_ns, for_ns));
         if self.kept.len() > STALLS_MAX {
             self.kept.pop_back();
-            if let Some(last) = self.kept.back_mut() {
-                last.0 = end_ns;
+            if let Some((last_end_ns, _)) = self.kept.back_mut() {
+                *last_end_ns = end_ns;
             }
         }
     }

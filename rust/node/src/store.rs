@@ -168,7 +168,7 @@ impl Cells {
         limiter: u16,
     ) -> impl DoubleEndedIterator<Item = (u64, u32)> + '_ {
         let shelves = self.by_epoch.range((limiter, 0)..=(limiter, u64::MAX));
-        shelves.map(|(name, at)| (name.1, *at))
+        shelves.map(|(&(_, epoch), &at)| (epoch, at))
     }
 
     /// The ids of a shelf's cells.
@@ -221,7 +221,8 @@ impl Cells {
             }
         };
         self.shelves[at as usize] = Some(Box::new(shelf));
-        self.live.insert((self.deadlines_ns(limiter, epoch).0, at));
+        let (end_ns, _) = self.deadlines_ns(limiter, epoch);
+        self.live.insert((end_ns, at));
         self.by_epoch.insert((limiter, epoch), at);
         Ok(at)
     }
@@ -307,13 +308,17 @@ impl Cells {
         let Some(c) = self.cells.get_mut(id) else {
             return;
         };
-        let (key, old, new) = (c.key(), c.emitted, c.own);
+        let key = c.key();
+        let old = c.emitted;
+        let new = c.own;
         c.emitted = new;
         c.pos = low_byte(pos);
         if let Some(s) = self.shelf_mut(shelf) {
             s.own_sum = move_sum(s.own_sum, key, old, new);
-            s.own_rows += u32::from(old == 0 && new > 0);
-            self.counts += u64::from(old == 0 && new > 0);
+            if old == 0 && new > 0 {
+                s.own_rows += 1;
+                self.counts += 1;
+            }
         }
     }
 
@@ -326,7 +331,8 @@ impl Cells {
         count: u32,
     ) -> Result<u32, Refused> {
         let cell = self.cells.get(id);
-        let (mut at, mut gap) = (cell.chain & CHAIN_MASK, None);
+        let mut at = cell.chain & CHAIN_MASK;
+        let mut gap = None;
         while at != CHAIN_END {
             let Some(chunk) = self.chunks.get_mut(at) else {
                 break;
@@ -384,7 +390,7 @@ impl Cells {
                     ..Chunk::default()
                 };
                 let new = self.chunks.insert(chunk).ok_or(Refused::Full)?;
-                cell.chain = cell.chain & !CHAIN_MASK | new;
+                cell.chain = (cell.chain & !CHAIN_MASK) | new;
                 s.chunk_count += 1;
                 self.chunk_usage.add(s.limiter);
                 (new, 0)
@@ -401,8 +407,10 @@ impl Cells {
     fn account(&mut self, shelf: u32, origin: OriginIdx, key: Key, old: u32, new: u32) {
         if let Some(s) = self.sum_of(shelf, origin) {
             s.sum = move_sum(s.sum, key, old, new);
-            s.rows += u32::from(old == 0);
-            self.counts += u64::from(old == 0);
+            if old == 0 {
+                s.rows += 1;
+                self.counts += 1;
+            }
         }
     }
 
@@ -437,7 +445,9 @@ impl Cells {
     /// Calls `f` with one origin's digest on every shelf.
     pub(crate) fn each_sum(&mut self, origin: OriginIdx, f: &mut dyn FnMut(&mut OriginSum)) {
         for s in self.shelves.iter_mut().flatten() {
-            s.origin_mut(origin).into_iter().for_each(&mut *f);
+            if let Some(sum) = s.origin_mut(origin) {
+                f(sum);
+            }
         }
     }
 
@@ -448,9 +458,10 @@ impl Cells {
 
     /// Sum of all origins but this incarnation.
     pub(crate) fn remote_total(&self, id: u32) -> u64 {
-        let overlaps = |s: &&Shelf| s.overlaps_archive() && Slot::of(s.epoch).is_none();
-        if let Some(shelf) = self.shelf(self.cell(id).shelf).filter(overlaps) {
-            return self.compacted_total(shelf, id);
+        if let Some(shelf) = self.shelf(self.cell(id).shelf) {
+            if shelf.overlaps_archive() && Slot::of(shelf.epoch).is_none() {
+                return self.compacted_total(shelf, id);
+            }
         }
         let mut total = 0u64;
         self.each_origin(id, &mut |_, count| total += u64::from(count));
@@ -522,7 +533,13 @@ pub(crate) fn low_half(pos: u64) -> u32 {
     u32::try_from(pos & u64::from(u32::MAX)).unwrap_or(0)
 }
 
-fn move_sum(sum: u64, key: Key, old: u32, new: u32) -> u64 {
-    let digest = |count| if count > 0 { row_digest(key, count) } else { 0 };
-    sum.wrapping_sub(digest(old)).wrapping_add(digest(new))
+/// A digest in which a key's count `old` is replaced by `new`. A count of 0 has no part in it.
+fn move_sum(mut sum: u64, key: Key, old: u32, new: u32) -> u64 {
+    if old > 0 {
+        sum = sum.wrapping_sub(row_digest(key, old));
+    }
+    if new > 0 {
+        sum = sum.wrapping_add(row_digest(key, new));
+    }
+    sum
 }

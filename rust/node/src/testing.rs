@@ -29,10 +29,8 @@ pub(crate) fn connected(peers: u16) -> (Membership, Context) {
         limiters: vec![limiter],
         tunables: Tunables::default(),
     };
-    let (mut membership, mut cx) = (
-        Membership::new(&config, SECOND),
-        Context::new(config, SECOND),
-    );
+    let mut membership = Membership::new(&config, SECOND);
+    let mut cx = Context::new(config, SECOND);
     let addrs: Vec<_> = (1..=peers)
         .map(|port| SocketAddr::from(([127, 0, 0, 1], port)))
         .collect();

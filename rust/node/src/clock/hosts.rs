@@ -45,6 +45,10 @@ fn offset_ns(base_ns: i128, now: Now) -> i64 {
     i64::try_from(offset_ns).unwrap_or(i64::MAX).max(-i64::MAX)
 }
 
+fn is_near(a_ns: i64, b_ns: i64) -> bool {
+    u128::from(a_ns.abs_diff(b_ns)) <= JUMP_NS
+}
+
 impl Hosts {
     pub(super) fn new(now_ns: u64) -> Self {
         Hosts {
@@ -64,7 +68,8 @@ impl Hosts {
         let jumped = before.is_some_and(|before| before.abs_diff(base_ns) > JUMP_NS);
         if jumped {
             self.undisturbed_since_ns = now.mono_ns;
-            (self.has_jumped, self.inherited_ns) = (true, 0);
+            self.has_jumped = true;
+            self.inherited_ns = 0;
         } else if before.is_none() && u128::from(host_ns.abs_diff(now.cluster_ns)) > JUMP_NS {
             self.inherited_ns = ESTABLISHED_NS;
         }
@@ -97,10 +102,10 @@ impl Hosts {
             return None;
         }
         let mut votes = vec![offset_ns(self.base_ns?, now)];
-        let is_near = |a: i64, b: i64| u128::from(a.abs_diff(b)) <= JUMP_NS;
         for (peer, sample) in heard {
-            self.age_ns(peer, now.mono_ns)
-                .filter(|age| *age < ESTABLISHED_NS)?;
+            if self.age_ns(peer, now.mono_ns)? >= ESTABLISHED_NS {
+                return None;
+            }
             let report = self.peers.get(&peer)?;
             let vote = offset_ns(report.base_ns, now);
             // A jump of this member's monotonic clock outdates reports, and no peer resends them.
@@ -135,7 +140,8 @@ impl Hosts {
     pub(super) fn on_report(
         &mut self,
         peer: u64,
-        (offset_ms, age_ms): (i64, u64),
+        offset_ms: i64,
+        age_ms: u64,
         sent_ns: u64,
         now_ns: u64,
     ) {

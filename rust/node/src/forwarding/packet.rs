@@ -8,6 +8,7 @@ use gabion_wire::{encode_spread, Origin, SpreadRow, MAX_FRAME_BYTES};
 
 use crate::context::Context;
 use crate::forwarding::{Forwarding, Packet, Update};
+use crate::frame::varint_len;
 use crate::store::origins::{OriginIdx, NO_ORIGIN};
 
 /// Bytes of sections in a packet: what is left of a frame after header, ack and trailer.
@@ -37,7 +38,9 @@ impl Forwarding {
         let mut builder = Builder::new(cx.now.mono_ns);
         let mut counts = Vec::new();
         let mut done = 0;
-        for run in rows.chunk_by(|a, b| (a.0, a.1) == (b.0, b.1)) {
+        for run in rows
+            .chunk_by(|(shelf_a, id_a, _), (shelf_b, id_b, _)| shelf_a == shelf_b && id_a == id_b)
+        {
             if builder.packets.len() >= most {
                 break;
             }
@@ -76,13 +79,14 @@ impl Forwarding {
             let (name, count) = if *origin == NO_ORIGIN {
                 (None, cell.emitted)
             } else {
-                let Ok(i) = counts.binary_search_by_key(origin, |c| c.0) else {
+                let Ok(i) = counts.binary_search_by_key(origin, |(held, _)| *held) else {
                     continue;
                 };
                 let Some(name) = cx.cells.origins().name(*origin) else {
                     continue;
                 };
-                (Some(name), counts[i].1)
+                let (_, count) = counts[i];
+                (Some(name), count)
             };
             if count > 0 {
                 builder.push((limiter, shelf.epoch), cell.key(), name, count);
@@ -133,13 +137,10 @@ impl Builder {
             self.scope = scope;
         }
         self.most += self.cost(key, name, count);
-        let origin = name.map_or(0, |name| match self.number(name) {
-            Some(number) => number,
-            None => {
-                self.origins.push(name);
-                self.origins.len()
-            }
-        });
+        let origin = match name {
+            Some(name) => self.intern(name),
+            None => 0,
+        };
         self.rows.push(SpreadRow {
             key,
             origin: u16::try_from(origin).unwrap_or(0),
@@ -149,21 +150,32 @@ impl Builder {
         self.foreign += u64::from(name.is_some());
     }
 
+    /// The number of an origin in the open section, which gains it if necessary.
+    fn intern(&mut self, name: Origin) -> usize {
+        if let Some(number) = self.number(name) {
+            return number;
+        }
+        self.origins.push(name);
+        self.origins.len()
+    }
+
     fn number(&self, name: Origin) -> Option<usize> {
         self.origins.iter().position(|o| *o == name).map(|i| i + 1)
     }
 
     /// The most bytes a row adds.
     fn cost(&self, key: gabion_rule::Key, name: Option<Origin>, count: u32) -> usize {
-        let new_section = self.rows.is_empty();
-        let new_key = self.rows.last().is_none_or(|row| row.key != key);
-        let new_origin = name.is_some_and(|name| self.number(name).is_none());
-        let count_bytes = (u32::BITS - (count | 1).leading_zeros()).div_ceil(7) as usize;
-        usize::from(new_section) * SECTION_BYTES
-            + usize::from(new_key) * KEY_BYTES
-            + usize::from(new_origin) * ORIGIN_BYTES
-            + NUMBER_BYTES
-            + count_bytes
+        let mut bytes = NUMBER_BYTES + varint_len(count);
+        if self.rows.is_empty() {
+            bytes += SECTION_BYTES;
+        }
+        if self.rows.last().is_none_or(|row| row.key != key) {
+            bytes += KEY_BYTES;
+        }
+        if name.is_some_and(|name| self.number(name).is_none()) {
+            bytes += ORIGIN_BYTES;
+        }
+        bytes
     }
 
     fn close_section(&mut self) {

@@ -105,7 +105,7 @@ impl Tx {
     /// The oldest dirty log position in flight.
     pub(crate) fn oldest_range(&self) -> Option<u64> {
         let ranges = self.in_flight.iter().filter_map(|s| s.carried.range);
-        ranges.map(|r| r.0).min()
+        ranges.map(|(from, _)| from).min()
     }
 
     /// Whether a dirty log position is in flight.
@@ -228,9 +228,11 @@ fn ring_slot(seq: u64) -> usize {
     usize::try_from(seq % RING as u64).unwrap_or(0)
 }
 
+/// Whether an ack's bitmap has a frame. Bit 0 stands for the one before the largest, so the
+/// largest 10 with the bitmap `0b101` covers frames 9 and 7.
 fn covered(ack: &Ack, seq: u64) -> bool {
     match ack.largest.checked_sub(seq + 1) {
-        Some(i) if i < 64 => ack.before >> i & 1 == 1,
+        Some(i) if i < 64 => (ack.before >> i) & 1 == 1,
         _ => false,
     }
 }

@@ -9,16 +9,19 @@ pub(super) fn canonical(addr: SocketAddr) -> SocketAddr {
 
 /// Identifies a peer by address when its node id is unknown. FNV-1a; never 0. spec: link-12
 pub(crate) fn address_hash(addr: SocketAddr) -> u64 {
-    let mut h = 0xcbf2_9ce4_8422_2325u64;
-    let mut eat = |bytes: &[u8]| {
-        for b in bytes {
-            h = (h ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3);
-        }
+    let hash = match addr.ip() {
+        IpAddr::V4(ip) => fnv1a(FNV_OFFSET_BASIS, &ip.octets()),
+        IpAddr::V6(ip) => fnv1a(FNV_OFFSET_BASIS, &ip.octets()),
     };
-    match addr.ip() {
-        IpAddr::V4(ip) => eat(&ip.octets()),
-        IpAddr::V6(ip) => eat(&ip.octets()),
+    fnv1a(hash, &addr.port().to_le_bytes()).max(1)
+}
+
+const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+const FNV_PRIME: u64 = 0x0100_0000_01b3;
+
+fn fnv1a(mut hash: u64, bytes: &[u8]) -> u64 {
+    for byte in bytes {
+        hash = (hash ^ u64::from(*byte)).wrapping_mul(FNV_PRIME);
     }
-    eat(&addr.port().to_le_bytes());
-    h.max(1)
+    hash
 }

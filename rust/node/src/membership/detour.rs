@@ -78,7 +78,7 @@ impl Link {
     pub(crate) fn is_overdue(&self, now_ns: u64, t: &Tunables) -> bool {
         // The wait doubles with each hello, so this is the second at least.
         let repeats_hello = self.handshake.hello_wait_ns >= 4 * t.hello_min_ns;
-        self.misses_keepalive(now_ns, t) || self.wants_hello() && repeats_hello
+        self.misses_keepalive(now_ns, t) || (self.wants_hello() && repeats_hello)
     }
 
     fn misses_keepalive(&self, now_ns: u64, t: &Tunables) -> bool {

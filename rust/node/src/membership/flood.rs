@@ -45,14 +45,16 @@ pub(crate) struct Flood {
     unlisted: Budget,
     replies_per_s: u64,
     /// Tokens for replies to unlisted sources, and when they were last refilled.
-    replies: (u64, u64),
+    replies_left: u64,
+    replies_refilled_ns: u64,
 }
 
 impl Flood {
     pub(crate) fn new(replies_per_s: u64, now_ns: u64) -> Flood {
         Flood {
             replies_per_s,
-            replies: (replies_per_s, now_ns),
+            replies_left: replies_per_s,
+            replies_refilled_ns: now_ns,
             sources: vec![Budget::new(STRANGER_FRAMES_PER_S); STRANGER_SOURCES],
             unlisted: Budget::new(UNLISTED_FRAMES_PER_S),
         }
@@ -60,28 +62,36 @@ impl Flood {
 
     /// Takes one reply to an unlisted source from the budget, if there is one. spec: link-4
     pub(super) fn take_reply(&mut self, now_ns: u64) -> bool {
-        let (left, since_ns) = &mut self.replies;
         let gained = now_ns
-            .saturating_sub(*since_ns)
+            .saturating_sub(self.replies_refilled_ns)
             .saturating_mul(self.replies_per_s)
             / SECOND;
         if gained > 0 {
-            (*left, *since_ns) = ((*left + gained).min(self.replies_per_s), now_ns);
+            self.replies_left = (self.replies_left + gained).min(self.replies_per_s);
+            self.replies_refilled_ns = now_ns;
         }
-        let allowed = *left > 0;
-        *left -= u64::from(allowed);
-        allowed
+        if self.replies_left == 0 {
+            return false;
+        }
+        self.replies_left -= 1;
+        true
     }
 
     /// Whether a frame from an unverified session is within its budgets.
     pub(crate) fn admits(&mut self, from: SocketAddr, listed: bool, now_ns: u64) -> bool {
         let hash = address_hash(from);
         // Reduce before converting: with a 32-bit usize, all sources would otherwise map to 0.
-        let at = usize::try_from((hash ^ hash >> 32) % STRANGER_SOURCES as u64).unwrap_or(0);
+        let at = usize::try_from((hash ^ (hash >> 32)) % STRANGER_SOURCES as u64).unwrap_or(0);
         let Some(source) = self.sources.get_mut(at) else {
             return false;
         };
-        source.take(now_ns) && (listed || self.unlisted.take(now_ns))
+        if !source.take(now_ns) {
+            return false;
+        }
+        if listed {
+            return true;
+        }
+        self.unlisted.take(now_ns)
     }
 }
 

@@ -27,7 +27,8 @@ impl Membership {
         let Some(link) = self.links.get_mut(at) else {
             return;
         };
-        let (now, period_ns) = (cx.now.mono_ns, cx.t.idle_heartbeat_ns);
+        let now = cx.now.mono_ns;
+        let period_ns = cx.t.idle_heartbeat_ns;
         let early = if plan.wants_ack() {
             period_ns / KEEPALIVE_EARLY_PART
         } else {
@@ -149,7 +150,7 @@ impl Membership {
         let now = cx.now.mono_ns;
         let link = self.links.get(at)?;
         let timed = link.wants_hello() && now >= link.handshake.hello_next_ns && !cx.leaving;
-        if !(timed || link.handshake.hello_owed && self.may_reply(at, cx)) {
+        if !timed && (!link.handshake.hello_owed || !self.may_reply(at, cx)) {
             return None;
         }
         let header = self.header(1, FLAG_INTRODUCTION, cx);
@@ -202,12 +203,10 @@ impl Membership {
         };
         let auth = self.keys.as_ref().map(|ring| Auth { ring, receiver });
         let mut w = FrameWriter::new(buf, &self.header(link.tx.next_seq, flags, cx), auth).ok()?;
-        if let Some(ack) = peer
-            .window
-            .ack(link.rx.delay_us(cx.now.mono_ns))
-            .filter(|_| plan.ack)
-        {
-            w.ack(&ack).ok()?;
+        if plan.ack {
+            if let Some(ack) = peer.window.ack(link.rx.delay_us(cx.now.mono_ns)) {
+                w.ack(&ack).ok()?;
+            }
         }
         Some(w)
     }

@@ -104,7 +104,8 @@ impl Exchange {
     pub(super) fn receive(&mut self, seq: u64, status: Status) -> bool {
         let newer = seq > self.received_seq;
         if newer {
-            (self.received, self.received_seq) = (Some(status), seq);
+            self.received = Some(status);
+            self.received_seq = seq;
         }
         newer
     }
@@ -295,7 +296,8 @@ impl Link {
 
     /// Asks the peer for the digests of all origins.
     pub(crate) fn ask_for_digests(&mut self) {
-        (self.handshake.ask_digests, self.handshake.hello_owed) = (true, true);
+        self.handshake.ask_digests = true;
+        self.handshake.hello_owed = true;
     }
 
     /// Records that the peer lacks rows that only repair can deliver.
@@ -329,29 +331,28 @@ impl Link {
 
     /// When a hello, a keepalive, an ack or a timeout is next due.
     pub(crate) fn deadline_ns(&self, cx: &Context) -> u64 {
-        let (now, hello) = (cx.now.mono_ns, &self.handshake);
+        let now = cx.now.mono_ns;
+        let hello = &self.handshake;
         let mut soonest = u64::MAX;
-        let mut by = |ns: u64| soonest = soonest.min(ns);
         if hello.hello_owed {
-            by(now.max(hello.replied_ns + REPLY_GAP_NS));
+            soonest = now.max(hello.replied_ns + REPLY_GAP_NS);
         }
         if self.wants_hello() && !cx.leaving {
-            by(hello.hello_next_ns);
+            soonest = soonest.min(hello.hello_next_ns);
         }
         if self.up {
-            by(self.last_in_ns + cx.t.peer_timeout_ns * self.slow);
-            by(if cx.leaving {
+            let keepalive_ns = if cx.leaving {
                 now
             } else {
                 self.keepalive_next_ns
-            });
-            self.rx
-                .deadline_ns()
-                .into_iter()
-                .chain(self.tx.deadline_ns(&cx.t))
-                .for_each(by);
+            };
+            soonest = soonest
+                .min(self.last_in_ns + cx.t.peer_timeout_ns * self.slow)
+                .min(keepalive_ns)
+                .min(self.rx.deadline_ns().unwrap_or(u64::MAX))
+                .min(self.tx.deadline_ns(&cx.t).unwrap_or(u64::MAX));
         } else if !self.configured {
-            by(self.last_in_ns + PROVISIONAL_LIFE_NS);
+            soonest = soonest.min(self.last_in_ns + PROVISIONAL_LIFE_NS);
         }
         soonest
     }

@@ -69,14 +69,13 @@ impl Links {
     }
 
     pub(super) fn insert(&mut self, mut link: Link) -> usize {
-        let at = self
-            .slots
-            .iter()
-            .position(Option::is_none)
-            .unwrap_or_else(|| {
+        let at = match self.slots.iter().position(Option::is_none) {
+            Some(free) => free,
+            None => {
                 self.slots.push(None);
                 self.slots.len() - 1
-            });
+            }
+        };
         self.by_address.insert(link.addr, at);
         link.id = at;
         self.slots[at] = Some(link);
@@ -120,7 +119,8 @@ impl Links {
     /// A link sent a frame, so the turn passes to the next one unless it `goes_on`.
     pub(super) fn pass_turn(&mut self, at: usize, goes_on: bool) {
         self.reserve_seq(self.get(at).map_or(0, |link| link.tx.next_seq - 1));
-        self.turn = (at + usize::from(!goes_on)) % self.slots.len();
+        let next = if goes_on { at } else { at + 1 };
+        self.turn = next % self.slots.len();
     }
 }
 

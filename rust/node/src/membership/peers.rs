@@ -112,9 +112,11 @@ impl Membership {
         cx.due.invalidate();
         let now = cx.now.mono_ns;
         // The echo may match another link's nonce, if the peer replies from another address.
-        let proves =
-            |l: &Link| l.handshake.my_nonce != 0 && hello.echo == Some(l.handshake.my_nonce);
-        let proven = (0..self.links.len()).find(|at| self.links.get(*at).is_some_and(proves));
+        let proven = self
+            .links
+            .iter()
+            .find(|l| l.handshake.my_nonce != 0 && hello.echo == Some(l.handshake.my_nonce))
+            .map(Link::id);
         let name = Origin {
             node: h.node,
             incarnation: h.incarnation,
@@ -185,7 +187,8 @@ impl Membership {
         link.rx = crate::membership::acks::Rx::default();
         link.relaying.forget_peer();
         link.status = Default::default();
-        (link.differences, link.enforces) = Default::default();
+        link.differences = Default::default();
+        link.enforces = Vec::new();
         link.ordinal = None;
         self.links.set_peer(at, Some(peer));
         self.heard(at, cx);
@@ -215,7 +218,8 @@ impl Membership {
         };
         peer.nonce = nonce;
         link.status.restart();
-        (link.differences, link.enforces) = Default::default();
+        link.differences = Default::default();
+        link.enforces = Vec::new();
         link.ordinal = None;
         peer.window = ReplayWindow::new(peer.origin.incarnation, peer.session);
         link.rx = crate::membership::acks::Rx::default();
@@ -227,17 +231,18 @@ impl Membership {
 
     /// Resolves two links that lead to one member. True if `new` takes over from `old`.
     fn prefer(&mut self, new: usize, old: usize, cx: &mut Context) -> bool {
-        let configured = |at: usize| self.links.get(at).is_some_and(|l| l.configured);
+        let is_new_configured = self.links.get(new).is_some_and(|l| l.configured);
+        let is_old_configured = self.links.get(old).is_some_and(|l| l.configured);
         let up = self.links.get(old).is_some_and(|l| l.up);
-        if (configured(new) && !configured(old)) || !up {
-            if configured(old) {
+        if (is_new_configured && !is_old_configured) || !up {
+            if is_old_configured {
                 self.links.set_peer(old, None);
             } else {
                 self.remove_link(old, cx);
             }
             return true;
         }
-        if configured(new) {
+        if is_new_configured {
             if let Some(link) = self.links.get_mut(new) {
                 link.alias_of = Some(old);
                 link.handshake.hello_owed = false;
@@ -264,7 +269,8 @@ impl Membership {
         link.caught_up = false;
         link.handshake.hello_wait_ns = cx.t.hello_min_ns;
         link.handshake.hello_next_ns = now + cx.t.hello_min_ns;
-        let (addr, Some(name)) = (link.addr, link.origin()) else {
+        let addr = link.addr;
+        let Some(name) = link.origin() else {
             return;
         };
         link.keepalive_next_ns = now + cx.t.idle_heartbeat_ns * (1 + at as u64 % link.slow);
@@ -366,7 +372,9 @@ impl Membership {
                 });
             }
         }
-        found.into_iter().for_each(|n| cx.note(n));
+        for note in found {
+            cx.note(note);
+        }
     }
 
     fn take_down(&mut self, at: usize, restarts: bool, cx: &mut Context) {
@@ -384,7 +392,8 @@ impl Membership {
         link.handshake.hello_wait_ns = cx.t.hello_min_ns;
         link.tx.forget();
         link.sparse = false;
-        let (addr, node) = (link.addr, link.origin().map_or(0, |o| o.node));
+        let addr = link.addr;
+        let node = link.origin().map_or(0, |o| o.node);
         self.free_aliases(at, cx);
         self.count_peers(cx);
         let was_last = self.links.iter().all(|l| !l.up);

@@ -27,6 +27,23 @@ fn refers_to(link: &Link, name: u64) -> bool {
     name == address_hash(link.addr) || link.origin().is_some_and(|o| o.node == name)
 }
 
+/// Whether a link's peer has recently announced peers that it cannot reach.
+fn has_announced(link: &Link, now_ns: u64) -> bool {
+    link.up
+        && !link.relaying.unreached.is_empty()
+        && now_ns < link.relaying.unreached_ns + ANNOUNCED_FOR_NS
+}
+
+/// Whether a link's peer has recently announced that it cannot reach the peer of `other`.
+fn cannot_reach(link: &Link, other: &Link, now_ns: u64) -> bool {
+    has_announced(link, now_ns)
+        && link
+            .relaying
+            .unreached
+            .iter()
+            .any(|name| refers_to(other, *name))
+}
+
 impl Membership {
     /// The configured peers with which this member lacks two-way contact.
     fn unreached(&self, cx: &Context) -> Vec<u64> {
@@ -64,14 +81,25 @@ impl Membership {
         }
     }
 
+    /// Whether a member with a lower node id reaches both ends, and so relays instead.
+    fn has_lower_relay(&self, origin: &Link, target: &Link, cx: &Context) -> bool {
+        let now = cx.now.mono_ns;
+        self.links
+            .iter()
+            .filter(|l| l.up && l.hears_us(now, &cx.t))
+            .filter(|l| l.origin().is_some_and(|o| o.node < cx.me.node))
+            .filter(|l| !std::ptr::eq(*l, target) && !cannot_reach(l, target, now))
+            .any(|l| {
+                !std::ptr::eq(l, origin)
+                    && !cannot_reach(l, origin, now)
+                    && !cannot_reach(origin, l, now)
+            })
+    }
+
     /// Recomputes which origins this member relays to each peer.
     pub(crate) fn choose_relays(&mut self, cx: &mut Context) {
         let now = cx.now.mono_ns;
-        let fresh = |l: &Link| {
-            l.up && !l.relaying.unreached.is_empty()
-                && now < l.relaying.unreached_ns + ANNOUNCED_FOR_NS
-        };
-        let any_announced = self.links.iter().any(fresh);
+        let any_announced = self.links.iter().any(|l| has_announced(l, now));
         let relaying = self.links.iter().any(|l| !l.relaying.relay_of.is_empty());
         if !any_announced && !relaying {
             return;
@@ -83,32 +111,10 @@ impl Membership {
             if !target.up || target.alias_of.is_some() {
                 continue;
             }
-            // Whether `l` has announced that it cannot reach `other`.
-            let cannot_reach = |l: &Link, other: &Link| {
-                fresh(l)
-                    && l.relaying
-                        .unreached
-                        .iter()
-                        .any(|name| refers_to(other, *name))
-            };
-            let reaches_target = |l: &&Link| !std::ptr::eq(*l, target) && !cannot_reach(l, target);
-            // Whether a member with a lower node id reaches both ends, and so relays instead.
-            let lower = |origin: &Link| {
-                self.links
-                    .iter()
-                    .filter(|l| l.up && l.hears_us(now, &cx.t))
-                    .filter(|l| l.origin().is_some_and(|o| o.node < cx.me.node))
-                    .filter(reaches_target)
-                    .any(|l| {
-                        !std::ptr::eq(l, origin)
-                            && !cannot_reach(l, origin)
-                            && !cannot_reach(origin, l)
-                    })
-            };
             let wanted: Vec<_> = self
                 .links
                 .iter()
-                .filter(|l| cannot_reach(l, target) && !lower(l))
+                .filter(|l| cannot_reach(l, target, now) && !self.has_lower_relay(l, target, cx))
                 .filter_map(Link::origin)
                 .collect();
             let Some(link) = self.links.get_mut(to) else {
@@ -140,22 +146,29 @@ impl Membership {
             .filter(|l| now < l.last_in_ns() + 2 * crate::limits::SECOND)
             .map(|l| Note::OneWay { addr: l.addr })
             .collect();
-        notes.into_iter().for_each(|n| cx.note(n));
+        for note in notes {
+            cx.note(note);
+        }
     }
 
     pub(crate) fn on_heard(&mut self, at: usize, heard: &Heard<'_>, cx: &mut Context) {
         let now = cx.now.mono_ns;
-        if let (true, Some(link)) = (heard.silent, self.links.get_mut(at)) {
-            link.relaying.unreached = heard.ids.take(MAX_UNREACHED).collect();
-            link.relaying.unreached_ns = now;
+        if heard.silent {
+            if let Some(link) = self.links.get_mut(at) {
+                link.relaying.unreached = heard.ids.take(MAX_UNREACHED).collect();
+                link.relaying.unreached_ns = now;
+            }
         }
         self.choose_relays(cx);
     }
 
     /// The links to which rows of `origin` are relayed when they arrive on link `from`.
     pub(crate) fn relay_targets(&self, origin: Origin, from: usize) -> Vec<usize> {
-        let links = self.links.iter().take_while(|_| self.relays.active);
-        links
+        if !self.relays.active {
+            return Vec::new();
+        }
+        self.links
+            .iter()
             .filter(|l| l.id != from && l.relays(origin))
             .map(Link::id)
             .collect()

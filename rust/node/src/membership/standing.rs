@@ -7,7 +7,6 @@ use gabion_wire::Origin;
 
 use crate::api::Note;
 use crate::context::Context;
-use crate::membership::link::Link;
 use crate::membership::Membership;
 
 /// A member's rank among the live members, and the replication delay to them.
@@ -43,25 +42,37 @@ impl Membership {
                 continue;
             };
             if *seen.entry(place).or_insert(origin) != origin {
-                let (node, addr) = (origin.node, link.addr);
-                found.push(Note::DuplicatePlace { place, node, addr });
+                found.push(Note::DuplicatePlace {
+                    place,
+                    node: origin.node,
+                    addr: link.addr,
+                });
             }
         }
-        found.into_iter().for_each(|note| cx.note(note));
+        for note in found {
+            cx.note(note);
+        }
     }
 
     pub(crate) fn standing(&self, floor_ns: u64, cx: &Context) -> Standing {
         let me = (cx.me.node, cx.me.incarnation);
-        let live = |link: &&Link| link.up && link.alias_of.is_none();
         let mut standing = Standing {
             members: 1,
             ..Standing::default()
         };
         let mut trip_ns = 0;
-        for link in self.links.iter().filter(live) {
+        for link in self
+            .links
+            .iter()
+            .filter(|link| link.up && link.alias_of.is_none())
+        {
             standing.members += 1;
-            let before = |origin: Origin| (origin.node, origin.incarnation) < me;
-            standing.place += usize::from(link.origin().is_some_and(before));
+            if link
+                .origin()
+                .is_some_and(|origin| (origin.node, origin.incarnation) < me)
+            {
+                standing.place += 1;
+            }
             trip_ns = trip_ns.max(link.tx.srtt_ns);
         }
         standing.news_ns = floor_ns.saturating_add(trip_ns / 2);

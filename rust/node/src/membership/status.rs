@@ -77,13 +77,14 @@ impl Membership {
     pub(crate) fn take_status(
         &mut self,
         at: usize,
-        (plan, bytes): (&mut Plan, usize),
+        plan: &mut Plan,
+        bytes: usize,
         cx: &Context,
     ) -> Option<Status> {
-        let link = self
-            .links
-            .get_mut(at)
-            .filter(|link| link.status.owed && plan.take(bytes))?;
+        let link = self.links.get_mut(at)?;
+        if !link.status.owed || !plan.take(bytes) {
+            return None;
+        }
         link.status.owed = false;
         let mut status = Status::default();
         status.key_fingerprint = self.key_fingerprint;
@@ -108,7 +109,8 @@ impl Membership {
             let Some(link) = self.links.get_mut(at) else {
                 return;
             };
-            let (Some(limiter), theirs) = (ours, entry.digest) else {
+            let theirs = entry.digest;
+            let Some(limiter) = ours else {
                 link.differences.heard_unknown(entry.limiter, entry.digest);
                 continue;
             };
@@ -133,22 +135,27 @@ impl Membership {
 
     /// Removes what is known of each peer's limits, to be compared with those of a reload.
     pub(crate) fn take_limits(&mut self, limiters: &Limiters) -> Vec<(usize, Vec<LimitEntry>)> {
-        let take = |link: &mut Link| {
+        let mut taken = Vec::new();
+        for link in self.links.iter_mut() {
             let differences = std::mem::take(&mut link.differences);
             let enforces = std::mem::take(&mut link.enforces);
-            let shared = (0..limiters.len()).zip(enforces);
-            let shared = shared.filter(|(_, is_shared)| *is_shared);
-            let name = |at| limiters.listed_name(at, false);
-            let differing = differences.differing.into_iter();
-            // The map keeps the last entry of each limiter.
-            let all = (shared.map(|(at, _)| (name(at), limiters[at].digest)))
-                .chain(differing.map(|(at, digest)| (name(at.into()), digest)))
-                .chain(differences.not_here);
-            let entries = BTreeMap::from_iter(all).into_iter();
-            let entries = entries.map(|(limiter, digest)| LimitEntry { limiter, digest });
-            (link.id, entries.collect())
-        };
-        self.links.iter_mut().map(take).collect()
+            // The map keeps the last digest of each limiter.
+            let mut digests = BTreeMap::new();
+            for (at, is_shared) in (0..limiters.len()).zip(enforces) {
+                if is_shared {
+                    digests.insert(limiters.listed_name(at, false), limiters[at].digest);
+                }
+            }
+            for (at, digest) in differences.differing {
+                digests.insert(limiters.listed_name(at.into(), false), digest);
+            }
+            digests.extend(differences.not_here);
+            let entries = digests
+                .into_iter()
+                .map(|(limiter, digest)| LimitEntry { limiter, digest });
+            taken.push((link.id, entries.collect()));
+        }
+        taken
     }
 
     /// Stores a peer's status and returns how it relates to the last; `None` if it is out of date.
@@ -156,19 +163,23 @@ impl Membership {
         &mut self,
         at: usize,
         seq: u64,
-        (status, lookups): (Status, Vec<LookupDigest>),
+        status: Status,
+        lookups: Vec<LookupDigest>,
         cx: &Context,
     ) -> Option<StatusChange> {
         let link = self.links.get_mut(at)?;
         let revision = link.status.peer().map(|last| last.revision());
-        link.status.receive(seq, status).then_some(())?;
+        if !link.status.receive(seq, status) {
+            return None;
+        }
         link.status.lookups = lookups;
         let change = StatusChange {
             is_first: revision.is_none(),
             has_reloaded: revision.is_some_and(|last| last != status.revision()),
         };
         if change.has_reloaded {
-            (link.differences, link.enforces) = Default::default();
+            link.differences = Default::default();
+            link.enforces = Vec::new();
         }
         let until_ns = cx.now.mono_ns + u64::from(status.legacy_for_s) * SECOND;
         self.legacy.reported_until_ns = self.legacy.reported_until_ns.max(until_ns);

@@ -11,7 +11,8 @@ use crate::node::Node;
 #[doc(hidden)]
 impl Node {
     /// Replicates a key's ban, or its lifting. That is kept for as long as the ban that it ends.
-    pub fn publish_ban(&mut self, (scope, key): (Scope, Key), ban: Dated) {
+    pub fn publish_ban(&mut self, subject: (Scope, Key), ban: Dated) {
+        let (scope, key) = subject;
         let tombstones = self.registers.tombstones();
         let known = tombstones.resets(key, scope.0, 0).next();
         let until_ms = match ban.until_ms() {
@@ -19,7 +20,7 @@ impl Node {
             until_ms => until_ms,
         };
         if known.is_none_or(|known| known.forgiven < ban.0) {
-            self.store_tombstone(ban_tombstone((scope, key), ban, until_ms));
+            self.store_tombstone(ban_tombstone(scope, key, ban, until_ms));
         }
     }
 

@@ -38,7 +38,8 @@ impl Bases {
         for ((limiter, ..), base) in &mut self.kept {
             base.limiter = *limiter;
         }
-        (self.restored).retain_mut(|base| renumbering.apply(&mut base.limiter));
+        self.restored
+            .retain_mut(|base| renumbering.apply(&mut base.limiter));
     }
 }
 
@@ -55,16 +56,17 @@ impl Node {
 
     /// This incarnation's bases from saved state, once all of that has been restored.
     pub fn take_restored_bases(&mut self) -> Vec<Base> {
-        match self.restoring {
-            true => Vec::new(),
-            false => std::mem::take(&mut self.bases.restored),
+        if self.restoring {
+            return Vec::new();
         }
+        std::mem::take(&mut self.bases.restored)
     }
 
     pub(super) fn expire_bases(&mut self) {
         let cx = &self.cx;
         self.bases.kept.retain(|&(limiter, _, epoch), _| {
-            cx.now.cluster_ns < cx.cells.deadlines_ns(limiter, epoch).0
+            let (end_ns, _) = cx.cells.deadlines_ns(limiter, epoch);
+            cx.now.cluster_ns < end_ns
         });
     }
 

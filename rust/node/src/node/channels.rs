@@ -67,7 +67,9 @@ impl Node {
                 ..Channels::default()
             };
             self.membership.announce_status(&mut self.cx);
-            (0..self.membership.links().len()).for_each(|at| self.review_channel(at));
+            for at in 0..self.membership.links().len() {
+                self.review_channel(at);
+            }
         }
     }
 
@@ -95,10 +97,14 @@ impl Node {
     /// also waits for its peers' statuses, which say whether they have such rules. spec: exa-3
     pub fn is_opening_channels(&self) -> bool {
         let is_new = self.cx.now.mono_ns.saturating_sub(self.started_ns) < WARM_CONNECT_NS;
-        let is_unknown = |link: &Link| link.is_up() && link.status().peer().is_none();
         let mut all = self.channels.by_link.values();
         all.any(|channel| !channel.is_open() && !channel.is_silent)
-            || is_new && self.membership.links().iter().any(is_unknown)
+            || (is_new
+                && self
+                    .membership
+                    .links()
+                    .iter()
+                    .any(|link| link.is_up() && link.status().peer().is_none()))
     }
 
     /// The longest smoothed round trip over an open channel, in nanoseconds.
@@ -115,12 +121,15 @@ impl Node {
                 continue;
             };
             let open = self.channels.by_link.get_mut(&at).filter(|c| c.is_open());
-            match (open, out.after_counts) {
-                (Some(channel), false) => channel.push(out.message, self.cx.now.mono_ns),
-                (Some(channel), true) => channel
+            let Some(channel) = open else {
+                continue;
+            };
+            if out.after_counts {
+                channel
                     .deferred
-                    .push_back((self.replication.log_head(), out.message)),
-                (None, _) => continue,
+                    .push_back((self.replication.log_head(), out.message));
+            } else {
+                channel.push(out.message, self.cx.now.mono_ns);
             }
             self.touch(at);
         }
@@ -142,14 +151,20 @@ impl Node {
     /// Queues the messages whose counts have arrived, and returns whether others still wait. With
     /// `prompt`, those peers are pinged, because an ack for rows alone is delayed. spec: exa-6
     pub fn release_deferred(&mut self, prompt: bool) -> bool {
-        let (mut waiting, mut changed) = (false, Vec::new());
+        let mut waiting = false;
+        let mut changed = Vec::new();
         for (at, channel) in &mut self.channels.by_link {
-            let link = self.membership.links().get(*at);
-            let Some(link) = link.filter(|_| !channel.deferred.is_empty()) else {
+            if channel.deferred.is_empty() {
+                continue;
+            }
+            let Some(link) = self.membership.links().get(*at) else {
                 continue;
             };
             let acked = self.replication.acknowledged(link);
-            while let Some(&(_, message)) = channel.deferred.front().filter(|d| d.0 <= acked) {
+            while let Some(&(position, message)) = channel.deferred.front() {
+                if position > acked {
+                    break;
+                }
                 channel.deferred.pop_front();
                 channel.push(message, self.cx.now.mono_ns);
             }
@@ -159,7 +174,9 @@ impl Node {
             }
             changed.push(*at);
         }
-        changed.into_iter().for_each(|at| self.touch(at));
+        for at in changed {
+            self.touch(at);
+        }
         waiting
     }
 
@@ -176,9 +193,13 @@ impl Node {
     /// One origin's replicated count; 0 when unknown.
     pub fn count_of(&self, origin: Origin, limiter: RuleIdx, key: Key, epoch: u64) -> u32 {
         let cells = &self.cx.cells;
-        let found = self.cell_of(limiter, key, epoch);
-        let found = found.zip(cells.origins().find(origin));
-        found.map_or(0, |(id, origin)| cells.count_of(id, origin))
+        match (
+            self.cell_of(limiter, key, epoch),
+            cells.origins().find(origin),
+        ) {
+            (Some(id), Some(origin)) => cells.count_of(id, origin),
+            _ => 0,
+        }
     }
 }
 
@@ -193,12 +214,11 @@ impl Node {
         if !self.channels.is_enabled {
             return;
         }
-        let wants = |link: &&Link| {
+        let link = self.membership.links().get(at).filter(|link| {
             link.is_up()
                 && link.status().peer().is_some_and(|status| status.exact)
                 && !self.membership.has_other_secret(link)
-        };
-        let link = self.membership.links().get(at).filter(wants);
+        });
         let member = link.and_then(Link::origin).map(origin_weight);
         let channels = &mut self.channels;
         if channels.by_link.get(&at).map(|channel| channel.member) == member {

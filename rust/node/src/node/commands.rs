@@ -57,10 +57,10 @@ impl Node {
             percent: share.map(Share::get),
         });
         self.merged(merged);
-        match (merged, self.membership.is_signed()) {
-            (Merged::Refused, _) => Err(OrderError::Full),
-            (_, true) => Ok(Reach::Cluster),
-            (_, false) => Ok(Reach::Local),
+        match merged {
+            Merged::Refused => Err(OrderError::Full),
+            _ if self.membership.is_signed() => Ok(Reach::Cluster),
+            _ => Ok(Reach::Local),
         }
     }
 
@@ -157,7 +157,10 @@ impl Node {
         // Refunds that stayed would cancel later hits. spec: bud-5
         let refunds = keys.iter().map(|&(limiter, key)| (limiter, key.refunds()));
         let refunds = refunds.filter(|&(limiter, key)| self.counter(limiter, key).is_known());
-        let resets = (keys.iter().copied().chain(refunds))
+        let resets = keys
+            .iter()
+            .copied()
+            .chain(refunds)
             .flat_map(|(limiter, key)| self.counter(limiter, key).reset_all());
         let resets: Vec<_> = resets.map(Tombstone::Reset).collect();
         if resets.len() > self.registers.tombstones().resets_left() {
@@ -237,7 +240,8 @@ impl Node {
     /// Applies tombstones, and returns further resets for the checkpoints that they made stale.
     /// spec: ord-14
     fn apply_tombstones(&mut self, tombstones: &[Tombstone]) -> Vec<Tombstone> {
-        let (mut retired, mut follow_ups) = (Vec::new(), Vec::new());
+        let mut retired = Vec::new();
+        let mut follow_ups = Vec::new();
         for tombstone in tombstones {
             match *tombstone {
                 Tombstone::Reset(KeyReset { until_ms: 0, .. }) => {} // a saved base
@@ -246,7 +250,11 @@ impl Node {
                 }
                 Tombstone::Retirement(retirement) => match Subject::of(&retirement) {
                     Subject::Limiter(limiter) => self.retain(limiter),
-                    _ => retired.extend(self.store_tombstone(*tombstone).then_some(retirement)),
+                    _ => {
+                        if self.store_tombstone(*tombstone) {
+                            retired.push(retirement);
+                        }
+                    }
                 },
             }
         }
@@ -260,14 +268,18 @@ impl Node {
     fn apply_reset(&mut self, reset: KeyReset) -> Vec<KeyReset> {
         let limiter = self.cx.limiters.named(reset.limiter);
         let before_ms = limiter.and_then(|limiter| self.counter(limiter, reset.key).emptied_ms());
-        let (true, Some(limiter)) = (self.store_tombstone(Tombstone::Reset(reset)), limiter) else {
+        if !self.store_tombstone(Tombstone::Reset(reset)) {
+            return Vec::new();
+        }
+        let Some(limiter) = limiter else {
             return Vec::new();
         };
         self.cx.outbox.key_was_reset(limiter, reset.key);
         let counter = self.counter(limiter, reset.key);
-        match counter.emptied_ms() > before_ms {
-            true => counter.void_checkpoints(reset.at_ms),
-            false => Vec::new(),
+        if counter.emptied_ms() > before_ms {
+            counter.void_checkpoints(reset.at_ms)
+        } else {
+            Vec::new()
         }
     }
 

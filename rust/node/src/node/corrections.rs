@@ -12,10 +12,10 @@ impl Node {
     #[doc(hidden)]
     pub fn hurry_refund(&mut self, limiter: RuleIdx, key: Key, epoch: u64) {
         let cells = &self.cx.cells;
-        let Some((shelf, id)) = cells
-            .shelf_at(limiter, epoch)
-            .and_then(|shelf| Some((shelf, cells.find(shelf, key)?)))
-        else {
+        let Some(shelf) = cells.shelf_at(limiter, epoch) else {
+            return;
+        };
+        let Some(id) = cells.find(shelf, key) else {
             return;
         };
         let is_urgent = match key {
@@ -23,7 +23,8 @@ impl Node {
             _ => self.counter(limiter, key.refunded()).is_known(),
         };
         if is_urgent {
-            (self.replication).queue_urgent(shelf, id, &mut self.forwarding, &mut self.cx);
+            self.replication
+                .queue_urgent(shelf, id, &mut self.forwarding, &mut self.cx);
         }
     }
 

@@ -64,28 +64,21 @@ impl Node {
         if count == 0 {
             return;
         }
-        let cell = self
-            .cx
-            .cells
-            .shelf_or_new(limiter, epoch)
-            .and_then(|shelf| {
-                Ok((
-                    shelf,
-                    self.cx.cells.find_or_insert(shelf, key, None, count)?,
-                ))
-            });
-        match cell {
-            Ok((shelf, id)) => {
-                let cell = self.cx.cells.cell(id);
-                if self.cx.cells.raise_own(id, count) {
-                    let hits = u64::from(hits_between(epoch, cell.own, count));
-                    let increase = (hits, hits_between(epoch, cell.emitted, count));
-                    self.note_flow(limiter, NO_ORIGIN, increase);
-                    self.replication
-                        .queue(shelf, id, &mut self.forwarding, &mut self.cx);
-                }
-            }
-            Err(why) => self.cx.refused(why, None),
+        let shelf = match self.cx.cells.shelf_or_new(limiter, epoch) {
+            Ok(shelf) => shelf,
+            Err(why) => return self.cx.refused(why, None),
+        };
+        let id = match self.cx.cells.find_or_insert(shelf, key, None, count) {
+            Ok(id) => id,
+            Err(why) => return self.cx.refused(why, None),
+        };
+        let cell = self.cx.cells.cell(id);
+        if self.cx.cells.raise_own(id, count) {
+            let hits = u64::from(hits_between(epoch, cell.own, count));
+            let jump = hits_between(epoch, cell.emitted, count);
+            self.note_flow(limiter, NO_ORIGIN, hits, jump);
+            self.replication
+                .queue(shelf, id, &mut self.forwarding, &mut self.cx);
         }
     }
 
@@ -113,7 +106,7 @@ impl Node {
         };
         let origin = scope.origin.unwrap_or(peer);
         let before = self.cx.stats.rows_raised;
-        self.take_rows(at, (limiter, origin), scope, batch);
+        self.take_rows(at, limiter, origin, scope, batch);
         let raised = self.cx.stats.rows_raised - before;
         self.repair.repair_progressed(
             at,
@@ -127,7 +120,8 @@ impl Node {
     fn take_rows(
         &mut self,
         at: usize,
-        (limiter, origin): (RuleIdx, Origin),
+        limiter: RuleIdx,
+        origin: Origin,
         scope: &Scope,
         batch: &Batch,
     ) {
@@ -155,7 +149,8 @@ impl Node {
             && scope.origin.is_none()
             && !self.repair.awaits(at, (limiter, scope.epoch, origin));
         let relays = self.membership.relay_targets(origin, at);
-        let (mut hits, mut jump) = (0u64, 0u32);
+        let mut hits = 0u64;
+        let mut jump = 0u32;
         for row in batch.rows() {
             let raised = self
                 .cx
@@ -166,11 +161,13 @@ impl Node {
                 Ok((_, 0)) => {}
                 Ok((id, rise)) => {
                     let rise = hits_between(scope.epoch, row.count - rise, row.count);
-                    (hits, jump) = (hits + u64::from(rise), jump.max(rise));
+                    hits += u64::from(rise);
+                    jump = jump.max(rise);
                     self.cx.stats.rows_raised += 1;
-                    match is_recent {
-                        true => self.cx.queue_total(id),
-                        false => self.cx.queue_undated_total(shelf, id),
+                    if is_recent {
+                        self.cx.queue_total(id);
+                    } else {
+                        self.cx.queue_undated_total(shelf, id);
                     }
                     self.replication
                         .requeue(shelf, id, &mut self.forwarding, &mut self.cx);
@@ -185,7 +182,7 @@ impl Node {
         }
         // Catch-up traffic does not reflect the current hit rate. spec: bnd-5
         if hits > 0 && caught_up {
-            self.note_flow(limiter, idx, (hits, jump));
+            self.note_flow(limiter, idx, hits, jump);
         }
     }
 
@@ -235,14 +232,13 @@ impl Node {
             .links()
             .get(at)
             .is_some_and(|link| link.is_caught_up());
-        rises.sort_unstable();
-        for run in rises
-            .chunk_by(|a, b| a.0 == b.0)
-            .filter(|_| !answer || caught_up)
-        {
-            let hits = run.iter().map(|(_, rise)| u64::from(*rise)).sum();
-            let jump = run.last().map_or(0, |(_, rise)| *rise);
-            self.note_flow(limiter, run[0].0, (hits, jump));
+        if !answer || caught_up {
+            rises.sort_unstable();
+            for run in rises.chunk_by(|(a, _), (b, _)| a == b) {
+                let hits = run.iter().map(|(_, rise)| u64::from(*rise)).sum();
+                let (origin, jump) = run[run.len() - 1];
+                self.note_flow(limiter, origin, hits, jump);
+            }
         }
         let raised = self.cx.stats.rows_raised - before;
         self.repair.whole_progressed(
@@ -264,15 +260,14 @@ impl Node {
         forward: bool,
     ) -> Vec<(OriginIdx, u32)> {
         let mut rises = Vec::new();
-        let index: Vec<Option<OriginIdx>> = names
-            .iter()
-            .map(|name| {
-                let wanted = *name != self.cx.me && self.cx.cells.accepts(shelf, *name);
-                wanted
-                    .then(|| self.cx.cells.intern_on(shelf, *name))
-                    .flatten()
-            })
-            .collect();
+        let mut index: Vec<Option<OriginIdx>> = Vec::with_capacity(names.len());
+        for &name in names {
+            if name != self.cx.me && self.cx.cells.accepts(shelf, name) {
+                index.push(self.cx.cells.intern_on(shelf, name));
+            } else {
+                index.push(None);
+            }
+        }
         let mut counts: Vec<(OriginIdx, u32)> = Vec::new();
         for (key, each) in spread.keys() {
             counts.clear();
@@ -339,9 +334,10 @@ impl Node {
             return;
         }
         self.cx.stats.rows_raised += counts.len() as u64;
-        match forward {
-            true => self.cx.queue_total(id),
-            false => self.cx.queue_undated_total(shelf, id),
+        if forward {
+            self.cx.queue_total(id);
+        } else {
+            self.cx.queue_undated_total(shelf, id);
         }
         self.replication
             .requeue(shelf, id, &mut self.forwarding, &mut self.cx);
@@ -429,7 +425,8 @@ impl Node {
     /// About `batch` counts from `cursor` on, and the next cursor unless the scan is complete.
     /// A scan starts at 0 and sees every count that exists throughout it.
     pub fn export(&self, mut cursor: u32, batch: usize) -> (Vec<Count>, Option<u32>) {
-        let (mut counts, mut remote) = (Vec::with_capacity(batch), Vec::new());
+        let mut counts = Vec::with_capacity(batch);
+        let mut remote = Vec::new();
         for id in (cursor..self.cx.cells.id_limit()).take(batch) {
             if counts.len() >= batch {
                 break;
@@ -448,9 +445,11 @@ impl Node {
             };
             let cell = self.cx.cells.cell(id);
             self.cx.cells.counts_of(id, &mut remote);
-            let named = |&(origin, value): &_| Some((self.cx.cells.origins().name(origin)?, value));
+            let named = remote.iter().filter_map(|&(origin, value)| {
+                Some((self.cx.cells.origins().name(origin)?, value))
+            });
             let own = (cell.own > 0).then_some((self.cx.me, cell.own));
-            let all = remote.iter().filter_map(named).chain(own);
+            let all = named.chain(own);
             counts.extend(all.map(|(origin, value)| Count {
                 limiter,
                 epoch: shelf.epoch,
@@ -459,10 +458,8 @@ impl Node {
                 value,
             }));
         }
-        (
-            counts,
-            (cursor < self.cx.cells.id_limit()).then_some(cursor),
-        )
+        let next = (cursor < self.cx.cells.id_limit()).then_some(cursor);
+        (counts, next)
     }
 
     /// Merges exported counts as if a peer had sent them, so merging twice changes nothing.
@@ -528,9 +525,9 @@ impl Node {
     /// The counters of the next `count` totals that will be polled. Prefetches their cells.
     #[doc(hidden)]
     pub fn next_totals(&self, count: usize) -> impl Iterator<Item = (RuleIdx, Key)> + '_ {
-        let (cells, ids) = (&self.cx.cells, || self.cx.outbox.next_totals().take(count));
-        cells.prefetch_counts(ids());
-        ids().filter_map(|id| {
+        let cells = &self.cx.cells;
+        cells.prefetch_counts(self.cx.outbox.next_totals().take(count));
+        self.cx.outbox.next_totals().take(count).filter_map(|id| {
             let shelf = cells.shelf(cells.shelf_of(id)?)?;
             Some((shelf.limiter, cells.cell(id).key()))
         })
@@ -563,10 +560,11 @@ impl Node {
             .find(self.cx.cells.shelf_at(limiter, epoch)?, key)
     }
 
-    /// Records an increase for rate measurement: (total hits, largest increase of one count).
+    /// Records `hits` for rate measurement. `jump` is the largest increase of one count.
     /// spec: bnd-5
-    fn note_flow(&mut self, limiter: RuleIdx, origin: OriginIdx, increase: (u64, u32)) {
-        let (now, pause) = (self.cx.now.mono_ns, self.cx.t.heartbeat_ns);
-        self.flows.note((limiter, origin), now, increase, pause);
+    fn note_flow(&mut self, limiter: RuleIdx, origin: OriginIdx, hits: u64, jump: u32) {
+        let now = self.cx.now.mono_ns;
+        let pause = self.cx.t.heartbeat_ns;
+        self.flows.note(limiter, origin, now, hits, jump, pause);
     }
 }

@@ -26,6 +26,13 @@ fn node_id(link: &Link) -> u64 {
     link.origin().map_or(0, |origin| origin.node)
 }
 
+/// Whether an envelope names a link's node id, and whether it names its address.
+fn likeness(link: &Link, envelope: &Envelope) -> (bool, bool) {
+    let has_node = envelope.node != 0 && node_id(link) == envelope.node;
+    let has_address = address_hash(link.addr()) == envelope.address_hash;
+    (has_node, has_address)
+}
+
 impl Node {
     /// Sends a copy of a link's frame through a relay, if the frame itself may not arrive.
     pub(super) fn copy_through_relay(&mut self, at: usize, frame: &[u8]) {
@@ -116,15 +123,11 @@ impl Node {
 
     /// A member that has restarted may have another node id, and one behind NAT another address.
     fn link_named_by(&self, envelope: &Envelope) -> Option<usize> {
-        let likeness = |link: &Link| {
-            let has_node = envelope.node != 0 && node_id(link) == envelope.node;
-            let has_address = address_hash(link.addr()) == envelope.address_hash;
-            (has_node, has_address)
-        };
         let links = self.membership.links().iter();
-        let named = links.filter(|link| !link.is_alias() && likeness(link) != (false, false));
+        let named =
+            links.filter(|link| !link.is_alias() && likeness(link, envelope) != (false, false));
         named
-            .max_by_key(|link| (link.is_up(), likeness(link)))
+            .max_by_key(|link| (link.is_up(), likeness(link, envelope)))
             .map(Link::id)
     }
 

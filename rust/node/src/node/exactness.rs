@@ -23,21 +23,25 @@ impl Node {
         let is_changing = !roster.is_agreed() && now.mono_ns > ownership.changed_ns() + SETTLE_NS;
         let peers = self.staying_links().filter(|link| has_settled(link, now));
         let peers = Vec::from_iter(peers.filter_map(|l| Some((l, origin_weight(l.origin()?)))));
-        let status = |&name: &u64| {
+        let mut rules = Vec::new();
+        for &name in roster.rules() {
             let limiter = self.limiter_named(name);
-            let decides_alone = |(link, member): &(&Link, u64)| {
+            let inexact = if roster.owners(name).next().is_none() {
+                Some(Inexact::Starting)
+            } else if is_cut_off {
+                Some(Inexact::PeerUnreachable)
+            } else if is_changing {
+                Some(Inexact::OwnersChanging)
+            } else if peers.iter().any(|(link, member)| {
                 limiter.is_some_and(|at| link.enforces(at)) && !roster.has_rule(*member, name)
+            }) {
+                Some(Inexact::PeerNotExact)
+            } else {
+                None
             };
-            let inexact = match () {
-                () if roster.owners(name).next().is_none() => Some(Inexact::Starting),
-                () if is_cut_off => Some(Inexact::PeerUnreachable),
-                () if is_changing => Some(Inexact::OwnersChanging),
-                () if peers.iter().any(decides_alone) => Some(Inexact::PeerNotExact),
-                () => None,
-            };
-            (name, RuleStatus { inexact })
-        };
-        let owner = |(member, rules)| {
+            rules.push((name, RuleStatus { inexact }));
+        }
+        let owners = roster.all_owners().map(|(member, rules)| {
             let link = self.link_to(member);
             let origin = link.and_then(Link::origin).unwrap_or(self.cx.me);
             Owner {
@@ -46,12 +50,13 @@ impl Node {
                 addr: link.map(Link::addr),
                 rules,
             }
-        };
+        });
+        let (peer_timeouts, _) = self.peer_timeouts();
         ExactStatus {
-            rules: roster.rules().iter().map(status).collect(),
-            owners: roster.all_owners().map(owner).collect(),
+            rules: rules.into_iter().collect(),
+            owners: owners.collect(),
             dropped_gauges: ownership.dropped_gauges(),
-            peer_timeouts: self.peer_timeouts().0,
+            peer_timeouts,
             waiters: ownership.waiters(),
         }
     }
@@ -65,7 +70,16 @@ impl Node {
     /// Whether members that this one cannot ask may be admitting requests. Silence does not tell a
     /// dead peer from a distant one, so after a while only the smaller side of a partition says so.
     fn may_be_partitioned(&self, now: Now) -> bool {
-        let is_suspect = |link: &Link| match self.channels.is_silent(link.id()) {
+        let down = self
+            .staying_links()
+            .filter(|link| !link.is_up() && link.is_configured())
+            .count();
+        down > self.peers_up() + 1 || self.staying_links().any(|link| self.is_suspect(link, now))
+    }
+
+    /// Whether a link's peer may be admitting requests without asking this member.
+    fn is_suspect(&self, link: &Link, now: Now) -> bool {
+        match self.channels.is_silent(link.id()) {
             Some(is_silent) => is_silent,
             None if link.is_up() => {
                 has_settled(link, now) && !self.membership.can_share(link, &self.cx)
@@ -74,14 +88,13 @@ impl Node {
                 let was_heard = link.is_configured() && link.origin().is_some();
                 was_heard && now.mono_ns < link.last_in_ns() + SUSPECT_NS
             }
-        };
-        let down = self.staying_links().filter(|link| !link.is_up());
-        let down = down.filter(|link| link.is_configured()).count();
-        down > self.peers_up() + 1 || self.staying_links().any(is_suspect)
+        }
     }
 }
 
 fn has_settled(link: &Link, now: Now) -> bool {
-    let since_ns = link.up_since_ns().filter(|_| link.is_up());
-    since_ns.is_some_and(|since_ns| now.mono_ns > since_ns + SETTLE_NS)
+    link.is_up()
+        && link
+            .up_since_ns()
+            .is_some_and(|since_ns| now.mono_ns > since_ns + SETTLE_NS)
 }

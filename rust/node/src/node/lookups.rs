@@ -35,7 +35,12 @@ impl Node {
     pub fn lookups_of_peers(&self) -> impl Iterator<Item = (SocketAddr, LookupDigest)> + '_ {
         let links = self.membership.links().iter();
         let up = links.filter(|link| link.is_up() && !link.is_alias());
-        up.flat_map(|link| (link.status().lookups.iter()).map(|digest| (link.addr(), *digest)))
+        up.flat_map(|link| {
+            link.status()
+                .lookups
+                .iter()
+                .map(|digest| (link.addr(), *digest))
+        })
     }
 
     /// Whether a member of release 0.2 or before was heard lately, and has not left.

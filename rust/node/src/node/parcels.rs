@@ -67,8 +67,9 @@ impl Queues {
                 token,
                 message,
             };
-            let has_room = self.surveys.len() < QUEUED_MAX;
-            self.surveys.extend(has_room.then_some(arrival));
+            if self.surveys.len() < QUEUED_MAX {
+                self.surveys.push_back(arrival);
+            }
         } else if self.role.is_some() && self.arrivals.len() < QUEUED_MAX {
             self.arrivals.push_back(arrival);
         }
@@ -106,13 +107,8 @@ impl Node {
     /// Unstable.
     #[doc(hidden)]
     pub fn open_for_parcels(&mut self, role: LeaseRole) {
-        if self
-            .parcels
-            .role
-            .replace(role)
-            .unwrap_or(LeaseRole::Without)
-            != role
-        {
+        let old = self.parcels.role.replace(role);
+        if old.unwrap_or(LeaseRole::Without) != role {
             self.membership.announce_status(&mut self.cx);
         }
     }
@@ -122,15 +118,16 @@ impl Node {
     /// Unstable.
     #[doc(hidden)]
     pub fn parcel_peers(&self) -> Vec<Peer> {
-        let peer = |link: &Link| {
-            let status = link.status().peer()?;
-            Some(Peer {
-                member: origin_weight(link.origin()?),
-                role: status.exact.then(|| status.lease_role()),
-                is_leaving: status.leaving,
+        self.reachable_links()
+            .filter_map(|link| {
+                let status = link.status().peer()?;
+                Some(Peer {
+                    member: origin_weight(link.origin()?),
+                    role: status.exact.then(|| status.lease_role()),
+                    is_leaving: status.leaving,
+                })
             })
-        };
-        self.reachable_links().filter_map(peer).collect()
+            .collect()
     }
 
     /// Queues a parcel, unless the member's link is down or busy.
@@ -138,9 +135,12 @@ impl Node {
     /// Unstable.
     #[doc(hidden)]
     pub fn send_parcel(&mut self, member: u64, parcel: &Parcel) {
-        let is_its = |link: &&Link| link.origin().map(origin_weight) == Some(member);
         let known = self.link_to(member).filter(|link| link.is_up());
-        let Some(at) = (known.or_else(|| self.reachable_links().find(is_its))).map(Link::id) else {
+        let link = known.or_else(|| {
+            self.reachable_links()
+                .find(|link| link.origin().map(origin_weight) == Some(member))
+        });
+        let Some(at) = link.map(Link::id) else {
             return;
         };
         self.parcels.push(at, parcel);

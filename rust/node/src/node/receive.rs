@@ -111,7 +111,9 @@ impl Node {
         });
         self.take_later_sections(at, h, frame, sender);
         for section in frame.sections() {
-            let (membership, repair, cx) = (&mut self.membership, &mut self.repair, &mut self.cx);
+            let membership = &mut self.membership;
+            let repair = &mut self.repair;
+            let cx = &mut self.cx;
             match section {
                 Section::Ack(ack) => self.on_ack(at, h, &ack),
                 Section::Rows(rows) => self.on_rows(at, &rows),
@@ -141,7 +143,9 @@ impl Node {
 
     /// Takes the sections that [`Section`] has no variant for.
     fn take_later_sections(&mut self, at: usize, h: &Header, frame: &Frame<'_>, sender: u64) {
-        let (status, tombstones, segment) = (frame.status(), frame.tombstones(), frame.grants());
+        let status = frame.status();
+        let tombstones = frame.tombstones();
+        let segment = frame.grants();
         let denials = frame.denials();
         let parcels = read_parcels(frame);
         let manual = read_manual(frame);
@@ -225,7 +229,7 @@ impl Node {
     ) {
         let Some(change) = self
             .membership
-            .keep_status(at, header.seq, (status, lookups), &self.cx)
+            .keep_status(at, header.seq, status, lookups, &self.cx)
         else {
             return;
         };
@@ -252,8 +256,11 @@ impl Node {
         }
         self.replication
             .choose_snapshot_source(&mut self.membership, &mut self.cx);
-        if status.leaving && self.handing_over && self.retain_orphans() {
-            self.begin_hand_over(true);
+        if status.leaving && self.handing_over {
+            let has_orphans = self.retain_orphans();
+            if has_orphans {
+                self.begin_hand_over(true);
+            }
         }
     }
 }

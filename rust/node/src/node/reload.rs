@@ -44,9 +44,9 @@ impl Node {
         let old = std::mem::replace(&mut self.cx.limiters, limiters);
         self.renumber(&old, &renumbering);
         self.retune(settings.tunables, settings.keys);
-        retained
-            .into_iter()
-            .for_each(|limiter| self.retain(limiter));
+        for limiter in retained {
+            self.retain(limiter);
+        }
         for (at, limits) in heard {
             self.membership.on_limits(at, limits, &mut self.cx);
         }
@@ -78,22 +78,28 @@ impl Node {
             by_name.entry(name).or_default().push_back(limiter);
         }
         let old = &self.cx.limiters;
-        let successor = |(limiter, name)| {
+        let mut successors = Vec::new();
+        for (limiter, name) in old.counter_names() {
             let is_live =
                 usize::from(limiter) < old.configured() || old.added(name) == Some(limiter);
-            by_name.get_mut(&name).filter(|_| is_live)?.pop_front()
-        };
-        Renumbering(old.counter_names().map(successor).collect())
+            let successor = match by_name.get_mut(&name) {
+                Some(candidates) if is_live => candidates.pop_front(),
+                _ => None,
+            };
+            successors.push(successor);
+        }
+        Renumbering(successors)
     }
 
     fn renumber(&mut self, old: &Limiters, renumbering: &Renumbering) {
         let new = &self.cx.limiters;
         // A token bucket's plain epochs, for release 0.1, get another name with another rate.
-        let stays = |limiter, epoch| {
-            let name = |new_index| new.wire_name(new_index, epoch);
-            renumbering.get(limiter).map(name) == Some(old.wire_name(limiter, epoch))
-        };
-        self.cx.cells.renumber(new, renumbering, stays);
+        self.cx.cells.renumber(new, renumbering, |limiter, epoch| {
+            let new_name = renumbering
+                .get(limiter)
+                .map(|index| new.wire_name(index, epoch));
+            new_name == Some(old.wire_name(limiter, epoch))
+        });
         self.cx.outbox.renumber(renumbering);
         self.cx.key_limits = Default::default();
         self.flows.renumber(renumbering);

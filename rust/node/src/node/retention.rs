@@ -26,6 +26,10 @@ fn end_ms(since_ns: u64) -> u64 {
     (since_ns.saturating_add(RETENTION_NS) / MS).next_multiple_of(3_600_000)
 }
 
+fn is_unlisted(spec: &LimiterSpec) -> bool {
+    spec.digest == LimiterSpec::UNLISTED
+}
+
 impl Node {
     /// The entries that only a state file needs: the limiters that have counts, in case it is
     /// loaded by a member that lacks some of them, and the bases of [`Node::keep_base`].
@@ -87,13 +91,14 @@ impl Node {
         let selected = self.counting().filter(|limiter| wanted(self, *limiter));
         let described = selected.filter_map(|limiter| self.describe(limiter, end_ms(since_ns)));
         let described: Vec<_> = described.collect();
-        described.iter().for_each(|limiter| self.retain(*limiter));
+        for limiter in &described {
+            self.retain(*limiter);
+        }
         !described.is_empty()
     }
 
     /// Retains the rules that were removed by the last reload, or an earlier one.
     pub(super) fn retain_unlisted(&mut self) {
-        let is_unlisted = |spec: &LimiterSpec| spec.digest == LimiterSpec::UNLISTED;
         if self.cx.limiters.iter().any(is_unlisted) {
             let age_ns = self.cx.now.mono_ns.saturating_sub(self.configured_ns);
             let since_ns = self.cx.now.cluster_ns.saturating_sub(age_ns);
@@ -120,13 +125,18 @@ impl Node {
         if limiter.until_ms == 0 && !is_known {
             limiter.until_ms = end_ms(self.cx.now.cluster_ns);
         }
-        let is_new = limiter.until_ms > self.cx.now.cluster_ns / MS
-            && self.store_tombstone(Tombstone::Retirement(of_limiter(limiter)));
+        if limiter.until_ms <= self.cx.now.cluster_ns / MS {
+            return;
+        }
+        let is_new = self.store_tombstone(Tombstone::Retirement(of_limiter(limiter)));
         if !is_new || is_known {
             return;
         }
         match self.cx.limiters.push_retained(&limiter) {
-            Some(index) => (self.cx.cells).push_limiter(self.cx.limiters[usize::from(index)]),
+            Some(index) => {
+                let spec = self.cx.limiters[usize::from(index)];
+                self.cx.cells.push_limiter(spec);
+            }
             None => self.merged(Merged::Refused),
         }
     }
@@ -148,7 +158,9 @@ impl Node {
             }
             if let Some(limiter) = self.describe(old, end_ms(self.cx.now.cluster_ns)) {
                 renumbering.0[usize::from(old)] = limiters.push_retained(&limiter);
-                tombstones.extend((!is_retained).then_some(limiter));
+                if !is_retained {
+                    tombstones.push(limiter);
+                }
             }
         }
         tombstones

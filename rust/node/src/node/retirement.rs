@@ -85,7 +85,8 @@ impl Node {
     }
 
     fn retire_departed(&mut self) {
-        let (now, at_ms) = (self.cx.now.mono_ns, self.cx.now.cluster_ns / MS);
+        let now = self.cx.now.mono_ns;
+        let at_ms = self.cx.now.cluster_ns / MS;
         let mut waits =
             self.restoring || self.cx.leaving || self.membership.has_legacy_peer(&self.cx);
         // Only members with a dated incarnation understand ranges.
@@ -93,7 +94,10 @@ impl Node {
         let links = self.membership.links().iter();
         for link in links.filter(|l| !l.is_alias() && (l.is_configured() || l.is_up())) {
             waits |= !self.membership.is_reached(link, now, &self.cx);
-            if let Some(peer) = link.origin().filter(|_| link.is_up()) {
+            if !link.is_up() {
+                continue;
+            }
+            if let Some(peer) = link.origin() {
                 self.compactor.note_alive(peer.incarnation, now);
                 // Defer to the member with the oldest clock, normally the longest-running one,
                 // which knows best who vanished unannounced.

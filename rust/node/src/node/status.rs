@@ -91,29 +91,40 @@ impl Node {
 
     /// How far this member has caught up. Scans every link.
     pub fn progress(&self) -> Progress {
-        let peers = || {
-            self.membership
-                .links()
-                .iter()
-                .filter(|link| !link.is_alias())
-        };
-        // An older release sends no status and no snapshot; digests fetch its counts.
-        let pending = |link: &Link| {
-            Membership::is_two_way(link, &self.cx)
-                && link.status().peer().is_none()
-                && !link.is_caught_up()
-        };
-        let unmet = |link: &Link| {
-            link.is_configured() && !(link.is_confirmed() && Membership::is_two_way(link, &self.cx))
-        };
-        if self.replication.is_catching_up() || self.cx.outbox.has_totals() || peers().any(pending)
+        if self.replication.is_catching_up()
+            || self.cx.outbox.has_totals()
+            || self
+                .primary_links()
+                .any(|link| self.awaits_counts_by_digest(link))
         {
             Progress::Transferring
-        } else if peers().any(unmet) || (self.cx.stats.peers_up > 0 && !self.clock.is_compared()) {
+        } else if self.primary_links().any(|link| self.awaits_contact(link))
+            || (self.cx.stats.peers_up > 0 && !self.clock.is_compared())
+        {
             Progress::Connecting
         } else {
             Progress::CaughtUp
         }
+    }
+
+    /// Every link but the second addresses of members.
+    fn primary_links(&self) -> impl Iterator<Item = &Link> {
+        self.membership
+            .links()
+            .iter()
+            .filter(|link| !link.is_alias())
+    }
+
+    /// An older release sends no status and no snapshot; digests fetch its counts.
+    fn awaits_counts_by_digest(&self, link: &Link) -> bool {
+        Membership::is_two_way(link, &self.cx)
+            && link.status().peer().is_none()
+            && !link.is_caught_up()
+    }
+
+    /// Whether a configured peer has yet to be reached in both directions.
+    fn awaits_contact(&self, link: &Link) -> bool {
+        link.is_configured() && !(link.is_confirmed() && Membership::is_two_way(link, &self.cx))
     }
 
     /// Whether this node has the counts that its predecessor and its peers had, or has waited long
@@ -132,36 +143,31 @@ impl Node {
     /// out.
     pub fn peers(&self) -> impl Iterator<Item = PeerView> + '_ {
         let now = self.cx.now.mono_ns;
-        self.membership
-            .links()
-            .iter()
-            .filter(|l| !l.is_alias())
-            .map(move |l| PeerView {
-                addr: l.addr(),
-                identity: l.origin().map(|o| (o.node, o.incarnation)),
-                up: l.is_up(),
-                configured: l.is_configured(),
-                hears_us: l.is_up() && l.hears_us(now, &self.cx.t),
-                rtt_ns: l.tx().srtt_ns,
-                offset_ns: l
-                    .origin()
-                    .and_then(|o| self.clock.peer(o.node))
-                    .map(|(o, _)| o),
-                silent_ns: now.saturating_sub(l.last_in_ns()),
-                staleness_ns: self.staleness_ns(l),
-                in_flight: l.tx().in_flight(),
-                backlog: self.replication.backlog(l.id()),
-                differences: l.differences().clone(),
-            })
+        self.primary_links().map(move |l| PeerView {
+            addr: l.addr(),
+            identity: l.origin().map(|o| (o.node, o.incarnation)),
+            up: l.is_up(),
+            configured: l.is_configured(),
+            hears_us: l.is_up() && l.hears_us(now, &self.cx.t),
+            rtt_ns: l.tx().srtt_ns,
+            offset_ns: l
+                .origin()
+                .and_then(|o| self.clock.peer(o.node))
+                .map(|(o, _)| o),
+            silent_ns: now.saturating_sub(l.last_in_ns()),
+            staleness_ns: self.staleness_ns(l),
+            in_flight: l.tx().in_flight(),
+            backlog: self.replication.backlog(l.id()),
+            differences: l.differences().clone(),
+        })
     }
 
     pub(super) fn staleness_ns(&self, link: &Link) -> u64 {
-        match link.is_up() {
-            true => self
-                .replication
-                .unacknowledged_ns(link, self.cx.now.mono_ns),
-            false => 0,
+        if !link.is_up() {
+            return 0;
         }
+        self.replication
+            .unacknowledged_ns(link, self.cx.now.mono_ns)
     }
 
     /// Counters since start, and gauges.

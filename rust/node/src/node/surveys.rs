@@ -47,38 +47,55 @@ pub trait CarriesSurveys {
     fn next_survey_arrival(&mut self) -> Option<SurveyArrival>;
 }
 
-impl CarriesSurveys for Node {
-    fn respondents(&self) -> Vec<(SocketAddr, Respondent)> {
-        let state = |link: &Link| match (link.origin(), link.status().peer()) {
-            _ if !link.is_up() => Respondent::Down,
-            _ if self.membership.has_other_secret(link) => Respondent::OtherSecret,
+impl Node {
+    fn respondent(&self, link: &Link) -> Respondent {
+        if !link.is_up() {
+            return Respondent::Down;
+        }
+        if self.membership.has_other_secret(link) {
+            return Respondent::OtherSecret;
+        }
+        match (link.origin(), link.status().peer()) {
             (Some(origin), Some(status)) if status.release() > 0 => {
                 Respondent::Member(origin_weight(origin))
             }
             // Its status may be on its way, unless it is of the release that sends none.
             (_, None) if !self.has_legacy_peer() => Respondent::Down,
             _ => Respondent::Earlier,
-        };
+        }
+    }
+}
+
+impl CarriesSurveys for Node {
+    fn respondents(&self) -> Vec<(SocketAddr, Respondent)> {
         let links = self.membership.links().iter();
         let peers = links.filter(|link| !link.is_alias() && (link.is_up() || link.is_configured()));
-        peers.map(|link| (link.addr(), state(link))).collect()
+        peers
+            .map(|link| (link.addr(), self.respondent(link)))
+            .collect()
     }
 
     fn lacking(&self) -> Vec<(SocketAddr, u64)> {
         let links = self.membership.links().iter();
         let links = Vec::from_iter(links.filter(|link| link.is_up() && !link.is_alias()));
         let limiters = &self.cx.limiters;
-        let is_shared = |at: &usize| limiters[*at].digest != LimiterSpec::UNLISTED;
-        let shared = (0..limiters.configured()).filter(is_shared);
-        let all = shared.flat_map(|at| {
-            let lacks = move |link: &&&Link| at.try_into().is_ok_and(|at| !link.enforces(at));
+        let mut lacking = Vec::new();
+        for at in 0..limiters.configured() {
+            if limiters[at].digest == LimiterSpec::UNLISTED {
+                continue;
+            }
+            let Ok(limiter) = at.try_into() else {
+                continue;
+            };
             let name = limiters.listed_name(at, false);
-            links
-                .iter()
-                .filter(lacks)
-                .map(move |link| (link.addr(), name))
-        });
-        all.take(LACKING_MAX).collect()
+            for link in links.iter().filter(|link| !link.enforces(limiter)) {
+                lacking.push((link.addr(), name));
+                if lacking.len() == LACKING_MAX {
+                    return lacking;
+                }
+            }
+        }
+        lacking
     }
 
     fn send_survey(&mut self, member: u64, token: u64, message: Surveying) {

@@ -8,6 +8,7 @@
 use crate::api::{Effect, Note};
 use crate::context::is_future;
 use crate::limits::{MS, SECOND};
+use crate::membership::link::Link;
 use crate::node::Node;
 use crate::repair::Repairer;
 
@@ -127,15 +128,10 @@ impl Node {
             .clamp(EXPIRE_MIN_NS, EXPIRE_MAX_NS);
         self.timers.expire_next_ns = self.cx.now.mono_ns + period_ns;
         if clock_stepped {
-            let future = |limiter, epoch| {
-                is_future(
-                    &self.cx.limiters[usize::from(limiter)],
-                    epoch,
-                    &self.cx.t,
-                    self.cx.now,
-                )
-            };
-            self.cx.stats.void_cells += self.cx.cells.drop_future(future);
+            self.cx.stats.void_cells += self.cx.cells.drop_future(|limiter, epoch| {
+                let spec = &self.cx.limiters[usize::from(limiter)];
+                is_future(spec, epoch, &self.cx.t, self.cx.now)
+            });
         }
         self.cx.cells.expire(self.cx.now.cluster_ns);
         self.timers.reclaiming = true;
@@ -144,11 +140,12 @@ impl Node {
     /// When to call again with [`crate::Input::Tick`], on the monotonic clock; `None` if nothing is
     /// scheduled.
     pub fn next_deadline(&self) -> Option<u64> {
-        let links = match self.cx.due.is_stale() {
-            true => (0..self.membership.links().len())
+        let links = if self.cx.due.is_stale() {
+            (0..self.membership.links().len())
                 .map(|at| self.due_ns(at))
-                .min(),
-            false => self.cx.due.soonest(),
+                .min()
+        } else {
+            self.cx.due.soonest()
         };
         debug_assert!(
             self.cx.due.is_stale() || self.deadline_cache_is_valid(),
@@ -188,22 +185,31 @@ impl Node {
         else {
             return u64::MAX;
         };
-        let has_content = || {
-            self.replication.has_rows(link, &self.registers)
-                || self.forwarding.queued_packets(at) > 0
-                || self.replication.has_denials(at, &self.denials)
-                || link.status().is_owed()
-                || (self.repair.has_list(at) && self.replication.has_resumed(link))
-        };
-        let content_ns = match link.tx().may_send() {
-            _ if !link.is_up() => u64::MAX,
-            _ if self.repair.has_wholes(at) || self.parcels.has_any(at) => self.cx.now.mono_ns,
-            true if has_content() => self.cx.now.mono_ns,
-            true => self.repair.next_frame_ns(at, &self.cx),
-            false => u64::MAX,
-        };
-        let content_ns = content_ns.min(self.channels.due_ns(at));
+        let content_ns = self.content_due_ns(link, at).min(self.channels.due_ns(at));
         content_ns.min(link.deadline_ns(&self.cx))
+    }
+
+    /// When a link next has counts, registers, digests or parcels to send; `u64::MAX` for never.
+    fn content_due_ns(&self, link: &Link, at: usize) -> u64 {
+        if !link.is_up() {
+            return u64::MAX;
+        }
+        if self.repair.has_wholes(at) || self.parcels.has_any(at) {
+            return self.cx.now.mono_ns;
+        }
+        if !link.tx().may_send() {
+            return u64::MAX;
+        }
+        let has_content = self.replication.has_rows(link, &self.registers)
+            || self.forwarding.queued_packets(at) > 0
+            || self.replication.has_denials(at, &self.denials)
+            || link.status().is_owed()
+            || (self.repair.has_list(at) && self.replication.has_resumed(link));
+        if has_content {
+            self.cx.now.mono_ns
+        } else {
+            self.repair.next_frame_ns(at, &self.cx)
+        }
     }
 
     /// Checks the cached deadlines against a full scan. That is expensive, so most calls skip it.

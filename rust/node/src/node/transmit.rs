@@ -39,7 +39,9 @@ impl Node {
             &self.membership,
             &self.cx,
         ));
-        chosen.into_iter().for_each(|at| self.touch(at));
+        for at in chosen {
+            self.touch(at);
+        }
         self.repair
             .choose_departed_digest(&self.forwarding, &self.membership, &self.cx);
         self.refresh();
@@ -189,10 +191,13 @@ impl Node {
 
     fn plan_status(&mut self, at: usize, plan: &mut Plan) {
         let bytes = Status::MAX_BYTES + LookupDigest::section_bytes(self.lookups.len());
-        if let Some(mut status) = self.membership.take_status(at, (plan, bytes), &self.cx) {
-            (status.host_offset_ms, status.clock_age_ms) = self.clock.report(self.cx.now);
+        if let Some(mut status) = self.membership.take_status(at, plan, bytes, &self.cx) {
+            let (host_offset_ms, clock_age_ms) = self.clock.report(self.cx.now);
+            status.host_offset_ms = host_offset_ms;
+            status.clock_age_ms = clock_age_ms;
             self.replication.fill_status(at, &mut status, &self.cx);
-            (status.leaving, status.exact) = (self.handing_over, self.channels.is_enabled);
+            status.leaving = self.handing_over;
+            status.exact = self.channels.is_enabled;
             status.set_lease_role(self.parcels.role.unwrap_or(LeaseRole::Without));
             status.set_revision(self.revision);
             status.set_release(RELEASE);

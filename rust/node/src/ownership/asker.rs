@@ -105,11 +105,11 @@ impl Request {
         let mut next = ruling.or(self.turn(self.rulings.len()));
         while let Some(ruling) = next {
             self.rulings.push(ruling);
-            let is_denied = matches!(ruling, Ruling::Denied(_));
             next = self.early.remove(&self.rulings.len());
-            next = next
-                .or(self.turn(self.rulings.len()))
-                .filter(|_| !is_denied);
+            if matches!(ruling, Ruling::Denied(_)) {
+                break;
+            }
+            next = next.or(self.turn(self.rulings.len()));
         }
     }
 
@@ -131,7 +131,11 @@ impl Request {
 impl Ask {
     /// Why it is decided locally if it has no answer.
     pub(super) fn lapse(&self) -> Lapse {
-        self.owner.map_or(Lapse::NoOwner, |_| Lapse::Timeout)
+        if self.owner.is_some() {
+            Lapse::Timeout
+        } else {
+            Lapse::NoOwner
+        }
     }
 
     fn message(&self) -> Message {
@@ -201,25 +205,27 @@ impl Asker {
                 return self.rule(ticket, rulings);
             }
         }
-        // One key must not fill the queue, and so have its requests decided locally.
-        let is_crowded = |claim: &Claim| {
-            let wanted = self.wanted.get(&claim.counter).copied().unwrap_or(0);
-            self.parked.len() >= PARKED_MAX / 2 && wanted >= claim.limit.into()
-        };
-        if self.is_overloaded() || claims.iter().any(is_crowded) {
-            let ruling = |claim: &Claim| match is_crowded(claim) {
-                true => crowded_out(claim),
-                false => Ruling::Local(Lapse::Overloaded),
-            };
-            return self.rule(ticket, claims.iter().map(ruling).collect());
+        if self.is_overloaded() || claims.iter().any(|claim| self.is_crowded(claim)) {
+            let rulings = claims.iter().map(|claim| {
+                if self.is_crowded(claim) {
+                    crowded_out(claim)
+                } else {
+                    Ruling::Local(Lapse::Overloaded)
+                }
+            });
+            return self.rule(ticket, rulings.collect());
         }
         for claim in &claims {
             *self.wanted.entry(claim.counter).or_default() += u64::from(claim.hits);
         }
-        let at_once = claims.len() * usize::from(self.asks.len() < AT_ONCE_MAX);
+        let at_once = if self.asks.len() < AT_ONCE_MAX {
+            claims.len()
+        } else {
+            0
+        };
         for (index, claim) in claims.iter().enumerate().take(at_once) {
             if turns.get(index).is_none_or(Option::is_none) {
-                self.send_ask((ticket, index), (*claim, false), step);
+                self.send_ask((ticket, index), *claim, false, step);
             }
         }
         let request = Request {
@@ -235,6 +241,12 @@ impl Asker {
         };
         self.parked.insert(ticket, request);
         self.proceed(ticket, None, step);
+    }
+
+    /// One key must not fill the queue, and so have its requests decided locally.
+    fn is_crowded(&self, claim: &Claim) -> bool {
+        let wanted = self.wanted.get(&claim.counter).copied().unwrap_or(0);
+        self.parked.len() >= PARKED_MAX / 2 && wanted >= claim.limit.into()
     }
 
     pub(super) fn is_overloaded(&self) -> bool {
@@ -253,7 +265,8 @@ impl Asker {
         };
         self.full.remove(&ticket);
         request.record(ruling);
-        let (index, times) = (request.rulings.len(), step.times);
+        let index = request.rulings.len();
+        let times = step.times;
         let last_ns = request.last_ns(times);
         let rest = match request.rulings.last() {
             Some(Ruling::Denied(_)) => Some(Ruling::Unasked),
@@ -272,7 +285,7 @@ impl Asker {
         if request.asked <= index {
             request.asked = index + 1;
             let claim = request.claims[index];
-            self.send_ask((ticket, index), (claim, false), step);
+            self.send_ask((ticket, index), claim, false, step);
         }
     }
 
@@ -291,7 +304,8 @@ impl Asker {
     }
 
     /// Handles an owner's ruling on any claim of a request.
-    fn on_ruling(&mut self, (ticket, index): ClaimId, ruling: Ruling, step: &mut Step<'_>) {
+    fn on_ruling(&mut self, at: ClaimId, ruling: Ruling, step: &mut Step<'_>) {
+        let (ticket, index) = at;
         match self.parked.get_mut(&ticket) {
             Some(request) if index > request.rulings.len() => {
                 request.early.insert(index, ruling);
@@ -301,7 +315,8 @@ impl Asker {
     }
 
     /// Handles an owner's report that grants exhaust the limit of a claim.
-    fn on_full(&mut self, (ticket, index): ClaimId, step: &mut Step<'_>) {
+    fn on_full(&mut self, at: ClaimId, step: &mut Step<'_>) {
+        let (ticket, index) = at;
         let Some(request) = self.parked.get_mut(&ticket) else {
             return;
         };
@@ -322,7 +337,8 @@ impl Asker {
     pub(super) fn send_ask(
         &mut self,
         at: ClaimId,
-        (claim, is_granted): (Claim, bool),
+        claim: Claim,
+        is_granted: bool,
         step: &mut Step<'_>,
     ) {
         self.last_id += 1;
@@ -332,14 +348,21 @@ impl Asker {
             claim,
             is_granted,
             is_full: false,
-            owner: to.filter(|_| !is_granted),
-            heirs: Vec::from_iter(to.filter(|_| is_granted)),
+            owner: if is_granted { None } else { to },
+            heirs: if is_granted {
+                Vec::from_iter(to)
+            } else {
+                Vec::new()
+            },
             is_running: false,
             reports: 0,
             is_watched: false,
         };
-        to.inspect(|to| send(step.out, *to, ask.message()));
-        self.full.remove(&at.0);
+        if let Some(to) = to {
+            send(step.out, to, ask.message());
+        }
+        let (ticket, _) = at;
+        self.full.remove(&ticket);
         self.by_id.insert(ask.id, at);
         self.asks.insert(at, ask);
     }
@@ -370,7 +393,8 @@ impl Asker {
     }
 
     pub(super) fn end(&mut self, at: ClaimId, how: Ending, step: &mut Step<'_>) {
-        self.unpark(at.0);
+        let (ticket, _) = at;
+        self.unpark(ticket);
         let is_running = how == Ending::Running;
         let granted = self.asks.get_mut(&at).filter(|ask| ask.is_granted);
         if let Some(ask) = granted.filter(|ask| is_running && ask.reports == 0) {
@@ -385,7 +409,8 @@ impl Asker {
     fn close(&mut self, at: ClaimId, how: Ending, step: &mut Step<'_>) {
         if let Some(ask) = self.withdraw(at, how, step) {
             // A grant stands in for the one that its report was for only if it gets a report too.
-            for _ in u8::from(how == Ending::Running)..ask.reports {
+            let kept = if how == Ending::Running { 1 } else { 0 };
+            for _ in kept..ask.reports {
                 report(ask.claim.counter, Ending::Unused, step);
             }
         }
@@ -393,21 +418,26 @@ impl Asker {
 
     /// See [`super::Ownership::run`].
     pub(super) fn run(&mut self, at: ClaimId, claim: Claim, step: &mut Step<'_>) {
-        self.unpark(at.0);
+        let (ticket, _) = at;
+        self.unpark(ticket);
         if !self.asks.get(&at).is_some_and(|ask| ask.is_granted) {
             self.withdraw(at, Ending::Unused, step);
             if self.is_overloaded() {
                 return self.reported.push(at);
             }
-            self.send_ask(at, (claim, true), step);
+            self.send_ask(at, claim, true, step);
         }
-        self.asks.entry(at).and_modify(|ask| ask.is_watched = true);
+        if let Some(ask) = self.asks.get_mut(&at) {
+            ask.is_watched = true;
+        }
         self.end(at, Ending::Running, step);
     }
 
     fn take(&mut self, at: ClaimId) -> Option<Ask> {
         let ask = self.asks.remove(&at)?;
-        self.reported.extend(ask.is_watched.then_some(at));
+        if ask.is_watched {
+            self.reported.push(at);
+        }
         self.by_id.remove(&ask.id);
         Some(ask)
     }
@@ -428,11 +458,13 @@ impl Asker {
         }
         if ask.claim.hold.is_for_slot() && ask.is_granted {
             // The slot must count at every peer before its grant stops counting. spec: slt-7
-            let id = ask.claim.counter.1.slot_id();
-            gauges::publish(id, step.roster, step.books, step.out);
+            let (_, key) = ask.claim.counter;
+            gauges::publish(key.slot_id(), step.roster, step.books, step.out);
         }
         let message = release(ask.id, ask.claim.counter, how, step);
-        ask.owner.inspect(|to| send(step.out, *to, message));
+        if let Some(owner) = ask.owner {
+            send(step.out, owner, message);
+        }
         // An heir learns a token bucket's hits from gossip alone.
         step.out.extend(ask.heirs.iter().map(|&to| Outgoing {
             to,
@@ -459,17 +491,20 @@ impl Asker {
             }
             return None;
         };
+        let (ticket, _) = at;
         let waiting = self.asks.get_mut(&at);
         let waiting = waiting.filter(|ask| !ask.is_granted && ask.owner == Some(from));
         match (message, waiting) {
             (Message::Ended(_), _) => match self.asks.get_mut(&at) {
                 Some(ask) if !ask.is_running => ask.reports = ask.reports.saturating_add(1),
-                _ => _ = self.withdraw(at, Ending::Unused, step),
+                _ => {
+                    self.withdraw(at, Ending::Unused, step);
+                }
             },
             (Message::Full(_), Some(ask)) => {
                 ask.is_full = true;
                 self.on_full(at, step);
-                return Some((at.0, Reply::Full));
+                return Some((ticket, Reply::Full));
             }
             (
                 Message::Answer {
@@ -490,7 +525,7 @@ impl Asker {
                     self.take(at);
                 }
                 self.on_ruling(at, ruling, step);
-                return Some((at.0, Reply::Ruled(ruling)));
+                return Some((ticket, Reply::Ruled(ruling)));
             }
             _ => {}
         }
@@ -499,11 +534,12 @@ impl Asker {
 
     /// Notes that these members no longer know of any ask.
     pub(super) fn forget(&mut self, is_gone: impl Fn(u64) -> bool) {
-        for (at, ask) in &mut self.asks {
+        for ((ticket, _), ask) in &mut self.asks {
             ask.heirs.retain(|heir| !is_gone(*heir));
-            if ask.owner.take_if(|owner| is_gone(*owner)).is_some() && !ask.is_granted {
+            let lost_owner = ask.owner.take_if(|owner| is_gone(*owner));
+            if lost_owner.is_some() && !ask.is_granted {
                 ask.is_full = false;
-                self.full.remove(&at.0);
+                self.full.remove(ticket);
             }
         }
     }
@@ -525,7 +561,7 @@ impl Asker {
         }
         for (at, claim) in moved {
             self.withdraw(at, Ending::Unused, step);
-            self.send_ask(at, (claim, false), step);
+            self.send_ask(at, claim, false, step);
         }
     }
 
@@ -552,8 +588,8 @@ impl Asker {
     }
 
     pub(super) fn deadline_ns(&self) -> Option<u64> {
-        let deadline_ns = self.deadlines.first().map(|due| due.0);
-        let expiry_ns = self.expiries.first().map(|due| due.0);
+        let deadline_ns = self.deadlines.first().map(|(due_ns, _)| *due_ns);
+        let expiry_ns = self.expiries.first().map(|(due_ns, _)| *due_ns);
         deadline_ns.into_iter().chain(expiry_ns).min()
     }
 }

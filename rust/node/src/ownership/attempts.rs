@@ -12,11 +12,12 @@ impl Ownership {
     #[doc(hidden)]
     pub fn ask_within(
         &mut self,
-        (ticket, claims): (u64, Vec<Claim>),
+        request: (u64, Vec<Claim>),
         patience_ns: u64,
         books: &mut dyn Books,
         times: Times,
     ) {
+        let (ticket, claims) = request;
         let (asker, _, mut step) = self.parts(books, times);
         asker.ask(ticket, claims, Vec::new(), patience_ns, &mut step);
     }

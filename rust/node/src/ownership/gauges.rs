@@ -44,7 +44,9 @@ pub(super) struct Gauges {
 /// Sends every peer this member's weight of an id, if that has changed.
 pub(super) fn publish(id: u64, roster: &Roster, books: &mut dyn Books, out: &mut Vec<Outgoing>) {
     if let Some(weight) = books.publish(id) {
-        (roster.peers()).for_each(|to| send(out, to, Message::Gauge { id, weight }));
+        for to in roster.peers() {
+            send(out, to, Message::Gauge { id, weight });
+        }
     }
 }
 
@@ -65,13 +67,17 @@ impl Gauges {
         out: &mut Vec<Outgoing>,
     ) {
         let id = mark.id;
-        match mark.is_set {
-            true => self.marks.insert(id, mark.is_shared),
-            false => self.marks.remove(&id),
-        };
+        if mark.is_set {
+            self.marks.insert(id, mark.is_shared);
+        } else {
+            self.marks.remove(&id);
+        }
         self.store(id, books);
+        if !mark.is_shared {
+            return;
+        }
         let weight = mark.is_set.into();
-        for to in roster.peers().filter(|_| mark.is_shared) {
+        for to in roster.peers() {
             send(out, to, Message::Gauge { id, weight });
         }
     }
@@ -85,13 +91,19 @@ impl Gauges {
     fn store(&mut self, id: u64, books: &mut dyn Books) {
         let of_peers: u64 = self.holders(id).map(|(_, weight)| weight).sum();
         let total = of_peers + u64::from(self.marks.contains_key(&id));
-        self.dropped += u64::from(!books.set_remote(id, total));
+        if !books.set_remote(id, total) {
+            self.dropped += 1;
+        }
         self.changed.push(id);
     }
 
     /// Marks the gauges of these members as stale.
     pub(super) fn doubt(&mut self, is_gone: impl Fn(u64) -> bool) {
-        for (&(_, member), gauge) in self.all.iter_mut().filter(|(at, _)| is_gone(at.1)) {
+        for (&(_, member), gauge) in self
+            .all
+            .iter_mut()
+            .filter(|((_, member), _)| is_gone(*member))
+        {
             gauge.is_stale = true;
             self.stale.entry(member).or_default();
         }
@@ -101,7 +113,7 @@ impl Gauges {
         if self.stale.remove(&member).is_some() {
             let stale = self
                 .all
-                .extract_if(.., |at, gauge| at.1 == member && gauge.is_stale);
+                .extract_if(.., |(_, holder), gauge| *holder == member && gauge.is_stale);
             for id in Vec::from_iter(stale.map(|((id, _), _)| id)) {
                 self.store(id, books);
             }
@@ -147,8 +159,9 @@ impl Gauges {
                 },
             ) => {
                 // Requests wait for the key, so they need its next release at once.
-                books.watch(counter.1.slot_id());
-                publish(counter.1.slot_id(), roster, books, out);
+                let (_, key) = counter;
+                books.watch(key.slot_id());
+                publish(key.slot_id(), roster, books, out);
                 let reply = Message::Confirm {
                     counter,
                     token,
@@ -164,22 +177,25 @@ impl Gauges {
     pub(super) fn advance(&mut self, roster: &Roster, books: &mut dyn Books, now_ns: u64) {
         let mut due = Vec::new();
         for (member, until_ns) in &mut self.stale {
-            due.extend((*until_ns.get_or_insert(now_ns + STALE_NS) <= now_ns).then_some(*member));
+            let until_ns = *until_ns.get_or_insert(now_ns + STALE_NS);
+            if until_ns <= now_ns {
+                due.push(*member);
+            }
         }
         for member in due {
-            let own = self.all.iter().filter(|(at, _)| at.1 == member);
+            let own = self.all.iter().filter(|((_, holder), _)| *holder == member);
             let stale = own.filter(|(_, gauge)| gauge.is_stale);
             let weight = stale.map(|(_, gauge)| u64::from(gauge.weight)).sum();
-            self.forgotten
-                .extend((weight > 0).then_some((member, weight)));
+            if weight > 0 {
+                self.forgotten.push((member, weight));
+            }
             self.drop_stale(member, books);
         }
         if !self.is_complete && roster.is_owner() && books.has_slots() && roster.is_answered() {
             self.is_complete = true;
-            books
-                .remote_ids()
-                .into_iter()
-                .for_each(|id| self.store(id, books));
+            for id in books.remote_ids() {
+                self.store(id, books);
+            }
         }
     }
 }

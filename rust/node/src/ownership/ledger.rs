@@ -47,9 +47,21 @@ struct Account {
     /// so hits that count twice for a while must not show in them.
     latest_used: u64,
     asks: BTreeMap<AskId, Record>,
-    /// For each holder of slots, the [`Record::number`] up to which its gauge has been asked for,
-    /// and up to which it has been confirmed.
-    confirmed: BTreeMap<u64, (u64, u64)>,
+    /// By the member that holds slots.
+    confirmations: BTreeMap<u64, Confirmation>,
+}
+
+/// The [`Record::number`] up to which a member's gauge has been asked for, and confirmed.
+#[derive(Clone, Copy, Debug, Default, Hash)]
+struct Confirmation {
+    asked: u64,
+    confirmed: u64,
+}
+
+/// The id of the slots that belong to a counter's key.
+fn slot_id(counter: Counter) -> u64 {
+    let (_, key) = counter;
+    key.slot_id()
 }
 
 #[derive(Clone, Debug, Default, Hash)]
@@ -83,21 +95,26 @@ impl Account {
         if !record.claim.hold.is_for_slot() {
             return (0, 0);
         }
-        let id = record.claim.counter.1.slot_id();
+        let id = slot_id(record.claim.counter);
         let own = step.books.own_slots(id);
-        step.gauges
-            .holders(id)
-            .fold((own, own), |(all, sure), (member, weight)| {
-                let is_sure = (self.confirmed.get(&member)).is_some_and(|c| c.1 >= record.number);
-                (all + weight, sure + weight * u64::from(is_sure))
-            })
+        let mut all = own;
+        let mut sure = own;
+        for (member, weight) in step.gauges.holders(id) {
+            all += weight;
+            let confirmation = self.confirmations.get(&member);
+            if confirmation.is_some_and(|c| c.confirmed >= record.number) {
+                sure += weight;
+            }
+        }
+        (all, sure)
     }
 
     /// Asks the holders of slots to confirm them for all asks up to `record`, one round at a time.
     fn confirm(&mut self, record: &Record, step: &mut Step<'_>) {
-        let (counter, token) = (record.claim.counter, record.number);
-        for (member, _) in step.gauges.holders(counter.1.slot_id()) {
-            let (asked, confirmed) = self.confirmed.entry(member).or_default();
+        let counter = record.claim.counter;
+        let token = record.number;
+        for (member, _) in step.gauges.holders(slot_id(counter)) {
+            let Confirmation { asked, confirmed } = self.confirmations.entry(member).or_default();
             if *asked == *confirmed && *asked < token {
                 *asked = token;
                 let message = Message::Confirm {
@@ -117,7 +134,8 @@ impl Account {
         let asks = asks.filter(|((member, _), _)| step.roster.has_synced(*member));
         let mut asks: Vec<_> = asks.map(|(id, record)| (*id, *record)).collect();
         asks.sort_unstable_by_key(|(_, record)| record.number);
-        let (mut last, mut denied) = (None::<(Claim, Option<Verdict>)>, 0);
+        let mut last: Option<(Claim, Option<Verdict>)> = None;
+        let mut denied = 0;
         let mut in_doubt = None;
         for ((member, id), record) in asks {
             let claim = record.claim;
@@ -129,21 +147,20 @@ impl Account {
             let mut used = verdict.reading.used;
             let (slots, confirmed) = self.slots(&record, step);
             let wanted = self.granted_hits + u64::from(claim.hits);
-            let fits = |slots: u64| wanted + slots <= verdict.reading.remaining.into();
+            let remaining = u64::from(verdict.reading.remaining);
             if verdict.outcome == Outcome::Denied {
                 denied += 1;
-            } else if fits(slots) {
+            } else if wanted + slots <= remaining {
                 used = self.latest_used.clamp(used, used + self.granted_hits);
                 self.latest_used = used + u64::from(claim.hits);
                 self.grant((member, id), record, step.books);
-            } else if fits(confirmed) {
+            } else if wanted + confirmed <= remaining {
                 in_doubt = Some(record);
                 continue;
             } else {
                 if !record.is_told_full {
-                    let is_told_full = true;
                     let told = Record {
-                        is_told_full,
+                        is_told_full: true,
                         ..record
                     };
                     self.asks.insert((member, id), told);
@@ -160,7 +177,9 @@ impl Account {
             };
             send(step.out, member, answer);
         }
-        in_doubt.inspect(|record| self.confirm(record, step));
+        if let Some(record) = in_doubt {
+            self.confirm(&record, step);
+        }
         Answered {
             denied,
             awaits_only_slots,
@@ -177,9 +196,10 @@ struct Answered {
 
 /// The verdict on a claim. A rule that counts alone has no counter here, but it has slots.
 fn peek(claim: &Claim, books: &mut dyn Books) -> Option<Verdict> {
-    let unused = || Verdict::allowed(Reading::unused(claim.limit));
-    let verdict = books.peek(claim);
-    verdict.or_else(|| (claim.hold == Hold::Confirm).then(unused))
+    match books.peek(claim) {
+        None if claim.hold == Hold::Confirm => Some(Verdict::allowed(Reading::unused(claim.limit))),
+        verdict => verdict,
+    }
 }
 
 impl Ledger {
@@ -200,15 +220,15 @@ impl Ledger {
                     limit,
                     hold,
                 };
-                let grants = self
-                    .accounts
-                    .get(&counter)
-                    .filter(|_| held)
-                    .map(|a| &a.grants);
-                let own = (from, ORPHAN)..=(from, u64::MAX);
-                let orphan = grants.and_then(|all| Some(*all.range(own).next()?.0));
+                let orphan = if held {
+                    self.first_orphan(counter, from)
+                } else {
+                    None
+                };
                 self.add((from, id), claim, held, step);
-                orphan.inspect(|orphan| self.remove(counter, *orphan, step.books));
+                if let Some(orphan) = orphan {
+                    self.remove(counter, orphan, step.books);
+                }
             }
             Message::Release {
                 id,
@@ -232,7 +252,9 @@ impl Ledger {
                     counts,
                 };
                 step.books.settle(counter, settled);
-                id.inspect(|id| self.remove(counter, *id, step.books));
+                if let Some(id) = id {
+                    self.remove(counter, id, step.books);
+                }
             }
             Message::Confirm {
                 counter,
@@ -243,13 +265,23 @@ impl Ledger {
         }
     }
 
+    /// The first grant that a member still has from an earlier channel.
+    fn first_orphan(&self, counter: Counter, member: u64) -> Option<AskId> {
+        let grants = &self.accounts.get(&counter)?.grants;
+        let (id, _) = grants.range((member, ORPHAN)..=(member, u64::MAX)).next()?;
+        Some(*id)
+    }
+
     /// Has the asks for the slots with this id evaluated again.
     pub(super) fn wake(&mut self, id: u64) {
         let counters = (id, (0, Key::new(0, 0)))..;
-        let own = self.asleep.range(counters).take_while(|own| own.0 == id);
-        for entry in Vec::from_iter(own.copied()) {
-            self.asleep.remove(&entry);
-            self.asked.insert(entry.1);
+        let own = self
+            .asleep
+            .range(counters)
+            .take_while(|(slot, _)| *slot == id);
+        for (slot, counter) in Vec::from_iter(own.copied()) {
+            self.asleep.remove(&(slot, counter));
+            self.asked.insert(counter);
         }
     }
 
@@ -264,9 +296,11 @@ impl Ledger {
     }
 
     fn on_confirmed(&mut self, member: u64, counter: Counter, token: u64) {
-        self.wake(counter.1.slot_id());
+        self.wake(slot_id(counter));
         let account = self.accounts.get_mut(&counter);
-        if let Some((asked, confirmed)) = account.and_then(|a| a.confirmed.get_mut(&member)) {
+        if let Some(Confirmation { asked, confirmed }) =
+            account.and_then(|a| a.confirmations.get_mut(&member))
+        {
             *confirmed = token.min(*asked).max(*confirmed);
         }
     }
@@ -275,7 +309,7 @@ impl Ledger {
     pub(super) fn ask_again(&mut self, member: u64) {
         self.wake_all();
         for account in self.accounts.values_mut() {
-            account.confirmed.remove(&member);
+            account.confirmations.remove(&member);
         }
     }
 
@@ -284,7 +318,8 @@ impl Ledger {
         if self.accounts.is_empty() {
             self.ping_ns = step.times.mono_ns + PING_NS;
         }
-        (self.records, self.arrivals) = (self.records + 1, self.arrivals + 1);
+        self.records += 1;
+        self.arrivals += 1;
         let record = Record {
             claim,
             number: self.arrivals,
@@ -310,11 +345,13 @@ impl Ledger {
     }
 
     fn remove(&mut self, counter: Counter, id: AskId, books: &mut dyn Books) {
-        self.wake(counter.1.slot_id());
+        self.wake(slot_id(counter));
         let Some(account) = self.accounts.get_mut(&counter) else {
             return;
         };
-        self.records -= usize::from(account.asks.remove(&id).is_some());
+        if account.asks.remove(&id).is_some() {
+            self.records -= 1;
+        }
         if let Some(grant) = account.grants.remove(&id) {
             self.records -= 1;
             account.granted_hits -= u64::from(grant.claim.hits);
@@ -333,19 +370,17 @@ impl Ledger {
         let mut found = Vec::new();
         for account in self.accounts.values() {
             let own = (member, 0)..(member, ORPHAN);
-            let stays = |grant: &Record| grant.claim.hold.outlasts_decision();
-            let grants = account.grants.range(own.clone());
-            found.extend(grants.map(|(id, grant)| (*id, grant.claim, stays(grant))));
-            found.extend(
-                account
-                    .asks
-                    .range(own)
-                    .map(|(id, ask)| (*id, ask.claim, false)),
-            );
+            for (id, grant) in account.grants.range(own.clone()) {
+                found.push((*id, grant.claim, grant.claim.hold.outlasts_decision()));
+            }
+            for (id, ask) in account.asks.range(own) {
+                found.push((*id, ask.claim, false));
+            }
         }
         for (id, claim, stays) in found {
             if stays {
-                let (orphan, hold) = ((member, ORPHAN | self.arrivals), Hold::Response);
+                let orphan = (member, ORPHAN | self.arrivals);
+                let hold = Hold::Response;
                 self.add(orphan, Claim { hold, ..claim }, true, step);
                 let until_ns = step.times.mono_ns + ORPHAN_NS;
                 self.orphans.insert((until_ns, claim.counter, orphan));
@@ -356,8 +391,12 @@ impl Ledger {
 
     /// Answers what can be answered, and pings the members whose death would change an answer.
     pub(super) fn answer(&mut self, step: &mut Step<'_>) {
-        let (now_ns, mut pinged) = (step.times.mono_ns, BTreeSet::new());
-        while let Some(&(_, counter, id)) = self.orphans.first().filter(|due| due.0 <= now_ns) {
+        let now_ns = step.times.mono_ns;
+        let mut pinged = BTreeSet::new();
+        while let Some(&(until_ns, counter, id)) = self.orphans.first() {
+            if until_ns > now_ns {
+                break;
+            }
             self.orphans.pop_first();
             self.remove(counter, id, step.books);
         }
@@ -369,14 +408,18 @@ impl Ledger {
             let Some(account) = self.accounts.get_mut(counter) else {
                 return false;
             };
-            let is_own = (account.asks.values().next()).map(|ask| ask.claim.hold == Hold::Confirm);
-            let may_answer = match is_own {
-                Some(true) => step.gauges.is_complete.then_some(()).ok_or(None),
-                _ => step.roster.may_answer(*counter),
+            let first_ask = account.asks.values().next();
+            let is_own = first_ask.is_some_and(|ask| ask.claim.hold == Hold::Confirm);
+            let may_answer = if !is_own {
+                step.roster.may_answer(*counter)
+            } else if step.gauges.is_complete {
+                Ok(())
+            } else {
+                Err(None)
             };
             match may_answer {
                 Ok(()) => {
-                    let id = counter.1.slot_id();
+                    let id = slot_id(*counter);
                     let own = step.books.own_slots(id);
                     let answered = account.answer(step);
                     self.records -= answered.denied;
@@ -387,7 +430,10 @@ impl Ledger {
                         return false;
                     }
                 }
-                Err(rival) => pinged.extend(rival.filter(|_| has_paused)),
+                Err(Some(rival)) if has_paused => {
+                    pinged.insert(rival);
+                }
+                Err(_) => {}
             }
             let has_asks = !account.asks.is_empty();
             if !has_asks && account.grants.is_empty() {
@@ -406,7 +452,12 @@ impl Ledger {
     }
 
     pub(super) fn deadline_ns(&self) -> Option<u64> {
-        let retry_ns = (!self.asked.is_empty()).then_some(self.retry_ns);
-        retry_ns.or((!self.accounts.is_empty()).then_some(self.ping_ns))
+        if !self.asked.is_empty() {
+            Some(self.retry_ns)
+        } else if !self.accounts.is_empty() {
+            Some(self.ping_ns)
+        } else {
+            None
+        }
     }
 }

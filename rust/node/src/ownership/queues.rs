@@ -47,6 +47,16 @@ enum Turn {
     Granted,
     Lapsed(Lapse),
 }
+impl Need {
+    /// The ruling that its turn amounts to; `None` if it has had none.
+    fn ruling(&self) -> Option<Ruling> {
+        Some(match self.turn? {
+            Turn::Granted if self.has_waited => Exit::Served.ruling(&self.claim),
+            Turn::Granted => Exit::AtOnce.ruling(&self.claim),
+            Turn::Lapsed(lapse) => Ruling::Local(lapse),
+        })
+    }
+}
 
 #[derive(Clone, Debug, Hash)]
 struct Waiter {
@@ -129,14 +139,21 @@ impl Queues {
         };
         let line = self.lines.get(&waiter.line());
         // Until the key is known to be full, it waits for the owner and not for a slot.
-        let timeout_ns = match line.is_some_and(|line| line.is_contended) {
-            true => waiter.timeout_at_ns().min(self.closing_ns.unwrap_or(NEVER)),
-            false => NEVER,
+        let timeout_ns = if line.is_some_and(|line| line.is_contended) {
+            waiter.timeout_at_ns().min(self.closing_ns.unwrap_or(NEVER))
+        } else {
+            NEVER
         };
         let deadline_ns = timeout_ns.min(waiter.until_ns);
         self.timers.remove(&(waiter.due_ns, ticket));
         waiter.due_ns = deadline_ns.min(waiter.lapse_ns).min(waiter.grace_ns);
         self.timers.insert((waiter.due_ns, ticket));
+    }
+
+    /// See [`Line::next_change`].
+    fn next_change(&mut self, id: LineId) -> Option<(u64, bool)> {
+        let (_, limit) = id;
+        self.lines.get_mut(&id)?.next_change(limit)
     }
 
     /// Ends every wait by this time. spec: que-9
@@ -179,14 +196,17 @@ impl Queuer<'_, '_> {
             let rulings = vec![Ruling::Local(Lapse::Overloaded); claims.len()];
             return self.asker.rule(ticket, rulings);
         }
-        let need = |(claim, place): (&Claim, &Option<Place>)| Need {
-            claim: *claim,
-            place: *place,
-            turn: None,
-            has_waited: false,
-        };
+        let needs = claims
+            .iter()
+            .zip(&queueing.places)
+            .map(|(claim, place)| Need {
+                claim: *claim,
+                place: *place,
+                turn: None,
+                has_waited: false,
+            });
         let waiter = Waiter {
-            needs: claims.iter().zip(&queueing.places).map(need).collect(),
+            needs: needs.collect(),
             at: 0,
             arrived_ns: queueing.arrived_ns,
             until_ns: self.step.times.mono_ns.saturating_add(patience_ns),
@@ -199,33 +219,31 @@ impl Queuer<'_, '_> {
 
     /// Puts a request into the first line in which it has no turn, or else hands it to the asker.
     fn proceed(&mut self, ticket: u64, mut waiter: Waiter) {
-        let is_open = |need: &Need| need.place.is_some() && need.turn.is_none();
-        if let Some(at) = waiter.needs.iter().position(is_open) {
+        if let Some(at) = waiter
+            .needs
+            .iter()
+            .position(|need| need.place.is_some() && need.turn.is_none())
+        {
             waiter.at = at;
             return self.enter(ticket, waiter);
         }
-        let ruling = |need: &Need| {
-            Some(match (need.turn?, need.has_waited) {
-                (Turn::Granted, true) => Exit::Served.ruling(&need.claim),
-                (Turn::Granted, false) => Exit::AtOnce.ruling(&need.claim),
-                (Turn::Lapsed(lapse), _) => Ruling::Local(lapse),
-            })
-        };
-        let turns = waiter.needs.iter().map(ruling).collect();
+        let turns = waiter.needs.iter().map(Need::ruling).collect();
         let claims = waiter.needs.iter().map(|need| need.claim).collect();
         let patience_ns = waiter.until_ns.saturating_sub(self.step.times.mono_ns);
-        (self.asker).ask(ticket, claims, turns, patience_ns, self.step);
+        self.asker
+            .ask(ticket, claims, turns, patience_ns, self.step);
     }
 
     fn enter(&mut self, ticket: u64, mut waiter: Waiter) {
         let id = waiter.line();
         let is_crowded = self.queues.waiters.len() >= WAITERS_MAX;
-        let of_key: usize = self.queues.of_counter(id.0).map(Line::len).sum();
+        let (counter, limit) = id;
+        let of_key: usize = self.queues.of_counter(counter).map(Line::len).sum();
         let size = waiter.need().place.map_or(0, |place| place.queue.size) as usize;
         let line = self.queues.lines.get(&id);
         let is_contended = line.is_some_and(|line| line.is_contended);
-        let is_hopeless = line.map_or(0, Line::len) >= size + id.1 as usize;
-        if is_hopeless || of_key >= OF_KEY_MAX || is_crowded && is_contended {
+        let is_hopeless = line.map_or(0, Line::len) >= size + limit as usize;
+        if is_hopeless || of_key >= OF_KEY_MAX || (is_crowded && is_contended) {
             return self.refuse(ticket, &waiter, Exit::Full);
         }
         let line = self.queues.lines.entry(id).or_default();
@@ -235,9 +253,10 @@ impl Queuer<'_, '_> {
         let has_turns = waiter.needs.iter().any(|need| need.turn.is_some());
         waiter.needs[waiter.at].has_waited |= is_contended;
         waiter.lapse_ns = NEVER;
-        waiter.grace_ns = match has_turns || line.len() > line.size {
-            true => self.end_of_grace_ns(),
-            false => NEVER,
+        waiter.grace_ns = if has_turns || line.len() > line.size {
+            self.end_of_grace_ns()
+        } else {
+            NEVER
         };
         self.queues.waiters.insert(ticket, waiter);
         self.queues.rearm(ticket);
@@ -257,15 +276,15 @@ impl Queuer<'_, '_> {
     /// Has the front of a line ask, and nobody else.
     fn balance(&mut self, id: LineId) {
         let times = self.step.times;
-        let next = |queues: &mut Queues| queues.lines.get_mut(&id)?.next_change(id.1);
-        while let Some((ticket, asks)) = next(self.queues) {
+        while let Some((ticket, asks)) = self.queues.next_change(id) {
             let Some(waiter) = self.queues.waiters.get_mut(&ticket) else {
                 continue;
             };
             let at = (ticket, waiter.at);
             if asks {
                 waiter.lapse_ns = times.mono_ns + times.timeout.max_ns;
-                (self.asker).send_ask(at, (waiter.need().claim, false), self.step);
+                self.asker
+                    .send_ask(at, waiter.need().claim, false, self.step);
             } else {
                 waiter.lapse_ns = NEVER;
                 self.asker.withdraw(at, Ending::Unused, self.step);
@@ -290,7 +309,8 @@ impl Queuer<'_, '_> {
 
     fn withdraw_all(&mut self, ticket: u64, waiter: &Waiter) {
         for index in 0..waiter.needs.len() {
-            (self.asker).withdraw((ticket, index), Ending::Unused, self.step);
+            self.asker
+                .withdraw((ticket, index), Ending::Unused, self.step);
         }
     }
 
@@ -315,10 +335,16 @@ impl Queuer<'_, '_> {
 
     /// Returns the waiters of these rules to their adapter, to be selected again. spec: que-8
     pub(super) fn recall(&mut self, names: &BTreeSet<u64>) {
-        let is_named = |need: &Need| names.contains(&need.claim.counter.0);
-        let waiters = self.queues.waiters.iter();
-        let named = waiters.filter(|(_, waiter)| waiter.needs.iter().any(is_named));
-        let mut named = Vec::from_iter(named.map(|(ticket, waiter)| (waiter.arrived_ns, *ticket)));
+        let mut named = Vec::new();
+        for (ticket, waiter) in &self.queues.waiters {
+            if waiter
+                .needs
+                .iter()
+                .any(|need| names.contains(&need.claim.counter.0))
+            {
+                named.push((waiter.arrived_ns, *ticket));
+            }
+        }
         named.sort_unstable();
         for (_, ticket) in named {
             if let Some(waiter) = self.take(ticket) {
@@ -358,8 +384,9 @@ impl Queuer<'_, '_> {
         if let Some(line) = line.filter(|line| !line.is_contended) {
             line.is_contended = true;
             for ticket in line.tickets() {
-                (self.queues.waiters.entry(ticket))
-                    .and_modify(|waiter| waiter.needs[waiter.at].has_waited = true);
+                if let Some(waiter) = self.queues.waiters.get_mut(&ticket) {
+                    waiter.needs[waiter.at].has_waited = true;
+                }
                 self.queues.rearm(ticket);
             }
             self.queues.mark(&need, true);
@@ -381,7 +408,8 @@ impl Queuer<'_, '_> {
         };
         for (index, need) in waiter.needs.iter_mut().enumerate().skip(from) {
             if need.turn.take().is_some() {
-                (self.asker).withdraw((ticket, index), Ending::Unused, self.step);
+                self.asker
+                    .withdraw((ticket, index), Ending::Unused, self.step);
             }
         }
     }
@@ -402,14 +430,19 @@ impl Queuer<'_, '_> {
     /// Handles the timers that are due.
     pub(super) fn expire(&mut self) {
         let now_ns = self.step.times.mono_ns;
-        while let Some(&(_, ticket)) = self.queues.timers.first().filter(|due| due.0 <= now_ns) {
+        while let Some(&(due_ns, ticket)) = self.queues.timers.first() {
+            if due_ns > now_ns {
+                break;
+            }
             let waiter = &self.queues.waiters[&ticket];
             let id = waiter.line();
             let is_contended = self.queues.lines[&id].is_contended;
             if waiter.grace_ns <= now_ns {
                 self.end_grace(ticket, id, is_contended);
             } else if waiter.lapse_ns <= now_ns || !is_contended {
-                let ask = (self.asker).withdraw((ticket, waiter.at), Ending::Unused, self.step);
+                let ask = self
+                    .asker
+                    .withdraw((ticket, waiter.at), Ending::Unused, self.step);
                 let lapse = ask.map_or(Lapse::NoOwner, |ask| ask.lapse());
                 self.give_turn(ticket, Turn::Lapsed(lapse));
             } else if let Some(waiter) = self.take(ticket) {
@@ -420,11 +453,14 @@ impl Queuer<'_, '_> {
 
     fn end_grace(&mut self, ticket: u64, id: LineId, is_contended: bool) {
         self.give_up_turns(ticket, 0);
-        let next_ns = match is_contended {
-            true => NEVER,
-            false => self.end_of_grace_ns().max(self.step.times.mono_ns + 1),
+        let next_ns = if is_contended {
+            NEVER
+        } else {
+            self.end_of_grace_ns().max(self.step.times.mono_ns + 1)
         };
-        (self.queues.waiters.entry(ticket)).and_modify(|waiter| waiter.grace_ns = next_ns);
+        if let Some(waiter) = self.queues.waiters.get_mut(&ticket) {
+            waiter.grace_ns = next_ns;
+        }
         self.queues.rearm(ticket);
         if !is_contended {
             return;
@@ -433,7 +469,10 @@ impl Queuer<'_, '_> {
         for ticket in self.queues.lines[&id].beyond_size() {
             let grace_ns = self.queues.waiters[&ticket].grace_ns;
             let has_grace = (now_ns + 1..NEVER).contains(&grace_ns);
-            if let Some(waiter) = (!has_grace).then(|| self.take(ticket)).flatten() {
+            if has_grace {
+                continue;
+            }
+            if let Some(waiter) = self.take(ticket) {
                 self.refuse(ticket, &waiter, Exit::Full);
             }
         }

@@ -14,13 +14,16 @@ use super::{send, Event, Outgoing};
 use crate::limits::{MAX_LIMITERS, MAX_PEERS};
 
 /// A member's rank for a counter, by rendezvous hashing. spec: exa-2
-pub fn rank(member: u64, (_, key): Counter) -> (u64, u64) {
-    let mix = |x: u64| {
-        let x = (x ^ x >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let x = (x ^ x >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        x ^ x >> 31
-    };
+pub fn rank(member: u64, counter: Counter) -> (u64, u64) {
+    let (_, key) = counter;
     (mix(mix(member ^ key.a) ^ key.b), member)
+}
+
+/// The finalizer of SplitMix64: every input bit affects every output bit.
+fn mix(x: u64) -> u64 {
+    let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    x ^ (x >> 31)
 }
 
 /// What a peer with an open channel has said, and has been told.
@@ -103,9 +106,11 @@ impl Roster {
     }
 
     fn rules_of(&self, member: u64) -> Option<&Arc<BTreeSet<u64>>> {
-        let peer = self.peers.get(&member).filter(|peer| peer.has_greeted);
-        let own = (member == self.me).then_some(&self.rules);
-        own.or(peer.map(|peer| &peer.rules))
+        if member == self.me {
+            return Some(&self.rules);
+        }
+        let peer = self.peers.get(&member)?;
+        peer.has_greeted.then_some(&peer.rules)
     }
 
     pub(crate) fn has_rule(&self, member: u64, name: u64) -> bool {
@@ -119,14 +124,16 @@ impl Roster {
     }
 
     pub(crate) fn all_owners(&self) -> impl Iterator<Item = (u64, Arc<BTreeSet<u64>>)> + '_ {
-        let with_rules = |member: &u64| Some((*member, Arc::clone(self.rules_of(*member)?)));
-        self.view.iter().filter_map(with_rules)
+        self.view
+            .iter()
+            .filter_map(|&member| Some((member, Arc::clone(self.rules_of(member)?))))
     }
 
     /// Whether every peer has this member's view.
     pub(crate) fn is_agreed(&self) -> bool {
-        let agrees = |peer: &Peer| peer.has_synced && peer.view == self.view;
-        self.peers.values().all(agrees)
+        self.peers
+            .values()
+            .all(|peer| peer.has_synced && peer.view == self.view)
     }
 
     pub(super) fn is_named(&self) -> bool {
@@ -135,23 +142,25 @@ impl Roster {
 
     /// The member to ask.
     pub(super) fn owner(&self, counter: Counter) -> Option<u64> {
-        let owners = self.owners(counter.0);
+        let (name, _) = counter;
+        let owners = self.owners(name);
         owners.max_by_key(|member| rank(*member, counter))
     }
 
     /// `Ok` if this member may answer for a counter. Otherwise names the member, if any, that
     /// someone may be asking instead. spec: exa-5
     pub(super) fn may_answer(&self, counter: Counter) -> Result<(), Option<u64>> {
-        if self.joining.contains(&counter.0) {
+        let (name, _) = counter;
+        if self.joining.contains(&name) {
             return Err(None);
         }
-        let may_have_rule = |member: &u64| {
-            let rules = self.rules_of(*member);
-            rules.is_none_or(|rules| rules.contains(&counter.0))
-        };
-        let named = self.named.iter().copied().filter(may_have_rule);
+        let named = self.named.iter().copied().filter(|member| {
+            self.rules_of(*member)
+                .is_none_or(|rules| rules.contains(&name))
+        });
         match named.max_by_key(|member| rank(*member, counter)) {
-            Some(first) if first == self.me => self.is_accepted.then_some(()).ok_or(None),
+            Some(first) if first == self.me && self.is_accepted => Ok(()),
+            Some(first) if first == self.me => Err(None),
             other => Err(other),
         }
     }
@@ -166,17 +175,31 @@ impl Roster {
     }
 
     pub(super) fn set_ready(&mut self, is_ready: bool, is_opening: bool) {
-        (self.is_ready, self.is_opening) = (is_ready, is_opening);
+        self.is_ready = is_ready;
+        self.is_opening = is_opening;
     }
 
     /// A member becomes an owner once it has heard from all peers, since any may hold grants.
     fn review_role(&mut self) {
+        let is_owner = self.is_ready && (self.is_owner || self.has_heard_from_all());
+        if self.is_owner != is_owner {
+            self.is_owner = is_owner;
+            self.is_stale = true;
+        }
+    }
+
+    fn has_heard_from_all(&self) -> bool {
+        if self.is_opening {
+            return false;
+        }
         // A peer's view can name a member whose channel does not exist yet.
-        let is_known = |member: &u64| *member == self.me || self.peers.contains_key(member);
-        let is_heard = |peer: &Peer| peer.has_synced && peer.view.iter().all(is_known);
-        let has_heard = || !self.is_opening && self.peers.values().all(is_heard);
-        let is_owner = self.is_ready && (self.is_owner || has_heard());
-        self.is_stale |= std::mem::replace(&mut self.is_owner, is_owner) != is_owner;
+        self.peers.values().all(|peer| {
+            peer.has_synced
+                && peer
+                    .view
+                    .iter()
+                    .all(|member| *member == self.me || self.peers.contains_key(member))
+        })
     }
 
     pub(super) fn handle(&mut self, event: Event, out: &mut Vec<Outgoing>) {
@@ -253,10 +276,12 @@ impl Roster {
         let owners = owners.filter(|(id, peer)| peer.has_greeted && peer.view.contains(id));
         let own = self.is_owner.then_some(self.me);
         self.view = owners.map(|(id, _)| *id).chain(own).collect();
-        let others = || self.peers.values().filter(|peer| peer.has_synced);
-        self.is_accepted = self.is_owner && others().all(|peer| peer.view.contains(&self.me));
+        self.is_accepted = self.is_owner;
         self.named.clone_from(&self.view);
-        others().for_each(|peer| self.named.extend(&peer.view));
+        for peer in self.peers.values().filter(|peer| peer.has_synced) {
+            self.is_accepted &= peer.view.contains(&self.me);
+            self.named.extend(&peer.view);
+        }
         true
     }
 
@@ -266,7 +291,8 @@ impl Roster {
         for (&to, peer) in self.peers.iter_mut().filter(|(_, peer)| peer.has_greeted) {
             let added = self.view.difference(&peer.told).copied();
             let removed = peer.told.difference(&self.view).copied();
-            let mut changes: Vec<_> = (added.map(Message::Added))
+            let mut changes: Vec<_> = added
+                .map(Message::Added)
                 .chain(removed.map(Message::Removed))
                 .collect();
             changes.sort_by_key(|change| match *change {

@@ -10,9 +10,11 @@ use crate::limits::MAX_MANUAL;
 impl Registers {
     /// Keeps the greater term, and the later expiry.
     pub(crate) fn merge_manual(&mut self, mut new: ManualEntry, now_ms: u64) -> Merged {
+        if new.until_ms <= now_ms {
+            return Merged::Older;
+        }
         let name = (new.manual.kind, new.manual.key);
         let pos = match self.manual.get(&name) {
-            _ if new.until_ms <= now_ms => return Merged::Older,
             Some((old, pos)) => {
                 let is_later = new.manual.term > old.manual.term;
                 if !is_later && new.until_ms <= old.until_ms {
@@ -32,7 +34,7 @@ impl Registers {
     }
 
     pub(super) fn manual(&self, name: &(Kind, Key)) -> Option<&ManualEntry> {
-        Some(&self.manual.get(name)?.0)
+        self.manual.get(name).map(|(entry, _)| entry)
     }
 
     pub(crate) fn manual_after(&self, cursor: u64) -> impl Iterator<Item = &ManualEntry> {
@@ -44,7 +46,9 @@ impl Registers {
     }
 
     pub(crate) fn expire_manual(&mut self, now_ms: u64) {
-        let expired = (self.manual).extract_if(.., |_, (entry, _)| entry.until_ms <= now_ms);
+        let expired = self
+            .manual
+            .extract_if(.., |_, (entry, _)| entry.until_ms <= now_ms);
         for (_, (_, pos)) in expired {
             self.log.remove(&pos);
         }

@@ -158,8 +158,12 @@ impl Tombstones {
                 (Tombstone::Retirement(new), old.collect())
             }
         };
-        let removed = superseded.iter().filter_map(|old| self.entries.remove(old));
-        let positions = removed.map(|entry| entry.pos).collect();
+        let mut positions = Vec::new();
+        for old in &superseded {
+            if let Some(entry) = self.entries.remove(old) {
+                positions.push(entry.pos);
+            }
+        }
         self.entries.insert(
             new,
             Entry {

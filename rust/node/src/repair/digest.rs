@@ -79,9 +79,10 @@ impl Repairer {
                     out.extend(Self::digest_of(at, None, cx));
                     list.origins = 1;
                 }
-                while let (Some(sum), true) =
-                    (shelf.origins.get(list.origins - 1), out.len() < most)
-                {
+                while out.len() < most {
+                    let Some(sum) = shelf.origins.get(list.origins - 1) else {
+                        break;
+                    };
                     list.origins += 1;
                     if cx.cells.origins().name(sum.origin).is_some_and(|o| {
                         link.origin() == Some(o)
@@ -191,10 +192,10 @@ impl Repairer {
         let Some(limiter) = cx.accept_scope(scope.limiter, scope.epoch, 0) else {
             return;
         };
-        let Some(peer) = membership.links().get(at).and_then(Link::origin) else {
+        let Some(sender) = membership.links().get(at).and_then(Link::origin) else {
             return;
         };
-        let (sender, direct) = (peer, scope.origin.is_none());
+        let direct = scope.origin.is_none();
         if !cx.is_lasting(limiter, scope.epoch) {
             return;
         }
@@ -289,14 +290,15 @@ impl Repairer {
         hash: u64,
         cx: &mut Context,
     ) {
-        let (now, base) = (cx.now.mono_ns, cx.t.repair_backoff_ns);
+        let now = cx.now.mono_ns;
+        let base = cx.t.repair_backoff_ns;
         let held = Self::rows_of(shelf, origin, cx);
         let full = self.repairs.is_full() || cx.cells.is_saturated(shelf);
         let Some(s) = cx.cells.shelf(shelf) else {
             return;
         };
-        let (limiter, epoch) = (s.limiter, s.epoch);
-        let queued = self.repairs.contains((limiter, epoch, origin));
+        let subject = (s.limiter, s.epoch, origin);
+        let queued = self.repairs.contains(subject);
         let Some(backoff) = Self::backoff(shelf, origin, cx) else {
             return;
         };
@@ -310,7 +312,6 @@ impl Repairer {
         backoff.hash = low_half(hash);
         backoff.next_ns = now + (base << backoff.doublings);
         backoff.doublings = (backoff.doublings + 1).min(MAX_DOUBLINGS);
-        self.repairs
-            .push(at, (limiter, epoch, origin), (rows, hash), held);
+        self.repairs.push(at, subject, (rows, hash), held);
     }
 }

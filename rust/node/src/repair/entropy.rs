@@ -135,8 +135,10 @@ impl Repairer {
             return;
         }
         cx.stats.digests_mismatched += 1;
+        let (held_rows, _) = held;
         let answers = &mut self.sessions[at].answers;
-        if !whole.answer && held.0 > 0 && answers.len() < ANSWERS_MAX && !answers.contains(&name) {
+        if !whole.answer && held_rows > 0 && answers.len() < ANSWERS_MAX && !answers.contains(&name)
+        {
             answers.push_back(name);
         }
         if rows > 0 {
@@ -151,11 +153,14 @@ impl Repairer {
         shelf: u32,
         name: (u16, u64),
         held: (u32, u64),
-        (rows, hash): (u32, u64),
+        announced: (u32, u64),
         cx: &mut Context,
     ) {
+        let (limiter, epoch) = name;
+        let (held_rows, _) = held;
+        let (announced_rows, _) = announced;
         let now = cx.now.mono_ns;
-        let queued = self.repairs.contains((name.0, name.1, ALL));
+        let queued = self.repairs.contains((limiter, epoch, ALL));
         let full = self.repairs.is_full() || cx.cells.is_saturated(shelf);
         let wait = self.waits.entry(name).or_default();
         let fruitless = if wait.held == held {
@@ -163,7 +168,7 @@ impl Repairer {
         } else {
             0
         };
-        let futile = fruitless > FRUITLESS_MAX && rows < held.0;
+        let futile = fruitless > FRUITLESS_MAX && announced_rows < held_rows;
         if now < wait.next_ns || queued || full || futile {
             cx.stats.repairs_backed_off += 1;
             return;
@@ -173,18 +178,19 @@ impl Repairer {
         let base = cx.t.repair_backoff_ns / 4;
         wait.next_ns = now + (base << fruitless.min(DOUBLINGS));
         self.repairs
-            .push(at, (name.0, name.1, ALL), (rows, hash), held.0);
+            .push(at, (limiter, epoch, ALL), announced, held_rows);
     }
 
     /// This member's whole sums for a request.
     pub(super) fn whole_request_sums(
-        name: (u16, u64),
+        limiter: u16,
+        epoch: u64,
         bits: u8,
         first: u32,
         n: usize,
         cx: &Context,
     ) -> Vec<u64> {
-        match cx.cells.shelf_at(name.0, name.1) {
+        match cx.cells.shelf_at(limiter, epoch) {
             Some(shelf) => cx.cells.whole_sums(shelf, cx.me, bits, first, n),
             None => vec![0; n],
         }
@@ -237,9 +243,12 @@ impl Repairer {
             && forwarding.queued_packets(link.id()) < ANSWER_QUEUE
         {
             let tokens = session.repair_tokens(cx.now.mono_ns, cx.t.repair_rows_per_second);
-            let Some(mut job) = session.jobs.pop_front().filter(|_| tokens > 0) else {
+            let Some(mut job) = session.jobs.pop_front() else {
                 return;
             };
+            if tokens == 0 {
+                return;
+            }
             let (packets, rows, done) =
                 Self::whole_packets(&mut job, link.takes_archives(), forwarding, cx);
             session.spend_tokens(rows);
@@ -284,9 +293,10 @@ impl Repairer {
     fn whole_next(job: &mut Job, cx: &Context) -> Option<(u32, u32)> {
         let shelf = cx.cells.shelf_at(job.limiter, job.epoch)?;
         if job.differ.is_none() {
-            let (bits, first, n) = (job.parts_log2, job.first, job.sums.len());
-            let mine = cx.cells.whole_sums(shelf, cx.me, bits, first, n);
-            let parts = (first..).zip(mine.into_iter().zip(&job.sums));
+            let mine = cx
+                .cells
+                .whole_sums(shelf, cx.me, job.parts_log2, job.first, job.sums.len());
+            let parts = (job.first..).zip(mine.into_iter().zip(&job.sums));
             let differ = parts.filter(|(_, (mine, theirs))| low_half(*mine) != **theirs);
             job.differ = Some(differ.map(|(part, _)| part).collect());
         }
@@ -319,8 +329,7 @@ impl Repairer {
 
     /// Drops the backoff state of expired epochs. spec: dis-13
     pub(crate) fn expire_whole_backoffs(&mut self, cx: &Context) {
-        let cells = &cx.cells;
-        let alive = |name: &(u16, u64)| cells.shelf_at(name.0, name.1).is_some();
-        self.waits.retain(|name, _| alive(name));
+        self.waits
+            .retain(|&(limiter, epoch), _| cx.cells.shelf_at(limiter, epoch).is_some());
     }
 }

@@ -55,6 +55,7 @@ pub(super) struct Repair {
 impl Repair {
     fn new(link: usize, limiter: u16, epoch: u64, origin: Origin, rows: u32) -> Repair {
         let parts = rows.div_ceil(ROWS_PER_PARTITION).max(1);
+        // The logarithm, rounded up: 5 parts give `0b100`, which has 3 bits, for 8 partitions.
         let bits = u32::BITS - (parts - 1).leading_zeros();
         let most = gabion_wire::limits::MAX_PARTITIONS_LOG2;
         Repair {
@@ -103,7 +104,8 @@ impl Repair {
 
     /// Returns to the state before the first request.
     fn start_over(&mut self) {
-        (self.active, self.answered) = (false, false);
+        self.active = false;
+        self.answered = false;
         self.next = 0;
         self.asked_ns = 0;
     }
@@ -112,12 +114,19 @@ impl Repair {
         self.active && self.next < self.parts() && now_ns >= self.due_ns()
     }
 
+    /// Whether the reply to its last request has ended.
+    fn is_over(&self, now_ns: u64) -> bool {
+        self.active && self.next >= self.parts() && now_ns >= self.due_ns()
+    }
+
     /// How soon the same digest may be repaired again; `None` when asking again would not help.
     pub(super) fn retry_ns(&self, base_ns: u64) -> Option<u64> {
         if self.raised > 0 {
             Some(base_ns / 4)
+        } else if self.answered || self.peer_has_fewer {
+            None
         } else {
-            (!self.answered && !self.peer_has_fewer).then_some(2 * base_ns)
+            Some(2 * base_ns)
         }
     }
 
@@ -165,12 +174,14 @@ impl Repairs {
     /// Queues a repair for a digest (rows, hash) of which this member holds `held` rows.
     pub(crate) fn push(&mut self, link: usize, subject: Subject, announced: (u32, u64), held: u32) {
         let (limiter, epoch, origin) = subject;
-        let (rows, peer_has_fewer) = match origin {
-            ALL => (announced.0.max(held), announced.0 < held),
-            _ => (announced.0, announced.0 < held),
+        let (announced_rows, _) = announced;
+        let rows = if origin == ALL {
+            announced_rows.max(held)
+        } else {
+            announced_rows
         };
         self.queue.push(Repair {
-            peer_has_fewer,
+            peer_has_fewer: announced_rows < held,
             announced,
             ..Repair::new(link, limiter, epoch, origin, rows)
         });
@@ -181,7 +192,7 @@ impl Repairs {
     }
 
     pub(super) fn renumber(&mut self, renumbering: &Renumbering) {
-        (self.queue).retain_mut(|r| renumbering.apply(&mut r.limiter));
+        self.queue.retain_mut(|r| renumbering.apply(&mut r.limiter));
     }
 
     pub(super) fn cancel(&mut self, link: usize, subject: Subject) {
@@ -195,17 +206,15 @@ impl Repairs {
     /// Queues the repairs of a link again, from their start.
     pub(super) fn restart_link(&mut self, link: usize) {
         self.queue.sort_by_key(|r| r.link == link);
-        self.queue
-            .iter_mut()
-            .filter(|r| r.link == link)
-            .for_each(Repair::start_over);
+        for repair in self.queue.iter_mut().filter(|r| r.link == link) {
+            repair.start_over();
+        }
     }
 
     /// Removes a repair that is over. One that went unanswered is retried a few times first.
     pub(super) fn pop_ended(&mut self, now_ns: u64, stats: &mut NodeStats) -> Option<Repair> {
-        let over = |r: &Repair| r.active && r.next >= r.parts() && now_ns >= r.due_ns();
         loop {
-            let at = self.queue.iter().position(over)?;
+            let at = self.queue.iter().position(|r| r.is_over(now_ns))?;
             stats.repairs_timed_out += u64::from(!self.queue[at].answered);
             if !self.queue[at].schedule_retry(now_ns) {
                 // Whole repairs run from one peer at a time, so none may overtake. spec: dis-8
@@ -229,8 +238,10 @@ impl Repairs {
         slots: usize,
         peer_on: &'a impl Fn(usize) -> Option<Origin>,
     ) -> impl Iterator<Item = usize> + 'a {
-        let direct = |r: &Repair| peer_on(r.link) == Some(r.origin);
-        let source = self.active().find(|r| !direct(r)).map(|r| r.link);
+        let source = self
+            .active()
+            .find(|r| peer_on(r.link) != Some(r.origin))
+            .map(|r| r.link);
         let candidates = if self.active().count() < slots {
             self.queue.len()
         } else {
@@ -238,7 +249,8 @@ impl Repairs {
         };
         (0..candidates).filter(move |at| {
             let r = &self.queue[*at];
-            !r.active && (direct(r) || source.is_none_or(|link| link == r.link))
+            !r.active
+                && (peer_on(r.link) == Some(r.origin) || source.is_none_or(|link| link == r.link))
         })
     }
 
@@ -251,8 +263,10 @@ impl Repairs {
     ) -> u64 {
         let mut started = 0;
         loop {
-            let may_retry = |at: &usize| now_ns >= self.queue[*at].retry_at_ns;
-            let Some(at) = self.startable(slots, &peer_on).find(may_retry) else {
+            let Some(at) = self
+                .startable(slots, &peer_on)
+                .find(|at| now_ns >= self.queue[*at].retry_at_ns)
+            else {
                 return started;
             };
             self.queue[at].active = true;
@@ -299,7 +313,8 @@ impl Repairs {
             .queue
             .iter_mut()
             .find(|r| r.link == link && r.has_request(now_ns))?;
-        let (first, parts) = (r.next, SUMS_PER_REQUEST.min(r.parts() - r.next));
+        let first = r.next;
+        let parts = SUMS_PER_REQUEST.min(r.parts() - r.next);
         r.next += parts;
         r.asked_ns = now_ns.max(1);
         r.quiet_ns = now_ns + (8 * rtt_ns).clamp(200 * MS, FIRST_ROW_NS);

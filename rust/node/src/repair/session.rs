@@ -52,7 +52,8 @@ impl Repairer {
             LinkEvent::Down {
                 restarts, was_last, ..
             } => {
-                (session.list, session.whole) = (None, None);
+                session.list = None;
+                session.whole = None;
                 session.jobs.clear();
                 session.answers.clear();
                 if !restarts {
@@ -77,9 +78,9 @@ impl Repairer {
     /// departed meanwhile unless asked.
     pub(crate) fn restart_full_lists(&mut self) {
         self.repairs.restart_full_lists();
-        self.sessions
-            .iter_mut()
-            .for_each(|session| session.asked = false);
+        for session in &mut self.sessions {
+            session.asked = false;
+        }
     }
 
     /// Starts a link's list from the beginning.
@@ -109,9 +110,15 @@ impl Repairer {
         renumbering.map(&mut self.waits, |(limiter, _)| limiter);
         for at in 0..self.sessions.len() {
             let session = &mut self.sessions[at];
-            (session.jobs).retain_mut(|job| renumbering.apply(&mut job.limiter));
-            (session.answers).retain_mut(|(limiter, _)| renumbering.apply(limiter));
-            session.whole.iter_mut().for_each(|list| list.after = None);
+            session
+                .jobs
+                .retain_mut(|job| renumbering.apply(&mut job.limiter));
+            session
+                .answers
+                .retain_mut(|(limiter, _)| renumbering.apply(limiter));
+            if let Some(list) = &mut session.whole {
+                list.after = None;
+            }
             if session.list.is_some() {
                 self.list_again(at);
             }
@@ -157,8 +164,11 @@ impl Repairer {
             plan.digests
                 .extend(Self::rotate_digest(&mut self.sessions[at], cx));
         }
-        let foreign = self.announcer.digest().filter(|_| plan.take(DIGEST_BYTES));
-        plan.digests.extend(foreign);
+        if let Some(foreign) = self.announcer.digest() {
+            if plan.take(DIGEST_BYTES) {
+                plan.digests.push(foreign);
+            }
+        }
     }
 
     pub(crate) fn plan_answers(&mut self, link: &Link, plan: &mut Plan, cx: &mut Context) {
@@ -215,14 +225,14 @@ impl Repairer {
             return;
         };
         let from = list.limits.min(MAX_LIMITERS);
-        let name = |at| cx.limiters.listed_name(at, membership.has_legacy_peer(cx));
+        let has_legacy_peer = membership.has_legacy_peer(cx);
         for (at, spec) in cx.limiters.iter().enumerate().skip(from) {
             if spec.digest != LimiterSpec::UNLISTED {
                 if plan.limits.len() == LIST_LIMITS || !plan.take(LIMIT_BYTES + 3) {
                     return;
                 }
                 plan.limits.push(LimitEntry {
-                    limiter: name(at),
+                    limiter: cx.limiters.listed_name(at, has_legacy_peer),
                     digest: spec.digest,
                 });
             }
@@ -239,11 +249,14 @@ impl Repairer {
         Self::list_digests(session, link, most, &mut plan.digests, membership, cx);
         plan.free_bytes -= plan.digests.len() * DIGEST_BYTES;
         plan.listed = !plan.digests.is_empty();
+        if !plan.listed || !plan.limits.is_empty() {
+            return;
+        }
         // Digests alone request no ack, so add a limit entry to have the frame's loss detected.
-        if let (true, Some(spec)) = (plan.limits.is_empty() && plan.listed, cx.limiters.first()) {
+        if let Some(spec) = cx.limiters.first() {
             if plan.take(LIMIT_BYTES + 3) {
                 plan.limits.push(LimitEntry {
-                    limiter: name(0),
+                    limiter: cx.limiters.listed_name(0, has_legacy_peer),
                     digest: spec.digest,
                 });
             }

@@ -103,7 +103,7 @@ impl Session {
         let gained = u128::from(now_ns.saturating_sub(self.tokens_ns)) * u128::from(per_second);
         let whole = u64::try_from(gained / 1_000_000_000).unwrap_or(u64::MAX);
         if whole > 0 {
-            self.tokens = (self.tokens.saturating_add(whole)).min(per_second / 20 + 256);
+            self.tokens = self.tokens.saturating_add(whole).min(per_second / 20 + 256);
             self.tokens_ns = now_ns;
         }
         self.tokens

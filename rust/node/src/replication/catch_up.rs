@@ -76,8 +76,9 @@ impl CatchUp {
         let done = self.source == Some(link) && served == self.request;
         if done {
             self.source = None;
-            let is_whole = |offer: &u64| self.restored || *offer >= held / PARTIAL_FACTOR;
-            self.taken = self.taken.max(self.offers.remove(&link).filter(is_whole));
+            let offer = self.offers.remove(&link);
+            let whole = offer.filter(|offer| self.restored || *offer >= held / PARTIAL_FACTOR);
+            self.taken = self.taken.max(whole);
         }
         done
     }
@@ -104,9 +105,15 @@ impl CatchUp {
         }
         self.offers.retain(|_, counts| *counts > enough);
         let offers = self.offers.iter().filter(|(link, _)| usable(**link));
-        self.source = offers.max_by_key(|offer| offer.1).map(|offer| *offer.0);
-        self.held_before = self.source.map(|_| self.held_before.unwrap_or(held));
-        self.request += u32::from(self.source.is_some());
+        self.source = offers
+            .max_by_key(|(_, counts)| **counts)
+            .map(|(link, _)| *link);
+        if self.source.is_some() {
+            self.held_before.get_or_insert(held);
+            self.request += 1;
+        } else {
+            self.held_before = None;
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use crate::forwarding::Forwarding;
 use crate::limits::{COLD_EARLY_NS, MS, SECOND};
 use crate::replication::Replication;
 use crate::slot::{hits_between, Slot};
-use crate::store::{Shelf, COLD, URGENT};
+use crate::store::{COLD, URGENT};
 
 /// About one frame of rows. Smaller rounds are not worth sorting.
 const SORT_FROM_ROWS: usize = 64;
@@ -71,8 +71,11 @@ fn share(spec: &LimiterSpec, used: u64, members: u64) -> u64 {
 
 /// Whether a shelf's counts can still affect a decision. spec: rep-3
 fn is_needed(shelf: u32, cx: &Context) -> bool {
-    let end_ns = |s: &Shelf| cx.cells.deadlines_ns(s.limiter, s.epoch).0;
-    (cx.cells.shelf(shelf)).is_some_and(|shelf| cx.now.cluster_ns < end_ns(shelf))
+    let Some(shelf) = cx.cells.shelf(shelf) else {
+        return false;
+    };
+    let (end_ns, _) = cx.cells.deadlines_ns(shelf.limiter, shelf.epoch);
+    cx.now.cluster_ns < end_ns
 }
 
 impl Replication {
@@ -211,12 +214,12 @@ impl Replication {
             limit: limit.unwrap_or(spec.limit),
             ..*spec
         };
-        let by = |used| urgency(spec, pending, used, cx.members);
         let here = cx.cells.total(id);
-        match by(here) {
-            Urgency::Urgent => Urgency::Urgent,
-            _ => by(here + Self::used_before(shelf, id, spec, cx)),
+        if urgency(spec, pending, here, cx.members) == Urgency::Urgent {
+            return Urgency::Urgent;
         }
+        let used = here + Self::used_before(shelf, id, spec, cx);
+        urgency(spec, pending, used, cx.members)
     }
 
     /// Hits of the same key in the earlier live epochs, extrapolated beyond [`EPOCHS_READ`].

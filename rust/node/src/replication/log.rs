@@ -47,6 +47,7 @@ impl DirtyLog {
         }
     }
 
+    /// The capacity is a power of two, so this is a remainder: with 8, position 13 is in slot 5.
     fn slot(&self, pos: u64) -> usize {
         usize::try_from(pos & (self.cap as u64 - 1)).unwrap_or(0)
     }

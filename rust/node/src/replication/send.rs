@@ -31,7 +31,9 @@ impl Replication {
         cx.due.invalidate();
         let queue = &mut self.streams[to].relay;
         let fits = queue.len() < MAX_RELAY_ROWS;
-        queue.extend(fits.then_some((id, origin)));
+        if fits {
+            queue.push_back((id, origin));
+        }
         fits
     }
 
@@ -52,18 +54,20 @@ impl Replication {
         membership: &mut Membership,
         cx: &Context,
     ) {
-        let wanted = self.streams[at].snapshot.has_rows() && plan.register_cursor.is_none();
-        let Some(link) = membership
-            .links()
-            .get(at)
-            .filter(|link| wanted && !self.lacks_tombstones(link, registers))
-        else {
+        let Some(link) = membership.links().get(at) else {
             return;
         };
-        let add = |shelf, origin, id, count| plan.row(shelf, origin, id, count);
+        let wanted = self.streams[at].snapshot.has_rows() && plan.register_cursor.is_none();
+        if !wanted || self.lacks_tombstones(link, registers) {
+            return;
+        }
         let snapshot = &mut self.streams[at].snapshot;
-        plan.snapshot_rows =
-            snapshot.fill(&cx.cells, link.tx().next_seq, link.takes_archives(), add);
+        plan.snapshot_rows = snapshot.fill(
+            &cx.cells,
+            link.tx().next_seq,
+            link.takes_archives(),
+            |shelf, origin, id, count| plan.row(shelf, origin, id, count),
+        );
         if plan.snapshot_rows == 0 {
             // Nothing was left to send, so no ack may come to complete it.
             self.settle_frames(at, &[], membership);
@@ -88,12 +92,14 @@ impl Replication {
     }
 
     fn has_registers(&self, link: &Link, registers: &Registers) -> bool {
-        let is_lacked = |pos| link.tx().has_registers_in_flight(pos);
-        registers.has_next(self.streams[link.id()].register_cursor, &is_lacked)
+        let cursor = self.streams[link.id()].register_cursor;
+        registers.has_next(cursor, &|pos| link.tx().has_registers_in_flight(pos))
     }
 
     pub(crate) fn resend_registers(&mut self) {
-        (self.streams.iter_mut()).for_each(|stream| stream.register_cursor = 0);
+        for stream in self.streams.iter_mut() {
+            stream.register_cursor = 0;
+        }
     }
 
     /// Adds the registers that changed after the link's cursor. spec: ord-10
@@ -104,16 +110,17 @@ impl Replication {
         registers: &Registers,
         membership: &Membership,
     ) {
-        let is_due = |link: &&Link| {
-            plan.free_bytes >= Changes::MAX_BYTES && self.has_registers(link, registers)
-        };
-        let Some(link) = membership.links().get(at).filter(is_due) else {
+        let Some(link) = membership.links().get(at) else {
             return;
         };
+        if plan.free_bytes < Changes::MAX_BYTES || !self.has_registers(link, registers) {
+            return;
+        }
         let stream = &mut self.streams[at];
-        let is_lacked = |pos| link.tx().has_registers_in_flight(pos);
         let (changes, end) =
-            registers.changes_after(stream.register_cursor, membership.is_signed(), &is_lacked);
+            registers.changes_after(stream.register_cursor, membership.is_signed(), &|pos| {
+                link.tx().has_registers_in_flight(pos)
+            });
         plan.free_bytes -= changes.bytes();
         plan.register_cursor = Some(std::mem::replace(&mut stream.register_cursor, end));
         plan.registers = changes;
@@ -188,7 +195,7 @@ impl Replication {
         let stream = &mut self.streams[at];
         while let Some((id, origin)) = stream.relay.front().copied() {
             let count = cx.cells.count_of(id, origin);
-            if let (Some(shelf), true) = (cx.cells.shelf_of(id), count > 0) {
+            if let (Some(shelf), 1..) = (cx.cells.shelf_of(id), count) {
                 if !plan.row(shelf, Some(origin), id, count) {
                     return;
                 }
@@ -255,19 +262,24 @@ impl Replication {
         let Some(link) = membership.link_mut(at) else {
             return false;
         };
-        let (stream, mut relist) = (&mut self.streams[at], false);
+        let stream = &mut self.streams[at];
+        let mut relist = false;
         for sent in lost {
             stream.snapshot.lost(sent.seq);
-            let fits = sent.carried.range.is_none_or(|range| stream.lost(range));
+            let fits = match sent.carried.range {
+                Some(range) => stream.lost(range),
+                None => true,
+            };
             if !fits {
                 link.fell_behind();
             }
             relist |= sent.carried.relist || !fits;
-            stream.register_cursor = stream
-                .register_cursor
-                .min(sent.carried.register_cursor.unwrap_or(u64::MAX));
-            stream.denial_cursor =
-                (stream.denial_cursor).min(sent.carried.denial_cursor.unwrap_or(u64::MAX));
+            if let Some(cursor) = sent.carried.register_cursor {
+                stream.register_cursor = stream.register_cursor.min(cursor);
+            }
+            if let Some(cursor) = sent.carried.denial_cursor {
+                stream.denial_cursor = stream.denial_cursor.min(cursor);
+            }
         }
         let served = stream.snapshot.settle(|seq| link.tx().is_in_flight(seq));
         if served || lost.iter().any(|sent| sent.carried.status) {
@@ -286,11 +298,12 @@ impl Replication {
         cx: &Context,
     ) {
         let mut superseded = std::mem::take(&mut self.streams[link.id()].superseded);
-        let in_frame = |pos: u64| range.is_some_and(|(from, to)| (from..to).contains(&pos));
-        let lacks = |pos: u64| in_frame(pos) || self.streams[link.id()].lacks(link.tx(), pos);
         for (at, id) in positions {
             let later = id.and_then(|id| self.later_position(*at, id, cx));
-            superseded.skip(*at, later, self.log.head(), lacks);
+            superseded.skip(*at, later, self.log.head(), |pos| {
+                let in_frame = range.is_some_and(|(from, to)| (from..to).contains(&pos));
+                in_frame || self.streams[link.id()].lacks(link.tx(), pos)
+            });
         }
         self.streams[link.id()].superseded = superseded;
     }
@@ -299,6 +312,7 @@ impl Replication {
     fn later_position(&self, at: u64, id: u32, cx: &Context) -> Option<u64> {
         let newest = self.log.head().checked_sub(1)?;
         let low = u64::from(cx.cells.cell(id).pos);
+        // With `newest` 0x305 and the low byte 0x10, the candidates are 0x210, 0x110 and 0x010.
         let first = newest.checked_sub(newest.wrapping_sub(low) % STEP)?;
         let positions = (0..PROBES_MAX).map_while(|n| first.checked_sub(n * STEP));
         let mut later = positions.take_while(|pos| *pos > at);

@@ -31,7 +31,8 @@ struct Transfer {
 
 impl Transfer {
     fn refill(&mut self, cells: &Cells) {
-        let (mut batch, mut counts) = (Vec::new(), Vec::new());
+        let mut batch = Vec::new();
+        let mut counts = Vec::new();
         while batch.len() < BATCH_ROWS && self.next_id < cells.id_limit() {
             let id = self.next_id;
             self.next_id += 1;
@@ -39,7 +40,7 @@ impl Transfer {
                 continue;
             };
             cells.counts_of(id, &mut counts);
-            let origins = counts.iter().map(|count| count.0).chain([NO_ORIGIN]);
+            let origins = counts.iter().map(|(origin, _)| *origin).chain([NO_ORIGIN]);
             let origins = origins.filter(|origin| self.skipped.binary_search(origin).is_err());
             batch.extend(origins.map(|origin| (shelf, origin, id)));
         }
@@ -77,12 +78,14 @@ impl SnapshotSender {
     pub(crate) fn request(&mut self, request: u32) {
         if request != self.transfer.as_ref().map_or(0, |t| t.request) {
             let wanted = request != 0 && request != self.served;
-            self.transfer = wanted.then(|| {
-                Box::new(Transfer {
+            self.transfer = if wanted {
+                Some(Box::new(Transfer {
                     request,
                     ..Transfer::default()
-                })
-            });
+                }))
+            } else {
+                None
+            };
         }
     }
 
@@ -126,9 +129,8 @@ impl SnapshotSender {
                 break;
             };
             let remote = (origin != NO_ORIGIN).then_some(origin);
-            let shelf = cells
-                .shelf_of(id)
-                .filter(|_| archives || !cells.origins().is_archive(origin));
+            let is_wanted = archives || !cells.origins().is_archive(origin);
+            let shelf = if is_wanted { cells.shelf_of(id) } else { None };
             if let (Some(shelf), count @ 1..) = (shelf, cells.announced(id, remote)) {
                 if !add(shelf, remote, id, count) {
                     break;
@@ -147,7 +149,8 @@ impl SnapshotSender {
     /// Starts a running transfer over, because compaction has moved counts between origins.
     pub(crate) fn rescan(&mut self) {
         if let Some(transfer) = &mut self.transfer {
-            (transfer.next_id, transfer.scanned) = (0, false);
+            transfer.next_id = 0;
+            transfer.scanned = false;
         }
     }
 
@@ -156,8 +159,9 @@ impl SnapshotSender {
         let Some(transfer) = &mut self.transfer else {
             return;
         };
-        if let Some(at) = transfer.in_flight.iter().position(|frame| frame.0 == seq) {
-            transfer.queue.extend(transfer.in_flight.swap_remove(at).1);
+        if let Some(at) = transfer.in_flight.iter().position(|(sent, _)| *sent == seq) {
+            let (_, rows) = transfer.in_flight.swap_remove(at);
+            transfer.queue.extend(rows);
         }
     }
 
@@ -166,7 +170,7 @@ impl SnapshotSender {
         let Some(transfer) = &mut self.transfer else {
             return false;
         };
-        transfer.in_flight.retain(|frame| is_in_flight(frame.0));
+        transfer.in_flight.retain(|(seq, _)| is_in_flight(*seq));
         let done = transfer.scanned && transfer.queue.is_empty() && transfer.in_flight.is_empty();
         if done {
             self.served = self.served.max(transfer.request);

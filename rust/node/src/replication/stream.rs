@@ -33,7 +33,8 @@ pub(super) struct Stream {
 impl Stream {
     /// Queues a lost range for resending. False if the queue is full and repair must take over.
     pub(super) fn lost(&mut self, range: Range) -> bool {
-        if range.0 >= range.1 {
+        let (from, to) = range;
+        if from >= to {
             return true;
         }
         if self.resend.len() >= MAX_RESEND_RANGES {
@@ -45,15 +46,19 @@ impl Stream {
 
     /// The oldest dirty log position that is unsent, in flight or lost.
     pub(super) fn oldest_unacked(&self, in_flight: Option<u64>) -> u64 {
-        let waiting = self.resend.iter().map(|r| r.0);
+        let waiting = self.resend.iter().map(|(from, _)| *from);
         let oldest = in_flight.into_iter().chain(waiting).min();
         oldest.map_or(self.cursor, |at| at.min(self.cursor))
     }
 
     /// Whether a dirty log position is unacknowledged.
     pub(super) fn lacks(&self, tx: &Tx, pos: u64) -> bool {
-        let within = |range: &Range| (range.0..range.1).contains(&pos);
-        pos >= self.cursor || self.resend.iter().any(within) || tx.holds(pos)
+        pos >= self.cursor
+            || self
+                .resend
+                .iter()
+                .any(|&(from, to)| (from..to).contains(&pos))
+            || tx.holds(pos)
     }
 
     /// The oldest position whose update the peer may lack, including superseded ones. spec: bnd-4

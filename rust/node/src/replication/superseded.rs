@@ -32,23 +32,26 @@ impl Superseded {
         head: u64,
         lacks: impl Fn(u64) -> bool,
     ) {
-        if let Some(others) = self.others.as_mut().filter(|o| at < o.1) {
-            others.1 = head;
+        if let Some((_, until)) = &mut self.others {
+            if at < *until {
+                *until = head;
+            }
         }
         let mut oldest = at;
         if let Some(known) = self.rows.iter().position(|(pos, _)| *pos == at) {
-            oldest = self.rows.swap_remove(known).1;
+            let (_, from) = self.rows.swap_remove(known);
+            oldest = from;
         }
         if self.rows.len() >= MAX_SUPERSEDED_ROWS {
             self.rows.retain(|(pos, _)| lacks(*pos));
         }
         let has_space = self.rows.len() < MAX_SUPERSEDED_ROWS;
-        let known = self.rows.iter_mut().find(|row| Some(row.0) == later);
+        let known = self.rows.iter_mut().find(|(pos, _)| Some(*pos) == later);
         match (later, known) {
-            (_, Some(row)) => row.1 = row.1.min(oldest),
+            (_, Some((_, from))) => *from = oldest.min(*from),
             (Some(pos), None) if has_space => self.rows.push((pos, oldest)),
             _ => {
-                let from = self.others.map_or(oldest, |o| o.0.min(oldest));
+                let from = self.others.map_or(oldest, |(from, _)| from.min(oldest));
                 self.others = Some((from, head));
             }
         }

@@ -24,17 +24,28 @@ impl Timestamps {
         self.stamps.push((pos, now_ns));
     }
 
+    /// The age of the timestamp at index `at`; at least 1.
+    fn stamp_age(&self, at: usize, now_ns: u64) -> u128 {
+        let (_, written_ns) = self.stamps[at];
+        u128::from(now_ns.saturating_sub(written_ns).max(1))
+    }
+
     /// Drops the timestamp whose loss distorts an age by the smallest factor.
     fn drop_one(&mut self, now_ns: u64) {
-        let age = |at: usize| u128::from(now_ns.saturating_sub(self.stamps[at].1).max(1));
-        let (mut drop, mut least) = (0, (u128::MAX, 1));
+        let mut best = 0;
+        let mut best_older = u128::MAX;
+        let mut best_newer = 1;
         for at in 1..self.stamps.len().saturating_sub(1) {
-            let factor = (age(at - 1), age(at + 1));
-            if drop == 0 || factor.0 * least.1 < least.0 * factor.1 {
-                (drop, least) = (at, factor);
+            let older = self.stamp_age(at - 1, now_ns);
+            let newer = self.stamp_age(at + 1, now_ns);
+            // Compares the factors `older / newer` without dividing.
+            if best == 0 || older * best_newer < best_older * newer {
+                best = at;
+                best_older = older;
+                best_newer = newer;
             }
         }
-        self.stamps.remove(drop);
+        self.stamps.remove(best);
     }
 
     /// The age of position `pos`, rounded up.

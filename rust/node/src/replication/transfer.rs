@@ -24,9 +24,11 @@ impl Replication {
         membership: &Membership,
         cx: &Context,
     ) -> bool {
-        let responsive =
-            |l: &&Link| Membership::is_two_way(l, cx) && l.tx().time_outs() < HAND_OVER_TIME_OUTS;
-        membership.links().iter().filter(responsive).all(|link| {
+        let mut responsive = membership
+            .links()
+            .iter()
+            .filter(|l| Membership::is_two_way(l, cx) && l.tx().time_outs() < HAND_OVER_TIME_OUTS);
+        responsive.all(|link| {
             let stream = &self.streams[link.id()];
             let lacks_tombstones =
                 registers.tombstones().has_any() && self.lacks_registers(link, registers.head());
@@ -59,7 +61,8 @@ impl Replication {
 
     /// Starts catch-up again after a clock step, since rows rejected for their epoch may count now.
     pub(crate) fn restart_catch_up(&mut self, membership: &mut Membership, cx: &mut Context) {
-        (self.catch_up.source, self.catch_up.taken) = (None, None);
+        self.catch_up.source = None;
+        self.catch_up.taken = None;
         for at in 0..membership.links().len() {
             if let Some(status) = membership
                 .links()
@@ -78,9 +81,9 @@ impl Replication {
     }
 
     pub(crate) fn rescan_snapshots(&mut self) {
-        self.streams
-            .iter_mut()
-            .for_each(|stream| stream.snapshot.rescan());
+        for stream in &mut self.streams {
+            stream.snapshot.rescan();
+        }
     }
 
     pub(crate) fn fill_status(&self, at: usize, status: &mut Status, cx: &Context) {
@@ -104,8 +107,10 @@ impl Replication {
         }
         let held = cx.cells.counts();
         let done = self.catch_up.complete(at, status.snapshot_served, held);
-        if let Some(link) = membership.link_mut(at).filter(|_| done) {
-            link.resend_status();
+        if done {
+            if let Some(link) = membership.link_mut(at) {
+                link.resend_status();
+            }
         }
         done
     }
@@ -143,8 +148,8 @@ impl Replication {
         };
         if everything {
             skipped.clear();
-        } else {
-            skipped.extend(heir.is_caught_up().then_some(NO_ORIGIN));
+        } else if heir.is_caught_up() {
+            skipped.push(NO_ORIGIN);
         }
         self.streams[heir.id()].snapshot.hand_over(skipped);
         cx.due.invalidate();

@@ -56,29 +56,50 @@ pub(super) enum Role {
     Archive,
 }
 
+impl Role {
+    /// The role during a compaction, after which the origin `is_retired` or not.
+    fn during_compaction(self, is_retired: bool) -> Role {
+        if self == Role::Active && is_retired {
+            Role::Retiring
+        } else {
+            self
+        }
+    }
+}
+
 /// The counts of one key, combined by [`Role`].
 struct Sums {
     epoch: u64,
-    by_role: [u64; 4],
+    active: u64,
+    retiring: u64,
+    retired: u64,
+    archive: u64,
 }
 
 impl Sums {
     fn new(epoch: u64) -> Self {
         Sums {
             epoch,
-            by_role: [0; 4],
+            active: 0,
+            retiring: 0,
+            retired: 0,
+            archive: 0,
         }
     }
 
     fn add(&mut self, role: Role, count: u32) {
-        let sum = &mut self.by_role[role as usize];
+        let sum = match role {
+            Role::Active => &mut self.active,
+            Role::Retiring => &mut self.retiring,
+            Role::Retired => &mut self.retired,
+            Role::Archive => &mut self.archive,
+        };
         *sum = combine(self.epoch, *sum, count.into());
     }
 
     /// A lower bound on what all retired origins admitted.
     fn archived(&self) -> u64 {
-        let [_, retiring, retired, archive] = self.by_role;
-        combine(self.epoch, archive.max(retired), retiring)
+        combine(self.epoch, self.archive.max(self.retired), self.retiring)
     }
 }
 
@@ -106,10 +127,12 @@ impl Retired {
 
     fn role(&self, origin: Origin, span: Span) -> Role {
         let in_range = span.is_long() && self.ranges.around(origin.incarnation).is_some();
-        match in_range || self.entries_of(origin).any(|r| span.is_under(r)) {
-            _ if is_archive(origin) => Role::Archive,
-            true => Role::Retired,
-            false => Role::Active,
+        if is_archive(origin) {
+            Role::Archive
+        } else if in_range || self.entries_of(origin).any(|r| span.is_under(r)) {
+            Role::Retired
+        } else {
+            Role::Active
         }
     }
 
@@ -128,8 +151,12 @@ impl Retired {
     fn extend(&mut self, new: Vec<Retirement>) {
         for retirement in new {
             match Subject::of(&retirement) {
-                Subject::Range(range) => drop(self.ranges.insert(range)),
-                _ => drop(self.entries.insert(retirement)),
+                Subject::Range(range) => {
+                    self.ranges.insert(range);
+                }
+                _ => {
+                    self.entries.insert(retirement);
+                }
             }
         }
         self.ranges_hash = hash_of(self.ranges.iter().map(|range| Origin {
@@ -156,9 +183,10 @@ impl Cells {
     pub(super) fn span_ms(&self, limiter: u16, epoch: u64) -> Span {
         let slot = Slot::of(epoch);
         let start_ns = epoch.saturating_mul(self.limiters[usize::from(limiter)].epoch_ns);
+        let (end_ns, _) = self.deadlines_ns(limiter, epoch);
         Span {
             start_ms: slot.map_or(start_ns, |slot| slot.start_ns) / MS,
-            end_ms: self.deadlines_ns(limiter, epoch).0 / MS,
+            end_ms: end_ns / MS,
             is_slot: slot.is_some(),
         }
     }
@@ -193,10 +221,11 @@ impl Cells {
             f(shelf.own_role, own);
         }
         self.each_origin(id, &mut |origin, count| {
-            let sum = shelf
-                .overlaps_archive()
-                .then(|| shelf.origin(origin))
-                .flatten();
+            let sum = if shelf.overlaps_archive() {
+                shelf.origin(origin)
+            } else {
+                None
+            };
             f(sum.map_or(Role::Active, |sum| sum.role), count);
         });
     }
@@ -218,19 +247,21 @@ impl Cells {
 
     /// [`Cells::remote_total`] in a window where counts overlap the archive.
     pub(super) fn compacted_total(&self, shelf: &Shelf, id: u32) -> u64 {
-        let (mut sums, own) = (Sums::new(shelf.epoch), u64::from(self.cell(id).own));
+        let mut sums = Sums::new(shelf.epoch);
+        let own = u64::from(self.cell(id).own);
         self.each_role(shelf, id, |role, count| sums.add(role, count));
         if shelf.own_role == Role::Retired && own == 0 {
             // The table may hold own hits that are in the archive and have not been read yet.
-            sums.by_role[Role::Archive as usize] = 0;
+            sums.archive = 0;
         }
-        sums.by_role[Role::Active as usize] + sums.archived() - own
+        sums.active + sums.archived() - own
     }
 
     /// The origins that could be retired at `at_ms`, with a digest of their counts; and when the
     /// last of their windows ends. Slots are compacted `by_range` only.
     pub(crate) fn compactable(&self, at_ms: u64, by_range: bool) -> (BTreeMap<Origin, u64>, u64) {
-        let (mut digests, mut until_ms) = (BTreeMap::new(), 0);
+        let mut digests = BTreeMap::new();
+        let mut until_ms = 0;
         for shelf in self.shelves.iter().flatten() {
             let span = self.span_ms(shelf.limiter, shelf.epoch);
             if !span.outlasts(at_ms) {
@@ -262,10 +293,10 @@ impl Cells {
         let mut summaries = BTreeMap::new();
         for ((limiter, epoch), at) in self.by_epoch.clone() {
             let span = self.span_ms(limiter, epoch);
-            let summary = *summaries
+            let (hash, own_role) = *summaries
                 .entry(span)
                 .or_insert_with(|| self.retired.summary(span));
-            self.compact_shelf(at, span, summary);
+            self.compact_shelf(at, span, hash, own_role);
         }
     }
 
@@ -274,28 +305,25 @@ impl Cells {
         self.retired.set_me(me);
     }
 
-    fn compact_shelf(&mut self, at: u32, span: Span, (hash, new_role): (u64, Role)) {
+    fn compact_shelf(&mut self, at: u32, span: Span, hash: u64, new_role: Role) {
         let Some(shelf) = self.shelves[at as usize]
             .as_deref_mut()
             .filter(|s| s.archive != hash)
         else {
             return;
         };
-        let role_now = |before, is_retired| match before {
-            Role::Active if is_retired => Role::Retiring,
-            role => role,
-        };
-        let own_role = role_now(shelf.own_role, new_role == Role::Retired);
+        let own_role = shelf.own_role.during_compaction(new_role == Role::Retired);
         if own_role == Role::Retiring {
             shelf.own_role = Role::Retired;
         }
-        (shelf.archive, shelf.has_late_counts) = (hash, false);
+        shelf.archive = hash;
+        shelf.has_late_counts = false;
         let mut roles = BTreeMap::new();
         shelf.origins.retain(|sum| {
             let name = self.origins.name(sum.origin);
             let is_retired =
                 name.is_some_and(|name| self.retired.role(name, span) == Role::Retired);
-            let role = role_now(sum.role, is_retired);
+            let role = sum.role.during_compaction(is_retired);
             if role != Role::Active {
                 roles.insert(sum.origin, role);
                 self.counts -= u64::from(sum.rows);
@@ -311,10 +339,11 @@ impl Cells {
             incarnation: hash,
         });
         // After interning, which must not reuse an index that cells still hold.
-        roles
-            .keys()
-            .for_each(|origin| self.origins.release(*origin));
-        let (epoch, mut kept) = (shelf.epoch, Vec::new());
+        for origin in roles.keys() {
+            self.origins.release(*origin);
+        }
+        let epoch = shelf.epoch;
+        let mut kept = Vec::new();
         let mut ids = shelf.index.ids_from(0).collect::<Vec<_>>();
         ids.sort_unstable();
         for id in ids {
@@ -328,9 +357,12 @@ impl Cells {
             if let count @ 1.. = u32::try_from(sums.archived()).unwrap_or(u32::MAX) {
                 self.replace_chain(at, id, &kept);
                 // With a full pool this would evict a cell that has not been rewritten yet.
-                let archive = archive.filter(|_| kept.len() % 2 == 1 || !self.chunks.is_full());
-                if archive.is_none_or(|archive| self.raise_remote(at, id, archive, count).is_err())
-                {
+                let has_room = kept.len() % 2 == 1 || !self.chunks.is_full();
+                let is_stored = match archive {
+                    Some(archive) if has_room => self.raise_remote(at, id, archive, count).is_ok(),
+                    _ => false,
+                };
+                if !is_stored {
                     self.evicted += 1;
                     self.note_loss_on(at);
                 }
@@ -348,21 +380,27 @@ impl Cells {
                 continue;
             };
             self.counts -= u64::from(std::mem::take(&mut shelf.own_rows));
-            (shelf.own_sum, shelf.own_role) = (0, Role::Active);
+            shelf.own_sum = 0;
+            shelf.own_role = Role::Active;
             let mut counts = Vec::new();
             for id in shelf.index.ids_from(0) {
                 if let Some(cell) = self.cells.get_mut(id).filter(|cell| cell.own > 0) {
                     counts.push((id, cell.own));
-                    (cell.own, cell.emitted) = (0, 0);
+                    cell.own = 0;
+                    cell.emitted = 0;
                 }
             }
             for (id, count) in counts {
-                // An earlier count may have evicted this cell.
-                let origin = self
-                    .intern_on(at, old)
-                    .filter(|_| self.shelf_of(id) == Some(at));
-                lost +=
-                    u64::from(origin.is_none_or(|o| self.raise_remote(at, id, o, count).is_err()));
+                let is_stored = match self.intern_on(at, old) {
+                    // An earlier count may have evicted this cell.
+                    Some(origin) if self.shelf_of(id) == Some(at) => {
+                        self.raise_remote(at, id, origin, count).is_ok()
+                    }
+                    _ => false,
+                };
+                if !is_stored {
+                    lost += 1;
+                }
             }
         }
         lost
@@ -381,13 +419,15 @@ impl Cells {
                 next,
                 ..Default::default()
             };
-            for (slot, count) in pair.iter().enumerate() {
-                (chunk.origin[slot], chunk.count[slot]) = *count;
+            for (slot, &(origin, count)) in pair.iter().enumerate() {
+                chunk.origin[slot] = origin;
+                chunk.count[slot] = count;
             }
             next = self.chunks.insert(chunk).unwrap_or(next);
             freed -= 1;
         }
-        cell.chain = cell.chain & !CHAIN_MASK | next;
+        // Replaces the chunk id in the low bits, and keeps the flags above it.
+        cell.chain = (cell.chain & !CHAIN_MASK) | next;
         shelf.chunk_count -= freed;
         self.chunk_usage.subtract(shelf.limiter, freed);
     }

@@ -34,7 +34,10 @@ impl Cells {
                 .checked_sub(first)
                 .map(|i| i as usize);
             let count = self.announced(id, origin);
-            if let (Some(sum), true) = (at.and_then(|i| sums.get_mut(i)), count > 0) {
+            if count == 0 {
+                return;
+            }
+            if let Some(sum) = at.and_then(|i| sums.get_mut(i)) {
                 *sum = sum.wrapping_add(row_digest(key, count));
             }
         });

@@ -112,19 +112,30 @@ impl Cells {
         }
     }
 
+    /// One of a rule's shelves, chosen in proportion to how much of `resource` each holds.
+    fn sample_shelf(&self, rule: u16, resource: Resource) -> Option<&Shelf> {
+        // The hand's upper half is a fraction: 0x4000_0000 skips 25 of 100 records.
+        let mut skip = ((self.hand >> 32) * u64::from(self.usage(resource).of(rule))) >> 32;
+        for shelf in self.shelves_of(rule).filter_map(|(_, at)| self.shelf(at)) {
+            let records = u64::from(shelf.records(resource));
+            if skip < records {
+                return Some(shelf);
+            }
+            skip -= records;
+        }
+        None
+    }
+
+    /// Whether evicting a cell frees a record of `resource`.
+    fn holds(&self, id: u32, resource: Resource) -> bool {
+        resource == Resource::Cell || self.cell(id).chain & CHAIN_MASK != CHAIN_END
+    }
+
     /// The least valuable of a sample of a rule's cells that hold `resource`.
     fn lowest_of(&self, rule: u16, resource: Resource, spare: Option<u32>) -> Option<u32> {
-        let mut skip = ((self.hand >> 32) * u64::from(self.usage(resource).of(rule))) >> 32;
-        let epochs = self.by_epoch.range((rule, 0)..=(rule, u64::MAX));
-        let shelf = epochs.filter_map(|(_, at)| self.shelf(*at)).find(|shelf| {
-            let rest = skip.checked_sub(u64::from(shelf.records(resource)));
-            skip = rest.unwrap_or(0);
-            rest.is_none()
-        })?;
-        let holds =
-            |id: u32| resource == Resource::Cell || self.cell(id).chain & CHAIN_MASK != CHAIN_END;
+        let shelf = self.sample_shelf(rule, resource)?;
         let ids = shelf.index.ids_from(self.hand).take(SEARCH_CELLS);
-        let sample = ids.filter(|id| Some(*id) != spare && holds(*id));
+        let sample = ids.filter(|id| Some(*id) != spare && self.holds(*id, resource));
         // Among equal totals, prefer to keep queued cells, then own counts, which the table would
         // only offer again.
         sample.take(SAMPLE_CELLS).min_by_key(|id| {

@@ -16,22 +16,30 @@ impl Cells {
             return (slot.after_ns(Slot::LIVE), slot.after_ns(Slot::LIVE));
         }
         let spec = &self.limiters[usize::from(limiter)];
-        let start_of = |later: u64| epoch.saturating_add(later).saturating_mul(spec.epoch_ns);
-        let live = u64::from(spec.live_epochs);
-        let latest_ns = start_of(live).saturating_add(GRACE_MAX_NS);
-        (start_of(live), start_of(live + GRACE_EPOCHS).min(latest_ns))
+        let end_epoch = epoch.saturating_add(u64::from(spec.live_epochs));
+        let end_ns = end_epoch.saturating_mul(spec.epoch_ns);
+        let drop_ns = end_epoch
+            .saturating_add(GRACE_EPOCHS)
+            .saturating_mul(spec.epoch_ns);
+        (end_ns, drop_ns.min(end_ns.saturating_add(GRACE_MAX_NS)))
     }
 
     /// Drops the shelves whose grace period is over at `cluster_ns`.
     pub(crate) fn expire(&mut self, cluster_ns: u64) {
-        while let Some(&(_, at)) = self.live.first().filter(|due| due.0 <= cluster_ns) {
+        while let Some(&(end_ns, at)) = self.live.first() {
+            if end_ns > cluster_ns {
+                break;
+            }
             self.live.pop_first();
             if let Some(shelf) = self.shelf(at) {
                 let (_, drop_ns) = self.deadlines_ns(shelf.limiter, shelf.epoch);
                 self.ended.insert((drop_ns, at));
             }
         }
-        while let Some(&(_, at)) = self.ended.first().filter(|due| due.0 <= cluster_ns) {
+        while let Some(&(drop_ns, at)) = self.ended.first() {
+            if drop_ns > cluster_ns {
+                break;
+            }
             self.drop_shelf(at);
         }
     }
@@ -42,7 +50,8 @@ impl Cells {
         let before = self.count;
         self.ended.clear();
         for ((limiter, epoch), at) in self.by_epoch.clone() {
-            self.live.insert((self.deadlines_ns(limiter, epoch).0, at));
+            let (end_ns, _) = self.deadlines_ns(limiter, epoch);
+            self.live.insert((end_ns, at));
             if is_future(limiter, epoch) {
                 self.drop_shelf(at);
             }
@@ -83,7 +92,10 @@ impl Cells {
 
     /// Frees about `cells` cells of dropped shelves; true when more are left.
     pub(crate) fn reclaim(&mut self, mut cells: usize) -> bool {
-        while let (true, Some((at, pages))) = (cells > 0, self.dropped.front_mut()) {
+        while cells > 0 {
+            let Some((at, pages)) = self.dropped.front_mut() else {
+                break;
+            };
             cells -= 1;
             let Some(ids) = pages.pop_page() else {
                 self.free_shelves.push(*at);

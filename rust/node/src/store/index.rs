@@ -13,6 +13,8 @@ const EMPTY: u32 = u32::MAX;
 
 /// A slot holds an id in its low bits and a tag from the key's hash in the rest, so that a search
 /// rarely reads the cell of another key.
+///
+/// With 12 tag bits, the id 5 of a key whose hash ends in `0xabc1_2345` is stored as `0xabc0_0005`.
 #[derive(Debug)]
 struct Page {
     depth: u8,
@@ -29,6 +31,14 @@ impl Page {
             tag_bits: 12,
             used: 0,
             slots: vec![EMPTY; slots].into_boxed_slice(),
+        }
+    }
+
+    /// One of the two pages that this one splits into.
+    fn empty_half(&self) -> Page {
+        Page {
+            tag_bits: self.tag_bits,
+            ..Page::new(self.depth + 1, PAGE_SLOTS_SPLIT)
         }
     }
 
@@ -52,7 +62,9 @@ impl Page {
         while id >= self.id_mask() && self.tag_bits > 0 {
             let lowest_tag_bit = self.id_mask() + 1;
             let in_use = self.slots.iter_mut().filter(|slot| **slot != EMPTY);
-            in_use.for_each(|slot| *slot &= !lowest_tag_bit);
+            for slot in in_use {
+                *slot &= !lowest_tag_bit;
+            }
             self.tag_bits -= 1;
         }
         let slots = self.slots.len();
@@ -103,6 +115,8 @@ fn hash(key: Key) -> u64 {
 }
 
 /// The first slot to probe for a key, in a page of `slots` slots.
+///
+/// Scales the hash's upper half without dividing: `0x8000_0000` and 64 slots give 32.
 fn home(key: Key, slots: usize) -> usize {
     usize::try_from(((hash(key) >> 32) * slots as u64) >> 32).unwrap_or(0)
 }
@@ -116,9 +130,14 @@ fn bigger(slots: usize) -> usize {
     }
 }
 
-/// Top `bits` bits of the key's first half.
+/// The top `bits` of the 48 in the key's first half: `0xa000_0000_0000` and 3 give `0b101`.
 fn prefix(key: Key, bits: u8) -> usize {
     usize::try_from((key.a & ((1 << 48) - 1)) >> (48 - u32::from(bits))).unwrap_or(0)
+}
+
+/// Whether a key moves to the upper page when a page of this depth splits.
+fn goes_high(key: Key, depth: u8) -> bool {
+    prefix(key, depth + 1) & 1 == 1
 }
 
 impl Index {
@@ -148,7 +167,7 @@ impl Index {
         let tag = page.tag(key);
         loop {
             let id = page.id_in(page.slots[at])?;
-            if page.slots[at] == tag | id && key_of(id) == key {
+            if page.slots[at] == (tag | id) && key_of(id) == key {
                 return Some(id);
             }
             at = if at + 1 == slots { 0 } else { at + 1 };
@@ -193,7 +212,7 @@ impl Index {
 
     /// Every id once, starting at a position that `seed` selects.
     pub(crate) fn ids_from(&self, seed: u64) -> impl Iterator<Item = u32> + '_ {
-        let mixed = (seed ^ seed >> 31).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (seed ^ (seed >> 31)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let start = Key::new(mixed >> 16, seed);
         let first = self.directory[prefix(start, self.depth)] as usize;
         let pages = self.pages[first..].iter().chain(&self.pages[..first]);
@@ -217,8 +236,10 @@ impl Index {
             return false;
         }
         let entries = self.pages[at].entries(key_of);
-        let one = |key: Key| prefix(key, depth + 1) & 1 == 1;
-        let ones = entries.iter().filter(|(key, _)| one(*key)).count();
+        let ones = entries
+            .iter()
+            .filter(|(key, _)| goes_high(*key, depth))
+            .count();
         let used = entries.len();
         if ones.min(used - ones) < used / 8 {
             return false;
@@ -226,12 +247,14 @@ impl Index {
         let Ok(new_page) = u32::try_from(self.pages.len()) else {
             return false;
         };
-        let [mut low, mut high] = [(); 2].map(|()| Page {
-            tag_bits: self.pages[at].tag_bits,
-            ..Page::new(depth + 1, PAGE_SLOTS_SPLIT)
-        });
+        let mut low = self.pages[at].empty_half();
+        let mut high = self.pages[at].empty_half();
         for &(key, id) in &entries {
-            let side = if one(key) { &mut high } else { &mut low };
+            let side = if goes_high(key, depth) {
+                &mut high
+            } else {
+                &mut low
+            };
             while (side.used as usize + 1) * 5 > side.slots.len() * 4 {
                 side.resize(bigger(side.slots.len()), key_of);
             }
@@ -244,8 +267,10 @@ impl Index {
         self.pages[at] = low;
         self.pages.push(high);
         // The page's directory entries are consecutive, and the upper half moves.
+        // In a directory of depth 3, the page with prefix `0b1` has entries 4 to 7; 6 and 7 move.
         let half = 1 << (self.depth - depth - 1);
-        let first = prefix(entries[0].0, depth) * 2 * half;
+        let (any_key, _) = entries[0];
+        let first = prefix(any_key, depth) * 2 * half;
         self.directory[first + half..][..half].fill(new_page);
         true
     }

@@ -74,6 +74,7 @@ impl<T: Record> Pool<T> {
             })
         });
         let slot = page.occupied.trailing_ones();
+        // With the mask `0b1011`, slot 2 is the lowest free one, and the mask becomes `0b1111`.
         page.occupied |= 1 << slot;
         page.records[slot as usize] = record;
         if page.occupied == u128::MAX {
@@ -85,9 +86,10 @@ impl<T: Record> Pool<T> {
 
     /// `None` when the id is free.
     pub(super) fn remove(&mut self, id: u32) -> Option<T> {
-        let (number, slot) = (id / PAGE_RECORDS, id % PAGE_RECORDS);
+        let number = id / PAGE_RECORDS;
+        let slot = id % PAGE_RECORDS;
         let page = self.pages.get_mut(number as usize)?.as_mut()?;
-        if page.occupied >> slot & 1 == 0 {
+        if (page.occupied >> slot) & 1 == 0 {
             return None;
         }
         let record = std::mem::take(&mut page.records[slot as usize]);
@@ -116,7 +118,7 @@ impl<T: Record> Pool<T> {
         let slot = id % PAGE_RECORDS;
         let record = &mut page.records[slot as usize];
         // The mask is in another cache line, and is only needed for a record that looks free.
-        (!record.is_blank() || page.occupied >> slot & 1 == 1).then_some(record)
+        (!record.is_blank() || (page.occupied >> slot) & 1 == 1).then_some(record)
     }
 
     /// Bytes held.

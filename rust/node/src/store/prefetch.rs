@@ -14,7 +14,10 @@ use crate::limits::{PREFETCH_FROM_CELLS, PREFETCH_KEYS};
 impl Cells {
     /// Loads what a shelf holds for the first [`PREFETCH_KEYS`] of `keys`.
     pub(crate) fn prefetch(&self, shelf: u32, keys: &[Key]) {
-        let Some(shelf) = self.shelf(shelf).filter(|_| self.exceeds_caches()) else {
+        if !self.exceeds_caches() {
+            return;
+        }
+        let Some(shelf) = self.shelf(shelf) else {
             return;
         };
         let keys = &keys[..keys.len().min(PREFETCH_KEYS)];
@@ -22,7 +25,8 @@ impl Cells {
             keys.iter()
                 .fold(0, |all, key| all ^ shelf.index.first_slot(*key)),
         );
-        let (mut ids, mut found) = ([0; PREFETCH_KEYS], 0);
+        let mut ids = [0; PREFETCH_KEYS];
+        let mut found = 0;
         for key in keys {
             // Accepting the first matching tag reads no cell.
             if let Some(id) = shelf.index.find(*key, &|_| *key) {
@@ -37,7 +41,11 @@ impl Cells {
     pub(crate) fn prefetch_counts(&self, ids: impl Iterator<Item = u32>) {
         if self.exceeds_caches() {
             let mut batch = [0; PREFETCH_KEYS];
-            let len = batch.iter_mut().zip(ids).map(|(to, id)| *to = id).count();
+            let mut len = 0;
+            for (to, id) in batch.iter_mut().zip(ids) {
+                *to = id;
+                len += 1;
+            }
             self.prefetch_batch(&mut batch[..len]);
         }
     }
@@ -62,7 +70,9 @@ impl Cells {
 
     /// Overwrites `ids` with those of the chunks to load next, until every chain has ended.
     fn prefetch_batch(&self, mut ids: &mut [u32]) {
-        ids.iter_mut().for_each(|id| *id = self.first_chunk(*id));
+        for id in ids.iter_mut() {
+            *id = self.first_chunk(*id);
+        }
         while !ids.is_empty() {
             let mut left = 0;
             for at in 0..ids.len() {
@@ -70,8 +80,9 @@ impl Cells {
                 left += usize::from(ids[at] != CHAIN_END);
             }
             ids = &mut ids[..left];
-            ids.iter_mut()
-                .for_each(|id| *id = self.chunks.get(*id).next);
+            for id in ids.iter_mut() {
+                *id = self.chunks.get(*id).next;
+            }
         }
     }
 }

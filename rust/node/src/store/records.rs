@@ -6,6 +6,8 @@ use super::origins::{OriginIdx, NO_ORIGIN};
 use super::pool::Record;
 
 /// Chunk ids take 29 bits of a cell's chain word; three bits are flags.
+///
+/// The word `0x4000_0005` thus belongs to an [`URGENT`] cell whose first chunk has the id 5.
 const CHAIN_BITS: u32 = 29;
 pub(super) const CHAIN_MASK: u32 = (1 << CHAIN_BITS) - 1;
 pub(super) const CHAIN_END: u32 = CHAIN_MASK;

@@ -28,8 +28,14 @@ impl Cells {
             renumbering.apply(&mut shelf.limiter);
         }
         self.ended.clear();
-        let deadline = |(&(limiter, epoch), &at)| (self.deadlines_ns(limiter, epoch).0, at);
-        self.live = self.by_epoch.iter().map(deadline).collect();
+        self.live = self
+            .by_epoch
+            .iter()
+            .map(|(&(limiter, epoch), &at)| {
+                let (end_ns, _) = self.deadlines_ns(limiter, epoch);
+                (end_ns, at)
+            })
+            .collect();
     }
 
     /// Sets every capacity. A store that holds more evicts when it next needs space.

@@ -29,16 +29,17 @@ impl Cells {
         self.sums_left += SUMS_PER_SHELF * u64::from(more);
     }
 
+    fn is_retained(&self, limiter: u16) -> bool {
+        let spec = self.limiters.get(usize::from(limiter));
+        spec.is_some_and(|spec| spec.digest == LimiterSpec::UNLISTED)
+    }
+
     /// Frees a shelf for a configured limiter by dropping one of a retained limiter, if there is
     /// any.
     pub(super) fn drop_retained_shelf_for(&mut self, limiter: u16) -> bool {
-        let is_retained = |limiter: u16| {
-            let spec = self.limiters.get(usize::from(limiter));
-            spec.is_some_and(|spec| spec.digest == LimiterSpec::UNLISTED)
-        };
         // Retained limiters have the highest indices.
         match self.by_epoch.last_key_value() {
-            Some((&(last, epoch), &at)) if is_retained(last) && !is_retained(limiter) => {
+            Some((&(last, epoch), &at)) if self.is_retained(last) && !self.is_retained(limiter) => {
                 self.note_loss(last, epoch);
                 self.drop_shelf(at);
                 true
@@ -56,8 +57,8 @@ impl Cells {
     /// The limiters with counts that still count at `cluster_ns`, each once.
     pub(crate) fn limiters_counting_at(&self, cluster_ns: u64) -> Vec<u16> {
         let counting = self.by_epoch.iter().filter(|(&(limiter, epoch), &at)| {
-            self.deadlines_ns(limiter, epoch).0 > cluster_ns
-                && self.shelf(at).is_some_and(|shelf| shelf.cell_count > 0)
+            let (end_ns, _) = self.deadlines_ns(limiter, epoch);
+            end_ns > cluster_ns && self.shelf(at).is_some_and(|shelf| shelf.cell_count > 0)
         });
         let mut limiters: Vec<u16> = counting.map(|((limiter, _), _)| *limiter).collect();
         limiters.dedup();

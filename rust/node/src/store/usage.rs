@@ -13,9 +13,10 @@ pub(super) struct Usage {
     ranking: BTreeSet<(u32, RuleIdx)>,
 }
 
+/// Keeps five significant bits: 103 (`0b110_0111`) becomes 100 (`0b110_0100`).
 fn rank(count: u32) -> u32 {
     let dropped = count.max(1).ilog2().saturating_sub(4);
-    count >> dropped << dropped
+    (count >> dropped) << dropped
 }
 
 impl Usage {

@@ -9,6 +9,14 @@ use gabion_wire::{origin_weight, partition_of, row_digest, Origin};
 use super::{Cells, Refused, CHAIN_END, CHAIN_MASK};
 use crate::store::origins::{OriginIdx, NO_ORIGIN};
 
+/// One origin's count before and after a merge.
+struct Change {
+    origin: OriginIdx,
+    /// 0 if the origin is not in the cell's chain yet.
+    old: u32,
+    new: u32,
+}
+
 impl Cells {
     /// Fills `out` with a cell's remote counts, sorted by origin.
     pub(crate) fn counts_of(&self, id: u32, out: &mut Vec<(OriginIdx, u32)>) {
@@ -29,10 +37,16 @@ impl Cells {
         counts: &mut Vec<(OriginIdx, u32)>,
     ) -> Result<(), Refused> {
         let cell = self.cell(id);
-        // (origin, old count, new count); an old count of 0 is not in the chain yet.
-        let mut changes: Vec<(OriginIdx, u32, u32)> =
-            counts.iter().map(|(o, c)| (*o, 0, *c)).collect();
-        let (mut at, mut gap) = (cell.chain & CHAIN_MASK, None);
+        let mut changes: Vec<Change> = counts
+            .iter()
+            .map(|&(origin, new)| Change {
+                origin,
+                old: 0,
+                new,
+            })
+            .collect();
+        let mut at = cell.chain & CHAIN_MASK;
+        let mut gap = None;
         let mut found = 0;
         while at != CHAIN_END && (found < changes.len() || gap.is_none()) {
             let Some(chunk) = self.chunks.get_mut(at) else {
@@ -42,17 +56,18 @@ impl Cells {
                 let origin = chunk.origin[slot];
                 if origin == NO_ORIGIN {
                     gap.get_or_insert((at, slot));
-                } else if let Ok(i) = changes.binary_search_by_key(&origin, |n| n.0) {
+                } else if let Ok(i) = changes.binary_search_by_key(&origin, |change| change.origin)
+                {
                     found += 1;
-                    changes[i].1 = chunk.count[slot];
-                    chunk.count[slot] = chunk.count[slot].max(changes[i].2);
+                    changes[i].old = chunk.count[slot];
+                    chunk.count[slot] = chunk.count[slot].max(changes[i].new);
                 }
             }
             at = chunk.next;
         }
         counts.clear();
         let mut refused = None;
-        for (origin, old, new) in changes {
+        for Change { origin, old, new } in changes {
             if new <= old {
                 continue;
             }

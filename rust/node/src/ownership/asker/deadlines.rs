@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use gabion_admit::exact::{Claim, Ending, Lapse, Ruling};
+use gabion_admit::exact::{Ending, Lapse, Ruling};
 use gabion_admit::Outcome;
 
 use super::{crowded_out, Asker};
@@ -13,7 +13,10 @@ impl Asker {
     pub(in crate::ownership) fn expire(&mut self, step: &mut Step<'_>) {
         self.deny_hopeless(step);
         let now_ns = step.times.mono_ns;
-        while let Some(&(_, ticket)) = self.deadlines.first().filter(|due| due.0 <= now_ns) {
+        while let Some(&(due_ns, ticket)) = self.deadlines.first() {
+            if due_ns > now_ns {
+                break;
+            }
             if self.extend(ticket, step) {
                 continue;
             }
@@ -25,7 +28,10 @@ impl Asker {
             };
             self.proceed(ticket, Some(ruling), step);
         }
-        while let Some(&(_, at)) = self.expiries.first().filter(|due| due.0 <= now_ns) {
+        while let Some(&(due_ns, at)) = self.expiries.first() {
+            if due_ns > now_ns {
+                break;
+            }
             self.expiries.pop_first();
             self.withdraw(at, Ending::Unused, step);
         }
@@ -41,7 +47,8 @@ impl Asker {
         let last_ns = request.last_ns(step.times);
         if request.is_for_slot() && !self.full.contains(&ticket) && request.deadline_ns < last_ns {
             self.deadlines.remove(&(request.deadline_ns, ticket));
-            (request.deadline_ns, request.is_extended) = (last_ns, true);
+            request.deadline_ns = last_ns;
+            request.is_extended = true;
             return self.deadlines.insert((last_ns, ticket));
         }
         let waited_ns = request.deadline_ns - request.started_ns;
@@ -65,20 +72,22 @@ impl Asker {
     /// Denies requests that queue for one counter while a later one is exhausted. Each would take
     /// a grant for a round trip, and so make requests that do fit miss their deadline.
     fn deny_hopeless(&mut self, step: &mut Step<'_>) {
-        let (mut known, mut hopeless) = (BTreeMap::new(), Vec::new());
+        let mut known = BTreeMap::new();
+        let mut hopeless = Vec::new();
         for ticket in &self.full {
             let request = &self.parked[ticket];
-            let mut later = request.claims.iter().enumerate();
-            let denial = |(index, claim): (usize, &Claim)| {
+            let current = request.rulings.len();
+            for (index, claim) in request.claims.iter().enumerate().skip(current + 1) {
                 let verdict = *known
                     .entry(*claim)
                     .or_insert_with(|| step.books.peek(claim));
-                Some((index, verdict.filter(|v| v.outcome == Outcome::Denied)?))
-            };
-            let current = later.nth(request.rulings.len()).map_or(0, |(at, _)| at);
-            hopeless.extend(later.find_map(denial).map(|d| (*ticket, current, d)));
+                if let Some(verdict) = verdict.filter(|v| v.outcome == Outcome::Denied) {
+                    hopeless.push((*ticket, current, index, verdict));
+                    break;
+                }
+            }
         }
-        for (ticket, current, (index, verdict)) in hopeless {
+        for (ticket, current, index, verdict) in hopeless {
             self.withdraw((ticket, current), Ending::Unused, step);
             if let Some(request) = self.parked.get_mut(&ticket) {
                 request.rulings.resize(index, Ruling::Unasked);

@@ -66,9 +66,10 @@ impl Line {
     /// Moves one ticket to or from those that ask, and returns it with whether it now does. `None`
     /// once exactly the front of the line asks.
     pub(super) fn next_change(&mut self, limit: u32) -> Option<(u64, bool)> {
-        let front = match self.is_contended {
-            true => (limit / SLOTS_PER_ASK).clamp(1, ASKS_MAX) as usize,
-            false => usize::MAX,
+        let front = if self.is_contended {
+            (limit / SLOTS_PER_ASK).clamp(1, ASKS_MAX) as usize
+        } else {
+            usize::MAX
         };
         if self.asking.len() < front {
             let first = self.behind.pop_first()?;
@@ -77,10 +78,11 @@ impl Line {
         }
         let last = *self.asking.last()?;
         let is_overtaken = self.behind.first().is_some_and(|first| *first < last);
-        (is_overtaken || self.asking.len() > front).then(|| {
-            self.asking.remove(&last);
-            self.behind.insert(last);
-            (last.ticket, false)
-        })
+        if !is_overtaken && self.asking.len() <= front {
+            return None;
+        }
+        self.asking.remove(&last);
+        self.behind.insert(last);
+        Some((last.ticket, false))
     }
 }
