@@ -93,10 +93,11 @@ impl Batch {
     ) -> bool {
         self.clear();
         for slot in &mut self.slots {
-            let Some(frame) = write(&mut slot.buffer) else {
+            let Some((to, length)) = write(&mut slot.buffer) else {
                 return true;
             };
-            (slot.to, slot.length) = frame;
+            slot.to = to;
+            slot.length = length;
             self.unsent.end += 1;
         }
         false

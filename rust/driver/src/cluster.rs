@@ -27,13 +27,12 @@ impl ClusterId {
             return Err(ClusterIdError::Empty);
         }
         if let Some(digits) = text.strip_prefix("0x").or_else(|| text.strip_prefix("0X")) {
-            return u64::from_str_radix(digits, 16)
-                .ok()
-                .filter(|_| !digits.starts_with('+'))
-                .map(Self::from_hash)
-                .ok_or_else(|| ClusterIdError::NotANumber {
+            return match u64::from_str_radix(digits, 16) {
+                Ok(hash) if !digits.starts_with('+') => Ok(Self::from_hash(hash)),
+                _ => Err(ClusterIdError::NotANumber {
                     text: text.to_owned(),
-                });
+                }),
+            };
         }
         if text.bytes().all(|byte| byte.is_ascii_digit()) {
             return text
@@ -58,6 +57,8 @@ impl ClusterId {
     }
 
     /// The 32-bit tag of its frames: the number itself when it fits, else folded.
+    ///
+    /// The two halves are combined by XOR, so `0x0000_0001_0000_0003` has the tag 2.
     pub fn tag(&self) -> u32 {
         let [a, b, c, d, e, f, g, h] = self.hash.to_be_bytes();
         u32::from_be_bytes([a, b, c, d]) ^ u32::from_be_bytes([e, f, g, h])

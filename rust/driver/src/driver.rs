@@ -167,7 +167,9 @@ impl DriverHandle {
     /// the thread has ended. May be called again.
     pub fn shutdown(&self, patience: Duration) -> bool {
         let patience_ns = u64::try_from(patience.as_nanos()).unwrap_or(u64::MAX);
-        (self.shared.patience_ns).store(patience_ns.min(u64::MAX / 2), Ordering::Relaxed);
+        self.shared
+            .patience_ns
+            .store(patience_ns.min(u64::MAX / 2), Ordering::Relaxed);
         self.stop.send_replace(true);
         let ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
         // The sender is dropped with the thread, so a disconnect also means that it ended.
@@ -349,7 +351,8 @@ pub(crate) fn spawn_with<T: Counters + Send + Sync + 'static, B: Binder>(
         .enable_all()
         .build()
         .map_err(DriverError::Runtime)?;
-    let ((stop, stopped), (ending, ended)) = (watch::channel(false), mpsc::channel());
+    let (stop, stopped) = watch::channel(false);
+    let (ending, ended) = mpsc::channel();
     let (commands, orders) = tokio::sync::mpsc::channel(ORDERS_WAITING);
     let clock = Arc::clone(&config.clock);
     let mut config = config;
@@ -358,7 +361,8 @@ pub(crate) fn spawn_with<T: Counters + Send + Sync + 'static, B: Binder>(
     let known = std::mem::take(&mut config.orders.kept);
     let (blueprint, source) = Blueprint::new(config, rules, limiters);
     let shared = Arc::new(Shared::new(blueprint.first_snapshot(), known));
-    let ((link, exact), event_loop) = (exact::pair(), runtime.handle().clone());
+    let (link, exact) = exact::pair();
+    let event_loop = runtime.handle().clone();
     let (replacer, reloads) = pair();
     let kept = LoopState {
         reloads,
@@ -433,7 +437,9 @@ impl<T: Counters + Send + Sync + 'static, B: Binder> Supervisor<T, B> {
             pause_ns = pause_ns.saturating_mul(2).min(RESTART_MAX_NS);
         }
         let mut last = DriverSnapshot::clone(&self.shared.snapshot.load());
-        (last.running, last.local_addr, last.stats) = (false, None, self.kept.stats);
+        last.running = false;
+        last.local_addr = None;
+        last.stats = self.kept.stats;
         self.shared.snapshot.store(Arc::new(last));
     }
 

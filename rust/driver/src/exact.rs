@@ -35,8 +35,10 @@ struct Common {
 /// An adapter's connection to the owners of exact keys.
 #[derive(Clone)]
 pub struct ExactLink {
-    /// A command in the first queue wakes the loop. One in the second waits for its next turn.
-    commands: [UnboundedSender<Queued>; 2],
+    /// A command in this queue wakes the loop.
+    urgent: UnboundedSender<Queued>,
+    /// A command in this queue waits for the loop's next turn.
+    deferred: UnboundedSender<Queued>,
     common: Arc<Common>,
 }
 
@@ -63,7 +65,12 @@ impl ExactLink {
 
     fn push(&self, queued: Queued, may_wait: bool) -> bool {
         self.common.queued.fetch_add(1, Ordering::Relaxed);
-        let sent = self.commands[usize::from(may_wait)].send(queued).is_ok();
+        let queue = if may_wait {
+            &self.deferred
+        } else {
+            &self.urgent
+        };
+        let sent = queue.send(queued).is_ok();
         if !sent {
             self.common.queued.fetch_sub(1, Ordering::Relaxed);
         }
@@ -105,7 +112,8 @@ impl ExactLink {
 /// The loop's side. It survives reloads, so grants that are held do too.
 pub(crate) struct Exact {
     pub(crate) grants: Grants,
-    commands: [UnboundedReceiver<Queued>; 2],
+    urgent: UnboundedReceiver<Queued>,
+    deferred: UnboundedReceiver<Queued>,
     lessor: Option<Box<dyn Lessor + Send>>,
     common: Arc<Common>,
     /// Commands that [`Exact::wait`] received.
@@ -114,34 +122,47 @@ pub(crate) struct Exact {
 }
 
 pub(crate) fn pair() -> (ExactLink, Exact) {
-    let [(urgent, first), (other, second)] = [(); 2].map(|()| unbounded_channel());
-    let (commands, common) = ([urgent, other], Arc::default());
+    let (urgent_sender, urgent) = unbounded_channel();
+    let (deferred_sender, deferred) = unbounded_channel();
+    let common = Arc::default();
     let exact = Exact {
         grants: Grants::default(),
-        commands: [first, second],
+        urgent,
+        deferred,
         lessor: None,
         common: Arc::clone(&common),
         taken: Vec::new(),
         active_until_ns: 0,
     };
-    (ExactLink { commands, common }, exact)
+    let link = ExactLink {
+        urgent: urgent_sender,
+        deferred: deferred_sender,
+        common,
+    };
+    (link, exact)
 }
 
 impl Exact {
     pub(crate) fn turn<T: Counters>(
         &mut self,
-        (table, pump, node): (&T, &mut Pump, &mut Node),
+        table: &T,
+        pump: &mut Pump,
+        node: &mut Node,
         has_peer_set: bool,
         now: Now,
     ) {
-        for commands in &mut self.commands {
+        for commands in [&mut self.urgent, &mut self.deferred] {
             let queued = std::iter::from_fn(|| commands.try_recv().ok());
             self.taken.extend(queued.take(PARKED_MAX));
         }
         if !self.taken.is_empty() || node.has_channel_events() {
             self.active_until_ns = now.mono_ns + ACTIVE_NS;
-            (self.common.queued).fetch_sub(self.taken.len(), Ordering::Relaxed);
-            (self.common.member).store(node.member_id(), Ordering::Relaxed);
+            self.common
+                .queued
+                .fetch_sub(self.taken.len(), Ordering::Relaxed);
+            self.common
+                .member
+                .store(node.member_id(), Ordering::Relaxed);
         }
         for queued in self.taken.drain(..) {
             match queued {
@@ -178,14 +199,16 @@ impl Exact {
     }
 
     pub(crate) fn publish(&self, node: &Node, now: Now) {
-        let (common, status) = (&self.common, self.grants.status(node, now));
-        (common.round_trip_ns).store(node.channel_round_trip_ns(), Ordering::Relaxed);
-        common.status.store(Arc::new(status));
+        let status = self.grants.status(node, now);
+        self.common
+            .round_trip_ns
+            .store(node.channel_round_trip_ns(), Ordering::Relaxed);
+        self.common.status.store(Arc::new(status));
     }
 
     /// Resolves when a command arrives.
     pub(crate) async fn wait(&mut self) {
-        let command = poll_fn(|cx| match self.commands[0].poll_recv(cx) {
+        let command = poll_fn(|cx| match self.urgent.poll_recv(cx) {
             Poll::Ready(Some(command)) => Poll::Ready(command),
             _ => Poll::Pending,
         });

@@ -2,7 +2,9 @@
 //! are logged at most once a minute: a clock offset, a peer with a different counter secret, a
 //! capacity that is used up, or peers that treat this member as departed.
 
-use gabion_node::{Effect, Node, Note, PeerView};
+use std::net::SocketAddr;
+
+use gabion_node::{Effect, Node, Note};
 use gabion_pump::internal::Readiness;
 use gabion_pump::PumpStats;
 
@@ -75,10 +77,9 @@ pub(crate) fn log_note(note: Note, node: &Node, rules: &[RuleName]) {
             theirs,
         } => {
             let rule = rules.get(usize::from(limiter)).cloned().unwrap_or_default();
-            let has_id = |peer: &PeerView| peer.identity.is_some_and(|(node, _)| node == id);
             tracing::warn!(
                 event = "limit_differs",
-                addr = node.peers().find(has_id).map(|peer| tracing::field::display(peer.addr)),
+                addr = address_of(node, id).map(tracing::field::display),
                 node = %hex(id), digest = %hex(rule.digest), peer_digest = %hex(theirs),
                 "gossip: rule {}: a peer has a different limit, and each member enforces its own; \
                  finish the rollout",
@@ -86,6 +87,14 @@ pub(crate) fn log_note(note: Note, node: &Node, rules: &[RuleName]) {
             );
         }
     }
+}
+
+/// The address of the peer with this node id.
+fn address_of(node: &Node, id: u64) -> Option<SocketAddr> {
+    let peer = node
+        .peers()
+        .find(|peer| peer.identity.is_some_and(|(node, _)| node == id))?;
+    Some(peer.addr)
 }
 
 /// When each warning may be logged again.
@@ -108,10 +117,13 @@ struct LoggedTotal {
 impl LoggedTotal {
     /// The increase to log now, if any.
     fn take_increase(&mut self, total: u64, now_ns: u64) -> Option<u64> {
-        (total > self.total && now_ns >= self.next_ns).then(|| {
-            self.next_ns = now_ns + WARN_EVERY_NS;
-            total - std::mem::replace(&mut self.total, total)
-        })
+        if total <= self.total || now_ns < self.next_ns {
+            return None;
+        }
+        let increase = total - self.total;
+        self.total = total;
+        self.next_ns = now_ns + WARN_EVERY_NS;
+        Some(increase)
     }
 }
 
@@ -177,8 +189,10 @@ impl Warnings {
                  running, they may have exceeded their limits; check its CPU and packet loss"
             );
         }
-        let mismatched = node.peers_with_other_secret().next();
-        if let Some(peer) = mismatched.filter(|_| now_ns >= self.secret_ns) {
+        if now_ns < self.secret_ns {
+            return;
+        }
+        if let Some(peer) = node.peers_with_other_secret().next() {
             self.secret_ns = now_ns + WARN_EVERY_NS;
             tracing::warn!(
                 event = "key_secret_differs",

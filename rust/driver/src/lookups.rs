@@ -49,8 +49,10 @@ impl Comparison {
         let before = std::mem::take(&mut self.differences);
         let mut lasting = Vec::new();
         for (peer, LookupDigest { name, digest }) in node.lookups_of_peers() {
-            let differs = |(own, _): &&(LookupDigest, _)| own.name == name && own.digest != digest;
-            let Some((own, lookup)) = own.iter().find(differs) else {
+            let Some((own, lookup)) = own
+                .iter()
+                .find(|(own, _)| own.name == name && own.digest != digest)
+            else {
                 continue;
             };
             let new = Difference {
@@ -59,8 +61,10 @@ impl Comparison {
                 since_ns: now_ns,
             };
             // Members that both move on are only following a source that keeps changing.
-            let goes_on = |old: &&Difference| old.ours == new.ours || old.theirs == new.theirs;
-            let difference = *before.get(&(name, peer)).filter(goes_on).unwrap_or(&new);
+            let difference = match before.get(&(name, peer)) {
+                Some(old) if old.ours == new.ours || old.theirs == new.theirs => *old,
+                _ => new,
+            };
             self.differences.insert((name, peer), difference);
             let for_ns = now_ns - difference.since_ns;
             if for_ns >= GRACE_NS + 2 * lookup.source.every_ns().unwrap_or(0) {
@@ -77,7 +81,8 @@ impl Comparison {
         lasting.into_iter().take(SHOWN_MAX).collect()
     }
 
-    fn log(&mut self, Followed { name, .. }: &Followed<'_>, peer: SocketAddr, now_ns: u64) {
+    fn log(&mut self, lookup: &Followed<'_>, peer: SocketAddr, now_ns: u64) {
+        let name = lookup.name;
         if now_ns >= self.quiet_until_ns {
             self.quiet_until_ns = now_ns + REPEAT_NS;
             tracing::error!(

@@ -20,9 +20,10 @@ const THREAD_BYTES: u64 = 4 << 20;
 
 /// The number of replication cells that suits a table of `table_bytes` with these rules.
 pub fn default_max_cells(table_bytes: u64, rules: &[SubSpec]) -> u32 {
-    let per_cell = match rules.iter().any(|rule| epochs_kept(rule) > 2) {
-        true => SLIDING_TABLE_BYTES_PER_CELL,
-        false => TABLE_BYTES_PER_CELL,
+    let per_cell = if rules.iter().any(|rule| epochs_kept(rule) > 2) {
+        SLIDING_TABLE_BYTES_PER_CELL
+    } else {
+        TABLE_BYTES_PER_CELL
     };
     u32::try_from((table_bytes / per_cell).clamp(MIN_CELLS, MAX_CELLS)).unwrap_or(u32::MAX)
 }

@@ -81,6 +81,11 @@ enum Peer {
     UnreachedSince(u64),
 }
 
+/// Whether a condition that began at `since_ns` has outlasted the grace period.
+fn has_lasted(since_ns: u64, now_ns: u64) -> bool {
+    now_ns.saturating_sub(since_ns) >= GRACE_NS
+}
+
 /// Watches the snapshots of one driver.
 #[derive(Default)]
 pub(crate) struct Monitor {
@@ -115,12 +120,11 @@ impl Monitor {
             self.bound_ns = now_ns;
         }
         self.observe(driver);
-        let lasts = |since_ns: u64| now_ns.saturating_sub(since_ns) >= GRACE_NS;
         let peers = self.peers.iter();
-        let unreached =
-            peers.filter(|(_, peer)| matches!(peer, Peer::UnreachedSince(t) if lasts(*t)));
+        let unreached = peers
+            .filter(|(_, peer)| matches!(peer, Peer::UnreachedSince(t) if has_lasted(*t, now_ns)));
         let unreached: Vec<_> = unreached.map(|(address, _)| address).collect();
-        let (event, problem) = if lasts(self.bound_ns) {
+        let (event, problem) = if has_lasted(self.bound_ns, now_ns) {
             let problem = format!(
                 "the gossip port {bind} cannot be bound. Peers cannot reach this instance \
                  there, so limits may not be shared; free it or change {}",
@@ -138,7 +142,7 @@ impl Monitor {
             );
             ("peers_unreachable", problem)
         } else {
-            if !self.had_peers && self.peers.is_empty() && lasts(started_ns) {
+            if !self.had_peers && self.peers.is_empty() && has_lasted(started_ns, now_ns) {
                 self.had_peers = true;
                 tracing::warn!(
                     event = "no_peers",
@@ -173,12 +177,13 @@ impl Monitor {
         });
         self.peers = states.collect();
         self.had_peers |= driver.peers.iter().any(|peer| peer.up);
-        for ((_, names), seen) in REFUSALS.iter().zip(&mut self.refusals) {
+        for ((_, names), (seen, rose_ns)) in REFUSALS.iter().zip(&mut self.refusals) {
             let counters = driver.node_stats.named();
             let counters = counters.filter(|(name, _)| names.contains(name));
             let count = counters.map(|(_, count)| count).sum();
-            if count > seen.0 {
-                *seen = (count, now_ns);
+            if count > *seen {
+                *seen = count;
+                *rose_ns = now_ns;
             }
         }
     }

@@ -181,7 +181,9 @@ impl CommandQueue {
                 Command::Reset(reset) if self.resets.len() < ORDERS_WAITING => {
                     self.resets.push(reset)
                 }
-                Command::Reset(reset) => _ = reset.answer.send(Err(OrderError::NotRunning)),
+                Command::Reset(reset) => {
+                    let _ = reset.answer.send(Err(OrderError::NotRunning));
+                }
                 Command::Survey(caller) => self.surveyor.add(caller),
                 Command::Raise { limiter, answer } => {
                     let raised = node.raise_era(limiter, now).map_err(OrderError::from);

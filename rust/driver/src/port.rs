@@ -150,8 +150,11 @@ impl Port {
         self.back_off();
         let long = mono_ns.saturating_sub(since_ns) >= STAND_IN_AFTER_NS;
         let taken = error.kind() == std::io::ErrorKind::AddrInUse && self.wanted.port() != 0;
+        if !long || !taken {
+            return Step::Nothing;
+        }
         let any = SocketAddr::new(self.wanted.ip(), 0);
-        let Some(Ok(link)) = (long && taken).then(|| binder.bind(any)) else {
+        let Ok(link) = binder.bind(any) else {
             return Step::Nothing;
         };
         stats.binds += 1;

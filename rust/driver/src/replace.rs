@@ -105,7 +105,9 @@ impl<T> Replacer<T> {
     fn send(&self, request: Request<T>) {
         let is_reload = matches!(request, Request::Resume(Some(_)) | Request::Switch(..));
         // Relaxed: only this thread reads it.
-        (self.restored.reloads).fetch_add(is_reload.into(), Ordering::Relaxed);
+        self.restored
+            .reloads
+            .fetch_add(is_reload.into(), Ordering::Relaxed);
         // Fails only if the driver has ended.
         let _ = self.requests.send(request);
     }
@@ -216,8 +218,10 @@ impl<T> ReloadReceiver<T> {
             self.list_retained(node);
         }
         let done = &self.restored.done;
-        let is_pending = || has_waiting_keys || node.progress() == Progress::Transferring;
-        if done.load(Ordering::Relaxed) <= self.reloads && !is_pending() {
+        if done.load(Ordering::Relaxed) > self.reloads || has_waiting_keys {
+            return;
+        }
+        if node.progress() != Progress::Transferring {
             done.store(self.reloads + 1, Ordering::Release);
         }
     }

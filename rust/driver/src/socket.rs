@@ -95,8 +95,10 @@ impl UdpLink {
 impl Link for UdpLink {
     fn try_recv(&self, inbox: &mut Inbox) -> io::Result<usize> {
         let Some(batcher) = &self.batcher else {
+            let (len, addr) = self.socket.try_recv_from(&mut inbox.buffers[0])?;
             let header = &mut inbox.headers[0];
-            (header.len, header.addr) = self.socket.try_recv_from(&mut inbox.buffers[0])?;
+            header.len = len;
+            header.addr = addr;
             return Ok(1);
         };
         let mut count = 0;
@@ -104,10 +106,10 @@ impl Link for UdpLink {
             let mut buffers = inbox.buffers.each_mut().map(|b| io::IoSliceMut::new(b));
             count = batcher.recv((&self.socket).into(), &mut buffers, &mut inbox.headers)?;
             // A short batch emptied the queue. `WouldBlock` clears readiness and saves a syscall.
-            match count < BATCH_FRAMES.min(BATCH_SIZE) {
-                true => Err(io::ErrorKind::WouldBlock.into()),
-                false => Ok(count),
+            if count < BATCH_FRAMES.min(BATCH_SIZE) {
+                return Err(io::ErrorKind::WouldBlock.into());
             }
+            Ok(count)
         });
         if count > 0 {
             Ok(count)
@@ -174,6 +176,11 @@ pub(crate) enum ErrorScope {
     Socket,
 }
 
+/// Linux's numbers for errors that have no [`io::ErrorKind`], and leave the socket usable.
+const EMSGSIZE: i32 = 90;
+const EAFNOSUPPORT: i32 = 97;
+const ENOBUFS: i32 = 105;
+
 /// Classifies a receive or send error.
 pub(crate) fn classify(error: &io::Error) -> ErrorScope {
     use io::ErrorKind as Kind;
@@ -191,8 +198,7 @@ pub(crate) fn classify(error: &io::Error) -> ErrorScope {
             ErrorScope::Socket
         }
         _ => match error.raw_os_error() {
-            // EMSGSIZE, ENOBUFS and EAFNOSUPPORT leave the socket usable.
-            Some(90 | 105 | 97) => ErrorScope::Peer,
+            Some(EMSGSIZE | EAFNOSUPPORT | ENOBUFS) => ErrorScope::Peer,
             _ => ErrorScope::Socket,
         },
     }

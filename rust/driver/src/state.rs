@@ -54,8 +54,10 @@ impl StateFile {
     pub fn warning(&self) -> Option<String> {
         let path = &self.path;
         let problem = "is not a regular file, so nothing will be saved; name a file";
-        (path.exists() && !path.is_file())
-            .then(|| format!("state file {} {problem}", path.display()))
+        if !path.exists() || path.is_file() {
+            return None;
+        }
+        Some(format!("state file {} {problem}", path.display()))
     }
 
     /// The generated key secret that an earlier run stored. A member without a shared secret must

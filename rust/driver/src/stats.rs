@@ -97,7 +97,9 @@ impl DriverSnapshot {
     /// The bound of the limiter at `index`. `None` if none was computed yet, or if `digest` does
     /// not match because a reload is in progress.
     pub fn bound(&self, index: usize, digest: u64) -> Option<&RuleBound> {
-        let same = self.rules.get(index)?.digest == digest;
-        self.bounds.rules.get(index).filter(|_| same)
+        if self.rules.get(index)?.digest != digest {
+            return None;
+        }
+        self.bounds.rules.get(index)
     }
 }

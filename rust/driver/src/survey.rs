@@ -97,7 +97,9 @@ impl Answer {
             Surveying::Keys { part, parts, keys } => {
                 let room = usize::from(u8::MAX).saturating_sub(self.keys.len());
                 let keys = keys.into_iter().take(room);
-                (self.keys).extend(keys.map(|busy| ((busy.counters, busy.key), busy)));
+                self.keys
+                    .extend(keys.map(|busy| ((busy.counters, busy.key), busy)));
+                // Of three parts, 0 and 2 give `0b101`, which is incomplete until part 1 arrives.
                 self.parts |= 1 << part;
                 if self.parts.trailing_ones() >= parts.into() {
                     self.gap = None;
@@ -232,8 +234,10 @@ impl Surveyor {
         if self.running.is_none() && now_ns >= self.next_start_ns {
             self.start_next(node, now_ns);
         }
-        let is_over = |own: &mut Running| now_ns >= own.end_ns || own.awaited().next().is_none();
-        if let Some(running) = self.running.take_if(is_over) {
+        if let Some(running) = self
+            .running
+            .take_if(|own| now_ns >= own.end_ns || own.awaited().next().is_none())
+        {
             running.finish(node);
         } else if let Some(running) = self.running.as_mut().filter(|own| now_ns >= own.repeat_ns) {
             running.repeat_ns = now_ns + REPEAT_NS;

@@ -140,7 +140,9 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
                 // More work is waiting; only let the discovery task run.
                 tokio::task::yield_now().await;
             } else {
-                (self.kept.reloads).observe(&self.node, self.pump.has_waiting_keys());
+                self.kept
+                    .reloads
+                    .observe(&self.node, self.pump.has_waiting_keys());
                 self.wait().await;
             }
         }
@@ -149,7 +151,12 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
     /// Gives the node to the state thread, if any, for a last save. With a state file, first moves
     /// the table's counts into the node, for at most [`FLUSH_MAX_NS`].
     pub(crate) fn finish(mut self) {
-        if (self.kept.state.iter()).any(|state| state.persistence.is_durable()) {
+        if self
+            .kept
+            .state
+            .as_ref()
+            .is_some_and(|state| state.persistence.is_durable())
+        {
             let until_ns = monotonic_ns() + FLUSH_MAX_NS;
             while self.pump_if_due(true) && monotonic_ns() < until_ns {}
         }
@@ -197,14 +204,25 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         let pump_busy = self.pump_if_due(received > 0 || has_job);
         self.reset_keys();
         let now = self.now();
-        if let Some(jobs) = self.state.as_mut().filter(|_| has_job) {
-            let pump = PumpState::of(&**self.table, &self.pump, pump_busy);
-            jobs.run(&mut self.node, now, pump);
+        if has_job {
+            if let Some(jobs) = &mut self.state {
+                let pump = PumpState::of(&**self.table, &self.pump, pump_busy);
+                jobs.run(&mut self.node, now, pump);
+            }
         }
-        let member = (&**self.table, &mut self.pump, &mut self.node);
-        (self.kept.exact).turn(member, connection == Connection::Open, now);
-        let report = |question: &_| Some(self.shared.reporter.load_full()?(question));
-        (self.kept.commands.surveyor).turn(&mut self.node, report, now.mono_ns);
+        let has_peer_set = connection == Connection::Open;
+        self.kept.exact.turn(
+            &**self.table,
+            &mut self.pump,
+            &mut self.node,
+            has_peer_set,
+            now,
+        );
+        self.kept.commands.surveyor.turn(
+            &mut self.node,
+            |question| Some(self.shared.reporter.load_full()?(question)),
+            now.mono_ns,
+        );
         if self
             .node
             .next_deadline()
@@ -221,7 +239,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
 
     fn connection(&self) -> Connection {
         let is_alone = self.kept.state.as_ref().is_some_and(StateLink::is_alone);
-        if is_alone || self.discovered.is_some() && self.port.is_open() {
+        if is_alone || (self.discovered.is_some() && self.port.is_open()) {
             Connection::Open
         } else if self.holds_gossip() {
             Connection::Held
@@ -231,8 +249,10 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
     }
 
     fn ensure_port(&mut self) {
-        let (binder, stats) = (&mut self.kept.binder, &mut self.kept.stats);
-        match self.port.ensure(monotonic_ns(), binder, stats) {
+        match self
+            .port
+            .ensure(monotonic_ns(), &mut self.kept.binder, &mut self.kept.stats)
+        {
             Step::Nothing => return,
             Step::Bound => {}
             Step::Freed => self.move_to_wanted(),
@@ -306,15 +326,18 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         if !active && !self.schedule.is_due(now.mono_ns) {
             return false;
         }
-        let (allowance, peers) = (&self.shared.waker.allowance, self.node.peer_count());
+        let allowance = &self.shared.waker.allowance;
+        let peers = self.node.peer_count();
         self.schedule.start_poll(allowance, peers, now.mono_ns);
         let was_retired = self.node.is_retired();
         let turn = self.pump.turn(&**self.table, &mut self.node, now);
         if was_retired && !self.node.is_retired() {
             log_renewal();
         }
-        if let Some(jobs) = self.state.as_mut().filter(|_| !turn.idle) {
-            jobs.note_change();
+        if !turn.idle {
+            if let Some(jobs) = &mut self.state {
+                jobs.note_change();
+            }
         }
         self.schedule.end_poll(turn.next_turn_ns);
         for _ in 0..EFFECTS_PER_TURN {
@@ -349,14 +372,15 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
 
     /// Sends the node's pending frames. Returns how many were sent or dropped.
     fn transmit(&mut self) -> usize {
-        let (mut count, mut drained) = (0, false);
+        let mut count = 0;
+        let mut drained = false;
         while count < SENDS_PER_TURN && self.port.is_open() {
             if self.outgoing.is_empty() && !drained {
                 let now = self.now();
-                let mut draw = || self.entropy.next();
-                drained = self
-                    .outgoing
-                    .fill(|buf| self.node.poll_transmit(now, buf, &mut draw));
+                drained = self.outgoing.fill(|buf| {
+                    self.node
+                        .poll_transmit(now, buf, &mut || self.entropy.next())
+                });
             }
             if self.outgoing.is_empty() {
                 break;

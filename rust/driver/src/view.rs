@@ -62,6 +62,7 @@ impl DriverSnapshot {
         let peers: Vec<Value> = self.peers.iter().take(peers_max).map(peer_json).collect();
         let differences = self.peers.iter().take(peers_max);
         let differences = differences.flat_map(|peer| self.differences(peer));
+        let (receive_buffer_bytes, send_buffer_bytes) = self.socket_buffers;
         json!({
             "node": hex(self.node),
             "incarnation": hex(self.incarnation),
@@ -70,8 +71,8 @@ impl DriverSnapshot {
             "bound": self.local_addr,
             "stands_in_for": self.stands_in_for,
             "fallback_for": self.stands_in_for,
-            "receive_buffer_bytes": self.socket_buffers.0,
-            "send_buffer_bytes": self.socket_buffers.1,
+            "receive_buffer_bytes": receive_buffer_bytes,
+            "send_buffer_bytes": send_buffer_bytes,
             "discovered_peers": self.discovered,
             "discovery": self.sources.iter().map(source_json).collect::<Vec<_>>(),
             "peers_left_off": self.peers.len().saturating_sub(peers_max),
@@ -131,13 +132,12 @@ pub fn bound_json(bound: &RuleBound) -> Value {
 
 /// Decodes one element of [`DriverSnapshot::packed_bounds`]; `None` if it is malformed.
 pub fn unpacked(packed: &Value) -> Option<RuleBound> {
-    let number = |at: usize| packed.get(at).and_then(Value::as_u64);
     Some(RuleBound {
-        bound_hits: number(0)?,
-        held_back_hits: number(1)?,
-        under_way_hits: number(2)?,
-        unreachable_hits: number(3)?,
-        staleness_ns: number(4)?,
+        bound_hits: packed.get(0)?.as_u64()?,
+        held_back_hits: packed.get(1)?.as_u64()?,
+        under_way_hits: packed.get(2)?.as_u64()?,
+        unreachable_hits: packed.get(3)?.as_u64()?,
+        staleness_ns: packed.get(4)?.as_u64()?,
     })
 }
 

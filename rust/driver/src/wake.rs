@@ -65,11 +65,12 @@ pub(crate) async fn first_of<const N: usize>(
     mut events: [(bool, Pin<&mut dyn Future<Output = ()>>); N],
 ) {
     poll_fn(|cx| {
-        let mut enabled = events.iter_mut().filter(|(enabled, _)| *enabled);
-        match enabled.any(|(_, event)| event.as_mut().poll(cx).is_ready()) {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
+        for (is_enabled, event) in &mut events {
+            if *is_enabled && event.as_mut().poll(cx).is_ready() {
+                return Poll::Ready(());
+            }
         }
+        Poll::Pending
     })
     .await;
 }

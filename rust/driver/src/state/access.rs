@@ -39,11 +39,14 @@ pub(crate) enum PumpState {
 
 impl PumpState {
     pub(crate) fn of(table: &impl Counters, pump: &Pump, is_busy: bool) -> Self {
-        match (table.is_superseded(), pump.has_read_table(), is_busy) {
-            (true, _, _) => Self::Superseded,
-            (_, false, _) => Self::Starting,
-            (_, _, true) => Self::Busy,
-            _ => Self::Idle,
+        if table.is_superseded() {
+            Self::Superseded
+        } else if !pump.has_read_table() {
+            Self::Starting
+        } else if is_busy {
+            Self::Busy
+        } else {
+            Self::Idle
         }
     }
 }

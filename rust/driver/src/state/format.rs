@@ -125,10 +125,10 @@ impl Header {
     }
 
     pub(super) fn check_owner(&self, ours: &Header) -> Result<(), Rejection> {
-        match self.fingerprint == ours.fingerprint {
-            true => Ok(()),
-            false => Err(Rejection::OtherSecret),
+        if self.fingerprint != ours.fingerprint {
+            return Err(Rejection::OtherSecret);
         }
+        Ok(())
     }
 }
 
@@ -177,7 +177,8 @@ impl Batch {
                     era: read_u32(input)?,
                 }),
                 [TOMBSTONES] => {
-                    let (length, mut bytes) = (read_u64(input)?, Vec::new());
+                    let length = read_u64(input)?;
+                    let mut bytes = Vec::new();
                     input.by_ref().take(length).read_to_end(&mut bytes)?;
                     batch.tombstones =
                         Tombstone::decode_all(&bytes).map_err(|_| Rejection::Corrupt)?;
@@ -190,7 +191,8 @@ impl Batch {
     }
 
     fn read_counts(&mut self, input: &mut impl Read) -> Result<(), Rejection> {
-        let (limiter, epoch) = (read_u64(input)?, read_u64(input)?);
+        let limiter = read_u64(input)?;
+        let epoch = read_u64(input)?;
         let origin = Origin {
             node: read_u64(input)?,
             incarnation: read_u64(input)?,
@@ -237,8 +239,20 @@ fn read_flag(input: &mut impl Read) -> Result<FlagEntry, Rejection> {
             _ => return Err(Rejection::Corrupt),
         },
     };
-    let valid = flag.node != 0 && (1..=MAX_FLAG_VERSION).contains(&flag.version);
-    valid.then_some(flag).ok_or(Rejection::Corrupt)
+    if flag.node == 0 || !(1..=MAX_FLAG_VERSION).contains(&flag.version) {
+        return Err(Rejection::Corrupt);
+    }
+    Ok(flag)
+}
+
+/// The words that head a record of counts, which all its rows share.
+fn scope(count: &Count) -> [u64; 4] {
+    [
+        count.limiter,
+        count.epoch,
+        count.origin.node,
+        count.origin.incarnation,
+    ]
 }
 
 /// Writes a file batch by batch.
@@ -282,20 +296,21 @@ impl<W: Write> Encoder<W> {
 
     pub(super) fn tombstones(&mut self, tombstones: &[Tombstone]) {
         let mut bytes = Vec::new();
-        tombstones
-            .iter()
-            .for_each(|tombstone| tombstone.encode(&mut bytes));
+        for tombstone in tombstones {
+            tombstone.encode(&mut bytes);
+        }
         if !bytes.is_empty() {
             self.record(TOMBSTONES, &[bytes.len() as u64], &bytes);
         }
     }
 
     pub(super) fn manual(&mut self, entries: &[ManualEntry]) {
-        (entries.iter()).for_each(|entry| entry.encode(&mut self.manual));
+        for entry in entries {
+            entry.encode(&mut self.manual);
+        }
     }
 
     pub(super) fn counts(&mut self, counts: &mut [Count]) -> io::Result<()> {
-        let scope = |c: &Count| [c.limiter, c.epoch, c.origin.node, c.origin.incarnation];
         counts.sort_by_key(scope);
         let groups = counts.chunk_by(|a, b| scope(a) == scope(b));
         for rows in groups.flat_map(|group| group.chunks(u8::MAX.into())) {
@@ -318,8 +333,9 @@ impl<W: Write> Encoder<W> {
             self.record(FLAG, &[flag.flag, flag.version, flag.node], &[share]);
         }
         self.record(END, &[], &[]);
-        if let bytes @ [_, ..] = &*std::mem::take(&mut self.manual) {
-            self.record(MANUAL, &[bytes.len() as u64], bytes);
+        let manual = std::mem::take(&mut self.manual);
+        if !manual.is_empty() {
+            self.record(MANUAL, &[manual.len() as u64], &manual);
         }
         self.flush()?;
         self.output.write_all(&self.checksum.finish().to_le_bytes())

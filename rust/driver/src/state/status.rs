@@ -101,11 +101,6 @@ impl StateStatus {
 
     /// The metrics that both adapters export.
     pub fn metrics(&self) -> [StateMetric; 5] {
-        let single = |name, help, word| StateMetric {
-            name,
-            help,
-            series: vec![(None, self.get(word))],
-        };
         let causes = [
             ("corrupt", Word::Corrupt),
             ("foreign", Word::Foreign),
@@ -122,27 +117,35 @@ impl StateStatus {
                     .map(|(cause, word)| (Some(cause), self.get(word)))
                     .into(),
             },
-            single(
+            self.unlabelled_metric(
                 "gabion_state_file_failing",
                 "1 while a rejected state file exists or the last save failed",
                 Word::Failing,
             ),
-            single(
+            self.unlabelled_metric(
                 "gabion_state_file_saves_total",
                 "Completed saves of the state file",
                 Word::Saves,
             ),
-            single(
+            self.unlabelled_metric(
                 "gabion_state_file_saved_timestamp_seconds",
                 "Unix time at which the state file was last known to be current",
                 Word::SavedAt,
             ),
-            single(
+            self.unlabelled_metric(
                 "gabion_state_file_bytes",
                 "Size of the last saved state file",
                 Word::Bytes,
             ),
         ]
+    }
+
+    fn unlabelled_metric(&self, name: &'static str, help: &'static str, word: Word) -> StateMetric {
+        StateMetric {
+            name,
+            help,
+            series: vec![(None, self.get(word))],
+        }
     }
 
     pub(super) fn is_loading(&self) -> bool {

@@ -2,6 +2,7 @@
 
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
 use std::io::{self, BufReader};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -38,15 +39,21 @@ pub(super) fn header(path: &Path) -> Option<Header> {
 
 /// The secret of the most recently changed file that stores one.
 pub(super) fn stored_secret(path: &Path) -> Option<[u8; 16]> {
-    let dated = |path: &PathBuf| Some((Stamp::of(path).ok()??.changed, header(path)?.secret()?));
-    Some(candidates(path).iter().filter_map(dated).max()?.1)
+    let (_, secret) = candidates(path)
+        .iter()
+        .filter_map(|path| {
+            let stamp = Stamp::of(path).ok()??;
+            Some((stamp.changed, header(path)?.secret()?))
+        })
+        .max()?;
+    Some(secret)
 }
 
 fn require_regular(metadata: &Metadata) -> io::Result<()> {
-    match metadata.is_file() {
-        true => Ok(()),
-        false => Err(io::Error::other("not a regular file")),
+    if !metadata.is_file() {
+        return Err(io::Error::other("not a regular file"));
     }
+    Ok(())
 }
 
 /// Opens a regular file. A FIFO or a device could block forever.
@@ -78,6 +85,11 @@ impl Stamp {
     }
 }
 
+fn open_lock_file(path: &Path) -> Result<OwnedFd, Errno> {
+    let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    rustix::fs::open(with_suffix(path, ".lock"), flags, Mode::RUSR | Mode::WUSR)
+}
+
 /// Excludes other writers of `path` until the result is dropped. spec: state-6
 pub(super) fn lock(path: &Path) -> io::Result<File> {
     if let Ok(existing) = fs::metadata(path) {
@@ -89,14 +101,15 @@ pub(super) fn lock(path: &Path) -> io::Result<File> {
         .recursive(true)
         .mode(0o755)
         .create(directory(path))?;
-    let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let open = |path| rustix::fs::open(with_suffix(path, ".lock"), flags, Mode::RUSR | Mode::WUSR);
     // A run under another user leaves a lock that this one cannot open, like its state file.
     let [_, recovery @ ..] = candidates(path);
-    let file = recovery.iter().fold(open(path), |file, next| match file {
-        Err(Errno::ACCESS) => open(next),
-        file => file,
-    })?;
+    let mut file = open_lock_file(path);
+    for next in &recovery {
+        if matches!(file, Err(Errno::ACCESS)) {
+            file = open_lock_file(next);
+        }
+    }
+    let file = file?;
     let started = Instant::now();
     // Any other error means a file system without locks, where a single writer still works.
     while flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK) {
@@ -117,10 +130,13 @@ pub(super) fn replace(path: &Path, fill: impl FnOnce(&File) -> io::Result<()>) -
         .create_new(true)
         .mode(0o600)
         .open(&temporary)?;
-    fill(&file)
+    let written = fill(&file)
         .and_then(|()| file.sync_all())
-        .and_then(|()| fs::rename(&temporary, path))
-        .inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+        .and_then(|()| fs::rename(&temporary, path));
+    if let Err(error) = written {
+        let _ = fs::remove_file(&temporary);
+        return Err(error);
+    }
     // Some file systems cannot sync a directory; the file is complete either way.
     let _ = File::open(directory(path)).and_then(|directory| directory.sync_all());
     Ok(())

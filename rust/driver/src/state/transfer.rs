@@ -27,10 +27,13 @@ pub(super) fn read(
     header.check_owner(ours)?;
     let last = last_tombstones(&mut input)?;
     node.call(move |node, moment| node.load_file_tombstones(&last, moment.now))?;
-    let (mut counts, mut live, mut done) = (0, 0, false);
+    let mut counts = 0;
+    let mut live = 0;
+    let mut done = false;
     while !done {
         let batch = Batch::read(&mut input, BATCH)?;
-        (counts, done) = (counts + batch.counts.len(), batch.is_last);
+        counts += batch.counts.len();
+        done = batch.is_last;
         live += node.call(move |node, moment| {
             node.remember(&batch.resets, &batch.flags);
             node.note_alive(header.writer, moment.now);
@@ -47,7 +50,8 @@ pub(super) fn read(
 /// Reads ahead to the file's last tombstone record, then seeks back. That record holds the output
 /// of `Node::file_tombstones`, if there was any, which must be loaded before the counts.
 fn last_tombstones(input: &mut BufReader<&File>) -> Result<Vec<Tombstone>, Rejection> {
-    let (start, mut last) = (input.stream_position()?, Vec::new());
+    let start = input.stream_position()?;
+    let mut last = Vec::new();
     loop {
         let batch = Batch::read(input, BATCH)?;
         if batch.is_last {
@@ -61,7 +65,8 @@ fn last_tombstones(input: &mut BufReader<&File>) -> Result<Vec<Tombstone>, Rejec
 
 pub(super) fn write(file: &File, header: &Header, node: &mut Access) -> io::Result<()> {
     let mut encoder = Encoder::new(file, header);
-    let (mut cursor, mut saved) = (Some(0), 0);
+    let mut cursor = Some(0);
+    let mut saved = 0;
     while let Some(from) = cursor {
         let (tombstones, head, (mut counts, next)) = node.call(move |node, _| {
             (
@@ -72,7 +77,8 @@ pub(super) fn write(file: &File, header: &Header, node: &mut Access) -> io::Resu
         })?;
         encoder.tombstones(&tombstones);
         encoder.counts(&mut counts)?;
-        (cursor, saved) = (next, head);
+        cursor = next;
+        saved = head;
     }
     encoder.tombstones(&node.call(|node, _| node.file_tombstones())?);
     encoder.manual(&node.call(|node, _| Vec::from_iter(node.manual_since(0).cloned()))?);

@@ -66,6 +66,16 @@ struct Candidate {
     rejection: Option<Rejection>,
 }
 
+impl Candidate {
+    fn unseen(path: PathBuf) -> Self {
+        Candidate {
+            path,
+            stamp: None,
+            rejection: None,
+        }
+    }
+}
+
 /// Serves one node, from a start or reload until the next reload or the shutdown.
 struct Worker {
     node: Access,
@@ -85,16 +95,11 @@ struct Worker {
 
 impl Worker {
     fn new(persistence: &Persistence, path: &Path, header: Header, node: Access) -> Self {
-        let unseen = |path| Candidate {
-            path,
-            stamp: None,
-            rejection: None,
-        };
         Self {
             node,
             header,
             status: persistence.status.clone(),
-            files: store::candidates(path).map(unseen),
+            files: store::candidates(path).map(Candidate::unseen),
             saved: None,
             has_saved: false,
             save_failed: false,
@@ -117,7 +122,8 @@ impl Worker {
         {
             if self.finds_new_writer() {
                 // A successor waits for an answer to its first save.
-                (self.saved, due) = (None, Instant::now());
+                self.saved = None;
+                due = Instant::now();
             }
             if Instant::now() >= due {
                 due = Instant::now() + interval;
@@ -131,10 +137,10 @@ impl Worker {
     /// already brings the counts of known writers, so with gossip theirs wait for the next save.
     fn finds_new_writer(&mut self) -> bool {
         let known = self.other_writers.len();
-        let is_known = |header: Header| self.other_writers.contains(&header.writer);
         if self.standalone
             || known == 0
-            || !store::header(&self.files[0].path).is_some_and(is_known)
+            || !store::header(&self.files[0].path)
+                .is_some_and(|header| self.other_writers.contains(&header.writer))
         {
             let _ = self.merge_changed_files(); // a save repeats this and reports its error
         }
@@ -150,7 +156,8 @@ impl Worker {
             self.status.is_loading() && self.status.get(Word::HasPredecessor) != 0;
         if has_predecessor && self.merges > 0 {
             self.save();
-            let (merges, started) = (self.merges, Instant::now());
+            let merges = self.merges;
+            let started = Instant::now();
             while self.merges == merges
                 && !self.save_failed
                 && started.elapsed() < PREDECESSOR_TIMEOUT
@@ -177,12 +184,17 @@ impl Worker {
                 continue;
             }
             let path = self.files[at].path.clone();
-            let rejection = match stamp.map(|_| self.merge(&path)) {
-                Some(Err(Rejection::Unreadable(error))) if error.kind() == Interrupted => {
+            let merged = if stamp.is_some() {
+                self.merge(&path)
+            } else {
+                Ok(())
+            };
+            let rejection = match merged {
+                Err(Rejection::Unreadable(error)) if error.kind() == Interrupted => {
                     return Err(error);
                 }
-                Some(Err(rejection)) => Some(rejection),
-                _ => None,
+                Err(rejection) => Some(rejection),
+                Ok(()) => None,
             };
             if let Some(rejection) = &rejection {
                 self.report_rejection(&path, rejection);
@@ -232,7 +244,9 @@ impl Worker {
         for file in &mut self.files {
             // These can clear up while the file stays the same.
             if let Some(Rejection::Unreadable(_) | Rejection::Future(_)) = file.rejection {
-                (file.stamp, file.rejection, self.saved) = (None, None, None);
+                file.stamp = None;
+                file.rejection = None;
+                self.saved = None;
             }
         }
         let path = self.files[0].path.clone();
@@ -291,7 +305,8 @@ impl Worker {
             fs::remove_file(&superseded.path)?;
             superseded.stamp = None;
         }
-        (self.saved, self.has_saved) = (Some(moment.revision), true);
+        self.saved = Some(moment.revision);
+        self.has_saved = true;
         self.status
             .set(Word::Bytes, target.stamp.map_or(0, |stamp| stamp.bytes));
         self.status.increment(Word::Saves);
@@ -310,7 +325,8 @@ impl Worker {
                     file.path.display(),
                     aside.display()
                 );
-                (file.stamp, file.rejection) = (None, None);
+                file.stamp = None;
+                file.rejection = None;
             }
         }
         Ok(())

@@ -19,11 +19,11 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
     pub(super) async fn follow_reloads(&mut self) {
         loop {
             let is_rereading = self.pump.is_rereading();
-            let waits = |request: &Request<T>| match request {
+            let request = self.kept.reloads.take(|request| match request {
                 Request::Switch(_, switch) => is_rereading && !switch.has_run(),
                 _ => false,
-            };
-            match self.kept.reloads.take(waits) {
+            });
+            match request {
                 None => return,
                 Some(Request::Pause(paused)) => {
                     self.flush(None).await;

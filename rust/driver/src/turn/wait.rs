@@ -29,10 +29,12 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             let pause = self.pause(sleep.until_ns, mono_ns);
             self.wait_for_event(pause, sleep.wakeable).await;
         }
-        if let Some(idle) = self.shared.waker.idle().filter(|_| self.rest.is_resting()) {
-            let mono_ns = monotonic_ns();
-            let late_ns = self.rest.end(idle, mono_ns).unwrap_or(0);
-            self.node.rested_until(mono_ns - late_ns);
+        if self.rest.is_resting() {
+            if let Some(idle) = self.shared.waker.idle() {
+                let mono_ns = monotonic_ns();
+                let late_ns = self.rest.end(idle, mono_ns).unwrap_or(0);
+                self.node.rested_until(mono_ns - late_ns);
+            }
         }
     }
 
@@ -58,14 +60,20 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
     /// The length of the timer for a sleep until `until_ns`.
     fn pause(&self, until_ns: u64, mono_ns: u64) -> Duration {
         let mut due_ns = until_ns.min(self.snapshot_due_ns);
-        if let Some(retry_ns) = self.port.retry_at_ns().filter(|_| !self.holds_gossip()) {
-            due_ns = due_ns.min(retry_ns);
+        if let Some(retry_ns) = self.port.retry_at_ns() {
+            if !self.holds_gossip() {
+                due_ns = due_ns.min(retry_ns);
+            }
         }
         if let Some(survey_ns) = self.kept.commands.surveyor.deadline_ns() {
             due_ns = due_ns.min(survey_ns);
         }
         // An early timer would cost a resting driver a second wake-up.
-        let early_ns = TIMER_EARLY_NS * u64::from(!self.rest.is_resting());
+        let early_ns = if self.rest.is_resting() {
+            0
+        } else {
+            TIMER_EARLY_NS
+        };
         let pause_ns = due_ns.saturating_sub(mono_ns).saturating_sub(early_ns);
         Duration::from_nanos(pause_ns.max(POLL_MIN_NS - TIMER_EARLY_NS))
     }
