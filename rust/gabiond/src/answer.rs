@@ -21,30 +21,38 @@ impl Policy {
         summary: &Summary<'_>,
     ) -> RateLimitResponse {
         let mut rest = summary.findings().peekable();
-        let status = |index| {
+        let mut statuses = Vec::with_capacity(request.descriptors.len());
+        for index in 0..request.descriptors.len() {
             let own = std::iter::from_fn(|| rest.next_if(|found| found.check.descriptor == index));
-            self.status(own.reduce(Finding::tighter))
-        };
-        let statuses = (0..request.descriptors.len()).map(status).collect();
-        let (denied, shown, answers) = (summary.denied, summary.enforced, &self.settings.answers);
-        let headers = shown.filter(|_| answers.headers.holds(denied));
-        let mut headers = headers.map_or_else(Vec::new, |found| self.headers(found));
-        let body = shown.filter(|_| denied);
-        let body = body.and_then(|found| self.shown.get(usize::from(found.charge.rule)));
-        let body = body.and_then(|shown| shown.denial.as_ref());
-        headers.extend(body.iter().flat_map(|body| body.headers.iter().cloned()));
-        if let Some(content_type) = body.and_then(|body| body.content_type.as_ref()) {
-            headers.push(HeaderValue {
-                key: Bytes::from_static(b"content-type"),
-                value: content_type.clone(),
-                ..HeaderValue::default()
-            });
+            statuses.push(self.status(own.reduce(Finding::tighter)));
         }
+        let denied = summary.denied;
+        let mut headers = match summary.enforced {
+            Some(found) if self.settings.answers.headers.holds(denied) => self.headers(found),
+            _ => Vec::new(),
+        };
+        let deciding = match summary.enforced {
+            Some(found) if denied => self.shown.get(usize::from(found.charge.rule)),
+            _ => None,
+        };
+        let mut raw_body = Bytes::new();
+        if let Some(denial) = deciding.and_then(|shown| shown.denial.as_ref()) {
+            headers.extend(denial.headers.iter().cloned());
+            if let Some(content_type) = &denial.content_type {
+                headers.push(HeaderValue {
+                    key: Bytes::from_static(b"content-type"),
+                    value: content_type.clone(),
+                    ..HeaderValue::default()
+                });
+            }
+            raw_body = denial.text.clone();
+        }
+        let code = if denied { Code::OverLimit } else { Code::Ok };
         RateLimitResponse {
-            overall_code: if denied { Code::OverLimit } else { Code::Ok }.into(),
+            overall_code: code.into(),
             statuses,
             response_headers_to_add: headers,
-            raw_body: body.map_or_else(Bytes::new, |body| body.text.clone()),
+            raw_body,
             dynamic_metadata: self.metadata(request, summary),
             ..RateLimitResponse::default()
         }
@@ -70,14 +78,14 @@ impl Policy {
         } else {
             Code::Ok
         };
+        // Envoy turns this into headers for the client.
+        let current_limit = match self.shown.get(usize::from(found.charge.rule)) {
+            Some(shown) if found.check.mode != Mode::DryRun => Some(shown.limit(reading.limit)),
+            _ => None,
+        };
         DescriptorStatus {
             code: code.into(),
-            // Envoy turns this into headers for the client.
-            current_limit: self
-                .shown
-                .get(usize::from(found.charge.rule))
-                .filter(|_| found.check.mode != Mode::DryRun)
-                .map(|shown| shown.limit(reading.limit)),
+            current_limit,
             limit_remaining: reading.remaining,
             duration_until_reset: Some(prost_types::Duration {
                 seconds: i64::try_from(reset_seconds(found)).unwrap_or(i64::MAX),
@@ -127,18 +135,22 @@ impl Policy {
             return None;
         }
         let mut metadata = Metadata::default();
-        let verdict = match (summary.denied, would_deny) {
-            (true, _) => "denied",
-            (false, Some(_)) => "would_deny",
-            (false, None) => "allowed",
+        let verdict = if summary.denied {
+            "denied"
+        } else if would_deny.is_some() {
+            "would_deny"
+        } else {
+            "allowed"
         };
         metadata.text("verdict", verdict);
         if let Some(would_deny) = would_deny {
             metadata.text("would_deny", self.name_of(&would_deny));
         }
         if let Some(found) = summary.reported() {
-            let rule = self.rules().rule(found.charge.rule);
-            metadata.limit_name(rule.ok_or(self.name_of(&found)), &request.domain);
+            match self.rules().rule(found.charge.rule) {
+                Some(rule) => metadata.rule(rule),
+                None => metadata.limit_override(self.name_of(&found), &request.domain),
+            }
             metadata.counter(&found.shown(), found.limit());
         }
         if refunds > 0 {
@@ -152,7 +164,8 @@ impl Policy {
     }
 
     fn add_quotas(&self, summary: &Summary<'_>, metadata: &mut Metadata) {
-        let (mut enabled, mut exceeded) = (false, Vec::new());
+        let mut enabled = false;
+        let mut exceeded = Vec::new();
         for found in summary.findings() {
             let check = found.check;
             if !self.any_quota || !self.rules().rule(check.rule).is_some_and(|rule| rule.quota) {
@@ -196,14 +209,14 @@ fn lower(name: &'static str) -> Bytes {
 
 /// The response to a request that exceeds a size limit.
 pub(crate) fn too_large(policy: &Policy, descriptors: usize) -> RateLimitResponse {
-    let mut metadata = Metadata::default();
-    metadata.text("verdict", "denied");
-    metadata.text("cause", "too_large");
-    RateLimitResponse {
-        dynamic_metadata: (policy.settings.answers.metadata != When::Off)
-            .then(|| metadata.finish()),
-        ..uniform(Code::OverLimit, descriptors)
+    let mut response = uniform(Code::OverLimit, descriptors);
+    if policy.settings.answers.metadata != When::Off {
+        let mut metadata = Metadata::default();
+        metadata.text("verdict", "denied");
+        metadata.text("cause", "too_large");
+        response.dynamic_metadata = Some(metadata.finish());
     }
+    response
 }
 
 /// A response with one code for the request and for each of its descriptors.

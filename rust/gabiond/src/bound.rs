@@ -11,10 +11,12 @@ pub(crate) fn from_config(rule: &Rule, members: u64) -> Value {
         Pace::Strict { .. } => 0,
         Pace::Fast | Pace::Paced => rule.algorithm.limit(),
     };
-    let hits = |units: u64| units.saturating_mul(rule.unit().into());
+    let unit = u64::from(rule.unit());
+    let at_rest = bound_at_rest_hits(limit, rule.error_budget_ppm, members);
+    let at_worst = u64::from(limit).saturating_mul(members.saturating_sub(1));
     json!({
         "members": members,
-        "at_rest_hits": hits(bound_at_rest_hits(limit, rule.error_budget_ppm, members)),
-        "at_worst_hits": hits(u64::from(limit).saturating_mul(members.saturating_sub(1))),
+        "at_rest_hits": at_rest.saturating_mul(unit),
+        "at_worst_hits": at_worst.saturating_mul(unit),
     })
 }

@@ -74,9 +74,10 @@ pub(crate) fn remedy(cause: Cause) -> Option<&'static str> {
 fn warn_if_unexpanded(descriptor: &RateLimitDescriptor) {
     static THROTTLE: Throttle = Throttle::new();
     let mut entries = descriptor.entries.iter();
-    if entries.any(|entry| entry.key == "status" && entry.value.starts_with(b"%"))
-        && THROTTLE.pass(monotonic_ns())
-    {
+    if !entries.any(|entry| entry.key == "status" && entry.value.starts_with(b"%")) {
+        return;
+    }
+    if THROTTLE.pass(monotonic_ns()) {
         tracing::warn!(
             event = "status_not_expanded",
             "Envoy did not fill in a response's status, so rules with charge count nothing; use \
@@ -91,11 +92,6 @@ impl Engine {
     pub fn new(policy: Policy, clock: Arc<ClusterClock>) -> Self {
         let core = runtime::Engine::new(Arc::new(policy), clock, Warnings::new(remedy));
         Self::on(Arc::new(core), Arc::default())
-    }
-
-    /// What a selection needs that must not be counted.
-    fn silently(&self) -> (&Warnings, &ClusterClock) {
-        (&self.silent, &self.core.clock)
     }
 
     /// The same limiter for the callers of `/json`, which have no reason to leave a key out.
@@ -185,13 +181,14 @@ impl Engine {
         watch: &mut Watch,
         weight: &mut HitWeight,
     ) -> RateLimitResponse {
-        let (policy, request) = (call.policy, call.request);
+        let policy = call.policy;
+        let request = call.request;
         let descriptors = &request.descriptors;
-        let clock = &self.core.clock;
         let is_first = open.as_ref().is_none_or(|open| !open.flight.is_resumed());
-        let warnings = match is_first {
-            true => &self.core.warnings,
-            false => &self.silent,
+        let warnings = if is_first {
+            &self.core.warnings
+        } else {
+            &self.silent
         };
         warnings.tally.descriptors.add(descriptors.len() as u64);
         if descriptors.len() > DESCRIPTORS_MAX as usize {
@@ -200,35 +197,25 @@ impl Engine {
         if bytes_of(descriptors) > policy.settings.bounds.max_descriptor_bytes {
             return self.deny_too_large(policy, descriptors.len());
         }
-        let mut batch = Batch::default(); // in a tuple, its kilobytes would be copied
-        let skipped = |at: usize, rule, why| {
-            if is_first {
-                self.left_out(policy, rule, why);
-            }
-            if why == Dropped::Status {
-                descriptors.get(at).inspect(|own| warn_if_unexpanded(own));
-            }
-        };
-        match self.sender {
-            Sender::Attributes => call.gather_forwarded(warnings, &mut batch, skipped),
-            _ => call.gather((warnings, clock), &mut batch, Scan::Indexed, skipped),
-        }
+        let mut batch = Batch::default();
+        self.select(call, warnings, is_first, &mut batch);
         let now_ns = self.now_ns();
-        match &mut open {
-            _ if !policy.may_park => {}
-            Some(open) => {
+        if policy.may_park {
+            if let Some(open) = &mut open {
                 self.begin(call, &mut batch, open, watch, now_ns);
                 if open.flight.is_parked() {
                     return RateLimitResponse::default();
                 }
+            } else {
+                batch.apply(&|check| policy.exact_name(check.rule), &[]);
             }
-            None => batch.apply(&|check| policy.exact_name(check.rule), &[]),
         }
         let shows_all = watch.looks() || decision_log_enabled();
         let summary = batch.decide_in(call.mode(), &call, now_ns, |finding, withheld| {
             self.count(call, finding, withheld);
-            (policy.tallies.get(usize::from(finding.check.rule)))
-                .inspect(|tally| tally.stats.note_match(now_ns));
+            if let Some(tally) = policy.tallies.get(usize::from(finding.check.rule)) {
+                tally.stats.note_match(now_ns);
+            }
             let reading = &finding.charge.verdict.reading;
             weight.include(finding.weight(withheld), reading);
             if shows_all || finding.said() != Said::Allowed {
@@ -238,15 +225,43 @@ impl Engine {
         let mut response = policy.respond(request, &summary);
         if let Some(reference) = &policy.reference {
             let formatter = self.observer.formatter();
-            let decided = (request, &summary);
-            reference.adapt(policy.active(), decided, now_ns, formatter, &mut response);
+            reference.adapt(
+                policy.active(),
+                request,
+                &summary,
+                now_ns,
+                formatter,
+                &mut response,
+            );
         }
         self.tally().requests(summary.denied).add(1);
-        if let Some(open) = open.filter(|_| policy.may_park) {
+        if !policy.may_park {
+            return response;
+        }
+        if let Some(open) = open {
             let decided = Decided::of(&summary, now_ns);
             self.conclude(call, &mut batch, open, decided, &mut response);
         }
         response
+    }
+
+    /// Fills `batch` with the request's rules. A resumed request has counted its skipped rules.
+    #[inline]
+    fn select(&self, call: Call<'_>, warnings: &Warnings, is_first: bool, batch: &mut Batch) {
+        let on_skipped = |at: usize, rule, why| {
+            if is_first {
+                self.count_skipped(call.policy, rule, why);
+            }
+            if why == Dropped::Status {
+                if let Some(descriptor) = call.request.descriptors.get(at) {
+                    warn_if_unexpanded(descriptor);
+                }
+            }
+        };
+        match self.sender {
+            Sender::Attributes => call.gather_forwarded(warnings, batch, on_skipped),
+            _ => call.gather(warnings, &self.core.clock, batch, Scan::Indexed, on_skipped),
+        }
     }
 
     /// Denies a request that is too large to evaluate, with that many statuses.
@@ -259,7 +274,7 @@ impl Engine {
 
     /// Counts that a rule was skipped.
     // spec: pol-9
-    fn left_out(&self, policy: &Policy, rule: RuleIdx, why: Dropped) {
+    fn count_skipped(&self, policy: &Policy, rule: RuleIdx, why: Dropped) {
         if why == Dropped::Unreadable {
             self.fail_open(Cause::PredicateFailed, 1);
         }
@@ -270,15 +285,10 @@ impl Engine {
         }
     }
 
-    fn count(
-        &self,
-        Call {
-            policy, request, ..
-        }: Call<'_>,
-        finding: Finding<'_>,
-        denied: bool,
-    ) {
-        let (check, said) = (finding.check, finding.said());
+    fn count(&self, call: Call<'_>, finding: Finding<'_>, denied: bool) {
+        let policy = call.policy;
+        let check = finding.check;
+        let said = finding.said();
         if let Some(cause) = finding.charge.fail_open {
             self.fail_open(cause.into(), 1);
         }
@@ -290,24 +300,19 @@ impl Engine {
             finding.count(denied, |counter, n| tally.stats.add(counter, n));
         }
         if let Some(values) = &policy.values {
-            let (near, hits) = (finding.is_near_limit(), finding.recorded_hits(denied));
-            self.count_values(
-                (policy, values),
-                request,
-                check,
-                Verdict { said, near, hits },
-            );
+            let verdict = Verdict {
+                said,
+                near: finding.is_near_limit(),
+                hits: finding.recorded_hits(denied),
+            };
+            self.count_values(call, values, check, verdict);
         }
     }
 
     /// Updates the per-value metrics of a rule with `metric_values`.
-    fn count_values(
-        &self,
-        (policy, values): (&Policy, &Values),
-        request: &RateLimitRequest,
-        check: &Check,
-        verdict: Verdict,
-    ) {
+    fn count_values(&self, call: Call<'_>, values: &Values, check: &Check, verdict: Verdict) {
+        let policy = call.policy;
+        let request = call.request;
         let index = usize::from(check.rule);
         if let (Some(rule), Some(tally), Some(descriptor)) = (
             policy.rules().rule(check.rule),
@@ -316,22 +321,17 @@ impl Engine {
         ) {
             let formatter = self.observer.formatter();
             counted_by(policy, check.rule, descriptor, |entries| {
-                values.add((index, rule, tally), entries, verdict, formatter);
+                values.add(index, rule, tally, entries, verdict, formatter);
             });
         }
     }
 
     /// Reports a finding to the observer, for logs and key samples.
-    fn show(
-        &self,
-        Call {
-            policy, request, ..
-        }: Call<'_>,
-        watch: &Watch,
-        finding: Finding<'_>,
-        now_ns: u64,
-    ) {
-        let (check, charge, said) = (finding.check, finding.charge, finding.said());
+    fn show(&self, call: Call<'_>, watch: &Watch, finding: Finding<'_>, now_ns: u64) {
+        let policy = call.policy;
+        let request = call.request;
+        let check = finding.check;
+        let said = finding.said();
         let index = usize::from(check.rule);
         let (Some((rule, domain, identity)), Some(descriptor), Some(tally)) = (
             policy.identify(check.rule, &request.domain),
@@ -340,7 +340,7 @@ impl Engine {
         ) else {
             return;
         };
-        let verdict = &charge.verdict;
+        let verdict = &finding.charge.verdict;
         let mut reading = verdict.reading;
         if check.mode == Mode::DenyAll {
             reading.limit = 0;
@@ -369,8 +369,8 @@ impl Engine {
             };
             self.observer.saw(watch, &seen);
             if said != Said::Allowed {
-                let (samples, denial) =
-                    (self.observer.samples(), (finding, Some(identity.short())));
+                let samples = self.observer.samples();
+                let denial = (finding, Some(identity.short()));
                 samples.record_denial(&policy.ruleset, denial, entries, now_ns);
             }
         });

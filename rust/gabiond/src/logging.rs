@@ -43,7 +43,8 @@ pub(crate) fn start_as(
     tracing_subscriber::registry()
         .with(filter)
         .with(Lines {
-            format: (format, reference_names),
+            format,
+            reference_names,
             throttle: Mutex::new(Throttle::default()),
             started: Instant::now(),
         })
@@ -53,18 +54,19 @@ pub(crate) fn start_as(
 
 /// Silences kube, which logs every failed request. Discovery reports the same failure once.
 fn quiet(filter: &str) -> String {
-    match filter.contains("kube_") {
-        true => filter.to_owned(),
-        false => format!("{filter},kube_client=off,kube_runtime=off"),
+    if filter.contains("kube_") {
+        return filter.to_owned();
     }
+    format!("{filter},kube_client=off,kube_runtime=off")
 }
 
 /// The target of reload lines. They are not throttled here, since a reload limits their number.
 pub(crate) const RELOAD_TARGET: &str = "gabiond::reload";
 
 struct Lines {
-    /// The format, and whether JSON uses the reference service's field names.
-    format: (LogFormat, bool),
+    format: LogFormat,
+    /// Whether JSON uses the reference service's field names.
+    reference_names: bool,
     throttle: Mutex<Throttle>,
     started: Instant,
 }
@@ -89,6 +91,7 @@ impl<S: Subscriber> Layer<S> for Lines {
         let level = event.metadata().level().as_str();
         let mut line = line(
             self.format,
+            self.reference_names,
             &time,
             level,
             event.metadata().target(),
@@ -159,7 +162,8 @@ impl Visit for Fields {
 
 /// Formats one line, without the newline.
 fn line(
-    (format, reference_names): (LogFormat, bool),
+    format: LogFormat,
+    reference_names: bool,
     time: &str,
     level: &str,
     target: &str,
@@ -171,9 +175,9 @@ fn line(
         LogFormat::Logfmt => logfmt(time, level, target, fields, suppressed),
         LogFormat::Json if reference_names => {
             let level = level.replace("WARN", "warning").to_ascii_lowercase();
-            json((time, "@"), &level, target, fields, suppressed)
+            json("@", time, &level, target, fields, suppressed)
         }
-        LogFormat::Json => json((time, ""), level, target, fields, suppressed),
+        LogFormat::Json => json("", time, level, target, fields, suppressed),
     };
     escape_unprintable(line, format)
 }
@@ -186,8 +190,11 @@ fn escape_unprintable(line: String, format: LogFormat) -> String {
     }
     let mut escaped = String::with_capacity(line.len());
     for c in line.chars() {
+        if !is_unprintable(c) {
+            escaped.push(c);
+            continue;
+        }
         let _ = match format {
-            _ if !is_unprintable(c) => escaped.write_char(c),
             LogFormat::Text => write!(escaped, "{}", c.escape_default()),
             LogFormat::Json | LogFormat::Logfmt => write!(escaped, "\\u{:04x}", u32::from(c)),
         };
@@ -233,8 +240,10 @@ fn logfmt(time: &str, level: &str, target: &str, fields: &Fields, suppressed: u6
 
 /// Appends a logfmt value, quoted as a JSON string unless it is a plain word.
 fn bare_or_quoted(line: &mut String, text: &str) {
-    let bare = |c: char| c.is_ascii_graphic() && !matches!(c, '"' | '=' | '\\');
-    if !text.is_empty() && text.chars().all(bare) {
+    let is_plain = text
+        .chars()
+        .all(|c| c.is_ascii_graphic() && !matches!(c, '"' | '=' | '\\'));
+    if !text.is_empty() && is_plain {
         line.push_str(text);
     } else {
         let _ = write!(line, "{}", Value::from(text));
@@ -243,7 +252,8 @@ fn bare_or_quoted(line: &mut String, text: &str) {
 
 /// `at` is the prefix of the names of the time and the message.
 fn json(
-    (time, at): (&str, &str),
+    at: &str,
+    time: &str,
     level: &str,
     target: &str,
     fields: &Fields,
@@ -335,7 +345,7 @@ mod tests {
 
     #[test]
     fn each_format_gives_one_parseable_line() {
-        let of = |format| line((format, false), "T", "INFO", "gabion::x", &event(), 3);
+        let of = |format| line(format, false, "T", "INFO", "gabion::x", &event(), 3);
         assert_eq!(
             of(LogFormat::Text),
             "T INFO  it is \"so\" key=\"a=b\\nfake line\" limit=5 rule=\"plain\" \
@@ -361,7 +371,7 @@ mod tests {
             message: text.to_owned(),
             others: vec![("key".into(), text.into())],
         };
-        let of = |format| line((format, false), "T", "INFO", "x", &fields, 0);
+        let of = |format| line(format, false, "T", "INFO", "x", &fields, 0);
         let rust = r"ü\n\u{1b}\u{7f}\u{85}\u{2028}\u{202e}\u{2066}";
         let json = r#""ü\n\u001b\u007f\u0085\u2028\u202e\u2066""#;
         assert_eq!(

@@ -118,16 +118,20 @@ impl Member {
             memory,
         } = Prepared::new(full.config, process)?;
         let startup = startup_settings(&config, &full.state);
-        let shared = config.gossip.as_ref().filter(|_| !full.state.standalone);
-        let notice = match shared {
-            None => Some("gossip is not configured: this member counts alone"),
-            Some(_) if specs.table.is_empty() => {
-                Some("there are no rules, so there is nothing to gossip about")
-            }
-            Some(_) => None,
+        let shared = if full.state.standalone {
+            None
+        } else {
+            config.gossip.as_ref()
         };
-        config.notices.extend(notice.map(str::to_owned));
-        let (mut options, exact_timeout) = (Options::default(), full.state.exact_timeout());
+        if shared.is_none() {
+            let notice = "gossip is not configured: this member counts alone";
+            config.notices.push(notice.to_owned());
+        } else if specs.table.is_empty() {
+            let notice = "there are no rules, so there is nothing to gossip about";
+            config.notices.push(notice.to_owned());
+        }
+        let exact_timeout = full.state.exact_timeout();
+        let mut options = Options::default();
         options.shared_hasher = shared.map(|own| cluster::hasher(&own.cluster, own.key_secret));
         options.state_file = full.state.file;
         options.clock_ahead_ns = config.runtime.clock_ahead_ns;
@@ -140,11 +144,11 @@ impl Member {
             .as_ref()
             .map(|g| (g.bind, g.discovery.clone()));
         // Catch-up skips the counts of unknown rules, so the driver waits for the first xDS update.
-        let configured = is_configured(process, &config.rules);
-        let gossip = config
-            .gossip
-            .filter(|_| configured && !setup.specs.table.is_empty());
-        setup.cluster = gossip.map(|gossip| cluster_of(gossip, &config.runtime, true));
+        if is_configured(process, &config.rules) && !setup.specs.table.is_empty() {
+            setup.cluster = config
+                .gossip
+                .map(|gossip| cluster_of(gossip, &config.runtime, true));
+        }
         let runtime = Runtime::start(options, setup, |resources| {
             let ruleset = Ruleset::new(Arc::new(config.rules), config.flags, resources);
             Policy::of(ruleset, settings, None)
@@ -193,14 +197,20 @@ impl Member {
         settings.value_series = self.observe.value_series;
         settings.forward_auth.clone_from(&full.state.forward_auth);
         setup.exact_timeout = full.state.exact_timeout();
-        let (mut peers, running) = (lock(&self.peers), self.runtime.driver().is_some());
+        let mut peers = lock(&self.peers);
+        let running = self.runtime.driver().is_some();
         // Switching gossip on or off takes a restart. Until then it goes on as it was.
         let same_mode = full.state.standalone == self.runtime.is_standalone();
         let may_run = same_mode && (running || !restart.contains(&"gossip"));
         let mut next_peers = peers.clone();
-        if let Some(mut gossip) = config.gossip.filter(|_| may_run) {
-            if let Some((bind, discovery)) = peers.as_ref().filter(|_| running) {
-                (gossip.bind, setup.keep_peers) = (*bind, *discovery == gossip.discovery);
+        let gossip = if may_run { config.gossip } else { None };
+        if let Some(mut gossip) = gossip {
+            match &*peers {
+                Some((bind, discovery)) if running => {
+                    gossip.bind = *bind;
+                    setup.keep_peers = *discovery == gossip.discovery;
+                }
+                _ => {}
             }
             // Without counters the driver is left alone.
             if !setup.specs.table.is_empty() {
@@ -214,8 +224,10 @@ impl Member {
             Policy::of(ruleset, settings, Some(before))
         })?;
         self.guard.set_token(config.admin_token);
-        (*peers, *lock(&self.memory)) = (next_peers, memory);
-        (applied.restart, applied.took) = (restart, applied.took + prepared_in);
+        *peers = next_peers;
+        *lock(&self.memory) = memory;
+        applied.restart = restart;
+        applied.took += prepared_in;
         Ok(applied)
     }
 
@@ -306,7 +318,8 @@ impl Member {
         limiter: &str,
         domain: Option<&str>,
     ) -> Result<Vec<Reset>, OrderFailure> {
-        let (policy, driver) = (self.engine.policy(), self.runtime.driver());
+        let policy = self.engine.policy();
+        let driver = self.runtime.driver();
         let controller = self.runtime.controller(driver.as_deref());
         controller
             .reset_limiter(policy.rules(), limiter, domain)
@@ -382,7 +395,8 @@ fn translate(
         forward_auth: None,
     };
     let mut setup = Setup::default();
-    (setup.specs, setup.table_bytes) = (specs, specs::table_bytes(&config.storage));
+    setup.specs = specs;
+    setup.table_bytes = specs::table_bytes(&config.storage);
     setup.notices = std::mem::take(&mut config.notices);
     (setup, settings)
 }

@@ -18,8 +18,7 @@ fn number(value: u64) -> Kind {
 }
 
 fn list(kinds: Vec<Kind>) -> Kind {
-    let value = |kind| Value { kind: Some(kind) };
-    let values = kinds.into_iter().map(value).collect();
+    let values = kinds.into_iter().map(Value::from).collect();
     Kind::ListValue(ListValue { values })
 }
 
@@ -74,6 +73,14 @@ pub(crate) fn finish_reference(all: &mut Struct, passed: Struct, exact: bool) {
     }
 }
 
+/// As much of `text` as `budget` has bytes left for, which it spends.
+fn echo(text: &[u8], budget: &mut usize) -> String {
+    let kept = text.len().min(*budget);
+    *budget -= kept;
+    let cut = if kept < text.len() { "..." } else { "" };
+    String::from_utf8_lossy(&text[..kept]).into_owned() + cut
+}
+
 /// A builder of dynamic metadata.
 #[derive(Debug, Default)]
 pub(crate) struct Metadata(Struct);
@@ -104,19 +111,16 @@ impl Metadata {
             self.number("hitsAddend", u64::from(request.hits_addend));
         }
         let mut budget = crate::limits::ECHOED_BYTES;
-        let mut echo = |text: &[u8]| {
-            let kept = text.len().min(budget);
-            budget -= kept;
-            let cut = if kept < text.len() { "..." } else { "" };
-            String::from_utf8_lossy(&text[..kept]).into_owned() + cut
-        };
-        let descriptors = request.descriptors.iter().map(|descriptor| {
+        let mut descriptors = Vec::with_capacity(request.descriptors.len());
+        for descriptor in &request.descriptors {
+            let mut entries = Vec::with_capacity(descriptor.entries.len());
+            for entry in &descriptor.entries {
+                let key = echo(&entry.key, &mut budget);
+                let value = echo(&entry.value, &mut budget);
+                entries.push(Kind::StringValue(key + "=" + &value));
+            }
             let mut one = Metadata::default();
-            let entries = descriptor
-                .entries
-                .iter()
-                .map(|entry| Kind::StringValue(echo(&entry.key) + "=" + &echo(&entry.value)));
-            one.put("entries", list(entries.collect()));
+            one.put("entries", list(entries));
             if let Some(limit) = &descriptor.limit {
                 let text = format!(
                     "requests_per_unit:{} unit:{}",
@@ -128,9 +132,9 @@ impl Metadata {
             if let Some(hits) = descriptor.hits_addend {
                 one.number("hitsAddend", hits);
             }
-            Kind::StructValue(one.0)
-        });
-        self.put("descriptors", list(descriptors.collect()));
+            descriptors.push(Kind::StructValue(one.finish()));
+        }
+        self.put("descriptors", list(descriptors));
     }
 
     fn put(&mut self, name: &str, kind: Kind) {
@@ -138,20 +142,18 @@ impl Metadata {
         self.0.fields.insert(name.to_owned(), value);
     }
 
-    /// Names the deciding limit: a rule (`Ok`), or a limit override of that name (`Err`).
-    pub(crate) fn limit_name(&mut self, rule: Result<&Rule, &str>, domain: &[u8]) {
-        match rule {
-            Ok(rule) => {
-                self.text("rule", rule.name.as_str());
-                self.text("limiter", rule.limiter.as_str());
-                self.text("domain", rule.domain.as_str());
-            }
-            Err(name) => {
-                self.text("rule", name);
-                self.text("limiter", name);
-                self.text("domain", String::from_utf8_lossy(domain));
-            }
-        }
+    /// Names the deciding rule.
+    pub(crate) fn rule(&mut self, rule: &Rule) {
+        self.text("rule", rule.name.as_str());
+        self.text("limiter", rule.limiter.as_str());
+        self.text("domain", rule.domain.as_str());
+    }
+
+    /// Names the deciding limit override.
+    pub(crate) fn limit_override(&mut self, name: &str, domain: &[u8]) {
+        self.text("rule", name);
+        self.text("limiter", name);
+        self.text("domain", String::from_utf8_lossy(domain));
     }
 
     /// Adds the state of the deciding limit's counter.

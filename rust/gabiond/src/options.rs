@@ -15,16 +15,19 @@ pub(crate) const DEFAULT_ROOT: &str = "/srv/runtime_data/current";
 
 /// The variable or directory, if any, that suggests rules meant for the reference service.
 pub(crate) fn source_variable() -> Option<&'static str> {
-    let is_set = |name: &&str| environment::text(name).is_some();
-    let is_xds = environment::text("CONFIG_TYPE").is_some_and(|kind| kind == "GRPC_XDS_SOTW");
-    let files = [
+    if environment::text("CONFIG_TYPE").is_some_and(|kind| kind == "GRPC_XDS_SOTW") {
+        return Some("CONFIG_TYPE");
+    }
+    for name in [
         "RUNTIME_ROOT",
         "RUNTIME_SUBDIRECTORY",
         "RUNTIME_APPDIRECTORY",
-    ];
-    (is_xds.then_some("CONFIG_TYPE"))
-        .or_else(|| files.into_iter().find(is_set))
-        .or_else(|| Path::new(DEFAULT_ROOT).is_dir().then_some(DEFAULT_ROOT))
+    ] {
+        if environment::text(name).is_some() {
+            return Some(name);
+        }
+    }
+    Path::new(DEFAULT_ROOT).is_dir().then_some(DEFAULT_ROOT)
 }
 
 #[derive(Debug, Default)]

@@ -162,7 +162,8 @@ async fn serve(
     let server = config.server.clone();
     let full = origin.complete(config);
     let mut envoy = envoy_gate(&full.config, process)?;
-    let (mut admin, mut json) = (admin_gate(&full.config)?, json_gate(&full.config)?);
+    let mut admin = admin_gate(&full.config)?;
+    let mut json = json_gate(&full.config)?;
     let mut auth = forward_auth_gate(&full)?;
     // Unix socket files are removed when these guards drop, on every return path.
     let gates = [&mut envoy, &mut admin, &mut json, &mut auth];
@@ -277,10 +278,12 @@ async fn write_logs(member: Arc<Member>) {
     let mut logged = 0;
     loop {
         tokio::time::sleep(pause).await;
-        let before = std::mem::replace(&mut logged, member.observer().denials_logged().0);
-        pause = match logged == before {
-            true => (pause + DRAIN_EVERY).min(QUIET_DRAIN_EVERY),
-            false => DRAIN_EVERY,
+        let before = logged;
+        (logged, _) = member.observer().denials_logged();
+        pause = if logged == before {
+            (pause + DRAIN_EVERY).min(QUIET_DRAIN_EVERY)
+        } else {
+            DRAIN_EVERY
         };
         member.observer().drain();
         if let Some(counters) = member.engine().policy().counters() {
@@ -295,7 +298,7 @@ fn envoy_gate(config: &Config, process: Option<&Process>) -> Result<Option<Gate>
     };
     let bounds = Bounds::from(&config.server);
     let mut tls = certificates("tls", config.tls.as_ref(), tls::GRPC)?;
-    if let Some((source, process)) = tls.as_mut().zip(process) {
+    if let (Some(source), Some(process)) = (&mut tls, process) {
         source.client_name.clone_from(&process.options.client_name);
     }
     gate("envoy_bind", bind, bounds, tls).map(Some)
@@ -367,22 +370,14 @@ async fn announce(
             None => tracing::info!(event = "config_notice", "{notice}"),
         }
     }
-    let deadline = Instant::now() + GOSSIP_BIND_TIMEOUT;
-    let bind_failed = || {
-        member
-            .gossip()
-            .is_some_and(|gossip| gossip.stats.bind_failures > 0)
-    };
-    let binding = || member.addresses().gossip.is_none() && !bind_failed();
-    while member.has_gossip() && binding() && Instant::now() < deadline {
-        tokio::time::sleep(BIND_POLL_INTERVAL).await;
-    }
-    let bound = gates.map(|gate| gate.map(|gate| gate.bound().clone()));
+    wait_for_gossip_socket(member).await;
+    let [envoy, admin, json, forward_auth] =
+        gates.map(|gate| gate.map(|gate| gate.bound().clone()));
     member.set_addresses(Addresses {
         pid: std::process::id(),
-        envoy: bound[0].clone(),
-        admin: bound[1].clone(),
-        json: bound[2].clone(),
+        envoy,
+        admin,
+        json,
         gossip: None,
     });
     let views = PORTS.into_iter().zip(gates);
@@ -398,23 +393,46 @@ async fn announce(
         address_or_off(addresses.gossip.as_ref()),
         member.engine().policy().rules().rules().len(),
         address_or_off(addresses.json.as_ref()),
-        address_or_off(bound[3].as_ref()),
+        address_or_off(forward_auth.as_ref()),
     );
     if let Some(path) = ports_file {
-        let failed = |error| ServeError::PortsFile {
-            path: path.to_owned(),
-            error,
-        };
-        let mut ports = serde_json::to_value(&addresses).map_err(|e| failed(e.into()))?;
-        if let Some(bind) = &bound[3] {
-            ports[PORTS[3]] = bind.to_string().into();
-        }
-        // The rename is atomic, so a reader never sees a partial file.
-        let part = path.with_extension("part");
-        std::fs::write(&part, format!("{ports}\n")).map_err(failed)?;
-        std::fs::rename(&part, path).map_err(failed)?;
+        write_ports_file(path, &addresses, forward_auth.as_ref()).map_err(|error| {
+            ServeError::PortsFile {
+                path: path.to_owned(),
+                error,
+            }
+        })?;
     }
     Ok(())
+}
+
+/// Waits until gossip has bound its socket, or has failed to once.
+async fn wait_for_gossip_socket(member: &Member) {
+    let deadline = Instant::now() + GOSSIP_BIND_TIMEOUT;
+    while member.has_gossip() && member.addresses().gossip.is_none() {
+        let has_failed = member
+            .gossip()
+            .is_some_and(|gossip| gossip.stats.bind_failures > 0);
+        if has_failed || Instant::now() >= deadline {
+            return;
+        }
+        tokio::time::sleep(BIND_POLL_INTERVAL).await;
+    }
+}
+
+fn write_ports_file(
+    path: &Path,
+    addresses: &Addresses,
+    forward_auth: Option<&Bind>,
+) -> io::Result<()> {
+    let mut ports = serde_json::to_value(addresses)?;
+    if let Some(bind) = forward_auth {
+        ports["forward_auth"] = bind.to_string().into();
+    }
+    // The rename is atomic, so a reader never sees a partial file.
+    let part = path.with_extension("part");
+    std::fs::write(&part, format!("{ports}\n"))?;
+    std::fs::rename(&part, path)
 }
 
 fn address_or_off(addr: Option<&impl ToString>) -> String {
@@ -439,12 +457,13 @@ pub fn grpc_server(bounds: &config::Server) -> Server {
 
 /// The builder of the gRPC reflection service; `None` if reflection is off.
 fn reflection(bounds: &config::Server) -> Option<tonic_reflection::server::Builder<'static>> {
-    let files = crate::protocol::envoy_descriptors().filter(|_| bounds.reflection);
-    files.map(|files| {
-        tonic_reflection::server::Builder::configure()
-            .register_file_descriptor_set(files)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-    })
+    if !bounds.reflection {
+        return None;
+    }
+    let builder = tonic_reflection::server::Builder::configure()
+        .register_file_descriptor_set(crate::protocol::envoy_descriptors()?)
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
+    Some(builder)
 }
 
 fn serve_http(gate: Gate, router: axum::Router) -> JoinHandle<io::Result<()>> {
@@ -473,14 +492,15 @@ struct Signals {
     hup: tokio::signal::unix::Signal,
 }
 
+fn listen(kind: SignalKind) -> Result<tokio::signal::unix::Signal, ServeError> {
+    signal(kind).map_err(|error| ServeError::System {
+        what: "signal handlers",
+        error,
+    })
+}
+
 impl Signals {
     fn new() -> Result<Self, ServeError> {
-        let listen = |kind| {
-            signal(kind).map_err(|error| ServeError::System {
-                what: "signal handlers",
-                error,
-            })
-        };
         // A state file above the file size limit must fail its save, not end the process.
         drop(listen(SignalKind::from_raw(
             rustix::process::Signal::XFSZ.as_raw(),

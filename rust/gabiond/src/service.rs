@@ -23,7 +23,11 @@ use crate::{observe, reference};
 pub(crate) type Waiting = BoxFuture<'static, RateLimitResponse>;
 
 /// What measures a call until it is answered.
-type Timing = (Option<observe::Call>, Option<reference::Call>);
+#[derive(Default)]
+struct Timing {
+    span: Option<observe::Call>,
+    timer: Option<reference::Call>,
+}
 
 /// Exposes an [`Engine`] over gRPC.
 #[derive(Clone, Debug)]
@@ -53,10 +57,11 @@ impl Service {
         request: RateLimitRequest,
     ) -> Result<RateLimitResponse, &'static str> {
         self.validate(&request)?;
-        Ok(match gives_back(&request) {
-            true => self.take_back(request, None, (None, None)).await,
-            false => self.answer_async(request, None).await,
-        })
+        if gives_back(&request) {
+            Ok(self.take_back(request, None, Timing::default()).await)
+        } else {
+            Ok(self.answer_async(request, None).await)
+        }
     }
 
     async fn answer_async(
@@ -66,10 +71,10 @@ impl Service {
     ) -> RateLimitResponse {
         let mut open = Open::default();
         let answer = self.answer(&request, Some(&mut open));
-        match open.flight.is_parked() {
-            true => self.park(open, request, deadline, (None, None)).await,
-            false => answer,
+        if open.flight.is_parked() {
+            return self.park(open, request, deadline, Timing::default()).await;
         }
+        answer
     }
 
     /// Decides a request that has a release or a refund.
@@ -78,9 +83,11 @@ impl Service {
         &self,
         request: RateLimitRequest,
         deadline: Option<Instant>,
-        (span, timed): Timing,
+        timing: Timing,
     ) -> Waiting {
-        let (service, descriptors) = (self.clone(), request.descriptors.len());
+        let Timing { span, timer } = timing;
+        let service = self.clone();
+        let descriptors = request.descriptors.len();
         self.detach(descriptors, async move {
             let unknown = service.engine.take_back(&request, deadline).await;
             let traced = span.map(|span| (span, request.clone()));
@@ -92,7 +99,7 @@ impl Service {
             if let Some((span, request)) = traced {
                 span.end(&request, Ok(&answer));
             }
-            drop(timed);
+            drop(timer);
             answer
         })
     }
@@ -103,7 +110,8 @@ impl Service {
         descriptors: usize,
         decision: impl Future<Output = RateLimitResponse> + Send + 'static,
     ) -> Waiting {
-        let (service, task) = (self.clone(), tokio::spawn(decision));
+        let service = self.clone();
+        let task = tokio::spawn(decision);
         task.map(move |answer| answer.unwrap_or_else(|_| service.admit(descriptors)))
             .boxed()
     }
@@ -144,26 +152,22 @@ impl Service {
         metadata: &MetadataMap,
         request: &mut RateLimitRequest,
     ) -> ControlFlow<Waiting, Result<RateLimitResponse, Status>> {
-        let timed = reference::Call::start(self.engine.process.and_then(|p| p.stats.as_ref()));
+        let timer = reference::Call::start(self.engine.process.and_then(|p| p.stats.as_ref()));
         let traces = self.engine.observer().traces();
         let span = traces.map(|traces| traces.begin(metadata));
         let valid = self.validate(request);
         if valid.is_ok() && gives_back(request) {
-            return ControlFlow::Break(self.take_back(
-                take(request),
-                deadline(metadata),
-                (span, timed),
-            ));
+            let timing = Timing { span, timer };
+            return ControlFlow::Break(self.take_back(take(request), deadline(metadata), timing));
         }
         let mut open = Open::default();
-        let answer = valid.map(|()| self.answer(request, Some(&mut open)));
+        let answer = match valid {
+            Ok(()) => Ok(self.answer(request, Some(&mut open))),
+            Err(why) => Err(why),
+        };
         if open.flight.is_parked() {
-            return ControlFlow::Break(self.park(
-                open,
-                take(request),
-                deadline(metadata),
-                (span, timed),
-            ));
+            let timing = Timing { span, timer };
+            return ControlFlow::Break(self.park(open, take(request), deadline(metadata), timing));
         }
         if let Some(span) = span {
             span.end(request, answer.as_ref().map_err(|refused| *refused));
@@ -178,13 +182,17 @@ impl Service {
         mut open: Open,
         request: RateLimitRequest,
         deadline: Option<Instant>,
-        (span, timed): Timing,
+        timing: Timing,
     ) -> Waiting {
-        let (service, descriptors) = (self.clone(), request.descriptors.len());
+        let Timing { span, timer } = timing;
+        let service = self.clone();
+        let descriptors = request.descriptors.len();
         let has_overdraft = open.has_overdraft;
         let decision = async move {
             let answer = loop {
-                let wait = (open.flight).wait(service.engine.owners(), time_until(deadline));
+                let wait = open
+                    .flight
+                    .wait(service.engine.owners(), time_until(deadline));
                 if AssertUnwindSafe(wait).catch_unwind().await.is_err() {
                     break service.admit(descriptors);
                 }
@@ -196,7 +204,7 @@ impl Service {
             if let Some(span) = span {
                 span.end(&request, Ok(&answer));
             }
-            drop(timed);
+            drop(timer);
             answer
         };
         if !has_overdraft {
@@ -210,10 +218,13 @@ impl Service {
     /// gRPC's C++ library, and either can be configured to send no `x-envoy-` header.
     pub(crate) fn is_envoy(metadata: &MetadataMap) -> bool {
         let headers = metadata.as_ref();
-        let agent = headers.get("user-agent").map(|agent| agent.to_str());
-        let mut names = headers.keys();
-        agent.is_none_or(|agent| agent.is_ok_and(|agent| agent.contains("grpc-c++")))
-            || names.any(|name| name.as_str().starts_with("x-envoy-"))
+        let Some(agent) = headers.get("user-agent") else {
+            return true;
+        };
+        agent.to_str().is_ok_and(|agent| agent.contains("grpc-c++"))
+            || headers
+                .keys()
+                .any(|name| name.as_str().starts_with("x-envoy-"))
     }
 
     /// Answers a message that exceeds `server.max_request_bytes`. Envoy admits a request whose

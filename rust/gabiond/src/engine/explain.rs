@@ -50,8 +50,9 @@ impl Previewed for Preview<'_> {
     }
 
     fn select(&self, batch: &mut Batch, skip: Skip<'_>) {
+        let Engine { silent, core, .. } = self.engine;
         self.call
-            .gather(self.engine.silently(), batch, Scan::All, skip);
+            .gather(silent, &core.clock, batch, Scan::All, skip);
     }
 
     fn preview<'b>(&self, batch: &'b mut Batch) -> Summary<'b> {

@@ -45,7 +45,9 @@ impl Call<'_> {
             };
             seen.report(matched, policy, warnings);
         });
-        (batch.checks).retain(|check| !check.holds() || check.reserves());
+        batch
+            .checks
+            .retain(|check| !check.holds() || check.reserves());
         if policy.any_overdraft {
             overdraft::assign(policy, request, &mut batch.checks);
         }

@@ -72,7 +72,8 @@ impl<'c> Call<'c> {
     #[inline]
     pub(super) fn gather(
         self,
-        (warnings, clock): (&Warnings, &ClusterClock),
+        warnings: &Warnings,
+        clock: &ClusterClock,
         batch: &mut Batch,
         scan: Scan,
         skipped: impl FnMut(usize, RuleIdx, Dropped),
@@ -80,19 +81,20 @@ impl<'c> Call<'c> {
         let Call {
             policy, request, ..
         } = self;
-        let most = policy.settings.bounds.max_descriptor_count;
-        if let beyond @ 1.. = request.descriptors.len().saturating_sub(most) {
-            warnings.fail_open(Cause::TooManyDescriptors, beyond as u64);
+        let count_max = policy.settings.bounds.max_descriptor_count;
+        let excess = request.descriptors.len().saturating_sub(count_max);
+        if excess > 0 {
+            warnings.fail_open(Cause::TooManyDescriptors, excess as u64);
         }
         batch.select(&policy.ruleset, skipped, |selector| {
             selector.scan = scan;
-            for (index, descriptor) in request.descriptors.iter().take(most).enumerate() {
+            for (index, descriptor) in request.descriptors.iter().take(count_max).enumerate() {
                 selector.cost = Cost {
                     descriptor: index,
                     hits: self.hits_of(descriptor),
                     refund: descriptor.is_negative_hits,
                 };
-                self.gather_one((warnings, clock), descriptor, selector);
+                self.gather_one(warnings, clock, descriptor, selector);
             }
         });
         if policy.any_overdraft {
@@ -109,17 +111,21 @@ impl<'c> Call<'c> {
     /// The counter of a descriptor's limit override; `None` if it has none, or it is ignored.
     fn override_of(
         self,
-        (warnings, clock): (&Warnings, &ClusterClock),
+        warnings: &Warnings,
+        clock: &ClusterClock,
         descriptor: &RateLimitDescriptor,
         entries: &[Entry<'_>],
     ) -> Option<Applies> {
-        let (policy, domain) = (self.policy, &*self.request.domain);
+        let policy = self.policy;
+        let domain = &*self.request.domain;
         let wanted = descriptor.limit.as_ref()?;
         let is_known = policy.reference.as_ref().is_none_or(|r| r.knows(domain));
-        let unit = overrides::unit_of(wanted).filter(|_| policy.settings.overrides && is_known);
-        let Some(unit) = unit else {
-            warnings.fail_open(Cause::OverrideIgnored, 1);
-            return None;
+        let unit = match overrides::unit_of(wanted) {
+            Some(unit) if policy.settings.overrides && is_known => unit,
+            _ => {
+                warnings.fail_open(Cause::OverrideIgnored, 1);
+                return None;
+            }
         };
         let call = Override {
             unit,
@@ -129,9 +135,10 @@ impl<'c> Call<'c> {
         };
         let rule = overrides::index(policy.rules().rules().len(), unit);
         let table = (policy.ruleset.counters.as_deref()?, rule);
+        let (key, _) = call.keys(&policy.ruleset.hasher, table, clock.now_ns());
         Some(Applies {
             rule,
-            key: call.keys(&policy.ruleset.hasher, table, clock.now_ns()).0,
+            key,
             limit: call.limit,
             counted: Counted::Now,
         })
@@ -139,19 +146,23 @@ impl<'c> Call<'c> {
 
     fn gather_one(
         self,
-        (warnings, clock): (&Warnings, &ClusterClock),
+        warnings: &Warnings,
+        clock: &ClusterClock,
         descriptor: &RateLimitDescriptor,
         selector: &mut Selector<'_, Ruleset, impl FnMut(usize, RuleIdx, Dropped)>,
     ) {
-        let (policy, domain) = (self.policy, &*self.request.domain);
+        let policy = self.policy;
+        let domain = &*self.request.domain;
         if bytes_of(std::slice::from_ref(descriptor)) > policy.settings.bounds.max_key_bytes {
-            return warnings.fail_open(Cause::KeyTooLong, 1);
+            warnings.fail_open(Cause::KeyTooLong, 1);
+            return;
         }
         // Filled in place, since returning it copies a kilobyte.
         let mut entries = SmallVec::<[Entry<'_>; ENTRIES_MAX]>::new();
         entries.extend(descriptor.entries.iter().map(|e| (&*e.key, &*e.value)));
-        if let Some(applies) = self.override_of((warnings, clock), descriptor, &entries) {
-            return selector.add(applies.rule, Ok(applies));
+        if let Some(applies) = self.override_of(warnings, clock, descriptor, &entries) {
+            selector.add(applies.rule, Ok(applies));
+            return;
         }
         if released_by(descriptor).is_none() {
             let matched = selector.descriptor(domain, Descriptor(&entries));

@@ -12,13 +12,13 @@ use gabion::pipeline::internal::lifecycle::{
 };
 use gabion::pipeline::Batch;
 use gabion::rule::internal::queue::Queue;
-use gabion::rule::{Rule, RuleTable, Scan};
+use gabion::rule::{RuleTable, Scan};
 use gabion::runtime::Throttle;
 
 use super::gather::Call;
 use super::Engine;
 use crate::observe::Watch;
-use crate::protocol::{Entry, RateLimitDescriptor, RateLimitRequest, RateLimitResponse};
+use crate::protocol::{RateLimitDescriptor, RateLimitRequest, RateLimitResponse};
 
 /// The statuses that Envoy reports for a request that it denied, or whose client left. Such a
 /// request may hold no grant, and its report would then end that of another.
@@ -27,12 +27,16 @@ const MAYBE_NOT_ADMITTED: [&[u8]; 2] = [b"429", b"0"];
 /// Envoy's default timeout would otherwise switch a queue off unnoticed.
 fn warn_if_cut_short(queued: Queued, rules: &RuleTable) {
     static THROTTLE: Throttle = Throttle::new();
-    let is_short = |queue: &Queue| queued.waited_ns < queue.timeout_ns / 2;
-    let queue = Queue::of(rules.extensions(queued.rule)).filter(is_short);
-    let rule = rules.rule(queued.rule).filter(|_| queue.is_some());
-    let is_due =
-        |_: &&Rule| queued.outcome == QueueOutcome::TimedOut && THROTTLE.pass(monotonic_ns());
-    if let Some(rule) = rule.filter(is_due) {
+    let Some(queue) = Queue::of(rules.extensions(queued.rule)) else {
+        return;
+    };
+    let Some(rule) = rules.rule(queued.rule) else {
+        return;
+    };
+    if queued.outcome != QueueOutcome::TimedOut || queued.waited_ns >= queue.timeout_ns / 2 {
+        return;
+    }
+    if THROTTLE.pass(monotonic_ns()) {
         tracing::warn!(
             event = "queue_cut_short",
             rule = rule.name,
@@ -72,7 +76,8 @@ impl Engine {
             Sender::Attributes => End::Unseen,
             _ => End::Reported,
         };
-        (open.flight).begin(self.owners(), batch, &call, (end, Estimate::Hits), now_ns);
+        open.flight
+            .begin(self.owners(), batch, &call, (end, Estimate::Hits), now_ns);
         if open.flight.is_parked() && !open.flight.is_resumed() {
             let mut checks = batch.checks.iter();
             open.has_overdraft = checks.any(|check| check.overdraft.is_some() && check.hits > 0);
@@ -99,43 +104,64 @@ impl Engine {
             fields.insert("queue_ms".to_owned(), waited_ms.into());
             warn_if_cut_short(queued, call.policy.rules());
         }
-        let request = call.policy.holds_grants.then(|| admitted(call.request));
-        if let Some(request) = &request.flatten() {
-            let mut before = Batch::default();
-            Call { request, ..call }.gather(
-                self.silently(),
-                &mut before,
-                Scan::Indexed,
-                |_, _, _| {},
-            );
-            for (counter, how) in reports(&before, batch, &call, decided) {
-                self.owners().report(counter, how);
-            }
+        if call.policy.holds_grants {
+            self.report_response(call, batch, decided);
         }
         if !open.flight.is_over() {
             let held = std::mem::take(&mut open.flight).into();
             self.lease(call.policy, batch, held, response);
         }
     }
+
+    /// If the call reports a response, tells the owners that granted its request.
+    fn report_response(&self, call: Call<'_>, batch: &mut Batch, decided: Decided) {
+        let Some(request) = &admitted(call.request) else {
+            return;
+        };
+        let mut before = Batch::default();
+        self.gather_silently(Call { request, ..call }, &mut before);
+        for (counter, how) in reports(&before, batch, &call, decided) {
+            self.owners().report(counter, how);
+        }
+    }
+
+    /// Selects a call's rules without counting or logging anything.
+    pub(super) fn gather_silently(&self, call: Call<'_>, batch: &mut Batch) {
+        call.gather(
+            &self.silent,
+            &self.core.clock,
+            batch,
+            Scan::Indexed,
+            |_, _, _| {},
+        );
+    }
 }
 
 /// The admitted request whose response a call reports, if any: its descriptors without `status`.
 /// These select the rules that hold grants, including those that do not charge this status.
 fn admitted(call: &RateLimitRequest) -> Option<RateLimitRequest> {
-    let is_status = |entry: &Entry| entry.key == "status";
-    let before = |descriptor: &RateLimitDescriptor| {
-        let status = descriptor.entries.iter().find(|entry| is_status(entry));
-        let status = status.filter(|status| !status.value.is_empty())?; // as rules read it
-        (!MAYBE_NOT_ADMITTED.contains(&&*status.value)).then(|| {
-            let mut descriptor = descriptor.clone();
-            descriptor.entries.retain(|entry| !is_status(entry));
-            descriptor
-        })
-    };
-    let descriptors = Vec::from_iter(call.descriptors.iter().filter_map(before));
-    (!descriptors.is_empty()).then(|| RateLimitRequest {
+    let descriptors: Vec<_> = call.descriptors.iter().filter_map(without_status).collect();
+    if descriptors.is_empty() {
+        return None;
+    }
+    Some(RateLimitRequest {
         domain: call.domain.clone(),
         descriptors,
         ..RateLimitRequest::default()
     })
+}
+
+/// The descriptor without `status`, if that shows that its request was admitted.
+fn without_status(descriptor: &RateLimitDescriptor) -> Option<RateLimitDescriptor> {
+    let status = descriptor
+        .entries
+        .iter()
+        .find(|entry| entry.key == "status")?;
+    // Rules read an empty value as a missing one.
+    if status.value.is_empty() || MAYBE_NOT_ADMITTED.contains(&&*status.value) {
+        return None;
+    }
+    let mut descriptor = descriptor.clone();
+    descriptor.entries.retain(|entry| entry.key != "status");
+    Some(descriptor)
 }

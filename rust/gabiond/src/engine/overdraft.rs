@@ -22,22 +22,23 @@ pub(super) fn assign(policy: &Policy, request: &RateLimitRequest, checks: &mut [
     let mut descriptors = request.descriptors.iter();
     let has_cost = request.hits_addend > 1 || descriptors.any(|d| d.hits_addend.is_some());
     for check in checks.iter_mut().filter(|check| !check.refund) {
-        let rule = policy
-            .rules()
-            .rule(check.rule)
-            .map(|_| policy.rules().extensions(check.rule));
-        let tally = policy.tallies.get(usize::from(check.rule));
-        let checked = || tally.is_some_and(|tally| tally.checked.load(Relaxed));
-        let refunded = || {
-            policy
-                .counters()
-                .is_some_and(|table| table.has_refunds(check.index))
+        let setting = match policy.rules().rule(check.rule) {
+            Some(_) => policy.rules().extensions(check.rule).overdraft,
+            None => policy.override_overdraft,
         };
-        check.overdraft = match rule.map_or(policy.override_overdraft, |rule| rule.overdraft) {
-            Setting::Reference if has_cost || checked() || refunded() => Some(Overdraft::PastLimit),
-            _ => check.overdraft,
-        };
+        if matches!(setting, Setting::Reference) && (has_cost || is_used_as_budget(policy, check)) {
+            check.overdraft = Some(Overdraft::PastLimit);
+        }
     }
+}
+
+/// Whether the check's rule has been checked with 0 hits, or has had a refund.
+fn is_used_as_budget(policy: &Policy, check: &Check) -> bool {
+    let tally = policy.tallies.get(usize::from(check.rule));
+    tally.is_some_and(|tally| tally.checked.load(Relaxed))
+        || policy
+            .counters()
+            .is_some_and(|table| table.has_refunds(check.index))
 }
 
 /// Remembers a 0-hit check, and warns when a checked rule without `overdraft` drops a cost.

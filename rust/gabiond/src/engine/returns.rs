@@ -8,9 +8,8 @@ use futures_util::future::join_all;
 use gabion::in_flight::{Held, LeaseId};
 use gabion::internal::release_lease;
 use gabion::internal::unmatched::Sender;
-use gabion::pipeline::{Batch, Check, Finding};
+use gabion::pipeline::{Batch, Finding};
 use gabion::rule::internal::in_flight::Report;
-use gabion::rule::Scan;
 use prost_types::value::Kind;
 
 use super::Engine;
@@ -30,17 +29,21 @@ pub(super) fn released_by(descriptor: &RateLimitDescriptor) -> Option<&[u8]> {
     Some(&entries.find(|entry| entry.key == RELEASE_KEY)?.value)
 }
 
+/// The value of a descriptor's first entry with `key`, without surrounding white space.
+fn value_of<'d>(descriptor: &'d RateLimitDescriptor, key: &str) -> Option<&'d [u8]> {
+    let entry = descriptor.entries.iter().find(|entry| entry.key == key)?;
+    Some(entry.value.trim_ascii())
+}
+
 /// Adds what a descriptor that releases a slot says about the request's end. spec: slt-13
 fn describe(descriptor: &RateLimitDescriptor, report: &mut Report) {
-    let value = |key: &str| {
-        let entry = descriptor.entries.iter().find(|entry| entry.key == key)?;
-        Some(entry.value.trim_ascii())
-    };
-    let status = value("status").and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
+    let status = value_of(descriptor, "status")
+        .and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
     // Envoy writes `-` for a value that it does not have, and status 0 if there was no response.
-    let has_no_upstream = matches!(value("upstream"), Some(b"" | b"-"));
-    let cost = (descriptor.hits_addend).filter(|_| !descriptor.is_negative_hits);
-    report.cost = cost.max(report.cost);
+    let has_no_upstream = matches!(value_of(descriptor, "upstream"), Some(b"" | b"-"));
+    if !descriptor.is_negative_hits {
+        report.cost = descriptor.hits_addend.max(report.cost);
+    }
     report.status = status.or(report.status);
     report.is_unserved |= has_no_upstream && status.is_none_or(|code| code == 0 || code >= 400);
 }
@@ -77,12 +80,15 @@ impl Engine {
         response: &mut RateLimitResponse,
     ) {
         if self.sender == Sender::Attributes {
-            return self.core.release(held, None);
+            self.core.release(held, None);
+            return;
         }
-        let expiry_ns = |check: &Check| policy.rules().extensions(check.rule).expiry_ns;
-        let holding = batch.checks.iter().filter(|check| check.holds());
-        let life_ns = holding
-            .map(|check| expiry_ns(check).unwrap_or(SLOT_EXPIRY_NS))
+        let life_ns = batch
+            .checks
+            .iter()
+            .filter(|check| check.holds())
+            .map(|check| policy.rules().extensions(check.rule).expiry_ns)
+            .map(|expiry_ns| expiry_ns.unwrap_or(SLOT_EXPIRY_NS))
             .max();
         if let Some(id) = self.core.lease(held, life_ns.unwrap_or(SLOT_EXPIRY_NS)) {
             let fields = &mut response.dynamic_metadata.get_or_insert_default().fields;
@@ -110,24 +116,29 @@ impl Engine {
             }
         }
         // Envoy's calls have a `hits_addend` of 1 by default.
-        let of_call = Some(request.hits_addend.into()).filter(|hits| *hits > 1);
-        let ends = reports.into_iter().map(|(id, mut report)| {
-            report.cost = report.cost.or(of_call);
+        let call_cost = (request.hits_addend > 1).then_some(request.hits_addend.into());
+        let releases = reports.into_iter().map(|(id, mut report)| {
+            report.cost = report.cost.or(call_cost);
             release_lease(&self.core, id, report, time_until(deadline))
         });
-        let results = join_all(ends).await.into_iter();
-        let unknown = results.map(|was_known| u32::from(was_known == Some(false)));
+        let mut unknown = 0;
+        for was_known in join_all(releases).await {
+            if was_known == Some(false) {
+                unknown += 1;
+            }
+        }
         for ms in REFUND_WAITS_MS {
             if !self.refunds_unseen_hits(request) {
                 break;
             }
             tokio::time::sleep(Duration::from_millis(ms)).await;
         }
-        unknown.sum()
+        unknown
     }
 
     fn refunds_unseen_hits(&self, request: &RateLimitRequest) -> bool {
-        let (policy, descriptors) = (&*self.policy(), &request.descriptors);
+        let policy = &*self.policy();
+        let descriptors = &request.descriptors;
         let has_peers = policy
             .counters()
             .is_some_and(|table| table.crowd().members > 1);
@@ -135,8 +146,9 @@ impl Engine {
         if !has_peers || !has_refund || descriptors.len() > DESCRIPTORS_MAX as usize {
             return false;
         }
-        let (call, mut batch) = (self.call(policy, request), Batch::default());
-        call.gather(self.silently(), &mut batch, Scan::Indexed, |_, _, _| {});
+        let call = self.call(policy, request);
+        let mut batch = Batch::default();
+        self.gather_silently(call, &mut batch);
         let mut findings = batch.preview(&call, self.now_ns()).findings();
         findings.any(Finding::is_short_refund)
     }

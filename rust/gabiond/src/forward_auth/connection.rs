@@ -42,7 +42,8 @@ async fn connection(
     builder: Builder,
     stop: watch::Receiver<bool>,
 ) {
-    let (peer, endpoint) = (visitor.address(), &*endpoint);
+    let peer = visitor.address();
+    let endpoint = &*endpoint;
     let service = hyper::service::service_fn(|call: hyper::Request<_>| async move {
         Ok::<_, Infallible>(endpoint.answer(peer, call.map(drop)).await)
     });

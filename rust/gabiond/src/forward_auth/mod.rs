@@ -43,17 +43,18 @@ impl Endpoint {
         if call.uri().path() == "/healthcheck" && !headers.contains_key(request::FORWARDED_FOR) {
             return json::health_of(&self.member);
         }
-        let refuse = |status, cause, why: &str| {
-            self.refusals.report(cause, peer, why);
-            (status, format!("{why}\n")).into_response()
-        };
         let Some(settings) = self.member.engine().policy().settings.forward_auth.clone() else {
             let why = "a reload removed forward_auth; restore it, or restart to close the port";
-            return refuse(StatusCode::INTERNAL_SERVER_ERROR, Cause::NoDomain, why);
+            return self.refuse(
+                peer,
+                StatusCode::INTERNAL_SERVER_ERROR,
+                Cause::NoDomain,
+                why,
+            );
         };
         if peer.is_some_and(|peer| !settings.trusted_proxies.contains(peer.ip())) {
             let why = "the caller is not in forward_auth.trusted_proxies";
-            return refuse(StatusCode::FORBIDDEN, Cause::UntrustedForwarded, why);
+            return self.refuse(peer, StatusCode::FORBIDDEN, Cause::UntrustedForwarded, why);
         }
         let answer = match request::translate(&settings, headers) {
             Ok(request) => self.service.decide_async(request).await,
@@ -61,8 +62,25 @@ impl Endpoint {
         };
         match answer {
             Ok(answer) => response(&settings, answer),
-            Err(why) => refuse(StatusCode::UNPROCESSABLE_ENTITY, Cause::NoDescriptors, why),
+            Err(why) => self.refuse(
+                peer,
+                StatusCode::UNPROCESSABLE_ENTITY,
+                Cause::NoDescriptors,
+                why,
+            ),
         }
+    }
+
+    /// Reports a call that gets no verdict, and tells the caller why.
+    fn refuse(
+        &self,
+        peer: Option<SocketAddr>,
+        status: StatusCode,
+        cause: Cause,
+        why: &str,
+    ) -> Response {
+        self.refusals.report(cause, peer, why);
+        (status, format!("{why}\n")).into_response()
     }
 }
 

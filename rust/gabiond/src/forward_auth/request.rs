@@ -25,14 +25,17 @@ pub(super) fn translate(
     });
     let present = standard.chain(named).filter(|(_, value)| !value.is_empty());
     let all = Vec::from_iter(present.map(|(key, value)| Entry { key, value }));
-    let entry = |key: &Vec<u8>| all.iter().find(|entry| entry.key == *key).cloned();
-    let whole = settings.descriptors.iter();
-    let whole = whole.filter_map(|keys| keys.iter().map(entry).collect());
-    let descriptor = |entries| RateLimitDescriptor {
-        entries,
-        ..RateLimitDescriptor::default()
-    };
-    let descriptors = [all.clone()].into_iter().chain(whole).map(descriptor);
+    let whole = settings
+        .descriptors
+        .iter()
+        .filter_map(|keys| select(&all, keys));
+    let descriptors =
+        std::iter::once(all.clone())
+            .chain(whole)
+            .map(|entries| RateLimitDescriptor {
+                entries,
+                ..RateLimitDescriptor::default()
+            });
     Ok(RateLimitRequest {
         domain: settings.domain.clone(),
         descriptors: descriptors.collect(),
@@ -40,17 +43,36 @@ pub(super) fn translate(
     })
 }
 
+/// The entries with these keys, in the keys' order; `None` if one is missing.
+fn select(all: &[Entry], keys: &[Vec<u8>]) -> Option<Vec<Entry>> {
+    keys.iter()
+        .map(|key| all.iter().find(|entry| entry.key == *key).cloned())
+        .collect()
+}
+
+fn last_value<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h [u8]> {
+    headers
+        .get_all(name)
+        .iter()
+        .next_back()
+        .map(HeaderValue::as_bytes)
+}
+
 /// The attributes that every request has. Where a header is repeated or is a list, the proxy's own
 /// value is the last; those before it may be the client's.
 fn standard(headers: &HeaderMap) -> Result<[(Bytes, Bytes); 6], &'static str> {
-    let all = |name| headers.get_all(name).iter().map(HeaderValue::as_bytes);
-    let last = |name| all(name).next_back();
-    let hops = Vec::from_iter(all(FORWARDED_FOR)).join(&b',');
+    let lines = headers
+        .get_all(FORWARDED_FOR)
+        .iter()
+        .map(HeaderValue::as_bytes);
+    let hops = Vec::from_iter(lines).join(&b',');
     let mut hops = hops.rsplitn(2, |byte| *byte == b',');
     let peer = hops.next().and_then(address);
     let peer = peer.ok_or("the proxy must end X-Forwarded-For with its client's address")?;
-    let method = last("x-forwarded-method").ok_or("the proxy must send X-Forwarded-Method")?;
-    let uri = last("x-forwarded-uri").ok_or("the proxy must send X-Forwarded-Uri")?;
+    let method = last_value(headers, "x-forwarded-method")
+        .ok_or("the proxy must send X-Forwarded-Method")?;
+    let uri =
+        last_value(headers, "x-forwarded-uri").ok_or("the proxy must send X-Forwarded-Uri")?;
     let peer = peer.to_string();
     let forwarded = hops.next().unwrap_or_default();
     Ok(Field::ALL.map(|(field, name)| {
@@ -59,7 +81,7 @@ fn standard(headers: &HeaderMap) -> Result<[(Bytes, Bytes); 6], &'static str> {
             Field::Forwarded => forwarded,
             Field::Method => method,
             // A client can omit the host, so a call without one must still get a verdict.
-            Field::Host => last("x-forwarded-host").unwrap_or_default(),
+            Field::Host => last_value(headers, "x-forwarded-host").unwrap_or_default(),
             Field::Path => uri,
         };
         let value = field.value(text, Router::Unknown).into_owned();

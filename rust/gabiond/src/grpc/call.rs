@@ -65,12 +65,11 @@ impl Call {
         client: &Client,
         cx: &mut Context<'_>,
     ) -> Poll<()> {
-        match ready!(self.answer(server, client, cx)) {
+        if let Err(error) = ready!(self.answer(server, client, cx)) {
             // The server's own resets are counted as they are written.
-            Err(error) if !error.is_library() => {
-                client.failed(Failure::Cancelled, &"reset by the client")
+            if !error.is_library() {
+                client.failed(Failure::Cancelled, &"reset by the client");
             }
-            _ => {}
         }
         Poll::Ready(())
     }
@@ -104,10 +103,11 @@ impl Call {
         };
         let slot = result.as_ref().ok().and_then(lease_of);
         let sent = self.reply(result);
-        match (slot, &sent) {
-            (Some(id), Ok(())) => client.handed.add(self.respond.stream_id().into(), id),
-            (Some(id), Err(_)) => server.service.revoke(id),
-            (None, _) => {}
+        if let Some(id) = slot {
+            match sent {
+                Ok(()) => client.sent_leases.add(self.respond.stream_id().into(), id),
+                Err(_) => server.service.revoke(id),
+            }
         }
         Poll::Ready(sent)
     }
@@ -116,21 +116,27 @@ impl Call {
     #[cold]
     pub(super) fn drop_unused_headers(&mut self) {
         let headers = self.metadata.as_ref();
-        let is_envoy = Service::is_envoy(&self.metadata);
-        let used = ["traceparent", "tracestate", ENCODING, TIMEOUT].map(HeaderName::from_static);
-        let kept = used.into_iter().filter_map(|name| {
-            let value = headers.get(&name)?;
-            (value.len() <= METADATA_VALUE_BYTES).then(|| (name, value.clone()))
-        });
-        let agent = (!is_envoy).then_some((USER_AGENT, HeaderValue::from_static("other")));
-        self.metadata = MetadataMap::from_headers(kept.chain(agent).collect());
+        let mut kept = HeaderMap::new();
+        for name in ["traceparent", "tracestate", ENCODING, TIMEOUT] {
+            let Some(value) = headers.get(name) else {
+                continue;
+            };
+            if value.len() <= METADATA_VALUE_BYTES {
+                kept.insert(HeaderName::from_static(name), value.clone());
+            }
+        }
+        if !Service::is_envoy(&self.metadata) {
+            kept.insert(USER_AGENT, HeaderValue::from_static("other"));
+        }
+        self.metadata = MetadataMap::from_headers(kept);
     }
 
     /// Reads to the end of the request. Answering earlier would reset the stream, and h2 closes a
     /// connection on which too many reset streams still receive data.
     fn receive(&mut self, limit: usize, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
         while let Some(data) = ready!(self.body.poll_data(cx)).transpose()? {
-            let (size, is_first) = (data.len(), self.received.is_empty());
+            let size = data.len();
+            let is_first = self.received.is_empty();
             self.append(data, limit);
             // For a message in one frame, h2 does this when the stream is dropped.
             if !is_first || self.complete_length().is_none() {
@@ -229,10 +235,8 @@ impl Call {
         let message = match result {
             Ok(message) => message,
             Err(status) => {
-                return self
-                    .respond
-                    .send_response(status.into_http(), true)
-                    .map(drop)
+                self.respond.send_response(status.into_http(), true)?;
+                return Ok(());
             }
         };
         let length = message.encoded_len();

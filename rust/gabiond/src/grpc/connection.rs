@@ -46,7 +46,8 @@ pub(super) async fn serve(
     client: &Client,
     socket: Visitor,
 ) -> Result<(), h2::Error> {
-    let (settings, meter) = (&server.settings, &Meter::default());
+    let settings = &server.settings;
+    let meter = &Meter::default();
     let mut http2 = h2::server::Builder::new()
         .initial_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES)
@@ -54,7 +55,11 @@ pub(super) async fn serve(
         .max_header_list_size(settings.max_header_bytes)
         .max_pending_accept_reset_streams(usize::MAX) // bounded by the meter
         .max_local_error_reset_streams(Some(FAULTY_STREAMS))
-        .handshake(Metered(socket, meter, &client.handed))
+        .handshake(Metered {
+            socket,
+            meter,
+            sent_leases: &client.sent_leases,
+        })
         .await?;
     let active = &AtomicBool::new(false);
     let events = FuturesUnordered::new();
@@ -65,7 +70,7 @@ pub(super) async fn serve(
             events.push(sleep(end).map(|()| Event::Close).boxed());
         }
     }
-    if let Some((interval, pings)) = settings.keepalive_interval.zip(http2.ping_pong()) {
+    if let (Some(interval), Some(pings)) = (settings.keepalive_interval, http2.ping_pong()) {
         events.push(keepalive(pings, interval, settings.keepalive_timeout, active).boxed());
     }
     let mut connection = Connection {
@@ -82,7 +87,8 @@ pub(super) async fn serve(
 
 impl Connection<'_> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
-        let (server, client) = (self.server, self.client);
+        let server = self.server;
+        let client = self.client;
         // `poll_accept` also flushes, so no call is answered until all are accepted.
         while let Poll::Ready(accepted) = self.http2.poll_accept(cx) {
             let Some((request, respond)) = accepted.transpose()? else {

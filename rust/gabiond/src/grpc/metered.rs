@@ -11,30 +11,32 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::handed::Handed;
+use super::sent_leases::SentLeases;
 use crate::limits::BATCH_BYTES;
 use crate::net::Visitor;
 
 /// The bytes read in this round. Only the connection's task uses it.
 #[derive(Default)]
-pub(super) struct Meter(AtomicUsize);
+pub(super) struct Meter {
+    bytes: AtomicUsize,
+}
 
 impl Meter {
     /// Starts the next round, and wakes the task if reading was paused.
     pub(super) fn reset(&self, cx: &Context<'_>) {
-        if self.0.load(Relaxed) >= BATCH_BYTES {
+        if self.bytes.load(Relaxed) >= BATCH_BYTES {
             cx.waker().wake_by_ref();
         }
-        self.0.store(0, Relaxed);
+        self.bytes.store(0, Relaxed);
     }
 }
 
 /// A socket whose reads are pending from [`BATCH_BYTES`] until [`Meter::reset`].
-pub(super) struct Metered<'m>(
-    pub(super) Visitor,
-    pub(super) &'m Meter,
-    pub(super) &'m Handed,
-);
+pub(super) struct Metered<'m> {
+    pub(super) socket: Visitor,
+    pub(super) meter: &'m Meter,
+    pub(super) sent_leases: &'m SentLeases,
+}
 
 impl AsyncRead for Metered<'_> {
     fn poll_read(
@@ -42,14 +44,23 @@ impl AsyncRead for Metered<'_> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let (used, start) = (self.1 .0.load(Relaxed), buf.filled().len());
+        let Metered {
+            socket,
+            meter,
+            sent_leases,
+        } = &mut *self;
+        let used = meter.bytes.load(Relaxed);
         if used >= BATCH_BYTES {
             return Poll::Pending;
         }
-        let read = Pin::new(&mut self.0).poll_read(cx, buf);
-        self.1 .0.store(used + buf.filled().len() - start, Relaxed);
-        let Metered(socket, _, handed) = &mut *self;
-        socket.cancelled().for_each(|stream| handed.cancel(stream));
+        let start = buf.filled().len();
+        let read = Pin::new(&mut *socket).poll_read(cx, buf);
+        meter
+            .bytes
+            .store(used + buf.filled().len() - start, Relaxed);
+        for stream in socket.cancelled() {
+            sent_leases.cancel(stream);
+        }
         read
     }
 }
@@ -60,14 +71,14 @@ impl AsyncWrite for Metered<'_> {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, bytes)
+        Pin::new(&mut self.socket).poll_write(cx, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
+        Pin::new(&mut self.socket).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
+        Pin::new(&mut self.socket).poll_shutdown(cx)
     }
 }

@@ -8,9 +8,9 @@ mod bridge;
 mod call;
 mod connection;
 mod deadline;
-mod handed;
 mod metered;
 mod repoll;
+mod sent_leases;
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -18,12 +18,12 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-
-pub(crate) use self::deadline::deadline;
 use tonic::service::Routes;
 
+pub(crate) use self::deadline::deadline;
+use self::sent_leases::SentLeases;
 use crate::config;
-use crate::net::{Events, Failure, Gate};
+use crate::net::{Events, Failure, Gate, Visitor};
 use crate::service::Service;
 
 /// The state that all connections share.
@@ -41,7 +41,7 @@ pub(crate) struct Server {
 struct Client {
     peer: String,
     events: Arc<Events>,
-    handed: handed::Handed,
+    sent_leases: SentLeases,
 }
 
 impl Client {
@@ -58,23 +58,7 @@ impl Server {
         loop {
             tokio::select! {
                 socket = gate.next_http2() => {
-                    let server = Arc::clone(&server);
-                    connections.spawn(async move {
-                        let (peer, events) = socket.origin();
-                        let handed = handed::Handed::new(server.service.clone());
-                        let client = Client { peer, events, handed };
-                        match connection::serve(&server, &client, socket).await {
-                            Err(error) if error.is_library() => {
-                                client.failed(Failure::ConnectionError, &error);
-                            }
-                            Err(error) => tracing::debug!(
-                                event = "grpc_connection_failed",
-                                %error,
-                                "a gRPC connection failed"
-                            ),
-                            Ok(()) => {}
-                        }
-                    });
+                    connections.spawn(Arc::clone(&server).serve(socket));
                 }
                 Some(_) = connections.join_next() => {}
                 () = server.stopped() => break,
@@ -82,6 +66,24 @@ impl Server {
         }
         drop(gate);
         while connections.join_next().await.is_some() {}
+    }
+
+    async fn serve(self: Arc<Self>, socket: Visitor) {
+        let (peer, events) = socket.origin();
+        let client = Client {
+            peer,
+            events,
+            sent_leases: SentLeases::new(self.service.clone()),
+        };
+        match connection::serve(&self, &client, socket).await {
+            Ok(()) => {}
+            Err(error) if error.is_library() => client.failed(Failure::ConnectionError, &error),
+            Err(error) => tracing::debug!(
+                event = "grpc_connection_failed",
+                %error,
+                "a gRPC connection failed"
+            ),
+        }
     }
 
     async fn stopped(&self) {

@@ -52,8 +52,9 @@ async fn connection(
         }
     };
     let Err(error) = ended else { return };
-    match error.downcast_ref::<hyper::Error>() {
-        Some(error) if error.is_parse() => endpoint.refusals.report_unparsed(error, peer),
-        _ => {}
+    if let Some(error) = error.downcast_ref::<hyper::Error>() {
+        if error.is_parse() {
+            endpoint.refusals.report_unparsed(error, peer);
+        }
     }
 }

@@ -20,14 +20,32 @@ const NAME_HUFFMAN: &[u8] = b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
 const STATIC_INDEX: usize = 1;
 const FIRST_DYNAMIC_INDEX: usize = 62;
 
+/// The bytes that are left of the current frame: before its header block, in it, and after it.
+#[derive(Debug)]
+struct Remaining {
+    before: usize,
+    block: usize,
+    after: usize,
+}
+
+impl Remaining {
+    /// Bytes without a header block.
+    fn opaque(bytes: usize) -> Self {
+        Self {
+            before: bytes,
+            block: 0,
+            after: 0,
+        }
+    }
+}
+
 /// Finds the header blocks in the input of one connection, however the reads split it.
 #[derive(Debug)]
 pub(super) struct AuthorityMask {
     /// A frame header, and the pad length if there is one.
     header: [u8; HEADER_BYTES + 1],
     filled: usize,
-    /// Bytes left of the current frame: before its header block, in it, and after it.
-    left: [usize; 3],
+    left: Remaining,
     fields: Fields,
     /// The streams that the client has reset, which h2 reports only while they are open.
     pub(super) cancelled: Vec<u32>,
@@ -38,7 +56,7 @@ impl Default for AuthorityMask {
         Self {
             header: Default::default(),
             filled: 0,
-            left: [PREFACE_BYTES, 0, 0],
+            left: Remaining::opaque(PREFACE_BYTES),
             fields: Fields::default(),
             cancelled: Vec::new(),
         }
@@ -49,7 +67,11 @@ impl AuthorityMask {
     /// Consumes the next bytes and overwrites the authorities in them.
     pub(super) fn apply(&mut self, mut bytes: &mut [u8]) {
         while !bytes.is_empty() {
-            let [before, block, after] = &mut self.left;
+            let Remaining {
+                before,
+                block,
+                after,
+            } = &mut self.left;
             split(&mut bytes, before);
             self.fields.apply(split(&mut bytes, block));
             split(&mut bytes, after);
@@ -63,20 +85,30 @@ impl AuthorityMask {
     /// Divides the payload once the frame header is complete.
     fn start_frame(&mut self) {
         let [a, b, c, kind, flags, stream @ .., pad_length] = self.header;
-        let has = |flag: u8| usize::from(kind == HEADERS && flags & flag != 0);
-        if self.filled < HEADER_BYTES + has(PADDED) {
+        let is_padded = kind == HEADERS && flags & PADDED != 0;
+        let has_priority = kind == HEADERS && flags & PRIORITY != 0;
+        let pad_length_bytes = usize::from(is_padded);
+        if self.filled < HEADER_BYTES + pad_length_bytes {
             return;
         }
         self.filled = 0;
         if kind == RST_STREAM {
             self.cancelled.push(u32::from_be_bytes(stream));
         }
-        let length = (u32::from_be_bytes([0, a, b, c]) as usize).saturating_sub(has(PADDED));
-        let before = has(PRIORITY) * PRIORITY_BYTES;
-        let after = has(PADDED) * usize::from(pad_length);
+        let length = (u32::from_be_bytes([0, a, b, c]) as usize).saturating_sub(pad_length_bytes);
+        let before = if has_priority { PRIORITY_BYTES } else { 0 };
+        let after = if is_padded {
+            usize::from(pad_length)
+        } else {
+            0
+        };
         self.left = match (kind, length.checked_sub(before + after)) {
-            (HEADERS | CONTINUATION, Some(block)) => [before, block, after],
-            _ => [length, 0, 0],
+            (HEADERS | CONTINUATION, Some(block)) => Remaining {
+                before,
+                block,
+                after,
+            },
+            _ => Remaining::opaque(length),
         };
     }
 }
@@ -85,7 +117,8 @@ impl AuthorityMask {
 fn split<'b>(bytes: &mut &'b mut [u8], left: &mut usize) -> &'b mut [u8] {
     let count = bytes.len().min(*left);
     let (front, rest) = std::mem::take(bytes).split_at_mut(count);
-    (*bytes, *left) = (rest, *left - count);
+    *bytes = rest;
+    *left -= count;
     front
 }
 
@@ -143,7 +176,8 @@ impl Fields {
             (Part::Name | Part::Value, _) | (_, 0x80..) => 0x7f, // a length or an indexed field
             (_, 0x20..=0x3f) => 0x1f,                            // a table size update
             _ => {
-                (self.part, self.is_inserted) = (Part::NameIndex, byte >= 0x40);
+                self.part = Part::NameIndex;
+                self.is_inserted = byte >= 0x40;
                 if self.is_inserted {
                     0x3f
                 } else {
@@ -159,11 +193,14 @@ impl Fields {
     fn end_integer(&mut self) {
         match (self.part, self.integer) {
             (Part::Start, _) => {}
-            (Part::NameIndex, 0) => (self.part, self.is_authority) = (Part::Name, true),
+            (Part::NameIndex, 0) => {
+                self.part = Part::Name;
+                self.is_authority = true;
+            }
             (Part::NameIndex, index) => {
                 let age = index.wrapping_sub(FIRST_DYNAMIC_INDEX);
-                self.is_authority =
-                    index == STATIC_INDEX || age < 128 && self.dynamic >> age & 1 != 0;
+                let is_dynamic_authority = age < 128 && (self.dynamic >> age) & 1 != 0;
+                self.is_authority = index == STATIC_INDEX || is_dynamic_authority;
                 self.part = Part::Value;
             }
             (_, 0) => self.string(&mut [], 0),
@@ -206,11 +243,17 @@ impl Fields {
 fn huffman_filler(at: usize, length: usize) -> u8 {
     let bits = length.saturating_mul(8);
     let spare = bits % 13;
-    let bit = |n: usize| match n.checked_sub(bits - spare) {
-        None => n % 13 != 11,
-        Some(n) => spare <= 7 || n >= 3,
-    };
-    (0..8).fold(0, |byte, n| byte << 1 | u8::from(bit(at * 8 + n)))
+    let mut byte = 0;
+    for position in (0..8).map(|bit| at * 8 + bit) {
+        let is_set = match position.checked_sub(bits - spare) {
+            // Within a `~`, whose only zero is bit 11.
+            None => position % 13 != 11,
+            // After the last one: padding of ones, or the three zeros of an `a` and then ones.
+            Some(offset) => spare <= 7 || offset >= 3,
+        };
+        byte = byte << 1 | u8::from(is_set);
+    }
+    byte
 }
 
 #[cfg(test)]

@@ -74,17 +74,23 @@ impl Failure {
 
 /// The failures of one port.
 #[derive(Debug, Default)]
-pub(crate) struct Failures([(AtomicU64, Throttle); KINDS]);
+pub(crate) struct Failures([Counter; KINDS]);
+
+#[derive(Debug, Default)]
+struct Counter {
+    count: AtomicU64,
+    warning: Throttle,
+}
 
 impl Failures {
     pub(crate) fn count(&self, failure: Failure) -> u64 {
-        self.0[failure as usize].0.load(Ordering::Relaxed)
+        self.0[failure as usize].count.load(Ordering::Relaxed)
     }
 
     /// Counts one failure and writes a throttled warning.
     #[cold]
     pub(crate) fn record(&self, failure: Failure, peer: &str, detail: &dyn Display) {
-        let (count, warning) = &self.0[failure as usize];
+        let Counter { count, warning } = &self.0[failure as usize];
         if warning.pass(gabion::driver::monotonic_ns()) {
             let total = self.count(failure) + 1;
             tracing::warn!(event = failure.event(), peer, %detail, total, "{}", failure.advice());

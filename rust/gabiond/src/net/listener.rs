@@ -85,9 +85,8 @@ fn remove_stale_socket(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error),
     };
-    let taken = |what: &str| Err(io::Error::new(io::ErrorKind::AddrInUse, what.to_owned()));
     if !metadata.file_type().is_socket() {
-        return taken("a file that is not a socket exists at this path");
+        return Err(in_use("a file that is not a socket exists at this path"));
     }
     let probe = socket2::Socket::new(Domain::UNIX, Type::STREAM, None)?;
     probe.set_nonblocking(true)?;
@@ -102,8 +101,12 @@ fn remove_stale_socket(path: &Path) -> io::Result<()> {
             std::fs::remove_file(path)
         }
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Err(error),
-        Ok(()) | Err(_) => taken("another process listens on this socket"),
+        Ok(()) | Err(_) => Err(in_use("another process listens on this socket")),
     }
+}
+
+fn in_use(why: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::AddrInUse, why)
 }
 
 /// Removes a Unix socket's file on drop, unless another file has replaced it.

@@ -78,14 +78,14 @@ pub struct Events {
 impl Events {
     /// Names and counts, as `/snapshot` shows them.
     pub fn counts(&self) -> [(&'static str, u64); 5] {
-        let of = |count: &AtomicU64| count.load(Ordering::Relaxed);
         [
-            ("accepted", of(&self.accepted)),
-            ("accept_errors", of(&self.accept_errors)),
-            ("closed_silent", of(&self.silent)),
-            ("closed_stuck", of(&self.stuck)),
-            ("handshakes_failed", of(&self.handshakes_failed)),
+            ("accepted", &self.accepted),
+            ("accept_errors", &self.accept_errors),
+            ("closed_silent", &self.silent),
+            ("closed_stuck", &self.stuck),
+            ("handshakes_failed", &self.handshakes_failed),
         ]
+        .map(|(name, count)| (name, count.load(Ordering::Relaxed)))
     }
 }
 
@@ -389,15 +389,14 @@ impl Visitor {
         let (Some((_, frames)), &Poll::Ready(Ok(mut left))) = (&mut self.frames, written) else {
             return;
         };
-        let record = |code: u32| {
-            if let Some(failure) = resets::failure(code) {
-                let failures = &self.slot.events.failures;
-                failures.record(failure, &self.peer, &h2::Reason::from(code));
-            }
-        };
         for slice in slices {
             let sent = &slice[..left.min(slice.len())];
-            frames.scan(sent, record);
+            frames.scan(sent, |code| {
+                if let Some(failure) = resets::failure(code) {
+                    let failures = &self.slot.events.failures;
+                    failures.record(failure, &self.peer, &h2::Reason::from(code));
+                }
+            });
             left -= sent.len();
         }
     }
@@ -420,16 +419,20 @@ impl Visitor {
         let Transport::Handshaking { accept, source } = &mut self.transport else {
             return Poll::Ready(Ok(()));
         };
-        let check = |stream: TlsStream<Socket>| {
-            let checked = source.check_client(stream.get_ref().1);
-            checked.map(|()| stream).map_err(io::Error::other)
+        let Poll::Ready(accepted) = Pin::new(accept).poll(cx) else {
+            return self.poll_idle(cx);
         };
-        match Pin::new(accept).poll(cx).map(|done| done.and_then(check)) {
-            Poll::Ready(Ok(stream)) => {
+        let checked = accepted.and_then(|stream| {
+            let (_, session) = stream.get_ref();
+            source.check_client(session).map_err(io::Error::other)?;
+            Ok(stream)
+        });
+        match checked {
+            Ok(stream) => {
                 self.transport = Transport::Tls(Box::new(stream));
                 Poll::Ready(Ok(()))
             }
-            Poll::Ready(Err(error)) => {
+            Err(error) => {
                 count(&self.slot.events.handshakes_failed);
                 tracing::info!(
                     event = "tls_handshake_failed",
@@ -439,7 +442,6 @@ impl Visitor {
                 self.transport = Transport::Failed;
                 Poll::Ready(Err(error))
             }
-            Poll::Pending => self.poll_idle(cx),
         }
     }
 

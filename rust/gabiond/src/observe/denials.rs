@@ -32,8 +32,10 @@ impl Denials {
         if self.per_second == 0 {
             return;
         }
-        let passed = gate.pass(now_ns, self.per_second);
-        let queued = passed.is_some_and(|suppressed| self.queue.push((line(), suppressed)).is_ok());
+        let queued = match gate.pass(now_ns, self.per_second) {
+            Some(suppressed) => self.queue.push((line(), suppressed)).is_ok(),
+            None => false,
+        };
         let counter = if queued { &self.logged } else { &self.dropped };
         counter.fetch_add(1, Ordering::Relaxed);
     }
@@ -48,7 +50,11 @@ impl Denials {
 
     /// Writes what is queued.
     pub(super) fn write(&self) {
-        let queued = std::iter::from_fn(|| self.queue.pop()).take(DENIALS_QUEUED);
-        queued.for_each(|(line, suppressed)| line.log_denial(suppressed));
+        for _ in 0..DENIALS_QUEUED {
+            let Some((line, suppressed)) = self.queue.pop() else {
+                break;
+            };
+            line.log_denial(suppressed);
+        }
     }
 }

@@ -147,27 +147,26 @@ impl Observer {
                     over: seen.said != Said::Allowed,
                     weight: self.samples.every,
                 };
-                let text = || {
-                    self.samples
-                        .formatter
-                        .entries(seen.entries.iter().copied())
-                        .0
-                };
-                keys.record(&sample, monotonic_ns(), text);
+                keys.record(&sample, monotonic_ns(), || {
+                    let (text, _hash) = self.formatter().entries(seen.entries.iter().copied());
+                    text
+                });
             }
         }
-        let line = || {
-            let verdict = (seen.said, seen.hits, seen.reading, seen.wait_ns);
-            let counter = (seen.rule, seen.domain, seen.entries);
-            let line = VerdictLine::new(counter, verdict, seen.log, &self.samples.formatter);
-            masking::with_id(line, seen.key)
-        };
         if seen.said != Said::Allowed {
-            self.denials.note(seen.gate, seen.now_ns, line);
+            self.denials
+                .note(seen.gate, seen.now_ns, || self.log_line(seen));
         }
         if decision_log_enabled() {
-            line().log_decision();
+            self.log_line(seen).log_decision();
         }
+    }
+
+    fn log_line(&self, seen: &Seen<'_>) -> VerdictLine {
+        let verdict = (seen.said, seen.hits, seen.reading, seen.wait_ns);
+        let counter = (seen.rule, seen.domain, seen.entries);
+        let line = VerdictLine::new(counter, verdict, seen.log, &self.samples.formatter);
+        masking::with_id(line, seen.key)
     }
 
     /// The formatter of descriptors, which hashes their values if so configured.

@@ -44,8 +44,10 @@ impl Traces {
 
     /// As [`Traces::start`], if the settings or the environment enable tracing.
     pub(crate) fn start_if_enabled(settings: Option<&Settings>) -> Result<Option<Self>, String> {
-        let start = || provider::build(settings).map(Self::new);
-        provider::is_enabled(settings)?.then(start).transpose()
+        if !provider::is_enabled(settings)? {
+            return Ok(None);
+        }
+        Ok(Some(Self::new(provider::build(settings)?)))
     }
 
     fn new(provider: SdkTracerProvider) -> Self {

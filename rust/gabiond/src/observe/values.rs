@@ -89,23 +89,21 @@ impl Values {
         }
         let old_tallies = before.into_iter().flat_map(|(.., tallies)| tallies);
         let positions: BTreeMap<_, usize> = old_tallies.map(Arc::as_ptr).zip(0..).collect();
-        let was = |tally: &Arc<RuleTally>, rule: &Rule| {
-            let (values, rules, _) = before?;
-            let at = *positions.get(&Arc::as_ptr(tally))?;
-            let same = rules.get(at)?.metric_values == rule.metric_values;
-            values.overflow.get(at)?.as_ref().filter(|_| same)
-        };
-        let (mut overflow, mut kept) = (Vec::new(), BTreeSet::new());
+        let mut overflow = Vec::new();
+        let mut kept = BTreeSet::new();
         for (rule, tally) in rules.iter().zip(tallies) {
-            overflow.push(
-                (!rule.metric_values.is_empty()).then(|| match was(tally, rule) {
-                    Some(overflow) => {
-                        kept.insert(Arc::as_ptr(tally));
-                        Arc::clone(overflow)
-                    }
-                    None => Arc::default(),
-                }),
-            );
+            if rule.metric_values.is_empty() {
+                overflow.push(None);
+                continue;
+            }
+            let inherited = match (before, positions.get(&Arc::as_ptr(tally))) {
+                (Some((values, rules, _)), Some(&at)) => values.overflow_for(rule, rules, at),
+                _ => None,
+            };
+            if inherited.is_some() {
+                kept.insert(Arc::as_ptr(tally));
+            }
+            overflow.push(Some(inherited.unwrap_or_default()));
         }
         let slots = (2 * most.max(1)).next_power_of_two();
         let values = Self {
@@ -118,6 +116,14 @@ impl Values {
             Some((before, ..)) => values.inherit(before, &kept),
             None => values,
         })
+    }
+
+    /// The overflow counter of `own_rules[at]`, if `rule` has the same `metric_values`.
+    fn overflow_for(&self, rule: &Rule, own_rules: &[Rule], at: usize) -> Option<Arc<RuleTally>> {
+        if own_rules.get(at)?.metric_values != rule.metric_values {
+            return None;
+        }
+        self.overflow.get(at)?.clone()
     }
 
     /// Takes over the counters of the rules in `kept`.
@@ -154,7 +160,9 @@ impl Values {
     /// Counts a verdict of the rule at `index` under the values in `entries`. Does not allocate.
     pub(crate) fn add(
         &self,
-        (index, rule, tally): (usize, &Rule, &Arc<RuleTally>),
+        index: usize,
+        rule: &Rule,
+        tally: &Arc<RuleTally>,
         entries: &[(&[u8], &[u8])],
         verdict: Verdict,
         formatter: &Formatter,
@@ -187,9 +195,10 @@ impl Values {
             let slot = self.slots.get(at)?;
             let mut found = slot.tag.load(Ordering::Acquire);
             if found == 0 {
-                let one_less = |left: usize| left.checked_sub(1);
                 let relaxed = Ordering::Relaxed; // the budget synchronises nothing
-                self.left.fetch_update(relaxed, relaxed, one_less).ok()?;
+                self.left
+                    .fetch_update(relaxed, relaxed, |left| left.checked_sub(1))
+                    .ok()?;
                 // Release pairs with the load in `inherit`. The cell was created with the table.
                 match slot
                     .tag
@@ -214,7 +223,8 @@ impl Values {
 
     /// All counts, each with its rule's index. `tallies` must be those passed to `new`.
     pub(crate) fn counts(&self, tallies: &[Arc<RuleTally>]) -> Vec<(usize, Counted)> {
-        let (mut all, mut indices) = (Vec::new(), BTreeMap::new());
+        let mut all = Vec::new();
+        let mut indices = BTreeMap::new();
         for (index, (overflow, tally)) in self.overflow.iter().zip(tallies).enumerate() {
             let Some(overflow) = overflow else { continue };
             indices.insert(Arc::as_ptr(tally), index);
@@ -223,14 +233,14 @@ impl Values {
             all.push((index, Counted { values, counts }));
         }
         for slot in &self.slots {
-            let labels = slot.cell.labels.get();
-            let found =
-                labels.and_then(|labels| Some((*indices.get(&Arc::as_ptr(&labels.rule))?, labels)));
-            all.extend(found.map(|(index, labels)| {
+            let Some(labels) = slot.cell.labels.get() else {
+                continue;
+            };
+            if let Some(&index) = indices.get(&Arc::as_ptr(&labels.rule)) {
                 let counts = slot.cell.tally.counts();
                 let values = Some((labels.text, labels.hash));
-                (index, Counted { values, counts })
-            }));
+                all.push((index, Counted { values, counts }));
+            }
         }
         all
     }
@@ -241,9 +251,11 @@ fn named<'d>(
     rule: &'d Rule,
     entries: &'d [(&'d [u8], &'d [u8])],
 ) -> impl Iterator<Item = (&'d [u8], &'d [u8])> + Clone + 'd {
-    let is_named = |key: &[u8]| rule.metric_values.iter().any(|name| name.as_bytes() == key);
-    let entries = entries.iter().copied();
-    entries.filter(move |(key, _)| is_named(key))
+    let names = &rule.metric_values;
+    entries
+        .iter()
+        .copied()
+        .filter(move |(key, _)| names.iter().any(|name| name.as_bytes() == *key))
 }
 
 #[cfg(test)]
@@ -266,7 +278,7 @@ mod tests {
     fn count(values: &Values, rule: &Rule, tally: &Arc<RuleTally>, users: &[String]) {
         for user in users {
             let entries: [(&[u8], &[u8]); 2] = [(b"user", user.as_bytes()), (b"route", b"r")];
-            values.add((0, rule, tally), &entries, ALLOWED, &Formatter::new(true));
+            values.add(0, rule, tally, &entries, ALLOWED, &Formatter::new(true));
         }
     }
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use gabion::admit::Plan;
 use gabion::internal::masking::masked_value;
-use gabion::pipeline::{InOrder, ReferenceMode, ReferenceRule, Summary};
+use gabion::pipeline::{Finding, InOrder, ReferenceMode, ReferenceRule, Summary};
 use gabion::rule::reference::Entry;
 use gabion::rule::{OverrideUnit, Rule, RuleIdx, RuleTable};
 use gabion::sampling::text::Formatter;
@@ -18,7 +18,7 @@ use super::stats::{Series, Stats};
 use super::Process;
 use crate::metadata;
 use crate::protocol::{
-    Code, DescriptorStatus, RateLimitDescriptor, RateLimitRequest, RateLimitResponse,
+    Code, DescriptorStatus, RateLimit, RateLimitDescriptor, RateLimitRequest, RateLimitResponse,
 };
 use crate::shown::Shown;
 
@@ -39,6 +39,19 @@ struct Outcome {
     is_refund: bool,
     limit: u32,
     found: InOrder,
+}
+
+impl Outcome {
+    fn of(finding: Finding<'_>, summary: &Summary<'_>) -> Self {
+        Self {
+            descriptor: finding.check.descriptor,
+            rule: finding.check.rule,
+            hits: finding.check.hits,
+            is_refund: finding.check.refund,
+            limit: finding.charge.verdict.reading.limit,
+            found: InOrder::of(finding, summary),
+        }
+    }
 }
 
 /// What responses need of a configuration with reference rules.
@@ -66,24 +79,10 @@ impl Reference {
     pub(crate) fn new(table: &RuleTable, process: Option<&Process>) -> Option<Self> {
         let mode = ReferenceMode::new(table, process.is_some())?;
         let calendar_months = process.is_some_and(|process| process.calendar_months);
-        let limit = |(own, index): (&Option<ReferenceRule>, RuleIdx)| {
-            let (own, rule) = ((*own)?, table.rule(index));
-            let unit = || OverrideUnit::ALL[usize::from(index) - table.rules().len()];
-            let plan = match rule {
-                Some(rule) => Plan::new(&rule.algorithm),
-                None => crate::overrides::plan(unit(), 1, calendar_months),
-            };
-            let name = rule.filter(|_| own.entry.named).map(|r| r.limiter.clone());
-            let fields = rule.and_then(|_| table.extensions(index).metadata.as_deref());
-            Some(Limit {
-                rule: own,
-                plan: own.is_limited.then_some(plan),
-                name: name.unwrap_or_default().into(),
-                metadata: fields.and_then(metadata::from_json),
-                series: OnceLock::new(),
-            })
-        };
-        let limits = Vec::from_iter(mode.rules().iter().zip(0..=RuleIdx::MAX).map(limit));
+        let mut limits = Vec::new();
+        for (own, index) in mode.rules().iter().zip(0..=RuleIdx::MAX) {
+            limits.push(own.map(|own| Limit::new(own, table, index, calendar_months)));
+        }
         let domains = table.rules().iter().map(|r| r.domain.as_bytes().into());
         let is_closed = limits.iter().all(Option::is_some);
         Some(Self {
@@ -106,8 +105,11 @@ impl Reference {
             let Some(limit) = limit.as_ref().filter(|limit| !limit.rule.entry.no_limit) else {
                 continue;
             };
-            let (entry, plan) = (&limit.rule.entry, limit.plan);
-            let shown = plan.map(|_| shown.limit(0)).unwrap_or_default();
+            let entry = &limit.rule.entry;
+            let shown = match limit.plan {
+                Some(_) => shown.limit(0),
+                None => RateLimit::default(),
+            };
             let _ = writeln!(
                 text,
                 "{}: unit={} requests_per_unit={}, shadow_mode: {}, quota_mode: {}",
@@ -135,23 +137,22 @@ impl Reference {
     pub(crate) fn adapt(
         &self,
         policy: Active<'_>,
-        (request, summary): (&RateLimitRequest, &Summary<'_>),
+        request: &RateLimitRequest,
+        summary: &Summary<'_>,
         now_ns: u64,
         formatter: &Formatter,
         response: &mut RateLimitResponse,
     ) {
         let mut outcomes = SmallVec::<[Outcome; 16]>::new();
-        outcomes.extend(summary.findings().map(|finding| Outcome {
-            descriptor: finding.check.descriptor,
-            rule: finding.check.rule,
-            hits: finding.check.hits,
-            is_refund: finding.check.refund,
-            limit: finding.charge.verdict.reading.limit,
-            found: InOrder::of(finding, summary),
-        }));
+        outcomes.extend(
+            summary
+                .findings()
+                .map(|finding| Outcome::of(finding, summary)),
+        );
         let process = policy.process;
         let stats = process.and_then(|process| process.stats.as_ref());
-        let (mut denying, mut passed) = (None, Struct::default());
+        let mut denying = None;
+        let mut passed = Struct::default();
         for group in outcomes.chunk_by(|a, b| a.descriptor == b.descriptor) {
             let Some((outcome, limit)) = group.iter().find_map(|o| Some((o, self.limit(o)?)))
             else {
@@ -167,19 +168,14 @@ impl Reference {
             }
             if let Some(stats) = stats {
                 let series = limit.series(stats, policy, request, outcome, formatter);
-                let (entry, used) = (limit.rule.entry, outcome.found.used);
-                let most = if entry.zero { 0 } else { outcome.limit };
-                match outcome.is_refund {
-                    true => series.total_negative_hits.add(outcome.hits),
-                    false => stats.count(&series, outcome.hits, used, most, entry.shadow),
-                }
+                limit.count(stats, &series, outcome);
             }
-            let is_exceeded = limit.rule.is_exceeded(outcome.found);
-            match (&limit.metadata, &response.dynamic_metadata) {
-                _ if is_exceeded && limit.rule.is_quota() => {}
-                _ if is_exceeded => denying = Some(outcome.descriptor),
-                (Some(own), Some(_)) => metadata::merge(&mut passed, own),
-                _ => {}
+            if limit.rule.is_exceeded(outcome.found) {
+                if !limit.rule.is_quota() {
+                    denying = Some(outcome.descriptor);
+                }
+            } else if let (Some(own), Some(_)) = (&limit.metadata, &response.dynamic_metadata) {
+                metadata::merge(&mut passed, own);
             }
         }
         if let Some(fields) = &mut response.dynamic_metadata {
@@ -189,7 +185,8 @@ impl Reference {
             super::headers::add(process, denying, response);
         }
         let Some(stats) = stats else { return };
-        let (mode, descriptors) = (&self.mode, request.descriptors.len());
+        let mode = &self.mode;
+        let descriptors = request.descriptors.len();
         if mode.is_shadow() && (denying.is_some() || mode.quotas_exhausted(summary, descriptors)) {
             stats.global_shadow_mode.add(1);
         }
@@ -203,6 +200,29 @@ impl Reference {
 }
 
 impl Limit {
+    /// The limit of the rule at `index`. The units of limit overrides follow the rules.
+    fn new(own: ReferenceRule, table: &RuleTable, index: RuleIdx, calendar_months: bool) -> Self {
+        let mut name = Bytes::new();
+        let mut fields = None;
+        let plan = if let Some(rule) = table.rule(index) {
+            if own.entry.named {
+                name = rule.limiter.clone().into();
+            }
+            fields = table.extensions(index).metadata.as_deref();
+            Plan::new(&rule.algorithm)
+        } else {
+            let unit = OverrideUnit::ALL[usize::from(index) - table.rules().len()];
+            crate::overrides::plan(unit, 1, calendar_months)
+        };
+        Self {
+            rule: own,
+            plan: own.is_limited.then_some(plan),
+            name,
+            metadata: fields.and_then(metadata::from_json),
+            series: OnceLock::new(),
+        }
+    }
+
     fn correct(
         &self,
         status: &mut DescriptorStatus,
@@ -239,13 +259,30 @@ impl Limit {
             limit.name = self.name.clone();
         }
         if self.rule.entry.zero {
-            (limit.requests_per_unit, status.limit_remaining) = (0, 0);
+            limit.requests_per_unit = 0;
+            status.limit_remaining = 0;
         }
         if plan.is_fixed_window() {
             let seconds = plan.epoch_rest_ns(now_ns).div_ceil(1_000_000_000);
             status.duration_until_reset.get_or_insert_default().seconds =
                 i64::try_from(seconds).unwrap_or(i64::MAX);
         }
+    }
+
+    fn count(&self, stats: &Stats, series: &Series, outcome: &Outcome) {
+        if outcome.is_refund {
+            series.total_negative_hits.add(outcome.hits);
+            return;
+        }
+        let entry = self.rule.entry;
+        let limit = if entry.zero { 0 } else { outcome.limit };
+        stats.count(
+            series,
+            outcome.hits,
+            outcome.found.used,
+            limit,
+            entry.shadow,
+        );
     }
 
     fn series(
@@ -256,43 +293,35 @@ impl Limit {
         outcome: &Outcome,
         formatter: &Formatter,
     ) -> Arc<Series> {
-        let (rule, descriptor) = (
-            policy.rules.rule(outcome.rule),
-            &request.descriptors[outcome.descriptor],
-        );
-        let is_static = |rule: &Rule| {
-            let mut levels = rule.descriptors.iter().zip(&descriptor.entries);
-            !self.rule.entry.detailed
-                && self.rule.entry.measured == 0
-                && levels.all(|(a, b)| a.key == b.key)
-        };
-        let name = || {
-            stat_name(
-                policy,
-                rule,
-                self.rule.entry,
-                &request.domain,
-                descriptor,
-                formatter,
-            )
-        };
-        let dynamic = (!rule.is_some_and(is_static)).then(|| stats.dynamic(&name()));
-        dynamic.flatten().unwrap_or_else(|| {
-            let name = || {
-                rule.map_or(b"other.override".to_vec(), |rule| {
-                    full_key(policy, rule, self.rule.entry)
-                })
-            };
-            Arc::clone(self.series.get_or_init(|| stats.series(&name())))
-        })
+        let rule = policy.rules.rule(outcome.rule);
+        let descriptor = &request.descriptors[outcome.descriptor];
+        let entry = self.rule.entry;
+        if !rule.is_some_and(|rule| has_static_name(rule, entry, descriptor)) {
+            let name = stat_name(policy, rule, entry, &request.domain, descriptor, formatter);
+            if let Some(series) = stats.dynamic(&name) {
+                return series;
+            }
+        }
+        let series = self.series.get_or_init(|| match rule {
+            Some(rule) => stats.series(&full_key(policy, rule, entry)),
+            None => stats.series(b"other.override"),
+        });
+        Arc::clone(series)
     }
+}
+
+/// Whether the name of a rule's statistics takes nothing from the descriptor.
+fn has_static_name(rule: &Rule, entry: Entry, descriptor: &RateLimitDescriptor) -> bool {
+    let mut levels = rule.descriptors.iter().zip(&descriptor.entries);
+    !entry.detailed && entry.measured == 0 && levels.all(|(a, b)| a.key == b.key)
 }
 
 /// The domain and the composite keys of a rule, joined with dots.
 fn full_key(policy: Active<'_>, rule: &Rule, entry: Entry) -> Vec<u8> {
     let mut path = Vec::from_iter(entry.path(rule));
-    path.iter_mut()
-        .for_each(|level| replace_dots(policy, level));
+    for level in &mut path {
+        replace_dots(policy, level);
+    }
     let parts = std::iter::once(rule.domain.clone().into_bytes()).chain(path);
     parts.collect::<Vec<_>>().join(&b'.')
 }
@@ -300,10 +329,9 @@ fn full_key(policy: Active<'_>, rule: &Rule, entry: Entry) -> Vec<u8> {
 /// Keeps the dots in a key or value from adding levels to a statistic's name, if so configured.
 fn replace_dots(policy: Active<'_>, level: &mut [u8]) {
     if policy.process.is_some_and(|p| p.replaces_dots) {
-        level
-            .iter_mut()
-            .filter(|byte| **byte == b'.')
-            .for_each(|dot| *dot = b'_');
+        for dot in level.iter_mut().filter(|byte| **byte == b'.') {
+            *dot = b'_';
+        }
     }
 }
 
@@ -320,23 +348,32 @@ fn stat_name(
     let any_shared = rule.is_some_and(|rule| rule.descriptors.iter().any(|level| level.shared));
     for (at, own) in descriptor.entries.iter().enumerate() {
         let start = name.len() + 1;
-        let mut push = |parts: &[&[u8]]| parts.iter().for_each(|part| name.extend_from_slice(part));
-        let has_value = || entry.detailed || entry.measured >> at & 1 == 1;
         let level = rule.and_then(|rule| rule.descriptors.get(at));
-        push(&[b".", &own.key]);
-        match level.filter(|level| level.shared || !has_value()) {
-            Some(level) if level.key == own.key => push(&entry.composite(level, at)[1..]),
+        // Unless the level's values are measured, the name has the configured one.
+        let configured = level
+            .filter(|level| level.shared || !(entry.detailed || (entry.measured >> at) & 1 == 1));
+        append(&mut name, &[b".", &own.key]);
+        match configured {
+            Some(level) if level.key == own.key => {
+                append(&mut name, &entry.composite(level, at)[1..])
+            }
             Some(level) if level.key.contains(&b'*') => {
-                push(&[b"_"]);
-                push(&entry.composite(level, at));
+                name.push(b'_');
+                append(&mut name, &entry.composite(level, at));
             }
             _ if own.value.is_empty() && (any_shared || !entry.detailed) => {}
             _ => match masked_value(formatter, (&own.key, &own.value)) {
-                Some(masked) => push(&[b"_", masked.as_bytes()]),
-                None => push(&[b"_", &own.value]),
+                Some(masked) => append(&mut name, &[b"_", masked.as_bytes()]),
+                None => append(&mut name, &[b"_", &own.value]),
             },
         }
         replace_dots(policy, &mut name[start..]);
     }
     name
+}
+
+fn append(name: &mut SmallVec<[u8; 512]>, parts: &[&[u8]]) {
+    for part in parts {
+        name.extend_from_slice(part);
+    }
 }

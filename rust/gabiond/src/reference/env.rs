@@ -83,10 +83,6 @@ impl Env {
 
     /// Pairs written as `name:value,name:value`.
     pub(super) fn pairs(&mut self, name: &str) -> Result<BTreeMap<String, String>, String> {
-        let pair = |text: &str| {
-            let (name, value) = text.trim().split_once(':')?;
-            Some((name.to_owned(), value.to_owned()))
-        };
         let pairs = self.parse(name, "a list of name:value", |text| {
             text.split(',').map(pair).collect()
         });
@@ -101,9 +97,16 @@ impl Env {
 
     /// The reference service's variables that are set and were not used.
     pub(super) fn unused(&self) -> Vec<&str> {
-        let is_known = |name: &&str| KNOWN.split(' ').any(|start| name.starts_with(start));
-        self.0.iter().map(String::as_str).filter(is_known).collect()
+        let names = self.0.iter().map(String::as_str);
+        names
+            .filter(|name| KNOWN.split(' ').any(|start| name.starts_with(start)))
+            .collect()
     }
+}
+
+fn pair(text: &str) -> Option<(String, String)> {
+    let (name, value) = text.trim().split_once(':')?;
+    Some((name.to_owned(), value.to_owned()))
 }
 
 /// An address to listen on. As in Go, IPv4 is preferred and no host means every address.

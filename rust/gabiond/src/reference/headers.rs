@@ -40,7 +40,9 @@ fn describe(
             .iter()
             .any(|name| name.eq_ignore_ascii_case(&header.key))
     });
-    headers.extend(names.iter().cloned().zip(values).map(header));
+    for (name, value) in names.iter().zip(values) {
+        headers.push(header(name.clone(), value));
+    }
 }
 
 /// Describes the limit with the least remaining of each unit.
@@ -54,16 +56,22 @@ fn per_unit(statuses: &[DescriptorStatus], headers: &mut Vec<HeaderValue>) {
         (Unit::Month, "Months"),
         (Unit::Year, "Years"),
     ] {
-        let has_unit = |status: &&DescriptorStatus| {
+        let of_unit = statuses.iter().filter(|status| {
             status
                 .current_limit
                 .as_ref()
                 .is_some_and(|limit| limit.unit() == unit)
-        };
-        if let Some(status) = nearest(statuses.iter().filter(has_unit)) {
-            let names = ["Limit", "Remaining"].map(|of| format!("RateLimit-{of}-{word}").into());
-            let values = [limit(status), status.limit_remaining.into()];
-            headers.extend(names.into_iter().zip(values).map(header));
+        });
+        if let Some(status) = nearest(of_unit) {
+            let remaining = status.limit_remaining.into();
+            headers.push(header(
+                format!("RateLimit-Limit-{word}").into(),
+                limit(status),
+            ));
+            headers.push(header(
+                format!("RateLimit-Remaining-{word}").into(),
+                remaining,
+            ));
         }
     }
 }
@@ -78,7 +86,7 @@ fn limit(status: &DescriptorStatus) -> i64 {
     limit.map_or(0, |limit| limit.requests_per_unit.into())
 }
 
-fn header((key, value): (Bytes, i64)) -> HeaderValue {
+fn header(key: Bytes, value: i64) -> HeaderValue {
     HeaderValue {
         key,
         value: value.to_string().into(),

@@ -19,13 +19,22 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 const INDEX: &str = "/rlconfig: the active limits\n/stats: the statistics\n";
 
 /// The running exporters.
-pub(crate) struct Exporters(Option<(mpsc::Sender<()>, JoinHandle<()>)>);
+#[derive(Default)]
+pub(crate) struct Exporters {
+    statsd: Option<StatsdTask>,
+}
+
+struct StatsdTask {
+    /// Dropping it makes the task flush and end.
+    stop: mpsc::Sender<()>,
+    task: JoinHandle<()>,
+}
 
 impl Exporters {
     /// Does nothing unless the process runs on the reference service's environment.
     pub(crate) fn start(member: &Arc<Member>) -> Self {
         let Some(process) = member.engine().process else {
-            return Self(None);
+            return Self::default();
         };
         // Notices are logged at the info level, which that service's default hides.
         if !tracing::enabled!(tracing::Level::INFO) {
@@ -46,29 +55,13 @@ impl Exporters {
                 "DEBUG_PORT",
                 process.dual_stack(address),
                 member,
-                move |member, path| match path {
-                    "/" => Some(INDEX.to_owned()),
-                    "/rlconfig" => {
-                        let policy = member.engine().policy();
-                        let dump = policy
-                            .reference
-                            .as_ref()
-                            .map(|own| own.dump(policy.active()));
-                        Some(dump.unwrap_or_default())
-                    }
-                    "/stats" => {
-                        let counters = stats.into_iter().flat_map(|stats| totals(stats, member));
-                        Some(
-                            counters
-                                .map(|(name, count)| format!("{name}: {count}\n"))
-                                .collect(),
-                        )
-                    }
-                    _ => None,
-                },
+                move |member, path| debug_page(member, stats, path),
             );
         }
-        if let Some((prometheus, stats)) = process.prometheus.as_ref().zip(stats) {
+        let Some(stats) = stats else {
+            return Self::default();
+        };
+        if let Some(prometheus) = &process.prometheus {
             serve(
                 "PROMETHEUS_ADDR",
                 process.dual_stack(prometheus.address),
@@ -78,21 +71,46 @@ impl Exporters {
                 },
             );
         }
-        Self(process.statsd.as_ref().zip(stats).map(|(statsd, stats)| {
-            let ((stop, stopped), member) = (mpsc::channel(), Arc::clone(member));
-            (
-                stop,
-                spawn_blocking(move || statsd.run(stats, || totals(stats, &member), &stopped)),
-            )
-        }))
+        let Some(statsd) = &process.statsd else {
+            return Self::default();
+        };
+        let (stop, stopped) = mpsc::channel();
+        let member = Arc::clone(member);
+        let task = spawn_blocking(move || statsd.run(stats, || totals(stats, &member), &stopped));
+        Self {
+            statsd: Some(StatsdTask { stop, task }),
+        }
     }
 
     /// Sends the counts that statsd has not had yet.
     pub(crate) async fn finish(self) {
-        if let Some((stop, task)) = self.0 {
+        if let Some(StatsdTask { stop, task }) = self.statsd {
             drop(stop);
             let _ = tokio::time::timeout(FLUSH_TIMEOUT, task).await;
         }
+    }
+}
+
+fn debug_page(member: &Member, stats: Option<&Stats>, path: &str) -> Option<String> {
+    match path {
+        "/" => Some(INDEX.to_owned()),
+        "/rlconfig" => {
+            let policy = member.engine().policy();
+            let dump = policy
+                .reference
+                .as_ref()
+                .map(|own| own.dump(policy.active()));
+            Some(dump.unwrap_or_default())
+        }
+        "/stats" => {
+            let counters = stats.into_iter().flat_map(|stats| totals(stats, member));
+            Some(
+                counters
+                    .map(|(name, count)| format!("{name}: {count}\n"))
+                    .collect(),
+            )
+        }
+        _ => None,
     }
 }
 

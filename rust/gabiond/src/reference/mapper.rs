@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use gabion::rule::policy::yaml::{self, Node};
 use gabion::rule::policy::{MapReader, PolicyError, Problems};
-use regex::Regex;
+use regex::{Captures, Regex};
 
 pub(super) type Labels = BTreeMap<String, String>;
 
@@ -26,9 +26,6 @@ pub(super) struct Mapping {
 impl Mapping {
     /// `name` and the label values may refer to groups of `pattern` as `$1` or `${1}`.
     pub(super) fn new(pattern: &str, name: &str, labels: Labels) -> Result<Self, regex::Error> {
-        static GROUP: LazyLock<Regex> =
-            LazyLock::new(|| Regex::new(r"\$([0-9]+)").expect("a valid pattern"));
-        let braced = |template: &str| GROUP.replace_all(template, "$${$1}").into_owned();
         Ok(Self {
             pattern: Regex::new(pattern)?,
             is_glob: false,
@@ -45,6 +42,19 @@ impl Mapping {
     }
 }
 
+/// Writes `$1` as `${1}`, so that the text after it is not taken for a group's name.
+fn braced(template: &str) -> String {
+    static GROUP: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r"\$([0-9]+)").expect("a valid pattern"));
+    GROUP.replace_all(template, "$${$1}").into_owned()
+}
+
+fn expand(groups: &Captures<'_>, template: &str) -> String {
+    let mut text = String::new();
+    groups.expand(template, &mut text);
+    text
+}
+
 /// The name and labels of a statistic, and the first mapping that matches it.
 pub(super) fn map<'m>(
     mappings: &'m [Mapping],
@@ -53,16 +63,15 @@ pub(super) fn map<'m>(
 ) -> (String, Labels, Option<&'m Mapping>) {
     for mapping in mappings.iter().filter(|m| m.counters != Some(!is_counter)) {
         if let Some(groups) = mapping.pattern.captures(name) {
-            let expand = |template| {
-                let mut text = String::new();
-                groups.expand(template, &mut text);
-                text
-            };
             let labels = mapping
                 .labels
                 .iter()
-                .map(|(name, value)| (name.clone(), expand(value)));
-            return (expand(&mapping.name), labels.collect(), Some(mapping));
+                .map(|(name, value)| (name.clone(), expand(&groups, value)));
+            return (
+                expand(&groups, &mapping.name),
+                labels.collect(),
+                Some(mapping),
+            );
         }
     }
     (name.to_owned(), Labels::new(), None)
@@ -74,48 +83,50 @@ pub(super) fn defaults(time_scale: f64) -> Vec<Mapping> {
         r"^ratelimit\.service\.rate_limit\.([^.]*)\.([^.]*)(?:\.([^.]*).*)?",
         r"\.(total_(?:negative_)?hits|(?:over|near|within)_limit|shadow_mode)$"
     );
-    let table = [
-        (limit, "rate_limit_$4", "domain key1 key2", 1.0),
-        (
+    vec![
+        built_in(limit, "rate_limit_$4", "domain key1 key2", 1.0),
+        built_in(
             r"^ratelimit\.service\.call\.[^.]*\.(.*)",
             "should_rate_limit_error",
             "err_type",
             1.0,
         ),
-        (
+        built_in(
             r"^ratelimit_server\.(.*)\.total_requests",
             "total_requests",
             "grpc_method",
             1.0,
         ),
-        (
+        built_in(
             r"^ratelimit_server\.(.*)\.response_time",
             "response_time_seconds",
             "grpc_method",
             time_scale,
         ),
-    ];
-    let mapping = |(pattern, name, labels, scale): (&str, &str, &str, f64)| {
-        let labels = labels
-            .split(' ')
-            .zip(1..)
-            .map(|(name, n)| (name.to_owned(), format!("${n}")));
-        let mapping = Mapping::new(
-            pattern,
-            &format!("ratelimit_service_{name}"),
-            labels.collect(),
-        );
-        Mapping {
-            scale,
-            ..mapping.expect("a valid pattern")
-        }
-    };
-    table.map(mapping).to_vec()
+    ]
+}
+
+/// A mapping whose space-separated `labels` are the groups of `pattern`, in order.
+fn built_in(pattern: &str, name: &str, labels: &str, scale: f64) -> Mapping {
+    let labels = labels
+        .split(' ')
+        .zip(1..)
+        .map(|(name, n)| (name.to_owned(), format!("${n}")));
+    let mapping = Mapping::new(
+        pattern,
+        &format!("ratelimit_service_{name}"),
+        labels.collect(),
+    );
+    Mapping {
+        scale,
+        ..mapping.expect("a valid pattern")
+    }
 }
 
 /// Reads a mapping file. Like statsd_exporter, it ignores unknown keys and tries globs first.
 pub(super) fn read(file: &str, bytes: &[u8]) -> Result<Vec<Mapping>, Vec<PolicyError>> {
-    let (root, problems) = (yaml::parse_bytes(file, bytes)?, Problems::new(file));
+    let root = yaml::parse_bytes(file, bytes)?;
+    let problems = Problems::new(file);
     let items = MapReader::new(&root, "", &problems).and_then(|mut map| map.list("mappings"));
     let mut mappings = Vec::new();
     for (at, node) in items.unwrap_or_default().iter().enumerate() {
@@ -123,10 +134,19 @@ pub(super) fn read(file: &str, bytes: &[u8]) -> Result<Vec<Mapping>, Vec<PolicyE
         mappings.extend(map.and_then(|map| read_one(map, node, root.get("defaults"))));
     }
     mappings.sort_by_key(|mapping| !mapping.is_glob);
-    match problems.is_empty() {
-        true => Ok(mappings),
-        false => Err(problems.into_errors()),
+    if !problems.is_empty() {
+        return Err(problems.into_errors());
     }
+    Ok(mappings)
+}
+
+/// Reports a value of `key` that is no number.
+fn number(map: &MapReader<'_, '_>, key: &str, node: &Node) -> Option<f64> {
+    let number = node.as_text().and_then(|text| text.parse().ok());
+    if number.is_none() {
+        map.problem(key, "expected a number");
+    }
+    number
 }
 
 fn read_one(mut map: MapReader<'_, '_>, node: &Node, defaults: Option<&Node>) -> Option<Mapping> {
@@ -139,10 +159,13 @@ fn read_one(mut map: MapReader<'_, '_>, node: &Node, defaults: Option<&Node>) ->
     let labels = map.map("labels").and_then(|_| node.get("labels")?.as_map());
     let labels = labels.unwrap_or_default().iter();
     let labels = labels.filter_map(|e| Some((e.key.clone(), e.value.as_text()?.to_owned())));
-    let mapping = Mapping::new(&pattern, map.required_text("name")?, labels.collect());
-    let mut mapping = mapping
-        .map_err(|why| map.problem("match", why.to_string()))
-        .ok()?;
+    let mut mapping = match Mapping::new(&pattern, map.required_text("name")?, labels.collect()) {
+        Ok(mapping) => mapping,
+        Err(why) => {
+            map.problem("match", why.to_string());
+            return None;
+        }
+    };
     mapping.is_glob = is_glob;
     mapping.drop = map.word("action", &["map", "drop"]) == Some("drop");
     mapping.counters = match map.word(
@@ -152,15 +175,9 @@ fn read_one(mut map: MapReader<'_, '_>, node: &Node, defaults: Option<&Node>) ->
         Some("gauge") => return None,
         kind => kind.map(|kind| kind == "counter"),
     };
-    let number = |key, node: &Node| {
-        let number = node.as_text().and_then(|text| text.parse().ok());
-        number
-            .ok_or_else(|| map.problem(key, "expected a number"))
-            .ok()
-    };
-    mapping.scale = node
-        .get("scale")
-        .map_or(Some(1.0), |node| number("scale", node))?;
+    if let Some(scale) = node.get("scale") {
+        mapping.scale = number(&map, "scale", scale)?;
+    }
     let mut homes = [node].into_iter().chain(defaults);
     let buckets = homes.find_map(|home| {
         home.get("histogram_options")
@@ -168,7 +185,8 @@ fn read_one(mut map: MapReader<'_, '_>, node: &Node, defaults: Option<&Node>) ->
             .get("buckets")?
             .as_list()
     });
-    let buckets = buckets.unwrap_or_default().iter();
-    mapping.buckets = buckets.filter_map(|node| number("buckets", node)).collect();
+    for bucket in buckets.unwrap_or_default() {
+        mapping.buckets.extend(number(&map, "buckets", bucket));
+    }
     Some(mapping)
 }

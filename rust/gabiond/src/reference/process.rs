@@ -20,8 +20,7 @@ pub(crate) struct Process {
     pub(crate) options: Options,
     /// Called as `ratelimit`: use that service's defaults, and add nothing to its responses.
     pub(super) exact: bool,
-    /// A `GABION_*` variable, its value, and the variable that it was derived from.
-    settings: Vec<(String, String, &'static str)>,
+    settings: Vec<Derived>,
     /// Names the variables that have no effect.
     pub(crate) notes: Vec<String>,
     pub(crate) log_filter: Option<String>,
@@ -40,6 +39,15 @@ pub(crate) struct Process {
     pub(crate) stats: Option<Stats>,
     pub(super) prometheus: Option<Prometheus>,
     pub(super) statsd: Option<Statsd>,
+}
+
+/// A `GABION_*` variable that one of the reference service's implies.
+#[derive(Debug)]
+struct Derived {
+    name: String,
+    value: String,
+    /// The variable that it was derived from.
+    source: &'static str,
 }
 
 /// The arguments without effect, if the program was called as `ratelimit`.
@@ -84,14 +92,14 @@ impl Process {
     /// Adds the derived settings; `GABION_*` variables take precedence.
     pub(crate) fn apply(&self, variables: &mut Variables) {
         variables.xds = self.options.xds.as_ref().map(|xds| xds.files());
-        for (name, value, _) in &self.settings {
+        for Derived { name, value, .. } in &self.settings {
             variables.set_default(name, value);
         }
     }
 
     /// Makes an error about a derived setting name the variable that the operator set.
     pub(crate) fn name_sources(&self, mut message: String) -> String {
-        for (name, _, source) in &self.settings {
+        for Derived { name, source, .. } in &self.settings {
             if std::env::var_os(name).is_none() {
                 message = message.replace(&error(name, ""), &error(source, ""));
             }
@@ -100,15 +108,21 @@ impl Process {
     }
 
     fn set(&mut self, setting: &str, value: impl ToString, source: &'static str) {
-        self.settings
-            .push((format!("GABION_{setting}"), value.to_string(), source));
+        self.settings.push(Derived {
+            name: format!("GABION_{setting}"),
+            value: value.to_string(),
+            source,
+        });
     }
 
     fn read_rules(&mut self, env: &mut Env) -> Result<(), String> {
-        let is_xds =
-            |text: &str| matches!(text, "FILE" | "GRPC_XDS_SOTW").then_some(text != "FILE");
+        let is_xds = env.parse("CONFIG_TYPE", "FILE or GRPC_XDS_SOTW", |word| match word {
+            "FILE" => Some(false),
+            "GRPC_XDS_SOTW" => Some(true),
+            _ => None,
+        })?;
         let mut directory = PathBuf::from(DEFAULT_ROOT);
-        if env.parse("CONFIG_TYPE", "FILE or GRPC_XDS_SOTW", is_xds)? == Some(true) {
+        if is_xds == Some(true) {
             env.delegate(&["CONFIG_GRPC_XDS_", "XDS_CLIENT_MAX_", "FORCE_START_"]);
             env.delegate(&[
                 "XDS_CLIENT_BACKOFF_INITIAL_",
@@ -246,8 +260,9 @@ impl Process {
     }
 
     fn read_stats(&mut self, env: &mut Env) -> Result<(), String> {
-        let in_range = |text: &str| text.parse::<f32>().ok().filter(|ratio| *ratio >= 0.0);
-        let near_ratio = env.parse("NEAR_LIMIT_RATIO", "a ratio such as 0.8", in_range)?;
+        let near_ratio = env.parse("NEAR_LIMIT_RATIO", "a ratio such as 0.8", |text| {
+            text.parse::<f32>().ok().filter(|ratio| *ratio >= 0.0)
+        })?;
         self.replaces_dots = env.flag("SANITIZE_DESCRIPTOR_METRIC_DOTS")?;
         if env.flag("DISABLE_STATS")? {
             return Ok(());
@@ -266,7 +281,7 @@ impl Process {
         let listeners = self
             .settings
             .iter()
-            .filter_map(|(_, value, _)| value.parse::<SocketAddr>().ok());
+            .filter_map(|setting| setting.value.parse::<SocketAddr>().ok());
         let prometheus = self.prometheus.as_ref().map(|own| own.address);
         let mut own = listeners.chain(self.debug).chain(prometheus);
         let is_own = own.any(|address| address.port() == admin.port());
@@ -280,16 +295,15 @@ impl Process {
 
 /// The names of the limit, remaining and reset headers.
 fn header_names(env: &mut Env, prefix: &str) -> Result<Vec<Bytes>, String> {
-    let name = |word: &str| {
+    let mut names = Vec::new();
+    for word in ["Limit", "Remaining", "Reset"] {
         let variable = format!("{prefix}_{}_HEADER", word.to_ascii_uppercase());
-        let valid = |text: &str| text.parse::<HeaderName>().ok().map(|_| text.to_owned());
-        let name = env.parse(&variable, "a header name", valid)?;
-        Ok(name.unwrap_or(format!("RateLimit-{word}")).into())
-    };
-    ["Limit", "Remaining", "Reset"]
-        .into_iter()
-        .map(name)
-        .collect()
+        let name = env.parse(&variable, "a header name", |text| {
+            text.parse::<HeaderName>().ok().map(|_| text.to_owned())
+        })?;
+        names.push(name.unwrap_or(format!("RateLimit-{word}")).into());
+    }
+    Ok(names)
 }
 
 #[test]

@@ -32,8 +32,9 @@ impl Prometheus {
             let (host, port) = text.rsplit_once(':')?;
             resolve(host, port.parse().ok()?)
         })?;
-        let absolute = |path: &str| path.starts_with('/').then(|| path.to_owned());
-        let path = env.parse("PROMETHEUS_PATH", "a path such as /metrics", absolute)?;
+        let path = env.parse("PROMETHEUS_PATH", "a path such as /metrics", |path| {
+            path.starts_with('/').then(|| path.to_owned())
+        })?;
         let mappings = match env.get(MAPPER) {
             Some(file) => {
                 let bytes =
@@ -77,26 +78,26 @@ impl Prometheus {
         if mapping.is_some_and(|mapping| mapping.drop) {
             return;
         }
-        let (name, plain) = (identifier(&name), braces(&labels));
+        let name = identifier(&name);
+        let plain = braces(&labels);
         let scale = mapping.map_or(1.0, |mapping| mapping.scale);
-        let samples = || {
-            times
-                .iter()
-                .map(|(ms, count)| (f64::from(*ms) * scale, *count))
-        };
+        let samples = times
+            .iter()
+            .map(|(ms, count)| (f64::from(*ms) * scale, *count));
         let buckets = mapping
             .map(|mapping| &*mapping.buckets)
             .filter(|own| !own.is_empty());
         let _ = writeln!(page, "# TYPE {name} histogram");
         for bound in buckets.unwrap_or(BUCKETS).iter().chain(&[f64::INFINITY]) {
             labels.insert("le".to_owned(), bound.to_string().replace("inf", "+Inf"));
-            let count: u64 = samples()
+            let count: u64 = samples
+                .clone()
                 .filter(|(time, _)| time <= bound)
                 .map(|(_, n)| n)
                 .sum();
             let _ = writeln!(page, "{name}_bucket{} {count}", braces(&labels));
         }
-        let sum = samples().fold(0.0, |sum, (time, count)| sum + time * count as f64);
+        let sum = samples.fold(0.0, |sum, (time, count)| sum + time * count as f64);
         let count: u64 = times.values().sum();
         let _ = writeln!(page, "{name}_sum{plain} {sum}\n{name}_count{plain} {count}");
     }
@@ -104,19 +105,21 @@ impl Prometheus {
 
 fn identifier(name: &str) -> String {
     let needs_prefix = name.chars().next().is_none_or(|c| c.is_ascii_digit());
-    "_".repeat(needs_prefix.into()) + &name.replace(|c: char| !c.is_ascii_alphanumeric(), "_")
+    let prefix = if needs_prefix { "_" } else { "" };
+    prefix.to_owned() + &name.replace(|c: char| !c.is_ascii_alphanumeric(), "_")
 }
 
 fn braces(labels: &Labels) -> String {
-    let pair = |(name, value): (&String, &String)| {
+    let mut pairs = Vec::new();
+    for (name, value) in labels.iter().filter(|(_, value)| !value.is_empty()) {
         let value = value
             .replace('\\', r"\\")
             .replace('"', "\\\"")
             .replace('\n', r"\n");
-        (!value.is_empty()).then(|| format!("{}=\"{value}\"", identifier(name)))
-    };
-    match labels.iter().filter_map(pair).collect::<Vec<_>>() {
-        pairs if pairs.is_empty() => String::new(),
-        pairs => format!("{{{}}}", pairs.join(",")),
+        pairs.push(format!("{}=\"{value}\"", identifier(name)));
     }
+    if pairs.is_empty() {
+        return String::new();
+    }
+    format!("{{{}}}", pairs.join(","))
 }

@@ -57,19 +57,25 @@ pub(crate) struct Stats {
 }
 
 /// Times a gRPC call until it is dropped.
-pub(crate) struct Call(&'static Stats, Instant);
+pub(crate) struct Call {
+    stats: &'static Stats,
+    started: Instant,
+}
 
 impl Call {
     #[inline]
     pub(crate) fn start(stats: Option<&'static Stats>) -> Option<Call> {
-        Some(Call(stats?, Instant::now()))
+        Some(Call {
+            stats: stats?,
+            started: Instant::now(),
+        })
     }
 }
 
 impl Drop for Call {
     fn drop(&mut self) {
-        let ms = usize::try_from(self.1.elapsed().as_millis()).unwrap_or(usize::MAX);
-        self.0.response_ms[ms.min(RESPONSE_MS_MAX)].add(1);
+        let ms = usize::try_from(self.started.elapsed().as_millis()).unwrap_or(usize::MAX);
+        self.stats.response_ms[ms.min(RESPONSE_MS_MAX)].add(1);
     }
 }
 
@@ -93,9 +99,16 @@ impl Stats {
     /// The series of a name from a request; `None` if there is no room for it.
     pub(super) fn dynamic(&self, name: &[u8]) -> Option<Arc<Series>> {
         let known = self.series.read().ok()?.get(name).cloned();
-        let has_room = || self.dynamic.fetch_add(1, Relaxed) < DYNAMIC_SERIES_MAX;
-        known
-            .or_else(|| (name.len() <= DYNAMIC_NAME_BYTES && has_room()).then(|| self.series(name)))
+        if known.is_some() {
+            return known;
+        }
+        if name.len() > DYNAMIC_NAME_BYTES {
+            return None;
+        }
+        if self.dynamic.fetch_add(1, Relaxed) >= DYNAMIC_SERIES_MAX {
+            return None;
+        }
+        Some(self.series(name))
     }
 
     /// Counts `hits` that brought a counter to `used`.
@@ -107,7 +120,8 @@ impl Stats {
             clippy::cast_precision_loss
         )]
         let near = (limit as f32 * self.near_ratio) as u64;
-        let (before, limit) = (used.saturating_sub(hits), u64::from(limit));
+        let before = used.saturating_sub(hits);
+        let limit = u64::from(limit);
         series.total_hits.add(hits);
         if used > near {
             series
@@ -115,7 +129,8 @@ impl Stats {
                 .add(used.min(limit).saturating_sub(before.max(near)));
         }
         if used <= limit {
-            return series.within_limit.add(hits);
+            series.within_limit.add(hits);
+            return;
         }
         let over = used - before.max(limit);
         series.over_limit.add(over);

@@ -38,11 +38,18 @@ impl Statsd {
     pub(super) fn read(env: &mut Env, by_default: bool) -> Result<Option<Self>, String> {
         let is_dog = env.flag("USE_DOG_STATSD")?;
         let implied = by_default || env.has(&["STATSD_HOST"]);
-        if !(env.flag("USE_STATSD")? || is_dog || implied && !env.has(&["USE_STATSD"])) {
+        if !(env.flag("USE_STATSD")? || is_dog || (implied && !env.has(&["USE_STATSD"]))) {
             return Ok(None);
         }
-        let is_udp = |text: &str| matches!(text, "tcp" | "udp").then_some(text == "udp");
-        let is_udp = is_dog || env.parse("STATSD_PROTOCOL", "tcp or udp", is_udp)? == Some(true);
+        let protocol = if is_dog {
+            Some(Type::DGRAM)
+        } else {
+            env.parse("STATSD_PROTOCOL", "tcp or udp", |word| match word {
+                "tcp" => Some(Type::STREAM),
+                "udp" => Some(Type::DGRAM),
+                _ => None,
+            })?
+        };
         let interval = env.duration("STATS_FLUSH_INTERVAL")?;
         if interval == Some(Duration::ZERO) {
             return Err(error("STATS_FLUSH_INTERVAL", "it must be longer than 0"));
@@ -52,17 +59,19 @@ impl Statsd {
                 env.text("STATSD_HOST", "localhost"),
                 env.port("STATSD_PORT", 8125)?,
             ),
-            protocol: if is_udp { Type::DGRAM } else { Type::STREAM },
+            protocol: protocol.unwrap_or(Type::STREAM),
             interval: interval.unwrap_or(Duration::from_secs(10)),
             tags: env.pairs("EXTRA_TAGS")?,
-            mogrifiers: is_dog.then(|| mogrifiers(env)).transpose()?,
+            mogrifiers: if is_dog { Some(mogrifiers(env)?) } else { None },
         }))
     }
 
     /// Flushes at every interval, and once more when `stop` is disconnected.
     pub(super) fn run(&self, stats: &Stats, totals: impl Fn() -> Totals, stop: &Receiver<()>) {
-        let (mut sent, mut socket) = (Sent::default(), None);
-        let (mut running, mut failing) = (true, false);
+        let mut sent = Sent::default();
+        let mut socket = None;
+        let mut running = true;
+        let mut failing = false;
         while running {
             running = stop.recv_timeout(self.interval) == Err(RecvTimeoutError::Timeout);
             // Counts accumulate while there is no connection.
@@ -71,51 +80,63 @@ impl Statsd {
                 .filter(is_open)
                 .map_or_else(|| self.connect(), Ok);
             let result = open.and_then(|open| send(open, self.lines(stats, totals(), &mut sent)));
-            if let (Err(error), false) = (&result, failing) {
-                let (host, port) = &self.address;
-                tracing::warn!(
-                    event = "statsd_unreachable",
-                    %error,
-                    host,
-                    port,
-                    "statsd is unreachable"
-                );
+            match &result {
+                Err(error) if !failing => {
+                    let (host, port) = &self.address;
+                    tracing::warn!(
+                        event = "statsd_unreachable",
+                        %error,
+                        host,
+                        port,
+                        "statsd is unreachable"
+                    );
+                }
+                _ => {}
             }
             failing = result.is_err();
             // A UDP socket cannot tell that its server moved, so the name is resolved again.
-            socket = result.ok().filter(|_| self.protocol == Type::STREAM);
+            if self.protocol == Type::STREAM {
+                socket = result.ok();
+            }
         }
     }
 
     fn connect(&self) -> io::Result<Socket> {
         let mut addresses: Vec<_> = self.address.to_socket_addrs()?.collect();
         addresses.sort_by_key(std::net::SocketAddr::is_ipv6);
-        let none = Err(io::ErrorKind::NotFound.into());
-        addresses.into_iter().fold(none, |found, address| {
-            found.or_else(|_| {
-                let socket = Socket::new(Domain::for_address(address), self.protocol, None)?;
-                socket.connect_timeout(&address.into(), TIMEOUT)?;
-                socket.set_write_timeout(Some(TIMEOUT))?;
-                Ok(socket)
-            })
-        })
+        let mut last_error = io::ErrorKind::NotFound.into();
+        for address in addresses {
+            match self.connect_to(address) {
+                Ok(socket) => return Ok(socket),
+                Err(error) => last_error = error,
+            }
+        }
+        Err(last_error)
+    }
+
+    fn connect_to(&self, address: std::net::SocketAddr) -> io::Result<Socket> {
+        let socket = Socket::new(Domain::for_address(address), self.protocol, None)?;
+        socket.connect_timeout(&address.into(), TIMEOUT)?;
+        socket.set_write_timeout(Some(TIMEOUT))?;
+        Ok(socket)
     }
 
     fn lines(&self, stats: &Stats, totals: Totals, sent: &mut Sent) -> Vec<String> {
         let mut lines = Vec::new();
         for (name, total) in totals {
             let added = total.wrapping_sub(sent.counters.insert(name.clone(), total).unwrap_or(0));
-            lines.extend((added > 0).then(|| self.line(&name, &format!("{added}|c"))));
+            if added > 0 {
+                lines.push(self.line(&name, &format!("{added}|c")));
+            }
         }
-        let added = |(ms, total)| (ms, total - sent.times.insert(ms, total).unwrap_or(0));
-        let timings = sample(&Vec::from_iter(
-            stats.response_times().into_iter().map(added),
-        ));
-        lines.extend(
-            timings
-                .iter()
-                .map(|timing| self.line(RESPONSE_TIME, timing)),
-        );
+        let mut added = Vec::new();
+        for (ms, total) in stats.response_times() {
+            let before = sent.times.insert(ms, total).unwrap_or(0);
+            added.push((ms, total - before));
+        }
+        for timing in sample(&added) {
+            lines.push(self.line(RESPONSE_TIME, &timing));
+        }
         lines
     }
 
@@ -150,7 +171,8 @@ fn sample(histogram: &[(u32, u64)]) -> Vec<String> {
         1 => String::new(),
         _ => format!("|@{}", 1.0 / every as f64),
     };
-    let (mut timings, mut pending) = (Vec::new(), every / 2);
+    let mut timings = Vec::new();
+    let mut pending = every / 2;
     for (ms, calls) in histogram {
         pending += calls;
         timings.extend((0..pending / every).map(|_| format!("{ms}|ms{rate}")));
@@ -181,14 +203,16 @@ fn send(socket: Socket, lines: Vec<String>) -> io::Result<Socket> {
 fn mogrifiers(env: &mut Env) -> Result<Vec<Mapping>, String> {
     const LIST: &str = "USE_DOG_STATSD_MOGRIFIERS";
     let list = env.text(LIST, "").to_ascii_uppercase();
-    let read = |key: &str| {
-        let variable = |part| format!("DOG_STATSD_MOGRIFIER_{}_{part}", key.trim());
-        let pattern = env.required(&variable("PATTERN"), LIST)?;
-        let name = env.required(&variable("NAME"), LIST)?;
-        let mapping = Mapping::new(&pattern, &name, env.pairs(&variable("TAGS"))?);
-        mapping.map_err(|why| error(&variable("PATTERN"), why))
-    };
-    list.split_terminator(',').map(read).collect()
+    let mut mappings = Vec::new();
+    for key in list.split_terminator(',') {
+        let prefix = format!("DOG_STATSD_MOGRIFIER_{}", key.trim());
+        let pattern_variable = format!("{prefix}_PATTERN");
+        let pattern = env.required(&pattern_variable, LIST)?;
+        let name = env.required(&format!("{prefix}_NAME"), LIST)?;
+        let mapping = Mapping::new(&pattern, &name, env.pairs(&format!("{prefix}_TAGS"))?);
+        mappings.push(mapping.map_err(|why| error(&pattern_variable, why))?);
+    }
+    Ok(mappings)
 }
 
 #[test]

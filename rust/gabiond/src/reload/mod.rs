@@ -137,13 +137,7 @@ impl Reloader {
             systemd::reloading();
         }
         let since = Instant::now();
-        let applied = self.origin.load().and_then(|config| {
-            let read = since.elapsed();
-            let applied = member.apply_full(self.origin.complete(config));
-            let mut applied = applied.map_err(|error| error.to_string())?;
-            applied.took += read;
-            Ok(applied)
-        });
+        let applied = self.load_and_apply(&member, since);
         if notify {
             systemd::ready();
         }
@@ -163,6 +157,16 @@ impl Reloader {
                 Err(errors)
             }
         })
+    }
+
+    /// The result's duration includes the time spent reading, from `since`.
+    fn load_and_apply(&mut self, member: &Member, since: Instant) -> Result<Applied, String> {
+        let config = self.origin.load()?;
+        let read_in = since.elapsed();
+        let full = self.origin.complete(config);
+        let mut applied = member.apply_full(full).map_err(|error| error.to_string())?;
+        applied.took += read_in;
+        Ok(applied)
     }
 }
 

@@ -37,9 +37,11 @@ pub(crate) struct Subscription {
 impl Subscription {
     /// `None` unless the process takes its rules over xDS. An error names the variable.
     pub(crate) fn from_env(process: Option<&'static Process>) -> Result<Option<Self>, String> {
-        let subscribe = |state| Settings::from_env().map(|settings| Self { settings, state });
-        let state = process.and_then(|process| process.options.xds.as_ref());
-        state.map(subscribe).transpose()
+        let Some(state) = process.and_then(|process| process.options.xds.as_ref()) else {
+            return Ok(None);
+        };
+        let settings = Settings::from_env()?;
+        Ok(Some(Self { settings, state }))
     }
 
     /// Applies updates to `member` for the life of the process.
@@ -94,9 +96,18 @@ impl Client<'_> {
         let codec = ProstCodec::<_, DiscoveryResponse>::default();
         let call = grpc.streaming(call, PathAndQuery::from_static(METHOD), codec);
         let mut responses = call.await?.into_inner();
-        while let Some(response) = responses.message().await.inspect_err(|e| self.report(e))? {
+        loop {
+            let response = match responses.message().await {
+                Ok(Some(response)) => response,
+                Ok(None) => return Err("the server closed the stream".into()),
+                Err(status) => {
+                    self.report(&status);
+                    return Err(status.into());
+                }
+            };
             self.failures = 0;
-            let (version, nonce) = (response.version_info.clone(), response.nonce.clone());
+            let version = response.version_info.clone();
+            let nonce = response.nonce.clone();
             let files = tokio::task::spawn_blocking(move || response.files()).await?;
             let error = self.apply(files.map(Arc::new)).await.err();
             if error.is_none() {
@@ -104,7 +115,6 @@ impl Client<'_> {
             }
             requests.send(self.request(nonce, error)).await?;
         }
-        Err("the server closed the stream".into())
     }
 
     /// An update that is too large ends the stream, and counts as a refused reload as well.
@@ -129,13 +139,11 @@ impl Client<'_> {
         let update = files.clone().ok();
         // A reload that has succeeded since may have changed the settings that caused the error.
         let still_failing = self.member.reloads().last_refusal.is_some();
-        if let Some((_, error)) = self
-            .rejected
-            .as_ref()
-            .filter(|(old, _)| still_failing && *old == update)
-        {
-            tokio::time::sleep(REPEATED_NACK_DELAY).await;
-            return Err(files.err().unwrap_or_else(|| error.clone()));
+        if let Some((rejected, error)) = &self.rejected {
+            if still_failing && *rejected == update {
+                tokio::time::sleep(REPEATED_NACK_DELAY).await;
+                return Err(files.err().unwrap_or_else(|| error.clone()));
+            }
         }
         let result = match files {
             Ok(files) => self.reload(files).await,

@@ -28,13 +28,17 @@ use crate::environment::{boolean, parsed, text};
 use crate::limits::{TRACE_EXPORT_EVERY, TRACE_EXPORT_PATIENCE};
 use crate::tls::client::{parse_url, Remote};
 
+const GRPC_PORT: u16 = 4317;
 const HTTP_PORT: u16 = 4318;
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
 /// The name of an exporter variable: the one for traces if it is set, or else the general one.
 fn otlp(suffix: &str) -> String {
     let specific = format!("OTEL_EXPORTER_OTLP_TRACES_{suffix}");
-    text(&specific).map_or_else(|| format!("OTEL_EXPORTER_OTLP_{suffix}"), |_| specific)
+    if text(&specific).is_some() {
+        return specific;
+    }
+    format!("OTEL_EXPORTER_OTLP_{suffix}")
 }
 
 pub(super) fn is_enabled(settings: Option<&Settings>) -> Result<bool, String> {
@@ -67,7 +71,7 @@ pub(super) fn build(settings: Option<&Settings>) -> Result<SdkTracerProvider, St
     let processor =
         BatchSpanProcessor::builder(exporter(settings)?).with_batch_config(batches.build());
     let mut provider = SdkTracerProvider::builder().with_span_processor(processor.build());
-    if let Some(ratio) = ratio.filter(|_| text("OTEL_TRACES_SAMPLER").is_none()) {
+    if let (Some(ratio), None) = (ratio, text("OTEL_TRACES_SAMPLER")) {
         let root = Box::new(Sampler::TraceIdRatioBased(ratio));
         provider = provider.with_sampler(Sampler::ParentBased(root));
     }
@@ -82,24 +86,28 @@ fn resource() -> Resource {
         ("service.namespace", "TRACING_SERVICE_NAMESPACE"),
         ("service.instance.id", "TRACING_SERVICE_INSTANCE_ID"),
     ];
-    let attribute = |(key, name): (&'static str, &str)| Some(KeyValue::new(key, text(name)?));
+    let attributes = variables
+        .into_iter()
+        .filter_map(|(key, name)| Some(KeyValue::new(key, text(name)?)));
     Resource::builder_empty()
         .with_service_name("gabiond")
         .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
         .with_detector(Box::new(EnvResourceDetector::new()))
-        .with_attributes(variables.into_iter().filter_map(attribute))
+        .with_attributes(attributes)
         .build()
+}
+
+/// Whether the variable names OTLP/HTTP rather than gRPC.
+fn is_http(name: &str) -> Result<Option<bool>, String> {
+    parsed(name, "grpc or http/protobuf", |word| match word {
+        "grpc" => Some(false),
+        "http" | "http/protobuf" => Some(true),
+        _ => None,
+    })
 }
 
 /// The collector's URL, and whether it speaks OTLP/HTTP rather than gRPC.
 fn collector_in_env() -> Result<(String, bool), String> {
-    let is_http = |name: &str| {
-        parsed(name, "grpc or http/protobuf", |word| match word {
-            "grpc" => Some(false),
-            "http" | "http/protobuf" => Some(true),
-            _ => None,
-        })
-    };
     let name = otlp("ENDPOINT");
     let tls = boolean(&otlp("INSECURE"))? != Some(true);
     let uri = parsed(&name, "an http or https URL", |url| parse_url(url, tls))?;
@@ -110,7 +118,7 @@ fn collector_in_env() -> Result<(String, bool), String> {
     let http = is_http("TRACING_EXPORTER_PROTOCOL")?
         .or(is_http(&otlp("PROTOCOL"))?)
         .unwrap_or(looks_like_http);
-    let port = if http { HTTP_PORT } else { 4317 };
+    let port = if http { HTTP_PORT } else { GRPC_PORT };
     let mut url = uri.map_or(format!("http://localhost:{port}"), |uri| uri.to_string());
     if http && !name.contains("TRACES") {
         url = format!("{}/v1/traces", url.trim_end_matches('/'));
@@ -173,7 +181,8 @@ struct Http {
 #[tonic::async_trait]
 impl HttpClient for Http {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
-        let (response, timeout) = (self.client.request(request.map(Full::new)), self.timeout);
+        let response = self.client.request(request.map(Full::new));
+        let timeout = self.timeout;
         let exchange = async move {
             let (head, body) = response.await?.into_parts();
             let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await?;

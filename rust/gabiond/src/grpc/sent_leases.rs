@@ -12,12 +12,12 @@ use crate::limits::REVOCABLE_SLOTS;
 use crate::service::Service;
 
 /// The latest slots that one connection was sent, with their streams.
-pub(super) struct Handed {
+pub(super) struct SentLeases {
     service: Service,
     slots: Mutex<VecDeque<(u32, LeaseId)>>,
 }
 
-impl Handed {
+impl SentLeases {
     pub(super) fn new(service: Service) -> Self {
         let slots = Mutex::default();
         Self { service, slots }
@@ -36,6 +36,8 @@ impl Handed {
     #[cold]
     pub(super) fn cancel(&self, stream: u32) {
         let found = self.slots().iter().copied().find(|(own, _)| *own == stream);
-        found.inspect(|(_, id)| self.service.revoke(*id));
+        if let Some((_, id)) = found {
+            self.service.revoke(id);
+        }
     }
 }
