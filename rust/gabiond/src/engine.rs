@@ -8,8 +8,7 @@
 use std::sync::Arc;
 
 use gabion::driver::{monotonic_ns, ClusterClock, HitWeight};
-use gabion::internal::unmatched::note_absent;
-use gabion::internal::unmatched::Sender;
+use gabion::internal::unmatched::{note_absent, Sender};
 use gabion::pipeline::internal::lifecycle::Decided;
 use gabion::pipeline::{Batch, Check, Descriptor, Finding, Rules as _};
 use gabion::rule::{Dropped, Mode, RuleIdx, Scan};
@@ -36,6 +35,26 @@ use gather::{bytes_of, counted_by, keys_and_values, Call};
 pub(crate) use open::Open;
 pub(crate) use returns::{gives_back, lease_of, time_until};
 
+/// The listener whose calls an engine decides.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Port {
+    Grpc,
+    Json,
+    /// Its requests hold nothing once they are decided, since gabiond never sees their end.
+    ForwardAuth,
+}
+
+impl Port {
+    /// Who chooses the names in a call, for the warning about one that matches no rule.
+    fn sender(self) -> Sender {
+        match self {
+            Port::Grpc => Sender::Descriptors,
+            Port::Json => Sender::Program,
+            Port::ForwardAuth => Sender::Attributes,
+        }
+    }
+}
+
 /// Everything a decision needs, shared by all connections.
 #[derive(Debug)]
 pub struct Engine {
@@ -45,8 +64,7 @@ pub struct Engine {
     silent: Warnings,
     /// A copy of every policy's `process`, readable without loading the active policy.
     pub(crate) process: Option<&'static Process>,
-    /// Who calls. `Attributes` is forward auth: see [`Engine::for_forward_auth`].
-    sender: Sender,
+    port: Port,
 }
 
 /// The settings to change when a request is not counted.
@@ -94,10 +112,10 @@ impl Engine {
         Self::on(Arc::new(core), Arc::default())
     }
 
-    /// The same limiter for the callers of `/json`, which have no reason to leave a key out.
-    pub(crate) fn for_programs(&self) -> Self {
+    /// An engine with the same counters and observer, for the calls of another port.
+    pub(crate) fn for_port(&self, port: Port) -> Self {
         Self {
-            sender: Sender::Program,
+            port,
             ..Self::on(self.core.clone(), self.observer.clone())
         }
     }
@@ -106,7 +124,7 @@ impl Engine {
         Call {
             policy,
             request,
-            sender: self.sender,
+            port: self.port,
         }
     }
 
@@ -117,7 +135,7 @@ impl Engine {
             observer,
             silent: Warnings::silent(),
             process,
-            sender: Sender::Descriptors,
+            port: Port::Grpc,
         }
     }
 
@@ -258,9 +276,11 @@ impl Engine {
                 }
             }
         };
-        match self.sender {
-            Sender::Attributes => call.gather_forwarded(warnings, batch, on_skipped),
-            _ => call.gather(warnings, &self.core.clock, batch, Scan::Indexed, on_skipped),
+        match self.port {
+            Port::ForwardAuth => call.gather_forwarded(warnings, batch, on_skipped),
+            Port::Grpc | Port::Json => {
+                call.gather(warnings, &self.core.clock, batch, Scan::Indexed, on_skipped)
+            }
         }
     }
 

@@ -19,6 +19,7 @@ use axum::{Extension, Router};
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 
+use crate::engine::Port;
 use crate::http_port::Refusals;
 use crate::member::{Member, State};
 use crate::protocol::{envoy_descriptors, Code, RateLimitResponse};
@@ -41,7 +42,7 @@ struct Endpoint {
 impl Endpoint {
     fn new(member: Arc<Member>) -> Arc<Self> {
         let refusals = Refusals::new(Arc::clone(&member), "json_refused", "JSON");
-        let service = Service::new(Arc::new(member.engine().for_programs()));
+        let service = Service::new(Arc::new(member.engine().for_port(Port::Json)));
         Arc::new(Self {
             member,
             service,

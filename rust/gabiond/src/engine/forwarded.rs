@@ -1,22 +1,12 @@
 //! Selects the rules of a forward-auth request, whose end gabiond never sees.
 
-use gabion::internal::unmatched::{Sender, Unmatched};
+use gabion::internal::unmatched::Unmatched;
 use gabion::pipeline::{Batch, Descriptor};
 use gabion::rule::{Dropped, RuleIdx};
 use gabion::runtime::Warnings;
 
 use super::gather::{keys_and_values, Call};
-use super::{overdraft, Engine};
-
-impl Engine {
-    /// An engine with the same counters, for requests that hold nothing once they are decided.
-    pub(crate) fn for_forward_auth(&self) -> Self {
-        Self {
-            sender: Sender::Attributes,
-            ..Self::on(self.core.clone(), self.observer.clone())
-        }
-    }
-}
+use super::overdraft;
 
 impl Call<'_> {
     /// Shows the first descriptor to the rules with `match: request`, and the rest to the others.
@@ -39,7 +29,7 @@ impl Call<'_> {
                 matched.any |= selector.whole(&request.domain, Descriptor(&entries)).any;
             }
             let seen = Unmatched {
-                sender: Sender::Attributes,
+                sender: self.port.sender(),
                 domain: &request.domain,
                 entries: &attributes,
             };

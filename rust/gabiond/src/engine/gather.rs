@@ -2,7 +2,7 @@
 
 use gabion::driver::ClusterClock;
 use gabion::internal::overrides::Override;
-use gabion::internal::unmatched::{Sender, Unmatched};
+use gabion::internal::unmatched::Unmatched;
 use gabion::pipeline::bans::Ban;
 use gabion::pipeline::internal::lifecycle::{Catalog, Host};
 use gabion::pipeline::{Batch, Check, Cost, Descriptor, Entry, ReferenceMode, Selector, Store};
@@ -12,8 +12,8 @@ use gabion::table::in_flight::Slots;
 use gabion::table::RawMem;
 use smallvec::SmallVec;
 
-use super::overdraft;
 use super::returns::released_by;
+use super::{overdraft, Port};
 use crate::limits::ENTRIES_MAX;
 use crate::policy::Policy;
 use crate::protocol::{RateLimitDescriptor, RateLimitRequest};
@@ -25,7 +25,7 @@ use crate::{overrides, Counters};
 pub(super) struct Call<'c> {
     pub(super) policy: &'c Policy,
     pub(super) request: &'c RateLimitRequest,
-    pub(super) sender: Sender,
+    pub(super) port: Port,
 }
 
 impl Store for Call<'_> {
@@ -167,7 +167,7 @@ impl<'c> Call<'c> {
         if released_by(descriptor).is_none() {
             let matched = selector.descriptor(domain, Descriptor(&entries));
             let request = Unmatched {
-                sender: self.sender,
+                sender: self.port.sender(),
                 domain,
                 entries: &entries,
             };

@@ -4,7 +4,6 @@ use std::mem::replace;
 
 use gabion::driver::monotonic_ns;
 use gabion::exact::Owners;
-use gabion::internal::unmatched::Sender;
 use gabion::internal::zero_hits::warn_if_slot_is_skipped;
 use gabion::internal::Flight;
 use gabion::pipeline::internal::lifecycle::{
@@ -16,7 +15,7 @@ use gabion::rule::{RuleTable, Scan};
 use gabion::runtime::Throttle;
 
 use super::gather::Call;
-use super::Engine;
+use super::{Engine, Port};
 use crate::observe::Watch;
 use crate::protocol::{RateLimitDescriptor, RateLimitRequest, RateLimitResponse};
 
@@ -72,9 +71,9 @@ impl Engine {
         watch: &mut Watch,
         now_ns: u64,
     ) {
-        let end = match self.sender {
-            Sender::Attributes => End::Unseen,
-            _ => End::Reported,
+        let end = match self.port {
+            Port::ForwardAuth => End::Unseen,
+            Port::Grpc | Port::Json => End::Reported,
         };
         open.flight
             .begin(self.owners(), batch, &call, (end, Estimate::Hits), now_ns);

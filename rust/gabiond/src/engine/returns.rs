@@ -7,12 +7,11 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use gabion::in_flight::{Held, LeaseId};
 use gabion::internal::release_lease;
-use gabion::internal::unmatched::Sender;
 use gabion::pipeline::{Batch, Finding};
 use gabion::rule::internal::in_flight::Report;
 use prost_types::value::Kind;
 
-use super::Engine;
+use super::{Engine, Port};
 use crate::limits::{DESCRIPTORS_MAX, REFUND_WAITS_MS, SLOT_EXPIRY_NS};
 use crate::policy::Policy;
 use crate::protocol::{RateLimitDescriptor, RateLimitRequest, RateLimitResponse};
@@ -79,7 +78,7 @@ impl Engine {
         held: Held,
         response: &mut RateLimitResponse,
     ) {
-        if self.sender == Sender::Attributes {
+        if self.port == Port::ForwardAuth {
             self.core.release(held, None);
             return;
         }

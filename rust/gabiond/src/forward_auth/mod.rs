@@ -13,6 +13,7 @@ use axum::http::{header, HeaderValue, Request, StatusCode};
 use axum::response::{IntoResponse, Response};
 
 use crate::config::ForwardAuth;
+use crate::engine::Port;
 use crate::http_port::Refusals;
 use crate::json;
 use crate::member::Member;
@@ -31,7 +32,7 @@ struct Endpoint {
 impl Endpoint {
     fn new(member: Arc<Member>) -> Self {
         Self {
-            service: Service::new(Arc::new(member.engine().for_forward_auth())),
+            service: Service::new(Arc::new(member.engine().for_port(Port::ForwardAuth))),
             refusals: Refusals::new(Arc::clone(&member), "forward_auth_refused", "forward-auth"),
             member,
         }
