@@ -35,7 +35,8 @@ use suggest::Arrivals;
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("rules").required(true).multiple(true))]
 pub(crate) struct Replay {
-    /// Access logs, plain, gzip or zstd, in any order; - or none reads standard input.
+    /// Access logs, plain, gzip or zstd, or directories of them, in any order; - or none reads
+    /// standard input.
     #[arg(value_name = "LOG")]
     logs: Vec<PathBuf>,
     /// Replay the rules of this policy or configuration.

@@ -64,6 +64,43 @@ fn thousands_of_logs_give_the_result_of_one() {
 }
 
 #[test]
+fn a_directory_stands_for_the_regular_files_in_it() {
+    let logs = dealt(&requests(600), 40);
+    let names = Vec::from_iter((0..logs.len()).map(|at| format!("day/{at:02}.log")));
+    let scratch = Scratch::new();
+    let day = scratch.0.join("day");
+    std::fs::create_dir_all(day.join("older/empty")).unwrap();
+    for (name, log) in names.iter().zip(&logs).skip(1) {
+        std::fs::write(scratch.0.join(name), log).unwrap();
+    }
+    std::os::unix::fs::symlink(scratch.file("linked", &logs[0]), day.join("00.log")).unwrap();
+    std::os::unix::fs::symlink("removed", day.join("dangling.log")).unwrap();
+    std::fs::write(day.join("older/00.log"), &logs[0]).unwrap();
+    let run = |logs: &str| {
+        let arguments = format!("replay --json --key user --rate 30r/m {logs}");
+        let mut command = gabiond();
+        command.current_dir(&scratch.0).args(arguments.split(' '));
+        command.output().unwrap()
+    };
+    let report = |logs: &str| -> Value {
+        let output = run(logs);
+        ended_with(&output, 0);
+        serde_json::from_slice(&output.stdout).unwrap()
+    };
+
+    let whole = report("day");
+    whole.assert_fields("requests=600 denied=150 skipped={}");
+    let files = whole["files"].as_array().unwrap().iter();
+    let read = Vec::from_iter(files.map(|file| file["name"].as_str().unwrap()));
+    assert_eq!(read, names);
+    assert_eq!(whole, report(&names.join(" ")));
+    assert_eq!(whole, report("day/07.log day/"), "no log is read twice");
+    report("day day/older").assert_fields("requests=615");
+    ended_with(&run("day day/older/empty"), 1)
+        .assert_contains("day/older/empty: this directory has no files");
+}
+
+#[test]
 fn logs_that_exceed_the_memory_for_sorting_are_merged_in_order() {
     // 20 MB of records make three runs, each of which covers the whole time.
     let lines = requests(2_400);

@@ -120,7 +120,7 @@ impl Logs {
         let mut paths = Vec::new();
         let mut sizes = Vec::new();
         let mut input = Input::default();
-        for path in BTreeSet::from_iter(given) {
+        for path in &source::expand(given)? {
             if known.insert(path.canonicalize().unwrap_or_else(|_| path.clone())) {
                 let name = source::name_of(path);
                 sizes.push(source::size_of(path).map_err(|error| format!("{name}: {error}"))?);

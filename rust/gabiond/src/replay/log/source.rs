@@ -1,9 +1,10 @@
 //! One log: a file or standard input, plain, gzip or zstd, read as lines of bounded length.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use flate2::read::MultiGzDecoder;
@@ -32,6 +33,42 @@ pub(super) fn name_of(path: &Path) -> String {
         return "standard input".to_owned();
     }
     printable(path.as_os_str().as_encoded_bytes())
+}
+
+/// The logs that `given` names, in name order. A directory stands for the regular files in it.
+pub(super) fn expand(given: &[PathBuf]) -> Result<BTreeSet<PathBuf>, String> {
+    let mut logs = BTreeSet::new();
+    for path in given {
+        if path == Path::new("-") || !path.is_dir() {
+            logs.insert(path.clone());
+            continue;
+        }
+        let name = name_of(path);
+        let files = files_in(path).map_err(|error| format!("{name}: {error}"))?;
+        if files.is_empty() {
+            return Err(format!(
+                "{name}: this directory has no files; name the directories that hold the logs"
+            ));
+        }
+        logs.extend(files);
+    }
+    Ok(logs)
+}
+
+/// The regular files of a directory, and its links to such files.
+fn files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for entry in directory.read_dir()? {
+        let path = entry?.path();
+        match path.metadata() {
+            Ok(metadata) if !metadata.is_file() => {}
+            // A link whose log has been removed.
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            // Any other error is reported when the file is opened, under the file's name.
+            Ok(_) | Err(_) => files.push(path),
+        }
+    }
+    Ok(files)
 }
 
 /// The size of a regular file. Fails if it is missing or unreadable, and leaves a pipe unopened.
