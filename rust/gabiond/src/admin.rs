@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::response::IntoResponse;
+use axum::routing::any;
 use axum::Router;
 use gabion::admin::{Descriptor, Response};
 use gabion::instance::{self, Instance};
@@ -25,10 +26,9 @@ use crate::{metrics, snapshot};
 
 /// The admin routes of a member.
 pub fn router(member: Arc<Member>) -> Router {
-    let serve = || axum::routing::any(serve);
     Router::new()
-        .route("/", serve())
-        .route("/{*page}", serve())
+        .route("/", any(serve))
+        .route("/{*page}", any(serve))
         .with_state(member)
 }
 
@@ -77,8 +77,9 @@ impl Adapter for Member {
     }
 
     async fn reload(self: &Arc<Self>) -> Result<String, Response> {
-        let starting = || Response::error(503, "gabiond is still starting; try again");
-        let reloader = self.reloader().ok_or_else(starting)?;
+        let Some(reloader) = self.reloader() else {
+            return Err(Response::error(503, "gabiond is still starting; try again"));
+        };
         let outcome = reloader.ask_and_wait("POST /reload").await;
         outcome.map_err(|errors| Response::error(409, errors))
     }

@@ -20,21 +20,21 @@ impl Query {
         usage: &'static str,
     ) -> Result<Self, Response> {
         let text = request.query.replace('+', " ");
-        let pairs = text.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
+        let mut query = Self {
+            pairs: Vec::new(),
+            usage,
+        };
+        for pair in text.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let name = percent_decode_str(name).decode_utf8_lossy().into_owned();
-            (name, percent_decode_str(value).collect())
-        });
-        let pairs = pairs.collect();
-        let query = Self { pairs, usage };
-        match query
-            .pairs
-            .iter()
-            .find(|(name, _)| !known.contains(&&**name))
-        {
-            Some((name, _)) => Err(query.error(&format!("`{name}` is not known"))),
-            None => Ok(query),
+            if !known.contains(&name.as_str()) {
+                return Err(query.error(&format!("`{name}` is not known")));
+            }
+            query
+                .pairs
+                .push((name, percent_decode_str(value).collect()));
         }
+        Ok(query)
     }
 
     pub(super) fn error(&self, problem: &str) -> Response {
@@ -42,7 +42,7 @@ impl Query {
     }
 
     pub(super) fn all(&self, name: &'static str) -> impl Iterator<Item = &[u8]> {
-        let named = self.pairs.iter().filter(move |pair| pair.0 == name);
+        let named = self.pairs.iter().filter(move |(own, _)| own == name);
         named.map(|(_, value)| &**value)
     }
 

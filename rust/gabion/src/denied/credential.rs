@@ -86,11 +86,12 @@ fn has_login(value: &[u8]) -> bool {
 /// Whether it is random Base64, which slashes and percent signs can cut into short words. A path
 /// needs the padding or a plus sign.
 fn is_base64(value: &[u8]) -> bool {
-    let is_in_alphabet = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/=%".contains(byte);
     let is_marked = value.ends_with(b"=") || value.contains(&b'+');
     let has_digit = !value.starts_with(b"/") && value.iter().any(u8::is_ascii_digit);
     value.len() > RANDOM_CHARS_MIN
-        && value.iter().all(is_in_alphabet)
+        && value
+            .iter()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"+/=%".contains(byte))
         && value.iter().any(u8::is_ascii_uppercase)
         && (is_marked || has_digit)
 }
@@ -188,8 +189,10 @@ pub(crate) fn looks_random(word: &[u8]) -> bool {
 
 /// Whether it is what `observe.values: hashed` shows for a value.
 fn is_hashed(value: &[u8]) -> bool {
-    let is_hex = |digits: &[u8]| digits.len() == 16 && digits.iter().all(u8::is_ascii_hexdigit);
-    value.strip_prefix(b"#").is_some_and(is_hex)
+    match value {
+        [b'#', digits @ ..] => digits.len() == 16 && digits.iter().all(u8::is_ascii_hexdigit),
+        _ => false,
+    }
 }
 
 #[cfg(test)]

@@ -60,9 +60,11 @@ pub trait Adapter: Sized + Send + Sync + 'static {
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Response> {
-    let failed = |_| Response::error(500, "internal error; please report it with the log");
     match tokio::runtime::Handle::try_current() {
-        Ok(tokio) => tokio.spawn_blocking(work).await.map_err(failed),
+        Ok(tokio) => tokio
+            .spawn_blocking(work)
+            .await
+            .map_err(|_| Response::error(500, "internal error; please report it with the log")),
         Err(_) => Ok(work()),
     }
 }
@@ -93,7 +95,8 @@ pub(crate) fn rule_state<'p>(
     gossip: Option<&DriverSnapshot>,
     index: usize,
 ) -> RuleState<'p, RawMem> {
-    let (ruleset, rule) = (policy.ruleset(), RuleIdx::try_from(index).ok());
+    let ruleset = policy.ruleset();
+    let rule = RuleIdx::try_from(index).ok();
     let gossip = gossip.zip(ruleset.rules.digests().get(index));
     RuleState {
         table: ruleset.counters.as_deref().zip(rule),
@@ -127,7 +130,8 @@ impl<R: Deref<Target: Adapter>> Instance for View<R> {
     }
 
     fn summary(&self) -> Summary {
-        let (runtime, table) = (self.adapter.runtime(), &self.policy.ruleset().counters);
+        let runtime = self.adapter.runtime();
+        let table = &self.policy.ruleset().counters;
         let state_file = runtime.persistence.as_ref().map(|p| p.status.clone());
         let gossip = self.gossip.as_ref().zip(runtime.gossip());
         let gossip = gossip.map(|(snapshot, driver)| {
@@ -154,12 +158,13 @@ impl<R: Deref<Target: Adapter>> Instance for View<R> {
     }
 
     fn slots(&self) -> Option<Usage> {
-        let mut usage = Usage::of(self.policy.ruleset().slot_memory.table()?);
+        let usage = Usage::of(self.policy.ruleset().slot_memory.table()?);
         #[cfg(feature = "exact")]
-        let leases = Some(self.adapter.runtime().engine().leases.ended());
-        #[cfg(not(feature = "exact"))]
-        let leases = None;
-        usage.leases = leases.filter(|_| <R::Target as Adapter>::Policy::HAS_LEASES);
+        if <R::Target as Adapter>::Policy::HAS_LEASES {
+            let mut usage = usage;
+            usage.leases = Some(self.adapter.runtime().engine().leases.ended());
+            return Some(usage);
+        }
         Some(usage)
     }
 
@@ -185,6 +190,7 @@ impl<A: Adapter> Admin for View<Arc<A>> {
 
     fn locate(&self, rule: usize) -> Option<(KeyHasher, RuleIdx)> {
         let hasher = self.policy.ruleset().hasher.clone();
-        Some((hasher, self.rule_state(rule).table?.1))
+        let (_, index) = self.rule_state(rule).table?;
+        Some((hasher, index))
     }
 }

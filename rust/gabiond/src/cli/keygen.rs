@@ -100,11 +100,12 @@ fn write_files(directory: &Path) -> Fallible<String> {
 async fn create_secret(name: &str, cluster: &str, peers: &[String]) -> Fallible<String> {
     let client = kube::Client::try_from(kube::Config::incluster()?)?;
     let own = client.default_namespace().to_owned();
-    let secrets = |namespace: &str| Api::<Secret>::namespaced(client.clone(), namespace);
     let members = ListParams::default().labels(&format!("gabion/cluster={cluster}"));
-    let (mut found, mut pods) = (None, Vec::new());
+    let mut found = None;
+    let mut pods = Vec::new();
     for namespace in std::iter::once(&own).chain(peers) {
-        found = found.or(secrets(namespace).get_opt(name).await?);
+        let secrets = Api::<Secret>::namespaced(client.clone(), namespace);
+        found = found.or(secrets.get_opt(name).await?);
         let api = Api::<Pod>::namespaced(client.clone(), namespace);
         pods.extend(api.list(&members).await?);
     }
@@ -124,7 +125,7 @@ async fn create_secret(name: &str, cluster: &str, peers: &[String]) -> Fallible<
             "with new keys"
         }
     };
-    secrets(&own)
+    Api::<Secret>::namespaced(client, &own)
         .create(&PostParams::default(), &secret)
         .await?;
     Ok(format!("created the Secret {name} {outcome}\n"))
@@ -144,6 +145,13 @@ fn secret_entries() -> Fallible<BTreeMap<String, String>> {
     Ok(entries)
 }
 
+/// Whether a pod needs the Secret to start; `None` if it mounts none.
+fn requires_keys(pod: &Pod) -> Option<bool> {
+    let volumes = pod.spec.as_ref()?.volumes.as_ref()?;
+    let keys = volumes.iter().find(|volume| volume.name == "keys")?;
+    Some(keys.secret.as_ref()?.optional != Some(true))
+}
+
 /// Whether keys would split a running cluster: some member mounts none, and none requires them.
 fn runs_without_keys(pods: &[Pod]) -> bool {
     let running = pods.iter().filter(|pod| {
@@ -153,11 +161,6 @@ fn runs_without_keys(pods: &[Pod]) -> bool {
             .and_then(|status| status.phase.as_deref());
         phase == Some("Running") && pod.metadata.deletion_timestamp.is_none()
     });
-    let requires_keys = |pod: &Pod| {
-        let volumes = pod.spec.as_ref()?.volumes.as_ref()?;
-        let keys = volumes.iter().find(|volume| volume.name == "keys")?;
-        Some(keys.secret.as_ref()?.optional != Some(true))
-    };
     let required: Vec<_> = running.map(requires_keys).collect();
     required.contains(&None) && !required.contains(&Some(true))
 }

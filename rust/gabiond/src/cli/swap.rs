@@ -23,17 +23,18 @@ const IMAGE_DEFAULT: [&str; 3] = [
 
 /// The command line that gabiond should act on, and whether it acts as `ratelimit`.
 pub(super) fn arguments(mut words: Vec<OsString>) -> (Vec<OsString>, Alias) {
-    let is_alias = |word: &OsString| Path::new(word).ends_with("ratelimit");
-    let is_program = |word: &OsString| is_alias(word) && !is_configuration(Path::new(word));
-    if words.get(1).is_some_and(is_program) {
+    let second = words.get(1).map(Path::new);
+    if second.is_some_and(|word| is_alias(word) && !is_configuration(word)) {
         words.remove(0);
     }
     let mut command = Arguments::command();
     command.build();
-    let is_named = words.first().is_some_and(is_alias);
-    let is_reference = |word: &OsString| word.as_encoded_bytes().starts_with(b"--reference");
+    let is_named = words.first().map(Path::new).is_some_and(is_alias);
+    let has_reference = words
+        .iter()
+        .any(|word| word.as_encoded_bytes().starts_with(b"--reference"));
     let subcommand = words.get(1).and_then(|word| command.find_subcommand(word));
-    if words.is_empty() || subcommand.is_some() || words.iter().any(is_reference) {
+    if words.is_empty() || subcommand.is_some() || has_reference {
         return (words, is_named.then(Vec::new));
     }
     let sorted = Sorted::of(&command, &words[1..]);
@@ -50,6 +51,17 @@ pub(super) fn arguments(mut words: Vec<OsString>) -> (Vec<OsString>, Alias) {
     (words.collect(), Some(sorted.ignored))
 }
 
+fn is_alias(word: &Path) -> bool {
+    word.ends_with("ratelimit")
+}
+
+/// Whether `name` is the long or the short form of an option.
+fn is_option(option: &clap::Arg, name: &str) -> bool {
+    let long = option.get_long().map(|long| format!("--{long}"));
+    let short = option.get_short().map(|short| format!("-{short}"));
+    long.as_deref() == Some(name) || short.as_deref() == Some(name)
+}
+
 /// Arguments, divided into gabiond's and the others.
 #[derive(Default)]
 struct Sorted {
@@ -62,27 +74,23 @@ struct Sorted {
 
 impl Sorted {
     fn of(command: &clap::Command, words: &[OsString]) -> Self {
-        let (mut sorted, mut words) = (Self::default(), words.iter().cloned().peekable());
+        let mut sorted = Self::default();
+        let mut words = words.iter().cloned().peekable();
         while let Some(word) = words.next() {
             let text = word.to_string_lossy().into_owned();
             if !text.starts_with('-') {
-                match sorted.config.is_none() && is_configuration(Path::new(&word)) {
-                    true => sorted.config = Some(word),
-                    false => sorted.ignored.push(text),
+                if sorted.config.is_none() && is_configuration(Path::new(&word)) {
+                    sorted.config = Some(word);
+                } else {
+                    sorted.ignored.push(text);
                 }
                 continue;
             }
             let name = text.split(['=', ' ']).next().unwrap_or_default();
-            let own = command.get_arguments().find(|own| {
-                own.get_long()
-                    .is_some_and(|long| name == format!("--{long}"))
-                    || own
-                        .get_short()
-                        .is_some_and(|short| name == format!("-{short}"))
-            });
+            let own = command.get_arguments().find(|own| is_option(own, name));
             let takes_value = name == text && own.is_none_or(|own| own.get_action().takes_values());
-            let is_value = |next: &OsString| !next.as_encoded_bytes().starts_with(b"-");
-            let value = words.next_if(|next| takes_value && is_value(next));
+            let value =
+                words.next_if(|next| takes_value && !next.as_encoded_bytes().starts_with(b"-"));
             sorted.has_config_option |= name == "--config";
             match own {
                 Some(_) => sorted.own.extend([word].into_iter().chain(value)),
@@ -95,24 +103,26 @@ impl Sorted {
 
 /// Whether a word names a configuration file, even a missing one, rather than a program.
 fn is_configuration(path: &Path) -> bool {
-    let is_self = || std::env::current_exe().ok() == path.canonicalize().ok();
     let suffix = path.extension().unwrap_or_default();
-    ["yaml", "yml", "toml", "json"]
+    if ["yaml", "yml", "toml", "json"]
         .iter()
         .any(|known| suffix == *known)
-        || path.exists() && !path.is_dir() && !is_self()
+    {
+        return true;
+    }
+    path.exists() && !path.is_dir() && std::env::current_exe().ok() != path.canonicalize().ok()
 }
 
 fn is_image_default(path: &Path) -> bool {
     // Reading a pipe would use it up.
-    let text = path
-        .is_file()
-        .then(|| crate::config::read_bounded(path, 4_096));
-    text.and_then(Result::ok).is_some_and(|text| {
-        let text = String::from_utf8_lossy(&text);
-        let lines = text
-            .lines()
-            .filter(|line| !line.is_empty() && !line.starts_with('#'));
-        lines.eq(IMAGE_DEFAULT)
-    })
+    if !path.is_file() {
+        return false;
+    }
+    let Ok(text) = crate::config::read_bounded(path, 4_096) else {
+        return false;
+    };
+    String::from_utf8_lossy(&text)
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .eq(IMAGE_DEFAULT)
 }

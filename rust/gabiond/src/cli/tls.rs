@@ -28,12 +28,12 @@ pub(super) struct TlsOptions {
 /// At least one item of a PEM file.
 fn read<T: PemObject>(path: &Path) -> Result<Vec<T>, String> {
     let items: Result<Vec<T>, _> = T::pem_file_iter(path).and_then(Iterator::collect);
-    let items = items.and_then(|all| {
-        (!all.is_empty())
-            .then_some(all)
-            .ok_or(pem::Error::NoItemsFound)
-    });
-    items.map_err(|error| format!("{}: {error}", path.display()))
+    let error = match items {
+        Ok(items) if !items.is_empty() => return Ok(items),
+        Ok(_) => pem::Error::NoItemsFound,
+        Err(error) => error,
+    };
+    Err(format!("{}: {error}", path.display()))
 }
 
 impl TlsOptions {

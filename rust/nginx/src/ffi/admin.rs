@@ -79,7 +79,8 @@ pub(super) fn directive(cf: &mut Conf<'_>, args: &[&str]) -> Result<(), ConfErro
         server_names: Vec::new(),
     };
     let settings = &mut cf.draft().settings;
-    (settings.serves_admin, settings.serves_metrics) = (true, true);
+    settings.serves_admin = true;
+    settings.serves_metrics = true;
     match cf.loc_mut().admin.replace(endpoint) {
         Some(_) => Err(error("it was given already; keep one of the two".into())),
         None => Ok(()),
@@ -96,7 +97,8 @@ pub(super) extern "C" fn handler(r: Request<'_>) -> ngx_int_t {
 }
 
 fn serve(r: Request<'_>, endpoint: &Endpoint) -> Option<ngx_int_t> {
-    let (site, request) = (r.ready()?.site(), translate(r));
+    let site = r.ready()?.site();
+    let request = translate(r);
     let access = Access {
         exposure: Exposure::Network,
         token: endpoint
@@ -132,14 +134,21 @@ fn serve(r: Request<'_>, endpoint: &Endpoint) -> Option<ngx_int_t> {
 }
 
 fn translate(r: Request<'_>) -> admin::Request {
-    let with = |path| admin::Request::new(r.method(), path, r.args(), |name| r.header(name));
-    let (path, below) = (r.path(), r.path().strip_prefix(r.location()));
+    let path = r.path();
+    let below = path.strip_prefix(r.location());
     if let Some(below @ [_, ..]) = below {
-        return with(below);
+        return with_path(r, below);
     }
     // An exact or regular-expression location has no prefix: the route is the end of the path.
-    let slashes = (0..path.len()).filter(|at| path[*at] == b'/');
-    let mut ends = slashes.map(|at| with(&path[at..]));
-    let known = ends.find(|request| request.allowed_methods().is_some());
-    known.unwrap_or_else(|| with(below.unwrap_or(path)))
+    for at in (0..path.len()).filter(|at| path[*at] == b'/') {
+        let request = with_path(r, &path[at..]);
+        if request.allowed_methods().is_some() {
+            return request;
+        }
+    }
+    with_path(r, below.unwrap_or(path))
+}
+
+fn with_path(r: Request<'_>, path: &[u8]) -> admin::Request {
+    admin::Request::new(r.method(), path, r.args(), |name| r.header(name))
 }
