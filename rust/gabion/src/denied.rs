@@ -102,7 +102,7 @@ impl Denial<'_> {
             };
             let text = text().unwrap_or_default();
             let masked = match disclosure {
-                Disclosure::Masked => masked_key(&text, check.key, Some(banning)),
+                Disclosure::Masked => masked_key(&text, check.key, Some(banning), false),
                 Disclosure::Shown | Disclosure::Hashed => None,
             };
             let key = masked.as_deref().unwrap_or(&text);

@@ -6,7 +6,9 @@ use gabion_rule::limits::MAX_DESCRIPTOR_ENTRIES;
 use gabion_rule::{Counted, Dropped, Matching, Miss, Mode, Rule, RuleIdx, RuleTable};
 use serde_json::{json, Value};
 
-use crate::internal::masking::masked_description;
+use crate::admin::reply::{
+    Answer, AppliedRule, ExplainedDescriptor, ExplainedRule, Json as _, SkippedRule,
+};
 use crate::pipeline::bans::BanState;
 use crate::pipeline::internal::standing_of;
 use crate::pipeline::{Descriptor, Entry, Finding, Summary};
@@ -35,6 +37,10 @@ pub fn text(entries: &[Entry<'_>]) -> String {
     String::from_utf8_lossy(&parts.join(&b',')).into_owned()
 }
 
+fn lossy(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
 impl Explanation<'_> {
     /// The whole explanation, from each [`Explanation::descriptor`] and the adapter's response.
     pub fn json<'h>(
@@ -43,54 +49,71 @@ impl Explanation<'_> {
         denied: bool,
         headers: impl Iterator<Item = Entry<'h>>,
     ) -> Value {
-        let headers =
-            headers.map(|(name, value)| json!([name, value].map(String::from_utf8_lossy)));
+        let answer = Answer {
+            code: if denied { "OVER_LIMIT" } else { "OK" }.to_owned(),
+            headers: headers
+                .map(|(name, value)| vec![lossy(name), lossy(value)])
+                .collect(),
+        };
         json!({
-            "domain": String::from_utf8_lossy(self.domain),
+            "domain": lossy(self.domain),
             "descriptors": descriptors.collect::<Value>(),
-            "answer": {
-                "code": if denied { "OVER_LIMIT" } else { "OK" },
-                "headers": headers.collect::<Value>(),
-            },
+            "answer": answer.into_json(),
         })
     }
 
     /// Each rule of the domain against the descriptor at position `at`. `otherwise` is the reason
     /// given for a rule that matches and was not selected.
     pub fn descriptor(&self, at: usize, entries: &[Entry<'_>], otherwise: &str) -> Value {
-        let (table, descriptor) = (self.rules, Descriptor(entries));
-        let (mut rules, mut missed) = (Vec::new(), 0);
-        let all = table
-            .rules()
-            .iter()
-            .zip(table.explain(self.domain, entries))
-            .zip(0..);
-        for ((rule, miss), index) in
-            all.filter(|((rule, _), _)| rule.domain.as_bytes() == self.domain)
-        {
-            let is_own = |f: &Finding<'_>| f.check.descriptor == at && f.check.rule == index;
-            if let Some(finding) = self.summary.findings().find(is_own) {
-                rules.push(self.applies(rule, descriptor, finding));
+        let mut rules = Vec::new();
+        let mut missed = 0_usize;
+        let misses = self.rules.explain(self.domain, entries);
+        for ((rule, miss), index) in self.rules.rules().iter().zip(misses).zip(0..) {
+            if rule.domain.as_bytes() != self.domain {
+                continue;
+            }
+            let mut findings = self.summary.findings();
+            let own = findings.find(|own| own.check.descriptor == at && own.check.rule == index);
+            if let Some(finding) = own {
+                let applied = self.applies(rule, Descriptor(entries), finding);
+                rules.push(ExplainedRule::Applied(Box::new(applied)));
                 continue;
             }
             missed += 1;
-            let picks = rule.matching == Matching::Request;
-            let why = match (self.skipped.get(&(at, index)), miss) {
-                _ if missed > MISSES_MAX => continue,
-                (Some(why), _) if picks => descriptor
-                    .with_attributes(table, |values| table.why_dropped(index, *why, values)),
-                (Some(why), _) => table.why_dropped(index, *why, &descriptor.entries()),
-                _ if entries.len() > MAX_DESCRIPTOR_ENTRIES => {
-                    "the descriptor has too many entries to match".to_owned()
-                }
-                _ if rule.mode == Mode::Disabled => Miss::Disabled.to_string(),
-                (None, Some(miss)) if !picks => miss.to_string(),
-                _ => otherwise.to_owned(),
+            if missed > MISSES_MAX {
+                continue;
+            }
+            let why = match self.skipped.get(&(at, index)) {
+                Some(why) => Some(self.why_skipped(rule, index, *why, Descriptor(entries))),
+                None => why_unmatched(rule, miss, entries),
             };
-            rules.push(json!({"rule": rule.name, "applies": false, "why": why}));
+            rules.push(ExplainedRule::Skipped(SkippedRule {
+                rule: rule.name.clone(),
+                why: why.unwrap_or_else(|| otherwise.to_owned()),
+                unknown: None,
+            }));
         }
-        let omitted = missed.saturating_sub(MISSES_MAX);
-        json!({"descriptor": text(entries), "rules": rules, "rules_omitted": omitted})
+        let explained = ExplainedDescriptor {
+            descriptor: text(entries),
+            rules,
+            rules_omitted: missed.saturating_sub(MISSES_MAX) as u64,
+        };
+        explained.into_json()
+    }
+
+    fn why_skipped(
+        &self,
+        rule: &Rule,
+        index: RuleIdx,
+        why: Dropped,
+        descriptor: Descriptor<'_>,
+    ) -> String {
+        let table = self.rules;
+        if rule.matching == Matching::Request {
+            descriptor.with_attributes(table, |values| table.why_dropped(index, why, values))
+        } else {
+            table.why_dropped(index, why, &descriptor.entries())
+        }
     }
 
     pub(crate) fn applies(
@@ -98,8 +121,9 @@ impl Explanation<'_> {
         rule: &Rule,
         descriptor: Descriptor<'_>,
         finding: Finding<'_>,
-    ) -> Value {
-        let (check, charge) = (finding.check, finding.charge);
+    ) -> AppliedRule {
+        let check = finding.check;
+        let charge = finding.charge;
         let reading = &charge.verdict.reading;
         let over = finding.said() != Said::Allowed;
         let on_share = finding.shown().is_on_share() && check.mode.counts();
@@ -134,25 +158,35 @@ impl Explanation<'_> {
             }
             (_, false) => "allows",
         };
-        let tier = rule.tiers.as_ref();
-        let tier = tier.map(|tiers| String::from_utf8_lossy(tiers.by()));
-        let counts = descriptor.with_key(self.rules, check.rule, text);
-        json!({
-            "rule": rule.name,
-            "applies": true,
-            "as": masked_description(&self.rules.extensions(check.rule).describe(rule)),
-            "key": crate::admin::known::id(check.key),
-            "counts_by": counts,
-            "tier_by": tier,
-            "hits": check.hits,
-            "limit": finding.limit(),
-            "used": reading.used,
-            "remaining": finding.shown().remaining_of(finding.limit()),
-            "reset_seconds": reading.reset_ns.div_ceil(1_000_000_000),
-            "on_share": on_share,
-            "overdraft": overdraft,
-            "verdict": standing.as_deref().unwrap_or(verdict),
-            "over_admission": (self.bound)(usize::from(check.rule), rule),
-        })
+        AppliedRule {
+            rule: rule.name.clone(),
+            r#as: self.rules.extensions(check.rule).describe(rule),
+            key: crate::admin::known::id(check.key),
+            counts_by: descriptor.with_key(self.rules, check.rule, text),
+            hits: check.hits,
+            limit: finding.limit(),
+            used: reading.used,
+            remaining: finding.shown().remaining_of(finding.limit()),
+            reset_seconds: reading.reset_ns.div_ceil(1_000_000_000),
+            verdict: standing.unwrap_or_else(|| verdict.to_owned()),
+            tier_by: Some(rule.tiers.as_ref().map(|tiers| lossy(tiers.by()))),
+            on_share: Some(on_share),
+            overdraft: Some(overdraft),
+            over_admission: Some((self.bound)(usize::from(check.rule), rule)),
+            exact: None,
+        }
+    }
+}
+
+/// Why a rule does not match a descriptor; `None` if it does.
+fn why_unmatched(rule: &Rule, miss: Option<Miss>, entries: &[Entry<'_>]) -> Option<String> {
+    if entries.len() > MAX_DESCRIPTOR_ENTRIES {
+        Some("the descriptor has too many entries to match".to_owned())
+    } else if rule.mode == Mode::Disabled {
+        Some(Miss::Disabled.to_string())
+    } else if rule.matching == Matching::Request {
+        None
+    } else {
+        miss.map(|miss| miss.to_string())
     }
 }

@@ -7,7 +7,7 @@ use gabion_rule::limits::MIN_TOKEN_EPOCH_NS;
 use gabion_rule::{Mode, RuleIdx, RuleTable};
 use gabion_table::SubSpec;
 
-use crate::internal::masking::masked_description;
+use crate::internal::masking::masked_rule;
 
 pub use retained::{counter_name, Retained};
 
@@ -56,9 +56,7 @@ impl TableSpecs {
             });
             specs.table.push(table);
             specs.pump.push(pump);
-            specs
-                .names
-                .push(masked_description(&extensions.describe(rule)));
+            specs.names.push(masked_rule(rule, extensions));
         }
         specs
     }

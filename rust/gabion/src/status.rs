@@ -1,15 +1,18 @@
 //! A limiter's state as JSON: the `snapshot` page and its parts.
 
+use std::collections::BTreeMap;
+
 use gabion_driver::bound_json;
 use gabion_rule::{Overdraft, RuleIdx};
 use gabion_table::TableStats;
 use serde_core::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::{json, Value};
 
+use crate::admin::reader::Reader;
+use crate::admin::reply::{merged, Bound, Counts, Decisions, Json as _, RuleStatus, Status};
 use crate::exact::report::Exactness;
 use crate::instance::{FlagState, Instance, Limit};
 use crate::internal::lookups;
-use crate::internal::masking::masked_description;
 use crate::metrics::table_counters;
 use crate::queues;
 use crate::stats::{Cause, RuleCounts, Tally, LEFT_OUT};
@@ -42,8 +45,17 @@ impl<R: Serialize> Serialize for Snapshot<R> {
     }
 }
 
-/// The whole state, plus the fields of the object `extra`.
+/// The whole state, plus the fields of the object `extra`. Credentials in rules are masked, unless
+/// the member is set to show them.
 pub fn snapshot(instance: &impl Instance, extra: Value) -> impl Serialize + '_ {
+    snapshot_for(instance, extra, Reader::Anonymous.at(instance))
+}
+
+pub(crate) fn snapshot_for(
+    instance: &impl Instance,
+    extra: Value,
+    reader: Reader,
+) -> impl Serialize + '_ {
     let summary = instance.summary();
     let count = instance.rules().rules().len();
     let overrides = (count..).map_while(|index| Limit::at(instance, index));
@@ -52,13 +64,23 @@ pub fn snapshot(instance: &impl Instance, extra: Value) -> impl Serialize + '_ {
             "name": limit.name,
             "short": format!("{:016x}", limit.identity.short()),
             "capacity_keys": limit.capacity(),
-            "counts": counts(limit.state.counts),
+            "counts": counts(limit.state.counts).into_json(),
         })
     });
-    let common = json!({
-        "version": env!("CARGO_PKG_VERSION"),
-        "state": summary.state.word(),
-        "uptime_ms": summary.uptime.as_millis(),
+    let tally = &summary.tally;
+    let status = Status {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        state: summary.state.word().to_owned(),
+        uptime_ms: summary.uptime.as_millis().try_into().unwrap_or(u64::MAX),
+        decisions: Decisions {
+            allowed: tally.allowed.get(),
+            denied: tally.denied.get(),
+            descriptors: tally.descriptors.get(),
+            unmatched_descriptors: tally.unmatched.get(),
+        },
+        fail_open: by_cause(tally),
+    };
+    let others = json!({
         "cluster_time_ns": instance.now_ns().to_string(),
         "config": {
             "rules": count,
@@ -66,13 +88,6 @@ pub fn snapshot(instance: &impl Instance, extra: Value) -> impl Serialize + '_ {
             "notices": summary.notices,
             "reloads": summary.reloads,
         },
-        "decisions": {
-            "allowed": summary.tally.allowed.get(),
-            "denied": summary.tally.denied.get(),
-            "descriptors": summary.tally.descriptors.get(),
-            "unmatched_descriptors": summary.tally.unmatched.get(),
-        },
-        "fail_open": fail_open(&summary.tally),
         "flags": summary.flags.iter().map(flag).collect::<Value>(),
         "overrides": (!instance.overrides().is_empty()).then(|| overrides.collect::<Value>()),
         "table": tables(summary.tables.iter().map(|(_, stats)| stats)),
@@ -81,32 +96,50 @@ pub fn snapshot(instance: &impl Instance, extra: Value) -> impl Serialize + '_ {
         "exact": instance.exact(),
         "slots": instance.slots().map(|slots| slots.json()),
     });
-    let rules = Streamed((0..count).filter_map(move |index| rule(instance, index)));
+    let rules = Streamed((0..count).filter_map(move |index| rule_for(instance, index, reader)));
     Snapshot {
-        common,
+        common: merged(status, others),
         extra,
         rules,
     }
 }
 
-/// One rule with its counts.
+/// One rule with its counts, masked as in [`snapshot`].
 pub fn rule(instance: &impl Instance, index: usize) -> Option<Value> {
+    rule_for(instance, index, Reader::Anonymous.at(instance))
+}
+
+pub(crate) fn rule_for(instance: &impl Instance, index: usize, reader: Reader) -> Option<Value> {
     let limit = Limit::at(instance, index)?;
-    let (rule, rules) = (limit.rule?, instance.rules());
+    let rule = limit.rule?;
+    let rules = instance.rules();
     let at = RuleIdx::try_from(index).ok()?;
     let extensions = rules.extensions(at);
     let window = rule.algorithm.window_ns().zip(rule.algorithm.bucket_ns());
-    let (kind, window) = match window {
-        _ if rule.is_concurrency() => ("concurrency", None),
-        Some(_) => ("window", window),
-        None => ("token_bucket", None),
+    let (kind, window) = if rule.is_concurrency() {
+        ("concurrency", None)
+    } else if window.is_some() {
+        ("window", window)
+    } else {
+        ("token_bucket", None)
     };
     let slots = rules.meter(at).and_then(|_| instance.slots());
-    Some(json!({
-        "name": rule.name,
-        "domain": rule.domain,
-        "limiter": rule.limiter,
-        "rule": masked_description(&extensions.describe(rule)),
+    let status = RuleStatus {
+        name: rule.name.clone(),
+        domain: rule.domain.clone(),
+        rule: reader.description(rule, extensions),
+        mode: rule.mode_word().to_owned(),
+        counts: counts(limit.state.counts),
+        over_admission: limit.state.bound.map(|bound| Bound {
+            bound_hits: bound.bound_hits,
+            held_back_hits: bound.held_back_hits,
+            under_way_hits: bound.under_way_hits,
+            unreachable_hits: bound.unreachable_hits,
+            staleness_ns: bound.staleness_ns,
+        }),
+    };
+    let others = json!({
+        "limiter": reader.limiter(rule),
         "identity": format!("{:032x}", u128::from_be_bytes(limit.identity.0)),
         "short": format!("{:016x}", limit.identity.short()),
         "digest": format!("{:016x}", rules.digests()[index].0),
@@ -117,16 +150,14 @@ pub fn rule(instance: &impl Instance, index: usize) -> Option<Value> {
         "queue": queues::State::of(instance, &limit).map(|queue| queue.json()),
         "window_ms": window.map(|(ns, _)| ns / 1_000_000),
         "bucket_ms": window.map(|(_, ns)| ns / 1_000_000),
-        "mode": rule.mode_word(),
         "pace": extensions.pace_word(rule),
         "exact": Exactness::of(instance, index).map(|exact| exact.json()),
         "overdraft": extensions.overdraft != Overdraft::Off,
         "error_budget_ppm": rule.error_budget_ppm,
         "capacity_keys": limit.capacity(),
-        "counts": counts(limit.state.counts),
         "last_match_unix_s": instance.last_match_s(index),
-        "over_admission": limit.state.bound.as_ref().map(bound_json),
-    }))
+    });
+    Some(merged(status, others))
 }
 
 /// A rule's over-admission bound; null while gossip reports none.
@@ -148,7 +179,11 @@ pub fn flag(flag: &FlagState) -> Value {
 
 /// Undecided requests by cause.
 pub fn fail_open(tally: &Tally) -> Value {
-    Value::from_iter(Cause::ALL.map(|cause| (cause.name(), tally.of_cause(cause))))
+    by_cause(tally).into_json()
+}
+
+fn by_cause(tally: &Tally) -> BTreeMap<String, u64> {
+    BTreeMap::from(Cause::ALL.map(|cause| (cause.name().to_owned(), tally.of_cause(cause))))
 }
 
 /// The summed statistics of some tables; null for none.
@@ -164,13 +199,14 @@ pub fn tables<'a>(all: impl IntoIterator<Item = &'a TableStats>) -> Value {
     sums
 }
 
-fn counts(counts: RuleCounts) -> Value {
-    json!({
-        "allowed": counts.allowed,
-        "denied": counts.denied,
-        "would_deny": counts.would_deny,
-        "near_limit": counts.near_limit,
-        "hits": counts.hits,
-        "left_out": LEFT_OUT.into_iter().zip(counts.left_out).collect::<Value>(),
-    })
+fn counts(counts: RuleCounts) -> Counts {
+    let reasons = LEFT_OUT.into_iter().map(str::to_owned);
+    Counts {
+        allowed: counts.allowed,
+        denied: counts.denied,
+        would_deny: counts.would_deny,
+        near_limit: counts.near_limit,
+        hits: counts.hits,
+        left_out: reasons.zip(counts.left_out).collect(),
+    }
 }

@@ -9,12 +9,13 @@ use std::task::{Context, Poll, Waker};
 use gabion::admin::commands::{Controller, Store};
 use gabion::admin::{self, Admin, Descriptor, Request, Response};
 use gabion::driver::{monotonic_ns, DriverHandle};
+use gabion::internal::masking::has_credential_variable;
 use gabion::metrics::Scrape;
 use gabion::rule::{KeyHasher, Order, RuleIdx};
 use gabion::table::{Mem, RawMem};
 use serde_json::{json, Value};
 
-use crate::catalog::Catalog;
+use crate::catalog::{Bound, Catalog};
 use crate::mailbox::{Mailbox, Ticket};
 use crate::report::{Member, View};
 use crate::settings::Settings;
@@ -47,11 +48,20 @@ fn poll<T>(work: &mut Work<'_, T>) -> Poll<T> {
 /// Encodes a response for the mailbox. An oversized body is replaced; the status is kept.
 fn message(response: &Response) -> String {
     let text = format!("[{},{}]", response.status, response.body);
-    match text.len() > Mailbox::MESSAGE_BYTES {
-        true => {
-            json!([response.status, { "message": "the result is too long to show" }]).to_string()
-        }
-        false => text,
+    if text.len() > Mailbox::MESSAGE_BYTES {
+        let body = json!({ "message": "the result is too long to show" });
+        return json!([response.status, body]).to_string();
+    }
+    text
+}
+
+/// Whether a rule is a zone whose key has a variable that is named like a credential. Its entry is
+/// always called `key`.
+pub(crate) fn has_secret_key(bound: &Bound) -> bool {
+    let is_zone = matches!(&*bound.rule.domain, "limit_req" | "limit_conn");
+    match &bound.bindings[..] {
+        [only] if is_zone => has_credential_variable(&only.template),
+        _ => false,
     }
 }
 
@@ -74,12 +84,10 @@ impl Site {
 
     /// `None` when no worker runs a driver.
     pub(crate) fn mailbox(&self) -> Option<&Mailbox> {
-        let has_driver = self.settings.needs_driver() && !self.catalog.rules.is_empty();
-        self.shared
-            .as_ref()
-            .filter(|_| has_driver)?
-            .mailbox
-            .as_ref()
+        if !self.settings.needs_driver() || self.catalog.rules.is_empty() {
+            return None;
+        }
+        self.shared.as_ref()?.mailbox.as_ref()
     }
 
     /// Answers a request that changes nothing.
@@ -89,7 +97,8 @@ impl Site {
 
     fn execute(&self, request: Request, driver: Option<Arc<DriverHandle>>) -> Work<'_, Response> {
         Box::pin(async move {
-            let (view, gossips) = (self.view(), self.settings.bind.is_some());
+            let view = self.view();
+            let gossips = self.settings.bind.is_some();
             let controller = Controller::new(self, driver.as_deref(), gossips);
             let member = self.member(&view);
             admin::write(&member, controller, &request).await
@@ -125,8 +134,12 @@ impl Site {
         if let Some(question) = survey::question_in(text) {
             return Box::pin(survey::answer(driver, question));
         }
-        let mut request = Request::default();
-        (request.path, request.query) = serde_json::from_str(text).unwrap_or_default();
+        let (path, query) = serde_json::from_str(text).unwrap_or_default();
+        let request = Request {
+            path,
+            query,
+            ..Request::default()
+        };
         let write = self.execute(request, Some(driver));
         Box::pin(async { message(&write.await) })
     }
@@ -149,9 +162,12 @@ impl Site {
                     running.push((ticket, self.answer(&text, Arc::clone(driver))));
                 }
             }
-            running.retain_mut(|(ticket, work)| {
-                let answered = poll(work).map(|text| mailbox.answer(*ticket, &text));
-                answered.is_pending()
+            running.retain_mut(|(ticket, work)| match poll(work) {
+                Poll::Ready(text) => {
+                    mailbox.answer(*ticket, &text);
+                    false
+                }
+                Poll::Pending => true,
             });
             !running.is_empty()
         }
@@ -190,6 +206,14 @@ impl<M: Mem> Admin for Member<'_, M> {
 
     fn decode(&self, rule: usize, key: &[u8], value: &[u8]) -> Vec<u8> {
         key_text::decode(self.view.catalog, rule, key, value)
+    }
+
+    fn has_secret_key(&self, rule: usize) -> bool {
+        self.view
+            .catalog
+            .rules
+            .get(rule)
+            .is_some_and(has_secret_key)
     }
 
     fn explain(&self, domain: &str, descriptors: &[Descriptor], hits: u32) -> Value {

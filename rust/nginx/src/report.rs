@@ -6,10 +6,12 @@ use gabion::driver::{memory_bound, unpacked};
 use gabion::exact::report as exact;
 use gabion::in_flight::Usage;
 use gabion::instance::{FlagState, Instance, RuleState, State, Summary};
+use gabion::internal::admin::{rule_status, Reader};
 use gabion::internal::lookups;
+use gabion::internal::masking::Disclosure;
 use gabion::node::ownership::ExactStatus;
 use gabion::rule::policy::FlagSpec;
-use gabion::rule::{KeyHasher, RuleTable};
+use gabion::rule::{KeyHasher, RuleTable, Share};
 use gabion::sampling::Samples;
 use gabion::stats::Cause;
 use gabion::status;
@@ -20,6 +22,22 @@ use crate::catalog::{Bound, Catalog};
 use crate::settings::Settings;
 use crate::shared::Shared;
 use crate::zone::{Zone, STATS};
+
+/// The fields of a rule that `gabion_status` takes from the admin API as they are.
+const RULE_FIELDS: [&str; 12] = [
+    "name",
+    "domain",
+    "limiter",
+    "rule",
+    "limit",
+    "digest",
+    "over_admission",
+    "pace",
+    "exact",
+    "last_match_unix_s",
+    "in_flight",
+    "queue",
+];
 
 /// A configuration and its zones' memory, for reporting.
 pub struct View<'v, M: Mem> {
@@ -59,39 +77,52 @@ impl<M: Mem> View<'_, M> {
     /// Whether this instance has its lookups and its peers' counts, or has stopped waiting.
     pub fn is_ready(&self) -> bool {
         let idle = self.catalog.zones.iter().all(|zone| zone.rules.is_empty());
-        let posted = || self.zones.iter().flatten().next()?.posted(false).ok();
-        let is_caught_up = || posted().is_some_and(|state| state["ready"] == true);
-        (self.settings.bind.is_none() || idle || is_caught_up())
+        (self.settings.bind.is_none() || idle || self.is_caught_up())
             && !lookups::is_awaited(&self.catalog.table)
+    }
+
+    fn is_caught_up(&self) -> bool {
+        let posted = self.lead().and_then(|zone| zone.posted(false).ok());
+        posted.is_some_and(|state| state["ready"] == true)
+    }
+
+    /// The first zone with memory, where the gossip worker posts its status.
+    fn lead(&self) -> Option<&Zone<M>> {
+        self.zones.iter().flatten().next().map(Arc::as_ref)
     }
 
     /// The upper bound of the memory for counters: the zones, plus the heap of the one worker that
     /// runs gossip.
     pub(crate) fn memory(&self) -> Value {
         let (table_bytes, rules) = self.catalog.capacity_specs();
-        let (denied, shared) = match self.settings.lists_denials(&self.catalog.table) {
-            true => gabion::denied::memory_bound(&self.catalog.table),
-            false => (0, 0),
+        let (denied, shared) = if self.settings.lists_denials(&self.catalog.table) {
+            gabion::denied::memory_bound(&self.catalog.table)
+        } else {
+            (0, 0)
         };
-        let total_bytes = match self.settings.needs_driver() && !rules.is_empty() {
-            true => memory_bound(table_bytes, &rules, &self.settings.tunables) + denied + shared,
-            false => table_bytes + denied,
+        let total_bytes = if self.settings.needs_driver() && !rules.is_empty() {
+            memory_bound(table_bytes, &rules, &self.settings.tunables) + denied + shared
+        } else {
+            table_bytes + denied
         };
         json!({ "table_bytes": table_bytes, "total_bytes": total_bytes })
     }
 
     /// Every declared flag with its current setting.
     pub(crate) fn flag_states(&self) -> Vec<FlagState> {
-        let names = self.catalog.table.flags();
-        let set = |flag: &FlagSpec| {
-            let at = names.iter().position(|named| named.name == flag.name)?;
-            let place = self.catalog.flags.get(at)?;
-            let zone = self.zones.get(place.zone)?.as_ref()?;
-            zone.orders(usize::from(place.index), place.slot, place.name)
-                .share()
-        };
         let flags = self.settings.flags.iter();
-        flags.map(|flag| FlagState::new(flag, set(flag))).collect()
+        flags
+            .map(|flag| FlagState::new(flag, self.flag_override(flag)))
+            .collect()
+    }
+
+    fn flag_override(&self, flag: &FlagSpec) -> Option<Share> {
+        let names = self.catalog.table.flags();
+        let at = names.iter().position(|named| named.name == flag.name)?;
+        let place = self.catalog.flags.get(at)?;
+        let zone = self.zones.get(place.zone)?.as_ref()?;
+        zone.orders(usize::from(place.index), place.slot, place.name)
+            .share()
     }
 
     /// The attributes that rules use: bound ones with their templates, and derived ones.
@@ -123,14 +154,16 @@ impl<M: Mem> View<'_, M> {
 
     /// The state of the exact rules, from the one that the leader `posted` with its gossip status.
     fn exact(&self, posted: Option<Value>) -> Value {
-        let (lead, settings) = (self.zones.iter().flatten().next(), &self.settings.exact);
-        let Some(lead) = lead.filter(|_| settings.is_asking()) else {
-            return Value::Null;
+        let settings = &self.settings.exact;
+        let lead = match self.lead() {
+            Some(lead) if settings.is_asking() => lead,
+            _ => return Value::Null,
         };
-        let alone = || Some(lead.posted(true).ok()?.get_mut("exact")?.take());
         let timeout_ns = settings.timeout.for_claims(1, 0);
-        let starting = || exact::json(&ExactStatus::default(), lead.waits(), timeout_ns);
-        let mut state = posted.or_else(alone).unwrap_or_else(starting);
+        // Without gossip, only the zone has it. While the leader starts, nothing has.
+        let mut state = posted
+            .or_else(|| Some(lead.posted(true).ok()?.get_mut("exact")?.take()))
+            .unwrap_or_else(|| exact::json(&ExactStatus::default(), lead.waits(), timeout_ns));
         state["decisions"] = exact::decisions(lead.waits());
         state
     }
@@ -141,7 +174,7 @@ impl<M: Mem> View<'_, M> {
         let Some(bind) = self.settings.bind else {
             return Value::Null;
         };
-        let lead = self.zones.iter().flatten().next();
+        let lead = self.lead();
         let posted = lead.map_or(Err("there is no rule"), |zone| zone.posted(true));
         let mut state = posted.unwrap_or_else(|why| json!({ "state": why }));
         let (pid, takeovers) = lead.map(|zone| zone.leader()).unwrap_or_default();
@@ -182,8 +215,12 @@ impl<'a, M: Mem> Member<'a, M> {
     ) -> Self {
         let mut gossip = view.gossip();
         let [bounds, exact] = ["bounds", "exact"].map(|key| gossip.as_object_mut()?.remove(key));
-        let sizes = view.catalog.zones.iter().map(|zone| zone.rules.len());
-        let offsets = sizes.scan(0, |next, size| Some(std::mem::replace(next, *next + size)));
+        let mut offsets = Vec::new();
+        let mut next = 0;
+        for zone in &view.catalog.zones {
+            offsets.push(next);
+            next += zone.rules.len();
+        }
         Self {
             view,
             hasher,
@@ -191,16 +228,12 @@ impl<'a, M: Mem> Member<'a, M> {
             gossip,
             exact: view.exact(exact),
             bounds: bounds.unwrap_or_default(),
-            offsets: offsets.collect(),
+            offsets,
         }
     }
 
     pub(crate) fn driver_index(&self, rule: &Bound) -> usize {
         self.offsets[rule.zone] + usize::from(rule.index)
-    }
-
-    fn lead(&self) -> Option<&Zone<M>> {
-        self.view.zones.iter().flatten().next().map(Arc::as_ref)
     }
 
     /// The status fields that only nginx has.
@@ -211,7 +244,8 @@ impl<'a, M: Mem> Member<'a, M> {
             .filter(|(plan, _)| !plan.is_hidden())
             .map(|(plan, zone)| {
                 let mut shown = json!({ "name": plan.name, "bytes": plan.bytes });
-                if let Some((zone, kept)) = zone.as_ref().map(|zone| (zone, zone.kept())) {
+                if let Some(zone) = zone {
+                    let kept = zone.kept();
                     shown["node"] = format!("{:016x}", kept.node).into();
                     shown["incarnation"] = format!("{:016x}", kept.incarnation).into();
                     shown["session"] = kept.session.into();
@@ -234,12 +268,14 @@ impl<'a, M: Mem> Member<'a, M> {
 
     /// A rule with the fields that `gabion_status` had in release 0.1, and gabiond's counts.
     fn rule(&self, index: usize) -> Option<Value> {
-        let (mut all, bound) = (status::rule(self, index)?, &self.view.catalog.rules[index]);
+        let reader = match Disclosure::of(&self.view.settings.formatter) {
+            Disclosure::Shown => Reader::Trusted,
+            Disclosure::Masked | Disclosure::Hashed => Reader::Anonymous,
+        };
+        let mut all = rule_status(self, index, reader)?;
+        let bound = &self.view.catalog.rules[index];
         let mut rule = json!({ "identity": all["short"], "capacity": all["capacity_keys"] });
-        for key in "name domain limiter rule limit digest over_admission pace exact".split(' ') {
-            rule[key] = all[key].take();
-        }
-        for key in ["last_match_unix_s", "in_flight", "queue"] {
+        for key in RULE_FIELDS {
             rule[key] = all[key].take();
         }
         rule["local"] = self
@@ -276,7 +312,8 @@ impl<M: Mem> Instance for Member<'_, M> {
 
     fn rule_state(&self, index: usize) -> RuleState<'_, M> {
         let rule = &self.view.catalog.rules[index];
-        let (zone, at) = (self.view.zone_of(rule), usize::from(rule.index));
+        let zone = self.view.zone_of(rule);
+        let at = usize::from(rule.index);
         RuleState {
             table: zone.map(|zone| (&*zone.table, rule.index)),
             generation: zone.map_or(0, |zone| zone.era(at)),
@@ -286,13 +323,13 @@ impl<M: Mem> Instance for Member<'_, M> {
     }
 
     fn now_ns(&self) -> u64 {
-        let offset_ns = self.lead().map_or(0, Zone::offset_ns);
+        let offset_ns = self.view.lead().map_or(0, Zone::offset_ns);
         self.view.now_mono_ns.saturating_add_signed(offset_ns)
     }
 
     fn summary(&self) -> Summary {
         let view = self.view;
-        let saving = view.settings.state_file().and(self.lead());
+        let saving = view.settings.state_file().and(view.lead());
         let mut summary = Summary {
             uptime: self.shared.map(Shared::uptime).unwrap_or_default(),
             reloads: self.shared.map(Shared::reloads).unwrap_or_default(),

@@ -3,6 +3,8 @@
 
 use std::net::IpAddr;
 
+use super::error::ErrorCode;
+use super::routes::Method;
 use super::{Request, Response, TOKEN_HEADER};
 use crate::files::AdminToken;
 
@@ -34,17 +36,18 @@ pub struct Access<'a> {
 impl Access<'_> {
     /// The response to a request that is not allowed.
     pub fn refusal(&self, request: &Request) -> Option<Response> {
-        let (host, setting) = (request.host.as_deref(), self.setting);
+        let host = request.host.as_deref();
+        let setting = self.setting;
         // DNS rebinding lets a web page reach loopback, but under its own host name.
         if self.exposure == Exposure::Loopback && !host.is_none_or(is_local) {
             let error =
                 "this server is on loopback and accepts only an IP address or `localhost`; \
                          set the Host header accordingly";
-            return Some(Response::error(421, error));
+            return Some(Response::coded(421, ErrorCode::ForeignHost, error));
         }
         let is_read = ["GET", "HEAD", "OPTIONS"].contains(&&*request.method);
-        // That page lists keys in full, and they can be credentials.
-        if is_read && request.route() != ("usage", None) {
+        let read_route = request.route(Method::Get);
+        if is_read && !read_route.is_some_and(|route| route.spec().needs_token) {
             return None;
         }
         // No page of another origin can have a browser send the token.
@@ -58,7 +61,7 @@ impl Access<'_> {
                 "a web page of another origin may not change anything here; behind a proxy that \
                  changes the Host header, set {setting}"
             );
-            return Some(Response::error(403, error));
+            return Some(Response::coded(403, ErrorCode::CrossOrigin, error));
         }
         let error = match self.token {
             None if self.exposure != Exposure::Network => return None,
@@ -74,7 +77,11 @@ impl Access<'_> {
             Some(_) => 403,
             None => 401,
         };
-        Some(Response::error(status, error))
+        let code = match self.token {
+            Some(_) => ErrorCode::WrongToken,
+            None => ErrorCode::NoTokenFile,
+        };
+        Some(Response::coded(status, code, error))
     }
 
     pub(super) fn has_token(&self, request: &Request) -> bool {
@@ -99,8 +106,10 @@ pub(super) fn is_local(host: &str) -> bool {
 }
 
 fn is_same_origin(origin: &str, host: Option<&str>) -> bool {
-    let both = origin.split_once("://").zip(host);
-    both.is_some_and(|((_, authority), host)| authority.eq_ignore_ascii_case(host))
+    match (origin.split_once("://"), host) {
+        (Some((_, authority)), Some(host)) => authority.eq_ignore_ascii_case(host),
+        _ => false,
+    }
 }
 
 /// What follows the scheme in a request's authorization, if it has that scheme.

@@ -3,11 +3,12 @@
 use gabion_driver::{DriverHandle, OrderError};
 use gabion_node::Reach;
 use gabion_rule::policy::yaml::nearest;
-use gabion_rule::{flag_name, limiter_name, Order, Rule, RuleTable, Share};
+use gabion_rule::{flag_name, limiter_name, Order, RuleTable, Share};
 use thiserror::Error;
 
 use crate::control::Registry;
 use crate::instance::FlagState;
+use crate::internal::masking::masked_limiter;
 
 /// Why a command failed. Nothing changed, unless the message says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -99,30 +100,30 @@ impl<'a> Controller<'a> {
         limiter: &str,
         domain: Option<&str>,
     ) -> Result<Vec<Reset>, CommandError> {
-        let (rules, reach) = (rules.rules(), self.reach);
-        let wanted = |rule: &&Rule| domain.is_none_or(|domain| rule.domain == domain);
-        let mut domains: Vec<&str> = rules
+        let mut candidates = rules
+            .rules()
             .iter()
-            .filter(wanted)
-            .filter(|rule| rule.limiter == limiter)
+            .filter(|rule| domain.is_none_or(|domain| rule.domain == domain));
+        let mut domains: Vec<&str> = candidates
+            .clone()
+            .filter(|rule| rule.limiter == limiter || masked_limiter(rule) == limiter)
             .map(|rule| rule.domain.as_str())
             .collect();
         domains.sort_unstable();
         domains.dedup();
         if domains.is_empty() {
-            let names = rules
-                .iter()
-                .filter(wanted)
-                .map(|rule| rule.limiter.as_str());
+            let names = candidates.map(masked_limiter);
             return Err(CommandError::NoLimiter {
                 limiter: limiter.to_owned(),
                 in_domain: domain.map_or(String::new(), |domain| format!(" of domain {domain}")),
                 hint: hint(nearest(limiter, names)),
             });
         }
+        let masked = candidates.find(|rule| masked_limiter(rule) == limiter);
+        let whole = masked.map_or(limiter, |rule| &rule.limiter);
         let mut done = Vec::with_capacity(domains.len());
         for domain in domains {
-            let name = limiter_name(domain, limiter);
+            let name = limiter_name(domain, whole);
             let era = match self.driver {
                 Some(driver) => driver.raise_era(name).await?,
                 None => {
@@ -138,8 +139,11 @@ impl<'a> Controller<'a> {
                 era,
                 "the counters of a limiter were reset"
             );
-            let domain = domain.to_owned();
-            done.push(Reset { domain, era, reach });
+            done.push(Reset {
+                domain: domain.to_owned(),
+                era,
+                reach: self.reach,
+            });
         }
         Ok(done)
     }
@@ -170,26 +174,34 @@ impl<'a> Controller<'a> {
             }
         };
         let share = share.map_or_else(|| "default".to_owned(), |share| share.to_string());
-        let (scope, _) = describe(reach);
         tracing::info!(
             event = "flag_set",
             flag,
             share,
-            reach = scope,
+            reach = reach_name(reach),
             "a flag was set"
         );
         Ok(reach)
     }
 }
 
-/// A reach's name, and its description.
-pub(super) fn describe(reach: Reach) -> (&'static str, &'static str) {
+/// The `reach` of a reply.
+pub(super) fn reach_name(reach: Reach) -> &'static str {
     match reach {
-        Reach::Cluster => ("cluster", "here and, within moments, on every member"),
-        Reach::Local => ("local", "on this member only"),
+        Reach::Cluster => "cluster",
+        Reach::Local => "local",
     }
 }
 
-fn hint(near: Option<&str>) -> String {
+/// Where a change applies, for its message.
+pub(super) fn reach_text(reach: Reach) -> &'static str {
+    match reach {
+        Reach::Cluster => "here and, within moments, on every member",
+        Reach::Local => "on this member only",
+    }
+}
+
+/// Suggests a similar name, if there is one.
+pub(super) fn hint(near: Option<&str>) -> String {
     near.map_or(String::new(), |near| format!("; did you mean {near}?"))
 }

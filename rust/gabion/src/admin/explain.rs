@@ -1,5 +1,6 @@
 //! The `explain` page. A descriptor is a request's, or a key as the `keys` page shows it.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 
 use gabion_admit::Outcome;
@@ -9,23 +10,148 @@ use gabion_rule::{
 };
 use gabion_table::in_flight::Slots;
 use gabion_table::{Mem, Table};
-use serde_json::{json, Value};
 
-use super::known::{find, id, id_in, Known, Listed};
+use super::known::{ends_in_id, find, id, id_in, Known, Listed};
 use super::query::{parse_descriptor, parse_entry, Query};
 use super::reader::Reader;
-use super::unmask::sought;
+use super::reply::{
+    AppliedRule, Explained, ExplainedDescriptor, ExplainedRule, Json as _, SkippedRule,
+};
+use super::unmask::{is_masked, sought};
 use super::{Admin, Request, Response};
 use crate::denied::credential::credential_start;
 use crate::explain::Explanation;
 use crate::in_flight::Usage;
 use crate::instance::Limit;
-use crate::internal::masking::{masked_description, masked_text, MASK};
+use crate::internal::masking::{
+    masked_clauses, masked_description, masked_rule, masked_text, MASK,
+};
 use crate::pipeline::bans::Ban;
 use crate::pipeline::{Batch, Check, Descriptor, Rules, Store};
 
 /// The most descriptors that one request may have explained.
 const DESCRIPTORS_MAX: usize = 64;
+
+const OVER_LIMIT: &str = "OVER_LIMIT";
+const UNKNOWN: &str = "this member cannot tell the whole key from that text; write the key itself";
+
+/// One descriptor of the query.
+struct Asked<'a, M: Mem> {
+    entries: super::Descriptor,
+    /// The counters that are shown under its text, each with its rule.
+    shown: Vec<(Limit<'a, M>, Known)>,
+    /// Whether its text has a mask or an id in place of what a request would have.
+    is_opaque: bool,
+}
+
+impl<'a, M: Mem> Asked<'a, M> {
+    fn parse(
+        admin: &'a impl Admin<Mem = M>,
+        listed: &Listed,
+        reader: Reader,
+        domain: &str,
+        text: &[u8],
+    ) -> Result<Self, Response> {
+        let text = &*sought(admin, listed, reader, text);
+        let mut shown = Vec::new();
+        for limit in Limit::all(admin).filter(|limit| limit.domain == domain) {
+            let known = find(listed.keys(admin, &limit), text)
+                .or_else(|| counted_under_id(admin, &limit, reader, text));
+            if let Some(known) = known {
+                shown.push((limit, known));
+            }
+        }
+        let entries = match (parse_descriptor(text), parse_entry(text)) {
+            (Ok(entries), _) => entries,
+            // A shown value can hold a comma.
+            (Err(_), Some(entry)) if !shown.is_empty() => vec![entry],
+            (Err(error), _) => return Err(Response::error(400, error)),
+        };
+        let has_id = shown.iter().any(|(_, known)| ends_in_id(text, known.key));
+        Ok(Self {
+            entries,
+            shown,
+            is_opaque: has_id || is_masked(text),
+        })
+    }
+
+    /// Whether a rule's verdict may differ from that on the key which this descriptor stands for.
+    fn leaves_unknown(&self, explained: &ExplainedRule) -> bool {
+        if self
+            .shown
+            .iter()
+            .any(|(limit, _)| limit.name == explained.name())
+        {
+            return false;
+        }
+        match explained {
+            // A client can send stars of its own, and is then counted under them.
+            ExplainedRule::Applied(applied) if applied.used > 0 && self.has_stand_in(applied) => {
+                false
+            }
+            ExplainedRule::Applied(applied) => {
+                let counts_by = &applied.counts_by;
+                !counts_by
+                    .split_terminator(',')
+                    .all(|entry| self.has_plain(entry))
+            }
+            ExplainedRule::Skipped(skipped) => self
+                .stand_ins()
+                .any(|value| skipped.why.contains(&format!("\"{value}\""))),
+        }
+    }
+
+    /// Its values that have a mask or an id.
+    fn stand_ins(&self) -> impl Iterator<Item = Cow<'_, str>> {
+        let values = self.entries.iter().map(|(_, value)| value);
+        values
+            .filter(|value| is_stand_in(value))
+            .map(|value| String::from_utf8_lossy(value))
+    }
+
+    fn has_stand_in(&self, applied: &AppliedRule) -> bool {
+        let counts_by = &applied.counts_by;
+        self.stand_ins().any(|value| counts_by.contains(&*value))
+    }
+
+    /// Whether it has this `name=value`, without a mask or an id.
+    fn has_plain(&self, entry: &str) -> bool {
+        parse_entry(entry.as_bytes()).is_some_and(|entry| {
+            let (_, value) = &entry;
+            !is_stand_in(value) && self.entries.contains(&entry)
+        })
+    }
+
+    /// Whether it has exactly the entries of a rule's key.
+    fn is_key_of(&self, rule: &Rule) -> bool {
+        self.entries.len() == rule.descriptors.len()
+            && self
+                .entries
+                .iter()
+                .all(|(name, _)| rule.descriptors.iter().any(|own| own.key == *name))
+    }
+}
+
+fn is_stand_in(value: &[u8]) -> bool {
+    is_masked(value) || id_in(value).is_some()
+}
+
+/// The key whose id ends `text`, if this rule has counted it.
+fn counted_under_id<A: Admin>(
+    admin: &A,
+    limit: &Limit<'_, A::Mem>,
+    reader: Reader,
+    text: &[u8],
+) -> Option<Known> {
+    let (text, key) = id_in(text)?;
+    let (table, at) = limit.state.table?;
+    if table.read(at, key, admin.now_ns()).used == 0 {
+        return None;
+    }
+    let mut known = Known::new(key, text, 0);
+    known.hide_from(reader, admin, limit);
+    Some(known)
+}
 
 pub(super) fn page(
     admin: &impl Admin,
@@ -34,138 +160,177 @@ pub(super) fn page(
 ) -> Result<Response, Response> {
     let usage = "GET /explain?domain=edge&descriptor=route=api,user=alice, &hits=N";
     let query = Query::parse(request, &["domain", "descriptor", "hits"], usage)?;
-    let (texts, hits) = (
-        Vec::from_iter(query.all("descriptor")),
-        query.number("hits")?,
-    );
-    let (domain, hits) = match (query.one("domain")?, texts.len()) {
+    let texts = Vec::from_iter(query.all("descriptor"));
+    let hits = query.number("hits")?.unwrap_or(1);
+    let domain = match (query.one("domain")?, texts.len()) {
         (None, _) | (_, 0) => return Err(query.error("a domain and a descriptor are needed")),
-        (Some(domain), ..=DESCRIPTORS_MAX) => (domain, hits.unwrap_or(1)),
+        (Some(domain), ..=DESCRIPTORS_MAX) => domain,
         _ => return Err(query.error(&format!("more than {DESCRIPTORS_MAX} descriptors"))),
     };
     let listed = Listed::of(admin).seen_by(reader);
-    let mut descriptors = Vec::new();
-    let mut shown = Vec::new();
-    for (at, text) in texts.into_iter().enumerate() {
-        let text = &*sought(admin, reader, text);
-        let before = shown.len();
-        for limit in Limit::all(admin).filter(|limit| limit.domain == domain) {
-            let known = find(listed.keys(admin, &limit), text).or_else(|| {
-                let (text, key) = id_in(text)?;
-                let (table, at) = limit.state.table?;
-                let mut known = Known::new(key, text, 0);
-                known.hide_from(reader, limit.rule);
-                (table.read(at, key, admin.now_ns()).used > 0).then_some(known)
-            });
-            shown.extend(known.map(|known| (at, limit, known)));
+    let mut all = Vec::new();
+    for text in texts {
+        all.push(Asked::parse(admin, &listed, reader, domain, text)?);
+    }
+    let descriptors = Vec::from_iter(all.iter().map(|asked| asked.entries.clone()));
+    let json = admin.explain(domain, &descriptors, hits);
+    let Ok(mut explained) = Explained::from_json(&json) else {
+        // An adapter of another project has a form of its own.
+        return Ok(Response::reply(json));
+    };
+    for (descriptor, asked) in explained.descriptors.iter_mut().zip(&all) {
+        if asked.is_opaque {
+            mark_unknown(descriptor, asked);
+            // They describe the counter of the mask itself.
+            explained.answer.headers.clear();
         }
-        // A shown value can hold a comma.
-        let whole = || parse_entry(text).filter(|_| shown.len() > before);
-        let parsed = parse_descriptor(text).or_else(|error| Ok(vec![whole().ok_or(error)?]));
-        descriptors.push(parsed.map_err(|error: String| Response::error(400, error))?);
-    }
-    let mut explanation = admin.explain(domain, &descriptors, hits);
-    if reader != Reader::Trusted {
-        mask_credentials(&mut explanation, &descriptors);
-    }
-    for (at, limit, known) in shown {
-        let names = descriptors[at].iter().map(|(name, _)| &**name);
-        let is_whole = limit.rule.is_some_and(|rule| {
-            names.clone().count() == rule.descriptors.len()
-                && names
-                    .clone()
-                    .all(|name| rule.descriptors.iter().any(|own| own.key == name))
-        });
-        add_key(
-            &mut explanation,
-            (at, is_whole),
-            admin,
-            (&limit, &known),
-            hits,
-        );
-    }
-    crate::exact::report::name_owners(&mut explanation, admin);
-    Ok(Response::json(200, &explanation))
-}
-
-/// Masks the descriptors, and the keys that follow from them: a lookup can give a credential.
-fn mask_credentials(explanation: &mut Value, descriptors: &[super::Descriptor]) {
-    let explained = explanation
-        .get_mut("descriptors")
-        .and_then(Value::as_array_mut);
-    for (own, given) in explained.into_iter().flatten().zip(descriptors) {
-        mask_field(own, "descriptor", given);
-        for rule in own["rules"].as_array_mut().into_iter().flatten() {
-            mask_field(rule, "counts_by", given);
-            if let Some(why) = rule["why"].as_str() {
-                rule["why"] = masked_reason(why, given).into();
+        if reader != Reader::Trusted {
+            mask_request(descriptor, &asked.entries);
+        }
+        for (limit, known) in &asked.shown {
+            let is_key = limit.rule.is_some_and(|rule| asked.is_key_of(rule));
+            if add_key(&mut descriptor.rules, admin, limit, known, is_key, hits) {
+                explained.answer.code = OVER_LIMIT.to_owned();
             }
         }
+        if reader != Reader::Trusted {
+            mask_rules(descriptor, admin.rules(), domain);
+        }
+    }
+    let mut json = explained.into_json();
+    crate::exact::report::name_owners(&mut json, admin);
+    Ok(Response::reply(json))
+}
+
+/// Withdraws the verdicts that would need the key's whole text.
+fn mark_unknown(descriptor: &mut ExplainedDescriptor, asked: &Asked<'_, impl Mem>) {
+    for explained in &mut descriptor.rules {
+        if asked.leaves_unknown(explained) {
+            *explained = ExplainedRule::Skipped(SkippedRule {
+                rule: explained.name().to_owned(),
+                why: UNKNOWN.to_owned(),
+                unknown: Some(true),
+            });
+        }
     }
 }
 
-/// Why a rule does not apply. That quotes both the rule's values and the request's.
-fn masked_reason(why: &str, given: &super::Descriptor) -> String {
-    let mut why = masked_description(why);
+/// Masks the descriptor, and the keys that follow from it: a lookup can give a credential.
+fn mask_request(descriptor: &mut ExplainedDescriptor, given: &super::Descriptor) {
+    mask_entries(&mut descriptor.descriptor, given);
+    for explained in &mut descriptor.rules {
+        match explained {
+            ExplainedRule::Applied(applied) => mask_entries(&mut applied.counts_by, given),
+            ExplainedRule::Skipped(skipped) => skipped.why = masked_quotes(&skipped.why, given),
+        }
+    }
+}
+
+fn mask_entries(text: &mut String, given: &super::Descriptor) {
+    let masked = masked_text(text, |name| {
+        given.iter().any(|(own, _)| own == name.as_bytes())
+    });
+    if let Some(masked) = masked {
+        *text = masked;
+    }
+}
+
+/// Masks the values that a reason quotes: those of the request, and those derived from them.
+fn masked_quotes(why: &str, given: &super::Descriptor) -> String {
+    let mut why = why.to_owned();
     for (name, value) in given {
         if credential_start(name, value).is_some() {
             let quoted = format!("\"{}\"", String::from_utf8_lossy(value));
             why = why.replace(&quoted, &format!("\"{MASK}\""));
         }
     }
-    why
+    let mut parts = Vec::from_iter(why.split('"'));
+    for quoted in parts.iter_mut().skip(1).step_by(2) {
+        if credential_start(b"", quoted.as_bytes()).is_some() {
+            *quoted = MASK;
+        }
+    }
+    parts.join("\"")
 }
 
-fn mask_field(object: &mut Value, field: &str, given: &super::Descriptor) {
-    let is_name = |name: &str| given.iter().any(|(own, _)| own == name.as_bytes());
-    if let Some(masked) = object[field]
-        .as_str()
-        .and_then(|text| masked_text(text, is_name))
-    {
-        object[field] = masked.into();
+/// Masks the values that the rules themselves name.
+fn mask_rules(descriptor: &mut ExplainedDescriptor, rules: &RuleTable, domain: &str) {
+    for explained in &mut descriptor.rules {
+        let index = rules.by_name(domain, explained.name());
+        // A reload can have removed the rule meanwhile.
+        let found = index.and_then(|index| Some((rules.rule(index)?, rules.extensions(index))));
+        match explained {
+            ExplainedRule::Applied(applied) => {
+                applied.r#as = match found {
+                    Some((rule, extensions)) => masked_rule(rule, extensions),
+                    None => masked_description(&applied.r#as),
+                };
+            }
+            ExplainedRule::Skipped(skipped) => {
+                skipped.why = match found {
+                    Some((rule, _)) => masked_clauses(&skipped.why, rule),
+                    None => masked_description(&skipped.why),
+                };
+            }
+        }
     }
 }
 
 /// Whether a request needs other attributes than the key that is shown for it.
 fn needs_more(rule: &Rule, rules: &RuleTable) -> bool {
-    let mut derived = rules.attributes().attributes().iter();
-    let is_key = |name: &str| {
-        rule.descriptors
-            .iter()
-            .any(|own| own.key == name.as_bytes())
-    };
-    rule.matching == Matching::Request
-        && (!rule.only_if.is_empty() || derived.any(|attribute| is_key(&attribute.name)))
+    let has_derived_key = rules.attributes().attributes().iter().any(|attribute| {
+        let name = attribute.name.as_bytes();
+        rule.descriptors.iter().any(|part| part.key == name)
+    });
+    rule.matching == Matching::Request && (!rule.only_if.is_empty() || has_derived_key)
 }
 
-/// Describes the counter that descriptor `at` shows, unless the explanation does already.
-/// `is_whole` if the descriptor has the entries of the rule's key.
+/// Describes a counter that a descriptor shows, unless the explanation does already. `is_key` if
+/// the descriptor has the entries of the rule's key. Returns whether this adds a denial.
 fn add_key<A: Admin>(
-    explanation: &mut Value,
-    (at, is_whole): (usize, bool),
+    rules: &mut Vec<ExplainedRule>,
     admin: &A,
-    (limit, known): (&Limit<'_, A::Mem>, &Known),
+    limit: &Limit<'_, A::Mem>,
+    known: &Known,
+    is_key: bool,
     hits: u32,
-) -> Option<()> {
-    let rules = explanation["descriptors"][at]["rules"].as_array_mut()?;
-    if limit.rule.is_none() {
-        let (described, is_denied) = preview_override(admin, limit, known, hits)?;
-        rules.push(described);
-        return is_denied.then(|| explanation["answer"]["code"] = "OVER_LIMIT".into());
+) -> bool {
+    let Some(rule) = limit.rule else {
+        let Some(preview) = preview_override(admin, limit, known, hits) else {
+            return false;
+        };
+        rules.push(ExplainedRule::Applied(Box::new(preview.applied)));
+        return preview.is_denied;
+    };
+    let Some(explained) = rules.iter_mut().find(|own| own.name() == limit.name) else {
+        return false;
+    };
+    if matches!(explained, ExplainedRule::Applied(applied) if applied.key == id(known.key)) {
+        return false;
     }
-    let found = rules.iter_mut().find(|rule| rule["rule"] == *limit.name)?;
-    if found["key"] == id(known.key) {
-        return None;
+    let Some(preview) = preview(admin, limit, known, hits) else {
+        return false;
+    };
+    match explained {
+        ExplainedRule::Skipped(skipped) if is_key && !needs_more(rule, admin.rules()) => {
+            if preview.is_denied {
+                let verdict = preview.applied.verdict;
+                skipped.why +=
+                    &format!("; where it does apply, this key is OVER_LIMIT ({verdict})");
+            }
+            false
+        }
+        _ => {
+            *explained = ExplainedRule::Applied(Box::new(preview.applied));
+            preview.is_denied
+        }
     }
-    let (described, is_denied) = preview(admin, limit, known, hits)?;
-    if found["applies"] == true || !is_whole || needs_more(limit.rule?, admin.rules()) {
-        *found = described;
-        is_denied.then(|| explanation["answer"]["code"] = "OVER_LIMIT".into())
-    } else {
-        let (why, verdict) = (found["why"].as_str()?, described["verdict"].as_str()?);
-        let note = format!("{why}; where it does apply, this key is OVER_LIMIT ({verdict})");
-        is_denied.then(|| found["why"] = note.into())
-    }
+}
+
+/// One rule's verdict on a key.
+struct Preview {
+    applied: AppliedRule,
+    is_denied: bool,
 }
 
 /// As [`preview`], for a key of the limit overrides.
@@ -174,53 +339,69 @@ fn preview_override<A: Admin>(
     limit: &Limit<'_, A::Mem>,
     known: &Known,
     hits: u32,
-) -> Option<(Value, bool)> {
+) -> Option<Preview> {
     let (table, at) = limit.state.table?;
     let verdict = table.net_verdict(at, known.key, (hits, known.limit), admin.now_ns())?;
-    let (reading, is_denied) = (verdict.reading, verdict.outcome == Outcome::Denied);
-    let described = json!({
-        "rule": limit.name,
-        "applies": true,
-        "as": "the limit override that the caller sends",
-        "key": id(known.key),
-        "counts_by": known.text,
-        "hits": hits,
-        "limit": reading.limit,
-        "used": reading.used,
-        "remaining": reading.remaining,
-        "reset_seconds": reading.reset_ns.div_ceil(1_000_000_000),
-        "verdict": if is_denied { "denies" } else { "allows" },
-    });
-    Some((described, is_denied))
+    let reading = verdict.reading;
+    let is_denied = verdict.outcome == Outcome::Denied;
+    let applied = AppliedRule {
+        rule: limit.name.to_string(),
+        r#as: "the limit override that the caller sends".to_owned(),
+        key: id(known.key),
+        counts_by: known.text.clone(),
+        hits: hits.into(),
+        limit: reading.limit.into(),
+        used: reading.used,
+        remaining: reading.remaining.into(),
+        reset_seconds: reading.reset_ns.div_ceil(1_000_000_000),
+        verdict: if is_denied { "denies" } else { "allows" }.to_owned(),
+        tier_by: None,
+        on_share: None,
+        overdraft: None,
+        over_admission: None,
+        exact: None,
+    };
+    Some(Preview { applied, is_denied })
 }
 
-/// One rule's verdict on a key, and whether it denies.
+/// The limit of a key's tier, or the burst of its nginx location.
+fn own_limit(rule: &Rule, known: &Known) -> Option<u32> {
+    let has_tiers = rule.tiers.is_some();
+    let may_differ = has_tiers || rule.algorithm.burst().is_some();
+    let recorded = own_limits::kept_of(rule, known.limit);
+    if may_differ && recorded > 0 && rule.unit() == 1 {
+        Some(recorded)
+    } else if has_tiers {
+        Some(own_limits::kept_of(rule, rule.algorithm.limit()))
+    } else {
+        None
+    }
+}
+
 fn preview<A: Admin>(
     admin: &A,
     limit: &Limit<'_, A::Mem>,
     known: &Known,
     hits: u32,
-) -> Option<(Value, bool)> {
-    let (rule, rules) = (limit.rule?, admin.rules());
+) -> Option<Preview> {
+    let rule = limit.rule?;
+    let rules = admin.rules();
+    let (hasher, _) = admin.locate(limit.index)?;
     let counter = Counter {
         limit,
         rules,
-        hasher: admin.locate(limit.index)?.0,
+        hasher,
         slots: admin.slots(),
         is_shared: known.scope.is_none_or(|scope| scope.is_shared()),
     };
-    // That of its tier, or the burst of its nginx location.
-    let has_own_limit = rule.tiers.is_some() || rule.algorithm.burst().is_some();
     let applies = Applies {
         rule: limit.index.try_into().ok()?,
         key: known.key,
-        limit: Some(own_limits::kept_of(rule, known.limit))
-            .filter(|own| *own > 0 && has_own_limit && rule.unit() == 1)
-            .or(rule
-                .tiers
-                .as_ref()
-                .map(|_| own_limits::kept_of(rule, rule.algorithm.limit()))),
-        counted: (rule.charge.as_ref()).map_or(Counted::Now, |_| Counted::Read),
+        limit: own_limit(rule, known),
+        counted: match rule.charge {
+            Some(_) => Counted::Read,
+            None => Counted::Now,
+        },
     };
     let mut batch = Batch::default();
     batch.select(
@@ -240,9 +421,12 @@ fn preview<A: Admin>(
         summary,
         bound: &|index, _| crate::status::bound(admin, index),
     };
-    let mut described = explanation.applies(rule, Descriptor(&[]), summary.findings().next()?);
-    described["counts_by"] = known.text.as_str().into();
-    Some((described, summary.denied))
+    let mut applied = explanation.applies(rule, Descriptor(&[]), summary.findings().next()?);
+    applied.counts_by.clone_from(&known.text);
+    Some(Preview {
+        applied,
+        is_denied: summary.denied,
+    })
 }
 
 /// The counters of one rule, for the pipeline.
@@ -280,7 +464,8 @@ impl<M: Mem> Store for Counter<'_, M> {
     type Mem = M;
 
     fn counters(&self, _: u16) -> Option<&Table<M>> {
-        Some(self.limit.state.table?.0)
+        let (table, _) = self.limit.state.table?;
+        Some(table)
     }
 
     fn legacy_key(&self, _: &Check) -> Option<Key> {

@@ -8,17 +8,19 @@ use gabion_rule::internal::own_limits;
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{Key, Rule};
 use gabion_table::Mem;
-use serde_json::{json, Value};
 
+use super::error::ErrorCode;
 use super::known::{Known, Listed};
 use super::query::Query;
 use super::reader::Reader;
+use super::reply::{Coverage, KeyList, ListedKey, RuleKeys};
 use super::target::reference;
-use super::usage::most_of_listed;
+use super::usage::{quota_of_listed, Quota};
 use super::{Admin, Request, Response};
 use crate::in_flight::Usage;
 use crate::instance::{Instance, Limit};
-use crate::internal::survey::{coverage, Question, Survey};
+use crate::internal::masking::masked_limiter;
+use crate::internal::survey::{Question, Survey};
 use crate::sampling::HALF_LIFE_S;
 use crate::status::{self, Streamed};
 
@@ -50,18 +52,25 @@ enum Load {
     Member,
 }
 
+/// A rule whose name is masked also answers to the whole one, which is that of its limiter.
+fn is_named(rule: &Rule, name: &str) -> bool {
+    rule.name == name || (rule.limiter == name && masked_limiter(rule) != name)
+}
+
 /// The limits that a query selects. Overrides belong to every domain, and are selected by name.
 pub(super) fn select<'a, I: Instance>(
     instance: &'a I,
     query: &'a Query,
     overrides: bool,
 ) -> Result<impl Iterator<Item = Limit<'a, I::Mem>> + Clone, Response> {
-    let (name, domain) = (query.one("rule")?, query.one("domain")?);
+    let name = query.one("rule")?;
+    let domain = query.one("domain")?;
     let selected = Limit::all(instance).filter(move |limit| match limit.rule {
         Some(rule) => {
-            name.is_none_or(|n| n == rule.name) && domain.is_none_or(|d| d == rule.domain)
+            name.is_none_or(|name| is_named(rule, name))
+                && domain.is_none_or(|domain| domain == rule.domain)
         }
-        None => overrides && name.map_or(domain.is_none(), |n| n == limit.name),
+        None => overrides && name.map_or(domain.is_none(), |name| name == limit.name),
     });
     if name.or(domain).is_none() || selected.clone().next().is_some() {
         return Ok(selected);
@@ -69,20 +78,26 @@ pub(super) fn select<'a, I: Instance>(
     let names = instance.rules().rules().iter().map(|rule| &*rule.name);
     let hint = name.and_then(|name| nearest(name, names).filter(|near| *near != name));
     let hint = hint.map_or(String::new(), |name| format!(", did you mean `{name}`?"));
-    let advice = match name.is_some_and(|name| name.starts_with("override:")) {
-        true => "limit overrides are under `overrides` in GET /snapshot",
-        false => "GET /rules lists all",
+    let advice = if name.is_some_and(|name| name.starts_with("override:")) {
+        "limit overrides are under `overrides` in GET /snapshot"
+    } else {
+        "GET /rules lists all"
     };
     let error = format!("no rule has that name and domain{hint}; {advice}");
-    Err(Response::error(404, error))
+    Err(Response::coded(404, ErrorCode::UnknownRule, error))
 }
 
-pub(super) fn rules(instance: &impl Instance, request: &Request) -> Result<Response, Response> {
-    let (query, now_ns) = (parse(request)?, instance.now_ns());
+pub(super) fn rules(
+    instance: &impl Instance,
+    request: &Request,
+    reader: Reader,
+) -> Result<Response, Response> {
+    let query = parse(request)?;
+    let now_ns = instance.now_ns();
     let selected = select(instance, &query, false)?;
     let rows_max = Limit::scan_budget(selected.clone(), now_ns);
     let rules = selected.filter_map(|limit| {
-        let mut rule = status::rule(instance, limit.index)?;
+        let mut rule = status::rule_for(instance, limit.index, reader)?;
         rule["live_keys"] = limit.live_keys(now_ns, rows_max).into();
         rule["live_keys_exact"] =
             (rows_max >= limit.capacity() || !limit.needs_scan(now_ns)).into();
@@ -97,17 +112,19 @@ pub(super) fn rules(instance: &impl Instance, request: &Request) -> Result<Respo
 pub(super) fn used(
     limit: &Limit<'_, impl Mem>,
     slots: Option<&Usage>,
-    (key, scale): (Key, Option<u32>),
+    key: Key,
+    scale: Option<u32>,
     now_ns: u64,
 ) -> Option<u64> {
-    let ((table, at), unit) = (limit.state.table?, limit.rule.map_or(1, Rule::unit));
+    let (table, at) = limit.state.table?;
+    let unit = limit.rule.map_or(1, Rule::unit);
     let charged = table.read(at, key, now_ns).used;
-    let units = charged.saturating_sub(table.refunded(at, key, now_ns));
-    let units = units + slots.map_or(0, |slots| slots.of_key(key));
-    let [rest, refunded] =
-        [key, key.refunds()].map(|key| u64::from(table.remainder(at, key, now_ns)));
+    let held = slots.map_or(0, |slots| slots.of_key(key));
+    let units = charged.saturating_sub(table.refunded(at, key, now_ns)) + held;
+    let remainder = u64::from(table.remainder(at, key, now_ns));
+    let refunded_remainder = u64::from(table.remainder(at, key.refunds(), now_ns));
+    let used = (units * u64::from(unit) + remainder).saturating_sub(refunded_remainder);
     let scale = scale.or(limit.rule.map(own_limits::default_scale));
-    let used = (units * u64::from(unit) + rest).saturating_sub(refunded);
     Some(used.div_ceil(scale.unwrap_or(1).max(1).into()))
 }
 
@@ -128,18 +145,33 @@ impl Listing {
             Listing::Busiest => top.unwrap_or(KEYS_SHOWN),
             _ => 0,
         };
-        let rank = |known: &Known| known.rank.filter(|rank| *rank < busiest);
         keys.retain(|known| match self {
             Listing::Banned => known.banned_for_ms.is_some(),
             Listing::Exempt => known.exempt_for_ms.is_some(),
-            _ => rank(known).is_some() || known.scope.is_some(),
+            _ => known.rank.is_some_and(|rank| rank < busiest) || known.scope.is_some(),
         });
         keys.sort_by_cached_key(|known| {
             let weight = Reverse((known.banned_for_ms.is_some(), known.denials));
-            (rank(known).unwrap_or(busiest), weight, known.text.clone())
+            let rank = known.rank.map_or(busiest, |rank| rank.min(busiest));
+            (rank, weight, known.text.clone())
         });
         keys.truncate(top.unwrap_or(busiest + DENIED_SHOWN));
     }
+}
+
+/// The quota that a key's sample or denial has recorded, or else its rule's.
+fn recorded_quota(rule: Option<&Rule>, known: &Known) -> Quota {
+    let most = match (rule, known.limit) {
+        (Some(rule), 0 | u32::MAX) => rule.full_limit(),
+        (_, own) => own.into(),
+    };
+    let scale = match rule {
+        Some(rule) if own_limits::is_scaled(rule) && known.limit > 0 => {
+            Some(own_limits::kept_of(rule, known.limit))
+        }
+        _ => None,
+    };
+    Quota { most, scale }
 }
 
 pub(super) fn item<A: Admin>(
@@ -147,27 +179,47 @@ pub(super) fn item<A: Admin>(
     limit: &Limit<'_, A::Mem>,
     known: &Known,
     now_ms: u64,
-) -> Value {
-    let scaled = limit.rule.filter(|rule| own_limits::is_scaled(rule));
-    let scaled = scaled.filter(|_| known.limit > 0);
-    let scale = scaled.map(|rule| own_limits::kept_of(rule, known.limit));
-    let is_the_rules = [0, u32::MAX].contains(&known.limit);
-    let most = (limit.rule.filter(|_| is_the_rules)).map_or(known.limit.into(), Rule::full_limit);
-    let (most, scale) = most_of_listed(admin, limit, known).unwrap_or((most, scale));
+) -> ListedKey {
+    let quota =
+        quota_of_listed(admin, limit, known).unwrap_or_else(|| recorded_quota(limit.rule, known));
     let age_s = now_ms.saturating_sub(known.denied_ms) / 1_000;
-    json!({
-        "key": known.text,
-        "hits": known.hits.max(known.denials),
-        "hits_error": known.hits_error,
-        "over_limit": known.denials,
-        "last_denied_s": (known.denials > 0).then_some(age_s),
-        "banned_s": known.banned_for_ms.map(|ms| ms.div_ceil(1_000)),
-        "exempt_s": known.exempt_for_ms.map(|ms| ms.div_ceil(1_000)),
-        "by_hand": known.is_manual,
-        "dry_run": known.scope.is_some_and(Scope::is_dry_run),
-        "used": used(limit, admin.slots().as_ref(), (known.key, scale), admin.now_ns()),
-        "limit": most,
-    })
+    let slots = admin.slots();
+    ListedKey {
+        key: known.text.clone(),
+        hits: known.hits.max(known.denials),
+        hits_error: known.hits_error,
+        over_limit: known.denials,
+        last_denied_s: (known.denials > 0).then_some(age_s),
+        banned_s: known.banned_for_ms.map(|ms| ms.div_ceil(1_000)),
+        exempt_s: known.exempt_for_ms.map(|ms| ms.div_ceil(1_000)),
+        by_hand: Some(known.is_manual),
+        dry_run: known.scope.is_some_and(Scope::is_dry_run),
+        used: used(
+            limit,
+            slots.as_ref(),
+            known.key,
+            quota.scale,
+            admin.now_ns(),
+        ),
+        limit: quota.most,
+    }
+}
+
+/// The peers that a survey lacks, by reason, with the number of members.
+pub(super) fn coverage(survey: &Survey) -> Coverage {
+    Coverage {
+        count: survey.peers as u64 + 1,
+        no_answer: peers_with(survey, Gap::NoAnswer),
+        earlier_release: peers_with(survey, Gap::EarlierRelease),
+        no_samples: peers_with(survey, Gap::NoSamples),
+        other_secret: peers_with(survey, Gap::OtherSecret),
+    }
+}
+
+/// The addresses of the peers whose keys are missing for this reason.
+pub(super) fn peers_with(survey: &Survey, gap: Gap) -> Vec<String> {
+    let peers = survey.gaps.iter().filter(|(_, own)| *own == gap);
+    peers.map(|(address, _)| address.to_string()).collect()
 }
 
 /// What to ask the peers for a page of the busiest keys; `None` if the request is faulty, or is
@@ -211,37 +263,58 @@ pub(super) fn keys(
     if samples.is_none() && listing == Listing::Busiest && unsampled.count() == survey.peers {
         let error = "keys are not sampled on this member: observe.keys is false, or \
                      Builder::sample_keys was not called";
-        return Err(Response::error(404, error));
+        return Err(Response::coded(404, ErrorCode::NotSampled, error));
     }
     let listed = Listed::of(admin).with(survey).seen_by(reader);
-    let rules = select(admin, &query, listing != Listing::Busiest || named)?.filter_map(|limit| {
-        let mut keys = listed.keys(admin, &limit);
-        let count = |has: fn(&Known) -> bool| keys.iter().filter(|known| has(known)).count();
-        let mut rule = json!({
-            "rule": limit.name,
-            "domain": limit.domain,
-            "keys_held": keys.len(),
-            "keys_denied": count(|known| known.scope.is_some()),
-            "keys_banned": count(|known| known.banned_for_ms.is_some()),
-        });
-        let is_wanted = named || listing == Listing::Busiest && !keys.is_empty();
-        listing.arrange(&mut keys, top);
-        for known in keys.iter_mut().filter(|known| known.is_hearsay) {
-            known.text = reference(admin, &limit, known);
+    let mut rules = Vec::new();
+    for limit in select(admin, &query, listing != Listing::Busiest || named)? {
+        let rule = keys_of_rule(admin, &limit, &listed, listing, top);
+        let has_busiest = listing == Listing::Busiest && rule.keys_held > 0;
+        if named || has_busiest || !rule.keys.is_empty() {
+            rules.push(rule);
         }
-        let items = keys.iter();
-        rule["keys"] = (items.map(|known| item(admin, &limit, known, listed.now_ms))).collect();
-        (is_wanted || !keys.is_empty()).then_some(rule)
-    });
-    let mut page = json!({"denied_within_s": RECENT_MS / 1_000, "rules": rules.collect::<Value>()});
-    if load == Load::Cluster {
-        page["members"] = coverage(survey);
     }
+    let mut page = KeyList {
+        denied_within_s: RECENT_MS / 1_000,
+        rules,
+        members: (load == Load::Cluster).then(|| coverage(survey)),
+        sample_every: None,
+        half_life_s: None,
+        values: None,
+    };
     if let Some(samples) = samples {
         let is_shown = samples.formatter.shows_values();
-        page["sample_every"] = samples.every.into();
-        page["half_life_s"] = HALF_LIFE_S.into();
-        page["values"] = if is_shown { "shown" } else { "hashed" }.into();
+        page.sample_every = Some(samples.every.into());
+        page.half_life_s = Some(HALF_LIFE_S);
+        page.values = Some(if is_shown { "shown" } else { "hashed" }.to_owned());
     }
-    Ok(Response::json(200, &page))
+    Ok(Response::reply(page))
+}
+
+fn keys_of_rule<A: Admin>(
+    admin: &A,
+    limit: &Limit<'_, A::Mem>,
+    listed: &Listed,
+    listing: Listing,
+    top: Option<usize>,
+) -> RuleKeys {
+    let mut keys = listed.keys(admin, limit);
+    let denied = keys.iter().filter(|known| known.scope.is_some());
+    let banned = keys.iter().filter(|known| known.banned_for_ms.is_some());
+    let mut rule = RuleKeys {
+        rule: limit.name.to_string(),
+        domain: limit.domain.to_owned(),
+        keys_held: keys.len() as u64,
+        keys_denied: denied.count() as u64,
+        keys_banned: banned.count() as u64,
+        keys: Vec::new(),
+    };
+    listing.arrange(&mut keys, top);
+    for mut known in keys {
+        if known.is_only_surveyed {
+            known.text = reference(admin, limit, &known);
+        }
+        rule.keys.push(item(admin, limit, &known, listed.now_ms));
+    }
+    rule
 }

@@ -2,12 +2,12 @@
 //! Finds the counter that an operator means by a key's text.
 
 use std::cmp::Reverse;
-use std::collections::btree_map::{BTreeMap, Entry as Slot};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use gabion_rule::denied::Scope;
 use gabion_rule::internal::manual::{Kind, Manual};
-use gabion_rule::{Key, Mode, Rule};
+use gabion_rule::{Key, KeyHasher, Mode};
 use gabion_table::denied::Entry;
 use gabion_wire::internal::BusyKey;
 
@@ -33,7 +33,7 @@ pub(super) struct Known {
     pub(super) hits: u64,
     pub(super) hits_error: u64,
     /// Whether only a survey tells of it, so that a command cannot find it by its text.
-    pub(super) is_hearsay: bool,
+    pub(super) is_only_surveyed: bool,
     /// Its recent denials at all members.
     pub(super) denials: u64,
     pub(super) denied_ms: u64,
@@ -55,7 +55,7 @@ impl Known {
             rank: None,
             hits: 0,
             hits_error: 0,
-            is_hearsay: false,
+            is_only_surveyed: false,
             denials: 0,
             denied_ms: 0,
             banned_for_ms: None,
@@ -65,38 +65,87 @@ impl Known {
         }
     }
 
+    /// A key whose text is encrypted. The text stays empty if it cannot be read.
+    fn unsealed(hasher: Option<&KeyHasher>, key: Key, sealed: &[u8], limit: u32) -> Self {
+        let text = hasher.and_then(|hasher| unseal(hasher, key, sealed));
+        Known::new(key, text.unwrap_or_default(), limit)
+    }
+
     /// Replaces its text if the reader may not see it.
-    pub(super) fn hide_from(&mut self, reader: Reader, rule: Option<&Rule>) {
-        if let Some(substitute) = reader.substitute(&self.text, self.key, rule) {
+    pub(super) fn hide_from<A: Admin>(
+        &mut self,
+        reader: Reader,
+        admin: &A,
+        limit: &Limit<'_, A::Mem>,
+    ) {
+        if let Some(substitute) = reader.substitute(admin, limit, &self.text, self.key) {
             self.hidden_text = Some(std::mem::replace(&mut self.text, substitute));
         }
     }
 
-    fn add(&mut self, entry: &Entry, is_active: bool, now_ms: u64) {
-        if self.scope.is_none_or(Scope::is_dry_run) {
-            self.scope = Some(entry.own.scope);
-            (self.denials, self.denied_ms) = (entry.denials(now_ms), entry.own.last_ms);
-            self.banned_for_ms = entry.banned_for_ms(now_ms).filter(|_| is_active);
+    /// Its text, even if that is hidden from the reader.
+    pub(super) fn stored_text(&self) -> &str {
+        self.hidden_text.as_ref().unwrap_or(&self.text)
+    }
+
+    /// Its text, with its id at the end.
+    pub(super) fn text_with_id(&self) -> String {
+        match &*self.text {
+            text if ends_in_id(text.as_bytes(), self.key) => text.into(),
+            "" => id_text(self.key),
+            text => format!("{text}#{}", Id(self.key)),
         }
+    }
+
+    fn add(&mut self, entry: &Entry, may_ban: bool, now_ms: u64) {
+        if !self.scope.is_none_or(Scope::is_dry_run) {
+            return;
+        }
+        self.scope = Some(entry.own.scope);
+        self.denials = entry.denials(now_ms);
+        self.denied_ms = entry.own.last_ms;
+        self.banned_for_ms = if may_ban {
+            entry.banned_for_ms(now_ms)
+        } else {
+            None
+        };
     }
 
     /// Call it in the order in which they were given.
     fn add_manual(&mut self, manual: &Manual, is_dry_run: bool, now_ms: u64) {
         let left_ms = Some(manual.term.until_ms().saturating_sub(now_ms));
-        (self.banned_for_ms, self.exempt_for_ms) = match manual.kind {
-            Kind::Ban => (left_ms.max(self.banned_for_ms), None),
-            Kind::Exemption => (None, left_ms),
-        };
-        if manual.kind == Kind::Ban {
-            (self.scope).get_or_insert(manual.scope.with(is_dry_run, true));
+        match manual.kind {
+            Kind::Ban => {
+                self.banned_for_ms = left_ms.max(self.banned_for_ms);
+                self.exempt_for_ms = None;
+                if self.scope.is_none() {
+                    self.scope = Some(manual.scope.with(is_dry_run, true));
+                }
+            }
+            Kind::Exemption => {
+                self.banned_for_ms = None;
+                self.exempt_for_ms = left_ms;
+            }
         }
         self.is_manual = true;
     }
 }
 
-/// A key in hexadecimal.
+/// Displays a key's id: the key in hexadecimal.
+pub(crate) struct Id(pub(crate) Key);
+
+impl fmt::Display for Id {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for byte in self.0.to_bytes() {
+            write!(f, "{byte:02x}")?;
+        }
+        Ok(())
+    }
+}
+
+/// A key's [`Id`].
 pub(crate) fn id(key: Key) -> String {
-    key.to_bytes().map(|byte| format!("{byte:02x}")).concat()
+    Id(key).to_string()
 }
 
 /// The denied and banned keys of all rules at one moment.
@@ -180,58 +229,17 @@ impl Listed {
     }
 
     pub(crate) fn banned(&self, scope: Scope) -> u64 {
-        let is_banned = |entry: &&Entry| entry.banned_for_ms(self.now_ms).is_some();
-        self.entries(scope).filter(is_banned).count() as u64
+        self.entries(scope)
+            .filter(|entry| entry.banned_for_ms(self.now_ms).is_some())
+            .count() as u64
     }
 
     /// The keys of one rule, busiest first.
     pub(super) fn keys<A: Admin>(&self, admin: &A, limit: &Limit<'_, A::Mem>) -> Vec<Known> {
-        let mut all = BTreeMap::new();
-        let generation = limit.state.generation;
-        let mono_ns = gabion_driver::monotonic_ns();
-        let sketches = admin.samples().and_then(|samples| samples.keys.as_ref());
-        let top = sketches.map(|all| all.top(&limit.identity, generation, KEYS_PER_RULE, mono_ns));
-        for used in top.unwrap_or_default().keys {
-            let mut known = Known::new(used.key, used.text, used.limit);
-            known.hits = used.hits;
-            known.hits_error = used.hits_error;
-            all.insert(used.key, known);
-        }
-        let hasher = admin.locate(limit.index).map(|(hasher, _)| hasher);
-        let open = |key, sealed: &[u8], limit| {
-            let text = hasher.as_ref().and_then(|own| unseal(own, key, sealed));
-            Known::new(key, text.unwrap_or_default(), limit)
-        };
-        let may_ban = limit.may_ban(admin.rules());
-        let is_enforced = limit.rule.is_some_and(|rule| rule.mode == Mode::Enforce);
-        for entry @ Entry { own, .. } in self.entries(limit.scope()) {
-            let is_active = may_ban && (is_enforced || own.scope.is_dry_run());
-            if is_active || entry.denials(self.now_ms) > 0 {
-                let new = || open(own.key, &own.sealed, own.limit);
-                (all.entry(own.key).or_insert_with(new)).add(entry, is_active, self.now_ms);
-            }
-        }
-        for manual in self.manual(limit.scope()) {
-            let new = || open(manual.key, &manual.sealed, 0);
-            let known = all.entry(manual.key).or_insert_with(new);
-            known.add_manual(manual, limit.is_dry_run(), self.now_ms);
-        }
-        let surveyed = self.surveyed.get(&limit.counters()).into_iter().flatten();
-        for busy in surveyed.filter(|busy| busy.generation == generation) {
-            let known = all.entry(busy.key).or_insert_with(|| Known {
-                is_hearsay: true,
-                ..open(busy.key, &busy.sealed, busy.limit)
-            });
-            known.hits = known.hits.saturating_add(busy.hits);
-            known.hits_error = known.hits_error.saturating_add(busy.hits_error);
-            if known.limit == 0 {
-                known.limit = busy.limit;
-            }
-        }
-        let mut all = Vec::from_iter(all.into_values());
+        let mut all = Vec::from_iter(self.gather(admin, limit).into_values());
         // Before sorting, since the order of keys would tell their text.
         for known in &mut all {
-            known.hide_from(self.reader, limit.rule);
+            known.hide_from(self.reader, admin, limit);
         }
         make_unique(&mut all);
         all.sort_by(|a, b| (Reverse(a.hits), &a.text).cmp(&(Reverse(b.hits), &b.text)));
@@ -240,6 +248,64 @@ impl Listed {
         }
         all
     }
+
+    /// Merges what samples, denials, commands and peers tell of one rule's keys.
+    fn gather<A: Admin>(&self, admin: &A, limit: &Limit<'_, A::Mem>) -> BTreeMap<Key, Known> {
+        let mut all = sampled(admin, limit);
+        let hasher = admin.locate(limit.index).map(|(hasher, _)| hasher);
+        let hasher = hasher.as_ref();
+        let rule_bans = limit.may_ban(admin.rules());
+        let is_enforced = limit.rule.is_some_and(|rule| rule.mode == Mode::Enforce);
+        for entry in self.entries(limit.scope()) {
+            let own = &entry.own;
+            let may_ban = rule_bans && (is_enforced || own.scope.is_dry_run());
+            if may_ban || entry.denials(self.now_ms) > 0 {
+                all.entry(own.key)
+                    .or_insert_with(|| Known::unsealed(hasher, own.key, &own.sealed, own.limit))
+                    .add(entry, may_ban, self.now_ms);
+            }
+        }
+        for manual in self.manual(limit.scope()) {
+            all.entry(manual.key)
+                .or_insert_with(|| Known::unsealed(hasher, manual.key, &manual.sealed, 0))
+                .add_manual(manual, limit.is_dry_run(), self.now_ms);
+        }
+        let surveyed = self.surveyed.get(&limit.counters()).into_iter().flatten();
+        for busy in surveyed.filter(|busy| busy.generation == limit.state.generation) {
+            let known = all.entry(busy.key).or_insert_with(|| Known {
+                is_only_surveyed: true,
+                ..Known::unsealed(hasher, busy.key, &busy.sealed, busy.limit)
+            });
+            known.hits = known.hits.saturating_add(busy.hits);
+            known.hits_error = known.hits_error.saturating_add(busy.hits_error);
+            if known.limit == 0 {
+                known.limit = busy.limit;
+            }
+        }
+        all
+    }
+}
+
+/// A rule's busiest keys at this member.
+fn sampled<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>) -> BTreeMap<Key, Known> {
+    let mut all = BTreeMap::new();
+    let Some(sketches) = admin.samples().and_then(|samples| samples.keys.as_ref()) else {
+        return all;
+    };
+    let mono_ns = gabion_driver::monotonic_ns();
+    let top = sketches.top(
+        &limit.identity,
+        limit.state.generation,
+        KEYS_PER_RULE,
+        mono_ns,
+    );
+    for used in top.keys {
+        let mut known = Known::new(used.key, used.text, used.limit);
+        known.hits = used.hits;
+        known.hits_error = used.hits_error;
+        all.insert(used.key, known);
+    }
+    all
 }
 
 /// What stands for a text that is missing.
@@ -247,46 +313,41 @@ const NO_TEXT: &str = "id=";
 
 /// Names a key by its id alone.
 pub(super) fn id_text(key: Key) -> String {
-    format!("{NO_TEXT}#{}", id(key))
+    format!("{NO_TEXT}#{}", Id(key))
 }
 
-impl Known {
-    /// Its text, with its id at the end.
-    pub(super) fn text_with_id(&self) -> String {
-        match &*self.text {
-            text if id_in(text.as_bytes()).is_some_and(|(_, key)| key == self.key) => text.into(),
-            "" => id_text(self.key),
-            text => format!("{text}#{}", id(self.key)),
-        }
-    }
+/// Whether a text ends in `#` and the id of this key.
+pub(super) fn ends_in_id(text: &[u8], key: Key) -> bool {
+    id_in(text).is_some_and(|(_, own)| own == key)
 }
 
 /// Splits a result of [`Known::text_with_id`].
 pub(crate) fn id_in(text: &[u8]) -> Option<(String, Key)> {
     let (rest, digits) = text.split_last_chunk::<24>()?;
     let rest = rest.strip_suffix(b"#")?;
-    let digits = Some(digits).filter(|all| all.iter().all(u8::is_ascii_hexdigit))?;
+    if !digits.iter().all(u8::is_ascii_hexdigit) {
+        return None;
+    }
     let number = u128::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()?;
     let key = Key::from_bytes(number.to_be_bytes()[4..].try_into().ok()?);
-    let rest = Some(rest).filter(|rest| *rest != NO_TEXT.as_bytes());
-    let rest = String::from_utf8_lossy(rest.unwrap_or_default());
-    Some((rest.into_owned(), key))
+    if rest == NO_TEXT.as_bytes() {
+        return Some((String::new(), key));
+    }
+    Some((String::from_utf8_lossy(rest).into_owned(), key))
 }
 
 /// Appends its id to each text that is missing, that several keys share after truncation, or that
 /// a client has made to end like another key's id.
 fn make_unique(all: &mut [Known]) {
-    let mut needs_id = BTreeMap::new();
-    for Known { text, .. } in &*all {
-        match needs_id.entry(text.clone()) {
-            Slot::Vacant(first) => {
-                first.insert(text.is_empty() || id_in(text.as_bytes()).is_some());
-            }
-            Slot::Occupied(mut other) => _ = other.insert(true),
-        }
+    let mut uses = BTreeMap::<String, usize>::new();
+    for known in all.iter() {
+        *uses.entry(known.text.clone()).or_default() += 1;
     }
-    for known in all.iter_mut().filter(|known| needs_id[&known.text]) {
-        known.text = known.text_with_id();
+    for known in all {
+        let text = &known.text;
+        if text.is_empty() || uses[text] > 1 || id_in(text.as_bytes()).is_some() {
+            known.text = known.text_with_id();
+        }
     }
 }
 
@@ -298,15 +359,17 @@ pub(super) fn may_be_literal(text: &[u8]) -> bool {
 
 /// The key that is shown as `text`, with or without its id. Otherwise the one whose id ends `text`.
 pub(super) fn find(mut all: Vec<Known>, text: &[u8]) -> Option<Known> {
-    let is_shown = |known: &Known| known.text.as_bytes() == text;
-    // Only a text that ends like an id is certain to be unique without its own.
-    let is_its_value = |known: &Known| {
-        let own = id_in(known.text.as_bytes());
-        may_be_literal(text) && own.is_some_and(|(rest, _)| rest.as_bytes() == text)
-    };
-    let has_id = |known: &Known| id_in(text).is_some_and(|(_, key)| key == known.key);
-    let at = (all.iter().position(is_shown))
-        .or_else(|| all.iter().position(is_its_value))
-        .or_else(|| all.iter().position(has_id))?;
+    let at = all
+        .iter()
+        .position(|known| known.text.as_bytes() == text)
+        .or_else(|| all.iter().position(|known| is_literal_value(known, text)))
+        .or_else(|| all.iter().position(|known| ends_in_id(text, known.key)))?;
     Some(all.swap_remove(at))
+}
+
+/// Whether `text` is a key's own without its id. Only a text that ends like an id is certain to be
+/// unique without its own.
+fn is_literal_value(known: &Known, text: &[u8]) -> bool {
+    let own = id_in(known.text.as_bytes());
+    may_be_literal(text) && own.is_some_and(|(rest, _)| rest.as_bytes() == text)
 }

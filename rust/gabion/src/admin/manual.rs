@@ -7,12 +7,13 @@ use gabion_rule::denied::Dated;
 use gabion_rule::internal::manual::{Kind, Manual, ACTIVE_MAX, SECONDS_MAX};
 use gabion_rule::{parse_duration_ns, DurationText};
 use gabion_table::Mem;
-use serde_json::{json, Value};
 
-use super::commands::{describe, Controller};
+use super::commands::{reach_name, reach_text, Controller};
+use super::error::ErrorCode;
 use super::known::Listed;
 use super::query::Query;
 use super::reader::Reader;
+use super::reply::{ChangedCounter, ManualChange};
 use super::target::{counted_by, has_manual, is_banned, is_counted, Counter, Target};
 use super::{Admin, Request, Response};
 use crate::denied::seal;
@@ -32,9 +33,10 @@ fn seconds_of(query: &Query) -> Result<u32, Response> {
         return Ok(0);
     }
     let ns = parse_duration_ns("for", text).map_err(|error| query.error(&error.to_string()))?;
-    let seconds = u32::try_from(ns.div_ceil(SECOND_NS)).ok();
-    let too_long = || query.error("for is at most 30d; a lookup can hold a key for longer");
-    (seconds.filter(|seconds| *seconds <= SECONDS_MAX)).ok_or_else(too_long)
+    match u32::try_from(ns.div_ceil(SECOND_NS)) {
+        Ok(seconds) if seconds <= SECONDS_MAX => Ok(seconds),
+        _ => Err(query.error("for is at most 30d; a lookup can hold a key for longer")),
+    }
 }
 
 impl<M: Mem> Counter<'_, M> {
@@ -48,15 +50,20 @@ impl<M: Mem> Counter<'_, M> {
             term,
             sealed: sealed.map(|sealed| sealed.to_vec()).unwrap_or_default(),
         };
-        (self.limit.denied_keys()).is_some_and(|keys| keys.give(&manual))
+        match self.limit.denied_keys() {
+            Some(keys) => keys.give(&manual),
+            None => false,
+        }
     }
 
     /// Lifts the ban that its rule has given, and forgets its denials.
     pub(super) fn lift_automatic(&self, may_ban: bool, now_ms: u64) {
         let base = self.limit.scope();
-        let keys = self.limit.denied_keys();
+        let Some(keys) = self.limit.denied_keys() else {
+            return;
+        };
         for scope in base.variants() {
-            keys.inspect(|keys| keys.lift((scope, self.key), may_ban && scope == base, now_ms));
+            keys.lift((scope, self.key), may_ban && scope == base, now_ms);
         }
     }
 
@@ -69,32 +76,30 @@ impl<M: Mem> Counter<'_, M> {
         let rules = admin.rules();
         let index = self.limit.index.try_into().ok()?;
         let counted = counted_by(rules, index, &self.entries)?;
-        let is_ignored = |at: &usize| {
+        for at in 0..self.entries.len() {
             let mut others = self.entries.clone();
-            others.remove(*at);
-            counted_by(rules, index, &others).as_ref() == Some(&counted)
-        };
-        if let Some(at) = (0..self.entries.len()).find(is_ignored) {
-            let rule = &self.limit.name;
-            let name = self.entries[at].0.escape_ascii();
-            return Some(format!(
-                "rule {rule} does not count by this {name}, so other clients would be affected too"
-            ));
+            let (name, _) = others.remove(at);
+            if counted_by(rules, index, &others).as_ref() == Some(&counted) {
+                return Some(format!(
+                    "rule {} does not count by this {}, so other clients would be affected too",
+                    self.limit.name,
+                    name.escape_ascii()
+                ));
+            }
         }
-        let mut values = self
-            .entries
+        if is_counted(admin, &self.limit, self.key) {
+            return None;
+        }
+        self.entries
             .iter()
-            .filter(|(name, _)| !name.starts_with(b"masked"));
-        let is_quiet = !is_counted(admin, &self.limit, self.key);
-        values.find_map(|(_, value)| {
-            address_mistake(str::from_utf8(value).ok()?).filter(|_| is_quiet)
-        })
+            .filter(|(name, _)| !name.starts_with(b"masked"))
+            .find_map(|(_, value)| address_mistake(str::from_utf8(value).ok()?))
     }
 
     /// Its key, for the log and the response.
-    fn masked_text(&self, admin: &impl Admin) -> String {
+    fn masked_text(&self, admin: &impl Admin<Mem = M>) -> String {
         let reader = Reader::Anonymous.at(admin);
-        let masked = reader.substitute(&self.text, self.key, self.limit.rule);
+        let masked = reader.substitute(admin, &self.limit, &self.text, self.key);
         masked.unwrap_or_else(|| self.text.clone())
     }
 
@@ -112,22 +117,21 @@ impl<M: Mem> Counter<'_, M> {
 
 /// With `ipv6_prefix`, a client's address is itself written as a network.
 fn address_mistake(value: &str) -> Option<String> {
-    let is_dotted = value.split('.').count() == 4
-        && value
-            .trim()
-            .split('.')
-            .all(|part| part.parse::<u16>().is_ok());
-    match value
-        .split_once('/')
-        .map(|(first, length)| (first.parse(), length))
-    {
-        Some((Ok(IpAddr::V6(_)), "48" | "56" | "64")) => None,
-        Some((Ok(_), _)) => Some(format!(
-            "{value} is a network, and a key is one address; use a lookup with networks: true"
-        )),
-        _ => (is_dotted && value.parse::<IpAddr>().is_err())
-            .then(|| format!("{value:?} is not an address")),
+    if let Some((network, length)) = value.split_once('/') {
+        return match network.parse() {
+            Ok(IpAddr::V6(_)) if matches!(length, "48" | "56" | "64") => None,
+            Ok(_) => Some(format!(
+                "{value} is a network, and a key is one address; use a lookup with networks: true"
+            )),
+            Err(_) => None,
+        };
     }
+    let mut parts = value.trim().split('.');
+    let is_dotted = parts.clone().count() == 4 && parts.all(|part| part.parse::<u16>().is_ok());
+    if is_dotted && value.parse::<IpAddr>().is_err() {
+        return Some(format!("{value:?} is not an address"));
+    }
+    None
 }
 
 fn summary(kind: Kind, seconds: u32, was_active: bool) -> String {
@@ -160,7 +164,7 @@ pub(super) fn give(
     controller: Controller<'_>,
     kind: Kind,
     request: &Request,
-) -> Result<Value, Response> {
+) -> Result<Response, Response> {
     let known = ["limiter", "rule", "domain", "entry", "requests", "for"];
     let query = Query::parse(request, &known, USAGE)?;
     if query.all("entry").next().is_none() {
@@ -171,12 +175,14 @@ pub(super) fn give(
     let listed = Listed::of(admin);
     let counters = target.counters(admin, &listed)?;
     let now_ms = listed.now_ms;
-    if seconds > 0 && listed.manual_count() + counters.len() > ACTIVE_MAX {
-        return Err(Response::error(409, TOO_MANY));
-    }
-    let mut checked = counters.iter().filter(|_| seconds > 0);
-    if let Some(mistake) = checked.find_map(|counter| counter.mistake(admin)) {
-        return Err(Response::error(400, mistake));
+    let is_lift = seconds == 0;
+    if !is_lift {
+        if listed.manual_count() + counters.len() > ACTIVE_MAX {
+            return Err(Response::coded(409, ErrorCode::TooManyKeys, TOO_MANY));
+        }
+        if let Some(mistake) = counters.iter().find_map(|counter| counter.mistake(admin)) {
+            return Err(Response::error(400, mistake));
+        }
     }
     let mut shown = Vec::new();
     let mut was_active = false;
@@ -189,35 +195,45 @@ pub(super) fn give(
             Kind::Exemption => has_manual(limit, kind, key, now_ms),
         };
         if !counter.give(kind, Dated::new(now_ms, seconds)) {
-            return Err(Response::error(409, TOO_MANY));
-        } else if (kind, seconds) == (Kind::Ban, 0) {
+            return Err(Response::coded(409, ErrorCode::TooManyKeys, TOO_MANY));
+        }
+        if kind == Kind::Ban && is_lift {
             counter.lift_automatic(limit.may_ban(admin.rules()), now_ms);
         }
         let text = counter.masked_text(admin);
         counter.log(&text, kind, seconds);
-        shown.push(json!({
-            "domain": target.domain.unwrap_or(limit.domain),
-            "rule": limit.name,
-            "key": text,
-            "was_counted": was_counted,
-            "dry_run": limit.is_dry_run(),
-        }));
+        shown.push(ChangedCounter {
+            domain: target.domain.unwrap_or(limit.domain).to_owned(),
+            rule: limit.name.to_string(),
+            key: text,
+            was_counted,
+            dry_run: limit.is_dry_run(),
+        });
     }
-    controller.driver.inspect(|driver| driver.rouse());
-    let is_unsigned = kind == Kind::Exemption && !controller.driver.is_some_and(|d| d.is_signed());
-    let ((reach, scope), reason) = match controller.reach {
-        Reach::Cluster if is_unsigned => (describe(Reach::Local), ": gossip has no auth_key_file"),
-        reach => (describe(reach), ""),
-    };
-    let caveat = caveat(&counters)
-        .filter(|_| seconds > 0)
-        .unwrap_or_default();
-    Ok(json!({
-        "limiter": target.limiter,
-        "for_s": seconds,
-        "reach": reach,
-        "counters": shown,
-        "found": seconds > 0 || was_active,
-        "message": format!("{} {scope}{reason}{caveat}", summary(kind, seconds, was_active)),
+    if let Some(driver) = controller.driver {
+        driver.rouse();
+    }
+    let (reach, reason) = reach_of(controller, kind);
+    let caveat = if is_lift { None } else { caveat(&counters) };
+    let summary = summary(kind, seconds, was_active);
+    let scope = reach_text(reach);
+    Ok(Response::reply(ManualChange {
+        limiter: target.limiter.to_owned(),
+        for_s: seconds.into(),
+        reach: reach_name(reach).to_owned(),
+        counters: shown,
+        found: !is_lift || was_active,
+        message: format!("{summary} {scope}{reason}{}", caveat.unwrap_or_default()),
     }))
+}
+
+/// How far a command reaches, and why if that is less than gossip does.
+fn reach_of(controller: Controller<'_>, kind: Kind) -> (Reach, &'static str) {
+    let is_signed = controller.driver.is_some_and(|driver| driver.is_signed());
+    match controller.reach {
+        Reach::Cluster if kind == Kind::Exemption && !is_signed => {
+            (Reach::Local, ": gossip has no auth_key_file")
+        }
+        reach => (reach, ""),
+    }
 }

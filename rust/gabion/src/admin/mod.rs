@@ -4,13 +4,16 @@
 mod access;
 pub mod commands;
 mod console;
+pub(crate) mod error;
 mod explain;
 mod keys;
 pub(crate) mod known;
 mod manual;
 mod query;
 pub(crate) mod reader;
+pub(crate) mod reply;
 mod reset;
+pub(crate) mod routes;
 mod target;
 mod unmask;
 mod usage;
@@ -18,44 +21,26 @@ mod writes;
 
 use gabion_rule::{KeyHasher, RuleIdx};
 use serde_core::Serialize;
-use serde_json::{json, Value};
+use serde_json::Value;
 
 pub use access::{Access, Exposure, CHALLENGE};
 pub use keys::KEYS_SHOWN;
 pub use query::{parse_descriptor, Descriptor};
+pub use routes::INDEX;
 pub use writes::write;
 
 use crate::instance::{Instance, State};
 use crate::internal::survey::{Question, Survey};
 use crate::metrics::{Format, Scrape};
 use crate::status;
+use error::ErrorCode;
 use keys::Listing;
 use reader::Reader;
+use reply::Json;
+use routes::{Method, Route};
 
 /// Carries the token where a proxy's password takes up `Authorization`.
 pub(crate) const TOKEN_HEADER: &str = "gabion-token";
-
-/// The list of routes.
-pub const INDEX: &str = "\
-GET  /ui/       the console, for a browser
-GET  /healthz   200 while the process serves
-GET  /readyz    200 while ready for traffic
-GET  /metrics   counters for Prometheus
-GET  /snapshot  its state as JSON
-GET  /rules     its rules with their counts as JSON; ?domain=D&rule=NAME for some of them
-GET  /keys      the cluster's busiest and denied keys as JSON; ?rule=NAME, &domain=D, &top=N
-GET  /keys?scope=member    the same, with the busiest keys of this member only
-GET  /denied    the keys that any member has denied lately; the same parameters
-GET  /bans      the banned keys; the same parameters
-GET  /exemptions    the keys that are exempted by hand; the same parameters
-GET  /usage     used, limit and reset time; ?rule=NAME&entry=KEY=VALUE or ?lookup=NAME, &format=csv
-GET  /explain   what would happen to a request; ?domain=D&descriptor=key=value,key=value&hits=N
-GET  /flags     the declared flags as JSON; /flags/NAME for one
-POST /flags/NAME?value=on|off|25%|default    sets a flag
-POST /reset?limiter=NAME    resets its counters; &domain=D, &entry=KEY=VALUE
-POST /ban?limiter=NAME&entry=KEY=VALUE&for=1h    bans a key; for=0 lifts that
-POST /exempt?limiter=NAME&entry=KEY=VALUE&for=1h    exempts a key; for=0 lifts that
-";
 
 /// What the admin API needs from an adapter.
 pub trait Admin: Instance {
@@ -74,6 +59,12 @@ pub trait Admin: Instance {
     /// The bytes that a rule counts for a value as `keys` shows it.
     fn decode(&self, _rule: usize, _key: &[u8], value: &[u8]) -> Vec<u8> {
         crate::sampling::text::unescape(value)
+    }
+
+    /// Unstable. Whether a rule's only entry holds a credential, although its name does not say so.
+    #[doc(hidden)]
+    fn has_secret_key(&self, _rule: usize) -> bool {
+        false
     }
 }
 
@@ -96,6 +87,10 @@ pub struct Request {
     pub origin: Option<String>,
 }
 
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
 impl Request {
     /// A request whose headers `header` looks up by their lowercase names.
     pub fn new<'h>(
@@ -104,7 +99,6 @@ impl Request {
         query: &[u8],
         header: impl Fn(&str) -> Option<&'h [u8]>,
     ) -> Self {
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let token = header(TOKEN_HEADER).map(|token| format!("{TOKEN_HEADER} {}", text(token)));
         Self {
             method: text(method),
@@ -124,26 +118,37 @@ impl Request {
 
     /// The methods that its path allows, as in an `Allow` header; `None` for an unknown path.
     pub fn allowed_methods(&self) -> Option<&'static str> {
-        match self.route() {
-            ("flags", Some(_)) => Some("GET,HEAD,POST"),
-            ("reset" | "ban" | "exempt", None) => Some("POST"),
-            ("" | "healthz" | "readyz" | "metrics" | "snapshot", None) => Some("GET,HEAD"),
-            ("rules" | "explain" | "flags", None) => Some("GET,HEAD"),
-            ("keys" | "denied" | "bans" | "exemptions" | "usage", None) => Some("GET,HEAD"),
-            ("ui", part) if console::has(part) => Some("GET,HEAD"),
+        match (self.route(Method::Get), self.route(Method::Post)) {
+            (Some(_), Some(_)) => Some("GET,HEAD,POST"),
+            (Some(_), None) => Some("GET,HEAD"),
+            (None, Some(_)) => Some("POST"),
+            (None, None) => None,
+        }
+    }
+
+    /// The route that its path has for `method`.
+    fn route(&self, method: Method) -> Option<Route> {
+        Route::find(method, &self.path)
+    }
+
+    /// Its route, if it is a GET or a HEAD.
+    fn read_route(&self) -> Option<Route> {
+        match &*self.method {
+            "GET" | "HEAD" => self.route(Method::Get),
             _ => None,
         }
     }
 
-    fn is_read(&self) -> bool {
-        ["GET", "HEAD"].contains(&&*self.method)
+    /// The first segment of the path, and the rest.
+    fn split_path(&self) -> (&str, &str) {
+        let path = self.path.trim_matches('/');
+        path.split_once('/').unwrap_or((path, ""))
     }
 
-    /// The first segment of the path, and the rest.
-    fn route(&self) -> (&str, Option<&str>) {
-        let path = self.path.trim_matches('/');
-        path.split_once('/')
-            .map_or((path, None), |(page, rest)| (page, Some(rest)))
+    /// The name that follows the path of its route.
+    fn name(&self) -> &str {
+        let (_, name) = self.split_path();
+        name
     }
 
     fn unrouted(&self) -> Response {
@@ -175,9 +180,13 @@ impl Response {
         }
     }
 
-    /// An error with its message.
+    fn reply(reply: impl Json) -> Self {
+        Self::json(200, &reply.into_json())
+    }
+
+    /// An error with its message, and the code that its status implies.
     pub fn error(status: u16, message: impl AsRef<str>) -> Self {
-        Self::json(status, &json!({ "error": message.as_ref() }))
+        Self::coded(status, ErrorCode::of_status(status), message.as_ref())
     }
 
     /// The answer to a readiness probe.
@@ -213,20 +222,22 @@ pub(crate) fn headers(request: &Request, response: &Response) -> Vec<(&'static s
         ("Cache-Control", "no-store"),
     ];
     all.extend(response.header(request));
-    if request.route().0 == "ui" {
+    if let ("ui", _) = request.split_path() {
         all.extend(console::headers());
     }
     all
 }
 
 pub(crate) fn is_slow(request: &Request) -> bool {
-    request.is_read() && matches!(request.route(), ("keys", None) | ("ui", Some(_)))
+    request
+        .read_route()
+        .is_some_and(|route| route.spec().is_slow)
 }
 
 pub(crate) fn question(admin: &impl Admin, request: &Request) -> Option<Question> {
-    let shown = match request.route() {
-        ("keys", None) if request.is_read() => KEYS_SHOWN,
-        ("ui", Some("state")) if request.is_read() => console::BUSIEST_SHOWN.into(),
+    let shown = match request.read_route()? {
+        Route::Keys => KEYS_SHOWN,
+        Route::ConsoleState => console::BUSIEST_SHOWN.into(),
         _ => return None,
     };
     keys::question(admin, request, shown)
@@ -246,44 +257,57 @@ pub(crate) fn read_surveyed(
     reader: Reader,
 ) -> Response {
     let reader = reader.at(admin);
-    let page = match request.route() {
-        _ if !request.is_read() => Err(request.unrouted()),
-        ("", None) => Ok(Response::text(200, INDEX.to_owned())),
-        ("healthz", None) => Ok(Response::text(200, "ok\n".to_owned())),
-        ("readyz", None) => Ok(Response::readiness(admin.summary().state)),
-        ("metrics", None) => {
-            let format = Format::accepted_by(request.accept.as_deref().unwrap_or_default());
-            Ok(Response {
-                status: 200,
-                content_type: format.content_type(),
-                body: admin.scrape().render(format),
-            })
-        }
-        ("snapshot", None) => {
-            let snapshot = status::snapshot(admin, admin.snapshot_fields());
+    let Some(route) = request.read_route() else {
+        return request.unrouted();
+    };
+    let page = match route {
+        Route::Index => Ok(Response::text(200, INDEX.to_owned())),
+        Route::Health => Ok(Response::text(200, "ok\n".to_owned())),
+        Route::Ready => Ok(Response::readiness(admin.summary().state)),
+        Route::Metrics => Ok(metrics(admin, request)),
+        Route::Snapshot => {
+            let snapshot = status::snapshot_for(admin, admin.snapshot_fields(), reader);
             Ok(Response::json(200, &snapshot))
         }
-        ("rules", None) => keys::rules(admin, request),
-        ("keys", None) => keys::keys(admin, request, Listing::Busiest, survey, reader),
-        ("denied", None) => keys::keys(admin, request, Listing::Denied, survey, reader),
-        ("bans", None) => keys::keys(admin, request, Listing::Banned, survey, reader),
-        ("exemptions", None) => keys::keys(admin, request, Listing::Exempt, survey, reader),
-        ("usage", None) => usage::page(admin, request, reader),
-        ("explain", None) => explain::page(admin, request, reader),
-        ("ui", part) => console::page(admin, request, part, survey, reader),
-        ("flags", name) => Ok(flags(admin, name)),
-        _ => Err(request.unrouted()),
+        Route::Rules => keys::rules(admin, request, reader),
+        Route::Keys => keys::keys(admin, request, Listing::Busiest, survey, reader),
+        Route::Denied => keys::keys(admin, request, Listing::Denied, survey, reader),
+        Route::Bans => keys::keys(admin, request, Listing::Banned, survey, reader),
+        Route::Exemptions => keys::keys(admin, request, Listing::Exempt, survey, reader),
+        Route::Usage => usage::page(admin, request, reader),
+        Route::Explain => explain::page(admin, request, reader),
+        Route::Console => Ok(console::page()),
+        Route::ConsoleState => console::state::page(admin, request, survey, reader),
+        Route::ConsoleSearch => console::search::page(admin, request, reader),
+        Route::ConsoleShares => console::shares::page(admin, request),
+        Route::Flags => Ok(flags(admin)),
+        Route::Flag => flag(admin, request.name()),
+        Route::SetFlag | Route::Reset | Route::Ban | Route::Exempt | Route::Reload => {
+            Err(request.unrouted())
+        }
     };
     page.unwrap_or_else(|error| error)
 }
 
-fn flags(instance: &impl Instance, name: Option<&str>) -> Response {
-    let flags = instance.summary().flags;
-    let Some(name) = name else {
-        return Response::json(200, &Value::from_iter(flags.iter().map(status::flag)));
-    };
-    match flags.iter().find(|flag| flag.name == name) {
-        Some(flag) => Response::json(200, &status::flag(flag)),
-        None => Response::error(404, format!("flag {name} is not declared; see GET /flags")),
+fn metrics(admin: &impl Admin, request: &Request) -> Response {
+    let format = Format::accepted_by(request.accept.as_deref().unwrap_or_default());
+    Response {
+        status: 200,
+        content_type: format.content_type(),
+        body: admin.scrape().render(format),
     }
+}
+
+fn flags(instance: &impl Instance) -> Response {
+    let flags = instance.summary().flags;
+    Response::json(200, &Value::from_iter(flags.iter().map(status::flag)))
+}
+
+fn flag(instance: &impl Instance, name: &str) -> Result<Response, Response> {
+    let flags = instance.summary().flags;
+    let Some(flag) = flags.iter().find(|flag| flag.name == name) else {
+        let error = format!("flag {name} is not declared; see GET /flags");
+        return Err(Response::coded(404, ErrorCode::UnknownFlag, error));
+    };
+    Ok(Response::json(200, &status::flag(flag)))
 }

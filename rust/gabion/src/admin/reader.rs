@@ -1,11 +1,12 @@
-//! What a reader of the admin API sees of keys. spec: ban-15, ban-16
+//! What a reader of the admin API sees of keys and of the values in rules. spec: ban-15, ban-16
 
-use gabion_rule::{Key, Rule};
+use gabion_rule::{Extensions, Key, Rule};
 
 use super::access::is_local;
 use super::known::id_text;
 use super::{Access, Admin, Request};
-use crate::internal::masking::{masked_key, Disclosure};
+use crate::instance::{Instance, Limit};
+use crate::internal::masking::{masked_key, masked_limiter, masked_rule, Disclosure};
 
 /// With this header, a request's host name counts as the member's own. Browsers let no page set a
 /// header that starts with `Sec-`.
@@ -38,8 +39,8 @@ impl Reader {
     }
 
     /// The same reader at a member that may be set to show credentials.
-    pub(super) fn at(self, admin: &impl Admin) -> Self {
-        let disclosure = admin.samples().map(|all| Disclosure::of(&all.formatter));
+    pub(crate) fn at(self, instance: &impl Instance) -> Self {
+        let disclosure = instance.samples().map(|all| Disclosure::of(&all.formatter));
         match (self, disclosure) {
             (Self::Anonymous, Some(Disclosure::Shown)) => Self::Trusted,
             _ => self,
@@ -47,11 +48,36 @@ impl Reader {
     }
 
     /// What it sees in place of a key's text; `None` if it sees the text.
-    pub(super) fn substitute(self, text: &str, key: Key, rule: Option<&Rule>) -> Option<String> {
+    pub(super) fn substitute<A: Admin>(
+        self,
+        admin: &A,
+        limit: &Limit<'_, A::Mem>,
+        text: &str,
+        key: Key,
+    ) -> Option<String> {
         match self {
             Self::Trusted => None,
-            Self::Anonymous => masked_key(text, key, rule),
+            Self::Anonymous => {
+                let is_secret = limit.rule.is_some() && admin.has_secret_key(limit.index);
+                masked_key(text, key, limit.rule, is_secret)
+            }
             Self::Foreign => Some(id_text(key)),
+        }
+    }
+
+    /// A rule's description as it sees it.
+    pub(crate) fn description(self, rule: &Rule, extensions: &Extensions) -> String {
+        match self {
+            Self::Trusted => extensions.describe(rule),
+            Self::Anonymous | Self::Foreign => masked_rule(rule, extensions),
+        }
+    }
+
+    /// A rule's limiter as it sees it. Commands accept either form.
+    pub(crate) fn limiter(self, rule: &Rule) -> &str {
+        match self {
+            Self::Trusted => &rule.limiter,
+            Self::Anonymous | Self::Foreign => masked_limiter(rule),
         }
     }
 }

@@ -3,11 +3,11 @@
 use gabion_rule::denied::Dated;
 use gabion_rule::internal::manual::Kind;
 use gabion_table::Forget;
-use serde_json::{json, Value};
 
-use super::commands::{describe, CommandError, Controller};
+use super::commands::{reach_name, reach_text, CommandError, Controller};
 use super::known::Listed;
 use super::query::Query;
+use super::reply::{CounterReset, DomainReset, KeyReset, LimiterReset};
 use super::target::{has_manual, is_counted, Target};
 use super::{Admin, Request, Response};
 
@@ -16,59 +16,94 @@ const RESET: &str = "POST /reset?limiter=NAME, &domain=D for one domain, &entry=
                      limit override";
 
 const ABSENT: &str = "nothing was counted here";
+const BUSY: &str = "too busy at this moment, nothing changed; try again";
 const HELD: &str = "held by requests in flight";
 
 pub(super) async fn reset(
     admin: &impl Admin,
     controller: Controller<'_>,
     request: &Request,
-) -> Result<Value, Response> {
+) -> Result<Response, Response> {
     let query = Query::parse(
         request,
         &["limiter", "rule", "domain", "entry", "requests"],
         RESET,
     )?;
     let target = Target::parse(&query, admin.overrides())?;
-    let (limiter, (reach, scope)) = (target.limiter, describe(controller.reach));
-    if !target.entries.is_empty() {
-        let counters = reset_key(admin, controller, &target).await?;
-        tracing::info!(
-            event = "key_reset",
-            limiter,
-            "one key of a limiter was reset"
-        );
-        let holds = counters.iter().any(|counter| counter["result"] == HELD);
-        let found = counters.iter().any(|counter| counter["result"] != ABSENT);
-        let message = match found {
-            _ if holds => format!(
-                "its hits were reset {scope}, but requests in flight keep their slots and \
-                 reservations; reset the whole limiter to free those"
-            ),
-            false => format!("check the value: no count was found. The reset applies {scope}"),
-            true => format!("the key was reset {scope}"),
-        };
-        return Ok(json!({
-            "limiter": limiter, "reach": reach, "counters": counters, "found": found,
-            "message": message,
-        }));
+    if target.entries.is_empty() {
+        Ok(Response::reply(
+            reset_limiter(admin, controller, &target).await?,
+        ))
+    } else {
+        Ok(Response::reply(
+            reset_key(admin, controller, &target).await?,
+        ))
     }
+}
+
+async fn reset_limiter(
+    admin: &impl Admin,
+    controller: Controller<'_>,
+    target: &Target<'_>,
+) -> Result<LimiterReset, Response> {
+    let limiter = target.limiter;
     let done = controller
         .reset_limiter(admin.rules(), limiter, target.domain)
         .await?;
     let domains = Vec::from_iter(done.iter().map(|reset| &*reset.domain)).join(", ");
-    let message =
-        format!("the counters of limiter {limiter} of domain {domains} were reset {scope}");
-    let resets = done
-        .iter()
-        .map(|reset| json!({"domain": reset.domain, "era": reset.era, "reach": reach}));
-    Ok(json!({"limiter": limiter, "resets": resets.collect::<Value>(), "message": message}))
+    let scope = reach_text(controller.reach);
+    let resets = done.into_iter().map(|reset| DomainReset {
+        domain: reset.domain,
+        era: reset.era.into(),
+        reach: reach_name(reset.reach).to_owned(),
+    });
+    Ok(LimiterReset {
+        limiter: limiter.to_owned(),
+        resets: resets.collect(),
+        message: format!(
+            "the counters of limiter {limiter} of domain {domains} were reset {scope}"
+        ),
+    })
 }
 
 async fn reset_key(
     admin: &impl Admin,
     controller: Controller<'_>,
     target: &Target<'_>,
-) -> Result<Vec<Value>, Response> {
+) -> Result<KeyReset, Response> {
+    let limiter = target.limiter;
+    let counters = reset_counters(admin, controller, target).await?;
+    tracing::info!(
+        event = "key_reset",
+        limiter,
+        "one key of a limiter was reset"
+    );
+    let scope = reach_text(controller.reach);
+    let found = counters.iter().any(|counter| counter.result != ABSENT);
+    let message = if counters.iter().any(|counter| counter.result == HELD) {
+        format!(
+            "its hits were reset {scope}, but requests in flight keep their slots and \
+             reservations; reset the whole limiter to free those"
+        )
+    } else if found {
+        format!("the key was reset {scope}")
+    } else {
+        format!("check the value: no count was found. The reset applies {scope}")
+    };
+    Ok(KeyReset {
+        limiter: limiter.to_owned(),
+        reach: reach_name(controller.reach).to_owned(),
+        counters,
+        found,
+        message,
+    })
+}
+
+async fn reset_counters(
+    admin: &impl Admin,
+    controller: Controller<'_>,
+    target: &Target<'_>,
+) -> Result<Vec<CounterReset>, Response> {
     let mut shown = Vec::new();
     let mut replicated = Vec::new();
     let mut lifted = Vec::new();
@@ -81,26 +116,32 @@ async fn reset_key(
         let mut is_busy = false;
         if controller.driver.is_some() {
             replicated.push((counter.in_driver, key));
-            let legacy = Some(counter.legacy).filter(|legacy| *legacy != key);
-            replicated.extend(legacy.map(|legacy| (counter.in_driver, legacy)));
+            if counter.legacy != key {
+                replicated.push((counter.in_driver, counter.legacy));
+            }
         } else {
             table.forget_legacy(at, counter.legacy);
             table.forget(at, key.refunds());
             is_busy = table.forget(at, key) == Forget::Busy;
         }
-        let result = match was_counted {
-            _ if is_busy => "too busy at this moment, nothing changed; try again",
-            _ if admin.slots().is_some_and(|slots| slots.of_key(key) > 0) => HELD,
-            true => "forgotten",
-            false => ABSENT,
+        let result = if is_busy {
+            BUSY
+        } else if admin.slots().is_some_and(|slots| slots.of_key(key) > 0) {
+            HELD
+        } else if was_counted {
+            "forgotten"
+        } else {
+            ABSENT
         };
-        shown.push(json!({
-            "domain": target.domain.unwrap_or(limit.domain),
-            "rule": limit.name,
-            "result": result,
-            "was_banned": counter.is_banned(listed.now_ms),
-        }));
-        lifted.extend((!is_busy).then_some(counter));
+        shown.push(CounterReset {
+            domain: target.domain.unwrap_or(limit.domain).to_owned(),
+            rule: limit.name.to_string(),
+            result: result.to_owned(),
+            was_banned: counter.is_banned(listed.now_ms),
+        });
+        if !is_busy {
+            lifted.push(counter);
+        }
     }
     if let Some(driver) = controller.driver {
         driver
@@ -116,6 +157,8 @@ async fn reset_key(
             counter.give(Kind::Ban, Dated::new(now_ms, 0));
         }
     }
-    controller.driver.inspect(|driver| driver.rouse());
+    if let Some(driver) = controller.driver {
+        driver.rouse();
+    }
     Ok(shown)
 }

@@ -10,11 +10,13 @@ use gabion_rule::{Key, KeyHasher, Matching, OverrideUnit, Rule, RuleIdx, RuleTab
 use gabion_table::denied::Entry;
 use gabion_table::{Mem, Table};
 
+use super::error::ErrorCode;
 use super::known::{find, id_in, may_be_literal, Known, Listed};
 use super::query::{parse_descriptor, parse_entry, Descriptor, Query};
 use super::unmask::{identify, is_masked};
 use super::{Admin, Response};
 use crate::instance::{override_name, Limit};
+use crate::internal::masking::masked_limiter;
 use crate::internal::overrides::Override;
 use crate::sampling::text::Formatter;
 
@@ -24,8 +26,29 @@ pub(super) struct Target<'a> {
     pub(super) domain: Option<&'a str>,
     /// An entry with an empty name is a bare value, and the only one.
     pub(super) entries: Descriptor,
-    /// The unit of an override, and the limit that release 0.2 would count it under.
-    limit_override: Option<(OverrideUnit, Option<u32>)>,
+    limit_override: Option<LimitOverride>,
+}
+
+#[derive(Clone, Copy)]
+struct LimitOverride {
+    unit: OverrideUnit,
+    /// The limit that release 0.2 would count it under.
+    requests: Option<u32>,
+}
+
+/// The key of a counter.
+#[derive(Clone, Copy)]
+struct Keys {
+    key: Key,
+    /// The same as an earlier release computes it.
+    legacy: Key,
+}
+
+impl Keys {
+    /// Those of a counter whose text is not known.
+    fn of_id(key: Key) -> Self {
+        Self { key, legacy: key }
+    }
 }
 
 /// One rule's counter of the target's key.
@@ -79,9 +102,11 @@ impl<'a> Target<'a> {
             (None, Some(_)) => return Err(query.error("requests applies only to limit overrides")),
             (Some(_), _) if overrides.is_empty() => {
                 let error = "limit overrides are ignored here (storage.override_cardinality)";
-                return Err(Response::error(404, error));
+                return Err(Response::coded(404, ErrorCode::UnknownRule, error));
             }
-            (Some(unit), limit) if domain.is_some() && !entries.is_empty() => Some((unit, limit)),
+            (Some(unit), requests) if domain.is_some() && !entries.is_empty() => {
+                Some(LimitOverride { unit, requests })
+            }
             (Some(_), None) if !entries.is_empty() => None, // a key as it is shown
             // Their keys have no reset generation.
             (Some(_), _) => return Err(query.error("limit overrides can only be reset one by one")),
@@ -112,13 +137,27 @@ impl<'a> Target<'a> {
         }
     }
 
+    /// Whether its key ends in an id.
+    pub(super) fn has_id(&self) -> bool {
+        let (_, text) = self.entries_for(None);
+        id_in(&text).is_some()
+    }
+
     /// Selects by limiter or, if there is none of that name, by the rule name that logs show.
-    fn selector(&self, rules: &RuleTable) -> impl Fn(&str, Option<&Rule>) -> bool + '_ {
-        let is_limiter = rules.rules().iter().any(|r| r.limiter == self.limiter);
-        move |name, rule| {
-            let name = rule.filter(|_| is_limiter).map_or(name, |r| &r.limiter);
-            name == self.limiter && rule.zip(self.domain).is_none_or(|(r, d)| r.domain == d)
-        }
+    fn limits<'i, A: Admin>(&self, admin: &'i A) -> Vec<Limit<'i, A::Mem>> {
+        let is_limiter = is_limiter(admin.rules(), self.limiter);
+        let named = Limit::all(admin).filter(|limit| match limit.rule {
+            Some(rule) => {
+                let name = if is_limiter {
+                    &rule.limiter
+                } else {
+                    &rule.name
+                };
+                name == self.limiter && self.domain.is_none_or(|domain| rule.domain == domain)
+            }
+            None => limit.name == self.limiter,
+        });
+        named.collect()
     }
 
     /// # Errors
@@ -129,7 +168,7 @@ impl<'a> Target<'a> {
         listed: &Listed,
     ) -> Result<Vec<Counter<'i, A::Mem>>, Response> {
         let (_, text) = self.entries_for(None);
-        let found = identify(admin, &text);
+        let found = identify(admin, listed, &text);
         if let Some(whole) = found.as_ref().and_then(|found| found.whole.as_ref()) {
             let entries = vec![entry_of(whole)];
             return Target { entries, ..*self }.counters_as_written(admin, listed);
@@ -144,7 +183,7 @@ impl<'a> Target<'a> {
         if all.is_empty() {
             let error = "this mask or id does not identify a counter of that limiter; write the \
                          whole key, or copy it with its #ID from that limiter's list";
-            return Err(Response::error(404, error));
+            return Err(Response::coded(404, ErrorCode::UnknownKey, error));
         }
         Ok(all)
     }
@@ -154,49 +193,56 @@ impl<'a> Target<'a> {
         admin: &'i A,
         listed: &Listed,
     ) -> Result<Vec<Counter<'i, A::Mem>>, Response> {
-        let is_named = self.selector(admin.rules());
-        let limits = Vec::from_iter(Limit::all(admin).filter(|l| is_named(&l.name, l.rule)));
-        let hint = limits.iter().find_map(|limit| limit.rule).map(|rule| {
-            let keys = rule.descriptors.iter().map(|part| part.key.escape_ascii());
-            let keys = Vec::from_iter(keys.map(|key| format!("{key}=VALUE"))).join(",");
-            match keys.is_empty() {
-                true => format!("{} has one counter for all requests", rule.name),
-                false => format!("a key of {} is {keys}", rule.name),
+        let limits = self.limits(admin);
+        let rules = Vec::from_iter(limits.iter().filter_map(|limit| limit.rule));
+        for part in rules.iter().flat_map(|rule| &rule.descriptors) {
+            if self.entries == [(Vec::new(), part.key.clone())] {
+                let name = part.key.escape_ascii();
+                let error = format!("the entry {name} has no `=`; write {name}=VALUE");
+                return Err(Response::error(400, error));
             }
-        });
-        let parts = limits.iter().filter_map(|limit| limit.rule);
-        let mut names = parts
-            .flat_map(|rule| &rule.descriptors)
-            .map(|part| &part.key);
-        if let Some(name) = names.find(|name| self.entries == [(Vec::new(), name.to_vec())]) {
-            let name = name.escape_ascii();
-            let error = format!("the entry {name} has no `=`; write {name}=VALUE");
-            return Err(Response::error(400, error));
         }
+        let code = if limits.is_empty() {
+            ErrorCode::UnknownRule
+        } else {
+            ErrorCode::UnknownKey
+        };
         let is_only = limits.len() == 1;
-        let counter = |limit| self.counter(admin, listed, limit, is_only);
-        let all = Vec::from_iter(limits.into_iter().filter_map(counter));
-        let names = admin.rules().rules().iter().map(|rule| &*rule.name);
-        let near = nearest(self.limiter, names).filter(|near| *near != self.limiter);
-        let hint = hint.or(near.map(|near| format!("did you mean {near}?")));
-        let hint = hint.unwrap_or("GET /rules lists limiters and what their rules match".into());
-        let error = format!("no rule of that limiter and domain counts such a descriptor; {hint}");
-        (!all.is_empty())
-            .then_some(all)
-            .ok_or(Response::error(404, error))
+        let all: Vec<_> = limits
+            .into_iter()
+            .filter_map(|limit| self.counter(admin, listed, limit, is_only))
+            .collect();
+        if all.is_empty() {
+            let hint = match rules.first() {
+                Some(rule) => key_hint(rule),
+                None => self.limiter_hint(admin.rules()),
+            };
+            let error =
+                format!("no rule of that limiter and domain counts such a descriptor; {hint}");
+            return Err(Response::coded(404, code, error));
+        }
+        Ok(all)
+    }
+
+    fn limiter_hint(&self, rules: &RuleTable) -> String {
+        let names = rules.rules().iter().map(|rule| &*rule.name);
+        match nearest(self.limiter, names) {
+            Some(near) if near != self.limiter => format!("did you mean {near}?"),
+            _ => "GET /rules lists limiters and what their rules match".to_owned(),
+        }
     }
 
     /// The entries as a rule's key has them, and their text.
     fn entries_for(&self, rule: Option<&Rule>) -> (Descriptor, Vec<u8>) {
         let parts = rule.map_or(&[][..], |rule| &rule.descriptors);
-        let is_open = |value: &ValuePattern| !matches!(value, ValuePattern::Exact(_));
+        let varying = parts
+            .iter()
+            .filter(|part| !matches!(part.value, ValuePattern::Exact(_)));
         let entries = match &self.entries[..] {
             [(name, value)] if name.is_empty() && parts.len() == 1 => {
                 vec![(parts[0].key.clone(), value.clone())]
             }
-            [(name, value)]
-                if name.is_empty() && parts.iter().filter(|p| is_open(&p.value)).count() == 1 =>
-            {
+            [(name, value)] if name.is_empty() && varying.count() == 1 => {
                 let entries = parts.iter().map(|part| match &part.value {
                     ValuePattern::Exact(own) => (part.key.clone(), own.clone()),
                     _ => (part.key.clone(), value.clone()),
@@ -205,12 +251,15 @@ impl<'a> Target<'a> {
             }
             entries => entries.to_vec(),
         };
-        let text =
-            Vec::from_iter(entries.iter().map(|(k, v)| [&**k, &**v].join(&b'='))).join(&b',');
+        let texts = entries.iter().map(|(k, v)| [&**k, &**v].join(&b'='));
+        let text = Vec::from_iter(texts).join(&b',');
         // Logs join a key's entries with commas.
-        let is_joined = entries.len() == 1 && parts.len() > 1;
-        let joined = is_joined.then(|| parse_descriptor(&text).ok()).flatten();
-        (joined.unwrap_or(entries), text)
+        if entries.len() == 1 && parts.len() > 1 {
+            if let Ok(joined) = parse_descriptor(&text) {
+                return (joined, text);
+            }
+        }
+        (entries, text)
     }
 
     /// A value may be shown by the `keys` page, literal, encoded as that page would show it, or a
@@ -222,102 +271,158 @@ impl<'a> Target<'a> {
         limit: Limit<'i, A::Mem>,
         is_only: bool,
     ) -> Option<Counter<'i, A::Mem>> {
-        let (table, (hasher, in_driver)) = limit.state.table.zip(admin.locate(limit.index))?;
-        let (mut entries, text) = self.entries_for(limit.rule);
-        let is_spelling = |entries: &Descriptor| {
-            let keys = self.keys(admin, (&limit, &hasher), entries);
-            keys.is_some_and(|(key, _)| is_counted(admin, &limit, key))
+        let (table, at) = limit.state.table?;
+        let (hasher, in_driver) = admin.locate(limit.index)?;
+        let (entries, text) = self.entries_for(limit.rule);
+        let entries = self.counted_spelling(admin, &limit, &hasher, entries);
+        let literal = self.keys(admin, &limit, &hasher, &entries);
+        let decoded = self.keys(admin, &limit, &hasher, &decoded(admin, &limit, &entries));
+        let binary = self.keys(admin, &limit, &hasher, &with_binary_addresses(&entries));
+        let candidates = Vec::from_iter([literal, decoded, binary].into_iter().flatten());
+        let shown = match self.limit_override {
+            Some(LimitOverride {
+                requests: Some(_), ..
+            }) => None,
+            _ => find(listed.keys(admin, &limit), &text),
         };
-        if !is_spelling(&entries) {
-            let spellings = IPV6_PREFIXES.map(|length| respelt_ipv6(&entries, length));
-            let counted = spellings.iter().find(|entries| is_spelling(entries));
-            entries.clone_from(counted.unwrap_or(&spellings[0]));
-        }
-        let keys_of = |decode: &Decode<'_>| {
-            let entries = entries.iter().map(|(k, v)| (k.clone(), decode(k, v)));
-            self.keys(admin, (&limit, &hasher), &entries.collect())
-        };
-        let decoded = keys_of(&|key, value| admin.decode(limit.index, key, value));
-        let binary = keys_of(&|_, value| match String::from_utf8_lossy(value).parse() {
-            Ok(IpAddr::V4(address)) => address.octets().into(),
-            Ok(IpAddr::V6(address)) => address.octets().into(),
-            Err(_) => value.into(),
-        });
-        let literal = keys_of(&|_, value| value.into());
-        let mut all = [literal, decoded, binary].into_iter().flatten();
-        let is_exact = self
-            .limit_override
-            .is_some_and(|(_, limit)| limit.is_some());
-        let shown = (!is_exact).then(|| find(listed.keys(admin, &limit), &text));
-        let shown = shown.flatten();
         let is_listed = shown.is_some();
-        let counted = all.clone().find(|(key, _)| is_counted(admin, &limit, *key));
-        let (text, (key, legacy)) = match (shown, id_in(&text)) {
+        let counted = candidates
+            .iter()
+            .copied()
+            .find(|keys| is_counted(admin, &limit, keys.key));
+        let (text, keys) = match (shown, id_in(&text)) {
             // A client cannot pass for another by ending its value with the other's id.
             (_, Some(_)) if counted.is_some() && may_be_literal(&text) => {
                 (text_of(admin, &limit, &entries), counted?)
             }
             (Some(known), _) => {
-                let keys = all.find(|(own, _)| *own == known.key);
-                (known.text, keys.unwrap_or((known.key, known.key)))
+                let keys = candidates.into_iter().find(|keys| keys.key == known.key);
+                (known.text, keys.unwrap_or(Keys::of_id(known.key)))
             }
             (None, Some((text, key))) => {
-                let has_hits = table.0.read(table.1, key, admin.now_ns()).used > 0;
-                (is_only || has_hits).then_some((text, (key, key)))?
+                if !is_only && table.read(at, key, admin.now_ns()).used == 0 {
+                    return None;
+                }
+                (text, Keys::of_id(key))
             }
             (None, None) => (text_of(admin, &limit, &entries), counted.or(decoded)?),
         };
         Some(Counter {
             limit,
-            table,
+            table: (table, at),
             hasher,
             in_driver,
-            key,
-            legacy,
+            key: keys.key,
+            legacy: keys.legacy,
             entries,
             text,
             is_listed,
         })
     }
 
-    /// The key under which a rule counts `entries`, and the same as an earlier release computes it.
+    /// The entries with their IPv6 addresses as the rule has counted them, or else in short form.
+    fn counted_spelling<A: Admin>(
+        &self,
+        admin: &A,
+        limit: &Limit<'_, A::Mem>,
+        hasher: &KeyHasher,
+        entries: Descriptor,
+    ) -> Descriptor {
+        let respelt = IPV6_PREFIXES.map(|length| respelt_ipv6(&entries, length));
+        for spelling in std::iter::once(&entries).chain(&respelt) {
+            let keys = self.keys(admin, limit, hasher, spelling);
+            if keys.is_some_and(|keys| is_counted(admin, limit, keys.key)) {
+                return spelling.clone();
+            }
+        }
+        let [addresses, ..] = respelt;
+        addresses
+    }
+
+    /// The key under which a rule counts `entries`.
     fn keys<A: Admin>(
         &self,
         admin: &A,
-        (limit, hasher): (&Limit<'_, A::Mem>, &KeyHasher),
+        limit: &Limit<'_, A::Mem>,
+        hasher: &KeyHasher,
         entries: &Descriptor,
-    ) -> Option<(Key, Key)> {
-        if let Some((unit, requests)) = self.limit_override {
+    ) -> Option<Keys> {
+        if let Some(LimitOverride { unit, requests }) = self.limit_override {
             let call = Override {
                 unit,
                 limit: requests,
                 domain: self.domain?.as_bytes(),
                 entries: &borrowed(entries),
             };
-            return Some(call.keys(hasher, limit.state.table?, admin.now_ns()));
+            let (key, legacy) = call.keys(hasher, limit.state.table?, admin.now_ns());
+            return Some(Keys { key, legacy });
         }
         let rules = admin.rules();
         let index = RuleIdx::try_from(limit.index).ok()?;
         let entries = counted_by(rules, index, entries)?;
         let entries = borrowed(&entries);
         let generation = limit.state.generation;
-        let key = rules.key(hasher, index, &entries, generation)?;
-        Some((key, rules.legacy_key(hasher, index, &entries, generation)?))
+        Some(Keys {
+            key: rules.key(hasher, index, &entries, generation)?,
+            legacy: rules.legacy_key(hasher, index, &entries, generation)?,
+        })
     }
+}
+
+fn is_limiter(rules: &RuleTable, name: &str) -> bool {
+    rules.rules().iter().any(|rule| rule.limiter == name)
+}
+
+/// The name by which a command finds a rule. It takes a name for a limiter's before a rule's.
+pub(super) fn command_name<'a>(rules: &RuleTable, limit: &'a Limit<'_, impl Mem>) -> &'a str {
+    match limit.rule {
+        Some(rule) if is_limiter(rules, &limit.name) => masked_limiter(rule),
+        _ => &limit.name,
+    }
+}
+
+/// Says how a key of this rule is written.
+fn key_hint(rule: &Rule) -> String {
+    if rule.descriptors.is_empty() {
+        return format!("{} has one counter for all requests", rule.name);
+    }
+    let parts = rule.descriptors.iter();
+    let entries = parts.map(|part| format!("{}=VALUE", part.key.escape_ascii()));
+    format!(
+        "a key of {} is {}",
+        rule.name,
+        Vec::from_iter(entries).join(",")
+    )
+}
+
+/// The entries with the bytes that the rule counts for values as `keys` shows them.
+fn decoded<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, entries: &Descriptor) -> Descriptor {
+    entries
+        .iter()
+        .map(|(name, value)| (name.clone(), admin.decode(limit.index, name, value)))
+        .collect()
+}
+
+fn with_binary_addresses(entries: &Descriptor) -> Descriptor {
+    let mut entries = entries.clone();
+    for (_, value) in &mut entries {
+        match String::from_utf8_lossy(value).parse() {
+            Ok(IpAddr::V4(address)) => *value = address.octets().into(),
+            Ok(IpAddr::V6(address)) => *value = address.octets().into(),
+            Err(_) => {}
+        }
+    }
+    entries
 }
 
 /// A text by which any member's commands find a key: its own, with its id if that is needed.
 pub(super) fn reference<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, known: &Known) -> String {
     let target = Target::of_text(known.text.as_bytes());
     let (entries, _) = target.entries_for(limit.rule);
-    let decode = |(name, value): (Vec<u8>, Vec<u8>)| {
-        let value = admin.decode(limit.index, &name, &value);
-        (name, value)
-    };
-    let entries = entries.into_iter().map(decode).collect();
+    let entries = decoded(admin, limit, &entries);
     let hasher = admin.locate(limit.index).map(|(hasher, _)| hasher);
-    match hasher.and_then(|hasher| target.keys(admin, (limit, &hasher), &entries)) {
-        Some((key, _)) if key == known.key => known.text.clone(),
+    match hasher.and_then(|hasher| target.keys(admin, limit, &hasher, &entries)) {
+        Some(keys) if keys.key == known.key => known.text.clone(),
         _ => known.text_with_id(),
     }
 }
@@ -327,22 +432,19 @@ const IPV6_PREFIXES: [u32; 4] = [128, 64, 56, 48];
 
 /// Writes IPv6 addresses, or their networks, as proxies do: in lower case, and as short as can be.
 fn respelt_ipv6(entries: &Descriptor, length: u32) -> Descriptor {
-    let respell = |value: &[u8]| {
-        let address: Ipv6Addr = str::from_utf8(value).ok()?.parse().ok()?;
-        let network = Ipv6Addr::from_bits(address.to_bits() & u128::MAX << (128 - length));
-        Some(match length {
+    let mut entries = entries.clone();
+    for (_, value) in &mut entries {
+        let Ok(address) = String::from_utf8_lossy(value).parse::<Ipv6Addr>() else {
+            continue;
+        };
+        let network = Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << (128 - length)));
+        *value = match length {
             128 => address.to_string().into_bytes(),
             _ => format!("{network}/{length}").into_bytes(),
-        })
-    };
-    let entry = |(name, value): &(Vec<u8>, Vec<u8>)| {
-        (name.clone(), respell(value).unwrap_or(value.clone()))
-    };
-    entries.iter().map(entry).collect()
+        };
+    }
+    entries
 }
-
-/// Turns an entry's name and value into the bytes that its rule counts.
-type Decode<'d> = dyn Fn(&[u8], &[u8]) -> Vec<u8> + 'd;
 
 fn text_of<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, entries: &Descriptor) -> String {
     let index = RuleIdx::try_from(limit.index).ok();
@@ -361,41 +463,45 @@ pub(super) fn counted_by(
     index: RuleIdx,
     given: &Descriptor,
 ) -> Option<Descriptor> {
-    let is_named = given.iter().all(|(name, _)| !name.is_empty());
-    let rule = rules.rule(index).filter(|_| is_named)?;
+    if given.iter().any(|(name, _)| name.is_empty()) {
+        return None;
+    }
+    let rule = rules.rule(index)?;
     if rule.matching != Matching::Request {
         // Another rule may take precedence in matching; an nginx location can still name this one.
         let mut parts = rule.descriptors.iter();
         let fits = parts.all(|p| given.iter().any(|(k, v)| *k == p.key && p.value.matches(v)));
         return (fits && given.len() == rule.descriptors.len()).then(|| given.clone());
     }
-    // A client's IPv6 address is counted by its network.
-    let as_peer = |(name, value): &(Vec<u8>, Vec<u8>)| {
-        let mut derived = rules.attributes().attributes().iter();
-        let own = derived.find(|attribute| attribute.name.as_bytes() == name);
-        match own.map(|attribute| &attribute.derivation) {
-            Some(Derivation::ClientAddress { peer, .. })
-                if value.contains(&b':') && !value.contains(&b'/') =>
-            {
-                (peer.clone().into_bytes(), value.clone())
-            }
-            _ => (name.clone(), value.clone()),
-        }
-    };
-    let given: Descriptor = given.iter().map(as_peer).collect();
-    let named = rule.descriptors.iter();
-    let named = named.map(|part| given.iter().find(|(name, _)| *name == part.key).cloned());
-    named.collect::<Option<_>>().or_else(|| {
-        with_given(rules, &borrowed(&given), |values| {
-            let entries = rules.counted_by(index, values)?;
-            Some(
-                entries
-                    .iter()
-                    .map(|(k, v)| (k.to_vec(), v.to_vec()))
-                    .collect(),
-            )
-        })
+    let given: Descriptor = given
+        .iter()
+        .map(|(name, value)| (source_name(rules, name, value).to_vec(), value.clone()))
+        .collect();
+    let named: Option<Descriptor> = rule
+        .descriptors
+        .iter()
+        .map(|part| given.iter().find(|(name, _)| *name == part.key).cloned())
+        .collect();
+    if named.is_some() {
+        return named;
+    }
+    with_given(rules, &borrowed(&given), |values| {
+        let entries = rules.counted_by(index, values)?;
+        let owned = entries.iter().map(|(k, v)| (k.to_vec(), v.to_vec()));
+        Some(owned.collect())
     })
+}
+
+/// The attribute that a value is given for. A client's IPv6 address is counted by its network, so
+/// it stands for the peer's address, from which that is derived.
+fn source_name<'a>(rules: &'a RuleTable, name: &'a [u8], value: &[u8]) -> &'a [u8] {
+    let mut derived = rules.attributes().attributes().iter();
+    let attribute = derived.find(|attribute| attribute.name.as_bytes() == name);
+    let is_ipv6_address = value.contains(&b':') && !value.contains(&b'/');
+    match attribute.map(|attribute| &attribute.derivation) {
+        Some(Derivation::ClientAddress { peer, .. }) if is_ipv6_address => peer.as_bytes(),
+        _ => name,
+    }
 }
 
 /// A key's denials and bans, real ones and those of dry runs.
@@ -409,7 +515,9 @@ pub(super) fn denials<'l>(
 
 /// Whether a key has an active ban or exemption of this kind.
 pub(super) fn has_manual(limit: &Limit<'_, impl Mem>, kind: Kind, key: Key, now_ms: u64) -> bool {
-    (limit.denied_keys()).is_some_and(|keys| keys.manual_term(kind, key, now_ms).is_some())
+    limit
+        .denied_keys()
+        .is_some_and(|keys| keys.manual_term(kind, key, now_ms).is_some())
 }
 
 /// Whether a key is banned, by hand or by its rule.

@@ -3,7 +3,7 @@
 
 use gabion_rule::Key;
 
-use super::known::{id_in, Listed};
+use super::known::{id_in, Known, Listed};
 use super::reader::Reader;
 use super::target::reference;
 use super::Admin;
@@ -24,17 +24,20 @@ pub(super) struct Identified {
 }
 
 /// `None` if the text has no id, or no rule lists it.
-pub(super) fn identify(admin: &impl Admin, text: &[u8]) -> Option<Identified> {
+pub(super) fn identify(admin: &impl Admin, listed: &Listed, text: &[u8]) -> Option<Identified> {
     let (_, key) = id_in(text)?;
-    let listed = Listed::of(admin);
     let mut rules = Vec::new();
     let mut whole = None;
     for limit in Limit::all(admin) {
         let all = listed.keys(admin, &limit);
-        if let Some(known) = all.iter().find(|known| known.key == key) {
-            rules.push(limit.index);
-            let stored = reference(admin, &limit, known).into_bytes();
-            if is_masked(text) && id_in(&stored).is_none() {
+        let Some(known) = all.iter().find(|known| known.key == key) else {
+            continue;
+        };
+        rules.push(limit.index);
+        if is_masked(text) {
+            let stored = Known::new(key, known.stored_text().to_owned(), 0);
+            let stored = reference(admin, &limit, &stored).into_bytes();
+            if id_in(&stored).is_none() {
                 whole = Some(stored);
             }
         }
@@ -46,9 +49,17 @@ pub(super) fn identify(admin: &impl Admin, text: &[u8]) -> Option<Identified> {
 }
 
 /// The text by which to look a key up in every rule. The answer must be masked for the reader.
-pub(super) fn sought(admin: &impl Admin, reader: Reader, text: &[u8]) -> Vec<u8> {
-    match (reader, identify(admin, text).and_then(|found| found.whole)) {
-        (Reader::Trusted | Reader::Anonymous, Some(whole)) => whole,
+pub(super) fn sought(admin: &impl Admin, listed: &Listed, reader: Reader, text: &[u8]) -> Vec<u8> {
+    if reader == Reader::Foreign || !is_masked(text) {
+        return text.to_vec();
+    }
+    let Some(found) = identify(admin, listed, text) else {
+        return text.to_vec();
+    };
+    // Only its own rule knows to mask such a key.
+    let is_secret = found.rules.iter().any(|rule| admin.has_secret_key(*rule));
+    match found.whole {
+        Some(whole) if reader == Reader::Trusted || !is_secret => whole,
         _ => text.to_vec(),
     }
 }

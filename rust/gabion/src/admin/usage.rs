@@ -8,12 +8,14 @@ use gabion_rule::internal::manual::Kind;
 use gabion_rule::internal::own_limits::{self, OwnLimit};
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{Entries, Key, KeyHasher, Matching, Mode, Rule, RuleIdx};
-use serde_json::{json, Value};
 
-use super::keys::used;
+use super::commands::hint;
+use super::error::ErrorCode;
+use super::keys::{select, used};
 use super::known::{Known, Listed};
 use super::query::{parse_descriptor, Query};
 use super::reader::Reader;
+use super::reply::{KeyUsage, UsagePage};
 use super::target::{borrowed, is_banned, Target};
 use super::{Admin, Request, Response};
 use crate::in_flight::Usage;
@@ -49,41 +51,49 @@ fn limit_of<A: Admin>(
     }
 }
 
-/// The most that a key may use, and the parts that a hit takes if its bucket counts those.
-fn most_of(own: Option<OwnLimit>) -> (Option<u64>, Option<u32>) {
-    match own {
-        Some(OwnLimit::Zero) => (Some(0), None),
-        Some(OwnLimit::Window { hits, .. }) => (Some(hits), None),
-        Some(OwnLimit::Bucket { burst, scale }) => (Some(burst.into()), Some(scale)),
-        Some(OwnLimit::Unlimited) | None => (None, None),
+/// What a key may use.
+#[derive(Clone, Copy)]
+pub(super) struct Quota {
+    pub(super) most: u64,
+    /// The parts that a hit takes, if its bucket counts those.
+    pub(super) scale: Option<u32>,
+}
+
+impl Quota {
+    /// `None` for an unlimited key.
+    fn of(own: OwnLimit) -> Option<Self> {
+        let (most, scale) = match own {
+            OwnLimit::Zero => (0, None),
+            OwnLimit::Window { hits, .. } => (hits, None),
+            OwnLimit::Bucket { burst, scale } => (burst.into(), Some(scale)),
+            OwnLimit::Unlimited => return None,
+        };
+        Some(Self { most, scale })
     }
 }
 
-/// As [`most_of`] for a listed key, if its text tells its limit. A sample may predate a change.
-pub(super) fn most_of_listed<A: Admin>(
+/// The quota of a listed key, if its text tells its limit. A sample may predate a change.
+pub(super) fn quota_of_listed<A: Admin>(
     admin: &A,
     limit: &Limit<'_, A::Mem>,
     known: &Known,
-) -> Option<(u64, Option<u32>)> {
+) -> Option<Quota> {
     let rule = limit.rule?;
     let rules = admin.rules();
     let tiers = rule.tiers.as_ref()?;
-    let text = known.hidden_text.as_ref().unwrap_or(&known.text);
-    let entries = parse_descriptor(text.as_bytes()).ok()?;
+    let entries = parse_descriptor(known.stored_text().as_bytes()).ok()?;
     let entries = borrowed(&entries);
     let (hasher, _) = admin.locate(limit.index)?;
-    let key = rules.key(
-        &hasher,
-        limit.index.try_into().ok()?,
-        &entries,
-        limit.state.generation,
-    );
-    let is_known = |name| entries.iter().any(|(own, _)| follows(rules, name, own));
-    let is_told = key == Some(known.key)
-        && is_known(tiers.by())
-        && own_limits::limit_from(rule).is_none_or(is_known);
-    let (most, scale) = most_of(limit_of(admin, limit, &entries).filter(|_| is_told));
-    Some((most?, scale))
+    let index = RuleIdx::try_from(limit.index).ok()?;
+    if rules.key(&hasher, index, &entries, limit.state.generation) != Some(known.key) {
+        return None;
+    }
+    for needed in std::iter::once(tiers.by()).chain(own_limits::limit_from(rule)) {
+        if !entries.iter().any(|(name, _)| follows(rules, needed, name)) {
+            return None;
+        }
+    }
+    Quota::of(limit_of(admin, limit, &entries)?)
 }
 
 /// The value of the lookup that sets a key's limit.
@@ -124,20 +134,23 @@ impl<'a, A: Admin> Meters<'a, A> {
 
     /// The time until a window ends or a bucket is full again; `None` for requests in flight.
     fn reset_ns(&self, limit: &Limit<'_, A::Mem>, key: Key) -> Option<u64> {
+        if limit.rule.is_some_and(|rule| rule.is_concurrency()) {
+            return None;
+        }
         let (table, at) = limit.state.table?;
         let plan = table.plan(at)?;
         let reading = table.read(at, key, self.now_ns);
         match plan.as_bucket() {
-            _ if limit.rule.is_some_and(|rule| rule.is_concurrency()) => None,
             Some(bucket) => Some(bucket.drain_ns(&reading, 0)),
             None if reading.used == 0 => Some(Plan::epoch_rest_ns(plan, self.now_ns)),
             None => Some(reading.reset_ns),
         }
     }
 
-    pub(super) fn row(&self, limit: &Limit<'_, A::Mem>, key: Key, given: &[Entry<'_>]) -> Value {
+    /// A key's usage, without its `value`.
+    pub(super) fn row(&self, limit: &Limit<'_, A::Mem>, key: Key, given: &[Entry<'_>]) -> KeyUsage {
         let own = limit_of(self.admin, limit, given);
-        let (most, scale) = most_of(own);
+        let quota = own.and_then(Quota::of);
         let now_ms = self.now_ns / 1_000_000;
         let manual = limit
             .denied_keys()
@@ -146,114 +159,139 @@ impl<'a, A: Admin> Meters<'a, A> {
             Some((Kind::Exemption, _)) => Some("exempt"),
             _ => is_banned(limit, key, now_ms).then_some("banned"),
         };
-        let used = used(limit, self.slots.as_ref(), (key, scale), self.now_ns).unwrap_or(0);
+        let scale = quota.and_then(|quota| quota.scale);
+        let used = used(limit, self.slots.as_ref(), key, scale, self.now_ns).unwrap_or(0);
         let reset_ns = self.reset_ns(limit, key);
-        json!({
-            "domain": limit.domain,
-            "rule": limit.name,
-            "state": state,
-            "used": used,
-            "limit": most,
-            "unlimited": own == Some(OwnLimit::Unlimited),
-            "remaining": most.map(|most| most.saturating_sub(used)),
-            "reset_s": reset_ns.map(|ns| ns.div_ceil(SECOND_NS)),
-            "reset_unix_s": reset_ns.map(|ns| (self.now_ns + ns).div_ceil(SECOND_NS)),
-        })
+        KeyUsage {
+            key: self.key_text(limit, key, given),
+            value: None,
+            domain: limit.domain.to_owned(),
+            rule: limit.name.to_string(),
+            state: state.map(str::to_owned),
+            used,
+            limit: quota.map(|quota| quota.most),
+            unlimited: own == Some(OwnLimit::Unlimited),
+            remaining: quota.map(|quota| quota.most.saturating_sub(used)),
+            reset_s: reset_ns.map(|ns| ns.div_ceil(SECOND_NS)),
+            reset_unix_s: reset_ns.map(|ns| (self.now_ns + ns).div_ceil(SECOND_NS)),
+        }
     }
 
     /// A key as the reader may see it. That of one entry has no name.
     fn key_text(&self, limit: &Limit<'_, A::Mem>, key: Key, given: &[Entry<'_>]) -> String {
         let text = crate::explain::text(given);
-        match (self.reader.substitute(&text, key, limit.rule), given) {
+        match (self.reader.substitute(self.admin, limit, &text, key), given) {
             (Some(substitute), _) => substitute,
             (None, [(_, value)]) => String::from_utf8_lossy(value).into(),
             (None, _) => text,
         }
     }
 
-    fn of_key(&self, query: &Query) -> Result<Value, Response> {
+    fn of_key(&self, query: &Query) -> Result<UsagePage, Response> {
         let target = Target::parse(query, self.admin.overrides())?;
-        let counters = target.counters(self.admin, &Listed::empty(self.admin))?;
-        let rows = counters.iter().map(|counter| {
-            let limit = &counter.limit;
+        // Only an id is worth a scan of the denied keys.
+        let listed = if target.has_id() {
+            Listed::of(self.admin)
+        } else {
+            Listed::empty(self.admin)
+        };
+        let mut usage = Vec::new();
+        for counter in target.counters(self.admin, &listed)? {
             let given = borrowed(&counter.entries);
-            let mut row = self.row(limit, counter.key, &given);
-            row["value"] = limit
-                .rule
-                .and_then(|rule| value_of(self.admin, rule, &given))
-                .into();
-            row["key"] = self.key_text(limit, counter.key, &given).into();
-            row
-        });
-        Ok(json!({ "usage": rows.collect::<Value>() }))
+            let mut row = self.row(&counter.limit, counter.key, &given);
+            if let Some(rule) = counter.limit.rule {
+                row.value = value_of(self.admin, rule, &given);
+            }
+            usage.push(row);
+        }
+        Ok(UsagePage {
+            usage,
+            lookup: None,
+            keys: None,
+            digest: None,
+            next_offset: None,
+        })
     }
 
     /// The key under which a rule counts a request that has only this attribute.
-    fn key_of(&self, (limit, hasher): &Rated<'_, A>, given: Entry<'_>) -> Option<Key> {
+    fn key_of(
+        &self,
+        limit: &Limit<'_, A::Mem>,
+        hasher: &KeyHasher,
+        given: Entry<'_>,
+    ) -> Option<Key> {
+        let (name, value) = given;
         let rules = self.admin.rules();
+        let rule = limit.rule?;
         let index = RuleIdx::try_from(limit.index).ok()?;
-        let key = |entries: &[Entry<'_>]| rules.key(hasher, index, entries, limit.state.generation);
-        match (limit.rule?.matching, &limit.rule?.descriptors[..]) {
+        let generation = limit.state.generation;
+        match (rule.matching, &rule.descriptors[..]) {
             (_, []) => None,
             (Matching::Request, _) => with_given(rules, &[given], |values| {
-                let applies = !excludes(rules, index, given.0, values);
-                key(&rules.counted_by(index, values).filter(|_| applies)?)
+                if excludes(rules, index, name, values) {
+                    return None;
+                }
+                rules.key(hasher, index, &rules.counted_by(index, values)?, generation)
             }),
-            (_, [only]) if only.key == given.0 && only.value.matches(given.1) => key(&[given]),
+            (_, [only]) if only.key == name && only.value.matches(value) => {
+                rules.key(hasher, index, &[given], generation)
+            }
             _ => None,
         }
     }
 
-    fn of_lookup(&self, name: &str, query: &Query) -> Result<Value, Response> {
+    fn of_lookup(&self, name: &str, query: &Query) -> Result<UsagePage, Response> {
         let rule = query.one("rule")?;
         let domain = query.one("domain")?;
         let offset: usize = query.number("offset")?.unwrap_or(0);
-        let selected = super::keys::select(self.admin, query, false)?;
-        let rated = selected.filter_map(|limit| Some((self.admin.locate(limit.index)?.0, limit)));
-        let rated = Vec::from_iter(rated.map(|(hasher, limit)| (limit, hasher)));
+        let mut limits = Vec::new();
+        for limit in select(self.admin, query, false)? {
+            if let Some((hasher, _)) = self.admin.locate(limit.index) {
+                limits.push((limit, hasher));
+            }
+        }
         let attribute = find_lookup(self.admin, name)?;
-        let mut rows = Vec::new();
-        let from = attribute.derivation.inputs().next();
-        let from = from.unwrap_or_default().as_bytes();
+        let mut usage = Vec::new();
+        let from = attribute.derivation.inputs().next().unwrap_or_default();
         let (count, digest) = for_each_entry(attribute, offset, |text, value| {
-            for each @ (limit, _) in &rated {
-                let Some(key) = self.key_of(each, (from, text)) else {
-                    continue;
-                };
-                let mut row = self.row(limit, key, &[(from, text)]);
-                row["key"] = self.key_text(limit, key, &[(from, text)]).into();
-                row["value"] = String::from_utf8_lossy(value).into();
-                rows.push(row);
+            let given = (from.as_bytes(), text);
+            for (limit, hasher) in &limits {
+                if let Some(key) = self.key_of(limit, hasher, given) {
+                    let mut row = self.row(limit, key, &[given]);
+                    row.value = Some(String::from_utf8_lossy(value).into());
+                    usage.push(row);
+                }
             }
         })?;
-        if rows.is_empty() && offset == 0 && (1..=PAGE_KEYS).contains(&count) {
-            let which = rule.or(domain).map_or("", |_| "such ");
-            let from = String::from_utf8_lossy(from);
+        if usage.is_empty() && offset == 0 && (1..=PAGE_KEYS).contains(&count) {
+            let which = if rule.or(domain).is_some() {
+                "such "
+            } else {
+                ""
+            };
             let error = format!("no {which}rule counts by {from} alone, the keys of lookup {name}");
-            return Err(Response::error(404, error));
+            return Err(Response::coded(404, ErrorCode::UnknownRule, error));
         }
         let next = offset.saturating_add(PAGE_KEYS);
-        Ok(json!({
-            "lookup": name,
-            "keys": count,
-            "digest": digest.map(|digest| format!("{digest:016x}")),
-            "next_offset": (next < count).then_some(next),
-            "usage": rows,
-        }))
+        Ok(UsagePage {
+            usage,
+            lookup: Some(name.to_owned()),
+            keys: Some(count as u64),
+            digest: Some(digest.map(|digest| format!("{digest:016x}"))),
+            next_offset: Some((next < count).then_some(next as u64)),
+        })
     }
 }
-
-type Rated<'a, A> = (Limit<'a, <A as crate::instance::Instance>::Mem>, KeyHasher);
 
 fn find_lookup<'a>(admin: &'a impl Admin, name: &str) -> Result<&'a Attribute, Response> {
     let all = admin.rules().attributes().attributes().iter();
     let all = Vec::from_iter(all.filter(|a| matches!(a.derivation, Derivation::Lookup { .. })));
-    let found = all.iter().find(|attribute| attribute.name == name);
-    found.copied().ok_or_else(|| {
-        let near = nearest(name, all.iter().map(|attribute| &*attribute.name));
-        let near = near.map_or(String::new(), |near| format!("; did you mean {near}?"));
-        Response::error(404, format!("there is no lookup {name}{near}"))
-    })
+    if let Some(found) = all.iter().find(|attribute| attribute.name == name) {
+        return Ok(found);
+    }
+    let near = nearest(name, all.iter().map(|attribute| &*attribute.name));
+    let error = format!("there is no lookup {name}{}", hint(near));
+    Err(Response::coded(404, ErrorCode::UnknownLookup, error))
 }
 
 /// Visits one page of a lookup. Returns its number of keys, and its digest if it has a source.
@@ -269,8 +307,12 @@ fn for_each_entry(
             Err(Response::error(400, error))
         }
         (Some(list), _) => {
-            let missing = || Response::error(503, format!("lookup {name} has not been loaded"));
-            let copy = list.snapshot().ok_or_else(missing)?;
+            let Some(copy) = list.snapshot() else {
+                return Err(Response::error(
+                    503,
+                    format!("lookup {name} has not been loaded"),
+                ));
+            };
             for (key, _) in copy.keys(0).skip(offset).take(PAGE_KEYS) {
                 visit(key, copy.get(key).unwrap_or_default());
             }
@@ -278,8 +320,9 @@ fn for_each_entry(
             Ok((count, Some(copy.digest())))
         }
         (None, Derivation::Lookup { values, .. }) => {
-            let page = values.pairs().skip(offset).take(PAGE_KEYS);
-            page.for_each(|(key, value)| visit(key.as_bytes(), value.as_bytes()));
+            for (key, value) in values.pairs().skip(offset).take(PAGE_KEYS) {
+                visit(key.as_bytes(), value.as_bytes());
+            }
             Ok((values.pairs().count(), None))
         }
         (None, _) => Ok((0, None)),
@@ -295,7 +338,10 @@ pub(super) fn page(
         "rule", "limiter", "domain", "entry", "lookup", "offset", "format",
     ];
     let query = Query::parse(request, &known, USAGE)?;
-    let accepts_csv = (request.accept.as_ref()).is_some_and(|types| types.contains("text/csv"));
+    let accepts_csv = request
+        .accept
+        .as_ref()
+        .is_some_and(|types| types.contains("text/csv"));
     let is_csv = match query.one("format")? {
         None => accepts_csv,
         Some(format @ ("csv" | "json")) => format == "csv",
@@ -313,18 +359,19 @@ pub(super) fn page(
         _ => return Err(query.error("either a key or a lookup is needed")),
     };
     if !is_csv {
-        return Ok(Response::json(200, &page));
-    } else if page["next_offset"].is_u64() && query.one("offset")?.is_none() {
+        return Ok(Response::reply(page));
+    }
+    if page.next_offset.flatten().is_some() && query.one("offset")?.is_none() {
         let error = format!(
             "the lookup has {} keys, and a page {PAGE_KEYS}; ask for each with offset=0, \
              offset={PAGE_KEYS} and so on, or use gabiond usage --csv",
-            page["keys"]
+            page.keys.unwrap_or_default()
         );
         return Err(Response::error(400, error));
     }
     Ok(Response {
         status: 200,
         content_type: "text/csv; charset=utf-8",
-        body: usage_csv::header() + &usage_csv::rows(&page),
+        body: usage_csv::header() + &usage_csv::rows(&page.usage),
     })
 }

@@ -1,13 +1,22 @@
 //! The parts of the admin API that only Gabion's own adapters call.
 
 use base64::prelude::{Engine as _, BASE64_STANDARD};
+use serde_json::Value;
 
 use super::survey::{Question, Survey};
 use crate::admin::{self, Admin, Request, Response};
+use crate::instance::Instance;
 
+pub use crate::admin::error::ErrorCode;
 pub use crate::admin::reader::{is_private_host, Reader, OWN_HOST_HEADER};
+pub use crate::admin::routes::{Method, Route, RouteSpec, ROUTES};
 #[cfg(feature = "tower")]
 pub use crate::runtime::serve::serve_checked;
+
+/// The replies that the server and the commands share.
+pub mod reply {
+    pub use crate::admin::reply::*;
+}
 
 /// The header that carries the token where a proxy's password takes up `Authorization`.
 pub const TOKEN_HEADER: &str = admin::TOKEN_HEADER;
@@ -30,6 +39,11 @@ pub fn is_slow(request: &Request) -> bool {
 /// As [`admin::read`], with the peers' answers to the [`question`].
 pub fn read(admin: &impl Admin, request: &Request, survey: &Survey, reader: Reader) -> Response {
     admin::read_surveyed(admin, request, survey, reader)
+}
+
+/// As [`crate::status::rule`], with what this reader may see.
+pub fn rule_status(instance: &impl Instance, index: usize, reader: Reader) -> Option<Value> {
+    crate::status::rule_for(instance, index, reader)
 }
 
 /// The headers of a response, besides its content type.

@@ -3,6 +3,8 @@
 //! Keys are stored whole, so that a reader with the admin token can see them. They are masked on
 //! their way out, so it does not matter which member or release has recorded them.
 
+mod rules;
+
 use std::fmt::Write as _;
 
 use arrayvec::ArrayString;
@@ -10,7 +12,10 @@ use gabion_rule::{Key, Rule};
 use gabion_table::denied::DeniedKeys;
 use sha2::{Digest as _, Sha256};
 
-use crate::admin::known::{id, id_in};
+pub use rules::{mask_generated_names, masked_rule};
+pub(crate) use rules::{masked_clauses, masked_limiter};
+
+use crate::admin::known::{id_in, Id};
 use crate::denied::credential::{
     credential_start, has_random_word, is_credential_name, is_in_word, is_password, looks_random,
 };
@@ -75,7 +80,8 @@ fn fingerprint(name: &[u8], secret: &[u8]) -> ArrayString<8> {
 
 /// A value with its credential masked; `None` if it has none, or the setting shows it. Does not
 /// allocate.
-pub fn masked_value(formatter: &Formatter, (key, value): Entry<'_>) -> Option<Text> {
+pub fn masked_value(formatter: &Formatter, entry: Entry<'_>) -> Option<Text> {
+    let (key, value) = entry;
     if formatter.disclosure == Disclosure::Shown {
         return None;
     }
@@ -149,6 +155,16 @@ pub fn record_denial(
     denial.record_with(keys, rules, formatter.disclosure, text);
 }
 
+/// Whether an expression such as `$host:$http_x_api_key` has a variable named like a credential.
+pub fn has_credential_variable(expression: &str) -> bool {
+    expression.split('$').skip(1).any(|rest| {
+        let mut words = rest
+            .trim_start_matches('{')
+            .split(|c: char| c != '_' && !c.is_ascii_alphanumeric());
+        is_credential_name(words.next().unwrap_or_default().as_bytes())
+    })
+}
+
 /// Masks the credentials in `name=value,name=value`; `None` if there are none. A value can hold
 /// commas, so a credential lasts until a name that `is_name` knows.
 pub(crate) fn masked_text(text: &str, is_name: impl Fn(&str) -> bool) -> Option<String> {
@@ -176,29 +192,43 @@ pub(crate) fn masked_text(text: &str, is_name: impl Fn(&str) -> bool) -> Option<
     has_credential.then(|| parts.join(","))
 }
 
-/// Masks a key's stored text, and appends its id; `None` if it has no credential.
-pub(crate) fn masked_key(text: &str, key: Key, rule: Option<&Rule>) -> Option<String> {
+/// Masks a key's stored text, and appends its id; `None` if it has no credential. `is_secret` if
+/// its only entry is to be judged as if it were named like one.
+pub(crate) fn masked_key(
+    text: &str,
+    key: Key,
+    rule: Option<&Rule>,
+    is_secret: bool,
+) -> Option<String> {
     let without_id = id_in(text.as_bytes()).filter(|(_, own)| *own == key);
     let text = without_id.as_ref().map_or(text, |(rest, _)| rest);
-    let parts = rule.map_or(&[][..], |rule| &rule.descriptors);
-    let is_name = |name: &str| parts.iter().any(|part| part.key == name.as_bytes());
-    Some(format!("{}#{}", masked_text(text, is_name)?, id(key)))
+    let masked = if is_secret {
+        let (name, value) = text.split_once('=')?;
+        credential_start(b"secret", value.as_bytes())?;
+        format!("{name}={MASK}")
+    } else {
+        let parts = rule.map_or(&[][..], |rule| &rule.descriptors);
+        masked_text(text, |name| {
+            parts.iter().any(|part| part.key == name.as_bytes())
+        })?
+    };
+    Some(format!("{masked}#{}", Id(key)))
 }
 
-/// Masks the credentials that a rule names literally, in prose about it: the words that are shaped
-/// like one, after a word that is named like one. A policy's other constants stay readable.
+/// Masks the words that are shaped like credentials in prose about a rule. Where the rule itself is
+/// at hand, [`masked_rule`] is more exact.
 pub fn masked_description(text: &str) -> String {
-    const SEPARATORS: [char; 11] = [' ', ',', ';', '=', '|', '"', '(', ')', '[', ']', '}'];
+    const SEPARATORS: [char; 12] = [' ', ',', ';', '=', '|', '"', '(', ')', '[', ']', '{', '}'];
     let mut masked = String::new();
-    let mut follows_name = false;
     for part in text.split_inclusive(SEPARATORS) {
-        let word = part.trim_end_matches(SEPARATORS);
-        if follows_name && credential_start(b"", word.as_bytes()).is_some() {
-            masked += MASK;
-            masked += &part[word.len()..];
-        } else {
-            masked += part;
-            follows_name |= is_credential_name(word.as_bytes());
+        let word = part.trim_end_matches(SEPARATORS).trim_end_matches(':');
+        match credential_start(b"", word.as_bytes()) {
+            Some(start) => {
+                masked += word.get(..start).unwrap_or_default();
+                masked += MASK;
+                masked += &part[word.len()..];
+            }
+            None => masked += part,
         }
     }
     masked
@@ -249,9 +279,9 @@ mod tests {
     }
 
     #[test]
-    fn a_description_loses_only_what_is_named_and_shaped_like_a_credential() {
-        let text = format!("{SECRET} auth=none except_if api_key in [{SECRET}, a/{SECRET}]");
-        let expected = format!("{SECRET} auth=none except_if api_key in [***, ***]");
+    fn prose_loses_what_is_shaped_like_a_credential() {
+        let text = format!("tiers {{{SECRET}: 1r/s}} -> [{SECRET}, /a/{SECRET}] auth=none");
+        let expected = "tiers {***: 1r/s} -> [***, /a/***] auth=none";
         assert_eq!(masked_description(&text), expected);
     }
 
@@ -265,12 +295,30 @@ mod tests {
     #[test]
     fn a_key_s_own_id_is_no_credential() {
         let key = Key::new(3, 4);
-        let id = id(key);
-        assert_eq!(masked_key(&format!("user=ann#{id}"), key, None), None);
-        assert_eq!(masked_key(&format!("id=#{id}"), key, None), None);
+        let id = Id(key);
+        assert_eq!(
+            masked_key(&format!("user=ann#{id}"), key, None, false),
+            None
+        );
+        assert_eq!(masked_key(&format!("id=#{id}"), key, None, false), None);
         let masked = format!("token=***#{id}");
-        assert_eq!(masked_key("token=a", key, None), Some(masked.clone()));
-        assert_eq!(masked_key(&masked, key, None), Some(masked));
+        assert_eq!(
+            masked_key("token=a", key, None, false),
+            Some(masked.clone())
+        );
+        assert_eq!(masked_key(&masked, key, None, false), Some(masked));
+    }
+
+    #[test]
+    fn a_variable_s_name_masks_any_value_but_an_address() {
+        assert!(has_credential_variable(
+            "${http_authorization}:$remote_user"
+        ));
+        assert!(!has_credential_variable("token:$host-auth"));
+        let key = Key::new(3, 4);
+        let masked = masked_key("key=a,b", key, None, true);
+        assert_eq!(masked, Some(format!("key=***#{}", Id(key))));
+        assert_eq!(masked_key("key=192.0.2.1", key, None, true), None);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Writes the `usage` page as CSV in which text stays text in a spreadsheet.
 
-use serde_json::Value;
+use crate::admin::reply::KeyUsage;
 
 const COLUMNS: [&str; 10] = [
     "key",
@@ -14,10 +14,8 @@ const COLUMNS: [&str; 10] = [
     "reset_unix_s",
     "state",
 ];
-/// The beginnings of words that a spreadsheet takes for a date or a truth value.
-const CONVERTED: [&str; 14] = [
-    "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec", "true",
-    "false",
+const MONTHS: [&str; 12] = [
+    "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
 ];
 
 /// The first line.
@@ -26,39 +24,45 @@ pub fn header() -> String {
 }
 
 /// The lines of one page.
-pub fn rows(page: &Value) -> String {
-    let line = |row: &Value| {
-        let cells = COLUMNS.map(|column| match &row[column] {
-            Value::String(text) => cell(text),
-            Value::Number(number) => number.to_string(),
-            _ if column == "limit" && row["unlimited"] == true => "unlimited".to_owned(),
-            _ => String::new(),
-        });
-        cells.join(",") + "\r\n"
+pub fn rows(usage: &[KeyUsage]) -> String {
+    usage.iter().map(line).collect()
+}
+
+fn line(row: &KeyUsage) -> String {
+    let limit = match row.limit {
+        None if row.unlimited => "unlimited".to_owned(),
+        limit => number(limit),
     };
-    page["usage"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .map(line)
-        .collect()
+    let cells: [String; COLUMNS.len()] = [
+        cell(&row.key),
+        row.value.as_deref().map(cell).unwrap_or_default(),
+        cell(&row.domain),
+        cell(&row.rule),
+        row.used.to_string(),
+        limit,
+        number(row.remaining),
+        number(row.reset_s),
+        number(row.reset_unix_s),
+        row.state.as_deref().map(cell).unwrap_or_default(),
+    ];
+    cells.join(",") + "\r\n"
+}
+
+fn number(number: Option<u64>) -> String {
+    number.map(|number| number.to_string()).unwrap_or_default()
+}
+
+/// Whether a spreadsheet would take a word for a date or a truth value.
+fn is_converted(text: &str) -> bool {
+    let text = text.to_ascii_lowercase();
+    let is_date = MONTHS.iter().any(|month| text.starts_with(month))
+        && text.ends_with(|c: char| c.is_ascii_digit());
+    is_date || text == "true" || text == "false"
 }
 
 /// Puts an apostrophe before what could become a formula, a number or a date.
 fn cell(text: &str) -> String {
-    let lowercase = text.to_ascii_lowercase();
-    let is_like = |word: &&str| {
-        let rest = lowercase.strip_prefix(word);
-        let has_number = |rest: &str| rest.ends_with(|c: char| c.is_ascii_digit());
-        rest.is_some_and(|rest| {
-            if word.len() > 3 {
-                rest.is_empty()
-            } else {
-                has_number(rest)
-            }
-        })
-    };
-    let is_text = text.starts_with(char::is_alphabetic) && !CONVERTED.iter().any(is_like);
+    let is_text = text.starts_with(char::is_alphabetic) && !is_converted(text);
     let mark = if is_text { "" } else { "'" };
     format!("\"{mark}{}\"", text.replace('"', "\"\""))
 }

@@ -8,6 +8,7 @@ use gabion_admit::Reading;
 use gabion_rule::limits::{MAX_LOG_FIELDS, MAX_LOG_MESSAGE_BYTES, MAX_LOG_NAME_BYTES};
 use gabion_rule::{Key, LogLine};
 
+use crate::admin::known::Id;
 use crate::internal::masking::{logged_key, masked_value};
 use crate::pipeline::Entry;
 use crate::sampling::text::{name, Formatter, Text, TEXT_BYTES};
@@ -156,10 +157,7 @@ impl VerdictLine {
     pub(crate) fn with_id(mut self, key: Key) -> Self {
         if self.is_masked {
             // The text has space for it.
-            let _ = self.key.try_push('#');
-            for byte in key.to_bytes() {
-                let _ = write!(self.key, "{byte:02x}");
-            }
+            let _ = write!(self.key, "#{}", Id(key));
         }
         self
     }

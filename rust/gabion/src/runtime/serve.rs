@@ -7,10 +7,9 @@ use serde_json::json;
 
 use super::admin::{blocking, Adapter, View};
 use crate::admin::reader::{is_private_host, Reader, OWN_HOST_HEADER};
+use crate::admin::routes::Route;
 use crate::admin::{self, Access, Request, Response};
 use crate::internal::survey::{unanswered, Survey};
-
-const RELOAD: &str = "POST /reload    reloads the configuration and reports the result\n";
 
 impl Request {
     /// The request with this head.
@@ -71,20 +70,27 @@ async fn serve_to<A: Adapter>(
 
 async fn respond<A: Adapter>(adapter: Arc<A>, request: Request, reader: Reader) -> Response {
     let view = View::of(Arc::clone(&adapter));
+    let reload = Route::Reload.spec();
     match (&*request.method, &*request.path) {
-        ("POST", "/reload") => {
+        ("POST", path) if path == reload.path => {
             drop(view);
-            let done = |done| Response::json(200, &json!({ "done": done }));
-            adapter.reload().await.map_or_else(|error| error, done)
+            match adapter.reload().await {
+                Ok(done) => Response::json(200, &json!({ "done": done })),
+                Err(error) => error,
+            }
         }
-        (_, "/reload") => Response::error(405, "this page allows POST"),
+        (_, path) if path == reload.path => Response::error(405, "this page allows POST"),
         ("POST", _) => {
-            let (runtime, driver) = (adapter.runtime(), adapter.runtime().driver());
+            let runtime = adapter.runtime();
+            let driver = runtime.driver();
             admin::write(&view, runtime.controller(driver.as_deref()), &request).await
         }
-        ("GET", "/") => Response::text(200, format!("{}\n\n{}{RELOAD}", A::NAME, admin::INDEX)),
-        ("GET", "/readyz") => Response::readiness(adapter.state()),
-        ("GET", "/healthz") => admin::read(&view, &request),
+        ("GET", path) if path == Route::Index.spec().path => Response::text(
+            200,
+            format!("{}\n\n{}{}", A::NAME, admin::INDEX, reload.help),
+        ),
+        ("GET", path) if path == Route::Ready.spec().path => Response::readiness(adapter.state()),
+        ("GET", path) if path == Route::Health.spec().path => admin::read(&view, &request),
         _ => read(adapter, view, request, reader)
             .await
             .unwrap_or_else(|error| error),
@@ -99,7 +105,7 @@ async fn read<A: Adapter>(
 ) -> Result<Response, Response> {
     let mut survey = Survey::default();
     let question = admin::question(&view, &request);
-    if let Some((driver, question)) = adapter.runtime().gossip().zip(question) {
+    if let (Some(driver), Some(question)) = (adapter.runtime().gossip(), question) {
         // A view keeps the counters of its configuration in memory.
         drop(view);
         let taken = driver.survey(question).await;

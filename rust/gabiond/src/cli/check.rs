@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use gabion::internal::lookups::{load_once, Sources};
-use gabion::internal::masking::masked_description;
+use gabion::internal::masking::{masked_rule, Disclosure};
 use gabion::rule::policy::{policy_to_yaml, Policy};
-use gabion::rule::RuleIdx;
+use gabion::rule::{RuleIdx, RuleTable};
 
-use super::{load, ReferenceArgs};
+use super::{load, reference_process, ReferenceArgs};
 use crate::config::{startup_settings, Bind, Config, ForwardAuth, FullConfig, WARNING};
-use crate::reference::{Alias, Process};
+use crate::reference::Alias;
 use crate::reload::changes;
 use crate::specs::Prepared;
 
@@ -47,9 +47,9 @@ impl Check {
     }
 
     pub(super) fn run_as(self, alias: &Alias) -> Result<String, String> {
-        let (file, directory) = (self.config.as_deref(), self.reference.as_deref());
-        let process = self.reference_env.then(|| Process::from_env(alias));
-        let process = process.transpose()?;
+        let file = self.config.as_deref();
+        let directory = self.reference.as_deref();
+        let process = reference_process(self.reference_env, alias)?;
         let FullConfig { config, state } = load(file, directory, process, &self.how)?;
         crate::xds::Subscription::from_env(process)?;
         let checked = file.or(directory).unwrap_or(Path::new("environment"));
@@ -57,57 +57,70 @@ impl Check {
         let expanded = self.expand.then(|| expand(&config));
         let Prepared { config, memory, .. } = prepare(config, checked)?;
         if let Some(old) = self.diff.as_deref() {
-            let (file, directory) = match old.is_dir() {
-                true => (None, Some(old)),
-                false => (Some(old), None),
+            let before = if old.is_dir() {
+                load(None, Some(old), None, &self.how)?
+            } else {
+                load(Some(old), None, None, &self.how)?
             };
-            let before = load(file, directory, None, &self.how)?;
             let old = prepare(before.config, old)?.config;
             let restart = startup_settings(&old, &before.state)
                 .differences(&startup_settings(&config, &state));
             return Ok(difference(&old, &config, &restart));
         }
-        let rules = config.rules.rules();
         if let Some(expanded) = expanded {
             return Ok(expanded);
         }
-        let notes = config
-            .notices
-            .iter()
-            .map(|notice| match notice.starts_with(WARNING) {
-                true => notice.clone(),
-                false => format!("note: {notice}"),
-            });
-        let never = config.rules.never_apply();
-        let never = never.iter().filter_map(|(index, why)| {
-            let rule = config.rules.rule(*index)?;
-            let place = rule.place.as_ref().map(|place| format!("{place}: "));
-            let place = place.unwrap_or_default();
-            Some(format!(
-                "warning: {place}{}: never applies: {why}",
-                rule.name
-            ))
-        });
-        let line = |(rule, at)| masked_description(&config.rules.extensions(at).describe(rule));
-        let rule_lines = rules.iter().zip(0..=RuleIdx::MAX).map(line);
-        let noun = if rules.len() == 1 { "rule" } else { "rules" };
-        let last = format!("{}: ok, {} {noun}", checked.display(), rules.len());
-        let lines: Vec<String> = notes
-            .chain(never)
-            .chain(lookups(&config))
-            .chain(missing_directories(&config, state.forward_auth.as_deref()))
-            .chain(rule_lines)
-            .chain([memory.to_string(), last])
-            .collect();
+        let mut lines = notes(&config);
+        lines.extend(lookups(&config));
+        lines.extend(missing_directories(&config, state.forward_auth.as_deref()));
+        lines.extend(descriptions(&config.rules, state.disclosure));
+        lines.push(memory.to_string());
+        let count = config.rules.rules().len();
+        let noun = if count == 1 { "rule" } else { "rules" };
+        lines.push(format!("{}: ok, {count} {noun}", checked.display()));
         Ok(lines.join("\n") + "\n")
     }
+}
+
+/// The configuration's notices, and a warning for each rule that can never apply.
+fn notes(config: &Config) -> Vec<String> {
+    let mut lines = Vec::new();
+    for notice in &config.notices {
+        let prefix = if notice.starts_with(WARNING) {
+            ""
+        } else {
+            "note: "
+        };
+        lines.push(format!("{prefix}{notice}"));
+    }
+    for (index, why) in config.rules.never_apply() {
+        let Some(rule) = config.rules.rule(index) else {
+            continue;
+        };
+        let place = rule.place.as_ref().map(|place| format!("{place}: "));
+        let place = place.unwrap_or_default();
+        lines.push(format!(
+            "warning: {place}{}: never applies: {why}",
+            rule.name
+        ));
+    }
+    lines
+}
+
+fn descriptions(rules: &RuleTable, disclosure: Disclosure) -> impl Iterator<Item = String> + '_ {
+    let all = rules.rules().iter().zip(0..=RuleIdx::MAX);
+    all.map(move |(rule, at)| match disclosure {
+        Disclosure::Shown => rules.extensions(at).describe(rule),
+        Disclosure::Masked | Disclosure::Hashed => masked_rule(rule, rules.extensions(at)),
+    })
 }
 
 /// Only warnings: a member starts with a bad source, on its last good copy.
 fn lookups(config: &Config) -> impl Iterator<Item = String> {
     let results = load_once(&config.rules, Sources::Files).into_iter();
-    results.map(|result| {
-        result.map_or_else(|why| format!("warning: {why}"), |ok| format!("note: {ok}"))
+    results.map(|result| match result {
+        Ok(loaded) => format!("note: {loaded}"),
+        Err(why) => format!("warning: {why}"),
     })
 }
 

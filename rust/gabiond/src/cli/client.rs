@@ -5,13 +5,15 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use gabion::internal::admin::{basic_authorization, OWN_HOST_HEADER, TOKEN_HEADER};
+use gabion::internal::admin::reply::{Failure, Json, Malformed};
+use gabion::internal::admin::{basic_authorization, Route, OWN_HOST_HEADER, TOKEN_HEADER};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::body::Bytes;
 use hyper::header::HeaderValue;
 use hyper::Request;
 use hyper_util::rt::TokioIo;
 use percent_encoding::{percent_decode_str, utf8_percent_encode, AsciiSet, NON_ALPHANUMERIC};
+use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::tls::TlsOptions;
@@ -72,7 +74,8 @@ impl FromStr for Url {
     fn from_str(text: &str) -> Result<Self, String> {
         let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
         let (address, prefix) = match rest.strip_prefix("unix:") {
-            Some(path) => rest.rsplit_once(":/").filter(|_| path.contains(":/")),
+            Some(path) if path.contains(":/") => rest.rsplit_once(":/"),
+            Some(_) => None,
             None => rest.split_once('/'),
         }
         .unwrap_or((rest, ""));
@@ -191,11 +194,26 @@ pub enum ClientError {
     },
 }
 
-/// A route with the parameters that have a value.
-pub(super) fn query(route: &str, pairs: Vec<(&str, Option<String>)>) -> String {
-    let given = pairs.into_iter();
-    let given = given.filter_map(|(name, value)| Some(format!("{name}={}", escaped(&value?))));
-    format!("/{route}?{}", Vec::from_iter(given).join("&"))
+/// The path and query of a request.
+pub(super) struct Query(String);
+
+impl Query {
+    pub(super) fn new(route: Route) -> Self {
+        Self(route.spec().path.to_owned())
+    }
+
+    /// Adds a parameter once for each of `values`, which may be an `Option`.
+    pub(super) fn with(
+        mut self,
+        name: &str,
+        values: impl IntoIterator<Item = impl ToString>,
+    ) -> Self {
+        for value in values {
+            let separator = if self.0.contains('?') { '&' } else { '?' };
+            self.0 += &format!("{separator}{name}={}", escaped(&value.to_string()));
+        }
+        self
+    }
 }
 
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -222,21 +240,42 @@ impl Member {
     ///
     /// # Errors
     /// [`ClientError`], also when the body is not JSON.
-    pub fn json(&self, path: &str) -> Result<serde_json::Value, ClientError> {
+    pub fn json(&self, path: &str) -> Result<Value, ClientError> {
         let text = self.get(path)?;
         serde_json::from_str(&text).map_err(|_| self.refused(200, &text))
     }
 
+    /// Reads a page. Returns it as `T` and as it was sent, with fields that this release lacks.
+    pub(super) fn read_with_json<T: Json>(&self, query: Query) -> Result<(T, Value), String> {
+        let json = self.json(&query.0).map_err(|error| error.to_string())?;
+        let reply = T::from_json(&json).map_err(|error| self.malformed(&error))?;
+        Ok((reply, json))
+    }
+
+    /// Reads a page.
+    pub(super) fn read<T: Json>(&self, query: Query) -> Result<T, String> {
+        let (reply, _) = self.read_with_json(query)?;
+        Ok(reply)
+    }
+
     /// Posts a command, and parses the response. `usage` replaces the API's advice on syntax.
-    pub(super) fn command(&self, path: &str, usage: &str) -> Result<serde_json::Value, String> {
-        let reply = self
-            .post(path)
-            .and_then(|text| serde_json::from_str(&text).map_err(|_| self.refused(200, &text)));
-        reply.map_err(
-            |error| match error.to_string().split_once("; write POST ") {
+    pub(super) fn command<T: Json>(&self, query: Query, usage: &str) -> Result<T, String> {
+        let text = self.post(&query.0).map_err(|error| {
+            let message = error.to_string();
+            match message.split_once("; write POST ") {
                 Some((problem, _)) => format!("{problem}\n{usage}"),
-                None => error.to_string(),
-            },
+                None => message,
+            }
+        })?;
+        let json = serde_json::from_str(&text).map_err(|_| self.refused(200, &text).to_string())?;
+        T::from_json(&json).map_err(|error| self.malformed(&error))
+    }
+
+    pub(super) fn malformed(&self, error: &Malformed) -> String {
+        format!(
+            "{}: the response is not understood: {error}. Check that --member names an admin API, \
+             and use the gabiond of that member's release",
+            self.url.target
         )
     }
 
@@ -249,20 +288,21 @@ impl Member {
 
     /// The API's own message, or a hint if something else answered.
     fn refused(&self, status: u16, body: &str) -> ClientError {
-        let json: serde_json::Value = serde_json::from_str(body).unwrap_or_default();
+        let json: Value = serde_json::from_str(body).unwrap_or_default();
+        let failure = Failure::from_json(&json).ok();
         let hint = "this response is not from the admin API; --member must name gabiond's \
                     admin_bind, or a gabion_admin location that allows this client";
         let is_plain = !matches!(status, 200 | 404) && !body.is_empty() && !body.starts_with('<');
         let other = if is_plain { body.trim_end() } else { hint };
         let option = match status {
-            401 if json["error"].is_string() => " (here: --token-file)",
+            401 if failure.is_some() => " (here: --token-file)",
             401 => " (here: --token-file, or USER:PASSWORD@ in --member for a proxy's password)",
             _ => "",
         };
         ClientError::Refused {
             target: self.url.target.clone(),
             status,
-            text: json["error"].as_str().unwrap_or(other).to_owned() + option,
+            text: failure.map_or(other.to_owned(), |failure| failure.error) + option,
         }
     }
 
@@ -327,15 +367,12 @@ impl Member {
         if !self.url.https && self.tls == TlsOptions::default() {
             return Ok(stream);
         }
-        let failed = |why: &dyn std::fmt::Display| {
-            std::io::Error::other(format!("TLS: {why}; see --ca-file and --server-name"))
-        };
         let host = self.host();
         let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
         let tls = self.tls.connector(name.trim_matches(['[', ']']));
-        let (connector, name) = tls.map_err(|error| failed(&error))?;
+        let (connector, name) = tls.map_err(tls_error)?;
         let stream = connector.connect(name, stream).await;
-        Ok(Box::new(stream.map_err(|error| failed(&error))?))
+        Ok(Box::new(stream.map_err(tls_error)?))
     }
 
     async fn send(&self, request: Request<Empty<Bytes>>) -> Result<String, ClientError> {
@@ -358,6 +395,10 @@ impl Member {
         }
         Err(self.refused(status.as_u16(), &text))
     }
+}
+
+fn tls_error(why: impl std::fmt::Display) -> std::io::Error {
+    std::io::Error::other(format!("TLS: {why}; see --ca-file and --server-name"))
 }
 
 /// Percent-encodes `text` for use as a query value.

@@ -1,4 +1,4 @@
-//! Prints rows in aligned columns.
+//! Formats cells, and prints rows in aligned columns.
 
 use gabion::sampling::text::is_unprintable;
 
@@ -6,14 +6,36 @@ use gabion::sampling::text::is_unprintable;
 pub(super) fn table<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> String {
     let header = header.map(str::to_owned);
     let all = std::iter::once(&header).chain(rows);
-    let width = |at: usize| all.clone().map(|row| row[at].chars().count()).max();
-    let widths: [usize; N] = std::array::from_fn(|at| width(at).unwrap_or(0));
-    let line = |row: &[String; N]| {
-        let cells = row.iter().map(|cell| cell.replace(is_unprintable, "?"));
-        let cells = cells
-            .zip(widths)
-            .map(|(cell, width)| format!("{cell:<width$}  "));
-        cells.collect::<String>().trim_end().to_owned() + "\n"
-    };
-    all.clone().map(line).collect()
+    let mut widths = [0; N];
+    for row in all.clone() {
+        for (width, cell) in widths.iter_mut().zip(row) {
+            *width = cell.chars().count().max(*width);
+        }
+    }
+    all.map(|row| line(row, &widths)).collect()
+}
+
+fn line(row: &[String], widths: &[usize]) -> String {
+    let mut line = String::new();
+    for (cell, width) in row.iter().zip(widths) {
+        line += &format!("{:<width$}  ", cell.replace(is_unprintable, "?"));
+    }
+    line.trim_end().to_owned() + "\n"
+}
+
+/// `1d 2:03:04`, or without the days if there are none.
+pub(super) fn duration(seconds: u64) -> String {
+    let days = seconds / 86_400;
+    let hours = seconds / 3_600 % 24;
+    let minutes = seconds / 60 % 60;
+    let rest = seconds % 60;
+    match days {
+        0 => format!("{hours}:{minutes:02}:{rest:02}"),
+        _ => format!("{days}d {hours}:{minutes:02}:{rest:02}"),
+    }
+}
+
+/// A cell that may have no value.
+pub(super) fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or("-".to_owned(), |value| value.to_string())
 }

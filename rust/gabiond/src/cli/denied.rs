@@ -3,10 +3,11 @@
 use std::cmp::Reverse;
 use std::fmt::Write as _;
 
-use serde_json::Value;
+use gabion::internal::admin::reply::{KeyList, ListedKey, RuleKeys};
+use gabion::internal::admin::Route;
 
-use super::client::escaped;
-use super::top::{count, format_uptime, list, text};
+use super::client::Query;
+use super::columns::{duration, or_dash};
 use super::Member;
 
 #[derive(Debug, clap::Args)]
@@ -31,19 +32,20 @@ pub(super) struct Denied {
 
 impl Denied {
     pub(super) fn run(self) -> Result<String, String> {
-        let route = if self.bans { "bans" } else { "denied" };
-        let mut path = format!("/{route}?top={}", self.top);
-        for (name, value) in [("rule", &self.rule), ("domain", &self.domain)] {
-            path.extend(
-                value
-                    .iter()
-                    .map(|value| format!("&{name}={}", escaped(value))),
-            );
+        let query = Query::new(if self.bans {
+            Route::Bans
+        } else {
+            Route::Denied
+        })
+        .with("top", [self.top])
+        .with("rule", &self.rule)
+        .with("domain", &self.domain);
+        let (page, json): (KeyList, _) = self.member.read_with_json(query)?;
+        if self.json {
+            return Ok(format!("{json:#}\n"));
         }
-        let page = self.member.json(&path).map_err(|error| error.to_string())?;
-        let minutes = count(&page, "/denied_within_s") / 60;
+        let minutes = page.denied_within_s / 60;
         Ok(match table(&page, self.bans, usize::MAX) {
-            _ if self.json => format!("{page:#}\n"),
             Some(table) => table,
             None if self.bans => "no key is banned under this member's rules\n".to_owned(),
             None => format!("no key was denied under this member's rules in {minutes} minutes\n"),
@@ -51,58 +53,63 @@ impl Denied {
     }
 }
 
+/// The keys of all rules of a page, each with its rule.
+pub(super) fn all_keys(page: &KeyList) -> Vec<(&RuleKeys, &ListedKey)> {
+    page.rules
+        .iter()
+        .flat_map(|rule| rule.keys.iter().map(move |key| (rule, key)))
+        .collect()
+}
+
 /// Up to `most` keys of a `/denied` or `/bans` page, with bans first; `None` if it has none. Keys
 /// are never shortened, so that they can be pasted.
-pub(super) fn table(page: &Value, only_bans: bool, most: usize) -> Option<String> {
-    let rules = list(page, "/rules").iter();
-    let total = if only_bans {
-        "/keys_banned"
-    } else {
-        "/keys_denied"
-    };
-    let total: u64 = rules.clone().map(|rule| count(rule, total)).sum();
-    let keys = rules.flat_map(|rule| list(rule, "/keys").iter().map(move |key| (rule, key)));
-    let mut keys = Vec::from_iter(keys);
-    keys.sort_by_key(|(_, key)| Reverse((key["banned_s"].is_u64(), count(key, "/over_limit"))));
+pub(super) fn table(page: &KeyList, only_bans: bool, most: usize) -> Option<String> {
+    let total: u64 = page
+        .rules
+        .iter()
+        .map(|rule| {
+            if only_bans {
+                rule.keys_banned
+            } else {
+                rule.keys_denied
+            }
+        })
+        .sum();
+    if total == 0 {
+        return None;
+    }
+    let mut keys = all_keys(page);
+    keys.sort_by_key(|(_, key)| Reverse((key.banned_s.is_some(), key.over_limit)));
     keys.truncate(most);
-    let width = |path, least| {
-        let lengths = keys
-            .iter()
-            .map(|(rule, _)| text(rule, path).chars().count());
-        lengths.fold(least, usize::max)
-    };
-    let (domains, rules) = (width("/domain", 6), width("/rule", 4));
+    let mut domain_width = "DOMAIN".len();
+    let mut rule_width = "RULE".len();
+    for (rule, _) in &keys {
+        domain_width = domain_width.max(rule.domain.chars().count());
+        rule_width = rule_width.max(rule.rule.chars().count());
+    }
     let mut table = format!(
-        "{:<domains$} {:<rules$} {:>9} {:>9} {:>12} {:<7} KEY\n",
+        "{:<domain_width$} {:<rule_width$} {:>9} {:>9} {:>12} {:<7} KEY\n",
         "DOMAIN", "RULE", "DENIALS", "LAST", "BANNED FOR", "MODE"
     );
     for (rule, key) in &keys {
-        let time = |name: &str| {
-            key[name]
-                .as_u64()
-                .map_or("-".to_owned(), |s| format_uptime(s * 1_000))
-        };
-        let mode = if key["dry_run"] == true {
-            "dry run"
-        } else {
-            "enforce"
-        };
+        let mode = if key.dry_run { "dry run" } else { "enforce" };
         let _ = writeln!(
             table,
-            "{:<domains$} {:<rules$} {:>9} {:>9} {:>12} {mode:<7} {}",
-            text(rule, "/domain"),
-            text(rule, "/rule"),
-            count(key, "/over_limit"),
-            time("last_denied_s"),
-            time("banned_s"),
-            text(key, "/key"),
+            "{:<domain_width$} {:<rule_width$} {:>9} {:>9} {:>12} {mode:<7} {}",
+            rule.domain,
+            rule.rule,
+            key.over_limit,
+            or_dash(key.last_denied_s.map(duration)),
+            or_dash(key.banned_s.map(duration)),
+            key.key,
         );
     }
-    if let more @ 1.. = total.saturating_sub(keys.len() as u64) {
+    let more = total.saturating_sub(keys.len() as u64);
+    if more > 0 {
         let _ = writeln!(
             table,
             "and {more} more; gabiond denied --top N lists N of each rule"
         );
     }
-    (total > 0).then_some(table)
+    Some(table)
 }

@@ -3,11 +3,15 @@
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
+use gabion::internal::admin::reply::{
+    field, AppliedRule, Bound, Exactness, Explained, ExplainedRule, Json as _, Malformed, Owner,
+};
+use gabion::internal::admin::Route;
 use gabion::internal::lookups::{load_once, Sources};
 use gabion::rule::Rule;
 use serde_json::Value;
 
-use super::client::escaped;
+use super::client::Query;
 use super::{load, Member, ReferenceArgs};
 use crate::bound;
 use crate::config::Gossip;
@@ -44,68 +48,66 @@ impl Explain {
     /// # Errors
     /// A descriptor or the configuration is invalid, or the member does not respond.
     pub fn run(self) -> Result<String, String> {
-        // A member also takes a key as it shows it, which need not be a descriptor.
-        let descriptors = self.descriptors.iter().map(|text| parse_descriptor(text));
-        let descriptors: Result<Vec<_>, _> = descriptors.collect();
-        let (file, directory) = (self.config.as_deref(), self.reference.as_deref());
-        let explanation = match file.or(directory) {
-            Some(_) => {
-                let mut config =
-                    load(file, directory, None, &ReferenceArgs::default())?.without_state();
-                for loaded in load_once(&config.rules, Sources::All) {
-                    loaded?;
-                }
-                let members = members_of(config.gossip.take().as_ref());
-                let member = crate::member::Member::start(config).map_err(|e| e.to_string())?;
-                let request = request_costing(&self.domain, descriptors?, self.hits);
-                let law = |_, rule: &Rule| bound::from_config(rule, members);
-                explain(member.engine(), &request, &law)
-            }
-            None => {
-                let mut path = format!("/explain?domain={}", escaped(&self.domain));
-                for text in &self.descriptors {
-                    let _ = write!(path, "&descriptor={}", escaped(text));
-                }
-                let _ = write!(path, "&hits={}", self.hits);
-                self.member.json(&path).map_err(|e| e.to_string())?
-            }
+        let json = if self.config.is_some() || self.reference.is_some() {
+            self.of_configuration()?
+        } else {
+            // A member also takes a key as it shows it, which need not be a descriptor.
+            let query = Query::new(Route::Explain)
+                .with("domain", [&self.domain])
+                .with("descriptor", &self.descriptors)
+                .with("hits", [self.hits]);
+            let (_, json): (Explained, _) = self.member.read_with_json(query)?;
+            json
         };
         if self.json {
-            let text = serde_json::to_string_pretty(&explanation).map_err(|e| e.to_string())?;
-            return Ok(text + "\n");
+            return Ok(format!("{json:#}\n"));
         }
-        Ok(render(&explanation))
+        render(&json).map_err(|error| format!("the explanation is not understood: {error}"))
+    }
+
+    fn of_configuration(&self) -> Result<Value, String> {
+        let file = self.config.as_deref();
+        let directory = self.reference.as_deref();
+        let mut config = load(file, directory, None, &ReferenceArgs::default())?.without_state();
+        for loaded in load_once(&config.rules, Sources::All) {
+            loaded?;
+        }
+        let members = members_of(config.gossip.take().as_ref());
+        let member = crate::member::Member::start(config).map_err(|e| e.to_string())?;
+        let descriptors = self.descriptors.iter().map(|text| parse_descriptor(text));
+        let descriptors = descriptors.collect::<Result<_, _>>()?;
+        let request = request_costing(&self.domain, descriptors, self.hits);
+        Ok(explain(member.engine(), &request, &|_, rule: &Rule| {
+            bound::from_config(rule, members)
+        }))
     }
 }
 
-fn field<'v>(value: &'v Value, what: &str) -> &'v str {
-    value[what].as_str().unwrap_or("?")
-}
-
 /// Mentions a cost other than one hit, which can explain a denial while some hits remain.
-fn cost_note(rule: &Value) -> String {
-    match rule["hits"].as_u64() {
-        Some(1) | None => String::new(),
-        Some(hits) => format!("; the request costs {hits} hits"),
+fn cost_note(rule: &AppliedRule) -> String {
+    match rule.hits {
+        1 => String::new(),
+        hits => format!("; the request costs {hits} hits"),
     }
 }
 
 /// Describes which of the rule's counters applies.
-fn counter_note(rule: &Value) -> String {
-    let by = match rule["counts_by"].as_str() {
-        None | Some("") => "one counter for all".to_owned(),
-        Some(entries) => format!("counter of {entries}"),
+fn counter_note(rule: &AppliedRule) -> String {
+    let by = match &*rule.counts_by {
+        "" => "one counter for all".to_owned(),
+        entries => format!("counter of {entries}"),
     };
-    match rule["tier_by"].as_str() {
-        Some(tier) => format!("{by}, limit by {tier}"),
-        None => by,
+    match &rule.tier_by {
+        Some(Some(tier)) => format!("{by}, limit by {tier}"),
+        _ => by,
     }
 }
 
 /// The number of members that a configuration lists, including this one.
 fn members_of(gossip: Option<&Gossip>) -> u64 {
     let Some(gossip) = gossip else { return 1 };
-    let (peers, own) = (&gossip.discovery.addresses, gossip.discovery.self_addr);
+    let peers = &gossip.discovery.addresses;
+    let own = gossip.discovery.self_addr;
     let others = peers
         .iter()
         .filter(|peer| Some(**peer) != own && **peer != gossip.bind);
@@ -113,102 +115,124 @@ fn members_of(gossip: Option<&Gossip>) -> u64 {
 }
 
 /// Says whether a rule that asks owners is exact at present, and which member owns the key.
-fn exactness(exact: &Value) -> String {
-    let state = match exact["reason"].as_str() {
-        _ if exact.is_null() => return String::new(),
+fn exactness(exact: &Exactness) -> String {
+    let state = match &exact.reason {
         Some(reason) => format!("no ({reason})"),
         None => "yes, unless the owner does not answer".to_owned(),
     };
-    let owner = &exact["owner"];
-    let owner = match (owner["node"].as_str(), owner["address"].as_str()) {
-        (Some(node), Some(address)) => format!("{address} (node {node})"),
-        (None, _) if exact["active"] == false => "none yet".to_owned(),
+    let owner = match &exact.owner {
+        Some(Owner {
+            node,
+            address: Some(address),
+        }) => format!("{address} (node {node})"),
+        None if !exact.active => "none yet".to_owned(),
         _ => "this member".to_owned(),
     };
-    format!("    exact: {state}; owner: {owner}\n")
+    format!("exact: {state}; owner: {owner}")
 }
 
-/// Describes how far the cluster as a whole may exceed this key's limit.
-fn over_admission(bound: &Value) -> String {
-    let hits = |what: &str| bound[what].as_u64().unwrap_or(0);
-    if bound["members"] == 1 || bound.is_null() {
-        return String::new();
+/// Describes how far the cluster as a whole may exceed this key's limit; `None` without peers.
+fn over_admission(bound: &Value) -> Result<Option<String>, Malformed> {
+    if bound.is_null() {
+        return Ok(None);
     }
-    if bound["members"].is_u64() {
-        return format!(
-            "    over-admission: at most {} hits while all {} members reach each other, {} when \
-             none does\n",
-            hits("at_rest_hits"),
-            bound["members"],
-            hits("at_worst_hits"),
-        );
+    let text = match field::<Option<u64>>(bound, "members")? {
+        Some(1) => return Ok(None),
+        Some(members) => format!(
+            "at most {} hits while all {members} members reach each other, {} when none does",
+            field::<u64>(bound, "at_rest_hits")?,
+            field::<u64>(bound, "at_worst_hits")?,
+        ),
+        None => {
+            let bound = Bound::from_json(bound)?;
+            #[allow(clippy::cast_precision_loss)] // only displayed
+            let stale_ms = bound.staleness_ns as f64 / 1e6;
+            format!(
+                "at most {} hits now ({} held back, {} in flight, {} from unreachable members); \
+                 updates are at most {stale_ms:.1} ms old",
+                bound.bound_hits,
+                bound.held_back_hits,
+                bound.under_way_hits,
+                bound.unreachable_hits,
+            )
+        }
+    };
+    Ok(Some(text))
+}
+
+fn usage(rule: &AppliedRule) -> String {
+    if rule.limit == u64::from(u32::MAX) {
+        return "no limit".to_owned();
     }
-    #[allow(clippy::cast_precision_loss)] // only displayed
-    let stale_ms = hits("staleness_ns") as f64 / 1e6;
     format!(
-        "    over-admission: at most {} hits now ({} held back, {} in flight, {} from \
-         unreachable members); updates are at most {stale_ms:.1} ms old\n",
-        hits("bound_hits"),
-        hits("held_back_hits"),
-        hits("under_way_hits"),
-        hits("unreachable_hits"),
+        "{} of {} used, {} left, reset in {} s",
+        rule.used, rule.limit, rule.remaining, rule.reset_seconds
     )
 }
 
-fn usage(rule: &Value) -> String {
-    let [used, limit, left, reset] =
-        ["used", "limit", "remaining", "reset_seconds"].map(|at| &rule[at]);
-    match *limit == u32::MAX {
-        true => "no limit".to_owned(),
-        false => format!("{used} of {limit} used, {left} left, reset in {reset} s"),
+fn render_applied(text: &mut String, rule: &AppliedRule) -> Result<(), Malformed> {
+    let _ = writeln!(
+        text,
+        "  {}: {} ({}{})\n    {}\n    {}, key {}",
+        rule.rule,
+        rule.verdict,
+        usage(rule),
+        cost_note(rule),
+        rule.r#as,
+        counter_note(rule),
+        rule.key,
+    );
+    if let Some(exact) = &rule.exact {
+        let _ = writeln!(text, "    {}", exactness(exact));
     }
+    if let Some(bound) = over_admission(rule.over_admission.as_ref().unwrap_or(&Value::Null))? {
+        let is_exact = rule.exact.as_ref().is_some_and(|exact| exact.active);
+        let condition = if is_exact { " if it does not" } else { "" };
+        let _ = writeln!(text, "    over-admission{condition}: {bound}");
+    }
+    Ok(())
 }
 
-fn render(explanation: &Value) -> String {
+fn render(json: &Value) -> Result<String, Malformed> {
+    let Explained {
+        domain,
+        descriptors,
+        answer,
+    } = Explained::from_json(json)?;
     let mut text = String::new();
-    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-    for descriptor in list(&explanation["descriptors"]) {
+    let mut caveat = "";
+    for descriptor in &descriptors {
         let _ = writeln!(
             text,
-            "domain {}, descriptor {}",
-            field(explanation, "domain"),
-            field(&descriptor, "descriptor")
+            "domain {domain}, descriptor {}",
+            descriptor.descriptor
         );
-        let rules = list(&descriptor["rules"]);
-        if rules.is_empty() {
+        if descriptor.rules.is_empty() {
             text.push_str("  this domain has no rules: the request is admitted\n");
         }
-        for rule in &rules {
-            let name = field(rule, "rule");
-            if rule["applies"] == true {
-                let _ = writeln!(
-                    text,
-                    "  {name}: {} ({}{})\n    {}\n    {}, key {}",
-                    field(rule, "verdict"),
-                    usage(rule),
-                    cost_note(rule),
-                    field(rule, "as"),
-                    counter_note(rule),
-                    field(rule, "key"),
-                );
-                text.push_str(&exactness(&rule["exact"]));
-                let bound = over_admission(&rule["over_admission"]);
-                text.push_str(&match rule["exact"]["active"] == true {
-                    true => bound.replace("over-admission:", "over-admission if it does not:"),
-                    false => bound,
-                });
-            } else {
-                let _ = writeln!(text, "  {name}: does not apply: {}", field(rule, "why"));
+        for rule in &descriptor.rules {
+            match rule {
+                ExplainedRule::Applied(rule) => render_applied(&mut text, rule)?,
+                ExplainedRule::Skipped(rule) if rule.unknown == Some(true) => {
+                    let _ = writeln!(text, "  {}: not known: {}", rule.rule, rule.why);
+                    caveat = ", without the rules that are not known";
+                }
+                ExplainedRule::Skipped(rule) => {
+                    let _ = writeln!(text, "  {}: does not apply: {}", rule.rule, rule.why);
+                }
             }
         }
-        if let Some(more @ 1..) = descriptor["rules_omitted"].as_u64() {
-            let _ = writeln!(text, "  {more} more rules do not apply");
+        if descriptor.rules_omitted > 0 {
+            let _ = writeln!(
+                text,
+                "  {} more rules do not apply",
+                descriptor.rules_omitted
+            );
         }
     }
-    let _ = writeln!(text, "answer: {}", field(&explanation["answer"], "code"));
-    for header in list(&explanation["answer"]["headers"]) {
-        let part = |at: usize| header[at].as_str().unwrap_or("?").to_owned();
-        let _ = writeln!(text, "  {}: {}", part(0), part(1));
+    let _ = writeln!(text, "answer: {}{caveat}", answer.code);
+    for header in &answer.headers {
+        let _ = writeln!(text, "  {}", header.join(": "));
     }
-    text
+    Ok(text)
 }

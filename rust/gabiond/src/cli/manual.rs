@@ -2,10 +2,12 @@
 
 use std::fmt::Write as _;
 
-use serde_json::Value;
+use gabion::internal::admin::reply::{KeyList, ListedKey, ManualChange};
+use gabion::internal::admin::Route;
 
-use super::client::query;
-use super::top::{count, format_uptime, list, text};
+use super::client::Query;
+use super::columns::{duration, table};
+use super::denied::all_keys;
 use super::Member;
 
 #[derive(Debug, clap::Args)]
@@ -37,80 +39,87 @@ pub(super) struct Manual {
 
 /// The routes and words of one of the two commands.
 pub(super) struct Kind {
-    route: &'static str,
-    listing: &'static str,
-    /// The field of a listed key that has the seconds left.
-    left: &'static str,
+    command: &'static str,
+    route: Route,
+    listing: Route,
+    seconds_left: fn(&ListedKey) -> Option<u64>,
     state: &'static str,
 }
 
 pub(super) const BAN: Kind = Kind {
-    route: "ban",
-    listing: "bans",
-    left: "/banned_s",
+    command: "ban",
+    route: Route::Ban,
+    listing: Route::Bans,
+    seconds_left: |key| key.banned_s,
     state: "banned",
 };
 
 pub(super) const EXEMPT: Kind = Kind {
-    route: "exempt",
-    listing: "exemptions",
-    left: "/exempt_s",
+    command: "exempt",
+    route: Route::Exempt,
+    listing: Route::Exemptions,
+    seconds_left: |key| key.exempt_s,
     state: "exempt",
 };
 
 impl Manual {
     pub(super) fn run(self, kind: &Kind) -> Result<String, String> {
-        let mut pairs = vec![("rule", self.rule.clone()), ("domain", self.domain.clone())];
+        let query = Query::new(if self.list { kind.listing } else { kind.route })
+            .with("rule", &self.rule)
+            .with("domain", &self.domain);
         if self.list {
-            pairs.push(("top", Some(u32::MAX.to_string())));
-            let page = self.member.json(&query(kind.listing, pairs));
-            return Ok(listing(&page.map_err(|error| error.to_string())?, kind));
+            let page = self.member.read(query.with("top", [u32::MAX]))?;
+            return Ok(listing(&page, kind));
         }
-        let entries = self.entries.iter().chain(&self.key);
-        pairs.extend(entries.map(|entry| ("entry", Some(entry.clone()))));
-        pairs.push(("for", self.term.or(Some("0".to_owned()))));
-        let usage = format!("usage: gabiond {} RULE KEY --for TIME", kind.route);
-        let reply = self.member.command(&query(kind.route, pairs), &usage)?;
+        let query = query
+            .with("entry", self.entries.iter().chain(&self.key))
+            .with("for", [self.term.as_deref().unwrap_or("0")]);
+        let usage = format!("usage: gabiond {} RULE KEY --for TIME", kind.command);
+        let reply: ManualChange = self.member.command(query, &usage)?;
         let mut lines = String::new();
-        for counter in list(&reply, "/counters") {
-            let [rule, domain, key] = ["/rule", "/domain", "/key"].map(|at| text(counter, at));
-            let note = match (counter["dry_run"] == true, counter["was_counted"] == true) {
-                _ if self.lift => "",
-                (true, _) => " (the rule is a dry run, so it only reports)",
-                (_, false) => " (no recent hits; check the value if you expected some)",
-                _ => "",
+        for counter in &reply.counters {
+            let note = if self.lift {
+                ""
+            } else if counter.dry_run {
+                " (the rule is a dry run, so it only reports)"
+            } else if !counter.was_counted {
+                " (no recent hits; check the value if you expected some)"
+            } else {
+                ""
             };
-            let _ = writeln!(lines, "{rule} of domain {domain}: {key}{note}");
+            let _ = writeln!(
+                lines,
+                "{} of domain {}: {}{note}",
+                counter.rule, counter.domain, counter.key
+            );
         }
-        lines += text(&reply, "/message");
-        match reply["found"] == false {
-            true => Err(lines),
-            false => Ok(lines + "\n"),
+        lines += &reply.message;
+        if reply.found {
+            Ok(lines + "\n")
+        } else {
+            Err(lines)
         }
     }
 }
 
-fn listing(page: &Value, kind: &Kind) -> String {
-    let rows = list(page, "/rules").iter().flat_map(|rule| {
-        list(rule, "/keys").iter().map(move |key| {
-            let by = if key["by_hand"] == true {
-                "hand"
-            } else {
-                "rule"
-            };
-            let [domain, name] = ["/domain", "/rule"].map(|at| text(rule, at).to_string());
-            let left = format_uptime(count(key, kind.left) * 1_000);
-            [
-                domain,
-                name,
-                left,
-                by.to_owned(),
-                text(key, "/key").to_string(),
-            ]
-        })
-    });
-    match Vec::from_iter(rows) {
-        rows if rows.is_empty() => format!("no key is {} under this member's rules\n", kind.state),
-        rows => super::columns::table(["DOMAIN", "RULE", "LEFT", "BY", "KEY"], &rows),
+fn listing(page: &KeyList, kind: &Kind) -> String {
+    let mut rows = Vec::new();
+    for (rule, key) in all_keys(page) {
+        let by = if key.by_hand == Some(true) {
+            "hand"
+        } else {
+            "rule"
+        };
+        rows.push([
+            rule.domain.clone(),
+            rule.rule.clone(),
+            duration((kind.seconds_left)(key).unwrap_or(0)),
+            by.to_owned(),
+            key.key.clone(),
+        ]);
     }
+    if rows.is_empty() {
+        return format!("no key is {} under this member's rules\n", kind.state);
+    }
+    table(["DOMAIN", "RULE", "LEFT", "BY", "KEY"], &rows)
 }

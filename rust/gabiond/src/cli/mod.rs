@@ -127,6 +127,14 @@ struct ReferenceArgs {
     ignore_dot_files: bool,
 }
 
+/// envoyproxy/ratelimit's settings from the environment, if they are `wanted`.
+fn reference_process(wanted: bool, alias: &Alias) -> Result<Option<&'static Process>, String> {
+    if !wanted {
+        return Ok(None);
+    }
+    Process::from_env(alias).map(Some)
+}
+
 /// Loads a configuration from a native file, an envoyproxy/ratelimit directory, or both.
 fn load(
     file: Option<&Path>,
@@ -204,10 +212,10 @@ pub fn main() -> ExitCode {
 impl Serve {
     /// Loads the configuration that the arguments, the file and the environment give.
     fn origin(&self, alias: &Alias) -> Result<(Origin, Config), String> {
-        let process = self.reference_env.then(|| Process::from_env(alias));
-        let process = process.transpose()?;
+        let process = reference_process(self.reference_env, alias)?;
         let file = self.config.clone().or(self.config_option.clone());
-        let (watched, directory) = (Vec::from_iter(file.clone()), self.reference.clone());
+        let watched = Vec::from_iter(file.clone());
+        let directory = self.reference.clone();
         let how = ReferenceArgs::default();
         let load = move || load(file.as_deref(), directory.as_deref(), process, &how);
         let mut origin = Origin::full(watched, Box::new(load));

@@ -2,7 +2,10 @@
 
 use std::fmt::Write as _;
 
-use super::client::query;
+use gabion::internal::admin::reply::{KeyReset, LimiterReset};
+use gabion::internal::admin::Route;
+
+use super::client::Query;
 use super::{confirm, Member};
 
 #[derive(Debug, clap::Args)]
@@ -46,25 +49,34 @@ impl Reset {
                 return Err("nothing was reset".to_owned());
             }
         }
-        let mut pairs = vec![
-            ("limiter", Some(self.limiter.clone())),
-            ("domain", self.domain.clone()),
-            ("requests", self.requests.map(|n| n.to_string())),
-        ];
-        pairs.extend(entries.into_iter().map(|e| ("entry", Some(e.clone()))));
-        let reply = self.member.command(&query("reset", pairs), RESET_USAGE)?;
-        let mut text = String::new();
-        for counter in reply["counters"].as_array().into_iter().flatten() {
-            let word = |name: &str| counter[name].as_str().unwrap_or("?").to_owned();
-            let (domain, rule) = (word("domain"), word("rule"));
-            let ban = (counter["was_banned"] == true).then_some(", and its ban lifted");
-            let (result, ban) = (word("result"), ban.unwrap_or_default());
-            let _ = writeln!(text, "{rule} of domain {domain}: {result}{ban}");
+        let query = Query::new(Route::Reset)
+            .with("limiter", [&self.limiter])
+            .with("domain", &self.domain)
+            .with("requests", self.requests)
+            .with("entry", &entries);
+        if entries.is_empty() {
+            let reply: LimiterReset = self.member.command(query, RESET_USAGE)?;
+            return Ok(reply.message + "\n");
         }
-        text += reply["message"].as_str().unwrap_or("done");
-        match reply["found"] == false {
-            true => Err(text),
-            false => Ok(text + "\n"),
+        let reply: KeyReset = self.member.command(query, RESET_USAGE)?;
+        let mut text = String::new();
+        for counter in &reply.counters {
+            let ban = if counter.was_banned {
+                ", and its ban lifted"
+            } else {
+                ""
+            };
+            let _ = writeln!(
+                text,
+                "{} of domain {}: {}{ban}",
+                counter.rule, counter.domain, counter.result
+            );
+        }
+        text += &reply.message;
+        if reply.found {
+            Ok(text + "\n")
+        } else {
+            Err(text)
         }
     }
 }

@@ -6,8 +6,12 @@ use std::fmt::Write as _;
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
+use gabion::internal::admin::reply::{field, Json, KeyList, Malformed, Peer, RuleStatus, Status};
+use gabion::internal::admin::Route;
 use serde_json::Value;
 
+use super::client::Query;
+use super::columns::{duration, or_dash};
 use super::{denied, Member};
 
 /// The most rules, and the most peers, on one page.
@@ -40,21 +44,19 @@ impl Top {
             return Err("--delay must be between 0.1 and 3600 seconds".to_owned());
         }
         let live = std::io::stdout().is_terminal();
-        let mut before = self.state()?;
+        let mut before = self.snapshot()?;
         let mut taken = Instant::now();
         let mut left = self.pages;
         while left != Some(0) {
             std::thread::sleep(Duration::from_secs_f64(self.delay));
-            let now = self.state()?;
+            let now = self.snapshot()?;
             let seconds = taken.elapsed().as_secs_f64();
             taken = Instant::now();
             let mut text = page(&before, &now, seconds);
-            // The request fails if key sampling is off; the section is then left out.
-            if let Ok(keys) = self.member.json(&format!("/keys?top={KEYS_MAX}")) {
+            if let Some(keys) = self.keys(Route::Keys, KEYS_MAX)? {
                 text.push_str(&keys_part(&keys));
             }
-            // Earlier releases do not have this page.
-            let denied = self.member.json(&format!("/denied?top={ROWS_MAX}")).ok();
+            let denied = self.keys(Route::Denied, ROWS_MAX)?;
             if let Some(table) = denied.and_then(|page| denied::table(&page, false, ROWS_MAX)) {
                 text.push_str(&format!("\nDENIED in the cluster\n{table}"));
             }
@@ -71,34 +73,70 @@ impl Top {
         Ok(String::new())
     }
 
-    fn state(&self) -> Result<Value, String> {
-        self.member.json("/snapshot").map_err(|e| e.to_string())
+    fn snapshot(&self) -> Result<Snapshot, String> {
+        let json = self.member.read(Query::new(Route::Snapshot))?;
+        Snapshot::parse(&json).map_err(|error| self.member.malformed(&error))
+    }
+
+    /// `None` if the request fails, as it does while key sampling is off.
+    fn keys(&self, route: Route, most: usize) -> Result<Option<KeyList>, String> {
+        match self
+            .member
+            .read::<Value>(Query::new(route).with("top", [most]))
+        {
+            Ok(json) => KeyList::from_json(&json)
+                .map(Some)
+                .map_err(|error| self.member.malformed(&error)),
+            Err(_) => Ok(None),
+        }
+    }
+}
+
+/// What a page shows of `/snapshot`.
+struct Snapshot {
+    status: Status,
+    rules: Vec<RuleStatus>,
+    live_rows: u64,
+    /// `None` without gossip.
+    peers: Option<Vec<Peer>>,
+}
+
+impl Snapshot {
+    fn parse(json: &Value) -> Result<Self, Malformed> {
+        let live_rows = match &json["table"] {
+            Value::Null => 0,
+            table => field(table, "live")?,
+        };
+        // nginx lists no peers until gossip has started.
+        let peers = match &json["gossip"] {
+            Value::Null => None,
+            gossip => Some(field::<Option<_>>(gossip, "peers")?.unwrap_or_default()),
+        };
+        Ok(Self {
+            status: Status::from_json(json)?,
+            rules: field(json, "rules")?,
+            live_rows,
+            peers,
+        })
+    }
+
+    fn undecided(&self) -> u64 {
+        self.status.fail_open.values().sum()
     }
 }
 
 /// One rule's rates between two snapshots.
-struct Line<'v> {
-    name: &'v str,
-    text: &'v str,
-    mode: &'v str,
+struct Line<'s> {
+    rule: &'s RuleStatus,
     allowed: f64,
     denied: f64,
     would_deny: f64,
-    /// The over-admission bound in hits; `None` without gossip.
-    bound: Option<u64>,
 }
 
-pub(super) fn count(state: &Value, path: &str) -> u64 {
-    state.pointer(path).and_then(Value::as_u64).unwrap_or(0)
-}
-
-pub(super) fn text<'v>(state: &'v Value, path: &str) -> &'v str {
-    state.pointer(path).and_then(Value::as_str).unwrap_or("?")
-}
-
-pub(super) fn list<'v>(state: &'v Value, path: &str) -> &'v [Value] {
-    let found = state.pointer(path).and_then(Value::as_array);
-    found.map_or(&[], Vec::as_slice)
+impl Line<'_> {
+    fn total(&self) -> f64 {
+        self.allowed + self.denied + self.would_deny
+    }
 }
 
 /// Events per second. A counter that decreased is assumed to have restarted from zero.
@@ -107,65 +145,52 @@ fn rate(before: u64, now: u64, seconds: f64) -> f64 {
     now.checked_sub(before).unwrap_or(now) as f64 / seconds.max(0.001)
 }
 
-fn lines<'v>(before: &Value, now: &'v Value, seconds: f64) -> Vec<Line<'v>> {
-    let before: HashMap<_, _> = list(before, "/rules")
+fn lines<'s>(before: &Snapshot, now: &'s Snapshot, seconds: f64) -> Vec<Line<'s>> {
+    let before: HashMap<_, _> = before
+        .rules
         .iter()
-        .map(|rule| ((&rule["domain"], &rule["name"]), rule))
+        .map(|rule| ((&rule.domain, &rule.name), &rule.counts))
         .collect();
-    let mut lines: Vec<Line> = list(now, "/rules")
-        .iter()
-        .map(|rule| {
-            let old = before.get(&(&rule["domain"], &rule["name"]));
-            let per_second = |what: &str| {
-                let old = old.map_or(0, |old| count(old, what));
-                rate(old, count(rule, what), seconds)
-            };
-            Line {
-                name: text(rule, "/name"),
-                text: text(rule, "/rule"),
-                mode: text(rule, "/mode"),
-                allowed: per_second("/counts/allowed"),
-                denied: per_second("/counts/denied"),
-                would_deny: per_second("/counts/would_deny"),
-                bound: rule
-                    .pointer("/over_admission/bound_hits")
-                    .and_then(Value::as_u64),
-            }
-        })
-        .collect();
-    let weight = |line: &Line| line.allowed + line.denied + line.would_deny;
+    let mut lines = Vec::new();
+    for rule in &now.rules {
+        let old = before.get(&(&rule.domain, &rule.name));
+        let new = &rule.counts;
+        lines.push(Line {
+            rule,
+            allowed: rate(old.map_or(0, |old| old.allowed), new.allowed, seconds),
+            denied: rate(old.map_or(0, |old| old.denied), new.denied, seconds),
+            would_deny: rate(old.map_or(0, |old| old.would_deny), new.would_deny, seconds),
+        });
+    }
     // The sort is stable, so idle rules stay in configuration order.
-    lines.sort_by(|a, b| weight(b).total_cmp(&weight(a)));
+    lines.sort_by(|a, b| b.total().total_cmp(&a.total()));
     lines
 }
 
 fn shortened(text: &str, most: usize) -> String {
-    match text.chars().count() > most {
-        true => text.chars().take(most - 1).chain(['~']).collect(),
-        false => text.to_owned(),
+    if text.chars().count() > most {
+        text.chars().take(most - 1).chain(['~']).collect()
+    } else {
+        text.to_owned()
     }
 }
 
 /// Renders what happened between two snapshots.
-fn page(before: &Value, now: &Value, seconds: f64) -> String {
+fn page(before: &Snapshot, now: &Snapshot, seconds: f64) -> String {
     let mut page = String::new();
-    let per_second = |path: &str| rate(count(before, path), count(now, path), seconds);
-    let fail_open = |state: &Value| -> u64 {
-        let causes = state["fail_open"].as_object();
-        causes.map_or(0, |causes| causes.values().filter_map(Value::as_u64).sum())
-    };
-    let undecided = rate(fail_open(before), fail_open(now), seconds);
+    let old = &before.status.decisions;
+    let new = &now.status.decisions;
     let _ = writeln!(
         page,
         "gabiond {}  {}  up {}\nrequests/s: {:.0} allowed, {:.0} denied; {:.0} fail-open or \
          invalid; {} rows live",
-        text(now, "/version"),
-        text(now, "/state"),
-        format_uptime(count(now, "/uptime_ms")),
-        per_second("/decisions/allowed"),
-        per_second("/decisions/denied"),
-        undecided,
-        count(now, "/table/live"),
+        now.status.version,
+        now.status.state,
+        duration(now.status.uptime_ms / 1_000),
+        rate(old.allowed, new.allowed, seconds),
+        rate(old.denied, new.denied, seconds),
+        rate(before.undecided(), now.undecided(), seconds),
+        now.live_rows,
     );
     let lines = lines(before, now, seconds);
     let _ = writeln!(
@@ -177,50 +202,52 @@ fn page(before: &Value, now: &Value, seconds: f64) -> String {
         let _ = writeln!(
             page,
             "{:<NAME_MAX$} {:>10.0} {:>9.0} {:>9.0} {:>7}  {:<8} {}",
-            shortened(line.name, NAME_MAX),
+            shortened(&line.rule.name, NAME_MAX),
             line.allowed,
             line.denied,
             line.would_deny,
-            line.bound.map_or("-".to_owned(), |hits| hits.to_string()),
-            line.mode,
-            shortened(line.text, 60),
+            or_dash(
+                line.rule
+                    .over_admission
+                    .as_ref()
+                    .map(|bound| bound.bound_hits)
+            ),
+            line.rule.mode,
+            shortened(&line.rule.rule, 60),
         );
     }
     if lines.len() > ROWS_MAX {
         let _ = writeln!(page, "and {} more rules", lines.len() - ROWS_MAX);
     }
-    page.push_str(&peers_part(now));
-    page
+    match &now.peers {
+        Some(peers) => page + &peers_part(peers),
+        None => page + "\nno gossip: this member counts alone\n",
+    }
 }
 
-fn peers_part(now: &Value) -> String {
-    if now["gossip"].is_null() {
-        return "\nno gossip: this member counts alone\n".to_owned();
-    }
+#[allow(clippy::cast_precision_loss)] // only displayed
+fn milliseconds(ns: u64) -> String {
+    format!("{:.2}", ns as f64 / 1e6)
+}
+
+fn peers_part(peers: &[Peer]) -> String {
     let mut part = format!(
         "\n{:<24} {:<7} {:>9} {:>12}\n",
         "PEER", "STATE", "RTT ms", "STALENESS ms"
     );
-    let peers = list(now, "/gossip/peers");
-    #[allow(clippy::cast_precision_loss)] // only displayed
-    let ms = |peer: &Value, what: &str| match peer[what].as_u64() {
-        Some(ns) => format!("{:.2}", ns as f64 / 1e6),
-        None => "-".to_owned(),
-    };
     for peer in peers.iter().take(ROWS_MAX) {
-        let both = peer["up"] == true && peer["hears_us"] == true;
-        let state = match (both, peer["up"] == true) {
-            (true, _) => "up",
-            (false, true) => "one-way",
-            (false, false) => "down",
+        let state = match (peer.up, peer.hears_us) {
+            (true, true) => "up",
+            (true, false) => "one-way",
+            (false, _) => "down",
         };
         let _ = writeln!(
             part,
             "{:<24} {:<7} {:>9} {:>12}",
-            text(peer, "/address"),
+            peer.address,
             state,
-            ms(peer, "rtt_ns"),
-            ms(peer, "staleness_ns"),
+            or_dash(peer.rtt_ns.map(milliseconds)),
+            or_dash(peer.staleness_ns.map(milliseconds)),
         );
     }
     if peers.is_empty() {
@@ -232,52 +259,43 @@ fn peers_part(now: &Value) -> String {
 }
 
 /// The busiest keys of all rules, and the peers whose clients are missing from them.
-fn keys_part(page: &Value) -> String {
-    let rules = list(page, "/rules").iter();
-    let keys = rules.flat_map(|rule| list(rule, "/keys").iter().map(move |key| (rule, key)));
-    let mut keys = Vec::from_iter(keys);
-    keys.sort_by_key(|(_, key)| Reverse(count(key, "/hits")));
+fn keys_part(page: &KeyList) -> String {
+    let mut keys = denied::all_keys(page);
+    keys.sort_by_key(|(_, key)| Reverse(key.hits));
     // Earlier releases list only their own keys.
-    let whose = page
-        .get("members")
-        .map_or("at this member", |_| "in the cluster");
+    let whose = match page.members {
+        Some(_) => "in the cluster",
+        None => "at this member",
+    };
     let mut part = format!(
         "\nBUSIEST {whose}\n{:<NAME_MAX$} {:>11} {:>19}  KEY\n",
         "RULE", "RECENT HITS", "USED"
     );
     for (rule, key) in keys.into_iter().take(KEYS_MAX) {
-        let used = format!("{} of {}", count(key, "/used"), count(key, "/limit"));
+        let used = format!("{} of {}", key.used.unwrap_or(0), key.limit);
         let _ = writeln!(
             part,
             "{:<NAME_MAX$} {:>11} {used:>19}  {}",
-            shortened(text(rule, "/rule"), NAME_MAX),
-            count(key, "/hits"),
-            text(key, "/key"),
+            shortened(&rule.rule, NAME_MAX),
+            key.hits,
+            key.key,
         );
     }
-    for (gap, why) in [
-        ("no_answer", "no answer"),
-        ("earlier_release", "an earlier release"),
-        ("no_samples", "keys are not sampled there"),
-        ("other_secret", "another counter secret"),
+    let Some(members) = &page.members else {
+        return part;
+    };
+    for (peers, why) in [
+        (&members.no_answer, "no answer"),
+        (&members.earlier_release, "an earlier release"),
+        (&members.no_samples, "keys are not sampled there"),
+        (&members.other_secret, "another counter secret"),
     ] {
-        let peers = list(page, &format!("/members/{gap}")).iter();
-        let peers = Vec::from_iter(peers.filter_map(Value::as_str).take(ROWS_MAX));
         if !peers.is_empty() {
-            let _ = writeln!(part, "without the clients of {}: {why}", peers.join(" "));
+            let peers = peers[..peers.len().min(ROWS_MAX)].join(" ");
+            let _ = writeln!(part, "without the clients of {peers}: {why}");
         }
     }
     part
-}
-
-pub(super) fn format_uptime(ms: u64) -> String {
-    let seconds = ms / 1_000;
-    let (days, hours) = (seconds / 86_400, seconds / 3_600 % 24);
-    let (minutes, rest) = (seconds / 60 % 60, seconds % 60);
-    match days {
-        0 => format!("{hours}:{minutes:02}:{rest:02}"),
-        _ => format!("{days}d {hours}:{minutes:02}:{rest:02}"),
-    }
 }
 
 #[cfg(test)]
@@ -285,18 +303,25 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn state(uptime_ms: u64, api: (u64, u64), login: u64) -> Value {
+    fn state(uptime_ms: u64, api: (u64, u64), login: u64) -> Snapshot {
+        Snapshot::parse(&json_of(uptime_ms, api, login)).unwrap()
+    }
+
+    fn json_of(uptime_ms: u64, api: (u64, u64), login: u64) -> Value {
         let rule = |name: &str, allowed: u64, denied: u64| {
             json!({
                 "name": name, "domain": "edge", "rule": "edge: route, 10 per 1m",
                 "mode": "enforce",
-                "counts": {"allowed": allowed, "denied": denied, "would_deny": 0},
-                "over_admission": {"bound_hits": 17},
+                "counts": {"allowed": allowed, "denied": denied, "would_deny": 0,
+                           "near_limit": 0, "hits": 0, "left_out": {}},
+                "over_admission": {"bound_hits": 17, "held_back_hits": 0, "under_way_hits": 0,
+                                   "unreachable_hits": 0, "staleness_ns": 0},
             })
         };
         json!({
             "version": "1.2.3", "state": "ready", "uptime_ms": uptime_ms,
-            "decisions": {"allowed": api.0 + login, "denied": api.1},
+            "decisions": {"allowed": api.0 + login, "denied": api.1, "descriptors": 0,
+                          "unmatched_descriptors": 0},
             "fail_open": {"table_full": 0},
             "table": {"live": 7},
             "rules": [rule("login", login, 0), rule("api", api.0, api.1)],
@@ -331,18 +356,27 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_member_or_a_sparse_snapshot_still_gives_a_page() {
+    fn a_restarted_member_gives_a_page_and_a_renamed_field_an_error() {
         let (before, now) = (state(9_000, (1_000, 5), 5), state(1_000, (6, 0), 0));
         assert!(page(&before, &now, 1.0).contains("6 allowed, 0 denied"));
-        let page = page(&json!({}), &json!({"gossip": null}), 1.0);
+        let mut json = json_of(0, (0, 0), 0);
+        json["gossip"] = Value::Null;
+        let page = page(&before, &Snapshot::parse(&json).unwrap(), 1.0);
         assert!(page.contains("counts alone"), "{page}");
+        json["rules"][1]["counts"]["admitted"] = json["rules"][1]["counts"]["allowed"].take();
+        let error = Snapshot::parse(&json).err().unwrap().to_string();
+        assert!(error.contains("`rules.counts.allowed`"), "{error}");
     }
 
     #[test]
     fn keys_are_shown_as_the_member_names_them() {
-        let keys = json!([{"key": "user=alice", "used": 9, "limit": 10}]);
-        let keys = json!({"rules": [{"rule": "api", "keys": keys}]});
-        let part = keys_part(&keys);
+        // As release 0.2 sends it.
+        let keys = json!([{"key": "user=alice", "used": 9, "limit": 10, "hits": 9, "hits_error": 0,
+                           "over_limit": 0, "dry_run": false}]);
+        let rule = json!({"rule": "api", "domain": "d", "keys": keys, "keys_held": 1,
+                          "keys_denied": 0, "keys_banned": 0});
+        let page = json!({"rules": [rule], "denied_within_s": 600});
+        let part = keys_part(&KeyList::from_json(&page).unwrap());
         assert!(
             part.contains("user=alice") && part.contains("9 of 10"),
             "{part}"

@@ -1,11 +1,12 @@
 //! `gabiond usage`: what one key, or every key of a lookup, has used.
 
+use gabion::internal::admin::reply::{KeyUsage, UsagePage};
+use gabion::internal::admin::Route;
 use gabion::internal::usage_csv;
-use serde_json::Value;
 
-use super::client::query;
-use super::top::{format_uptime, list, text};
-use super::{columns, Member};
+use super::client::Query;
+use super::columns::{duration, or_dash, table};
+use super::Member;
 
 /// How often a listing starts again because its lookup has changed meanwhile.
 const ATTEMPTS: usize = 3;
@@ -46,64 +47,70 @@ struct Output {
 
 impl Usage {
     pub(super) fn run(self) -> Result<String, String> {
-        let mut attempts = (0..ATTEMPTS).map(|_| self.read());
-        let output = attempts.find_map(Result::transpose);
-        let output = output.ok_or("the lookup keeps changing while it is read; try again")??;
-        Ok(match (self.csv, self.json) {
-            (true, _) => usage_csv::header() + &output.text,
-            (_, true) => format!("{{\"usage\":[{}\n]}}\n", output.text.trim_end_matches(',')),
-            _ => {
-                let header = [
-                    "DOMAIN", "RULE", "USED", "LIMIT", "RESET IN", "VALUE", "KEY",
-                ];
-                columns::table(header, &output.rows)
+        for _ in 0..ATTEMPTS {
+            if let Some(output) = self.read()? {
+                return Ok(self.finish(&output));
             }
-        })
+        }
+        Err("the lookup keeps changing while it is read; try again".to_owned())
+    }
+
+    fn finish(&self, output: &Output) -> String {
+        if self.csv {
+            usage_csv::header() + &output.text
+        } else if self.json {
+            format!("{{\"usage\":[{}\n]}}\n", output.text.trim_end_matches(','))
+        } else {
+            let header = [
+                "DOMAIN", "RULE", "USED", "LIMIT", "RESET IN", "VALUE", "KEY",
+            ];
+            table(header, &output.rows)
+        }
     }
 
     /// Reads all pages; `None` if they are not of one version of the lookup.
     fn read(&self) -> Result<Option<Output>, String> {
         let mut output = Output::default();
-        let mut digest = None;
-        let mut offset = Some(0);
-        while let Some(from) = offset {
-            let mut pairs = vec![
-                ("rule", self.rule.clone()),
-                ("domain", self.domain.clone()),
-                ("lookup", self.lookup.clone()),
-                ("offset", Some(from.to_string())),
-            ];
-            let entries = self.entries.iter().chain(&self.key);
-            pairs.extend(entries.map(|entry| ("entry", Some(entry.clone()))));
-            let page = self.member.json(&query("usage", pairs));
-            let page = page.map_err(|error| error.to_string())?;
-            if *digest.get_or_insert_with(|| page["digest"].clone()) != page["digest"] {
+        let mut first_digest = None;
+        let mut next_offset = Some(0);
+        while let Some(offset) = next_offset {
+            let query = Query::new(Route::Usage)
+                .with("rule", &self.rule)
+                .with("domain", &self.domain)
+                .with("lookup", &self.lookup)
+                .with("offset", [offset])
+                .with("entry", self.entries.iter().chain(&self.key));
+            let (page, json): (UsagePage, _) = self.member.read_with_json(query)?;
+            if *first_digest.get_or_insert_with(|| page.digest.clone()) != page.digest {
                 return Ok(None);
             }
-            let rows = list(&page, "/usage").iter();
-            match (self.csv, self.json) {
-                (true, _) => output.text += &usage_csv::rows(&page),
-                (_, true) => output.text.extend(rows.map(|row| format!("\n{row},"))),
-                _ => output.rows.extend(rows.map(cells)),
+            if self.csv {
+                output.text += &usage_csv::rows(&page.usage);
+            } else if self.json {
+                let rows = json["usage"].as_array().into_iter().flatten();
+                output.text.extend(rows.map(|row| format!("\n{row},")));
+            } else {
+                output.rows.extend(page.usage.into_iter().map(cells));
             }
-            offset = page["next_offset"].as_u64();
+            next_offset = page.next_offset.flatten();
         }
         Ok(Some(output))
     }
 }
 
-fn cells(row: &Value) -> [String; 7] {
-    let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
-    let number = |name: &str| row[name].as_u64().map(|number| number.to_string());
-    let state = row["state"].as_str().map(str::to_owned);
-    let unlimited = (row["unlimited"] == true).then(|| "unlimited".to_owned());
+fn cells(row: KeyUsage) -> [String; 7] {
+    let limit = match (row.state, row.limit) {
+        (Some(state), _) => state,
+        (None, None) if row.unlimited => "unlimited".to_owned(),
+        (None, limit) => or_dash(limit),
+    };
     [
-        text(row, "/domain").to_string(),
-        text(row, "/rule").to_string(),
-        or_dash(number("used")),
-        or_dash(state.or(number("limit")).or(unlimited)),
-        or_dash(row["reset_s"].as_u64().map(|s| format_uptime(s * 1_000))),
-        or_dash(row["value"].as_str().map(str::to_owned)),
-        text(row, "/key").to_string(),
+        row.domain,
+        row.rule,
+        row.used.to_string(),
+        limit,
+        or_dash(row.reset_s.map(duration)),
+        or_dash(row.value),
+        row.key,
     ]
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use gabion::config::{check_ordinal, discovery, file_of, gossip, ordinal};
 use gabion::files;
+use gabion::internal::masking::{mask_generated_names, Disclosure};
 use gabion::internal::member;
 use gabion::rule::attributes::Attributes;
 use gabion::rule::policy::{MapReader, Policy, Problems};
@@ -49,10 +50,10 @@ pub(super) fn config(
     }
     let drain_ns = map.duration_ns("drain_timeout", 0..=nanoseconds(limits::DRAIN_MAX));
     let answers = answers(&mut map);
-    let (policy, mut watched) = policy(&mut map, base, xds, problems, &mut notices);
+    let (log, observe, disclosure, traces) = observe::read(&mut map);
+    let (policy, mut watched) = policy(&mut map, base, xds, disclosure, problems, &mut notices);
     let storage = storage(&mut map, base, &mut notices);
     let runtime = runtime(&mut map);
-    let (log, observe, disclosure, traces) = observe::read(&mut map);
     let admin_token = admin_token(&mut map, &mut watched);
     let discovery = discovery(&mut map, storage.tuning.peers_max);
     let gossip = gossip(&mut map, discovery, &mut notices, &mut watched);
@@ -129,6 +130,7 @@ fn policy(
     map: &mut MapReader<'_, '_>,
     base: &Path,
     xds: Option<&Files>,
+    disclosure: Disclosure,
     problems: &Problems,
     notices: &mut Vec<String>,
 ) -> (Policy, Vec<PathBuf>) {
@@ -142,7 +144,10 @@ fn policy(
     }
     let (mut policy, mut watched) = gabion::config::policy(map, base, problems);
     let reference = reference::section(map, xds, problems);
-    if let Some(found) = reference {
+    if let Some(mut found) = reference {
+        if disclosure != Disclosure::Shown {
+            mask_generated_names(&mut found.policy);
+        }
         notices.extend(found.notices);
         policy.attributes.add_extensions(&found.policy.attributes);
         policy.rules.extend(found.policy.rules);

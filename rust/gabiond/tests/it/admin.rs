@@ -21,6 +21,35 @@ fn rules_are_listed_as_configured_with_counts_and_fill() {
 }
 
 #[test]
+fn errors_have_the_codes_of_the_manual() {
+    let scratch = Scratch::new();
+    let file = scratch.file("token", "0123456789abcdef");
+    let guarded = Member::start(&format!("{RULES}admin_token_file: {file:?}\n"));
+    let open = Member::start(RULES);
+    let manual = source("docs/reference/admin-api.md");
+    for (member, line, status, code) in [
+        (&guarded, "POST /reset?limiter=ip", 401, "wrong_token"),
+        (&guarded, "GET /usage", 401, "wrong_token"),
+        (&open, "GET /rules?name=ip", 400, "invalid_request"),
+        (&open, "GET /nothing", 404, "not_found"),
+        (&open, "GET /keys?rule=a", 404, "unknown_rule"),
+        (&open, "POST /reset?limiter=a", 404, "unknown_rule"),
+        (
+            &open,
+            "POST /reset?limiter=ip&entry=a=b",
+            404,
+            "unknown_key",
+        ),
+        (&open, "GET /flags/a", 404, "unknown_flag"),
+        (&open, "GET /usage?lookup=a", 404, "unknown_lookup"),
+        (&open, "GET /reset", 405, "method_not_allowed"),
+    ] {
+        assert_eq!(member.json(line, status)["code"], code, "{line}");
+        manual.assert_contains(&format!("| `{code}` |"));
+    }
+}
+
+#[test]
 fn the_most_used_keys_come_first_with_their_counters() {
     let member = Member::start(&format!("{RULES}observe: {{sample: 1}}\n"));
     member.hit_times("edge ip=10.0.0.1", 30);

@@ -133,6 +133,91 @@ fn a_masked_key_means_the_same_client_under_another_rule() {
 
 // spec: ban-15
 #[test]
+fn a_credential_that_a_rule_names_is_masked_like_a_key() {
+    let scratch = Scratch::new();
+    let file = scratch.file("token", TOKEN);
+    let config = format!(
+        "admin_token_file: {file:?}
+limits:
+- {{name: tiered, domain: d, match: request, rate: 1r/d, descriptors: [{{key: client}}],
+   tiers: {{by: client, rates: {{ann: 2r/d, {SECRET}: 3r/d}}}}}}
+- {{name: spared, domain: d, match: request, rate: 1r/d, descriptors: [{{key: client}}],
+   except_if: [{{client: [ann, {SECRET}]}}]}}
+"
+    );
+    let masking = Member::start(&config);
+    let showing = Member::start(&format!("{config}observe: {{values: shown}}\n"));
+    for page in [
+        "/rules",
+        "/snapshot",
+        "/explain?domain=d&descriptor=client=ann",
+    ] {
+        let (_, open) = masking.get(page);
+        assert!(!open.contains(SECRET), "{page}: {open}");
+        open.assert_contains("tiers(client: ann=2r/d ***=3r/d)");
+        open.assert_contains("client=ann|***");
+        for whole in [masking.send("GET", page, WITH_TOKEN).2, showing.get(page).1] {
+            assert!(whole.contains(SECRET) && !whole.contains("***"), "{whole}");
+        }
+    }
+}
+
+// spec: ban-15
+#[test]
+fn a_reference_rule_is_not_named_after_a_credential() {
+    let limit = "rate_limit: {unit: day, requests_per_unit: 1}";
+    let text = format!(
+        "domain: d\ndescriptors:\n- {{key: k, value: {SECRET}, {limit}}}\n\
+         - {{key: api_key, value: trial, {limit}}}\n"
+    );
+    let files = directory(&[("d.yaml", &text)]);
+    let config = format!("reference: {{directory: {:?}}}\n", files.0);
+    let member = Member::start(&config);
+    let call = format!("d k={SECRET}");
+    assert_eq!(member.admits(&call), 1);
+    for page in ["/metrics", "/rules", "/snapshot", "/denied", "/ui/state"] {
+        let (_, open) = member.get(page);
+        assert!(open.contains("k_***") && !open.contains(SECRET), "{open}");
+    }
+    member.get("/metrics").1.assert_contains("api_key_trial");
+
+    let whole = format!("/rules?rule=k_{SECRET}");
+    let rule = member.json(&format!("GET {whole}"), 200)[0].take();
+    let showing = Member::start(&format!("{config}observe: {{values: shown}}\n"));
+    let shown = showing.json(&format!("GET {whole}"), 200)[0].take();
+    assert_eq!(shown["name"], format!("k_{SECRET}"));
+    assert_eq!(rule["identity"], shown["identity"]);
+    assert_eq!(rule["digest"], shown["digest"]);
+
+    let limiter = escaped(rule["limiter"].as_str().unwrap());
+    member.post(&format!("/reset?limiter={limiter}"));
+    assert_eq!(member.admits(&call), 1);
+    member.log_line("limiter_reset");
+    assert!(!member.log().contains(SECRET), "{}", member.log());
+}
+
+// spec: ban-15
+#[test]
+fn a_mask_without_its_whole_text_is_not_taken_for_an_unused_key() {
+    let member = Member::start(
+        "limits:
+- {name: burst, domain: d, rate: 2r/d, descriptors: [{key: api_key}]}
+- {name: daily, domain: d, rate: 9r/d, descriptors: [{key: api_key}]}",
+    );
+    assert_eq!(member.admits(&format!("d api_key={}", SECRET.repeat(5))), 2);
+    let page = member.json("GET /denied?rule=burst", 200);
+    let masked = escaped(page["rules"][0]["keys"][0]["key"].as_str().unwrap());
+    let page = member.json(&format!("GET /explain?domain=d&descriptor={masked}"), 200);
+    let rules = &page["descriptors"][0]["rules"];
+    rules[0].assert_fields("rule=burst applies=true used=2");
+    rules[1].assert_fields("rule=daily applies=false unknown=true");
+    assert_eq!(page["answer"]["code"], "OVER_LIMIT");
+    let label = member.json("GET /ui/search?key=***5c6ec9d5", 200);
+    assert_eq!(label["total"], 0);
+}
+
+// spec: ban-15
+#[test]
 fn the_setting_shows_credentials_only_at_its_own_member() {
     let scratch = Scratch::new();
     let secret = scratch.file("secret", "000102030405060708090a0b0c0d0e0f");

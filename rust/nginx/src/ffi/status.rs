@@ -1,5 +1,6 @@
 //! `gabion_status`: a location that answers with the module's state.
 
+use gabion::internal::admin::Route;
 use ngx::ffi::ngx_int_t;
 
 use super::caught;
@@ -50,11 +51,12 @@ extern "C" fn handler(r: Request<'_>) -> ngx_int_t {
             return METHOD_NOT_ALLOWED;
         }
         let site = ready.site();
-        let path: &[u8] = match form {
+        let route = match form {
             Form::Json => return r.send(200, "application/json", site.view().json().as_bytes()),
-            Form::Prometheus => b"metrics",
-            Form::Ready => b"readyz",
+            Form::Prometheus => Route::Metrics,
+            Form::Ready => Route::Ready,
         };
+        let path = route.spec().path.as_bytes();
         let page = site.read(&gabion::admin::Request::new(b"GET", path, b"", |_| None));
         r.send(page.status, page.content_type, page.body.as_bytes())
     })

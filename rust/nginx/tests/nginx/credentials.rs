@@ -64,6 +64,40 @@ fn the_setting_shows_a_credential() {
     nginx.get("/open/denied").body.assert_contains(SECRET);
 }
 
+// spec: ban-15
+#[test]
+fn a_zone_s_key_is_judged_by_its_variable() {
+    let folder = Folder::new();
+    folder.write("token", TOKEN);
+    let http = "gabion_limit_req_zone $arg_api_key zone=keys:1m rate=1r/m;
+        gabion_limit_req_zone $arg_user zone=users:1m rate=1r/m;
+        gabion_limit_req_status 429; gabion_admin_token_file token;
+        server { listen 127.0.0.1:PORT;
+          location / { gabion_limit_req zone=keys; gabion_limit_req zone=users; empty_gif; }
+          location /open/ { gabion_admin; } }";
+    let nginx = Nginx::start_in(folder, "1", http);
+    for target in ["/?api_key=short1", "/?user=ann"] {
+        assert_eq!(nginx.statuses(target, 2), [200, 429]);
+    }
+    let open = nginx.get("/open/denied").body;
+    assert!(
+        open.contains("key=ann") && !open.contains("short1"),
+        "{open}"
+    );
+    let (_, id) = open.split_once("key=***#").unwrap();
+    for page in ["explain?domain=limit_req&descriptor=", "ui/search?key="] {
+        let open = nginx
+            .get(&format!("/open/{page}key=***%23{}", &id[..24]))
+            .body;
+        assert!(
+            open.contains("key=***#") && !open.contains("short1"),
+            "{open}"
+        );
+    }
+    let trusted = nginx.get_with("/open/denied", &format!("Gabion-Token: {TOKEN}\r\n"));
+    trusted.body.assert_contains("key=short1");
+}
+
 // spec: ban-16
 #[test]
 fn a_foreign_host_name_gets_no_key_text() {

@@ -1,12 +1,13 @@
 //! Answers "is it working?" with what is wrong, and what to do about it.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use gabion_driver::internal::Gap;
 use gabion_rule::{Mode, OverrideUnit};
+use gabion_table::Mem;
 use serde_json::{json, Value};
 
+use crate::admin::keys::peers_with;
 use crate::exact::report::Exactness;
 use crate::instance::{Instance, Limit, State, Summary};
 use crate::internal::lookups;
@@ -53,10 +54,34 @@ fn texts<'v>(array: &'v Value, field: &'v str) -> impl Iterator<Item = &'v str> 
 /// The peers that have a rule which this member lacks, apart from limit overrides.
 pub(super) fn peers_with_other_rules(gossip: &Value) -> Vec<&str> {
     let overrides = OverrideUnit::ALL.map(|unit| format!("{:016x}", unit.identity().short()));
-    let is_rule = |short: &str| !overrides.iter().any(|own| own == short);
-    let peers = items(&gossip["peers"]).filter(|peer| peer["up"] == true);
-    let peers = peers.filter(|peer| texts(&peer["rules_not_here"], "short").any(is_rule));
-    peers.filter_map(|peer| peer["address"].as_str()).collect()
+    items(&gossip["peers"])
+        .filter(|peer| peer["up"] == true)
+        .filter(|peer| {
+            let mut others = texts(&peer["rules_not_here"], "short");
+            others.any(|short| !overrides.iter().any(|own| own == short))
+        })
+        .filter_map(|peer| peer["address"].as_str())
+        .collect()
+}
+
+/// How many requests a rule has left out for this reason.
+fn skipped(limit: &Limit<'_, impl Mem>, reason: &str) -> Option<u64> {
+    let mut counts = LEFT_OUT.into_iter().zip(limit.state.counts.left_out);
+    counts.find_map(|(own, count)| (own == reason).then_some(count))
+}
+
+/// Some peers, and some rules or lookups that are amiss at them.
+#[derive(Default)]
+struct Mismatches<'a> {
+    peers: Vec<String>,
+    names: Vec<&'a str>,
+}
+
+impl Mismatches<'_> {
+    /// The lists of peers and of names; `None` if either is empty.
+    fn listed(self) -> Option<(String, String)> {
+        Some((listed(self.peers)?, listed(self.names)?))
+    }
 }
 
 impl Findings {
@@ -80,13 +105,9 @@ impl Findings {
     }
 
     fn of_peers(&mut self, gossip: &Value, survey: &Survey) {
-        let with = |gap| {
-            let peers = survey.gaps.iter().filter(|(_, own)| *own == gap);
-            listed(peers.map(|(addr, _)| addr))
-        };
         if let Some(problem) = gossip["problem"].as_str() {
             self.errors.push(problem.to_owned());
-        } else if let Some(peers) = with(Gap::NoAnswer) {
+        } else if let Some(peers) = listed(peers_with(survey, Gap::NoAnswer)) {
             self.warnings.push(format!(
                 "there is no answer from {peers}; unless that is a restart, check the process and \
                  that UDP passes both ways"
@@ -96,12 +117,12 @@ impl Findings {
                         peers or discovery";
             self.warnings.push(text.to_owned());
         }
-        if let Some(peers) = with(Gap::OtherSecret) {
+        if let Some(peers) = listed(peers_with(survey, Gap::OtherSecret)) {
             self.errors.push(format!(
                 "limits are not shared with {peers}; give all members the same counter secret"
             ));
         }
-        if let Some(peers) = with(Gap::EarlierRelease) {
+        if let Some(peers) = listed(peers_with(survey, Gap::EarlierRelease)) {
             self.warnings.push(format!(
                 "an earlier release runs at {peers}, and ignores bans and exemptions by hand; \
                  finish the upgrade"
@@ -109,7 +130,8 @@ impl Findings {
         }
         let differences = &gossip["differences"];
         let rules = listed(texts(differences, "rule"));
-        if let Some((rules, peers)) = rules.zip(listed(texts(differences, "peer"))) {
+        let peers = listed(texts(differences, "peer"));
+        if let (Some(rules), Some(peers)) = (rules, peers) {
             self.warnings.push(format!(
                 "the configuration differs at {peers}; give all members the same rules, and \
                  reload them. This member has {rules}"
@@ -122,34 +144,44 @@ impl Findings {
         let with_others = peers_with_other_rules(gossip);
         let names = Limit::all(instance).filter(|limit| limit.rule.is_some());
         let names = BTreeMap::from_iter(names.map(|limit| (limit.counter_name, limit.name)));
-        let lacking = survey.lacking.iter();
-        let lacking = lacking.filter_map(|(peer, name)| Some((peer.to_string(), names.get(name)?)));
-        let (split, missing): (Vec<_>, Vec<_>) =
-            lacking.partition(|(peer, _)| with_others.contains(&&**peer));
-        let both = |pairs: &[(String, &Cow<'_, str>)]| {
-            listed(pairs.iter().map(|pair| &pair.0)).zip(listed(pairs.iter().map(|pair| pair.1)))
-        };
-        if let Some((peers, rules)) = both(&split) {
+        let mut split = Mismatches::default();
+        let mut missing = Mismatches::default();
+        for (peer, counters) in &survey.lacking {
+            let Some(name) = names.get(counters) else {
+                continue;
+            };
+            let peer = peer.to_string();
+            let mismatches = if with_others.contains(&peer.as_str()) {
+                &mut split
+            } else {
+                &mut missing
+            };
+            mismatches.peers.push(peer);
+            mismatches.names.push(name);
+        }
+        if let Some((peers, rules)) = split.listed() {
             self.warnings.push(format!(
                 "counts and bans of {rules} are not shared with {peers}, where the rules differ; \
                  if they should be, give each rule the same name, domain, key and window there"
             ));
         }
-        if let Some((peers, rules)) = both(&missing) {
-            (self.notes).push(format!("there is no rule like {rules} at {peers}"));
+        if let Some((peers, rules)) = missing.listed() {
+            self.notes
+                .push(format!("there is no rule like {rules} at {peers}"));
         }
     }
 
     fn of_lookups(&mut self, lookups: &Value, gossip: &Value) {
-        let is_empty = |difference: &&Value| difference["peer_digest"] == "0".repeat(16);
-        let empty = Value::from_iter(
-            items(&gossip["lookup_differences"])
-                .filter(is_empty)
-                .cloned(),
-        );
-        if let Some((names, peers)) =
-            listed(texts(&empty, "lookup")).zip(listed(texts(&empty, "peer")))
-        {
+        let mut empty = Mismatches::default();
+        for difference in items(&gossip["lookup_differences"]) {
+            if difference["peer_digest"] == "0".repeat(16) {
+                empty
+                    .peers
+                    .extend(difference["peer"].as_str().map(str::to_owned));
+                empty.names.extend(difference["lookup"].as_str());
+            }
+        }
+        if let Some((peers, names)) = empty.listed() {
             self.errors.push(format!(
                 "there is no copy of lookup {names} at {peers}, so the rules that need it are \
                  skipped there; open that member's console"
@@ -184,20 +216,16 @@ impl Findings {
 
     fn of_unmatched<I: Instance>(&mut self, instance: &I, summary: &Summary) {
         let now_ns = instance.now_ns();
-        let skipped = |limit: &Limit<'_, I::Mem>, reason| {
-            let mut counts = LEFT_OUT.into_iter().zip(limit.state.counts.left_out);
-            counts.find_map(|(own, count)| (own == reason).then_some(count))
-        };
-        let is_unmatched = |limit: &Limit<'_, I::Mem>| {
+        let unmatched = Limit::all(instance).filter(|limit| {
             limit.rule.is_some_and(|rule| rule.mode != Mode::Disabled)
                 && instance.last_match_s(limit.index).is_none()
                 && skipped(limit, "flag") == Some(0)
-        };
-        let unmatched = Limit::all(instance).filter(is_unmatched);
+        });
         let (keyless, others): (Vec<_>, Vec<_>) =
             unmatched.partition(|limit| skipped(limit, "absent") >= Some(UNMATCHED_MIN));
         let keyless = keyless.iter().filter_map(|limit| limit.rule);
-        (self.warnings).extend(keyless.take(NAMES_SHOWN).map(never_matched));
+        self.warnings
+            .extend(keyless.take(NAMES_SHOWN).map(never_matched));
         // A rule that only other members apply has their keys.
         let unused = others
             .into_iter()
@@ -205,21 +233,22 @@ impl Findings {
         let Some(rules) = listed(unused.map(|limit| limit.name)) else {
             return;
         };
-        match summary.tally.unmatched.get() >= UNMATCHED_MIN {
-            true => self.warnings.push(format!(
+        if summary.tally.unmatched.get() >= UNMATCHED_MIN {
+            self.warnings.push(format!(
                 "some requests match no rule here, and none has matched {rules}; if they should, \
                  check the domain and the key"
-            )),
-            false => (self.notes).push(format!("no request has matched {rules} at this member")),
+            ));
+        } else {
+            self.notes
+                .push(format!("no request has matched {rules} at this member"));
         }
     }
 
-    fn of_exact<I: Instance>(&mut self, instance: &I) {
-        let is_inexact = |limit: &Limit<'_, I::Mem>| {
+    fn of_exact(&mut self, instance: &impl Instance) {
+        let inexact = Limit::all(instance).filter(|limit| {
             let reason = Exactness::of(instance, limit.index).and_then(|own| own.reason());
             reason.is_some_and(|reason| reason != "starting")
-        };
-        let inexact = Limit::all(instance).filter(is_inexact);
+        });
         if let Some(rules) = listed(inexact.map(|limit| limit.name)) {
             self.warnings.push(format!(
                 "pace: exact is not assured for {rules} at present; check that all members run, \

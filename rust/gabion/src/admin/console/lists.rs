@@ -11,7 +11,8 @@ use serde_json::{json, Value};
 use crate::admin::keys::item;
 use crate::admin::known::{Known, Listed};
 use crate::admin::reader::Reader;
-use crate::admin::target::reference;
+use crate::admin::reply::Json as _;
+use crate::admin::target::{command_name, reference};
 use crate::admin::Admin;
 use crate::instance::Limit;
 use crate::internal::survey::{Question, Survey};
@@ -36,16 +37,14 @@ pub(super) fn row<A: Admin>(
     known: &Known,
     listed: &Listed,
 ) -> Value {
-    let mut row = item(admin, limit, known, listed.now_ms);
-    // A command takes a name for a limiter's before it takes it for a rule's.
-    let is_limiter = |name: &str| admin.rules().rules().iter().any(|r| r.limiter == name);
-    let limiter = limit.rule.filter(|_| is_limiter(&limit.name));
-    row["limiter"] = limiter.map_or(&*limit.name, |rule| &rule.limiter).into();
+    let mut item = item(admin, limit, known, listed.now_ms);
+    item.hits = known.hits;
+    item.dry_run |= limit.is_dry_run();
+    let mut row = item.into_json();
+    row["limiter"] = command_name(admin.rules(), limit).into();
     row["is_masked"] = known.hidden_text.is_some().into();
-    row["hits"] = known.hits.into();
     let every = admin.samples().map_or(1, |samples| samples.every);
     row["has_few_samples"] = (every > 1 && known.hits < SAMPLES_MIN * u64::from(every)).into();
-    row["dry_run"] = (row["dry_run"] == true || limit.is_dry_run()).into();
     if limit
         .rule
         .is_some_and(|rule| is_unlimited(rule, known.limit))
@@ -54,46 +53,62 @@ pub(super) fn row<A: Admin>(
     }
     row["rule"] = (*limit.name).into();
     row["domain"] = limit.rule.map(|rule| &*rule.domain).into();
-    row["entry"] = match limit.rule.is_some_and(|rule| rule.descriptors.is_empty()) {
-        true => Value::Null,
-        false => reference(admin, limit, known).into(),
+    row["entry"] = match limit.rule {
+        Some(rule) if rule.descriptors.is_empty() => Value::Null,
+        _ => reference(admin, limit, known).into(),
     };
     row
 }
 
-/// The keys with the most hits at all members together, each with its rule's counter identity.
-fn busiest<A: Admin>(admin: &A, limits: &[Limit<'_, A::Mem>], survey: &Survey) -> Vec<(u64, Key)> {
-    let current = limits.iter().map(|l| (l.counters(), l.state.generation));
-    let current = BTreeSet::from_iter(current);
-    let question = Question {
-        counters: Some(limits)
-            .filter(|all| all.len() == 1)
-            .map(|one| one[0].counters()),
-        per_rule: BUSIEST_SHOWN,
-        most: u8::MAX,
-    };
-    let sketches = admin.samples().and_then(|samples| samples.keys.as_ref());
-    let mono_ns = gabion_driver::monotonic_ns();
-    let own = sketches.map(|all| all.busiest(&question, &BTreeSet::new(), mono_ns));
-    let own = own.into_iter().flatten();
-    let own = own.map(|busy| {
-        (
-            busy.counters,
-            busy.generation,
-            busy.used.key,
-            busy.used.hits,
-        )
-    });
-    let others = survey.keys.iter();
-    let others = others.map(|busy| (busy.counters, busy.generation, busy.key, busy.hits));
-    let mut sums = BTreeMap::<_, u64>::new();
-    for (counters, generation, key, hits) in own.chain(others) {
+/// A key, with its rule's counter identity.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct RuleKey {
+    counters: u64,
+    key: Key,
+}
+
+/// The keys with the most hits at all members together.
+fn busiest<A: Admin>(admin: &A, limits: &[Limit<'_, A::Mem>], survey: &Survey) -> Vec<RuleKey> {
+    let current: BTreeSet<_> = limits
+        .iter()
+        .map(|limit| (limit.counters(), limit.state.generation))
+        .collect();
+    let mut sums = BTreeMap::<RuleKey, u64>::new();
+    let mut add = |counters, generation, key, hits| {
         if current.contains(&(counters, generation)) {
-            let sum = sums.entry((counters, key)).or_default();
+            let sum = sums.entry(RuleKey { counters, key }).or_default();
             *sum = sum.saturating_add(hits);
         }
+    };
+    if let Some(sketches) = admin.samples().and_then(|samples| samples.keys.as_ref()) {
+        let question = Question {
+            counters: match limits {
+                [only] => Some(only.counters()),
+                _ => None,
+            },
+            per_rule: BUSIEST_SHOWN,
+            most: u8::MAX,
+        };
+        for busy in sketches.busiest(&question, &BTreeSet::new(), gabion_driver::monotonic_ns()) {
+            add(
+                busy.counters,
+                busy.generation,
+                busy.used.key,
+                busy.used.hits,
+            );
+        }
+    }
+    for busy in &survey.keys {
+        add(busy.counters, busy.generation, busy.key, busy.hits);
     }
     first(sums.into_iter().collect(), BUSIEST_SHOWN.into())
+}
+
+/// The rank of a banned or exempt key. What was given by hand comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum BanRank {
+    ByRule { left_ms: u64 },
+    ByHand { until_ms: u64 },
 }
 
 /// The `count` items with the highest weights, highest first.
@@ -117,19 +132,27 @@ pub(super) fn of<A: Admin>(
     let mut banned = BTreeMap::new();
     for limit in limits {
         let may_ban = limit.may_ban(admin.rules());
+        let counters = limit.counters();
         for entry in listed.entries(limit.scope()) {
-            let name = (limit.counters(), entry.own.key);
-            if let denials @ 1.. = entry.denials(listed.now_ms) {
+            let name = RuleKey {
+                counters,
+                key: entry.own.key,
+            };
+            let denials = entry.denials(listed.now_ms);
+            if denials > 0 {
                 *denied.entry(name).or_default() += denials;
             }
-            if let Some(left_ms) = entry.banned_for_ms(listed.now_ms).filter(|_| may_ban) {
-                banned.insert(name, (false, left_ms));
+            if let (true, Some(left_ms)) = (may_ban, entry.banned_for_ms(listed.now_ms)) {
+                banned.insert(name, BanRank::ByRule { left_ms });
             }
         }
-        // What was given by hand comes first.
         for manual in listed.manual(limit.scope()) {
-            let name = (limit.counters(), manual.key);
-            banned.insert(name, (true, manual.term.until_ms()));
+            let name = RuleKey {
+                counters,
+                key: manual.key,
+            };
+            let until_ms = manual.term.until_ms();
+            banned.insert(name, BanRank::ByHand { until_ms });
         }
     }
     let mut lists = json!({"denied_total": denied.len(), "banned_total": banned.len()});
@@ -138,16 +161,20 @@ pub(super) fn of<A: Admin>(
         ("denied", first(denied.into_iter().collect(), DENIED_SHOWN)),
         ("banned", first(banned.into_iter().collect(), BANNED_SHOWN)),
     ];
-    let all = || chosen.iter().flat_map(|(_, keys)| keys);
-    let rules = BTreeSet::from_iter(all().map(|(counters, _)| *counters));
-    let keys = BTreeSet::from_iter(all().map(|(_, key)| *key));
+    let all = chosen.iter().flat_map(|(_, names)| names);
+    let rules = BTreeSet::from_iter(all.clone().map(|name| name.counters));
+    let keys = BTreeSet::from_iter(all.map(|name| name.key));
     listed.retain(&keys);
     let mut rows = BTreeMap::new();
     for limit in limits.iter().filter(|l| rules.contains(&l.counters())) {
         let known = listed.keys(admin, limit).into_iter();
         for known in known.filter(|known| keys.contains(&known.key)) {
-            let name = (limit.counters(), known.key);
-            (rows.entry(name)).or_insert_with(|| row(admin, limit, &known, &listed));
+            let name = RuleKey {
+                counters: limit.counters(),
+                key: known.key,
+            };
+            rows.entry(name)
+                .or_insert_with(|| row(admin, limit, &known, &listed));
         }
     }
     for (list, names) in &chosen {

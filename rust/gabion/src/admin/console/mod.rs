@@ -3,18 +3,16 @@
 
 mod health;
 mod lists;
-mod search;
-mod shares;
-mod state;
+pub(super) mod search;
+pub(super) mod shares;
+pub(super) mod state;
 
 use std::sync::LazyLock;
 
 use base64::prelude::{Engine as _, BASE64_STANDARD};
 use sha2::{Digest as _, Sha256};
 
-use super::reader::Reader;
-use super::{Admin, Request, Response};
-use crate::internal::survey::Survey;
+use super::Response;
 
 pub(super) use lists::BUSIEST_SHOWN;
 
@@ -42,7 +40,6 @@ static PAGE: LazyLock<Page> = LazyLock::new(|| {
     // Joined into one module, they need no imports.
     let lines = MODULES.iter().flat_map(|module| module.lines());
     let script = Vec::from_iter(lines.filter(|line| !line.starts_with("import "))).join("\n");
-    let hash = |text: &str| BASE64_STANDARD.encode(Sha256::digest(text));
     let inline = format!("<style>{STYLE}</style><script type=\"module\">{script}</script>");
     Page {
         html: include_str!("page/index.html").replace("<!-- style and script -->", &inline),
@@ -56,9 +53,8 @@ static PAGE: LazyLock<Page> = LazyLock::new(|| {
     }
 });
 
-/// Whether `part` is what follows `ui/` in one of its routes.
-pub(super) fn has(part: Option<&str>) -> bool {
-    matches!(part, None | Some("state" | "search" | "shares"))
+fn hash(text: &str) -> String {
+    BASE64_STANDARD.encode(Sha256::digest(text))
 }
 
 pub(super) fn headers() -> [(&'static str, &'static str); 3] {
@@ -69,23 +65,11 @@ pub(super) fn headers() -> [(&'static str, &'static str); 3] {
     ]
 }
 
-pub(super) fn page(
-    admin: &impl Admin,
-    request: &Request,
-    part: Option<&str>,
-    survey: &Survey,
-    reader: Reader,
-) -> Result<Response, Response> {
-    match part {
-        None => Ok(Response {
-            status: 200,
-            content_type: "text/html; charset=utf-8",
-            body: PAGE.html.clone(),
-        }),
-        Some("state") => state::page(admin, request, survey, reader),
-        Some("search") => search::page(admin, request, reader),
-        Some("shares") => shares::page(admin, request),
-        Some(_) => Err(request.unrouted()),
+pub(super) fn page() -> Response {
+    Response {
+        status: 200,
+        content_type: "text/html; charset=utf-8",
+        body: PAGE.html.clone(),
     }
 }
 

@@ -1,13 +1,14 @@
 //! The console's search box: the state of a key under every rule that could count it.
 
+use gabion_table::Mem;
 use serde_json::{json, Value};
 
 use super::lists::row;
 use crate::admin::known::{Known, Listed};
 use crate::admin::query::Query;
 use crate::admin::reader::Reader;
-use crate::admin::target::{borrowed, is_counted, Target};
-use crate::admin::unmask::sought;
+use crate::admin::target::{borrowed, is_counted, Counter, Target};
+use crate::admin::unmask::{is_masked, sought};
 use crate::admin::usage::Meters;
 use crate::admin::{Admin, Request, Response};
 use crate::instance::Limit;
@@ -23,7 +24,70 @@ fn has_entry(key: &str, sought: &[u8]) -> bool {
     })
 }
 
-pub(super) fn page(
+/// A counter that the search has found.
+struct Found<'a, M: Mem> {
+    counter: Counter<'a, M>,
+    /// Whether its rule has counted or listed the key, rather than only being able to.
+    is_known: bool,
+}
+
+struct Search<'a, A> {
+    admin: &'a A,
+    listed: Listed,
+    meters: Meters<'a, A>,
+    reader: Reader,
+}
+
+impl<'a, A: Admin> Search<'a, A> {
+    fn find(&self, target: Target<'_>, rule: usize) -> Option<Found<'a, A::Mem>> {
+        let limit = Limit::at(self.admin, rule)?;
+        let counter = target.counter(self.admin, &self.listed, limit, false)?;
+        let is_known = counter.is_listed || is_counted(self.admin, &counter.limit, counter.key);
+        Some(Found { counter, is_known })
+    }
+
+    /// The counter of one rule that `text` names, or else those that have it as one entry.
+    fn under(&self, limit: &Limit<'_, A::Mem>, text: &[u8]) -> Vec<Found<'a, A::Mem>> {
+        let whole = self.find(Target::of_text(text), limit.index).or_else(|| {
+            let bare = self.find(Target::of_value(text), limit.index);
+            bare.filter(|found| found.is_known)
+        });
+        if whole.is_some() || limit.rule.is_none_or(|rule| rule.descriptors.len() <= 1) {
+            return Vec::from_iter(whole);
+        }
+        self.listed
+            .keys(self.admin, limit)
+            .into_iter()
+            .filter(|known| has_entry(&known.text, text))
+            .take(ROWS_MAX)
+            .filter_map(|known| self.find(Target::of_text(known.text.as_bytes()), limit.index))
+            .collect()
+    }
+
+    fn row(&self, found: &Found<'_, A::Mem>) -> Value {
+        let Counter { limit, key, .. } = &found.counter;
+        let mut all = self.listed.keys(self.admin, limit).into_iter();
+        let known = all.find(|known| known.key == *key).unwrap_or_else(|| {
+            let mut unlisted = Known::new(*key, found.counter.text.clone(), 0);
+            unlisted.hide_from(self.reader, self.admin, limit);
+            unlisted
+        });
+        let mut row = row(self.admin, limit, &known, &self.listed);
+        let usage = self
+            .meters
+            .row(limit, *key, &borrowed(&found.counter.entries));
+        // A sample or a denial tells a key's tier, which its text may not.
+        if known.limit == 0 && limit.rule.is_some() {
+            row["used"] = usage.used.into();
+            row["limit"] = usage.limit.into();
+        }
+        row["reset_s"] = usage.reset_s.into();
+        row["is_known"] = found.is_known.into();
+        row
+    }
+}
+
+pub(in crate::admin) fn page(
     admin: &impl Admin,
     request: &Request,
     reader: Reader,
@@ -31,49 +95,25 @@ pub(super) fn page(
     let query = Query::parse(request, &["key"], "key=VALUE or key=NAME=VALUE")?;
     let text = query.all("key").next().filter(|text| !text.is_empty());
     let text = text.ok_or_else(|| query.error("which key?"))?;
-    let text = &*sought(admin, reader, text);
-    let listed = Listed::of(admin).seen_by(reader);
-    let meters = Meters::of(admin, reader);
-    let find = |target: Target<'_>, index| {
-        let counter = target.counter(admin, &listed, Limit::at(admin, index)?, false)?;
-        let is_known = counter.is_listed || is_counted(admin, &counter.limit, counter.key);
-        Some((!is_known, counter))
+    let search = Search {
+        admin,
+        listed: Listed::of(admin).seen_by(reader),
+        meters: Meters::of(admin, reader),
+        reader,
     };
-    let limits = Limit::all(admin).filter(|l| l.rule.is_none_or(|r| !r.descriptors.is_empty()));
-    let mut counters = Vec::new();
-    for limit in limits {
-        let index = limit.index;
-        let bare = || find(Target::of_value(text), index).filter(|(is_unknown, _)| !is_unknown);
-        let whole = find(Target::of_text(text), index).or_else(bare);
-        if whole.is_none() && limit.rule.is_some_and(|rule| rule.descriptors.len() > 1) {
-            let known = listed.keys(admin, &limit).into_iter();
-            let known = known.filter(|known| has_entry(&known.text, text));
-            let named = known.take(ROWS_MAX).map(|known| known.text);
-            counters.extend(named.filter_map(|text| find(Target::of_text(text.as_bytes()), index)));
+    let text = &*sought(admin, &search.listed, reader, text);
+    let mut all = Vec::new();
+    for limit in Limit::all(admin) {
+        if limit.rule.is_none_or(|rule| !rule.descriptors.is_empty()) {
+            all.extend(search.under(&limit, text));
         }
-        counters.extend(whole);
     }
-    counters.sort_by_key(|(is_unknown, _)| *is_unknown);
-    let rows = counters.iter().take(ROWS_MAX).map(|(is_unknown, counter)| {
-        let limit = &counter.limit;
-        let mut all = listed.keys(admin, limit).into_iter();
-        let known = all.find(|known| known.key == counter.key);
-        let known = known.unwrap_or_else(|| {
-            let mut unlisted = Known::new(counter.key, counter.text.clone(), 0);
-            unlisted.hide_from(reader, limit.rule);
-            unlisted
-        });
-        let mut row = row(admin, limit, &known, &listed);
-        let mut usage = meters.row(limit, counter.key, &borrowed(&counter.entries));
-        // A sample or a denial tells a key's tier, which its text may not.
-        if known.limit == 0 && limit.rule.is_some() {
-            row["used"] = usage["used"].take();
-            row["limit"] = usage["limit"].take();
-        }
-        row["reset_s"] = usage["reset_s"].take();
-        row["is_known"] = (!is_unknown).into();
-        row
-    });
-    let page = json!({"keys": rows.collect::<Value>(), "total": counters.len()});
+    // A mask, such as a metric's label, is no key that a rule could count in future.
+    if is_masked(text) {
+        all.retain(|found| found.is_known);
+    }
+    all.sort_by_key(|found| !found.is_known);
+    let rows = all.iter().take(ROWS_MAX).map(|found| search.row(found));
+    let page = json!({"keys": rows.collect::<Value>(), "total": all.len()});
     Ok(Response::json(200, &page))
 }

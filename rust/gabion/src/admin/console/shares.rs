@@ -27,57 +27,64 @@ struct Histogram {
     keys: Vec<u64>,
     /// The keys whose own limit is not known. Those within the default are measured against it.
     assumed: u64,
-    /// The rows that were looked at, of the rule's capacity.
-    scanned: (u64, u64),
+    /// The rows that were looked at, out of `capacity`.
+    scanned: u64,
+    capacity: u64,
 }
 
 impl Histogram {
     fn add(&mut self, used: u64, limit: u64) {
         let share = (used.saturating_mul(WHOLE) / limit.max(1)).min(SHARE_MAX);
-        let keys = usize::try_from(share)
-            .ok()
-            .and_then(|at| self.keys.get_mut(at));
-        keys.into_iter()
-            .for_each(|keys| *keys += u64::from(used > 0));
+        let at = usize::try_from(share).unwrap_or(usize::MAX);
+        if let Some(keys) = self.keys.get_mut(at) {
+            *keys += u64::from(used > 0);
+        }
     }
 
     fn add_counters<M: Mem>(
         &mut self,
         limit: &Limit<'_, M>,
+        rule: &Rule,
         slots: Option<&Usage>,
         now_ns: u64,
-    ) -> Option<()> {
-        let rule = limit.rule?;
-        let (table, at) = limit.state.table?;
+    ) {
+        let Some((table, at)) = limit.state.table else {
+            return;
+        };
         let has_refunds = table.has_refunds(at);
-        let is_refund =
-            |key: Key| key == Key::REFUND_MARK || table.read(at, key.refunded(), now_ns).used > 0;
-        let looked_at = table.each_key(at, ROWS_PER_PAGE, |key| {
-            if has_refunds && is_refund(key) {
+        self.scanned = table.each_key(at, ROWS_PER_PAGE, |key| {
+            let is_refund = has_refunds
+                && (key == Key::REFUND_MARK || table.read(at, key.refunded(), now_ns).used > 0);
+            if is_refund {
                 return;
             }
             if own_limits::is_scaled(rule) {
                 // Such a bucket counts parts of each key's own burst.
                 let reading = table.read(at, key, now_ns);
-                return self.add(reading.used, reading.limit.into());
+                self.add(reading.used, reading.limit.into());
+                return;
             }
-            let used = used(limit, slots, (key, Some(1)), now_ns).unwrap_or(0);
-            if rule.tiers.is_none() {
-                return self.add(used, rule.full_limit());
-            }
-            // The table holds no limits. Recent charges here tell some, and denials others.
-            let charged = limit.denied_keys().and_then(|all| all.limit_of(key));
-            let own = charged.or_else(|| Some(denials(limit, key).next()?.own.limit));
-            self.assumed += u64::from(used > 0 && own.is_none());
-            match own_limits::recall(rule, own) {
-                // It has passed the default undenied, so its limit is a higher one.
-                OwnLimit::Window { hits, .. } if own.is_none() && used > hits => {}
-                OwnLimit::Window { hits, .. } => self.add(used, hits),
-                _ => {}
+            let used = used(limit, slots, key, Some(1), now_ns).unwrap_or(0);
+            if rule.tiers.is_some() {
+                self.add_tiered(limit, rule, key, used);
+            } else {
+                self.add(used, rule.full_limit());
             }
         });
-        self.scanned = (looked_at, limit.capacity());
-        Some(())
+        self.capacity = limit.capacity();
+    }
+
+    fn add_tiered(&mut self, limit: &Limit<'_, impl Mem>, rule: &Rule, key: Key, used: u64) {
+        // The table holds no limits. Recent charges here tell some, and denials others.
+        let charged = limit.denied_keys().and_then(|all| all.limit_of(key));
+        let own = charged.or_else(|| Some(denials(limit, key).next()?.own.limit));
+        self.assumed += u64::from(used > 0 && own.is_none());
+        match own_limits::recall(rule, own) {
+            // It has passed the default undenied, so its limit is a higher one.
+            OwnLimit::Window { hits, .. } if own.is_none() && used > hits => {}
+            OwnLimit::Window { hits, .. } => self.add(used, hits),
+            _ => {}
+        }
     }
 
     fn add_slots(&mut self, name: u64, rule: &Rule, slots: &Usage) {
@@ -90,14 +97,16 @@ impl Histogram {
 }
 
 fn kind_of(rule: &Rule) -> &'static str {
-    match rule.algorithm.burst() {
-        _ if rule.is_concurrency() => "concurrency",
-        Some(_) => "bucket",
-        None => "window",
+    if rule.is_concurrency() {
+        "concurrency"
+    } else if rule.algorithm.burst().is_some() {
+        "bucket"
+    } else {
+        "window"
     }
 }
 
-pub(super) fn page(admin: &impl Admin, request: &Request) -> Result<Response, Response> {
+pub(in crate::admin) fn page(admin: &impl Admin, request: &Request) -> Result<Response, Response> {
     let started = Instant::now();
     let query = Query::parse(request, &["rule", "domain"], "rule=NAME&domain=D")?;
     let limit = select(admin, &query, false)?.next();
@@ -106,17 +115,19 @@ pub(super) fn page(admin: &impl Admin, request: &Request) -> Result<Response, Re
     let mut histogram = Histogram {
         keys: (0..=SHARE_MAX).map(|_| 0).collect(),
         assumed: 0,
-        scanned: (1, 1),
+        scanned: 1,
+        capacity: 1,
     };
     let holds = limit
         .index
         .try_into()
         .is_ok_and(|at| admin.rules().holds(at));
-    match admin.slots().filter(|_| holds) {
+    let slots = if holds { admin.slots() } else { None };
+    match slots {
         Some(slots) if rule.is_concurrency() => {
             histogram.add_slots(limit.counter_name, rule, &slots)
         }
-        slots => _ = histogram.add_counters(&limit, slots.as_ref(), admin.now_ns()),
+        slots => histogram.add_counters(&limit, rule, slots.as_ref(), admin.now_ns()),
     }
     let shares = histogram.keys.iter().enumerate();
     let shares = shares.filter(|(_, keys)| **keys > 0);
@@ -129,7 +140,7 @@ pub(super) fn page(admin: &impl Admin, request: &Request) -> Result<Response, Re
         "was_reset": limit.state.generation > 0,
         "shares": shares.map(|share| json!(share)).collect::<Value>(),
         "assumed": histogram.assumed,
-        "scanned": histogram.scanned,
+        "scanned": [histogram.scanned, histogram.capacity],
         "took_ms": started.elapsed().as_millis(),
     });
     Ok(Response::json(200, &page))

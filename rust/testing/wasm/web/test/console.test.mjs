@@ -290,6 +290,9 @@ test('behind a password, it bans a masked key and shows it with the token', asyn
 
   await page.reload();
   await shown(page, '#banned li', 'user=***#');
+  await page.fill('#reveal-token', 'wrong');
+  await buttonOf(page, '#reveal', 'Show keys').click();
+  await shown(page, '#reveal-reason', 'That token is wrong');
   await page.fill('#reveal-token', TOKEN);
   await buttonOf(page, '#reveal', 'Show keys').click();
   await shown(page, '#banned li', secret);

@@ -56,11 +56,11 @@ export function actionButton() {
 }
 
 /** @param {import('./api.js').Failure} failure */
-function showRefusal({ status, message }) {
+function showRefusal({ status, message, code }) {
   let text = `Nothing was changed: ${message.replace(/; write POST .*/, '')}.`;
   if (status === 0) {
     text = 'The member did not answer, so the change may or may not have been made.';
-  } else if (status === 403 && message.includes('missing or wrong')) {
+  } else if (code === 'wrong_token') {
     text =
       'Nothing was changed: the token is missing or wrong. It is the first line of this ' +
       "member's admin token file.";

@@ -33,20 +33,27 @@ export function setToken(token) {
   adminToken = token;
 }
 
+/** Whether a token has been entered. */
+export function hasToken() {
+  return adminToken !== '';
+}
+
 /** Whether a header can carry the token. */
 function isTokenSendable() {
   return !/[^ -~]/.test(adminToken);
 }
 
-/** A call that failed. Its status is 0 if there was no response. */
+/** A call that failed. Its status is 0 if there was no response, and its code is the API's. */
 export class Failure extends Error {
   /**
    * @param {number} status
    * @param {string} message
+   * @param {string} [code]
    */
-  constructor(status, message) {
+  constructor(status, message, code) {
     super(message);
     this.status = status;
+    this.code = code;
   }
 }
 
@@ -76,7 +83,7 @@ async function call(route, parameters, options) {
   const body = await response.json().catch(() => null);
   if (response.ok && body) return body;
   const unexpected = `something else than Gabion answered, with status ${response.status}`;
-  throw new Failure(response.status, body?.error ?? unexpected);
+  throw new Failure(response.status, body?.error ?? unexpected, body?.code);
 }
 
 /**
@@ -93,7 +100,7 @@ export function read(route, parameters) {
  * @param {Parameters} parameters
  */
 export async function write(route, parameters) {
-  if (!isTokenSendable()) throw new Failure(403, 'the token is missing or wrong');
+  if (!isTokenSendable()) throw new Failure(403, 'the token is missing or wrong', 'wrong_token');
   const done = await call(route, parameters, {
     method: 'POST',
     signal: AbortSignal.timeout(WRITE_TIMEOUT_MS),

@@ -1,7 +1,7 @@
 // "Who?": the cluster's busiest, denied and banned keys, and the search box.
 
 import { actionButton, changes } from './actions.js';
-import { asFailure, read } from './api.js';
+import { asFailure, hasToken, read } from './api.js';
 import { byId, counted, duration, liveList, make, sentence, setText } from './dom.js';
 import { short, timeOfDay, typed, whole } from './dom.js';
 
@@ -220,7 +220,8 @@ function offerReveal({ keys, is_foreign_host }) {
   const reason = is_foreign_host
     ? 'Under this host name, keys are listed by id'
     : 'Keys that look like credentials are masked';
-  setText(byId('reveal-reason'), `${reason} without the right token.`);
+  const refusal = hasToken() ? 'That token is wrong, or this member has none. ' : '';
+  setText(byId('reveal-reason'), `${refusal}${reason} without the right token.`);
 }
 
 /** @param {import('./api.js').State} state */

@@ -57,7 +57,7 @@ async function refresh() {
   if (own !== latestRefresh) return;
   if (!(answer instanceof Error)) {
     showState(answer);
-  } else if (answer.status === 404 && rule) {
+  } else if (answer.code === 'unknown_rule' && rule) {
     // A reload has removed the rule.
     whoMenu.value = '';
     return refresh();

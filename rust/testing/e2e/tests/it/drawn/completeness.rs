@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use gabion::internal::admin::{Method, Route, ROUTES};
 use gabion::rule::options::OPTIONS;
 use gabion_testkit::process::without_settings;
 use gabion_testkit::{source_root, Scratch};
@@ -33,11 +34,11 @@ const NOT_DRAWN: [(&str, &str); 5] = [
 ];
 
 /// Each write of the admin API, and the operation that makes it.
-const WRITES: [(&str, &str); 4] = [
-    ("flags", "set a flag"),
-    ("reset", "reset a key"),
-    ("ban", "ban by hand"),
-    ("exempt", "exempt"),
+const WRITES: [(Route, &str); 4] = [
+    (Route::SetFlag, "set a flag"),
+    (Route::Reset, "reset a key"),
+    (Route::Ban, "ban by hand"),
+    (Route::Exempt, "exempt"),
 ];
 
 fn drawn() -> Vec<Scenario> {
@@ -81,10 +82,12 @@ fn every_descriptor_field_and_derived_attribute_is_drawn() {
 
 #[test]
 fn every_admin_write_is_drawn() {
-    let posts = gabion::admin::INDEX.lines();
-    let posts = posts.filter_map(|line| line.strip_prefix("POST /")?.split(['/', '?', ' ']).next());
-    let posts = BTreeSet::from_iter(posts);
-    assert_eq!(posts, BTreeSet::from(WRITES.map(|(route, _)| route)));
+    // Every adapter is reloaded in its own way.
+    let posts = ROUTES
+        .iter()
+        .filter(|spec| spec.method == Method::Post && !spec.needs_runtime);
+    let posts = Vec::from_iter(posts.map(|spec| spec.route));
+    assert_eq!(posts, WRITES.map(|(route, _)| route));
     let steps = drawn().into_iter().flat_map(|scenario| scenario.steps);
     let done = BTreeSet::from_iter(steps.filter_map(|step| operation_of(&step)));
     assert_eq!(done, OPERATIONS.iter().map(|own| own.name).collect());
