@@ -22,6 +22,7 @@ mod replay {
 
     pub(crate) mod log {
         mod attributes;
+        mod client;
         mod format;
         mod json;
         mod lines;
@@ -45,7 +46,8 @@ mod replay {
 
         fn parser(log_format: Option<&str>) -> format::Parser {
             let attributes = attributes::Attributes::new(&NAMES.map(String::from), &[]);
-            format::Parser::new(attributes, log_format).expect("a valid format")
+            format::Parser::new(attributes, client::ClientFrom::Log, log_format)
+                .expect("a valid format")
         }
 
         fn parse(parser: &mut format::Parser, line: &[u8]) -> Option<(u64, Vec<u8>)> {
