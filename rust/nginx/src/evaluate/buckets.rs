@@ -90,8 +90,8 @@ impl<'b> Limited<'b> {
 
 impl<H: Host> Evaluator<'_, H> {
     /// Decides as `limit_req` does; `None` if every key is empty or the request is parked. A
-    /// `dry_run` is charged like an enforced request. Zones that `trial` has charged are left out.
-    /// `exact` is the stage, if any zone asks owners.
+    /// `dry_run` is charged like an enforced request. Zones that `trial` has charged are left out,
+    /// as are those of the `counted` rules. `exact` is the stage, if any zone asks owners.
     #[inline(always)]
     pub(crate) fn limit_req<'b>(
         &self,
@@ -99,13 +99,15 @@ impl<H: Host> Evaluator<'_, H> {
         dry_run: bool,
         exact: Option<Stage>,
         trial: Option<&Trial<'_>>,
+        counted: &[RuleIdx],
         scratch: &mut Scratch,
     ) -> Option<Limited<'b>> {
         let (batch, is_first) = (&mut scratch.batch, self.host.is_first_evaluation());
         let start = self.start_sample();
         batch.checks.clear();
         for bucket in buckets {
-            if trial.is_some_and(|trial| trial.charge_of(bucket).is_some()) {
+            let is_in_trial = trial.is_some_and(|trial| trial.charge_of(bucket).is_some());
+            if is_in_trial || counted.contains(&bucket.rule) {
                 continue;
             }
             match self.host.value(Variable::Binding(bucket.rule, 0)) {

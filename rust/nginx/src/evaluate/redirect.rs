@@ -31,7 +31,7 @@ pub(crate) struct Evaluation<'r> {
     pub(crate) wide: &'r [Check],
     /// What happened to each rule, sorted by rule.
     pub(crate) outcomes: &'r [(RuleIdx, Counter)],
-    /// The rules that the short path has counted, which keeps no outcomes.
+    /// The rules that the short path or `gabion_limit_req` has counted. Those keep no outcomes.
     pub(crate) counted: &'r [RuleIdx],
     /// Where the location has its rules from. `None` for the prefixed directives.
     pub(crate) origins: Option<&'r Origins>,

@@ -10,7 +10,7 @@ use gabion::pipeline::Rules as _;
 use gabion::rule::RuleIdx;
 use gabion::stats::{Counter, Said};
 
-use super::{Delay, Evaluator, Host, Limited, Scratch, Stage};
+use super::{Delay, Evaluator, Host, Limited, Scratch, Stage, State};
 use crate::answer::{Answer, Status};
 use crate::limit_req::Bucket;
 
@@ -46,7 +46,28 @@ impl Trial<'_> {
     }
 }
 
+impl<'r> State<'r> {
+    /// The rules of the zones that have limited the request before access checks.
+    pub(crate) fn counted_zones(&self) -> &'r [RuleIdx] {
+        self.latest(Stage::LimitReq)
+            .map_or(&[], |evaluation| evaluation.counted)
+    }
+}
+
 impl Scratch {
+    /// The rules of the zones that the latest decision has counted, or judged by a `trial`.
+    pub(crate) fn counted_zones<'s>(
+        &'s self,
+        buckets: &'s [Bucket],
+        trial: Option<&'s Trial<'s>>,
+    ) -> impl Iterator<Item = RuleIdx> + 's {
+        let counted = buckets.iter().filter(move |bucket| {
+            let mut checks = self.batch.checks.iter();
+            checks.any(|check| check.rule == bucket.rule)
+                || trial.is_some_and(|trial| trial.charge_of(bucket).is_some())
+        });
+        counted.map(|bucket| bucket.rule)
+    }
     /// What the dry run that was just decided has charged, unless it found the request excessive.
     pub(crate) fn charged<'s>(
         &'s self,
@@ -74,10 +95,12 @@ impl<H: Host> Evaluator<'_, H> {
         trial: &Trial<'_>,
         buckets: &'b [Bucket],
         exact: Option<Stage>,
+        counted: &[RuleIdx],
         scratch: &mut Scratch,
     ) -> Option<Limited<'b>> {
         let judged = buckets
             .iter()
+            .filter(|bucket| !counted.contains(&bucket.rule))
             .filter_map(|bucket| Some(judge(bucket, trial.charge_of(bucket)?)));
         let is_rejected = |limited: &Limited<'_>| limited.answer.status == Status::Rejected;
         if let Some(rejected) = judged.clone().find(is_rejected) {
@@ -86,7 +109,7 @@ impl<H: Host> Evaluator<'_, H> {
             self.first_zone()?.note_request(true, true);
             return Some(rejected);
         }
-        let fresh = self.limit_req(buckets, false, exact, Some(trial), scratch);
+        let fresh = self.limit_req(buckets, false, exact, Some(trial), counted, scratch);
         let all = judged.chain(fresh);
         all.max_by_key(|limited| (is_rejected(limited), limited.delay.map(|delay| delay.ms)))
     }

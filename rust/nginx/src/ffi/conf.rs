@@ -212,6 +212,8 @@ pub(super) struct Limits {
     pub(super) has_waiting_caps: bool,
     /// Whether the caps are decided first, so that their waiters have taken nothing from the rest.
     pub(super) has_queued_caps: bool,
+    /// Whether the target of a redirect may evaluate the same buckets after access checks.
+    pub(super) buckets_may_recur: bool,
     pub(super) prepared_rules: Shortcut,
     pub(super) prepared_bucket: Shortcut,
 }

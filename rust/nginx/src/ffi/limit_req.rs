@@ -1,6 +1,9 @@
 //! Applies `gabion_limit_req` to a request, with the log lines of nginx's `limit_req`.
 
+use std::slice;
+
 use gabion::admit::Reading;
+use gabion::rule::RuleIdx;
 use ngx::ffi::ngx_int_t;
 
 use super::ask::Asked;
@@ -30,7 +33,11 @@ impl<'r> Asked<'r> {
         if limited.delay.is_some() || self.loc.level.headers.is_some() {
             return self.enforce_admitted(stage, limits, reading);
         }
-        self.remember(stage, Evaluation::new(limited.answer, None));
+        let evaluation = Evaluation {
+            counted: slice::from_ref(&bucket.rule),
+            ..Evaluation::new(limited.answer, None)
+        };
+        self.remember(stage, evaluation);
         code::DECLINED
     }
 
@@ -38,7 +45,19 @@ impl<'r> Asked<'r> {
     #[inline(never)]
     fn enforce_admitted(&self, stage: Stage, limits: &'r Limits, reading: Reading) -> ngx_int_t {
         let limited = Limited::admitted(&limits.buckets[0], reading);
-        self.enforce(stage, &limits.buckets, limited, None)
+        self.enforce_prepared(stage, limits, limited)
+    }
+
+    /// Enforces the result of a location's only bucket.
+    #[inline(always)]
+    fn enforce_prepared(
+        &self,
+        stage: Stage,
+        limits: &'r Limits,
+        limited: Limited<'_>,
+    ) -> ngx_int_t {
+        let counted = slice::from_ref(&limits.buckets[0].rule);
+        self.enforce(stage, &limits.buckets, counted, limited, None)
     }
 
     /// Decides a prepared bucket for a key that is new or over its limit, or for a sample.
@@ -52,7 +71,7 @@ impl<'r> Asked<'r> {
             Limited::new(&limits.buckets, false, &summary)
         });
         match limited {
-            Some(limited) => self.enforce(stage, &limits.buckets, limited, None),
+            Some(limited) => self.enforce_prepared(stage, limits, limited),
             None => self.select_buckets(stage, limits),
         }
     }
@@ -66,13 +85,14 @@ impl<'r> Asked<'r> {
             return code::DECLINED;
         };
         let previous = state.and_then(|state| state.trial.get());
+        let earlier = state.map_or(&[][..], State::counted_zones);
         let mut scratch = self.ready.scratch.borrow_mut();
         let limited = match previous {
             Some(trial) if dry_run && trial.covers(stage) => None,
             Some(trial) if !dry_run => {
-                evaluator.limit_req_after(trial, buckets, exact, &mut scratch)
+                evaluator.limit_req_after(trial, buckets, exact, earlier, &mut scratch)
             }
-            _ => evaluator.limit_req(buckets, dry_run, exact, previous, &mut scratch),
+            _ => evaluator.limit_req(buckets, dry_run, exact, previous, earlier, &mut scratch),
         };
         if exact.is_some() && self.r.is_parked() {
             return code::AGAIN;
@@ -96,9 +116,22 @@ impl<'r> Asked<'r> {
                 .trial
                 .set(trial.and_then(|trial| Some(&*self.r.pool().store(trial)?)));
         }
+        let counted = if limits.buckets_may_recur && !dry_run {
+            self.r
+                .pool()
+                .collect(scratch.counted_zones(buckets, previous))
+        } else {
+            None
+        };
         // Sending a response calls back into the module.
         drop(scratch);
-        self.enforce(stage, buckets, limited, Some(state))
+        self.enforce(
+            stage,
+            buckets,
+            counted.unwrap_or_default(),
+            limited,
+            Some(state),
+        )
     }
 
     /// Only a request with a `state` can be in a dry run, or have been in one.
@@ -107,6 +140,7 @@ impl<'r> Asked<'r> {
         &self,
         stage: Stage,
         buckets: &'r [Bucket],
+        counted: &'r [RuleIdx],
         limited: Limited<'_>,
         state: Option<&State<'r>>,
     ) -> ngx_int_t {
@@ -115,6 +149,9 @@ impl<'r> Asked<'r> {
         let Limited { delay, cause, .. } = limited;
         let mut evaluation = Evaluation::new(limited.answer, delay);
         evaluation.is_final &= !dry_run;
+        if evaluation.is_final {
+            evaluation.counted = counted;
+        }
         evaluation.previous = state.and_then(|state| state.latest(stage));
         let Some(answer) = self.remember(stage, evaluation) else {
             return code::DECLINED;

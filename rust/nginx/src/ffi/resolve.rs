@@ -98,6 +98,7 @@ pub(super) fn finish(
             has_flights && all.any(|rule| is_exact(rule) || is_late(rule) || table.holds(*rule));
         limits.has_exact_buckets =
             !loc.limit_req.is_dry_run() && limits.buckets.iter().any(|b| is_exact(&b.rule));
+        limits.buckets_may_recur = draft.defers_limits;
         let has_queue = limits.caps.iter().any(|cap| cap.queue.is_some());
         limits.has_waiting_caps = has_queue || limits.caps.iter().any(|cap| is_exact(&cap.rule));
         limits.has_queued_caps = has_queue && !loc.limit_conn.is_dry_run();

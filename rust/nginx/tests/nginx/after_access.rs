@@ -44,6 +44,34 @@ fn addresses_are_limited_before_authentication_and_users_after_it() {
 }
 
 #[test]
+fn a_zone_counts_once_although_the_target_of_a_redirect_defers_it() {
+    const IPS: &str = "gabion_limit_req zone=ips burst=5 nodelay;";
+    const USERS: &str = "gabion_limit_req zone=users burst=3 nodelay;";
+    let both = format!("{IPS} {USERS}");
+    let trial = format!("{IPS} gabion_limit_req_dry_run on;");
+    // The first location has no key for `users`, which so counts only in the target.
+    for (first, target, admitted) in [
+        (IPS, IPS, 6),
+        (IPS, &*trial, 6),
+        (&*both, IPS, 6),
+        (&*both, &*both, 4),
+        (IPS, USERS, 4),
+    ] {
+        let http = format!(
+            "gabion_limit_req_zone $remote_addr zone=ips:1m rate=1r/m;
+             gabion_limit_req_zone $arg_user zone=users:1m rate=1r/m;
+             server {{ listen 127.0.0.1:PORT; root DIR/html;
+                 location / {{ {first} try_files /none /app?user=a; }}
+                 location = /app {{ {target} gabion_after_access on; empty_gif; }} }}"
+        );
+        let nginx = Frozen::start("1", &http).nginx;
+        let mut expected = vec![200; admitted];
+        expected.resize(8, 503);
+        assert_eq!(nginx.statuses("/a", 8), expected, "{first} then {target}");
+    }
+}
+
+#[test]
 fn a_key_that_is_not_set_yet_is_reported_at_load() {
     let folder = Folder::new();
     let rule = "{name: p, domain: d, match: request, descriptors: [{key: account}], rate: 1r/s}";
