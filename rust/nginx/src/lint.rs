@@ -15,7 +15,6 @@ pub(crate) mod dry_run;
 pub(crate) mod mistakes;
 pub(crate) mod outline;
 pub(crate) mod passwords;
-mod template;
 pub(crate) mod timing;
 
 use outline::Directive;

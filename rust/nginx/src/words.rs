@@ -13,6 +13,10 @@ use gabion::rule::{DescriptorSpec, Place, RuleSpec};
 use crate::error::ConfError;
 use crate::limits::BINDINGS_MAX;
 
+pub(crate) mod template;
+
+use template::{is_in_name, Template};
+
 const DIRECTIVE: &str = "gabion_limit_rule";
 /// Default domain of rules declared with `gabion_limit_rule`.
 pub const DOMAIN_DEFAULT: &str = "nginx";
@@ -185,7 +189,7 @@ fn binding(word: &str) -> Result<Option<Binding>, ConfError> {
     if let Some(variable) = word.strip_prefix('$') {
         let braces = variable.strip_prefix('{').and_then(|v| v.strip_suffix('}'));
         let name = braces.unwrap_or(variable);
-        if name.is_empty() || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_') {
+        if name.is_empty() || !name.chars().all(is_in_name) {
             return bad("it is not a variable; text with variables needs a key: key:\"a-$b\"");
         }
         return Ok(Some(Binding {
@@ -226,17 +230,12 @@ fn binding(word: &str) -> Result<Option<Binding>, ConfError> {
 /// The names of the variables in a template, in lower case as nginx stores them. Regular expression
 /// captures (`$1`) are left out.
 pub fn variables(template: &str) -> Vec<String> {
-    let in_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    let mut names = Vec::new();
-    for part in template.split('$').skip(1) {
-        let part = part.strip_prefix('{').unwrap_or(part);
-        let end = part.find(|c| !in_name(c)).unwrap_or(part.len());
-        let name = part[..end].to_ascii_lowercase();
-        if !name.is_empty() && !name.starts_with(|c: char| c.is_ascii_digit()) {
-            names.push(name);
-        }
-    }
-    names
+    Template::new(template)
+        .variables
+        .iter()
+        .filter(|variable| variable.is_named())
+        .map(|variable| variable.name.to_ascii_lowercase())
+        .collect()
 }
 
 fn set<'w>(
@@ -364,6 +363,8 @@ mod tests {
     fn variables_of_a_template() {
         assert_eq!(variables("a-$Host-${arg_k}x$1$"), ["host", "arg_k"]);
         assert!(variables("plain").is_empty());
+        assert_eq!(variables("${open ${a-b} ${2}x"), ["open", "a"]);
+        assert_eq!(Template::new("a${b}}$c-$").with_values("1"), "a1}1-1");
     }
 
     #[test]

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use gabion::internal::cost;
 
 use super::outline::Directive;
-use super::template::{is_in_name, Template, Variable};
 use super::{flatten, Definitions};
 use crate::cost::{is_among, MEASURES, UPSTREAM};
 use crate::truth::is_true;
+use crate::words::template::{is_in_name, Template, Variable};
 use crate::words::variables;
 
 /// Variables whose value is always text: true as a condition, and no number.

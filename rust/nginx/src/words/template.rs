@@ -1,26 +1,27 @@
 //! Splits a template into text and variables, as nginx does.
+#![cfg_attr(not(feature = "ngx-module"), allow(dead_code))] // the lints read the text
 
 /// A variable in a template.
-pub(super) struct Variable<'t> {
+pub(crate) struct Variable<'t> {
     /// As it was written.
-    pub(super) name: &'t str,
-    pub(super) has_braces: bool,
+    pub(crate) name: &'t str,
+    pub(crate) has_braces: bool,
     /// The text up to the next variable.
-    pub(super) after: &'t str,
+    pub(crate) after: &'t str,
 }
 
-pub(super) struct Template<'t> {
+pub(crate) struct Template<'t> {
     /// The text before the first variable.
     start: &'t str,
-    pub(super) variables: Vec<Variable<'t>>,
+    pub(crate) variables: Vec<Variable<'t>>,
 }
 
-pub(super) fn is_in_name(c: char) -> bool {
+pub(crate) fn is_in_name(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_'
 }
 
 impl<'t> Template<'t> {
-    pub(super) fn new(text: &'t str) -> Self {
+    pub(crate) fn new(text: &'t str) -> Self {
         let mut parts = text.split('$');
         Template {
             start: parts.next().unwrap_or_default(),
@@ -29,7 +30,7 @@ impl<'t> Template<'t> {
     }
 
     /// Its value if every variable has this one.
-    pub(super) fn with_values(&self, value: &str) -> String {
+    pub(crate) fn with_values(&self, value: &str) -> String {
         let mut text = self.start.to_owned();
         for variable in &self.variables {
             text += value;
@@ -39,7 +40,7 @@ impl<'t> Template<'t> {
     }
 
     /// The name in lower case, if the template is one variable and nothing else.
-    pub(super) fn only_variable(&self) -> Option<String> {
+    pub(crate) fn only_variable(&self) -> Option<String> {
         match &self.variables[..] {
             [only] if self.with_values("").is_empty() => Some(only.name.to_ascii_lowercase()),
             _ => None,
@@ -50,13 +51,22 @@ impl<'t> Template<'t> {
 impl<'t> Variable<'t> {
     /// Reads what follows a `$`.
     fn new(text: &'t str) -> Self {
-        let braced = text.strip_prefix('{').and_then(|rest| rest.split_once('}'));
+        let has_braces = text.starts_with('{');
+        let text = text.strip_prefix('{').unwrap_or(text);
         let end = text.find(|c| !is_in_name(c)).unwrap_or(text.len());
-        let (name, after) = braced.unwrap_or(text.split_at(end));
+        let (name, mut after) = text.split_at(end);
+        if has_braces {
+            after = after.strip_prefix('}').unwrap_or(after);
+        }
         Variable {
             name,
-            has_braces: braced.is_some(),
+            has_braces,
             after,
         }
+    }
+
+    /// Whether it is neither a lone `$` nor a capture of a regular expression, such as `$1`.
+    pub(crate) fn is_named(&self) -> bool {
+        self.name.starts_with(|c: char| !c.is_ascii_digit())
     }
 }
