@@ -12,6 +12,7 @@ use crate::words::variables;
 
 pub(crate) mod bypass;
 pub(crate) mod dry_run;
+pub(crate) mod idle;
 pub(crate) mod mistakes;
 pub(crate) mod outline;
 pub(crate) mod passwords;

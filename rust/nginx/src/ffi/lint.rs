@@ -6,6 +6,7 @@ use std::fs;
 use super::log;
 use super::parser::Conf;
 use crate::lint::dry_run::misplaced_dry_runs;
+use crate::lint::idle::limits_around_endpoints;
 use crate::lint::mistakes::misread_templates;
 use crate::lint::outline::{self, Directive};
 use crate::lint::passwords::unlimited_guesses;
@@ -37,11 +38,20 @@ pub(super) fn outline(cf: &Conf<'_>) -> Vec<Directive> {
     let outline = read(cf);
     let mut warnings = misread_templates(&outline);
     warnings.extend(misplaced_dry_runs(&outline));
-    warnings.extend(unlimited_guesses(&outline));
+    warnings.extend(limits_around_endpoints(&outline));
     for warning in warnings {
         log::say(log::WARN, &warning, "config_warning");
     }
     outline
+}
+
+/// Logs the mistakes that show only together with the rules, once `http` has built those.
+pub(super) fn check_passwords(cf: &mut Conf<'_>) {
+    let draft = cf.draft();
+    if let (Some(outline), Some(plan)) = (&draft.outline, &draft.plan) {
+        let warnings = unlimited_guesses(outline, &plan.catalog);
+        draft.warn(warnings);
+    }
 }
 
 /// A pipe cannot be read twice, so only regular files count.

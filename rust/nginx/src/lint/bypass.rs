@@ -3,7 +3,7 @@
 use super::flatten;
 use super::outline::Directive;
 
-const LIMITS: [&str; 4] = [
+pub(super) const LIMITS: [&str; 4] = [
     "gabion_domain",
     "gabion_limit",
     "gabion_limit_conn",

@@ -7,13 +7,14 @@ use std::iter::Peekable;
 
 use gabion::rule::Place;
 
+use crate::cost::is_among;
 use crate::truth::is_true;
 
 /// Bounds recursion, in case files were changed to include each other after nginx read them.
 const DEPTH_MAX: usize = 64;
 
 /// A directive is kept if one of its words contains one of these.
-const MARKS: [&str; 9] = [
+const MARKS: [&str; 10] = [
     "$",
     "limit_",
     "gabion",
@@ -22,7 +23,31 @@ const MARKS: [&str; 9] = [
     "break",
     "internal",
     "auth_basic",
+    "auth_request",
     "satisfy",
+];
+
+/// The directives that give a block no content. A name that ends in `_` is a prefix.
+const WITHOUT_CONTENT: [&str; 19] = [
+    "access_log",
+    "add_header",
+    "allow",
+    "auth_basic",
+    "auth_basic_",
+    "client_",
+    "deny",
+    "error_log",
+    "gabion",
+    "gabion_",
+    "http2",
+    "keepalive_",
+    "listen",
+    "real_ip_",
+    "satisfy",
+    "server_name",
+    "server_tokens",
+    "set_real_ip_from",
+    "ssl_",
 ];
 
 /// A map can be huge, so each of its files keeps only this many different constants, besides the
@@ -43,6 +68,34 @@ pub(crate) struct Directive {
     pub(crate) words: Vec<String>,
     pub(crate) place: Place,
     pub(crate) block: Vec<Directive>,
+    pub(crate) serves: Serves,
+}
+
+/// What a block may serve, besides the module's own pages and the locations that the outline keeps.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Serves {
+    /// It has `root` or `alias`.
+    pub(crate) files: bool,
+    /// It has a directive that may give it any other content.
+    pub(crate) other: bool,
+}
+
+impl Serves {
+    fn note(&mut self, directive: &Directive, is_kept: bool) {
+        match directive.words.first().map_or("", String::as_str) {
+            "root" | "alias" => self.files = true,
+            "location" => self.other |= !is_kept,
+            "limit_except" => self.other |= directive.serves.other,
+            name => self.other |= !is_among(name, &WITHOUT_CONTENT),
+        }
+    }
+}
+
+/// A block that is being read.
+#[derive(Default)]
+struct Block {
+    directives: Vec<Directive>,
+    serves: Serves,
 }
 
 /// Gives the name and content of each file that matches the argument of an `include`.
@@ -50,16 +103,40 @@ pub(crate) type Files<'f> = &'f dyn Fn(&str) -> Vec<(String, Vec<u8>)>;
 
 /// The directives that concern rate limits, rewrites or variables, and the blocks around them.
 pub(crate) fn read(main: &str, files: Files<'_>) -> Vec<Directive> {
-    include(main, Content::Directives, files, 0)
+    let mut all = Block::default();
+    include(main, Content::Directives, files, 0, &mut all);
+    all.directives
 }
 
-fn include(pattern: &str, content: Content, files: Files<'_>, depth: usize) -> Vec<Directive> {
-    let mut all = Vec::new();
+fn include(pattern: &str, content: Content, files: Files<'_>, depth: usize, all: &mut Block) {
     for (name, text) in files(pattern) {
         let bytes = text.into_iter().peekable();
-        all.extend(Scanner { bytes, line: 1 }.block(&name, content, files, depth));
+        Scanner { bytes, line: 1 }.read_block(&name, content, files, depth, all);
     }
-    all
+}
+
+/// `constants` has the values of the entries that this file has kept.
+fn is_kept(directive: &Directive, content: Content, constants: &mut BTreeSet<String>) -> bool {
+    let words = &directive.words;
+    match (content, &words[..]) {
+        (_, []) => false,
+        (Content::Entries, [key, value]) => {
+            if key == "default" || value.contains('$') {
+                return true;
+            }
+            if constants.len() >= CONSTANTS_MAX && is_true(value.as_bytes()) {
+                return false;
+            }
+            constants.insert(value.clone())
+        }
+        (Content::Entries, _) => false,
+        (Content::Directives, _) => {
+            // A list of denied addresses can be huge.
+            !directive.block.is_empty()
+                || *words == ["deny", "all"]
+                || words.iter().any(|word| is_marked(word))
+        }
+    }
 }
 
 fn is_marked(word: &str) -> bool {
@@ -72,60 +149,51 @@ struct Scanner {
 }
 
 impl Scanner {
-    fn block(
+    /// Adds the statements up to the end of the block or file to `all`.
+    fn read_block(
         &mut self,
         file: &str,
         content: Content,
         files: Files<'_>,
         depth: usize,
-    ) -> Vec<Directive> {
-        let mut all = Vec::new();
+        all: &mut Block,
+    ) {
         let mut constants = BTreeSet::new();
-        while let Some((words, end @ (b';' | b'{'))) =
-            self.statement().filter(|_| depth < DEPTH_MAX)
-        {
-            let (line, mut block) = (self.line, Vec::new());
+        while let Some((words, end @ (b';' | b'{'))) = self.statement() {
+            if depth >= DEPTH_MAX {
+                return;
+            }
+            let line = self.line;
+            let mut inner = Block::default();
             match (&words[..], end) {
                 // Its files can be huge, and hold only constants.
                 ([name, ..], b'{') if name == "geo" => {
-                    block = self.block(file, Content::Entries, &|_| vec![], depth + 1);
+                    self.read_block(file, Content::Entries, &|_| vec![], depth + 1, &mut inner);
                 }
                 ([name, ..], b'{') if name == "map" || name == "split_clients" => {
-                    block = self.block(file, Content::Entries, files, depth + 1);
+                    self.read_block(file, Content::Entries, files, depth + 1, &mut inner);
                 }
-                (_, b'{') => block = self.block(file, Content::Directives, files, depth + 1),
+                (_, b'{') => {
+                    self.read_block(file, Content::Directives, files, depth + 1, &mut inner);
+                }
                 ([name, path], _) if name == "include" => {
-                    all.extend(include(path, content, files, depth + 1));
+                    include(path, content, files, depth + 1, all);
                     continue;
                 }
                 _ => {}
             }
-            let is_kept = match (content, &words[..]) {
-                (_, []) => false,
-                (Content::Entries, [key, value]) => {
-                    let has_room = constants.len() < CONSTANTS_MAX || !is_true(value.as_bytes());
-                    key == "default"
-                        || value.contains('$')
-                        || has_room && constants.insert(value.clone())
-                }
-                (Content::Entries, _) => false,
-                (Content::Directives, _) => {
-                    // A list of denied addresses can be huge.
-                    !block.is_empty()
-                        || words == ["deny", "all"]
-                        || words.iter().any(|word| is_marked(word))
-                }
+            let directive = Directive {
+                words,
+                place: Place::new(file, line, 0),
+                block: inner.directives,
+                serves: inner.serves,
             };
+            let is_kept = is_kept(&directive, content, &mut constants);
+            all.serves.note(&directive, is_kept);
             if is_kept {
-                let place = Place::new(file, line, 0);
-                all.push(Directive {
-                    words,
-                    place,
-                    block,
-                });
+                all.directives.push(directive);
             }
         }
-        all
     }
 
     fn next(&mut self) -> Option<u8> {

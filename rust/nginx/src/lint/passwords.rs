@@ -1,62 +1,117 @@
 //! Warnings about passwords that can be guessed without limit, since `gabion_admin` and
 //! `gabion_status` inherit a password check but no limits.
 
+use gabion::rule::Rule;
+
 use super::outline::Directive;
+use crate::catalog::Catalog;
 
 const LIMITS: [&str; 3] = ["gabion_limit", "gabion_domain", "gabion_limit_req"];
 
 /// What is in force in a block.
 #[derive(Clone, Copy, Default)]
-struct Level {
-    has_password: bool,
+struct Level<'d> {
+    has_auth_basic: bool,
+    has_auth_request: bool,
     has_limit: bool,
+    /// The arguments of `gabion_limit`.
+    rules: &'d [String],
+    /// The argument of `gabion_domain`.
+    domain: Option<&'d str>,
     /// Whether it admits only some addresses.
     is_restricted: bool,
     /// `satisfy any`, under which other addresses may try the password.
     satisfies_any: bool,
 }
 
-/// The `gabion_admin` or `gabion_status` of a block.
-pub(super) fn endpoint(block: &[Directive]) -> Option<&Directive> {
-    let is_endpoint = |own: &&Directive| matches!(&*own.words[0], "gabion_admin" | "gabion_status");
-    block.iter().find(is_endpoint)
+impl<'d> Level<'d> {
+    /// The level of a block inside this one.
+    fn enter(mut self, block: &'d [Directive]) -> Self {
+        for directive in block {
+            let name = &*directive.words[0];
+            let value = directive.words.get(1).map_or("", String::as_str);
+            self.has_limit |= LIMITS.contains(&name) && value != "off";
+            match name {
+                "auth_basic" => self.has_auth_basic = value != "off",
+                "auth_request" => self.has_auth_request = value != "off",
+                "deny" => self.is_restricted |= value == "all",
+                "satisfy" => self.satisfies_any = value == "any",
+                "gabion_limit" => self.rules = &directive.words[1..],
+                "gabion_domain" => self.domain = Some(value),
+                _ => {}
+            }
+        }
+        self
+    }
+
+    fn limits_failed_logins(&self, catalog: &Catalog) -> bool {
+        let mut rules = catalog.rules.iter().map(|bound| &bound.rule);
+        rules.any(|rule| {
+            let applies = self.rules.contains(&rule.name) || self.domain == Some(&*rule.domain);
+            applies && counts_failed_logins(rule)
+        })
+    }
+
+    /// The directive that checks a password which the level's limits would protect. `auth_request`
+    /// may as well check a session or a token, unless a rule counts its failures.
+    fn password_check(&self, catalog: &Catalog) -> Option<&'static str> {
+        if self.is_restricted && !self.satisfies_any {
+            None
+        } else if self.has_auth_basic && self.has_limit {
+            Some("auth_basic")
+        } else if self.has_auth_request && self.limits_failed_logins(catalog) {
+            Some("auth_request")
+        } else {
+            None
+        }
+    }
 }
 
-fn visit(block: &[Directive], above: Level, warnings: &mut Vec<String>) {
-    let mut level = above;
-    let mut names_limit = false;
-    for directive in block {
-        let value = directive.words.get(1).map_or("", String::as_str);
-        match &*directive.words[0] {
-            "auth_basic" => level.has_password = value != "off",
-            "deny" => level.is_restricted |= value == "all",
-            "satisfy" => level.satisfies_any = value == "any",
-            "gabion" if value == "off" => names_limit = true,
-            name if LIMITS.contains(&name) => {
-                level.has_limit |= value != "off";
-                names_limit = true;
-            }
-            _ => {}
-        }
+fn counts_failed_logins(rule: &Rule) -> bool {
+    rule.charge
+        .as_ref()
+        .is_some_and(|charge| (charge.fits(b"401") || charge.fits(b"403")) && !charge.fits(b"200"))
+}
+
+/// The `gabion_admin` or `gabion_status` of a block.
+pub(super) fn endpoint(block: &[Directive]) -> Option<&Directive> {
+    block
+        .iter()
+        .find(|own| matches!(&*own.words[0], "gabion_admin" | "gabion_status"))
+}
+
+/// Whether a directive chooses the limits of its block, even if it chooses none.
+fn chooses_limits(directive: &Directive) -> bool {
+    LIMITS.contains(&&*directive.words[0]) || directive.words == ["gabion", "off"]
+}
+
+fn warning(block: &[Directive], level: Level<'_>, catalog: &Catalog) -> Option<String> {
+    let Directive { words, place, .. } = endpoint(block)?;
+    if block.iter().any(chooses_limits) {
+        return None;
     }
-    let is_open = !level.is_restricted || level.satisfies_any;
-    if level.has_password && is_open && level.has_limit && !names_limit {
-        if let Some(Directive { words, place, .. }) = endpoint(block) {
-            warnings.push(format!(
-                "\"{}\" at {place} inherits no limits, so anyone can guess its auth_basic password \
-                 there; restrict it with allow and deny, or name a limit on failed logins in it",
-                words[0]
-            ));
-        }
-    }
+    let check = level.password_check(catalog).or_else(|| {
+        let branch = block.iter().find(|own| own.words[0] == "limit_except")?;
+        level.enter(&branch.block).password_check(catalog)
+    })?;
+    Some(format!(
+        "\"{}\" at {place} inherits no limits, so anyone can guess its {check} password there; \
+         restrict it with allow and deny, or name a limit on failed logins in it",
+        words[0]
+    ))
+}
+
+fn visit(block: &[Directive], above: Level<'_>, catalog: &Catalog, warnings: &mut Vec<String>) {
+    let level = above.enter(block);
+    warnings.extend(warning(block, level, catalog));
     for directive in block.iter().filter(|own| !own.block.is_empty()) {
-        visit(&directive.block, level, warnings);
+        visit(&directive.block, level, catalog, warnings);
     }
 }
 
 /// Warnings about the admin and status locations that check a password, on a site that has limits.
-pub(crate) fn unlimited_guesses(outline: &[Directive]) -> Vec<String> {
+pub(crate) fn unlimited_guesses(outline: &[Directive], catalog: &Catalog) -> Vec<String> {
     let mut warnings = Vec::new();
-    visit(outline, Level::default(), &mut warnings);
+    visit(outline, Level::default(), catalog, &mut warnings);
     warnings
 }

@@ -4,6 +4,12 @@ use crate::server::{check_in, Folder};
 
 const GOSSIP: &str = "gabion_gossip_bind 127.0.0.1:0;";
 
+const LOGINS: &str = "limits:
+- {name: failures, domain: login, match: request, descriptors: [], rate: 2r/h,
+   charge: {after: response, status: [401]}}
+- {name: successes, domain: paid, match: request, descriptors: [], rate: 2r/h,
+   charge: {after: response, status: [2xx]}}";
+
 /// The module's warnings, without repetitions.
 fn warnings(http: &str) -> Vec<String> {
     let folder = Folder::new();
@@ -12,6 +18,8 @@ fn warnings(http: &str) -> Vec<String> {
         "# map $a $b {\nmap $uri $included { include values; }",
     );
     folder.write("values", "default \"a;${pid}\";");
+    folder.write("app.conf", "location /app { empty_gif; }");
+    folder.write("logins.yaml", LOGINS);
     let (_, printed) = check_in(&folder, &format!("include conf.d/*.conf; {http}"));
     let lines = printed.lines().filter(|line| line.contains("[warn]"));
     let texts = lines.filter_map(|line| Some(line.split_once("gabion: ")?.1.to_owned()));
@@ -374,10 +382,68 @@ fn a_password_that_an_admin_or_status_location_leaves_unlimited_is_reported() {
         ("gabion_admin; allow 127.0.0.1; deny all;", ""),
         ("gabion_admin; gabion_limit r;", ""),
         ("gabion_status; auth_basic off;", ""),
+        (
+            "gabion_admin; auth_basic off; limit_except GET { auth_basic a; }",
+            guess,
+        ),
+        (
+            "gabion_admin; auth_basic off; limit_except GET { auth_basic a; deny all; }",
+            "",
+        ),
         ("empty_gif;", ""),
     ] {
-        let server =
-            format!("server {{ auth_basic a; gabion_limit r; location /a {{ {location} }} }}");
+        let server = format!(
+            "server {{ auth_basic a; gabion_limit r; root /; location /a {{ {location} }} }}"
+        );
         expect_in(&format!("{rule} {server}"), part);
+    }
+}
+
+#[test]
+fn auth_request_at_an_admin_location_is_reported_under_a_limit_on_failed_logins() {
+    let guess = "anyone can guess its auth_request password";
+    for (limit, location, part) in [
+        ("gabion_domain login;", "", guess),
+        ("gabion_limit failures;", "", guess),
+        ("gabion_domain paid;", "", ""),
+        ("gabion_domain login;", "auth_request off;", ""),
+        ("gabion_domain login;", "allow 127.0.0.1; deny all;", ""),
+        ("gabion_domain login;", "gabion_domain login;", ""),
+    ] {
+        let http = format!(
+            "gabion_limit_zone zone=z:1m; gabion_rules_file logins.yaml;
+             server {{ {limit} auth_request /app; include app.conf;
+                 location /a {{ gabion_admin; {location} }} }}"
+        );
+        expect(&http, part);
+    }
+}
+
+#[test]
+fn a_limit_around_nothing_but_an_admin_or_status_location_is_reported() {
+    let idle = "does not apply to the gabion_admin at";
+    let admin = "location /a/b/ { gabion_admin; }";
+    for (server, part) in [
+        ("LIMIT ADMIN", idle),
+        ("LIMIT root /; location / { gabion_admin; }", idle),
+        ("root /; location /a/ { LIMIT ADMIN }", idle),
+        ("LIMIT ADMIN location = /s { gabion_status; }", idle),
+        ("LIMIT ADMIN root /;", ""),
+        ("LIMIT ADMIN include app.conf;", ""),
+        ("LIMIT ADMIN location /files/ { }", ""),
+        ("LIMIT ADMIN try_files $uri =404;", ""),
+        ("LIMIT location / { gabion_admin; LIMIT }", ""),
+        ("LIMIT location / { gabion_status; empty_gif; }", ""),
+        ("location /a/ { LIMIT ADMIN empty_gif; }", ""),
+        ("location /a/ { LIMIT ADMIN gabion_status; }", ""),
+    ] {
+        let server = server
+            .replace("LIMIT", "gabion_limit r;")
+            .replace("ADMIN", admin);
+        let http = format!(
+            "gabion_limit_zone zone=z:1m; gabion_limit_rule r $uri rate=9r/s;
+             server {{ server_name a; {server} }}"
+        );
+        expect(&http, part);
     }
 }

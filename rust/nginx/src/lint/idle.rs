@@ -1,0 +1,65 @@
+//! Warnings about a limit around nothing but `gabion_admin` and `gabion_status`, which do not
+//! inherit it.
+
+use super::bypass::LIMITS;
+use super::flatten;
+use super::outline::Directive;
+use super::passwords::endpoint;
+
+fn locations(block: &Directive) -> impl Iterator<Item = &Directive> {
+    block.block.iter().filter(|own| own.words[0] == "location")
+}
+
+fn is_only_endpoint(location: &Directive) -> bool {
+    endpoint(&location.block).is_some()
+        && !location.serves.other
+        && locations(location).all(is_only_endpoint)
+}
+
+fn is_catch_all(location: &Directive) -> bool {
+    location.words[1..] == ["/"] || location.words[1..] == ["^~", "/"]
+}
+
+/// Whether a server or location has no content besides that of the endpoints inside it.
+fn has_only_endpoints(block: &Directive, http: &Directive) -> bool {
+    let has_root = block.serves.files || block.words[0] == "server" && http.serves.files;
+    let serves_files = has_root && !locations(block).any(is_catch_all);
+    !serves_files
+        && !block.serves.other
+        && endpoint(&block.block).is_none()
+        && locations(block).all(is_only_endpoint)
+}
+
+/// The warning if an endpoint in `block` lacks a limit of this kind.
+fn warning(block: &Directive, limit: &Directive) -> Option<String> {
+    let name = &limit.words[0];
+    let location = locations(block).find(|location| {
+        let mut own = location.block.iter();
+        !own.any(|own| own.words[0] == *name || own.words == ["gabion", "off"])
+    })?;
+    let endpoint = endpoint(&location.block)?;
+    Some(format!(
+        "\"{name}\" at {} does not apply to the {} at {}, and its {} has no other content; move \
+         it into that location, or remove it",
+        limit.place, endpoint.words[0], endpoint.place, block.words[0]
+    ))
+}
+
+/// Warnings about the limits that can only be meant for an admin or status location.
+pub(crate) fn limits_around_endpoints(outline: &[Directive]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for http in outline.iter().filter(|own| own.words[0] == "http") {
+        for block in flatten(&http.block) {
+            let is_level = matches!(&*block.words[0], "server" | "location");
+            if !is_level || !has_only_endpoints(block, http) {
+                continue;
+            }
+            for directive in &block.block {
+                if LIMITS.contains(&&*directive.words[0]) && directive.words[1..] != ["off"] {
+                    warnings.extend(warning(block, directive));
+                }
+            }
+        }
+    }
+    warnings
+}
