@@ -4,7 +4,7 @@ use gabion::rule::policy::yaml::nearest;
 use gabion::rule::Place;
 
 use crate::catalog::Catalog;
-use crate::error::ConfError;
+use crate::error::{did_you_mean, ConfError};
 
 pub(crate) const DIRECTIVE: &str = "gabion_after_access";
 
@@ -14,8 +14,9 @@ pub(crate) struct AfterAccess(Vec<(String, Place)>);
 
 impl AfterAccess {
     pub(crate) fn apply(&mut self, args: &[&str], place: &Place) -> Result<(), ConfError> {
-        self.0
-            .extend(args.iter().map(|word| ((*word).to_owned(), place.clone())));
+        for &word in args {
+            self.0.push((word.to_owned(), place.clone()));
+        }
         if self.0.len() > 1 && self.0.iter().any(|(word, _)| word == "on" || word == "off") {
             let why = "write on, off or a list of names at one level";
             return Err(ConfError::new(DIRECTIVE, args.join(" "), why));
@@ -32,24 +33,25 @@ impl AfterAccess {
     pub(crate) fn defers(&self, name: &str) -> bool {
         self.0
             .iter()
-            .any(|(word, _)| word == "on" || word == name && word != "off")
+            .any(|(word, _)| word == "on" || (word == name && word != "off"))
     }
 
     /// Refuses to defer only some rules of a `gabion_domain`, since they depend on each other.
     pub(crate) fn check_domain(&self, catalog: &Catalog, domain: &str) -> Result<(), ConfError> {
         let rules = catalog.table.request_rules(domain.as_bytes());
-        let is_rule = |word: &str| {
-            rules
-                .iter()
-                .any(|at| catalog.rules[usize::from(*at)].rule.name == word)
-        };
-        match self.0.iter().find(|(word, _)| is_rule(word)) {
-            Some((word, place)) if !self.defers(domain) => {
-                let why = format!("a domain is evaluated as a whole; write {domain} at {place}");
-                Err(ConfError::new(DIRECTIVE, word, why))
-            }
-            _ => Ok(()),
+        if self.defers(domain) {
+            return Ok(());
         }
+        for (word, place) in &self.0 {
+            if rules
+                .iter()
+                .any(|at| catalog.rules[usize::from(*at)].rule.name == *word)
+            {
+                let why = format!("a domain is evaluated as a whole; write {domain} at {place}");
+                return Err(ConfError::new(DIRECTIVE, word, why));
+            }
+        }
+        Ok(())
     }
 
     /// Rejects a word that is not one of the `known` names.
@@ -65,7 +67,7 @@ impl AfterAccess {
         else {
             return Ok(());
         };
-        let near = nearest(word, known).map_or(String::new(), |n| format!("; did you mean {n}?"));
+        let near = did_you_mean(nearest(word, known));
         let why = format!("at {place}, name a rule, a domain or a zone{near}");
         Err(ConfError::new(DIRECTIVE, word, why))
     }

@@ -128,11 +128,12 @@ impl Answer {
     /// `admitted` is the status unless a rule is over its limit.
     #[inline(always)]
     pub(crate) fn new(admitted: Status, summary: &Summary<'_>) -> (Answer, InHeaders) {
-        let show = |finding: Finding<'_>| (finding.check.rule, finding.shown());
-        let status = match summary.would_deny {
-            _ if summary.denied => Status::Rejected,
-            Some(_) => Status::RejectedDryRun,
-            None => admitted,
+        let status = if summary.denied {
+            Status::Rejected
+        } else if summary.would_deny.is_some() {
+            Status::RejectedDryRun
+        } else {
+            admitted
         };
         let answer = Answer {
             status,
@@ -141,6 +142,11 @@ impl Answer {
         };
         (answer, summary.enforced.map(show))
     }
+}
+
+#[inline(always)]
+fn show(finding: Finding<'_>) -> (u16, Shown) {
+    (finding.check.rule, finding.shown())
 }
 
 struct Tables<'z, 't, M: Mem>(&'z dyn Fn(u16) -> Option<&'t Table<M>>);
@@ -165,15 +171,17 @@ pub fn decide<'t, M: Mem + 't>(
     table: &dyn Fn(u16) -> Option<&'t Table<M>>,
     note: &mut dyn FnMut(&Ask, Stat),
 ) -> Answer {
-    let (mut batch, mut status) = (Batch::default(), Status::Exempted);
+    let mut batch = Batch::default();
+    let mut status = Status::Exempted;
     batch.checks.extend(asks.iter().map(Ask::check));
     let summary = batch.decide(&Tables(table), now_ns, |finding, _| {
         status = status.after(finding)
     });
     let (answer, enforced) = Answer::new(status, &summary);
     for (ask, finding) in asks.iter().zip(batch.findings()) {
-        if answer.status != Status::Rejected || enforced.is_some_and(|by| by.0 == ask.rule) {
-            note(ask, STATS[finding.counter() as usize].0);
+        if answer.status != Status::Rejected || enforced.is_some_and(|(rule, _)| rule == ask.rule) {
+            let (stat, _) = STATS[finding.counter() as usize];
+            note(ask, stat);
         }
     }
     answer

@@ -31,15 +31,22 @@ pub struct Board {
 }
 
 impl Board {
-    fn half(&self, version: u64) -> (usize, usize) {
-        let words = self.end.saturating_sub(self.start) / 2;
-        let odd = usize::from(version % 2 == 1);
-        (self.start + odd * words, words)
+    fn half_words(&self) -> usize {
+        self.end.saturating_sub(self.start) / 2
+    }
+
+    /// The first word of the half that holds a version: its checksum, which the text follows.
+    fn half_start(&self, version: u64) -> usize {
+        if version % 2 == 1 {
+            self.start + self.half_words()
+        } else {
+            self.start
+        }
     }
 
     /// The longest text that fits, in bytes.
     pub fn room_bytes(&self) -> usize {
-        self.half(0).1.saturating_sub(1) * 8
+        self.half_words().saturating_sub(1) * 8
     }
 
     /// Replaces the published text. Returns false and changes nothing if it is too long.
@@ -54,7 +61,7 @@ impl Board {
             return false;
         }
         let version = (mem.load(self.pointer) >> 32).wrapping_add(1) & u64::from(u32::MAX);
-        let (start, _) = self.half(version);
+        let start = self.half_start(version);
         mem.swap(start, checksum(bytes));
         for (at, chunk) in bytes.chunks(8).enumerate() {
             let mut word = [0; 8];
@@ -73,9 +80,9 @@ impl Board {
             if pointer == 0 {
                 return Posted::Nothing;
             }
-            let (start, words) = self.half(pointer >> 32);
+            let start = self.half_start(pointer >> 32);
             let length = usize::try_from(pointer & u64::from(u32::MAX)).unwrap_or(usize::MAX);
-            if length > words.saturating_sub(1) * 8 {
+            if length > self.room_bytes() {
                 continue;
             }
             let mut bytes: Vec<u8> = (0..length.div_ceil(8))

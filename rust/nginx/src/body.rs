@@ -1,5 +1,7 @@
 //! Templates of `gabion_reject_body`: parsing, and escaping variables for the content type.
 
+use crate::words::template::is_in_name;
+
 /// The syntax of a response body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
@@ -62,7 +64,9 @@ pub fn parts(mut template: &str, format: Format) -> Vec<(&str, Escape)> {
         let (part, rest) = template.split_at(length);
         let mut escaped = false;
         for byte in part.bytes() {
-            in_string ^= byte == b'"' && !escaped;
+            if byte == b'"' && !escaped {
+                in_string = !in_string;
+            }
             escaped = byte == b'\\' && !escaped;
         }
         parts.push((part, escape));
@@ -73,11 +77,10 @@ pub fn parts(mut template: &str, format: Format) -> Vec<(&str, Escape)> {
 
 /// Length of the `$name`, `${name}` or `$1` that `text` starts with.
 fn variable_len(text: &str) -> usize {
-    let in_name = |b: &u8| b.is_ascii_alphanumeric() || *b == b'_';
     match text.as_bytes().get(1) {
         Some(b'1'..=b'9') => 2,
         Some(b'{') => text.find('}').map_or(text.len(), |end| end + 1),
-        _ => 1 + text.bytes().skip(1).take_while(in_name).count(),
+        _ => 1 + text.chars().skip(1).take_while(|c| is_in_name(*c)).count(),
     }
 }
 
@@ -139,8 +142,8 @@ fn markup_char(c: char, out: &mut dyn FnMut(&[u8])) {
 
 fn is_json_scalar(value: &[u8]) -> bool {
     let unsigned = value.strip_prefix(b"-").unwrap_or(value);
-    let digits = |part: &[u8]| !part.is_empty() && part.iter().all(u8::is_ascii_digit);
-    let decimal = unsigned.splitn(2, |b| *b == b'.').all(digits);
+    let mut parts = unsigned.splitn(2, |b| *b == b'.');
+    let decimal = parts.all(|part| !part.is_empty() && part.iter().all(u8::is_ascii_digit));
     let leading_zero = matches!(unsigned, [b'0', b'0'..=b'9', ..]);
     (decimal && !leading_zero) || matches!(value, b"true" | b"false" | b"null")
 }

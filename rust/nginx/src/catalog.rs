@@ -4,7 +4,7 @@
 //! accident. The name of a zone's shared memory changes whenever its layout does, so nginx reuses
 //! only compatible memory on a reload. This module plans zones but does not access them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use gabion::admit::headers::RuleText;
@@ -18,10 +18,11 @@ use gabion::rule::{
 use gabion::specs::TableSpecs;
 use gabion::table::SubSpec;
 
-use crate::error::ConfError;
+use crate::error::{did_you_mean, joined, ConfError};
 use crate::limits::RULES_MAX;
 use crate::orders::{switches, Names};
 use crate::settings::Settings;
+use crate::words::template::is_in_name;
 use crate::words::{Binding, RuleWords, DOMAIN_DEFAULT};
 
 mod memory;
@@ -137,43 +138,13 @@ impl Catalog {
         let mut notices = Vec::new();
         let mut rules = bind_all(settings, &mut notices)?;
         for bound in &mut rules {
-            let extensions = settings.attributes.extensions(&bound.rule);
-            if let Some(ppm) = settings.error_budget_ppm {
-                extensions.inherit_error_budget(&mut bound.rule, ppm);
-            }
-            let is_fast = bound.rule.pace == Pace::Fast && !extensions.exact;
-            if settings.is_local(&bound.rule.name, bound.zone) && !is_fast {
-                let why = "it is local, so there are no members to share its limit; remove pace=";
-                return Err(ConfError::new(DIRECTIVE, &bound.rule.name, why));
-            }
-            let place = settings.member_place;
-            if let (Some(_), None) = (bound.rule.pace.members(), place) {
-                let why = "a rule is pace=strict, so each member needs a unique ordinal; write \
-                           gabion_runtime_member_place 0 on the first, 1 on the next, and so on";
-                return Err(ConfError::new(DIRECTIVE, &bound.rule.name, why));
-            }
-            bound.rule.pace = bound.rule.pace.at(place);
+            apply_instance_settings(bound, settings)?;
         }
         check_names(&rules)?;
         let plain = rules.iter().map(|b| b.rule.clone()).collect();
-        let table = RuleTable::with_attributes(plain, &settings.attributes).map_err(|errors| {
-            let lines: Vec<String> = errors.iter().map(ToString::to_string).collect();
-            ConfError::new(DIRECTIVE, "", lines.join("; "))
-        })?;
-        for (bound, at) in rules
-            .iter()
-            .zip(0..)
-            .filter(|(bound, _)| bound.rule.mode.counts())
-        {
-            let (name, costs) = (&bound.rule.name, settings.costs.get(&bound.rule.name));
-            if costs.is_none() && table.extensions(at).reserve {
-                notices.push(format!(
-                    "rule {name} reserves and charges 1 hit per request; write gabion_limit_rule \
-                     {name} reserve=N cost=$variable"
-                ));
-            }
-            costs.map_or(Ok(()), |costs| costs.check(&bound.rule, table.meter(at)))?;
-        }
+        let table = RuleTable::with_attributes(plain, &settings.attributes)
+            .map_err(|errors| ConfError::new(DIRECTIVE, "", joined(errors.iter())))?;
+        check_costs(&rules, &table, settings, &mut notices)?;
         let sources = sources::resolve(&table, settings, &mut notices)?;
         let mut catalog = Catalog {
             table: Arc::new(table.with_replayed_buckets()),
@@ -201,8 +172,10 @@ impl Catalog {
                 });
             }
         }
-        let place = |flag: &gabion::rule::Flag| places.get(&flag.name).copied();
-        self.flags = self.table.flags().iter().filter_map(place).collect();
+        let flags = self.table.flags().iter();
+        self.flags = flags
+            .filter_map(|flag| places.get(&flag.name).copied())
+            .collect();
     }
 
     fn assign_zones(&mut self, settings: &Settings, hasher: Option<&KeyHasher>) {
@@ -228,7 +201,6 @@ impl Catalog {
                     specs.set_least_burst(at, *burst);
                 }
             }
-            let (subs, pump, limiters) = (specs.table, specs.pump, specs.limiters);
             let order_names = rules.iter().map(|i| self.rules[*i].order_names).collect();
             let tiers = memory::bucket_tiers(rules.iter().map(|at| &self.rules[*at].rule));
             if rules.is_empty() {
@@ -239,11 +211,11 @@ impl Catalog {
             self.zones.push(ZonePlan {
                 name: words.name.clone(),
                 bytes: words.bytes,
-                memory_name: memory_name(&words.name, &subs, &tiers, hasher),
+                memory_name: memory_name(&words.name, &specs.table, &tiers, hasher),
                 rules,
-                subs,
-                pump,
-                limiters,
+                subs: specs.table,
+                pump: specs.pump,
+                limiters: specs.limiters,
                 order_names,
             });
         }
@@ -273,11 +245,11 @@ impl Catalog {
 
     /// Whether a rule depends only on its bindings and does not affect other rules.
     pub fn is_plain(&self, at: u16) -> bool {
-        let rule = self.table.rule(at);
-        let alone = |rule: &Rule| {
-            rule.matching != Matching::Request && rule.replaces.is_empty() && !rule.last
+        let Some(rule) = self.table.rule(at) else {
+            return false;
         };
-        rule.is_some_and(alone) && self.table.is_plain(at)
+        let is_alone = rule.matching != Matching::Request && rule.replaces.is_empty() && !rule.last;
+        is_alone && self.table.is_plain(at)
     }
 
     /// Checks that `gabion_domain NAME` selects at least one rule.
@@ -288,20 +260,21 @@ impl Catalog {
         if !self.table.request_rules(name.as_bytes()).is_empty() {
             return Ok(());
         }
-        let of = |bound: &&Bound| bound.rule.matching == Matching::Request;
-        let domains = self.rules.iter().filter(of).map(|b| b.rule.domain.as_str());
-        let domains: std::collections::BTreeSet<&str> = domains.collect();
+        let domains: BTreeSet<&str> = self
+            .rules
+            .iter()
+            .filter(|bound| bound.rule.matching == Matching::Request)
+            .map(|bound| bound.rule.domain.as_str())
+            .collect();
         if domains.contains(name) {
             return Ok(()); // all of its rules are disabled
         }
-        let known = match domains.is_empty() {
-            true => String::new(),
-            false => {
-                let list: Vec<&str> = domains.iter().copied().collect();
-                let near = nearest(name, domains.iter().copied());
-                let near = near.map_or(String::new(), |n| format!("; did you mean {n}?"));
-                format!("; there are {}{near}", list.join(", "))
-            }
+        let known = if domains.is_empty() {
+            String::new()
+        } else {
+            let list: Vec<&str> = domains.iter().copied().collect();
+            let near = did_you_mean(nearest(name, domains.iter().copied()));
+            format!("; there are {}{near}", list.join(", "))
         };
         let why = format!(
             "no rule of this domain has match: request; write it into gabion_rules_file, or name \
@@ -318,8 +291,10 @@ impl Catalog {
         if let Some(at) = self.rules.iter().position(|b| b.rule.name == name) {
             return Ok(at);
         }
-        let near = nearest(name, self.rules.iter().map(|b| b.rule.name.as_str()));
-        let near = near.map_or(String::new(), |n| format!("; did you mean {n}?"));
+        let near = did_you_mean(nearest(
+            name,
+            self.rules.iter().map(|b| b.rule.name.as_str()),
+        ));
         let why = format!("there is no such rule; declare it with gabion_limit_rule{near}");
         Err(ConfError::new("gabion_limit", name, why))
     }
@@ -328,9 +303,55 @@ impl Catalog {
 impl Settings {
     /// Derives the cell budget from the sizes of the zones, unless it is set explicitly.
     pub fn size_tunables(&mut self, catalog: &Catalog) {
-        let ((zone_bytes, rules), cells) = (catalog.capacity_specs(), self.explicit_max_cells());
+        let (zone_bytes, rules) = catalog.capacity_specs();
+        let cells = self.explicit_max_cells();
         gabion::driver::size_tunables(&mut self.tunables, zone_bytes, &rules, cells);
     }
+}
+
+/// Gives a rule the instance's default error budget and its ordinal for strict pacing.
+fn apply_instance_settings(bound: &mut Bound, settings: &Settings) -> Result<(), ConfError> {
+    let rule = &mut bound.rule;
+    let extensions = settings.attributes.extensions(rule);
+    if let Some(ppm) = settings.error_budget_ppm {
+        extensions.inherit_error_budget(rule, ppm);
+    }
+    let is_fast = rule.pace == Pace::Fast && !extensions.exact;
+    if settings.is_local(&rule.name, bound.zone) && !is_fast {
+        let why = "it is local, so there are no members to share its limit; remove pace=";
+        return Err(ConfError::new(DIRECTIVE, &rule.name, why));
+    }
+    if rule.pace.members().is_some() && settings.member_place.is_none() {
+        let why = "a rule is pace=strict, so each member needs a unique ordinal; write \
+                   gabion_runtime_member_place 0 on the first, 1 on the next, and so on";
+        return Err(ConfError::new(DIRECTIVE, &rule.name, why));
+    }
+    rule.pace = rule.pace.at(settings.member_place);
+    Ok(())
+}
+
+/// Refuses the costs that a rule cannot use, and notes the reservations that lack any.
+fn check_costs(
+    rules: &[Bound],
+    table: &RuleTable,
+    settings: &Settings,
+    notices: &mut Vec<String>,
+) -> Result<(), ConfError> {
+    for (Bound { rule, .. }, at) in rules.iter().zip(0..) {
+        if !rule.mode.counts() {
+            continue;
+        }
+        let name = &rule.name;
+        match settings.costs.get(name) {
+            Some(costs) => costs.check(rule, table.meter(at))?,
+            None if table.extensions(at).reserve => notices.push(format!(
+                "rule {name} reserves and charges 1 hit per request; write gabion_limit_rule \
+                 {name} reserve=N cost=$variable"
+            )),
+            None => {}
+        }
+    }
+    Ok(())
 }
 
 /// A rule's file and line, for errors that are found after parsing.
@@ -356,8 +377,10 @@ fn bind_all(settings: &Settings, notices: &mut Vec<String>) -> Result<Vec<Bound>
         .map(|r| (&r.name, &r.domain))
         .collect();
     let (for_file, own): (Vec<_>, Vec<_>) = settings.rules.iter().partition(|words| {
-        let same_domain = |domain: &&String| words.spec.domain.iter().all(|d| d == *domain);
-        words.bare && in_file.get(&words.spec.name).is_some_and(same_domain)
+        let Some(&domain) = in_file.get(&words.spec.name) else {
+            return false;
+        };
+        words.bare && words.spec.domain.as_ref().is_none_or(|own| own == domain)
     });
     let count = own.len() + settings.file_rules.len();
     if count > RULES_MAX {
@@ -373,23 +396,13 @@ fn bind_all(settings: &Settings, notices: &mut Vec<String>) -> Result<Vec<Bound>
     let mut rules = Vec::with_capacity(count);
     for words in own {
         let rule = build_rule(words, settings, notices)?;
-        rules.push(bind_rule(
-            rule,
-            words.bindings.clone(),
-            Some(words),
-            settings,
-            &zones,
-        )?);
+        let bindings = words.bindings.clone();
+        rules.push(bind_rule(rule, bindings, Some(words), settings, &zones)?);
     }
     for rule in &settings.file_rules {
         let words = for_file.get(&rule.name).copied();
-        rules.push(bind_rule(
-            rule.clone(),
-            file_bindings(rule, words)?,
-            words,
-            settings,
-            &zones,
-        )?);
+        let bindings = file_bindings(rule, words)?;
+        rules.push(bind_rule(rule.clone(), bindings, words, settings, &zones)?);
     }
     Ok(rules)
 }
@@ -420,7 +433,7 @@ fn build_rule(
     let name = &words.spec.name;
     if words.bindings.is_empty() {
         let in_file = settings.file_rules.iter().map(|rule| &*rule.name);
-        let hint = match gabion::rule::policy::yaml::nearest(name, in_file) {
+        let hint = match nearest(name, in_file) {
             Some(near) if near == name => ", or change the rules file's rule in that file".into(),
             Some(near) => format!(", or did you mean {near} of the rules file?"),
             None => String::new(),
@@ -432,8 +445,11 @@ fn build_rule(
     let mut spec = words.spec.clone();
     spec.domain.get_or_insert_with(|| DOMAIN_DEFAULT.to_owned());
     let (rule, rule_notices) = spec.build_all().map_err(|errors| {
-        let lines: Vec<String> = errors.iter().map(ToString::to_string).collect();
-        ConfError::new(DIRECTIVE, name, lines.join("; ") + &location_suffix(words))
+        ConfError::new(
+            DIRECTIVE,
+            name,
+            joined(errors.iter()) + &location_suffix(words),
+        )
     })?;
     notices.extend(rule_notices.iter().map(ToString::to_string));
     Ok(rule)
@@ -443,7 +459,10 @@ fn build_rule(
 /// of the same name.
 fn file_bindings(rule: &Rule, words: Option<&RuleWords>) -> Result<Vec<Binding>, ConfError> {
     if rule.matching == Matching::Request {
-        return check_request_rule(words).map(|()| Vec::new());
+        if let Some(words) = words {
+            check_request_rule(words)?;
+        }
+        return Ok(Vec::new());
     }
     let mut bindings = Vec::new();
     let mut given: Vec<&Binding> = words.iter().flat_map(|w| &w.bindings).collect();
@@ -457,7 +476,7 @@ fn file_bindings(rule: &Rule, words: Option<&RuleWords>) -> Result<Vec<Binding>,
             ValuePattern::Exact(value) if key == "generic_key" => {
                 String::from_utf8_lossy(value).replace('$', "")
             }
-            _ if key.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_') => {
+            _ if key.chars().all(is_in_name) => {
                 format!("${{{key}}}")
             }
             _ => {
@@ -482,23 +501,21 @@ fn file_bindings(rule: &Rule, words: Option<&RuleWords>) -> Result<Vec<Binding>,
 }
 
 /// Rejects bindings and conditions on a `match: request` rule, which uses attributes instead.
-fn check_request_rule(words: Option<&RuleWords>) -> Result<(), ConfError> {
-    let bad = |value: &str, why: &str| {
-        let place = words.map_or(String::new(), location_suffix);
-        Err(ConfError::new(DIRECTIVE, value, why.to_owned() + &place))
-    };
-    if let Some(binding) = words.and_then(|w| w.bindings.first()) {
+fn check_request_rule(words: &RuleWords) -> Result<(), ConfError> {
+    let conditions = [&words.except_if, &words.only_if, &words.fallback];
+    let (value, why) = if let Some(binding) = words.bindings.first() {
         let why = "the rule has match: request, and takes its keys from attributes; bind them \
-             with gabion_bind KEY $variable";
-        return bad(&binding.key, why);
-    }
-    let conditions = words.map(|w| [&w.except_if, &w.only_if, &w.fallback]);
-    if let Some(text) = conditions.into_iter().flatten().flatten().next() {
+                   with gabion_bind KEY $variable";
+        (&binding.key, why)
+    } else if let Some(text) = conditions.into_iter().flatten().next() {
         let why = "conditions and fallbacks of a rule with match: request belong in its file, \
                    so that nginx and gabiond both apply them";
-        return bad(text, why);
-    }
-    Ok(())
+        (text, why)
+    } else {
+        return Ok(());
+    };
+    let why = why.to_owned() + &location_suffix(words);
+    Err(ConfError::new(DIRECTIVE, value, why))
 }
 
 fn bind_rule(
@@ -512,24 +529,24 @@ fn bind_rule(
     let zone = match wanted {
         None => 0,
         Some(name) => zones.get(name).copied().ok_or_else(|| {
-            let near = nearest(name, settings.zones.iter().map(|z| z.name.as_str()));
-            let near = near.map_or(String::new(), |n| format!("; did you mean {n}?"));
+            let near = did_you_mean(nearest(
+                name,
+                settings.zones.iter().map(|z| z.name.as_str()),
+            ));
             let why = format!("there is no such zone; declare it with gabion_limit_zone{near}");
             ConfError::new(DIRECTIVE, format!("zone={name}"), why)
         })?,
     };
-    if let Some(switch) = words
-        .map(|words| switch(words, settings))
-        .transpose()?
-        .flatten()
-    {
-        rule.switch = Some(switch);
+    if let Some(words) = words {
+        if let Some(switch) = switch(words, settings)? {
+            rule.switch = Some(switch);
+        }
     }
     Ok(Bound {
         identity: rule.identity(),
         order_names: Names::of(&rule),
         text: RuleText::new(&rule),
-        tiered_limit: rule.tiers.is_some().then(|| rule.algorithm.limit()),
+        tiered_limit: rule.tiers.as_ref().map(|_| rule.algorithm.limit()),
         rule,
         bindings,
         except_if: words.and_then(|w| w.except_if.clone()),
@@ -548,7 +565,7 @@ fn switch(words: &RuleWords, settings: &Settings) -> Result<Option<Switch>, Conf
         (None, None) => return Ok(None),
     };
     let flag = declared(name, &settings.flags).map_err(|(_, near)| {
-        let near = near.map_or(String::new(), |n| format!("; did you mean {n}?"));
+        let near = did_you_mean(near);
         let why = format!("there is no such flag; declare it with gabion_flag{near}");
         ConfError::new(DIRECTIVE, format!("{word}={name}"), why)
     })?;

@@ -24,8 +24,15 @@ pub(crate) const UPSTREAM: &str = "upstream_";
 
 /// Whether a variable has one of these names, or prefixes.
 pub(crate) fn is_among(variable: &str, names: &[&str]) -> bool {
-    let fits = |name: &&str| variable == *name || name.ends_with('_') && variable.starts_with(name);
-    names.iter().any(fits)
+    names
+        .iter()
+        .any(|name| variable == *name || (name.ends_with('_') && variable.starts_with(name)))
+}
+
+/// Whether a template reads a variable that has its value only after the response.
+fn is_late(template: Option<&str>) -> bool {
+    let mut names = template.into_iter().flat_map(variables);
+    names.any(|name| is_among(&name, &MEASURES) || name.starts_with(UPSTREAM))
 }
 
 /// The templates of a rule's costs.
@@ -68,31 +75,27 @@ impl Costs {
     pub(crate) fn warning(&self, rule: &Rule) -> Option<String> {
         let (setting, text) = match &self.estimate {
             Some(estimate) => ("reserve=", estimate),
-            None => (
-                "cost=",
-                self.cost.as_ref().filter(|_| rule.charge.is_none())?,
-            ),
+            None if rule.charge.is_some() => return None,
+            None => ("cost=", self.cost.as_ref()?),
         };
         amounts::warning(rule, setting, cost::parse(text.as_bytes())?)
     }
 
     /// Refuses options that the rule cannot use.
     pub(crate) fn check(&self, rule: &Rule, meter: Option<&Meter>) -> Result<(), ConfError> {
-        let is_late = |template: &Option<String>| {
-            let mut names = template.iter().flat_map(|template| variables(template));
-            names.any(|name| is_among(&name, &MEASURES) || name.starts_with(UPSTREAM))
-        };
-        let why = match meter.map(|meter| meter.holds) {
-            Some(Holds::Slot) => "a request takes one slot; remove cost=",
-            _ if is_late(&self.estimate) => {
-                "reserve= is read before the response; move its variable to cost="
-            }
-            Some(Holds::Reservation) => return Ok(()),
-            _ if self.estimate.is_some() => "add reserve: true to the rule in its file",
-            _ if is_late(&self.cost) && rule.charge.is_none() => {
-                "its cost is known only after the response; add charge=response, or reserve=N"
-            }
-            _ => return Ok(()),
+        let holds = meter.map(|meter| meter.holds);
+        let why = if holds == Some(Holds::Slot) {
+            "a request takes one slot; remove cost="
+        } else if is_late(self.estimate.as_deref()) {
+            "reserve= is read before the response; move its variable to cost="
+        } else if holds == Some(Holds::Reservation) {
+            return Ok(());
+        } else if self.estimate.is_some() {
+            "add reserve: true to the rule in its file"
+        } else if is_late(self.cost.as_deref()) && rule.charge.is_none() {
+            "its cost is known only after the response; add charge=response, or reserve=N"
+        } else {
+            return Ok(());
         };
         Err(ConfError::new(DIRECTIVE, &rule.name, why))
     }

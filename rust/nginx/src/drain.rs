@@ -17,7 +17,7 @@ use crate::zone::Zone;
 /// Workers that are told to stop together have all noticed that within this time.
 const NOTICE_NS: u64 = LEASE_LOOK_MS * 3 / 2 * 1_000_000;
 
-/// One worker's way out.
+/// Tracks one worker's graceful exit.
 pub(crate) struct Drain {
     /// The zone with the lease.
     lead: Arc<Zone<RawMem>>,
@@ -32,15 +32,21 @@ impl Drain {
         }
     }
 
+    /// 0 if there is no leader.
+    fn leader_pid(&self) -> u64 {
+        let (pid, _) = self.lead.leader();
+        pid
+    }
+
     fn is_leader(&self) -> bool {
-        self.lead.leader().0 == u64::from(std::process::id())
+        self.leader_pid() == u64::from(std::process::id())
     }
 
     /// Waits for a driver to stop whose lease is in a zone of an earlier configuration. Each change
     /// of a slot is reported to one driver only, so a second would keep changes from the peers.
     pub(crate) fn wait_for_predecessor(&self) {
         let deadline = Instant::now() + Duration::from_millis(LEAVE_PATIENCE_MS);
-        while self.lead.leader().0 == 0
+        while self.leader_pid() == 0
             && Role::Leading.has_other() == Some(true)
             && Instant::now() < deadline
         {

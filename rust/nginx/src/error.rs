@@ -1,5 +1,7 @@
 //! The error for an invalid directive, as `nginx -t` prints it: directive, value, problem and fix.
 
+use std::fmt::Display;
+
 use thiserror::Error;
 
 /// Why a configuration was rejected. The running configuration stays active.
@@ -19,6 +21,20 @@ fn value_suffix(value: &str) -> String {
         "" => String::new(),
         _ => format!(" value \"{value}\""),
     }
+}
+
+/// The end of a message that suggests the nearest name, if there is one.
+pub(crate) fn did_you_mean(nearest: Option<impl Display>) -> String {
+    match nearest {
+        Some(name) => format!("; did you mean {name}?"),
+        None => String::new(),
+    }
+}
+
+/// Several errors as one message.
+pub(crate) fn joined(errors: impl Iterator<Item = impl Display>) -> String {
+    let lines: Vec<String> = errors.map(|error| error.to_string()).collect();
+    lines.join("; ")
 }
 
 impl ConfError {

@@ -199,7 +199,8 @@ impl<H: Host> Store for Evaluator<'_, H> {
     }
 
     #[cold]
-    fn legacy_key(&self, &Check { rule, .. }: &Check) -> Option<Key> {
+    fn legacy_key(&self, check: &Check) -> Option<Key> {
+        let rule = check.rule;
         self.with_key(rule, |entries| {
             self.table()
                 .legacy_key(self.hasher, rule, entries, self.generation(rule))
@@ -247,8 +248,10 @@ impl<'a, H: Host> Evaluator<'a, H> {
             self.read_costs(batch);
         }
         let now_ns = self.now_ns(batch);
-        if (scope.flight).is_some_and(|stage| !self.host.begin(stage, batch, self, now_ns)) {
-            return None;
+        if let Some(stage) = scope.flight {
+            if !self.host.begin(stage, batch, self, now_ns) {
+                return None;
+            }
         }
         let mut status = Status::Exempted;
         for &(rule, counter) in outcomes.iter() {
@@ -265,11 +268,8 @@ impl<'a, H: Host> Evaluator<'a, H> {
                 wide.push(*finding.check);
             }
         });
-        if let Some(zone) = self
-            .first_zone()
-            .filter(|_| self.host.is_first_evaluation() || summary.denied)
-        {
-            zone.note_request(summary.denied, status != Status::Exempted);
+        if self.host.is_first_evaluation() || summary.denied {
+            self.note_request(summary.denied, status != Status::Exempted);
         }
         self.finish_sample(start, &summary);
         let (answer, in_headers) = Answer::new(status, &summary);
@@ -284,10 +284,12 @@ impl<'a, H: Host> Evaluator<'a, H> {
     #[cold]
     fn read_costs(&self, batch: &mut Batch) {
         for check in &mut batch.checks {
-            let variable = match check.counted {
-                _ if check.reserves() => Variable::Estimate(check.rule),
-                Counted::Now => Variable::Cost(check.rule),
-                _ => continue,
+            let variable = if check.reserves() {
+                Variable::Estimate(check.rule)
+            } else if check.counted == Counted::Now {
+                Variable::Cost(check.rule)
+            } else {
+                continue;
             };
             check.hits = self.cost(check.rule, variable).unwrap_or(check.hits);
         }
@@ -324,6 +326,14 @@ impl<'a, H: Host> Evaluator<'a, H> {
     #[inline(always)]
     fn first_zone(&self) -> Option<&'a Zone<RawMem>> {
         Some(self.zones.iter().find_map(OnceLock::get)?)
+    }
+
+    /// Counts a request in the instance-wide statistics.
+    #[inline(always)]
+    fn note_request(&self, denied: bool, matched: bool) {
+        if let Some(zone) = self.first_zone() {
+            zone.note_request(denied, matched);
+        }
     }
 
     #[inline(always)]
@@ -368,22 +378,21 @@ impl<'a, H: Host> Evaluator<'a, H> {
         if zone.has_unreported_evictions() {
             self.host.warn(Warning::Evictions(self.bound(rule), zone));
         }
-        if zone.is_retired() && !denied && !self.counted_in_retired_zone.replace(true) {
+        if zone.is_retired() && !denied && !self.counted_in_retired_zone.get() {
+            self.counted_in_retired_zone.set(true);
             self.host.warn(Warning::RetiredZone);
         }
     }
 
     fn count_outcome(&self, rule: RuleIdx, counter: Counter) {
         let (zone, index) = self.locate(rule);
-        if let Some(add) = self
-            .zone(zone)
-            .and_then(|zone| zone.counters(self.worker, index.into()))
-        {
-            add(counter, 1);
-        }
-        let is_idle = |zone: &Zone<RawMem>| zone.has_never_matched(self.worker, index.into());
-        if counter == Counter::Absent && self.zone(zone).is_some_and(is_idle) {
-            self.host.warn(Warning::NeverMatched(rule));
+        if let Some(zone) = self.zone(zone) {
+            if let Some(add) = zone.counters(self.worker, index.into()) {
+                add(counter, 1);
+            }
+            if counter == Counter::Absent && zone.has_never_matched(self.worker, index.into()) {
+                self.host.warn(Warning::NeverMatched(rule));
+            }
         }
         if let Some(cause) = counter.cause() {
             self.fail_open(rule, cause);

@@ -128,14 +128,16 @@ impl<M: Mem> Previewed for Request<'_, M> {
         let preview = &self.zones;
         let rules = self.rules();
         let domain = self.domain;
-        let (flag, era) = (|flag| preview.flag(flag), |rule| preview.generation(rule));
+        let flag = |flag| preview.flag(flag);
+        let era = |rule| preview.generation(rule);
         let context = Context {
             hasher: preview.hasher,
             era: &era,
             flags: &FlagStates::new(&flag),
         };
         batch.select(preview, skip, |selector| {
-            (selector.scan, selector.cost.hits) = (Scan::All, self.hits.into());
+            selector.scan = Scan::All;
+            selector.cost.hits = self.hits.into();
             for (at, given) in preview.descriptors.iter().enumerate() {
                 selector.cost.descriptor = at;
                 let is_on = |rule| {
@@ -145,10 +147,8 @@ impl<M: Mem> Previewed for Request<'_, M> {
                     applies.is_ok()
                 };
                 rules.for_each_match_if(domain, &borrowed(given), is_on, |rule| {
-                    selector.rule_by_entries(
-                        rule,
-                        Descriptor(&borrowed(&preview.decoded(given, rule))).entries(),
-                    );
+                    let decoded = preview.decoded(given, rule);
+                    selector.rule_by_entries(rule, Descriptor(&borrowed(&decoded)).entries());
                 });
                 if let Some(rule) = rules.request_rules(domain).first() {
                     Descriptor(&borrowed(&preview.decoded(given, *rule)))

@@ -39,9 +39,10 @@ pub fn of(build: &str, configured: &str) -> Flavour {
     }
     let version = build.rsplit('/').next().unwrap_or_default();
     let version = version.split(' ').next().unwrap_or_default();
-    match PATCHED_BY_DEBIAN.contains(&version) && configured.contains(DEBIAN_ARGUMENT) {
-        true => Flavour::Debian,
-        false => Flavour::Vanilla,
+    if PATCHED_BY_DEBIAN.contains(&version) && configured.contains(DEBIAN_ARGUMENT) {
+        Flavour::Debian
+    } else {
+        Flavour::Vanilla
     }
 }
 
@@ -57,16 +58,17 @@ pub fn configured(binary: &[u8]) -> Option<String> {
 
 /// The error message for a module loaded into a different flavour; `None` if they match.
 pub fn mismatch(built: Flavour, built_for: &str, running: Flavour) -> Option<String> {
-    (built != running).then(|| {
-        format!(
-            "this module was built for {built_for} ({}), and this server is a build whose \
+    if built == running {
+        return None;
+    }
+    Some(format!(
+        "this module was built for {built_for} ({}), and this server is a build whose \
              structures differ ({}); take the artefact named {}, or build it from this server's \
              headers (docs/install.md)",
-            built.word(),
-            running.word(),
-            running.word()
-        )
-    })
+        built.word(),
+        running.word(),
+        running.word()
+    ))
 }
 
 #[cfg(test)]

@@ -8,9 +8,10 @@
 mod fence;
 mod peers;
 mod renewal;
+mod stop;
 
 use std::panic::{catch_unwind, AssertUnwindSafe};
-use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use gabion::cluster::{self, Cluster, Host};
@@ -32,6 +33,7 @@ use crate::settings::Settings;
 use crate::state;
 use crate::zone::{Stat, Zone, AT_SAVED_REQUESTS};
 
+pub use self::stop::Stop;
 pub use crate::settings::shared_hasher;
 
 /// Wakes the leader's driver from any worker. Without it, the driver never rests.
@@ -51,37 +53,6 @@ type Executor<'a> = dyn FnMut(Option<&Arc<DriverHandle>>) -> bool + 'a;
 
 /// Receives a log message and its stable event name.
 type Logger<'a> = dyn Fn(&Say<'_>, &str) + 'a;
-
-/// A shutdown signal for a worker's gossip thread.
-#[derive(Debug, Default)]
-pub struct Stop {
-    requested: Mutex<bool>,
-    changed: Condvar,
-}
-
-impl Stop {
-    /// Requests shutdown.
-    pub fn ask(&self) {
-        *self
-            .requested
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = true;
-        self.changed.notify_all();
-    }
-
-    /// Waits up to `timeout`, and returns whether shutdown was requested.
-    fn wait(&self, timeout: Duration) -> bool {
-        let requested = self
-            .requested
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        let waited = self
-            .changed
-            .wait_timeout_while(requested, timeout, |requested| !*requested);
-        let (requested, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        *requested
-    }
-}
 
 /// One zone and the specifications that the driver needs to replicate it.
 pub struct Part<M: Mem> {
@@ -184,16 +155,16 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         loop {
             // A panic leaves no broken state: dropping the driver stops it, and the zone consists
             // of atomics.
-            let life = || self.run_until_stopped(&first.zone, settings, stop, duty, say, execute);
-            let ended = catch_unwind(AssertUnwindSafe(life));
+            let ended = catch_unwind(AssertUnwindSafe(|| {
+                self.run_until_stopped(&first.zone, settings, stop, duty, say, execute);
+            }));
             first.zone.give_lease_up(self.me);
             if ended.is_ok() {
                 return;
             }
-            say(&Say::Failure(
-                "gossip failed inside this worker; requests are decided on local counts while it \
-                 restarts. Please report this",
-            ), "gossip_panicked");
+            let text = "gossip failed inside this worker; requests are decided on local counts \
+                        while it restarts. Please report this";
+            say(&Say::Failure(text), "gossip_panicked");
             if stop.wait(Duration::from_millis(RETRY_AFTER_FAILURE_MS)) {
                 return;
             }
@@ -221,10 +192,10 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
                 if snapshot.stands_in_for.is_some() {
                     running.driver.set_hosting(hosting(settings));
                 }
-                let session = snapshot.session;
                 // A running driver can raise its session, and the next driver's must be higher.
-                let zones = self.parts.iter().map(|part| &part.zone);
-                zones.for_each(|zone| zone.raise_session(session));
+                for part in &self.parts {
+                    part.zone.raise_session(snapshot.session);
+                }
             }
             let busy = execute(running.as_ref().map(|running| &running.driver));
             if stop.wait(Duration::from_millis(if busy { 2 } else { LEASE_LOOK_MS })) {
@@ -245,7 +216,9 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         }
         let driver = stop_driver(&mut running);
         lead.give_lease_up(self.me);
-        driver.inspect(|driver| driver.wait_until_saved());
+        if let Some(driver) = driver {
+            driver.wait_until_saved();
+        }
     }
 
     /// In a graceful shutdown, requests can end after the leader has resigned. spec: state-8
@@ -278,29 +251,27 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
                 "lease_acquired",
             );
         }
-        // The fence has ended if another worker had the lease in between.
-        let is_outdated = |r: &Running<M>| r.fence.has_ended() || r.duty != duty;
-        if is_holder && running.as_ref().is_some_and(is_outdated) {
-            keeping_lease(lead, self.me, || stop_driver(running));
-        }
-        match (is_holder, running.is_some()) {
-            (true, false) => match keeping_lease(lead, self.me, || self.start(settings, duty)) {
-                Ok(started) => *running = Some(started),
-                Err(error) => {
-                    let text = format!("gossip could not start, next try soon: {error}");
-                    say(&Say::Failure(&text), "gossip_start_failed");
-                }
-            },
-            (false, true) => {
-                say(
-                    &Say::Notice(
-                        "another worker runs gossip, since this one stood still for too long",
-                    ),
-                    "lease_lost",
-                );
+        if !is_holder {
+            if running.is_some() {
+                let text = "another worker runs gossip, since this one stood still for too long";
+                say(&Say::Notice(text), "lease_lost");
                 stop_driver(running);
             }
-            _ => {}
+            return;
+        }
+        if let Some(current) = running {
+            // The fence has ended if another worker had the lease in between.
+            if !current.fence.has_ended() && current.duty == duty {
+                return;
+            }
+            keeping_lease(lead, self.me, || stop_driver(running));
+        }
+        match keeping_lease(lead, self.me, || self.start(settings, duty)) {
+            Ok(started) => *running = Some(started),
+            Err(error) => {
+                let text = format!("gossip could not start, next try soon: {error}");
+                say(&Say::Failure(&text), "gossip_start_failed");
+            }
         }
     }
 
@@ -310,7 +281,8 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         let lead = &self.parts.first().ok_or("no zone")?.zone;
         #[cfg(feature = "ngx-module")]
         let _leading = crate::presence::Leading::new();
-        let (fence, kept) = (Fence::new(lead), lead.kept());
+        let fence = Fence::new(lead);
+        let kept = lead.kept();
         let remembered = previous_peers(lead);
         let inherited_peers = !remembered.is_empty();
         let zones: Vec<Arc<Zone<M>>> = self.parts.iter().map(|p| Arc::clone(&p.zone)).collect();
@@ -337,7 +309,9 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             persistence: state::persistence(settings, lead).map_err(|error| error.to_string())?,
             clock: Arc::new(ClusterClock::with_offset(kept.offset_ns)),
             on_offset: Some(Box::new(move |offset_ns| {
-                zones.iter().for_each(|zone| zone.set_offset(offset_ns));
+                for zone in &zones {
+                    zone.set_offset(offset_ns);
+                }
             })),
             control: standing(named.collect()),
         };
@@ -352,7 +326,9 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         let (driver, _) = started.map_err(|error| error.to_string())?;
         driver.set_hosting(hosting(settings));
         driver.set_attributes(settings.attributes.clone());
-        BELL.get().inspect(|bell| driver.listen_to(bell));
+        if let Some(bell) = BELL.get() {
+            driver.listen_to(bell);
+        }
         let zone = Arc::clone(lead);
         let server = server::start(&driver, &settings.exact, move || zone.has_lease_moved());
         Ok(Running {
@@ -377,8 +353,9 @@ fn requests<M: Mem>(part: &Part<M>) -> u64 {
         Stat::RejectedDryRun,
         Stat::Charged,
     ];
-    let of_rule = |rule| stats.map(|stat| part.zone.count(rule, stat));
-    (0..part.subs.len()).flat_map(of_rule).sum()
+    (0..part.subs.len())
+        .flat_map(|rule| stats.map(|stat| part.zone.count(rule, stat)))
+        .sum()
 }
 
 /// Records that the save which is about to start covers all requests so far.
@@ -391,11 +368,12 @@ fn mark_saved<M: Mem>(parts: &[Part<M>]) {
 /// Whether requests arrived after [`mark_saved`]. Not so once a reload has moved the lease:
 /// the old one no longer excludes the current leader.
 fn has_unsaved<M: Mem>(parts: &[Part<M>]) -> bool {
-    let changed = |part: &Part<M>| part.zone.head().load(AT_SAVED_REQUESTS) != requests(part);
+    if parts.first().is_none_or(|lead| lead.zone.has_lease_moved()) {
+        return false;
+    }
     parts
-        .first()
-        .is_some_and(|lead| !lead.zone.has_lease_moved())
-        && parts.iter().any(changed)
+        .iter()
+        .any(|part| part.zone.head().load(AT_SAVED_REQUESTS) != requests(part))
 }
 
 /// Allocates a session higher than any recorded in the zones, so that each driver gets its own even
@@ -403,7 +381,9 @@ fn has_unsaved<M: Mem>(parts: &[Part<M>]) -> bool {
 fn next_session<M: Mem>(zones: &[Arc<Zone<M>>]) -> u32 {
     let before = zones.iter().map(|zone| zone.kept().session).max();
     let session = before.unwrap_or(0).saturating_add(1);
-    zones.iter().for_each(|zone| zone.raise_session(session));
+    for zone in zones {
+        zone.raise_session(session);
+    }
     session
 }
 
@@ -422,10 +402,10 @@ fn publish_status<M: Mem>(lead: &Zone<M>, running: &mut Running<M>) {
     lead.post(|max| {
         let mut state = snapshot.json(max);
         state["bounds"] = snapshot.packed_bounds(max);
-        if let (Some(server), 1..) = (&running.server, max) {
-            state["exact"] = server.owners.json();
-        }
         if max > 0 {
+            if let Some(server) = &running.server {
+                state["exact"] = server.owners.json();
+            }
             state["lookup_differences"] = (*running.driver.lookup_differences()).clone();
             state["problem"] = running.driver.problem().into();
         }
@@ -441,7 +421,9 @@ fn stop_driver<M: Mem>(running: &mut Option<Running<M>>) -> Option<Arc<DriverHan
     if let Some(server) = &running.server {
         server.close();
     }
-    (running.driver).shutdown(Duration::from_millis(LEAVE_PATIENCE_MS));
+    running
+        .driver
+        .shutdown(Duration::from_millis(LEAVE_PATIENCE_MS));
     Some(running.driver)
 }
 

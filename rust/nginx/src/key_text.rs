@@ -40,31 +40,41 @@ pub(crate) fn encode_for(
     peer: Option<IpAddr>,
     formatter: &Formatter,
 ) -> Text {
-    let address = |&(key, value): &Entry<'_>| {
-        let v4 = <[u8; 4]>::try_from(value).map(IpAddr::from);
-        let address = v4.or(<[u8; 16]>::try_from(value).map(IpAddr::from)).ok();
-        let address =
-            address.filter(|own| peer == Some(*own) || is_binary_address(catalog, rule, key))?;
-        let mut text = ArrayString::<45>::new();
-        write!(text, "{address}").ok().map(|()| text)
-    };
-    let addresses = entries.iter().take(MAX_DESCRIPTOR_ENTRIES).map(address);
-    let addresses: ArrayVec<_, MAX_DESCRIPTOR_ENTRIES> = addresses.collect();
+    let mut addresses = ArrayVec::<_, MAX_DESCRIPTOR_ENTRIES>::new();
+    for &(key, value) in entries.iter().take(MAX_DESCRIPTOR_ENTRIES) {
+        let address = binary_address(value)
+            .filter(|address| peer == Some(*address) || is_binary_address(catalog, rule, key));
+        addresses.push(address.and_then(address_text));
+    }
     let shown = entries
         .iter()
         .zip(&addresses)
         .map(|(&(key, value), address)| {
             (key, address.as_ref().map_or(value, |text| text.as_bytes()))
         });
-    formatter.entries(shown).0
+    let (text, _) = formatter.entries(shown);
+    text
+}
+
+/// The address that a value is if it has the length of one.
+fn binary_address(value: &[u8]) -> Option<IpAddr> {
+    if let Ok(v4) = <[u8; 4]>::try_from(value) {
+        return Some(v4.into());
+    }
+    <[u8; 16]>::try_from(value).ok().map(IpAddr::from)
+}
+
+fn address_text(address: IpAddr) -> Option<ArrayString<45>> {
+    let mut text = ArrayString::new();
+    write!(text, "{address}").ok()?;
+    Some(text)
 }
 
 /// The bytes of one value of such a text.
 pub fn decode(catalog: &Catalog, rule: usize, key: &[u8], value: &[u8]) -> Vec<u8> {
-    let address = String::from_utf8_lossy(value).parse().ok();
-    match address.filter(|_| is_binary_address(catalog, rule, key)) {
-        Some(IpAddr::V4(address)) => address.octets().into(),
-        Some(IpAddr::V6(address)) => address.octets().into(),
-        None => unescape(value),
+    match String::from_utf8_lossy(value).parse() {
+        Ok(IpAddr::V4(address)) if is_binary_address(catalog, rule, key) => address.octets().into(),
+        Ok(IpAddr::V6(address)) if is_binary_address(catalog, rule, key) => address.octets().into(),
+        _ => unescape(value),
     }
 }

@@ -6,7 +6,7 @@
 use gabion::admit::headers::Families;
 use gabion::rule::policy::yaml::nearest;
 
-use crate::error::ConfError;
+use crate::error::{did_you_mean, ConfError};
 use crate::limits::{REJECT_STATUS_DEFAULT, RULES_PER_REQUEST_MAX};
 
 /// Log level for a rejected request. A dry run logs one level lower.
@@ -104,12 +104,11 @@ impl Level {
             ("gabion_headers", _) => self.headers = Some(families(self.headers, args)?),
             ("gabion_log_level", [word]) => self.log_level = Some(severity(word)?),
             ("gabion_reject_status", [text]) => {
-                let digits = text.len() == 3 && text.bytes().all(|b| b.is_ascii_digit());
-                let status = text.parse::<u16>().ok().filter(|_| digits);
-                let Some(status) = status.filter(|s| (400..=599).contains(s)) else {
-                    return bad(text, "a status from 400 to 599 is expected");
-                };
-                self.reject_status = Some(status);
+                let has_three_digits = text.len() == 3 && text.bytes().all(|b| b.is_ascii_digit());
+                match text.parse() {
+                    Ok(status @ 400..=599) if has_three_digits => self.reject_status = Some(status),
+                    _ => return bad(text, "a status from 400 to 599 is expected"),
+                }
             }
             _ => return bad(&args.join(" "), "exactly one value is expected"),
         }
@@ -119,8 +118,12 @@ impl Level {
     fn limit(&mut self, args: &[&str]) -> Result<(), ConfError> {
         let bad = |value: &str, why: String| Err(ConfError::new("gabion_limit", value, why));
         let off = args.contains(&"off");
-        if off && (args.len() > 1 || self.names.is_some()) || !off && self.names == Some(Names::Off)
-        {
+        let is_mixed = if off {
+            args.len() > 1 || self.names.is_some()
+        } else {
+            self.names == Some(Names::Off)
+        };
+        if is_mixed {
             let why = "off cannot be combined with rule names at one level";
             return bad(&args.join(" "), why.into());
         }
@@ -188,8 +191,11 @@ fn families(earlier: Option<Families>, words: &[&str]) -> Result<Families, ConfE
     let known = ["x", "ietf", "retry_after", "name", "on", "off"];
     let mut sent = earlier.unwrap_or(Families::NONE);
     for word in words {
+        let is_family = sent.add(word);
+        if is_family {
+            continue;
+        }
         match *word {
-            word if sent.add(word) => {}
             "off" if words.len() == 1 => {}
             "on" if words.len() == 1 => sent = Families::ALL,
             "on" | "off" => {
@@ -197,8 +203,7 @@ fn families(earlier: Option<Families>, words: &[&str]) -> Result<Families, ConfE
                 return Err(ConfError::new("gabion_headers", *word, why));
             }
             _ => {
-                let near = nearest(word, known);
-                let near = near.map_or(String::new(), |n| format!("; did you mean {n}?"));
+                let near = did_you_mean(nearest(word, known));
                 let why = format!("it is not one of x, ietf, retry_after, name, on, off{near}");
                 return Err(ConfError::new("gabion_headers", *word, why));
             }

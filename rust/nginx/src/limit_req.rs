@@ -23,9 +23,8 @@ impl Rate {
             Some(requests) => (requests, 60),
             None => (text.strip_suffix("r/s").unwrap_or(text), 1),
         };
-        Some(Rate(
-            (positive(requests)?.saturating_mul(MILLI) / seconds).min(MAX_HITS_PER_SECOND * MILLI),
-        ))
+        let milli = positive(requests)?.saturating_mul(MILLI) / seconds;
+        Some(Rate(milli.min(MAX_HITS_PER_SECOND * MILLI)))
     }
 
     /// Caps a burst at the deepest bucket of this rate.
@@ -43,24 +42,30 @@ impl Rate {
 
 /// Parses the arguments of `gabion_limit_req`.
 pub(crate) fn parse_limit(args: &[&str]) -> Result<Limit, ConfError> {
-    let bad = |value: &str, why: &str| ConfError::new(Family::Req.directives()[0], value, why);
     let usage = "write zone=NAME [burst=N] [nodelay | delay=N]";
+    let not_a_number = "write a positive whole number, or leave the parameter out";
     let mut limit = Limit::default();
     for &word in args {
-        let why = "write a positive whole number, or leave the parameter out";
-        let number = |text| positive(text).ok_or_else(|| bad(word, why));
         match word.split_once('=') {
             Some(("zone", name)) => name.clone_into(&mut limit.zone),
-            Some(("burst", text)) => limit.size = number(text)?,
-            Some(("delay", text)) => limit.delay = number(text)?,
+            Some(("burst", text)) => {
+                limit.size = positive(text).ok_or_else(|| invalid(word, not_a_number))?
+            }
+            Some(("delay", text)) => {
+                limit.delay = positive(text).ok_or_else(|| invalid(word, not_a_number))?
+            }
             None if word == "nodelay" => limit.delay = u64::MAX,
-            _ => return Err(bad(word, usage)),
+            _ => return Err(invalid(word, usage)),
         }
     }
-    match limit.zone.is_empty() || args.len() > 3 {
-        true => Err(bad(&args.join(" "), usage)),
-        false => Ok(limit),
+    if limit.zone.is_empty() || args.len() > 3 {
+        return Err(invalid(&args.join(" "), usage));
     }
+    Ok(limit)
+}
+
+fn invalid(value: &str, why: &str) -> ConfError {
+    ConfError::new(Family::Req.limit_directive(), value, why)
 }
 
 /// A zone's bucket as one location uses it.
@@ -81,10 +86,8 @@ impl Bucket {
     /// Completes a limit from its zone, whose rule has this index.
     pub(crate) fn new(limit: &Limit, zones: &Zones, rule: u16) -> Option<Bucket> {
         let rate = zones.declared.get(&limit.zone)?.rate?;
-        let (burst, largest) = (
-            rate.cap(limit.size),
-            rate.cap(zones.used.get(&limit.zone)?.largest),
-        );
+        let burst = rate.cap(limit.size);
+        let largest = rate.cap(zones.used.get(&limit.zone)?.largest);
         let fill_s = (u64::from(burst + 1) * MILLI).div_ceil(rate.0);
         Some(Bucket {
             zone: limit.zone.clone(),
@@ -112,7 +115,10 @@ impl Bucket {
     /// How long until a request with this excess would fit the burst; `None` if it does.
     pub(crate) fn wait_ns(&self, excess: u64) -> Option<u64> {
         let over = excess.saturating_sub(u64::from(self.burst) * MILLI);
-        (over > 0).then(|| over.saturating_mul(SECOND_NS) / self.rate)
+        if over == 0 {
+            return None;
+        }
+        Some(over.saturating_mul(SECOND_NS) / self.rate)
     }
 
     /// How long an admitted request waits.

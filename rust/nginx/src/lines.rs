@@ -36,10 +36,12 @@ pub fn fields<'v>(values: impl IntoIterator<Item = (&'v str, &'v [u8])>) -> Stri
 pub(crate) fn shown_fields(values: &[(&str, &[u8])], formatter: &Formatter) -> String {
     let mut text = String::new();
     for &(name, value) in values {
-        text += &match masked_value(formatter, (name.as_bytes(), value)) {
-            _ if !formatter.shows_values() => fields([(name, formatter.value(value).as_bytes())]),
-            Some(masked) => fields([(name, masked.as_bytes())]),
-            None => fields([(name, value)]),
+        text += &if !formatter.shows_values() {
+            fields([(name, formatter.value(value).as_bytes())])
+        } else if let Some(masked) = masked_value(formatter, (name.as_bytes(), value)) {
+            fields([(name, masked.as_bytes())])
+        } else {
+            fields([(name, value)])
         };
     }
     text
@@ -80,9 +82,10 @@ impl fmt::Display for Line<'_> {
                 escaped.push_str("...");
                 break;
             }
-            match needs_escape(c) {
-                true => escaped.extend(c.escape_unicode()),
-                false => escaped.push(c),
+            if needs_escape(c) {
+                escaped.extend(c.escape_unicode());
+            } else {
+                escaped.push(c);
             }
         }
         write!(out, "gabion: {escaped} event={event}")

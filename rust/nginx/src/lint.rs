@@ -43,55 +43,71 @@ fn zone_of(directive: &Directive) -> Option<&str> {
     named.or(directive.words.get(1).map(String::as_str))
 }
 
+fn named<'d>(all: &[&'d Directive], name: &str) -> Vec<&'d Directive> {
+    all.iter()
+        .copied()
+        .filter(|directive| directive.words[0] == name)
+        .collect()
+}
+
+/// The zones that the directives of this name declare or use.
+fn zones<'d>(all: &[&'d Directive], name: &str) -> BTreeSet<&'d str> {
+    named(all, name).into_iter().filter_map(zone_of).collect()
+}
+
+fn lacks_prefix(directive: &Directive, name: &str, effect: &str) -> String {
+    let place = &directive.place;
+    format!("\"{name}\" at {place} lacks the gabion_ prefix, so {effect}")
+}
+
 /// Warnings about a family's directives and variable where they lack the `gabion_` prefix.
 pub(crate) fn missed_prefixes(
     outline: &[Directive],
     family: Family,
     gossips: bool,
 ) -> BTreeSet<String> {
-    let (all, mut warnings) = (flatten(outline), BTreeSet::new());
-    let named = |name: &'static str| all.iter().copied().filter(move |d| d.words[0] == name);
-    let zones = |name| BTreeSet::from_iter(named(name).filter_map(zone_of));
-    let (our_limit, our_zone) = (family.directives()[0], family.zone_directive());
-    let (their_limit, their_zone) = (family.name(), unprefixed(our_zone));
-    let (ours, theirs, used) = (zones(our_zone), zones(their_zone), zones(our_limit));
-    let mut warn = |directive: &Directive, name: &str, effect: &str| {
-        let place = &directive.place;
-        warnings.insert(format!(
-            "\"{name}\" at {place} lacks the gabion_ prefix, so {effect}"
-        ));
-    };
-    for directive in named(their_zone) {
+    let all = flatten(outline);
+    let our_limit = family.limit_directive();
+    let our_zone = family.zone_directive();
+    let their_limit = family.name();
+    let their_zone = unprefixed(our_zone);
+    let ours = zones(&all, our_zone);
+    let theirs = zones(&all, their_zone);
+    let used = zones(&all, our_limit);
+    let mut warnings = BTreeSet::new();
+    for directive in named(&all, their_zone) {
         let zone = zone_of(directive).unwrap_or_default();
         if used.contains(zone) && !ours.contains(zone) {
-            warn(directive, their_zone, &format!("{our_limit} cannot use it"));
+            let effect = format!("{our_limit} cannot use it");
+            warnings.insert(lacks_prefix(directive, their_zone, &effect));
         } else if gossips {
             let effect = "it is not shared; add the prefix, and local if that is intended";
-            warn(directive, their_zone, effect);
+            warnings.insert(lacks_prefix(directive, their_zone, effect));
         }
     }
-    for directive in named(their_limit) {
+    let their_limits = named(&all, their_limit);
+    for directive in &their_limits {
         if zone_of(directive).is_some_and(|zone| ours.contains(zone) && !theirs.contains(zone)) {
-            warn(
-                directive,
-                their_limit,
-                &format!("it cannot use a {our_zone}"),
-            );
+            let effect = format!("it cannot use a {our_zone}");
+            warnings.insert(lacks_prefix(directive, their_limit, &effect));
         }
     }
-    if named(their_limit).next().is_none() {
-        let status = format!("${their_limit}_status");
-        let reads = |word: &String| variables(word).iter().any(|v| *v == status[1..]);
-        for directive in all.iter().filter(|d| d.words.iter().any(reads)) {
-            warn(directive, &status, "it is always empty");
+    if their_limits.is_empty() {
+        let status = format!("{their_limit}_status");
+        for directive in &all {
+            if directive
+                .words
+                .iter()
+                .any(|word| variables(word).contains(&status))
+            {
+                let name = format!("${status}");
+                warnings.insert(lacks_prefix(directive, &name, "it is always empty"));
+            }
         }
     }
     unused_settings(outline, family, &BTreeMap::new(), &mut |directive| {
-        warn(
-            directive,
-            &directive.words[0],
-            &format!("it does not apply to {our_limit}"),
-        );
+        let effect = format!("it does not apply to {our_limit}");
+        warnings.insert(lacks_prefix(directive, &directive.words[0], &effect));
     });
     warnings
 }
@@ -108,20 +124,19 @@ fn unused_settings<'d>(
     above: &BTreeMap<&'d str, &'d Directive>,
     found: &mut dyn FnMut(&Directive),
 ) {
-    let (mut level, [limit, settings @ ..]) = (above.clone(), family.directives());
+    let [limit, settings @ ..] = family.directives();
+    let mut level = above.clone();
     let own = block.iter().filter(|d| d.words[0].contains(family.name()));
     level.extend(own.map(|directive| (&*directive.words[0], directive)));
     if level.contains_key(limit) && !level.contains_key(family.name()) {
         for name in settings {
-            let differs = |theirs: &&&Directive| {
-                level
-                    .get(name)
-                    .is_none_or(|ours| ours.words[1..] != theirs.words[1..])
+            let Some(theirs) = level.get(unprefixed(name)) else {
+                continue;
             };
-            level
-                .get(unprefixed(name))
-                .filter(differs)
-                .inspect(|theirs| found(theirs));
+            let ours = level.get(name);
+            if ours.is_none_or(|ours| ours.words[1..] != theirs.words[1..]) {
+                found(theirs);
+            }
         }
     }
     for directive in block.iter().filter(|d| !d.block.is_empty()) {
@@ -189,19 +204,18 @@ impl Definitions {
 /// The templates that a rule's keys come from.
 fn key_templates(catalog: &Catalog, rule: u16) -> impl Iterator<Item = &String> {
     let bound = &catalog.rules[usize::from(rule)];
-    let is_key = |name: &str| {
+    let attributes = catalog.sources.iter().filter(|source| {
         let mut parts = bound.rule.descriptors.iter();
-        parts.any(|part| *part.key == *name.as_bytes())
-    };
-    let attributes = catalog.sources.iter();
-    let attributes = attributes.filter(move |s| bound.bindings.is_empty() && is_key(&s.name));
+        bound.bindings.is_empty() && parts.any(|part| *part.key == *source.name.as_bytes())
+    });
     let bindings = bound.bindings.iter().map(|binding| &binding.template);
     bindings.chain(attributes.map(|source| &source.template))
 }
 
 /// A map's source counts unless it only chooses between other variables.
 fn map_inputs(source: &str, entries: &[Directive]) -> Vec<String> {
-    let (mut inputs, mut captures) = (Vec::new(), false);
+    let mut inputs = Vec::new();
+    let mut captures = false;
     for entry in entries {
         let [pattern, value] = &entry.words[..] else {
             continue;
@@ -230,11 +244,12 @@ pub(crate) fn unshareable_keys(
     for (bound, index) in catalog.rules.iter().zip(0..) {
         let keys = key_templates(catalog, index).flat_map(|template| variables(template));
         let inputs = definitions.inputs(keys.collect());
-        let is_apart =
-            settings.is_local(&bound.rule.name, bound.zone) || inputs.contains("hostname");
-        let found = PER_INSTANCE.iter().find(|name| inputs.contains(**name));
-        if let (Some(variable), false) = (found, is_apart) {
-            let (name, place) = (&bound.rule.name, bound.rule.place.as_ref());
+        if settings.is_local(&bound.rule.name, bound.zone) || inputs.contains("hostname") {
+            continue;
+        }
+        if let Some(variable) = PER_INSTANCE.iter().find(|name| inputs.contains(**name)) {
+            let name = &bound.rule.name;
+            let place = bound.rule.place.as_ref();
             let place = place.map_or(String::new(), |place| format!(" at {place}"));
             warnings.push(format!(
                 "the key of \"{name}\"{place} depends on ${variable}, which means nothing on \
@@ -247,26 +262,29 @@ pub(crate) fn unshareable_keys(
 
 /// Warnings about directives that ban a counter which clients share.
 pub(crate) fn shared_bans(catalog: &Catalog) -> Vec<String> {
-    let is_shared = |bound: &Bound| {
-        let mut inputs = bound.bindings.iter().flat_map(|b| variables(&b.template));
-        bound.fallback.is_some() || inputs.all(|name| shared_ban::is_of_resource(name.as_bytes()))
-    };
-    let banning = catalog.rules.iter().zip(0..).filter(|(bound, at)| {
-        !bound.bindings.is_empty() && catalog.table.extensions(*at).ban_seconds.is_some()
-    });
-    let shared = banning.map(|(bound, _)| bound).filter(|own| is_shared(own));
-    shared
-        .map(|bound| shared_ban::notice(&bound.rule).to_string())
-        .collect()
+    let mut warnings = Vec::new();
+    for (bound, at) in catalog.rules.iter().zip(0..) {
+        let bans = catalog.table.extensions(at).ban_seconds.is_some();
+        if bans && !bound.bindings.is_empty() && has_shared_counter(bound) {
+            warnings.push(shared_ban::notice(&bound.rule).to_string());
+        }
+    }
+    warnings
+}
+
+fn has_shared_counter(bound: &Bound) -> bool {
+    let mut inputs = bound.bindings.iter().flat_map(|b| variables(&b.template));
+    bound.fallback.is_some() || inputs.all(|name| shared_ban::is_of_resource(name.as_bytes()))
 }
 
 /// A warning if there is a `gabion_rules_file`, and no level applies any of its rules.
 pub(crate) fn unused_rules_file(settings: &Settings) -> Option<String> {
     let named = &settings.named;
     let mut rules = settings.file_rules.iter();
-    let is_used =
-        rules.any(|rule| named.domains.contains(&rule.domain) || named.rules.contains(&rule.name));
-    let first = settings.file_rules.first().filter(|_| !is_used)?;
+    if rules.any(|rule| named.domains.contains(&rule.domain) || named.rules.contains(&rule.name)) {
+        return None;
+    }
+    let first = settings.file_rules.first()?;
     let remedy = match first.matching {
         Matching::Request => format!("gabion_domain {}", first.domain),
         _ => format!("gabion_limit {}", first.name),

@@ -91,14 +91,24 @@ impl Mailbox {
 
     fn send_in(&self, slots: usize, request: &str, now_ns: u64, timeout_ns: u64) -> Option<Ticket> {
         let deadline_ns = (now_ns + timeout_ns) & !PHASE_BITS;
-        let mut free = self
-            .slots()
-            .take(slots)
-            .filter(|(_, state)| *state <= now_ns);
-        let (word, _) =
-            free.find(|(word, state)| self.0.cas(*word, *state, deadline_ns).is_ok())?;
-        let ticket = Ticket { word, deadline_ns };
-        (ticket.buffer().post(&self.0, request) && self.advance(ticket, SENT)).then_some(ticket)
+        let ticket = self.claim(slots, now_ns, deadline_ns)?;
+        if !ticket.buffer().post(&self.0, request) {
+            return None;
+        }
+        self.advance(ticket, SENT).then_some(ticket)
+    }
+
+    /// Takes one of the first `slots` slots that is free or has expired.
+    fn claim(&self, slots: usize, now_ns: u64, deadline_ns: u64) -> Option<Ticket> {
+        for (word, state) in self.slots().take(slots) {
+            if state > now_ns {
+                continue;
+            }
+            if self.0.cas(word, state, deadline_ns).is_ok() {
+                return Some(Ticket { word, deadline_ns });
+            }
+        }
+        None
     }
 
     /// Takes the request that expires first. No request is received twice.
@@ -115,16 +125,24 @@ impl Mailbox {
 
     /// Answers a request, unless its slot has gone to another.
     pub fn answer(&self, ticket: Ticket, response: &str) {
-        if self.is_in(ticket, RECEIVED) && ticket.buffer().post(&self.0, response) {
+        if !self.is_in(ticket, RECEIVED) {
+            return;
+        }
+        if ticket.buffer().post(&self.0, response) {
             self.advance(ticket, ANSWERED);
         }
     }
 
     /// Takes the response, if there is one yet, and frees the slot.
     pub fn collect(&self, ticket: Ticket) -> Option<String> {
-        let response = self.is_in(ticket, ANSWERED).then(|| self.read(ticket))??;
-        let freed = self.0.cas(ticket.word, ticket.deadline_ns | ANSWERED, 0);
-        freed.ok().map(|_| response)
+        if !self.is_in(ticket, ANSWERED) {
+            return None;
+        }
+        let response = self.read(ticket)?;
+        self.0
+            .cas(ticket.word, ticket.deadline_ns | ANSWERED, 0)
+            .ok()?;
+        Some(response)
     }
 }
 

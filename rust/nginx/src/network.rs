@@ -9,13 +9,11 @@ use arrayvec::ArrayString;
 pub(crate) fn of_ipv6(address: &[u8]) -> Option<ArrayString<32>> {
     let address: Ipv6Addr = std::str::from_utf8(address).ok()?.parse().ok()?;
     let mut text = ArrayString::new();
-    let written = match address.to_ipv4_mapped() {
-        Some(ipv4) => write!(text, "{ipv4}"),
-        None => write!(
-            text,
-            "{}/64",
-            Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)
-        ),
-    };
-    written.ok().map(|()| text)
+    if let Some(ipv4) = address.to_ipv4_mapped() {
+        write!(text, "{ipv4}").ok()?;
+    } else {
+        let network = Ipv6Addr::from_bits(address.to_bits() >> 64 << 64);
+        write!(text, "{network}/64").ok()?;
+    }
+    Some(text)
 }

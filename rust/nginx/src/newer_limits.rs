@@ -21,11 +21,14 @@ fn total_name(counter_name: u64) -> u64 {
 
 /// Call it when a configuration becomes active.
 pub(crate) fn publish(catalog: &Catalog, index: RuleIdx, keys: &DeniedKeys) {
-    own(catalog, index).inspect(|(name, limit)| keys.set_total(total_name(*name), *limit));
+    if let Some((name, limit)) = own(catalog, index) {
+        keys.set_total(total_name(name), limit);
+    }
 }
 
 /// The rule's limit in the newest configuration, if that differs from [`own`].
 pub(crate) fn newer(catalog: &Catalog, index: RuleIdx, keys: &DeniedKeys) -> Option<u64> {
     let (name, limit) = own(catalog, index)?;
-    Some(keys.total(total_name(name))).filter(|newer| ![0, limit].contains(newer))
+    let newest = keys.total(total_name(name));
+    (newest != 0 && newest != limit).then_some(newest)
 }

@@ -25,10 +25,10 @@ pub struct Names {
 impl Names {
     /// The identifiers of `rule`.
     pub fn of(rule: &Rule) -> Names {
-        let name = |switch: Option<&Switch>| switch.map(|switch| flag_name(&switch.flag.name));
+        let (limiter, _) = rule.order_names();
         Names {
-            limiter: rule.order_names().0,
-            flags: switches(rule).map(name),
+            limiter,
+            flags: switches(rule).map(|switch| Some(flag_name(&switch?.flag.name))),
         }
     }
 }
@@ -49,26 +49,31 @@ pub type NamedZone<M> = (Arc<Zone<M>>, Vec<Names>);
 /// every zone.
 // spec: ord-3, ord-4
 pub fn standing<M: Mem + Send + Sync + 'static>(zones: Vec<NamedZone<M>>) -> StandingOrders {
-    let eras = zones.iter().flat_map(|(zone, names)| {
-        let era = |(rule, names): (usize, &Names)| EraEntry {
-            limiter: names.limiter,
-            era: zone.era(rule),
-        };
-        names.iter().enumerate().map(era).collect::<Vec<_>>()
-    });
+    let mut eras = Vec::new();
+    for (zone, rules) in &zones {
+        for (rule, names) in rules.iter().enumerate() {
+            eras.push(EraEntry {
+                limiter: names.limiter,
+                era: zone.era(rule),
+            });
+        }
+    }
     // Zones do not store the versions of flags, so the driver starts without any. The zones keep
     // their last settings until a peer sends the current ones.
     let kept = Registers::new(eras, []);
     StandingOrders {
         kept,
         on_order: Some(Box::new(move |order| {
-            zones.iter().for_each(|zone| apply(zone, order));
+            for zone in &zones {
+                apply(zone, order);
+            }
         })),
     }
 }
 
 /// Applies a control command to one zone.
-pub(crate) fn apply<M: Mem>((zone, names): &NamedZone<M>, order: Order) {
+pub(crate) fn apply<M: Mem>(named: &NamedZone<M>, order: Order) {
+    let (zone, names) = named;
     for (rule, names) in names.iter().enumerate() {
         for (slot, flag) in names.flags.into_iter().enumerate() {
             // The reset generation is stored in the first slot only.
@@ -82,7 +87,8 @@ pub(crate) fn apply<M: Mem>((zone, names): &NamedZone<M>, order: Order) {
 
 /// Copies reset generations and flag settings from the previous configuration's zones.
 pub fn carry<M: Mem>(old: &[(&Zone<M>, &[Names])], new: (&Zone<M>, &[Names])) {
-    Saved::read(old).write(new.0, new.1);
+    let (zone, rules) = new;
+    Saved::read(old).write(zone, rules);
 }
 
 /// The reset generations and flag settings of a configuration, by name.
@@ -111,7 +117,12 @@ impl Saved {
     pub(crate) fn write<M: Mem>(&self, zone: &Zone<M>, rules: &[Names]) {
         for (rule, names) in rules.iter().enumerate() {
             for (slot, flag) in names.flags.into_iter().enumerate() {
-                let era = self.eras.get(&names.limiter).filter(|_| slot == 0);
+                // The reset generation is stored in the first slot only.
+                let era = if slot == 0 {
+                    self.eras.get(&names.limiter)
+                } else {
+                    None
+                };
                 let share = flag.and_then(|flag| *self.shares.get(&flag)?);
                 let orders = Orders::default().with_era(era.copied().unwrap_or(0));
                 zone.change_orders(rule, slot, flag, &|_| orders.with_share(share));

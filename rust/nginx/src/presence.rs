@@ -27,11 +27,10 @@ pub(crate) enum Role {
 /// Makes the files, once. For the master.
 pub(crate) fn open() -> io::Result<()> {
     if FILES.get().is_none() {
-        let make = |name| memfd_create(name, MemfdFlags::CLOEXEC);
         let files = [
-            make("gabion-running")?,
-            make("gabion-serving")?,
-            make("gabion-leading")?,
+            memfd_create("gabion-running", MemfdFlags::CLOEXEC)?,
+            memfd_create("gabion-serving", MemfdFlags::CLOEXEC)?,
+            memfd_create("gabion-leading", MemfdFlags::CLOEXEC)?,
         ];
         FILES.get_or_init(|| files);
     }
@@ -40,10 +39,10 @@ pub(crate) fn open() -> io::Result<()> {
 
 impl Role {
     fn lock(self, operation: FlockOperation) {
-        // A worker without its lock only makes others hand gossip over sooner or later.
-        let _ = FILES
-            .get()
-            .map(|all| fcntl_lock(&all[self as usize], operation));
+        if let Some(files) = FILES.get() {
+            // A worker without its lock only makes others hand gossip over sooner or later.
+            let _ = fcntl_lock(&files[self as usize], operation);
+        }
     }
 
     pub(crate) fn take(self) {

@@ -1,5 +1,7 @@
 //! The metrics of an nginx instance: the library's, plus delays and one family of release 0.1.
 
+use std::cmp::Ordering;
+
 use gabion::metrics::{label, Format, Scrape, OTHERS};
 use gabion::table::Mem;
 
@@ -30,42 +32,70 @@ impl<M: Mem> View<'_, M> {
     }
 }
 
-pub(crate) fn scrape<M: Mem>(member: &Member<'_, M>) -> Scrape {
-    let mut rows: Vec<([String; 2], [u64; STATS.len()], [u64; 2])> = Vec::new();
-    for (at, bound) in member.view.catalog.rules.iter().enumerate() {
-        let names = || [bound.rule.domain.clone(), bound.rule.name.clone()];
-        if at <= RULE_SERIES_MAX {
-            // The rules beyond the limit share a series with empty labels.
-            let names = (at < RULE_SERIES_MAX).then(names).unwrap_or_default();
-            rows.push((names, [0; STATS.len()], [0; 2]));
+/// The counts of one rule, or of all those beyond [`RULE_SERIES_MAX`], which have empty names.
+#[derive(Default)]
+struct Row {
+    domain: String,
+    rule: String,
+    /// In the order of [`STATS`].
+    results: [u64; STATS.len()],
+    /// In the order of [`DELAYS`].
+    delays: [u64; DELAYS.len()],
+}
+
+fn rows<M: Mem>(view: &View<'_, M>) -> Vec<Row> {
+    let mut rows = Vec::new();
+    for (at, bound) in view.catalog.rules.iter().enumerate() {
+        match at.cmp(&RULE_SERIES_MAX) {
+            Ordering::Less => rows.push(Row {
+                domain: bound.rule.domain.clone(),
+                rule: bound.rule.name.clone(),
+                ..Row::default()
+            }),
+            Ordering::Equal => rows.push(Row::default()),
+            Ordering::Greater => {}
         }
-        let (_, results, delays) = &mut rows[at.min(RULE_SERIES_MAX)];
-        let counts = member.view.results(bound).map(|(_, count)| count);
-        let counts = counts.into_iter().chain(member.view.delays(bound));
-        let sums = results.iter_mut().chain(delays);
-        sums.zip(counts).for_each(|(sum, count)| *sum += count);
+        let row = &mut rows[at.min(RULE_SERIES_MAX)];
+        for (sum, (_, count)) in row.results.iter_mut().zip(view.results(bound)) {
+            *sum += count;
+        }
+        for (sum, count) in row.delays.iter_mut().zip(view.delays(bound)) {
+            *sum += count;
+        }
     }
+    rows
+}
+
+fn label_or_others(name: &str) -> String {
+    if name.is_empty() {
+        OTHERS.to_owned()
+    } else {
+        label(name)
+    }
+}
+
+pub(crate) fn scrape<M: Mem>(member: &Member<'_, M>) -> Scrape {
+    let rows = rows(member.view);
     Scrape::of(member, RULE_SERIES_MAX, PEER_SERIES_MAX).with(move |page| {
         for (at, (name, help)) in DELAYS.into_iter().enumerate() {
-            let series = rows.iter().map(|([domain, rule], _, delays)| {
-                let label = |name: &str| {
-                    if name.is_empty() {
-                        OTHERS.to_owned()
-                    } else {
-                        label(name)
-                    }
-                };
-                (
-                    [("domain", label(domain)), ("rule", label(rule))],
-                    delays[at],
-                )
+            let series = rows.iter().map(|row| {
+                let labels = [
+                    ("domain", label_or_others(&row.domain)),
+                    ("rule", label_or_others(&row.rule)),
+                ];
+                (labels, row.delays[at])
             });
             page.counters(name, help, series)?;
         }
-        let series = rows.iter().flat_map(|([domain, rule], counts, _)| {
-            let labels =
-                |(_, result)| [("domain", &**domain), ("rule", &**rule), ("result", result)];
-            STATS.map(labels).into_iter().zip(*counts)
+        let series = rows.iter().flat_map(|row| {
+            let labels = STATS.map(|(_, result)| {
+                [
+                    ("domain", &*row.domain),
+                    ("rule", &*row.rule),
+                    ("result", result),
+                ]
+            });
+            labels.into_iter().zip(row.results)
         });
         page.counters("gabion_rule_requests", "Requests by result", series)
     })

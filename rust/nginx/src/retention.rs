@@ -45,10 +45,8 @@ impl Retention {
         let order_names = BTreeMap::from_iter(subs.map(|(sub, names)| (counter_name(sub), *names)));
         let sizes = BTreeMap::from_iter(old.zones.iter().map(|z| (&z.memory_name, z.bytes)));
         // The driver numbers the rules of all zones with 16 bits.
-        let (mut rules_left, mut next) = (
-            usize::from(u16::MAX) - catalog.rules.len(),
-            Retention::default(),
-        );
+        let mut rules_left = usize::from(u16::MAX) - catalog.rules.len();
+        let mut next = Retention::default();
         for (name, before) in self.candidates(old) {
             let mut specs = TableSpecs::default();
             let retained = before.retained.carry_over(
@@ -114,9 +112,9 @@ impl Retention {
 
     /// Descriptions of a zone's rules, whether it is hidden or not.
     pub(crate) fn names(&self, zone: &ZonePlan, catalog: &Catalog) -> Vec<String> {
-        match self.0.get(&zone.name).filter(|_| zone.is_hidden()) {
-            Some(removed) => removed.specs.names.clone(),
-            None => zone.names(catalog),
+        match self.0.get(&zone.name) {
+            Some(removed) if zone.is_hidden() => removed.specs.names.clone(),
+            _ => zone.names(catalog),
         }
     }
 }

@@ -4,6 +4,7 @@
 //! limiters need but this one does not are validated, then ignored with a notice. The files that
 //! directives name are read here.
 
+mod attributes;
 mod exact;
 mod kubernetes;
 mod values;
@@ -20,17 +21,15 @@ use gabion::files::{self, AdminToken};
 use gabion::internal::masking::Disclosure;
 use gabion::rule::attributes::Attributes;
 use gabion::rule::internal::queue::Queue;
-use gabion::rule::limits::MAX_FLAGS;
 use gabion::rule::policy::FlagSpec;
-use gabion::rule::{policy, KeyHasher, Place, Rule, Share};
+use gabion::rule::{policy, KeyHasher, Place, Rule};
 use gabion::sampling::text::Formatter;
 use gabion::settings::{Missing, Syntax, Tuning, SETTINGS};
 use gabion::wire::KeyRing;
 
-use crate::error::ConfError;
+use crate::error::{joined, ConfError};
 use crate::limits::{
-    BINDS_MAX, DESCRIPTOR_BYTES_DEFAULT, DESCRIPTOR_BYTES_MAX, KEY_BYTES_DEFAULT,
-    RULES_FILE_BYTES_MAX,
+    DESCRIPTOR_BYTES_DEFAULT, DESCRIPTOR_BYTES_MAX, KEY_BYTES_DEFAULT, RULES_FILE_BYTES_MAX,
 };
 use crate::words::RuleWords;
 
@@ -262,9 +261,12 @@ impl Settings {
                 | "gabion_flag"
                 | "gabion_bind"
         );
-        if !many && !self.seen.insert(name.to_owned()) {
-            let why = "it was given already; keep one of the two, which serves http and stream";
-            return Err(ConfError::new(name, args.join(" "), why));
+        if !many {
+            let is_first = self.seen.insert(name.to_owned());
+            if !is_first {
+                let why = "it was given already; keep one of the two, which serves http and stream";
+                return Err(ConfError::new(name, args.join(" "), why));
+            }
         }
         match name {
             "gabion_limit_zone" => self.zone(args),
@@ -281,72 +283,6 @@ impl Settings {
             _ if name.ends_with("_file") => self.file(name, one(name, args)?),
             _ => self.single(name, one(name, args)?),
         }
-    }
-
-    fn flag(&mut self, args: &[&str], place: Place) -> Result<(), ConfError> {
-        let bad = |why: String| ConfError::new("gabion_flag", args.join(" "), why);
-        let form = "write gabion_flag NAME default=on, default=off or default=25%, and by=KEY \
-                    for a share of that attribute's values";
-        let form = || bad(form.to_owned());
-        let (name, words) = args.split_first().ok_or_else(form)?;
-        let (mut default, mut by) = (None, None);
-        for word in words {
-            match word.split_once('=') {
-                Some(("default", text)) if default.is_none() => {
-                    default = Some(text.parse().map_err(|e| bad(format!("{e}")))?);
-                }
-                Some(("by", key)) if by.is_none() && !key.is_empty() => by = Some(key.to_owned()),
-                _ => return Err(form()),
-            }
-        }
-        if name.contains('=') || name.is_empty() {
-            return Err(form());
-        }
-        let flag = FlagSpec {
-            name: (*name).to_owned(),
-            default: default.unwrap_or(Share::ON),
-            by,
-            place: Some(place),
-        };
-        self.declare(flag).map_err(bad)
-    }
-
-    fn bind_key(&mut self, args: &[&str], place: Place) -> Result<(), ConfError> {
-        let bad = |why: String| Err(ConfError::new("gabion_bind", args.join(" "), why));
-        let [key, template] = args else {
-            return bad(
-                "write gabion_bind KEY $variable, or a text with variables in quotes".into(),
-            );
-        };
-        if key.is_empty() || key.contains('$') {
-            return bad("the attribute's name comes first: gabion_bind KEY $variable".into());
-        }
-        if self.binds.iter().any(|bind| bind.key == *key) {
-            return bad(format!("\"{key}\" is bound already; keep one of the two"));
-        }
-        if self.binds.len() >= BINDS_MAX {
-            return bad(format!("more than {BINDS_MAX} attributes"));
-        }
-        self.binds.push(Bind {
-            key: (*key).to_owned(),
-            template: (*template).to_owned(),
-            place,
-        });
-        Ok(())
-    }
-
-    fn declare(&mut self, flag: FlagSpec) -> Result<(), String> {
-        let name = &flag.name;
-        if self.flags.iter().any(|other| other.name == *name) {
-            return Err(format!(
-                "the flag \"{name}\" is declared already; keep one of the two"
-            ));
-        }
-        if self.flags.len() >= MAX_FLAGS {
-            return Err(format!("more than {MAX_FLAGS} flags"));
-        }
-        self.flags.push(flag);
-        Ok(())
     }
 
     fn add_peers(&mut self, args: &[&str]) -> Result<(), ConfError> {
@@ -409,29 +345,32 @@ impl Settings {
                     "expected a file such as /var/lib/gabion/state, or off".into()
                 ));
             }
-            "gabion_state_file" => self.state_path = (path != "off").then(|| path.into()),
+            "gabion_state_file" if path == "off" => self.state_path = None,
+            "gabion_state_file" => self.state_path = Some(path.into()),
             "gabion_admin_token_file" => {
                 self.admin_token = Some(files::admin_token(path).map_err(bad)?);
             }
             "gabion_peers_file" => self.peers_file = Some(PathBuf::from(path)),
-            _ => {
-                let text = files::text(path, RULES_FILE_BYTES_MAX).map_err(bad)?;
-                let read = policy::parse_file(path, &text).map_err(|errors| {
-                    let lines: Vec<String> = errors.iter().map(ToString::to_string).collect();
-                    bad(lines.join("; "))
-                })?;
-                self.notices
-                    .extend(read.notices.iter().map(ToString::to_string));
-                let warnings = read.notices.iter().filter(|notice| notice.is_warning());
-                self.warnings.extend(warnings.map(ToString::to_string));
-                for flag in read.flags {
-                    self.declare(flag).map_err(bad)?;
-                }
-                let of_directives = std::mem::replace(&mut self.attributes, read.attributes);
-                self.attributes.add_extensions(&of_directives);
-                self.file_rules = read.rules;
+            _ => self.read_rules_file(path).map_err(bad)?,
+        }
+        Ok(())
+    }
+
+    fn read_rules_file(&mut self, path: &str) -> Result<(), String> {
+        let text = files::text(path, RULES_FILE_BYTES_MAX)?;
+        let read = policy::parse_file(path, &text).map_err(|errors| joined(errors.iter()))?;
+        for notice in &read.notices {
+            self.notices.push(notice.to_string());
+            if notice.is_warning() {
+                self.warnings.insert(notice.to_string());
             }
         }
+        for flag in read.flags {
+            self.declare(flag)?;
+        }
+        let of_directives = std::mem::replace(&mut self.attributes, read.attributes);
+        self.attributes.add_extensions(&of_directives);
+        self.file_rules = read.rules;
         Ok(())
     }
 
@@ -445,8 +384,8 @@ impl Settings {
                 None => return Err(ConfError::new(name, text, "write masked, shown or hashed")),
             },
             "gabion_state_interval" => {
-                let bad = |_| ConfError::new(name, text, "expected a time from 100ms to 24h");
-                let interval_ns = duration(name, text, StateFile::INTERVALS_NS).map_err(bad)?;
+                let interval_ns = duration(name, text, StateFile::INTERVALS_NS)
+                    .map_err(|_| ConfError::new(name, text, "expected a time from 100ms to 24h"))?;
                 self.state_interval_ns = Some(interval_ns);
             }
             "gabion_storage_max_descriptor_count" => {
@@ -476,9 +415,13 @@ impl Settings {
     /// Applies a setting that nginx shares with gabiond.
     fn tune(&mut self, name: &str, text: &str) -> Result<(), ConfError> {
         let path = name.trim_start_matches("gabion_").replacen('_', ".", 1);
-        let setting = SETTINGS.iter().find(|setting| setting.path == path);
-        let unknown = || ConfError::new(name, text, "this version has no such directive");
-        let setting = setting.ok_or_else(unknown)?;
+        let Some(setting) = SETTINGS.iter().find(|setting| setting.path == path) else {
+            return Err(ConfError::new(
+                name,
+                text,
+                "this version has no such directive",
+            ));
+        };
         let mut to = Tuning {
             tunables: self.tunables.clone(),
             error_budget_ppm: self.error_budget_ppm,
@@ -492,11 +435,13 @@ impl Settings {
                 Syntax::Duration => duration,
             };
             let notice = setting.apply(parse(name, text, setting.range.clone())?, &mut to);
-            self.notices
-                .extend(notice.map(|notice| format!("\"{name}\" is {notice}")));
+            if let Some(notice) = notice {
+                self.notices.push(format!("\"{name}\" is {notice}"));
+            }
         }
         to.tunables.max_cells = to.max_cells.unwrap_or(to.tunables.max_cells);
-        (self.tunables, self.error_budget_ppm) = (to.tunables, to.error_budget_ppm);
+        self.tunables = to.tunables;
+        self.error_budget_ppm = to.error_budget_ppm;
         self.kubernetes.peers_max = to.peers_max;
         Ok(())
     }
@@ -560,8 +505,8 @@ impl Settings {
 
     /// Whether anything reads the keys that are denied, or the totals that are kept with them.
     pub(crate) fn lists_denials(&self, rules: &gabion::rule::RuleTable) -> bool {
-        let has_queue = |rule| Queue::of(rules.extensions(rule)).is_some();
-        let has_queues = (0..=u16::MAX).take(rules.rules().len()).any(has_queue);
+        let mut indices = (0..=u16::MAX).take(rules.rules().len());
+        let has_queues = indices.any(|rule| Queue::of(rules.extensions(rule)).is_some());
         self.serves_admin || self.bind.is_some() || rules.any_bans() || has_queues
     }
 
@@ -586,8 +531,13 @@ impl Settings {
 
 /// The key hasher shared with the cluster; `None` without gossip or a configured secret.
 pub fn shared_hasher(settings: &Settings) -> Option<KeyHasher> {
-    let is_shared = settings.key_secret.is_some() || settings.bind.is_some();
-    is_shared.then(|| gabion::cluster::hasher(&settings.cluster(), settings.key_secret))
+    if settings.key_secret.is_none() && settings.bind.is_none() {
+        return None;
+    }
+    Some(gabion::cluster::hasher(
+        &settings.cluster(),
+        settings.key_secret,
+    ))
 }
 
 #[cfg(test)]

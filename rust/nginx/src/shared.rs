@@ -32,7 +32,12 @@ impl Shared {
 
     /// The memory needed. Most of it is never touched.
     pub fn bytes(admin: bool) -> usize {
-        HEADER_BYTES + Latency::BYTES + usize::from(admin) * (Mailbox::BYTES + KeySketches::BYTES)
+        let of_admin = if admin {
+            Mailbox::BYTES + KeySketches::BYTES
+        } else {
+            0
+        };
+        HEADER_BYTES + Latency::BYTES + of_admin
     }
 
     /// Opens zeroed or existing memory. `slice` maps a first word and a count of words.
@@ -48,9 +53,14 @@ impl Shared {
             end += bytes / 8;
             slice(end - bytes / 8, bytes / 8)
         };
-        let (header, latency) = (next(HEADER_BYTES)?, next(Latency::BYTES)?);
-        let mailbox = admin.then(|| next(Mailbox::BYTES)).transpose()?;
-        let keys = admin.then(|| next(KeySketches::BYTES)).transpose()?;
+        let header = next(HEADER_BYTES)?;
+        let latency = next(Latency::BYTES)?;
+        let mut mailbox = None;
+        let mut keys = None;
+        if admin {
+            mailbox = Some(next(Mailbox::BYTES)?);
+            keys = Some(next(KeySketches::BYTES)?);
+        }
         let _ = header.cas(STARTED_NS, 0, monotonic_ns()); // fails after a reload
         Ok(Self {
             header,
@@ -76,7 +86,8 @@ impl Shared {
     }
 
     pub(crate) fn reloads(&self) -> ReloadRecord {
-        let (done, refused) = (self.header.load(RELOADS), self.header.load(REFUSALS));
+        let done = self.header.load(RELOADS);
+        let refused = self.header.load(REFUSALS);
         let failed = self.header.load(LAST_REFUSED) != 0;
         ReloadRecord {
             done,

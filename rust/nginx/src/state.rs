@@ -58,6 +58,7 @@ pub(crate) fn persistence<M: Mem + Send + Sync + 'static>(
         (None, Some(in_memory)) => in_memory.clone(),
         (None, None) => return Ok(None),
     };
-    (persistence.secret, persistence.standalone) = (secret, standalone);
+    persistence.secret = secret;
+    persistence.standalone = standalone;
     Ok(Some(persistence))
 }

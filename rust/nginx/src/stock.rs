@@ -9,7 +9,7 @@ use gabion::rule::internal::queue::{self, Queue};
 use gabion::rule::policy::yaml::nearest;
 use gabion::rule::{Extensions, Place};
 
-use crate::error::ConfError;
+use crate::error::{did_you_mean, ConfError};
 use crate::level::{severity, Severity};
 use crate::limit_req::{self, Rate};
 use crate::limits::{ZONE_BYTES_MAX, ZONE_BYTES_MIN};
@@ -32,11 +32,23 @@ impl Family {
 
     /// The module's name, which is also the domain of the zones' rules.
     pub(crate) const fn name(self) -> &'static str {
-        ["limit_req", "limit_conn"][self as usize]
+        match self {
+            Family::Req => "limit_req",
+            Family::Conn => "limit_conn",
+        }
     }
 
     pub(crate) const fn zone_directive(self) -> &'static str {
-        ["gabion_limit_req_zone", "gabion_limit_conn_zone"][self as usize]
+        match self {
+            Family::Req => "gabion_limit_req_zone",
+            Family::Conn => "gabion_limit_conn_zone",
+        }
+    }
+
+    /// The directive that applies a zone.
+    pub(crate) const fn limit_directive(self) -> &'static str {
+        let [limit, ..] = self.directives();
+        limit
     }
 
     /// The directives of any level: the limit, its log level, its dry run and its status.
@@ -59,8 +71,9 @@ impl Family {
 
     /// The family of a directive.
     pub(crate) fn of(name: &str) -> Option<Family> {
-        let has = |own: &Family| own.zone_directive() == name || own.directives().contains(&name);
-        Family::ALL.into_iter().find(has)
+        Family::ALL
+            .into_iter()
+            .find(|own| own.zone_directive() == name || own.directives().contains(&name))
     }
 }
 
@@ -75,6 +88,76 @@ pub(crate) struct Zone {
     place: Place,
     /// The name of its rule, once that is added: its own, unless another rule or zone has that.
     pub(crate) rule: Option<String>,
+}
+
+impl Zone {
+    /// Parses the arguments of [`Zones::declare`], and returns the zone with its name.
+    fn parse<'a>(
+        family: Family,
+        args: &[&'a str],
+        place: Place,
+    ) -> Result<(&'a str, Zone), ConfError> {
+        let directive = family.zone_directive();
+        let needs_rate = family == Family::Req;
+        let usage = match family {
+            Family::Req => {
+                "write KEY zone=NAME:SIZE rate=RATE [sync | local] [exact] [ban=TIME [ban_after=N]]"
+            }
+            Family::Conn => "write KEY zone=NAME:SIZE [sync | local] [exact]",
+        };
+        let Some((key, options)) = args.split_first() else {
+            return Err(ConfError::new(directive, "", usage));
+        };
+        let mut zone = None;
+        let mut rate = None;
+        let mut scope = None;
+        let mut extensions = Extensions::default();
+        for &word in options {
+            let bad = |why: &str| ConfError::new(directive, word, why);
+            match word.split_once('=') {
+                Some(("zone", text)) if zone.is_none() => {
+                    let why = "write zone=NAME:SIZE in k or m, at least 32k, as in zone=api:10m";
+                    zone = Some(parse_zone(text).ok_or_else(|| bad(why))?);
+                }
+                Some(("rate", text)) if needs_rate && rate.is_none() => {
+                    let why = "write a positive whole number of r/s or r/m, such as rate=30r/m";
+                    rate = Some(Rate::parse(text).ok_or_else(|| bad(why))?);
+                }
+                None if matches!(word, "sync" | "local") && scope.is_none() => scope = Some(word),
+                None if word == "exact" && !extensions.exact => extensions.exact = true,
+                Some((key @ ("ban" | "ban_after"), text)) if needs_rate => {
+                    let set = extensions.set(key, text);
+                    set.map_err(|error| bad(&error.to_string()))?;
+                }
+                _ => return Err(bad(usage)),
+            }
+        }
+        let (name, size) = match zone {
+            Some(zone) if rate.is_some() == needs_rate => zone,
+            _ => return Err(ConfError::new(directive, args.join(" "), usage)),
+        };
+        let zone = Zone {
+            key: (*key).to_owned(),
+            size,
+            rate,
+            is_local: scope == Some("local"),
+            extensions,
+            place,
+            rule: None,
+        };
+        Ok((name, zone))
+    }
+
+    /// Refuses options that contradict each other.
+    fn check(&self) -> Result<(), &'static str> {
+        if self.extensions.ban_after.is_some() && self.extensions.ban_seconds.is_none() {
+            return Err("ban_after needs the length of the ban; add ban=TIME");
+        }
+        if self.is_local && self.extensions.exact {
+            return Err("it is local, so there are no members to share its limit; remove exact");
+        }
+        Ok(())
+    }
 }
 
 /// How levels use a zone.
@@ -96,77 +179,24 @@ pub(crate) struct Zones {
 
 impl Zones {
     pub(crate) fn new(family: Family) -> Self {
-        let (declared, used) = Default::default();
         Zones {
             family,
-            declared,
-            used,
+            declared: BTreeMap::new(),
+            used: BTreeMap::new(),
         }
     }
 
     /// Parses `KEY zone=NAME:SIZE [rate=RATE] [sync | local] [exact] [ban=TIME [ban_after=N]]`.
     pub(crate) fn declare(&mut self, args: &[&str], place: Place) -> Result<(), ConfError> {
-        let bad = |value: &str, why: &str| ConfError::new(self.family.zone_directive(), value, why);
-        let needs_rate = self.family == Family::Req;
-        let (rate, ban) = match needs_rate {
-            true => (" rate=RATE", " [ban=TIME [ban_after=N]]"),
-            false => ("", ""),
-        };
-        let syntax = format!("write KEY zone=NAME:SIZE{rate} [sync | local] [exact]{ban}");
-        let usage = |value: &str| bad(value, &syntax);
-        let (key, options) = args.split_first().ok_or_else(|| usage(""))?;
-        let (mut zone, mut rate, mut scope, mut extensions) =
-            (None, None, None, Extensions::default());
-        for &word in options {
-            match word.split_once('=') {
-                Some(("zone", text)) if zone.is_none() => {
-                    let why = "write zone=NAME:SIZE in k or m, at least 32k, as in zone=api:10m";
-                    zone = Some(parse_zone(text).ok_or_else(|| bad(word, why))?);
-                }
-                Some(("rate", text)) if needs_rate && rate.is_none() => {
-                    let why = "write a positive whole number of r/s or r/m, such as rate=30r/m";
-                    rate = Some(Rate::parse(text).ok_or_else(|| bad(word, why))?);
-                }
-                None if matches!(word, "sync" | "local") && scope.is_none() => scope = Some(word),
-                None if word == "exact" && !extensions.exact => extensions.exact = true,
-                Some((key @ ("ban" | "ban_after"), text)) if needs_rate => {
-                    let set = extensions.set(key, text);
-                    set.map_err(|error| bad(word, &error.to_string()))?;
-                }
-                _ => return Err(usage(word)),
-            }
+        let directive = self.family.zone_directive();
+        let (name, zone) = Zone::parse(self.family, args, place)?;
+        zone.check()
+            .map_err(|why| ConfError::new(directive, name, why))?;
+        if let Some(Zone { key, .. }) = self.declared.insert(name.to_owned(), zone) {
+            let why = format!("it is already bound to key \"{key}\"; rename one zone");
+            return Err(ConfError::new(directive, name, why));
         }
-        let zone = zone.filter(|_| rate.is_some() == needs_rate);
-        let (name, size) = zone.ok_or_else(|| usage(&args.join(" ")))?;
-        let is_local = scope == Some("local");
-        if extensions.ban_after.is_some() && extensions.ban_seconds.is_none() {
-            return Err(bad(
-                name,
-                "ban_after needs the length of the ban; add ban=TIME",
-            ));
-        } else if is_local && extensions.exact {
-            let why = "it is local, so there are no members to share its limit; remove exact";
-            return Err(bad(name, why));
-        }
-        let (key, rule) = ((*key).to_owned(), None);
-        match self.declared.insert(
-            name.to_owned(),
-            Zone {
-                key,
-                size,
-                rate,
-                is_local,
-                extensions,
-                place,
-                rule,
-            },
-        ) {
-            Some(Zone { key, .. }) => Err(bad(
-                name,
-                &format!("it is already bound to key \"{key}\"; rename one zone"),
-            )),
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     pub(crate) fn note_use(&mut self, limit: Limit, place: Place) {
@@ -197,18 +227,17 @@ impl Zones {
     }
 
     fn check_declared(&self) -> Result<(), ConfError> {
-        let (family, mut used) = (self.family, self.used.iter());
-        if let Some((name, Use { first, .. })) =
-            used.find(|used| !self.declared.contains_key(used.0))
-        {
-            let near = nearest(name, self.names());
-            let near = near.map_or(String::new(), |near| format!("; did you mean {near}?"));
+        for (name, Use { first, .. }) in &self.used {
+            if self.declared.contains_key(name) {
+                continue;
+            }
+            let near = did_you_mean(nearest(name, self.names()));
             let why = format!(
                 "unknown zone at {first}; declare it with {}{near}",
-                family.zone_directive()
+                self.family.zone_directive()
             );
             return Err(ConfError::new(
-                family.directives()[0],
+                self.family.limit_directive(),
                 format!("zone={name}"),
                 why,
             ));
@@ -228,23 +257,23 @@ impl Zones {
                 .filter(|name| self.declared.contains_key(*name))
                 .cloned(),
         );
-        for (name, zone) in self
-            .declared
-            .iter_mut()
-            .filter(|(_, zone)| zone.rule.is_none())
-        {
-            let own = match taken.contains(name) {
-                true => format!("{domain}:{name}"),
-                false => name.clone(),
+        for (name, zone) in &mut self.declared {
+            if zone.rule.is_some() {
+                continue;
+            }
+            let own = if taken.contains(name) {
+                format!("{domain}:{name}")
+            } else {
+                name.clone()
             };
-            let [smallest, largest] = self
-                .used
-                .get(name)
-                .map_or([0; 2], |used| [used.smallest, used.largest]);
+            let used = self.used.get(name);
+            let smallest = used.map_or(0, |used| used.smallest);
+            let largest = used.map_or(0, |used| used.largest);
             let mut words = vec!["name".to_owned(), "$key".to_owned()];
             match zone.rate {
                 Some(rate) => {
-                    (settings.sharing.least_bursts).insert(own.clone(), rate.cap(smallest) + 1);
+                    let depth = rate.cap(smallest) + 1;
+                    settings.sharing.least_bursts.insert(own.clone(), depth);
                     words.extend(rate.options(largest));
                 }
                 None => words.push(format!("concurrency={}", largest.max(1))),
@@ -253,10 +282,10 @@ impl Zones {
                 settings.sharing.local_zones.insert(own.clone());
             }
             let mut extensions = zone.extensions.clone();
-            if let Some(queue) = self.used.get(name).and_then(|used| used.queue) {
+            if let Some(queue) = used.and_then(|used| used.queue) {
                 queue.add_to(&mut extensions);
             }
-            (settings.attributes).set_extensions(domain, &own, extensions);
+            settings.attributes.set_extensions(domain, &own, extensions);
             // Zone names and keys allow more than the native syntax, so they are set afterwards.
             let words = Vec::from_iter(words.iter().map(String::as_str));
             let mut rule = rule_words(&words, zone.place.clone())?;
@@ -268,11 +297,14 @@ impl Zones {
             settings.rules.push(rule);
             settings.named.rules.insert(own.clone());
             // The keys of connections are in the memory for slots.
-            let bytes = OVERHEAD + zone.rate.map_or(MIN_SIZE, |_| zone.size);
-            settings.zones.push(ZoneWords {
-                name: zone.rule.insert(own).clone(),
-                bytes,
-            });
+            let bytes = OVERHEAD
+                + if zone.rate.is_some() {
+                    zone.size
+                } else {
+                    MIN_SIZE
+                };
+            zone.rule = Some(own.clone());
+            settings.zones.push(ZoneWords { name: own, bytes });
             settings.sharing.derived += 1;
         }
         Ok(())
@@ -327,14 +359,12 @@ pub(crate) struct Limit {
 impl Limit {
     /// Parses `ZONE NUMBER [queue=N [queue_timeout=TIME]]`.
     fn of_connections(args: &[&str]) -> Result<Limit, ConfError> {
-        let bad = |value: &str, why: &str| ConfError::new(Family::Conn.directives()[0], value, why);
-        let usage = || {
-            let why = "write the zone's name and a number of connections from 1 to 65535, then \
-                       optionally queue=N and queue_timeout=TIME";
-            bad(&args.join(" "), why)
-        };
+        let directive = Family::Conn.limit_directive();
+        let all = args.join(" ");
+        let usage = "write the zone's name and a number of connections from 1 to 65535, then \
+                     optionally queue=N and queue_timeout=TIME";
         let [zone, size, options @ ..] = args else {
-            return Err(usage());
+            return Err(ConfError::new(directive, all, usage));
         };
         let size = positive(size).filter(|size| *size <= 65_535);
         let mut extensions = Extensions::default();
@@ -343,16 +373,19 @@ impl Limit {
             match word.split_once('=') {
                 Some((key @ ("queue" | "queue_timeout"), text)) if !seen.contains(&key) => {
                     seen.push(key);
-                    (extensions.set(key, text)).map_err(|error| bad(word, &error.to_string()))?;
+                    if let Err(error) = extensions.set(key, text) {
+                        return Err(ConfError::new(directive, *word, error.to_string()));
+                    }
                 }
-                _ => return Err(usage()),
+                _ => return Err(ConfError::new(directive, all, usage)),
             }
         }
-        queue::check_timeout(&extensions)
-            .map_err(|error| bad(&args.join(" "), &error.to_string()))?;
+        if let Err(error) = queue::check_timeout(&extensions) {
+            return Err(ConfError::new(directive, all, error.to_string()));
+        }
         Ok(Limit {
             zone: (*zone).to_owned(),
-            size: size.ok_or_else(usage)?,
+            size: size.ok_or_else(|| ConfError::new(directive, all, usage))?,
             delay: 0,
             queue: Queue::of(&extensions),
         })
@@ -378,7 +411,7 @@ impl Level {
     ) -> Result<(), ConfError> {
         let bad = |why: &str| ConfError::new(name, args.join(" "), why);
         let value = args.join(" ").to_ascii_lowercase();
-        let is_duplicate = match name.trim_start_matches(family.directives()[0]) {
+        let is_duplicate = match name.trim_start_matches(family.limit_directive()) {
             "" => {
                 let limit = match family {
                     Family::Req => limit_req::parse_limit(args)?,
@@ -399,10 +432,10 @@ impl Level {
             _ if value == "on" || value == "off" => self.dry_run.replace(value == "on").is_some(),
             _ => return Err(bad("write on or off")),
         };
-        match is_duplicate {
-            true => Err(bad("it is duplicate at this level; keep one of the two")),
-            false => Ok(()),
+        if is_duplicate {
+            return Err(bad("it is duplicate at this level; keep one of the two"));
         }
+        Ok(())
     }
 
     pub(crate) fn inherit(&mut self, above: &Level) {

@@ -80,10 +80,11 @@ mod asking {
         /// As [`Site::read_as`], with the peers' keys. Blocks while they are asked.
         pub(crate) fn read_surveyed(&self, request: &Request, reader: Reader) -> Response {
             let question = admin::question(&self.member(&self.view()), request);
-            let mailbox = self.mailbox().filter(|_| self.settings.bind.is_some());
-            let survey = match mailbox.zip(question) {
-                Some((mailbox, question)) => ask(mailbox, question),
-                None => Some(Survey::default()),
+            let survey = match (self.mailbox(), question) {
+                (Some(mailbox), Some(question)) if self.settings.bind.is_some() => {
+                    ask(mailbox, question)
+                }
+                _ => Some(Survey::default()),
             };
             let view = self.view();
             let member = self.member(&view);

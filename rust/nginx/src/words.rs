@@ -10,7 +10,7 @@ use gabion::rule::options::{directive_options, Draft};
 use gabion::rule::policy::yaml::nearest;
 use gabion::rule::{DescriptorSpec, Place, RuleSpec};
 
-use crate::error::ConfError;
+use crate::error::{joined, ConfError};
 use crate::limits::BINDINGS_MAX;
 
 pub(crate) mod template;
@@ -92,18 +92,14 @@ pub(crate) fn read_rule(
     place: Place,
     attributes: &mut Attributes,
 ) -> Result<RuleWords, ConfError> {
-    let bad = |value: &str, why: String| ConfError::new(DIRECTIVE, value, why);
     let Some((name, rest)) = args.split_first() else {
-        return Err(bad(
-            "",
-            "a name and what to count by are missing; write \
-             gabion_limit_rule NAME $binary_remote_addr rate=10r/s"
-                .into(),
-        ));
+        let why = "a name and what to count by are missing; write \
+                   gabion_limit_rule NAME $binary_remote_addr rate=10r/s";
+        return Err(invalid("", why));
     };
     if name.contains(['=', ':', '$']) {
         let why = "the first word is the rule's name, of letters, digits, - and _";
-        return Err(bad(name, why.into()));
+        return Err(invalid(name, why));
     }
     let mut words = RuleWords {
         bare: true,
@@ -119,7 +115,7 @@ pub(crate) fn read_rule(
                     "the key \"{}\" is bound twice; rename one of them",
                     binding.key
                 );
-                return Err(bad(word, why));
+                return Err(invalid(word, why));
             }
             words.bindings.push(binding);
         } else if *word == "dry_run" {
@@ -127,10 +123,7 @@ pub(crate) fn read_rule(
         } else if *word == "overdraft" {
             set(&mut words, &mut given, "overdraft", "on", word)?;
         } else if *word == "nodelay" {
-            return Err(bad(
-                word,
-                "remove it: a rule delays only with delay=".into(),
-            ));
+            return Err(invalid(word, "remove it: a rule delays only with delay="));
         } else if *word == "last" {
             words.spec.last = true;
             words.bare = false;
@@ -139,16 +132,20 @@ pub(crate) fn read_rule(
         } else {
             let why = "it is neither a binding ($var, name:$var, name:\"text-$var\") nor a \
                        setting (rate=10r/s); see the directive's reference";
-            return Err(bad(word, why.into()));
+            return Err(invalid(word, why));
         }
     }
     if words.bindings.len() > BINDINGS_MAX {
         let why = format!("more than {BINDINGS_MAX} bindings; join some in one template");
-        return Err(bad(name, why));
+        return Err(invalid(name, why));
     }
     words.spec.descriptors = words.bindings.iter().map(descriptor).collect();
-    words.spec = with_options(words.spec, &given, attributes).map_err(|why| bad(name, why))?;
+    words.spec = with_options(words.spec, &given, attributes).map_err(|why| invalid(name, why))?;
     Ok(words)
+}
+
+fn invalid(word: &str, why: impl Into<String>) -> ConfError {
+    ConfError::new(DIRECTIVE, word, why)
 }
 
 /// Applies the rule options in `given`. Those that a [`RuleSpec`] cannot hold are validated here.
@@ -167,9 +164,7 @@ fn with_options(
     let spec = draft.spec.clone();
     if draft.is_extended() && !spec.descriptors.is_empty() {
         draft.spec.domain.get_or_insert(DOMAIN_DEFAULT.to_owned());
-        let (rule, _) = draft
-            .build()
-            .map_err(|errors| Vec::from_iter(errors.iter().map(ToString::to_string)).join("; "))?;
+        let (rule, _) = draft.build().map_err(|errors| joined(errors.iter()))?;
         attributes.set_extensions(&rule.domain, &rule.name, draft.extensions);
     }
     Ok(spec)
@@ -185,7 +180,7 @@ fn descriptor(binding: &Binding) -> DescriptorSpec {
 
 /// Parses `$var`, `${var}`, `name:$var` or `name:"template"`; `None` if the word is not a binding.
 fn binding(word: &str) -> Result<Option<Binding>, ConfError> {
-    let bad = |why: &str| Err(ConfError::new(DIRECTIVE, word, why));
+    let bad = |why: &str| Err(invalid(word, why));
     if let Some(variable) = word.strip_prefix('$') {
         let braces = variable.strip_prefix('{').and_then(|v| v.strip_suffix('}'));
         let name = braces.unwrap_or(variable);
@@ -268,31 +263,33 @@ fn set<'w>(
             };
             let near = near.map_or(String::new(), |n| format!("; did you mean {n}=?"));
             let why = format!("\"{setting}\" is not a rule option{near}");
-            return Err(ConfError::new(DIRECTIVE, word, why));
+            return Err(invalid(word, why));
         }
     }
     if let Some(first) = given.insert(setting, value) {
         let why = format!("{setting} is {first} already; keep one of them");
-        return Err(ConfError::new(DIRECTIVE, word, why));
+        return Err(invalid(word, why));
     }
     if value.is_empty() {
         let why = format!("the value is missing; write {setting}=VALUE or leave it out");
-        return Err(ConfError::new(DIRECTIVE, word, why));
+        return Err(invalid(word, why));
     }
     let condition = matches!(setting, "except_if" | "only_if");
     if condition && !value.contains('$') {
         let why = format!("a condition is a variable; write {setting}=$name");
-        return Err(ConfError::new(DIRECTIVE, word, why));
+        return Err(invalid(word, why));
     }
     if setting == "fallback" && value.contains('$') {
         let why = "it must be a constant, without variables; a map can choose between values";
-        return Err(ConfError::new(DIRECTIVE, word, why));
+        return Err(invalid(word, why));
     }
     let defines_limit = !condition && !FILE_RULE_SETTINGS.contains(&setting);
-    words.bare &= !defines_limit;
+    if defines_limit {
+        words.bare = false;
+    }
     if words.if_flag.is_some() && words.unless_flag.is_some() {
         let why = "a rule can have only one flag: keep if_flag= or unless_flag=";
-        return Err(ConfError::new(DIRECTIVE, word, why));
+        return Err(invalid(word, why));
     }
     Ok(())
 }

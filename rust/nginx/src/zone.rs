@@ -22,7 +22,7 @@ mod state;
 mod waits;
 
 pub use layout::Layout;
-use layout::ORDER_WORDS;
+use layout::{DRY_RUN_DELAYS, ORDER_WORDS};
 pub use state::annex_bytes;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"gabionzn");
@@ -64,7 +64,9 @@ const AT_CAUSES: usize = 24; // to 43
 pub(crate) const AT_SAVED_REQUESTS: usize = 44;
 pub(crate) const AT_STATE_STATUS: usize = 45; // to 59
 /// Requests allowed, denied and without a rule, on a cache line that decisions do not read.
-const AT_REQUESTS: usize = 60; // to 62
+const AT_ALLOWED: usize = 60;
+const AT_DENIED: usize = 61;
+const AT_UNMATCHED: usize = 62;
 
 /// The number of flags that one rule can use: its own, and that of its `charge`.
 pub const FLAGS_OF_RULE: usize = 2;
@@ -199,10 +201,9 @@ impl<M: Mem> Zone<M> {
         zone.store(AT_INCARNATION, kept.incarnation);
         zone.store(AT_NODE, kept.node);
         zone.set_offset(kept.offset_ns);
-        let secret = u128::from_be_bytes(kept.secret).to_be_bytes();
-        let (a, b) = secret.split_at(8);
-        zone.store(AT_SECRET, from_big_endian(a));
-        zone.store(AT_SECRET + 1, from_big_endian(b));
+        let (high, low) = kept.secret.split_at(8);
+        zone.store(AT_SECRET, from_big_endian(high));
+        zone.store(AT_SECRET + 1, from_big_endian(low));
         zone.store(AT_SESSION, u64::from(kept.session));
         zone.store(AT_MAGIC, MAGIC); // last, so that a partly initialised zone is rejected
         zone
@@ -249,12 +250,13 @@ impl<M: Mem> Zone<M> {
 
     /// Reads the member's identity and clock offset.
     pub fn kept(&self) -> Kept {
-        let (a, b) = (self.head.load(AT_SECRET), self.head.load(AT_SECRET + 1));
+        let high = u128::from(self.head.load(AT_SECRET));
+        let low = u128::from(self.head.load(AT_SECRET + 1));
         Kept {
             incarnation: self.head.load(AT_INCARNATION),
             node: self.head.load(AT_NODE),
             offset_ns: self.offset_ns(),
-            secret: (u128::from(a) << 64 | u128::from(b)).to_be_bytes(),
+            secret: (high << 64 | low).to_be_bytes(),
             session: u32::try_from(self.head.load(AT_SESSION)).unwrap_or(u32::MAX),
         }
     }
@@ -448,13 +450,21 @@ impl<M: Mem> Zone<M> {
     /// Counts a request.
     #[inline]
     pub fn note_request(&self, denied: bool, matched: bool) {
-        let offset = if matched { usize::from(denied) } else { 2 };
-        self.head.fetch_add(AT_REQUESTS + offset, 1);
+        let at = if !matched {
+            AT_UNMATCHED
+        } else if denied {
+            AT_DENIED
+        } else {
+            AT_ALLOWED
+        };
+        self.head.fetch_add(at, 1);
     }
 
     /// Adds this zone's requests and causes to `tally`. A request is counted in one zone only.
     pub fn add_to(&self, tally: &Tally) {
-        let [allowed, denied, unmatched] = [0, 1, 2].map(|at| self.head.load(AT_REQUESTS + at));
+        let allowed = self.head.load(AT_ALLOWED);
+        let denied = self.head.load(AT_DENIED);
+        let unmatched = self.head.load(AT_UNMATCHED);
         tally.allowed.add(allowed + unmatched);
         tally.denied.add(denied);
         tally.unmatched.add(unmatched);
@@ -475,9 +485,10 @@ impl<M: Mem> Zone<M> {
     pub fn take_evictions(&self, now_mono_ns: u64) -> Option<[u64; 3]> {
         let due_ns = self.head.load(AT_NEXT_REPORT);
         let next_ns = now_mono_ns + LOG_EVERY_S * 1_000_000_000;
-        if now_mono_ns < due_ns || self.head.cas(AT_NEXT_REPORT, due_ns, next_ns).is_err() {
+        if now_mono_ns < due_ns {
             return None;
         }
+        self.head.cas(AT_NEXT_REPORT, due_ns, next_ns).ok()?;
         let stats = self.table.stats();
         let totals = [
             stats.evicted_rows,
@@ -502,8 +513,11 @@ impl<M: Mem> Zone<M> {
     /// Returns a function that adds to a rule's counters in a worker's slot.
     #[inline(always)]
     pub fn counters(&self, slot: usize, rule: usize) -> Option<impl Fn(Counter, u64) + '_> {
+        if rule >= self.layout.rules {
+            return None;
+        }
         let line = self.layout.stats(slot & (self.layout.slots - 1), rule);
-        (rule < self.layout.rules).then_some(
+        Some(
             #[inline(always)]
             move |counter, n| {
                 self.head.fetch_add(line + counter as usize, n);
@@ -514,14 +528,17 @@ impl<M: Mem> Zone<M> {
     /// Counts a request that a rule delayed, or would have in a dry run.
     pub fn note_delay(&self, rule: usize, dry_run: bool) {
         if let Some(at) = self.layout.delays(rule) {
-            self.head.fetch_add(at + usize::from(dry_run), 1);
+            let at = if dry_run { at + DRY_RUN_DELAYS } else { at };
+            self.head.fetch_add(at, 1);
         }
     }
 
     /// The requests that a rule delayed, and those it would have in a dry run.
     pub fn delays(&self, rule: usize) -> [u64; 2] {
-        let at = self.layout.delays(rule);
-        [0, 1].map(|dry_run| at.map_or(0, |at| self.head.load(at + dry_run)))
+        match self.layout.delays(rule) {
+            Some(at) => [self.head.load(at), self.head.load(at + DRY_RUN_DELAYS)],
+            None => [0, 0],
+        }
     }
 
     /// A rule's counts over all workers.
@@ -538,13 +555,12 @@ impl<M: Mem> Zone<M> {
     }
 
     fn sum(&self, rule: usize, word: usize) -> u64 {
-        let at = |slot| self.layout.stats(slot, rule) + word;
-        match rule < self.layout.rules {
-            true => (0..self.layout.slots)
-                .map(|slot| self.head.load(at(slot)))
-                .sum(),
-            false => 0,
+        if rule >= self.layout.rules {
+            return 0;
         }
+        (0..self.layout.slots)
+            .map(|slot| self.head.load(self.layout.stats(slot, rule) + word))
+            .sum()
     }
 
     /// The table's own counters.

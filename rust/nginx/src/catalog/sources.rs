@@ -6,9 +6,10 @@ use gabion::rule::internal::lists::list_of;
 use gabion::rule::policy::yaml::nearest;
 use gabion::rule::{Matching, RuleTable};
 
-use crate::error::ConfError;
+use crate::error::{did_you_mean, ConfError};
 use crate::limits::BINDS_MAX;
 use crate::settings::Settings;
+use crate::words::template::is_in_name;
 
 /// Where one attribute comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,12 +53,10 @@ pub(super) fn resolve(
         || requests.any(|r| named.rules.contains(&r.name))
         || derived.any(|attribute| list_of(attribute).is_some());
     let names = table.sources();
-    let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
     for bind in &settings.binds {
         if names.find(bind.key.as_bytes()).is_none() {
             let known: Vec<String> = names.iter().map(text).collect();
-            let near = nearest(&bind.key, known.iter().map(String::as_str));
-            let near = near.map_or(String::new(), |n| format!("; did you mean {n}?"));
+            let near = did_you_mean(nearest(&bind.key, known.iter().map(String::as_str)));
             notices.push(format!(
                 "\"gabion_bind\" value \"{}\": no rule asks for this attribute{near} (at {})",
                 bind.key, bind.place
@@ -77,11 +76,15 @@ pub(super) fn resolve(
         .collect()
 }
 
+fn text(name: &[u8]) -> String {
+    String::from_utf8_lossy(name).into_owned()
+}
+
 fn source(name: &str, settings: &Settings) -> Result<SourceText, ConfError> {
     let bound = settings.binds.iter().find(|bind| bind.key == name);
     let is_own = name == REMOTE_ADDRESS && settings.defines_remote_address;
     let default = DEFAULTS.iter().find(|(key, _)| *key == name && !is_own);
-    let is_variable = name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
+    let is_variable = name.chars().all(is_in_name);
     let template = match (bound, default) {
         (Some(bind), _) => bind.template.clone(),
         (None, Some((_, template))) => (*template).to_owned(),

@@ -20,6 +20,21 @@ pub(crate) struct Delay {
     pub(crate) rule: RuleIdx,
 }
 
+impl Delay {
+    /// `None` for no time at all.
+    #[inline(always)]
+    pub(super) fn enforced(ms: u64, rule: RuleIdx) -> Option<Delay> {
+        if ms == 0 {
+            return None;
+        }
+        Some(Delay {
+            is_enforced: true,
+            ms,
+            rule,
+        })
+    }
+}
+
 /// The result of a location's `gabion_limit_req` directives.
 pub(crate) struct Limited<'b> {
     pub(crate) answer: Answer,
@@ -33,24 +48,18 @@ impl<'b> Limited<'b> {
     #[inline(always)]
     pub(crate) fn admitted(bucket: &'b Bucket, reading: Reading) -> Self {
         let excess = bucket.excess(&Verdict::allowed(reading));
-        let (ms, rule, denied_for_ns) = (bucket.delay_ms(excess), bucket.rule, None);
+        let ms = bucket.delay_ms(excess);
+        let shown = Shown {
+            reading,
+            denied_for_ns: None,
+        };
         Limited {
             answer: Answer {
                 status: Status::Passed,
-                shown: Some((
-                    rule,
-                    Shown {
-                        reading,
-                        denied_for_ns,
-                    },
-                )),
+                shown: Some((bucket.rule, shown)),
                 in_headers: true,
             },
-            delay: (ms > 0).then_some(Delay {
-                is_enforced: true,
-                ms,
-                rule,
-            }),
+            delay: Delay::enforced(ms, bucket.rule),
             cause: (ms > 0).then_some((bucket, excess)),
         }
     }
@@ -62,7 +71,9 @@ impl<'b> Limited<'b> {
             answer.status = Status::RejectedDryRun;
         }
         // nginx logs the first zone that rejects, or else the last one with the longest delay.
-        let (mut delay, mut cause, mut rest) = (None::<Delay>, None, buckets.iter());
+        let mut delay: Option<Delay> = None;
+        let mut cause = None;
+        let mut rest = buckets.iter();
         for finding in summary.findings() {
             let bucket = rest.find(|bucket| bucket.rule == finding.check.rule)?;
             let excess = bucket.excess(&finding.charge.verdict);
@@ -102,7 +113,8 @@ impl<H: Host> Evaluator<'_, H> {
         counted: &[RuleIdx],
         scratch: &mut Scratch,
     ) -> Option<Limited<'b>> {
-        let (batch, is_first) = (&mut scratch.batch, self.host.is_first_evaluation());
+        let batch = &mut scratch.batch;
+        let is_first = self.host.is_first_evaluation();
         let start = self.start_sample();
         batch.checks.clear();
         for bucket in buckets {
@@ -125,19 +137,26 @@ impl<H: Host> Evaluator<'_, H> {
         } else {
             Counter::Denied
         };
-        let (matched, now_ns) = (!batch.checks.is_empty(), self.now_ns(batch));
-        if exact.is_some_and(|stage| !self.host.begin(stage, batch, self, now_ns)) {
-            return None;
+        let matched = !batch.checks.is_empty();
+        let now_ns = self.now_ns(batch);
+        if let Some(stage) = exact {
+            if !self.host.begin(stage, batch, self, now_ns) {
+                return None;
+            }
         }
         let summary = batch.decide(self, now_ns, |finding, denied| {
             self.record(finding, denied, denial)
         });
         self.finish_sample(start, &summary);
         let rejected = summary.denied && !dry_run;
-        if let Some(zone) = self.first_zone().filter(|_| is_first || rejected) {
-            zone.note_request(rejected, matched);
+        if is_first || rejected {
+            self.note_request(rejected, matched);
         }
-        let limited = Limited::new(buckets, dry_run, &summary).filter(|_| matched);
+        let limited = if matched {
+            Limited::new(buckets, dry_run, &summary)
+        } else {
+            None
+        };
         if let Some(stage) = exact {
             let decided = Decided::of(&summary, now_ns);
             self.host.conclude(stage, batch, self, decided);
@@ -166,24 +185,22 @@ impl<H: Host> Evaluator<'_, H> {
 
     /// The longest delay among the rules that [`Evaluator::evaluate`] has just decided.
     pub(crate) fn delay(&self, scratch: &Scratch) -> Option<Delay> {
-        let delay = |finding: Finding<'_>| {
-            let Check {
-                rule,
-                zone,
-                index,
-                mode,
-                ..
-            } = *finding.check;
-            let undelayed = self.table().extensions(rule).delay?;
-            let sub = &self.catalog.zones[usize::from(zone)].subs[usize::from(index)];
-            let ms = finding.delay_ns(&sub.plan, undelayed) / 1_000_000;
-            let is_enforced = mode == Mode::Enforce;
-            (ms > 0).then_some(Delay {
-                is_enforced,
-                ms,
-                rule,
-            })
-        };
-        scratch.batch.findings().filter_map(delay).max()
+        let findings = scratch.batch.findings();
+        findings.filter_map(|finding| self.delay_of(finding)).max()
+    }
+
+    fn delay_of(&self, finding: Finding<'_>) -> Option<Delay> {
+        let check = finding.check;
+        let undelayed = self.table().extensions(check.rule).delay?;
+        let sub = &self.catalog.zones[usize::from(check.zone)].subs[usize::from(check.index)];
+        let ms = finding.delay_ns(&sub.plan, undelayed) / 1_000_000;
+        if ms == 0 {
+            return None;
+        }
+        Some(Delay {
+            is_enforced: check.mode == Mode::Enforce,
+            ms,
+            rule: check.rule,
+        })
     }
 }

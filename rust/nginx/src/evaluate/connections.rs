@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 
 use gabion::pipeline::internal::lifecycle::{self, Decided};
-use gabion::pipeline::{Batch, Check, Cost, Finding, Store};
+use gabion::pipeline::{Batch, Check, Cost, Store};
 use gabion::rule::internal::queue::Queue;
 use gabion::rule::{Applies, Counted, Key, Mode, RuleIdx, ValueHasher};
 use gabion::stats::{Counter, Said};
@@ -35,7 +35,8 @@ impl Cap {
             limit: None,
             counted: Counted::Now,
         };
-        let (bound, table) = (&catalog.rules[usize::from(rule)], &catalog.table);
+        let bound = &catalog.rules[usize::from(rule)];
+        let table = &catalog.table;
         let location = (bound.zone.try_into().ok()?, bound.index);
         let check = Check::new(applies, location, Mode::Enforce, Cost::ONE);
         Some(Cap {
@@ -49,39 +50,48 @@ impl Cap {
 }
 
 /// An evaluator whose queues are those of a level's caps.
-struct Capped<'c, 'e, H>(&'c Evaluator<'e, H>, &'c [Cap]);
+struct Capped<'c, 'e, H> {
+    evaluator: &'c Evaluator<'e, H>,
+    caps: &'c [Cap],
+}
 
 impl<H: Host> Store for Capped<'_, '_, H> {
     type Mem = RawMem;
 
     fn counters(&self, zone: u16) -> Option<&Table<RawMem>> {
-        self.0.counters(zone)
+        self.evaluator.counters(zone)
     }
 
     fn legacy_key(&self, check: &Check) -> Option<Key> {
-        self.0.legacy_key(check)
+        self.evaluator.legacy_key(check)
     }
 
     fn slots(&self) -> Option<&dyn Slots> {
-        self.0.slots()
+        self.evaluator.slots()
     }
 
     fn is_shared(&self, check: &Check) -> bool {
-        self.0.is_shared(check)
+        self.evaluator.is_shared(check)
     }
 }
 
 impl<H: Host> lifecycle::Host for Capped<'_, '_, H> {
     fn catalog(&self) -> &impl lifecycle::Catalog {
-        self.0
+        self.evaluator
     }
 
     fn queue(&self, check: &Check) -> Option<Queue> {
-        self.1.iter().find(|cap| cap.rule == check.rule)?.queue
+        self.caps.iter().find(|cap| cap.rule == check.rule)?.queue
     }
 
     fn newer_limit(&self, check: &Check) -> Option<u64> {
-        self.0.newer_limit(check)
+        self.evaluator.newer_limit(check)
+    }
+}
+
+fn set_trial(batch: &mut Batch, is_trial: bool) {
+    for check in &mut batch.checks {
+        check.is_trial = is_trial;
     }
 }
 
@@ -92,10 +102,12 @@ impl<H: Host> Evaluator<'_, H> {
     pub(crate) fn limit_conn(
         &self,
         caps: &[Cap],
-        (dry_run, may_wait): (bool, bool),
+        dry_run: bool,
+        may_wait: bool,
         scratch: &mut Scratch,
     ) -> Option<Answer> {
-        let (batch, is_first) = (&mut scratch.batch, self.host.is_first_evaluation());
+        let batch = &mut scratch.batch;
+        let is_first = self.host.is_first_evaluation();
         batch.checks.clear();
         for cap in caps {
             match self.host.value(Variable::Binding(cap.rule, 0)) {
@@ -105,22 +117,39 @@ impl<H: Host> Evaluator<'_, H> {
                 None => self.count_outcome(cap.rule, Counter::Unreadable),
             }
         }
-        let (mut answer, matched) = (Answer::PASSED, !batch.checks.is_empty());
-        let count = |check: &Check, counter, n| {
+        if batch.checks.is_empty() {
+            if is_first {
+                self.note_request(false, false);
+            }
+            return None;
+        }
+        let has_slots = if may_wait || self.host.is_resumed() {
+            false
+        } else {
+            self.take_if_free(batch)
+        };
+        let answer = if has_slots {
+            Answer::PASSED
+        } else {
+            self.limit_conn_slowly(caps, dry_run, scratch)?
+        };
+        let rejected = answer.status == Status::Rejected;
+        if is_first || rejected {
+            self.note_request(rejected, true);
+        }
+        Some(answer)
+    }
+
+    /// The short path: takes all slots if each has room, and returns whether it has.
+    #[inline(always)]
+    fn take_if_free(&self, batch: &mut Batch) -> bool {
+        batch.take_if_free(self, |check: &Check, counter, n| {
             let zone = self.zone(check.zone);
             if let Some(add) = zone.and_then(|zone| zone.counters(self.worker, check.index.into()))
             {
                 add(counter, n);
             }
-        };
-        if matched && (may_wait || self.host.is_resumed() || !batch.take_if_free(self, count)) {
-            answer = self.limit_conn_slowly(caps, dry_run, scratch)?;
-        }
-        let rejected = answer.status == Status::Rejected;
-        if let Some(zone) = self.first_zone().filter(|_| is_first || rejected) {
-            zone.note_request(rejected, matched);
-        }
-        matched.then_some(answer)
+        })
     }
 
     /// nginx reports the first zone that is full. A dry run that it would reject holds no slot.
@@ -131,54 +160,60 @@ impl<H: Host> Evaluator<'_, H> {
         dry_run: bool,
         scratch: &mut Scratch,
     ) -> Option<Answer> {
-        let (now_ns, batch) = (self.now_ns(&scratch.batch), &mut scratch.batch);
-        let host = &Capped(self, caps);
+        let batch = &mut scratch.batch;
+        let now_ns = self.now_ns(batch);
+        let capped = Capped {
+            evaluator: self,
+            caps,
+        };
         if dry_run {
-            self.rehearse(batch, host);
-        }
-        let status = if dry_run && batch.preview(self, now_ns).denied {
-            for slot in batch.slots.drain(..) {
-                self.slots().inspect(|table| table.release(slot));
-            }
-            batch
-                .findings()
-                .for_each(|found| self.record(found, true, Counter::WouldDeny));
-            Status::RejectedDryRun
-        } else if !dry_run && !self.host.begin(Stage::LimitConn, batch, host, now_ns) {
+            self.rehearse(batch, &capped);
+        } else if !self.host.begin(Stage::LimitConn, batch, &capped, now_ns) {
             return None;
+        }
+        if dry_run && batch.preview(self, now_ns).denied {
+            self.record_would_deny(batch);
         } else {
             let summary = batch.decide(self, now_ns, |found, denied| {
                 self.record(found, denied, Counter::Denied)
             });
             let decided = Decided::of(&summary, now_ns);
             self.host.conclude(Stage::LimitConn, batch, self, decided);
-            if dry_run {
+        }
+        set_trial(batch, dry_run);
+        let Some(full) = batch.findings().find(|found| found.said() == Said::Denied) else {
+            return Some(Answer::PASSED);
+        };
+        self.record_denial(full);
+        Some(Answer {
+            status: if dry_run {
                 Status::RejectedDryRun
             } else {
                 Status::Rejected
-            }
-        };
-        batch
-            .checks
-            .iter_mut()
-            .for_each(|check| check.is_trial = dry_run);
-        let full = batch.findings().find(|found| found.said() == Said::Denied);
-        full.and_then(|found| self.record_denial(found));
-        let rejection = |found: Finding<'_>| Answer {
-            status,
-            shown: Some((found.check.rule, found.shown())),
+            },
+            shown: Some((full.check.rule, full.shown())),
             in_headers: false,
-        };
-        Some(full.map_or(Answer::PASSED, rejection))
+        })
+    }
+
+    /// Counts a dry run that would have been rejected, and frees its slots.
+    fn record_would_deny(&self, batch: &mut Batch) {
+        for slot in batch.slots.drain(..) {
+            if let Some(table) = self.slots() {
+                table.release(slot);
+            }
+        }
+        for found in batch.findings() {
+            self.record(found, true, Counter::WouldDeny);
+        }
     }
 
     /// Lets the connections of a dry run pass that would have waited in a queue.
-    fn rehearse(&self, batch: &mut Batch, host: &Capped<'_, '_, H>) {
-        let set_trial = |batch: &mut Batch, is_trial| {
-            (batch.checks.iter_mut()).for_each(|check| check.is_trial = is_trial);
-        };
+    fn rehearse(&self, batch: &mut Batch, capped: &Capped<'_, '_, H>) {
         set_trial(batch, true);
-        lifecycle::rehearse(batch, host).inspect(|queued| self.host.note_queued(*queued));
+        if let Some(queued) = lifecycle::rehearse(batch, capped) {
+            self.host.note_queued(queued);
+        }
         set_trial(batch, false);
     }
 

@@ -27,21 +27,25 @@ pub(crate) struct Shortcuts(RefCell<BTreeMap<Selection, Shortcut>>);
 
 impl Shortcuts {
     pub(crate) fn get(&self, catalog: &Catalog, rules: Selection) -> Shortcut {
-        let add = |prepared: Prepared, &(rule, limit): &(RuleIdx, Option<u32>)| {
-            let bound = &catalog.rules[usize::from(rule)];
-            if catalog.table.extensions(rule).delay.is_some() {
-                return None;
-            }
-            let location = (bound.zone.try_into().ok()?, bound.index);
-            prepared.with_any_key(&catalog.table, rule, location, limit)
-        };
         let mut known = self.0.borrow_mut();
-        let shortcut = known.entry(rules).or_insert_with_key(|rules| {
-            let prepared = rules.iter().try_fold(Prepared::default(), add)?;
-            Some(Rc::new(RefCell::new(prepared)))
-        });
+        let shortcut = known
+            .entry(rules)
+            .or_insert_with_key(|rules| prepare(catalog, rules));
         shortcut.clone()
     }
+}
+
+fn prepare(catalog: &Catalog, rules: &Selection) -> Shortcut {
+    let mut prepared = Prepared::default();
+    for &(rule, limit) in rules {
+        let bound = &catalog.rules[usize::from(rule)];
+        if catalog.table.extensions(rule).delay.is_some() {
+            return None;
+        }
+        let location = (bound.zone.try_into().ok()?, bound.index);
+        prepared = prepared.with_any_key(&catalog.table, rule, location, limit)?;
+    }
+    Some(Rc::new(RefCell::new(prepared)))
 }
 
 /// What is known before a prepared decision.
@@ -117,7 +121,10 @@ impl<H: Host> Evaluator<'_, H> {
         prepared: &mut Prepared,
         begun: &mut Begun,
     ) -> Option<Reading> {
-        let (check, hasher) = prepared.only().filter(|_| begun.start.is_none())?;
+        if begun.start.is_some() {
+            return None;
+        }
+        let (check, hasher) = prepared.only()?;
         let (zone, totals) = self.zone_and_totals(check.zone)?;
         let key = self.key_of_value(zone, check, hasher, &mut self.bytes_max())?;
         let now_ns = self.zone_time_ns(zone);

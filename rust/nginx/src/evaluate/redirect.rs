@@ -70,7 +70,7 @@ impl Scratch {
         let findings = self.batch.findings();
         self.outcomes
             .extend(findings.map(|finding| (finding.check.rule, finding.counter())));
-        self.outcomes.sort_unstable_by_key(|outcome| outcome.0);
+        self.outcomes.sort_unstable_by_key(|(rule, _)| *rule);
         (&self.wide, &self.outcomes)
     }
 }
@@ -98,27 +98,35 @@ impl Evaluation<'_> {
 
     /// The evaluations in which a rule applied, or else this one.
     pub(super) fn reported(&self) -> impl Iterator<Item = &Self> {
-        let applied = |e: &&Self| e.answer.status != Status::Exempted;
-        iter::once(self).chain(self.history().skip(1).filter(applied))
+        let earlier = self.history().skip(1);
+        iter::once(self).chain(earlier.filter(|each| each.answer.status != Status::Exempted))
+    }
+
+    /// What happened to a rule here, unless the short path decided it.
+    fn outcome(&self, rule: RuleIdx) -> Option<Counter> {
+        let at = self
+            .outcomes
+            .binary_search_by_key(&rule, |(rule, _)| *rule)
+            .ok()?;
+        let (_, outcome) = self.outcomes[at];
+        Some(outcome)
     }
 
     /// Whether a rule had such an outcome here or in an earlier location.
     fn any(&self, rule: RuleIdx, test: impl Fn(Counter) -> bool) -> bool {
         self.history().any(|each| {
-            let at = (each.outcomes).binary_search_by_key(&rule, |outcome| outcome.0);
-            at.is_ok_and(|at| test(each.outcomes[at].1))
-                || each.counted.contains(&rule) && test(Counter::Allowed)
+            each.outcome(rule).is_some_and(&test)
+                || (each.counted.contains(&rule) && test(Counter::Allowed))
         })
     }
 
     /// Whether a rule has charged the request here that `target` would not get from the same
     /// directive.
     fn has_charged_instead(&self, own: &Origins, target: &Origins, rules: &RuleTable) -> bool {
-        let mut charged_by = self.charged_by;
         let mut counted = self.counted.iter().filter_map(|at| rules.rule(*at));
-        charged_by.limit |= counted.any(|rule| rule.mode == Mode::Enforce);
-        charged_by.limit && !own.shares(target, Directive::Limit)
-            || charged_by.domain && !own.shares(target, Directive::Domain)
+        let by_limit = self.charged_by.limit || counted.any(|rule| rule.mode == Mode::Enforce);
+        (by_limit && !own.shares(target, Directive::Limit))
+            || (self.charged_by.domain && !own.shares(target, Directive::Domain))
     }
 
     fn remove_settled(&self, rules: &RuleTable, scratch: &mut Scratch) {
@@ -153,8 +161,10 @@ impl<'r> State<'r> {
 
     /// Whether each of `rules` has decided the request already.
     pub(crate) fn has_met(&self, rules: &[RuleIdx]) -> bool {
-        let is_met = |rule| (self.evaluations_of_rules()).any(|each| each.any(rule, has_decided));
-        rules.iter().copied().all(is_met)
+        rules.iter().all(|rule| {
+            self.evaluations_of_rules()
+                .any(|each| each.any(*rule, has_decided))
+        })
     }
 
     /// The earlier locations that have charged the request under their own rules, in place of those
@@ -213,16 +223,17 @@ impl<'r> State<'r> {
     /// The limit that a rule's figures may have saturated.
     #[inline]
     pub(crate) fn full_limit(&self, rule: RuleIdx, shown: &Shown) -> u64 {
-        let wide = || {
-            let all = Stage::ALL.iter().filter_map(|stage| self.latest(*stage));
-            let mut checks = all.flat_map(Evaluation::history).flat_map(|each| each.wide);
-            checks.find(|check| check.rule == rule)?.full_limit()
-        };
-        let limit = shown.reading.limit;
-        (limit == u32::MAX)
-            .then(wide)
-            .flatten()
-            .unwrap_or(limit.into())
+        match shown.reading.limit {
+            u32::MAX => self.wide_limit(rule).unwrap_or(u32::MAX.into()),
+            limit => limit.into(),
+        }
+    }
+
+    /// The limit of a rule, if it exceeds 32 bits.
+    fn wide_limit(&self, rule: RuleIdx) -> Option<u64> {
+        let all = Stage::ALL.iter().filter_map(|stage| self.latest(*stage));
+        let mut checks = all.flat_map(Evaluation::history).flat_map(|each| each.wide);
+        checks.find(|check| check.rule == rule)?.full_limit()
     }
 
     /// Removes the rules whose earlier outcome still holds after a redirect. The target may

@@ -19,7 +19,11 @@ impl<H: Host> Evaluator<'_, H> {
     /// The time at which this decision starts, if it is sampled.
     #[inline(always)]
     pub(super) fn start_sample(&self) -> Option<Instant> {
-        is_due(self.samples?.every).then(Instant::now)
+        if is_due(self.samples?.every) {
+            Some(Instant::now())
+        } else {
+            None
+        }
     }
 
     /// Records a sampled decision, and every key that is over its limit.
@@ -32,34 +36,53 @@ impl<H: Host> Evaluator<'_, H> {
 
     #[cold]
     fn sample(&self, start: Option<Instant>, summary: Summary<'_>) {
-        if let Some((samples, start)) = self.samples.zip(start) {
+        if let (Some(samples), Some(start)) = (self.samples, start) {
             samples.latency.record(start.elapsed());
         }
         for finding in summary.findings() {
-            let (check, over) = (finding.check, finding.said() != Said::Allowed);
-            over.then(|| self.record_denial(finding));
-            let samples = self.samples.filter(|_| over || start.is_some());
-            if let Some((keys, every)) = samples.and_then(|s| Some((s.keys.as_ref()?, s.every))) {
-                let sample = KeySample {
-                    identity: &self.bound(check.rule).identity,
-                    key: check.key,
-                    generation: self.generation(check.rule),
-                    hits: check.hits,
-                    limit: finding.charge.verdict.reading.limit,
-                    over,
-                    weight: if over { 1 } else { every },
-                };
-                let text = || self.key_text(check.rule).unwrap_or_default();
-                keys.record(&sample, monotonic_ns(), text);
+            let over = finding.said() != Said::Allowed;
+            if over {
+                self.record_denial(finding);
+            }
+            if over || start.is_some() {
+                self.sample_key(finding, over);
             }
         }
     }
 
+    /// A key that is `over` its limit is recorded each time, so it stands only for itself.
+    fn sample_key(&self, finding: Finding<'_>, over: bool) {
+        let Some(samples) = self.samples else {
+            return;
+        };
+        let Some(keys) = &samples.keys else {
+            return;
+        };
+        let check = finding.check;
+        let sample = KeySample {
+            identity: &self.bound(check.rule).identity,
+            key: check.key,
+            generation: self.generation(check.rule),
+            hits: check.hits,
+            limit: finding.charge.verdict.reading.limit,
+            over,
+            weight: if over { 1 } else { samples.every },
+        };
+        keys.record(&sample, monotonic_ns(), || {
+            self.key_text(check.rule).unwrap_or_default()
+        });
+    }
+
     /// A key's text is kept only if something shows it, or a secret protects it on the wire.
-    pub(super) fn record_denial(&self, finding: Finding<'_>) -> Option<()> {
-        let (check, settings) = (finding.check, self.settings);
-        let zone = self.zone(check.zone)?;
-        let keys = zone.table.denied_keys()?;
+    pub(super) fn record_denial(&self, finding: Finding<'_>) {
+        let check = finding.check;
+        let settings = self.settings;
+        let Some(zone) = self.zone(check.zone) else {
+            return;
+        };
+        let Some(keys) = zone.table.denied_keys() else {
+            return;
+        };
         let has_text =
             settings.serves_admin || settings.key_secret.is_some() || check.ban != BanState::Off;
         let denial = Denial {
@@ -69,9 +92,12 @@ impl<H: Host> Evaluator<'_, H> {
             now_ns: self.zone_time_ns(zone),
         };
         masking::record_denial(&denial, keys, self, &settings.formatter, &|| {
-            has_text.then(|| self.key_text(check.rule))?
+            if has_text {
+                self.key_text(check.rule)
+            } else {
+                None
+            }
         });
-        Some(())
     }
 
     fn key_text(&self, rule: RuleIdx) -> Option<Text> {

@@ -1,6 +1,7 @@
 //! Reads the values that rules need from nginx's variables, and only when a rule needs them.
 
 use std::cell::Cell;
+use std::net::IpAddr;
 
 use arrayvec::ArrayVec;
 use gabion::pipeline::{Entry, Rules, Selector};
@@ -20,7 +21,8 @@ struct Attributes<'a, H> {
 
 impl<'x, 'a: 'x, H: Host> Source<'x> for Attributes<'a, H> {
     fn raw(&self, slot: u16) -> Found<'x> {
-        let (slot, evaluator) = (usize::from(slot), self.evaluator);
+        let slot = usize::from(slot);
+        let evaluator = self.evaluator;
         let Some(known) = self.known.get(slot) else {
             return Found::Failed;
         };
@@ -38,7 +40,11 @@ impl<'x, 'a: 'x, H: Host> Source<'x> for Attributes<'a, H> {
 
     fn as_sent(&self, slot: u16) -> Option<&'x [u8]> {
         let source = self.evaluator.catalog.sources.get(usize::from(slot))?;
-        (source.template == "$uri").then(|| self.evaluator.host.target())
+        if source.template == "$uri" {
+            Some(self.evaluator.host.target())
+        } else {
+            None
+        }
     }
 }
 
@@ -59,16 +65,18 @@ impl<'a, H: Host> Evaluator<'a, H> {
         };
         batch.select(self, skipped, |selector| {
             if scope.is_plain {
-                return scope
-                    .rules
-                    .iter()
-                    .for_each(|rule| self.select_bound(*rule, selector));
+                for &rule in scope.rules {
+                    self.select_bound(rule, selector);
+                }
+                return;
             }
             self.with_attributes(|values| {
                 for &at in scope.rules {
                     let rule = &self.bound(at).rule;
+                    if rule.mode == Mode::Disabled {
+                        continue;
+                    }
                     match rule.matching {
-                        _ if rule.mode == Mode::Disabled => {}
                         Matching::Request => selector.rule_by_attributes(at, values),
                         _ => self.select_bound(at, selector),
                     }
@@ -76,13 +84,22 @@ impl<'a, H: Host> Evaluator<'a, H> {
                 if let Some(domain) = scope.domain {
                     selector.domain(domain.as_bytes(), values, scope.rules);
                 }
-                let peer = values.untrusted_peer().filter(|_| !self.host.is_resumed());
-                if let (Some(peer), Some(zone)) = (peer, self.first_zone()) {
-                    zone.note_event(Cause::UntrustedForwarded);
-                    self.host.warn(Warning::UntrustedPeer(peer));
+                if let Some(peer) = values.untrusted_peer() {
+                    self.note_untrusted_peer(peer);
                 }
             });
         });
+    }
+
+    /// A request that resumes was noted before it was parked.
+    fn note_untrusted_peer(&self, peer: IpAddr) {
+        if self.host.is_resumed() {
+            return;
+        }
+        if let Some(zone) = self.first_zone() {
+            zone.note_event(Cause::UntrustedForwarded);
+            self.host.warn(Warning::UntrustedPeer(peer));
+        }
     }
 
     /// Selects a rule whose key comes from its own bindings.
@@ -117,19 +134,20 @@ impl<'a, H: Host> Evaluator<'a, H> {
     #[inline(always)]
     pub(super) fn check_conditions(&self, rule: RuleIdx) -> Result<(), Dropped> {
         let bound = self.bound(rule);
-        let holds = |variable| {
-            self.host
-                .value(variable)
-                .map(is_true)
-                .ok_or(Dropped::Unreadable)
-        };
         // Both conditions of a directive count as `exempted`.
-        if bound.except_if.is_some() && holds(Variable::ExceptIf(rule))?
-            || bound.only_if.is_some() && !holds(Variable::OnlyIf(rule))?
-        {
+        if bound.except_if.is_some() && self.holds(Variable::ExceptIf(rule))? {
+            return Err(Dropped::ExceptIf);
+        }
+        if bound.only_if.is_some() && !self.holds(Variable::OnlyIf(rule))? {
             return Err(Dropped::ExceptIf);
         }
         Ok(())
+    }
+
+    #[inline(always)]
+    fn holds(&self, condition: Variable) -> Result<bool, Dropped> {
+        let value = self.host.value(condition).ok_or(Dropped::Unreadable)?;
+        Ok(is_true(value))
     }
 
     #[inline(always)]
@@ -140,12 +158,10 @@ impl<'a, H: Host> Evaluator<'a, H> {
     ) -> Result<(), Dropped> {
         let bound = self.bound(rule);
         for (at, pattern) in bound.rule.descriptors.iter().enumerate() {
-            let value = match self
-                .read(Variable::Binding(rule, at))
-                .ok_or(Dropped::Unreadable)?
-            {
-                [] => bound.fallback.as_ref().ok_or(Dropped::Absent)?.as_bytes(),
-                value => value,
+            let value = match self.read(Variable::Binding(rule, at)) {
+                None => return Err(Dropped::Unreadable),
+                Some([]) => bound.fallback.as_ref().ok_or(Dropped::Absent)?.as_bytes(),
+                Some(value) => value,
             };
             if !pattern.value.matches(value) {
                 return Err(Dropped::Value);

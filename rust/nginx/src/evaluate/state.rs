@@ -29,17 +29,28 @@ impl Stage {
         Stage::LimitConn,
     ];
 
+    /// Its bit in a set of stages.
+    const fn bit(self) -> u8 {
+        1 << self as u8
+    }
+
     /// The stages that are done once this one has counted. A deferred stage includes its early
     /// one, since the target of a redirect may apply the same limits without deferring them.
+    #[inline]
     fn completes(self) -> u8 {
-        1 << self as u8 | 1 << (self as u8 % 2)
+        let early = match self {
+            Stage::Rules | Stage::RulesAfterAccess | Stage::LimitConn => Stage::Rules,
+            Stage::LimitReq | Stage::LimitReqAfterAccess => Stage::LimitReq,
+        };
+        self.bit() | early.bit()
     }
 
     pub(super) fn covers(self, other: Stage) -> bool {
-        self.completes() & 1 << other as u8 != 0
+        self.completes() & other.bit() != 0
     }
 }
 
+/// The bit beside those of the stages that marks a rejected request.
 const REJECTED: u8 = 1 << 7;
 
 /// Status words, from least to most severe.
@@ -52,6 +63,40 @@ const WORDS: [&str; 7] = [
     "REJECTED_DRY_RUN",
     "REJECTED",
 ];
+
+fn severity(word: &str) -> Option<usize> {
+    WORDS.iter().position(|known| *known == word)
+}
+
+/// What the variables show of an evaluation.
+pub(crate) struct Report {
+    /// One of the status words.
+    pub(crate) word: &'static str,
+    /// The rule, and its figures.
+    pub(crate) shown: Option<(u16, Shown)>,
+}
+
+impl Report {
+    fn of(evaluation: &Evaluation<'_>) -> Report {
+        let word = match (evaluation.answer.status, evaluation.delay) {
+            (Status::Passed, Some(delay)) if delay.is_enforced => "DELAYED",
+            (Status::Passed, Some(_)) => "DELAYED_DRY_RUN",
+            (status, _) => status.word(),
+        };
+        Report {
+            word,
+            shown: evaluation.answer.shown,
+        }
+    }
+}
+
+/// A request's time in all its queues.
+#[derive(Clone, Copy)]
+struct QueueTime {
+    ms: u32,
+    /// Whether each of them was that of a dry run.
+    is_dry_run: bool,
+}
 
 /// The inputs of a response's rate-limit headers.
 #[derive(Clone, Copy)]
@@ -73,8 +118,8 @@ pub(crate) struct State<'r> {
     done: Cell<u8>,
     /// `$gabion_limit_conn_status`.
     pub(crate) connection: Cell<Option<Status>>,
-    /// `$gabion_queue_time` in milliseconds, and whether the queue was that of a dry run.
-    queued: Cell<Option<(u32, bool)>>,
+    /// `$gabion_queue_time`.
+    queued: Cell<Option<QueueTime>>,
     /// The response headers so far.
     pub(crate) in_headers: Cell<Option<Sent<'r>>>,
     /// Whether it has passed all checks, and was about to get the content of its location.
@@ -89,7 +134,7 @@ impl<'r> State<'r> {
     }
 
     pub(crate) fn is_done(&self, stage: Stage) -> bool {
-        self.done.get() & 1 << stage as u8 != 0
+        self.done.get() & stage.bit() != 0
     }
 
     pub(crate) fn is_rejected(&self) -> bool {
@@ -114,47 +159,47 @@ impl<'r> State<'r> {
 
     pub(crate) fn note_queued(&self, queued: Queued) {
         let waited_ms = u32::try_from(queued.waited_ns / 1_000_000).unwrap_or(u32::MAX);
-        let (before_ms, was_dry_run) = self.queued.get().unwrap_or((0, true));
-        let is_dry_run = was_dry_run && queued.outcome == QueueOutcome::WouldWait;
-        (self.queued).set(Some((before_ms.saturating_add(waited_ms), is_dry_run)));
+        let mut total = QueueTime {
+            ms: waited_ms,
+            is_dry_run: queued.outcome == QueueOutcome::WouldWait,
+        };
+        if let Some(before) = self.queued.get() {
+            total.ms = total.ms.saturating_add(before.ms);
+            total.is_dry_run &= before.is_dry_run;
+        }
+        self.queued.set(Some(total));
     }
 
     /// The time that it has waited in queues.
     pub(crate) fn queue_ms(&self) -> Option<u32> {
-        Some(self.queued.get()?.0)
+        Some(self.queued.get()?.ms)
     }
 
     /// `$gabion_status`.
     pub(crate) fn status(&self) -> Option<&'static str> {
-        let word = self.report(&Stage::ALL).map(|(word, _)| word);
-        let delayed = self.queued.get().map(|(_, is_dry_run)| match is_dry_run {
-            true => "DELAYED_DRY_RUN",
-            false => "DELAYED",
-        });
-        let all = word
+        let decided = self.report(&Stage::ALL).map(|report| report.word);
+        let delayed = match self.queued.get() {
+            Some(queued) if queued.is_dry_run => Some("DELAYED_DRY_RUN"),
+            Some(_) => Some("DELAYED"),
+            None => None,
+        };
+        let connection = self.connection.get().map(Status::word);
+        [decided, delayed, connection]
             .into_iter()
-            .chain(delayed)
-            .chain(self.connection.get().map(Status::word));
-        all.max_by_key(|word| WORDS.iter().position(|known| known == word))
+            .flatten()
+            .max_by_key(|word| severity(word))
     }
 
-    /// The most severe status among `stages`, with its rule and figures.
-    pub(crate) fn report(&self, stages: &[Stage]) -> Option<(&'static str, Option<(u16, Shown)>)> {
-        let reports = stages
+    /// The most severe status among `stages`, and of those the one with the least quota left.
+    pub(crate) fn report(&self, stages: &[Stage]) -> Option<Report> {
+        stages
             .iter()
             .filter_map(|stage| self.latest(*stage))
             .flat_map(Evaluation::reported)
-            .map(|Evaluation { answer, delay, .. }| {
-                let word = match (answer.status, delay) {
-                    (Status::Passed, Some(delay)) if delay.is_enforced => "DELAYED",
-                    (Status::Passed, Some(_)) => "DELAYED_DRY_RUN",
-                    (status, _) => status.word(),
-                };
-                (word, answer.shown)
-            });
-        reports.max_by_key(|(word, shown)| {
-            let severity = WORDS.iter().position(|known| known == word);
-            (severity, shown.map(|(_, shown)| Reverse(shown.remaining())))
-        })
+            .map(Report::of)
+            .max_by_key(|report| {
+                let remaining = report.shown.map(|(_, shown)| Reverse(shown.remaining()));
+                (severity(report.word), remaining)
+            })
     }
 }

@@ -68,6 +68,7 @@ impl Scratch {
         });
         counted.map(|bucket| bucket.rule)
     }
+
     /// What the dry run that was just decided has charged, unless it found the request excessive.
     pub(crate) fn charged<'s>(
         &'s self,
@@ -102,10 +103,11 @@ impl<H: Host> Evaluator<'_, H> {
             .iter()
             .filter(|bucket| !counted.contains(&bucket.rule))
             .filter_map(|bucket| Some(judge(bucket, trial.charge_of(bucket)?)));
-        let is_rejected = |limited: &Limited<'_>| limited.answer.status == Status::Rejected;
         if let Some(rejected) = judged.clone().find(is_rejected) {
-            let (zone, index) = self.locate(rejected.cause?.0.rule);
-            self.zone(zone)?.counters(self.worker, index.into())?(Counter::Denied, 1);
+            let (bucket, _) = rejected.cause?;
+            let (zone, index) = self.locate(bucket.rule);
+            let add = self.zone(zone)?.counters(self.worker, index.into())?;
+            add(Counter::Denied, 1);
             self.first_zone()?.note_request(true, true);
             return Some(rejected);
         }
@@ -115,6 +117,11 @@ impl<H: Host> Evaluator<'_, H> {
     }
 }
 
+fn is_rejected(limited: &Limited<'_>) -> bool {
+    limited.answer.status == Status::Rejected
+}
+
+/// Applies a bucket's own burst and delay to the charge of a dry run.
 fn judge<'b>(bucket: &'b Bucket, charged: &Charged) -> Limited<'b> {
     let Charged {
         rule,
@@ -126,18 +133,13 @@ fn judge<'b>(bucket: &'b Bucket, charged: &Charged) -> Limited<'b> {
         Some(_) => (Status::Rejected, 0),
         None => (Status::Passed, bucket.delay_ms(excess)),
     };
-    let is_enforced = true;
     Limited {
         answer: Answer {
             status,
             shown: Some((rule, shown)),
             in_headers: true,
         },
-        delay: (ms > 0).then_some(Delay {
-            is_enforced,
-            ms,
-            rule,
-        }),
+        delay: Delay::enforced(ms, rule),
         cause: (ms > 0 || status == Status::Rejected).then_some((bucket, excess)),
     }
 }

@@ -21,6 +21,27 @@ pub(super) enum Step {
     End(Ending),
 }
 
+/// The kinds of record from a worker.
+mod step_kind {
+    pub(super) const ASK: u64 = 0;
+    pub(super) const CHARGED: u64 = 1;
+    pub(super) const UNUSED: u64 = 2;
+    pub(super) const HOLD: u64 = 3;
+    pub(super) const SETTLED: u64 = 4;
+    pub(super) const QUEUE: u64 = 5;
+    pub(super) const EXACT_QUEUE: u64 = 6;
+}
+
+/// The kinds of record from the leader.
+mod ruling_kind {
+    pub(super) const GRANTED: u64 = 0;
+    pub(super) const DENIED: u64 = 1;
+    pub(super) const UNASKED: u64 = 2;
+    pub(super) const TIMEOUT: u64 = 3;
+    pub(super) const NO_OWNER: u64 = 4;
+    pub(super) const OVERLOADED: u64 = 5;
+}
+
 fn put(words: Words, out: &mut Vec<u8>) {
     out.extend(words.iter().flat_map(|word| word.to_ne_bytes()));
 }
@@ -28,11 +49,14 @@ fn put(words: Words, out: &mut Vec<u8>) {
 /// Removes the complete records from `input`.
 fn take(input: &mut Vec<u8>) -> Vec<Words> {
     let (records, rest) = input.as_chunks::<{ size_of::<Words>() }>();
-    let words =
-        |bytes: &[u8]| std::array::from_fn(|at| u64::from_ne_bytes(bytes.as_chunks().0[at]));
-    let records = records.iter().map(|record| words(record)).collect();
+    let records = records.iter().map(|record| words_of(record)).collect();
     input.drain(..input.len() - rest.len());
     records
+}
+
+fn words_of(record: &[u8]) -> Words {
+    let (words, _) = record.as_chunks();
+    std::array::from_fn(|at| u64::from_ne_bytes(words[at]))
 }
 
 fn narrow(word: u64) -> u32 {
@@ -41,91 +65,101 @@ fn narrow(word: u64) -> u32 {
 
 pub(super) fn put_step(ticket: u64, claim: &Claim, step: Step, out: &mut Vec<u8>) {
     let (kind, value, cost) = match step {
-        Step::Ask(claims) => (0, claims as u64, 0),
-        Step::End(Ending::Charged(at_ns)) => (1, at_ns, 0),
-        Step::End(Ending::Unused | Ending::Running) => (2, 0, 0),
-        Step::Hold(claims) => (3, claims as u64, 0),
-        Step::End(Ending::Settled(at_ns, cost)) => (4, at_ns, cost.into()),
-        Step::Queue(place, at_ns) => (5 + u64::from(place.is_exact), at_ns, place.queue.timeout_ns),
+        Step::Ask(claims) => (step_kind::ASK, claims as u64, 0),
+        Step::End(Ending::Charged(at_ns)) => (step_kind::CHARGED, at_ns, 0),
+        Step::End(Ending::Unused | Ending::Running) => (step_kind::UNUSED, 0, 0),
+        Step::Hold(claims) => (step_kind::HOLD, claims as u64, 0),
+        Step::End(Ending::Settled(at_ns, cost)) => (step_kind::SETTLED, at_ns, cost.into()),
+        Step::Queue(place, at_ns) if place.is_exact => {
+            (step_kind::EXACT_QUEUE, at_ns, place.queue.timeout_ns)
+        }
+        Step::Queue(place, at_ns) => (step_kind::QUEUE, at_ns, place.queue.timeout_ns),
     };
     let size = match step {
         Step::Queue(place, _) => place.queue.size.into(),
         _ => 0,
     };
-    let ((name, Key { a, b }), hold) = (claim.counter, claim.hold as u64);
-    let (hits, limit) = (claim.hits.into(), claim.limit.into());
-    put(
-        [
-            kind, ticket, value, name, a, b, hits, limit, hold, cost, size,
-        ],
-        out,
-    );
+    let (name, Key { a, b }) = claim.counter;
+    let hits = claim.hits.into();
+    let limit = claim.limit.into();
+    let hold = claim.hold as u64;
+    let words = [
+        kind, ticket, value, name, a, b, hits, limit, hold, cost, size,
+    ];
+    put(words, out);
 }
 
+/// Removes the complete steps from `input`, each with its ticket and claim.
 pub(super) fn take_steps(input: &mut Vec<u8>) -> impl Iterator<Item = (u64, Claim, Step)> {
-    let decode = |[kind, ticket, value, name, a, b, hits, limit, hold, cost, size]: Words| {
-        let claim = Claim {
-            counter: (name, Key::new(a, b)),
-            hits: narrow(hits),
-            limit: narrow(limit),
-            hold: Hold::ALL[narrow(hold) as usize % Hold::ALL.len()],
-        };
-        let step = match kind {
-            0 => Step::Ask(narrow(value) as usize),
-            1 => Step::End(Ending::Charged(value)),
-            2 => Step::End(Ending::Unused),
-            3 => Step::Hold(narrow(value) as usize),
-            4 => Step::End(Ending::Settled(value, narrow(cost))),
-            _ => {
-                let queue = Queue {
-                    size: narrow(size),
-                    timeout_ns: cost,
-                };
-                let is_exact = kind == 6;
-                Step::Queue(Place { queue, is_exact }, value)
-            }
-        };
-        (ticket, claim, step)
+    take(input).into_iter().map(decode_step)
+}
+
+fn decode_step(words: Words) -> (u64, Claim, Step) {
+    let [kind, ticket, value, name, a, b, hits, limit, hold, cost, size] = words;
+    let claim = Claim {
+        counter: (name, Key::new(a, b)),
+        hits: narrow(hits),
+        limit: narrow(limit),
+        hold: Hold::ALL[narrow(hold) as usize % Hold::ALL.len()],
     };
-    take(input).into_iter().map(decode)
+    let step = match kind {
+        step_kind::ASK => Step::Ask(narrow(value) as usize),
+        step_kind::CHARGED => Step::End(Ending::Charged(value)),
+        step_kind::UNUSED => Step::End(Ending::Unused),
+        step_kind::HOLD => Step::Hold(narrow(value) as usize),
+        step_kind::SETTLED => Step::End(Ending::Settled(value, narrow(cost))),
+        _ => {
+            let queue = Queue {
+                size: narrow(size),
+                timeout_ns: cost,
+            };
+            let is_exact = kind == step_kind::EXACT_QUEUE;
+            Step::Queue(Place { queue, is_exact }, value)
+        }
+    };
+    (ticket, claim, step)
 }
 
 /// A request's rulings are sent in the order of its claims.
 pub(super) fn put_ruling(ticket: u64, ruling: Ruling, out: &mut Vec<u8>) {
     let none = Reading::unused(0);
     let (kind, reading, wait_ns) = match ruling {
-        Ruling::Granted(reading) => (0, reading, 0),
-        Ruling::Denied(verdict) => (1, verdict.reading, verdict.retry_after_ns),
-        Ruling::Unasked => (2, none, 0),
-        Ruling::Local(Lapse::Timeout) => (3, none, 0),
-        Ruling::Local(Lapse::NoOwner) => (4, none, 0),
-        Ruling::Local(Lapse::Overloaded) => (5, none, 0),
+        Ruling::Granted(reading) => (ruling_kind::GRANTED, reading, 0),
+        Ruling::Denied(verdict) => (ruling_kind::DENIED, verdict.reading, verdict.retry_after_ns),
+        Ruling::Unasked => (ruling_kind::UNASKED, none, 0),
+        Ruling::Local(Lapse::Timeout) => (ruling_kind::TIMEOUT, none, 0),
+        Ruling::Local(Lapse::NoOwner) => (ruling_kind::NO_OWNER, none, 0),
+        Ruling::Local(Lapse::Overloaded) => (ruling_kind::OVERLOADED, none, 0),
     };
     let Reading { reset_ns, used, .. } = reading;
-    let (limit, left) = (reading.limit.into(), reading.remaining.into());
+    let limit = reading.limit.into();
+    let left = reading.remaining.into();
     let words = [
         kind, ticket, limit, left, reset_ns, used, wait_ns, 0, 0, 0, 0,
     ];
     put(words, out);
 }
 
+/// Removes the complete rulings from `input`, each with its ticket.
 pub(super) fn take_rulings(input: &mut Vec<u8>) -> impl Iterator<Item = (u64, Ruling)> {
-    let decode = |[kind, ticket, limit, left, reset_ns, used, wait_ns, ..]: Words| {
-        let reading = Reading {
-            limit: narrow(limit),
-            remaining: narrow(left),
-            reset_ns,
-            used,
-        };
-        let ruling = match kind {
-            0 => Ruling::Granted(reading),
-            1 => Ruling::Denied(Verdict::denied(reading, wait_ns)),
-            2 => Ruling::Unasked,
-            3 => Ruling::Local(Lapse::Timeout),
-            4 => Ruling::Local(Lapse::NoOwner),
-            _ => Ruling::Local(Lapse::Overloaded),
-        };
-        (ticket, ruling)
+    take(input).into_iter().map(decode_ruling)
+}
+
+fn decode_ruling(words: Words) -> (u64, Ruling) {
+    let [kind, ticket, limit, left, reset_ns, used, wait_ns, ..] = words;
+    let reading = Reading {
+        limit: narrow(limit),
+        remaining: narrow(left),
+        reset_ns,
+        used,
     };
-    take(input).into_iter().map(decode)
+    let ruling = match kind {
+        ruling_kind::GRANTED => Ruling::Granted(reading),
+        ruling_kind::DENIED => Ruling::Denied(Verdict::denied(reading, wait_ns)),
+        ruling_kind::UNASKED => Ruling::Unasked,
+        ruling_kind::TIMEOUT => Ruling::Local(Lapse::Timeout),
+        ruling_kind::NO_OWNER => Ruling::Local(Lapse::NoOwner),
+        _ => Ruling::Local(Lapse::Overloaded),
+    };
+    (ticket, ruling)
 }

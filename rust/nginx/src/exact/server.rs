@@ -42,19 +42,30 @@ pub(crate) fn start(
     exact: &Exact,
     is_superseded: impl Fn() -> bool + Send + 'static,
 ) -> io::Result<Option<Server>> {
-    let Some(listener) = super::listener().filter(|_| exact.is_asking()) else {
+    if !exact.is_asking() {
+        return Ok(None);
+    }
+    let Some(listener) = super::listener() else {
         return Ok(None);
     };
     let owners = Arc::new(Owners::silent());
-    let slots = exact.slots.get().filter(|_| exact.shares_slots);
-    let slots = slots.map(|table| InFlight::new(Arc::clone(table), None));
+    let slots = match exact.slots.get() {
+        Some(table) if exact.shares_slots => Some(InFlight::new(Arc::clone(table), None)),
+        _ => None,
+    };
     owners.configure(driver.exact(), (exact.names.clone(), slots), exact.timeout);
     let _entered = driver.event_loop().enter();
     let listener = UnixListener::from_std(listener.try_clone()?)?;
-    let own_user = UnixStream::pair()?.0.peer_cred()?.uid();
-    let asks_from_ns = monotonic_ns() + u64::from(exact.holds_grants) * EXACT_HOLDS_MS * 1_000_000;
-    let (shared, starting_until_ns) = (Arc::clone(&owners), monotonic_ns() + exact.timeout.max_ns);
+    let own_user = own_user()?;
+    let holds_ms = if exact.holds_grants {
+        EXACT_HOLDS_MS
+    } else {
+        0
+    };
+    let asks_from_ns = monotonic_ns() + holds_ms * 1_000_000;
+    let starting_until_ns = monotonic_ns() + exact.timeout.max_ns;
     let asks_from_ns = asks_from_ns.min(starting_until_ns);
+    let shared = Arc::clone(&owners);
     let gate = Arc::new(Gate::default());
     let server = Server {
         owners,
@@ -83,6 +94,12 @@ pub(crate) fn start(
         }
     });
     Ok(Some(server))
+}
+
+/// The id of this process's user, as the peer of a socket sees it.
+fn own_user() -> io::Result<u32> {
+    let (socket, _peer) = UnixStream::pair()?;
+    Ok(socket.peer_cred()?.uid())
 }
 
 /// One worker's requests. Dropping it returns their grants.
@@ -121,22 +138,9 @@ impl Worker {
             }
         }
         while let Poll::Ready(Some(done)) = self.tasks.poll_join_next(cx) {
-            let done = done.ok().filter(|d| self.waiting.remove(&d.0).is_some());
-            let Some((ticket, permit)) = done else {
-                continue;
-            };
-            let Some(undecided) = self.gate.pass() else {
-                continue; // the worker asks the next leader
-            };
-            let mut claims = permit.rulings().iter().map(|own| own.0);
-            if claims.any(|claim| !claim.hold.outlasts_decision()) {
-                self.undecided.insert(ticket, undecided);
+            if let Ok((ticket, permit)) = done {
+                self.answer(ticket, permit);
             }
-            for (_, ruling) in permit.rulings() {
-                record::put_ruling(ticket, *ruling, &mut self.output);
-            }
-            let open = permit.rulings().len();
-            self.held.insert(ticket, (permit, open));
         }
         while !self.output.is_empty() && stream.poll_write_ready(cx)?.is_ready() {
             match stream.try_write(&self.output) {
@@ -146,6 +150,28 @@ impl Worker {
             }
         }
         Poll::Pending
+    }
+
+    /// Queues the rulings of a request, unless that has ended meanwhile.
+    fn answer(&mut self, ticket: u64, permit: Permit) {
+        if self.waiting.remove(&ticket).is_none() {
+            return;
+        }
+        let Some(undecided) = self.gate.pass() else {
+            return; // the worker asks the next leader
+        };
+        let rulings = permit.rulings();
+        if rulings
+            .iter()
+            .any(|(claim, _)| !claim.hold.outlasts_decision())
+        {
+            self.undecided.insert(ticket, undecided);
+        }
+        for (_, ruling) in rulings {
+            record::put_ruling(ticket, *ruling, &mut self.output);
+        }
+        let open = rulings.len();
+        self.held.insert(ticket, (permit, open));
     }
 
     fn receive(&mut self, bytes: &[u8]) {
@@ -174,15 +200,21 @@ impl Worker {
                     }
                 }
                 (Step::End(how), Some((permit, open))) => {
-                    let index = permit.rulings().iter().position(|own| own.0 == claim);
-                    index.into_iter().for_each(|index| permit.end(index, how));
+                    let index = permit.rulings().iter().position(|(own, _)| *own == claim);
+                    if let Some(index) = index {
+                        permit.end(index, how);
+                    }
                     *open -= 1;
                     self.undecided.remove(&ticket);
                     if *open == 0 {
                         self.held.remove(&ticket);
                     }
                 }
-                (Step::End(_), None) => _ = self.waiting.remove(&ticket).map(|task| task.abort()),
+                (Step::End(_), None) => {
+                    if let Some(task) = self.waiting.remove(&ticket) {
+                        task.abort();
+                    }
+                }
             }
         }
     }

@@ -33,14 +33,21 @@ impl<W> Request<W> {
             Some(_) => Step::Ask(self.rulings.len()),
             None => Step::Hold(self.rulings.len()),
         };
-        let queueing = self.queueing.as_ref().filter(|_| self.waiter.is_some());
         for (at, (claim, _)) in self.rulings.iter().enumerate() {
-            let place = |own: &Queueing| Some(Step::Queue((*own.places.get(at)?)?, own.arrived_ns));
-            if let Some(place) = queueing.and_then(place) {
-                record::put_step(ticket, claim, place, out);
+            if let Some(queue) = self.queue_step(at) {
+                record::put_step(ticket, claim, queue, out);
             }
             record::put_step(ticket, claim, step, out);
         }
+    }
+
+    /// The step that queues the claim with this index, if the request still waits.
+    fn queue_step(&self, at: usize) -> Option<Step> {
+        let (Some(queueing), Some(_)) = (&self.queueing, &self.waiter) else {
+            return None;
+        };
+        let place = queueing.places.get(at).copied().flatten()?;
+        Some(Step::Queue(place, queueing.arrived_ns))
     }
 }
 
@@ -64,9 +71,12 @@ impl<W> Tickets<W> {
 
     /// Returns the request's ticket.
     pub(crate) fn ask(&mut self, claims: Vec<Claim>, queueing: Option<Queueing>, waiter: W) -> u64 {
-        let unanswered = |claim| (claim, Ruling::Local(Lapse::Timeout));
+        let unanswered = Ruling::Local(Lapse::Timeout);
         let request = Request {
-            rulings: claims.into_iter().map(unanswered).collect(),
+            rulings: claims
+                .into_iter()
+                .map(|claim| (claim, unanswered))
+                .collect(),
             queueing,
             answered: 0,
             waiter: Some(waiter),
@@ -96,10 +106,13 @@ impl<W> Tickets<W> {
             let Some(request) = request.filter(|request| request.waiter.is_some()) else {
                 continue;
             };
-            request.rulings[request.answered].1 = ruling;
+            let (_, own) = &mut request.rulings[request.answered];
+            *own = ruling;
             request.answered += 1;
             if request.answered == request.rulings.len() {
-                request.waiter.take().map(&mut wake);
+                if let Some(waiter) = request.waiter.take() {
+                    wake(waiter);
+                }
             }
         }
     }
@@ -107,10 +120,13 @@ impl<W> Tickets<W> {
     /// Wakes the requests in queues that have an outdated claim, to be selected again.
     pub(crate) fn recall(&mut self, is_outdated: impl Fn(&Claim) -> bool, mut wake: impl FnMut(W)) {
         for request in self.open.values_mut().filter(|own| own.queueing.is_some()) {
-            let rulings = &mut request.rulings;
-            let is_due = |_: &mut W| rulings.iter().any(|(claim, _)| is_outdated(claim));
-            if let Some(waiter) = request.waiter.take_if(is_due) {
-                rulings.iter_mut().for_each(|own| own.1 = Ruling::Unasked);
+            if !request.rulings.iter().any(|(claim, _)| is_outdated(claim)) {
+                continue;
+            }
+            if let Some(waiter) = request.waiter.take() {
+                for (_, ruling) in &mut request.rulings {
+                    *ruling = Ruling::Unasked;
+                }
                 wake(waiter);
             }
         }
@@ -118,8 +134,10 @@ impl<W> Tickets<W> {
 
     /// Ignores further answers to a request. Returns whether it still lacked any.
     pub(crate) fn stop_waiting(&mut self, ticket: u64) -> bool {
-        let request = self.open.get_mut(&ticket);
-        request.is_some_and(|request| request.waiter.take().is_some())
+        match self.open.get_mut(&ticket) {
+            Some(request) => request.waiter.take().is_some(),
+            None => false,
+        }
     }
 
     /// The rulings on the claims that have not ended.
@@ -132,11 +150,14 @@ impl<W> Tickets<W> {
         let Some(request) = self.open.get_mut(&ticket) else {
             return;
         };
-        let mut indices = 0..;
+        let mut index = 0;
         request.rulings.retain(|(claim, _)| {
-            let ending = indices.next().and_then(|index| how(index, claim));
-            let put = |how| record::put_step(ticket, claim, Step::End(how), &mut self.output);
-            ending.map(put).is_none()
+            let ending = how(index, claim);
+            index += 1;
+            if let Some(ending) = ending {
+                record::put_step(ticket, claim, Step::End(ending), &mut self.output);
+            }
+            ending.is_none()
         });
         if request.rulings.is_empty() {
             self.open.remove(&ticket);

@@ -30,7 +30,6 @@ pub(super) fn poll(
     number: &Cell<u32>,
     read: impl FnOnce() -> Response + Send + 'static,
 ) -> Poll<Response> {
-    let failed = || Response::error(500, "the page could not be prepared; try again");
     JOBS.with_borrow_mut(|jobs| {
         if let Some(at) = jobs.iter().position(|job| job.number == number.get()) {
             jobs[at].polled = Instant::now();
@@ -44,8 +43,8 @@ pub(super) fn poll(
         if jobs.len() >= THREADS_MAX {
             return Poll::Pending;
         }
-        let start = || Builder::new().name("gabion-admin".to_owned()).spawn(read);
-        let Ok(thread) = without_signals(start) else {
+        let builder = Builder::new().name("gabion-admin".to_owned());
+        let Ok(thread) = without_signals(|| builder.spawn(read)) else {
             return Poll::Ready(failed());
         };
         number.set(LAST_NUMBER.get().checked_add(1).unwrap_or(1));
@@ -57,6 +56,10 @@ pub(super) fn poll(
         });
         Poll::Pending
     })
+}
+
+fn failed() -> Response {
+    Response::error(500, "the page could not be prepared; try again")
 }
 
 /// Waits for the threads, which read memory that is about to be unmapped.

@@ -52,10 +52,15 @@ impl Body {
                 bad("the variable is escaped; add escape=none if it holds the whole document");
             cf.report(log::WARN, &warning.to_string());
         }
-        let compile = |(part, escape)| Some((cf.compile(part)?, escape));
-        let parts: Option<_> = parts.into_iter().map(compile).collect();
+        let mut compiled = Vec::new();
+        for (part, escape) in parts {
+            let text = cf
+                .compile(part)
+                .ok_or_else(|| bad("it cannot be compiled"))?;
+            compiled.push((text, escape));
+        }
         Ok(Body {
-            parts: parts.ok_or_else(|| bad("it cannot be compiled"))?,
+            parts: compiled,
             content_type: content_type.to_owned(),
         })
     }

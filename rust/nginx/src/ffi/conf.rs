@@ -88,6 +88,16 @@ pub(super) struct Ready {
 }
 
 impl Ready {
+    /// The zones of counters that nginx has mapped.
+    pub(super) fn mapped_zones(&self) -> impl Iterator<Item = &Arc<SharedZone>> {
+        self.zones.iter().filter_map(OnceLock::get)
+    }
+
+    /// The zone that holds the lease and instance-wide statistics.
+    pub(super) fn first_zone(&self) -> Option<&Arc<SharedZone>> {
+        self.mapped_zones().next()
+    }
+
     pub(super) fn site(&self) -> Site {
         Site {
             settings: Arc::clone(&self.settings),
@@ -227,7 +237,7 @@ pub(super) fn apply(
 ) -> Result<(), ConfError> {
     cf.draft().has_changed = true;
     if let Some(family) = Family::of(name) {
-        return apply_stock(cf, family, (name, args), place);
+        return apply_stock(cf, family, name, args, place);
     }
     match (name, args) {
         ("gabion_rules_file" | "gabion_bind", _) if cf.is_stream() => {
@@ -279,16 +289,19 @@ pub(super) fn apply(
 fn apply_stock(
     cf: &mut Conf<'_>,
     family: Family,
-    (name, args): (&str, &[&str]),
+    name: &str,
+    args: &[&str],
     place: Place,
 ) -> Result<(), ConfError> {
     if name == family.zone_directive() {
-        if let Some(key) = args.first().filter(|key| cf.compile(key).is_none()) {
-            return Err(ConfError::new(
-                name,
-                *key,
-                "write variables as $name or ${name}",
-            ));
+        if let Some(&key) = args.first() {
+            if cf.compile(key).is_none() {
+                return Err(ConfError::new(
+                    name,
+                    key,
+                    "write variables as $name or ${name}",
+                ));
+            }
         }
         return cf.draft().stock[family as usize].declare(args, place);
     }

@@ -25,21 +25,23 @@ impl<'c> Cycle<'c> {
     /// The loaded modules. The first cycle of a process has none.
     pub(super) fn modules(self) -> &'c [&'c ngx_module_t] {
         let cycle = self.get();
-        match cycle.modules.is_null() {
-            true => &[],
-            // SAFETY: that is the array's length, and its entries point to static modules.
-            false => unsafe { std::slice::from_raw_parts(cycle.modules.cast(), cycle.modules_n) },
+        if cycle.modules.is_null() {
+            return &[];
         }
+        // SAFETY: that is the array's length, and its entries point to static modules.
+        unsafe { std::slice::from_raw_parts(cycle.modules.cast(), cycle.modules_n) }
     }
 
     /// The module's part of it. A cycle that was read before the module was loaded has none.
     pub(super) fn ready(self) -> Option<&'c Ready> {
-        let is_ours = |module: &&ngx_module_t| ptr::eq(*module, &raw const ngx_http_gabion_module);
-        let is_listed = !self.get().conf_ctx.is_null() && self.modules().iter().any(is_ours);
-        is_listed
-            .then(|| Root::main_conf(self.get()))??
-            .ready
-            .as_deref()
+        if self.get().conf_ctx.is_null() {
+            return None;
+        }
+        let ours = &raw const ngx_http_gabion_module;
+        if !self.modules().iter().any(|module| ptr::eq(*module, ours)) {
+            return None;
+        }
+        Root::main_conf(self.get())?.ready.as_deref()
     }
 }
 
@@ -62,20 +64,18 @@ impl Process {
     /// For any thread.
     pub(super) fn now() -> Self {
         // SAFETY: nginx's main thread sets each once. A stale value only delays a hand-over.
-        let (kind, inherited, testing, flags) = unsafe {
-            let flags = [
-                (&raw const ngx_terminate).read_volatile() != 0,
-                (&raw const ngx_quit).read_volatile() != 0,
-                (&raw const ngx_exiting).read_volatile() != 0,
-            ];
-            (ngx_process, ngx_inherited, ngx::ffi::ngx_test_config, flags)
-        };
-        Process {
-            is_worker: matches!(kind.try_into(), Ok(NGX_PROCESS_WORKER | NGX_PROCESS_SINGLE)),
-            is_upgrade: inherited != 0,
-            is_leaving: flags.contains(&true),
-            is_terminating: flags[0],
-            is_testing: testing != 0,
+        unsafe {
+            let is_terminating = (&raw const ngx_terminate).read_volatile() != 0;
+            let is_quitting = (&raw const ngx_quit).read_volatile() != 0;
+            let is_exiting = (&raw const ngx_exiting).read_volatile() != 0;
+            let kind = ngx_process;
+            Process {
+                is_worker: matches!(kind.try_into(), Ok(NGX_PROCESS_WORKER | NGX_PROCESS_SINGLE)),
+                is_upgrade: ngx_inherited != 0,
+                is_leaving: is_terminating || is_quitting || is_exiting,
+                is_terminating,
+                is_testing: ngx::ffi::ngx_test_config != 0,
+            }
         }
     }
 }

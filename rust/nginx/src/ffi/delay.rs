@@ -31,9 +31,10 @@ impl Request<'_> {
     pub(super) fn watch_client(self) -> Option<()> {
         let read = self.connection().read();
         // A client that has already left will not trigger another edge.
-        match read.get().ready() {
-            0 => read.watch(Direction::Read)?,
-            _ => read.post(),
+        if read.get().ready() == 0 {
+            read.watch(Direction::Read)?;
+        } else {
+            read.post();
         }
         self.edit(|r| r.read_event_handler = Some(ngx_http_test_reading));
         Some(())
@@ -53,22 +54,20 @@ impl Request<'_> {
 extern "C" fn resume(r: Request<'_>) {
     let connection = r.connection();
     let is_due = connection.write().get().delayed() == 0;
-    let watched = match is_due {
-        true => connection.read().watch(Direction::Read),
-        false => connection.write().watch(Direction::Write),
+    let watched = if is_due {
+        connection.read().watch(Direction::Read)
+    } else {
+        connection.write().watch(Direction::Write)
     };
-    if is_due && watched.is_some() {
+    if watched.is_none() {
+        // SAFETY: the request is not used after the call, which may free it.
+        unsafe { ngx_http_finalize_request(r.as_ptr(), code::INTERNAL_SERVER_ERROR) };
+    } else if is_due {
         r.edit(|r| {
             r.read_event_handler = Some(ngx_http_block_reading);
             r.write_event_handler = Some(ngx_http_core_run_phases);
         });
-    }
-    // SAFETY: the request is not used after either call, which may free it.
-    unsafe {
-        match watched {
-            None => ngx_http_finalize_request(r.as_ptr(), code::INTERNAL_SERVER_ERROR),
-            Some(()) if is_due => ngx_http_core_run_phases(r.as_ptr()),
-            Some(()) => {}
-        }
+        // SAFETY: as above.
+        unsafe { ngx_http_core_run_phases(r.as_ptr()) };
     }
 }

@@ -14,8 +14,8 @@ use gabion::rule::Counted;
 use gabion::table::in_flight::{Slot, Slots};
 use ngx::ffi::ngx_event_t;
 
-use super::ask::Asked;
 use super::caught;
+use super::context::Context;
 use super::event::Event;
 use super::handle::Owned;
 use super::leader::with_leader;
@@ -27,35 +27,40 @@ use crate::slots::SlotZone;
 
 /// A life cycle, with its ticket at the leader. Dropping it returns its grants.
 #[derive(Default)]
-struct Open {
+struct TicketedLifecycle {
     life: Lifecycle,
     ticket: Option<u64>,
 }
 
-impl Open {
+impl TicketedLifecycle {
     /// Passes the endings to the leader.
-    fn tell(&mut self) {
+    fn send_endings(&mut self) {
         let Some(ticket) = self.ticket else {
             return;
         };
         let endings: Vec<Ended> = self.life.endings().collect();
-        let of = |_, claim: &Claim| Some(endings.iter().find(|own| own.claim == *claim)?.how);
-        if !endings.is_empty() {
-            with_leader(|leader| leader.tickets.end(ticket, &of));
+        if endings.is_empty() {
+            return;
         }
+        with_leader(|leader| {
+            leader.tickets.end(ticket, &|_, claim| {
+                let ended = endings.iter().find(|ended| ended.claim == *claim)?;
+                Some(ended.how)
+            });
+        });
     }
 }
 
-impl Drop for Open {
+impl Drop for TicketedLifecycle {
     fn drop(&mut self) {
         self.life.abandon(None);
-        self.tell();
+        self.send_endings();
     }
 }
 
 /// The life cycle of a request that was admitted.
 pub(super) struct Flight<'r> {
-    open: RefCell<Open>,
+    ticketed: RefCell<TicketedLifecycle>,
     slots: Option<&'r SlotZone>,
     /// Whether a rule that counts the status has a `cost=`, which may need the whole response.
     pub(super) has_late_cost: bool,
@@ -64,24 +69,28 @@ pub(super) struct Flight<'r> {
 impl Flight<'_> {
     /// Runs a step of the life cycle.
     pub(super) fn step(&self, step: impl FnOnce(&mut Lifecycle)) {
-        let mut open = self.open.borrow_mut();
-        step(&mut open.life);
-        open.tell();
+        let mut ticketed = self.ticketed.borrow_mut();
+        step(&mut ticketed.life);
+        ticketed.send_endings();
     }
 }
 
 impl Drop for Flight<'_> {
     fn drop(&mut self) {
-        (self.open.get_mut().life).abandon(self.slots.map(|zone| zone as _));
+        let slots = self.slots.map(|zone| zone as _);
+        self.ticketed.get_mut().life.abandon(slots);
     }
 }
 
 /// A slot that [`Batch::take_if_free`] has taken.
-struct Taken<'r>(&'r SlotZone, Slot);
+struct Taken<'r> {
+    zone: &'r SlotZone,
+    slot: Slot,
+}
 
 impl Drop for Taken<'_> {
     fn drop(&mut self) {
-        self.0.release(self.1);
+        self.zone.release(self.slot);
     }
 }
 
@@ -95,7 +104,7 @@ struct Wait<'r, R: Subject<'r>> {
     timeout_ns: u64,
     /// In a queue, the rest of the timer. The client is watched from when the first part ends.
     watched_ms: Cell<u64>,
-    open: Cell<Open>,
+    ticketed: Cell<TicketedLifecycle>,
 }
 
 impl<'r, R: Subject<'r>> Drop for Wait<'r, R> {
@@ -108,7 +117,7 @@ thread_local! {
     /// The address and stage of the request that has its rulings, until it is decided.
     static RESUMED: Cell<Option<(usize, Stage)>> = const { Cell::new(None) };
     /// Its life cycle.
-    static RULED: Cell<Option<Open>> = const { Cell::new(None) };
+    static RULED: Cell<Option<TicketedLifecycle>> = const { Cell::new(None) };
 }
 
 static LAPSES: LineThrottle = LineThrottle::new();
@@ -122,18 +131,20 @@ extern "C" fn resume<'r, R: Subject<'r>>(event: Event<'_>) {
         return wait.subject.watch();
     }
     event.disarm();
-    let (subject, suspended) = (wait.subject, wait.suspended);
+    let subject = wait.subject;
+    let suspended = wait.suspended;
     caught((), || {
-        let mut open = wait.open.take();
-        let ticket = open.ticket.unwrap_or_default();
+        let mut ticketed = wait.ticketed.take();
+        let ticket = ticketed.ticket.unwrap_or_default();
         with_leader(|leader| {
             if leader.tickets.stop_waiting(ticket) {
                 leader.leave_if_silent(wait.timeout_ns);
             }
-            (open.life).resume(leader.tickets.rulings(ticket).iter().map(|own| own.1));
+            let rulings = leader.tickets.rulings(ticket).iter();
+            ticketed.life.resume(rulings.map(|(_, ruling)| *ruling));
         });
         RESUMED.set(Some((subject.address(), wait.stage)));
-        RULED.set(Some(open));
+        RULED.set(Some(ticketed));
     });
     subject.wake(suspended);
     // It may not have been decided, for example because a parallel subrequest was counted instead.
@@ -144,11 +155,11 @@ extern "C" fn resume<'r, R: Subject<'r>>(event: Event<'_>) {
 /// The stage in which a request was parked, until it is decided.
 #[inline]
 pub(super) fn resumed_stage<'r>(subject: impl Subject<'r>) -> Option<Stage> {
-    let own = RESUMED.get().filter(|own| own.0 == subject.address());
-    own.map(|(_, stage)| stage)
+    let (address, stage) = RESUMED.get()?;
+    (address == subject.address()).then_some(stage)
 }
 
-impl<'r, R: Subject<'r>> Asked<'r, R> {
+impl<'r, R: Subject<'r>> Context<'r, R> {
     #[inline]
     pub(super) fn resumed(&self) -> Option<Stage> {
         resumed_stage(self.r)
@@ -168,47 +179,62 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
             estimate: Estimate::Each,
             ..Terms::default()
         };
-        let ruled = (self.resumed() == Some(stage)).then(|| RULED.take());
-        let mut open = ruled.flatten().unwrap_or_default();
-        if let Some(ticket) = open.ticket {
+        let ruled = if self.resumed() == Some(stage) {
+            RULED.take()
+        } else {
+            None
+        };
+        let mut ticketed = ruled.unwrap_or_default();
+        if let Some(ticket) = ticketed.ticket {
             self.count_wait(with_leader(|leader| {
                 Waited::of(leader.tickets.rulings(ticket))
             }));
         }
-        let claims = open.life.begin(batch, host, terms, now_ns);
-        if let Some(ticket) = open.ticket.take_if(|_| !open.life.is_ruled()) {
-            with_leader(|leader| leader.tickets.end(ticket, &|_, _| Some(Ending::Unused)));
+        let claims = ticketed.life.begin(batch, host, terms, now_ns);
+        if !ticketed.life.is_ruled() {
+            if let Some(ticket) = ticketed.ticket.take() {
+                with_leader(|leader| leader.tickets.end(ticket, &|_, _| Some(Ending::Unused)));
+            }
         }
         if let Some(claims) = claims {
-            if self.park(stage, &mut open, claims).is_some() {
+            if self.park(stage, &mut ticketed, claims).is_some() {
                 return false;
             }
             self.count_wait(Waited::Local(Lapse::Overloaded));
-            open.life
+            ticketed
+                .life
                 .resume(iter::repeat(Ruling::Local(Lapse::Overloaded)));
-            let _ = open.life.begin(batch, host, terms, now_ns);
+            let _ = ticketed.life.begin(batch, host, terms, now_ns);
         }
-        (open.life.queued()).inspect(|queued| self.note_queued(*queued));
-        if open.life.is_resumed() {
+        if let Some(queued) = ticketed.life.queued() {
+            self.note_queued(queued);
+        }
+        if ticketed.life.is_resumed() {
             RESUMED.set(Some((self.r.address(), stage)));
-            RULED.set(Some(open));
+            RULED.set(Some(ticketed));
         }
         true
     }
 
     /// Takes the life cycle, asks the leader, and waits. `None` if there is no room for that.
-    fn park(&self, stage: Stage, open: &mut Open, claims: Vec<Claim>) -> Option<()> {
+    fn park(
+        &self,
+        stage: Stage,
+        ticketed: &mut TicketedLifecycle,
+        claims: Vec<Claim>,
+    ) -> Option<()> {
         if with_leader(|leader| leader.tickets.is_full()) {
             return None;
         }
         let timeout = self.ready.settings.exact.timeout;
         let mono_ns = monotonic_ns();
-        let queueing = open.life.queueing(mono_ns);
+        let queueing = ticketed.life.queueing(mono_ns);
         // The driver keeps the deadline. spec: exa-9
         let backstop_ns = timeout.backstop_ns(&claims, u64::MAX);
-        let (first_ns, watched_ns) = queueing.as_ref().map_or((backstop_ns, 0), |queueing| {
-            (timeout.min_ns, queueing.time_left_ns(mono_ns) + backstop_ns)
-        });
+        let (first_ns, watched_ns) = match &queueing {
+            Some(queueing) => (timeout.min_ns, queueing.time_left_ns(mono_ns) + backstop_ns),
+            None => (backstop_ns, 0),
+        };
         let wait = self.r.pool().keep_with(|| {
             Some(Wait {
                 event: Owned::new(),
@@ -217,24 +243,25 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
                 stage,
                 timeout_ns: timeout.max_ns,
                 watched_ms: watched_ns.div_ceil(1_000_000).into(),
-                open: Cell::default(),
+                ticketed: Cell::default(),
             })
         })?;
         let event = wait.event.handle();
         event.bind(resume::<R>, wait, self.r.log().as_ptr());
         event.arm(first_ns.div_ceil(1_000_000));
-        open.ticket = Some(with_leader(|leader| {
+        ticketed.ticket = Some(with_leader(|leader| {
             leader.tickets.ask(claims, queueing, event.as_ptr())
         }));
-        wait.open.set(std::mem::take(open));
+        wait.ticketed.set(std::mem::take(ticketed));
         Some(())
     }
 
     fn count_wait(&self, waited: Waited) {
-        let lead = self.ready.zones.iter().find_map(|zone| zone.get());
-        lead.inspect(|zone| zone.note_wait(waited));
+        if let Some(zone) = self.ready.first_zone() {
+            zone.note_wait(waited);
+        }
         if let Waited::Local(lapse) = waited {
-            let cause = Waited::ALL[waited.index()].1;
+            let (_, cause) = Waited::ALL[waited.index()];
             self.throttled(&LAPSES, log::ERROR, "exact_lapsed", &|| {
                 format!("{}, cause={cause}", exact::describe(lapse))
             });
@@ -249,31 +276,38 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
         host: &impl Host,
         decided: Decided,
     ) {
-        let ruled = (self.resumed() == Some(stage)).then(|| {
+        let mut ruled = None;
+        if self.resumed() == Some(stage) {
             RESUMED.set(None);
-            RULED.take()
-        });
-        let has_late_cost = |check: &Check| {
-            let compiled = &self.ready.compiled[usize::from(check.rule)];
-            check.counted == Counted::Read && !check.holds() && compiled.cost.is_some()
-        };
+            ruled = RULED.take();
+        }
         let flight = Flight {
-            open: ruled.flatten().unwrap_or_default().into(),
+            ticketed: ruled.unwrap_or_default().into(),
             slots: self.ready.slots.get(),
-            has_late_cost: batch.checks.iter().any(has_late_cost),
+            has_late_cost: batch.checks.iter().any(|check| self.has_late_cost(check)),
         };
         flight.step(|life| life.conclude(batch, host, decided));
-        let is_over = flight.open.borrow().life.is_over();
-        if !is_over && self.r.pool().keep_flight(flight).is_none() {
+        if flight.ticketed.borrow().life.is_over() {
+            return;
+        }
+        if self.r.pool().keep_flight(flight).is_none() {
             self.report_internal_error();
         }
+    }
+
+    fn has_late_cost(&self, check: &Check) -> bool {
+        let compiled = &self.ready.compiled[usize::from(check.rule)];
+        check.counted == Counted::Read && !check.holds() && compiled.cost.is_some()
     }
 
     /// Keeps the slots of the short path until the request's pool is destroyed.
     #[inline]
     pub(super) fn hold_slots(&self, batch: &mut Batch) {
-        while let Some((zone, slot)) = self.ready.slots.get().zip(batch.slots.pop()) {
-            let taken = Taken(zone, slot);
+        while let Some(slot) = batch.slots.pop() {
+            let Some(zone) = self.ready.slots.get() else {
+                return;
+            };
+            let taken = Taken { zone, slot };
             if self.r.pool().keep_with(|| Some(taken)).is_none() {
                 self.report_internal_error();
             }

@@ -19,7 +19,7 @@ pub(super) fn other_layout() -> Option<String> {
     let running = if !symbol(c"ngx_is_privileged_agent").is_null() {
         Flavour::OpenResty // only its patches export the symbol
     } else {
-        // A binary that cannot be read is taken for what we were built for: nginx itself has
+        // A binary that cannot be read is assumed to match, since nginx itself has
         // compared version and signature.
         let binary = fs::read("/proc/self/exe").ok()?;
         let version = BUILT_FOR.rsplit('/').next().unwrap_or_default();

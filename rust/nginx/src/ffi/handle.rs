@@ -33,7 +33,10 @@ impl<'h, T> Handle<'h, T> {
     /// Otherwise the structure, and what its [links](links) name, is valid for `'h`.
     #[inline(always)]
     pub(super) unsafe fn new(pointer: *mut T) -> Option<Self> {
-        (!pointer.is_null()).then_some(Handle(pointer, PhantomData))
+        if pointer.is_null() {
+            return None;
+        }
+        Some(Handle(pointer, PhantomData))
     }
 
     #[inline(always)]

@@ -16,7 +16,7 @@ use super::pool::ngx_str;
 use super::request::{Handler, Request};
 use super::subject::Subject as _;
 use super::{code, outcome};
-use crate::evaluate::{Sent, Stage};
+use crate::evaluate::Stage;
 
 /// The `hash` that marks this module's headers. nginx sends every header whose hash is not 0.
 const OURS: ngx_uint_t = 0x6761_6269;
@@ -73,12 +73,8 @@ impl<'r> Request<'r> {
     /// Empties the request's `Authorization`, so that no later check learns whether it is valid.
     pub(super) fn discard_credentials(self) {
         for header in entries(&self.get().headers_in.headers) {
-            if header
-                .get()
-                .key
-                .as_bytes()
-                .eq_ignore_ascii_case(b"authorization")
-            {
+            let name = header.get().key;
+            if name.as_bytes().eq_ignore_ascii_case(b"authorization") {
                 header.edit(|header| header.value.len = 0);
             }
         }
@@ -87,11 +83,12 @@ impl<'r> Request<'r> {
     /// For each name that the module has set, hides all headers but the one it set last. Returns
     /// whether there are any.
     pub(super) fn deduplicate_headers(self) -> bool {
-        let (entries, mut any) = (self.entries().enumerate(), false);
-        for (position, ours) in entries
-            .clone()
-            .filter(|(_, entry)| entry.get().hash == OURS)
-        {
+        let entries = self.entries().enumerate();
+        let mut any = false;
+        for (position, ours) in entries.clone() {
+            if ours.get().hash != OURS {
+                continue;
+            }
             any = true;
             let name = ours.get().key;
             for (at, other) in entries.clone() {
@@ -114,44 +111,38 @@ impl<'r> Request<'r> {
         conditions != 0 || matches!(r.err_status, 415 | 500)
     }
 
+    /// Adds a header, unless another module has hidden one of that name.
+    fn restore_header(self, name: &'r str, value: &[u8]) -> Result<(), ()> {
+        // A hidden entry keeps its name, or has an empty one.
+        let mut entries = self.entries().map(Header::get);
+        if entries.any(|entry| entry.hash == 0 && entry.key.as_bytes() == name.as_bytes()) {
+            return Ok(());
+        }
+        self.add_header(name, value)
+    }
+
     /// Adds the module's headers again after nginx has emptied the list. A header that another
     /// module has hidden is still in the list, and stays hidden.
     #[cold]
     fn restore_headers(self) -> Option<()> {
-        let state = self.state().filter(|_| self.is_main())?;
-        let add = |name: &'r str, value: &[u8]| {
-            // A hidden entry keeps its name, or has an empty one.
-            let is_hidden = |entry: Header<'r>| {
-                entry.get().hash == 0 && entry.get().key.as_bytes() == name.as_bytes()
-            };
-            match self.entries().any(is_hidden) {
-                true => Ok(()),
-                false => self.add_header(name, value),
-            }
-        };
-        if let Some(Sent {
-            families,
-            rule,
-            shown,
-            limit,
-        }) = state.in_headers.get()
-        {
-            full_headers(families, rule, (&shown, limit), &mut |name, value| {
-                add(name, value)
-            })
+        if !self.is_main() {
+            return None;
+        }
+        let state = self.state()?;
+        if let Some(sent) = state.in_headers.get() {
+            full_headers(
+                sent.families,
+                sent.rule,
+                (&sent.shown, sent.limit),
+                &mut |name, value| self.restore_header(name, value),
+            )
             .ok()?;
         }
         if state.is_rejected() {
-            let (rule, _) = state.report(&Stage::ALL)?.1?;
-            let denial = &self
-                .ready()?
-                .catalog
-                .rules
-                .get(usize::from(rule))?
-                .rule
-                .denial;
-            for (name, value) in denial.iter().flat_map(|denial| &denial.headers) {
-                add(name, value.as_bytes()).ok()?;
+            let (rule, _) = state.report(&Stage::ALL)?.shown?;
+            let bound = self.ready()?.catalog.rules.get(usize::from(rule))?;
+            for (name, value) in bound.rule.denial.iter().flat_map(|denial| &denial.headers) {
+                self.restore_header(name, value.as_bytes()).ok()?;
             }
         }
         self.deduplicate_headers();
@@ -162,14 +153,11 @@ impl<'r> Request<'r> {
 /// Puts the module's filter at the head of nginx's chain of header filters.
 /// Called once for each configuration, from postconfiguration.
 pub(super) fn install_filter(cf: &mut Conf<'_>) {
-    let filter: Handler = match cf
-        .draft()
-        .plan
-        .as_ref()
-        .is_some_and(|plan| plan.charges_status)
-    {
-        true => charging_filter,
-        false => filter,
+    let plan = cf.draft().plan.as_ref();
+    let filter: Handler = if plan.is_some_and(|plan| plan.charges_status) {
+        charging_filter
+    } else {
+        filter
     };
     // SAFETY: only nginx's main thread, which has the parser, uses these two variables.
     unsafe {
@@ -189,12 +177,11 @@ extern "C" fn charging_filter(r: Request<'_>) -> ngx_int_t {
 
 extern "C" fn filter(r: Request<'_>) -> ngx_int_t {
     // nginx empties the list after an upstream's 103, and when a filter replaces the response.
-    let is_empty = match r.has_upstream() {
-        true => !r.deduplicate_headers() && (HAS_EARLY_HINTS || r.may_be_replaced()),
-        false => r.may_be_replaced() && !r.deduplicate_headers(),
-    };
-    if is_empty {
-        r.restore_headers();
+    if r.has_upstream() || r.may_be_replaced() {
+        let has_own_headers = r.deduplicate_headers();
+        if !has_own_headers && (HAS_EARLY_HINTS || r.may_be_replaced()) {
+            r.restore_headers();
+        }
     }
     // SAFETY: this is nginx's main thread, and the next filter takes the same request.
     unsafe { NEXT_FILTER.map_or(code::ERROR, |next| next(r.as_ptr())) }

@@ -50,13 +50,17 @@ pub(super) fn with_leader<T>(body: impl FnOnce(&mut Leader) -> T) -> T {
 }
 
 fn new_connection() -> Connection {
-    let [read, write] = [(); 2].map(|()| Owned::<ngx_event_t>::leak());
+    let read = Owned::<ngx_event_t>::leak();
+    let write = Owned::<ngx_event_t>::leak();
     write.edit(|event| {
         event.set_write(1);
         event.set_cancelable(1);
     });
     let connection = Owned::<ngx_connection_t>::leak();
-    connection.edit(|own| (own.read, own.write) = (read.as_ptr(), write.as_ptr()));
+    connection.edit(|own| {
+        own.read = read.as_ptr();
+        own.write = write.as_ptr();
+    });
     connection
 }
 
@@ -74,12 +78,14 @@ fn connection() -> Connection {
 }
 
 extern "C" fn on_event(event: Event<'_>) {
-    let exchange = |leader: &mut Leader| {
-        if leader.exchange(event.get().write() == 0).is_err() {
-            leader.disconnect();
-        }
-    };
-    caught((), || LEADER.with_borrow_mut(exchange));
+    let is_readable = event.get().write() == 0;
+    caught((), || {
+        LEADER.with_borrow_mut(|leader| {
+            if leader.exchange(is_readable).is_err() {
+                leader.disconnect();
+            }
+        });
+    });
 }
 
 /// Connects to the master's socket without blocking, and gives the socket to the connection.
@@ -99,20 +105,24 @@ fn connect() -> io::Result<UnixStream> {
 
 /// Sets which events are ready, and has nginx watch the others.
 fn watch(is_readable: bool, is_writable: bool) -> io::Result<()> {
-    let (read, write) = (connection().read(), connection().write());
+    let read = connection().read();
+    let write = connection().write();
     read.edit(|event| event.set_ready(is_readable.into()));
     write.edit(|event| event.set_ready(is_writable.into()));
-    let watched = read
-        .watch(Direction::Read)
-        .and(write.watch(Direction::Write));
-    watched.ok_or(ErrorKind::Other.into())
+    let read_watched = read.watch(Direction::Read);
+    let write_watched = write.watch(Direction::Write);
+    if read_watched.is_none() || write_watched.is_none() {
+        return Err(ErrorKind::Other.into());
+    }
+    Ok(())
 }
 
 /// Resumes the request of a ticket.
 fn wake(event: *mut ngx_event_t) {
     // SAFETY: only `Tickets` calls this, with the event of an open ticket.
-    let event = unsafe { Event::new(event) };
-    event.into_iter().for_each(Event::post);
+    if let Some(event) = unsafe { Event::new(event) } {
+        event.post();
+    }
 }
 
 impl Leader {

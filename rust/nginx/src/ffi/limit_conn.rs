@@ -2,40 +2,39 @@
 
 use ngx::ffi::ngx_int_t;
 
-use super::ask::Asked;
 use super::conf::Limits;
+use super::context::Context;
 use super::subject::Subject;
 use super::{code, log};
 use crate::answer::{Answer, Status};
 use crate::evaluate::{Evaluation, Stage};
 
-impl<'r, R: Subject<'r>> Asked<'r, R> {
+impl<'r, R: Subject<'r>> Context<'r, R> {
     /// Takes the slots, or returns the rejection. The error is the handler's result.
     #[inline(never)]
     pub(super) fn limit_conn(&self, limits: &Limits) -> Result<Option<Answer>, ngx_int_t> {
-        let (level, mut scratch) = (&self.loc.limit_conn, self.ready.scratch.borrow_mut());
-        let (evaluator, options) = (
-            self.evaluator().ok_or(code::DECLINED)?,
-            (level.is_dry_run(), limits.has_waiting_caps),
+        let level = &self.loc.limit_conn;
+        let mut scratch = self.ready.scratch.borrow_mut();
+        let evaluator = self.evaluator().ok_or(code::DECLINED)?;
+        let answer = evaluator.limit_conn(
+            &limits.caps,
+            level.is_dry_run(),
+            limits.has_waiting_caps,
+            &mut scratch,
         );
-        let answer = evaluator.limit_conn(&limits.caps, options, &mut scratch);
         if answer.is_none() && self.r.is_parked() {
             return Err(code::AGAIN);
         }
         self.hold_slots(&mut scratch.batch);
-        let (state, _) = self
-            .r
-            .pool()
-            .state_with(())
-            .ok_or(code::INTERNAL_SERVER_ERROR)?;
+        let Some(state) = self.r.pool().state_or_default() else {
+            return Err(code::INTERNAL_SERVER_ERROR);
+        };
         state.connection.set(answer.map(|answer| answer.status));
-        let Some(
-            answer @ Answer {
-                shown: Some((rule, _)),
-                ..
-            },
-        ) = answer
-        else {
+        let Some(answer) = answer else {
+            return Ok(None);
+        };
+        // Only a zone that is full has figures to show.
+        let Some((rule, _)) = answer.shown else {
             return Ok(None);
         };
         let evaluation = Evaluation {

@@ -6,20 +6,21 @@ use gabion::admit::Reading;
 use gabion::rule::RuleIdx;
 use ngx::ffi::ngx_int_t;
 
-use super::ask::Asked;
 use super::conf::Limits;
+use super::context::Context;
 use super::subject::Subject as _;
 use super::{code, log};
-use crate::answer::Status;
-use crate::evaluate::{Begun, Evaluation, Limited, Stage, State, Trial};
+use crate::answer::{Answer, Status};
+use crate::evaluate::{Begun, Evaluation, Limited, Scratch, Stage, State, Trial};
 use crate::limit_req::Bucket;
 
-impl<'r> Asked<'r> {
+impl<'r> Context<'r> {
     #[inline(never)]
     pub(super) fn limit_req(&self, stage: Stage, limits: &'r Limits) -> ngx_int_t {
-        let (Some(prepared), [bucket], true) =
-            (&limits.prepared_bucket, &*limits.buckets, self.is_first)
-        else {
+        if !self.is_first {
+            return self.select_buckets(stage, limits);
+        }
+        let (Some(prepared), [bucket]) = (&limits.prepared_bucket, &*limits.buckets) else {
             return self.select_buckets(stage, limits);
         };
         let Some(evaluator) = self.evaluator() else {
@@ -63,23 +64,28 @@ impl<'r> Asked<'r> {
     /// Decides a prepared bucket for a key that is new or over its limit, or for a sample.
     #[inline(never)]
     fn decide_bucket(&self, stage: Stage, limits: &'r Limits, begun: Begun) -> ngx_int_t {
-        let limited = limits.prepared_bucket.as_ref().and_then(|prepared| {
-            let mut prepared = prepared.borrow_mut();
-            let summary = self
-                .evaluator()?
-                .decide_prepared::<true>(&mut prepared, begun)?;
-            Limited::new(&limits.buckets, false, &summary)
-        });
-        match limited {
+        match self.decide_prepared_bucket(limits, begun) {
             Some(limited) => self.enforce_prepared(stage, limits, limited),
             None => self.select_buckets(stage, limits),
         }
     }
 
+    /// `None` if the request needs the general path.
+    #[inline(always)]
+    fn decide_prepared_bucket(&self, limits: &'r Limits, begun: Begun) -> Option<Limited<'r>> {
+        let mut prepared = limits.prepared_bucket.as_ref()?.borrow_mut();
+        let summary = self
+            .evaluator()?
+            .decide_prepared::<true>(&mut prepared, begun)?;
+        Limited::new(&limits.buckets, false, &summary)
+    }
+
     #[inline(never)]
     fn select_buckets(&self, stage: Stage, limits: &'r Limits) -> ngx_int_t {
-        let (buckets, dry_run) = (&*limits.buckets, self.loc.limit_req.is_dry_run());
-        let (state, exact) = (self.r.state(), limits.has_exact_buckets.then_some(stage));
+        let buckets = &*limits.buckets;
+        let dry_run = self.loc.limit_req.is_dry_run();
+        let state = self.r.state();
+        let exact = limits.has_exact_buckets.then_some(stage);
         let Some(evaluator) = self.evaluator() else {
             self.report_internal_error();
             return code::DECLINED;
@@ -106,15 +112,9 @@ impl<'r> Asked<'r> {
             return code::DECLINED;
         };
         if dry_run {
-            let charged = self.r.pool().collect(scratch.charged(buckets));
-            let trial = charged.map(|charged| Trial {
-                stage,
-                charged,
-                previous,
-            });
             state
                 .trial
-                .set(trial.and_then(|trial| Some(&*self.r.pool().store(trial)?)));
+                .set(self.store_trial(stage, buckets, &scratch, previous));
         }
         let counted = if limits.buckets_may_recur && !dry_run {
             self.r
@@ -134,6 +134,22 @@ impl<'r> Asked<'r> {
         )
     }
 
+    /// Keeps what a dry run has just charged; `None` if nginx is out of memory.
+    fn store_trial(
+        &self,
+        stage: Stage,
+        buckets: &[Bucket],
+        scratch: &Scratch,
+        previous: Option<&'r Trial<'r>>,
+    ) -> Option<&'r Trial<'r>> {
+        let charged = self.r.pool().collect(scratch.charged(buckets))?;
+        Some(self.r.pool().store(Trial {
+            stage,
+            charged,
+            previous,
+        })?)
+    }
+
     /// Only a request with a `state` can be in a dry run, or have been in one.
     #[inline(always)]
     fn enforce(
@@ -148,21 +164,17 @@ impl<'r> Asked<'r> {
         let dry_run = state.is_some() && level.is_dry_run();
         let Limited { delay, cause, .. } = limited;
         let mut evaluation = Evaluation::new(limited.answer, delay);
-        evaluation.is_final &= !dry_run;
-        if evaluation.is_final {
+        if dry_run {
+            evaluation.is_final = false;
+        } else if evaluation.is_final {
             evaluation.counted = counted;
         }
         evaluation.previous = state.and_then(|state| state.latest(stage));
         let Some(answer) = self.remember(stage, evaluation) else {
             return code::DECLINED;
         };
-        if let (Some(families), Some((rule, shown)), false) =
-            (self.loc.level.headers, &answer.shown, dry_run)
-        {
-            if let Some(bucket) = buckets.iter().find(|bucket| bucket.rule == *rule) {
-                // Without memory for headers the decision still stands.
-                let _ = self.add_limit_headers(families, (*rule, &bucket.text), shown);
-            }
+        if !dry_run {
+            self.add_bucket_headers(buckets, answer);
         }
         let Some((Bucket { zone, .. }, excess)) = cause else {
             return code::DECLINED;
@@ -172,15 +184,28 @@ impl<'r> Asked<'r> {
             (severity, Some(_)) => (log::milder(severity), "delaying request", ","),
         };
         let mode = if dry_run { ", dry run" } else { "" };
-        let (whole, milli) = (excess / 1_000, excess % 1_000);
+        let whole = excess / 1_000;
+        let milli = excess % 1_000;
         self.write(
             severity,
             format_args!("{action}{mode}, excess: {whole}.{milli:03}{comma} by zone \"{zone}\""),
         );
         match delay {
             Some(delay) => self.wait(delay),
-            _ if answer.status == Status::Rejected => self.reject(answer, level.status()),
-            _ => code::DECLINED,
+            None if answer.status == Status::Rejected => self.reject(answer, level.status()),
+            None => code::DECLINED,
+        }
+    }
+
+    /// Zones have headers only under an explicit `gabion_headers`.
+    #[inline(always)]
+    fn add_bucket_headers(&self, buckets: &'r [Bucket], answer: &Answer) {
+        let (Some(families), Some((rule, shown))) = (self.loc.level.headers, &answer.shown) else {
+            return;
+        };
+        if let Some(bucket) = buckets.iter().find(|bucket| bucket.rule == *rule) {
+            // Without memory for headers the decision still stands.
+            let _ = self.add_limit_headers(families, *rule, &bucket.text, shown);
         }
     }
 }

@@ -13,8 +13,10 @@ use crate::lint::passwords::unlimited_guesses;
 
 /// The files that an `include` names, as nginx finds them.
 fn expand(pattern: String) -> Vec<String> {
-    let text = CString::new(&*pattern).ok();
-    let Some(text) = text.filter(|_| pattern.contains(['*', '?', '['])) else {
+    if !pattern.contains(['*', '?', '[']) {
+        return vec![pattern];
+    }
+    let Ok(text) = CString::new(&*pattern) else {
         return vec![pattern];
     };
     // SAFETY: `glob` fills the zeroed structure with `gl_pathc` strings, which are copied before
@@ -54,12 +56,20 @@ pub(super) fn check_passwords(cf: &mut Conf<'_>) {
     }
 }
 
-/// A pipe cannot be read twice, so only regular files count.
 fn read(cf: &Conf<'_>) -> Vec<Directive> {
     outline::read(&cf.main_file(), &|pattern| {
-        let paths = expand(cf.path(pattern)).into_iter();
-        let regular = paths.filter(|path| fs::metadata(path).is_ok_and(|file| file.is_file()));
-        let read = |path: String| fs::read(&path).ok().map(|text| (path, text));
-        regular.filter_map(read).collect()
+        expand(cf.path(pattern))
+            .into_iter()
+            .filter_map(read_file)
+            .collect()
     })
+}
+
+/// The path and content of a regular file. A pipe cannot be read twice.
+fn read_file(path: String) -> Option<(String, Vec<u8>)> {
+    if !fs::metadata(&path).ok()?.is_file() {
+        return None;
+    }
+    let text = fs::read(&path).ok()?;
+    Some((path, text))
 }

@@ -145,7 +145,9 @@ unsafe extern "C" fn write_redated(
     // SAFETY: nginx passes the log of `say_from_thread`, and a line on its stack that starts with a
     // date. Each log of a cycle has a writer or a file.
     unsafe {
-        let (now, mut local, mut date) = (libc::time(ptr::null_mut()), std::mem::zeroed(), [0; 32]);
+        let now = libc::time(ptr::null_mut());
+        let mut local = std::mem::zeroed();
+        let mut date = [0; 32];
         libc::localtime_r(&now, &mut local);
         let format = c"%Y/%m/%d %H:%M:%S".as_ptr();
         if libc::strftime(date.as_mut_ptr(), date.len(), format, &local) == DATE_BYTES {
@@ -162,14 +164,14 @@ unsafe extern "C" fn write_redated(
     }
 }
 
-/// Hands what the library says to nginx's log.
-struct Lines {
+/// Writes the library's `tracing` events to nginx's log.
+struct LogSubscriber {
     started_ns: u64,
 }
 
-impl Lines {
+impl LogSubscriber {
     fn new() -> Self {
-        Lines {
+        LogSubscriber {
             started_ns: monotonic_ns(),
         }
     }
@@ -178,12 +180,12 @@ impl Lines {
 /// Once in a worker, before its gossip thread starts.
 pub(super) fn listen_to_library() {
     // Set already after a reload in a single process, which is as good.
-    let _ = tracing::subscriber::set_global_default(Lines::new());
+    let _ = tracing::subscriber::set_global_default(LogSubscriber::new());
 }
 
-/// Logs what the library says while `body` runs in the master.
+/// Logs the library's events while `body` runs in the master.
 pub(super) fn listening<T>(body: impl FnOnce() -> T) -> T {
-    tracing::subscriber::with_default(Lines::new(), body)
+    tracing::subscriber::with_default(LogSubscriber::new(), body)
 }
 
 /// A library event, taken apart.
@@ -213,7 +215,7 @@ impl Visit for Parts {
     }
 }
 
-impl tracing::Subscriber for Lines {
+impl tracing::Subscriber for LogSubscriber {
     fn enabled(&self, about: &tracing::Metadata<'_>) -> bool {
         *about.level() <= tracing::Level::INFO && about.target().starts_with("gabion")
     }

@@ -13,9 +13,10 @@ static FOLLOWERS: Mutex<Option<Followers>> = Mutex::new(None);
 /// Starts the threads, and ends those of an earlier configuration. Call it with signals blocked.
 /// Connections wait in the listen queue meanwhile.
 pub(super) fn follow(ready: &Ready) {
-    let occasion = match ready.is_reload {
-        true => Occasion::Reload(None),
-        false => Occasion::Start,
+    let occasion = if ready.is_reload {
+        Occasion::Reload(None)
+    } else {
+        Occasion::Start
     };
     let followers = Followers::start(&ready.catalog.table, occasion, PATIENCE);
     *FOLLOWERS.lock().unwrap_or_else(PoisonError::into_inner) = Some(followers);
@@ -23,17 +24,15 @@ pub(super) fn follow(ready: &Ready) {
 
 /// Whether this process follows a configuration's lookups.
 pub(super) fn is_following() -> bool {
-    (FOLLOWERS.lock().unwrap_or_else(PoisonError::into_inner)).is_some()
+    let followers = FOLLOWERS.lock().unwrap_or_else(PoisonError::into_inner);
+    followers.is_some()
 }
 
 /// Under `nginx -t`, the warnings about the files of lookups.
 pub(super) fn test(rules: &RuleTable) -> Vec<String> {
-    let results = Process::now()
-        .is_testing
-        .then(|| load_once(rules, Sources::Files));
-    results
-        .into_iter()
-        .flatten()
-        .filter_map(Result::err)
-        .collect()
+    if !Process::now().is_testing {
+        return Vec::new();
+    }
+    let results = load_once(rules, Sources::Files);
+    results.into_iter().filter_map(Result::err).collect()
 }

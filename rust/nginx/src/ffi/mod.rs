@@ -5,12 +5,12 @@
 //! gossip thread uses nothing of nginx but atomics, its exit flags and its log.
 
 mod admin;
-mod ask;
 mod background;
 mod bell;
 mod body;
 mod build;
 mod conf;
+mod context;
 mod cycle;
 mod delay;
 mod event;
@@ -32,6 +32,7 @@ mod process;
 mod reloads;
 mod request;
 mod resolve;
+mod respond;
 mod shm;
 mod status;
 #[cfg(ngx_stream)]
@@ -40,7 +41,6 @@ mod stream;
 mod stream_watch;
 mod subject;
 mod tables;
-mod tell;
 mod text;
 mod uninherited;
 mod upkeep;
@@ -61,8 +61,7 @@ fn caught<T>(otherwise: T, body: impl FnOnce() -> T) -> T {
     })
 }
 
-/// A panic that a test asks for: `GABION_PLANT` in a worker's environment names the place. Builds
-/// for use have none.
+/// Panics if a test has set `GABION_PLANT` to this place. Release builds never do.
 fn planted(place: &str) {
     if cfg!(debug_assertions) && std::env::var("GABION_PLANT").as_deref() == Ok(place) {
         panic!("planted by a test");

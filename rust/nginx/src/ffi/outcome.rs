@@ -8,8 +8,8 @@ use gabion::internal::cost;
 use gabion::internal::http::{outcome, outcome_in_trailers, CLIENT_CLOSED};
 use ngx::ffi::ngx_int_t;
 
-use super::ask::Asked;
 use super::code;
+use super::context::Context;
 use super::phase::guarded;
 use super::request::Request;
 use super::subject::Subject;
@@ -23,25 +23,34 @@ fn text(status: u16) -> ArrayString<5> {
 }
 
 /// Runs `body` if the request has life cycles. A rejected request is never charged.
-fn if_admitted<'r, R: Subject<'r>>(r: R, body: impl FnOnce(&Asked<'r, R>)) -> ngx_int_t {
-    let is_rejected = || r.pool().state().is_some_and(|state| state.is_rejected());
-    if r.pool().flights().next().is_some() && !is_rejected() {
-        guarded(r, false, |asked| {
-            body(asked);
+fn if_admitted<'r, R: Subject<'r>>(r: R, body: impl FnOnce(&Context<'r, R>)) -> ngx_int_t {
+    let has_flights = r.pool().flights().next().is_some();
+    if has_flights && !r.pool().state().is_some_and(|state| state.is_rejected()) {
+        guarded(r, false, |context| {
+            body(context);
             code::OK
         });
     }
     code::OK
 }
 
-impl<'r, R: Subject<'r>> Asked<'r, R> {
-    fn finish(&self, status: &[u8]) {
-        let sent = self.ready.sent_upstream[usize::from(self.loc.is_stream)].as_ref();
-        let has_sent = || {
-            let bytes = sent.and_then(|text| self.r.evaluate(text));
-            bytes.is_none_or(|bytes| !bytes.is_empty() && cost::parse(bytes) != Some(0))
+impl<'r, R: Subject<'r>> Context<'r, R> {
+    /// Whether an upstream has received anything. If that is unknown, the answer is yes.
+    fn has_sent_upstream(&self) -> bool {
+        let [in_http, in_stream] = &self.ready.sent_upstream;
+        let variable = if self.loc.is_stream {
+            in_stream
+        } else {
+            in_http
         };
-        let is_unserved = self.r.has_failed_early() && !has_sent();
+        match variable.as_ref().and_then(|text| self.r.evaluate(text)) {
+            Some(bytes) => !bytes.is_empty() && cost::parse(bytes) != Some(0),
+            None => true,
+        }
+    }
+
+    fn finish(&self, status: &[u8]) {
+        let is_unserved = self.r.has_failed_early() && !self.has_sent_upstream();
         for (flight, evaluator) in self.r.pool().flights().zip(self.evaluators()) {
             flight.step(|life| {
                 evaluator.respond(life, status);
@@ -51,16 +60,27 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
     }
 }
 
-impl Asked<'_> {
+impl Context<'_> {
     /// The status that the response's head shows. `None` if its trailers will.
     fn status_in_head(&self) -> Option<u16> {
         outcome(self.r.status(), |name| self.r.response_header(name))
     }
 
+    /// A gRPC response without its trailers was cut short.
+    fn status_in_trailers(&self) -> u16 {
+        match self.r.response_trailer("grpc-status") {
+            Some(code) => outcome_in_trailers(Some(code)),
+            None => CLIENT_CLOSED,
+        }
+    }
+
     /// Charges the response that a rejected error page stands for. Otherwise a client that has
     /// used up the page's limit could fail to log in for free.
     pub(super) fn charge_earlier_status(&self) {
-        let Some(status) = self.r.earlier_status().filter(|_| self.r.is_main()) else {
+        if !self.r.is_main() {
+            return;
+        }
+        let Some(status) = self.r.earlier_status() else {
             return;
         };
         for (flight, evaluator) in self.r.pool().flights().zip(self.evaluators()) {
@@ -71,15 +91,15 @@ impl Asked<'_> {
 
 /// The head of the response has passed every filter.
 pub(super) fn on_head(r: Request<'_>) {
-    if_admitted(r, |asked| {
-        let Some(status) = asked
-            .status_in_head()
-            .filter(|_| !asked.ready.rebinds_status)
-        else {
+    if_admitted(r, |context| {
+        if context.ready.rebinds_status {
+            return;
+        }
+        let Some(status) = context.status_in_head() else {
             return;
         };
         let flights = r.pool().flights().filter(|flight| !flight.has_late_cost);
-        for (flight, evaluator) in flights.zip(asked.evaluators()) {
+        for (flight, evaluator) in flights.zip(context.evaluators()) {
             flight.step(|life| evaluator.respond(life, text(status).as_bytes()));
         }
     });
@@ -87,20 +107,19 @@ pub(super) fn on_head(r: Request<'_>) {
 
 /// The response has ended, or there will be none.
 pub(super) fn on_end(r: Request<'_>) -> ngx_int_t {
-    if_admitted(r, |asked| {
-        if asked.ready.rebinds_status {
-            return asked.finish(asked.value(Variable::Status).unwrap_or_default());
+    if_admitted(r, |context| {
+        if context.ready.rebinds_status {
+            return context.finish(context.value(Variable::Status).unwrap_or_default());
         }
-        let status = asked.status_in_head().unwrap_or_else(|| {
-            let code = r.response_trailer("grpc-status");
-            code.map_or(CLIENT_CLOSED, |_| outcome_in_trailers(code))
-        });
-        asked.finish(text(status).as_bytes());
+        let status = context
+            .status_in_head()
+            .unwrap_or_else(|| context.status_in_trailers());
+        context.finish(text(status).as_bytes());
     })
 }
 
 /// A stream session has ended. Its rules have no `charge`.
 #[cfg(ngx_stream)]
 pub(super) fn on_close<'s>(session: impl Subject<'s>) -> ngx_int_t {
-    if_admitted(session, |asked| asked.finish(b""))
+    if_admitted(session, |context| context.finish(b""))
 }

@@ -25,6 +25,12 @@ pub(super) type Parser<'c> = Handle<'c, ngx_conf_t>;
 /// The parser during one callback. `'c` is within the configuration's lifetime.
 pub(super) struct Conf<'c>(Parser<'c>);
 
+/// What a kind of callback returns to nginx.
+pub(super) struct Results<T> {
+    pub(super) success: T,
+    pub(super) failure: T,
+}
+
 /// The names of the variables in a configuration.
 pub(super) struct Variables {
     defined: Vec<String>,
@@ -40,17 +46,19 @@ impl Variables {
 }
 
 impl<'c> Conf<'c> {
-    /// Runs the body of a callback. Errors and panics are logged, and return `failure`.
+    /// Runs the body of a callback. Errors and panics are logged, and are a failure.
     pub(super) fn run<T: Copy>(
         cf: Parser<'c>,
-        [failure, success]: [T; 2],
+        results: Results<T>,
         body: impl FnOnce(&mut Conf<'_>) -> Result<(), ConfError>,
     ) -> T {
         let mut cf = Conf(cf);
-        super::caught(failure, || {
-            let result = body(&mut cf);
-            let report = |error: ConfError| cf.report(log::EMERG, &error.to_string());
-            result.map_err(report).map_or(failure, |()| success)
+        super::caught(results.failure, || match body(&mut cf) {
+            Ok(()) => results.success,
+            Err(error) => {
+                cf.report(log::EMERG, &error.to_string());
+                results.failure
+            }
         })
     }
 
@@ -101,14 +109,18 @@ impl<'c> Conf<'c> {
         let args = self.0.args().ok_or_else(out_of_memory)?;
         // SAFETY: it is an array of strings.
         let args = unsafe { args.get().as_slice::<ngx_str_t>() };
-        let word = |arg: &ngx_str_t| {
-            let invalid = |_| ConfError::new(&text(&args[0]), text(arg), "it is not valid UTF-8");
-            arg.to_str().map(str::to_owned).map_err(invalid)
-        };
-        Ok((
-            args.iter().map(word).collect::<Result<_, _>>()?,
-            self.place(),
-        ))
+        let mut words = Vec::new();
+        for arg in args {
+            let Ok(word) = arg.to_str() else {
+                return Err(ConfError::new(
+                    &text(&args[0]),
+                    text(arg),
+                    "it is not valid UTF-8",
+                ));
+            };
+            words.push(word.to_owned());
+        }
+        Ok((words, self.place()))
     }
 
     /// The current file and line.
@@ -163,7 +175,10 @@ impl<'c> Conf<'c> {
         added: &[Handler],
     ) -> Option<&mut [ngx_http_handler_pt]> {
         let core = NgxHttpCoreModule::main_conf_mut(self.raw())?;
-        let array = Some(&mut core.phases[phase as usize].handlers).filter(|a| a.nalloc > 0)?;
+        let array = &mut core.phases[phase as usize].handlers;
+        if array.nalloc == 0 {
+            return None;
+        }
         // SAFETY: the array is initialised and holds handlers; a push returns room for one or null.
         unsafe {
             for handler in added {
@@ -208,7 +223,10 @@ impl<'c> Conf<'c> {
             let module =
                 modules.find(|m| CStr::from_ptr(m.name) == c"ngx_http_auth_request_module")?;
             let conf: &AuthRequest = self.raw().http_location_conf_unchecked(module)?.as_ref();
-            let array = conf.assignments.as_ref().filter(|_| !conf.uri.is_empty())?;
+            if conf.uri.is_empty() {
+                return None;
+            }
+            let array = conf.assignments.as_ref()?;
             (0..array.nelts)
                 .map(|n| *array.elts.byte_add(n * array.size).cast::<usize>())
                 .collect()
@@ -222,7 +240,6 @@ impl<'c> Conf<'c> {
 
     pub(super) fn variables(&self) -> Option<Variables> {
         let core = NgxHttpCoreModule::main_conf(self.raw())?;
-        let names = |all: &[ngx_http_variable_t]| all.iter().map(|v| text(&v.name)).collect();
         // SAFETY: these are the arrays' element types. `variables` is created on first use.
         unsafe {
             let keys = core
@@ -245,6 +262,13 @@ impl<'c> Conf<'c> {
 /// The error for a failed allocation in the configuration's pool.
 pub(super) fn out_of_memory() -> ConfError {
     ConfError::new("http", "", "nginx has no memory")
+}
+
+fn names(variables: &[ngx_http_variable_t]) -> Vec<String> {
+    variables
+        .iter()
+        .map(|variable| text(&variable.name))
+        .collect()
 }
 
 fn text(string: &ngx_str_t) -> String {

@@ -12,8 +12,8 @@ use ngx::ffi::{
     ngx_http_phases_NGX_HTTP_PRECONTENT_PHASE as PRECONTENT, ngx_int_t,
 };
 
-use super::ask::Asked;
 use super::conf::Limits;
+use super::context::Context;
 use super::parser::Conf;
 use super::request::Request;
 use super::subject::Subject;
@@ -27,58 +27,71 @@ use crate::stock::Family;
 pub(super) fn guarded<'r, R: Subject<'r>>(
     r: R,
     is_first: bool,
-    body: impl FnOnce(&Asked<'r, R>) -> ngx_int_t,
+    body: impl FnOnce(&Context<'r, R>) -> ngx_int_t,
 ) -> ngx_int_t {
     let (Some(loc), Some(ready)) = (r.loc(), r.ready()) else {
         return code::DECLINED;
     };
-    let asked = Asked {
+    let context = Context {
         r,
         loc,
         ready,
         is_first,
     };
-    let result = catch_unwind(AssertUnwindSafe(|| body(&asked)));
+    let result = catch_unwind(AssertUnwindSafe(|| body(&context)));
     gossip::note_request();
     result.unwrap_or_else(|_| {
-        asked.report_internal_error();
+        context.report_internal_error();
         code::DECLINED
     })
 }
 
 extern "C" fn log_handler(r: Request<'_>) -> ngx_int_t {
-    match r.is_main() {
-        true => outcome::on_end(r),
-        false => code::OK,
+    if r.is_main() {
+        outcome::on_end(r)
+    } else {
+        code::OK
     }
 }
 
 /// Notes that nothing has refused the request. An error page passes through here too.
 extern "C" fn content_marker(r: Request<'_>) -> ngx_int_t {
-    if let Some(state) = r.state().filter(|_| r.is_main() && r.get().err_status == 0) {
-        state.has_reached_content.set(true);
+    if r.is_main() && r.get().err_status == 0 {
+        if let Some(state) = r.state() {
+            state.has_reached_content.set(true);
+        }
     }
     code::DECLINED
 }
 
 extern "C" fn preaccess_handler(r: Request<'_>) -> ngx_int_t {
-    let stages = [Stage::Rules, Stage::LimitReq];
-    r.loc()
-        .map_or(code::DECLINED, |loc| apply(r, &loc.early, stages))
+    match r.loc() {
+        Some(loc) => apply(r, &loc.early, Stage::Rules, Stage::LimitReq),
+        None => code::DECLINED,
+    }
 }
 
 extern "C" fn limit_conn_handler(r: Request<'_>) -> ngx_int_t {
-    r.loc()
-        .map_or(code::DECLINED, |loc| apply_caps(r, &loc.early))
+    match r.loc() {
+        Some(loc) => apply_caps(r, &loc.early),
+        None => code::DECLINED,
+    }
 }
 
 /// Subrequests skip the access phase, so they may arrive here before authentication.
 extern "C" fn precontent_handler(r: Request<'_>) -> ngx_int_t {
-    let stages = [Stage::RulesAfterAccess, Stage::LimitReqAfterAccess];
-    let Some(loc) = r.loc().filter(|_| r.is_main()) else {
+    if !r.is_main() {
+        return code::DECLINED;
+    }
+    let Some(loc) = r.loc() else {
         return code::DECLINED;
     };
-    match apply(r, &loc.deferred, stages) {
+    match apply(
+        r,
+        &loc.deferred,
+        Stage::RulesAfterAccess,
+        Stage::LimitReqAfterAccess,
+    ) {
         code::DECLINED => apply_caps(r, &loc.deferred),
         result => result,
     }
@@ -86,7 +99,7 @@ extern "C" fn precontent_handler(r: Request<'_>) -> ngx_int_t {
 
 /// Runs the stages that are not done. nginx calls the handler again after a delay.
 #[inline(always)]
-fn apply<'r>(r: Request<'r>, limits: &'r Limits, [rules, limit_req]: [Stage; 2]) -> ngx_int_t {
+fn apply<'r>(r: Request<'r>, limits: &'r Limits, rules: Stage, limit_req: Stage) -> ngx_int_t {
     let mut result = code::DECLINED;
     if limits.has_queued_caps {
         result = apply_queued_caps(r, limits);
@@ -97,14 +110,16 @@ fn apply<'r>(r: Request<'r>, limits: &'r Limits, [rules, limit_req]: [Stage; 2])
     if (!limits.rules.is_empty() || limits.domain.is_some()) && r.is_main() {
         let state = r.state();
         if !state.is_some_and(|state| state.is_done(rules)) {
-            result = guarded(r, state.is_none(), |asked| asked.ask(rules, limits, state));
+            result = guarded(r, state.is_none(), |context| {
+                context.apply_rules(rules, limits, state)
+            });
         }
     }
     if result == code::DECLINED && !limits.buckets.is_empty() {
         let state = r.state();
         if !state.is_some_and(|state| state.is_done(limit_req)) {
-            result = guarded(r, state.is_none(), |asked| {
-                asked.limit_req(limit_req, limits)
+            result = guarded(r, state.is_none(), |context| {
+                context.limit_req(limit_req, limits)
             });
         }
     }
@@ -126,11 +141,17 @@ fn apply_caps<'r>(r: Request<'r>, limits: &'r Limits) -> ngx_int_t {
     if state.is_some_and(|state| state.connection.get().is_some()) {
         return code::DECLINED;
     }
-    guarded(r, state.is_none(), |asked| match asked.limit_conn(limits) {
-        Ok(None) => code::DECLINED,
-        Ok(Some(answer)) => asked.reject(&answer, asked.loc.limit_conn.status()),
-        Err(code) => code,
+    guarded(r, state.is_none(), |context| {
+        match context.limit_conn(limits) {
+            Ok(None) => code::DECLINED,
+            Ok(Some(answer)) => context.reject(&answer, context.loc.limit_conn.status()),
+            Err(code) => code,
+        }
     })
+}
+
+fn address(handler: &ngx_http_handler_pt) -> Option<usize> {
+    handler.map(|handler| handler as usize)
 }
 
 /// Registers the phase handlers.
@@ -154,13 +175,12 @@ pub(super) fn install(cf: &mut Conf<'_>) -> Option<()> {
     // The handler runs right after realip's and before `limit_req`, so that a dry run sees the
     // requests which that rejects. realip exports no symbol, but registers the same function in
     // the post-read phase. If it is loaded after this module, it runs first anyway.
-    let address = |handler: &ngx_http_handler_pt| handler.map(|handler| handler as usize);
     let post_read: Vec<_> = cf.phase(POST_READ, &[])?.iter().map(address).collect();
     let preaccess = cf.phase(PREACCESS, &[preaccess_handler])?;
-    if let Some(realip) = preaccess
+    let realip = preaccess
         .iter()
-        .position(|h| post_read.contains(&address(h)))
-    {
+        .position(|handler| post_read.contains(&address(handler)));
+    if let Some(realip) = realip {
         preaccess[realip..].rotate_right(1);
     }
     if cf.draft().stock[Family::Conn as usize].is_mentioned() {

@@ -38,10 +38,8 @@ impl<'p> Pool<'p> {
     #[inline(always)]
     pub(super) fn of(pool: Handle<'p, ngx_pool_t>) -> Self {
         // SAFETY: a handle is valid.
-        Pool(
-            unsafe { ngx::core::Pool::from_ngx_pool(pool.as_ptr()) },
-            PhantomData,
-        )
+        let pool = unsafe { ngx::core::Pool::from_ngx_pool(pool.as_ptr()) };
+        Pool(pool, PhantomData)
     }
 
     /// Moves a value into the pool of a cycle, which drops it. Null if there is no memory.
@@ -132,6 +130,13 @@ impl<'p> Pool<'p> {
         self.cleanups(STATE_MARKER).next()
     }
 
+    /// The state, which is created if needed.
+    #[inline(always)]
+    pub(super) fn state_or_default(self) -> Option<&'p State<'p>> {
+        let (state, ()) = self.state_with(())?;
+        Some(state)
+    }
+
     /// Moves `value` into the pool, and creates the state if needed.
     #[inline(always)]
     pub(super) fn state_with<T: 'p>(self, value: T) -> Option<(&'p State<'p>, &'p T)> {
@@ -148,12 +153,17 @@ impl<'p> Pool<'p> {
 
     /// Joins the pieces that `write` passes to its argument.
     pub(super) fn concat(self, write: impl FnOnce(&mut dyn FnMut(&[u8]))) -> Option<&'p [u8]> {
-        let (mut buffer, mut complete) = (Vec::new_in(self.0), true);
+        let mut buffer = Vec::new_in(self.0);
+        let mut complete = true;
         write(&mut |piece| match buffer.try_reserve(piece.len()) {
             Ok(()) => buffer.extend_from_slice(piece),
             Err(_) => complete = false,
         });
-        complete.then(|| &*buffer.leak())
+        if complete {
+            Some(buffer.leak())
+        } else {
+            None
+        }
     }
 }
 

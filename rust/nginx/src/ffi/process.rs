@@ -1,4 +1,4 @@
-//! The life of a worker: its gossip thread starts with it and ends with it.
+//! The hooks of the master and the workers. A worker's gossip thread starts and ends with it.
 
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 use std::ptr;
@@ -11,7 +11,7 @@ use ngx::ffi::ngx_int_t;
 
 use super::conf::Ready;
 use super::cycle::{Cycle, Process};
-use super::{ask, bell, caught, code, log, lookups, planted, reloads, upkeep};
+use super::{bell, caught, code, context, log, lookups, planted, reloads, upkeep};
 use crate::drain::Drain;
 use crate::gossip::{Duty, Leader, Part, Say, Stop};
 use crate::limits::RELAY_BYTES;
@@ -38,51 +38,60 @@ pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
         log::use_log(cycle);
         let old = cycle.previous().and_then(Cycle::ready);
         let ready = cycle.ready();
-        if let Some((ready, core)) = ready.zip(NgxCoreModule::main_conf(cycle.get())) {
+        if let (Some(ready), Some(core)) = (ready, NgxCoreModule::main_conf(cycle.get())) {
             let path = String::from_utf8_lossy(core.oldpid.as_bytes());
             // nginx counts the terminating zero of this name.
             let path = path.trim_end_matches('\0').into();
             ready.settings.old_pid_file.get_or_init(|| path);
         }
         reloads::activated(ready.and_then(|ready| ready.shared.get()));
-        for zone in old
-            .iter()
-            .flat_map(|old| reloads::replaced_zones(old, ready))
-        {
-            zone.retire();
-        }
-        ready.inspect(|ready| upkeep::publish_limits(ready));
-        let zones = ready.iter().flat_map(|ready| &ready.zones);
-        for (position, zone) in zones.filter_map(|zone| zone.get()).enumerate() {
-            zone.set_first(position == 0);
-        }
-        if let Some(Err(error)) = ready.map(|r| crate::state::prepare_handoff(&r.settings)) {
-            log::say(
-                log::ERROR,
-                &format!("reloads will drop peers' counts: {error}"),
-                "handoff_unavailable",
-            );
-        }
-        if let Err(error) = presence::open().and_then(|()| relay::open(enlarge_pipe)) {
-            let text = format!("workers that drain may lose the costs of their requests: {error}");
-            log::say(log::ERROR, &text, "drain_unavailable");
-        }
-        if ready.is_some_and(|ready| ready.settings.needs_driver()) {
-            if let Err(error) = bell::open() {
-                let text = format!("requests cannot wake the gossip thread, so it polls: {error}");
-                log::say(log::WARN, &text, "wake_unavailable");
+        if let Some(old) = old {
+            for zone in reloads::replaced_zones(old, ready) {
+                zone.retire();
             }
         }
+        if let Some(ready) = ready {
+            upkeep::publish_limits(ready);
+            for (position, zone) in ready.mapped_zones().enumerate() {
+                zone.set_first(position == 0);
+            }
+        }
+        open_channels(ready);
         // A single process has no worker that ends with the old configuration, whose memory is
         // about to be unmapped: its thread must not outlive it.
-        if let Some(ready) = ready.filter(|_| lookups::is_following()) {
-            without_signals(|| lookups::follow(ready));
+        if let Some(ready) = ready {
+            if lookups::is_following() {
+                without_signals(|| lookups::follow(ready));
+            }
         }
-        if stop(|_| {}) {
-            ready.inspect(|ready| start(ready));
+        let was_running = stop(|_| {});
+        if was_running {
+            if let Some(ready) = ready {
+                start(ready);
+            }
         }
         code::OK
     })
+}
+
+/// Opens the files and memory through which workers reach each other. They inherit those.
+fn open_channels(ready: Option<&Ready>) {
+    if let Some(ready) = ready {
+        if let Err(error) = crate::state::prepare_handoff(&ready.settings) {
+            let text = format!("reloads will drop peers' counts: {error}");
+            log::say(log::ERROR, &text, "handoff_unavailable");
+        }
+    }
+    if let Err(error) = presence::open().and_then(|()| relay::open(enlarge_pipe)) {
+        let text = format!("workers that drain may lose the costs of their requests: {error}");
+        log::say(log::ERROR, &text, "drain_unavailable");
+    }
+    if ready.is_some_and(|ready| ready.settings.needs_driver()) {
+        if let Err(error) = bell::open() {
+            let text = format!("requests cannot wake the gossip thread, so it polls: {error}");
+            log::say(log::WARN, &text, "wake_unavailable");
+        }
+    }
 }
 
 pub(super) extern "C" fn init_process(cycle: Cycle<'_>) -> ngx_int_t {
@@ -105,19 +114,25 @@ pub(super) extern "C" fn init_process(cycle: Cycle<'_>) -> ngx_int_t {
 
 pub(super) extern "C" fn exit_process(cycle: Cycle<'_>) {
     caught((), || {
-        let ready = cycle.ready().filter(|_| Process::now().is_worker);
-        ready.inspect(|ready| upkeep::release_own(ready));
+        let ready = if Process::now().is_worker {
+            cycle.ready()
+        } else {
+            None
+        };
+        if let Some(ready) = ready {
+            upkeep::release_own(ready);
+        }
         Role::Serving.give_up();
-        let collect = || ready.into_iter().for_each(upkeep::collect);
-        collect();
+        collect_charges(ready);
         stop(|drain| {
             while !Process::now().is_terminating && drain.is_needed() {
                 std::thread::sleep(LINGER);
-                collect();
+                collect_charges(ready);
             }
-            collect();
+            collect_charges(ready);
         });
-        if let late @ 1.. = ask::counted_late() {
+        let late = context::counted_late();
+        if late > 0 {
             let text = format!(
                 "{late} requests were counted in memory that a reload had replaced; their hits may \
                  be missing from the new counters"
@@ -125,6 +140,12 @@ pub(super) extern "C" fn exit_process(cycle: Cycle<'_>) {
             log::say(log::NOTICE, &text, "counted_in_replaced_zone");
         }
     });
+}
+
+fn collect_charges(ready: Option<&Ready>) {
+    if let Some(ready) = ready {
+        upkeep::collect(ready);
+    }
 }
 
 /// A system that refuses leaves the pipe at its default size.
@@ -150,10 +171,8 @@ fn start(ready: &Ready) {
     if !ready.settings.needs_driver() || parts.is_empty() {
         return;
     }
-    let state = ready
-        .settings
-        .state_file()
-        .map(|_| crate::state::status(&parts[0].zone));
+    let has_state_file = ready.settings.state_file().is_some();
+    let state = has_state_file.then(|| crate::state::status(&parts[0].zone));
     let drain = Arc::new(Drain::new(Arc::clone(&parts[0].zone)));
     let draining = Arc::clone(&drain);
     let random = gabion::driver::random_node_id();
@@ -166,18 +185,19 @@ fn start(ready: &Ready) {
     };
     let site = ready.site();
     let stop = Arc::new(Stop::default());
-    let told = Arc::clone(&stop);
+    let stopping = Arc::clone(&stop);
     let thread = without_signals(|| {
         std::thread::Builder::new()
             .name("gabion-lease".to_owned())
             .spawn(move || {
-                let say = |what: &Say<'_>, event: &str| match what {
-                    Say::Notice(text) => log::say_from_thread(log::NOTICE, text, event),
-                    Say::Failure(text) => log::say_from_thread(log::ERROR, text, event),
-                };
-                let duty = || duty(&draining, &site.settings);
                 draining.wait_for_predecessor();
-                leader.run_with_events(&site.settings, &told, &duty, &say, &mut site.executor());
+                leader.run_with_events(
+                    &site.settings,
+                    &stopping,
+                    &|| duty(&draining, &site.settings),
+                    &log_event,
+                    &mut site.executor(),
+                );
             })
     });
     match thread {
@@ -189,7 +209,9 @@ fn start(ready: &Ready) {
                 thread,
             });
             // Connections wait in the listen queue meanwhile.
-            state.inspect(gabion::driver::StateStatus::wait_until_loaded);
+            if let Some(state) = state {
+                state.wait_until_loaded();
+            }
         }
         Err(error) => log::say(
             log::ERROR,
@@ -202,10 +224,18 @@ fn start(ready: &Ready) {
 }
 
 /// Called by the gossip thread.
+fn log_event(what: &Say<'_>, event: &str) {
+    match what {
+        Say::Notice(text) => log::say_from_thread(log::NOTICE, text, event),
+        Say::Failure(text) => log::say_from_thread(log::ERROR, text, event),
+    }
+}
+
+/// Called by the gossip thread.
 fn duty(drain: &Drain, settings: &Settings) -> Duty {
     planted("gossip");
     let process = Process::now();
-    if process.is_terminating || process.is_leaving && drain.has_successor() {
+    if process.is_terminating || (process.is_leaving && drain.has_successor()) {
         Duty::Resign
     } else if process.is_leaving && settings.bind.is_some() && settings.is_upgrading() {
         Duty::Drain

@@ -29,8 +29,10 @@ impl Drop for Attempt {
         for zone in REPLACED.take().iter().filter_map(Weak::upgrade) {
             zone.set_copied(false);
         }
-        if let (true, Some(shared)) = (LOADING.take(), ACTIVE.with_borrow(Weak::upgrade)) {
-            shared.record_reload(true);
+        let has_failed = LOADING.take();
+        match ACTIVE.with_borrow(Weak::upgrade) {
+            Some(shared) if has_failed => shared.record_reload(true),
+            _ => {}
         }
     }
 }

@@ -123,8 +123,8 @@ impl<'r> Subject<'r> for Request<'r> {
             self.edit(|r| r.request_line = ngx_str(masked.as_bytes()));
             upstream_uri = Some(self.replace_upstream_uri(ngx_str(b"")));
         }
-        let has_credential = |url| masked_value(formatter, (b"", url)).is_some();
-        if self.header("referer").is_some_and(has_credential) {
+        let url = self.header("referer");
+        if url.is_some_and(|url| masked_value(formatter, (b"", url)).is_some()) {
             self.edit(|r| r.headers_in.referer = ptr::null_mut());
         }
         // Even a panic must not leave the request with a pointer into this frame.
@@ -198,8 +198,10 @@ impl<'r> Request<'r> {
         // SAFETY: the upstream lives in the request's pool.
         let upstream = unsafe { self.get().upstream.as_ref() };
         let answered = upstream.map_or(0, |upstream| upstream.headers_in.status_n);
-        let mut all = [answered, self.get().err_status].into_iter();
-        all.find(|status| *status != 0)?.try_into().ok()
+        match (answered, self.get().err_status) {
+            (0, 0) => None,
+            (0, status) | (status, _) => status.try_into().ok(),
+        }
     }
 
     /// The first response header called `name`.
@@ -268,20 +270,21 @@ impl<'r> Request<'r> {
     }
 
     pub(super) fn state_or_default(self) -> Option<&'r State<'r>> {
-        self.pool().state_with(()).map(|(state, _)| state)
+        self.pool().state_or_default()
     }
 
     /// Sends a whole response. A content handler returns the result.
     pub(super) fn send(self, status: u16, content_type: &str, body: &[u8]) -> ngx_int_t {
-        let copy = |bytes| self.pool().copy(bytes).map(ngx_str);
-        let (Some(mut content_type), Some(value)) = (copy(content_type.as_bytes()), copy(body))
-        else {
+        let content_type = self.pool().copy(content_type.as_bytes());
+        let body = self.pool().copy(body);
+        let (Some(content_type), Some(body)) = (content_type, body) else {
             return code::ERROR;
         };
+        let mut content_type = ngx_str(content_type);
         // The body is discarded, so the client gets no 100 Continue.
         self.edit(|r| r.headers_in.expect = ptr::null_mut());
         let mut body = ngx_http_complex_value_t {
-            value,
+            value: ngx_str(body),
             ..ngx_http_complex_value_t::zeroed()
         };
         // SAFETY: both strings are in the pool. A zeroed complex value evaluates to its text.

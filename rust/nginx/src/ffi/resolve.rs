@@ -1,19 +1,18 @@
 //! Gives each level what it inherits, and turns the names in it into rules.
 
 use gabion::rule::internal::dependencies;
+use gabion::rule::internal::queue::Queue;
 
 use super::conf::{Draft, Limits, LocConf, Plan};
 use super::parser::Conf;
 use super::uninherited::Uninherited;
-use crate::catalog::Bound;
+use crate::catalog::{Bound, Catalog};
 use crate::error::ConfError;
 use crate::evaluate::{Cap, Shortcuts};
 use crate::level::{Domain, Names};
 use crate::limit_req::Bucket;
 use crate::lint::timing::Moment;
 use crate::stock::{Family, Limit};
-use gabion::rule::internal::queue::Queue;
-
 /// Inherits from the level above, and checks the names. [`finish`] completes the level.
 pub(super) fn merge(
     cf: &mut Conf<'_>,
@@ -34,9 +33,11 @@ pub(super) fn merge(
     loc.after_access.inherit(&above.after_access);
     loc.limit_conn.inherit(&above.limit_conn);
     loc.is_stream = cf.is_stream();
-    let unset = (!loc.is_stream)
-        .then(|| cf.auth_request_variables())
-        .flatten();
+    let unset = if loc.is_stream {
+        None
+    } else {
+        cf.auth_request_variables()
+    };
     let moment = Moment {
         is_stream: loc.is_stream,
         is_internal: !loc.is_stream && cf.is_internal_location(),
@@ -47,33 +48,34 @@ pub(super) fn merge(
     let Some(plan) = &draft.plan else {
         return Ok(());
     };
-    let [early, deferred] = select(loc, (draft, plan))?;
+    let Phases { early, deferred } = select(loc, draft, plan)?;
     if loc.level.is_on() {
         let unset = &unset.unwrap_or_default();
         warn_if_too_early(draft, &early, Moment { unset, ..moment });
         warn_if_too_early(draft, &deferred, moment);
-        warn_of_two_queues(draft, [&early, &deferred]);
+        let warning = two_queues_warning(draft, [&early, &deferred]);
+        draft.warn(warning);
     }
     draft.levels.push(loc);
     Ok(())
 }
 
-/// nginx decides the two kinds one after the other.
-fn warn_of_two_queues(draft: &mut Draft, phases: [&Limits; 2]) -> Option<()> {
+/// A warning if both a cap and a rule have a queue. nginx decides them one after the other.
+fn two_queues_warning(draft: &Draft, phases: [&Limits; 2]) -> Option<String> {
     let table = &draft.plan.as_ref()?.catalog.table;
     let mut caps = phases.iter().flat_map(|limits| &limits.caps);
     let zone = &caps.find(|cap| cap.queue.is_some())?.zone;
+    let named = phases.iter().flat_map(|limits| &limits.rules);
     let domains = phases.iter().flat_map(|limits| &limits.domain);
     let of_domains = domains.flat_map(|domain| table.request_rules(domain.as_bytes()));
-    let mut rules = (phases.iter().flat_map(|limits| &limits.rules)).chain(of_domains);
-    let rule = table.rule(*rules.find(|at| Queue::of(table.extensions(**at)).is_some())?)?;
-    let warning = format!(
+    let queued = named
+        .chain(of_domains)
+        .find(|at| Queue::of(table.extensions(**at)).is_some())?;
+    Some(format!(
         "a request holds its slot of zone {zone} while it waits in the queue of rule {}; give a \
          location only one kind of queue",
-        rule.name
-    );
-    draft.warn(vec![warning]);
-    Some(())
+        table.rule(*queued)?.name
+    ))
 }
 
 /// Gives a level its limits under the final catalog.
@@ -82,142 +84,208 @@ pub(super) fn finish(
     (draft, plan): (&Draft, &Plan),
     shortcuts: &Shortcuts,
 ) -> Result<(), ConfError> {
-    let (catalog, mut phases) = (&plan.catalog, select(loc, (draft, plan))?);
-    let has_flights = catalog.table.any_exact() || catalog.table.any_holds() || plan.charges_status;
-    for limits in &mut phases {
-        let is_exact = |rule: &u16| catalog.table.exact_name(*rule).is_some();
-        let domain = limits.domain.iter();
-        let of_domain = domain.flat_map(|name| catalog.table.request_rules(name.as_bytes()));
-        let mut all = limits.rules.iter().chain(of_domain);
-        let name = |rule: &u16| &catalog.rules[usize::from(*rule)].rule.name;
-        let (table, costs) = (&catalog.table, &draft.settings.costs);
-        limits.has_costs =
-            !costs.is_empty() && all.clone().any(|rule| costs.contains_key(name(rule)));
-        let is_late = |rule: &u16| catalog.rules[usize::from(*rule)].rule.charge.is_some();
-        limits.has_flight =
-            has_flights && all.any(|rule| is_exact(rule) || is_late(rule) || table.holds(*rule));
-        limits.has_exact_buckets =
-            !loc.limit_req.is_dry_run() && limits.buckets.iter().any(|b| is_exact(&b.rule));
-        limits.buckets_may_recur = draft.defers_limits;
-        let has_queue = limits.caps.iter().any(|cap| cap.queue.is_some());
-        limits.has_waiting_caps = has_queue || limits.caps.iter().any(|cap| is_exact(&cap.rule));
-        limits.has_queued_caps = has_queue && !loc.limit_conn.is_dry_run();
-        limits.is_plain =
-            limits.domain.is_none() && limits.rules.iter().all(|at| catalog.is_plain(*at));
-        if limits.is_plain && !limits.has_costs {
-            let mut bound = limits
-                .rules
-                .iter()
-                .map(|at| &catalog.rules[usize::from(*at)]);
-            limits.has_conditions = bound.any(|b| b.except_if.is_some() || b.only_if.is_some());
-            let rules = limits.rules.iter().map(|rule| (*rule, None));
-            limits.prepared_rules = shortcuts.get(catalog, rules.collect());
-        }
-        if let ([only], false) = (&*limits.buckets, loc.limit_req.is_dry_run()) {
-            limits.prepared_bucket = shortcuts.get(catalog, vec![(only.rule, only.depth)]);
-        }
+    let Phases {
+        mut early,
+        mut deferred,
+    } = select(loc, draft, plan)?;
+    for limits in [&mut early, &mut deferred] {
+        describe_rules(limits, draft, plan);
+        describe_zones(limits, loc, draft, &plan.catalog);
+        prepare(limits, loc, &plan.catalog, shortcuts);
     }
     if loc.level.is_on() {
-        let [early, deferred] = &phases;
         loc.origins.rules = [&*early.rules, &deferred.rules].concat();
         loc.origins.domain = early.domain.clone().or_else(|| deferred.domain.clone());
-        [loc.early, loc.deferred] = phases;
+        loc.early = early;
+        loc.deferred = deferred;
     }
     Ok(())
 }
 
-/// A level's early and deferred limits.
-fn select(loc: &LocConf, (draft, plan): (&Draft, &Plan)) -> Result<[Limits; 2], ConfError> {
-    let (catalog, mut phases) = (&plan.catalog, <[Limits; 2]>::default());
+fn is_exact(catalog: &Catalog, rule: u16) -> bool {
+    catalog.table.exact_name(rule).is_some()
+}
+
+/// Sets the flags that say what the native rules need.
+fn describe_rules(limits: &mut Limits, draft: &Draft, plan: &Plan) {
+    let catalog = &plan.catalog;
+    let table = &catalog.table;
+    let costs = &draft.settings.costs;
+    let has_flights = table.any_exact() || table.any_holds() || plan.charges_status;
+    // This keeps a reload fast where many locations share a large domain.
+    if has_flights || !costs.is_empty() {
+        let domain = limits.domain.iter();
+        let of_domain = domain.flat_map(|name| table.request_rules(name.as_bytes()));
+        for &at in limits.rules.iter().chain(of_domain) {
+            let rule = &catalog.rules[usize::from(at)].rule;
+            limits.has_costs |= costs.contains_key(&rule.name);
+            limits.has_flight |=
+                has_flights && (is_exact(catalog, at) || rule.charge.is_some() || table.holds(at));
+        }
+    }
+    limits.is_plain =
+        limits.domain.is_none() && limits.rules.iter().all(|at| catalog.is_plain(*at));
+}
+
+/// Sets the flags that say what the buckets and caps need.
+fn describe_zones(limits: &mut Limits, loc: &LocConf, draft: &Draft, catalog: &Catalog) {
+    let has_exact_bucket = limits
+        .buckets
+        .iter()
+        .any(|bucket| is_exact(catalog, bucket.rule));
+    limits.has_exact_buckets = has_exact_bucket && !loc.limit_req.is_dry_run();
+    limits.buckets_may_recur = draft.defers_limits;
+    let has_queue = limits.caps.iter().any(|cap| cap.queue.is_some());
+    limits.has_waiting_caps =
+        has_queue || limits.caps.iter().any(|cap| is_exact(catalog, cap.rule));
+    limits.has_queued_caps = has_queue && !loc.limit_conn.is_dry_run();
+}
+
+/// Gives the limits a short path where they can take one.
+fn prepare(limits: &mut Limits, loc: &LocConf, catalog: &Catalog, shortcuts: &Shortcuts) {
+    if limits.is_plain && !limits.has_costs {
+        limits.has_conditions = limits.rules.iter().any(|at| {
+            let bound = &catalog.rules[usize::from(*at)];
+            bound.except_if.is_some() || bound.only_if.is_some()
+        });
+        let rules = limits.rules.iter().map(|rule| (*rule, None));
+        limits.prepared_rules = shortcuts.get(catalog, rules.collect());
+    }
+    if let [only] = &*limits.buckets {
+        if !loc.limit_req.is_dry_run() {
+            limits.prepared_bucket = shortcuts.get(catalog, vec![(only.rule, only.depth)]);
+        }
+    }
+}
+
+/// A level's limits before and after access checks.
+#[derive(Default)]
+struct Phases {
+    early: Limits,
+    deferred: Limits,
+}
+
+impl Phases {
+    fn get_mut(&mut self, is_deferred: bool) -> &mut Limits {
+        if is_deferred {
+            &mut self.deferred
+        } else {
+            &mut self.early
+        }
+    }
+}
+
+/// Finds the rules that one level names.
+struct Finder<'a> {
+    draft: &'a Draft,
+    plan: &'a Plan,
+    is_stream: bool,
+}
+
+impl Finder<'_> {
+    fn rule(&self, directive: &str, name: &str) -> Result<u16, ConfError> {
+        let catalog = &self.plan.catalog;
+        let at = match self.plan.named.get(name) {
+            Some(at) => *at,
+            None => catalog.find(name)?,
+        };
+        if self.draft.is_in_stream(&catalog.rules[at]) != self.is_stream {
+            let why = "http and stream have different variables, so each declares its own";
+            return Err(ConfError::new(directive, name, why));
+        }
+        Ok(u16::try_from(at).unwrap_or(u16::MAX))
+    }
+
+    fn rule_of_zone(&self, family: Family, limit: &Limit) -> Result<u16, ConfError> {
+        let zone = self.draft.stock[family as usize].declared.get(&limit.zone);
+        let name = zone.and_then(|zone| zone.rule.as_ref());
+        self.rule(family.limit_directive(), name.unwrap_or(&limit.zone))
+    }
+}
+
+fn select(loc: &LocConf, draft: &Draft, plan: &Plan) -> Result<Phases, ConfError> {
+    let catalog = &plan.catalog;
+    let after_access = &loc.after_access;
     let known = catalog
         .rules
         .iter()
         .flat_map(|bound| [&*bound.rule.name, &bound.rule.domain]);
     let zones = draft.stock.iter().flat_map(|zones| zones.names());
-    loc.after_access.check(known.chain(zones))?;
-    let phase = |name: &str| usize::from(loc.after_access.defers(name));
-    let find = |directive: &str, name: &str| {
-        let at = plan.named.get(name).copied();
-        let at = at.map_or_else(|| catalog.find(name), Ok)?;
-        if draft.is_in_stream(&catalog.rules[at]) != loc.is_stream {
-            let why = "http and stream have different variables, so each declares its own";
-            return Err(ConfError::new(directive, name, why));
-        }
-        Ok(u16::try_from(at).unwrap_or(u16::MAX))
+    after_access.check(known.chain(zones))?;
+    let finder = Finder {
+        draft,
+        plan,
+        is_stream: loc.is_stream,
     };
+    let mut phases = Phases::default();
     if let Some(Names::Rules(names)) = &loc.level.names {
         for name in names {
-            let at = find("gabion_limit", name)?;
+            let at = finder.rule("gabion_limit", name)?;
             let domain = &catalog.rules[usize::from(at)].rule.domain;
             if domain == Family::Conn.name() && catalog.table.holds(at) {
                 let why = "it is a zone of connections; write gabion_limit_conn ZONE NUMBER";
                 return Err(ConfError::new("gabion_limit", name, why));
             }
-            let phase = phase(name).max(phase(domain));
-            phases[phase].rules.push(at);
+            let is_deferred = after_access.defers(name) || after_access.defers(domain);
+            phases.get_mut(is_deferred).rules.push(at);
         }
     }
     if let Some(Domain::Of(name)) = &loc.level.domain {
         catalog.check_domain(name)?;
-        loc.after_access.check_domain(catalog, name)?;
-        phases[phase(name)].domain = Some(name.as_str().into());
+        after_access.check_domain(catalog, name)?;
+        phases.get_mut(after_access.defers(name)).domain = Some(name.as_str().into());
     }
-    let rule_of = |family: Family, limit: &Limit| {
-        let zone = draft.stock[family as usize].declared.get(&limit.zone);
-        find(
-            family.directives()[0],
-            zone.and_then(|zone| zone.rule.as_ref())
-                .unwrap_or(&limit.zone),
-        )
-    };
     for limit in &loc.limit_req.limits {
-        let bucket = Bucket::new(
-            limit,
-            &draft.stock[Family::Req as usize],
-            rule_of(Family::Req, limit)?,
-        );
-        phases[phase(&limit.zone)].buckets.extend(bucket);
+        let rule = finder.rule_of_zone(Family::Req, limit)?;
+        let bucket = Bucket::new(limit, &draft.stock[Family::Req as usize], rule);
+        let phase = phases.get_mut(after_access.defers(&limit.zone));
+        phase.buckets.extend(bucket);
     }
     // They are decided together, so one that waits for access checks makes all wait.
-    let caps = &mut phases[loc
-        .limit_conn
-        .limits
-        .iter()
-        .map(|l| phase(&l.zone))
-        .max()
-        .unwrap_or(0)]
-    .caps;
-    for limit in &loc.limit_conn.limits {
-        caps.extend(Cap::new(limit, catalog, rule_of(Family::Conn, limit)?));
+    let caps = &loc.limit_conn.limits;
+    let phase = phases.get_mut(caps.iter().any(|limit| after_access.defers(&limit.zone)));
+    for limit in caps {
+        let rule = finder.rule_of_zone(Family::Conn, limit)?;
+        phase.caps.extend(Cap::new(limit, catalog, rule));
     }
-    for limits in &mut phases {
-        loc.uninherited.remove_from(limits);
-    }
+    loc.uninherited.remove_from(&mut phases.early);
+    loc.uninherited.remove_from(&mut phases.deferred);
     Ok(phases)
+}
+
+/// Each rule of the limits, with the name by which the level applies it.
+fn applied<'l>(limits: &'l Limits, catalog: &'l Catalog) -> impl Iterator<Item = (u16, &'l str)> {
+    let rules = limits
+        .rules
+        .iter()
+        .map(|at| (*at, &*catalog.rules[usize::from(*at)].rule.name));
+    let buckets = limits
+        .buckets
+        .iter()
+        .map(|bucket| (bucket.rule, &*bucket.zone));
+    let caps = limits.caps.iter().map(|cap| (cap.rule, &*cap.zone));
+    let of_domain = limits.domain.iter().flat_map(|domain| {
+        let rules = catalog.table.request_rules(domain.as_bytes());
+        rules.iter().map(move |at| (*at, &**domain))
+    });
+    rules.chain(buckets).chain(caps).chain(of_domain)
 }
 
 /// Warns about the limits that read a variable which has no value at that moment.
 fn warn_if_too_early(draft: &mut Draft, limits: &Limits, moment: Moment<'_>) {
-    let Some((mut inputs, plan)) = draft.inputs.take().zip(draft.plan.as_ref()) else {
+    let (Some(mut inputs), Some(plan)) = (draft.inputs.take(), &draft.plan) else {
         return;
     };
-    let bound = |at: u16| &plan.catalog.rules[usize::from(at)];
-    let rules = limits.rules.iter().map(|at| (*at, &*bound(*at).rule.name));
-    let zones = (limits.buckets.iter()).map(|bucket| (bucket.rule, &*bucket.zone));
-    let caps = limits.caps.iter().map(|cap| (cap.rule, &*cap.zone));
-    let of_domain = limits.domain.iter().flat_map(|domain| {
-        let rules = plan.catalog.table.request_rules(domain.as_bytes());
-        rules.iter().map(move |at| (*at, &**domain))
-    });
-    let warning = |(at, name): (u16, &str)| {
+    let mut warnings = Vec::new();
+    for (at, name) in applied(limits, &plan.catalog) {
         let mut templates = read_at_decision(draft, plan, at).into_iter();
-        let problem = templates.find_map(|template| inputs.problem(template, name, moment))?;
-        let place = bound(at).rule.place.as_ref();
-        let place = place.map_or(String::new(), |place| format!(" at {place}"));
-        Some(format!("\"{name}\"{place} {problem}"))
-    };
-    let all = rules.chain(zones).chain(caps).chain(of_domain);
-    let warnings = Vec::from_iter(all.filter_map(warning));
+        let problem = templates.find_map(|template| inputs.problem(template, name, moment));
+        if let Some(problem) = problem {
+            let place = plan.catalog.rules[usize::from(at)].rule.place.as_ref();
+            let place = place.map_or(String::new(), |place| format!(" at {place}"));
+            warnings.push(format!("\"{name}\"{place} {problem}"));
+        }
+    }
     draft.inputs = Some(inputs);
     draft.warn(warnings);
 }
@@ -228,12 +296,8 @@ fn read_at_decision<'d>(draft: &'d Draft, plan: &'d Plan, at: u16) -> Vec<&'d St
     let bound @ Bound { rule, .. } = &catalog.rules[usize::from(at)];
     let (bindings, [except_if, only_if, cost, estimate]) = draft.templates(bound);
     let is_charged_late = rule.charge.is_some() || catalog.table.holds(at);
-    let options = [
-        except_if,
-        only_if,
-        cost.filter(|_| !is_charged_late),
-        estimate,
-    ];
+    let cost = if is_charged_late { None } else { cost };
+    let options = [except_if, only_if, cost, estimate];
     let mut all = Vec::from_iter(bindings.chain(options.into_iter().flatten()));
     if bound.bindings.is_empty() {
         let names = dependencies::raw(rule, catalog.table.attributes().attributes());

@@ -1,5 +1,6 @@
-//! Zones in shared memory: adding, making, finding again.
+//! Declares the zones in shared memory, and creates or reopens each when nginx has mapped it.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::c_void;
 use std::ptr::{self, NonNull};
@@ -10,7 +11,7 @@ use gabion::driver::{
 };
 use gabion::exact::Waited;
 use gabion::internal::masking::Disclosure;
-use gabion::rule::{CounterIdentity, KeyHasher};
+use gabion::rule::{CounterIdentity, Key, KeyHasher};
 use gabion::table::denied::DeniedKeys;
 use gabion::table::internal::BYTES_WITH_LIMITS;
 use gabion::table::{carry, RawMem, SubSpec, Table};
@@ -34,7 +35,7 @@ use crate::slots::{self, SlotZone};
 use crate::zone::{annex_bytes, Kept, Layout, Zone, HEADER_WORDS};
 
 /// What a zone's callback needs.
-struct Place<'c> {
+struct ZoneData<'c> {
     ready: &'c Ready,
     content: Content,
 }
@@ -100,58 +101,107 @@ fn counter_names(sub: &SubSpec) -> impl Iterator<Item = u64> {
     sub.plan.lineage().into_iter().chain([sub.identity.short()])
 }
 
+/// A zone that a configuration needs.
+struct Declaration<'c> {
+    content: Content,
+    /// Its name in messages.
+    label: Cow<'c, str>,
+    /// The name by which nginx finds its memory again after a reload.
+    name: Cow<'c, str>,
+    bytes: u64,
+}
+
+impl<'c> Declaration<'c> {
+    /// A zone that holds no counters.
+    fn internal(content: Content, name: impl Into<Cow<'c, str>>, bytes: u64) -> Self {
+        let name = name.into();
+        Declaration {
+            content,
+            label: name.clone(),
+            name,
+            bytes,
+        }
+    }
+
+    fn error(&self, why: &str) -> ConfError {
+        ConfError::new("gabion_limit_zone", &*self.label, why)
+    }
+}
+
+/// The zones of a configuration, in the order in which nginx is to map them.
+fn declarations(ready: &Ready) -> Vec<Declaration<'_>> {
+    let settings = &ready.settings;
+    let mut zones = Vec::new();
+    for (at, plan) in ready.catalog.zones.iter().enumerate() {
+        if !plan.subs.is_empty() {
+            zones.push(Declaration {
+                content: Content::Counters(at),
+                label: Cow::Borrowed(&plan.name),
+                name: Cow::Borrowed(&plan.memory_name),
+                bytes: plan.bytes,
+            });
+        }
+    }
+    let has_counters = !zones.is_empty();
+    if has_counters && settings.bind.is_some() {
+        let rules = ready.catalog.zones.iter().map(|plan| plan.subs.len()).sum();
+        let bytes = annex_bytes(rules) + SLAB_BYTES;
+        zones.push(Declaration::internal(Content::Annex, ANNEX_ZONE, bytes));
+    }
+    if has_counters && settings.lists_denials(&ready.catalog.table) {
+        let bytes = DeniedKeys::BYTES as u64 + SLAB_BYTES;
+        zones.push(Declaration::internal(
+            Content::DeniedKeys,
+            DENIED_ZONE,
+            bytes,
+        ));
+    }
+    if settings.exact.is_asking() {
+        zones.push(Declaration::internal(
+            Content::Waits,
+            WAITS_ZONE,
+            SLAB_BYTES,
+        ));
+    }
+    for (at, bytes) in ready.slot_bytes.iter().enumerate() {
+        zones.push(Declaration::internal(
+            Content::Slots,
+            slots::zone_name(at),
+            *bytes,
+        ));
+    }
+    if settings.serves_metrics {
+        let bytes = Shared::bytes(settings.serves_admin) as u64 + SLAB_BYTES;
+        zones.push(Declaration::internal(Content::Shared, Shared::ZONE, bytes));
+    }
+    zones
+}
+
 /// Asks nginx for the memory of every zone that holds a rule.
 pub(super) fn add_zones(cf: &Conf<'_>) -> Result<(), ConfError> {
     let Some(ready) = cf.ready() else {
         return Ok(());
     };
-    let plans = ready.catalog.zones.iter().enumerate();
-    let plans = plans.filter(|(_, plan)| !plan.subs.is_empty());
-    let mut zones = Vec::from_iter(plans.map(|(at, plan)| {
-        (
-            Content::Counters(at),
-            &*plan.name,
-            &*plan.memory_name,
-            plan.bytes,
-        )
-    }));
-    if ready.settings.bind.is_some() && !zones.is_empty() {
-        let rules = ready.catalog.zones.iter().map(|plan| plan.subs.len()).sum();
-        zones.push((
-            Content::Annex,
-            ANNEX_ZONE,
-            ANNEX_ZONE,
-            annex_bytes(rules) + SLAB_BYTES,
-        ));
-    }
-    if ready.settings.lists_denials(&ready.catalog.table) && !zones.is_empty() {
-        let bytes = DeniedKeys::BYTES as u64 + SLAB_BYTES;
-        zones.push((Content::DeniedKeys, DENIED_ZONE, DENIED_ZONE, bytes));
-    }
-    if ready.settings.exact.is_asking() {
-        zones.push((Content::Waits, WAITS_ZONE, WAITS_ZONE, SLAB_BYTES));
-    }
-    let slot_zones = Vec::from_iter((0..ready.slot_bytes.len()).map(slots::zone_name));
-    for (name, bytes) in slot_zones.iter().zip(&ready.slot_bytes) {
-        zones.push((Content::Slots, name, name, *bytes));
-    }
-    if ready.settings.serves_metrics {
-        let bytes = Shared::bytes(ready.settings.serves_admin) as u64 + SLAB_BYTES;
-        zones.push((Content::Shared, Shared::ZONE, Shared::ZONE, bytes));
-    }
-    for (content, label, name, bytes) in zones {
-        let fault = |why: &str| ConfError::new("gabion_limit_zone", label, why);
-        let size = usize::try_from(bytes).map_err(|_| fault("it is too large"))?;
-        let name = cf.pool().copy(name.as_bytes());
-        let place = cf.pool().store(Place { ready, content });
-        let (mut name, place) = name.map(ngx_str).zip(place).ok_or_else(out_of_memory)?;
+    for declared in declarations(ready) {
+        let size =
+            usize::try_from(declared.bytes).map_err(|_| declared.error("it is too large"))?;
+        let name = cf.pool().copy(declared.name.as_bytes());
+        let data = cf.pool().store(ZoneData {
+            ready,
+            content: declared.content,
+        });
+        let (Some(name), Some(data)) = (name, data) else {
+            return Err(out_of_memory());
+        };
+        let mut name = ngx_str(name);
         let tag = ptr::addr_of_mut!(ngx_http_gabion_module).cast::<c_void>();
         // SAFETY: the name is in the configuration's pool, like the zone that is returned.
         let zone = unsafe { ngx_shared_memory_add(cf.as_ptr(), &mut name, size, tag).as_mut() };
-        let zone =
-            zone.ok_or_else(|| fault("nginx refuses the shared memory; see the line above"))?;
+        let Some(zone) = zone else {
+            return Err(declared.error("nginx refuses the shared memory; see the line above"));
+        };
         zone.init = Some(init);
-        zone.data = ptr::from_mut(place).cast();
+        zone.data = ptr::from_mut(data).cast();
     }
     Ok(())
 }
@@ -185,8 +235,10 @@ impl Region {
     }
 
     fn slice(&self, from: usize, words: usize) -> Result<RawMem, String> {
-        let start = NonNull::new(self.start).filter(|_| from.saturating_add(words) <= self.words);
-        let start = start.ok_or("its memory is smaller than its header records; restart nginx")?;
+        let start = match NonNull::new(self.start) {
+            Some(start) if from.saturating_add(words) <= self.words => start,
+            _ => return Err("its memory is smaller than its header records; restart nginx".into()),
+        };
         // SAFETY: the range is inside the region, which is page-aligned and used only as atomics.
         Ok(unsafe { RawMem::from_raw(start.add(from), words) })
     }
@@ -195,75 +247,98 @@ impl Region {
 unsafe extern "C" fn init(zone: *mut ngx_shm_zone_t, old: *mut c_void) -> ngx_int_t {
     // SAFETY: nginx passes a mapped zone with the data that `add_zones` stored. A configuration
     // stops using its zones before they are unmapped.
-    let (&Place { ready, content }, region, log) = unsafe {
-        let zone = &*zone;
-        let place = &*zone.data.cast::<Place<'_>>();
-        (place, Region::of(zone), Log::of(Handle::new(zone.shm.log)))
-    };
-    let previous = Cycle::active().and_then(Cycle::ready);
+    let zone = unsafe { &*zone };
+    // SAFETY: as above.
+    let &ZoneData { ready, content } = unsafe { &*zone.data.cast::<ZoneData<'_>>() };
+    // SAFETY: as above.
+    let region = unsafe { Region::of(zone) };
+    // SAFETY: a zone has the log of its cycle.
+    let log = Log::of(unsafe { Handle::new(zone.shm.log) });
     caught(code::ERROR, || {
-        let Content::Counters(index) = content else {
-            let opened = open_own(content, &region, ready);
-            return opened
-                .inspect_err(|why| log.line(log::EMERG, why, "config_rejected"))
-                .map_or(code::ERROR, |()| code::OK);
+        let opened = match content {
+            Content::Counters(index) => open_counters(&region, ready, index, old.is_null(), log)
+                .map_err(|error| error.to_string()),
+            Content::Shared => open_shared(&region, ready),
+            Content::Annex => open_annex(&region, ready),
+            Content::Waits => open_waits(&region, ready),
+            Content::Slots => open_slots(&region, ready),
+            Content::DeniedKeys => open_denied_keys(&region, ready),
         };
-        let plan = &ready.catalog.zones[index];
-        let previous = previous.filter(|active| !ptr::eq(*active, ready));
-        let is_first = ready.zones.iter().all(|zone| zone.get().is_none());
-        let check = |old: &Ready| {
-            (ready.stock.iter().zip(&old.stock)).find_map(|(new, old)| new.check_reload(old).err())
-        };
-        if let Some(error) = previous.filter(|_| is_first).and_then(check) {
-            log.line(log::EMERG, &error.to_string(), "config_rejected");
-            return code::ERROR;
-        }
-        if let (true, Some(previous)) = (is_first, previous) {
-            reloads::begin_copy(previous, ready);
-        }
-        let opened = match old.is_null() {
-            true => make(&region, plan, ready, previous, log),
-            false => find(&region, plan),
-        };
-        let zone = match opened {
-            Ok(zone) => Arc::new(zone),
+        match opened {
+            Ok(()) => code::OK,
             Err(why) => {
-                let error = ConfError::new("gabion_limit_zone", &plan.name, why);
-                log.line(log::EMERG, &error.to_string(), "config_rejected");
-                return code::ERROR;
+                log.line(log::EMERG, &why, "config_rejected");
+                code::ERROR
             }
-        };
-        ready
-            .hasher
-            .get_or_init(|| KeyHasher::new(zone.kept().secret));
-        if is_first && previous.is_none() && ready.settings.state_file().is_some() {
-            crate::state::status(&zone).expect_load(Process::now().is_upgrade);
         }
-        // Set once: nginx calls once for each configuration.
-        let _ = ready.zones[index].set(zone);
-        code::OK
     })
 }
 
-/// Opens a zone that holds no counters. nginx has mapped those that do before it.
-fn open_own(content: Content, region: &Region, ready: &Ready) -> Result<(), String> {
-    if let Content::Shared = content {
-        let mut shared = Shared::open(ready.settings.serves_admin, |at, n| region.slice(at, n))?;
-        shared.samples.formatter = Disclosure::of(&ready.settings.formatter).formatter();
-        ready.shared.get_or_init(|| Arc::new(shared));
-    } else if let Content::Slots = content {
-        open_slots(region, ready)?;
-    } else if let Content::DeniedKeys = content {
-        // The cache of limits is in what the slab pool leaves of `SLAB_BYTES`.
-        let words = (BYTES_WITH_LIMITS / 8).min(region.words.max(DeniedKeys::BYTES / 8));
-        let keys = Arc::new(DeniedKeys::open(region.slice(0, words)?));
-        let zones = ready.zones.iter().filter_map(|zone| zone.get());
-        zones.for_each(|zone| zone.table.set_denied_keys(Arc::clone(&keys)));
-    } else if let Some(lead) = ready.zones.iter().find_map(|zone| zone.get()) {
-        match content {
-            Content::Waits => lead.set_waits(region.slice(0, Waited::ALL.len())?),
-            _ => lead.set_annex(region.slice(0, region.words)?),
+/// Opens the catalog's zone with this index. nginx maps these before all the other zones.
+fn open_counters(
+    region: &Region,
+    ready: &Ready,
+    index: usize,
+    is_new: bool,
+    log: Log<'_>,
+) -> Result<(), ConfError> {
+    let plan = &ready.catalog.zones[index];
+    let active = Cycle::active().and_then(Cycle::ready);
+    let previous = active.filter(|active| !ptr::eq(*active, ready));
+    let is_first = ready.first_zone().is_none();
+    if is_first {
+        if let Some(previous) = previous {
+            for (new, old) in ready.stock.iter().zip(&previous.stock) {
+                new.check_reload(old)?;
+            }
+            reloads::begin_copy(previous, ready);
         }
+    }
+    let opened = if is_new {
+        create(region, plan, ready, previous, log)
+    } else {
+        reopen(region, plan)
+    };
+    let zone = opened.map_err(|why| ConfError::new("gabion_limit_zone", &plan.name, why))?;
+    let zone = Arc::new(zone);
+    ready
+        .hasher
+        .get_or_init(|| KeyHasher::new(zone.kept().secret));
+    if is_first && previous.is_none() && ready.settings.state_file().is_some() {
+        crate::state::status(&zone).expect_load(Process::now().is_upgrade);
+    }
+    // Set once: nginx calls once for each configuration.
+    let _ = ready.zones[index].set(zone);
+    Ok(())
+}
+
+fn open_shared(region: &Region, ready: &Ready) -> Result<(), String> {
+    let mut shared = Shared::open(ready.settings.serves_admin, |at, n| region.slice(at, n))?;
+    shared.samples.formatter = Disclosure::of(&ready.settings.formatter).formatter();
+    ready.shared.get_or_init(|| Arc::new(shared));
+    Ok(())
+}
+
+fn open_annex(region: &Region, ready: &Ready) -> Result<(), String> {
+    if let Some(zone) = ready.first_zone() {
+        zone.set_annex(region.slice(0, region.words)?);
+    }
+    Ok(())
+}
+
+fn open_waits(region: &Region, ready: &Ready) -> Result<(), String> {
+    if let Some(zone) = ready.first_zone() {
+        zone.set_waits(region.slice(0, Waited::ALL.len())?);
+    }
+    Ok(())
+}
+
+fn open_denied_keys(region: &Region, ready: &Ready) -> Result<(), String> {
+    // The cache of limits is in what the slab pool leaves of `SLAB_BYTES`.
+    let words = (BYTES_WITH_LIMITS / 8).min(region.words.max(DeniedKeys::BYTES / 8));
+    let keys = Arc::new(DeniedKeys::open(region.slice(0, words)?));
+    for zone in ready.mapped_zones() {
+        zone.table.set_denied_keys(Arc::clone(&keys));
     }
     Ok(())
 }
@@ -278,14 +353,15 @@ fn open_slots(region: &Region, ready: &Ready) -> Result<(), String> {
         return Ok(());
     }
     if let Some(zone) = SlotZone::new(std::mem::take(&mut parts)) {
-        (ready.settings.exact.slots).get_or_init(|| Arc::clone(&zone.table));
+        let exact = &ready.settings.exact;
+        exact.slots.get_or_init(|| Arc::clone(&zone.table));
         ready.slots.get_or_init(|| zone);
     }
     Ok(())
 }
 
 /// The zone that an earlier configuration made. Nothing is written: this reload may still fail.
-fn find(region: &Region, plan: &ZonePlan) -> Result<SharedZone, String> {
+fn reopen(region: &Region, plan: &ZonePlan) -> Result<SharedZone, String> {
     let header = region.slice(0, HEADER_WORDS)?;
     Zone::check(&header).map_err(|error| error.to_string())?;
     let before = Layout::read(&header, plan.subs.len()).words_before_table(plan.bytes);
@@ -302,7 +378,7 @@ fn find(region: &Region, plan: &ZonePlan) -> Result<SharedZone, String> {
 }
 
 /// A zone in new memory, with the counts of the previous configuration.
-fn make(
+fn create(
     region: &Region,
     plan: &ZonePlan,
     ready: &Ready,
@@ -319,19 +395,23 @@ fn make(
         ));
     };
     let kept = *ready.identity.get_or_init(|| identity(ready, previous));
-    let (head, memory) = (region.slice(0, before)?, region.slice(before, rest)?);
+    let head = region.slice(0, before)?;
+    let memory = region.slice(before, rest)?;
     let mut table = Table::format(memory, &plan.subs).map_err(|error| error.to_string())?;
     let previous = previous.filter(|old| same_keys(old, ready));
     let inherited = previous.map(|old| ready.inherited.get_or_init(|| Inherited::of(old)));
     let now_ns = monotonic_ns().saturating_add_signed(kept.offset_ns);
-    if let Some((old, inherited)) = previous.zip(inherited) {
-        let (mut rows, mut lost) = (0, 0);
-        let zones = inherited.sources(plan).into_iter();
-        for (from, zone) in
-            zones.filter_map(|at| Some((&old.catalog.zones[at], old.zones[at].get()?)))
-        {
+    if let (Some(old), Some(inherited)) = (previous, inherited) {
+        let mut rows = 0;
+        let mut lost = 0;
+        for at in inherited.sources(plan) {
+            let Some(zone) = old.zones[at].get() else {
+                continue;
+            };
+            let from = &old.catalog.zones[at];
             let carried = carry((&zone.table, &from.subs), (&mut table, &plan.subs), now_ns);
-            (rows, lost) = (rows + carried.rows, lost + carried.left_rows);
+            rows += carried.rows;
+            lost += carried.left_rows;
         }
         report_migration(plan, rows, lost + table.evicted_rows(), log);
     }
@@ -345,18 +425,16 @@ fn make(
 
 fn report_migration(plan: &ZonePlan, rows: u64, lost: u64, log: Log<'_>) {
     let name = &plan.name;
-    let event = match plan.is_hidden() {
-        true => "rules_retained",
-        false => "zone_migrated",
-    };
-    let text = match plan.is_hidden() {
-        true => format!("rules removed from zone \"{name}\" retain the counts of {rows} keys"),
-        false => format!(
+    if plan.is_hidden() {
+        let text = format!("rules removed from zone \"{name}\" retain the counts of {rows} keys");
+        log.line(log::NOTICE, &text, "rules_retained");
+    } else {
+        let text = format!(
             "zone \"{name}\" is new, since its size or rules changed; the counts of {rows} keys \
              were carried over"
-        ),
-    };
-    log.line(log::NOTICE, &text, event);
+        );
+        log.line(log::NOTICE, &text, "zone_migrated");
+    }
     if lost > 0 {
         let text = format!("the reload lost the counts of {lost} keys; enlarge zone \"{name}\"");
         log.line(log::ERROR, &text, "reload_lost_counts");
@@ -366,17 +444,20 @@ fn report_migration(plan: &ZonePlan, rows: u64, lost: u64, log: Log<'_>) {
 /// Whether keys name the same counters in both: keys of another secret name other ones, whose
 /// counts cannot be carried.
 fn same_keys(old: &Ready, ready: &Ready) -> bool {
-    let probe = |ready: &Ready| {
-        let hasher = ready.hasher.get();
-        hasher.map(|hasher| hasher.key(&CounterIdentity([0; 16]), &[], 0))
-    };
-    let shared =
-        |ready: &Ready| ready.settings.bind.is_some() || ready.settings.key_secret.is_some();
-    (!shared(old) && !shared(ready)) || probe(old) == probe(ready)
+    (!has_shared_secret(old) && !has_shared_secret(ready)) || sample_key(old) == sample_key(ready)
 }
 
-/// What all zones of a configuration are: one member with one secret. It lives on from
-/// configuration to configuration, unless the keys change, which loses all counts.
+fn has_shared_secret(ready: &Ready) -> bool {
+    ready.settings.bind.is_some() || ready.settings.key_secret.is_some()
+}
+
+/// A key that tells one secret from another.
+fn sample_key(ready: &Ready) -> Option<Key> {
+    Some(ready.hasher.get()?.key(&CounterIdentity([0; 16]), &[], 0))
+}
+
+/// The member and the secret that all zones of a configuration share. They pass from one
+/// configuration to the next, unless the keys change, which loses all counts.
 fn identity(ready: &Ready, previous: Option<&Ready>) -> Kept {
     let zones = previous.iter().flat_map(|old| &old.zones);
     let zones: Vec<Kept> = zones.filter_map(|zone| Some(zone.get()?.kept())).collect();
@@ -384,17 +465,15 @@ fn identity(ready: &Ready, previous: Option<&Ready>) -> Kept {
         return fresh(ready);
     };
     let session = zones.iter().map(|kept| kept.session).max().unwrap_or(0);
-    match same_keys(old, ready) {
-        true => Kept { session, ..*first },
-        false => {
-            let text = "the counter secret has changed, so all counts start from zero";
-            log::say(log::ERROR, text, "counter_secret_changed");
-            Kept {
-                node: first.node,
-                offset_ns: first.offset_ns,
-                ..fresh(ready)
-            }
-        }
+    if same_keys(old, ready) {
+        return Kept { session, ..*first };
+    }
+    let text = "the counter secret has changed, so all counts start from zero";
+    log::say(log::ERROR, text, "counter_secret_changed");
+    Kept {
+        node: first.node,
+        offset_ns: first.offset_ns,
+        ..fresh(ready)
     }
 }
 
@@ -403,12 +482,13 @@ fn fresh(ready: &Ready) -> Kept {
         .settings
         .state_file()
         .and_then(|file| file.stored_secret());
-    let (a, b) = (random_incarnation(), random_incarnation());
+    let high = u128::from(random_incarnation());
+    let low = u128::from(random_incarnation());
     Kept {
         incarnation: new_incarnation(),
         node: random_node_id(),
         offset_ns: ClusterClock::from_wall_clock().offset_ns(),
-        secret: stored.unwrap_or((u128::from(a) << 64 | u128::from(b)).to_be_bytes()),
+        secret: stored.unwrap_or((high << 64 | low).to_be_bytes()),
         session: 0,
     }
 }

@@ -101,8 +101,11 @@ const CORE: Symbol<&ngx_module_t> = Symbol(c"ngx_stream_core_module", PhantomDat
 impl<T> Symbol<T> {
     fn find(&self) -> Option<T> {
         let address = cycle::symbol(self.0);
+        if address.is_null() {
+            return None;
+        }
         // SAFETY: the constants above have the types of nginx's declarations.
-        (!address.is_null()).then(|| unsafe { mem::transmute_copy(&address) })
+        Some(unsafe { mem::transmute_copy(&address) })
     }
 }
 
@@ -115,7 +118,10 @@ fn own<'c, T>(all: *mut *mut c_void) -> &'c mut T {
 
 /// A compiled template, and the function that evaluates it.
 #[derive(Clone)]
-pub(super) struct Script(Box<ngx_stream_complex_value_t>, Evaluate);
+pub(super) struct Script {
+    value: Box<ngx_stream_complex_value_t>,
+    evaluate: Evaluate,
+}
 
 impl Conf<'_> {
     fn stream(&self) -> &ngx_stream_conf_ctx_t {
@@ -132,15 +138,19 @@ impl Conf<'_> {
         let mut source = ngx_str(self.pool().copy(template.as_bytes())?);
         // SAFETY: the source lives in the configuration's pool. Both structures start zeroed.
         unsafe {
-            let mut script = Script(Box::new(mem::zeroed()), EVALUATE.find()?);
+            let mut script = Script {
+                value: Box::new(mem::zeroed()),
+                evaluate: EVALUATE.find()?,
+            };
             let mut job = ngx_stream_compile_complex_value_t {
                 cf: self.as_ptr(),
                 value: &mut source,
-                complex_value: &mut *script.0,
+                complex_value: &mut *script.value,
                 ..mem::zeroed()
             };
             let compile = COMPILE.find()?;
-            (compile(&mut job) == code::OK).then_some(script)
+            let result = compile(&mut job);
+            (result == code::OK).then_some(script)
         }
     }
 
@@ -172,35 +182,28 @@ extern "C" fn preconfiguration(cf: Parser<'_>) -> ngx_int_t {
 }
 
 extern "C" fn postconfiguration(cf: Parser<'_>) -> ngx_int_t {
-    let install = |cf: &mut Conf<'_>| {
-        add_variables(cf)?;
-        if cf
-            .draft()
-            .plan
-            .as_ref()
-            .is_some_and(|plan| plan.catalog.reserves())
-        {
-            cf.add_stream_handler(LOG, log_handler)?;
-        }
-        cf.add_stream_handler(PREACCESS, preaccess_handler)
-    };
     Conf::run(cf, CODES, |cf| install(cf).ok_or_else(out_of_memory))
+}
+
+/// Registers the variables and the phase handlers.
+fn install(cf: &mut Conf<'_>) -> Option<()> {
+    add_variables(cf)?;
+    let plan = cf.draft().plan.as_ref();
+    if plan.is_some_and(|plan| plan.catalog.reserves()) {
+        cf.add_stream_handler(LOG, log_handler)?;
+    }
+    cf.add_stream_handler(PREACCESS, preaccess_handler)
 }
 
 /// The stream core has no table of variables before its own preconfiguration, which may follow this
 /// module's. It resolves names after all postconfigurations.
 fn add_variables(cf: &mut Conf<'_>) -> Option<()> {
     for name in vars::SHARED_NAMES {
+        let add = ADD_VARIABLE.find()?;
+        let mut name = ngx_str(name.as_bytes());
         // SAFETY: nginx copies the name, and returns a variable in its pool or null.
-        let variable = unsafe {
-            let add = ADD_VARIABLE.find()?;
-            add(
-                cf.as_ptr(),
-                &mut ngx_str(name.as_bytes()),
-                NGX_STREAM_VAR_NOCACHEABLE as _,
-            )
-            .as_mut()?
-        };
+        let variable =
+            unsafe { add(cf.as_ptr(), &mut name, NGX_STREAM_VAR_NOCACHEABLE as _).as_mut()? };
         variable.get_handler = raw::<Hook3<_, _, _, _>>(get);
         variable.data = &raw const variable.name as usize;
     }
@@ -247,14 +250,16 @@ impl<'s> Subject<'s> for Session<'s> {
     }
 
     fn evaluate(self, text: &'s Text) -> Option<&'s [u8]> {
-        let (Form::Stream(Script(script, evaluate)), mut value) = (&text.0, ngx_str_t::empty())
-        else {
+        let Form::Stream(script) = &text.0 else {
             return None;
         };
+        let mut value = ngx_str_t::empty();
         // SAFETY: nginx only reads the script. The result is in the configuration or the pool.
         unsafe {
-            (evaluate(self.as_ptr(), &**script, &mut value) == code::OK)
-                .then(|| &*ptr::from_ref(value.as_bytes()))
+            if (script.evaluate)(self.as_ptr(), &*script.value, &mut value) != code::OK {
+                return None;
+            }
+            Some(&*ptr::from_ref(value.as_bytes()))
         }
     }
 
@@ -268,11 +273,12 @@ impl<'s> Subject<'s> for Session<'s> {
     }
 
     fn wake(self, handler: Self::Suspended) {
-        (self.connection().read()).edit(|event| event.handler = handler);
-        // SAFETY: the session is not used after the call, which may free it.
-        RUN_PHASES
-            .find()
-            .inspect(|run| unsafe { run(self.as_ptr()) });
+        let read = self.connection().read();
+        read.edit(|event| event.handler = handler);
+        if let Some(run_phases) = RUN_PHASES.find() {
+            // SAFETY: the session is not used after the call, which may free it.
+            unsafe { run_phases(self.as_ptr()) };
+        }
     }
 
     fn is_parked(self) -> bool {
@@ -296,17 +302,15 @@ extern "C" fn preaccess_handler(s: Session<'_>) -> ngx_int_t {
     }
     let state = s.pool().state();
     if result == code::DECLINED && !limits.rules.is_empty() {
-        result = guarded(s, state.is_none(), |asked| {
-            match asked.decide(Stage::Rules, limits, state) {
-                Ok((decided, _)) => {
-                    asked.log_decision(&decided.answer);
-                    if decided.answer.status == Status::Rejected {
-                        REJECTED
-                    } else {
-                        code::DECLINED
-                    }
-                }
-                Err(code) => code,
+        result = guarded(s, state.is_none(), |context| {
+            let answer = match context.decide(Stage::Rules, limits, state) {
+                Ok((decided, _)) => decided.answer,
+                Err(code) => return code,
+            };
+            context.log_decision(&answer);
+            match answer.status {
+                Status::Rejected => REJECTED,
+                _ => code::DECLINED,
             }
         });
     }
@@ -317,9 +321,10 @@ extern "C" fn preaccess_handler(s: Session<'_>) -> ngx_int_t {
 }
 
 fn apply_caps<'s>(s: Session<'s>, limits: &'s Limits) -> ngx_int_t {
-    guarded(s, s.pool().state().is_none(), |asked| {
-        match asked.limit_conn(limits) {
-            Ok(rejection) => rejection.map_or(code::DECLINED, |_| REJECTED),
+    guarded(s, s.pool().state().is_none(), |context| {
+        match context.limit_conn(limits) {
+            Ok(None) => code::DECLINED,
+            Ok(Some(_)) => REJECTED,
             Err(code) => code,
         }
     })
@@ -328,10 +333,11 @@ fn apply_caps<'s>(s: Session<'s>, limits: &'s Limits) -> ngx_int_t {
 /// Ends the session of a connection, which may free both.
 pub(super) fn finalize(connection: Handle<'_, ngx_connection_t>, status: ngx_uint_t) {
     let session = connection.get().data.cast();
-    // SAFETY: a connection's data is its session once the phases run. Neither is used afterwards.
-    FINALIZE
-        .find()
-        .inspect(|end| unsafe { end(session, status) });
+    if let Some(finalize_session) = FINALIZE.find() {
+        // SAFETY: a connection's data is its session once the phases run. Neither is used
+        // afterwards.
+        unsafe { finalize_session(session, status) };
+    }
 }
 
 extern "C" fn log_handler(s: Session<'_>) -> ngx_int_t {

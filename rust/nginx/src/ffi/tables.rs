@@ -17,7 +17,7 @@ use ngx::http::{HttpModule, HttpModuleLocationConf, HttpModuleMainConf};
 use super::conf::{self, LocConf, MainConf};
 use super::cycle::Cycle;
 use super::handle::{raw, Callback, ConfHook, Hook, Hook3, Owned};
-use super::parser::{out_of_memory, Conf, Parser};
+use super::parser::{out_of_memory, Conf, Parser, Results};
 use super::pool::{ngx_str, Pool};
 #[cfg(ngx_stream)]
 use super::stream::MODULE as STREAM_MODULE;
@@ -74,10 +74,12 @@ pub(super) const fn count(groups: Groups) -> usize {
 
 /// The names with the terminating zero that nginx compares.
 pub(super) const fn names<const N: usize>(groups: Groups) -> [[u8; 48]; N] {
-    let (mut all, mut n) = ([[0; 48]; N], 0);
+    let mut all = [[0; 48]; N];
+    let mut n = 0;
     while let Some((name, _)) = nth_directive(groups, n) {
         assert!(name.len() < all[n].len());
-        all[n].split_at_mut(name.len()).0.copy_from_slice(name);
+        let (text, _) = all[n].split_at_mut(name.len());
+        text.copy_from_slice(name);
         n += 1;
     }
     all
@@ -87,7 +89,8 @@ pub(super) const fn commands<const N: usize>(
     groups: Groups,
     names: &'static [[u8; 48]; N],
 ) -> [ngx_command_t; N] {
-    let (mut all, mut n) = ([ngx_command_t::empty(); N], 0);
+    let mut all = [ngx_command_t::empty(); N];
+    let mut n = 0;
     while let Some((name, flags)) = nth_directive(groups, n) {
         all[n].name = ngx_str(&names[n]);
         all[n].name.len = name.len();
@@ -101,17 +104,21 @@ pub(super) const fn commands<const N: usize>(
 static NAMES: [[u8; 48]; count(GROUPS)] = names(GROUPS);
 static mut COMMANDS: [ngx_command_t; count(GROUPS)] = commands(GROUPS, &NAMES);
 
-/// The results of a callback, for failure and success.
-const CONF_RESULTS: [*mut c_char; 2] = [NGX_CONF_ERROR, NGX_CONF_OK];
-pub(super) const CODES: [ngx_int_t; 2] = [code::ERROR, code::OK];
+const CONF_RESULTS: Results<*mut c_char> = Results {
+    success: NGX_CONF_OK,
+    failure: NGX_CONF_ERROR,
+};
+pub(super) const CODES: Results<ngx_int_t> = Results {
+    success: code::OK,
+    failure: code::ERROR,
+};
 
 extern "C" fn directive(cf: Parser<'_>, _: *mut ngx_command_t, _: *mut c_void) -> *mut c_char {
-    let apply = |cf: &mut Conf<'_>| {
+    Conf::run(cf, CONF_RESULTS, |cf| {
         let (words, place) = cf.directive()?;
         let args: Vec<&str> = words[1..].iter().map(String::as_str).collect();
         conf::apply(cf, &words[0], &args, place)
-    };
-    Conf::run(cf, CONF_RESULTS, apply)
+    })
 }
 
 pub(super) struct Module;
@@ -154,7 +161,9 @@ pub(super) fn begin_block(
     cf: Parser<'_>,
     add_variables: fn(&mut Conf<'_>) -> Option<()>,
 ) -> ngx_int_t {
-    Cycle::active().into_iter().for_each(log::use_log);
+    if let Some(cycle) = Cycle::active() {
+        log::use_log(cycle);
+    }
     Conf::run(cf, CODES, |cf| match guard::other_layout() {
         Some(why) => Err(ConfError::new("load_module", "", why)),
         None => add_variables(cf).ok_or_else(out_of_memory),

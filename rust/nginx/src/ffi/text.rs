@@ -12,6 +12,7 @@ use super::code;
 use super::parser::Conf;
 use super::pool::ngx_str;
 use super::request::Request;
+use crate::words::template::is_in_name;
 
 /// A compiled template.
 #[derive(Clone)]
@@ -68,7 +69,7 @@ fn sole_variable(text: &str) -> Option<&str> {
     let name = text.strip_prefix('$')?;
     let braces = name.strip_prefix('{').and_then(|n| n.strip_suffix('}'));
     let name = braces.unwrap_or(name);
-    let plain = name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
+    let plain = name.chars().all(is_in_name);
     let captured = name.starts_with(|c: char| c.is_ascii_digit());
     (plain && !captured && !name.is_empty()).then_some(name)
 }
@@ -88,9 +89,10 @@ impl Text {
                     let value = ngx_http_get_flushed_variable(r.as_ptr(), *index).as_ref()?;
                     // The length is the first 28 bits. bindgen's getter reads them one by one.
                     let bits = ptr::from_ref(value).cast::<u32>().read();
-                    let len = match cfg!(target_endian = "little") {
-                        true => bits & 0x0FFF_FFFF,
-                        false => bits >> 4,
+                    let len = if cfg!(target_endian = "little") {
+                        bits & 0x0FFF_FFFF
+                    } else {
+                        bits >> 4
                     };
                     debug_assert_eq!(len, value.len());
                     Some(if value.not_found() == 0 && len > 0 {
@@ -100,9 +102,12 @@ impl Text {
                     })
                 }
                 Form::Complex(script) => {
-                    let (script, mut value) = (ptr::from_ref(script), ngx_str_t::empty());
-                    let result = ngx_http_complex_value(r.as_ptr(), script.cast_mut(), &mut value);
-                    (result == code::OK).then(|| &*ptr::from_ref(value.as_bytes()))
+                    let script = ptr::from_ref(script).cast_mut();
+                    let mut value = ngx_str_t::empty();
+                    if ngx_http_complex_value(r.as_ptr(), script, &mut value) != code::OK {
+                        return None;
+                    }
+                    Some(&*ptr::from_ref(value.as_bytes()))
                 }
             }
         }

@@ -27,8 +27,10 @@ impl Uninherited {
     pub(super) fn of(cf: &Conf<'_>, loc: &LocConf, above: &LocConf) -> Self {
         // `gabion_admin` answers before any such handler, but `gabion_status` gives way to it.
         let is_admin = loc.admin.is_some() || above.admin.is_some() && loc.report.is_none();
+        if !is_admin && !cf.is_stream() && status::has_other_handler(cf) {
+            return Self::default();
+        }
         let outer = match cf.block() {
-            _ if !is_admin && !cf.is_stream() && status::has_other_handler(cf) => Self::default(),
             Block::Branch => above.uninherited,
             Block::Location if loc.admin.is_some() || loc.report.is_some() => Self::ALL,
             Block::Location | Block::Server => Self::default(),

@@ -27,8 +27,9 @@ thread_local! {
 
 /// Releases what is recorded under this process id, at the start or the end of a worker.
 pub(super) fn release_own(ready: &Ready) {
-    let zone = ready.slots.get();
-    zone.inspect(|zone| _ = zone.reap(|pid| pid == std::process::id()));
+    if let Some(zone) = ready.slots.get() {
+        zone.reap(|pid| pid == std::process::id());
+    }
 }
 
 /// Starts the timer, unless it runs or has nothing to do.
@@ -43,8 +44,7 @@ pub(super) fn start(cycle: Cycle<'_>, ready: &Ready) {
 
 /// Counts what older workers have relayed, unless a newer worker will.
 pub(super) fn collect(ready: &Ready) {
-    let mut zones = ready.zones.iter().filter_map(|zone| zone.get());
-    if zones.any(|zone| zone.is_outdated()) {
+    if ready.mapped_zones().any(|zone| zone.is_outdated()) {
         return;
     }
     let Some(hasher) = ready.hasher.get() else {
@@ -64,10 +64,8 @@ pub(super) fn collect(ready: &Ready) {
 fn rules_with_totals(ready: &Ready) -> impl Iterator<Item = (RuleIdx, &DeniedKeys)> {
     let rules = (0..).zip(&ready.catalog.rules);
     rules.filter_map(|(index, rule)| {
-        Some((
-            index,
-            &**ready.zones.get(rule.zone)?.get()?.table.denied_keys()?,
-        ))
+        let zone = ready.zones.get(rule.zone)?.get()?;
+        Some((index, &**zone.table.denied_keys()?))
     })
 }
 
@@ -86,7 +84,10 @@ fn recall_waiters(ready: &Ready) {
     });
     let changed = BTreeSet::from_iter(changed);
     with_leader(|leader| {
-        leader.recall(|claim| changed.contains(&(claim.counter.0, claim.limit.into())));
+        leader.recall(|claim| {
+            let (name, _) = claim.counter;
+            changed.contains(&(name, claim.limit.into()))
+        });
     });
 }
 
@@ -96,8 +97,10 @@ fn has_ended(pid: u32) -> bool {
 }
 
 extern "C" fn on_timer(_: Event<'_>) {
-    let Some((cycle, ready)) = Cycle::active().and_then(|cycle| Some((cycle, cycle.ready()?)))
-    else {
+    let Some(cycle) = Cycle::active() else {
+        return;
+    };
+    let Some(ready) = cycle.ready() else {
         return;
     };
     start(cycle, ready);
@@ -110,7 +113,8 @@ extern "C" fn on_timer(_: Event<'_>) {
         if Process::now().is_leaving {
             recall_waiters(ready);
         }
-        if let (slots @ 1.., weight) = zone.reap(has_ended) {
+        let (slots, weight) = zone.reap(has_ended);
+        if slots > 0 {
             let text = format!(
                 "released {slots} slots of a worker that has crashed; they weighed {weight}, and \
                  the costs of their requests are lost"

@@ -10,7 +10,7 @@ use std::fmt::Write as _;
 
 use gabion::rule::policy::yaml::nearest;
 
-use super::ask::Asked;
+use super::context::Context;
 use super::handle::{raw, Hook3};
 use super::parser::Conf;
 use super::pool::ngx_str;
@@ -58,8 +58,9 @@ pub(super) fn add(cf: &mut Conf<'_>) -> Option<()> {
 
 /// nginx names an unknown variable alone when it refuses it; this says which rule it stands in.
 pub(super) fn name_unknown(cf: &mut Conf<'_>) {
-    let (known, draft) = (cf.variables(), &*cf.draft());
-    let Some((known, plan)) = known.zip(draft.plan.as_ref()) else {
+    let known = cf.variables();
+    let draft = &*cf.draft();
+    let (Some(known), Some(plan)) = (known, &draft.plan) else {
         return;
     };
     name_unknown_attributes(&plan.catalog, &known.used);
@@ -77,19 +78,15 @@ pub(super) fn name_unknown(cf: &mut Conf<'_>) {
         }
     }
     let mut checked = BTreeSet::new();
-    for bound in plan
-        .catalog
-        .rules
-        .iter()
-        .filter(|bound| !draft.is_in_stream(bound))
-    {
+    for bound in &plan.catalog.rules {
+        if draft.is_in_stream(bound) {
+            continue;
+        }
         let (bindings, options) = draft.templates(bound);
-        for name in bindings
-            .chain(options.into_iter().flatten())
-            .flat_map(|text| variables(text))
-            .filter(|name| checked.insert(name.clone()))
-        {
-            if known.is_defined(&name) {
+        let templates = bindings.chain(options.into_iter().flatten());
+        for name in templates.flat_map(|text| variables(text)) {
+            let is_new = checked.insert(name.clone());
+            if !is_new || known.is_defined(&name) {
                 continue;
             }
             let place = bound.rule.place.as_ref();
@@ -108,13 +105,14 @@ pub(super) fn name_unknown(cf: &mut Conf<'_>) {
     }
 }
 
-/// The same of attributes: an unknown one would be empty for ever.
+/// Warns about the `$gabion_attr_` variables that no rule has, which would always be empty.
 fn name_unknown_attributes(catalog: &Catalog, used: &[String]) {
     let table = &catalog.table;
     let derived = table.attributes().attributes().iter();
     let mut known: Vec<String> = derived.map(|a| a.name.to_ascii_lowercase()).collect();
-    let text = |name: &[u8]| String::from_utf8_lossy(name).to_ascii_lowercase();
-    known.extend(table.sources().iter().map(text));
+    for name in table.sources().iter() {
+        known.push(String::from_utf8_lossy(name).to_ascii_lowercase());
+    }
     for name in used {
         let Some(attribute) = name.strip_prefix(ATTRIBUTE) else {
             continue;
@@ -138,11 +136,13 @@ pub(super) fn answer<'r>(
     name: usize,
     value: impl FnOnce(&[u8]) -> Option<&'r [u8]>,
 ) -> ngx_int_t {
-    // SAFETY: nginx passes room for a value, and the variable's data, which points to its name.
-    let (out, name) = unsafe {
+    // SAFETY: nginx passes room for a value.
+    let out = unsafe {
         out.write_bytes(0, 1);
-        (&mut *out, &*(name as *const ngx_str_t))
+        &mut *out
     };
+    // SAFETY: nginx passes the variable's data, which points to its name.
+    let name = unsafe { &*(name as *const ngx_str_t) };
     match caught(None, || value(name.as_bytes())) {
         Some(value) => {
             out.data = value.as_ptr().cast_mut();
@@ -156,17 +156,14 @@ pub(super) fn answer<'r>(
 
 fn value<'r>(r: Request<'r>, name: &[u8]) -> Option<&'r [u8]> {
     if let Some(attribute) = name.strip_prefix(ATTRIBUTE.as_bytes()) {
-        let mut copy = None;
-        let (loc, ready) = (r.loc()?, r.ready()?);
-        Asked {
+        let context = Context {
             r,
-            loc,
-            ready,
+            loc: r.loc()?,
+            ready: r.ready()?,
             is_first: false,
-        }
-        .evaluator()?
-        .with_attribute(attribute, |value| copy = r.pool().copy(value));
-        return copy;
+        };
+        let evaluator = context.evaluator()?;
+        return evaluator.with_attribute(attribute, |value| r.pool().copy(value))?;
     }
     shared_value(r, name)
 }
@@ -175,14 +172,16 @@ fn value<'r>(r: Request<'r>, name: &[u8]) -> Option<&'r [u8]> {
 pub(super) fn shared_value<'r>(r: impl Subject<'r>, name: &[u8]) -> Option<&'r [u8]> {
     if name == b"gabion_client_network" {
         let client = r.peer();
-        let network = network::of_ipv6(client);
-        return network.map_or(Some(client), |text| r.pool().copy(text.as_bytes()));
+        return match network::of_ipv6(client) {
+            Some(network) => r.pool().copy(network.as_bytes()),
+            None => Some(client),
+        };
     }
     let state = r.pool().state()?;
     let (rule, shown) = match name {
         b"gabion_limit_req_status" => {
             let stages = [Stage::LimitReq, Stage::LimitReqAfterAccess];
-            return Some(state.report(&stages)?.0.as_bytes());
+            return Some(state.report(&stages)?.word.as_bytes());
         }
         b"gabion_limit_conn_status" => return Some(state.connection.get()?.word().as_bytes()),
         b"gabion_queue_time" => {
@@ -191,7 +190,7 @@ pub(super) fn shared_value<'r>(r: impl Subject<'r>, name: &[u8]) -> Option<&'r [
             return r.pool().copy(seconds.as_bytes());
         }
         b"gabion_status" => return Some(state.status()?.as_bytes()),
-        _ => state.report(&Stage::ALL)?.1?,
+        _ => state.report(&Stage::ALL)?.shown?,
     };
     let limit = state.full_limit(rule, &shown);
     let bound = r.ready()?.catalog.rules.get(usize::from(rule))?;
@@ -202,5 +201,6 @@ pub(super) fn shared_value<'r>(r: impl Subject<'r>, name: &[u8]) -> Option<&'r [
         b"gabion_reset" => write!(number, "{}", shown.reset_s()),
         _ => return Some(bound.rule.name.as_bytes()),
     };
-    written.ok().and_then(|()| r.pool().copy(number.as_bytes()))
+    written.ok()?;
+    r.pool().copy(number.as_bytes())
 }

@@ -8,8 +8,8 @@ use gabion::internal::unmatched::never_matched;
 use gabion::stats::Cause;
 use ngx::ffi::ngx_uint_t;
 
-use super::ask::Asked;
 use super::conf::SharedZone;
+use super::context::Context;
 use super::log::{self, LineThrottle};
 use super::subject::Subject;
 use crate::catalog::Bound;
@@ -19,7 +19,7 @@ use crate::stock::Family;
 static THROTTLES: [LineThrottle; Cause::ALL.len()] =
     [const { LineThrottle::new() }; Cause::ALL.len()];
 
-impl<'r, R: Subject<'r>> Asked<'r, R> {
+impl<'r, R: Subject<'r>> Context<'r, R> {
     /// Logs a line that names its cause, unless one of that cause was logged recently.
     fn report(&self, cause: Cause, level: ngx_uint_t, text: Arguments<'_>) {
         self.throttled(&THROTTLES[cause as usize], level, "fail_open", &|| {
@@ -124,7 +124,7 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
     }
 
     fn count_event(&self, event: Cause) {
-        if let Some(zone) = self.ready.zones.iter().find_map(|zone| zone.get()) {
+        if let Some(zone) = self.ready.first_zone() {
             zone.note_event(event);
         }
     }

@@ -21,8 +21,10 @@ pub(super) struct Fence<M: Mem> {
 impl<M: Mem + Send + Sync + 'static> Fence<M> {
     /// The current term of the lease in `lead`.
     pub(super) fn new(lead: &Arc<Zone<M>>) -> Arc<Self> {
-        let (lead, takeovers) = (Arc::clone(lead), lead.takeovers());
-        Arc::new(Fence { lead, takeovers })
+        Arc::new(Fence {
+            lead: Arc::clone(lead),
+            takeovers: lead.takeovers(),
+        })
     }
 
     /// Whether the lease has been acquired again since.
@@ -37,7 +39,7 @@ impl<M: Mem + Send + Sync + 'static> Fence<M> {
         let zones = Vec::from_iter(parts.iter().map(|part| Arc::clone(&part.zone)));
         let fence = Arc::clone(self);
         Joined::new(tables).fenced(move |at| {
-            fence.has_ended() || fence.lead.has_lease_moved() && !zones[at].is_retired()
+            fence.has_ended() || (fence.lead.has_lease_moved() && !zones[at].is_retired())
         })
     }
 }

@@ -24,13 +24,12 @@ pub(super) fn keeping_lease<M: Mem + Send + Sync, R>(
         // Dropping the sender ends the thread, also if `work` panics.
         let (_working, done) = channel::<()>();
         let pause = Duration::from_millis(LEASE_LOOK_MS);
-        let renew = move || {
+        // Without the thread, `work` still has one term.
+        let _ = thread::Builder::new().spawn_scoped(scope, move || {
             while done.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
                 lead.renew_lease(me, tick_of(monotonic_ns()));
             }
-        };
-        // Without the thread, `work` still has one term.
-        let _ = thread::Builder::new().spawn_scoped(scope, renew);
+        });
         work()
     })
 }

@@ -24,56 +24,69 @@ fn covers(pattern: &str, block: &Directive) -> bool {
         _ => ("/", false),
     };
     let pattern = pattern.trim_start_matches('^').replace("\\.", ".");
-    let starts_path = |rest| {
-        pattern
-            .strip_suffix(rest)
-            .is_some_and(|own| path.starts_with(own))
-    };
-    ANY_REST.into_iter().any(starts_path) || is_exact && pattern.strip_suffix('$') == Some(path)
+    let mut starts = ANY_REST
+        .into_iter()
+        .filter_map(|rest| pattern.strip_suffix(rest));
+    starts.any(|start| path.starts_with(start))
+        || (is_exact && pattern.strip_suffix('$') == Some(path))
 }
 
-/// The directive by which the requests of a server or location leave it in the rewrite phase.
-fn exit(block: &Directive) -> Option<&Directive> {
-    // A front controller takes whatever is not a file.
-    let is_missing_file = |inner: &&Directive| {
-        is(inner, "if")
-            && inner
-                .words
-                .iter()
-                .any(|word| word.ends_with("!-e") || word.ends_with("!-f"))
-    };
-    let conditional = block.block.iter().filter(is_missing_file);
-    let mut all = block
-        .block
-        .iter()
-        .chain(conditional.flat_map(|inner| &inner.block));
-    all.find(|directive| match &directive.words[..] {
+/// Whether it is the `if` of a front controller, which takes whatever is not a file.
+fn tests_for_missing_file(directive: &Directive) -> bool {
+    let mut words = directive.words.iter();
+    is(directive, "if") && words.any(|word| word.ends_with("!-e") || word.ends_with("!-f"))
+}
+
+/// Whether it is a `rewrite` that takes every request out of `block`.
+fn rewrites_all(directive: &Directive, block: &Directive) -> bool {
+    match &directive.words[..] {
         [name, pattern, rest @ ..] if name == "rewrite" => {
             let stays = is(block, "server") && !is_redirect(rest);
             covers(pattern, block) && !stays
         }
-        _ => is(directive, "return") && block.block.iter().any(|own| std::ptr::eq(own, *directive)),
-    })
+        _ => false,
+    }
+}
+
+/// The directive by which the requests of a server or location leave it in the rewrite phase.
+fn exit(block: &Directive) -> Option<&Directive> {
+    let mut own = block.block.iter();
+    if let Some(exit) = own.find(|own| is(own, "return") || rewrites_all(own, block)) {
+        return Some(exit);
+    }
+    let branches = block.block.iter().filter(|own| tests_for_missing_file(own));
+    branches
+        .flat_map(|branch| &branch.block)
+        .find(|inner| rewrites_all(inner, block))
+}
+
+/// Whether a directive inside `block` may keep some requests under its limits.
+fn may_stay(directive: &Directive, block: &Directive) -> bool {
+    (is(directive, "location") && is(block, "location"))
+        || directive.words.iter().any(|word| word == "break")
 }
 
 /// Whether a `rewrite` with this replacement and flag answers the client.
 fn is_redirect(rest: &[String]) -> bool {
-    let answers = |word: &String| word == "permanent" || word == "redirect" || word.contains("://");
-    rest.iter().any(answers)
+    rest.iter()
+        .any(|word| word == "permanent" || word == "redirect" || word.contains("://"))
 }
 
 fn warning(block: &Directive) -> Option<String> {
     let limit = block.block.iter().find(|directive| {
         LIMITS.contains(&&*directive.words[0]) && directive.words[1..] != ["off"]
     })?;
-    let may_stay = |directive: &Directive| {
-        is(directive, "location") && is(block, "location")
-            || directive.words.iter().any(|word| word == "break")
-    };
-    let exit = exit(block).filter(|_| !flatten(&block.block).into_iter().any(may_stay))?;
-    let remedy = match is(exit, "return") || is_redirect(&exit.words[2..]) {
-        true => "move that to a location @answer, and put try_files /none @answer beside the limit",
-        false => "move the limit to the server, or to the location that the rewrite leads to",
+    let exit = exit(block)?;
+    if flatten(&block.block)
+        .iter()
+        .any(|inner| may_stay(inner, block))
+    {
+        return None;
+    }
+    let remedy = if is(exit, "return") || is_redirect(&exit.words[2..]) {
+        "move that to a location @answer, and put try_files /none @answer beside the limit"
+    } else {
+        "move the limit to the server, or to the location that the rewrite leads to"
     };
     Some(format!(
         "\"{}\" at {} is skipped, because the {} at {} comes first; {remedy}",

@@ -139,7 +139,7 @@ fn warning(directive: &Directive, word: &str, problem: &str) -> String {
 
 /// Why a variable is not the header, cookie or argument that its text seems to name.
 fn cut_name(variable: &Variable<'_>) -> Option<String> {
-    let (name, after) = (variable.name, variable.after);
+    let Variable { name, after, .. } = *variable;
     let mut chars = after.chars();
     let separator = chars.next()?;
     if variable.has_braces || !chars.next().is_some_and(is_in_name) {
@@ -243,12 +243,13 @@ impl<'d> Defined<'d> {
             ));
         }
         let name = template.only_variable()?;
-        (is_among(&name, &ALWAYS_TEXT) || self.is_never_false(&name)).then(|| {
-            format!(
-                "is always true, since ${name} is never empty, 0, false, off or no; map its \
+        if !is_among(&name, &ALWAYS_TEXT) && !self.is_never_false(&name) {
+            return None;
+        }
+        Some(format!(
+            "is always true, since ${name} is never empty, 0, false, off or no; map its \
                  values to 1 and 0"
-            )
-        })
+        ))
     }
 
     /// Whether a `map`, `geo` or `split_clients` chooses between constants that are all true.

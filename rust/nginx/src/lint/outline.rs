@@ -216,8 +216,10 @@ impl Scanner {
     }
 
     fn word(&mut self, first: u8) -> Option<Vec<u8>> {
-        let quote = Some(first).filter(|byte| b"\"'".contains(byte));
-        let mut word = Vec::from_iter(quote.is_none().then_some(first));
+        let (quote, mut word) = match first {
+            b'"' | b'\'' => (Some(first), Vec::new()),
+            _ => (None, vec![first]),
+        };
         let mut is_escaped = first == b'\\';
         loop {
             let byte = *self.bytes.peek()?;

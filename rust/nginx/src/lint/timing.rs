@@ -56,32 +56,44 @@ impl Inputs {
 
     /// Why the limit that a level applies as `name` cannot use `template` yet.
     pub(crate) fn problem(&mut self, template: &str, name: &str, at: Moment<'_>) -> Option<String> {
-        let inputs = (self.known.entry(template.to_owned()))
-            .or_insert_with(|| self.definitions.inputs(variables(template)));
-        inputs.iter().find_map(|variable| {
-            let is_nginx_own = !self.definitions.defines(variable);
-            let is_in = |names: &[&str]| is_nginx_own && is_among(variable, names);
-            let is_of_response = is_in(&MEASURES) || is_in(&OF_RESPONSE);
-            let when = if at.unset.contains(variable) {
+        let entry = self.known.entry(template.to_owned());
+        let inputs = entry.or_insert_with(|| self.definitions.inputs(variables(template)));
+        for variable in inputs.iter() {
+            if at.unset.contains(variable) {
                 let directive = after_access::DIRECTIVE;
-                format!("auth_request_set assigns it; add {directive} {name}")
-            } else if is_of_response || is_in(&OF_UPSTREAM) && !at.is_internal {
-                "there is a response; use what the request has, or for a cost add reserve="
-                    .to_owned()
-            } else if is_in(&OF_BODY) {
-                "nginx reads the body; use a header, or $content_length for a cost".to_owned()
-            } else if is_in(&WITH_BODY) {
-                "nginx reads the body, so it counts only the header; use $content_length, or for \
-                 a cost add charge=response"
-                    .to_owned()
-            } else if is_in(&OF_HANDSHAKE) && at.is_stream {
-                "the TLS handshake; use the client's address, or limit in a server that this \
-                 one proxies to"
-                    .to_owned()
-            } else {
-                return None;
-            };
-            Some(format!("reads ${variable} before {when}"))
-        })
+                return Some(format!(
+                    "reads ${variable} before auth_request_set assigns it; add {directive} {name}"
+                ));
+            }
+            if self.definitions.defines(variable) {
+                continue;
+            }
+            if let Some(when) = awaited_event(variable, at) {
+                return Some(format!("reads ${variable} before {when}"));
+            }
+        }
+        None
+    }
+}
+
+/// What one of nginx's own variables still waits for at this moment, and the remedy.
+fn awaited_event(variable: &str, at: Moment<'_>) -> Option<&'static str> {
+    let is_of_response = is_among(variable, &MEASURES) || is_among(variable, &OF_RESPONSE);
+    if is_of_response || (is_among(variable, &OF_UPSTREAM) && !at.is_internal) {
+        Some("there is a response; use what the request has, or for a cost add reserve=")
+    } else if is_among(variable, &OF_BODY) {
+        Some("nginx reads the body; use a header, or $content_length for a cost")
+    } else if is_among(variable, &WITH_BODY) {
+        Some(
+            "nginx reads the body, so it counts only the header; use $content_length, or for a \
+             cost add charge=response",
+        )
+    } else if is_among(variable, &OF_HANDSHAKE) && at.is_stream {
+        Some(
+            "the TLS handshake; use the client's address, or limit in a server that this one \
+             proxies to",
+        )
+    } else {
+        None
     }
 }

@@ -34,21 +34,30 @@ impl Exact {
 
     /// Parses `[min=TIME] [max=TIME]`.
     pub(super) fn set_timeout(&mut self, args: &[&str]) -> Result<(), ConfError> {
-        let bad = |value: &str, why: &str| ConfError::new(DIRECTIVE, value, why);
-        let (mut min, mut max) = (None, None);
+        let mut min = None;
+        let mut max = None;
         for &word in args {
             let (bound, text) = match word.split_once('=') {
                 Some(("min", text)) if min.is_none() => (&mut min, text),
                 Some(("max", text)) if max.is_none() => (&mut max, text),
-                _ => return Err(bad(word, "write min=TIME, max=TIME or both")),
+                _ => {
+                    return Err(ConfError::new(
+                        DIRECTIVE,
+                        word,
+                        "write min=TIME, max=TIME or both",
+                    ))
+                }
             };
             let ns = duration(DIRECTIVE, text, 1_000_000..=Timeout::LONGEST_NS);
-            *bound = Some(ns.map_err(|_| bad(word, "expected a time from 1ms to 1h"))?);
+            *bound =
+                Some(ns.map_err(|_| {
+                    ConfError::new(DIRECTIVE, word, "expected a time from 1ms to 1h")
+                })?);
         }
         let max = max.unwrap_or(self.timeout.max_ns.max(min.unwrap_or(0)));
         if min.is_some_and(|min| min > max) {
             let why = format!("min is above max, {}ms; raise max=", max / 1_000_000);
-            return Err(bad(&args.join(" "), &why));
+            return Err(ConfError::new(DIRECTIVE, args.join(" "), why));
         }
         self.timeout = Timeout::new(min.unwrap_or(self.timeout.min_ns), max);
         Ok(())
@@ -61,7 +70,7 @@ impl Settings {
     pub(crate) fn find_exact(&mut self, rules: &RuleTable) {
         self.exact.holds_grants = holds_grants(rules);
         let mut queues = queue_names(rules);
-        self.exact.shares_slots = self.bind.is_some() && rules.any_holds() || !queues.is_empty();
+        self.exact.shares_slots = (self.bind.is_some() && rules.any_holds()) || !queues.is_empty();
         if self.bind.is_some() || self.exact.holds_grants || !queues.is_empty() {
             self.exact.names = names(rules);
         }

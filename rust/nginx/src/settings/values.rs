@@ -56,7 +56,8 @@ pub(super) fn duration(name: &str, text: &str, range: Range) -> Result<u64, Conf
     match parse_duration_ns("duration", text) {
         Ok(ns) if range.contains(&ns) => Ok(ns),
         Ok(_) => {
-            let (least, most) = (range.start() / 1_000, range.end() / 1_000);
+            let least = range.start() / 1_000;
+            let most = range.end() / 1_000;
             let why = format!("it is not between {least} us and {most} us");
             Err(ConfError::new(name, text, why))
         }
@@ -91,11 +92,9 @@ pub(super) fn words<T, E: Display>(
     args: &[&str],
     read: impl Fn(&str) -> Result<T, E>,
 ) -> Result<Vec<T>, ConfError> {
-    let words = args.iter().map(|text| {
-        let read = read(text);
-        read.map_err(|error| ConfError::new(name, *text, error.to_string()))
-    });
-    words.collect()
+    args.iter()
+        .map(|text| read(text).map_err(|error| ConfError::new(name, *text, error.to_string())))
+        .collect()
 }
 
 /// Appends the items that the list does not have yet.

@@ -56,12 +56,16 @@ impl Settings {
     }
 
     pub(super) fn rule(&mut self, args: &[&str], place: Place) -> Result<(), ConfError> {
-        let (mut others, mut costs, mut is_local) = (Vec::new(), Costs::default(), false);
+        let mut others = Vec::new();
+        let mut costs = Costs::default();
+        let mut is_local = false;
         for (at, &word) in args.iter().enumerate() {
             // The first word is the name, which may be "local".
-            if at > 0 && word == "local" {
+            if at == 0 {
+                others.push(word);
+            } else if word == "local" {
                 is_local = true;
-            } else if at == 0 || !costs.take(word)? {
+            } else if !costs.take(word)? {
                 others.push(word);
             }
         }

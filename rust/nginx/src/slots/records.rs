@@ -48,14 +48,25 @@ impl Records {
         chunk as usize + 1
     }
 
+    /// Makes this process the owner of the first chunk that has none.
+    fn own_free_chunk(&self) -> Option<u32> {
+        let pid = std::process::id().into();
+        let chunks = u32::try_from(self.owners.len() - 1).ok()?;
+        for chunk in 0..chunks {
+            let at = Self::owner_at(chunk);
+            if self.owners.load(at) != 0 {
+                continue;
+            }
+            if self.owners.cas(at, 0, pid).is_ok() {
+                return Some(chunk);
+            }
+        }
+        None
+    }
+
     #[cold]
     fn claim_chunk(&self, free: &mut Vec<u32>) -> Option<u32> {
-        let (pid, chunks) = (
-            std::process::id().into(),
-            u32::try_from(self.owners.len() - 1).ok()?,
-        );
-        let claim = |at| self.owners.load(at) == 0 && self.owners.cas(at, 0, pid).is_ok();
-        let chunk = (0..chunks).find(|chunk| claim(Self::owner_at(*chunk)))?;
+        let chunk = self.own_free_chunk()?;
         while self.owners.load(AT_USED) <= chunk.into() {
             self.owners.fetch_add(AT_USED, 1);
         }
@@ -69,12 +80,12 @@ impl Records {
         let mut alive = Vec::new();
         let used = self.owners.load(AT_USED).min(self.owners.len() as u64 - 1);
         for chunk in (0..).take_while(|chunk| u64::from(*chunk) < used) {
-            let (at, pid) = (
-                Self::owner_at(chunk),
-                self.owners.load(Self::owner_at(chunk)),
-            );
+            let at = Self::owner_at(chunk);
+            let pid = self.owners.load(at);
             if pid == 0 || alive.contains(&pid) {
-            } else if !u32::try_from(pid).is_ok_and(&has_ended) {
+                continue;
+            }
+            if !u32::try_from(pid).is_ok_and(&has_ended) {
                 alive.push(pid);
             } else if self.owners.cas(at, pid, me).is_ok() {
                 let slots = (chunk * CHUNK..(chunk + 1) * CHUNK).filter_map(|r| self.recorded(r));
@@ -96,9 +107,10 @@ impl Records {
         let mut all = std::mem::take(&mut *free);
         all.sort_unstable();
         for records in all.chunk_by(|a, b| a / CHUNK == b / CHUNK) {
-            match records.len() == CHUNK as usize {
-                true => _ = self.owners.swap(Self::owner_at(records[0] / CHUNK), 0),
-                false => free.extend(records),
+            if records.len() == CHUNK as usize {
+                self.owners.swap(Self::owner_at(records[0] / CHUNK), 0);
+            } else {
+                free.extend(records);
             }
         }
     }

@@ -20,8 +20,12 @@ impl<M: Mem> Zone<M> {
     }
 
     fn words(&self, rule: usize) -> impl Iterator<Item = u64> + '_ {
-        let slots = (0..self.layout.slots).filter(move |_| rule < self.layout.rules);
-        slots.map(move |slot| self.head.load(self.layout.stats(slot, rule) + LAST_MATCH))
+        let slots = if rule < self.layout.rules {
+            self.layout.slots
+        } else {
+            0
+        };
+        (0..slots).map(move |slot| self.head.load(self.layout.stats(slot, rule) + LAST_MATCH))
     }
 
     /// The latest match in any worker.

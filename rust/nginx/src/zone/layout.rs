@@ -10,6 +10,8 @@ use crate::limits::{BOARD_BYTES_MAX, BOARD_BYTES_MIN, STAT_SLOTS};
 /// reset generation.
 pub(super) const ORDER_WORDS: usize = 2 * FLAGS_OF_RULE;
 const DELAY_WORDS: usize = 2;
+/// The offset of the delays of dry runs, after the enforced ones.
+pub(super) const DRY_RUN_DELAYS: usize = 1;
 /// Statistics get more than one slot only while they fit into this fraction of the zone.
 const STATS_FRACTION: u64 = 32;
 
@@ -84,7 +86,11 @@ impl Layout {
 
     /// The first word of the board.
     pub(super) fn board(self) -> usize {
-        let delays = usize::from(self.has_delays) * self.rules * DELAY_WORDS;
+        let delays = if self.has_delays {
+            self.rules * DELAY_WORDS
+        } else {
+            0
+        };
         (self.orders(self.rules).next_multiple_of(8) + delays).next_multiple_of(8)
     }
 }

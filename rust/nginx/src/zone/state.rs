@@ -25,6 +25,40 @@ fn board_of(annex: &impl Mem) -> Board {
     }
 }
 
+/// Publishes the status with as many peers and bounds as fit, and returns whether it could.
+fn post_part(
+    board: Board,
+    memory: &impl Mem,
+    state: &impl Fn(usize) -> Value,
+    is_abridged: bool,
+) -> bool {
+    // No peer takes fewer than 256 bytes.
+    let mut most = board.room_bytes() / 256;
+    loop {
+        let mut part = state(most);
+        if is_abridged {
+            part[ABRIDGED] = true.into();
+        }
+        if board.post(memory, &part.to_string()) {
+            return true;
+        }
+        if most == 0 {
+            return false;
+        }
+        most /= 2;
+    }
+}
+
+fn parse(posted: Posted) -> Result<Value, &'static str> {
+    match posted {
+        Posted::Nothing => Err("nothing was posted yet"),
+        Posted::Torn => Err("the status changed while it was read; try again"),
+        Posted::Text(text) => {
+            serde_json::from_str(&text).map_err(|_| "the published status is not valid JSON")
+        }
+    }
+}
+
 impl<M: Mem> Zone<M> {
     /// Attaches the annex: [`annex_bytes`] of zeroed or previously used memory.
     pub fn set_annex(&self, annex: M) {
@@ -37,40 +71,28 @@ impl<M: Mem> Zone<M> {
         if self.board().post(&self.head, &whole) {
             return;
         }
-        let fit = |board: Board, memory: &M, is_abridged: bool| {
-            // No peer takes fewer than 256 bytes.
-            let mut halved = std::iter::successors(Some(board.room_bytes() / 256), |n| {
-                (*n > 0).then_some(n / 2)
-            });
-            halved.any(|most| {
-                let mut state = state(most);
-                if is_abridged {
-                    state[ABRIDGED] = true.into();
-                }
-                board.post(memory, &state.to_string())
-            })
-        };
-        let in_annex = self.annex.get().is_some_and(|annex| {
-            board_of(annex).post(annex, &whole) || fit(board_of(annex), annex, false)
-        });
-        fit(self.board(), &self.head, in_annex);
+        let mut in_annex = false;
+        if let Some(annex) = self.annex.get() {
+            in_annex = board_of(annex).post(annex, &whole);
+            if !in_annex {
+                in_annex = post_part(board_of(annex), annex, &state, false);
+            }
+        }
+        post_part(self.board(), &self.head, &state, in_annex);
     }
 
     /// The latest status, or why there is none. Unless `whole` is set, it may
     /// lack peers and bounds.
     pub(crate) fn posted(&self, whole: bool) -> Result<Value, &'static str> {
-        let parse = |posted| match posted {
-            Posted::Nothing => Err("nothing was posted yet"),
-            Posted::Torn => Err("the status changed while it was read; try again"),
-            Posted::Text(text) => serde_json::from_str::<Value>(&text)
-                .or(Err("the published status is not valid JSON")),
-        };
         let mut state = parse(self.board().read(&self.head))?;
         let mark = state
             .as_object_mut()
             .and_then(|fields| fields.remove(ABRIDGED));
-        let annex = self.annex.get().filter(|_| whole && mark.is_some());
-        let in_full = annex.and_then(|annex| parse(board_of(annex).read(annex)).ok());
-        Ok(in_full.unwrap_or(state))
+        match self.annex.get() {
+            Some(annex) if whole && mark.is_some() => {
+                Ok(parse(board_of(annex).read(annex)).unwrap_or(state))
+            }
+            _ => Ok(state),
+        }
     }
 }

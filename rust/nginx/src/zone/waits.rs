@@ -14,8 +14,9 @@ impl<M: Mem> Zone<M> {
     }
 
     pub(crate) fn note_wait(&self, waited: Waited) {
-        let waits = self.waits.get();
-        waits.inspect(|waits| _ = waits.fetch_add(waited.index(), 1));
+        if let Some(waits) = self.waits.get() {
+            waits.fetch_add(waited.index(), 1);
+        }
     }
 
     /// The counts, by [`Waited::index`].

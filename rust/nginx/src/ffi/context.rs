@@ -9,7 +9,7 @@ use gabion::table::in_flight::Slots;
 use gabion::Families;
 use ngx::ffi::ngx_int_t;
 
-use super::conf::{Limits, LocConf, Ready};
+use super::conf::{Compiled, Limits, LocConf, Ready};
 use super::request::{monotonic_ns, worker, Request};
 use super::subject::Subject;
 use super::{code, log, planted};
@@ -23,7 +23,7 @@ use crate::evaluate::{
 /// Status of a request whose descriptors are too long.
 const TOO_LARGE: ngx_int_t = 400;
 
-/// Relaxed: a number for people, in one thread.
+/// Relaxed: only one thread uses it, for a log line.
 static COUNTED_LATE: AtomicU64 = AtomicU64::new(0);
 
 /// Requests that this process counted in memory that a reload had replaced.
@@ -32,7 +32,7 @@ pub(super) fn counted_late() -> u64 {
 }
 
 /// A request or session that is being decided.
-pub(super) struct Asked<'r, R = Request<'r>> {
+pub(super) struct Context<'r, R = Request<'r>> {
     pub(super) r: R,
     pub(super) loc: &'r LocConf,
     pub(super) ready: &'r Ready,
@@ -40,21 +40,21 @@ pub(super) struct Asked<'r, R = Request<'r>> {
     pub(super) is_first: bool,
 }
 
-impl<'r, R: Subject<'r>> Host for Asked<'r, R> {
+impl<'r, R: Subject<'r>> Host for Context<'r, R> {
     #[inline(always)]
     fn value(&self, variable: Variable) -> Option<&[u8]> {
-        let compiled = |rule| self.ready.compiled.get(usize::from(rule));
-        self.r.evaluate(match variable {
-            Variable::Binding(rule, at) => compiled(rule)?.bindings.get(at)?,
-            Variable::ExceptIf(rule) => compiled(rule)?.except_if.as_ref()?,
-            Variable::OnlyIf(rule) => compiled(rule)?.only_if.as_ref()?,
-            Variable::Cost(rule) => compiled(rule)?.cost.as_ref()?,
-            Variable::Estimate(rule) => compiled(rule)?.estimate.as_ref()?,
+        let text = match variable {
+            Variable::Binding(rule, at) => self.compiled(rule)?.bindings.get(at)?,
+            Variable::ExceptIf(rule) => self.compiled(rule)?.except_if.as_ref()?,
+            Variable::OnlyIf(rule) => self.compiled(rule)?.only_if.as_ref()?,
+            Variable::Cost(rule) => self.compiled(rule)?.cost.as_ref()?,
+            Variable::Estimate(rule) => self.compiled(rule)?.estimate.as_ref()?,
             Variable::Attribute(slot) => {
                 return self.r.evaluate_as_sent(self.ready.sources.get(slot)?)
             }
             Variable::Status => self.ready.status.as_ref()?,
-        })
+        };
+        self.r.evaluate(text)
     }
 
     fn monotonic_ns(&self) -> u64 {
@@ -100,8 +100,8 @@ impl<'r, R: Subject<'r>> Host for Asked<'r, R> {
 
     #[cold]
     fn note_queued(&self, queued: lifecycle::Queued) {
-        match self.r.pool().state_with(()) {
-            Some((state, _)) => state.note_queued(queued),
+        match self.r.pool().state_or_default() {
+            Some(state) => state.note_queued(queued),
             None => self.report_internal_error(),
         }
     }
@@ -130,12 +130,14 @@ impl<'r, R: Subject<'r>> Host for Asked<'r, R> {
             Warning::UntrustedPeer(peer) => self.report_untrusted(peer),
             Warning::NeverMatched(rule) => self.report_never_matched(rule),
             Warning::NotANumber(bound, text) => self.report_cost(bound, text),
-            Warning::RetiredZone => _ = COUNTED_LATE.fetch_add(1, Ordering::Relaxed),
+            Warning::RetiredZone => {
+                COUNTED_LATE.fetch_add(1, Ordering::Relaxed);
+            }
         }
     }
 }
 
-impl<'r, R: Subject<'r>> Asked<'r, R> {
+impl<'r, R: Subject<'r>> Context<'r, R> {
     /// `None` in a configuration without counters.
     #[inline(always)]
     pub(super) fn evaluator(&self) -> Option<Evaluator<'_, Self>> {
@@ -178,7 +180,8 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
         delay: Option<Delay>,
         scratch: &mut Scratch,
     ) -> Option<()> {
-        let (r, (state, _)) = (self.r, self.r.pool().state_with(())?);
+        let r = self.r;
+        let state = r.pool().state_or_default()?;
         let origins = &self.loc.origins;
         let charged_by = if origins.replaces_any() {
             scratch.charged_by(origins, &self.ready.catalog.table)
@@ -219,7 +222,8 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
         };
         let unreplaced;
         if let Some(state) = earlier {
-            let (origins, rules) = (&self.loc.origins, &self.ready.catalog.table);
+            let origins = &self.loc.origins;
+            let rules = &self.ready.catalog.table;
             unreplaced = state.unreplaced_rules(stage, origins, &limits.rules, rules);
             scope.rules = &unreplaced;
             if state.has_replaced_domain(stage, origins, rules) {
@@ -238,15 +242,23 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
             return Err(TOO_LARGE);
         };
         let may_delay = self.ready.has_delays && decided.answer.status != Status::Rejected;
-        let mut delay = may_delay.then(|| evaluator.delay(&scratch)).flatten();
-        if self
-            .remember_all(stage, &decided, delay, &mut scratch)
-            .is_none()
-        {
-            delay = None; // the request would be counted again when it resumes
+        let delay = if may_delay {
+            evaluator.delay(&scratch)
+        } else {
+            None
+        };
+        let remembered = self.remember_all(stage, &decided, delay, &mut scratch);
+        if remembered.is_none() {
             self.report_internal_error();
+            // After a delay the request would be counted again.
+            return Ok((decided, None));
         }
         Ok((decided, delay))
+    }
+
+    #[inline(always)]
+    pub(super) fn compiled(&self, rule: u16) -> Option<&'r Compiled> {
+        self.ready.compiled.get(usize::from(rule))
     }
 
     pub(super) fn bound(&self, rule: u16) -> &'r Bound {
@@ -254,10 +266,10 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
     }
 }
 
-impl<'r> Asked<'r> {
+impl<'r> Context<'r> {
     /// Decides the request and responds. For `earlier`, see [`Evaluator::evaluate`].
     #[inline(always)]
-    pub(super) fn ask(
+    pub(super) fn apply_rules(
         &self,
         stage: Stage,
         limits: &'r Limits,
@@ -281,16 +293,17 @@ impl<'r> Asked<'r> {
         limits: &'r Limits,
         prepared: &RefCell<Prepared>,
     ) -> Option<ngx_int_t> {
-        let (mut prepared, evaluator) = (prepared.borrow_mut(), self.evaluator()?);
+        let mut prepared = prepared.borrow_mut();
+        let evaluator = self.evaluator()?;
         if limits.has_conditions && !evaluator.all_apply(&limits.rules) {
             return None;
         }
         let summary = evaluator.decide_prepared::<ONE>(&mut prepared, evaluator.begin())?;
         // A counted rule is tighter than one that failed open.
-        let status = summary
-            .enforced
-            .into_iter()
-            .fold(Status::Exempted, Status::after);
+        let status = match summary.enforced {
+            Some(finding) => Status::Exempted.after(finding),
+            None => Status::Exempted,
+        };
         let (answer, _) = Answer::new(status, &summary);
         drop(prepared);
         let evaluation = Evaluation {
@@ -305,7 +318,7 @@ impl<'r> Asked<'r> {
         let is_silent = self.loc.level.families() == Families::NONE && !self.logs(log::DEBUG);
         Some(match answer.status {
             Status::Passed if is_silent => code::DECLINED,
-            _ => self.tell(answer, answer.shown),
+            _ => self.respond(answer, answer.shown),
         })
     }
 
@@ -320,7 +333,10 @@ impl<'r> Asked<'r> {
             Ok(decided) => decided,
             Err(code) => return code,
         };
-        let result = self.tell(&decided.answer, decided.in_headers);
-        delay.map_or(result, |delay| self.delay(delay))
+        let result = self.respond(&decided.answer, decided.in_headers);
+        match delay {
+            Some(delay) => self.delay(delay),
+            None => result,
+        }
     }
 }

@@ -1,9 +1,9 @@
-//! What a request is told: headers, a line in the log, a response.
+//! Acts on a decision: adds headers, logs it, and delays or rejects the request.
 
 use gabion::admit::headers::{full_headers, Families, RuleText, Shown};
 use ngx::ffi::{ngx_int_t, ngx_uint_t};
 
-use super::ask::Asked;
+use super::context::Context;
 use super::log::LineThrottle;
 use super::subject::Subject;
 use super::{code, log};
@@ -12,28 +12,26 @@ use crate::catalog::Bound;
 use crate::evaluate::{Delay, Sent};
 use crate::lines::shown_fields;
 
-/// What is said where the limit itself had room.
+/// Added to the log line of a rejection if the limit itself had room.
 const ON_SHARE: &str = ", on this member's share";
 
-impl<'r> Asked<'r> {
-    /// Headers, log line, response.
-    pub(super) fn tell(&self, answer: &Answer, in_headers: InHeaders) -> ngx_int_t {
-        let shown = answer.shown.and_then(|(rule, shown)| {
-            Some((self.ready.catalog.rules.get(usize::from(rule))?, shown))
-        });
+impl<'r> Context<'r> {
+    /// Adds the headers, logs the decision, and rejects the request if it is denied.
+    pub(super) fn respond(&self, answer: &Answer, in_headers: InHeaders) -> ngx_int_t {
         let families = self.loc.level.families();
-        let (mut sent, mut may_repeat) = (Ok(()), false);
-        if let Some((rule, shown)) = in_headers.filter(|_| families != Families::NONE) {
-            sent = self.add_limit_headers(families, (rule, &self.bound(rule).text), &shown);
-        }
-        if let (Status::Rejected, Some((bound, _))) = (answer.status, &shown) {
-            let own = bound.rule.denial.iter().flat_map(|denial| &denial.headers);
-            for (name, value) in own {
-                sent = sent.and_then(|()| self.r.add_header(name, value.as_bytes()));
-                may_repeat = true;
+        let mut sent = Ok(());
+        if families != Families::NONE {
+            if let Some((rule, shown)) = in_headers {
+                sent = self.add_limit_headers(families, rule, &self.bound(rule).text, &shown);
             }
         }
-        if may_repeat {
+        let denial_headers = self.denial_headers(answer);
+        for (name, value) in denial_headers {
+            if sent.is_ok() {
+                sent = self.r.add_header(name, value.as_bytes());
+            }
+        }
+        if !denial_headers.is_empty() {
             self.r.deduplicate_headers();
         }
         if sent.is_err() {
@@ -50,15 +48,30 @@ impl<'r> Asked<'r> {
         }
     }
 
+    /// The headers that the rejecting rule adds, if there is one.
+    #[inline]
+    fn denial_headers(&self, answer: &Answer) -> &'r [(String, String)] {
+        let (Status::Rejected, Some((rule, _))) = (answer.status, answer.shown) else {
+            return &[];
+        };
+        let bound = self.ready.catalog.rules.get(usize::from(rule));
+        let denial = bound.and_then(|bound| bound.rule.denial.as_ref());
+        denial.map_or(&[], |denial| &denial.headers)
+    }
+
     /// Adds rate-limit headers. Those of a tighter limit in an earlier evaluation stay.
     pub(super) fn add_limit_headers(
         &self,
         families: Families,
-        (index, rule): (u16, &'r RuleText),
+        index: u16,
+        rule: &'r RuleText,
         shown: &Shown,
     ) -> Result<(), ()> {
         // Nobody sees the headers of a subrequest.
-        let Some(state) = self.r.state().filter(|_| self.r.is_main()) else {
+        if !self.r.is_main() {
+            return Ok(());
+        }
+        let Some(state) = self.r.state() else {
             return Ok(());
         };
         let earlier = state.in_headers.get();
@@ -89,9 +102,10 @@ impl<'r> Asked<'r> {
             ms,
             rule,
         } = delay;
-        let (mode, event) = match is_enforced {
-            true => ("", "request_delayed"),
-            false => (", dry run", "request_delayed_dry_run"),
+        let (mode, event) = if is_enforced {
+            ("", "request_delayed")
+        } else {
+            (", dry run", "request_delayed_dry_run")
         };
         let name = &self.bound(rule).rule.name;
         self.write(
@@ -106,71 +120,82 @@ impl<'r> Asked<'r> {
     /// Counts a delay and, unless it is a dry run, waits.
     #[cold]
     pub(super) fn wait(&self, delay: Delay) -> ngx_int_t {
-        self.evaluator()
-            .inspect(|evaluator| evaluator.count_delay(delay));
-        match delay.is_enforced {
-            true => self.r.delay(delay.ms),
-            false => code::DECLINED,
+        if let Some(evaluator) = self.evaluator() {
+            evaluator.count_delay(delay);
+        }
+        if delay.is_enforced {
+            self.r.delay(delay.ms)
+        } else {
+            code::DECLINED
         }
     }
 
     /// The rule's own body goes before the location's, and that before nginx's page.
     pub(super) fn reject(&self, answer: &Answer, status: u16) -> ngx_int_t {
         self.charge_earlier_status();
+        let rule = answer.shown.map(|(rule, _)| rule);
         // An error page inherits `auth_basic`, and would tell a right guess from a wrong one.
-        if (answer.shown).is_some_and(|(rule, _)| self.bound(rule).rule.charge.is_some()) {
+        if rule.is_some_and(|rule| self.bound(rule).rule.charge.is_some()) {
             self.r.discard_credentials();
         }
-        let rule = answer.shown.map(|(rule, _)| usize::from(rule));
-        let of_rule = rule.and_then(|at| self.ready.compiled.get(at)?.body.as_ref());
-        let body = of_rule.or(self.loc.body.as_deref());
-        match body.and_then(|body| Some((body, body.render(self.r)?))) {
-            Some((body, text)) => self.r.finish(status, &body.content_type, text),
-            None => ngx_int_t::try_from(status).unwrap_or(429),
+        let of_rule = rule.and_then(|at| self.compiled(at)?.body.as_ref());
+        if let Some(body) = of_rule.or(self.loc.body.as_deref()) {
+            if let Some(text) = body.render(self.r) {
+                return self.r.finish(status, &body.content_type, text);
+            }
         }
+        ngx_int_t::try_from(status).unwrap_or(429)
     }
 }
 
-impl<'r, R: Subject<'r>> Asked<'r, R> {
+impl<'r, R: Subject<'r>> Context<'r, R> {
     /// Logs a rejection, and at debug level any decision.
     #[inline(always)]
     pub(super) fn log_decision(&self, answer: &Answer) {
         if self.logs(log::DEBUG) {
-            self.line_of_decision(answer);
+            self.log_debug_line(answer);
         }
-        let said = match answer.status {
-            Status::Rejected => Some(("", "request_rejected", log::of(self.loc.level.severity()))),
-            Status::RejectedDryRun => Some((
-                ", dry run",
-                "request_rejected_dry_run",
-                log::milder(log::of(self.loc.level.severity())),
-            )),
-            _ => None,
-        };
-        if let (Some((how, event, level)), Some((rule, shown))) = (said, &answer.shown) {
-            let bound = self.bound(*rule);
-            if self.logs(level) {
-                let wait_s = gabion::admit::retry_after_seconds(shown.denied_for_ns.unwrap_or(0));
-                let (name, limit) = (&bound.rule.name, self.full_limit(*rule, shown));
-                let what = self.of_request(answer, bound);
-                let on = if shown.is_on_share() { ON_SHARE } else { "" };
-                let text =
-                    format!("{what}{how}, rule \"{name}\", limit {limit}{on}, retry in {wait_s} s");
-                self.line(level, &text, event);
+        match answer.status {
+            Status::Rejected => {
+                let level = log::of(self.loc.level.severity());
+                self.log_rejection(answer, level, "", "request_rejected");
             }
+            Status::RejectedDryRun => {
+                let level = log::milder(log::of(self.loc.level.severity()));
+                self.log_rejection(answer, level, ", dry run", "request_rejected_dry_run");
+            }
+            _ => {}
         }
     }
 
+    #[inline(always)]
+    fn log_rejection(&self, answer: &Answer, level: ngx_uint_t, how: &str, event: &str) {
+        let Some((rule, shown)) = &answer.shown else {
+            return;
+        };
+        if !self.logs(level) {
+            return;
+        }
+        let bound = self.bound(*rule);
+        let wait_s = gabion::admit::retry_after_seconds(shown.denied_for_ns.unwrap_or(0));
+        let name = &bound.rule.name;
+        let limit = self.full_limit(*rule, shown);
+        let what = self.describe_request(answer, bound);
+        let on = if shown.is_on_share() { ON_SHARE } else { "" };
+        let text = format!("{what}{how}, rule \"{name}\", limit {limit}{on}, retry in {wait_s} s");
+        self.line(level, &text, event);
+    }
+
     fn full_limit(&self, rule: u16, shown: &Shown) -> u64 {
-        let state = self.r.pool().state();
-        state.map_or(shown.reading.limit.into(), |state| {
-            state.full_limit(rule, shown)
-        })
+        match self.r.pool().state() {
+            Some(state) => state.full_limit(rule, shown),
+            None => shown.reading.limit.into(),
+        }
     }
 
     /// What the rule's own line says of the request.
     // spec: pol-21
-    fn of_request(&self, answer: &Answer, bound: &Bound) -> String {
+    fn describe_request(&self, answer: &Answer, bound: &Bound) -> String {
         let (Some(line), Some((rule, _))) = (&bound.rule.log, answer.shown) else {
             return R::LIMITING.to_owned();
         };
@@ -184,16 +209,16 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
     }
 
     #[cold]
-    fn line_of_decision(&self, answer: &Answer) {
-        let rules = &self.ready.catalog.rules;
-        let shown = answer
-            .shown
-            .and_then(|(rule, shown)| Some((rules.get(usize::from(rule))?, shown)));
-        let rule = shown.map_or(String::new(), |(bound, shown)| {
-            let (name, left, limit) = (&bound.rule.name, shown.remaining(), shown.reading.limit);
-            format!(", rule \"{name}\", {left} of {limit} left")
-        });
-        let text = format!("decided: {}{rule}", answer.status.word());
+    fn log_debug_line(&self, answer: &Answer) {
+        let mut text = format!("decided: {}", answer.status.word());
+        if let Some((rule, shown)) = answer.shown {
+            if let Some(bound) = self.ready.catalog.rules.get(usize::from(rule)) {
+                let name = &bound.rule.name;
+                let left = shown.remaining();
+                let limit = shown.reading.limit;
+                text += &format!(", rule \"{name}\", {left} of {limit} left");
+            }
+        }
         self.line(log::DEBUG, &text, "decision");
     }
 
@@ -221,12 +246,12 @@ impl<'r, R: Subject<'r>> Asked<'r, R> {
         event: &str,
         text: &dyn Fn() -> String,
     ) {
-        if let Some(held_back) = self.logs(level).then(|| kind.pass()).flatten() {
-            self.line(
-                level,
-                &format!("{} ({held_back} more were not logged)", text()),
-                event,
-            );
+        if !self.logs(level) {
+            return;
+        }
+        if let Some(held_back) = kind.pass() {
+            let text = format!("{} ({held_back} more were not logged)", text());
+            self.line(level, &text, event);
         }
     }
 }
