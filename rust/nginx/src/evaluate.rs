@@ -66,7 +66,7 @@ pub(crate) enum Warning<'a> {
 }
 
 /// The request inside nginx.
-pub(crate) trait Host {
+pub(crate) trait RequestContext {
     /// Empty if a variable is unset; `None` if evaluating it failed, or there is no such template.
     fn value(&self, variable: Variable) -> Option<&[u8]>;
     fn warn(&self, warning: Warning<'_>);
@@ -146,8 +146,8 @@ pub(crate) struct Decided {
 }
 
 /// One request under one configuration.
-pub(crate) struct Evaluator<'a, H> {
-    pub(crate) host: &'a H,
+pub(crate) struct Evaluator<'a, R> {
+    pub(crate) request: &'a R,
     pub(crate) catalog: &'a Catalog,
     pub(crate) settings: &'a Settings,
     pub(crate) hasher: &'a KeyHasher,
@@ -161,7 +161,7 @@ pub(crate) struct Evaluator<'a, H> {
     pub(crate) counted_in_retired_zone: Cell<bool>,
 }
 
-impl<H: Host> Rules for Evaluator<'_, H> {
+impl<R: RequestContext> Rules for Evaluator<'_, R> {
     fn table(&self) -> &RuleTable {
         &self.catalog.table
     }
@@ -191,7 +191,7 @@ impl<H: Host> Rules for Evaluator<'_, H> {
     }
 }
 
-impl<H: Host> Store for Evaluator<'_, H> {
+impl<R: RequestContext> Store for Evaluator<'_, R> {
     type Mem = RawMem;
 
     fn counters(&self, zone: u16) -> Option<&Table<RawMem>> {
@@ -208,11 +208,11 @@ impl<H: Host> Store for Evaluator<'_, H> {
     }
 
     fn slots(&self) -> Option<&dyn Slots> {
-        self.host.slots()
+        self.request.slots()
     }
 
     fn is_shared(&self, check: &Check) -> bool {
-        self.host.is_shared(check.rule)
+        self.request.is_shared(check.rule)
     }
 
     fn ban(&self, check: &Check) -> Option<Ban> {
@@ -220,7 +220,7 @@ impl<H: Host> Store for Evaluator<'_, H> {
     }
 }
 
-impl<'a, H: Host> Evaluator<'a, H> {
+impl<'a, R: RequestContext> Evaluator<'a, R> {
     /// Decides the request; `None` if it is parked, or if its values exceed
     /// `gabion_storage_max_descriptor_bytes`.
     /// `earlier` has the evaluations before a redirect.
@@ -249,7 +249,7 @@ impl<'a, H: Host> Evaluator<'a, H> {
         }
         let now_ns = self.now_ns(batch);
         if let Some(stage) = scope.flight {
-            if !self.host.begin(stage, batch, self, now_ns) {
+            if !self.request.begin(stage, batch, self, now_ns) {
                 return None;
             }
         }
@@ -268,14 +268,14 @@ impl<'a, H: Host> Evaluator<'a, H> {
                 wide.push(*finding.check);
             }
         });
-        if self.host.is_first_evaluation() || summary.denied {
+        if self.request.is_first_evaluation() || summary.denied {
             self.note_request(summary.denied, status != Status::Exempted);
         }
         self.finish_sample(start, &summary);
         let (answer, in_headers) = Answer::new(status, &summary);
         if let Some(stage) = scope.flight {
             let decided = lifecycle::Decided::of(&summary, now_ns);
-            self.host.conclude(stage, batch, self, decided);
+            self.request.conclude(stage, batch, self, decided);
         }
         Some(Decided { answer, in_headers })
     }
@@ -296,10 +296,11 @@ impl<'a, H: Host> Evaluator<'a, H> {
     }
 
     fn cost(&self, rule: RuleIdx, variable: Variable) -> Option<u64> {
-        let text = self.host.value(variable)?;
+        let text = self.request.value(variable)?;
         let hits = cost::parse(text);
         if hits.is_none() {
-            self.host.warn(Warning::NotANumber(self.bound(rule), text));
+            self.request
+                .warn(Warning::NotANumber(self.bound(rule), text));
         }
         hits
     }
@@ -344,7 +345,7 @@ impl<'a, H: Host> Evaluator<'a, H> {
 
     #[inline(always)]
     fn zone_time_ns(&self, zone: &Zone<RawMem>) -> u64 {
-        self.host
+        self.request
             .monotonic_ns()
             .saturating_add_signed(zone.offset_ns())
     }
@@ -365,7 +366,11 @@ impl<'a, H: Host> Evaluator<'a, H> {
             finding.count(denied, |c, n| {
                 add(if c == Counter::Denied { denial } else { c }, n)
             });
-            zone.note_match(self.worker, finding.check.index.into(), self.host.unix_s());
+            zone.note_match(
+                self.worker,
+                finding.check.index.into(),
+                self.request.unix_s(),
+            );
         }
         if let Some(why) = finding.charge.fail_open {
             self.fail_open(finding.check.rule, why.into());
@@ -376,11 +381,12 @@ impl<'a, H: Host> Evaluator<'a, H> {
     #[inline(always)]
     fn warn_if_lossy(&self, zone: &Zone<RawMem>, rule: RuleIdx, denied: bool) {
         if zone.has_unreported_evictions() {
-            self.host.warn(Warning::Evictions(self.bound(rule), zone));
+            self.request
+                .warn(Warning::Evictions(self.bound(rule), zone));
         }
         if zone.is_retired() && !denied && !self.counted_in_retired_zone.get() {
             self.counted_in_retired_zone.set(true);
-            self.host.warn(Warning::RetiredZone);
+            self.request.warn(Warning::RetiredZone);
         }
     }
 
@@ -391,7 +397,7 @@ impl<'a, H: Host> Evaluator<'a, H> {
                 add(counter, 1);
             }
             if counter == Counter::Absent && zone.has_never_matched(self.worker, index.into()) {
-                self.host.warn(Warning::NeverMatched(rule));
+                self.request.warn(Warning::NeverMatched(rule));
             }
         }
         if let Some(cause) = counter.cause() {
@@ -405,6 +411,6 @@ impl<'a, H: Host> Evaluator<'a, H> {
         if let Some(zone) = self.zone(bound.zone) {
             zone.note_event(cause);
         }
-        self.host.warn(Warning::Uncounted(bound, cause));
+        self.request.warn(Warning::Uncounted(bound, cause));
     }
 }

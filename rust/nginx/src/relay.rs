@@ -43,8 +43,11 @@ pub(crate) fn send(part: &Part) -> bool {
     let limit = u64::from(part.limit.unwrap_or(0));
     let rate = limit << 32 | u64::from(part.plan.map_or(0, Plan::to_bits));
     let record: Record = [part.name, part.key.a, part.key.b, part.hits, rate].map(u64::to_ne_bytes);
-    let write = |(_, writer): &(_, PipeWriter)| { writer }.write(record.as_flattened()).is_ok();
-    PIPE.get().is_some_and(write)
+    let Some((_, writer)) = PIPE.get() else {
+        return false;
+    };
+    let mut writer: &PipeWriter = writer;
+    writer.write(record.as_flattened()).is_ok()
 }
 
 /// Calls `take` with each charge that is waiting.
@@ -52,11 +55,12 @@ pub(crate) fn receive(mut take: impl FnMut(&Part)) {
     let Some((reader, _)) = PIPE.get() else {
         return;
     };
+    let mut reader: &PipeReader = reader;
     let mut record = Record::default();
-    while { reader }.read_exact(record.as_flattened_mut()).is_ok() {
+    while reader.read_exact(record.as_flattened_mut()).is_ok() {
         let [name, a, b, hits, rate] = record.map(u64::from_ne_bytes);
-        let [limit, plan] =
-            [rate >> 32, rate & u64::from(u32::MAX)].map(|half| u32::try_from(half).unwrap_or(0));
+        let limit = u32::try_from(rate >> 32).unwrap_or(0);
+        let plan = u32::try_from(rate & u64::from(u32::MAX)).unwrap_or(0);
         let part = Part {
             name,
             key: Key::new(a, b),
@@ -84,9 +88,10 @@ impl Collector<'_> {
 
     /// Counts a charge, unless the reload has removed its rule.
     pub(crate) fn charge(&self, part: &Part) {
-        let check = self.late_check(part, 0);
-        let Some((check, zone)) = check.and_then(|check| Some((check, self.zone(check.zone)?)))
-        else {
+        let Some(check) = self.late_check(part, 0) else {
+            return;
+        };
+        let Some(zone) = self.zone(check.zone) else {
             return;
         };
         let mut batch = Batch::default();

@@ -8,7 +8,7 @@ use gabion::pipeline::{Check, Cost, Finding, Rules, Summary};
 use gabion::rule::{Applies, Counted, Mode, RuleIdx};
 use gabion::stats::{Counter, Said};
 
-use super::{Evaluator, Host, Scratch, Stage, Trial, Variable};
+use super::{Evaluator, RequestContext, Scratch, Stage, Trial, Variable};
 use crate::answer::{Answer, Status};
 use crate::limit_req::Bucket;
 
@@ -99,7 +99,7 @@ impl<'b> Limited<'b> {
     }
 }
 
-impl<H: Host> Evaluator<'_, H> {
+impl<R: RequestContext> Evaluator<'_, R> {
     /// Decides as `limit_req` does; `None` if every key is empty or the request is parked. A
     /// `dry_run` is charged like an enforced request. Zones that `trial` has charged are left out,
     /// as are those of the `counted` rules. `exact` is the stage, if any zone asks owners.
@@ -114,7 +114,7 @@ impl<H: Host> Evaluator<'_, H> {
         scratch: &mut Scratch,
     ) -> Option<Limited<'b>> {
         let batch = &mut scratch.batch;
-        let is_first = self.host.is_first_evaluation();
+        let is_first = self.request.is_first_evaluation();
         let start = self.start_sample();
         batch.checks.clear();
         for bucket in buckets {
@@ -122,8 +122,8 @@ impl<H: Host> Evaluator<'_, H> {
             if is_in_trial || counted.contains(&bucket.rule) {
                 continue;
             }
-            match self.host.value(Variable::Binding(bucket.rule, 0)) {
-                Some([]) | None if exact.is_some() && self.host.is_resumed() => {}
+            match self.request.value(Variable::Binding(bucket.rule, 0)) {
+                Some([]) | None if exact.is_some() && self.request.is_resumed() => {}
                 Some([]) if is_first => self.count_outcome(bucket.rule, Counter::Absent),
                 Some([]) => {}
                 Some(value) => batch
@@ -140,7 +140,7 @@ impl<H: Host> Evaluator<'_, H> {
         let matched = !batch.checks.is_empty();
         let now_ns = self.now_ns(batch);
         if let Some(stage) = exact {
-            if !self.host.begin(stage, batch, self, now_ns) {
+            if !self.request.begin(stage, batch, self, now_ns) {
                 return None;
             }
         }
@@ -159,7 +159,7 @@ impl<H: Host> Evaluator<'_, H> {
         };
         if let Some(stage) = exact {
             let decided = Decided::of(&summary, now_ns);
-            self.host.conclude(stage, batch, self, decided);
+            self.request.conclude(stage, batch, self, decided);
         }
         limited
     }

@@ -10,7 +10,7 @@ use gabion::stats::{Counter, Said};
 use gabion::table::in_flight::Slots;
 use gabion::table::{RawMem, Table};
 
-use super::{Evaluator, Host, Scratch, Stage, Variable};
+use super::{Evaluator, RequestContext, Scratch, Stage, Variable};
 use crate::answer::{Answer, Status};
 use crate::catalog::Catalog;
 use crate::stock::Limit;
@@ -50,12 +50,12 @@ impl Cap {
 }
 
 /// An evaluator whose queues are those of a level's caps.
-struct Capped<'c, 'e, H> {
-    evaluator: &'c Evaluator<'e, H>,
+struct Capped<'c, 'e, R> {
+    evaluator: &'c Evaluator<'e, R>,
     caps: &'c [Cap],
 }
 
-impl<H: Host> Store for Capped<'_, '_, H> {
+impl<R: RequestContext> Store for Capped<'_, '_, R> {
     type Mem = RawMem;
 
     fn counters(&self, zone: u16) -> Option<&Table<RawMem>> {
@@ -75,7 +75,7 @@ impl<H: Host> Store for Capped<'_, '_, H> {
     }
 }
 
-impl<H: Host> lifecycle::Host for Capped<'_, '_, H> {
+impl<R: RequestContext> lifecycle::Host for Capped<'_, '_, R> {
     fn catalog(&self) -> &impl lifecycle::Catalog {
         self.evaluator
     }
@@ -95,7 +95,7 @@ fn set_trial(batch: &mut Batch, is_trial: bool) {
     }
 }
 
-impl<H: Host> Evaluator<'_, H> {
+impl<R: RequestContext> Evaluator<'_, R> {
     /// `None` if every key is empty or the request is parked. The short path leaves its slots in
     /// the batch. `may_wait` if any zone asks owners, or any cap has a queue.
     #[inline(always)]
@@ -107,10 +107,10 @@ impl<H: Host> Evaluator<'_, H> {
         scratch: &mut Scratch,
     ) -> Option<Answer> {
         let batch = &mut scratch.batch;
-        let is_first = self.host.is_first_evaluation();
+        let is_first = self.request.is_first_evaluation();
         batch.checks.clear();
         for cap in caps {
-            match self.host.value(Variable::Binding(cap.rule, 0)) {
+            match self.request.value(Variable::Binding(cap.rule, 0)) {
                 Some([]) if is_first => self.count_outcome(cap.rule, Counter::Absent),
                 Some([]) => {}
                 Some(value) => batch.checks.push(self.connection_check(cap, value)),
@@ -123,7 +123,7 @@ impl<H: Host> Evaluator<'_, H> {
             }
             return None;
         }
-        let has_slots = if may_wait || self.host.is_resumed() {
+        let has_slots = if may_wait || self.request.is_resumed() {
             false
         } else {
             self.take_if_free(batch)
@@ -168,7 +168,7 @@ impl<H: Host> Evaluator<'_, H> {
         };
         if dry_run {
             self.rehearse(batch, &capped);
-        } else if !self.host.begin(Stage::LimitConn, batch, &capped, now_ns) {
+        } else if !self.request.begin(Stage::LimitConn, batch, &capped, now_ns) {
             return None;
         }
         if dry_run && batch.preview(self, now_ns).denied {
@@ -178,7 +178,8 @@ impl<H: Host> Evaluator<'_, H> {
                 self.record(found, denied, Counter::Denied)
             });
             let decided = Decided::of(&summary, now_ns);
-            self.host.conclude(Stage::LimitConn, batch, self, decided);
+            self.request
+                .conclude(Stage::LimitConn, batch, self, decided);
         }
         set_trial(batch, dry_run);
         let Some(full) = batch.findings().find(|found| found.said() == Said::Denied) else {
@@ -209,10 +210,10 @@ impl<H: Host> Evaluator<'_, H> {
     }
 
     /// Lets the connections of a dry run pass that would have waited in a queue.
-    fn rehearse(&self, batch: &mut Batch, capped: &Capped<'_, '_, H>) {
+    fn rehearse(&self, batch: &mut Batch, capped: &Capped<'_, '_, R>) {
         set_trial(batch, true);
         if let Some(queued) = lifecycle::rehearse(batch, capped) {
-            self.host.note_queued(queued);
+            self.request.note_queued(queued);
         }
         set_trial(batch, false);
     }

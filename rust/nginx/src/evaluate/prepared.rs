@@ -11,7 +11,7 @@ use gabion::rule::{Key, KeyEntries, RuleIdx, ValueHasher};
 use gabion::stats::Counter;
 use gabion::table::RawMem;
 
-use super::{Evaluator, Host, Variable};
+use super::{Evaluator, RequestContext, Variable};
 use crate::catalog::Catalog;
 use crate::zone::Zone;
 
@@ -57,7 +57,7 @@ pub(crate) struct Begun {
     key: Option<Key>,
 }
 
-impl<H: Host> Evaluator<'_, H> {
+impl<R: RequestContext> Evaluator<'_, R> {
     /// Whether the conditions of all `rules` let them apply.
     #[inline(always)]
     pub(crate) fn all_apply(&self, rules: &[RuleIdx]) -> bool {
@@ -134,7 +134,7 @@ impl<H: Host> Evaluator<'_, H> {
         };
         if let Some(add) = zone.counters(self.worker, check.index.into()) {
             Prepared::count_hit(&reading, add);
-            zone.note_match(self.worker, check.index.into(), self.host.unix_s());
+            zone.note_match(self.worker, check.index.into(), self.request.unix_s());
         }
         self.warn_if_lossy(zone, check.rule, false);
         totals.note_request(false, true);
@@ -163,7 +163,7 @@ impl<H: Host> Evaluator<'_, H> {
         hasher: &mut ValueHasher,
         bytes_left: &mut u64,
     ) -> Option<Key> {
-        let value = self.host.value(Variable::Binding(check.rule, 0))?;
+        let value = self.request.value(Variable::Binding(check.rule, 0))?;
         *bytes_left = bytes_left.checked_sub(value.len() as u64)?;
         if value.is_empty() {
             return None;

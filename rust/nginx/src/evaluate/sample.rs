@@ -12,10 +12,10 @@ use gabion::sampling::text::Text;
 use gabion::sampling::{is_due, KeySample};
 use gabion::stats::Said;
 
-use super::{Evaluator, Host};
+use super::{Evaluator, RequestContext};
 use crate::key_text;
 
-impl<H: Host> Evaluator<'_, H> {
+impl<R: RequestContext> Evaluator<'_, R> {
     /// The time at which this decision starts, if it is sampled.
     #[inline(always)]
     pub(super) fn start_sample(&self) -> Option<Instant> {
@@ -88,7 +88,7 @@ impl<H: Host> Evaluator<'_, H> {
         let denial = Denial {
             finding,
             override_name: None,
-            is_shared: self.host.is_shared(check.rule),
+            is_shared: self.request.is_shared(check.rule),
             now_ns: self.zone_time_ns(zone),
         };
         masking::record_denial(&denial, keys, self, &settings.formatter, &|| {
@@ -101,7 +101,7 @@ impl<H: Host> Evaluator<'_, H> {
     }
 
     fn key_text(&self, rule: RuleIdx) -> Option<Text> {
-        let peer = std::str::from_utf8(self.host.peer()).ok();
+        let peer = std::str::from_utf8(self.request.peer()).ok();
         let peer = peer.and_then(|text| text.parse().ok());
         self.with_key(rule, |key| {
             key_text::encode_for(

@@ -9,17 +9,17 @@ use gabion::rule::attributes::{AttributeRef, Found, Resolver, Source};
 use gabion::rule::{Dropped, Entries, KeyEntries, LogValues, Matching, Mode, RuleIdx};
 use gabion::stats::{Cause, Counter};
 
-use super::{Evaluator, Host, Scope, Scratch, Variable, Warning};
+use super::{Evaluator, RequestContext, Scope, Scratch, Variable, Warning};
 use crate::limits::BINDS_MAX;
 use crate::truth::is_true;
 
 /// The request's attributes by slot, each read at most once.
-struct Attributes<'a, H> {
-    evaluator: &'a Evaluator<'a, H>,
+struct Attributes<'a, R> {
+    evaluator: &'a Evaluator<'a, R>,
     known: ArrayVec<Cell<Option<Found<'a>>>, BINDS_MAX>,
 }
 
-impl<'x, 'a: 'x, H: Host> Source<'x> for Attributes<'a, H> {
+impl<'x, 'a: 'x, R: RequestContext> Source<'x> for Attributes<'a, R> {
     fn raw(&self, slot: u16) -> Found<'x> {
         let slot = usize::from(slot);
         let evaluator = self.evaluator;
@@ -41,14 +41,14 @@ impl<'x, 'a: 'x, H: Host> Source<'x> for Attributes<'a, H> {
     fn as_sent(&self, slot: u16) -> Option<&'x [u8]> {
         let source = self.evaluator.catalog.sources.get(usize::from(slot))?;
         if source.template == "$uri" {
-            Some(self.evaluator.host.target())
+            Some(self.evaluator.request.target())
         } else {
             None
         }
     }
 }
 
-impl<'a, H: Host> Evaluator<'a, H> {
+impl<'a, R: RequestContext> Evaluator<'a, R> {
     /// Selects the rules that the location names, then those of its domain.
     #[inline(always)]
     pub(super) fn select(&self, scope: Scope<'_>, scratch: &mut Scratch) {
@@ -93,12 +93,12 @@ impl<'a, H: Host> Evaluator<'a, H> {
 
     /// A request that resumes was noted before it was parked.
     fn note_untrusted_peer(&self, peer: IpAddr) {
-        if self.host.is_resumed() {
+        if self.request.is_resumed() {
             return;
         }
         if let Some(zone) = self.first_zone() {
             zone.note_event(Cause::UntrustedForwarded);
-            self.host.warn(Warning::UntrustedPeer(peer));
+            self.request.warn(Warning::UntrustedPeer(peer));
         }
     }
 
@@ -146,7 +146,7 @@ impl<'a, H: Host> Evaluator<'a, H> {
 
     #[inline(always)]
     fn holds(&self, condition: Variable) -> Result<bool, Dropped> {
-        let value = self.host.value(condition).ok_or(Dropped::Unreadable)?;
+        let value = self.request.value(condition).ok_or(Dropped::Unreadable)?;
         Ok(is_true(value))
     }
 
@@ -176,7 +176,7 @@ impl<'a, H: Host> Evaluator<'a, H> {
     /// `None` if the value cannot be evaluated or is too long.
     #[inline(always)]
     fn read(&self, variable: Variable) -> Option<&'a [u8]> {
-        let value = self.host.value(variable)?;
+        let value = self.request.value(variable)?;
         self.bytes.set(self.bytes.get() + value.len() as u64);
         if value.len() as u64 > self.settings.key_bytes_max {
             self.too_long.set(true);
@@ -188,7 +188,7 @@ impl<'a, H: Host> Evaluator<'a, H> {
     #[inline(never)]
     fn with_attributes<'s, T>(
         &'s self,
-        f: impl FnOnce(&Resolver<'_, Attributes<'s, H>>) -> T,
+        f: impl FnOnce(&Resolver<'_, Attributes<'s, R>>) -> T,
     ) -> T {
         let mut source = Attributes {
             evaluator: self,

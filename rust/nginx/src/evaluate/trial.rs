@@ -10,7 +10,7 @@ use gabion::pipeline::Rules as _;
 use gabion::rule::RuleIdx;
 use gabion::stats::{Counter, Said};
 
-use super::{Delay, Evaluator, Host, Limited, Scratch, Stage, State};
+use super::{Delay, Evaluator, Limited, RequestContext, Scratch, Stage, State};
 use crate::answer::{Answer, Status};
 use crate::limit_req::Bucket;
 
@@ -88,7 +88,7 @@ impl Scratch {
     }
 }
 
-impl<H: Host> Evaluator<'_, H> {
+impl<R: RequestContext> Evaluator<'_, R> {
     /// As [`Evaluator::limit_req`], without charging again what `trial` has charged.
     #[cold]
     pub(crate) fn limit_req_after<'b>(

@@ -16,8 +16,8 @@ use super::{code, log, planted};
 use crate::answer::{Answer, Status};
 use crate::catalog::Bound;
 use crate::evaluate::{
-    ChargedBy, Decided, Delay, Evaluation, Evaluator, Host, Scope, Scratch, Stage, State, Variable,
-    Warning,
+    ChargedBy, Decided, Delay, Evaluation, Evaluator, RequestContext, Scope, Scratch, Stage, State,
+    Variable, Warning,
 };
 
 /// Status of a request whose descriptors are too long.
@@ -31,7 +31,7 @@ pub(super) fn counted_late() -> u64 {
     COUNTED_LATE.load(Ordering::Relaxed)
 }
 
-/// A request or session that is being decided.
+/// A request or session that is being decided, with its location and configuration.
 pub(super) struct Context<'r, R = Request<'r>> {
     pub(super) r: R,
     pub(super) loc: &'r LocConf,
@@ -40,7 +40,7 @@ pub(super) struct Context<'r, R = Request<'r>> {
     pub(super) is_first: bool,
 }
 
-impl<'r, R: Subject<'r>> Host for Context<'r, R> {
+impl<'r, R: Subject<'r>> RequestContext for Context<'r, R> {
     #[inline(always)]
     fn value(&self, variable: Variable) -> Option<&[u8]> {
         let text = match variable {
@@ -142,7 +142,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
     #[inline(always)]
     pub(super) fn evaluator(&self) -> Option<Evaluator<'_, Self>> {
         Some(Evaluator {
-            host: self,
+            request: self,
             catalog: &self.ready.catalog,
             settings: &self.ready.settings,
             hasher: self.ready.hasher.get()?,

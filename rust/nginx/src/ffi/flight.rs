@@ -22,7 +22,7 @@ use super::leader::with_leader;
 use super::log::{self, LineThrottle};
 use super::request::monotonic_ns;
 use super::subject::Subject;
-use crate::evaluate::{Host as _, Stage};
+use crate::evaluate::{RequestContext as _, Stage};
 use crate::slots::SlotZone;
 
 /// A life cycle, with its ticket at the leader. Dropping it returns its grants.
@@ -165,7 +165,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         resumed_stage(self.r)
     }
 
-    /// See [`crate::evaluate::Host::begin`].
+    /// See [`crate::evaluate::RequestContext::begin`].
     pub(super) fn begin_flight(
         &self,
         stage: Stage,
@@ -268,7 +268,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         }
     }
 
-    /// See [`crate::evaluate::Host::conclude`].
+    /// See [`crate::evaluate::RequestContext::conclude`].
     pub(super) fn keep_flight(
         &self,
         stage: Stage,

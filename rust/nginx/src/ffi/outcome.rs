@@ -13,7 +13,7 @@ use super::context::Context;
 use super::phase::guarded;
 use super::request::Request;
 use super::subject::Subject;
-use crate::evaluate::{Host as _, Variable};
+use crate::evaluate::{RequestContext as _, Variable};
 
 /// A status as rules match it.
 fn text(status: u16) -> ArrayString<5> {
