@@ -124,6 +124,8 @@ pub(crate) struct State<'r> {
     pub(crate) in_headers: Cell<Option<Sent<'r>>>,
     /// Whether it has passed all checks, and was about to get the content of its location.
     pub(crate) has_reached_content: Cell<bool>,
+    /// Whether it went to an error page before any upstream had received it.
+    pub(crate) has_failed_unserved: Cell<bool>,
     /// The last dry run of `gabion_limit_req`.
     pub(crate) trial: Cell<Option<&'r Trial<'r>>>,
 }

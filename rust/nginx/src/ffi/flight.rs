@@ -64,6 +64,8 @@ pub(super) struct Flight<'r> {
     slots: Option<&'r SlotZone>,
     /// Whether a rule that counts the status has a `cost=`, which may need the whole response.
     pub(super) has_late_cost: bool,
+    /// Whether it began in an error page, whose upstream is then the one that its rules limit.
+    pub(super) is_of_error_page: bool,
 }
 
 impl Flight<'_> {
@@ -285,6 +287,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             ticketed: ruled.unwrap_or_default().into(),
             slots: self.ready.slots.get(),
             has_late_cost: batch.checks.iter().any(|check| self.has_late_cost(check)),
+            is_of_error_page: self.r.is_error_page(),
         };
         flight.step(|life| life.conclude(batch, host, decided));
         if flight.ticketed.borrow().life.is_over() {

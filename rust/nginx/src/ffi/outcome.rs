@@ -13,7 +13,7 @@ use super::context::Context;
 use super::phase::guarded;
 use super::request::Request;
 use super::subject::Subject;
-use crate::evaluate::{RequestContext as _, Variable};
+use crate::evaluate::{RequestContext as _, State, Variable};
 
 /// A status as rules match it.
 fn text(status: u16) -> ArrayString<5> {
@@ -49,9 +49,16 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         }
     }
 
+    /// Whether it has failed before any upstream or other content has received it.
+    fn is_unserved(&self) -> bool {
+        self.r.has_failed_early() && !self.has_sent_upstream()
+    }
+
     fn finish(&self, status: &[u8]) {
-        let is_unserved = self.r.has_failed_early() && !self.has_sent_upstream();
+        let has_no_upstream = self.is_unserved();
+        let has_only_page = self.r.has_got_only_error_page();
         for (flight, evaluator) in self.r.pool().flights().zip(self.evaluators()) {
+            let is_unserved = has_no_upstream || (has_only_page && !flight.is_of_error_page);
             flight.step(|life| {
                 evaluator.respond(life, status);
                 evaluator.finish(life, is_unserved);
@@ -87,6 +94,16 @@ impl Context<'_> {
             flight.step(|life| evaluator.respond(life, text(status).as_bytes()));
         }
     }
+}
+
+/// The request is about to get an error page, whose upstream is not its own.
+#[cold]
+pub(super) fn on_error_page(r: Request<'_>, state: &State<'_>) {
+    if_admitted(r, |context| {
+        if context.is_unserved() {
+            state.has_failed_unserved.set(true);
+        }
+    });
 }
 
 /// The head of the response has passed every filter.

@@ -54,12 +54,21 @@ extern "C" fn log_handler(r: Request<'_>) -> ngx_int_t {
     }
 }
 
-/// Notes that nothing has refused the request. An error page passes through here too.
+/// Notes that nothing has refused the request, or else how far it came before its error page.
 extern "C" fn content_marker(r: Request<'_>) -> ngx_int_t {
-    if r.is_main() && r.get().err_status == 0 {
-        if let Some(state) = r.state() {
-            state.has_reached_content.set(true);
-        }
+    if !r.is_main() {
+        return code::DECLINED;
+    }
+    let Some(state) = r.state() else {
+        return code::DECLINED;
+    };
+    if r.is_error_page() {
+        outcome::on_error_page(r, state);
+    } else {
+        state.has_failed_unserved.set(false);
+    }
+    if r.get().err_status == 0 {
+        state.has_reached_content.set(true);
     }
     code::DECLINED
 }

@@ -4,9 +4,10 @@ use std::{mem, ptr};
 
 use gabion::internal::masking::masked_value;
 use ngx::ffi::{
-    ngx_connection_t, ngx_http_complex_value_t, ngx_http_core_run_phases, ngx_http_post_request,
-    ngx_http_posted_request_t, ngx_http_request_t, ngx_http_run_posted_requests,
-    ngx_http_send_response, ngx_int_t, ngx_str_t, ngx_uint_t, ngx_worker, NGX_HTTP_GET,
+    ngx_connection_t, ngx_hash_key, ngx_http_complex_value_t, ngx_http_core_run_phases,
+    ngx_http_get_variable, ngx_http_post_request, ngx_http_posted_request_t, ngx_http_request_t,
+    ngx_http_run_posted_requests, ngx_http_send_response, ngx_int_t, ngx_str_t, ngx_uint_t,
+    ngx_worker, NGX_HTTP_GET,
 };
 use ngx::http::{HttpModuleLocationConf, HttpModuleMainConf, NgxHttpCoreModule};
 
@@ -166,6 +167,19 @@ impl<'r> Subject<'r> for Request<'r> {
             .is_some_and(|state| state.has_reached_content.get());
         self.status() >= 400 && (self.has_upstream() || !has_content)
     }
+
+    fn is_error_page(self) -> bool {
+        self.get().err_status >= 400
+    }
+
+    /// The page may be the application's, whose cost a client would avoid by hanging up.
+    fn has_got_only_error_page(self) -> bool {
+        self.is_error_page()
+            && self
+                .state()
+                .is_some_and(|state| state.has_failed_unserved.get())
+            && self.is_complete()
+    }
 }
 
 impl<'r> Request<'r> {
@@ -182,6 +196,18 @@ impl<'r> Request<'r> {
         // SAFETY: ngx's type is a transparent wrapper. Callers read a field and drop the reference
         // before nginx runs again.
         unsafe { &*self.as_ptr().cast() }
+    }
+
+    /// `$request_completion`. nginx has a bit for it, which the bindings may misplace.
+    #[cold]
+    fn is_complete(self) -> bool {
+        let mut name = ngx_str(b"request_completion");
+        // SAFETY: nginx only reads the name. It returns null, or a value in the request's pool.
+        let value = unsafe {
+            let key = ngx_hash_key(name.data, name.len);
+            ngx_http_get_variable(self.as_ptr(), &mut name, key).as_ref()
+        };
+        value.is_some_and(|value| value.not_found() == 0 && value.len() > 0)
     }
 
     /// `$status`.

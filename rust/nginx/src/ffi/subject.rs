@@ -34,6 +34,17 @@ pub(super) trait Subject<'r>: Copy + 'r {
     /// Whether it has ended with an error that nginx made before it had content of its own.
     fn has_failed_early(self) -> bool;
 
+    /// Whether `error_page` has redirected it, and fixed an error as its status. With `=` the
+    /// target chooses the status, and so is a fall-back.
+    fn is_error_page(self) -> bool {
+        false
+    }
+
+    /// Whether its only upstream was that of an error page, which its client has received whole.
+    fn has_got_only_error_page(self) -> bool {
+        false
+    }
+
     /// The request target as the client sent it. A session has none.
     fn target(self) -> &'r [u8] {
         &[]

@@ -1,6 +1,7 @@
 //! What a request pays when nginx itself ends it, and a status that comes in the trailers.
 #![allow(clippy::unwrap_used)] // a test fails by panicking
 
+use crate::backend::{drain, Backend, Running};
 use crate::server::*;
 
 // spec: slt-13
@@ -28,6 +29,57 @@ fn only_a_request_that_reached_its_content_pays_the_estimate() {
         let left = nginx.get(&format!("/gif?k={path}")).number("x-left");
         assert_eq!(left, 100 - paid - 10, "{path}");
     }
+}
+
+// spec: slt-13
+#[test]
+fn the_upstream_of_an_error_page_is_not_that_of_the_request() {
+    let http = "gabion_limit_rule tokens $arg_k rate=1r/d burst=100 reserve=10
+        cost=$upstream_http_x_cost;";
+    let backend = Backend::new();
+    let held = backend.address();
+    let down = format!("proxy_pass http://127.0.0.1:{};", tcp_port());
+    let own = "proxy_pass http://127.0.0.1:PORT";
+    let locations = format!(
+        "gabion_limit tokens; add_header x-left $gabion_remaining always;
+        location /denied {{ deny all; error_page 403 @page; }}
+        location /down {{ {down} error_page 502 @page; }}
+        location /closed {{ {down} error_page 502 =503 @page; }}
+        location /fallback {{ {down} error_page 502 = @page; }}
+        location /served {{ {own}/up/error; proxy_intercept_errors on; error_page 500 @page; }}
+        location /missing {{ try_files /none =404; error_page 404 @page; }}
+        location /first {{ gabion_limit off; error_page 404 @page; }}
+        location /priced {{ deny all; error_page 403 @priced; }}
+        location /left {{ deny all; error_page 403 @held; }}
+        location @page {{ rewrite ^ /up/page break; {own}; }}
+        location @priced {{ rewrite ^ /up/priced break; {own}; }}
+        location @held {{ proxy_pass http://{held}; }}
+        location /up/page {{ return 200; }}
+        location /up/error {{ return 500; }}
+        location /up/priced {{ add_header x-cost 7; return 200; }}
+        location /gif {{ empty_gif; }}"
+    );
+    let nginx = Nginx::start("1", &site(http, &locations));
+    let paid_for = |path: &str| 90 - nginx.get(&format!("/gif?k={path}")).number("x-left");
+    for (path, status, paid) in [
+        ("/denied", 403, 0),
+        ("/down", 502, 0),
+        ("/closed", 503, 0),
+        ("/fallback", 200, 10),
+        ("/served", 500, 10),
+        ("/missing", 404, 10),
+        ("/first", 404, 10),
+        ("/priced", 403, 7),
+    ] {
+        assert_eq!(nginx.get(&format!("{path}?k={path}")).status, status);
+        assert_eq!(paid_for(path), paid, "{path}");
+    }
+    let Running {
+        client, upstream, ..
+    } = backend.open(nginx.port, "/left?k=/left").unwrap();
+    drop(client);
+    drain(&upstream);
+    assert_eq!(paid_for("/left"), 10, "a client that hangs up");
 }
 
 // spec: pol-22
