@@ -15,8 +15,6 @@ pub mod watch;
 pub mod zero_hits;
 
 #[cfg(feature = "exact")]
-pub use crate::exact::parked::{acquire, close_queues, has_parked};
+pub use crate::exact::parked::acquire;
 pub use crate::in_flight::flight::Flight;
 pub use crate::queues::names as queue_names;
-#[cfg(feature = "exact")]
-pub use crate::runtime::leases::release_lease;

@@ -155,7 +155,7 @@ impl Member {
         })?;
         let observer = observer(&config.observe, config.traces.as_ref());
         let observer = Arc::new(observer.disclosing(full.state.disclosure));
-        gabion::internal::survey::answer_from(&runtime, observer.samples());
+        runtime.answer_from(observer.samples());
         Ok(Self {
             engine: Arc::new(Engine::on(Arc::clone(runtime.engine()), observer)),
             runtime,

@@ -236,7 +236,7 @@ async fn end(
 ) {
     // The other half is for handing over the slots that the last waiters get.
     let half = until.saturating_duration_since(Instant::now()) / 2;
-    gabion::internal::close_queues(member.engine().owners(), half);
+    member.engine().owners().close_queues(half);
     let all = async {
         for server in servers.into_iter().flatten() {
             let _ = server.await;

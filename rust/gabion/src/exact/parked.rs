@@ -125,23 +125,28 @@ pub async fn acquire(
     permit
 }
 
-/// Whether any request waits, in a queue or for an owner.
-pub fn has_parked(owners: &Owners) -> bool {
-    !owners.parked.requests.is_empty()
-}
-
-/// Ends every wait in a queue within this time, because the member stops. spec: que-9
-pub fn close_queues(owners: &Owners, within: Duration) {
-    let close = Instruction::CloseQueues(nanoseconds(Some(within)));
-    if let Some(link) = owners.link.get() {
-        link.instruct(close);
-    }
-}
-
 impl Owners {
     /// Waits for the rulings on these claims. Needs a tokio runtime with timers.
     pub async fn acquire(&self, claims: Vec<Claim>) -> Permit {
         acquire(self, claims, None, None).await
+    }
+
+    /// Whether any request waits, in a queue or for an owner.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn has_parked(&self) -> bool {
+        !self.parked.requests.is_empty()
+    }
+
+    /// Ends every wait in a queue within this time, because the member stops. spec: que-9
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn close_queues(&self, within: Duration) {
+        if let Some(link) = self.link.get() {
+            link.instruct(Instruction::CloseQueues(nanoseconds(Some(within))));
+        }
     }
 
     /// Takes over the grants of a request that was admitted under an earlier driver.

@@ -14,7 +14,6 @@ use serde_json::{json, Value};
 
 use crate::denied::seal;
 use crate::instance::Instance;
-use crate::runtime::{Policy, Runtime};
 use crate::sampling::Samples;
 
 /// Each reason for which a peer's keys can be missing, with its name.
@@ -50,11 +49,6 @@ pub fn reporter(
         });
         keys.collect()
     })))
-}
-
-/// Has a runtime answer its peers from these samples.
-pub fn answer_from(runtime: &Runtime<impl Policy>, samples: &Samples) {
-    runtime.answer_from(samples);
 }
 
 /// Stands in for a survey that could not be taken, because gossip is busy or restarting.

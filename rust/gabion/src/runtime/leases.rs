@@ -45,7 +45,38 @@ impl<P: Policy> Engine<P> {
     /// Ends a lease at whichever member has it, and returns whether one has confirmed that in time.
     /// Reports a lease that none has.
     pub async fn end_lease(&self, id: Option<LeaseId>, cost: Option<u64>) -> bool {
-        release_lease(self, id, Report::costing(cost), None).await == Some(true)
+        self.release_lease(id, Report::costing(cost), None).await == Some(true)
+    }
+
+    /// Ends a lease at whichever member has it, and returns whether one had. `None` if that is not
+    /// known within `patience` or the exact timeout; the release is still delivered. spec: slt-11
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub async fn release_lease(
+        &self,
+        id: Option<LeaseId>,
+        report: Report,
+        patience: Option<Duration>,
+    ) -> Option<bool> {
+        if let Some(id) = id {
+            if self.end_here(id.lease, report) {
+                return Some(true);
+            }
+            if P::HAS_LEASES {
+                let release = Release {
+                    issuer: id.member,
+                    lease: id.lease,
+                    token: self.leases.next_number(),
+                    report,
+                };
+                if let Some(result) = self.owners.deliver(release, patience).await {
+                    return result;
+                }
+            }
+        }
+        self.leases.miss(report);
+        Some(false)
     }
 
     pub(super) fn end_here(&self, lease: u64, report: Report) -> bool {
@@ -74,32 +105,4 @@ impl<P: Policy> Engine<P> {
             });
         }
     }
-}
-
-/// Ends a lease at whichever member has it, and returns whether one had. `None` if that is not
-/// known within `patience` or the exact timeout; the release is still delivered. spec: slt-11
-pub async fn release_lease<P: Policy>(
-    engine: &Engine<P>,
-    id: Option<LeaseId>,
-    report: Report,
-    patience: Option<Duration>,
-) -> Option<bool> {
-    if let Some(id) = id {
-        if engine.end_here(id.lease, report) {
-            return Some(true);
-        }
-        if P::HAS_LEASES {
-            let release = Release {
-                issuer: id.member,
-                lease: id.lease,
-                token: engine.leases.next_number(),
-                report,
-            };
-            if let Some(result) = engine.owners.deliver(release, patience).await {
-                return result;
-            }
-        }
-    }
-    engine.leases.miss(report);
-    Some(false)
 }

@@ -9,7 +9,7 @@ mod denials;
 mod engine;
 mod flights;
 #[cfg(feature = "exact")]
-pub(crate) mod leases;
+mod leases;
 #[cfg(feature = "exact")]
 mod lessor;
 mod policy;
@@ -122,7 +122,10 @@ impl<P: Policy> Runtime<P> {
     }
 
     /// Has this member answer surveys from these samples.
-    pub(crate) fn answer_from(&self, samples: &Samples) {
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn answer_from(&self, samples: &Samples) {
         let reporter = survey::reporter(samples, &self.hasher, BTreeSet::new());
         self.reporter.store(reporter.clone());
         if let (Some(driver), Some(reporter)) = (self.driver(), reporter) {
@@ -203,7 +206,7 @@ impl<P: Policy> Runtime<P> {
             return true;
         };
         #[cfg(feature = "exact")]
-        crate::exact::parked::close_queues(&self.engine.owners, Duration::ZERO);
+        self.engine.owners.close_queues(Duration::ZERO);
         let left = driver.shutdown(timeout);
         self.engine.owners.end_waits();
         if !left && !self.is_alone {

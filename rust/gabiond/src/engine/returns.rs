@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use gabion::in_flight::{Held, LeaseId};
-use gabion::internal::release_lease;
 use gabion::pipeline::{Batch, Finding};
 use gabion::rule::internal::in_flight::Report;
 use prost_types::value::Kind;
@@ -118,7 +117,7 @@ impl Engine {
         let call_cost = (request.hits_addend > 1).then_some(request.hits_addend.into());
         let releases = reports.into_iter().map(|(id, mut report)| {
             report.cost = report.cost.or(call_cost);
-            release_lease(&self.core, id, report, time_until(deadline))
+            self.core.release_lease(id, report, time_until(deadline))
         });
         let mut unknown = 0;
         for was_known in join_all(releases).await {

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
-use gabion::internal::has_parked;
 use tokio::time::Instant;
 use tonic::service::Interceptor;
 
@@ -48,7 +47,7 @@ pub(super) async fn wait(
     if let Some(port) = grpc_port {
         wait_for_callers(checks, port, engine.tally(), drain_timeout).await;
     }
-    while has_parked(engine.owners()) && Instant::now() < deadline {
+    while engine.owners().has_parked() && Instant::now() < deadline {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
