@@ -40,6 +40,7 @@
 
 #[doc(hidden)]
 pub mod internal;
+mod key_id;
 #[cfg(feature = "tower")]
 mod layer;
 mod limiter;

@@ -3,7 +3,6 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use gabion_rule::denied::Scope;
 use gabion_rule::internal::manual::{Kind, Manual};
@@ -17,6 +16,7 @@ use crate::denied::unseal;
 use crate::instance::{Instance, Limit};
 use crate::internal::masking::MASK;
 use crate::internal::survey::Survey;
+pub(crate) use crate::key_id::{ends_in_id, id, id_in, id_text, Id};
 use crate::sampling::KEYS_PER_RULE;
 
 /// One key of a rule.
@@ -129,23 +129,6 @@ impl Known {
         }
         self.is_manual = true;
     }
-}
-
-/// Displays a key's id: the key in hexadecimal.
-pub(crate) struct Id(pub(crate) Key);
-
-impl fmt::Display for Id {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for byte in self.0.to_bytes() {
-            write!(f, "{byte:02x}")?;
-        }
-        Ok(())
-    }
-}
-
-/// A key's [`Id`].
-pub(crate) fn id(key: Key) -> String {
-    Id(key).to_string()
 }
 
 /// The denied and banned keys of all rules at one moment.
@@ -306,34 +289,6 @@ fn sampled<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>) -> BTreeMap<Key, Know
         all.insert(used.key, known);
     }
     all
-}
-
-/// What stands for a text that is missing.
-const NO_TEXT: &str = "id=";
-
-/// Names a key by its id alone.
-pub(super) fn id_text(key: Key) -> String {
-    format!("{NO_TEXT}#{}", Id(key))
-}
-
-/// Whether a text ends in `#` and the id of this key.
-pub(super) fn ends_in_id(text: &[u8], key: Key) -> bool {
-    id_in(text).is_some_and(|(_, own)| own == key)
-}
-
-/// Splits a result of [`Known::text_with_id`].
-pub(crate) fn id_in(text: &[u8]) -> Option<(String, Key)> {
-    let (rest, digits) = text.split_last_chunk::<24>()?;
-    let rest = rest.strip_suffix(b"#")?;
-    if !digits.iter().all(u8::is_ascii_hexdigit) {
-        return None;
-    }
-    let number = u128::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()?;
-    let key = Key::from_bytes(number.to_be_bytes()[4..].try_into().ok()?);
-    if rest == NO_TEXT.as_bytes() {
-        return Some((String::new(), key));
-    }
-    Some((String::from_utf8_lossy(rest).into_owned(), key))
 }
 
 /// Appends its id to each text that is missing, that several keys share after truncation, or that

@@ -1,66 +1,23 @@
 //! The denial log. Lines are throttled per rule, and captured without allocating.
 
 use std::fmt::{self, Write as _};
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use arrayvec::{ArrayString, ArrayVec};
 use gabion_admit::Reading;
 use gabion_rule::limits::{MAX_LOG_FIELDS, MAX_LOG_MESSAGE_BYTES, MAX_LOG_NAME_BYTES};
 use gabion_rule::{Key, LogLine};
 
-use crate::admin::known::Id;
 use crate::internal::masking::{logged_key, masked_value};
+use crate::key_id::Id;
 use crate::pipeline::Entry;
 use crate::sampling::text::{name, Formatter, Text, TEXT_BYTES};
 use crate::stats::Said;
+use crate::throttle::DENIALS_TARGET;
 
 /// The `tracing` target of the log of all decisions, whose level is `debug`.
 pub const DECISIONS_TARGET: &str = "gabion::decisions";
-/// The `tracing` target of the denial log.
-pub const DENIALS_TARGET: &str = "gabion::denials";
 /// The event field that holds a rule's own fields, as a JSON list of pairs.
 pub const CUSTOM_FIELDS: &str = "shown";
-
-/// Throttles the lines of one rule.
-#[derive(Debug, Default)]
-pub struct Gate {
-    /// The second (upper 48 bits) and the lines in it (lower 16).
-    window: AtomicU64,
-    suppressed: AtomicU64,
-}
-
-impl Gate {
-    pub(crate) const fn new() -> Self {
-        Self {
-            window: AtomicU64::new(0),
-            suppressed: AtomicU64::new(0),
-        }
-    }
-
-    /// If a line may be logged, the number of lines suppressed before it. It does not retry: when
-    /// two threads race, the loser's line is suppressed.
-    pub fn pass(&self, now_ns: u64, per_second: u16) -> Option<u64> {
-        // Relaxed: the numbers publish no other memory.
-        let old = self.window.load(Ordering::Relaxed);
-        let now_s = now_ns / 1_000_000_000;
-        // Three lines in second 7 are 0x7_0003. Second 8 starts again at 0x8_0000.
-        let current = if old >> 16 == now_s { old } else { now_s << 16 };
-        let lines = current & 0xffff;
-        if lines < u64::from(per_second) {
-            let counted = self.window.compare_exchange(
-                old,
-                current + 1,
-                Ordering::Relaxed,
-                Ordering::Relaxed,
-            );
-            if counted.is_ok() {
-                return Some(self.suppressed.swap(0, Ordering::Relaxed));
-            }
-        }
-        self.suppressed.fetch_add(1, Ordering::Relaxed);
-        None
-    }
-}
 
 type Fields = ArrayVec<(ArrayString<MAX_LOG_NAME_BYTES>, Text), MAX_LOG_FIELDS>;
 
@@ -154,7 +111,12 @@ impl VerdictLine {
         }
     }
 
-    pub(crate) fn with_id(mut self, key: Key) -> Self {
+    /// Names its counter by id if its key is masked, so that commands accept that text.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_id(mut self, key: Key) -> Self {
         if self.is_masked {
             // The text has space for it.
             let _ = write!(self.key, "#{}", Id(key));
@@ -162,7 +124,7 @@ impl VerdictLine {
         self
     }
 
-    /// Writes it to the denial log, with the result of [`Gate::pass`].
+    /// Writes it to the denial log, with the result of [`super::Gate::pass`].
     pub fn log_denial(&self, suppressed: u64) {
         let (event, message) = match (self.said, self.message.as_str()) {
             (Said::Denied, "") => ("denied", "denied".to_owned()),
@@ -213,35 +175,5 @@ impl VerdictLine {
     fn event(&self, name: &'static str) -> Option<&'static str> {
         let is_taken = self.fields.iter().any(|(field, _)| field == "event");
         (!is_taken).then_some(name)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const SECOND_NS: u64 = 1_000_000_000;
-
-    #[test]
-    fn a_gate_passes_its_lines_each_second_and_counts_the_rest() {
-        let gate = Gate::default();
-        let pass = |now_s, lines| gate.pass(now_s * SECOND_NS, lines);
-        assert_eq!((0..100).filter(|_| pass(7, 3).is_some()).count(), 3);
-        assert_eq!(pass(8, 3), Some(97));
-        assert_eq!(pass(8, 3), Some(0));
-        assert_eq!(pass(5, 3), Some(0), "the clock was set back");
-        assert_eq!(pass(9, 0), None);
-    }
-
-    #[test]
-    fn threads_share_a_gate() {
-        let gate = Gate::default();
-        let passed: usize = std::thread::scope(|scope| {
-            let count = || (0..10_000).filter_map(|_| gate.pass(SECOND_NS, 5)).count();
-            let threads: Vec<_> = (0..4).map(|_| scope.spawn(count)).collect();
-            threads.into_iter().map(|t| t.join().unwrap()).sum()
-        });
-        assert_eq!(passed, 5);
-        assert_eq!(gate.pass(2 * SECOND_NS, 5), Some(40_000 - 5));
     }
 }

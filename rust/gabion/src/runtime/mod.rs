@@ -35,8 +35,8 @@ use gabion_wire::KeyRing;
 pub(crate) use admin::{blocking, rule_state};
 pub use admin::{Adapter, View};
 pub use changes::{changes, Change, What};
-pub use denials::{Gate, OwnWords, Take, VerdictLine};
-pub use denials::{CUSTOM_FIELDS, DECISIONS_TARGET, DENIALS_TARGET};
+pub use denials::{OwnWords, Take, VerdictLine};
+pub use denials::{CUSTOM_FIELDS, DECISIONS_TARGET};
 pub use engine::{Engine, SWITCH_PATIENCE};
 pub use policy::{Counters, Policy, Resources, Ruleset};
 pub use reload::{Applied, Counts, GOSSIP_PAUSE};
@@ -46,7 +46,7 @@ pub use start::{Error, Options, Setup};
 pub(crate) use warnings::describe as describe_cause;
 pub use warnings::Warnings;
 
-pub use crate::throttle::{Throttle, LOG_WINDOW};
+pub use crate::throttle::{Gate, Throttle, DENIALS_TARGET, LOG_WINDOW};
 
 use crate::admin::commands::Controller;
 use crate::control::Registry;

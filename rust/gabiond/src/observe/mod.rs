@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use gabion::admit::Reading;
 use gabion::driver::monotonic_ns;
-use gabion::internal::masking::{self, Disclosure};
+use gabion::internal::masking::Disclosure;
 use gabion::rule::{CounterIdentity, Key};
 use gabion::runtime::{VerdictLine, DECISIONS_TARGET};
 use gabion::sampling::text::Formatter;
@@ -166,7 +166,7 @@ impl Observer {
         let verdict = (seen.said, seen.hits, seen.reading, seen.wait_ns);
         let counter = (seen.rule, seen.domain, seen.entries);
         let line = VerdictLine::new(counter, verdict, seen.log, &self.samples.formatter);
-        masking::with_id(line, seen.key)
+        line.with_id(seen.key)
     }
 
     /// The formatter of descriptors, which hashes their values if so configured.
