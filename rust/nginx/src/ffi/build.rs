@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use gabion::driver::monotonic_ns;
 
 use super::body::Body;
-use super::conf::{Compiled, Draft, Plan, Ready};
+use super::conf::{Compiled, Draft, PerBlock, Plan, Ready};
 use super::cycle::Cycle;
 use super::parser::Conf;
 use super::text::Text;
@@ -30,6 +30,24 @@ const DIRECTIVE: &str = "gabion_limit_rule";
 const SENT_UPSTREAM: &str = "$upstream_bytes_sent";
 const NO_RULES: &str = "there are no rules, so every request is admitted. An nginx that starts \
                         without any does not gossip, and cannot keep counts for its peers";
+
+/// A rule's texts, which may have nginx's variables.
+pub(super) struct Templates<'b> {
+    pub(super) bindings: Vec<&'b String>,
+    pub(super) except_if: Option<&'b String>,
+    pub(super) only_if: Option<&'b String>,
+    pub(super) cost: Option<&'b String>,
+    pub(super) estimate: Option<&'b String>,
+}
+
+impl<'b> Templates<'b> {
+    pub(super) fn into_all(self) -> Vec<&'b String> {
+        let options = [self.except_if, self.only_if, self.cost, self.estimate];
+        let mut all = self.bindings;
+        all.extend(options.into_iter().flatten());
+        all
+    }
+}
 
 /// Builds the rules so far, and compiles the templates of the block that ends.
 pub(super) fn end_block(cf: &mut Conf<'_>) -> Result<(), ConfError> {
@@ -67,7 +85,8 @@ pub(super) fn finish(cf: &mut Conf<'_>) -> Result<(), ConfError> {
 
 impl Draft {
     fn end_block(&mut self, cf: &Conf<'_>) -> Result<(), ConfError> {
-        if !std::mem::take(&mut self.has_changed) && (self.plan.is_some() || cf.is_stream()) {
+        let has_changed = std::mem::take(&mut self.has_changed);
+        if !has_changed && (self.plan.is_some() || cf.is_stream()) {
             return Ok(());
         }
         self.settings.check_zones()?;
@@ -84,8 +103,10 @@ impl Draft {
         for family in Family::ALL {
             self.stock[family as usize].add_to(&mut self.settings)?;
         }
-        if let Some(known) = (!cf.is_stream()).then(|| cf.variables()).flatten() {
-            self.settings.defines_remote_address = known.is_defined(REMOTE_ADDRESS);
+        if !cf.is_stream() {
+            if let Some(known) = cf.variables() {
+                self.settings.defines_remote_address = known.is_defined(REMOTE_ADDRESS);
+            }
         }
         let settings = &self.settings;
         let catalog = Catalog::build(settings, shared_hasher(settings).as_ref())?;
@@ -112,11 +133,10 @@ impl Draft {
 
     /// Logs the warnings that are new.
     pub(super) fn warn(&mut self, warnings: impl IntoIterator<Item = String>) {
-        for warning in warnings
-            .into_iter()
-            .filter(|new| self.warnings.insert(new.clone()))
-        {
-            log::say(log::WARN, &warning, "config_warning");
+        for warning in warnings {
+            if self.warnings.insert(warning.clone()) {
+                log::say(log::WARN, &warning, "config_warning");
+            }
         }
     }
 
@@ -137,26 +157,15 @@ impl Draft {
         Ok(())
     }
 
-    /// A rule's templates: its bindings, then `except_if`, `only_if`, its cost and its estimate.
-    pub(super) fn templates<'b>(
-        &'b self,
-        bound: &'b Bound,
-    ) -> (impl Iterator<Item = &'b String>, [Option<&'b String>; 4]) {
+    pub(super) fn templates<'b>(&'b self, bound: &'b Bound) -> Templates<'b> {
         let costs = self.settings.costs.get(&bound.rule.name);
-        let (cost, estimate) = (
-            costs.and_then(|c| c.cost.as_ref()),
-            costs.and_then(|c| c.estimate.as_ref()),
-        );
-        let options = [
-            bound.except_if.as_ref(),
-            bound.only_if.as_ref(),
-            cost,
-            estimate,
-        ];
-        (
-            bound.bindings.iter().map(|binding| &binding.template),
-            options,
-        )
+        Templates {
+            bindings: bound.bindings.iter().map(|own| &own.template).collect(),
+            except_if: bound.except_if.as_ref(),
+            only_if: bound.only_if.as_ref(),
+            cost: costs.and_then(|costs| costs.cost.as_ref()),
+            estimate: costs.and_then(|costs| costs.estimate.as_ref()),
+        }
     }
 
     pub(super) fn is_in_stream(&self, bound: &Bound) -> bool {
@@ -165,38 +174,33 @@ impl Draft {
 
     fn compile(&mut self, cf: &Conf<'_>, catalog: &Catalog) -> Result<(), ConfError> {
         let mut texts = BTreeMap::new();
-        let mut compile = |text: &String| {
-            texts.contains_key(text)
-                || cf
-                    .compile(text)
-                    .is_some_and(|own| texts.insert(text.clone(), own).is_none())
-        };
-        for bound in catalog
-            .rules
-            .iter()
-            .filter(|b| self.is_in_stream(b) == cf.is_stream())
-        {
-            let (bindings, options) = self.templates(bound);
-            if let Some(text) = bindings
-                .chain(options.into_iter().flatten())
-                .find(|t| !compile(t))
-            {
-                let why = format!("rule {}: its text cannot be compiled", bound.rule.name);
-                return Err(ConfError::new(DIRECTIVE, text, why));
+        for bound in &catalog.rules {
+            if self.is_in_stream(bound) != cf.is_stream() {
+                continue;
+            }
+            for template in self.templates(bound).into_all() {
+                if !compile_into(&mut texts, cf, template) {
+                    let why = format!("rule {}: its text cannot be compiled", bound.rule.name);
+                    return Err(ConfError::new(DIRECTIVE, template, why));
+                }
             }
         }
-        let mut sources = catalog.sources.iter().filter(|_| !cf.is_stream());
-        if let Some(source) = sources.find(|source| !compile(&source.template)) {
-            return Err(ConfError::new(
-                "gabion_bind",
-                &source.template,
-                "it cannot be compiled",
-            ));
+        if !cf.is_stream() {
+            for source in &catalog.sources {
+                if !compile_into(&mut texts, cf, &source.template) {
+                    let why = "it cannot be compiled";
+                    return Err(ConfError::new("gabion_bind", &source.template, why));
+                }
+            }
         }
         if catalog.reserves() {
-            compile(&SENT_UPSTREAM.to_owned());
+            compile_into(&mut texts, cf, SENT_UPSTREAM);
         }
-        self.texts[usize::from(cf.is_stream())] = texts;
+        if cf.is_stream() {
+            self.texts.stream = texts;
+        } else {
+            self.texts.http = texts;
+        }
         Ok(())
     }
 
@@ -218,8 +222,12 @@ impl Draft {
         self.warn(unused_rules_file(&self.settings));
         let settings = &mut self.settings;
         let retention = previous.map_or_else(Retention::default, |old| {
-            let (catalogs, hasher) = ((&*old.catalog, &mut *catalog), shared_hasher(settings));
-            log::listening(|| (old.retention).carry_over(catalogs, hasher.as_ref(), monotonic_ns()))
+            let catalogs = (&*old.catalog, &mut *catalog);
+            let hasher = shared_hasher(settings);
+            log::listening(|| {
+                old.retention
+                    .carry_over(catalogs, hasher.as_ref(), monotonic_ns())
+            })
         });
         if catalog.rules.is_empty() && settings.bind.is_some() {
             log::say(log::WARN, NO_RULES, "no_rules");
@@ -227,9 +235,10 @@ impl Draft {
         settings.size_tunables(catalog);
         prepare_exact(settings, catalog)?;
         for notice in settings.notices.iter().chain(&catalog.notices) {
-            match settings.is_warning(notice) {
-                true => log::say(log::WARN, notice, "config_warning"),
-                false => log::say(log::NOTICE, notice, "config_notice"),
+            if settings.is_warning(notice) {
+                log::say(log::WARN, notice, "config_warning");
+            } else {
+                log::say(log::NOTICE, notice, "config_notice");
             }
         }
         Ok(retention)
@@ -238,7 +247,7 @@ impl Draft {
     fn into_ready(self, plan: Plan, retention: Retention, previous: Option<&Ready>) -> Ready {
         let catalog = plan.catalog;
         let mut rules = (0..=u16::MAX).take(catalog.rules.len());
-        let source = |template: &String| self.texts[0][template].clone();
+
         let status = catalog.sources.iter().find(|source| source.is_status);
         let charges_late = plan.charges_status || catalog.reserves();
         Ready {
@@ -261,12 +270,15 @@ impl Draft {
             sources: catalog
                 .sources
                 .iter()
-                .map(|each| source(&each.template))
+                .map(|each| self.texts.http[&each.template].clone())
                 .collect(),
-            status: status.map(|status| source(&status.template)),
+            status: status.map(|status| self.texts.http[&status.template].clone()),
             rebinds_status: status.is_some_and(|status| status.template != "$status"),
             collects_charges: charges_late || previous.is_some_and(|old| old.collects_charges),
-            sent_upstream: (self.texts.each_ref()).map(|texts| texts.get(SENT_UPSTREAM).cloned()),
+            sent_upstream: PerBlock {
+                http: self.texts.http.get(SENT_UPSTREAM).cloned(),
+                stream: self.texts.stream.get(SENT_UPSTREAM).cloned(),
+            },
             shared: OnceLock::new(),
             stock: self.stock,
             settings: Arc::new(self.settings),
@@ -280,32 +292,28 @@ impl Draft {
             // Old workers may still hold slots of a rule that a later reload restores.
             return before.to_vec();
         }
-        let holds = |at: &usize| {
-            let is_native = catalog.rules[*at].rule.domain != Family::Conn.name();
-            is_native && u16::try_from(*at).is_ok_and(|at| catalog.table.holds(at))
-        };
+
         let native = catalog
             .zones
             .iter()
-            .filter(|zone| zone.rules.iter().any(holds));
+            .filter(|zone| zone.rules.iter().any(|at| is_native_holder(catalog, *at)));
         let native: u64 = native.map(|zone| zone.bytes / SLOT_ZONE_FRACTION).sum();
         let needed = native + self.stock[Family::Conn as usize].bytes();
         slots::part_sizes(before, needed.max(SLOT_BYTES_MIN))
     }
 
     fn compiled(&self, bound: &Bound) -> Compiled {
-        let texts = &self.texts[usize::from(self.is_in_stream(bound))];
+        let texts = self.texts.of(self.is_in_stream(bound));
         let text = |template: &String| -> Text { texts[template].clone() };
-        let (bindings, options) = self.templates(bound);
-        let [except_if, only_if, cost, estimate] = options.map(|option| option.map(text));
+        let templates = self.templates(bound);
         let denial = bound.rule.denial.as_ref();
         let kind = denial.and_then(|denial| denial.content_type.as_deref());
         Compiled {
-            bindings: bindings.map(text).collect(),
-            except_if,
-            only_if,
-            cost,
-            estimate,
+            bindings: templates.bindings.into_iter().map(text).collect(),
+            except_if: templates.except_if.map(text),
+            only_if: templates.only_if.map(text),
+            cost: templates.cost.map(text),
+            estimate: templates.estimate.map(text),
             has_mapped_key: self.inputs.as_ref().is_some_and(|inputs| {
                 let mut keys = bound.bindings.iter();
                 keys.any(|key| inputs.is_mapped(&key.template))
@@ -316,11 +324,31 @@ impl Draft {
     }
 }
 
+/// Compiles a template unless `texts` has it, and returns whether it is valid.
+fn compile_into(texts: &mut BTreeMap<String, Text>, cf: &Conf<'_>, template: &str) -> bool {
+    if texts.contains_key(template) {
+        return true;
+    }
+    let Some(text) = cf.compile(template) else {
+        return false;
+    };
+    texts.insert(template.to_owned(), text);
+    true
+}
+
+/// Whether a rule holds slots, and is not a zone of `gabion_limit_conn`.
+fn is_native_holder(catalog: &Catalog, at: usize) -> bool {
+    let is_native = catalog.rules[at].rule.domain != Family::Conn.name();
+    is_native && u16::try_from(at).is_ok_and(|at| catalog.table.holds(at))
+}
+
 /// Opens the socket through which workers reach the owners, if any rule asks them.
 fn prepare_exact(settings: &mut Settings, catalog: &Catalog) -> Result<(), ConfError> {
     settings.find_exact(&catalog.table);
-    let opened = settings.exact.is_asking().then(crate::exact::listen);
-    opened.unwrap_or(Ok(())).map_err(|error| {
+    if !settings.exact.is_asking() {
+        return Ok(());
+    }
+    crate::exact::listen().map_err(|error| {
         let why =
             format!("exact rules and shared slots need a Unix socket between the workers: {error}");
         ConfError::new("gabion_limit_rule", "pace=exact", why)

@@ -31,6 +31,23 @@ use crate::zone::{Kept, Zone};
 /// A zone in memory that workers share.
 pub(super) type SharedZone = Zone<RawMem>;
 
+/// One value for `http`, and one for `stream`.
+#[derive(Default)]
+pub(super) struct PerBlock<T> {
+    pub(super) http: T,
+    pub(super) stream: T,
+}
+
+impl<T> PerBlock<T> {
+    pub(super) fn of(&self, is_stream: bool) -> &T {
+        if is_stream {
+            &self.stream
+        } else {
+            &self.http
+        }
+    }
+}
+
 /// nginx's form of one rule's texts.
 pub(super) struct Compiled {
     pub(super) bindings: Vec<Text>,
@@ -80,7 +97,7 @@ pub(super) struct Ready {
     /// Whether it or an earlier configuration has had late charges, which old workers relay.
     pub(super) collects_charges: bool,
     /// `$upstream_bytes_sent` in `http` and in `stream`, if any rule reserves.
-    pub(super) sent_upstream: [Option<Text>; 2],
+    pub(super) sent_upstream: PerBlock<Option<Text>>,
     /// What new zones are given; set with the first of them.
     pub(super) identity: OnceLock<Kept>,
     /// Set when nginx has mapped the memory; by index of the catalog's zones.
@@ -132,7 +149,7 @@ pub(super) struct Draft {
     /// The names of the rules that `stream` declares.
     pub(super) stream_rules: BTreeSet<String>,
     /// The templates that `http` and `stream` have compiled. Each has its own variables.
-    pub(super) texts: [BTreeMap<String, Text>; 2],
+    pub(super) texts: PerBlock<BTreeMap<String, Text>>,
     /// The merged levels, which live in the configuration's pool.
     pub(super) levels: Vec<*mut LocConf>,
     pub(super) outline: Option<Vec<Directive>>,
@@ -153,7 +170,7 @@ impl Default for Draft {
             end: None,
             has_changed: false,
             stream_rules: BTreeSet::new(),
-            texts: Default::default(),
+            texts: PerBlock::default(),
             levels: Vec::new(),
             outline: None,
             inputs: None,

@@ -37,12 +37,7 @@ fn if_admitted<'r, R: Subject<'r>>(r: R, body: impl FnOnce(&Context<'r, R>)) -> 
 impl<'r, R: Subject<'r>> Context<'r, R> {
     /// Whether an upstream has received anything. If that is unknown, the answer is yes.
     fn has_sent_upstream(&self) -> bool {
-        let [in_http, in_stream] = &self.ready.sent_upstream;
-        let variable = if self.loc.is_stream {
-            in_stream
-        } else {
-            in_http
-        };
+        let variable = self.ready.sent_upstream.of(self.loc.is_stream);
         match variable.as_ref().and_then(|text| self.r.evaluate(text)) {
             Some(bytes) => !bytes.is_empty() && cost::parse(bytes) != Some(0),
             None => true,

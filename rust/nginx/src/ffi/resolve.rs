@@ -294,11 +294,12 @@ fn warn_if_too_early(draft: &mut Draft, limits: &Limits, moment: Moment<'_>) {
 fn read_at_decision<'d>(draft: &'d Draft, plan: &'d Plan, at: u16) -> Vec<&'d String> {
     let catalog = &plan.catalog;
     let bound @ Bound { rule, .. } = &catalog.rules[usize::from(at)];
-    let (bindings, [except_if, only_if, cost, estimate]) = draft.templates(bound);
+    let mut templates = draft.templates(bound);
     let is_charged_late = rule.charge.is_some() || catalog.table.holds(at);
-    let cost = if is_charged_late { None } else { cost };
-    let options = [except_if, only_if, cost, estimate];
-    let mut all = Vec::from_iter(bindings.chain(options.into_iter().flatten()));
+    if is_charged_late {
+        templates.cost = None;
+    }
+    let mut all = templates.into_all();
     if bound.bindings.is_empty() {
         let names = dependencies::raw(rule, catalog.table.attributes().attributes());
         let sources = catalog.sources.iter().filter(|source| !source.is_status);

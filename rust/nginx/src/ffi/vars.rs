@@ -82,9 +82,8 @@ pub(super) fn name_unknown(cf: &mut Conf<'_>) {
         if draft.is_in_stream(bound) {
             continue;
         }
-        let (bindings, options) = draft.templates(bound);
-        let templates = bindings.chain(options.into_iter().flatten());
-        for name in templates.flat_map(|text| variables(text)) {
+        let templates = draft.templates(bound).into_all();
+        for name in templates.into_iter().flat_map(|text| variables(text)) {
             let is_new = checked.insert(name.clone());
             if !is_new || known.is_defined(&name) {
                 continue;
