@@ -74,7 +74,8 @@ pub(super) fn parse_entry(text: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
 /// # Errors
 /// A part is not `key=value`.
 pub fn parse_descriptor(mut text: &[u8]) -> Result<Descriptor, String> {
-    let (mut parts, mut part) = (Vec::new(), Vec::new());
+    let mut parts = Vec::new();
+    let mut part = Vec::new();
     loop {
         text = match text {
             [] => break,

@@ -142,8 +142,11 @@ pub(super) fn of<A: Admin>(
             if denials > 0 {
                 *denied.entry(name).or_default() += denials;
             }
-            if let (true, Some(left_ms)) = (may_ban, entry.banned_for_ms(listed.now_ms)) {
-                banned.insert(name, BanRank::ByRule { left_ms });
+            match entry.banned_for_ms(listed.now_ms) {
+                Some(left_ms) if may_ban => {
+                    banned.insert(name, BanRank::ByRule { left_ms });
+                }
+                _ => {}
             }
         }
         for manual in listed.manual(limit.scope()) {
