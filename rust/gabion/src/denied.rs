@@ -43,7 +43,7 @@ impl Denial<'_> {
     /// Adds it to `keys`, and logs a ban that it starts. `text` gives the key's text if that may be
     /// kept, and is called only for a new key or ban. Allocates only to log.
     pub fn record(&self, keys: &DeniedKeys, rules: &impl Rules, text: &dyn Fn() -> Option<Text>) {
-        self.record_with(keys, rules, Disclosure::Masked, text);
+        self.record_with(keys, rules, Disclosure::Masked, &|| false, text);
     }
 
     #[inline(never)]
@@ -52,6 +52,7 @@ impl Denial<'_> {
         keys: &DeniedKeys,
         rules: &impl Rules,
         disclosure: Disclosure,
+        is_secret: &dyn Fn() -> bool,
         text: &dyn Fn() -> Option<Text>,
     ) {
         let check = self.finding.check;
@@ -73,7 +74,7 @@ impl Denial<'_> {
             if check.ban == BanState::Began {
                 keys.count_ban(name);
             }
-            self.log(rule, seconds, disclosure, text);
+            self.log(rule, seconds, disclosure, is_secret, text);
         }
     }
 
@@ -83,6 +84,7 @@ impl Denial<'_> {
         banning: &Rule,
         seconds: u32,
         disclosure: Disclosure,
+        is_secret: &dyn Fn() -> bool,
         text: &dyn Fn() -> Option<Text>,
     ) {
         static BANS: Gate = Gate::new();
@@ -102,7 +104,7 @@ impl Denial<'_> {
             };
             let text = text().unwrap_or_default();
             let masked = match disclosure {
-                Disclosure::Masked => masked_key(&text, check.key, Some(banning), false),
+                Disclosure::Masked => masked_key(&text, check.key, Some(banning), is_secret()),
                 Disclosure::Shown | Disclosure::Hashed => None,
             };
             let key = masked.as_deref().unwrap_or(&text);

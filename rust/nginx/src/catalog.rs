@@ -8,12 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use gabion::admit::headers::RuleText;
-use gabion::internal::masking::masked_description;
+use gabion::internal::masking::masked_rule;
 use gabion::node::LimiterSpec;
 use gabion::rule::policy::declared;
 use gabion::rule::policy::yaml::nearest;
 use gabion::rule::{
-    CounterIdentity, KeyHasher, Matching, Mode, Pace, Rule, RuleTable, Switch, ValuePattern,
+    CounterIdentity, Extensions, KeyHasher, Matching, Mode, Pace, Rule, RuleTable, Switch,
+    ValuePattern,
 };
 use gabion::specs::TableSpecs;
 use gabion::table::SubSpec;
@@ -93,7 +94,7 @@ impl ZonePlan {
     pub fn names(&self, catalog: &Catalog) -> Vec<String> {
         let rules = self.rules.iter().filter_map(|at| catalog.rules.get(*at));
         rules
-            .map(|bound| masked_description(&bound.rule.describe()))
+            .map(|bound| masked_rule(&bound.rule, Extensions::NONE))
             .collect()
     }
 }

@@ -144,15 +144,17 @@ pub fn with_id(line: VerdictLine, key: Key) -> VerdictLine {
     line.with_id(key)
 }
 
-/// As [`Denial::record`], which masks credentials in the log whatever the setting.
+/// As [`Denial::record`], which masks credentials in the log whatever the setting. `is_secret`
+/// tells whether the key's only entry holds a credential, although its name does not say so.
 pub fn record_denial(
     denial: &Denial<'_>,
     keys: &DeniedKeys,
     rules: &impl Rules,
     formatter: &Formatter,
+    is_secret: &dyn Fn() -> bool,
     text: &dyn Fn() -> Option<Text>,
 ) {
-    denial.record_with(keys, rules, formatter.disclosure, text);
+    denial.record_with(keys, rules, formatter.disclosure, is_secret, text);
 }
 
 /// Whether an expression such as `$host:$http_x_api_key` has a variable named like a credential.

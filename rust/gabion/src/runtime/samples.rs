@@ -26,7 +26,7 @@ impl Samples {
                 now_ns,
             };
             let text = || Some(self.formatter.entries(entries.iter().copied()).0);
-            denial.record_with(keys, ruleset, self.formatter.disclosure, &text);
+            denial.record_with(keys, ruleset, self.formatter.disclosure, &|| false, &text);
         }
     }
 }

@@ -13,6 +13,7 @@ use gabion::sampling::{is_due, KeySample};
 use gabion::stats::Said;
 
 use super::{Evaluator, RequestContext};
+use crate::admin::has_secret_key;
 use crate::key_text;
 
 impl<R: RequestContext> Evaluator<'_, R> {
@@ -91,7 +92,9 @@ impl<R: RequestContext> Evaluator<'_, R> {
             is_shared: self.request.is_shared(check.rule),
             now_ns: self.zone_time_ns(zone),
         };
-        masking::record_denial(&denial, keys, self, &settings.formatter, &|| {
+        let is_secret = &|| has_secret_key(self.bound(check.rule));
+        let formatter = &settings.formatter;
+        masking::record_denial(&denial, keys, self, formatter, is_secret, &|| {
             if has_text {
                 self.key_text(check.rule)
             } else {

@@ -69,7 +69,7 @@ fn the_setting_shows_a_credential() {
 fn a_zone_s_key_is_judged_by_its_variable() {
     let folder = Folder::new();
     folder.write("token", TOKEN);
-    let http = "gabion_limit_req_zone $arg_api_key zone=keys:1m rate=1r/m;
+    let http = "gabion_limit_req_zone $arg_api_key zone=keys:1m rate=1r/m ban=1h;
         gabion_limit_req_zone $arg_user zone=users:1m rate=1r/m;
         gabion_limit_req_status 429; gabion_admin_token_file token;
         server { listen 127.0.0.1:PORT;
@@ -96,6 +96,7 @@ fn a_zone_s_key_is_judged_by_its_variable() {
     }
     let trusted = nginx.get_with("/open/denied", &format!("Gabion-Token: {TOKEN}\r\n"));
     trusted.body.assert_contains("key=short1");
+    nginx.log_line("key=\"key=***#");
 }
 
 // spec: ban-16
