@@ -10,8 +10,8 @@ use gabion_table::denied::DeniedKeys;
 use crate::internal::masking::{masked_key, Disclosure};
 use crate::pipeline::bans::BanState;
 use crate::pipeline::{Finding, Rules};
-use crate::runtime::{Gate, Throttle, DENIALS_TARGET};
 use crate::sampling::text::Text;
+use crate::throttle::{Gate, Throttle, DENIALS_TARGET};
 pub(crate) use seal::{seal, unseal};
 
 /// The most bans that a process logs in a second.

@@ -12,59 +12,20 @@ use gabion_rule::{Key, Rule};
 use gabion_table::denied::DeniedKeys;
 use sha2::{Digest as _, Sha256};
 
+pub use crate::sampling::disclosure::Disclosure;
 pub use rules::{mask_generated_names, masked_rule};
 pub(crate) use rules::{masked_clauses, masked_limiter};
 
-use crate::admin::known::{id_in, Id};
 use crate::denied::credential::{
     credential_start, has_random_word, is_credential_name, is_in_word, is_password, looks_random,
 };
 use crate::denied::Denial;
+use crate::key_id::{id_in, Id};
 use crate::pipeline::{Entry, Rules};
-use crate::runtime::VerdictLine;
 use crate::sampling::text::{fnv1a, name, Formatter, Text, FNV_START, TEXT_BYTES};
 
 /// What stands for a credential.
 pub const MASK: &str = "***";
-
-/// The values of `observe.values` and `gabion_observe_values`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Disclosure {
-    /// Credentials are masked, except for a reader with the admin token.
-    #[default]
-    Masked,
-    /// Nothing is masked.
-    Shown,
-    /// Every value is hashed before it is stored.
-    Hashed,
-}
-
-impl Disclosure {
-    /// The words of the setting.
-    pub const WORDS: [&str; 3] = ["masked", "shown", "hashed"];
-
-    /// The meaning of one of [`Disclosure::WORDS`].
-    pub fn from_word(word: &str) -> Option<Self> {
-        match word {
-            "masked" => Some(Self::Masked),
-            "shown" => Some(Self::Shown),
-            "hashed" => Some(Self::Hashed),
-            _ => None,
-        }
-    }
-
-    /// The setting that a formatter follows.
-    pub fn of(formatter: &Formatter) -> Self {
-        formatter.disclosure
-    }
-
-    /// A formatter that follows this setting.
-    pub fn formatter(self) -> Formatter {
-        let mut formatter = Formatter::new(self != Self::Hashed);
-        formatter.disclosure = self;
-        formatter
-    }
-}
 
 /// Eight hexadecimal digits that tell credentials apart, and are the same on every member. Empty
 /// for a `secret` that could be found by trying likely ones against them.
@@ -137,11 +98,6 @@ pub(crate) fn logged_key(formatter: &Formatter, entries: &[Entry<'_>]) -> (Text,
         Some((text, _)) => (text, true),
         None => (formatter.entries(entries.iter().copied()).0, false),
     }
-}
-
-/// Has a line name its counter by id if its key is masked, so that commands accept that text.
-pub fn with_id(line: VerdictLine, key: Key) -> VerdictLine {
-    line.with_id(key)
 }
 
 /// As [`Denial::record`], which masks credentials in the log whatever the setting. `is_secret`

@@ -1,6 +1,7 @@
 //! Samples of decisions: their duration and their keys. Recording never locks or allocates, and
 //! several processes can share the memory.
 
+pub(crate) mod disclosure;
 mod keys;
 mod latency;
 mod sampler;

@@ -6,7 +6,7 @@ use std::hash::BuildHasher as _;
 
 use arrayvec::ArrayString;
 
-use crate::internal::masking::Disclosure;
+use super::disclosure::Disclosure;
 
 /// The maximum length of a descriptor's text.
 pub const TEXT_BYTES: usize = 120;
@@ -170,6 +170,20 @@ fn push_escaped(text: &mut Text, bytes: &[u8]) -> fmt::Result {
         write!(text, "\\x{byte:02x}")?;
     }
     Ok(())
+}
+
+impl Disclosure {
+    /// The setting that a formatter follows.
+    pub fn of(formatter: &Formatter) -> Self {
+        formatter.disclosure
+    }
+
+    /// A formatter that follows this setting.
+    pub fn formatter(self) -> Formatter {
+        let mut formatter = Formatter::new(self != Self::Hashed);
+        formatter.disclosure = self;
+        formatter
+    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,28 @@
+//! How much of a key is shown.
+
+/// The values of `observe.values` and `gabion_observe_values`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Disclosure {
+    /// Credentials are masked, except for a reader with the admin token.
+    #[default]
+    Masked,
+    /// Nothing is masked.
+    Shown,
+    /// Every value is hashed before it is stored.
+    Hashed,
+}
+
+impl Disclosure {
+    /// The words of the setting.
+    pub const WORDS: [&str; 3] = ["masked", "shown", "hashed"];
+
+    /// The meaning of one of [`Disclosure::WORDS`].
+    pub fn from_word(word: &str) -> Option<Self> {
+        match word {
+            "masked" => Some(Self::Masked),
+            "shown" => Some(Self::Shown),
+            "hashed" => Some(Self::Hashed),
+            _ => None,
+        }
+    }
+}
