@@ -6,9 +6,7 @@ use gabion_rule::limits::MAX_DESCRIPTOR_ENTRIES;
 use gabion_rule::{Counted, Dropped, Matching, Miss, Mode, Rule, RuleIdx, RuleTable};
 use serde_json::{json, Value};
 
-use crate::admin::reply::{
-    Answer, AppliedRule, ExplainedDescriptor, ExplainedRule, Json as _, SkippedRule,
-};
+use crate::admin::reply::{Answer, AppliedRule, ExplainedDescriptor, ExplainedRule, SkippedRule};
 use crate::pipeline::bans::BanState;
 use crate::pipeline::internal::standing_of;
 use crate::pipeline::{Descriptor, Entry, Finding, Summary};
@@ -58,7 +56,7 @@ impl Explanation<'_> {
         json!({
             "domain": lossy(self.domain),
             "descriptors": descriptors.collect::<Value>(),
-            "answer": answer.into_json(),
+            "answer": answer,
         })
     }
 
@@ -98,7 +96,7 @@ impl Explanation<'_> {
             rules,
             rules_omitted: missed.saturating_sub(MISSES_MAX) as u64,
         };
-        explained.into_json()
+        json!(explained)
     }
 
     fn why_skipped(

@@ -12,7 +12,7 @@ use gabion_rule::policy::FlagSpec;
 use gabion_rule::{CounterIdentity, Mode, OverrideUnit, Pace, Rule, RuleIdx, RuleTable, Share};
 use gabion_table::denied::DeniedKeys;
 use gabion_table::{Mem, Table, TableStats};
-use serde_core::ser::{Serialize, SerializeStruct, Serializer};
+use serde::ser::{Serialize, SerializeStruct, Serializer};
 use serde_json::Value;
 
 use crate::in_flight::Usage;

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use gabion_driver::bound_json;
 use gabion_rule::{Overdraft, RuleIdx};
 use gabion_table::TableStats;
-use serde_core::ser::{Serialize, SerializeMap, Serializer};
+use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::{json, Value};
 
 use crate::admin::reader::Reader;
-use crate::admin::reply::{merged, Bound, Counts, Decisions, Json as _, RuleStatus, Status};
+use crate::admin::reply::{merged, Bound, Counts, Decisions, RuleStatus, Status};
 use crate::exact::report::Exactness;
 use crate::instance::{FlagState, Instance, Limit};
 use crate::internal::lookups;
@@ -64,7 +64,7 @@ pub(crate) fn snapshot_for(
             "name": limit.name,
             "short": format!("{:016x}", limit.identity.short()),
             "capacity_keys": limit.capacity(),
-            "counts": counts(limit.state.counts).into_json(),
+            "counts": counts(limit.state.counts),
         })
     });
     let tally = &summary.tally;
@@ -179,7 +179,7 @@ pub fn flag(flag: &FlagState) -> Value {
 
 /// Undecided requests by cause.
 pub fn fail_open(tally: &Tally) -> Value {
-    by_cause(tally).into_json()
+    json!(by_cause(tally))
 }
 
 fn by_cause(tally: &Tally) -> BTreeMap<String, u64> {

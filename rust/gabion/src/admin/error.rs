@@ -1,6 +1,8 @@
 //! The codes of the admin API's errors. Programs act on these, and people read the messages.
 
-use super::reply::{Failure, Json as _};
+use serde_json::json;
+
+use super::reply::Failure;
 use super::Response;
 
 /// Why a request failed. The manual's admin API page describes each.
@@ -68,6 +70,6 @@ impl Response {
             error: message.into(),
             code: Some(code.name().to_owned()),
         };
-        Self::json(status, &failure.into_json())
+        Self::json(status, &json!(failure))
     }
 }

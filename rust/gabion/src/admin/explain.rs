@@ -10,13 +10,12 @@ use gabion_rule::{
 };
 use gabion_table::in_flight::Slots;
 use gabion_table::{Mem, Table};
+use serde::Deserialize as _;
 
 use super::known::{ends_in_id, find, id, id_in, Known, Listed};
 use super::query::{parse_descriptor, parse_entry, Query};
 use super::reader::Reader;
-use super::reply::{
-    AppliedRule, Explained, ExplainedDescriptor, ExplainedRule, Json as _, SkippedRule,
-};
+use super::reply::{AppliedRule, Explained, ExplainedDescriptor, ExplainedRule, SkippedRule};
 use super::unmask::{is_masked, sought};
 use super::{Admin, Request, Response};
 use crate::denied::credential::credential_start;
@@ -174,7 +173,7 @@ pub(super) fn page(
     }
     let descriptors = Vec::from_iter(all.iter().map(|asked| asked.entries.clone()));
     let json = admin.explain(domain, &descriptors, hits);
-    let Ok(mut explained) = Explained::from_json(&json) else {
+    let Ok(mut explained) = Explained::deserialize(&json) else {
         // An adapter of another project has a form of its own.
         return Ok(Response::reply(json));
     };
@@ -197,7 +196,7 @@ pub(super) fn page(
             mask_rules(descriptor, admin.rules(), domain);
         }
     }
-    let mut json = explained.into_json();
+    let mut json = serde_json::json!(explained);
     crate::exact::report::name_owners(&mut json, admin);
     Ok(Response::reply(json))
 }

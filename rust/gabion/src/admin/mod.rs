@@ -20,7 +20,7 @@ mod usage;
 mod writes;
 
 use gabion_rule::{KeyHasher, RuleIdx};
-use serde_core::Serialize;
+use serde::Serialize;
 use serde_json::Value;
 
 pub use access::{Access, Exposure, CHALLENGE};
@@ -36,7 +36,7 @@ use crate::status;
 use error::ErrorCode;
 use keys::Listing;
 use reader::Reader;
-use reply::Json;
+
 use routes::{Method, Route};
 
 /// Carries the token where a proxy's password takes up `Authorization`.
@@ -180,8 +180,9 @@ impl Response {
         }
     }
 
-    fn reply(reply: impl Json) -> Self {
-        Self::json(200, &reply.into_json())
+    fn reply(reply: impl Serialize) -> Self {
+        // This sorts the fields by name.
+        Self::json(200, &serde_json::json!(reply))
     }
 
     /// An error with its message, and the code that its status implies.

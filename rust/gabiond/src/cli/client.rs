@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use gabion::internal::admin::reply::{Failure, Json, Malformed};
+use gabion::internal::admin::reply::Failure;
 use gabion::internal::admin::{basic_authorization, Route, OWN_HOST_HEADER, TOKEN_HEADER};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::body::Bytes;
@@ -13,6 +13,7 @@ use hyper::header::HeaderValue;
 use hyper::Request;
 use hyper_util::rt::TokioIo;
 use percent_encoding::{percent_decode_str, utf8_percent_encode, AsciiSet, NON_ALPHANUMERIC};
+use serde::de::{Deserialize as _, DeserializeOwned};
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -246,20 +247,27 @@ impl Member {
     }
 
     /// Reads a page. Returns it as `T` and as it was sent, with fields that this release lacks.
-    pub(super) fn read_with_json<T: Json>(&self, query: Query) -> Result<(T, Value), String> {
+    pub(super) fn read_with_json<T: DeserializeOwned>(
+        &self,
+        query: Query,
+    ) -> Result<(T, Value), String> {
         let json = self.json(&query.0).map_err(|error| error.to_string())?;
-        let reply = T::from_json(&json).map_err(|error| self.malformed(&error))?;
+        let reply = T::deserialize(&json).map_err(|error| self.malformed(&error))?;
         Ok((reply, json))
     }
 
     /// Reads a page.
-    pub(super) fn read<T: Json>(&self, query: Query) -> Result<T, String> {
+    pub(super) fn read<T: DeserializeOwned>(&self, query: Query) -> Result<T, String> {
         let (reply, _) = self.read_with_json(query)?;
         Ok(reply)
     }
 
     /// Posts a command, and parses the response. `usage` replaces the API's advice on syntax.
-    pub(super) fn command<T: Json>(&self, query: Query, usage: &str) -> Result<T, String> {
+    pub(super) fn command<T: DeserializeOwned>(
+        &self,
+        query: Query,
+        usage: &str,
+    ) -> Result<T, String> {
         let text = self.post(&query.0).map_err(|error| {
             let message = error.to_string();
             match message.split_once("; write POST ") {
@@ -267,11 +275,12 @@ impl Member {
                 None => message,
             }
         })?;
-        let json = serde_json::from_str(&text).map_err(|_| self.refused(200, &text).to_string())?;
-        T::from_json(&json).map_err(|error| self.malformed(&error))
+        let json: Value =
+            serde_json::from_str(&text).map_err(|_| self.refused(200, &text).to_string())?;
+        T::deserialize(&json).map_err(|error| self.malformed(&error))
     }
 
-    pub(super) fn malformed(&self, error: &Malformed) -> String {
+    pub(super) fn malformed(&self, error: &serde_json::Error) -> String {
         format!(
             "{}: the response is not understood: {error}. Check that --member names an admin API, \
              and use the gabiond of that member's release",
@@ -289,7 +298,7 @@ impl Member {
     /// The API's own message, or a hint if something else answered.
     fn refused(&self, status: u16, body: &str) -> ClientError {
         let json: Value = serde_json::from_str(body).unwrap_or_default();
-        let failure = Failure::from_json(&json).ok();
+        let failure = Failure::deserialize(&json).ok();
         let hint = "this response is not from the admin API; --member must name gabiond's \
                     admin_bind, or a gabion_admin location that allows this client";
         let is_plain = !matches!(status, 200 | 404) && !body.is_empty() && !body.starts_with('<');

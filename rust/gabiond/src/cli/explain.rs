@@ -4,11 +4,12 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use gabion::internal::admin::reply::{
-    field, AppliedRule, Bound, Exactness, Explained, ExplainedRule, Json as _, Malformed, Owner,
+    field, AppliedRule, Bound, Exactness, Explained, ExplainedRule, Owner,
 };
 use gabion::internal::admin::Route;
 use gabion::internal::lookups::{load_once, Sources};
 use gabion::rule::Rule;
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::client::Query;
@@ -132,7 +133,7 @@ fn exactness(exact: &Exactness) -> String {
 }
 
 /// Describes how far the cluster as a whole may exceed this key's limit; `None` without peers.
-fn over_admission(bound: &Value) -> Result<Option<String>, Malformed> {
+fn over_admission(bound: &Value) -> serde_json::Result<Option<String>> {
     if bound.is_null() {
         return Ok(None);
     }
@@ -144,7 +145,7 @@ fn over_admission(bound: &Value) -> Result<Option<String>, Malformed> {
             field::<u64>(bound, "at_worst_hits")?,
         ),
         None => {
-            let bound = Bound::from_json(bound)?;
+            let bound = Bound::deserialize(bound)?;
             #[allow(clippy::cast_precision_loss)] // only displayed
             let stale_ms = bound.staleness_ns as f64 / 1e6;
             format!(
@@ -170,7 +171,7 @@ fn usage(rule: &AppliedRule) -> String {
     )
 }
 
-fn render_applied(text: &mut String, rule: &AppliedRule) -> Result<(), Malformed> {
+fn render_applied(text: &mut String, rule: &AppliedRule) -> serde_json::Result<()> {
     let _ = writeln!(
         text,
         "  {}: {} ({}{})\n    {}\n    {}, key {}",
@@ -193,12 +194,12 @@ fn render_applied(text: &mut String, rule: &AppliedRule) -> Result<(), Malformed
     Ok(())
 }
 
-fn render(json: &Value) -> Result<String, Malformed> {
+fn render(json: &Value) -> serde_json::Result<String> {
     let Explained {
         domain,
         descriptors,
         answer,
-    } = Explained::from_json(json)?;
+    } = Explained::deserialize(json)?;
     let mut text = String::new();
     let mut caveat = "";
     for descriptor in &descriptors {

@@ -6,8 +6,9 @@ use std::fmt::Write as _;
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
-use gabion::internal::admin::reply::{field, Json, KeyList, Malformed, Peer, RuleStatus, Status};
+use gabion::internal::admin::reply::{field, KeyList, Peer, RuleStatus, Status};
 use gabion::internal::admin::Route;
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::client::Query;
@@ -84,7 +85,7 @@ impl Top {
             .member
             .read::<Value>(Query::new(route).with("top", [most]))
         {
-            Ok(json) => KeyList::from_json(&json)
+            Ok(json) => KeyList::deserialize(&json)
                 .map(Some)
                 .map_err(|error| self.member.malformed(&error)),
             Err(_) => Ok(None),
@@ -102,7 +103,7 @@ struct Snapshot {
 }
 
 impl Snapshot {
-    fn parse(json: &Value) -> Result<Self, Malformed> {
+    fn parse(json: &Value) -> serde_json::Result<Self> {
         let live_rows = match &json["table"] {
             Value::Null => 0,
             table => field(table, "live")?,
@@ -113,7 +114,7 @@ impl Snapshot {
             gossip => Some(field::<Option<_>>(gossip, "peers")?.unwrap_or_default()),
         };
         Ok(Self {
-            status: Status::from_json(json)?,
+            status: Status::deserialize(json)?,
             rules: field(json, "rules")?,
             live_rows,
             peers,
@@ -376,7 +377,7 @@ mod tests {
         let rule = json!({"rule": "api", "domain": "d", "keys": keys, "keys_held": 1,
                           "keys_denied": 0, "keys_banned": 0});
         let page = json!({"rules": [rule], "denied_within_s": 600});
-        let part = keys_part(&KeyList::from_json(&page).unwrap());
+        let part = keys_part(&KeyList::deserialize(&page).unwrap());
         assert!(
             part.contains("user=alice") && part.contains("9 of 10"),
             "{part}"

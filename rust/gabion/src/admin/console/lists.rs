@@ -11,7 +11,7 @@ use serde_json::{json, Value};
 use crate::admin::keys::item;
 use crate::admin::known::{Known, Listed};
 use crate::admin::reader::Reader;
-use crate::admin::reply::Json as _;
+
 use crate::admin::target::{command_name, reference};
 use crate::admin::Admin;
 use crate::instance::Limit;
@@ -40,7 +40,7 @@ pub(super) fn row<A: Admin>(
     let mut item = item(admin, limit, known, listed.now_ms);
     item.hits = known.hits;
     item.dry_run |= limit.is_dry_run();
-    let mut row = item.into_json();
+    let mut row = json!(item);
     row["limiter"] = command_name(admin.rules(), limit).into();
     row["is_masked"] = known.hidden_text.is_some().into();
     let every = admin.samples().map_or(1, |samples| samples.every);

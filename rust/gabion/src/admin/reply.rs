@@ -1,0 +1,399 @@
+//! The replies of the admin API, which the server writes and the commands read. The manual's admin
+//! API and status pages describe their fields.
+//!
+//! The commands also read members of earlier releases, so a new field must be an `Option`.
+#![allow(missing_docs)]
+
+use std::collections::BTreeMap;
+
+use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::{json, Value};
+
+/// Any reply whose status is not 200.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Failure {
+    pub error: String,
+    /// Since release 0.4.
+    pub code: Option<String>,
+}
+
+/// `/keys`, `/denied`, `/bans` and `/exemptions`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct KeyList {
+    pub denied_within_s: u64,
+    pub rules: Vec<RuleKeys>,
+    /// Only if the peers were asked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub members: Option<Coverage>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sample_every: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub half_life_s: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub values: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RuleKeys {
+    pub rule: String,
+    pub domain: String,
+    pub keys_held: u64,
+    pub keys_denied: u64,
+    pub keys_banned: u64,
+    pub keys: Vec<ListedKey>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ListedKey {
+    pub key: String,
+    pub hits: u64,
+    pub hits_error: u64,
+    pub over_limit: u64,
+    pub last_denied_s: Option<u64>,
+    pub banned_s: Option<u64>,
+    pub exempt_s: Option<u64>,
+    /// Since release 0.3.
+    pub by_hand: Option<bool>,
+    pub dry_run: bool,
+    pub used: Option<u64>,
+    pub limit: u64,
+}
+
+/// The number of members, and the addresses of the peers whose keys are missing.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Coverage {
+    pub count: u64,
+    pub no_answer: Vec<String>,
+    pub earlier_release: Vec<String>,
+    pub no_samples: Vec<String>,
+    pub other_secret: Vec<String>,
+}
+
+/// `/usage`. Only that of a lookup has the other fields.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct UsagePage {
+    pub usage: Vec<KeyUsage>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lookup: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keys: Option<u64>,
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub digest: Option<Option<String>>,
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub next_offset: Option<Option<u64>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct KeyUsage {
+    pub key: String,
+    pub value: Option<String>,
+    pub domain: String,
+    pub rule: String,
+    pub state: Option<String>,
+    pub used: u64,
+    pub limit: Option<u64>,
+    pub unlimited: bool,
+    pub remaining: Option<u64>,
+    pub reset_s: Option<u64>,
+    pub reset_unix_s: Option<u64>,
+}
+
+/// `/reset` for a whole limiter.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LimiterReset {
+    pub limiter: String,
+    pub resets: Vec<DomainReset>,
+    pub message: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct DomainReset {
+    pub domain: String,
+    pub era: u64,
+    pub reach: String,
+}
+
+/// `/reset` for one key.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct KeyReset {
+    pub limiter: String,
+    pub reach: String,
+    pub counters: Vec<CounterReset>,
+    pub found: bool,
+    pub message: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct CounterReset {
+    pub domain: String,
+    pub rule: String,
+    pub result: String,
+    pub was_banned: bool,
+}
+
+/// `/ban` and `/exempt`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ManualChange {
+    pub limiter: String,
+    pub for_s: u64,
+    pub reach: String,
+    pub counters: Vec<ChangedCounter>,
+    pub found: bool,
+    pub message: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ChangedCounter {
+    pub domain: String,
+    pub rule: String,
+    pub key: String,
+    pub was_counted: bool,
+    pub dry_run: bool,
+}
+
+/// A POST to `/flags/NAME`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct FlagChange {
+    pub name: String,
+    pub set: Option<String>,
+    pub reach: String,
+    pub message: String,
+}
+
+/// `/explain`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Explained {
+    pub domain: String,
+    pub descriptors: Vec<ExplainedDescriptor>,
+    pub answer: Answer,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Answer {
+    pub code: String,
+    /// Each is a name and a value.
+    pub headers: Vec<Vec<String>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ExplainedDescriptor {
+    pub descriptor: String,
+    pub rules: Vec<ExplainedRule>,
+    pub rules_omitted: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SkippedRule {
+    pub rule: String,
+    pub why: String,
+    /// True if the rule may apply, but the member lacks the text of the key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unknown: Option<bool>,
+}
+
+/// A limit override lacks the fields that can be omitted.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct AppliedRule {
+    pub rule: String,
+    pub r#as: String,
+    pub key: String,
+    pub counts_by: String,
+    pub hits: u64,
+    pub limit: u64,
+    pub used: u64,
+    pub remaining: u64,
+    pub reset_seconds: u64,
+    pub verdict: String,
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub tier_by: Option<Option<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub on_share: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub overdraft: Option<bool>,
+    /// Null, a [`Bound`], or one that follows from a configuration.
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub over_admission: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub exact: Option<Exactness>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Exactness {
+    pub active: bool,
+    pub reason: Option<String>,
+    pub owners: u64,
+    pub owner: Option<Owner>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Owner {
+    pub node: String,
+    /// `None` for this member.
+    pub address: Option<String>,
+}
+
+/// The over-admission bound, which the driver writes.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Bound {
+    pub bound_hits: u64,
+    pub held_back_hits: u64,
+    pub under_way_hits: u64,
+    pub unreachable_hits: u64,
+    pub staleness_ns: u64,
+}
+
+/// The part of `/snapshot` that the commands read, besides its `rules`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Status {
+    pub version: String,
+    pub state: String,
+    pub uptime_ms: u64,
+    pub decisions: Decisions,
+    pub fail_open: BTreeMap<String, u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Decisions {
+    pub allowed: u64,
+    pub denied: u64,
+    pub descriptors: u64,
+    pub unmatched_descriptors: u64,
+}
+
+/// The same for a rule in `/snapshot` and `/rules`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RuleStatus {
+    pub name: String,
+    pub domain: String,
+    pub rule: String,
+    pub mode: String,
+    pub counts: Counts,
+    pub over_admission: Option<Bound>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Counts {
+    pub allowed: u64,
+    pub denied: u64,
+    pub would_deny: u64,
+    pub near_limit: u64,
+    pub hits: u64,
+    pub left_out: BTreeMap<String, u64>,
+}
+
+/// The same for a peer in the snapshot's `gossip`, which the driver writes.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Peer {
+    pub address: String,
+    pub up: bool,
+    pub hears_us: bool,
+    pub rtt_ns: Option<u64>,
+    pub staleness_ns: Option<u64>,
+}
+
+/// What one rule would do with a descriptor. The field `applies` tells the variants apart.
+#[derive(Clone, Debug, PartialEq)]
+pub enum ExplainedRule {
+    Applied(Box<AppliedRule>),
+    Skipped(SkippedRule),
+}
+
+impl ExplainedRule {
+    /// The rule's name.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Applied(applied) => &applied.rule,
+            Self::Skipped(skipped) => &skipped.rule,
+        }
+    }
+}
+
+impl Serialize for ExplainedRule {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let object = match self {
+            Self::Applied(rule) => merged(rule, json!({ "applies": true })),
+            Self::Skipped(rule) => merged(rule, json!({ "applies": false })),
+        };
+        object.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for ExplainedRule {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let object = Value::deserialize(deserializer)?;
+        let rule = if field(&object, "applies").map_err(D::Error::custom)? {
+            Box::deserialize(object).map(Self::Applied)
+        } else {
+            SkippedRule::deserialize(object).map(Self::Skipped)
+        };
+        rule.map_err(D::Error::custom)
+    }
+}
+
+/// Keeps a field that is null apart from one that is absent.
+fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    field: D,
+) -> Result<Option<T>, D::Error> {
+    T::deserialize(field).map(Some)
+}
+
+/// Reads one field of an object, and takes an absent one for null.
+///
+/// # Errors
+/// It has another type.
+pub fn field<T: DeserializeOwned>(object: &Value, name: &str) -> serde_json::Result<T> {
+    T::deserialize(&object[name])
+        .map_err(|error| serde_json::Error::custom(format!("{name}: {error}")))
+}
+
+/// The fields of `reply`, together with those of the object `others`.
+pub(crate) fn merged(reply: impl Serialize, mut others: Value) -> Value {
+    if let (Value::Object(all), Value::Object(own)) = (&mut others, json!(reply)) {
+        all.extend(own);
+    }
+    others
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn null_and_absent_stay_apart() {
+        for text in [
+            r#"{"usage":[]}"#,
+            r#"{"digest":null,"keys":0,"lookup":"a","next_offset":null,"usage":[]}"#,
+        ] {
+            let page = serde_json::from_str::<UsagePage>(text).unwrap();
+            assert_eq!(json!(page).to_string(), text);
+        }
+    }
+
+    #[test]
+    fn a_missing_field_is_named_and_an_unknown_one_ignored() {
+        let mut reply = json!({"limiter": "a", "message": "b", "later": 1, "resets": [
+            {"domain": "d", "reach": "local"},
+        ]});
+        let error = LimiterReset::deserialize(&reply).unwrap_err().to_string();
+        assert_eq!(error, "missing field `era`");
+        reply["resets"][0]["era"] = 2.into();
+        assert_eq!(LimiterReset::deserialize(&reply).unwrap().resets[0].era, 2);
+    }
+}
