@@ -364,9 +364,11 @@ mod tests {
         json["gossip"] = Value::Null;
         let page = page(&before, &Snapshot::parse(&json).unwrap(), 1.0);
         assert!(page.contains("counts alone"), "{page}");
-        json["rules"][1]["counts"]["admitted"] = json["rules"][1]["counts"]["allowed"].take();
+        let counts = json["rules"][1]["counts"].as_object_mut().unwrap();
+        let allowed = counts.remove("allowed").unwrap();
+        counts.insert("admitted".to_owned(), allowed);
         let error = Snapshot::parse(&json).err().unwrap().to_string();
-        assert!(error.contains("`rules.counts.allowed`"), "{error}");
+        assert!(error.contains("rules: missing field `allowed`"), "{error}");
     }
 
     #[test]
