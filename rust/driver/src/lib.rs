@@ -10,6 +10,7 @@ mod address;
 mod batch;
 mod bell;
 mod blueprint;
+mod changes;
 mod clock;
 mod cluster;
 mod discovery;

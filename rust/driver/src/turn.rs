@@ -24,6 +24,7 @@ use tokio::sync::watch;
 use crate::address::{canonical, on_this_host};
 use crate::batch::{Batch, Inbox};
 use crate::blueprint::Blueprint;
+use crate::changes::Changes;
 use crate::clock::{difference_ns, monotonic_ns, Steering};
 use crate::discovery::Discovery;
 use crate::entropy::Entropy;
@@ -82,6 +83,7 @@ pub(crate) struct Loop<'a, T: Counters, B> {
     warnings: Warnings,
     monitor: Monitor,
     lookups: Comparison,
+    changes: Changes,
     state: Option<Jobs>,
 }
 
@@ -119,6 +121,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             warnings: Warnings::default(),
             monitor: Monitor::default(),
             lookups: Comparison::default(),
+            changes: Changes::default(),
             state,
             table,
             blueprint,
@@ -210,6 +213,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
                 jobs.run(&mut self.node, now, pump);
             }
         }
+        self.recall_waiters_if_changed(now.mono_ns);
         let has_peer_set = connection == Connection::Open;
         self.kept.exact.turn(
             &**self.table,
@@ -235,6 +239,19 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         self.publish_if_due(now.mono_ns);
         self.check_readiness(now.mono_ns);
         received >= RECEIVES_PER_TURN || sent >= SENDS_PER_TURN || pump_busy
+    }
+
+    fn recall_waiters_if_changed(&mut self, mono_ns: u64) {
+        if !self.changes.is_due(mono_ns) {
+            return;
+        }
+        let attributes = self.shared.attributes.load();
+        if self
+            .changes
+            .look(&self.node, &**self.table, &attributes, mono_ns)
+        {
+            self.kept.exact.grants.recall();
+        }
     }
 
     fn connection(&self) -> Connection {

@@ -11,7 +11,7 @@ use gabion::internal::http::{is_grpc, outcome, outcome_in_trailers, CLIENT_CLOSE
 use gabion::proxy::{Attempt, Member, Parked, Request};
 use gabion::runtime::Throttle;
 use gabion::stats::Cause;
-use gabion::{Decision, Guard};
+use gabion::{Admission, Decision, Guard};
 use tokio::sync::oneshot;
 
 use crate::background::{self, Task};
@@ -183,7 +183,7 @@ impl Stream {
         let status = settings.get(|s| s.reject_status).unwrap_or(429);
         let cost = settings.get(|s| s.prices.cost.clone());
         let costs = settings.get(|s| s.costs.clone());
-        annotate(host, &decision);
+        annotate(host, &admission);
         if let Some((outcome, waited)) = admission.queued() {
             host.set_metadata(METADATA, "queue", outcome.name());
             host.set_metadata(METADATA, "queue_ms", &waited.as_millis().to_string());
@@ -317,10 +317,10 @@ fn unknown_domain(member: &Member, domain: &str) -> Step {
 }
 
 /// Describes any verdict but a plain admission, for access logs.
-fn annotate(host: &mut HostStream<'_>, decision: &Decision<'_>) {
+fn annotate(host: &mut HostStream<'_>, decision: &Admission<'_>) {
     let verdict = if !decision.is_allowed() {
         "denied"
-    } else if decision.delay().is_some() {
+    } else if decision.delaying_rule().is_some() {
         "delayed"
     } else if decision.would_deny().is_some() {
         "would_deny"
@@ -328,7 +328,11 @@ fn annotate(host: &mut HostStream<'_>, decision: &Decision<'_>) {
         return;
     };
     host.set_metadata(METADATA, "verdict", verdict);
-    if let Some(rule) = decision.delayed_by().or(decision.rule()) {
+    let rule = match verdict {
+        "delayed" => decision.delaying_rule(),
+        _ => decision.rule(),
+    };
+    if let Some(rule) = rule {
         host.set_metadata(METADATA, "rule", rule);
     }
     if let Some(rule) = decision.would_deny() {

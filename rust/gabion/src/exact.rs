@@ -131,13 +131,10 @@ impl Owners {
         }
     }
 
-    /// Has the waiters of the rules with these names selected again.
-    pub(crate) fn recall(&self, names: BTreeSet<u64>) {
-        if names.is_empty() {
-            return;
-        }
+    /// Has all waiters selected again. spec: que-8
+    pub(crate) fn recall(&self) {
         if let Some(link) = self.link.get() {
-            link.instruct(Instruction::Recall(names));
+            link.instruct(Instruction::Recall);
         }
     }
 

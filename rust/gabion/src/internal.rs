@@ -15,6 +15,6 @@ pub mod watch;
 pub mod zero_hits;
 
 #[cfg(feature = "exact")]
-pub use crate::exact::parked::acquire;
+pub use crate::exact::parked::{acquire, with_margin};
 pub use crate::in_flight::flight::Flight;
 pub use crate::queues::names as queue_names;

@@ -19,6 +19,7 @@ pub(crate) mod admission;
 mod amounts;
 mod builder;
 mod decision;
+mod delayed;
 mod follower;
 mod inner;
 mod lanes;

@@ -1,6 +1,6 @@
 //! What a member does and reports about the queues of its rules. See `docs/spec/queues.md`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use gabion_pipeline::internal::lifecycle::{QueueOutcome, QueueTotals};
 use gabion_rule::internal::queue::{self, Queue};
@@ -14,33 +14,32 @@ pub fn names(rules: &RuleTable) -> BTreeSet<u64> {
     queue::rules(rules).map(|(_, name)| name).collect()
 }
 
-/// The [`names`] in `before` whose rules a reload has changed or removed. spec: que-8
-pub(crate) fn changed(before: &RuleTable, after: &RuleTable) -> BTreeSet<u64> {
-    let after = digests(after);
-    let before = digests(before).into_iter();
-    let changed = before.filter(|(name, digest)| after.get(name) != Some(digest));
-    changed.map(|(name, _)| name).collect()
-}
-
-/// The digest of each rule with a queue, by its wire name.
-fn digests(table: &RuleTable) -> BTreeMap<u64, u64> {
-    queue::rules(table)
-        .map(|(rule, name)| (name, table.digests()[usize::from(rule)].0))
-        .collect()
-}
-
 /// The state of one rule's queue at this member.
 pub(crate) struct State {
     queue: Queue,
+    /// Set if it has `fair_by`.
+    fairness: Option<Fairness>,
     pub(crate) waiting: u64,
     pub(crate) totals: QueueTotals,
+}
+
+/// Whom a queue serves in turn.
+struct Fairness {
+    by: String,
+    /// Whether every member does so.
+    is_active: bool,
 }
 
 impl State {
     /// `None` unless the rule has a queue.
     pub(crate) fn of<I: Instance>(instance: &I, limit: &Limit<'_, I::Mem>) -> Option<State> {
         let rule = RuleIdx::try_from(limit.index).ok()?;
-        let queue = Queue::of(instance.rules().extensions(rule))?;
+        let extensions = instance.rules().extensions(rule);
+        let queue = Queue::of(extensions)?;
+        let fairness = queue::fair_by(extensions).map(|by| Fairness {
+            by: by.clone(),
+            is_active: instance.exact()["has_unfair_peer"] != true,
+        });
         let name = limit.counter_name;
         let waiting = &instance.exact()["waiters"][format!("{name:016x}")];
         let totals = limit
@@ -48,6 +47,7 @@ impl State {
             .map(|keys| QueueTotals::read(keys, name));
         Some(State {
             queue,
+            fairness,
             waiting: waiting.as_u64().unwrap_or(0),
             totals: totals.unwrap_or_default(),
         })
@@ -61,6 +61,10 @@ impl State {
             "waiting": self.waiting,
             "waited_ms": self.totals.waited_us / 1_000,
         });
+        if let Some(Fairness { by, is_active }) = &self.fairness {
+            let reason = (!is_active).then_some("peer_of_earlier_release");
+            state["fair"] = json!({"by": by, "active": is_active, "reason": reason});
+        }
         for ((_, name), count) in QueueOutcome::ALL.into_iter().zip(self.totals.outcomes) {
             state[name] = count.into();
         }

@@ -172,7 +172,7 @@ impl Policy {
             .map(|(at, _)| table.extensions(at).overdraft);
         let exact_overrides = settings.overrides && overrides::are_exact(table);
         Self {
-            may_park: table.any_exact() || exact_overrides || table.any_holds(),
+            may_park: table.may_park() || exact_overrides,
             holds_grants: gabion::exact::holds_grants(table),
             exact_overrides,
             values: Values::new(settings.value_series, rules, &tallies, values_before),

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use gabion::admit::headers::RuleText;
 use gabion::internal::masking::masked_rule;
 use gabion::node::LimiterSpec;
+use gabion::rule::internal::queue;
 use gabion::rule::policy::declared;
 use gabion::rule::policy::yaml::nearest;
 use gabion::rule::{
@@ -320,6 +321,10 @@ fn apply_instance_settings(bound: &mut Bound, settings: &Settings) -> Result<(),
     let is_fast = rule.pace == Pace::Fast && !extensions.exact;
     if settings.is_local(&rule.name, bound.zone) && !is_fast {
         let why = "it is local, so there are no members to share its limit; remove pace=";
+        return Err(ConfError::new(DIRECTIVE, &rule.name, why));
+    }
+    if settings.is_local(&rule.name, bound.zone) && queue::is_for_rate(rule, extensions) {
+        let why = "a rate with a queue is exact, and so cannot be local; remove one of the two";
         return Err(ConfError::new(DIRECTIVE, &rule.name, why));
     }
     if rule.pace.members().is_some() && settings.member_place.is_none() {

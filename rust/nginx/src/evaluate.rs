@@ -1,12 +1,13 @@
 //! Runs a request through [`gabion::pipeline`], with values from variables and counters in zones.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use gabion::internal::cost;
 use gabion::pipeline::bans::Ban;
-use gabion::pipeline::internal::lifecycle;
+use gabion::pipeline::internal::lifecycle::{self, First};
 use gabion::pipeline::{Batch, Check, Finding, Rules, Store};
 use gabion::rule::{Counted, FlagIdx, Key, KeyHasher, RuleIdx, RuleTable, Share};
 use gabion::stats::{Cause, Counter};
@@ -20,6 +21,7 @@ use crate::zone::Zone;
 
 mod buckets;
 mod connections;
+mod host;
 mod late;
 mod origin;
 mod prepared;
@@ -46,6 +48,10 @@ pub(crate) enum Variable {
     OnlyIf(RuleIdx),
     Cost(RuleIdx),
     Estimate(RuleIdx),
+    /// A rule's `queue_fair_by=`.
+    Tenant(RuleIdx),
+    /// That of the `gabion_limit_conn` of this zone's rule.
+    TenantOfCap(RuleIdx),
     /// An attribute, by slot.
     Attribute(usize),
     Status,
@@ -80,6 +86,10 @@ pub(crate) trait RequestContext {
     fn slots(&self) -> Option<&dyn Slots>;
     /// Whether peers learn of a rule's slots.
     fn is_shared(&self, rule: RuleIdx) -> bool;
+    /// The [`crate::newer_limits::generation`] of this worker's configuration.
+    fn generation(&self) -> u64;
+    /// The numbers that `gabion_limit_conn` gives a zone's rule.
+    fn numbers(&self, rule: RuleIdx) -> Option<&BTreeSet<u16>>;
     /// Whether no location or stage has seen the request yet.
     fn is_first_evaluation(&self) -> bool;
     /// Begins a life cycle, and returns whether the batch can be decided. Otherwise the request is
@@ -116,6 +126,28 @@ pub(crate) struct Scope<'a> {
     pub(crate) has_costs: bool,
     /// The stage, if any rule may wait for other members or outlasts the decision.
     pub(crate) flight: Option<Stage>,
+    pub(crate) pass: Pass,
+}
+
+/// Which of a location's rules an evaluation decides. spec: que-14
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pass {
+    /// All that have not decided the request yet.
+    Whole,
+    /// Only a refusal, or the rules with `delay`. A whole pass follows after `limit_req`.
+    BeforeDelays {
+        /// Whether a `gabion_limit_conn` has a queue.
+        has_queued_caps: bool,
+    },
+}
+
+/// Why an evaluation has decided nothing.
+pub(crate) enum Undecided {
+    Parked,
+    /// The request's values exceed `gabion_storage_max_descriptor_bytes`.
+    TooLarge,
+    /// All is left to the whole pass.
+    Postponed,
 }
 
 /// A worker's buffers for one decision. They have capacity for every rule, so they never grow.
@@ -221,20 +253,18 @@ impl<R: RequestContext> Store for Evaluator<'_, R> {
 }
 
 impl<'a, R: RequestContext> Evaluator<'a, R> {
-    /// Decides the request; `None` if it is parked, or if its values exceed
-    /// `gabion_storage_max_descriptor_bytes`.
-    /// `earlier` has the evaluations before a redirect.
+    /// Decides the request. `earlier` has the evaluations before a redirect or a delay.
     #[inline(always)]
     pub(crate) fn evaluate(
         &self,
         scope: Scope<'_>,
         earlier: Option<&State<'_>>,
         scratch: &mut Scratch,
-    ) -> Option<Decided> {
+    ) -> Result<Decided, Undecided> {
         let start = self.start_sample();
         self.select(scope, scratch);
         if self.bytes.get() > self.settings.descriptor_bytes_max {
-            return None;
+            return Err(Undecided::TooLarge);
         }
         if let Some(earlier) = earlier {
             earlier.remove_settled(self.table(), scratch);
@@ -248,9 +278,14 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
             self.read_costs(batch);
         }
         let now_ns = self.now_ns(batch);
+        if let Pass::BeforeDelays { has_queued_caps } = scope.pass {
+            if lifecycle::delay_first(batch, self, has_queued_caps, now_ns) == First::Rest {
+                return Err(Undecided::Postponed);
+            }
+        }
         if let Some(stage) = scope.flight {
             if !self.request.begin(stage, batch, self, now_ns) {
-                return None;
+                return Err(Undecided::Parked);
             }
         }
         let mut status = Status::Exempted;
@@ -277,7 +312,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
             let decided = lifecycle::Decided::of(&summary, now_ns);
             self.request.conclude(stage, batch, self, decided);
         }
-        Some(Decided { answer, in_headers })
+        Ok(Decided { answer, in_headers })
     }
 
     /// Gives each check its cost, or its estimate. A cost that is read later stays 1 meanwhile.

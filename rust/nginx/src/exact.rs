@@ -11,14 +11,24 @@ mod record;
 pub(crate) mod server;
 pub(crate) mod tickets;
 
-use std::io;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
+use std::{fmt, io};
 
 use gabion::driver::random_node_id;
 
 static LISTENER: OnceLock<UnixListener> = OnceLock::new();
+
+/// Counts the charges that older workers have relayed.
+#[derive(Clone)]
+pub(crate) struct Collect(pub(crate) Arc<dyn Fn() + Send + Sync>);
+
+impl fmt::Debug for Collect {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Collect")
+    }
+}
 
 /// Opens the listening socket, once. For the master. The socket has a random abstract name, and is
 /// closed on exec, so the new master of a binary upgrade gets its own.

@@ -129,4 +129,9 @@ impl Bucket {
             _ => 0,
         }
     }
+
+    /// Whether it delays any request that it admits.
+    pub(crate) fn can_delay(&self) -> bool {
+        u64::from(self.burst) * MILLI > self.delay
+    }
 }

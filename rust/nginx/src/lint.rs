@@ -14,6 +14,7 @@ pub(crate) mod bypass;
 pub(crate) mod dry_run;
 pub(crate) mod idle;
 pub(crate) mod mistakes;
+pub(crate) mod neighbours;
 pub(crate) mod outline;
 pub(crate) mod passwords;
 pub(crate) mod timing;

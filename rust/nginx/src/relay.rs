@@ -1,8 +1,9 @@
-//! Carries late charges from workers whose zones a reload has replaced to the workers that have the
-//! new zones. spec: slt-14
+//! Carries late charges, and the hits of waiters, from workers whose zones a reload has replaced to
+//! the workers that have the new zones. spec: slt-14, que-8
 //!
 //! The master opens a pipe, which all workers inherit. Each record is written and read whole.
 
+use std::cell::Cell;
 use std::io::{self, PipeReader, PipeWriter, Read as _, Write as _};
 use std::os::fd::{AsFd as _, BorrowedFd};
 use std::sync::{Arc, OnceLock};
@@ -13,7 +14,7 @@ use gabion::pipeline::{Batch, Check, Rules, Store};
 use gabion::rule::internal::in_flight::Part;
 use gabion::rule::internal::own_limits::Plan;
 use gabion::rule::{FlagIdx, Key, KeyHasher, RuleIdx, RuleTable, Share};
-use gabion::table::in_flight::Slots;
+use gabion::table::in_flight::{SlotTable, Slots};
 use gabion::table::{RawMem, Table};
 use rustix::io::ioctl_fionbio;
 
@@ -25,6 +26,10 @@ use crate::zone::Zone;
 type Record = [[u8; 8]; 5];
 
 static PIPE: OnceLock<(PipeReader, PipeWriter)> = OnceLock::new();
+
+thread_local! {
+    static HAS_SENT: Cell<bool> = const { Cell::new(false) };
+}
 
 /// Opens the pipe, once, and passes it to `enlarge`. For the master.
 pub(crate) fn open(enlarge: impl FnOnce(BorrowedFd<'_>)) -> io::Result<()> {
@@ -47,11 +52,17 @@ pub(crate) fn send(part: &Part) -> bool {
         return false;
     };
     let mut writer: &PipeWriter = writer;
+    HAS_SENT.set(true);
     writer.write(record.as_flattened()).is_ok()
 }
 
+/// Whether this thread has sent a charge since the last call.
+pub(crate) fn take_has_sent() -> bool {
+    HAS_SENT.take()
+}
+
 /// Calls `take` with each charge that is waiting.
-pub(crate) fn receive(mut take: impl FnMut(&Part)) {
+fn receive(mut take: impl FnMut(&Part)) {
     let Some((reader, _)) = PIPE.get() else {
         return;
     };
@@ -72,22 +83,29 @@ pub(crate) fn receive(mut take: impl FnMut(&Part)) {
     }
 }
 
-/// A worker's configuration, without a request.
-pub(crate) struct Collector<'c> {
-    pub(crate) catalog: &'c Catalog,
-    pub(crate) hasher: &'c KeyHasher,
-    pub(crate) zones: &'c [OnceLock<Arc<Zone<RawMem>>>],
+/// Where a worker counts what is relayed: its configuration, without a request.
+pub(crate) struct Sink {
+    pub(crate) catalog: Arc<Catalog>,
+    pub(crate) hasher: KeyHasher,
+    pub(crate) zones: Vec<Option<Arc<Zone<RawMem>>>>,
     pub(crate) worker: usize,
-    pub(crate) slots: Option<&'c dyn Slots>,
+    pub(crate) slots: Option<Arc<SlotTable>>,
 }
 
-impl Collector<'_> {
+impl Sink {
     fn zone(&self, zone: u16) -> Option<&Zone<RawMem>> {
-        Some(self.zones.get(usize::from(zone))?.get()?)
+        self.zones.get(usize::from(zone))?.as_deref()
+    }
+
+    /// Counts what older workers have relayed, unless a newer worker will.
+    pub(crate) fn collect(&self) {
+        if !self.zones.iter().flatten().any(|zone| zone.is_outdated()) {
+            receive(|part| self.charge(part));
+        }
     }
 
     /// Counts a charge, unless the reload has removed its rule.
-    pub(crate) fn charge(&self, part: &Part) {
+    fn charge(&self, part: &Part) {
         let Some(check) = self.late_check(part, 0) else {
             return;
         };
@@ -106,13 +124,13 @@ impl Collector<'_> {
     }
 }
 
-impl Rules for Collector<'_> {
+impl Rules for Sink {
     fn table(&self) -> &RuleTable {
         &self.catalog.table
     }
 
     fn hasher(&self) -> &KeyHasher {
-        self.hasher
+        &self.hasher
     }
 
     /// A relayed key already has its generation.
@@ -129,7 +147,7 @@ impl Rules for Collector<'_> {
     }
 }
 
-impl Store for Collector<'_> {
+impl Store for Sink {
     type Mem = RawMem;
 
     fn counters(&self, zone: u16) -> Option<&Table<RawMem>> {
@@ -141,6 +159,6 @@ impl Store for Collector<'_> {
     }
 
     fn slots(&self) -> Option<&dyn Slots> {
-        self.slots
+        Some(self.slots.as_deref()?)
     }
 }

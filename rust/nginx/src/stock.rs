@@ -14,7 +14,7 @@ use crate::level::{severity, Severity};
 use crate::limit_req::{self, Rate};
 use crate::limits::{ZONE_BYTES_MAX, ZONE_BYTES_MIN};
 use crate::settings::{Settings, ZoneWords};
-use crate::words::rule_words;
+use crate::words::{check_fair_by, rule_words};
 
 const MIN_SIZE: u64 = 32 << 10;
 /// Added to each zone for its header, so that a small one holds as many keys as nginx's.
@@ -166,6 +166,8 @@ pub(crate) struct Use {
     pub(crate) largest: u64,
     /// The largest queue.
     queue: Option<Queue>,
+    /// The first `queue_fair_by=`.
+    fair_by: Option<String>,
     first: Place,
 }
 
@@ -204,10 +206,12 @@ impl Zones {
             smallest: u64::MAX,
             largest: 0,
             queue: None,
+            fair_by: None,
             first: place,
         });
         used.smallest = limit.size.min(used.smallest);
         used.largest = limit.size.max(used.largest);
+        used.fair_by = used.fair_by.take().or(limit.fair_by);
         let queues = used.queue.into_iter().chain(limit.queue);
         used.queue = queues.max_by_key(|queue| (queue.size, queue.timeout_ns));
     }
@@ -283,7 +287,8 @@ impl Zones {
             }
             let mut extensions = zone.extensions.clone();
             if let Some(queue) = used.and_then(|used| used.queue) {
-                queue.add_to(&mut extensions);
+                let fair_by = used.and_then(|used| used.fair_by.clone());
+                queue.add_to(fair_by, &mut extensions);
             }
             settings.attributes.set_extensions(domain, &own, extensions);
             // Zone names and keys allow more than the native syntax, so they are set afterwards.
@@ -354,15 +359,17 @@ pub(crate) struct Limit {
     pub(crate) size: u64,
     pub(crate) delay: u64,
     pub(crate) queue: Option<Queue>,
+    /// The template of `queue_fair_by=`.
+    pub(crate) fair_by: Option<String>,
 }
 
 impl Limit {
-    /// Parses `ZONE NUMBER [queue=N [queue_timeout=TIME]]`.
+    /// Parses `ZONE NUMBER [queue=N [queue_timeout=TIME] [queue_fair_by=$VARIABLE]]`.
     fn of_connections(args: &[&str]) -> Result<Limit, ConfError> {
         let directive = Family::Conn.limit_directive();
         let all = args.join(" ");
         let usage = "write the zone's name and a number of connections from 1 to 65535, then \
-                     optionally queue=N and queue_timeout=TIME";
+                     optionally queue=N, queue_timeout=TIME and queue_fair_by=$VARIABLE";
         let [zone, size, options @ ..] = args else {
             return Err(ConfError::new(directive, all, usage));
         };
@@ -371,7 +378,10 @@ impl Limit {
         let mut seen = Vec::new();
         for word in options {
             match word.split_once('=') {
-                Some((key @ ("queue" | "queue_timeout"), text)) if !seen.contains(&key) => {
+                Some((key @ ("queue" | "queue_timeout" | "queue_fair_by"), text))
+                    if !seen.contains(&key) =>
+                {
+                    check_fair_by(directive, word)?;
                     seen.push(key);
                     if let Err(error) = extensions.set(key, text) {
                         return Err(ConfError::new(directive, *word, error.to_string()));
@@ -380,7 +390,7 @@ impl Limit {
                 _ => return Err(ConfError::new(directive, all, usage)),
             }
         }
-        if let Err(error) = queue::check_timeout(&extensions) {
+        if let Err(error) = queue::check_size(&extensions) {
             return Err(ConfError::new(directive, all, error.to_string()));
         }
         Ok(Limit {
@@ -388,6 +398,7 @@ impl Limit {
             size: size.ok_or_else(|| ConfError::new(directive, all, usage))?,
             delay: 0,
             queue: Queue::of(&extensions),
+            fair_by: queue::fair_by(&extensions).cloned(),
         })
     }
 }

@@ -139,9 +139,28 @@ pub(crate) fn read_rule(
         let why = format!("more than {BINDINGS_MAX} bindings; join some in one template");
         return Err(invalid(name, why));
     }
+    if let Some(by) = given.get("queue_fair_by") {
+        if words.bindings.iter().any(|own| own.template == *by) {
+            let why =
+                "it is part of the rule's key, so each of its values has a limit and a queue \
+                       of its own; name what tells apart those who share one counter";
+            return Err(invalid(&format!("queue_fair_by={by}"), why));
+        }
+    }
     words.spec.descriptors = words.bindings.iter().map(descriptor).collect();
     words.spec = with_options(words.spec, &given, attributes).map_err(|why| invalid(name, why))?;
     Ok(words)
+}
+
+/// Checks a word of a directive, if it is `queue_fair_by=`.
+pub(crate) fn check_fair_by(directive: &str, word: &str) -> Result<(), ConfError> {
+    match word.strip_prefix("queue_fair_by=") {
+        Some(value) if !value.contains('$') => {
+            let why = "it is the same for all requests; write queue_fair_by=$name";
+            Err(ConfError::new(directive, word, why))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn invalid(word: &str, why: impl Into<String>) -> ConfError {
@@ -279,6 +298,7 @@ fn set<'w>(
         let why = format!("a condition is a variable; write {setting}=$name");
         return Err(invalid(word, why));
     }
+    check_fair_by(DIRECTIVE, word)?;
     if setting == "fallback" && value.contains('$') {
         let why = "it must be a constant, without variables; a map can choose between values";
         return Err(invalid(word, why));

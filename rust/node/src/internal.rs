@@ -3,5 +3,5 @@
 pub use crate::node::parcels::{Arrival, Peer};
 pub use crate::node::reload::Settings;
 pub use crate::node::surveys::{CarriesSurveys, Respondent, SurveyArrival};
-pub use crate::ownership::waiting::{waiters, Waiter};
+pub use crate::ownership::waiting::{has_unfair_peer, waiters, Waiter};
 pub use crate::renumbering::Renumbering;

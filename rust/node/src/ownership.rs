@@ -2,10 +2,11 @@
 //!
 //! The roster finds the owners, the asker collects the grants that a request needs, and the ledger
 //! answers for the keys that this member owns. The gauges hold the slots that peers have in use,
-//! and the queues the requests that wait for one.
+//! and the queues the requests that wait for a slot or for quota.
 //! They exchange messages over ordered channels and read counters through [`Books`], so a model
 //! checker can run them without a node or a table. See `docs/spec/exact.md` and `slots.md`.
 
+mod ask_id;
 mod asker;
 pub(crate) mod attempts;
 mod gauges;
@@ -76,6 +77,14 @@ pub trait Books {
     fn set_granting(&mut self, counter: Counter, is_granting: bool);
     /// Makes [`Books::peek`] include hits that may not have been replicated yet.
     fn settle(&mut self, counter: Counter, settled: Settled);
+
+    /// The least time until a claim's counter has admitted this many hits more.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    fn accrual_ns(&mut self, _claim: &Claim, _hits: u64) -> u64 {
+        0
+    }
 
     /// Whether this member has a slot table. The defaults below are for one that has none.
     fn has_slots(&self) -> bool {
@@ -255,7 +264,7 @@ impl Ownership {
     pub fn hold(&mut self, ticket: u64, claims: &[Claim], books: &mut dyn Books, times: Times) {
         let (asker, _, mut step) = self.parts(books, times);
         for (index, claim) in claims.iter().enumerate() {
-            asker.send_ask((ticket, index), *claim, true, &mut step);
+            asker.register((ticket, index), *claim, &mut step);
         }
     }
 
@@ -335,6 +344,7 @@ impl Ownership {
         let me = self.me();
         let mut for_peers = Vec::new();
         loop {
+            self.with_queues(books, times, |queuer| queuer.balance());
             while !self.out.is_empty() {
                 for out in std::mem::take(&mut self.out) {
                     if out.to == me {
@@ -355,11 +365,11 @@ impl Ownership {
                     queuer.expire();
                 });
             }
-            for mark in self.queues.marks.drain(..) {
+            for mark in self.queues.marks.take_changes() {
                 self.gauges
                     .set_mark(mark, &self.roster, books, &mut self.out);
             }
-            if self.out.is_empty() {
+            if self.out.is_empty() && self.queues.is_balanced() {
                 return for_peers;
             }
         }

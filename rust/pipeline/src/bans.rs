@@ -154,7 +154,8 @@ impl Batch {
                 Holds::Reservation => is_denied && verdict.retry_after_ns != HELD_WAIT_NS,
                 Holds::Nothing => is_denied && !verdict.reading.is_share_used_up(),
             };
-            if check.ban != BanState::Clear || !is_over {
+            let would_wait = check.is_queued && check.is_dry_run();
+            if check.ban != BanState::Clear || !is_over || would_wait {
                 continue;
             }
             let Some((keys, ban)) = check.ban_in(store) else {

@@ -1,6 +1,7 @@
 //! A request given as a list of keys and values.
 
 use gabion_rule::attributes::{Found, Resolver, Source};
+use gabion_rule::internal::queue::Tenant;
 use gabion_rule::{without_query, Entries, Key, LogValues, Matching, RuleIdx, RuleTable};
 
 use super::Rules;
@@ -74,6 +75,20 @@ impl<'e> Descriptor<'e> {
         } else {
             for_each_value(table.log_values(rule, &self.entries()), take);
         }
+    }
+
+    /// Who the request takes turns as in the queue of `rule`.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn tenant(self, rules: &impl Rules, rule: RuleIdx) -> Tenant {
+        let table = rules.table();
+        if table.rule(rule).map(|rule| rule.matching) != Some(Matching::Request) {
+            return Tenant::of_request(table, rules.hasher(), rule, &self.entries());
+        }
+        self.with_attributes(table, |values| {
+            Tenant::of_request(table, rules.hasher(), rule, values)
+        })
     }
 
     /// Implements [`super::Store::legacy_key`].

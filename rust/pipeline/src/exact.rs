@@ -9,9 +9,10 @@ use gabion_admit::{Outcome, Reading, Verdict};
 use gabion_rule::{Counted, Holds, Mode};
 use gabion_table::Charge;
 
+use super::bans::BanState;
 use super::metered::Sight;
 use super::stats::Said;
-use super::{Batch, Check, Store, Summary};
+use super::{Batch, Check, Finding, Store, Summary};
 
 /// The wire name of a check's limiter if its rule is exact: [`gabion_rule::RuleTable::exact_name`].
 pub type Names<'n> = &'n dyn Fn(&Check) -> Option<u64>;
@@ -22,7 +23,7 @@ impl Check {
     }
 
     /// Whether its key's owner is asked.
-    fn asks(&self) -> bool {
+    pub(super) fn asks(&self) -> bool {
         let reserves = self.meter.holds == Holds::Reservation;
         self.is_exact && !self.is_seated && self.is_enforced() && (self.hits > 0 || reserves)
     }
@@ -45,12 +46,31 @@ impl Check {
     }
 
     /// The counter, if a claim can be made on it.
-    fn counter(&self, names: Names<'_>) -> Option<Counter> {
+    pub(super) fn counter(&self, names: Names<'_>) -> Option<Counter> {
         match names(self) {
             Some(name) => Some((name, self.key)),
             None if self.meter.holds != Holds::Nothing => Some((self.meter.name, self.key)),
             None => None,
         }
+    }
+}
+
+impl Finding<'_> {
+    /// The limit in its claim.
+    pub(super) fn claimed_limit(self) -> u32 {
+        match (self.check.full_limit(), self.check.limit) {
+            (Some(_), _) => self.check.limit_in_units(),
+            // It may be that of a newer configuration, which this table does not know.
+            (None, Some(limit)) if self.check.is_queued => limit,
+            (None, _) => self.charge.verdict.reading.limit,
+        }
+    }
+
+    /// Whether its check has a queue, and time alone will end its denial.
+    pub(super) fn awaits_quota(self) -> bool {
+        let check = self.check;
+        let is_banned = check.is_refused() || check.ban == BanState::Banned;
+        check.is_queued && !is_banned && check.weight() <= self.claimed_limit()
     }
 }
 
@@ -73,7 +93,7 @@ impl Batch {
             .iter()
             .any(|check| check.is_in_doubt(store, sure));
         let may_wait = has_doubt || self.checks.iter().any(Check::asks);
-        if !may_wait || self.preview_with(store, sure, now_ns).denied {
+        if !may_wait || self.is_refused(store, sure, now_ns) {
             return Vec::new();
         }
         if has_doubt {
@@ -94,11 +114,8 @@ impl Batch {
             } else {
                 continue;
             };
-            let limit = match check.full_limit() {
-                Some(_) => check.limit_in_units(),
-                None => finding.charge.verdict.reading.limit,
-            };
             if let Some(counter) = check.counter(names) {
+                let limit = finding.claimed_limit();
                 let hits = claims.entry((counter, limit, hold)).or_default();
                 *hits = hits.saturating_add(check.weight().max(1));
             }
@@ -112,6 +129,15 @@ impl Batch {
                 hold,
             })
             .collect()
+    }
+
+    /// Previews the batch, and returns whether it is denied by anything that it cannot wait for.
+    pub(super) fn is_refused(&mut self, store: &impl Store, sure: Sight, now_ns: u64) -> bool {
+        if !self.preview_with(store, sure, now_ns).denied {
+            return false;
+        }
+        let mut denials = self.findings().filter(|found| found.said() == Said::Denied);
+        denials.any(|found| !found.awaits_quota())
     }
 
     /// Makes the next decision follow the owners' rulings, and ignore the shares of `paced`.
@@ -141,6 +167,22 @@ pub(super) fn overrule(
         // An owner's reading is in units or parts, and leaves out slots.
         let is_plain = checks[*at].meter.is_plain() && checks[*at].scale == 0;
         match *ruling {
+            // The queue knows the wait better than the counter does.
+            Ruling::Denied(verdict) if checks[*at].is_queued => {
+                let reset_ns = verdict.retry_after_ns;
+                let reading = Reading {
+                    remaining: 0,
+                    reset_ns,
+                    ..local
+                };
+                charge.verdict = Verdict::denied(reading, reset_ns);
+            }
+            // It would have waited.
+            Ruling::Granted(_) if checks[*at].is_queued && checks[*at].is_dry_run() => {
+                charge.verdict = Verdict::allowed(local)
+            }
+            // The turn of a waiter comes without the owner's reading.
+            Ruling::Granted(before) if checks[*at].is_queued && before.remaining == 0 => {}
             Ruling::Denied(verdict) if charge.verdict.outcome == Outcome::Allowed => {
                 let reset_ns = verdict.retry_after_ns;
                 charge.verdict = if is_plain || checks[*at].is_seated {

@@ -130,6 +130,8 @@ pub struct Check {
     is_exact: bool,
     /// Set if its life cycle provides its slot, so that it neither takes one nor denies.
     is_seated: bool,
+    /// Set if its life cycle waits for its quota, so that its denial does not end the request.
+    is_queued: bool,
     /// See [`Check::metered`].
     meter: Meter,
     /// The limit in hits if the rule has a meter that is not plain or a scale, and otherwise 0.
@@ -159,6 +161,7 @@ impl Check {
             is_trial: false,
             is_exact: false,
             is_seated: false,
+            is_queued: false,
             meter: Meter::PLAIN,
             full_limit: 0,
             scale: 0,

@@ -232,8 +232,8 @@ impl Grants {
                 ownership.enqueue(&waiter, books, times);
                 return None;
             }
-            Instruction::Recall(names) => {
-                ownership.recall(&names, books, times);
+            Instruction::Recall => {
+                ownership.recall(books, times);
                 return None;
             }
             Instruction::CloseQueues(after_ns) => {

@@ -24,6 +24,7 @@ pub(crate) struct Bindings {
     pub(crate) limit_from: AttributeRef,
     pub(crate) flag_by: AttributeRef,
     pub(crate) charge_flag_by: AttributeRef,
+    pub(crate) fair_by: AttributeRef,
     /// In the order of the log's fields.
     pub(crate) log: Box<[AttributeRef]>,
 }
@@ -38,6 +39,7 @@ impl Bindings {
     /// The configuration refers to too many attributes.
     pub(crate) fn of(
         rule: &Rule,
+        fair_by: Option<&str>,
         bound: &mut BoundAttributes,
         names: &mut SourceNames,
     ) -> Result<Self, RuleError> {
@@ -61,6 +63,7 @@ impl Bindings {
             flag_by: binder.bind(by(rule.switch.as_ref()))?,
             charge_flag_by: binder.bind(by(charge_switch))?,
             log: binder.bind_all(log_fields.map(|name| name.as_bytes()))?,
+            fair_by: binder.bind(fair_by.map(str::as_bytes))?,
         })
     }
 }

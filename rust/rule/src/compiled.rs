@@ -8,9 +8,11 @@ use crate::attributes::{Attributes, BoundAttributes, SourceNames};
 use crate::bindings::Bindings;
 use crate::control::{Flag, Switch};
 use crate::error::RuleError;
+use crate::extensions::Extensions;
 use crate::internal::dependencies;
 use crate::internal::lists::{followed, List};
 use crate::internal::own_limits::is_scaled;
+use crate::internal::queue;
 use crate::rule::{Matching, Mode, Rule};
 
 /// An index into [`crate::RuleTable::flags`].
@@ -51,6 +53,7 @@ impl CompiledRules {
     /// The rules refer to too many attributes.
     pub(crate) fn of(
         rules: &[Rule],
+        extensions: &[Extensions],
         attributes: BoundAttributes,
         sources: SourceNames,
     ) -> Result<Self, Vec<RuleError>> {
@@ -63,7 +66,7 @@ impl CompiledRules {
             ..CompiledRules::default()
         };
         let mut known = BTreeMap::new();
-        for rule in rules {
+        for (rule, extensions) in rules.iter().zip(extensions) {
             let charge = rule
                 .charge
                 .as_ref()
@@ -73,7 +76,9 @@ impl CompiledRules {
             let is_request = rule.matching == Matching::Request && rule.mode != Mode::Disabled;
             let mut bindings = None;
             if is_request || !rule.is_plain() {
-                let found = Bindings::of(rule, &mut compiled.attributes, &mut compiled.sources);
+                let fair_by = queue::fair_by(extensions).map(String::as_str);
+                let attributes = &mut compiled.attributes;
+                let found = Bindings::of(rule, fair_by, attributes, &mut compiled.sources);
                 bindings = Some(Box::new(found.map_err(|error| vec![error])?));
             }
             let defers_limit = defers_limit(rule);

@@ -38,6 +38,7 @@ pub struct Extensions {
     /// See [`queue::Queue`].
     pub(crate) queue_size: Option<u32>,
     pub(crate) queue_timeout_ns: Option<u64>,
+    pub(crate) queue_fair_by: Option<String>,
 }
 
 impl Extensions {
@@ -55,6 +56,7 @@ impl Extensions {
         ban_after: None,
         queue_size: None,
         queue_timeout_ns: None,
+        queue_fair_by: None,
     };
 
     /// Checks that these options fit `rule`.
@@ -137,7 +139,8 @@ impl Extensions {
 
     /// Whether adapters that can wait ask the owners of the rule's keys. spec: exa-1
     pub fn asks_owner(&self, rule: &Rule) -> bool {
-        (self.exact || rule.pace == Pace::Paced) && rule.mode == crate::Mode::Enforce
+        let is_exact = self.exact || queue::is_for_rate(rule, self);
+        (is_exact || rule.pace == Pace::Paced) && rule.mode == crate::Mode::Enforce
     }
 
     /// Whether `rule` has an error budget of its own.

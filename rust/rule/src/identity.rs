@@ -17,7 +17,7 @@ use crate::condition::{Clause, Test};
 use crate::extensions::Extensions;
 use crate::internal::dependencies;
 use crate::internal::own_limits::is_scaled;
-use crate::internal::queue::Queue;
+use crate::internal::queue::{self, Queue};
 use crate::overdraft::Overdraft;
 use crate::rule::{DescriptorPattern, Matching, Rule, ValuePattern};
 
@@ -335,6 +335,10 @@ fn with_queue(digest: LimitDigest, extensions: &Extensions) -> LimitDigest {
     out.number(digest.0);
     out.number(queue.size.into());
     out.number(queue.timeout_ns);
+    // Adapters name the attribute differently.
+    if queue::fair_by(extensions).is_some() {
+        out.text(b"fair");
+    }
     LimitDigest(out.finish())
 }
 

@@ -88,6 +88,9 @@ pub static OPTIONS: &[RuleOption] = &[
     extension("queue_timeout", set_queue_timeout, |_, ext| {
         yaml(DurationText(Queue::of(ext)?.timeout_ns))
     }),
+    extension("queue_fair_by", set_queue_fair_by, |_, ext| {
+        yaml(queue::fair_by(ext)?)
+    }),
     extension("reserve", set_reserve, |_, ext| {
         Some(ext.reserve.to_string())
     })
@@ -443,6 +446,11 @@ fn set_queue(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
 
 fn set_queue_timeout(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
     extensions.queue_timeout_ns = Some(queue::parse_timeout(text)?);
+    Ok(())
+}
+
+fn set_queue_fair_by(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
+    extensions.queue_fair_by = Some(queue::parse_fair_by(text)?);
     Ok(())
 }
 

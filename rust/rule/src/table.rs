@@ -18,6 +18,7 @@ use crate::identity::{
 };
 use crate::index::Index;
 use crate::internal::own_limits::check_lookups;
+use crate::internal::queue::Queue;
 use crate::key::{Key, KeyHasher, ValueHasher};
 use crate::limits::MAX_MATCHED_RULES;
 use crate::log_line::LogValues;
@@ -57,6 +58,8 @@ pub struct RuleTable {
     /// By rule; empty if all are plain.
     meters: Vec<Meter>,
     any_holds: bool,
+    any_queues: bool,
+    any_delays: bool,
 }
 
 impl RuleTable {
@@ -92,18 +95,20 @@ impl RuleTable {
         }
         let mut sources = SourceNames::default();
         let bound = BoundAttributes::bind(attributes, &mut sources).map_err(|error| vec![error])?;
-        let compiled = CompiledRules::of(&rules, bound, sources)?;
         let identities: Vec<CounterIdentity> = rules.iter().map(Rule::identity).collect();
         let extensions: Vec<_> = rules
             .iter()
             .map(|r| attributes.extensions(r).clone())
             .collect();
+        let compiled = CompiledRules::of(&rules, &extensions, bound, sources)?;
         let digests = digests_of(&rules, attributes);
         let mut names: Vec<RuleIdx> = (0..=RuleIdx::MAX).take(rules.len()).collect();
         names.sort_by_key(|index| full_name(&rules, *index));
         let table = RuleTable {
             meters: Vec::new(),
             any_holds: false,
+            any_queues: extensions.iter().any(|own| Queue::of(own).is_some()),
+            any_delays: extensions.iter().any(|own| own.delay.is_some()),
             names,
             key_identities: identities.clone(),
             identities,
@@ -166,6 +171,33 @@ impl RuleTable {
     #[inline]
     pub fn any_holds(&self) -> bool {
         self.any_holds
+    }
+
+    /// Whether any rule has `queue`.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline]
+    pub fn any_queues(&self) -> bool {
+        self.any_queues
+    }
+
+    /// Whether any rule has `delay`.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline]
+    pub fn any_delays(&self) -> bool {
+        self.any_delays
+    }
+
+    /// Whether any rule can make a request wait, or hold something.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline]
+    pub fn may_park(&self) -> bool {
+        self.any_exact | self.any_holds | self.any_queues
     }
 
     /// Makes the keys of token buckets independent of rate and burst, so that their counters

@@ -49,6 +49,7 @@ const AT_DROPPED: usize = 2;
 const AT_MANUAL: usize = 3;
 const AT_ANY_LIMIT: usize = 4;
 const AT_EARLIER_PEER: usize = 5;
+const AT_MANUAL_CHANGES: usize = 6;
 const AT_TOTALS: usize = 8;
 const AT_CHANGED: usize = AT_TOTALS + 2 * TOTALS;
 const AT_URGENT: usize = AT_CHANGED + ROWS / 64;

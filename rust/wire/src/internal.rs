@@ -5,5 +5,5 @@ pub use crate::lookups::{read_lookups, write_lookups, LookupDigest};
 pub use crate::manual::{read_manual, write_manual, ManualEntry};
 pub use crate::parcels::{read_parcels, write_parcels, Answer, Parcel, Release};
 pub use crate::status::LeaseRole;
-pub use crate::status::{RELEASE, RELEASE_WITH_DETOURS};
+pub use crate::status::{RELEASE, RELEASE_WITH_DETOURS, RELEASE_WITH_TENANTS};
 pub use crate::survey::{BusyKey, Question, Surveying};

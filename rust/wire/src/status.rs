@@ -44,6 +44,8 @@ pub struct Status {
 pub const RELEASE: u8 = 2;
 /// The first that takes envelopes. spec: wire-100
 pub const RELEASE_WITH_DETOURS: u8 = 2;
+/// The first whose owners serve tenants in turn. spec: que-13
+pub const RELEASE_WITH_TENANTS: u8 = 2;
 
 /// What a member does with the leases of requests in flight. spec: slt-9
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -104,11 +104,15 @@ impl Parked {
 
 /// Waits for the rulings on these claims, in their queues if they have any, and for at most
 /// `patience` if the caller has a deadline. spec: exa-17
+///
+/// A request that starts over ends its `previous` permit only once it has asked again, so that the
+/// driver can keep its place. spec: que-8
 pub async fn acquire(
     owners: &Owners,
     claims: Vec<Claim>,
     queueing: Option<Queueing>,
     patience: Option<Duration>,
+    previous: Option<Box<Permit>>,
 ) -> Permit {
     let mut permit = owners.permit(&claims);
     // Awaiting inside the `match` would keep room for the wait twice.
@@ -117,6 +121,7 @@ pub async fn acquire(
             Ok(wait) => wait,
             Err(lapse) => break 'rulings Err(lapse),
         };
+        drop(previous);
         wait.await.unwrap_or(Err(Lapse::Timeout))
     };
     let rulings = rulings.unwrap_or_else(|lapse| vec![Ruling::Local(lapse); claims.len()]);
@@ -128,7 +133,7 @@ pub async fn acquire(
 impl Owners {
     /// Waits for the rulings on these claims. Needs a tokio runtime with timers.
     pub async fn acquire(&self, claims: Vec<Claim>) -> Permit {
-        acquire(self, claims, None, None).await
+        acquire(self, claims, None, None, None).await
     }
 
     /// Whether any request waits, in a queue or for an owner.
@@ -194,7 +199,7 @@ impl Owners {
             .as_ref()
             .map_or(0, |own| own.time_left_ns(monotonic_ns()));
         let timeout_ns = (timeout_ns + queue_ns).min(patience_ns);
-        let patience_ns = patience_ns / 4 * 3;
+        let patience_ns = nanoseconds(Some(with_margin(Duration::from_nanos(patience_ns))));
         let ask = match queueing {
             None => Instruction::AskWithin(permit.ticket, claims.to_vec(), patience_ns),
             Some(queueing) => Instruction::Enqueue(Box::new(Waiter {
@@ -232,6 +237,13 @@ impl Owners {
         };
         Some(Some(rulings.ok()? == [Ruling::Unasked]))
     }
+}
+
+/// The part of a timeout that one step may use, so that the next can still answer in time. It
+/// leaves 50 ms and a hundredth, but at most a quarter. spec: exa-17
+pub fn with_margin(timeout: Duration) -> Duration {
+    let margin = Duration::from_millis(50) + timeout / 100;
+    timeout - margin.min(timeout / 4)
 }
 
 fn nanoseconds(patience: Option<Duration>) -> u64 {

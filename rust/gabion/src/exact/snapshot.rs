@@ -1,6 +1,6 @@
 //! The state of exact rules as JSON, which can cross processes.
 
-use gabion_node::internal::waiters;
+use gabion_node::internal::{has_unfair_peer, waiters};
 use gabion_node::ownership::{ExactStatus, Owner};
 use gabion_pipeline::exact::Waited;
 use serde_json::{json, Map, Value};
@@ -27,6 +27,7 @@ pub fn json(status: &ExactStatus, waited: [u64; Waited::ALL.len()], timeout_ns: 
         "owners": status.owners.iter().map(owner_json).collect::<Value>(),
         "limiters": limiters,
         "waiters": waiters,
+        "has_unfair_peer": has_unfair_peer(status),
         "dropped_gauges": status.dropped_gauges,
         "peer_timeouts": status.peer_timeouts,
     })

@@ -1,5 +1,7 @@
 //! A request's life cycle in a process that has its own driver.
 
+use std::time::Duration;
+
 use gabion_pipeline::internal::lifecycle::{
     Decided, End, Estimate, Host, Lifecycle, Queued, Terms,
 };
@@ -14,6 +16,7 @@ pub struct Flight {
     pub(crate) life: Lifecycle,
     /// What it has yet to wait for.
     claims: Vec<Claim>,
+    delay: Option<Duration>,
     pub(crate) permit: Option<Box<Permit>>,
     has_waited: bool,
 }
@@ -50,15 +53,24 @@ impl Flight {
             .life
             .begin(batch, host, terms, now_ns)
             .unwrap_or_default();
-        if self.has_waited && !self.life.is_ruled() {
+        if self.has_waited && !self.life.is_ruled() && self.claims.is_empty() {
             self.permit = None;
         }
+    }
+
+    /// Has a request whose rules with `delay` are concluded go on to its other rules. It is parked
+    /// for any `delay` first. spec: que-14
+    pub(crate) fn go_on(&mut self, delay: Option<Duration>) {
+        self.life.go_on();
+        self.permit = None;
+        self.delay = delay;
+        self.has_waited = true;
     }
 
     /// Whether it must [wait](Flight::wait), and then be selected again.
     #[inline]
     pub fn is_parked(&self) -> bool {
-        !self.claims.is_empty()
+        !self.claims.is_empty() || self.delay.is_some()
     }
 
     /// Whether it has waited.
@@ -76,10 +88,15 @@ impl Flight {
     /// Waits for the owners, for at most `patience` if the caller has a deadline. Needs a tokio
     /// runtime with timers.
     #[cfg(feature = "exact")]
-    pub async fn wait(&mut self, owners: &Owners, patience: Option<std::time::Duration>) {
+    pub async fn wait(&mut self, owners: &Owners, patience: Option<Duration>) {
+        if let Some(delay) = self.delay.take() {
+            return tokio::time::sleep(delay).await;
+        }
         let claims = std::mem::take(&mut self.claims);
         let queueing = self.life.queueing(gabion_driver::monotonic_ns());
-        let permit = crate::exact::parked::acquire(owners, claims, queueing, patience).await;
+        let previous = self.permit.take();
+        let permit =
+            crate::exact::parked::acquire(owners, claims, queueing, patience, previous).await;
         self.has_waited = true;
         self.life
             .resume(permit.rulings().iter().map(|(_, ruling)| *ruling));

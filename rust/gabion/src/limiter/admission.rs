@@ -39,6 +39,8 @@ pub struct Admission<'l> {
     pub(super) decision: Decision<'l>,
     pub(super) guard: Guard,
     pub(super) queued: Option<Queued>,
+    /// The rule whose delay has passed already.
+    pub(super) delayed_by: Option<&'l str>,
 }
 
 impl Admission<'_> {
@@ -57,20 +59,29 @@ impl Admission<'_> {
         self.guard.settle_each(costs);
     }
 
-    /// How long the request waited in a rule's `queue`, whether or not it then got a slot. `None`
+    /// How long the request waited in a rule's `queue`, whether or not it was then admitted. `None`
     /// if it did not have to, and zero if it would have under a dry run.
     pub fn queue_time(&self) -> Option<Duration> {
         self.queued
             .map(|queued| Duration::from_nanos(queued.waited_ns))
     }
 
-    /// What became of a request that found no free slot under a rule with a queue, and after how
+    /// What became of a request that found no room under a rule with a queue, and after how
     /// long.
     ///
     /// Unstable.
     #[doc(hidden)]
     pub fn queued(&self) -> Option<(QueueOutcome, Duration)> {
         Some((self.queued?.outcome, self.queue_time()?))
+    }
+
+    /// The rule that has delayed the request, or whose [`Decision::delay`] has yet to pass.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline]
+    pub fn delaying_rule(&self) -> Option<&str> {
+        self.delayed_by.or(self.decision.delayed_by())
     }
 
     /// What the request holds, as a value that can move to another task.
@@ -382,6 +393,7 @@ impl Limiter {
             self.0.wait(&mut open).await;
         };
         let queued = open.flight.queued();
+        let delayed_by = open.delayed_by(&decision);
         let guard = Guard::new(self, open.flight, || OwnedRequest {
             domain: None,
             descriptors: descriptors
@@ -393,6 +405,7 @@ impl Limiter {
             decision,
             guard,
             queued,
+            delayed_by,
         }
     }
 

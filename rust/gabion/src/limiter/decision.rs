@@ -41,7 +41,48 @@ struct Delay {
     label: usize,
 }
 
+/// What a decision under rules with `delay` adds to that under the request's other rules.
+#[derive(Clone, Copy)]
+pub(super) struct Earlier {
+    enforced: Option<Enforced>,
+    full_limit: u64,
+    charges_response: bool,
+    delay: Delay,
+}
+
 impl<'l> Decision<'l> {
+    pub(super) fn earlier(&self) -> Earlier {
+        Earlier {
+            enforced: self.enforced,
+            full_limit: self.full_limit,
+            charges_response: self.charges_response,
+            delay: self.delay,
+        }
+    }
+
+    /// Makes an admission describe the tightest rule of both decisions.
+    pub(super) fn follow(&mut self, earlier: &Earlier) {
+        if self.denied {
+            return;
+        }
+        self.charges_response |= earlier.charges_response;
+        let Some(enforced) = earlier.enforced else {
+            return;
+        };
+        if self
+            .remaining()
+            .is_none_or(|own| enforced.shown.remaining() < own)
+        {
+            self.enforced = Some(enforced);
+            self.full_limit = earlier.full_limit;
+        }
+    }
+
+    pub(super) fn delayed_earlier_by(&self, earlier: &Earlier) -> Option<&'l str> {
+        let delay = earlier.delay;
+        Decision { delay, ..*self }.delayed_by()
+    }
+
     #[inline(always)]
     pub(super) fn new(policy: &Policy, labels: &'l Labels, summary: &Summary<'_>) -> Self {
         Decision {

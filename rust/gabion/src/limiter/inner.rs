@@ -147,8 +147,13 @@ impl Inner {
             };
             request.decide(engine, &self.reporter, weight, open.as_deref_mut(), prices)
         });
-        if open.is_some_and(|open| open.flight.is_parked()) {
-            return decision;
+        if let Some(open) = open {
+            if open.flight.is_parked() {
+                return decision;
+            }
+            if open.is_halfway() {
+                return self.run(descriptors, hits, is_sampled, Some(open), prices);
+            }
         }
         if descriptors.iter().all(|each| each.own.is_some()) {
             let tally = &engine.warnings.tally;

@@ -164,6 +164,7 @@ impl Member {
                     decision,
                     guard: Guard::EMPTY,
                     queued: None,
+                    delayed_by: None,
                 });
             }
         }
@@ -243,6 +244,7 @@ impl Member {
             return Attempt::Parked(Parked(open));
         }
         let queued = open.flight.queued();
+        let delayed_by = open.delayed_by(&decision);
         let guard = Guard::new(self, open.flight, || OwnedRequest {
             domain: domain.map(Vec::from),
             descriptors: vec![owned_descriptor(&all)],
@@ -251,6 +253,7 @@ impl Member {
             decision,
             guard,
             queued,
+            delayed_by,
         })
     }
 

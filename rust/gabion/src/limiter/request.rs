@@ -3,12 +3,14 @@
 use gabion_admit::headers::Families;
 use gabion_driver::HitWeight;
 use gabion_pipeline::internal::lifecycle::{Catalog, Decided, End, Estimate, Host};
-use gabion_rule::{Dropped, Key, Matching, Rule, RuleIdx, RuleTable, Scan};
+use gabion_rule::internal::queue::Tenant;
+use gabion_rule::{Dropped, Key, Matching, Pace, Rule, RuleIdx, RuleTable, Scan};
 use gabion_table::in_flight::Slots;
 use gabion_table::RawMem;
 use serde_json::Value;
 
 use super::decision::Decision;
+use super::delayed::Delayed;
 use super::policy::{Labels, Policy};
 use crate::internal::explain::{explain, Answer, Previewed, Skip};
 use crate::internal::unmatched::{note_absent, Sender, Unmatched};
@@ -66,6 +68,8 @@ impl<'r> Attributes<'r> {
 pub(crate) struct Open {
     pub(crate) flight: Flight,
     pub(crate) estimate: Estimate,
+    /// Set if its rules with `delay` are decided before the others.
+    pub(super) delayed: Option<Box<Delayed>>,
 }
 
 /// Gives the hits of the rule with a name, or its estimate if it reserves. With `None` the rule
@@ -126,9 +130,9 @@ impl Request<'_> {
         }
         let now_ns = engine.clock.now_ns();
         let rules = &policy.ruleset.rules;
-        let may_wait = rules.any_exact() || rules.any_holds();
+        let may_wait = rules.may_park();
         match &mut open {
-            Some(open) if may_wait => {
+            Some(open) if may_wait || !is_first => {
                 self.begin(engine, &mut batch, open, now_ns);
                 if open.flight.is_parked() {
                     return Decision::new(policy, &reporter.labels, &Summary::default());
@@ -150,13 +154,13 @@ impl Request<'_> {
         if let Some(counters) = &policy.ruleset.counters {
             warnings.report_evictions(counters);
         }
-        let decision =
+        let mut decision =
             Decision::new(policy, &reporter.labels, &summary).with_options(policy, &summary);
         // A reload may have removed the rules that a resumed request has claims for.
         if let Some(open) = open {
             if may_wait || !is_first || decision.charges_response() {
                 let decided = Decided::of(&summary, now_ns);
-                self.conclude(&mut batch, open, decided);
+                self.conclude(&mut batch, open, decided, &mut decision);
             }
         }
         decision
@@ -203,15 +207,27 @@ impl Request<'_> {
 
     #[cold]
     fn begin(&self, engine: &Engine<Policy>, batch: &mut Batch, open: &mut Open, now_ns: u64) {
+        if self.policy.ruleset.rules.any_delays() || open.delayed.is_some() {
+            self.put_delay_first(batch, open, now_ns);
+        }
         let terms = (End::Seen, open.estimate);
         open.flight
             .begin(&engine.owners, batch, self, terms, now_ns);
     }
 
     #[cold]
-    fn conclude(&self, batch: &mut Batch, open: &mut Open, decided: Decided) {
+    fn conclude(
+        &self,
+        batch: &mut Batch,
+        open: &mut Open,
+        decided: Decided,
+        decision: &mut Decision<'_>,
+    ) {
         warn_if_slot_is_skipped(batch, &self.policy.ruleset.rules);
         open.flight.conclude(batch, self, decided);
+        if let Some(delayed) = &mut open.delayed {
+            delayed.follow(decision, &mut open.flight);
+        }
     }
 
     /// Warns about a synchronous check under an exact, a concurrency or a small paced rule.
@@ -237,7 +253,7 @@ impl Request<'_> {
             let index = usize::from(check.rule);
             let rule = &rules.rules()[index].name;
             let limit = check.limit.unwrap_or(self.policy.plans[index].limit());
-            if rules.extensions(check.rule).exact {
+            if rules.rules()[index].pace != Pace::Paced {
                 if by.local_checks.pass(now_ns) {
                     let text = "a synchronous check decided an exact rule locally; use check_async";
                     tracing::warn!(event = "exact_checked_locally", rule, "{text}");
@@ -397,6 +413,13 @@ impl Store for Request<'_> {
 impl Host for Request<'_> {
     fn catalog(&self) -> &impl Catalog {
         &self.policy.ruleset
+    }
+
+    fn tenant(&self, check: &Check) -> Tenant {
+        match self.descriptor(check) {
+            Some(descriptor) => descriptor.tenant(&self.policy.ruleset, check.rule),
+            None => Tenant::NONE,
+        }
     }
 
     /// The descriptors then have the status.

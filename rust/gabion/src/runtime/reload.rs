@@ -169,13 +169,12 @@ impl<P: Policy> Runtime<P> {
         let occasion = Occasion::Reload(Some(&before.ruleset().rules));
         installed.followers = Followers::start(rules, occasion, self.lookup_patience);
         let changes = changes(&before.ruleset().rules, rules);
-        let recalled = crate::queues::changed(&before.ruleset().rules, rules);
         let rules = rules.rules().len();
         drop(before);
         let gossip_rested = self.switch(&installed, policy, &table, next);
         let took = started.elapsed();
         self.configure_owners(&mut installed, setup.exact_timeout);
-        self.engine.owners.recall(recalled);
+        self.engine.owners.recall();
         let counts = self.copy_rows(&installed, table);
         self.notices.store(Arc::new(setup.notices.clone()));
         Ok(Applied {

@@ -6,6 +6,7 @@ use gabion::internal::unmatched::Unmatched;
 use gabion::pipeline::bans::Ban;
 use gabion::pipeline::internal::lifecycle::{Catalog, Host};
 use gabion::pipeline::{Batch, Check, Cost, Descriptor, Entry, ReferenceMode, Selector, Store};
+use gabion::rule::internal::queue::Tenant;
 use gabion::rule::{Applies, Counted, Dropped, Key, RuleIdx, Scan};
 use gabion::runtime::{Ruleset, Warnings};
 use gabion::table::in_flight::Slots;
@@ -57,6 +58,13 @@ impl Host for Call<'_> {
 
     fn exact_name(&self, check: &Check) -> Option<u64> {
         self.policy.exact_name(check.rule)
+    }
+
+    fn tenant(&self, check: &Check) -> Tenant {
+        let Some(descriptor) = self.request.descriptors.get(check.descriptor) else {
+            return Tenant::NONE;
+        };
+        Descriptor(&keys_and_values(descriptor)).tenant(&self.policy.ruleset, check.rule)
     }
 }
 

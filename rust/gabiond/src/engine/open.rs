@@ -32,7 +32,8 @@ fn warn_if_cut_short(queued: Queued, rules: &RuleTable) {
     let Some(rule) = rules.rule(queued.rule) else {
         return;
     };
-    if queued.outcome != QueueOutcome::TimedOut || queued.waited_ns >= queue.timeout_ns / 2 {
+    let is_early = queued.waited_ns < queue.timeout_ns / 10 * 9;
+    if queued.outcome != QueueOutcome::TimedOut || !is_early {
         return;
     }
     if THROTTLE.pass(monotonic_ns()) {
@@ -40,8 +41,8 @@ fn warn_if_cut_short(queued: Queued, rules: &RuleTable) {
             event = "queue_cut_short",
             rule = rule.name,
             waited_ms = queued.waited_ns / 1_000_000,
-            "a call was denied long before its queue's timeout; unless this member is stopping, \
-             raise the caller's timeout to twice the queue's"
+            "a call was denied before its queue's timeout; unless this member is stopping, raise \
+             the caller's timeout above the queue's"
         );
     }
 }

@@ -2,15 +2,16 @@
 
 use std::time::{Duration, Instant};
 
+use gabion::internal::with_margin;
 use tonic::metadata::MetadataMap;
 
 pub(super) const TIMEOUT: &str = "grpc-timeout";
 
-/// When to stop waiting for other members, if the call has a timeout. The last quarter of that is
+/// When to stop waiting for other members, if the call has a timeout. The rest of that is
 /// left for the network and the decision.
 pub(crate) fn deadline(metadata: &MetadataMap) -> Option<Instant> {
     let timeout = parse(metadata.get(TIMEOUT)?.to_str().ok()?)?;
-    Instant::now().checked_add(timeout / 4 * 3)
+    Instant::now().checked_add(with_margin(timeout))
 }
 
 /// gRPC writes up to eight digits and a unit.

@@ -2,9 +2,9 @@
 
 use std::cell::RefCell;
 
-use gabion::pipeline::internal::lifecycle::{self, Decided};
+use gabion::pipeline::internal::lifecycle::{self, Decided, First, Present};
 use gabion::pipeline::{Batch, Check, Cost, Store};
-use gabion::rule::internal::queue::Queue;
+use gabion::rule::internal::queue::{Queue, Tenant};
 use gabion::rule::{Applies, Counted, Key, Mode, RuleIdx, ValueHasher};
 use gabion::stats::{Counter, Said};
 use gabion::table::in_flight::Slots;
@@ -13,6 +13,7 @@ use gabion::table::{RawMem, Table};
 use super::{Evaluator, RequestContext, Scratch, Stage, Variable};
 use crate::answer::{Answer, Status};
 use crate::catalog::Catalog;
+use crate::newer_limits::Source;
 use crate::stock::Limit;
 
 /// One `gabion_limit_conn`.
@@ -20,6 +21,7 @@ pub(crate) struct Cap {
     pub(crate) zone: String,
     /// The index of its rule in the catalog.
     pub(crate) rule: RuleIdx,
+    pub(crate) number: u16,
     /// That of its level, which need not be the rule's.
     pub(crate) queue: Option<Queue>,
     /// Complete but for its key.
@@ -42,6 +44,7 @@ impl Cap {
         Some(Cap {
             zone: limit.zone.clone(),
             rule,
+            number: limit.size.try_into().ok()?,
             queue: limit.queue,
             check: check.metered(*table.meter(rule)?, limit.size),
             hasher: table.value_hasher(rule)?.into(),
@@ -84,8 +87,19 @@ impl<R: RequestContext> lifecycle::Host for Capped<'_, '_, R> {
         self.caps.iter().find(|cap| cap.rule == check.rule)?.queue
     }
 
-    fn newer_limit(&self, check: &Check) -> Option<u64> {
-        self.evaluator.newer_limit(check)
+    fn tenant(&self, check: &Check) -> Tenant {
+        let value = self
+            .evaluator
+            .request
+            .value(Variable::TenantOfCap(check.rule));
+        Tenant::of(self.evaluator.hasher, value.unwrap_or_default())
+    }
+
+    fn present(&self, check: &Check) -> Option<Present> {
+        let cap = self.caps.iter().find(|cap| cap.rule == check.rule)?;
+        let numbers = self.evaluator.request.numbers(check.rule)?;
+        let source = Source::Number(cap.number, numbers);
+        self.evaluator.present_by(check, |read| read(&source))
     }
 }
 
@@ -140,6 +154,25 @@ impl<R: RequestContext> Evaluator<'_, R> {
         Some(answer)
     }
 
+    /// Whether the caps would reject the request whatever it waits for.
+    #[cold]
+    pub(crate) fn caps_refuse(&self, caps: &[Cap], scratch: &mut Scratch) -> bool {
+        let batch = &mut scratch.batch;
+        batch.checks.clear();
+        for cap in caps {
+            let value = self.request.value(Variable::Binding(cap.rule, 0));
+            if let Some(value @ [_, ..]) = value {
+                batch.checks.push(self.connection_check(cap, value));
+            }
+        }
+        let capped = Capped {
+            evaluator: self,
+            caps,
+        };
+        let now_ns = self.now_ns(batch);
+        lifecycle::delay_first(batch, &capped, false, now_ns) == First::Refusal
+    }
+
     /// The short path: takes all slots if each has room, and returns whether it has.
     #[inline(always)]
     fn take_if_free(&self, batch: &mut Batch) -> bool {
@@ -167,7 +200,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
             caps,
         };
         if dry_run {
-            self.rehearse(batch, &capped);
+            self.rehearse(batch, &capped, now_ns);
         } else if !self.request.begin(Stage::LimitConn, batch, &capped, now_ns) {
             return None;
         }
@@ -210,9 +243,9 @@ impl<R: RequestContext> Evaluator<'_, R> {
     }
 
     /// Lets the connections of a dry run pass that would have waited in a queue.
-    fn rehearse(&self, batch: &mut Batch, capped: &Capped<'_, '_, R>) {
+    fn rehearse(&self, batch: &mut Batch, capped: &Capped<'_, '_, R>, now_ns: u64) {
         set_trial(batch, true);
-        if let Some(queued) = lifecycle::rehearse(batch, capped) {
+        if let Some(queued) = lifecycle::rehearse(batch, capped, now_ns) {
             self.request.note_queued(queued);
         }
         set_trial(batch, false);

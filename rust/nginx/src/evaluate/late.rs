@@ -1,36 +1,11 @@
 //! Charges a request once its status and its cost are known.
 
 use gabion::internal::cost;
-use gabion::pipeline::internal::lifecycle::{self, Catalog, Charging, Lifecycle};
+use gabion::pipeline::internal::lifecycle::{Charging, Lifecycle};
 use gabion::pipeline::{Check, Finding};
-use gabion::rule::internal::in_flight::Part;
 use gabion::stats::Counter;
 
 use super::{Evaluator, RequestContext, Variable};
-use crate::{newer_limits, relay};
-
-impl<R: RequestContext> lifecycle::Host for Evaluator<'_, R> {
-    fn catalog(&self) -> &impl Catalog {
-        self
-    }
-
-    fn newer_limit(&self, check: &Check) -> Option<u64> {
-        let (_, own) = newer_limits::own(self.catalog, check.rule)?;
-        if check.full_limit() != Some(own) {
-            return None;
-        }
-        let keys = self.zone(check.zone)?.table.denied_keys()?;
-        newer_limits::newer(self.catalog, check.rule, keys)
-    }
-
-    fn diverts(&self, check: &Check, part: &Part) -> bool {
-        let is_outdated = self.zone(check.zone).is_some_and(|zone| zone.is_outdated());
-        if !is_outdated {
-            return false;
-        }
-        relay::send(part)
-    }
-}
 
 impl<R: RequestContext> Evaluator<'_, R> {
     /// Charges the rules that count the response's status.

@@ -3,22 +3,31 @@
 use gabion::admit::internal::queue::Place;
 use gabion::admit::{Reading, Verdict};
 use gabion::exact::{Claim, Ending, Hold, Lapse, Ruling};
-use gabion::rule::internal::queue::Queue;
+use gabion::rule::internal::queue::{Queue, Tenant};
 use gabion::rule::Key;
 
 /// A kind, a ticket and their fields.
-type Words = [u64; 11];
+type Words = [u64; 13];
 
 /// What a worker says about one claim of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// Asks for it. The request has this many claims, which are sent in a row.
     Ask(usize),
-    /// Gives the claim of the next record a queue. The request arrived at this monotonic time.
-    Queue(Place, u64),
+    /// Gives the claim of the next record a queue.
+    Queue(Place, Arrival),
     /// As [`Step::Ask`], for a request that an earlier leader has answered.
     Hold(usize),
     End(Ending),
+    /// The worker has relayed charges, which must be counted before the claim ends.
+    Collect,
+}
+
+/// The fields of a request's `Queueing` beside its places.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Arrival {
+    pub(super) at_ns: u64,
+    pub(super) is_returning: bool,
 }
 
 /// The kinds of record from a worker.
@@ -29,8 +38,12 @@ mod step_kind {
     pub(super) const HOLD: u64 = 3;
     pub(super) const SETTLED: u64 = 4;
     pub(super) const QUEUE: u64 = 5;
-    pub(super) const EXACT_QUEUE: u64 = 6;
+    pub(super) const COLLECT: u64 = 6;
 }
+
+/// The bits of a queue's record, above its size.
+const IS_EXACT: u64 = 1 << 32;
+const IS_RETURNING: u64 = 1 << 33;
 
 /// The kinds of record from the leader.
 mod ruling_kind {
@@ -70,21 +83,28 @@ pub(super) fn put_step(ticket: u64, claim: &Claim, step: Step, out: &mut Vec<u8>
         Step::End(Ending::Unused | Ending::Running) => (step_kind::UNUSED, 0, 0),
         Step::Hold(claims) => (step_kind::HOLD, claims as u64, 0),
         Step::End(Ending::Settled(at_ns, cost)) => (step_kind::SETTLED, at_ns, cost.into()),
-        Step::Queue(place, at_ns) if place.is_exact => {
-            (step_kind::EXACT_QUEUE, at_ns, place.queue.timeout_ns)
-        }
-        Step::Queue(place, at_ns) => (step_kind::QUEUE, at_ns, place.queue.timeout_ns),
+        Step::Queue(place, arrival) => (step_kind::QUEUE, arrival.at_ns, place.queue.timeout_ns),
+        Step::Collect => (step_kind::COLLECT, 0, 0),
     };
-    let size = match step {
-        Step::Queue(place, _) => place.queue.size.into(),
-        _ => 0,
+    let [size, tenant, rank] = match step {
+        Step::Queue(place, arrival) => {
+            let is_exact = if place.is_exact { IS_EXACT } else { 0 };
+            let is_returning = if arrival.is_returning {
+                IS_RETURNING
+            } else {
+                0
+            };
+            let size = u64::from(place.queue.size) | is_exact | is_returning;
+            [size, place.tenant.to_bits(), place.rank.into()]
+        }
+        _ => [0; 3],
     };
     let (name, Key { a, b }) = claim.counter;
     let hits = claim.hits.into();
     let limit = claim.limit.into();
     let hold = claim.hold as u64;
     let words = [
-        kind, ticket, value, name, a, b, hits, limit, hold, cost, size,
+        kind, ticket, value, name, a, b, hits, limit, hold, cost, size, tenant, rank,
     ];
     put(words, out);
 }
@@ -95,7 +115,7 @@ pub(super) fn take_steps(input: &mut Vec<u8>) -> impl Iterator<Item = (u64, Clai
 }
 
 fn decode_step(words: Words) -> (u64, Claim, Step) {
-    let [kind, ticket, value, name, a, b, hits, limit, hold, cost, size] = words;
+    let [kind, ticket, value, name, a, b, hits, limit, hold, cost, size, tenant, rank] = words;
     let claim = Claim {
         counter: (name, Key::new(a, b)),
         hits: narrow(hits),
@@ -108,13 +128,22 @@ fn decode_step(words: Words) -> (u64, Claim, Step) {
         step_kind::UNUSED => Step::End(Ending::Unused),
         step_kind::HOLD => Step::Hold(narrow(value) as usize),
         step_kind::SETTLED => Step::End(Ending::Settled(value, narrow(cost))),
+        step_kind::COLLECT => Step::Collect,
         _ => {
-            let queue = Queue {
-                size: narrow(size),
-                timeout_ns: cost,
+            let place = Place {
+                queue: Queue {
+                    size: narrow(size % IS_EXACT),
+                    timeout_ns: cost,
+                },
+                is_exact: size & IS_EXACT != 0,
+                tenant: Tenant::from_bits(tenant),
+                rank: narrow(rank),
             };
-            let is_exact = kind == step_kind::EXACT_QUEUE;
-            Step::Queue(Place { queue, is_exact }, value)
+            let arrival = Arrival {
+                at_ns: value,
+                is_returning: size & IS_RETURNING != 0,
+            };
+            Step::Queue(place, arrival)
         }
     };
     (ticket, claim, step)
@@ -135,7 +164,7 @@ pub(super) fn put_ruling(ticket: u64, ruling: Ruling, out: &mut Vec<u8>) {
     let limit = reading.limit.into();
     let left = reading.remaining.into();
     let words = [
-        kind, ticket, limit, left, reset_ns, used, wait_ns, 0, 0, 0, 0,
+        kind, ticket, limit, left, reset_ns, used, wait_ns, 0, 0, 0, 0, 0, 0,
     ];
     put(words, out);
 }

@@ -17,6 +17,7 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use super::closing::{Gate, Undecided};
 use super::record::{self, Step};
+use super::Collect;
 use crate::limits::{EXACT_CLOSE_MS, EXACT_HOLDS_MS, EXACT_READ_BYTES, EXACT_RETRY_MS};
 use crate::settings::Exact;
 
@@ -57,14 +58,15 @@ pub(crate) fn start(
     let _entered = driver.event_loop().enter();
     let listener = UnixListener::from_std(listener.try_clone()?)?;
     let own_user = own_user()?;
-    let holds_ms = if exact.holds_grants {
-        EXACT_HOLDS_MS
+    let now_ns = monotonic_ns();
+    let starting_until_ns = now_ns + exact.timeout.max_ns;
+    let queues_from_ns = starting_until_ns.min(now_ns + EXACT_HOLDS_MS * 1_000_000);
+    let asks_from_ns = if exact.holds_grants {
+        queues_from_ns
     } else {
-        0
+        now_ns
     };
-    let asks_from_ns = monotonic_ns() + holds_ms * 1_000_000;
-    let starting_until_ns = monotonic_ns() + exact.timeout.max_ns;
-    let asks_from_ns = asks_from_ns.min(starting_until_ns);
+    let collect = exact.collect.get().cloned();
     let shared = Arc::clone(&owners);
     let gate = Arc::new(Gate::default());
     let server = Server {
@@ -86,6 +88,8 @@ pub(crate) fn start(
                     owners: Arc::clone(&shared),
                     gate: Arc::clone(&gate),
                     asks_from_ns,
+                    queues_from_ns,
+                    collect: collect.clone(),
                     starting_until_ns,
                     ..Worker::default()
                 };
@@ -109,6 +113,9 @@ struct Worker {
     gate: Arc<Gate>,
     /// Until then workers may still be registering the grants that they hold.
     asks_from_ns: u64,
+    /// Until then they may still be sending the waiters that the last leader had.
+    queues_from_ns: u64,
+    collect: Option<Collect>,
     /// Until then the driver may still be looking for its peers.
     starting_until_ns: u64,
     input: Vec<u8>,
@@ -184,10 +191,16 @@ impl Worker {
                         self.ask(ticket);
                     }
                 }
-                (Step::Queue(place, arrived_ns), _) => {
+                (Step::Collect, _) => {
+                    if let Some(Collect(collect)) = &self.collect {
+                        collect();
+                    }
+                }
+                (Step::Queue(place, arrival), _) => {
                     let queueing = self.queueing.get_or_insert_with(|| Queueing {
                         places: Vec::new(),
-                        arrived_ns,
+                        arrived_ns: arrival.at_ns,
+                        is_returning: arrival.is_returning,
                     });
                     queueing.places.resize(self.claims.len(), None);
                     queueing.places.push(Some(place));
@@ -221,7 +234,6 @@ impl Worker {
 
     fn ask(&mut self, ticket: u64) {
         let owners = Arc::clone(&self.owners);
-        let asks_from_ns = self.asks_from_ns;
         let starting_until_ns = self.starting_until_ns;
         // A waiter keeps these for long, so they have no spare capacity.
         let claims = self.claims.clone();
@@ -231,9 +243,14 @@ impl Worker {
             places.resize(claims.len(), None);
             places.shrink_to_fit();
         }
+        let asks_from_ns = match queueing {
+            Some(_) => self.queues_from_ns,
+            None => self.asks_from_ns,
+        };
         if monotonic_ns() >= starting_until_ns {
             // Without copies for another try, the task is smaller.
-            let permit = async move { (ticket, acquire(&owners, claims, queueing, None).await) };
+            let permit =
+                async move { (ticket, acquire(&owners, claims, queueing, None, None).await) };
             self.waiting.insert(ticket, self.tasks.spawn(permit));
             return;
         }
@@ -244,7 +261,7 @@ impl Worker {
             // Asking again keeps a reload from causing lapses.
             loop {
                 let is_starting = monotonic_ns() < starting_until_ns;
-                let permit = acquire(&owners, claims.clone(), queueing.clone(), None).await;
+                let permit = acquire(&owners, claims.clone(), queueing.clone(), None, None).await;
                 match Waited::of(permit.rulings()) {
                     Waited::Local(Lapse::NoOwner | Lapse::Timeout) if is_starting => drop(permit),
                     _ => return (ticket, permit),

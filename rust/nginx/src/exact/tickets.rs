@@ -6,7 +6,7 @@ use gabion::admit::internal::queue::Queueing;
 use gabion::exact::{Claim, Ending, Lapse, Ruling};
 use gabion::node::ownership::PARKED_MAX;
 
-use super::record::{self, Step};
+use super::record::{self, Arrival, Step};
 use crate::limits::EXACT_UNSENT_BYTES_MAX;
 
 /// The open requests by ticket. A `W` resumes a parked one.
@@ -47,7 +47,11 @@ impl<W> Request<W> {
             return None;
         };
         let place = queueing.places.get(at).copied().flatten()?;
-        Some(Step::Queue(place, queueing.arrived_ns))
+        let arrival = Arrival {
+            at_ns: queueing.arrived_ns,
+            is_returning: queueing.is_returning,
+        };
+        Some(Step::Queue(place, arrival))
     }
 }
 
@@ -117,12 +121,9 @@ impl<W> Tickets<W> {
         }
     }
 
-    /// Wakes the requests in queues that have an outdated claim, to be selected again.
-    pub(crate) fn recall(&mut self, is_outdated: impl Fn(&Claim) -> bool, mut wake: impl FnMut(W)) {
+    /// Wakes the requests in queues, to be selected again.
+    pub(crate) fn recall(&mut self, mut wake: impl FnMut(W)) {
         for request in self.open.values_mut().filter(|own| own.queueing.is_some()) {
-            if !request.rulings.iter().any(|(claim, _)| is_outdated(claim)) {
-                continue;
-            }
             if let Some(waiter) = request.waiter.take() {
                 for (_, ruling) in &mut request.rulings {
                     *ruling = Ruling::Unasked;
@@ -143,6 +144,14 @@ impl<W> Tickets<W> {
     /// The rulings on the claims that have not ended.
     pub(crate) fn rulings(&self, ticket: u64) -> &[(Claim, Ruling)] {
         self.open.get(&ticket).map_or(&[], |open| &open.rulings)
+    }
+
+    /// Has the leader count the relayed charges before it ends any more of a request's claims.
+    pub(crate) fn collect(&mut self, ticket: u64) {
+        let request = self.open.get(&ticket);
+        if let Some((claim, _)) = request.and_then(|request| request.rulings.first()) {
+            record::put_step(ticket, claim, Step::Collect, &mut self.output);
+        }
     }
 
     /// Ends each claim for which `how`, given its index in [`Tickets::rulings`], has an ending.

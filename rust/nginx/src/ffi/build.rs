@@ -1,26 +1,29 @@
 //! Builds the configuration: a catalog at the end of `http` and of `stream`, where their variables
 //! can be compiled, and everything else once nginx has read all blocks.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use gabion::driver::monotonic_ns;
+use gabion::rule::internal::queue;
 
 use super::body::Body;
 use super::conf::{Compiled, Draft, PerBlock, Plan, Ready};
 use super::cycle::Cycle;
 use super::parser::Conf;
 use super::text::Text;
-use super::{lint, log, lookups, resolve, shm};
+use super::{lint, log, lookups, order, resolve, shm};
 use crate::catalog::{Bound, Catalog, REMOTE_ADDRESS};
 use crate::error::ConfError;
 use crate::evaluate::{Scratch, Shortcuts};
 use crate::gossip::shared_hasher;
 use crate::limits::{SLOT_BYTES_MIN, SLOT_ZONE_FRACTION};
 use crate::lint::bypass::never_reached;
+use crate::lint::neighbours::Neighbours;
 use crate::lint::timing::Inputs;
 use crate::lint::{missed_prefixes, shared_bans, unshareable_keys, unused_rules_file};
+use crate::newer_limits::Enforced;
 use crate::retention::Retention;
 use crate::settings::Settings;
 use crate::slots;
@@ -38,11 +41,18 @@ pub(super) struct Templates<'b> {
     pub(super) only_if: Option<&'b String>,
     pub(super) cost: Option<&'b String>,
     pub(super) estimate: Option<&'b String>,
+    pub(super) tenant: Option<&'b String>,
 }
 
 impl<'b> Templates<'b> {
     pub(super) fn into_all(self) -> Vec<&'b String> {
-        let options = [self.except_if, self.only_if, self.cost, self.estimate];
+        let options = [
+            self.except_if,
+            self.only_if,
+            self.cost,
+            self.estimate,
+            self.tenant,
+        ];
         let mut all = self.bindings;
         all.extend(options.into_iter().flatten());
         all
@@ -74,11 +84,19 @@ pub(super) fn finish(cf: &mut Conf<'_>) -> Result<(), ConfError> {
         error
     })?;
     let shortcuts = Shortcuts::default();
+    let table = &plan.catalog.table;
+    let has_waiters =
+        table.any_queues() || previous.is_some_and(|old| old.catalog.table.any_queues());
+    let mut enforced = Enforced::new();
     for level in &draft.levels {
         // SAFETY: the level is in the configuration's pool, and nginx has finished merging.
-        resolve::finish(unsafe { &mut **level }, (&draft, &plan), &shortcuts)?;
+        let level = unsafe { &mut **level };
+        resolve::finish(level, (&draft, &plan), &shortcuts)?;
+        if has_waiters {
+            order::note_enforced(level, table, &mut enforced);
+        }
     }
-    let ready = draft.into_ready(plan, retention, previous);
+    let ready = draft.into_ready(plan, retention, enforced, previous);
     cf.main_mut().ready = Some(Box::new(ready));
     shm::add_zones(cf)
 }
@@ -92,6 +110,7 @@ impl Draft {
         self.settings.check_zones()?;
         let outline = self.outline.get_or_insert_with(|| lint::outline(cf));
         self.inputs.get_or_insert_with(|| Inputs::new(outline));
+        self.neighbours = Neighbours::of(outline);
         let mut warnings = never_reached(outline);
         for family in Family::ALL {
             if self.stock[family as usize].is_mentioned() {
@@ -159,12 +178,15 @@ impl Draft {
 
     pub(super) fn templates<'b>(&'b self, bound: &'b Bound) -> Templates<'b> {
         let costs = self.settings.costs.get(&bound.rule.name);
+        let fair_by = queue::fair_by(self.settings.attributes.extensions(&bound.rule));
         Templates {
             bindings: bound.bindings.iter().map(|own| &own.template).collect(),
             except_if: bound.except_if.as_ref(),
             only_if: bound.only_if.as_ref(),
             cost: costs.and_then(|costs| costs.cost.as_ref()),
             estimate: costs.and_then(|costs| costs.estimate.as_ref()),
+            // A rule from a file names an attribute instead.
+            tenant: fair_by.filter(|by| by.contains('$')),
         }
     }
 
@@ -244,16 +266,23 @@ impl Draft {
         Ok(retention)
     }
 
-    fn into_ready(self, plan: Plan, retention: Retention, previous: Option<&Ready>) -> Ready {
+    fn into_ready(
+        self,
+        plan: Plan,
+        retention: Retention,
+        enforced: Enforced,
+        previous: Option<&Ready>,
+    ) -> Ready {
         let catalog = plan.catalog;
-        let mut rules = (0..=u16::MAX).take(catalog.rules.len());
-
         let status = catalog.sources.iter().find(|source| source.is_status);
-        let charges_late = plan.charges_status || catalog.reserves();
+        let charges_late = plan.charges_status || catalog.reserves() || catalog.table.any_queues();
         Ready {
             retention,
             is_reload: previous.is_some(),
-            has_delays: rules.any(|rule| catalog.table.extensions(rule).delay.is_some()),
+            has_delays: catalog.table.any_delays(),
+            has_half_close: self.neighbours.has_half_close,
+            enforced,
+            generation: Cell::new(0),
             slot_bytes: self.slot_bytes(&catalog, previous.map_or(&[], |old| &old.slot_bytes)),
             slot_parts: RefCell::default(),
             slots: OnceLock::new(),
@@ -314,6 +343,7 @@ impl Draft {
             only_if: templates.only_if.map(text),
             cost: templates.cost.map(text),
             estimate: templates.estimate.map(text),
+            tenant: templates.tenant.map(text),
             has_mapped_key: self.inputs.as_ref().is_some_and(|inputs| {
                 let mut keys = bound.bindings.iter();
                 keys.any(|key| inputs.is_mapped(&key.template))

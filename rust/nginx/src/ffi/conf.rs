@@ -1,6 +1,6 @@
 //! The configuration's structures, and the directives that fill them.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
@@ -19,8 +19,10 @@ use crate::error::ConfError;
 use crate::evaluate::{self, Cap, Origins, Scratch, Shortcut};
 use crate::level::{self, Level};
 use crate::limit_req::Bucket;
+use crate::lint::neighbours::Neighbours;
 use crate::lint::outline::Directive;
 use crate::lint::timing::Inputs;
+use crate::newer_limits::Enforced;
 use crate::retention::Retention;
 use crate::settings::Settings;
 use crate::shared::Shared;
@@ -46,6 +48,14 @@ impl<T> PerBlock<T> {
             &self.http
         }
     }
+
+    fn of_mut(&mut self, is_stream: bool) -> &mut T {
+        if is_stream {
+            &mut self.stream
+        } else {
+            &mut self.http
+        }
+    }
 }
 
 /// nginx's form of one rule's texts.
@@ -55,6 +65,7 @@ pub(super) struct Compiled {
     pub(super) only_if: Option<Text>,
     pub(super) cost: Option<Text>,
     pub(super) estimate: Option<Text>,
+    pub(super) tenant: Option<Text>,
     /// Whether it counts on this instance alone.
     pub(super) is_local: bool,
     /// Whether a `map` makes its key, which is how a site exempts requests with an empty one.
@@ -82,6 +93,12 @@ pub(super) struct Ready {
     pub(super) is_reload: bool,
     /// Whether any rule has `delay`.
     pub(super) has_delays: bool,
+    /// Whether any server of `stream` has `proxy_half_close on`.
+    pub(super) has_half_close: bool,
+    /// Empty unless it or the configuration before it has a queue.
+    pub(super) enforced: Enforced,
+    /// Its [`crate::newer_limits::generation`], once it is active.
+    pub(super) generation: Cell<u64>,
     /// What new zones take over from the previous configuration; set with the first of them.
     pub(super) inherited: OnceLock<shm::Inherited>,
     /// Set with the first zone's memory when nobody else shares it.
@@ -94,7 +111,7 @@ pub(super) struct Ready {
     pub(super) status: Option<Text>,
     /// Whether that is another variable than `$status`, and so is read when the request ends.
     pub(super) rebinds_status: bool,
-    /// Whether it or an earlier configuration has had late charges, which old workers relay.
+    /// Whether it or an earlier configuration has had late charges or queues, whose hits old workers relay.
     pub(super) collects_charges: bool,
     /// `$upstream_bytes_sent` in `http` and in `stream`, if any rule reserves.
     pub(super) sent_upstream: PerBlock<Option<Text>>,
@@ -150,6 +167,10 @@ pub(super) struct Draft {
     pub(super) stream_rules: BTreeSet<String>,
     /// The templates that `http` and `stream` have compiled. Each has its own variables.
     pub(super) texts: PerBlock<BTreeMap<String, Text>>,
+    /// The `queue_fair_by=` of each `gabion_limit_conn`, likewise.
+    pub(super) tenants: PerBlock<BTreeMap<String, Text>>,
+    /// What the directives of nginx's own modules do.
+    pub(super) neighbours: Neighbours,
     /// The merged levels, which live in the configuration's pool.
     pub(super) levels: Vec<*mut LocConf>,
     pub(super) outline: Option<Vec<Directive>>,
@@ -171,6 +192,8 @@ impl Default for Draft {
             has_changed: false,
             stream_rules: BTreeSet::new(),
             texts: PerBlock::default(),
+            tenants: PerBlock::default(),
+            neighbours: Neighbours::default(),
             levels: Vec::new(),
             outline: None,
             inputs: None,
@@ -237,8 +260,14 @@ pub(super) struct Limits {
     pub(super) has_exact_buckets: bool,
     /// Whether any of the caps does, or has a queue.
     pub(super) has_waiting_caps: bool,
-    /// Whether the caps are decided first, so that their waiters have taken nothing from the rest.
+    /// Whether any of the caps makes requests wait in a queue.
     pub(super) has_queued_caps: bool,
+    /// The `queue_fair_by=` of the caps, by the rule of their zone.
+    pub(super) tenants: Vec<(u16, Text)>,
+    /// Whether the rules take their turn after the delays. See [`super::order`].
+    pub(super) postpones_rules: bool,
+    /// Whether the rules have a queue, which a request that the caps reject must not join.
+    pub(super) previews_caps: bool,
     /// Whether the target of a redirect may evaluate the same buckets after access checks.
     pub(super) buckets_may_recur: bool,
     pub(super) prepared_rules: Shortcut,
@@ -327,8 +356,17 @@ fn apply_stock(
         Family::Conn => &mut cf.loc_mut().limit_conn,
     };
     level.apply(family, name, args)?;
-    if let Some(limit) = level.limits.last().cloned() {
-        cf.draft().stock[family as usize].note_use(limit, place);
+    let Some(limit) = level.limits.last().cloned() else {
+        return Ok(());
+    };
+    if let Some(template) = &limit.fair_by {
+        let why = "write variables as $name or ${name}";
+        let text = cf.compile(template);
+        let text = text.ok_or_else(|| ConfError::new(name, template, why))?;
+        let is_stream = cf.is_stream();
+        let tenants = cf.draft().tenants.of_mut(is_stream);
+        tenants.insert(template.clone(), text);
     }
+    cf.draft().stock[family as usize].note_use(limit, place);
     Ok(())
 }

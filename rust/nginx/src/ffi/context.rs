@@ -1,6 +1,7 @@
 //! Connects an nginx request to the [`Evaluator`].
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use gabion::pipeline::internal::lifecycle;
@@ -16,8 +17,8 @@ use super::{code, log, planted};
 use crate::answer::{Answer, Status};
 use crate::catalog::Bound;
 use crate::evaluate::{
-    ChargedBy, Decided, Delay, Evaluation, Evaluator, RequestContext, Scope, Scratch, Stage, State,
-    Variable, Warning,
+    ChargedBy, Decided, Delay, Evaluation, Evaluator, Pass, RequestContext, Scope, Scratch, Stage,
+    State, Undecided, Variable, Warning,
 };
 
 /// Status of a request whose descriptors are too long.
@@ -49,6 +50,16 @@ impl<'r, R: Subject<'r>> RequestContext for Context<'r, R> {
             Variable::OnlyIf(rule) => self.compiled(rule)?.only_if.as_ref()?,
             Variable::Cost(rule) => self.compiled(rule)?.cost.as_ref()?,
             Variable::Estimate(rule) => self.compiled(rule)?.estimate.as_ref()?,
+            Variable::Tenant(rule) => self.compiled(rule)?.tenant.as_ref()?,
+            Variable::TenantOfCap(rule) => {
+                let mut tenants = self
+                    .loc
+                    .early
+                    .tenants
+                    .iter()
+                    .chain(&self.loc.deferred.tenants);
+                tenants.find_map(|(own, text)| (*own == rule).then_some(text))?
+            }
             Variable::Attribute(slot) => {
                 return self.r.evaluate_as_sent(self.ready.sources.get(slot)?)
             }
@@ -80,6 +91,14 @@ impl<'r, R: Subject<'r>> RequestContext for Context<'r, R> {
 
     fn is_shared(&self, rule: u16) -> bool {
         !self.ready.compiled[usize::from(rule)].is_local
+    }
+
+    fn generation(&self) -> u64 {
+        self.ready.generation.get()
+    }
+
+    fn numbers(&self, rule: u16) -> Option<&BTreeSet<u16>> {
+        self.ready.enforced.get(&rule)
     }
 
     fn is_first_evaluation(&self) -> bool {
@@ -209,6 +228,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
     pub(super) fn decide(
         &self,
         stage: Stage,
+        pass: Pass,
         limits: &Limits,
         earlier: Option<&State<'_>>,
     ) -> Result<(Decided, Option<Delay>), ngx_int_t> {
@@ -219,6 +239,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             is_plain: limits.is_plain,
             has_costs: limits.has_costs,
             flight: limits.has_flight.then_some(stage),
+            pass,
         };
         let unreplaced;
         if let Some(state) = earlier {
@@ -234,12 +255,14 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             }
         }
         let mut scratch = self.ready.scratch.borrow_mut();
-        let Some(decided) = evaluator.evaluate(scope, earlier, &mut scratch) else {
-            if self.r.is_parked() {
-                return Err(code::AGAIN);
+        let decided = match evaluator.evaluate(scope, earlier, &mut scratch) {
+            Ok(decided) => decided,
+            Err(Undecided::Parked) => return Err(code::AGAIN),
+            Err(Undecided::Postponed) => return Err(code::DECLINED),
+            Err(Undecided::TooLarge) => {
+                self.report_too_large();
+                return Err(TOO_LARGE);
             }
-            self.report_too_large();
-            return Err(TOO_LARGE);
         };
         let may_delay = self.ready.has_delays && decided.answer.status != Status::Rejected;
         let delay = if may_delay {
@@ -283,7 +306,7 @@ impl<'r> Context<'r> {
             },
             _ => None,
         };
-        result.unwrap_or_else(|| self.select_and_decide(stage, limits, earlier))
+        result.unwrap_or_else(|| self.select_and_decide(stage, Pass::Whole, limits, earlier))
     }
 
     #[inline(never)]
@@ -323,13 +346,14 @@ impl<'r> Context<'r> {
     }
 
     #[inline(never)]
-    fn select_and_decide(
+    pub(super) fn select_and_decide(
         &self,
         stage: Stage,
+        pass: Pass,
         limits: &Limits,
         earlier: Option<&State<'_>>,
     ) -> ngx_int_t {
-        let (decided, delay) = match self.decide(stage, limits, earlier) {
+        let (decided, delay) = match self.decide(stage, pass, limits, earlier) {
             Ok(decided) => decided,
             Err(code) => return code,
         };

@@ -23,6 +23,7 @@ use super::log::{self, LineThrottle};
 use super::request::monotonic_ns;
 use super::subject::Subject;
 use crate::evaluate::{RequestContext as _, Stage};
+use crate::relay;
 use crate::slots::SlotZone;
 
 /// A life cycle, with its ticket at the leader. Dropping it returns its grants.
@@ -43,6 +44,9 @@ impl TicketedLifecycle {
             return;
         }
         with_leader(|leader| {
+            if relay::take_has_sent() {
+                leader.tickets.collect(ticket);
+            }
             leader.tickets.end(ticket, &|_, claim| {
                 let ended = endings.iter().find(|ended| ended.claim == *claim)?;
                 Some(ended.how)
@@ -193,15 +197,23 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             }));
         }
         let claims = ticketed.life.begin(batch, host, terms, now_ns);
+        let mut previous = None;
         if !ticketed.life.is_ruled() {
-            if let Some(ticket) = ticketed.ticket.take() {
-                with_leader(|leader| leader.tickets.end(ticket, &|_, _| Some(Ending::Unused)));
-            }
+            previous = ticketed.ticket.take();
         }
-        if let Some(claims) = claims {
-            if self.park(stage, &mut ticketed, claims).is_some() {
-                return false;
-            }
+        let must_wait = claims.is_some();
+        let is_parked = match claims {
+            Some(claims) => self.park(stage, &mut ticketed, claims).is_some(),
+            None => false,
+        };
+        // Until this, the leader keeps the place of a request that it has recalled. spec: que-8
+        if let Some(ticket) = previous {
+            with_leader(|leader| leader.tickets.end(ticket, &|_, _| Some(Ending::Unused)));
+        }
+        if is_parked {
+            return false;
+        }
+        if must_wait {
             self.count_wait(Waited::Local(Lapse::Overloaded));
             ticketed
                 .life

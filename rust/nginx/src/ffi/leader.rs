@@ -8,7 +8,6 @@ use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::net::UnixStream;
 
-use gabion::exact::Claim;
 use ngx::ffi::{ngx_connection_t, ngx_event_t};
 use socket2::{Domain, SockRef, Socket, Type};
 
@@ -127,8 +126,8 @@ fn wake(event: *mut ngx_event_t) {
 
 impl Leader {
     /// See [`Tickets::recall`].
-    pub(super) fn recall(&mut self, is_outdated: impl Fn(&Claim) -> bool) {
-        self.tickets.recall(is_outdated, wake);
+    pub(super) fn recall(&mut self) {
+        self.tickets.recall(wake);
     }
 
     /// Leaves a leader that has said nothing for this long, since another may have the lease now.
@@ -173,6 +172,8 @@ impl Leader {
             drop(socket);
         }
         self.tickets.output.clear();
+        // After a reload, the next leader must hear of the waiters under their new limits.
+        self.recall();
         let connection = connection();
         connection.edit(|own| own.fd = -1);
         for event in [connection.read(), connection.write()] {

@@ -24,6 +24,7 @@ mod limit_req;
 mod lint;
 mod log;
 mod lookups;
+mod order;
 mod outcome;
 mod parser;
 mod phase;

@@ -17,10 +17,9 @@ use super::context::Context;
 use super::parser::Conf;
 use super::request::Request;
 use super::subject::Subject;
-use super::{code, outcome};
-use crate::evaluate::Stage;
+use super::{code, order, outcome};
+use crate::evaluate::{Pass, Stage};
 use crate::gossip;
-use crate::stock::Family;
 
 /// Runs `body`. A panic is reported, and the request goes on.
 #[inline(always)]
@@ -80,50 +79,41 @@ extern "C" fn preaccess_handler(r: Request<'_>) -> ngx_int_t {
     }
 }
 
-extern "C" fn limit_conn_handler(r: Request<'_>) -> ngx_int_t {
+extern "C" fn second_preaccess_handler(r: Request<'_>) -> ngx_int_t {
     match r.loc() {
-        Some(loc) => apply_caps(r, &loc.early),
+        Some(loc) => apply_second(r, &loc.early, Stage::Rules),
         None => code::DECLINED,
     }
 }
 
 /// Subrequests skip the access phase, so they may arrive here before authentication.
 extern "C" fn precontent_handler(r: Request<'_>) -> ngx_int_t {
-    if !r.is_main() {
-        return code::DECLINED;
+    match r.loc() {
+        Some(loc) if r.is_main() => apply(
+            r,
+            &loc.deferred,
+            Stage::RulesAfterAccess,
+            Stage::LimitReqAfterAccess,
+        ),
+        _ => code::DECLINED,
     }
-    let Some(loc) = r.loc() else {
-        return code::DECLINED;
-    };
-    match apply(
-        r,
-        &loc.deferred,
-        Stage::RulesAfterAccess,
-        Stage::LimitReqAfterAccess,
-    ) {
-        code::DECLINED => apply_caps(r, &loc.deferred),
-        result => result,
+}
+
+extern "C" fn second_precontent_handler(r: Request<'_>) -> ngx_int_t {
+    match r.loc() {
+        Some(loc) if r.is_main() => apply_second(r, &loc.deferred, Stage::RulesAfterAccess),
+        _ => code::DECLINED,
     }
 }
 
 /// Runs the stages that are not done. nginx calls the handler again after a delay.
 #[inline(always)]
 fn apply<'r>(r: Request<'r>, limits: &'r Limits, rules: Stage, limit_req: Stage) -> ngx_int_t {
-    let mut result = code::DECLINED;
-    if limits.has_queued_caps {
-        result = apply_queued_caps(r, limits);
-        if result != code::DECLINED {
-            return result;
-        }
-    }
-    if (!limits.rules.is_empty() || limits.domain.is_some()) && r.is_main() {
-        let state = r.state();
-        if !state.is_some_and(|state| state.is_done(rules)) {
-            result = guarded(r, state.is_none(), |context| {
-                context.apply_rules(rules, limits, state)
-            });
-        }
-    }
+    let mut result = if limits.postpones_rules {
+        preview_rules(r, limits, rules)
+    } else {
+        apply_rules(r, limits, rules)
+    };
     if result == code::DECLINED && !limits.buckets.is_empty() {
         let state = r.state();
         if !state.is_some_and(|state| state.is_done(limit_req)) {
@@ -135,10 +125,55 @@ fn apply<'r>(r: Request<'r>, limits: &'r Limits, rules: Stage, limit_req: Stage)
     result
 }
 
+/// What follows the delays.
+#[inline(always)]
+fn apply_second<'r>(r: Request<'r>, limits: &'r Limits, rules: Stage) -> ngx_int_t {
+    if limits.postpones_rules {
+        apply_postponed(r, limits, rules)
+    } else {
+        apply_caps(r, limits)
+    }
+}
+
+#[inline(always)]
+fn apply_rules<'r>(r: Request<'r>, limits: &'r Limits, stage: Stage) -> ngx_int_t {
+    if (limits.rules.is_empty() && limits.domain.is_none()) || !r.is_main() {
+        return code::DECLINED;
+    }
+    let state = r.state();
+    if state.is_some_and(|state| state.is_done(stage)) {
+        return code::DECLINED;
+    }
+    guarded(r, state.is_none(), |context| {
+        context.apply_rules(stage, limits, state)
+    })
+}
+
 #[cold]
 #[inline(never)]
-fn apply_queued_caps<'r>(r: Request<'r>, limits: &'r Limits) -> ngx_int_t {
-    apply_caps(r, limits)
+fn preview_rules<'r>(r: Request<'r>, limits: &'r Limits, stage: Stage) -> ngx_int_t {
+    let pass = Pass::BeforeDelays {
+        has_queued_caps: limits.has_queued_caps,
+    };
+    select_rules(r, limits, stage, pass)
+}
+
+#[cold]
+#[inline(never)]
+fn apply_postponed<'r>(r: Request<'r>, limits: &'r Limits, stage: Stage) -> ngx_int_t {
+    let apply_rules = || select_rules(r, limits, stage, Pass::Whole);
+    order::queue_and_take(r, limits, apply_rules, || apply_caps(r, limits))
+}
+
+/// As [`apply_rules`], without its short path.
+fn select_rules<'r>(r: Request<'r>, limits: &'r Limits, stage: Stage, pass: Pass) -> ngx_int_t {
+    let state = r.state();
+    if !r.is_main() || state.is_some_and(|state| state.is_done(stage)) {
+        return code::DECLINED;
+    }
+    guarded(r, state.is_none(), |context| {
+        context.select_and_decide(stage, pass, limits, state)
+    })
 }
 
 #[inline(always)]
@@ -165,7 +200,9 @@ fn address(handler: &ngx_http_handler_pt) -> Option<usize> {
 
 /// Registers the phase handlers.
 pub(super) fn install(cf: &mut Conf<'_>) -> Option<()> {
-    let plan = cf.draft().plan.as_ref()?;
+    let draft = &*cf.draft();
+    let plan = draft.plan.as_ref()?;
+    let has_second = order::needs_second_handler(draft, &plan.catalog.table);
     let reserves = plan.catalog.reserves();
     let charges_late = reserves || plan.charges_status;
     if cf.draft().settings.serves_admin {
@@ -178,7 +215,10 @@ pub(super) fn install(cf: &mut Conf<'_>) -> Option<()> {
         cf.phase(PRECONTENT, &[content_marker])?;
     }
     if cf.draft().defers_limits {
-        // Added last, so it runs before `try_files` and `mirror`.
+        // Added last, so they run before `try_files` and `mirror`.
+        if has_second {
+            cf.phase(PRECONTENT, &[second_precontent_handler])?;
+        }
         cf.phase(PRECONTENT, &[precontent_handler])?;
     }
     // The handler runs right after realip's and before `limit_req`, so that a dry run sees the
@@ -192,9 +232,10 @@ pub(super) fn install(cf: &mut Conf<'_>) -> Option<()> {
     if let Some(realip) = realip {
         preaccess[realip..].rotate_right(1);
     }
-    if cf.draft().stock[Family::Conn as usize].is_mentioned() {
-        // Last, like nginx's own, so that a request which `limit_req` delays holds no slot.
-        cf.phase(PREACCESS, &[limit_conn_handler])?.rotate_right(1);
+    if has_second {
+        // Last, like nginx's `limit_conn`, so that a request which `limit_req` delays holds no slot.
+        cf.phase(PREACCESS, &[second_preaccess_handler])?
+            .rotate_right(1);
     }
     Some(())
 }

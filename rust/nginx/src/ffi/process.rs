@@ -50,8 +50,8 @@ pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
                 zone.retire();
             }
         }
+        upkeep::publish_limits(old, ready);
         if let Some(ready) = ready {
-            upkeep::publish_limits(ready);
             for (position, zone) in ready.mapped_zones().enumerate() {
                 zone.set_first(position == 0);
             }
@@ -155,6 +155,7 @@ fn enlarge_pipe(pipe: BorrowedFd<'_>) {
 }
 
 fn start(ready: &Ready) {
+    upkeep::prepare_collection(ready);
     let plans = ready.catalog.zones.iter().zip(&ready.zones);
     let parts: Vec<_> = plans
         .filter_map(|(plan, zone)| {

@@ -4,6 +4,7 @@ use gabion::rule::internal::dependencies;
 use gabion::rule::internal::queue::Queue;
 
 use super::conf::{Draft, Limits, LocConf, Plan};
+use super::order;
 use super::parser::Conf;
 use super::uninherited::Uninherited;
 use crate::catalog::{Bound, Catalog};
@@ -91,6 +92,7 @@ pub(super) fn finish(
     for limits in [&mut early, &mut deferred] {
         describe_rules(limits, draft, plan);
         describe_zones(limits, loc, draft, &plan.catalog);
+        order::arrange(limits, loc, draft, &plan.catalog.table);
         prepare(limits, loc, &plan.catalog, shortcuts);
     }
     if loc.level.is_on() {
@@ -111,7 +113,7 @@ fn describe_rules(limits: &mut Limits, draft: &Draft, plan: &Plan) {
     let catalog = &plan.catalog;
     let table = &catalog.table;
     let costs = &draft.settings.costs;
-    let has_flights = table.any_exact() || table.any_holds() || plan.charges_status;
+    let has_flights = table.may_park() || plan.charges_status;
     // This keeps a reload fast where many locations share a large domain.
     if has_flights || !costs.is_empty() {
         let domain = limits.domain.iter();
@@ -119,8 +121,9 @@ fn describe_rules(limits: &mut Limits, draft: &Draft, plan: &Plan) {
         for &at in limits.rules.iter().chain(of_domain) {
             let rule = &catalog.rules[usize::from(at)].rule;
             limits.has_costs |= costs.contains_key(&rule.name);
-            limits.has_flight |=
-                has_flights && (is_exact(catalog, at) || rule.charge.is_some() || table.holds(at));
+            let has_queue = Queue::of(table.extensions(at)).is_some();
+            let outlasts_decision = rule.charge.is_some() || table.holds(at);
+            limits.has_flight |= is_exact(catalog, at) || has_queue || outlasts_decision;
         }
     }
     limits.is_plain =
@@ -247,6 +250,10 @@ fn select(loc: &LocConf, draft: &Draft, plan: &Plan) -> Result<Phases, ConfError
     for limit in caps {
         let rule = finder.rule_of_zone(Family::Conn, limit)?;
         phase.caps.extend(Cap::new(limit, catalog, rule));
+        let tenants = draft.tenants.of(loc.is_stream);
+        if let Some(text) = limit.fair_by.as_ref().and_then(|by| tenants.get(by)) {
+            phase.tenants.push((rule, text.clone()));
+        }
     }
     loc.uninherited.remove_from(&mut phases.early);
     loc.uninherited.remove_from(&mut phases.deferred);

@@ -28,9 +28,9 @@ use super::pool::{ngx_str, Pool};
 use super::subject::Subject;
 use super::tables::{self, commands, count, names, Groups, CODES};
 use super::text::{Form, Text};
-use super::{code, cycle, outcome, stream_watch, vars};
+use super::{code, cycle, order, outcome, stream_watch, vars};
 use crate::answer::Status;
-use crate::evaluate::Stage;
+use crate::evaluate::{Pass, Stage};
 use crate::settings;
 use crate::stock::Family;
 
@@ -269,7 +269,8 @@ impl<'s> Subject<'s> for Session<'s> {
     }
 
     fn watch(self) {
-        stream_watch::watch(self.connection());
+        let has_half_close = self.ready().is_some_and(|ready| ready.has_half_close);
+        stream_watch::watch(self.connection(), has_half_close);
     }
 
     fn wake(self, handler: Self::Suspended) {
@@ -296,31 +297,55 @@ extern "C" fn preaccess_handler(s: Session<'_>) -> ngx_int_t {
     let Some(limits) = s.loc().map(|loc| &loc.early) else {
         return code::DECLINED;
     };
-    let mut result = code::DECLINED;
-    if limits.has_queued_caps && resumed_stage(s) != Some(Stage::Rules) {
-        result = apply_caps(s, limits);
+    if limits.postpones_rules {
+        return apply_postponed(s, limits);
+    }
+    match apply_rules(s, limits, Pass::Whole) {
+        code::DECLINED => apply_caps(s, limits),
+        result => result,
+    }
+}
+
+#[cold]
+fn apply_postponed<'s>(s: Session<'s>, limits: &'s Limits) -> ngx_int_t {
+    let resumed = resumed_stage(s);
+    if resumed.is_none() {
+        let has_queued_caps = limits.has_queued_caps;
+        let result = apply_rules(s, limits, Pass::BeforeDelays { has_queued_caps });
+        if result != code::DECLINED {
+            return result;
+        }
+    }
+    let has_caps_decided = limits.has_queued_caps && resumed == Some(Stage::Rules);
+    let apply_rules = || apply_rules(s, limits, Pass::Whole);
+    if has_caps_decided {
+        return apply_rules();
+    }
+    order::queue_and_take(s, limits, apply_rules, || apply_caps(s, limits))
+}
+
+fn apply_rules<'s>(s: Session<'s>, limits: &'s Limits, pass: Pass) -> ngx_int_t {
+    if limits.rules.is_empty() {
+        return code::DECLINED;
     }
     let state = s.pool().state();
-    if result == code::DECLINED && !limits.rules.is_empty() {
-        result = guarded(s, state.is_none(), |context| {
-            let answer = match context.decide(Stage::Rules, limits, state) {
-                Ok((decided, _)) => decided.answer,
-                Err(code) => return code,
-            };
-            context.log_decision(&answer);
-            match answer.status {
-                Status::Rejected => REJECTED,
-                _ => code::DECLINED,
-            }
-        });
-    }
-    if result == code::DECLINED && !limits.caps.is_empty() && !limits.has_queued_caps {
-        result = apply_caps(s, limits);
-    }
-    result
+    guarded(s, state.is_none(), |context| {
+        let answer = match context.decide(Stage::Rules, pass, limits, state) {
+            Ok((decided, _)) => decided.answer,
+            Err(code) => return code,
+        };
+        context.log_decision(&answer);
+        match answer.status {
+            Status::Rejected => REJECTED,
+            _ => code::DECLINED,
+        }
+    })
 }
 
 fn apply_caps<'s>(s: Session<'s>, limits: &'s Limits) -> ngx_int_t {
+    if limits.caps.is_empty() {
+        return code::DECLINED;
+    }
     guarded(s, s.pool().state().is_none(), |context| {
         match context.limit_conn(limits) {
             Ok(None) => code::DECLINED,

@@ -1,17 +1,30 @@
 //! Notices when the client of a stream session leaves while the session waits in a queue.
+//!
+//! A client that closes looks like one that has only finished sending. So it has left only if it
+//! has sent nothing, and could get no answer either.
+
+use std::io::ErrorKind;
+use std::mem::MaybeUninit;
+use std::os::fd::BorrowedFd;
 
 use ngx::ffi::{ngx_connection_t, ngx_event_t, NGX_STREAM_OK};
+use socket2::SockRef;
 
 use super::event::{Direction, Event};
 use super::handle::{raw, Handle, Hook};
 use super::stream::finalize;
 
 /// Ends the connection's session if its client leaves. A UDP client cannot.
-pub(super) fn watch(connection: Handle<'_, ngx_connection_t>) {
+pub(super) fn watch(connection: Handle<'_, ngx_connection_t>, has_half_close: bool) {
     if connection.get().type_ != libc::SOCK_STREAM {
         return;
     }
     let read = connection.read();
+    let on_read = if has_half_close {
+        on_read::<true>
+    } else {
+        on_read::<false>
+    };
     let was_ready = read.get().ready();
     // nginx does not start to watch an event that is ready.
     read.edit(|event| {
@@ -23,7 +36,7 @@ pub(super) fn watch(connection: Handle<'_, ngx_connection_t>) {
     read.post();
 }
 
-extern "C" fn on_read(read: Event<'_>) {
+extern "C" fn on_read<const HAS_HALF_CLOSE: bool>(read: Event<'_>) {
     // SAFETY: the data of a connection's event is the connection.
     let Some(connection) = (unsafe { Handle::<ngx_connection_t>::new(read.get().data.cast()) })
     else {
@@ -31,18 +44,21 @@ extern "C" fn on_read(read: Event<'_>) {
     };
     // With `use poll`, unread data would otherwise trigger the event again and again.
     let is_watched = read.watch(Direction::Read).is_some();
-    if connection.get().close() != 0 || !is_watched || has_closed(connection.get().fd) {
+    let has_left = has_left(connection.get().fd, HAS_HALF_CLOSE);
+    if connection.get().close() != 0 || !is_watched || has_left {
         finalize(connection, NGX_STREAM_OK as _);
     }
 }
 
 /// Reads nothing, since what the client has sent is for the upstream.
-fn has_closed(fd: libc::c_int) -> bool {
-    let mut socket = libc::pollfd {
-        fd,
-        events: libc::POLLRDHUP,
-        revents: 0,
-    };
-    // SAFETY: the call writes only to this one entry.
-    unsafe { libc::poll(&mut socket, 1, 0) == 1 }
+fn has_left(fd: libc::c_int, has_half_close: bool) -> bool {
+    // SAFETY: the connection owns the descriptor, and is open during the call.
+    let socket = unsafe { BorrowedFd::borrow_raw(fd) };
+    let socket = SockRef::from(&socket);
+    let flags = libc::MSG_PEEK | libc::MSG_DONTWAIT;
+    match socket.recv_with_flags(&mut [MaybeUninit::uninit()], flags) {
+        Ok(0) => !has_half_close,
+        Ok(_) => false,
+        Err(error) => !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted),
+    }
 }

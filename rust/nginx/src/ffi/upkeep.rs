@@ -1,28 +1,32 @@
 //! What each worker does regularly for the others: it frees the slots of those that have crashed,
-//! and counts the late charges of those whose zones a reload has replaced. Once replaced itself, it
-//! follows the new limits. spec: slt-10, slt-14, que-8
+//! and counts the late charges of those whose zones a reload has replaced. It also has its own waiters
+//! follow reloads and lookups. spec: slt-10, slt-14, que-8
 
-use std::collections::BTreeSet;
+use std::cell::Cell;
+use std::sync::Arc;
 
-use gabion::rule::RuleIdx;
+use gabion::rule::internal::lists;
 use gabion::table::denied::DeniedKeys;
 use ngx::ffi::ngx_event_t;
 use rustix::io::Errno;
 use rustix::process::{test_kill_process, Pid};
 
 use super::conf::Ready;
-use super::cycle::{Cycle, Process};
+use super::cycle::Cycle;
 use super::event::Event;
 use super::handle::Owned;
-use super::leader::with_leader;
+use super::leader::{with_leader, Leader};
 use super::request::worker;
 use super::{caught, log};
+use crate::exact::Collect;
 use crate::limits::SLOT_REAP_MS;
 use crate::newer_limits;
-use crate::relay::{self, Collector};
+use crate::relay::Sink;
 
 thread_local! {
     static TIMER: Event<'static> = Owned::<ngx_event_t>::leak();
+    /// What [`recall_waiters`] has last seen.
+    static FOLLOWED: Cell<[u64; 2]> = const { Cell::new([0; 2]) };
 }
 
 /// Releases what is recorded under this process id, at the start or the end of a worker.
@@ -44,51 +48,53 @@ pub(super) fn start(cycle: Cycle<'_>, ready: &Ready) {
 
 /// Counts what older workers have relayed, unless a newer worker will.
 pub(super) fn collect(ready: &Ready) {
-    if ready.mapped_zones().any(|zone| zone.is_outdated()) {
-        return;
+    if let Some(Collect(collect)) = ready.settings.exact.collect.get() {
+        collect();
     }
+}
+
+/// Lets both threads of this worker [`collect`].
+pub(super) fn prepare_collection(ready: &Ready) {
     let Some(hasher) = ready.hasher.get() else {
         return;
     };
-    let collector = Collector {
-        catalog: &ready.catalog,
-        hasher,
-        zones: &ready.zones,
+    let sink = Sink {
+        catalog: Arc::clone(&ready.catalog),
+        hasher: hasher.clone(),
+        zones: ready.zones.iter().map(|zone| zone.get().cloned()).collect(),
         worker: worker(),
-        slots: ready.slots.get().map(|zone| zone as _),
+        slots: ready.settings.exact.slots.get().cloned(),
     };
-    relay::receive(|part| collector.charge(part));
+    let collect = Collect(Arc::new(move || sink.collect()));
+    ready.settings.exact.collect.get_or_init(|| collect);
 }
 
-/// Each rule, with the memory in which its newest limit is.
-fn rules_with_totals(ready: &Ready) -> impl Iterator<Item = (RuleIdx, &DeniedKeys)> {
-    let rules = (0..).zip(&ready.catalog.rules);
-    rules.filter_map(|(index, rule)| {
-        let zone = ready.zones.get(rule.zone)?.get()?;
-        Some((index, &**zone.table.denied_keys()?))
-    })
+/// The memory in which configurations leave their limits for earlier ones.
+fn totals(ready: &Ready) -> Option<&DeniedKeys> {
+    Some(ready.first_zone()?.table.denied_keys()?)
 }
 
-/// Tells the older workers the limits of a configuration that becomes active.
-pub(super) fn publish_limits(ready: &Ready) {
-    for (index, keys) in rules_with_totals(ready) {
-        newer_limits::publish(&ready.catalog, index, keys);
+/// Tells the workers of `old` the limits of the configuration that becomes active.
+pub(super) fn publish_limits(old: Option<&Ready>, new: Option<&Ready>) {
+    if let Some(old) = old.filter(|old| old.catalog.table.any_queues()) {
+        if let Some(keys) = totals(old) {
+            let new = new.map(|new| (&*new.catalog.table, &new.enforced));
+            newer_limits::publish(&old.catalog.table, new, keys);
+        }
+    }
+    if let Some(new) = new {
+        new.generation
+            .set(totals(new).map_or(0, newer_limits::generation));
     }
 }
 
-/// Has this worker's waiters ask again, if a reload has changed their limits.
+/// Has this worker's waiters selected again after a reload, or a change of its own copy of a list.
 fn recall_waiters(ready: &Ready) {
-    let changed = rules_with_totals(ready).filter_map(|(index, keys)| {
-        newer_limits::newer(&ready.catalog, index, keys)?;
-        newer_limits::own(&ready.catalog, index)
-    });
-    let changed = BTreeSet::from_iter(changed);
-    with_leader(|leader| {
-        leader.recall(|claim| {
-            let (name, _) = claim.counter;
-            changed.contains(&(name, claim.limit.into()))
-        });
-    });
+    let generation = totals(ready).map_or(0, newer_limits::generation);
+    let lists = lists::revision(ready.catalog.table.attributes().attributes());
+    if FOLLOWED.replace([generation, lists]) != [generation, lists] {
+        with_leader(Leader::recall);
+    }
 }
 
 fn has_ended(pid: u32) -> bool {
@@ -106,13 +112,13 @@ extern "C" fn on_timer(_: Event<'_>) {
     start(cycle, ready);
     caught((), || {
         collect(ready);
+        if ready.catalog.table.any_queues() {
+            recall_waiters(ready);
+        }
         let Some(zone) = ready.slots.get() else {
             return;
         };
         zone.shrink();
-        if Process::now().is_leaving {
-            recall_waiters(ready);
-        }
         let (slots, weight) = zone.reap(has_ended);
         if slots > 0 {
             let text = format!(

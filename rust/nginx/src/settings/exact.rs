@@ -11,6 +11,7 @@ use gabion::table::in_flight::SlotTable;
 use super::values::duration;
 use super::Settings;
 use crate::error::ConfError;
+use crate::exact::Collect;
 
 pub(super) const DIRECTIVE: &str = "gabion_exact_timeout";
 
@@ -25,6 +26,8 @@ pub(crate) struct Exact {
     pub(crate) shares_slots: bool,
     /// Set when nginx has mapped it, if any rule needs it.
     pub(crate) slots: OnceLock<Arc<SlotTable>>,
+    /// Set when a worker starts.
+    pub(crate) collect: OnceLock<Collect>,
 }
 
 impl Exact {

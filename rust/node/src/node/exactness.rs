@@ -1,6 +1,7 @@
 //! Reports which rules are exact. Joins, departures and reloads delay requests but keep their
 //! verdicts, so only what lasts, or what was not announced, counts against a rule. spec: exa-14
 
+use gabion_wire::internal::RELEASE_WITH_TENANTS;
 use gabion_wire::origin_weight;
 
 use crate::api::Now;
@@ -58,6 +59,7 @@ impl Node {
             dropped_gauges: ownership.dropped_gauges(),
             peer_timeouts,
             waiters: ownership.waiters(),
+            has_unfair_peer: self.has_legacy_peer() || self.staying_links().any(is_unfair),
         }
     }
 
@@ -90,6 +92,12 @@ impl Node {
             }
         }
     }
+}
+
+/// Whether a link's peer is of a release that does not serve tenants in turn.
+fn is_unfair(link: &Link) -> bool {
+    let status = link.status().peer();
+    link.is_up() && status.is_some_and(|status| status.release() < RELEASE_WITH_TENANTS)
 }
 
 fn has_settled(link: &Link, now: Now) -> bool {

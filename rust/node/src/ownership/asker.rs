@@ -5,6 +5,7 @@
 //! requests cannot wait for each other in a cycle. spec: exa-7 to exa-10, exa-13
 
 mod deadlines;
+mod replies;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,8 +13,10 @@ use gabion_admit::exact::{Claim, Counter, Ending, Hold, Lapse, Ruling};
 use gabion_admit::{Reading, Verdict};
 use gabion_wire::Message;
 
+use super::ask_id::Tag;
 use super::{gauges, send, Outgoing, Step, Times};
 use crate::limits::{MS, SECOND};
+pub(super) use replies::Reply;
 
 /// The most requests that one member parks, and the most grants that it holds.
 pub const PARKED_MAX: usize = 1 << 16;
@@ -28,14 +31,6 @@ const NEXT_CLAIM_NS: u64 = 2 * MS;
 
 /// A request's ticket, and the index of one of its claims.
 type ClaimId = (u64, usize);
-
-/// What an owner has said about an ask.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Reply {
-    /// Grants and slots exhaust the limit.
-    Full,
-    Ruled(Ruling),
-}
 
 /// A parked request.
 #[derive(Clone, Debug, Hash)]
@@ -225,7 +220,7 @@ impl Asker {
         };
         for (index, claim) in claims.iter().enumerate().take(at_once) {
             if turns.get(index).is_none_or(Option::is_none) {
-                self.send_ask((ticket, index), *claim, false, step);
+                self.send_ask((ticket, index), *claim, None, step);
             }
         }
         let request = Request {
@@ -285,7 +280,7 @@ impl Asker {
         if request.asked <= index {
             request.asked = index + 1;
             let claim = request.claims[index];
-            self.send_ask((ticket, index), claim, false, step);
+            self.send_ask((ticket, index), claim, None, step);
         }
     }
 
@@ -332,19 +327,34 @@ impl Asker {
         self.give_back(ticket, current + 1, step);
     }
 
-    /// Each attempt has its own id, so that an earlier owner's answer is not taken for this one's.
-    /// A claim that `is_granted` already is only registered.
+    /// Asks for a claim. One that waits in a queue has a tag.
     pub(super) fn send_ask(
         &mut self,
         at: ClaimId,
         claim: Claim,
-        is_granted: bool,
+        tag: Option<Tag>,
         step: &mut Step<'_>,
     ) {
+        let id = self.new_id(tag);
+        self.open(at, id, claim, false, step);
+    }
+
+    /// Tells the owner of a claim that is granted already.
+    pub(super) fn register(&mut self, at: ClaimId, claim: Claim, step: &mut Step<'_>) {
+        let id = self.new_id(None);
+        self.open(at, id, claim, true, step);
+    }
+
+    /// Each attempt has its own id, so that an earlier owner's answer is not taken for this one's.
+    fn new_id(&mut self, tag: Option<Tag>) -> u64 {
         self.last_id += 1;
+        tag.map_or(self.last_id, |tag| tag.id(self.last_id))
+    }
+
+    fn open(&mut self, at: ClaimId, id: u64, claim: Claim, is_granted: bool, step: &mut Step<'_>) {
         let to = step.judge(&claim);
         let ask = Ask {
-            id: self.last_id,
+            id,
             claim,
             is_granted,
             is_full: false,
@@ -425,7 +435,7 @@ impl Asker {
             if self.is_overloaded() {
                 return self.reported.push(at);
             }
-            self.send_ask(at, claim, true, step);
+            self.register(at, claim, step);
         }
         if let Some(ask) = self.asks.get_mut(&at) {
             ask.is_watched = true;
@@ -474,64 +484,6 @@ impl Asker {
         Some(ask)
     }
 
-    /// Returns the reply to an ask, with its ticket.
-    pub(super) fn handle(
-        &mut self,
-        from: u64,
-        message: Message,
-        step: &mut Step<'_>,
-    ) -> Option<(u64, Reply)> {
-        let (Message::Answer { id, .. } | Message::Full(id) | Message::Ended(id)) = message else {
-            return None;
-        };
-        let Some(&at) = self.by_id.get(&id) else {
-            if let (Message::Ended(_), Some(&counter)) = (message, self.withdrawn.get(&id)) {
-                // The grant had ended anyway, so the report must end another.
-                report(counter, Ending::Unused, step);
-            }
-            return None;
-        };
-        let (ticket, _) = at;
-        let waiting = self.asks.get_mut(&at);
-        let waiting = waiting.filter(|ask| !ask.is_granted && ask.owner == Some(from));
-        match (message, waiting) {
-            (Message::Ended(_), _) => match self.asks.get_mut(&at) {
-                Some(ask) if !ask.is_running => ask.reports = ask.reports.saturating_add(1),
-                _ => {
-                    self.withdraw(at, Ending::Unused, step);
-                }
-            },
-            (Message::Full(_), Some(ask)) => {
-                ask.is_full = true;
-                self.on_full(at, step);
-                return Some((ticket, Reply::Full));
-            }
-            (
-                Message::Answer {
-                    used,
-                    reset_ns,
-                    wait_ns,
-                    ..
-                },
-                Some(ask),
-            ) => {
-                let reading = reading(&ask.claim, used, reset_ns);
-                ask.is_granted = wait_ns == 0;
-                let ruling = match wait_ns {
-                    0 => Ruling::Granted(reading),
-                    _ => Ruling::Denied(Verdict::denied(reading, wait_ns)),
-                };
-                if wait_ns > 0 {
-                    self.take(at);
-                }
-                self.on_ruling(at, ruling, step);
-                return Some((ticket, Reply::Ruled(ruling)));
-            }
-            _ => {}
-        }
-        None
-    }
-
     /// Notes that these members no longer know of any ask.
     pub(super) fn forget(&mut self, is_gone: impl Fn(u64) -> bool) {
         for ((ticket, _), ask) in &mut self.asks {
@@ -551,7 +503,7 @@ impl Asker {
         for (at, ask) in &mut self.asks {
             match step.judge(&ask.claim) {
                 owner if owner == ask.owner => {}
-                _ if !ask.is_granted => moved.push((*at, ask.claim)),
+                _ if !ask.is_granted => moved.push((*at, ask.claim, Tag::of(ask.id))),
                 Some(heir) if !ask.heirs.contains(&heir) => {
                     ask.heirs.push(heir);
                     send(step.out, heir, ask.message());
@@ -559,9 +511,9 @@ impl Asker {
                 _ => {}
             }
         }
-        for (at, claim) in moved {
+        for (at, claim, tag) in moved {
             self.withdraw(at, Ending::Unused, step);
-            self.send_ask(at, claim, false, step);
+            self.send_ask(at, claim, tag, step);
         }
     }
 
@@ -575,7 +527,7 @@ impl Asker {
     }
 
     /// Whether every ask is that of a request in a queue, and has been told to wait.
-    pub(super) fn awaits_only_slots(&self) -> bool {
+    pub(super) fn awaits_only_turns(&self) -> bool {
         self.parked.is_empty() && self.asks.values().all(|ask| ask.is_full && !ask.is_granted)
     }
 

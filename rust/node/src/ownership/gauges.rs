@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use gabion_wire::Message;
 
-use super::queues::Mark;
+use super::queues::marks::Mark;
 use super::{send, Books, Event, Outgoing, Roster};
 use crate::limits::MS;
 

@@ -1,107 +1,53 @@
-//! The requests that wait for a slot at this member. See `docs/spec/queues.md`.
+//! The requests that wait for a slot or for quota at this member. See `docs/spec/queues.md`.
 //!
-//! Each key has a [`Line`] in order of arrival. Once the key is full, only the front of the line
-//! asks the owner, which answers in order of arrival too, so the members take turns. A request
-//! first gets a *turn* in each of its queues, and then the asker collects its other claims.
+//! Each key has a [`Line`], whose waiters ask the key's owner. The owner serves tenants and members
+//! in turn. A request first gets a *turn* in each of its queues, and then the asker collects its
+//! other claims.
 
 mod line;
+pub(super) mod marks;
+mod recall;
+mod replies;
+mod timers;
+mod waiter;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion_admit::exact::{Claim, Counter, Ending, Hold, Lapse, Ruling};
-use gabion_admit::internal::queue::{mark_id, Exit, Place, Queueing};
+use gabion_admit::exact::{Claim, Counter, Ending, Lapse, Ruling};
+use gabion_admit::internal::queue::{Exit, Queueing};
 
-use super::asker::{Asker, Reply, PARKED_MAX};
+use super::ask_id::Tag;
+use super::asker::{Asker, PARKED_MAX};
 use super::Step;
-use line::{Line, Position};
+use crate::limits::SECOND;
+use line::{Line, Move};
+use marks::Marks;
+use recall::Recall;
+use waiter::{LineId, Need, Turn, Waiter, NEVER};
 
 /// The most requests in all lines. Beyond it, none waits for a key that is full.
 const WAITERS_MAX: usize = PARKED_MAX / 2;
 /// The most in the lines of one key, including those that have yet to learn whether they wait.
 const OF_KEY_MAX: usize = WAITERS_MAX / 2;
-
-/// A counter and a limit. Tiers that share a counter have a line each, so none blocks another.
-type LineId = (Counter, u32);
-
-/// A change of whether a key has waiters here.
-#[derive(Clone, Copy, Debug, Hash)]
-pub(super) struct Mark {
-    pub(super) id: u64,
-    pub(super) is_set: bool,
-    /// Whether peers are told.
-    pub(super) is_shared: bool,
-}
-
-/// One claim of a waiter.
-#[derive(Clone, Copy, Debug, Hash)]
-struct Need {
-    claim: Claim,
-    place: Option<Place>,
-    turn: Option<Turn>,
-    has_waited: bool,
-}
-
-/// Why a claim waits no longer.
-#[derive(Clone, Copy, Debug, Hash)]
-enum Turn {
-    Granted,
-    Lapsed(Lapse),
-}
-impl Need {
-    /// The ruling that its turn amounts to; `None` if it has had none.
-    fn ruling(&self) -> Option<Ruling> {
-        Some(match self.turn? {
-            Turn::Granted if self.has_waited => Exit::Served.ruling(&self.claim),
-            Turn::Granted => Exit::AtOnce.ruling(&self.claim),
-            Turn::Lapsed(lapse) => Ruling::Local(lapse),
-        })
-    }
-}
-
-#[derive(Clone, Debug, Hash)]
-struct Waiter {
-    needs: Box<[Need]>,
-    /// The need whose line it is in.
-    at: usize,
-    arrived_ns: u64,
-    /// When its caller needs a ruling.
-    until_ns: u64,
-    /// When it lapses, unless the owner answers or says that the key is full.
-    lapse_ns: u64,
-    /// When it gives up its other turns, and must be within the queue's size.
-    grace_ns: u64,
-    /// Its entry in [`Queues::timers`].
-    due_ns: u64,
-}
-
-const NEVER: u64 = u64::MAX;
-
-impl Waiter {
-    fn need(&self) -> &Need {
-        &self.needs[self.at]
-    }
-
-    fn line(&self) -> LineId {
-        (self.need().claim.counter, self.need().claim.limit)
-    }
-
-    fn timeout_at_ns(&self) -> u64 {
-        let timeout_ns = self.need().place.map_or(0, |place| place.queue.timeout_ns);
-        self.arrived_ns + timeout_ns
-    }
-}
+/// One ask for this many slots keeps them in use, if requests last that many round trips.
+const SLOTS_PER_ASK: u32 = 8;
+const ASKS_MAX: u32 = 64;
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Queues {
     /// By ticket.
     waiters: BTreeMap<u64, Waiter>,
     lines: BTreeMap<LineId, Line>,
+    /// The lines whose front may have changed.
+    unbalanced: BTreeSet<LineId>,
     /// When to look at each ticket again.
     timers: BTreeSet<(u64, u64)>,
+    /// When each paused line asks again.
+    pauses: BTreeSet<(u64, LineId)>,
     /// When every wait ends, because the member stops.
     closing_ns: Option<u64>,
-    /// What the gauges have yet to learn.
-    pub(super) marks: Vec<Mark>,
+    recall: Option<Recall>,
+    pub(super) marks: Marks,
 }
 
 /// The queues during one step.
@@ -112,56 +58,9 @@ pub(super) struct Queuer<'q, 's> {
 }
 
 impl Queues {
-    fn of_counter(&self, counter: Counter) -> impl Iterator<Item = &Line> {
+    fn len_of_key(&self, counter: Counter) -> usize {
         let lines = self.lines.range((counter, 0)..=(counter, u32::MAX));
-        lines.map(|(_, line)| line)
-    }
-
-    /// Records a key's first contended line, or the end of its last.
-    fn mark(&mut self, need: &Need, is_set: bool) {
-        let claim = need.claim;
-        let lines = self.of_counter(claim.counter);
-        let contended = lines.filter(|line| line.is_contended).count();
-        let is_exact = need.place.is_some_and(|place| place.is_exact);
-        if contended == usize::from(is_set) && !is_exact {
-            self.marks.push(Mark {
-                id: mark_id(claim.counter.1),
-                is_set,
-                is_shared: claim.hold != Hold::Confirm,
-            });
-        }
-    }
-
-    /// Sets a waiter's timer after any change to it or to its line's state.
-    fn rearm(&mut self, ticket: u64) {
-        let Some(waiter) = self.waiters.get_mut(&ticket) else {
-            return;
-        };
-        let line = self.lines.get(&waiter.line());
-        // Until the key is known to be full, it waits for the owner and not for a slot.
-        let timeout_ns = if line.is_some_and(|line| line.is_contended) {
-            waiter.timeout_at_ns().min(self.closing_ns.unwrap_or(NEVER))
-        } else {
-            NEVER
-        };
-        let deadline_ns = timeout_ns.min(waiter.until_ns);
-        self.timers.remove(&(waiter.due_ns, ticket));
-        waiter.due_ns = deadline_ns.min(waiter.lapse_ns).min(waiter.grace_ns);
-        self.timers.insert((waiter.due_ns, ticket));
-    }
-
-    /// See [`Line::next_change`].
-    fn next_change(&mut self, id: LineId) -> Option<(u64, bool)> {
-        let (_, limit) = id;
-        self.lines.get_mut(&id)?.next_change(limit)
-    }
-
-    /// Ends every wait by this time. spec: que-9
-    pub(super) fn close(&mut self, mono_ns: u64) {
-        self.closing_ns = Some(mono_ns);
-        for ticket in Vec::from_iter(self.waiters.keys().copied()) {
-            self.rearm(ticket);
-        }
+        lines.map(|(_, line)| line.len()).sum()
     }
 
     /// The number of waiters, by the name of their rule.
@@ -178,8 +77,31 @@ impl Queues {
         self.waiters.contains_key(&ticket)
     }
 
-    pub(super) fn deadline_ns(&self) -> Option<u64> {
-        self.timers.first().map(|(due_ns, _)| *due_ns)
+    /// Whether [`Queuer::balance`] has nothing to do.
+    pub(super) fn is_balanced(&self) -> bool {
+        self.unbalanced.is_empty() || self.recall.is_some()
+    }
+
+    /// Has all lanes of a line balanced, since the length of its front has changed.
+    fn unbalance(&mut self, id: LineId) {
+        if let Some(line) = self.lines.get_mut(&id) {
+            line.unbalance();
+            self.unbalanced.insert(id);
+        }
+    }
+
+    /// How many waiters of each lane ask. An owner that shares quota must see them all, since a new
+    /// window serves many at once. Slots come free one by one. spec: que-2
+    fn front(&self, id: LineId, now_ns: u64) -> Option<usize> {
+        let line = self.lines.get(&id)?;
+        let (_, limit) = id;
+        Some(if now_ns < line.paused_until_ns {
+            0
+        } else if line.is_contended && line.asks_with_front {
+            (limit / SLOTS_PER_ASK).clamp(1, ASKS_MAX) as usize
+        } else {
+            usize::MAX
+        })
     }
 }
 
@@ -196,285 +118,228 @@ impl Queuer<'_, '_> {
             let rulings = vec![Ruling::Local(Lapse::Overloaded); claims.len()];
             return self.asker.rule(ticket, rulings);
         }
-        let needs = claims
-            .iter()
-            .zip(&queueing.places)
-            .map(|(claim, place)| Need {
-                claim: *claim,
-                place: *place,
-                turn: None,
-                has_waited: false,
-            });
-        let waiter = Waiter {
-            needs: needs.collect(),
-            at: 0,
-            arrived_ns: queueing.arrived_ns,
-            until_ns: self.step.times.mono_ns.saturating_add(patience_ns),
-            lapse_ns: NEVER,
-            grace_ns: NEVER,
-            due_ns: NEVER,
-        };
-        self.proceed(ticket, waiter);
+        let until_ns = self.step.times.mono_ns.saturating_add(patience_ns);
+        self.proceed(Waiter::new(ticket, claims, queueing, until_ns));
     }
 
-    /// Puts a request into the first line in which it has no turn, or else hands it to the asker.
-    fn proceed(&mut self, ticket: u64, mut waiter: Waiter) {
-        if let Some(at) = waiter
-            .needs
-            .iter()
-            .position(|need| need.place.is_some() && need.turn.is_none())
-        {
+    /// Puts a request into the next line in which it has no turn, or else hands it to the asker.
+    fn proceed(&mut self, mut waiter: Waiter) {
+        if let Some(at) = waiter.next_need() {
             waiter.at = at;
-            return self.enter(ticket, waiter);
+            return self.enter(waiter);
+        }
+        for need in &mut waiter.needs {
+            self.queues.marks.release_turn(need);
         }
         let turns = waiter.needs.iter().map(Need::ruling).collect();
         let claims = waiter.needs.iter().map(|need| need.claim).collect();
         let patience_ns = waiter.until_ns.saturating_sub(self.step.times.mono_ns);
         self.asker
-            .ask(ticket, claims, turns, patience_ns, self.step);
+            .ask(waiter.ticket, claims, turns, patience_ns, self.step);
     }
 
-    fn enter(&mut self, ticket: u64, mut waiter: Waiter) {
-        let id = waiter.line();
+    fn enter(&mut self, mut waiter: Waiter) {
         let is_crowded = self.queues.waiters.len() >= WAITERS_MAX;
-        let (counter, limit) = id;
-        let of_key: usize = self.queues.of_counter(counter).map(Line::len).sum();
-        let size = waiter.need().place.map_or(0, |place| place.queue.size) as usize;
-        let line = self.queues.lines.get(&id);
-        let is_contended = line.is_some_and(|line| line.is_contended);
-        let is_hopeless = line.map_or(0, Line::len) >= size + limit as usize;
-        if is_hopeless || of_key >= OF_KEY_MAX || (is_crowded && is_contended) {
-            return self.refuse(ticket, &waiter, Exit::Full);
+        if !self.make_room(&waiter, is_crowded) {
+            return self.refuse(waiter, Exit::Full);
         }
+        let id = waiter.line();
+        let ticket = waiter.ticket;
+        let end_of_grace_ns = self.end_of_grace_ns();
         let line = self.queues.lines.entry(id).or_default();
-        line.size = if is_crowded { 0 } else { size };
-        let position = Position::new(waiter.arrived_ns, ticket);
-        line.push(position);
-        let has_turns = waiter.needs.iter().any(|need| need.turn.is_some());
-        waiter.needs[waiter.at].has_waited |= is_contended;
-        waiter.lapse_ns = NEVER;
-        waiter.grace_ns = if has_turns || line.len() > line.size {
-            self.end_of_grace_ns()
+        let is_contended = line.is_contended;
+        line.size = if is_crowded && !is_contended {
+            0
+        } else {
+            waiter.size()
+        };
+        line.asks_with_front |= waiter.need().is_for_slot();
+        let is_beyond_size = line.push(waiter.position());
+        waiter.turn_ns = NEVER;
+        waiter.grace_ns = if is_beyond_size {
+            end_of_grace_ns
         } else {
             NEVER
         };
+        // Others that come back with it must not ask in the order of their return.
+        let is_returning = std::mem::take(&mut waiter.is_returning);
         self.queues.waiters.insert(ticket, waiter);
-        self.queues.rearm(ticket);
-        self.balance(id);
-        if has_turns && !self.queues.lines[&id].is_asking(position) {
-            self.give_up_later_turns(ticket);
-        }
-    }
-
-    /// A slot may have been freed just before a request came, so it gets the time that any
-    /// request has to learn of that. spec: que-4, que-5
-    fn end_of_grace_ns(&self) -> u64 {
-        let times = self.step.times;
-        times.mono_ns + times.timeout.for_claims(1, times.round_trip_ns)
-    }
-
-    /// Has the front of a line ask, and nobody else.
-    fn balance(&mut self, id: LineId) {
-        let times = self.step.times;
-        while let Some((ticket, asks)) = self.queues.next_change(id) {
-            let Some(waiter) = self.queues.waiters.get_mut(&ticket) else {
-                continue;
-            };
-            let at = (ticket, waiter.at);
-            if asks {
-                waiter.lapse_ns = times.mono_ns + times.timeout.max_ns;
-                self.asker
-                    .send_ask(at, waiter.need().claim, false, self.step);
-            } else {
-                waiter.lapse_ns = NEVER;
-                self.asker.withdraw(at, Ending::Unused, self.step);
-            }
+        self.queues.unbalanced.insert(id);
+        if is_contended {
+            self.begin_wait(ticket);
+        } else if is_returning {
+            self.contend(ticket);
+        } else {
             self.queues.rearm(ticket);
         }
     }
 
-    /// Takes a request out of its line. Its asks stay as they are.
-    fn take(&mut self, ticket: u64) -> Option<Waiter> {
-        let waiter = self.queues.waiters.remove(&ticket)?;
-        self.queues.timers.remove(&(waiter.due_ns, ticket));
-        let id = waiter.line();
-        let line = self.queues.lines.get_mut(&id)?;
-        line.remove(Position::new(waiter.arrived_ns, ticket));
-        if line.len() == 0 && self.queues.lines.remove(&id)?.is_contended {
-            self.queues.mark(waiter.need(), false);
+    /// Returns whether a request can join its line, if necessary in the place of another tenant's
+    /// waiter. spec: que-4
+    fn make_room(&mut self, waiter: &Waiter, is_crowded: bool) -> bool {
+        let id @ (counter, limit) = waiter.line();
+        let is_key_full = self.queues.len_of_key(counter) >= OF_KEY_MAX;
+        let Some(line) = self.queues.lines.get(&id) else {
+            return !is_key_full;
+        };
+        let is_hopeless = line.len() >= waiter.size() + limit as usize;
+        if !is_hopeless && !is_key_full && !(is_crowded && line.is_contended) {
+            return true;
         }
-        self.balance(id);
-        Some(waiter)
+        let displaced = line.displaced_by(waiter.position().tenant);
+        let Some(displaced) = displaced.and_then(|ticket| self.take(ticket)) else {
+            return false;
+        };
+        self.refuse(displaced, Exit::Full);
+        true
     }
 
-    fn withdraw_all(&mut self, ticket: u64, waiter: &Waiter) {
+    /// Notes that the line of a waiter must wait for its key.
+    fn contend(&mut self, ticket: u64) {
+        let Some(waiter) = self.queues.waiters.get(&ticket) else {
+            return;
+        };
+        let id = waiter.line();
+        let mark = waiter.need().mark();
+        let Some(line) = self.queues.lines.get_mut(&id) else {
+            return;
+        };
+        if line.is_contended {
+            return self.queues.rearm(ticket);
+        }
+        line.is_contended = true;
+        line.mark = mark;
+        if let Some(mark) = mark {
+            self.queues.marks.hold(mark);
+        }
+        for ticket in line.tickets() {
+            self.begin_wait(ticket);
+        }
+        self.queues.unbalance(id);
+    }
+
+    /// Starts a request's wait in a contended line. It gives up the turns that it must not keep.
+    /// spec: que-5
+    fn begin_wait(&mut self, ticket: u64) {
+        let Some(waiter) = self.queues.waiters.get_mut(&ticket) else {
+            return;
+        };
+        waiter.need_mut().has_waited = true;
+        let line = self.queues.lines.get(&waiter.line());
+        let is_first = line.is_some_and(|line| line.is_first(waiter.position()));
         for index in 0..waiter.needs.len() {
-            self.asker
-                .withdraw((ticket, index), Ending::Unused, self.step);
-        }
-    }
-
-    /// Ends a request that is in no line, with a ruling on the claim that it waited for.
-    fn dismiss(&mut self, ticket: u64, waiter: &Waiter, ruling: Ruling) {
-        self.withdraw_all(ticket, waiter);
-        let mut rulings = vec![Ruling::Unasked; waiter.needs.len()];
-        rulings[waiter.at] = ruling;
-        self.asker.rule(ticket, rulings);
-    }
-
-    fn refuse(&mut self, ticket: u64, waiter: &Waiter, exit: Exit) {
-        self.dismiss(ticket, waiter, exit.ruling(&waiter.need().claim));
-    }
-
-    /// Forgets a request whose client has left.
-    pub(super) fn leave(&mut self, ticket: u64) {
-        if let Some(waiter) = self.take(ticket) {
-            self.withdraw_all(ticket, &waiter);
-        }
-    }
-
-    /// Returns the waiters of these rules to their adapter, to be selected again. spec: que-8
-    pub(super) fn recall(&mut self, names: &BTreeSet<u64>) {
-        let mut named = Vec::new();
-        for (ticket, waiter) in &self.queues.waiters {
-            if waiter
-                .needs
-                .iter()
-                .any(|need| names.contains(&need.claim.counter.0))
-            {
-                named.push((waiter.arrived_ns, *ticket));
+            if waiter.needs[index].turn.is_none() {
+                continue;
             }
-        }
-        named.sort_unstable();
-        for (_, ticket) in named {
-            if let Some(waiter) = self.take(ticket) {
-                self.dismiss(ticket, &waiter, Ruling::Unasked);
-            }
-        }
-    }
-
-    /// Handles an owner's reply to the ask of a waiter.
-    pub(super) fn on_reply(&mut self, ticket: u64, reply: Reply) {
-        match reply {
-            Reply::Full => self.on_full(ticket),
-            Reply::Ruled(Ruling::Granted(_)) => self.give_turn(ticket, Turn::Granted),
-            Reply::Ruled(ruling) => {
-                if let Some(waiter) = self.take(ticket) {
-                    self.dismiss(ticket, &waiter, ruling);
-                }
-            }
-        }
-    }
-
-    fn give_turn(&mut self, ticket: u64, turn: Turn) {
-        if let Some(mut waiter) = self.take(ticket) {
-            waiter.needs[waiter.at].turn = Some(turn);
-            self.proceed(ticket, waiter);
-        }
-    }
-
-    fn on_full(&mut self, ticket: u64) {
-        let Some(waiter) = self.queues.waiters.get_mut(&ticket) else {
-            return;
-        };
-        waiter.lapse_ns = NEVER;
-        let id = waiter.line();
-        let need = *waiter.need();
-        let line = self.queues.lines.get_mut(&id);
-        if let Some(line) = line.filter(|line| !line.is_contended) {
-            line.is_contended = true;
-            for ticket in line.tickets() {
-                if let Some(waiter) = self.queues.waiters.get_mut(&ticket) {
-                    waiter.needs[waiter.at].has_waited = true;
-                }
-                self.queues.rearm(ticket);
-            }
-            self.queues.mark(&need, true);
-            self.balance(id);
-        }
-        self.queues.rearm(ticket);
-        self.give_up_later_turns(ticket);
-    }
-
-    /// Turns are kept only in the order of the claims, so no two requests wait for each other.
-    fn give_up_later_turns(&mut self, ticket: u64) {
-        let at = self.queues.waiters.get(&ticket).map(|waiter| waiter.at);
-        self.give_up_turns(ticket, at.unwrap_or(0));
-    }
-
-    fn give_up_turns(&mut self, ticket: u64, from: usize) {
-        let Some(waiter) = self.queues.waiters.get_mut(&ticket) else {
-            return;
-        };
-        for (index, need) in waiter.needs.iter_mut().enumerate().skip(from) {
-            if need.turn.take().is_some() {
+            let is_kept = waiter.keeps(&waiter.needs[index], is_first);
+            let need = &mut waiter.needs[index];
+            if is_kept {
+                self.queues.marks.hold_turn(need);
+            } else {
+                need.turn = None;
+                self.queues.marks.release_turn(need);
                 self.asker
                     .withdraw((ticket, index), Ending::Unused, self.step);
             }
         }
-    }
-
-    /// Call it when asks have moved to other owners, which must answer in time as well.
-    pub(super) fn follow_owners(&mut self) {
-        let times = self.step.times;
-        let lines = self.queues.lines.values();
-        for ticket in Vec::from_iter(lines.flat_map(Line::asking)) {
-            let waiter = self.queues.waiters.get_mut(&ticket);
-            if let Some(waiter) = waiter.filter(|own| !self.asker.is_full((ticket, own.at))) {
-                waiter.lapse_ns = waiter.lapse_ns.min(times.mono_ns + times.timeout.max_ns);
-                self.queues.rearm(ticket);
-            }
-        }
-    }
-
-    /// Handles the timers that are due.
-    pub(super) fn expire(&mut self) {
-        let now_ns = self.step.times.mono_ns;
-        while let Some(&(due_ns, ticket)) = self.queues.timers.first() {
-            if due_ns > now_ns {
-                break;
-            }
-            let waiter = &self.queues.waiters[&ticket];
-            let id = waiter.line();
-            let is_contended = self.queues.lines[&id].is_contended;
-            if waiter.grace_ns <= now_ns {
-                self.end_grace(ticket, id, is_contended);
-            } else if waiter.lapse_ns <= now_ns || !is_contended {
-                let ask = self
-                    .asker
-                    .withdraw((ticket, waiter.at), Ending::Unused, self.step);
-                let lapse = ask.map_or(Lapse::NoOwner, |ask| ask.lapse());
-                self.give_turn(ticket, Turn::Lapsed(lapse));
-            } else if let Some(waiter) = self.take(ticket) {
-                self.refuse(ticket, &waiter, Exit::TimedOut);
-            }
-        }
-    }
-
-    fn end_grace(&mut self, ticket: u64, id: LineId, is_contended: bool) {
-        self.give_up_turns(ticket, 0);
-        let next_ns = if is_contended {
-            NEVER
-        } else {
-            self.end_of_grace_ns().max(self.step.times.mono_ns + 1)
-        };
-        if let Some(waiter) = self.queues.waiters.get_mut(&ticket) {
-            waiter.grace_ns = next_ns;
-        }
         self.queues.rearm(ticket);
-        if !is_contended {
+    }
+
+    /// Has the front of each lane ask, and nobody else. Doing that once for all that has come
+    /// together makes them ask in order of arrival.
+    pub(super) fn balance(&mut self) {
+        if self.queues.is_balanced() {
             return;
         }
-        let now_ns = self.step.times.mono_ns;
-        for ticket in self.queues.lines[&id].beyond_size() {
-            let grace_ns = self.queues.waiters[&ticket].grace_ns;
-            let has_grace = (now_ns + 1..NEVER).contains(&grace_ns);
-            if has_grace {
+        for id in std::mem::take(&mut self.queues.unbalanced) {
+            let Some(front) = self.queues.front(id, self.step.times.mono_ns) else {
                 continue;
+            };
+            while let Some((ticket, step)) = self.next_move(id, front) {
+                self.make_move(ticket, step);
             }
-            if let Some(waiter) = self.take(ticket) {
-                self.refuse(ticket, &waiter, Exit::Full);
-            }
+        }
+    }
+
+    fn next_move(&mut self, id: LineId, front: usize) -> Option<(u64, Move)> {
+        self.queues.lines.get_mut(&id)?.next_move(front)
+    }
+
+    fn make_move(&mut self, ticket: u64, step: Move) {
+        let Some(waiter) = self.queues.waiters.get_mut(&ticket) else {
+            return;
+        };
+        let at = (ticket, waiter.at);
+        if step == Move::Withdraw {
+            waiter.turn_ns = NEVER;
+            waiter.early_grant = None;
+            self.asker.withdraw(at, Ending::Unused, self.step);
+        } else {
+            let times = self.step.times;
+            waiter.turn_ns = times.mono_ns + times.timeout.max_ns;
+            let tag = Tag {
+                tenant: waiter.position().tenant,
+                is_first: step == Move::AskFirst,
+            };
+            self.asker
+                .send_ask(at, waiter.need().claim, Some(tag), self.step);
+        }
+        self.queues.rearm(ticket);
+    }
+
+    /// Takes a request out of its line. Its asks stay as they are.
+    fn take(&mut self, ticket: u64) -> Option<Waiter> {
+        let mut waiter = self.queues.waiters.remove(&ticket)?;
+        self.queues.timers.remove(&(waiter.due_ns, ticket));
+        let id = waiter.line();
+        let line = self.queues.lines.get_mut(&id)?;
+        line.remove(waiter.position());
+        waiter.early_grant = None;
+        if line.len() > 0 {
+            self.queues.unbalanced.insert(id);
+        } else if let Some(mark) = self.queues.lines.remove(&id)?.mark {
+            self.queues.marks.release(mark);
+        }
+        Some(waiter)
+    }
+
+    fn give_turn(&mut self, ticket: u64, turn: Turn) {
+        if let Some(mut waiter) = self.take(ticket) {
+            waiter.need_mut().turn = Some(turn);
+            self.proceed(waiter);
+        }
+    }
+
+    /// Returns all that a request in no line has asked for.
+    fn withdraw_all(&mut self, waiter: &mut Waiter) {
+        for (index, need) in waiter.needs.iter_mut().enumerate() {
+            self.queues.marks.release_turn(need);
+            self.asker
+                .withdraw((waiter.ticket, index), Ending::Unused, self.step);
+        }
+    }
+
+    /// Ends a request that is in no line, with a ruling on the claim that it waited for.
+    fn dismiss(&mut self, mut waiter: Waiter, ruling: Ruling) {
+        self.withdraw_all(&mut waiter);
+        let mut rulings = vec![Ruling::Unasked; waiter.needs.len()];
+        rulings[waiter.at] = ruling;
+        self.asker.rule(waiter.ticket, rulings);
+    }
+
+    /// Denies a request that is in no line. Nothing tells when a slot will be free.
+    fn refuse(&mut self, waiter: Waiter, exit: Exit) {
+        let line = self.queues.lines.get(&waiter.line());
+        let wait_ns = line.and_then(|line| line.expected_ns).unwrap_or(SECOND);
+        let ruling = exit.ruling(&waiter.need().claim, wait_ns.max(1));
+        self.dismiss(waiter, ruling);
+    }
+
+    /// Forgets a request whose client has left, or whose claims its adapter has ended.
+    pub(super) fn leave(&mut self, ticket: u64) {
+        self.queues.note_return(ticket, self.step.times.mono_ns);
+        if let Some(mut waiter) = self.take(ticket) {
+            self.withdraw_all(&mut waiter);
         }
     }
 }

@@ -17,6 +17,7 @@ pub struct ExactStatus {
     /// How often a peer fell silent, so that its keys may have had two owners.
     pub peer_timeouts: u64,
     pub(crate) waiters: BTreeMap<u64, u64>,
+    pub(crate) has_unfair_peer: bool,
 }
 
 /// The state of one exact rule.

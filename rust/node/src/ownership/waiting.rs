@@ -1,6 +1,6 @@
-//! What the driver does with the requests that wait for a slot. See `docs/spec/queues.md`.
+//! What the driver does with the requests that wait in queues. See `docs/spec/queues.md`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use gabion_admit::exact::Claim;
 use gabion_admit::internal::queue::Queueing;
@@ -32,12 +32,12 @@ impl Ownership {
         });
     }
 
-    /// Ends the waits under these rules, with no claim asked.
+    /// Returns all waiters to their adapter with no claim asked, to be selected again.
     ///
     /// Unstable.
     #[doc(hidden)]
-    pub fn recall(&mut self, names: &BTreeSet<u64>, books: &mut dyn Books, times: Times) {
-        self.with_queues(books, times, |queuer| queuer.recall(names));
+    pub fn recall(&mut self, books: &mut dyn Books, times: Times) {
+        self.with_queues(books, times, |queuer| queuer.recall());
     }
 
     /// Ends every wait by this monotonic time.
@@ -53,11 +53,16 @@ impl Ownership {
     /// Unstable.
     #[doc(hidden)]
     pub fn may_rest(&self) -> bool {
-        self.asker.awaits_only_slots() && self.ledger.is_asleep()
+        self.asker.awaits_only_turns() && self.ledger.is_asleep()
     }
 }
 
 /// The number of waiters in a status, by the name of their rule.
 pub fn waiters(status: &ExactStatus) -> &BTreeMap<u64, u64> {
     &status.waiters
+}
+
+/// Whether a peer is of a release that does not serve tenants in turn. spec: que-13
+pub fn has_unfair_peer(status: &ExactStatus) -> bool {
+    status.has_unfair_peer
 }

@@ -1,5 +1,9 @@
 //! The life cycle of one request, from its selected rules to its last charge. It does no I/O.
 //!
+//! Every adapter keeps one order: refuse, delay, queue, take. spec: que-14
+//!
+//! 0. If [`delay_first`] leaves only the rules with `delay`, the request takes steps 1 and 2 for
+//!    those, is delayed, and takes them again for the rest.
 //! 1. [`Lifecycle::begin`] follows each selection. If it returns claims, the adapter waits for
 //!    their owners, calls [`Lifecycle::resume`], and selects and begins again. Only a request
 //!    in a queue can get claims more than once.
@@ -11,9 +15,12 @@
 //! at any other point is [abandoned](Lifecycle::abandon). spec: exa-7, slt-8, pol-16
 
 mod claims;
+mod delay;
 mod host;
 mod late;
 mod queue;
+mod quota;
+mod rehearsal;
 mod single;
 mod waiting;
 
@@ -28,9 +35,11 @@ use crate::exact::ending;
 use crate::{Batch, Check, Summary};
 use claims::Claims;
 pub use claims::{reports, Ended};
-pub use host::{Catalog, Host};
+pub use delay::{delay_first, First};
+pub use host::{Catalog, Host, Present};
 pub use late::Charging;
-pub use queue::{rehearse, Outcome as QueueOutcome, QueueTotals, Queued};
+pub use queue::{Outcome as QueueOutcome, QueueTotals, Queued};
+pub use rehearsal::rehearse;
 pub use single::Single;
 use waiting::Wait;
 
@@ -190,6 +199,12 @@ impl Lifecycle {
         (!claims.is_empty()).then_some(claims)
     }
 
+    /// Prepares a request that has been delayed for the rest of its rules. Pass the
+    /// [`Lifecycle::endings`] on first.
+    pub fn go_on(&mut self) {
+        self.claims = Claims::default();
+    }
+
     /// Takes the rulings, in the order of the claims. A claim without one has timed out.
     pub fn resume(&mut self, rulings: impl IntoIterator<Item = Ruling>) {
         self.claims.rule(rulings);
@@ -212,7 +227,11 @@ impl Lifecycle {
     pub fn conclude(&mut self, batch: &mut Batch, host: &impl Host, decided: Decided) {
         self.slots.extend(batch.slots.drain(..));
         let summary = decided.summary(batch);
-        let names = &|check: &Check| host.exact_name(check);
+        let has_waited = self.wait.is_some();
+        if has_waited && !summary.denied {
+            waiting::divert(&summary, host);
+        }
+        let names = &|check: &Check| waiting::name_of(check, host, has_waited);
         self.claims.end(host.slots(), |claim| match claim.hold {
             Hold::Response if !summary.denied => None,
             Hold::Report if !summary.denied => Some(Ending::Running),

@@ -1,7 +1,5 @@
 //! What a life cycle needs of the driver beyond [`Command`]: deadlines, attempts and leases.
 
-use std::collections::BTreeSet;
-
 use gabion_admit::exact::{Claim, Ruling};
 use gabion_node::internal::Waiter;
 use gabion_node::Node;
@@ -21,8 +19,8 @@ pub enum Instruction {
     AskWithin(u64, Vec<Claim>, u64),
     /// The same, for a request that may wait in a queue.
     Enqueue(Box<Waiter>),
-    /// Returns the waiters of the rules with these names, which a reload has changed.
-    Recall(BTreeSet<u64>),
+    /// Returns all waiters to be selected again, since their rules or limits may have changed.
+    Recall,
     /// Ends every wait in a queue within this many nanoseconds.
     CloseQueues(u64),
     /// Holds the claim with this ticket and index until its response is reported, and then frees
@@ -44,6 +42,16 @@ impl Grants {
                 self.courier.releases.add(release, Some(ticket));
             }
             instruction => self.commands.push(instruction),
+        }
+    }
+
+    /// Queues [`Instruction::Recall`], unless no request can be waiting.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn recall(&mut self) {
+        if self.is_enabled() {
+            self.commands.push(Instruction::Recall);
         }
     }
 

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use gabion_admit::exact::{Claim, Counter};
+use gabion_admit::internal::queue::accrual_ns;
 use gabion_admit::{GcraPlan, Outcome, Verdict};
 use gabion_node::internal::Renumbering;
 use gabion_node::ownership::{Books, Settled};
@@ -282,6 +283,21 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
             }
             self.refresh(rule, key);
         }
+    }
+
+    fn accrual_ns(&mut self, claim: &Claim, hits: u64) -> u64 {
+        let Some((rule, key)) = self.locate(claim.counter) else {
+            return 0;
+        };
+        let Member { table, now, .. } = self.m;
+        let peek = |hits| table.peek(rule, key, (hits, claim.limit), now.cluster_ns);
+        let Some(verdict) = peek(claim.hits) else {
+            return 0;
+        };
+        let plan = &self.pump.rules[usize::from(rule)].plan;
+        accrual_ns(plan, &verdict.reading, hits, now.cluster_ns, |hits| {
+            peek(hits).map_or(0, |verdict| verdict.retry_after_ns)
+        })
     }
 
     fn has_slots(&self) -> bool {

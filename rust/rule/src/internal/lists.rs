@@ -43,3 +43,9 @@ pub fn is_awaited_by(table: &RuleTable, rule: RuleIdx) -> bool {
     let lists = table.compiled(rule).map_or(&[][..], |rule| &rule.lists);
     lists.iter().any(|list| list.is_missing())
 }
+
+/// A number that changes with the entries of any list that follows a source.
+pub fn revision(attributes: &Attributes) -> u64 {
+    let copies = followed(attributes).filter_map(|lookup| lookup.list.snapshot());
+    copies.fold(0, |all, copy| all.rotate_left(1) ^ copy.digest())
+}

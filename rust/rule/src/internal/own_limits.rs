@@ -181,6 +181,13 @@ pub(crate) fn of_tiers(rule: &Rule) -> impl Iterator<Item = OwnLimit> + '_ {
     tiers.filter_map(move |tier| basis.limit(tier.rate).ok())
 }
 
+/// The limit of the tier with this value, or else the rule's own.
+pub fn of_tier(rule: &Rule, value: &[u8]) -> OwnLimit {
+    let tier = rule.tiers.as_ref().and_then(|tiers| tiers.find(value));
+    let limit = tier.and_then(|tier| Basis::of(rule, rule.unit()).limit(tier.rate).ok());
+    limit.unwrap_or_else(|| default_of(rule))
+}
+
 /// The limit that a check has kept as one number: a window's units, or a bucket's scale.
 pub fn recall(rule: &Rule, kept: Option<u32>) -> OwnLimit {
     match kept {

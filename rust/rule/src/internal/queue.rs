@@ -1,9 +1,15 @@
-//! The option `queue` of a concurrency rule. See `docs/spec/queues.md`.
+//! The option `queue`. See `docs/spec/queues.md`.
 
+use crate::attributes::value::Values;
+use crate::bindings::UNBOUND;
 use crate::duration::{parse_duration_ns, shorten};
 use crate::error::RuleError;
 use crate::extensions::Extensions;
-use crate::rule::{Mode, Rule};
+use crate::identity::CounterIdentity;
+use crate::key::KeyHasher;
+use crate::overdraft::Overdraft;
+use crate::pace::Pace;
+use crate::rule::{Matching, Mode, Rule, ValuePattern};
 use crate::table::{RuleIdx, RuleTable};
 
 /// The largest `size`. It leaves room for other keys among all the waiters of a member.
@@ -11,7 +17,7 @@ pub const SIZE_MAX: u32 = 10_000;
 const TIMEOUT_DEFAULT_NS: u64 = 60_000_000_000;
 const TIMEOUT_RANGE_NS: std::ops::RangeInclusive<u64> = 1_000_000..=3_600_000_000_000;
 
-/// How requests wait for a slot.
+/// How requests wait for a slot or for quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Queue {
     /// The most requests that wait for one key at one member.
@@ -31,10 +37,68 @@ impl Queue {
     }
 
     /// Makes it one of a rule's options.
-    pub fn add_to(self, extensions: &mut Extensions) {
+    pub fn add_to(self, fair_by: Option<String>, extensions: &mut Extensions) {
+        extensions.queue_fair_by = fair_by;
         extensions.queue_size = Some(self.size);
         extensions.queue_timeout_ns = Some(self.timeout_ns);
     }
+}
+
+/// Who a waiter takes turns as: a hash of its value of `fair_by`. spec: que-12
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Tenant(u32);
+
+impl Tenant {
+    /// The length of the hash.
+    pub const BITS: u32 = 26;
+    /// That of all waiters without a value.
+    pub const NONE: Tenant = Tenant(0);
+
+    /// The tenant with this value. All members that share counters agree on it.
+    pub fn of(hasher: &KeyHasher, value: &[u8]) -> Tenant {
+        if value.is_empty() {
+            return Tenant::NONE;
+        }
+        let key = hasher.key(&CounterIdentity([0; 16]), &[(b"tenant", value)], 0);
+        Tenant::from_bits(key.a)
+    }
+
+    /// That of a request under a rule.
+    pub fn of_request(
+        table: &RuleTable,
+        hasher: &KeyHasher,
+        rule: RuleIdx,
+        values: &impl Values,
+    ) -> Tenant {
+        let Some(name) = fair_by(table.extensions(rule)) else {
+            return Tenant::NONE;
+        };
+        let bindings = table.compiled(rule).and_then(|own| own.bindings.as_ref());
+        let attribute = bindings.map_or(UNBOUND, |bindings| bindings.fair_by);
+        let value = values.value(name.as_bytes(), attribute).value();
+        Tenant::of(hasher, value.unwrap_or_default())
+    }
+
+    /// Takes the lowest [`Tenant::BITS`].
+    pub fn from_bits(bits: u64) -> Tenant {
+        Tenant(u32::try_from(bits % (1 << Tenant::BITS)).unwrap_or(0))
+    }
+
+    /// The reverse of [`Tenant::from_bits`].
+    pub fn to_bits(self) -> u64 {
+        self.0.into()
+    }
+}
+
+/// The attribute whose values a queue serves in turn. An nginx directive has a template here.
+pub fn fair_by(extensions: &Extensions) -> Option<&String> {
+    Queue::of(extensions)?;
+    extensions.queue_fair_by.as_ref()
+}
+
+/// Whether a rule's requests wait for quota. Each of them then asks the key's owner. spec: que-10
+pub fn is_for_rate(rule: &Rule, extensions: &Extensions) -> bool {
+    Queue::of(extensions).is_some() && !rule.is_concurrency()
 }
 
 /// The wire name of a rule's counters, if its requests can wait in a queue.
@@ -73,28 +137,81 @@ pub(crate) fn parse_timeout(text: &str) -> Result<u64, RuleError> {
     })
 }
 
-/// Checks that a timeout has its queue.
-///
-/// # Errors
-/// It has none.
-pub fn check_timeout(extensions: &Extensions) -> Result<(), RuleError> {
-    match (extensions.queue_size, extensions.queue_timeout_ns) {
-        (None, Some(_)) => Err(RuleError::Missing {
-            setting: "queue",
-            hint: "the number of requests that may wait for queue_timeout, such as 20",
-        }),
-        _ => Ok(()),
+pub(crate) fn parse_fair_by(text: &str) -> Result<String, RuleError> {
+    if text.is_empty() {
+        return Err(bad_fair_by("queue_fair_by", text, "it is empty"));
+    }
+    Ok(text.to_owned())
+}
+
+fn bad_fair_by(setting: &'static str, text: &str, why: &str) -> RuleError {
+    RuleError::Malformed {
+        setting,
+        text: shorten(text),
+        why: why.to_owned(),
+        hint: "an attribute that tells apart those who share one counter, such as tenant",
     }
 }
 
-pub(crate) fn check(rule: &Rule, extensions: &Extensions) -> Result<(), RuleError> {
-    if extensions.queue_size.is_some() && !rule.is_concurrency() {
-        return Err(RuleError::Conflict {
-            first: "rate",
-            second: "queue",
-            why: "requests queue for the slots of a rule with concurrency; to slow them down to \
-                  a rate, use burst and delay",
+/// Checks that a rule of a policy file can read its `fair_by`, and that one counter can have
+/// waiters with several values of it. `setting` is the key under which it is written.
+pub(crate) fn check_fair_by(
+    rule: &Rule,
+    extensions: &Extensions,
+    setting: &'static str,
+) -> Result<(), RuleError> {
+    let Some(name) = fair_by(extensions) else {
+        return Ok(());
+    };
+    let mut parts = rule.descriptors.iter();
+    let why = match parts.find(|part| part.key == name.as_bytes()) {
+        _ if name.contains('$') => "a policy names attributes, and not nginx's variables",
+        Some(part) if !part.shared || matches!(part.value, ValuePattern::Exact(_)) => {
+            "fair_by is part of the rule's key, so each value has a limit and a queue of its own"
+        }
+        None if rule.matching != Matching::Request => {
+            "fair_by is not among the descriptors that the rule sees; give it match: request"
+        }
+        _ => return Ok(()),
+    };
+    Err(bad_fair_by(setting, name, why))
+}
+
+/// Checks that the other options of a queue have its size.
+///
+/// # Errors
+/// They have none.
+pub fn check_size(extensions: &Extensions) -> Result<(), RuleError> {
+    let has_others = extensions.queue_timeout_ns.is_some() || extensions.queue_fair_by.is_some();
+    if has_others && extensions.queue_size.is_none() {
+        return Err(RuleError::Missing {
+            setting: "queue",
+            hint: "the number of requests that may wait, such as 20",
         });
     }
-    check_timeout(extensions)
+    Ok(())
+}
+
+pub(crate) fn check(rule: &Rule, extensions: &Extensions) -> Result<(), RuleError> {
+    check_size(extensions)?;
+    if !is_for_rate(rule, extensions) {
+        return Ok(());
+    }
+    let (first, why) = if extensions.delay.is_some() {
+        ("delay", "both make a request wait for this rule; keep one")
+    } else if extensions.overdraft != Overdraft::Off {
+        (
+            "overdraft",
+            "a cost that is recorded in any case cannot wait",
+        )
+    } else if rule.pace != Pace::Fast {
+        ("pace", "a rate with a queue is exact; remove pace")
+    } else {
+        return Ok(());
+    };
+    Err(RuleError::Conflict {
+        first,
+        second: "queue",
+        why,
+    })
 }

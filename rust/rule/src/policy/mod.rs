@@ -6,6 +6,7 @@
 
 use crate::error::{Notice, NoticeKind, RuleError};
 use crate::extensions::Extensions;
+use crate::internal::queue;
 use crate::internal::shared_ban;
 use crate::limits::MAX_RULES;
 use crate::options::{Draft, Input, OPTIONS};
@@ -122,6 +123,17 @@ pub fn read_limits(map: &mut MapReader<'_, '_>, problems: &Problems) -> Policy {
     }
 }
 
+/// [`Draft::build`], with the checks that hold only for a policy file.
+fn build(draft: &Draft, node: &Node) -> Result<(Rule, Vec<Notice>), Vec<RuleError>> {
+    let (rule, notices) = draft.build()?;
+    let setting = match node.get("queue_fair_by") {
+        Some(_) => "queue_fair_by",
+        None => "queue",
+    };
+    queue::check_fair_by(&rule, &draft.extensions, setting).map_err(|error| vec![error])?;
+    Ok((rule, notices))
+}
+
 fn read_rule(
     node: &Node,
     path: &str,
@@ -156,7 +168,7 @@ fn read_rule(
         log: read_log(&mut map),
         ..draft.spec
     };
-    let built = draft.build();
+    let built = build(&draft, node);
     if let Err(errors) = &built {
         for error in errors {
             // A value of the wrong type was already reported, so do not also report it as missing.

@@ -13,7 +13,7 @@ use crate::condition::{Alternative, Clause, Test};
 use crate::denial::Denial;
 use crate::duration::shorten;
 use crate::extensions::Extensions;
-use crate::internal::queue::{parse_size, parse_timeout};
+use crate::internal::queue::{parse_fair_by, parse_size, parse_timeout};
 use crate::log_line::LogLine;
 use crate::rule::Fallback;
 use crate::spec::TiersSpec;
@@ -231,7 +231,7 @@ pub(super) fn read_charge(
     (after == Some("response")).then_some(ChargeAfter { statuses, switch })
 }
 
-/// Reads `queue: {size: N, timeout: TIME}`.
+/// Reads `queue: {size: N, timeout: TIME, fair_by: ATTRIBUTE}`.
 pub(super) fn read_queue(map: &mut MapReader<'_, '_>, extensions: &mut Extensions) {
     let Some(mut queue) = map.map("queue") else {
         return;
@@ -248,7 +248,17 @@ pub(super) fn read_queue(map: &mut MapReader<'_, '_>, extensions: &mut Extension
         Ok(timeout_ns) => extensions.queue_timeout_ns = timeout_ns,
         Err(error) => queue.problem("timeout", error.to_string()),
     }
+    match queue.text("fair_by").map(parse_fair_by).transpose() {
+        Ok(name) => extensions.queue_fair_by = name,
+        Err(error) => queue.problem("fair_by", error.to_string()),
+    }
     queue.finish();
+    if extensions.queue_fair_by.is_some() && map.has("queue_fair_by") {
+        map.problem(
+            "queue_fair_by",
+            "the queue has fair_by; keep one of the two",
+        );
+    }
     if extensions.queue_timeout_ns.is_some() && map.has("queue_timeout") {
         map.problem(
             "queue_timeout",

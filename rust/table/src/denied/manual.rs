@@ -7,7 +7,7 @@ use gabion_rule::denied::{Dated, Scope};
 use gabion_rule::internal::manual::{Kind, Manual};
 use gabion_rule::Key;
 
-use super::{DeniedKeys, Entry, Row, AT_MANUAL, BAN, LAST_MS, SETTINGS};
+use super::{DeniedKeys, Entry, Row, AT_MANUAL, AT_MANUAL_CHANGES, BAN, LAST_MS, SETTINGS};
 use crate::mem::Mem;
 
 fn scope_of(kind: Kind) -> Scope {
@@ -63,6 +63,14 @@ impl DeniedKeys {
         self.0.load(AT_MANUAL) != 0
     }
 
+    /// Rises with each that is given or lifted, here or at a peer.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn manual_changes(&self) -> u64 {
+        self.0.load(AT_MANUAL_CHANGES)
+    }
+
     /// Whether a key has had a ban or an exemption lately.
     ///
     /// Unstable.
@@ -111,6 +119,7 @@ impl DeniedKeys {
         let is_stored = self.update(row, BAN, &|_| Some(term)).is_some();
         if is_stored {
             self.mark_urgent(row);
+            self.0.fetch_add(AT_MANUAL_CHANGES, 1);
         }
         is_stored
     }
@@ -128,7 +137,9 @@ impl DeniedKeys {
             self.find((scope_of(manual.kind), manual.key))
         };
         if let Some(row) = row {
-            self.store_if_later(row, term, now_ms);
+            if self.store_if_later(row, term, now_ms) {
+                self.0.fetch_add(AT_MANUAL_CHANGES, 1);
+            }
         } else if is_active {
             self.count_dropped();
         }

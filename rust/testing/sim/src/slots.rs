@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use gabion_pipeline::internal::lifecycle::{End, Lifecycle};
 use gabion_pipeline::Store as _;
-use gabion_rule::internal::queue::Queue;
+use gabion_rule::internal::queue::{Queue, Tenant};
 use gabion_rule::Holds;
 
 use crate::config::WorldConfig;
@@ -21,10 +21,12 @@ pub struct Holders {
     /// Faults are applied here.
     pub world: World,
     /// Each with whether it was admitted, once it is decided.
-    requests: BTreeMap<u64, (Holding, Option<bool>)>,
+    pub(crate) requests: BTreeMap<u64, (Holding, Option<bool>)>,
     tickets: u64,
-    /// One for each rule that limits concurrency.
+    /// One for each rule that requests meet.
     pub(crate) queues: Vec<Option<Queue>>,
+    /// What each of them holds.
+    pub(crate) holds: Vec<Holds>,
 }
 
 impl Holders {
@@ -43,23 +45,31 @@ impl Holders {
             requests: BTreeMap::new(),
             tickets: 0,
             queues: vec![None],
+            holds: vec![Holds::Slot],
         })
     }
 
     /// Sends a request, and returns its ticket.
     pub fn enter(&mut self, index: usize, key: u32) -> u64 {
-        self.enter_with(index, &[key])
+        self.enter_with(index, &[key], Tenant::NONE, 1)
     }
 
     /// The same, with a key for each rule.
-    pub(crate) fn enter_with(&mut self, index: usize, keys: &[u32]) -> u64 {
+    pub(crate) fn enter_with(
+        &mut self,
+        index: usize,
+        keys: &[u32],
+        tenant: Tenant,
+        hits: u64,
+    ) -> u64 {
         self.tickets += 1;
-        let check = |(rule, key): (u16, &u32)| (rule, member::key(rule, *key), 1);
+        let check = |(rule, key): (u16, &u32)| (rule, member::key(rule, *key), hits);
         let mut request = Holding {
             member: index,
             ticket: self.tickets,
             end: End::Seen,
             checks: (0..).zip(keys).map(check).collect(),
+            tenant,
             life: Lifecycle::default(),
         };
         self.configure(index); // a member that has restarted begins without slots
@@ -70,7 +80,7 @@ impl Holders {
 
     pub(crate) fn configure(&mut self, index: usize) {
         let member = &mut self.world.members[index];
-        member.hold(&vec![Holds::Slot; self.queues.len()]);
+        member.hold(&self.holds);
         member.queue(&self.queues);
     }
 

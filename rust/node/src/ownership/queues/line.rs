@@ -1,80 +1,58 @@
-//! The waiters of one key in order of arrival, and which of them ask the owner. spec: que-2
+//! The waiters of one key and limit, with a lane for each tenant: which of them ask the owner, and
+//! which leave a full queue. spec: que-2, que-4
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// One ask for this many slots keeps them in use, if requests last that many round trips.
-const SLOTS_PER_ASK: u32 = 8;
-const ASKS_MAX: u32 = 64;
+use gabion_rule::internal::queue::Tenant;
 
+use super::marks::MarkId;
+
+/// Where a waiter is in its line. Those of one tenant are in order of arrival.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Position {
-    arrived_ns: u64,
-    ticket: u64,
+    pub(super) tenant: Tenant,
+    pub(super) arrived_ns: u64,
+    pub(super) ticket: u64,
 }
 
-impl Position {
-    pub(super) fn new(arrived_ns: u64, ticket: u64) -> Self {
-        Position { arrived_ns, ticket }
-    }
+/// What a waiter must do so that exactly the front of its lane asks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Move {
+    Ask,
+    /// It is older than others that ask already.
+    AskFirst,
+    Withdraw,
 }
 
 #[derive(Clone, Debug, Default, Hash)]
-pub(super) struct Line {
+struct Lane {
     asking: BTreeSet<Position>,
     behind: BTreeSet<Position>,
-    /// How many may wait.
-    pub(super) size: usize,
-    /// Whether the owner has said that the key is full. Until then, all ask at once.
-    pub(super) is_contended: bool,
 }
 
-impl Line {
-    pub(super) fn len(&self) -> usize {
+impl Lane {
+    fn len(&self) -> usize {
         self.asking.len() + self.behind.len()
     }
 
-    pub(super) fn push(&mut self, position: Position) {
-        self.behind.insert(position);
+    fn first(&self) -> Option<&Position> {
+        self.asking
+            .first()
+            .into_iter()
+            .chain(self.behind.first())
+            .min()
     }
 
-    pub(super) fn remove(&mut self, position: Position) {
-        self.asking.remove(&position);
-        self.behind.remove(&position);
-    }
-
-    pub(super) fn is_asking(&self, position: Position) -> bool {
-        self.asking.contains(&position)
-    }
-
-    /// The tickets that ask.
-    pub(super) fn asking(&self) -> impl Iterator<Item = u64> + '_ {
-        self.asking.iter().map(|position| position.ticket)
-    }
-
-    pub(super) fn tickets(&self) -> Vec<u64> {
-        let all = self.asking.iter().chain(&self.behind);
-        all.map(|position| position.ticket).collect()
-    }
-
-    /// The tickets for which the queue has no room, the latest first.
-    pub(super) fn beyond_size(&self) -> Vec<u64> {
-        let latest = self.asking.iter().chain(&self.behind).rev();
-        let excess = latest.take(self.len().saturating_sub(self.size));
-        excess.map(|position| position.ticket).collect()
-    }
-
-    /// Moves one ticket to or from those that ask, and returns it with whether it now does. `None`
-    /// once exactly the front of the line asks.
-    pub(super) fn next_change(&mut self, limit: u32) -> Option<(u64, bool)> {
-        let front = if self.is_contended {
-            (limit / SLOTS_PER_ASK).clamp(1, ASKS_MAX) as usize
-        } else {
-            usize::MAX
-        };
+    /// Moves one waiter to or from those that ask. `None` once exactly the first `front` ask.
+    fn next_move(&mut self, front: usize) -> Option<(u64, Move)> {
         if self.asking.len() < front {
-            let first = self.behind.pop_first()?;
-            self.asking.insert(first);
-            return Some((first.ticket, true));
+            let next = self.behind.pop_first()?;
+            let is_first = self.asking.first().is_some_and(|first| next < *first);
+            self.asking.insert(next);
+            return Some((
+                next.ticket,
+                if is_first { Move::AskFirst } else { Move::Ask },
+            ));
         }
         let last = *self.asking.last()?;
         let is_overtaken = self.behind.first().is_some_and(|first| *first < last);
@@ -83,6 +61,143 @@ impl Line {
         }
         self.asking.remove(&last);
         self.behind.insert(last);
-        Some((last.ticket, false))
+        Some((last.ticket, Move::Withdraw))
+    }
+}
+
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Line {
+    lanes: BTreeMap<Tenant, Lane>,
+    /// The lanes by their length.
+    lengths: BTreeSet<(usize, Tenant)>,
+    len: usize,
+    /// The lanes whose front may have changed.
+    unbalanced: BTreeSet<Tenant>,
+    /// The waiters that came beyond the size, and do not count towards it yet.
+    tentative: BTreeSet<Position>,
+    /// How many may wait.
+    pub(super) size: usize,
+    /// Whether its requests are known to wait for their turn, and not only for the owner.
+    pub(super) is_contended: bool,
+    /// The mark that it holds while it is contended.
+    pub(super) mark: Option<MarkId>,
+    /// Whether only the front of each lane asks while it is contended.
+    pub(super) asks_with_front: bool,
+    /// Until then it does not ask.
+    pub(super) paused_until_ns: u64,
+    /// The latest estimate of a wait in it.
+    pub(super) expected_ns: Option<u64>,
+}
+
+impl Line {
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
+    fn len_of(&self, tenant: Tenant) -> usize {
+        self.lanes.get(&tenant).map_or(0, Lane::len)
+    }
+
+    /// Adds a waiter, and returns whether it is beyond the size.
+    pub(super) fn push(&mut self, position: Position) -> bool {
+        self.change(position.tenant, |lane| {
+            lane.behind.insert(position);
+        });
+        let is_beyond = self.len > self.size;
+        if is_beyond {
+            self.tentative.insert(position);
+        }
+        is_beyond
+    }
+
+    pub(super) fn remove(&mut self, position: Position) {
+        self.tentative.remove(&position);
+        self.change(position.tenant, |lane| {
+            lane.asking.remove(&position);
+            lane.behind.remove(&position);
+        });
+    }
+
+    fn change(&mut self, tenant: Tenant, change: impl FnOnce(&mut Lane)) {
+        let lane = self.lanes.entry(tenant).or_default();
+        self.lengths.remove(&(lane.len(), tenant));
+        self.len -= lane.len();
+        change(lane);
+        self.len += lane.len();
+        if lane.len() == 0 {
+            self.lanes.remove(&tenant);
+            self.unbalanced.remove(&tenant);
+        } else {
+            self.lengths.insert((lane.len(), tenant));
+            self.unbalanced.insert(tenant);
+        }
+    }
+
+    /// Whether no waiter of its tenant is older.
+    pub(super) fn is_first(&self, position: Position) -> bool {
+        self.lanes.get(&position.tenant).and_then(Lane::first) == Some(&position)
+    }
+
+    /// The tickets that ask.
+    pub(super) fn asking(&self) -> impl Iterator<Item = u64> + '_ {
+        let asking = self.lanes.values().flat_map(|lane| &lane.asking);
+        asking.map(|position| position.ticket)
+    }
+
+    pub(super) fn tickets(&self) -> Vec<u64> {
+        let behind = self.lanes.values().flat_map(|lane| &lane.behind);
+        let behind = behind.map(|position| position.ticket);
+        self.asking().chain(behind).collect()
+    }
+
+    /// The newest waiter of a tenant that `counts`.
+    fn newest_of(&self, tenant: Tenant, counts: impl Fn(&&Position) -> bool) -> Option<u64> {
+        let lane = self.lanes.get(&tenant)?;
+        let asking = lane.asking.iter().rfind(&counts);
+        let behind = lane.behind.iter().rfind(&counts);
+        Some(asking.max(behind)?.ticket)
+    }
+
+    /// The tenant with the most waiters, if it has more than `than`.
+    fn longest(&self, than: usize) -> Option<Tenant> {
+        let (len, tenant) = self.lengths.last()?;
+        (*len > than).then_some(*tenant)
+    }
+
+    /// The waiter that makes room for a newcomer of this tenant in a line that cannot grow. `None`
+    /// if no other tenant would then have more.
+    pub(super) fn displaced_by(&self, tenant: Tenant) -> Option<u64> {
+        let longest = self.longest(self.len_of(tenant) + 1)?;
+        self.newest_of(longest, |_| true)
+    }
+
+    /// Counts a tentative waiter towards the size. Returns the waiter that must leave for that.
+    pub(super) fn settle(&mut self, position: Position) -> Option<u64> {
+        self.tentative.remove(&position);
+        if self.len - self.tentative.len() <= self.size {
+            return None;
+        }
+        let own = position.tenant;
+        let is_settled = |other: &&Position| !self.tentative.contains(other);
+        let longest = self.longest(self.len_of(own));
+        let of_longest = longest.and_then(|longest| self.newest_of(longest, is_settled));
+        of_longest.or_else(|| self.newest_of(own, is_settled))
+    }
+
+    /// Has [`Line::next_move`] look at every lane, since the length of the front has changed.
+    pub(super) fn unbalance(&mut self) {
+        self.unbalanced.extend(self.lanes.keys());
+    }
+
+    /// The next move of any lane, with the ticket of its waiter.
+    pub(super) fn next_move(&mut self, front: usize) -> Option<(u64, Move)> {
+        while let Some(tenant) = self.unbalanced.first() {
+            let lane = self.lanes.get_mut(tenant);
+            if let Some(next) = lane.and_then(|lane| lane.next_move(front)) {
+                return Some(next);
+            }
+            self.unbalanced.pop_first();
+        }
+        None
     }
 }

@@ -9,7 +9,7 @@ use gabion_rule::{Counted, Key};
 use gabion_table::in_flight::{Slot, Slots, Want};
 
 use super::{Decided, Host};
-use crate::exact::ending;
+use crate::exact::{ending, Names};
 use crate::metered::HELD_WAIT_NS;
 use crate::{Batch, Check};
 
@@ -115,7 +115,17 @@ impl Claims {
 
     /// Makes the batch's next decision follow the rulings.
     pub(super) fn apply(&mut self, batch: &mut Batch, host: &impl Host, now_ns: u64) {
-        let names = &|check: &Check| host.exact_name(check);
+        self.apply_by(&|check: &Check| host.exact_name(check), batch, host, now_ns);
+    }
+
+    /// As [`Claims::apply`], for claims on the counters that `names` has.
+    pub(super) fn apply_by(
+        &mut self,
+        names: Names<'_>,
+        batch: &mut Batch,
+        host: &impl Host,
+        now_ns: u64,
+    ) {
         batch.apply(names, &[]);
         if self.is_empty() {
             return;

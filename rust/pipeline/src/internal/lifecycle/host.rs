@@ -1,8 +1,8 @@
 //! What a life cycle needs of its adapter.
 
 use gabion_rule::internal::in_flight::Part;
-use gabion_rule::internal::own_limits::Plan;
-use gabion_rule::internal::queue::Queue;
+use gabion_rule::internal::own_limits::{OwnLimit, Plan};
+use gabion_rule::internal::queue::{Queue, Tenant};
 use gabion_rule::{Applies, Counted, RuleIdx};
 
 use crate::{Check, Cost, Rules, Store};
@@ -28,6 +28,14 @@ pub trait Catalog {
     fn charges(&self, rule: RuleIdx, status: &[u8]) -> bool;
     /// A rule's queue.
     fn queue(&self, rule: RuleIdx) -> Option<Queue>;
+    /// Whether any rule has one.
+    fn any_queues(&self) -> bool;
+    /// A rule's own limit, whatever a request's tier is.
+    fn own_limit(&self, rule: RuleIdx) -> u32;
+    /// The excess requests that a rule with `delay` serves at once.
+    fn undelayed(&self, _rule: RuleIdx) -> Option<u32> {
+        None
+    }
 }
 
 impl<R: Rules> Catalog for R {
@@ -80,6 +88,34 @@ impl<R: Rules> Catalog for R {
     fn queue(&self, rule: RuleIdx) -> Option<Queue> {
         Queue::of(self.table().extensions(rule))
     }
+
+    #[inline]
+    fn any_queues(&self) -> bool {
+        self.table().any_queues()
+    }
+
+    fn own_limit(&self, rule: RuleIdx) -> u32 {
+        let rule = self.table().rule(rule);
+        rule.map_or(0, |rule| rule.algorithm.limit())
+    }
+
+    fn undelayed(&self, rule: RuleIdx) -> Option<u32> {
+        self.table().extensions(rule).delay
+    }
+}
+
+/// What a newer configuration, which this process cannot load, says about a rule with a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Present {
+    /// It no longer enforces the rule.
+    Gone,
+    /// It does.
+    Enforced {
+        /// The request's limit, if that has changed.
+        limit: Option<OwnLimit>,
+        /// The rule's queue.
+        queue: Option<Queue>,
+    },
 }
 
 /// The memory and the rules of an adapter. They may differ from one step to the next.
@@ -92,15 +128,26 @@ pub trait Host: Store {
         self.catalog().exact_name(check.rule)
     }
 
-    /// The queue in which a check waits for its slot.
+    /// The queue in which a check waits.
     #[inline]
     fn queue(&self, check: &Check) -> Option<Queue> {
         self.catalog().queue(check.rule)
     }
 
-    /// The limit that has replaced a check's, if this process cannot load the newer configuration.
-    fn newer_limit(&self, _check: &Check) -> Option<u64> {
+    /// Who the request takes turns as in a check's queue.
+    fn tenant(&self, _check: &Check) -> Tenant {
+        Tenant::NONE
+    }
+
+    /// What has become of a check that has a queue; `None` unless a reload has replaced this
+    /// process. spec: que-8
+    fn present(&self, _check: &Check) -> Option<Present> {
         None
+    }
+
+    /// Whether a reload has moved a check's counters to memory that only the driver has.
+    fn has_moved(&self, _check: &Check) -> bool {
+        false
     }
 
     /// Whether a condition on the status takes the request out of the check's rule.
@@ -108,7 +155,7 @@ pub trait Host: Store {
         false
     }
 
-    /// Whether the adapter has passed a late charge on, because nobody reads its counters any more.
+    /// Whether the adapter has passed a charge on, because nobody reads its counters any more.
     /// The part has the hits to charge, and is for [`Catalog::late_check`].
     fn diverts(&self, _check: &Check, _part: &Part) -> bool {
         false

@@ -1,4 +1,4 @@
-//! Takes the slots of the rules that have a queue, or has the request wait for them. See
+//! Finds the checks that have a queue, takes their slots, and counts their waits. See
 //! `docs/spec/queues.md`.
 //!
 //! A decision that found such a key full would have to deny. So these slots are taken before it,
@@ -9,20 +9,21 @@ use gabion_admit::internal::queue::{complement, mark_id, Exit, Place};
 use gabion_rule::internal::queue::Queue;
 use gabion_rule::{Holds, Mode, RuleIdx};
 use gabion_table::denied::DeniedKeys;
-use gabion_table::in_flight::{Refusal, Slots, Want};
+use gabion_table::in_flight::{Refusal, Slots};
 use smallvec::SmallVec;
 
-use super::Host;
+use super::{quota, Catalog as _, Host, Present};
+use crate::own_limit::Standing;
 use crate::{Batch, Check};
 
 /// What became of a request that met a full key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It got a slot after a wait.
+    /// It had its turn after a wait.
     Served,
     /// Its time ran out.
     TimedOut,
-    /// The queue had no room for it.
+    /// The queue had no room for it, or could not have served it in time.
     Full,
     /// It would have waited, but the rule is a dry run.
     WouldWait,
@@ -88,8 +89,8 @@ impl Queued {
         host: &impl Host,
     ) -> Queued {
         let table = host.counters(check.zone);
-        if let Some(keys) = table.and_then(|table| table.denied_keys()) {
-            let name = check.meter.name;
+        let keys = table.and_then(|table| table.denied_keys());
+        if let (Some(keys), Some(name)) = (keys, host.catalog().counter_name(check.rule)) {
             keys.add_to_total(total_name(name, outcome as usize), 1);
             keys.add_to_total(total_name(name, Outcome::ALL.len()), waited_ns / 1_000);
         }
@@ -101,48 +102,68 @@ impl Queued {
     }
 }
 
-/// The queue of a check that takes a slot.
-#[inline]
-fn queue_of(check: &Check, host: &impl Host) -> Option<Queue> {
-    let takes_slot = check.meter.holds == Holds::Slot && check.holds() && check.hits > 0;
-    if takes_slot {
-        host.queue(check)
-    } else {
-        None
+/// The queue of a check that takes a slot or quota. Any newer configuration has the last word.
+pub(super) fn queue_of(check: &Check, host: &impl Host) -> Option<Queue> {
+    if check.is_passive() || (check.hits == 0 && !check.reserves()) {
+        return None;
+    }
+    let own = host.queue(check)?;
+    match host.present(check) {
+        Some(Present::Enforced { queue, .. }) => queue,
+        Some(Present::Gone) => None,
+        None => Some(own),
     }
 }
 
-fn is_enforced(check: &Check) -> bool {
+pub(super) fn is_enforced(check: &Check) -> bool {
     check.mode == Mode::Enforce && !check.is_trial
 }
 
 /// Whether any check has a queue.
 #[inline]
 pub(super) fn has_any(batch: &Batch, host: &impl Host) -> bool {
-    batch
-        .checks
-        .iter()
-        .any(|check| queue_of(check, host).is_some())
+    let mut checks = batch.checks.iter();
+    host.catalog().any_queues() && checks.any(|check| host.queue(check).is_some())
 }
 
-/// Marks the enforced checks that have a queue as seated, and returns whether there are any.
-pub(super) fn select(batch: &mut Batch, host: &impl Host) -> bool {
+/// Gives the checks that have a queue the limits of any newer configuration. spec: que-8
+pub(super) fn follow_present(batch: &mut Batch, host: &impl Host) {
     for check in &mut batch.checks {
-        check.is_seated = is_enforced(check) && queue_of(check, host).is_some();
-    }
-    batch.checks.iter().any(|check| check.is_seated)
-}
-
-/// Gives the seated checks the limits that `of` has for them, and returns whether it had any.
-pub(super) fn replace_limits(batch: &mut Batch, of: impl Fn(&Check) -> Option<u64>) -> bool {
-    let mut has_any = false;
-    for check in batch.checks.iter_mut().filter(|check| check.is_seated) {
-        if let Some(limit) = of(check) {
-            check.full_limit = limit;
-            has_any = true;
+        if !is_enforced(check) || host.queue(check).is_none() {
+            continue;
+        }
+        match host.present(check) {
+            Some(Present::Gone) => check.waive(Standing::Exempt),
+            Some(Present::Enforced {
+                limit: Some(limit), ..
+            }) => *check = check.limited(limit, limit),
+            _ => {}
         }
     }
+}
+
+/// Marks the enforced checks that have a queue, as seated if it is for a slot. Returns whether
+/// there are any.
+pub(super) fn select(batch: &mut Batch, host: &impl Host) -> bool {
+    let mut has_any = false;
+    for check in &mut batch.checks {
+        let has_queue = is_enforced(check) && queue_of(check, host).is_some();
+        let is_for_slot = check.meter.holds == Holds::Slot;
+        check.is_seated = has_queue && is_for_slot;
+        check.is_queued = has_queue && !is_for_slot;
+        has_any |= has_queue;
+    }
     has_any
+}
+
+/// Where a check waits.
+pub(super) fn place_of(check: &Check, host: &impl Host) -> Option<Place> {
+    Some(Place {
+        queue: queue_of(check, host)?,
+        is_exact: check.is_exact,
+        tenant: host.tenant(check),
+        rank: host.catalog().own_limit(check.rule),
+    })
 }
 
 /// A rule that counts alone is judged by its own member.
@@ -170,16 +191,12 @@ pub(super) fn is_for(claim: &Claim, check: &Check, host: &impl Host) -> bool {
 pub(super) fn claims(batch: &Batch, host: &impl Host) -> Vec<(Claim, Option<Place>)> {
     let mut claims = Vec::<(Claim, Option<Place>)>::new();
     for check in batch.checks.iter().filter(|check| check.is_seated) {
-        let place = queue_of(check, host).map(|queue| Place {
-            queue,
-            is_exact: check.is_exact,
-        });
         match claims
             .iter_mut()
             .find(|(claim, _)| is_for(claim, check, host))
         {
             Some((claim, _)) => claim.hits += check.weight(),
-            None => claims.push((claim_of(check, host), place)),
+            None => claims.push((claim_of(check, host), place_of(check, host))),
         }
     }
     claims
@@ -259,7 +276,11 @@ pub(super) fn count_exits(
             Some(Exit::AtOnce) | None => continue,
         };
         let mut checks = batch.checks.iter();
-        let Some(check) = checks.find(|check| check.holds() && is_for(&claim, check, host)) else {
+        let own = checks.find(|check| match check.meter.holds {
+            Holds::Slot => check.holds() && is_for(&claim, check, host),
+            _ => quota::is_for(&claim, check, host),
+        });
+        let Some(check) = own else {
             continue;
         };
         let queued = Queued::count(check, outcome, waited.for_ns, host);
@@ -278,35 +299,4 @@ pub(super) struct Waited {
     pub(super) for_ns: u64,
     /// Whether that includes an earlier wait.
     pub(super) has_restarted: bool,
-}
-
-/// Seats the checks of dry runs that would wait instead of being denied. spec: que-7
-pub fn rehearse(batch: &mut Batch, host: &impl Host) -> Option<Queued> {
-    let table: &dyn Slots = host.slots()?;
-    let mut queued = None;
-    for check in batch.checks.iter_mut() {
-        if !check.is_dry_run() {
-            continue;
-        }
-        let Some(queue) = queue_of(check, host) else {
-            continue;
-        };
-        let in_use = table.read(check.slot_id(host));
-        let excess = (in_use.own + in_use.remote + 1).saturating_sub(check.full_limit);
-        let ahead = excess.min(in_use.own + 1);
-        let want = Want {
-            is_enforced: false,
-            ..check.want(host, check.full_limit)
-        };
-        let would_wait = (1..=queue.size.into()).contains(&ahead);
-        if !would_wait {
-            continue;
-        }
-        if let Ok((slot, _)) = table.take(&want) {
-            batch.slots.push(slot);
-            check.is_seated = true;
-            queued = Some(Queued::count(check, Outcome::WouldWait, 0, host));
-        }
-    }
-    queued
 }

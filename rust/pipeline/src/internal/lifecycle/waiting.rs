@@ -1,14 +1,15 @@
 //! The beginning of a request under a rule with a queue. See `docs/spec/queues.md`.
 
 use gabion_admit::exact::{Claim, Hold, Ruling};
-use gabion_admit::internal::queue::Queueing;
+use gabion_admit::internal::queue::{Place, Queueing};
 use gabion_admit::Outcome;
+use gabion_rule::Counted;
 
 use super::claims::Claims;
 use super::queue::{self, Queued, Rivals, Waited};
-use super::{Host, Lifecycle, Terms};
+use super::{quota, rehearse, Catalog as _, Host, Lifecycle, Pending, Terms};
 use crate::metered::Sight;
-use crate::Batch;
+use crate::{Batch, Check, Summary};
 
 /// A lapse that comes sooner is not the driver's, so asking again would end in the same way.
 const LAPSE_MIN_NS: u64 = 10_000_000;
@@ -19,8 +20,8 @@ pub(super) struct Wait {
     arrived_ns: u64,
     /// When its current claims were made.
     asked_ns: u64,
-    /// Whether they have the limits of [`Host::newer_limit`].
-    has_newer_limits: bool,
+    /// Its arrival in monotonic time, once that is known. It is its place in every line.
+    place_ns: Option<u64>,
 }
 
 impl Lifecycle {
@@ -33,6 +34,9 @@ impl Lifecycle {
         terms: Terms,
         now_ns: u64,
     ) -> Option<Vec<Claim>> {
+        // An exempt key takes no slot.
+        batch.follow_manual(host, now_ns);
+        queue::follow_present(batch, host);
         let must_enter = match &self.wait {
             Some(_) => !self.take_turns(batch, host, now_ns),
             None => terms.can_ask && !self.is_resumed(),
@@ -45,11 +49,16 @@ impl Lifecycle {
         } else if self.wait.is_none() {
             self.claims.apply(batch, host, now_ns);
         }
-        self.queued = self.queued.or(queue::rehearse(batch, host));
+        self.queued = self.queued.or(rehearse(batch, host, now_ns));
         None
     }
 
-    /// Seats the request, or returns the claims that it must wait for. spec: que-1
+    fn waited_ns(&self, now_ns: u64) -> u64 {
+        let wait = self.wait.as_deref();
+        wait.map_or(0, |wait| now_ns.saturating_sub(wait.arrived_ns))
+    }
+
+    /// Seats or refuses the request, or returns the claims that it must wait for. spec: que-1
     fn enter(
         &mut self,
         batch: &mut Batch,
@@ -57,45 +66,59 @@ impl Lifecycle {
         terms: Terms,
         now_ns: u64,
     ) -> Option<Vec<Claim>> {
-        if !queue::select(batch, host) {
-            self.wait = None;
+        let has_queue = queue::select(batch, host);
+        let is_returning = self.wait.is_some();
+        if !has_queue && !is_returning {
             return self.ask(batch, host, terms, now_ns);
         }
-        let others = claims_of_others(batch, host, terms, now_ns)?;
-        // The preview has applied bans and exemptions by hand.
-        queue::select(batch, host);
-        let mut has_newer_limits = false;
-        if self.wait.is_some() {
-            has_newer_limits = queue::replace_limits(batch, |check| host.newer_limit(check));
-        }
-        if others.is_empty() && queue::seat(batch, host, Rivals::All) {
-            let seated = batch.checks.iter().find(|check| check.is_seated);
-            self.queued = match (seated, &self.wait) {
-                (Some(check), Some(wait)) => {
-                    let waited_ns = now_ns.saturating_sub(wait.arrived_ns);
-                    let outcome = queue::Outcome::Served;
-                    Some(Queued::count(check, outcome, waited_ns, host))
-                }
-                _ => None,
-            };
+        let others = terms.claims(batch, host, now_ns);
+        if self.is_refused(batch, host, terms, now_ns) {
             return None;
         }
-        let mut claims = queue::claims(batch, host);
-        let confirmations = confirmations(batch, &others, host);
-        let others = others.into_iter().chain(confirmations);
-        claims.extend(others.map(|claim| (claim, None)));
-        claims.sort_unstable_by_key(|(claim, _)| *claim);
+        // One that has waited must not overtake those that come back with it.
+        let is_returning = is_returning && has_queue;
+        if others.is_empty() && !is_returning && queue::seat(batch, host, Rivals::All) {
+            return None;
+        }
+        let claims = placed_claims(batch, others, host, is_returning);
         self.claims = Claims::placed(claims.iter().copied());
-        self.wait = Some(Box::new(Wait {
-            arrived_ns: self.wait.as_ref().map_or(now_ns, |wait| wait.arrived_ns),
-            asked_ns: now_ns,
-            has_newer_limits,
-        }));
+        let wait = self.wait.get_or_insert_with(|| {
+            Box::new(Wait {
+                arrived_ns: now_ns,
+                asked_ns: now_ns,
+                place_ns: None,
+            })
+        });
+        wait.asked_ns = now_ns;
         Some(claims.into_iter().map(|(claim, _)| claim).collect())
     }
 
-    /// Follows the rulings. Returns false if the request must enter its queues again: a reload has
-    /// recalled it, or another request has taken its slot.
+    /// Whether the request is denied without a wait. Its decision then denies it.
+    fn is_refused(
+        &mut self,
+        batch: &mut Batch,
+        host: &impl Host,
+        terms: Terms,
+        now_ns: u64,
+    ) -> bool {
+        if !batch.is_refused(host, Sight::sure_of(terms.hold()), now_ns) {
+            let waited_ns = self.waited_ns(now_ns);
+            let Some(check) = quota::too_late(batch, host, waited_ns) else {
+                return false;
+            };
+            self.queued = Some(quota::refuse(check, waited_ns, host));
+        }
+        // The denial may end before the decision, which must not then admit it out of turn.
+        for (at, (check, charge)) in batch.checks.iter().zip(&batch.charges).enumerate() {
+            if charge.verdict.outcome == Outcome::Denied && check.is_enforced() {
+                batch.rulings.push((at, Ruling::Denied(charge.verdict)));
+            }
+        }
+        true
+    }
+
+    /// Follows the rulings. Returns false if the request must enter its queues again: it has been
+    /// recalled, or another request has taken its slot or its quota.
     fn take_turns(&mut self, batch: &mut Batch, host: &impl Host, now_ns: u64) -> bool {
         let Some(wait) = self.wait.as_deref() else {
             return true;
@@ -104,47 +127,57 @@ impl Lifecycle {
             for_ns: now_ns.saturating_sub(wait.arrived_ns),
             has_restarted: wait.asked_ns != wait.arrived_ns,
         };
-        if self
-            .claims
-            .rulings()
-            .all(|ruling| ruling == Ruling::Unasked)
-        {
+        let has_lapsed = now_ns.saturating_sub(wait.asked_ns) >= LAPSE_MIN_NS;
+        if self.claims.rulings().all(|own| own == Ruling::Unasked) {
             return false;
         }
-        let is_denied = self.claims.is_denied();
-        // An exempt key takes no slot.
-        batch.follow_manual(host, now_ns);
         queue::select(batch, host);
-        if wait.has_newer_limits {
-            queue::replace_limits(batch, |check| {
-                let counter = queue::claim_of(check, host).counter;
-                let mut claims = self.claims.of_queues().map(|(claim, _)| claim);
-                Some(claims.find(|claim| claim.counter == counter)?.limit.into())
-            });
-        }
-        if !is_denied && !queue::seat(batch, host, Rivals::Own) {
+        let is_granted = {
             let mut rulings = self.claims.of_queues().map(|(_, ruling)| ruling);
-            let is_ruled = rulings.all(|ruling| matches!(ruling, Ruling::Granted(_)))
-                || now_ns.saturating_sub(wait.asked_ns) >= LAPSE_MIN_NS;
-            if is_ruled && waited.for_ns < self.claims.longest_wait_ns() {
+            rulings.all(|ruling| matches!(ruling, Ruling::Granted(_)))
+        };
+        let is_denied = self.claims.is_denied();
+        let has_time = waited.for_ns < self.claims.longest_wait_ns();
+        if is_granted && !is_denied {
+            if has_time && !self.covers(batch, host) {
+                return false;
+            }
+            quota::trust_grants(batch, host);
+        }
+        if !is_denied && !take(batch, host, now_ns) {
+            if (is_granted || has_lapsed) && has_time {
                 return false;
             }
             for check in &mut batch.checks {
                 check.is_seated = false;
             }
         }
-        self.claims.apply(batch, host, now_ns);
+        let names = &|check: &Check| name_of(check, host, true);
+        self.claims.apply_by(names, batch, host, now_ns);
         self.queued = queue::count_exits(self.claims.of_queues(), batch, host, waited);
         true
     }
 
+    /// Whether the request's turns are for the slots that it needs now.
+    fn covers(&self, batch: &Batch, host: &impl Host) -> bool {
+        let mut seated = batch.checks.iter().filter(|check| check.is_seated);
+        seated.all(|check| {
+            let mut claims = self.claims.of_queues().map(|(claim, _)| claim);
+            claims.any(|claim| queue::is_for(&claim, check, host))
+        })
+    }
+
     /// How the claims of [`Lifecycle::begin`] wait, if any has a queue.
-    pub fn queueing(&self, mono_ns: u64) -> Option<Queueing> {
-        let wait = self.wait.as_deref()?;
-        let waited_ns = wait.asked_ns.saturating_sub(wait.arrived_ns);
+    pub fn queueing(&mut self, mono_ns: u64) -> Option<Queueing> {
+        let wait = self.wait.as_deref_mut()?;
+        let places = self.claims.places();
+        if places.iter().all(Option::is_none) {
+            return None;
+        }
         Some(Queueing {
-            places: self.claims.places(),
-            arrived_ns: mono_ns.saturating_sub(waited_ns),
+            places,
+            is_returning: wait.place_ns.is_some(),
+            arrived_ns: *wait.place_ns.get_or_insert(mono_ns),
         })
     }
 
@@ -155,26 +188,85 @@ impl Lifecycle {
     }
 }
 
-/// The claims of the checks without a queue; `None` if those deny the request, which then does not
-/// wait.
-fn claims_of_others(
-    batch: &mut Batch,
-    host: &impl Host,
-    terms: Terms,
-    now_ns: u64,
-) -> Option<Vec<Claim>> {
-    let claims = terms.claims(batch, host, now_ns);
-    let sure = Sight::sure_of(terms.hold());
-    if !claims.is_empty() || !batch.preview_with(host, sure, now_ns).denied {
-        return Some(claims);
-    }
-    // A slot may be freed before the decision, which must not then admit the request unseated.
-    for (at, (check, charge)) in batch.checks.iter().zip(&batch.charges).enumerate() {
-        if charge.verdict.outcome == Outcome::Denied && check.holds() && check.is_enforced() {
-            batch.rulings.push((at, Ruling::Denied(charge.verdict)));
+/// Takes the slots of a request that has had its turns, unless it lacks those or its quota.
+fn take(batch: &mut Batch, host: &impl Host, now_ns: u64) -> bool {
+    if batch.checks.iter().any(|check| check.is_queued) {
+        batch.apply(&|check: &Check| host.exact_name(check), &[]);
+        batch.preview_with(host, Sight::Own, now_ns);
+        if quota::lacking(batch).next().is_some() {
+            return false;
         }
     }
-    None
+    queue::seat(batch, host, Rivals::Own)
+}
+
+/// All claims of a previewed batch that must wait, sorted. `exact` has those of its exact checks.
+fn placed_claims(
+    batch: &Batch,
+    exact: Vec<Claim>,
+    host: &impl Host,
+    is_returning: bool,
+) -> Vec<(Claim, Option<Place>)> {
+    let mut unplaced = confirmations(batch, &exact, host);
+    if is_returning {
+        unplaced.extend(claims_of_moved(batch, host));
+    }
+    let mut claims = queue::claims(batch, host);
+    claims.extend(
+        exact
+            .into_iter()
+            .map(|claim| (claim, quota::place(&claim, batch, host))),
+    );
+    claims.extend(unplaced.into_iter().map(|claim| (claim, None)));
+    claims.sort_unstable_by_key(|(claim, _)| *claim);
+    claims
+}
+
+/// The wire name under which a check has claims.
+pub(super) fn name_of(check: &Check, host: &impl Host, has_waited: bool) -> Option<u64> {
+    match host.exact_name(check) {
+        None if has_waited && is_judged_by_driver(check, host) => {
+            host.catalog().counter_name(check.rule)
+        }
+        name => name,
+    }
+}
+
+/// Whether only the driver has the counts of a check that is charged at its decision.
+fn is_judged_by_driver(check: &Check, host: &impl Host) -> bool {
+    let is_charged_now = check.counted == Counted::Now && !check.holds() && check.hits > 0;
+    is_charged_now && check.is_enforced() && host.has_moved(check)
+}
+
+/// The claims with which a waiter's other rules are decided by their present counts. spec: que-8
+fn claims_of_moved<'b>(batch: &'b Batch, host: &'b impl Host) -> impl Iterator<Item = Claim> + 'b {
+    batch.findings().filter_map(|found| {
+        let check = found.check;
+        if host.exact_name(check).is_some() {
+            return None;
+        }
+        Some(Claim {
+            counter: (name_of(check, host, true)?, check.key),
+            hits: check.weight(),
+            limit: found.claimed_limit(),
+            hold: Hold::Confirm,
+        })
+    })
+}
+
+/// Passes on the hits of an admitted waiter whose counters have moved. spec: que-8
+#[cold]
+pub(super) fn divert(summary: &Summary<'_>, host: &impl Host) {
+    for found in summary.findings() {
+        let check = found.check;
+        if found.recorded_hits(false) == 0 || !host.has_moved(check) {
+            continue;
+        }
+        if let Some(Pending { mut part, .. }) = Pending::under(check, host) {
+            part.hits = check.hits;
+            host.diverts(check, &part);
+        }
+    }
 }
 
 /// Peers' slots can fill another rule during the wait, so they are looked at afterwards.

@@ -18,6 +18,7 @@ use gabion_pipeline::internal::leases::{Custody, Lease};
 use gabion_pipeline::internal::lifecycle::{End, Lifecycle};
 use gabion_pump::internal::Instruction;
 use gabion_rule::internal::in_flight::Report;
+use gabion_rule::internal::queue::Tenant;
 use gabion_rule::{Holds, Key};
 use gabion_table::in_flight::{InUse, Slots as _};
 use gabion_wire::internal::Release;
@@ -251,6 +252,7 @@ impl Run {
                     (0, key(0, visit.user), 1),
                     (1, key(1, visit.number), ESTIMATE),
                 ],
+                tenant: Tenant::NONE,
                 life: Lifecycle::default(),
             };
             self.attempt(request, visit);

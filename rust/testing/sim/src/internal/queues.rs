@@ -1,24 +1,60 @@
-//! Gives the concurrency rules of a simulated cluster queues.
+//! Gives the rules of a simulated cluster queues.
 
-use gabion_rule::internal::queue::Queue;
+use gabion_pipeline::internal::lifecycle::Charging;
+use gabion_pump::internal::Instruction;
+use gabion_rule::internal::queue::{Queue, Tenant};
+use gabion_rule::Holds;
 
 use crate::slots::Holders;
 
 impl Holders {
-    /// Makes the first rules limit concurrency, each with its queue.
+    /// Makes the first rules hold these, and gives them these queues. A rate with one is exact.
     ///
     /// Unstable.
     #[doc(hidden)]
-    pub fn set_queues(&mut self, queues: &[Option<Queue>]) {
+    pub fn set_rules(&mut self, holds: &[Holds], queues: &[Option<Queue>]) {
+        // The world's own checks know nothing of the hits that these requests charge.
+        self.world.sweeps &= holds.iter().all(|holds| *holds == Holds::Slot);
+        self.holds = holds.to_vec();
         self.queues = queues.to_vec();
-        (0..self.world.members.len()).for_each(|member| self.configure(member));
+        for member in 0..self.world.members.len() {
+            self.configure(member);
+        }
     }
 
     /// Sends a request with a key for each of those rules, and returns its ticket.
     ///
     /// Unstable.
     #[doc(hidden)]
-    pub fn enter_all(&mut self, member: usize, keys: &[u32]) -> u64 {
-        self.enter_with(member, keys)
+    pub fn enter_all(&mut self, member: usize, keys: &[u32], tenant: u32, hits: u64) -> u64 {
+        self.enter_with(member, keys, Tenant::from_bits(tenant.into()), hits)
+    }
+
+    /// Ends a request, and charges its reservations this cost.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn settle(&mut self, ticket: u64, cost: u64) {
+        let Some((mut request, _)) = self.requests.remove(&ticket) else {
+            return;
+        };
+        let member = self.world.member(request.member);
+        let charging = &mut Charging {
+            now_ns: member.clock.cluster_ns(self.world.now_ns()),
+            record: &mut |_| {},
+        };
+        let adapter = &member.adapter();
+        request
+            .life
+            .finish(adapter, |_| Some(cost), false, charging);
+        self.world.tell(request.member, ticket, &mut request.life);
+    }
+
+    /// Has a member's waiters selected again, as after a reload.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn recall(&mut self, member: usize) {
+        self.world.instruct(member, Instruction::Recall);
     }
 }

@@ -9,7 +9,7 @@ use gabion_pipeline::{Check, Store};
 use gabion_pump::internal::Instruction;
 use gabion_pump::{Command, Grants, InFlight};
 use gabion_rule::internal::in_flight::Part;
-use gabion_rule::internal::queue::Queue;
+use gabion_rule::internal::queue::{Queue, Tenant};
 use gabion_rule::{Holds, Key, Meter, RuleIdx};
 use gabion_table::in_flight::{SlotTable, Slots};
 use gabion_table::RawMem;
@@ -37,6 +37,8 @@ struct Rule {
 pub(crate) struct Asking {
     rules: Vec<Rule>,
     pub(crate) slots: Option<Arc<SlotTable>>,
+    /// That of the request which is being decided.
+    pub(crate) tenant: Tenant,
 }
 
 /// The parts of a member that decide requests.
@@ -154,6 +156,14 @@ impl Catalog for Asking {
     fn queue(&self, rule: RuleIdx) -> Option<Queue> {
         self.rules.get(usize::from(rule))?.queue
     }
+
+    fn any_queues(&self) -> bool {
+        self.has_queues()
+    }
+
+    fn own_limit(&self, rule: RuleIdx) -> u32 {
+        self.rules.get(usize::from(rule)).map_or(0, |own| own.limit)
+    }
 }
 
 impl Store for Adapter<'_> {
@@ -175,5 +185,9 @@ impl Store for Adapter<'_> {
 impl Host for Adapter<'_> {
     fn catalog(&self) -> &impl Catalog {
         self.1
+    }
+
+    fn tenant(&self, _check: &Check) -> Tenant {
+        self.1.tenant
     }
 }

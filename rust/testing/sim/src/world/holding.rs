@@ -6,6 +6,7 @@ use gabion_pipeline::internal::lifecycle::{Decided, End, Lifecycle, Terms};
 use gabion_pipeline::Batch;
 use gabion_pump::internal::Instruction;
 use gabion_pump::Command;
+use gabion_rule::internal::queue::Tenant;
 use gabion_rule::{Key, RuleIdx};
 
 use super::{World, BATCH_NS};
@@ -19,6 +20,7 @@ pub(crate) struct Holding {
     pub(crate) end: End,
     /// The rule, key and hits of each check.
     pub(crate) checks: Vec<(RuleIdx, Key, u64)>,
+    pub(crate) tenant: Tenant,
     pub(crate) life: Lifecycle,
 }
 
@@ -37,6 +39,7 @@ impl World {
 
     /// `ruled` is the number of its claims that have been ruled on.
     fn attempt_after(&mut self, request: &mut Holding, ruled: usize) -> Option<bool> {
+        self.members[request.member].asking.tenant = request.tenant;
         let member = &self.members[request.member];
         let adapter = &member.adapter();
         let now_ns = member.clock.cluster_ns(self.now_ns);

@@ -1,0 +1,86 @@
+//! What a request's life cycle needs of nginx: its tenant, and what reloads have changed.
+
+use gabion::pipeline::internal::lifecycle::{self, Catalog, Present};
+use gabion::pipeline::Check;
+use gabion::rule::internal::in_flight::Part;
+use gabion::rule::internal::own_limits;
+use gabion::rule::internal::queue::{self, Tenant};
+use gabion::rule::{Matching, RuleIdx};
+
+use super::{Evaluator, RequestContext, Variable};
+use crate::newer_limits::{self, Source};
+use crate::relay;
+
+impl<R: RequestContext> lifecycle::Host for Evaluator<'_, R> {
+    fn catalog(&self) -> &impl Catalog {
+        self
+    }
+
+    fn tenant(&self, check: &Check) -> Tenant {
+        let rule = check.rule;
+        let Some(by) = queue::fair_by(self.catalog.table.extensions(rule)) else {
+            return Tenant::NONE;
+        };
+        let value = match self.request.value(Variable::Tenant(rule)) {
+            Some(value) => value.to_vec(),
+            None => self.attribute_of(rule, by.as_bytes()),
+        };
+        Tenant::of(self.hasher, &value)
+    }
+
+    fn present(&self, check: &Check) -> Option<Present> {
+        let rule = check.rule;
+        self.present_by(check, |read| {
+            let Some(tiers) = &self.bound(rule).rule.tiers else {
+                return read(&Source::Tier(b""));
+            };
+            let own = own_limits::limit_from(&self.bound(rule).rule);
+            let own = own.map(|name| self.attribute_of(rule, name));
+            let is_tier = |value: &[u8]| tiers.all().iter().any(|tier| tier.value == value);
+            if own.is_some_and(|own| !own.is_empty() && !is_tier(&own)) {
+                return read(&Source::Attribute);
+            }
+            read(&Source::Tier(&self.attribute_of(rule, tiers.by())))
+        })
+    }
+
+    fn has_moved(&self, check: &Check) -> bool {
+        self.zone(check.zone).is_some_and(|zone| zone.is_retired())
+    }
+
+    fn diverts(&self, check: &Check, part: &Part) -> bool {
+        let is_outdated = self.zone(check.zone).is_some_and(|zone| zone.is_outdated());
+        is_outdated && relay::send(part)
+    }
+}
+
+impl<R: RequestContext> Evaluator<'_, R> {
+    /// As [`lifecycle::Host::present`]. `with_source` says where the check has its limit from.
+    pub(super) fn present_by(
+        &self,
+        check: &Check,
+        with_source: impl FnOnce(&dyn Fn(&Source<'_>) -> Present) -> Present,
+    ) -> Option<Present> {
+        let keys = self.zone(check.zone)?.table.denied_keys()?;
+        if newer_limits::generation(keys) == self.request.generation() {
+            return None;
+        }
+        let name = self.counter_name(check.rule)?;
+        Some(with_source(&|source| {
+            newer_limits::present(keys, name, source)
+        }))
+    }
+
+    /// The value of an attribute or of a descriptor, as a rule sees it. Empty if it has none.
+    fn attribute_of(&self, rule: RuleIdx, name: &[u8]) -> Vec<u8> {
+        let value = if self.bound(rule).rule.matching == Matching::Request {
+            self.with_attribute(name, <[u8]>::to_vec)
+        } else {
+            let descriptors = &self.bound(rule).rule.descriptors;
+            let at = descriptors.iter().position(|own| own.key == name);
+            let value = at.and_then(|at| self.request.value(Variable::Binding(rule, at)));
+            value.map(<[u8]>::to_vec)
+        };
+        value.unwrap_or_default()
+    }
+}

@@ -1,0 +1,122 @@
+//! Keeps the order of a request's limits: refuse, delay, queue, take. spec: que-14
+//!
+//! nginx's own `limit_req` runs between two handlers of this module. Usually the first decides the
+//! rules and `gabion_limit_req`, and the second `gabion_limit_conn`. Where a request could then be
+//! delayed with a slot, or be charged before a queue, the first only previews the rules and decides
+//! those with `delay`. The second decides the rest.
+
+use gabion::rule::internal::queue::Queue;
+use gabion::rule::{Holds, RuleIdx, RuleTable};
+use ngx::ffi::ngx_int_t;
+
+use super::code;
+use super::conf::{Draft, Limits, LocConf};
+use super::flight::resumed_stage;
+use super::phase::guarded;
+use super::subject::Subject;
+use crate::evaluate::Stage;
+use crate::limit_req::Bucket;
+use crate::newer_limits::Enforced;
+use crate::stock::Family;
+
+/// The rules that the limits name, and those of their domain.
+fn rules<'l>(limits: &'l Limits, table: &'l RuleTable) -> impl Iterator<Item = RuleIdx> + 'l {
+    let domain = limits.domain.iter();
+    let of_domain = domain.flat_map(|name| table.request_rules(name.as_bytes()));
+    limits.rules.iter().chain(of_domain).copied()
+}
+
+/// Whether any level can need the second handler.
+pub(super) fn needs_second_handler(draft: &Draft, table: &RuleTable) -> bool {
+    let has_buckets = draft.stock[Family::Req as usize].is_mentioned();
+    let may_delay = has_buckets || table.any_delays() || draft.neighbours.has_delay;
+    draft.stock[Family::Conn as usize].is_mentioned()
+        || table.any_queues()
+        || (table.any_holds() && may_delay)
+}
+
+/// Decides whether the rules of a level wait for the second handler.
+pub(super) fn arrange(limits: &mut Limits, loc: &LocConf, draft: &Draft, table: &RuleTable) {
+    if !table.any_queues() && !table.any_holds() {
+        return;
+    }
+    let mut has_queue = false;
+    let mut has_slot = false;
+    let mut has_delay = false;
+    for at in rules(limits, table) {
+        has_queue |= Queue::of(table.extensions(at)).is_some();
+        has_slot |= table.meter(at).is_some_and(|own| own.holds == Holds::Slot);
+        has_delay |= table.extensions(at).delay.is_some();
+    }
+    let mut has_other_limits = !limits.caps.is_empty() || !limits.buckets.is_empty();
+    if !loc.is_stream {
+        has_delay |= limits.buckets.iter().any(Bucket::can_delay) || draft.neighbours.has_delay;
+        has_other_limits |= draft.neighbours.has_limit_req;
+    }
+    let has_rules = !limits.rules.is_empty() || limits.domain.is_some();
+    limits.postpones_rules = (has_rules && limits.has_queued_caps)
+        || (has_queue && (has_delay || has_other_limits))
+        || (has_slot && has_delay);
+    limits.previews_caps = has_queue && !limits.caps.is_empty() && !loc.limit_conn.is_dry_run();
+}
+
+/// Adds the rules that a level enforces.
+pub(super) fn note_enforced(loc: &LocConf, table: &RuleTable, enforced: &mut Enforced) {
+    for limits in [&loc.early, &loc.deferred] {
+        for at in rules(limits, table) {
+            enforced.entry(at).or_default();
+        }
+        if !loc.limit_conn.is_dry_run() {
+            for cap in &limits.caps {
+                enforced.entry(cap.rule).or_default().insert(cap.number);
+            }
+        }
+    }
+}
+
+/// Queues a request whose rules are postponed, and then decides those and its caps. nginx calls the
+/// handler again after each wait.
+#[cold]
+#[inline(never)]
+pub(super) fn queue_and_take<'r, R: Subject<'r>>(
+    r: R,
+    limits: &'r Limits,
+    apply_rules: impl FnOnce() -> ngx_int_t,
+    apply_caps: impl Fn() -> ngx_int_t,
+) -> ngx_int_t {
+    let is_resuming_caps = resumed_stage(r) == Some(Stage::LimitConn);
+    let are_caps_first = limits.has_queued_caps || (!is_resuming_caps && caps_refuse(r, limits));
+    if are_caps_first {
+        return match apply_caps() {
+            code::DECLINED => apply_rules(),
+            result => result,
+        };
+    }
+    let result = if is_resuming_caps {
+        code::DECLINED
+    } else {
+        apply_rules()
+    };
+    match result {
+        code::DECLINED => apply_caps(),
+        result => result,
+    }
+}
+
+fn caps_refuse<'r, R: Subject<'r>>(r: R, limits: &'r Limits) -> bool {
+    let has_caps_decided = r
+        .pool()
+        .state()
+        .is_some_and(|own| own.connection.get().is_some());
+    if !limits.previews_caps || has_caps_decided {
+        return false;
+    }
+    let result = guarded(r, false, |context| {
+        let mut scratch = context.ready.scratch.borrow_mut();
+        match context.evaluator() {
+            Some(evaluator) if evaluator.caps_refuse(&limits.caps, &mut scratch) => code::OK,
+            _ => code::DECLINED,
+        }
+    });
+    result == code::OK
+}

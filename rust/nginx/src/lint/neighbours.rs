@@ -1,0 +1,37 @@
+//! Finds the directives of nginx's own modules that bear on how requests wait.
+
+use super::outline::Directive;
+use super::{flatten, named};
+
+/// What any level of a configuration has.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Neighbours {
+    pub(crate) has_limit_req: bool,
+    /// A `limit_req` that can delay a request.
+    pub(crate) has_delay: bool,
+    /// `proxy_half_close on`.
+    pub(crate) has_half_close: bool,
+}
+
+impl Neighbours {
+    pub(crate) fn of(outline: &[Directive]) -> Self {
+        let all = flatten(outline);
+        let limits = named(&all, "limit_req");
+        let half_closes = named(&all, "proxy_half_close");
+        Neighbours {
+            has_limit_req: !limits.is_empty(),
+            has_delay: limits.iter().any(|limit| delays(limit)),
+            has_half_close: half_closes.iter().any(|own| has_word(own, "on")),
+        }
+    }
+}
+
+fn delays(limit: &Directive) -> bool {
+    let has_burst = limit.words.iter().any(|word| word.starts_with("burst="));
+    has_burst && !has_word(limit, "nodelay")
+}
+
+fn has_word(directive: &Directive, word: &str) -> bool {
+    let mut words = directive.words.iter();
+    words.any(|own| own.eq_ignore_ascii_case(word))
+}

@@ -1,0 +1,409 @@
+//! One counter's grants, and the asks that wait for one. spec: exa-7, slt-6, que-2, que-10
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gabion_admit::exact::{Claim, Hold};
+use gabion_admit::{Outcome, Reading, Verdict};
+use gabion_wire::Message;
+
+use super::schedule::{Entry, Schedule};
+use super::{slot_id, AskId};
+use crate::ownership::ask_id::{self, Tag};
+use crate::ownership::{send, Books, Step};
+
+/// An ask or a grant.
+#[derive(Clone, Copy, Debug, Hash)]
+pub(super) struct Record {
+    pub(super) claim: Claim,
+    /// Orders the records by arrival.
+    pub(super) number: u64,
+    /// Whether another owner granted it.
+    pub(super) is_inherited: bool,
+    is_told_full: bool,
+    /// Set while it waits for its turn in a schedule.
+    entry: Option<Entry>,
+}
+
+impl Record {
+    pub(super) fn new(claim: Claim, number: u64) -> Record {
+        Record {
+            claim,
+            number,
+            is_inherited: false,
+            is_told_full: false,
+            entry: None,
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Account {
+    pub(super) grants: BTreeMap<AskId, Record>,
+    granted_hits: u64,
+    /// The reading after the latest grant, which bounds the next one. Delays follow the readings,
+    /// so hits that count twice for a while must not show in them.
+    latest_used: u64,
+    pub(super) asks: BTreeMap<AskId, Record>,
+    /// The asks that are in no schedule, by [`Record::number`].
+    unscheduled: BTreeSet<(u64, AskId)>,
+    /// By limit. Tiers that share a counter have a schedule each, so none blocks another.
+    schedules: BTreeMap<u32, Schedule>,
+    /// The asks in schedules that have had no reply, by limit and number.
+    untold: BTreeSet<(u32, u64, AskId)>,
+    /// By the member that holds slots.
+    confirmations: BTreeMap<u64, Confirmation>,
+    /// When its asks are woken, if they wait for quota.
+    pub(super) alarm_ns: u64,
+}
+
+/// The [`Record::number`] up to which a member's gauge has been asked for, and confirmed.
+#[derive(Clone, Copy, Debug, Default, Hash)]
+struct Confirmation {
+    asked: u64,
+    confirmed: u64,
+}
+
+/// What an ask gets at present.
+#[derive(Clone, Copy)]
+enum Fit {
+    Granted,
+    /// Charged hits leave no room for it.
+    Denied,
+    /// Only slots that their holders have yet to confirm leave none.
+    InDoubt,
+    /// Grants and slots leave none.
+    Full,
+}
+
+/// When the asks that are left must be evaluated again, unless one comes or goes before.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Next {
+    Soon,
+    /// After this many nanoseconds.
+    After(u64),
+    /// When a slot changes.
+    Slot,
+}
+
+impl Next {
+    /// That of an ask which waits with this verdict, and not for a known time.
+    fn of(claim: &Claim, verdict: Option<Verdict>) -> Next {
+        let is_uncharged = verdict.is_some_and(|verdict| verdict.reading.used == 0);
+        if claim.hold.is_for_slot() && is_uncharged {
+            Next::Slot
+        } else {
+            Next::Soon
+        }
+    }
+}
+
+/// The verdict on the latest claim. Most asks of a counter have the same.
+#[derive(Default)]
+struct Verdicts(Option<(Claim, Option<Verdict>)>);
+
+impl Verdicts {
+    fn of(&mut self, claim: Claim, books: &mut dyn Books) -> Option<Verdict> {
+        match self.0 {
+            Some((known, verdict)) if known == claim => verdict,
+            _ => self.0.insert((claim, peek(&claim, books))).1,
+        }
+    }
+}
+
+/// The verdict on a claim. A rule that counts alone has no counter here, but it has slots.
+fn peek(claim: &Claim, books: &mut dyn Books) -> Option<Verdict> {
+    match books.peek(claim) {
+        None if claim.hold == Hold::Confirm => Some(Verdict::allowed(Reading::unused(claim.limit))),
+        verdict => verdict,
+    }
+}
+
+impl Account {
+    /// The number of its asks and grants.
+    pub(super) fn len(&self) -> usize {
+        self.asks.len() + self.grants.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    pub(super) fn add(&mut self, ask: AskId, mut record: Record) {
+        let (_, id) = ask;
+        let Claim { limit, hits, .. } = record.claim;
+        // The waiters of earlier releases have no tag, and must not overtake the others.
+        let joins_waiters = record.claim.hold.is_for_slot() && self.schedules.contains_key(&limit);
+        match Tag::of(id).or(joins_waiters.then(Tag::default)) {
+            Some(tag) => {
+                let schedule = self.schedules.entry(limit).or_default();
+                record.entry = Some(schedule.add(ask, tag, hits));
+                self.untold.insert((limit, record.number, ask));
+            }
+            None => {
+                self.unscheduled.insert((record.number, ask));
+            }
+        }
+        self.asks.insert(ask, record);
+    }
+
+    /// Takes over a grant of another owner.
+    pub(super) fn inherit(&mut self, id: AskId, mut record: Record, books: &mut dyn Books) {
+        record.is_inherited = true;
+        self.latest_used = u64::MAX;
+        self.hold(id, record, books);
+    }
+
+    fn hold(&mut self, id: AskId, record: Record, books: &mut dyn Books) {
+        if self.grants.is_empty() {
+            books.set_granting(record.claim.counter, true);
+        }
+        self.granted_hits += u64::from(record.claim.hits);
+        self.grants.insert(id, record);
+    }
+
+    /// Ends an ask or a grant, and returns whether there was one.
+    pub(super) fn remove(&mut self, id: AskId, books: &mut dyn Books) -> bool {
+        let Some(grant) = self.grants.remove(&id) else {
+            return self.remove_ask(id);
+        };
+        self.granted_hits -= u64::from(grant.claim.hits);
+        if self.grants.is_empty() {
+            books.set_granting(grant.claim.counter, false);
+        }
+        true
+    }
+
+    fn remove_ask(&mut self, id: AskId) -> bool {
+        let Some(record) = self.asks.remove(&id) else {
+            return false;
+        };
+        let limit = record.claim.limit;
+        self.unscheduled.remove(&(record.number, id));
+        self.untold.remove(&(limit, record.number, id));
+        if let (Some(entry), Some(schedule)) = (record.entry, self.schedules.get_mut(&limit)) {
+            schedule.remove(entry);
+            if schedule.is_empty() {
+                self.schedules.remove(&limit);
+            }
+        }
+        true
+    }
+
+    pub(super) fn on_confirmed(&mut self, member: u64, token: u64) {
+        if let Some(Confirmation { asked, confirmed }) = self.confirmations.get_mut(&member) {
+            *confirmed = token.min(*asked).max(*confirmed);
+        }
+    }
+
+    /// Forgets what was asked of a member over an earlier channel.
+    pub(super) fn ask_again(&mut self, member: u64) {
+        self.confirmations.remove(&member);
+    }
+
+    /// The weight of the slots that count against an ask, and of those that are known to have been
+    /// in use since it arrived. spec: slt-6
+    fn slots(&self, record: &Record, step: &Step<'_>) -> (u64, u64) {
+        if !record.claim.hold.is_for_slot() {
+            return (0, 0);
+        }
+        let id = slot_id(record.claim.counter);
+        let own = step.books.own_slots(id);
+        let mut all = own;
+        let mut sure = own;
+        for (member, weight) in step.gauges.holders(id) {
+            all += weight;
+            let confirmation = self.confirmations.get(&member);
+            if confirmation.is_some_and(|c| c.confirmed >= record.number) {
+                sure += weight;
+            }
+        }
+        (all, sure)
+    }
+
+    /// Asks the holders of slots to confirm them for all asks up to `record`, one round at a time.
+    fn confirm(&mut self, record: &Record, step: &mut Step<'_>) {
+        let counter = record.claim.counter;
+        let token = record.number;
+        for (member, _) in step.gauges.holders(slot_id(counter)) {
+            let Confirmation { asked, confirmed } = self.confirmations.entry(member).or_default();
+            if *asked == *confirmed && *asked < token {
+                *asked = token;
+                let message = Message::Confirm {
+                    counter,
+                    token,
+                    is_reply: false,
+                };
+                send(step.out, member, message);
+            }
+        }
+    }
+
+    fn fit(&self, record: &Record, verdict: &Verdict, step: &Step<'_>) -> Fit {
+        let (slots, confirmed) = self.slots(record, step);
+        let wanted = self.granted_hits + u64::from(record.claim.hits);
+        let remaining = u64::from(verdict.reading.remaining);
+        if verdict.outcome == Outcome::Denied {
+            Fit::Denied
+        } else if wanted + slots <= remaining {
+            Fit::Granted
+        } else if wanted + confirmed <= remaining {
+            Fit::InDoubt
+        } else {
+            Fit::Full
+        }
+    }
+
+    /// Grants an ask that fits, or denies one whose verdict does.
+    fn rule(&mut self, ask: AskId, record: Record, verdict: &Verdict, step: &mut Step<'_>) {
+        let mut used = verdict.reading.used;
+        self.remove_ask(ask);
+        if verdict.outcome == Outcome::Allowed {
+            used = self.latest_used.clamp(used, used + self.granted_hits);
+            self.latest_used = used + u64::from(record.claim.hits);
+            self.hold(ask, record, step.books);
+        }
+        let (member, id) = ask;
+        let answer = Message::Answer {
+            id,
+            used,
+            reset_ns: verdict.reading.reset_ns,
+            wait_ns: verdict.retry_after_ns,
+        };
+        send(step.out, member, answer);
+    }
+
+    /// Answers the asks that can be answered.
+    pub(super) fn answer(&mut self, step: &mut Step<'_>) -> Next {
+        let verdicts = &mut Verdicts::default();
+        let mut next = self.answer_unscheduled(verdicts, step);
+        for limit in Vec::from_iter(self.schedules.keys().rev().copied()) {
+            next = next.min(self.answer_schedule(limit, verdicts, step));
+        }
+        next
+    }
+
+    /// Answers in order of arrival. An ask that must wait holds up no other.
+    fn answer_unscheduled(&mut self, verdicts: &mut Verdicts, step: &mut Step<'_>) -> Next {
+        let mut next = Next::Slot;
+        let mut in_doubt = None;
+        for (_, ask) in Vec::from_iter(self.unscheduled.iter().copied()) {
+            let (member, id) = ask;
+            if !step.roster.has_synced(member) {
+                continue;
+            }
+            let record = self.asks[&ask];
+            let verdict = verdicts.of(record.claim, step.books);
+            next = next.min(Next::of(&record.claim, verdict));
+            let Some(verdict) = verdict else { continue };
+            match self.fit(&record, &verdict, step) {
+                Fit::Granted | Fit::Denied => self.rule(ask, record, &verdict, step),
+                Fit::InDoubt => in_doubt = Some(record),
+                Fit::Full if record.is_told_full => {}
+                Fit::Full => {
+                    let told = Record {
+                        is_told_full: true,
+                        ..record
+                    };
+                    self.asks.insert(ask, told);
+                    send(step.out, member, Message::Full(id));
+                }
+            }
+        }
+        if let Some(record) = in_doubt {
+            self.confirm(&record, step);
+        }
+        next
+    }
+
+    /// Answers in turn. An ask that must wait holds up the rest, so that small costs never starve
+    /// a large one.
+    fn answer_schedule(
+        &mut self,
+        limit: u32,
+        verdicts: &mut Verdicts,
+        step: &mut Step<'_>,
+    ) -> Next {
+        while let Some(ask) = self.schedules.get(&limit).and_then(Schedule::first) {
+            let (member, _) = ask;
+            let record = self.asks[&ask];
+            let claim = record.claim;
+            let verdict = verdicts.of(claim, step.books);
+            let (Some(verdict), true) = (verdict, step.roster.has_synced(member)) else {
+                return Next::Soon;
+            };
+            let is_for_slot = claim.hold.is_for_slot();
+            match self.fit(&record, &verdict, step) {
+                Fit::Granted => {
+                    if let (Some(entry), Some(own)) = (record.entry, self.schedules.get_mut(&limit))
+                    {
+                        own.serve(entry);
+                    }
+                }
+                Fit::Denied if is_for_slot || claim.hits > limit => {}
+                Fit::InDoubt => {
+                    let newest = self.untold_of(limit).next_back();
+                    let newest = newest.map_or(record, |ask| self.asks[&ask]);
+                    self.confirm(
+                        if newest.number > record.number {
+                            &newest
+                        } else {
+                            &record
+                        },
+                        step,
+                    );
+                    return Next::of(&claim, Some(verdict));
+                }
+                Fit::Full if is_for_slot => {
+                    for (member, id) in self.take_untold(limit) {
+                        send(step.out, member, Message::Full(id));
+                    }
+                    return Next::of(&claim, Some(verdict));
+                }
+                Fit::Denied | Fit::Full => {
+                    self.send_estimates(limit, step);
+                    let wanted = self.granted_hits + u64::from(claim.hits);
+                    let wait_ns = step.books.accrual_ns(&claim, wanted);
+                    return Next::After(wait_ns.max(verdict.retry_after_ns));
+                }
+            }
+            self.rule(ask, record, &verdict, step);
+        }
+        Next::Slot
+    }
+
+    fn untold_of(&self, limit: u32) -> impl DoubleEndedIterator<Item = AskId> + '_ {
+        let own = (limit, 0, (0, 0))..=(limit, u64::MAX, (u64::MAX, u64::MAX));
+        self.untold.range(own).map(|(_, _, ask)| *ask)
+    }
+
+    /// The asks of a schedule that have had no reply, in order of arrival.
+    fn take_untold(&mut self, limit: u32) -> Vec<AskId> {
+        let asks = Vec::from_iter(self.untold_of(limit));
+        self.untold.retain(|(own, _, _)| *own != limit);
+        asks
+    }
+
+    /// Tells the new asks for quota how long they wait at least. spec: que-11
+    fn send_estimates(&mut self, limit: u32, step: &mut Step<'_>) {
+        let asks = self.take_untold(limit);
+        let records = asks.iter().map(|ask| self.asks[ask]);
+        let entries = records.filter_map(|record| Some((record.entry?, record.claim.hits)));
+        let costs = self.schedules[&limit].costs_until(&Vec::from_iter(entries));
+        for (ask @ (member, id), cost) in asks.into_iter().zip(costs) {
+            let claim = self.asks[&ask].claim;
+            // Requests that are charged when they end may cost less than they ask for, or nothing.
+            let hits = if claim.hold.outlasts_decision() {
+                claim.hits.into()
+            } else {
+                self.granted_hits + cost
+            };
+            let estimate = Message::Answer {
+                id: ask_id::of_estimate(id),
+                used: 0,
+                reset_ns: 0,
+                wait_ns: step.books.accrual_ns(&claim, hits),
+            };
+            send(step.out, member, estimate);
+        }
+    }
+}

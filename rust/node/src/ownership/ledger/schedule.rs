@@ -1,0 +1,149 @@
+//! The order in which an owner serves the asks from queues: tenants in turn, each tenant's members
+//! in turn, and each member's asks as they came. spec: que-12
+
+use std::collections::{BTreeMap, VecDeque};
+
+use gabion_rule::internal::queue::Tenant;
+
+use super::rotation::Rotation;
+use super::AskId;
+use crate::ownership::ask_id::Tag;
+
+/// An estimate looks at this many tenants, and as many members. It takes one hit for each other.
+const ESTIMATED_MAX: usize = 64;
+
+/// The asks of one tenant at one member.
+#[derive(Clone, Debug, Default, Hash)]
+struct Lane {
+    /// The id and the cost of each ask, by position.
+    asks: BTreeMap<i64, (u64, u32)>,
+    cost: u64,
+}
+
+/// The asks of one tenant.
+#[derive(Clone, Debug, Default, Hash)]
+struct Backlog {
+    lanes: BTreeMap<u64, Lane>,
+    members: Rotation<u64>,
+    cost: u64,
+}
+
+/// Where an ask is in a schedule.
+#[derive(Clone, Copy, Debug, Hash)]
+pub(super) struct Entry {
+    tenant: Tenant,
+    member: u64,
+    position: i64,
+}
+
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Schedule {
+    backlogs: BTreeMap<Tenant, Backlog>,
+    tenants: Rotation<Tenant>,
+}
+
+impl Schedule {
+    pub(super) fn is_empty(&self) -> bool {
+        self.backlogs.is_empty()
+    }
+
+    /// The ask whose turn it is.
+    pub(super) fn first(&self) -> Option<AskId> {
+        let (tenant, _) = self.tenants.first()?;
+        let backlog = self.backlogs.get(&tenant)?;
+        let (member, _) = backlog.members.first()?;
+        let (id, _) = backlog.lanes.get(&member)?.asks.values().next()?;
+        Some((member, *id))
+    }
+
+    pub(super) fn add(&mut self, (member, id): AskId, tag: Tag, cost: u32) -> Entry {
+        let backlog = self.backlogs.entry(tag.tenant).or_default();
+        let lane = backlog.lanes.entry(member).or_default();
+        let mut positions = lane.asks.keys();
+        let position = if tag.is_first {
+            positions.next().map_or(0, |first| first - 1)
+        } else {
+            positions.next_back().map_or(0, |last| last + 1)
+        };
+        lane.asks.insert(position, (id, cost));
+        lane.cost += u64::from(cost);
+        backlog.cost += u64::from(cost);
+        let entry = Entry {
+            tenant: tag.tenant,
+            member,
+            position,
+        };
+        self.review(entry);
+        entry
+    }
+
+    /// Ends the turn of an ask's tenant and member. Call [`Schedule::remove`] next.
+    pub(super) fn serve(&mut self, entry: Entry) {
+        self.tenants.serve(entry.tenant);
+        if let Some(backlog) = self.backlogs.get_mut(&entry.tenant) {
+            backlog.members.serve(entry.member);
+        }
+    }
+
+    pub(super) fn remove(&mut self, entry: Entry) {
+        let Some(backlog) = self.backlogs.get_mut(&entry.tenant) else {
+            return;
+        };
+        let Some(lane) = backlog.lanes.get_mut(&entry.member) else {
+            return;
+        };
+        if let Some((_, cost)) = lane.asks.remove(&entry.position) {
+            lane.cost -= u64::from(cost);
+            backlog.cost -= u64::from(cost);
+        }
+        self.review(entry);
+    }
+
+    /// Tells both rotations what is next in a lane, and forgets what is empty.
+    fn review(&mut self, Entry { tenant, member, .. }: Entry) {
+        let Some(backlog) = self.backlogs.get_mut(&tenant) else {
+            return;
+        };
+        let lane = backlog.lanes.get(&member);
+        let next = lane.and_then(|lane| lane.asks.values().next());
+        let of_lane = next.map(|(_, cost)| u64::from(*cost));
+        backlog.members.set(member, of_lane);
+        if of_lane.is_none() {
+            backlog.lanes.remove(&member);
+        }
+        let of_tenant = backlog.members.first().map(|(_, cost)| cost);
+        self.tenants.set(tenant, of_tenant);
+        if of_tenant.is_none() {
+            self.backlogs.remove(&tenant);
+        }
+    }
+
+    /// For each of these new asks, the least cost that is served up to its end, if no ask leaves.
+    /// They are in order of arrival, each with its cost, and none has come since.
+    pub(super) fn costs_until(&self, newest: &[(Entry, u32)]) -> VecDeque<u64> {
+        let mut behind = BTreeMap::<(Tenant, u64), u64>::new();
+        let mut all = VecDeque::new();
+        for (entry, cost) in newest.iter().rev() {
+            let backlog = &self.backlogs[&entry.tenant];
+            let lane = &backlog.lanes[&entry.member];
+            let behind = behind.entry((entry.tenant, entry.member)).or_default();
+            let of_lane = if lane.asks.keys().next() == Some(&entry.position) {
+                u64::from(*cost)
+            } else {
+                *behind += u64::from(*cost);
+                lane.cost + u64::from(*cost) - *behind
+            };
+            let of_tenant = share(backlog.lanes.values().map(|lane| lane.cost), of_lane);
+            all.push_front(share(self.backlogs.values().map(|own| own.cost), of_tenant));
+        }
+        all
+    }
+}
+
+/// The cost that parties with these backlogs are served until one of them has had `own`. Of 2, 5
+/// and 9, that is 2 + 4 + 4 for an `own` of 4.
+fn share(mut backlogs: impl ExactSizeIterator<Item = u64>, own: u64) -> u64 {
+    let seen = backlogs.by_ref().take(ESTIMATED_MAX);
+    let of_seen: u64 = seen.map(|cost| cost.min(own)).sum();
+    (of_seen + backlogs.len() as u64).max(own)
+}

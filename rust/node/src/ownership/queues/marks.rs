@@ -1,0 +1,82 @@
+//! Tracks the keys whose slots have waiters here, so that new requests do not overtake them.
+//! spec: que-3
+
+use std::collections::BTreeMap;
+
+use super::waiter::Need;
+
+/// A change of whether a key has waiters here.
+#[derive(Clone, Copy, Debug, Hash)]
+pub(in crate::ownership) struct Mark {
+    pub(in crate::ownership) id: u64,
+    pub(in crate::ownership) is_set: bool,
+    /// Whether peers are told.
+    pub(in crate::ownership) is_shared: bool,
+}
+
+/// The id of a mark, and whether peers are told.
+pub(super) type MarkId = (u64, bool);
+
+/// A mark is set for as long as anything holds it.
+#[derive(Clone, Debug, Default, Hash)]
+pub(in crate::ownership) struct Marks {
+    holders: BTreeMap<MarkId, usize>,
+    /// What the gauges have yet to learn.
+    changes: Vec<Mark>,
+}
+
+impl Marks {
+    pub(super) fn hold(&mut self, mark: MarkId) {
+        let holders = self.holders.entry(mark).or_default();
+        *holders += 1;
+        if *holders == 1 {
+            self.note(mark, true);
+        }
+    }
+
+    pub(super) fn release(&mut self, mark: MarkId) {
+        let Some(holders) = self.holders.get_mut(&mark) else {
+            return;
+        };
+        *holders -= 1;
+        if *holders == 0 {
+            self.holders.remove(&mark);
+            self.note(mark, false);
+        }
+    }
+
+    /// Holds the mark of a turn that is kept, or a new request would take its slot.
+    pub(super) fn hold_turn(&mut self, need: &mut Need) {
+        if let (Some(mark), false) = (need.mark(), need.holds_mark) {
+            need.holds_mark = true;
+            self.hold(mark);
+        }
+    }
+
+    pub(super) fn release_turn(&mut self, need: &mut Need) {
+        if let (Some(mark), true) = (need.mark(), need.holds_mark) {
+            need.holds_mark = false;
+            self.release(mark);
+        }
+    }
+
+    /// Holds each mark that is set once more, and returns them.
+    pub(super) fn hold_all(&mut self) -> Vec<MarkId> {
+        for holders in self.holders.values_mut() {
+            *holders += 1;
+        }
+        self.holders.keys().copied().collect()
+    }
+
+    fn note(&mut self, (id, is_shared): MarkId, is_set: bool) {
+        self.changes.push(Mark {
+            id,
+            is_set,
+            is_shared,
+        });
+    }
+
+    pub(in crate::ownership) fn take_changes(&mut self) -> Vec<Mark> {
+        std::mem::take(&mut self.changes)
+    }
+}

@@ -1,0 +1,66 @@
+//! Returns the waiters to their adapter to be selected again, and keeps their places meanwhile.
+//! spec: que-8
+//!
+//! They come back in any order. So no line asks until all have, and the marks stay.
+
+use std::collections::BTreeSet;
+
+use gabion_admit::exact::Ruling;
+
+use super::marks::MarkId;
+use super::{Queuer, Queues};
+use crate::limits::MS;
+
+/// An adapter ends a waiter's old claims when it makes the new ones, which may arrive just after.
+const LAG_NS: u64 = 2 * MS;
+
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Recall {
+    /// The tickets that have yet to be ended.
+    absent: BTreeSet<u64>,
+    marks: Vec<MarkId>,
+    /// When the lines ask again.
+    pub(super) until_ns: u64,
+}
+
+impl Queuer<'_, '_> {
+    pub(in crate::ownership) fn recall(&mut self) {
+        if self.queues.waiters.is_empty() {
+            return;
+        }
+        let times = self.step.times;
+        let waiters = self.queues.waiters.values();
+        let mut all = Vec::from_iter(waiters.map(|own| (own.position().arrived_ns, own.ticket)));
+        all.sort_unstable();
+        let recall = self.queues.recall.get_or_insert_default();
+        recall.absent.extend(self.queues.waiters.keys());
+        recall.marks.extend(self.queues.marks.hold_all());
+        recall.until_ns = times.mono_ns + times.timeout.max_ns;
+        for (_, ticket) in all {
+            if let Some(waiter) = self.take(ticket) {
+                self.dismiss(waiter, Ruling::Unasked);
+            }
+        }
+    }
+}
+
+impl Queues {
+    /// Notes that the adapter has ended a ticket.
+    pub(super) fn note_return(&mut self, ticket: u64, now_ns: u64) {
+        let Some(recall) = &mut self.recall else {
+            return;
+        };
+        if recall.absent.remove(&ticket) && recall.absent.is_empty() {
+            recall.until_ns = now_ns + LAG_NS;
+        }
+    }
+
+    pub(super) fn end_recall_if_due(&mut self, now_ns: u64) {
+        let Some(recall) = self.recall.take_if(|recall| recall.until_ns <= now_ns) else {
+            return;
+        };
+        for mark in recall.marks {
+            self.marks.release(mark);
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Follows what owners say about the asks of waiters. spec: que-2, que-10, que-11, que-13
+
+use gabion_admit::exact::Ruling;
+use gabion_admit::internal::queue::Exit;
+use gabion_admit::{Outcome, Reading};
+
+use super::line::Line;
+use super::waiter::{Turn, NEVER};
+use super::Queuer;
+use crate::ownership::asker::Reply;
+
+impl Queuer<'_, '_> {
+    pub(in crate::ownership) fn on_reply(&mut self, ticket: u64, reply: Reply) {
+        let Some(waiter) = self.queues.waiters.get_mut(&ticket) else {
+            return;
+        };
+        waiter.turn_ns = NEVER;
+        let claim = waiter.need().claim;
+        let is_for_quota = !claim.hold.is_for_slot();
+        match reply {
+            Reply::Full => self.contend(ticket),
+            Reply::Expected(wait_ns) => self.expect(ticket, wait_ns),
+            Reply::Ruled(Ruling::Granted(reading)) if is_for_quota => {
+                self.on_quota(ticket, reading)
+            }
+            Reply::Ruled(Ruling::Granted(reading)) => {
+                self.give_turn(ticket, Turn::Granted(reading))
+            }
+            // The owner is of an earlier release.
+            Reply::Ruled(Ruling::Denied(verdict)) if is_for_quota && claim.hits <= claim.limit => {
+                self.ask_later(ticket, verdict.retry_after_ns);
+            }
+            Reply::Ruled(ruling) => {
+                if let Some(waiter) = self.take(ticket) {
+                    self.dismiss(waiter, ruling);
+                }
+            }
+        }
+    }
+
+    /// Has a request wait for this long at least, or denies it if it cannot.
+    fn expect(&mut self, ticket: u64, wait_ns: u64) {
+        let Some(waiter) = self.queues.waiters.get(&ticket) else {
+            return;
+        };
+        if let Some(line) = self.queues.lines.get_mut(&waiter.line()) {
+            line.expected_ns = Some(wait_ns);
+        }
+        let served_ns = self.step.times.mono_ns.saturating_add(wait_ns);
+        let exit = if served_ns > waiter.timeout_at_ns() {
+            Exit::Full
+        } else if served_ns > waiter.until_ns {
+            Exit::TimedOut
+        } else {
+            return self.contend(ticket);
+        };
+        if let Some(waiter) = self.take(ticket) {
+            let ruling = exit.ruling(&waiter.need().claim, wait_ns.max(1));
+            self.dismiss(waiter, ruling);
+        }
+    }
+
+    /// Takes a grant of quota once this member's own counter agrees. If its clock is behind the
+    /// owner's, the hits would otherwise be charged to the window that is used up.
+    fn on_quota(&mut self, ticket: u64, reading: Reading) {
+        let Some(waiter) = self.queues.waiters.get_mut(&ticket) else {
+            return;
+        };
+        let own = self.step.books.peek(&waiter.need().claim);
+        let Some(own) = own.filter(|own| own.outcome == Outcome::Denied) else {
+            return self.give_turn(ticket, Turn::Granted(reading));
+        };
+        let times = self.step.times;
+        if own.retry_after_ns > times.timeout.min_ns {
+            return self.ask_later(ticket, own.retry_after_ns);
+        }
+        waiter.early_grant = Some(reading);
+        waiter.turn_ns = times.mono_ns + own.retry_after_ns;
+        self.queues.rearm(ticket);
+    }
+
+    /// Has a waiter's line withdraw its asks, and ask again when the owner can grant one.
+    fn ask_later(&mut self, ticket: u64, wait_ns: u64) {
+        let Some(id) = self.queues.waiters.get(&ticket).map(|waiter| waiter.line()) else {
+            return;
+        };
+        self.expect(ticket, wait_ns);
+        if !self.queues.contains(ticket) {
+            return;
+        }
+        let times = self.step.times;
+        // Quota can also return sooner.
+        let until_ns = times.mono_ns + wait_ns.min(times.timeout.max_ns);
+        if let Some(line) = self.queues.lines.get_mut(&id) {
+            line.asks_with_front = true;
+            line.paused_until_ns = until_ns;
+        }
+        self.queues.pauses.insert((until_ns, id));
+        self.queues.unbalance(id);
+    }
+
+    /// Call it when asks have moved to other owners, which must answer in time as well.
+    pub(in crate::ownership) fn follow_owners(&mut self) {
+        let times = self.step.times;
+        let lines = self.queues.lines.values();
+        for ticket in Vec::from_iter(lines.flat_map(Line::asking)) {
+            let waiter = self.queues.waiters.get_mut(&ticket);
+            if let Some(waiter) = waiter.filter(|own| !self.asker.is_full((ticket, own.at))) {
+                waiter.turn_ns = waiter.turn_ns.min(times.mono_ns + times.timeout.max_ns);
+                self.queues.rearm(ticket);
+            }
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Ends the waits that no reply has ended. spec: que-2, que-4, que-9
+
+use gabion_admit::exact::{Ending, Lapse};
+use gabion_admit::internal::queue::Exit;
+
+use super::waiter::{Turn, NEVER};
+use super::{Queuer, Queues};
+
+impl Queues {
+    /// Sets a waiter's timer after any change to it or to its line's state.
+    pub(super) fn rearm(&mut self, ticket: u64) {
+        let Some(waiter) = self.waiters.get_mut(&ticket) else {
+            return;
+        };
+        let line = self.lines.get(&waiter.line());
+        // Until the key is known to be full, it waits for the owner and not for its turn.
+        let timeout_ns = if line.is_some_and(|line| line.is_contended) {
+            waiter.timeout_at_ns().min(self.closing_ns.unwrap_or(NEVER))
+        } else {
+            NEVER
+        };
+        let deadline_ns = timeout_ns.min(waiter.until_ns);
+        self.timers.remove(&(waiter.due_ns, ticket));
+        waiter.due_ns = deadline_ns.min(waiter.turn_ns).min(waiter.grace_ns);
+        self.timers.insert((waiter.due_ns, ticket));
+    }
+
+    /// Ends every wait by this time.
+    pub(in crate::ownership) fn close(&mut self, mono_ns: u64) {
+        self.closing_ns = Some(mono_ns);
+        for ticket in Vec::from_iter(self.waiters.keys().copied()) {
+            self.rearm(ticket);
+        }
+    }
+
+    pub(in crate::ownership) fn deadline_ns(&self) -> Option<u64> {
+        let deadlines = [
+            self.timers.first().map(|(due_ns, _)| *due_ns),
+            self.pauses.first().map(|(due_ns, _)| *due_ns),
+            self.recall.as_ref().map(|recall| recall.until_ns),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+}
+
+impl Queuer<'_, '_> {
+    /// Handles the timers that are due.
+    pub(in crate::ownership) fn expire(&mut self) {
+        let now_ns = self.step.times.mono_ns;
+        self.queues.end_recall_if_due(now_ns);
+        while let Some(&(due_ns, id)) = self.queues.pauses.first() {
+            if due_ns > now_ns {
+                break;
+            }
+            self.queues.pauses.pop_first();
+            self.queues.unbalance(id);
+        }
+        while let Some(&(due_ns, ticket)) = self.queues.timers.first() {
+            if due_ns > now_ns {
+                break;
+            }
+            self.on_timer(ticket, now_ns);
+        }
+    }
+
+    fn on_timer(&mut self, ticket: u64, now_ns: u64) {
+        let waiter = &self.queues.waiters[&ticket];
+        let is_contended = self.queues.lines[&waiter.line()].is_contended;
+        if waiter.grace_ns <= now_ns {
+            self.end_grace(ticket, is_contended);
+        } else if let Some(reading) = waiter.early_grant {
+            self.give_turn(ticket, Turn::Granted(reading));
+        } else if waiter.turn_ns <= now_ns || !is_contended {
+            let ask = self
+                .asker
+                .withdraw((ticket, waiter.at), Ending::Unused, self.step);
+            let lapse = ask.map_or(Lapse::NoOwner, |ask| ask.lapse());
+            self.give_turn(ticket, Turn::Lapsed(lapse));
+        } else if let Some(waiter) = self.take(ticket) {
+            self.refuse(waiter, Exit::TimedOut);
+        }
+    }
+
+    /// A slot may have been freed just before a request came, so it gets the time that any
+    /// request has to learn of that.
+    pub(super) fn end_of_grace_ns(&self) -> u64 {
+        let times = self.step.times;
+        times.mono_ns + times.timeout.for_claims(1, times.round_trip_ns).max(1)
+    }
+
+    /// Makes a request that came beyond its queue's size fit, or denies it.
+    fn end_grace(&mut self, ticket: u64, is_contended: bool) {
+        let next_ns = if is_contended {
+            NEVER
+        } else {
+            self.end_of_grace_ns()
+        };
+        let Some(waiter) = self.queues.waiters.get_mut(&ticket) else {
+            return;
+        };
+        waiter.grace_ns = next_ns;
+        let mut displaced = None;
+        if let (Some(line), true) = (self.queues.lines.get_mut(&waiter.line()), is_contended) {
+            displaced = line.settle(waiter.position());
+        }
+        self.queues.rearm(ticket);
+        if let Some(waiter) = displaced.and_then(|ticket| self.take(ticket)) {
+            self.refuse(waiter, Exit::Full);
+        }
+    }
+}

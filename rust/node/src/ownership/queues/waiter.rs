@@ -1,0 +1,172 @@
+//! One request in the queues, and the turns that it has had. spec: que-5
+
+use gabion_admit::exact::{Claim, Counter, Hold, Lapse, Ruling};
+use gabion_admit::internal::queue::{mark_id, Exit, Place, Queueing};
+use gabion_admit::Reading;
+
+use super::line::Position;
+use super::marks::MarkId;
+use crate::limits::SECOND;
+
+pub(super) const NEVER: u64 = u64::MAX;
+
+/// A counter and a limit. Tiers that share a counter have a line each, so none blocks another.
+pub(super) type LineId = (Counter, u32);
+
+/// Why a claim waits no longer.
+#[derive(Clone, Copy, Debug, Hash)]
+pub(super) enum Turn {
+    /// With the owner's reading.
+    Granted(Reading),
+    Lapsed(Lapse),
+}
+
+/// One claim of a waiter.
+#[derive(Clone, Copy, Debug, Hash)]
+pub(super) struct Need {
+    pub(super) claim: Claim,
+    pub(super) place: Option<Place>,
+    pub(super) turn: Option<Turn>,
+    pub(super) has_waited: bool,
+    /// Whether its turn holds the key's mark.
+    pub(super) holds_mark: bool,
+}
+
+impl Need {
+    pub(super) fn is_for_slot(&self) -> bool {
+        self.claim.hold.is_for_slot()
+    }
+
+    /// The mark that makes new requests ask the owner; `None` if they do anyway.
+    pub(super) fn mark(&self) -> Option<MarkId> {
+        let (_, key) = self.claim.counter;
+        let is_shared = self.claim.hold != Hold::Confirm;
+        (!self.place?.is_exact).then(|| (mark_id(key), is_shared))
+    }
+
+    /// A request goes through its queues in this order: rates before slots, and smaller limits
+    /// first.
+    pub(super) fn order(&self) -> Option<(bool, u32, Counter)> {
+        Some((self.is_for_slot(), self.place?.rank, self.claim.counter))
+    }
+
+    /// The ruling that its turn amounts to; `None` if it has had none.
+    pub(super) fn ruling(&self) -> Option<Ruling> {
+        Some(match self.turn? {
+            Turn::Granted(_) if self.has_waited => Exit::Served.ruling(&self.claim, SECOND),
+            Turn::Granted(_) if self.is_for_slot() => Exit::AtOnce.ruling(&self.claim, SECOND),
+            Turn::Granted(reading) => Ruling::Granted(Reading {
+                remaining: reading.remaining.max(1),
+                ..reading
+            }),
+            Turn::Lapsed(lapse) => Ruling::Local(lapse),
+        })
+    }
+}
+
+#[derive(Clone, Debug, Hash)]
+pub(super) struct Waiter {
+    pub(super) ticket: u64,
+    pub(super) needs: Box<[Need]>,
+    /// The need whose line it is in.
+    pub(super) at: usize,
+    arrived_ns: u64,
+    /// Whether it has been in its queues before.
+    pub(super) is_returning: bool,
+    /// When its caller needs a ruling.
+    pub(super) until_ns: u64,
+    /// When it takes its turn without a further reply: it lapses, or uses a grant that came early.
+    pub(super) turn_ns: u64,
+    /// The owner's reading, if it has such a grant.
+    pub(super) early_grant: Option<Reading>,
+    /// When it must be within the queue's size.
+    pub(super) grace_ns: u64,
+    /// Its entry in the timers.
+    pub(super) due_ns: u64,
+}
+
+impl Waiter {
+    pub(super) fn new(ticket: u64, claims: &[Claim], queueing: &Queueing, until_ns: u64) -> Waiter {
+        let needs = claims
+            .iter()
+            .zip(&queueing.places)
+            .map(|(claim, place)| Need {
+                claim: *claim,
+                place: *place,
+                turn: None,
+                has_waited: false,
+                holds_mark: false,
+            });
+        Waiter {
+            ticket,
+            needs: needs.collect(),
+            at: 0,
+            arrived_ns: queueing.arrived_ns,
+            is_returning: queueing.is_returning,
+            until_ns,
+            turn_ns: NEVER,
+            early_grant: None,
+            grace_ns: NEVER,
+            due_ns: NEVER,
+        }
+    }
+
+    pub(super) fn need(&self) -> &Need {
+        &self.needs[self.at]
+    }
+
+    pub(super) fn need_mut(&mut self) -> &mut Need {
+        &mut self.needs[self.at]
+    }
+
+    /// The first of its queues in which it has no turn.
+    pub(super) fn next_need(&self) -> Option<usize> {
+        let open = self.needs.iter().enumerate();
+        let open = open.filter(|(_, need)| need.turn.is_none());
+        let (_, at) = open
+            .filter_map(|(at, need)| Some((need.order()?, at)))
+            .min()?;
+        Some(at)
+    }
+
+    pub(super) fn line(&self) -> LineId {
+        (self.need().claim.counter, self.need().claim.limit)
+    }
+
+    pub(super) fn position(&self) -> Position {
+        Position {
+            tenant: self
+                .need()
+                .place
+                .map(|place| place.tenant)
+                .unwrap_or_default(),
+            arrived_ns: self.arrived_ns,
+            ticket: self.ticket,
+        }
+    }
+
+    pub(super) fn size(&self) -> usize {
+        self.need().place.map_or(0, |place| place.queue.size) as usize
+    }
+
+    pub(super) fn timeout_at_ns(&self) -> u64 {
+        let timeout_ns = self.need().place.map_or(0, |place| place.queue.timeout_ns);
+        self.arrived_ns + timeout_ns
+    }
+
+    /// Whether it keeps its turn in another queue while it waits in its line. `is_first` if it is
+    /// the oldest of its tenant there.
+    ///
+    /// No two requests wait for each other: turns of one kind are kept only in their order, and
+    /// quota is never kept while waiting for a slot. Only a request that is next in line keeps
+    /// anything while it waits for quota, so a paced client cannot tie up a backend.
+    pub(super) fn keeps(&self, other: &Need, is_first: bool) -> bool {
+        let is_earlier = other.order() < self.need().order();
+        match (self.need().is_for_slot(), other.is_for_slot()) {
+            (true, true) => is_earlier,
+            (true, false) => false,
+            (false, true) => is_first,
+            (false, false) => is_first && is_earlier,
+        }
+    }
+}
