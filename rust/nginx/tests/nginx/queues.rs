@@ -1,5 +1,9 @@
-//! Requests that wait for a slot: across workers, instances and reloads.
+//! Requests that wait in a queue: across workers, instances and reloads.
 #![allow(clippy::unwrap_used)] // a test fails by panicking
+
+mod changes;
+mod order;
+mod rates;
 
 use std::net::TcpStream;
 
@@ -215,9 +219,18 @@ fn a_queue_or_an_estimate_that_cannot_work_is_reported() {
     let zone = "gabion_limit_conn_zone $arg_k zone=c:1m;";
     for (text, part) in [
         (
-            "gabion_limit_rule a $arg_k rate=1r/s queue=5;",
-            "queue for the slots",
+            "gabion_limit_rule a $arg_k rate=1r/s burst=5 delay=1 queue=5;",
+            "both make a request wait",
         ),
+        (
+            "gabion_limit_rule a $arg_k rate=1r/s queue=5 queue_fair_by=$arg_k;",
+            "part of the rule's key",
+        ),
+        (
+            "gabion_limit_conn c 1 queue=1 queue_fair_by=user;",
+            "write queue_fair_by=$name",
+        ),
+        ("gabion_limit_conn c 1 queue_fair_by=$arg_t;", "may wait"),
         (
             "gabion_limit_rule a $arg_k concurrency=1 queue_timeout=5s;",
             "may wait",

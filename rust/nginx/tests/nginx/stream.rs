@@ -76,7 +76,7 @@ impl Proxy {
 }
 
 #[test]
-fn tcp_sessions_wait_in_order_and_one_that_closes_frees_its_place() {
+fn tcp_sessions_wait_in_order_and_only_one_that_closes_in_silence_frees_its_place() {
     for limit in ["gabion_limit_conn addr 1 queue=2;", "gabion_limit one;"] {
         let backend = Backend::new();
         let [port, status] = [(); 2].map(|()| tcp_port());
@@ -97,9 +97,10 @@ fn tcp_sessions_wait_in_order_and_one_that_closes_frees_its_place() {
             });
         };
         let running = backend.open(port, "/").unwrap();
-        let leaver = connect(port, "leaver\r\n\r\n");
+        let leaver = connect(port, "");
         wait_until_queued(1);
         let first = connect(port, "first\r\n\r\n");
+        first.shutdown(std::net::Shutdown::Write).unwrap();
         wait_until_queued(2);
         assert!(backend.open(port, "/").is_none());
         drop(leaver);

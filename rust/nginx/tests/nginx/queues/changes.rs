@@ -1,0 +1,106 @@
+//! The waiters of workers that a reload has replaced. spec: que-8
+
+use super::*;
+
+#[test]
+fn waiters_go_at_once_when_their_limit_is_no_longer_enforced() {
+    let changes = [
+        ("native", "gabion_limit native;", ""),
+        (
+            "native",
+            "queue=2 queue_timeout=1h;\n        gabion_limit_rule dry",
+            "dry_run;\n gabion_limit_rule dry",
+        ),
+        (
+            "zone",
+            "gabion_limit_conn zone 1 queue=2 queue_timeout=1h;",
+            "",
+        ),
+        (
+            "zone",
+            "location /zone {",
+            "location /zone { gabion_limit_conn_dry_run on;",
+        ),
+    ];
+    for (rule, before, after) in changes {
+        let backend = Backend::new();
+        let http = config(&backend, "");
+        assert!(http.contains(before), "{before}");
+        let nginx = Nginx::start("2", &http);
+        let _running = backend.open(nginx.port, &format!("/{rule}?k=a")).unwrap();
+        let waiting = waiter(&nginx, rule, "waiting", 1);
+        nginx.reload_while_busy(&http.replace(before, after));
+        assert_eq!(backend.serve(waiting).finish("", "").status, 200);
+    }
+}
+
+#[test]
+fn a_waiter_is_rejected_when_its_limit_loses_its_queue() {
+    let backend = Backend::new();
+    let http = config(&backend, "");
+    let nginx = Nginx::start("2", &http);
+    let _running = backend.open(nginx.port, "/zone?k=a").unwrap();
+    let waiting = waiter(&nginx, "zone", "waiting", 1);
+    nginx.reload_while_busy(&http.replace("zone 1 queue=2 queue_timeout=1h", "zone 1"));
+    assert!(crate::backend::drain(&waiting).starts_with(b"HTTP/1.1 503"));
+}
+
+#[test]
+fn the_waiters_of_a_tier_follow_its_new_limit() {
+    let backend = Backend::new();
+    let folder = Folder::new();
+    let policy = |slots: u32| {
+        format!(
+            "limits:
+- {{name: tiered, domain: d, match: request, descriptors: [{{key: arg_k}}], concurrency: 5,
+   tiers: {{by: arg_plan, rates: {{free: {slots}}}}}, queue: {{size: 5, timeout: 1h}}}}"
+        )
+    };
+    let path = folder.write("policy.yaml", &policy(1));
+    let http = site(
+        &format!("gabion_rules_file {};", path.display()),
+        &format!(
+            "location /tiered {{ gabion_domain d; proxy_pass http://{}; }}",
+            backend.address()
+        ),
+    );
+    let nginx = Nginx::start_in(folder, "2", &http);
+    let _running = backend.open(nginx.port, "/tiered?k=a&plan=free").unwrap();
+    let first = waiter(&nginx, "tiered", "plan=free&first", 1);
+    let _second = waiter(&nginx, "tiered", "plan=free&second", 2);
+    std::fs::write(&path, policy(2)).unwrap();
+    nginx.reload_while_busy(&http);
+    let served = backend.serve(first);
+    served.line.assert_contains("first");
+    wait_until_queued(&nginx, "tiered", 1);
+}
+
+#[test]
+fn waiters_use_the_quota_that_is_left_in_a_zone_that_a_reload_has_replaced() {
+    let backend = Backend::new();
+    let rules = "gabion_limit_rule slots $arg_k concurrency=1 queue=5 queue_timeout=1h;
+        gabion_limit_rule quota $arg_k rate=1r/d burst=4;";
+    let locations = format!(
+        "add_header X-Queue '$gabion_status $gabion_queue_time' always;
+        location /slots {{ gabion_limit slots quota; proxy_pass http://{0}; }}
+        location /quota {{ gabion_limit quota; proxy_pass http://{0}; }}",
+        backend.address()
+    );
+    let nginx = Nginx::start("2", &site(rules, &locations));
+    let running = backend.open(nginx.port, "/slots?k=a").unwrap();
+    let [first, second, third] = [1, 2, 3].map(|number| waiter(&nginx, "slots", "waiting", number));
+    let more = format!("{rules} gabion_limit_rule other $arg_k rate=1r/s;");
+    nginx.reload_while_busy(&site(&more, &locations));
+    wait_for("the new leader", || {
+        nginx.rule("other").is_object() && nginx.rule("slots")["queue"]["waiting"] == 3
+    });
+    backend
+        .open(nginx.port, "/quota?k=a")
+        .unwrap()
+        .finish("", "");
+    running.finish("", "");
+    serve(&backend, first, "waiting");
+    serve(&backend, second, "waiting");
+    assert!(crate::backend::drain(&third).starts_with(b"HTTP/1.1 429"));
+    assert_eq!(nginx.get("/quota?k=a").status, 429);
+}

@@ -1,0 +1,70 @@
+//! Requests that wait for quota. spec: que-10, que-11
+
+use super::*;
+
+fn limits(backend: &Backend, rule: &str) -> String {
+    let location = format!(
+        "add_header X-Queue '$gabion_status $gabion_queue_time' always;
+        location /api {{ gabion_limit api; proxy_pass http://{}; }}",
+        backend.address()
+    );
+    site(&format!("gabion_limit_rule api $arg_k {rule};"), &location)
+}
+
+#[test]
+fn a_request_that_cannot_be_served_in_time_is_refused_at_once_with_its_wait() {
+    let backend = Backend::new();
+    let rule = "rate=3r/h burst=1 queue=9 queue_timeout=50m";
+    let nginx = Nginx::start("2", &limits(&backend, rule));
+    backend.open(nginx.port, "/api?k=a").unwrap().finish("", "");
+    let _waiting = [1, 2].map(|number| waiter(&nginx, "api", "waiting", number));
+    let refused = nginx.get("/api?k=a");
+    let seconds: u64 = refused.header("retry-after").unwrap().parse().unwrap();
+    assert!((3_000..=3_600).contains(&seconds), "{seconds}");
+    assert_eq!(nginx.rule("api")["queue"]["full"], 1);
+}
+
+#[test]
+fn a_reservation_that_costs_less_than_its_estimate_makes_room_for_a_waiter() {
+    let backend = Backend::new();
+    let rule = "rate=1r/d burst=100 reserve=60 cost=$upstream_http_x_cost queue=9 queue_timeout=1h";
+    let nginx = Nginx::start("2", &limits(&backend, rule));
+    let running = backend.open(nginx.port, "/api?k=a").unwrap();
+    let waiting = waiter(&nginx, "api", "waiting", 1);
+    running.finish("X-Cost: 40\r\n", "");
+    serve(&backend, waiting, "waiting");
+    assert_eq!(nginx.get("/api?k=a").status, 429);
+}
+
+// spec: que-8
+#[test]
+fn waiters_of_old_workers_follow_a_raised_rate_and_are_counted_by_the_new_ones() {
+    let backend = Backend::new();
+    let rule = "rate=6r/h burst=1 queue=9 queue_timeout=1h";
+    let nginx = Nginx::start("2", &limits(&backend, rule));
+    backend.open(nginx.port, "/api?k=a").unwrap().finish("", "");
+    let [first, second, _third] =
+        [1, 2, 3].map(|number| waiter(&nginx, "api", &format!("number{number}"), number));
+    nginx.reload_while_busy(&limits(&backend, &rule.replace("burst=1", "burst=3")));
+    let mut served = [first, second].map(|client| backend.serve(client).line);
+    served.sort();
+    served[0].assert_contains("number1");
+    served[1].assert_contains("number2");
+    let _late = waiter(&nginx, "api", "late", 2);
+    assert!(backend.accept().is_none());
+}
+
+// spec: que-7
+#[test]
+fn a_dry_run_reports_who_would_wait() {
+    let backend = Backend::new();
+    for (timeout, expected) in [("1h", "DELAYED_DRY_RUN 0.000"), ("1s", "REJECTED_DRY_RUN")] {
+        let rule = format!("rate=2r/h burst=1 queue=9 queue_timeout={timeout} dry_run");
+        let nginx = Nginx::start("1", &limits(&backend, &rule));
+        let told = [(); 2].map(|()| {
+            let response = backend.open(nginx.port, "/api?k=a").unwrap().finish("", "");
+            response.header("x-queue").unwrap().to_owned()
+        });
+        assert_eq!(told, ["PASSED", expected]);
+    }
+}
