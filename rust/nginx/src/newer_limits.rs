@@ -126,6 +126,12 @@ pub(crate) fn generation(keys: &DeniedKeys) -> u64 {
     keys.total(GENERATION)
 }
 
+/// As [`generation`], for a configuration that becomes active. A total that exists is found sooner.
+pub(crate) fn begin(keys: &DeniedKeys) -> u64 {
+    keys.add_to_total(GENERATION, 0);
+    generation(keys)
+}
+
 /// Describes what `new` makes of the rules that have a queue in `old`, and starts a generation.
 /// `new` is `None` for a configuration without the module.
 pub(crate) fn publish(old: &RuleTable, new: Option<(&RuleTable, &Enforced)>, keys: &DeniedKeys) {

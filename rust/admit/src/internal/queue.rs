@@ -29,6 +29,8 @@ pub struct Queueing {
     pub arrived_ns: u64,
     /// Whether it has been in these queues before.
     pub is_returning: bool,
+    /// Whether its own member found no quota for it at its last turn.
+    pub has_lacked_quota: bool,
 }
 
 impl Queueing {

@@ -9,7 +9,7 @@ use gabion::rule::attributes::{AttributeRef, Found, Resolver, Source};
 use gabion::rule::{Dropped, Entries, KeyEntries, LogValues, Matching, Mode, RuleIdx};
 use gabion::stats::{Cause, Counter};
 
-use super::{Evaluator, RequestContext, Scope, Scratch, Variable, Warning};
+use super::{Evaluator, Pass, RequestContext, Scope, Scratch, Variable, Warning};
 use crate::limits::BINDS_MAX;
 use crate::truth::is_true;
 
@@ -84,7 +84,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
                 if let Some(domain) = scope.domain {
                     selector.domain(domain.as_bytes(), values, scope.rules);
                 }
-                if let Some(peer) = values.untrusted_peer() {
+                if let (Some(peer), Pass::Whole) = (values.untrusted_peer(), scope.pass) {
                     self.note_untrusted_peer(peer);
                 }
             });

@@ -28,6 +28,7 @@ pub(super) enum Step {
 pub(super) struct Arrival {
     pub(super) at_ns: u64,
     pub(super) is_returning: bool,
+    pub(super) has_lacked_quota: bool,
 }
 
 /// The kinds of record from a worker.
@@ -44,6 +45,7 @@ mod step_kind {
 /// The bits of a queue's record, above its size.
 const IS_EXACT: u64 = 1 << 32;
 const IS_RETURNING: u64 = 1 << 33;
+const HAS_LACKED_QUOTA: u64 = 1 << 34;
 
 /// The kinds of record from the leader.
 mod ruling_kind {
@@ -88,13 +90,10 @@ pub(super) fn put_step(ticket: u64, claim: &Claim, step: Step, out: &mut Vec<u8>
     };
     let [size, tenant, rank] = match step {
         Step::Queue(place, arrival) => {
-            let is_exact = if place.is_exact { IS_EXACT } else { 0 };
-            let is_returning = if arrival.is_returning {
-                IS_RETURNING
-            } else {
-                0
-            };
-            let size = u64::from(place.queue.size) | is_exact | is_returning;
+            let size = u64::from(place.queue.size)
+                | (u64::from(place.is_exact) * IS_EXACT)
+                | (u64::from(arrival.is_returning) * IS_RETURNING)
+                | (u64::from(arrival.has_lacked_quota) * HAS_LACKED_QUOTA);
             [size, place.tenant.to_bits(), place.rank.into()]
         }
         _ => [0; 3],
@@ -142,6 +141,7 @@ fn decode_step(words: Words) -> (u64, Claim, Step) {
             let arrival = Arrival {
                 at_ns: value,
                 is_returning: size & IS_RETURNING != 0,
+                has_lacked_quota: size & HAS_LACKED_QUOTA != 0,
             };
             Step::Queue(place, arrival)
         }

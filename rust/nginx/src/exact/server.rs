@@ -201,6 +201,7 @@ impl Worker {
                         places: Vec::new(),
                         arrived_ns: arrival.at_ns,
                         is_returning: arrival.is_returning,
+                        has_lacked_quota: arrival.has_lacked_quota,
                     });
                     queueing.places.resize(self.claims.len(), None);
                     queueing.places.push(Some(place));

@@ -50,6 +50,7 @@ impl<W> Request<W> {
         let arrival = Arrival {
             at_ns: queueing.arrived_ns,
             is_returning: queueing.is_returning,
+            has_lacked_quota: queueing.has_lacked_quota,
         };
         Some(Step::Queue(place, arrival))
     }

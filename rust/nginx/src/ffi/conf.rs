@@ -111,7 +111,8 @@ pub(super) struct Ready {
     pub(super) status: Option<Text>,
     /// Whether that is another variable than `$status`, and so is read when the request ends.
     pub(super) rebinds_status: bool,
-    /// Whether it or an earlier configuration has had late charges or queues, whose hits old workers relay.
+    /// Whether it or an earlier configuration has had late charges or queues, whose hits old
+    /// workers relay.
     pub(super) collects_charges: bool,
     /// `$upstream_bytes_sent` in `http` and in `stream`, if any rule reserves.
     pub(super) sent_upstream: PerBlock<Option<Text>>,

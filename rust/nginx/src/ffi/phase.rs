@@ -233,7 +233,7 @@ pub(super) fn install(cf: &mut Conf<'_>) -> Option<()> {
         preaccess[realip..].rotate_right(1);
     }
     if has_second {
-        // Last, like nginx's `limit_conn`, so that a request which `limit_req` delays holds no slot.
+        // Last, like `limit_conn`, so that a request which `limit_req` delays holds no slot.
         cf.phase(PREACCESS, &[second_preaccess_handler])?
             .rotate_right(1);
     }

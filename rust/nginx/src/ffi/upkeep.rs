@@ -1,6 +1,6 @@
 //! What each worker does regularly for the others: it frees the slots of those that have crashed,
-//! and counts the late charges of those whose zones a reload has replaced. It also has its own waiters
-//! follow reloads and lookups. spec: slt-10, slt-14, que-8
+//! and counts the late charges of those whose zones a reload has replaced. It also has its own
+//! waiters follow reloads and lookups. spec: slt-10, slt-14, que-8
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -84,7 +84,7 @@ pub(super) fn publish_limits(old: Option<&Ready>, new: Option<&Ready>) {
     }
     if let Some(new) = new {
         new.generation
-            .set(totals(new).map_or(0, newer_limits::generation));
+            .set(totals(new).map_or(0, newer_limits::begin));
     }
 }
 

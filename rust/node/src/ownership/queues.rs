@@ -163,8 +163,13 @@ impl Queuer<'_, '_> {
         };
         // Others that come back with it must not ask in the order of their return.
         let is_returning = std::mem::take(&mut waiter.is_returning);
+        let has_lacked_quota = std::mem::take(&mut waiter.has_lacked_quota);
         self.queues.waiters.insert(ticket, waiter);
         self.queues.unbalanced.insert(id);
+        if has_lacked_quota {
+            // The owner would grant it again at once, as long as it lacks some of these hits.
+            self.pause(id, self.step.times.timeout.min_ns);
+        }
         if is_contended {
             self.begin_wait(ticket);
         } else if is_returning {

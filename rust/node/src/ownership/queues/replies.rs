@@ -5,7 +5,7 @@ use gabion_admit::internal::queue::Exit;
 use gabion_admit::{Outcome, Reading};
 
 use super::line::Line;
-use super::waiter::{Turn, NEVER};
+use super::waiter::{LineId, Turn, NEVER};
 use super::Queuer;
 use crate::ownership::asker::Reply;
 
@@ -19,7 +19,11 @@ impl Queuer<'_, '_> {
         let is_for_quota = !claim.hold.is_for_slot();
         match reply {
             Reply::Full => self.contend(ticket),
-            Reply::Expected(wait_ns) => self.expect(ticket, wait_ns),
+            Reply::Expected(wait_ns) => {
+                let id = waiter.line();
+                self.ask_with_all(id);
+                self.expect(ticket, wait_ns);
+            }
             Reply::Ruled(Ruling::Granted(reading)) if is_for_quota => {
                 self.on_quota(ticket, reading)
             }
@@ -35,6 +39,15 @@ impl Queuer<'_, '_> {
                     self.dismiss(waiter, ruling);
                 }
             }
+        }
+    }
+
+    /// Undoes a [`Queuer::pause`], once the owner keeps a line's asks again.
+    fn ask_with_all(&mut self, id: LineId) {
+        let line = self.queues.lines.get_mut(&id);
+        if let Some(line) = line.filter(|line| line.asks_with_front) {
+            line.asks_with_front = false;
+            self.queues.unbalance(id);
         }
     }
 
@@ -85,12 +98,15 @@ impl Queuer<'_, '_> {
             return;
         };
         self.expect(ticket, wait_ns);
-        if !self.queues.contains(ticket) {
-            return;
+        if self.queues.contains(ticket) {
+            // Quota can also return sooner.
+            self.pause(id, wait_ns.min(self.step.times.timeout.max_ns));
         }
-        let times = self.step.times;
-        // Quota can also return sooner.
-        let until_ns = times.mono_ns + wait_ns.min(times.timeout.max_ns);
+    }
+
+    /// Has a line ask nothing for a while, and then only with its fronts.
+    pub(super) fn pause(&mut self, id: LineId, for_ns: u64) {
+        let until_ns = self.step.times.mono_ns + for_ns;
         if let Some(line) = self.queues.lines.get_mut(&id) {
             line.asks_with_front = true;
             line.paused_until_ns = until_ns;

@@ -73,6 +73,8 @@ pub(super) struct Waiter {
     arrived_ns: u64,
     /// Whether it has been in its queues before.
     pub(super) is_returning: bool,
+    /// Whether its adapter has just turned down a grant of quota.
+    pub(super) has_lacked_quota: bool,
     /// When its caller needs a ruling.
     pub(super) until_ns: u64,
     /// When it takes its turn without a further reply: it lapses, or uses a grant that came early.
@@ -103,6 +105,7 @@ impl Waiter {
             at: 0,
             arrived_ns: queueing.arrived_ns,
             is_returning: queueing.is_returning,
+            has_lacked_quota: queueing.has_lacked_quota,
             until_ns,
             turn_ns: NEVER,
             early_grant: None,

@@ -9,7 +9,7 @@ use gabion_rule::Counted;
 
 use super::queue::{place_of, queue_of, Outcome, Queued};
 use super::Host;
-use crate::metered::HELD_WAIT_NS;
+use crate::metered::{Sight, HELD_WAIT_NS};
 use crate::stats::Said;
 use crate::{Batch, Check, Finding};
 
@@ -37,11 +37,21 @@ pub(super) fn least_wait_ns(found: Finding<'_>) -> u64 {
 }
 
 /// The checks of a previewed batch that lack quota by this member's counts.
-pub(super) fn lacking(batch: &Batch) -> impl Iterator<Item = Finding<'_>> {
+fn lacking(batch: &Batch) -> impl Iterator<Item = Finding<'_>> {
     let denials = batch
         .findings()
         .filter(|found| found.said() == Said::Denied);
     denials.filter(|found| found.awaits_quota())
+}
+
+/// Whether a request that has had its turns lacks quota all the same.
+pub(super) fn is_lacking(batch: &mut Batch, host: &impl Host, now_ns: u64) -> bool {
+    if !batch.checks.iter().any(|check| check.is_queued) {
+        return false;
+    }
+    batch.apply(&|check: &Check| host.exact_name(check), &[]);
+    batch.preview_with(host, Sight::Own, now_ns);
+    lacking(batch).next().is_some()
 }
 
 /// A check of a previewed batch that even an empty queue could not serve in time. spec: que-11

@@ -22,6 +22,8 @@ pub(super) struct Wait {
     asked_ns: u64,
     /// Its arrival in monotonic time, once that is known. It is its place in every line.
     place_ns: Option<u64>,
+    /// See [`Queueing::has_lacked_quota`].
+    has_lacked_quota: bool,
 }
 
 impl Lifecycle {
@@ -87,6 +89,7 @@ impl Lifecycle {
                 arrived_ns: now_ns,
                 asked_ns: now_ns,
                 place_ns: None,
+                has_lacked_quota: false,
             })
         });
         wait.asked_ns = now_ns;
@@ -144,8 +147,12 @@ impl Lifecycle {
             }
             quota::trust_grants(batch, host);
         }
-        if !is_denied && !take(batch, host, now_ns) {
+        let lacks_quota = !is_denied && quota::is_lacking(batch, host, now_ns);
+        if lacks_quota || (!is_denied && !queue::seat(batch, host, Rivals::Own)) {
             if (is_granted || has_lapsed) && has_time {
+                if let Some(wait) = &mut self.wait {
+                    wait.has_lacked_quota = lacks_quota && is_granted;
+                }
                 return false;
             }
             for check in &mut batch.checks {
@@ -177,6 +184,7 @@ impl Lifecycle {
         Some(Queueing {
             places,
             is_returning: wait.place_ns.is_some(),
+            has_lacked_quota: std::mem::take(&mut wait.has_lacked_quota),
             arrived_ns: *wait.place_ns.get_or_insert(mono_ns),
         })
     }
@@ -186,18 +194,6 @@ impl Lifecycle {
     pub fn queued(&self) -> Option<Queued> {
         self.queued
     }
-}
-
-/// Takes the slots of a request that has had its turns, unless it lacks those or its quota.
-fn take(batch: &mut Batch, host: &impl Host, now_ns: u64) -> bool {
-    if batch.checks.iter().any(|check| check.is_queued) {
-        batch.apply(&|check: &Check| host.exact_name(check), &[]);
-        batch.preview_with(host, Sight::Own, now_ns);
-        if quota::lacking(batch).next().is_some() {
-            return false;
-        }
-    }
-    queue::seat(batch, host, Rivals::Own)
 }
 
 /// All claims of a previewed batch that must wait, sorted. `exact` has those of its exact checks.
