@@ -20,8 +20,10 @@ use super::Pump;
 use crate::buckets::Member;
 use crate::counters::Counters;
 
-/// How long reports are kept. Gossip normally brings their hits within a second.
-const KEPT_NS: u64 = 5_000_000_000;
+/// The time within which gossip normally brings the hits of a report.
+const GOSSIP_NS: u64 = 1_000_000_000;
+/// How long reports are kept.
+const KEPT_NS: u64 = 5 * GOSSIP_NS;
 /// The most keys whose reports are kept.
 const KEYS_MAX: usize = 1 << 16;
 /// The most charges of a token bucket that are kept for reordering.
@@ -54,6 +56,8 @@ struct Debt {
     charges: VecDeque<(u64, u32)>,
     /// [`Counters::rebuilds`] at the start. A key reset raises it, and may have voided `tat`.
     rebuilds: u64,
+    /// Whether any of the charges is a peer's. The row has this member's own, less their refunds.
+    has_remote: bool,
 }
 
 impl Debt {
@@ -246,6 +250,7 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
                 tat: plan.ticks(now.cluster_ns) + level.map_or(0, |level| level.debt_ticks),
                 charges: VecDeque::new(),
                 rebuilds: table.rebuilds(),
+                has_remote: false,
             })
         } else {
             None
@@ -267,11 +272,17 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
             }
             if let Some(debt) = debt {
                 let tat = debt.add(&plan, (plan.ticks(at_ns), settled.hits));
+                debt.has_remote |= settled.member != self.m.node.member_id();
+                if !debt.has_remote {
+                    return;
+                }
                 let ticks = tat.saturating_sub(plan.ticks(now.cluster_ns));
                 table.merge_level(rule, key, ticks, now.cluster_ns);
-                // That debt ignores refunds. A peer's hits bring a replay when they arrive.
-                if table.has_refunds(rule) && settled.member == self.m.node.origin().node {
-                    self.pump.buckets.wake(now.cluster_ns, rule, key);
+                // That debt ignores refunds. A replay takes them off once gossip has brought the
+                // hits. Whole seconds give a busy key few timers.
+                if table.has_refunds(rule) {
+                    let due_ns = (now.cluster_ns / GOSSIP_NS + 2) * GOSSIP_NS;
+                    self.pump.buckets.wake(due_ns, rule, key);
                 }
             }
         } else if let Some(origin) = self.m.node.origin_of(settled.member) {
