@@ -7,6 +7,7 @@
 
 mod admin;
 mod background;
+mod body_room;
 mod config;
 mod costs;
 #[allow(unsafe_code)] // the C ABI

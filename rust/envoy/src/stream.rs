@@ -15,6 +15,7 @@ use gabion::{Admission, Decision, Guard};
 use tokio::sync::oneshot;
 
 use crate::background::{self, Task};
+use crate::body_room::BodyRoom;
 use crate::config::Route;
 use crate::costs::{self, number, Costs};
 use crate::ffi::{Headers, HostStream, Scheduler};
@@ -58,6 +59,7 @@ struct Waiting {
     /// Dropping it cancels the wait.
     _task: Task,
     result: oneshot::Receiver<Next>,
+    room: Option<Box<BodyRoom>>,
 }
 
 struct Admitted {
@@ -129,19 +131,37 @@ impl Drop for Waker {
 
 impl Stream {
     pub(crate) fn start(&self, filter: &Filter, host: &mut HostStream<'_>) -> Step {
-        self.decide(filter, host, None)
+        let step = self.decide(filter, host, None);
+        if matches!(step, Step::Wait) {
+            self.keep_room(BodyRoom::take(host), host);
+        }
+        step
+    }
+
+    /// Keeps the room while the request waits, and otherwise gives it back.
+    fn keep_room(&self, room: Option<Box<BodyRoom>>, host: &HostStream<'_>) {
+        if let Some(waiting) = self.waiting.take() {
+            self.waiting.set(Some(Waiting { room, ..waiting }));
+        } else if let Some(room) = room {
+            room.give_back(host);
+        }
     }
 
     pub(crate) fn wake(&self, filter: &Filter, host: &mut HostStream<'_>) -> Step {
-        match self.waiting.take().map(Waiting::finish) {
-            Some(Ok(Next::Decide(parked))) => self.decide(filter, host, parked.map(|own| *own)),
-            Some(Ok(Next::Pass)) => Step::Pass,
-            Some(Err(_)) => {
+        let Some(mut waiting) = self.waiting.take() else {
+            return Step::Answered; // by Envoy, during the wait
+        };
+        let room = waiting.room.take();
+        let step = match waiting.finish() {
+            Ok(Next::Decide(parked)) => self.decide(filter, host, parked.map(|own| *own)),
+            Ok(Next::Pass) => Step::Pass,
+            Err(_) => {
                 filter.report_panic();
                 Step::Pass
             }
-            None => Step::Answered, // by Envoy, during the wait
-        }
+        };
+        self.keep_room(room, host);
+        step
     }
 
     fn decide(&self, filter: &Filter, host: &mut HostStream<'_>, parked: Option<Parked>) -> Step {
@@ -225,6 +245,7 @@ impl Stream {
         self.waiting.set(Some(Waiting {
             _task: task,
             result,
+            room: None,
         }));
         Step::Wait
     }

@@ -79,8 +79,10 @@ macro_rules! callbacks {
 }
 
 callbacks! {
-    // Envoy 1.40 has added the last two, and deprecated the first.
     optional {
+        http_get_buffer_limit(Object) -> u64;
+        http_set_buffer_limit(Object, u64);
+        // Envoy 1.40 has added the last two, and deprecated the first.
         log(u32, Buffer);
         log_v2(u32, Buffer, Buffer, u32);
         http_get_downstream_direct_remote_address(Object, *mut Buffer) -> bool;

@@ -19,6 +19,7 @@ macro_rules! call {
     }};
 }
 
+const ATTRIBUTE_REQUEST_PROTOCOL: u32 = 10;
 const ATTRIBUTE_RESPONSE_SIZE: u32 = 21;
 const ATTRIBUTE_SOURCE_ADDRESS: u32 = 24;
 const ATTRIBUTE_UPSTREAM_LOCAL_ADDRESS: u32 = 51;
@@ -189,6 +190,27 @@ impl HostStream<'_> {
         let id = ATTRIBUTE_UPSTREAM_LOCAL_ADDRESS;
         let address = self.get(|to| call!(http_filter_get_attribute_string(self.0, id, to)));
         address.is_some_and(|address| !address.is_empty())
+    }
+
+    /// Whether the request shares its connection's flow control with others.
+    pub(crate) fn is_multiplexed(&self) -> bool {
+        let id = ATTRIBUTE_REQUEST_PROTOCOL;
+        let protocol = self.get(|to| call!(http_filter_get_attribute_string(self.0, id, to)));
+        matches!(protocol, Some(b"HTTP/2" | b"HTTP/3"))
+    }
+
+    /// The bytes that Envoy buffers before it stops reading, if this Envoy tells. 0 is no limit.
+    pub(crate) fn buffer_limit(&self) -> Option<u64> {
+        let get = envoy().http_get_buffer_limit?;
+        // SAFETY: as in `call`.
+        Some(unsafe { get(self.0) })
+    }
+
+    pub(crate) fn set_buffer_limit(&self, bytes: u64) {
+        if let Some(set) = envoy().http_set_buffer_limit {
+            // SAFETY: as in `call`.
+            unsafe { set(self.0, bytes) };
+        }
     }
 
     pub(crate) fn response_bytes(&self) -> Option<u64> {

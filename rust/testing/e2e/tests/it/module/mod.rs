@@ -10,3 +10,4 @@ mod queues;
 mod recipes;
 mod requests;
 mod restarts;
+pub(crate) mod uploads;

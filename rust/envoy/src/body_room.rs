@@ -1,0 +1,68 @@
+//! Lets Envoy read the body of a request that waits, within a budget for the whole process.
+//!
+//! An HTTP/2 body that Envoy does not read keeps part of its connection's window. Once waiters have
+//! all of it, the requests with slots cannot finish their own bodies, and so free no slot.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use crate::ffi::{Headers, HostStream};
+
+/// The most that the bodies of all waiters may take.
+const TOTAL_BYTES_MAX: u64 = 64 << 20;
+/// The longest body that is read, so that one cannot take the room of all.
+const BODY_BYTES_MAX: u64 = 8 << 20;
+/// What is read of a body without a length, such as that of a gRPC call.
+const UNKNOWN_LENGTH_BYTES: u64 = 1 << 20;
+
+/// The sum of all [`BodyRoom::bytes`]. It guards no other data.
+static TAKEN_BYTES: AtomicU64 = AtomicU64::new(0);
+
+/// One request's part of the budget, until it is dropped.
+pub(crate) struct BodyRoom {
+    bytes: u64,
+    limit_before: u64,
+}
+
+impl BodyRoom {
+    /// Raises the request's buffer limit to fit its body, if that is needed and there is room.
+    #[cold]
+    pub(crate) fn take(host: &HostStream<'_>) -> Option<Box<BodyRoom>> {
+        if !host.is_multiplexed() {
+            return None;
+        }
+        let bytes = body_bytes(host)?;
+        let limit_before = host.buffer_limit()?;
+        let is_unlimited = limit_before == 0;
+        if is_unlimited || bytes <= limit_before || bytes > BODY_BYTES_MAX {
+            return None;
+        }
+        let with_body = |taken: u64| Some(taken + bytes).filter(|sum| *sum <= TOTAL_BYTES_MAX);
+        TAKEN_BYTES.fetch_update(Relaxed, Relaxed, with_body).ok()?;
+        host.set_buffer_limit(bytes);
+        Some(Box::new(BodyRoom {
+            bytes,
+            limit_before,
+        }))
+    }
+
+    /// Ends the wait. The limit also applies to later filters and to the response.
+    pub(crate) fn give_back(self, host: &HostStream<'_>) {
+        host.set_buffer_limit(self.limit_before);
+    }
+}
+
+impl Drop for BodyRoom {
+    fn drop(&mut self) {
+        TAKEN_BYTES.fetch_sub(self.bytes, Relaxed);
+    }
+}
+
+fn body_bytes(host: &HostStream<'_>) -> Option<u64> {
+    if let Some(length) = host.header(Headers::Request, "content-length") {
+        return std::str::from_utf8(length).ok()?.parse().ok();
+    }
+    match host.header(Headers::Request, ":method")? {
+        b"POST" | b"PUT" | b"PATCH" => Some(UNKNOWN_LENGTH_BYTES),
+        _ => None,
+    }
+}

@@ -1,0 +1,95 @@
+//! Uploads that wait in a queue on one HTTP/2 connection.
+
+use bytes::Bytes;
+use gabion_testkit::envoy_config::{bootstrap, cluster, listener, module_filter, route, ANY_PORT};
+use gabion_testkit::wait::{wait_for, PATIENCE};
+use h2::client::{ResponseFuture, SendRequest};
+use h2::SendStream;
+use serde_json::json;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Runtime;
+
+use crate::module::proxy::{per_user, Proxy};
+
+/// With 64 KiB each, they are more than a connection's window of 1 MiB.
+const WAITERS: usize = 24;
+
+/// A listener's settings for flow control.
+pub(crate) struct Windows {
+    pub(crate) streams: u32,
+    pub(crate) stream_bytes: u32,
+    pub(crate) connection_bytes: u32,
+}
+
+/// The bytes of a body, and whether it has a `content-length`.
+#[derive(Clone, Copy)]
+pub(crate) enum Upload {
+    WithLength(usize),
+    WithoutLength(usize),
+}
+
+/// Envoy in front of an upstream that answers once it has read a whole body.
+fn start(runtime: &Runtime, windows: &Windows) -> Proxy {
+    let socket = runtime.block_on(TcpListener::bind(ANY_PORT)).unwrap();
+    let upstream = cluster("upstream", socket.local_addr().unwrap(), false);
+    let read_body = axum::Router::new().fallback(|_: Bytes| async {});
+    runtime.spawn(async { axum::serve(socket, read_body).await });
+    let rule = per_user("concurrency: 1, queue: {size: 50, timeout: 1h}");
+    let filter = module_filter(&format!("admin_bind: 127.0.0.1:0\n{rule}"));
+    let options = json!({"http2_protocol_options": {
+        "max_concurrent_streams": windows.streams,
+        "initial_stream_window_size": windows.stream_bytes,
+        "initial_connection_window_size": windows.connection_bytes,
+    }});
+    let listener = listener(ANY_PORT, &[filter], &[route("/", "")], options);
+    Proxy::start(&bootstrap(&[listener], &[upstream]))
+}
+
+fn begin(client: &mut SendRequest<Bytes>, upload: Upload) -> (ResponseFuture, SendStream<Bytes>) {
+    let mut request = hyper::Request::post("http://a/").header("x-user", "ann");
+    if let Upload::WithLength(bytes) = upload {
+        request = request.header("content-length", bytes);
+    }
+    let request = request.body(()).unwrap();
+    client.send_request(request, false).unwrap()
+}
+
+/// The request with the only slot sends its body after all waiters have offered theirs.
+pub(crate) fn assert_all_served(windows: &Windows, upload: Upload) {
+    let runtime = Runtime::new().unwrap();
+    let proxy = start(&runtime, windows);
+    let rule = || proxy.json("/snapshot")["rules"][0].take();
+    let (Upload::WithLength(bytes) | Upload::WithoutLength(bytes)) = upload;
+    let body = Bytes::from(vec![b'x'; bytes]);
+    let socket = runtime.block_on(TcpStream::connect(proxy.envoy.listener));
+    let handshake = runtime.block_on(h2::client::handshake(socket.unwrap()));
+    let (mut client, connection) = handshake.unwrap();
+    runtime.spawn(connection);
+    let (first, mut first_body) = begin(&mut client, upload);
+    wait_for("the slot", || rule()["in_flight"] == 1);
+    let mut responses = vec![first];
+    for number in 1..=WAITERS {
+        let (response, mut stream) = begin(&mut client, upload);
+        stream.send_data(body.clone(), true).unwrap();
+        responses.push(response);
+        wait_for("the waiter", || rule()["queue"]["waiting"] == number);
+    }
+    first_body.send_data(body, true).unwrap();
+    for response in responses {
+        let response = runtime.block_on(async { tokio::time::timeout(PATIENCE, response).await });
+        let response = response.expect("the waiters block the connection");
+        assert_eq!(response.unwrap().status(), 200);
+    }
+}
+
+#[test]
+fn the_bodies_of_waiters_do_not_block_their_connection() {
+    let defaults_of_envoy_gateway = Windows {
+        streams: 100,
+        stream_bytes: 64 << 10,
+        connection_bytes: 1 << 20,
+    };
+    for upload in [Upload::WithLength(300_000), Upload::WithoutLength(300_000)] {
+        assert_all_served(&defaults_of_envoy_gateway, upload);
+    }
+}
