@@ -22,6 +22,7 @@ use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 use crate::engine::Port;
 use crate::http_port::Refusals;
 use crate::member::{Member, State};
+use crate::net::OpenCalls;
 use crate::protocol::{envoy_descriptors, Code, RateLimitResponse};
 use crate::service::Service;
 use crate::tally::Cause;
@@ -29,8 +30,16 @@ pub(crate) use connection::serve;
 
 const RESPONSE: &str = "envoy.service.ratelimit.v3.RateLimitResponse";
 
-/// The caller's address, if it has one.
-type Peer = Option<Extension<SocketAddr>>;
+/// The connection of a call.
+#[derive(Clone)]
+struct Caller {
+    /// `None` on a Unix socket.
+    address: Option<SocketAddr>,
+    calls: OpenCalls,
+}
+
+/// Absent if another server runs the [`router`].
+type Peer = Option<Extension<Caller>>;
 
 /// What all connections share.
 struct Endpoint {
@@ -51,7 +60,8 @@ impl Endpoint {
     }
 
     fn report(&self, cause: Cause, peer: Peer, why: &str) {
-        self.refusals.report(cause, peer.map(|peer| peer.0), why);
+        let address = peer.and_then(|peer| peer.address);
+        self.refusals.report(cause, address, why);
     }
 }
 
@@ -127,6 +137,7 @@ async fn decide(
             return bad_request(&error.to_string());
         }
     };
+    let _open = peer.as_ref().map(|peer| peer.calls.open());
     let service = &endpoint.service;
     match service.decide_async(request).await {
         Ok(answer) => http_response(&answer),

@@ -44,7 +44,9 @@ async fn connection(
 ) {
     let peer = visitor.address();
     let endpoint = &*endpoint;
+    let open_calls = &visitor.calls();
     let service = hyper::service::service_fn(|call: hyper::Request<_>| async move {
+        let _open = open_calls.open();
         Ok::<_, Infallible>(endpoint.answer(peer, call.map(drop)).await)
     });
     let ended = {

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tonic::codegen::Service as _;
 
-use super::Endpoint;
+use super::{Caller, Endpoint};
 use crate::http_port::{self, stopped};
 use crate::member::Member;
 use crate::net::{Gate, Visitor};
@@ -36,10 +36,12 @@ async fn connection(
     stop: watch::Receiver<bool>,
 ) {
     let peer = visitor.address();
+    let caller = Caller {
+        address: peer,
+        calls: visitor.calls(),
+    };
     let service = hyper::service::service_fn(move |mut call: hyper::Request<_>| {
-        if let Some(peer) = peer {
-            call.extensions_mut().insert(peer);
-        }
+        call.extensions_mut().insert(caller.clone());
         router.clone().call(call)
     });
     let builder = Builder::new(TokioExecutor::new());

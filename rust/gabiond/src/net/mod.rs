@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, Sleep};
+use tokio::time::Sleep;
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::Accept;
 use tokio_stream::Stream;
@@ -27,11 +27,14 @@ use gabion::runtime::Throttle;
 
 mod authority;
 mod failures;
+mod idle;
 mod listener;
 mod resets;
 
 use authority::AuthorityMask;
 pub(crate) use failures::{Failure, Failures};
+pub(crate) use idle::OpenCalls;
+use idle::ReadTimeout;
 pub use listener::SocketFile;
 use listener::{Listener, Socket};
 use resets::FrameScanner;
@@ -228,11 +231,7 @@ impl Gate {
             peer: address.map_or_else(|| "a local process".to_owned(), |at| at.to_string()),
             address,
             frames: None,
-            idle: ReadTimeout {
-                limit: self.bounds.idle,
-                received: false,
-                sleep: Some(Box::pin(tokio::time::sleep(self.bounds.first_word))),
-            },
+            idle: ReadTimeout::new(&self.bounds),
             stuck: WriteTimeout {
                 limit: self.bounds.stuck,
                 sleep: None,
@@ -316,34 +315,6 @@ impl Drop for Slot {
     }
 }
 
-/// The read timeout: first the handshake timeout, then between one and two idle limits.
-struct ReadTimeout {
-    limit: Option<Duration>,
-    /// Whether data arrived since the timer was set. The flag saves resetting the timer on each
-    /// read.
-    received: bool,
-    /// `None` if the connection may stay idle indefinitely.
-    sleep: Option<Pin<Box<Sleep>>>,
-}
-
-impl ReadTimeout {
-    fn has_expired(&mut self, cx: &mut Context<'_>) -> bool {
-        while let Some(sleep) = &mut self.sleep {
-            if sleep.as_mut().poll(cx).is_pending() {
-                return false;
-            }
-            if !std::mem::take(&mut self.received) {
-                return true;
-            }
-            match self.limit {
-                Some(limit) => sleep.as_mut().reset(Instant::now() + limit),
-                None => self.sleep = None,
-            }
-        }
-        false
-    }
-}
-
 /// The write timeout, for a client that stops reading. An HTTP/2 ping cannot detect that: it queues
 /// behind the unsent data, and the connection reads nothing in the meantime.
 struct WriteTimeout {
@@ -375,6 +346,11 @@ impl Visitor {
     /// The client's address; `None` on a Unix socket.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
         self.address
+    }
+
+    /// While any of these is open, the client may stay silent.
+    pub(crate) fn calls(&self) -> OpenCalls {
+        self.idle.calls.clone()
     }
 
     /// Takes the HTTP/2 streams that the client has reset.

@@ -1,0 +1,72 @@
+//! Closes connections that are silent, unless their client waits for an answer.
+
+use std::future::Future as _;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::Arc;
+use std::task::Context;
+use std::time::Duration;
+
+use tokio::time::{Instant, Sleep};
+
+/// Counts the calls of a connection that have been read and not answered.
+#[derive(Clone, Default)]
+pub(crate) struct OpenCalls(Arc<AtomicUsize>);
+
+/// One of the [`OpenCalls`], until it is dropped.
+pub(crate) struct OpenCall<'c>(&'c AtomicUsize);
+
+impl OpenCalls {
+    pub(crate) fn open(&self) -> OpenCall<'_> {
+        // The count guards no other data.
+        self.0.fetch_add(1, Relaxed);
+        OpenCall(&self.0)
+    }
+}
+
+impl Drop for OpenCall<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Relaxed);
+    }
+}
+
+/// The read timeout: first the handshake timeout, then between one and two idle limits.
+pub(super) struct ReadTimeout {
+    limit: Option<Duration>,
+    /// Whether data arrived since the timer was set. The flag saves resetting the timer on each
+    /// read.
+    pub(super) received: bool,
+    pub(super) calls: OpenCalls,
+    /// `None` if the connection may stay idle indefinitely.
+    sleep: Option<Pin<Box<Sleep>>>,
+}
+
+impl ReadTimeout {
+    pub(super) fn new(bounds: &super::Bounds) -> Self {
+        Self {
+            limit: bounds.idle,
+            received: false,
+            calls: OpenCalls::default(),
+            sleep: Some(Box::pin(tokio::time::sleep(bounds.first_word))),
+        }
+    }
+
+    pub(super) fn has_expired(&mut self, cx: &mut Context<'_>) -> bool {
+        while let Some(sleep) = &mut self.sleep {
+            if sleep.as_mut().poll(cx).is_pending() {
+                return false;
+            }
+            let has_calls = self.calls.0.load(Relaxed) > 0;
+            if !self.received && !has_calls {
+                return true;
+            }
+            // The answer to an open call comes in the next period, and counts as its activity.
+            self.received = has_calls;
+            match self.limit {
+                Some(limit) => sleep.as_mut().reset(Instant::now() + limit),
+                None => self.sleep = None,
+            }
+        }
+        false
+    }
+}
