@@ -10,7 +10,6 @@ import (
 	"net/http"
 	"os"
 	"regexp"
-	"strconv"
 	"strings"
 	"time"
 )
@@ -62,8 +61,16 @@ func ask(client *http.Client, gabiond, customer string) (decision, error) {
 			headers[name] = values
 		}
 	}
-	seconds, _ := strconv.Atoi(headers.Get("Retry-After")) // 0 if there is none
-	return decision{status == http.StatusOK, time.Duration(seconds) * time.Second, headers}, nil
+	var answer struct {
+		DynamicMetadata struct {
+			RetryAfterMs float64 `json:"retry_after_ms"`
+		}
+	}
+	if err := json.Unmarshal(body, &answer); err != nil {
+		return decision{}, err
+	}
+	wait := time.Duration(answer.DynamicMetadata.RetryAfterMs) * time.Millisecond
+	return decision{status == http.StatusOK, wait, headers}, nil
 }
 
 func setting(name, otherwise string) string {
@@ -86,7 +93,7 @@ func main() {
 		fmt.Println("denied")
 	}
 	if len(os.Args) > 2 && os.Args[2] == "-v" {
-		fmt.Printf("wait %.0f s\n", answer.retryAfter.Seconds())
+		fmt.Printf("wait %.3f s\n", answer.retryAfter.Seconds())
 		for name := range answer.headers {
 			fmt.Printf("%s: %s\n", strings.ToLower(name), answer.headers.Get(name))
 		}

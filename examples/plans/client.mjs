@@ -30,7 +30,7 @@ async function decide(customer) {
     const headers = [...response.headers].filter(([name]) => LIMIT_HEADERS.test(name));
     return {
       allowed: response.status === 200,
-      retryAfterS: Number(response.headers.get('retry-after') ?? 0),
+      retryAfterS: (JSON.parse(text).dynamicMetadata?.retry_after_ms ?? 0) / 1000,
       headers: Object.fromEntries(headers),
     };
   } catch (error) {
@@ -42,7 +42,7 @@ async function decide(customer) {
 const decision = await decide(process.argv[2]);
 console.log(decision.allowed ? 'allowed' : 'denied');
 if (process.argv[3] === '-v') {
-  console.log(`wait ${decision.retryAfterS} s`);
+  console.log(`wait ${decision.retryAfterS.toFixed(3)} s`);
   for (const [name, value] of Object.entries(decision.headers)) {
     console.log(`${name}: ${value}`);
   }

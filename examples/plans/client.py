@@ -23,7 +23,7 @@ opener = build_opener(ProxyHandler({}))
 class Decision:
     allowed: bool
     # Seconds until a denied call can pass; 0 if gabiond names no time.
-    retry_after_s: int = 0
+    retry_after_s: float = 0
     # For your own response.
     headers: dict[str, str] = field(default_factory=dict)
 
@@ -41,7 +41,8 @@ def decide(customer: str | int) -> Decision:
             body = response.read().decode(errors="replace")
         if response.status not in (200, 429) or '"overallCode"' not in body:
             raise HTTPException(f"status {response.status}: {body.strip()}")
-    except (OSError, HTTPException) as error:
+        answer = json.loads(body)
+    except (OSError, HTTPException, ValueError) as error:
         log.error("gabiond gave no verdict, so the call is admitted: %s", error)
         return Decision(allowed=True)
     headers = {
@@ -49,13 +50,14 @@ def decide(customer: str | int) -> Decision:
         for name, value in response.headers.items()
         if name.lower().startswith(LIMIT_HEADERS)
     }
-    return Decision(response.status == 200, int(headers.get("retry-after", 0)), headers)
+    wait_ms = answer.get("dynamicMetadata", {}).get("retry_after_ms", 0)
+    return Decision(response.status == 200, wait_ms / 1000, headers)
 
 
 if __name__ == "__main__":
     decision = decide(sys.argv[1])
     print("allowed" if decision.allowed else "denied")
     if "-v" in sys.argv[2:]:
-        print(f"wait {decision.retry_after_s} s")
+        print(f"wait {decision.retry_after_s:.3f} s")
         for name, value in decision.headers.items():
             print(f"{name}: {value}")

@@ -12,6 +12,9 @@ use gabion::admit::retry_after_seconds;
 
 use crate::protocol::RateLimitRequest;
 
+/// The field with a denial's wait, rounded up.
+const RETRY_AFTER_MS: &str = "retry_after_ms";
+
 #[allow(clippy::cast_precision_loss)] // the protocol's only numbers are doubles
 fn number(value: u64) -> Kind {
     Kind::NumberValue(value as f64)
@@ -70,6 +73,14 @@ pub(crate) fn finish_reference(all: &mut Struct, passed: Struct, exact: bool) {
     if !passed.fields.is_empty() {
         all.fields
             .insert("metadata".to_owned(), Kind::StructValue(passed).into());
+    }
+}
+
+/// The field [`RETRY_AFTER_MS`], if it is there.
+pub(crate) fn retry_after_ms(all: &Struct) -> Option<f64> {
+    match all.fields.get(RETRY_AFTER_MS)?.kind {
+        Some(Kind::NumberValue(wait_ms)) => Some(wait_ms),
+        _ => None,
     }
 }
 
@@ -163,6 +174,7 @@ impl Metadata {
         self.number("reset", shown.reset_s());
         if let Some(ns) = shown.denied_for_ns {
             self.number("retry_after", retry_after_seconds(ns));
+            self.number(RETRY_AFTER_MS, ns.div_ceil(1_000_000).max(1));
         }
         if shown.is_on_share() {
             self.put("on_share", Kind::BoolValue(true));

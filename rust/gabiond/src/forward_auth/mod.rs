@@ -17,6 +17,7 @@ use crate::engine::Port;
 use crate::http_port::Refusals;
 use crate::json;
 use crate::member::Member;
+use crate::metadata;
 use crate::protocol::{Code, RateLimitResponse};
 use crate::service::Service;
 use crate::tally::Cause;
@@ -90,7 +91,17 @@ fn response(settings: &ForwardAuth, answer: RateLimitResponse) -> Response {
     if answer.overall_code() != Code::OverLimit {
         return headers.into_response();
     }
+    if headers.contains_key(header::RETRY_AFTER) {
+        if let Some(wait_ms) = retry_after_ms(&answer) {
+            headers.insert("retry-after-ms", wait_ms);
+        }
+    }
     let plain = HeaderValue::from_static("text/plain");
     headers.entry(header::CONTENT_TYPE).or_insert(plain);
     (settings.reject_status, headers, Body::from(answer.raw_body)).into_response()
+}
+
+fn retry_after_ms(answer: &RateLimitResponse) -> Option<HeaderValue> {
+    let wait_ms = metadata::retry_after_ms(answer.dynamic_metadata.as_ref()?)?;
+    wait_ms.to_string().try_into().ok()
 }

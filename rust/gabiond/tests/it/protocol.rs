@@ -206,6 +206,8 @@ fn metadata_names_who_denied_and_who_would_have() {
             assert!(answer.dynamic_metadata.is_none(), "{output:?}");
             continue;
         }
+        let wait_ms: u64 = output.remove("retry_after_ms").unwrap().parse().unwrap();
+        assert_eq!(wait_ms.div_ceil(1_000).to_string(), output["retry_after"]);
         for name in ["reset", "retry_after"] {
             let seconds: u64 = output.remove(name).unwrap().parse().unwrap();
             assert!((1..=86_400).contains(&seconds), "{name}");

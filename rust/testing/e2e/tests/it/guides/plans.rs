@@ -98,8 +98,9 @@ fn follow_with(client: &[&str]) {
     let after = |start| denial.lines().find_map(|line| line.strip_prefix(start));
     assert_eq!(after("x-ratelimit-limit: "), Some("3"), "{denial}");
     assert_eq!(after("content-"), None, "{denial}");
-    let wait = format!("{} s", after("retry-after: ").unwrap());
-    assert_eq!(after("wait "), Some(&*wait), "{denial}");
+    let wait_s = after("wait ").unwrap().strip_suffix(" s").unwrap();
+    let whole_s = wait_s.parse::<f64>().unwrap().ceil().to_string();
+    assert_eq!(after("retry-after: "), Some(&*whole_s), "{denial}");
     assert_eq!(call(&json, "initech"), "denied\n");
     billing.upgrade("hooli");
     wait_for("the upgrade", || usage()["limit"] == 1_000);
