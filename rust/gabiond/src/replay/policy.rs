@@ -7,6 +7,7 @@ use gabion::internal::lookups::{load_once, Sources};
 use gabion::pipeline::Rules;
 use gabion::rule::attributes::{Attributes, Derivation};
 use gabion::rule::internal::own_limits;
+use gabion::rule::internal::queue;
 use gabion::rule::policy::parse_limits;
 use gabion::rule::{FlagIdx, KeyHasher, Matching, Mode, Pace, Rule, RuleIdx, RuleTable, Share};
 use serde_json::json;
@@ -316,6 +317,10 @@ impl Policy {
                 "requests are charged at once, by their logged status",
             ),
             (options.delay.is_some(), "delayed requests count as allowed"),
+            (
+                queue::is_for_rate(rule, options),
+                "nothing waits: requests that its queue would hold count as denied",
+            ),
             (
                 options.reference.is_some(),
                 "it counts as a native rule, not in reference mode",
