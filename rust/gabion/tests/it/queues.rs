@@ -202,10 +202,80 @@ async fn the_layer_holds_a_request_back_and_reports_its_wait() {
     assert!(response.extensions().get::<QueueTime>().unwrap().0 > Duration::ZERO);
 }
 
+/// One slot for all, and a rule that delays each user's second request by an hour.
+fn limiter_with_delay() -> Limiter {
+    let text = "limits:
+- {name: few, domain: d, match: request, descriptors: [{key: app}], concurrency: 1}
+- {name: pace, domain: d, match: request, descriptors: [{key: user}], rate: 1r/h, burst: 2,
+   delay: 0}";
+    Limiter::builder(text).build().unwrap()
+}
+
+async fn assert_ann_is_delayed_without_the_slot(limiter: &Limiter) {
+    let is_charged = || limiter.check_n(ANN, 0).remaining() == Some(0);
+    wait_for("the delay", is_charged);
+    let other = limiter.check_async(&[("app", "a"), ("user", "bob")]).await;
+    assert!(other.is_allowed());
+}
+
+// spec: que-14
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_delayed_request_holds_no_slot() {
+    let limiter = limiter_with_delay();
+    let request = [("app", "a"), ("user", "ann")];
+    assert!(limiter.check_async(&request).await.is_allowed());
+    let own = limiter.clone();
+    let delayed = tokio::spawn(async move { own.check_async(&request).await.is_allowed() });
+    assert_ann_is_delayed_without_the_slot(&limiter).await;
+    assert!(!delayed.is_finished());
+}
+
+// spec: que-14
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn nor_does_one_in_the_layer() {
+    let limiter = limiter_with_delay();
+    let layer = RateLimitLayer::new(limiter.clone(), |_| [("app", "a"), ("user", "ann")]);
+    let mut service = layer.layer(axum::routing::get(|| async { "hello" }));
+    let first: Result<Response<_>, Infallible> = service.call(Request::new(Body::empty())).await;
+    assert_eq!(first.unwrap().status(), 200);
+    let delayed = tokio::spawn(service.call(Request::new(Body::empty())));
+    assert_ann_is_delayed_without_the_slot(&limiter).await;
+    assert!(!delayed.is_finished());
+}
+
+// spec: que-12
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn the_layer_serves_tenants_in_turn() {
+    let limiter =
+        limiter("match: request, concurrency: 1, queue: {size: 9, timeout: 1h, fair_by: team}");
+    let running = limiter.check_async(ANN).await;
+    let (sender, served) = std::sync::mpsc::channel();
+    let mut responses = JoinSet::<Result<Response<_>, Infallible>>::new();
+    for (number, team) in (1..).zip(["noisy", "noisy", "noisy", "quiet"]) {
+        let layer =
+            RateLimitLayer::new(limiter.clone(), move |_| [("user", "ann"), ("team", team)]);
+        let sender = sender.clone();
+        let handler = move || async move { sender.send(number).unwrap() };
+        let mut service = layer.layer(axum::routing::get(handler));
+        responses.spawn(service.call(Request::new(Body::empty())));
+        wait_until_queued(&limiter, number);
+    }
+    drop(running);
+    while responses.join_next().await.is_some() {}
+    assert_eq!(Vec::from_iter(served.try_iter()), [1, 4, 2, 3]);
+}
+
 #[test]
 fn a_queue_that_cannot_work_is_refused_with_its_line_and_key() {
     for (options, part) in [
-        ("rate: 1r/s, queue: {size: 5}", "queue for the slots"),
+        ("rate: 1r/s, burst: 5, delay: 0, queue: 5", "keep one"),
+        ("rate: 1r/s, overdraft: true, queue: 5", "cannot wait"),
+        ("rate: 1r/s, pace: strict, queue: 5", "remove pace"),
+        ("rate: 1r/s, queue: {size: 5, fair_by: ''}", "queue.fair_by"),
+        ("rate: 1r/s, queue: {size: 5, fair_by: user}", "rule's key"),
+        ("rate: 1r/s, queue: {size: 5, fair_by: x}", "match: request"),
+        ("rate: 1r/s, queue: {size: 5, fair_by: $x}", "variables"),
+        ("rate: 1r/s, queue_fair_by: x", "may wait"),
         ("concurrency: 1, queue: {timeout: 5s}", "queue.size"),
         ("concurrency: 1, queue: {size: 10001}", "queue.size"),
         (

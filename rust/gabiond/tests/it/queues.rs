@@ -1,6 +1,8 @@
 //! Queues in running members: releases at other members, deadlines, hang-ups and stops.
 
-use std::time::Duration;
+mod rates;
+
+use std::time::{Duration, Instant};
 
 use tokio::task::JoinHandle;
 
@@ -52,13 +54,15 @@ async fn members_take_turns_at_a_slot_that_any_of_them_releases() {
 
 // spec: exa-17
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_call_is_denied_before_its_deadline_and_a_cancelled_one_leaves_the_queue() {
+async fn a_call_is_denied_just_before_its_deadline_and_a_cancelled_one_leaves_the_queue() {
     let member = Member::start(RULES);
     let running = member.hit("d k=a");
     let cancelled = waiter(&member, 1).await;
     let mut hurried = tonic::Request::new(call("d k=a"));
     hurried.set_timeout(Duration::from_secs(6));
+    let start = Instant::now();
     let answer = member.client().await.should_rate_limit(hurried).await;
+    assert!(start.elapsed() > Duration::from_millis(5_500));
     let answer = answer.unwrap().into_inner();
     assert_eq!(answer.overall_code(), OVER);
     assert_eq!(metadata(&answer)["queue"], "timeout");
@@ -90,4 +94,77 @@ async fn a_member_that_stops_takes_releases_while_calls_wait() {
     release(&member, &running);
     assert_eq!(metadata(&waiting.await.unwrap())["queue"], "served");
     member.kill();
+}
+
+/// `change` must give three waiters at least one slot. If it is only one, they must keep their order.
+async fn assert_waiters_follow(config: &str, change: impl FnOnce(&Member)) {
+    let member = Member::start(config);
+    assert_eq!(member.code("d k=a"), OK);
+    let mut waiters = Vec::new();
+    for number in 1..=3 {
+        waiters.push(waiter(&member, number).await);
+    }
+    change(&member);
+    for next in waiters {
+        let answer = tokio::time::timeout(PATIENCE, next).await.unwrap().unwrap();
+        assert_eq!(answer.overall_code(), OK);
+        if metadata(&answer).contains_key("slot") {
+            release(&member, &answer);
+        }
+    }
+}
+
+const QUEUED: &str = "domain: d, match: request, descriptors: [{key: k}], concurrency: 1, \
+                      queue: {size: 9, timeout: 1h}";
+
+// spec: que-8
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn waiters_follow_a_flag_and_an_exemption() {
+    let config = format!(
+        "flags: {{busy: {{default: on}}}}\nlimits:\n- {{name: few, {QUEUED}, if_flag: busy}}"
+    );
+    for command in [
+        "/flags/busy?value=off",
+        "/exempt?limiter=few&entry=k=a&for=1h",
+    ] {
+        assert_waiters_follow(&config, |member| _ = member.post(command)).await;
+    }
+}
+
+// spec: que-8
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn waiters_follow_a_lookup_in_their_order() {
+    let dir = Scratch::new();
+    let list = dir.file("plans.txt", "a 1\n");
+    let config = format!(
+        "attributes: {{plan: {{lookup: {{from: k, file: {}}}}}}}
+limits:\n- {{name: few, {QUEUED}, limit_from: plan}}",
+        list.display()
+    );
+    let raise = |_: &Member| std::fs::rename(dir.file("next.txt", "a 2\n"), &list).unwrap();
+    assert_waiters_follow(&config, raise).await;
+}
+
+#[test]
+fn check_and_the_log_say_that_delay_is_ignored() {
+    let config =
+        "limits:\n- {name: paced, domain: d, descriptors: [{key: k}], rate: 1r/h, burst: 9, delay: 0}";
+    let parts = ["g.yaml:2:", "paced: gabiond ignores delay", "with queue"];
+    check(config).unwrap().assert_contains_all(&parts);
+    let member = Member::start(config);
+    member.log_line(parts[1]).assert_contains("WARN");
+    assert_eq!(member.admits("d k=a"), 9);
+}
+
+#[test]
+fn a_fair_by_that_cannot_work_is_refused_with_its_file_line_and_key() {
+    let rule = "limits:\n- name: few\n  domain: d\n  descriptors: [{key: k}]\n  rate: 1r/s\n";
+    for (queue, key) in [
+        ("queue: {size: 5, fair_by: k}", "limits[0].queue"),
+        ("queue: {size: 5, fair_by: ''}", "limits[0].queue.fair_by"),
+        ("queue_fair_by: t\n  queue: 5", "limits[0].queue_fair_by"),
+    ] {
+        let error = check(&format!("{rule}  {queue}")).unwrap_err();
+        error.assert_contains_all(&["g.yaml:6:", key]);
+    }
 }
