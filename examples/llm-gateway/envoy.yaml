@@ -12,6 +12,11 @@ static_resources:
               typed_config:
                 "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
                 stat_prefix: llm
+                # With room for every stream twice, waiters cannot block the others' uploads.
+                http2_protocol_options:
+                  max_concurrent_streams: 32
+                  initial_stream_window_size: 1048576
+                  initial_connection_window_size: 67108864
                 access_log:
                   - name: envoy.access_loggers.stdout
                     typed_config:

@@ -163,6 +163,9 @@ impl<'l> Decision<'l> {
     }
 
     /// How long an allowed request should wait before it is served, for a rule with `delay`.
+    ///
+    /// An async check of a request that also has a slot or a `queue` waits out the delay itself,
+    /// before it takes either. This is then `None`.
     pub fn delay(&self) -> Option<Duration> {
         (self.delay.ns > 0).then(|| Duration::from_nanos(self.delay.ns))
     }

@@ -33,14 +33,14 @@ pub(super) fn write(all: &[(Labels<'_>, &Queues)], page: &mut Page<'_, '_>) -> f
     }
     page.gauges(
         "gabion_rule_queue_waiting",
-        "Requests that wait for a slot at this member",
+        "Requests that wait in a queue at this member",
         all.iter().map(|(labels, own)| (*labels, own.waiting)),
     )?;
     let outcomes = all.iter().flat_map(|([domain, rule], own)| {
         let labels = QueueOutcome::ALL.map(|(_, name)| [*domain, *rule, ("result", name)]);
         labels.into_iter().zip(own.totals.outcomes)
     });
-    let help = "Requests that found no free slot, by what became of them";
+    let help = "Requests that found no free slot or no quota, by what became of them";
     page.counters("gabion_rule_queue_requests", help, outcomes)?;
     page.time_counters(
         "gabion_rule_queue_wait_seconds",

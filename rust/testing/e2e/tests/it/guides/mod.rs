@@ -9,6 +9,7 @@ mod llm_gateway;
 mod login;
 mod nginx;
 mod nginx_site;
+mod outbound;
 mod page;
 mod plans;
 mod queues;
@@ -40,6 +41,7 @@ fn every_configuration_in_the_guides_has_a_test() {
         envoy::BLOCKS,
         login::BLOCKS,
         nginx::BLOCKS,
+        outbound::BLOCKS,
         plans::BLOCKS,
         queues::BLOCKS,
         service::BLOCKS,

@@ -6,16 +6,20 @@ use gabion_testkit::raw::{get_with, Connection};
 use gabion_testkit::wait::{block_on, wait_for};
 
 use super::nginx_site::Nginx;
-use super::page::blocks;
+use super::page::{blocks, example};
 use super::traffic::{ask, Silent, ANN};
 use crate::examples::common::replaced;
 use crate::examples::sharing::NGINX_ADMIN;
 use crate::module::proxy::{plain_listener, Proxy};
+use crate::module::uploads::{assert_all_served, Upload, Windows};
 
 blocks! {
     POLICY: "queues", "size: 10";
     NGINX: "queues", "queue_timeout";
     SHEDDING: "queues", "batch";
+    FAIR: "queues", "fair_by";
+    WINDOWS: "queues", "http2_protocol_options";
+    GATEWAY_WINDOWS: "queues", "ClientTrafficPolicy";
 }
 
 fn envoy(upstream: &Silent, settings: &str) -> Proxy {
@@ -81,4 +85,64 @@ fn batch_jobs_are_shed_first() {
     assert_eq!(status("batch"), 429);
     let _four = [(); 4].map(|()| upstream.hold(listener, "/"));
     assert_eq!(status("interactive"), 429);
+}
+
+#[test]
+fn a_full_queue_makes_room_for_another_user() {
+    let upstream = Silent::start();
+    let policy = replaced(FAIR.text(), &[("30s", "1h")]);
+    let bind = "bind: {user: {header: x-user}}";
+    let proxy = envoy(&upstream, &format!("{bind}\n{policy}"));
+    let listener = proxy.envoy.listener;
+    let queue = || proxy.json("/snapshot")["rules"][0]["queue"].take();
+    let send = |user: &str| {
+        let mut client = Connection::to(listener).unwrap();
+        client.send(&["/"], &format!("x-user: {user}\r\n")).unwrap();
+        client
+    };
+    let _running = [(); 2].map(|()| upstream.hold(listener, "/"));
+    let _older = [(); 19].map(|()| send("ann"));
+    wait_for("the waiters", || queue()["waiting"] == 19);
+    let mut newest = send("ann");
+    wait_for("a full queue", || queue()["waiting"] == 20);
+    let _bob = send("bob");
+    assert_eq!(newest.receive().unwrap().status, 429);
+    wait_for("bob to have its place", || queue()["waiting"] == 20);
+}
+
+/// The number after a key, with Kubernetes' binary suffixes.
+fn quantity(text: &str, key: &str) -> u32 {
+    let (_, rest) = text.split_once(&format!("{key}: ")).unwrap();
+    let word = rest.split([',', '}', '\n']).next().unwrap();
+    for (suffix, factor) in [("Ki", 1 << 10), ("Mi", 1 << 20)] {
+        if let Some(number) = word.strip_suffix(suffix) {
+            return number.parse::<u32>().unwrap() * factor;
+        }
+    }
+    word.parse().unwrap()
+}
+
+fn windows_of_envoy(text: &str) -> Windows {
+    Windows {
+        streams: quantity(text, "max_concurrent_streams"),
+        stream_bytes: quantity(text, "initial_stream_window_size"),
+        connection_bytes: quantity(text, "initial_connection_window_size"),
+    }
+}
+
+#[test]
+fn the_recipes_windows_let_uploads_through_that_the_module_does_not_read() {
+    let gateway = GATEWAY_WINDOWS.as_written();
+    for windows in [
+        windows_of_envoy(&WINDOWS.as_written()),
+        windows_of_envoy(&example("llm-gateway/envoy.yaml")),
+        Windows {
+            streams: quantity(&gateway, "maxConcurrentStreams"),
+            stream_bytes: quantity(&gateway, "initialStreamWindowSize"),
+            connection_bytes: quantity(&gateway, "initialConnectionWindowSize"),
+        },
+    ] {
+        assert!(windows.connection_bytes >= 2 * windows.streams * windows.stream_bytes);
+        assert_all_served(&windows, Upload::WithoutLength(1_300_000));
+    }
 }
