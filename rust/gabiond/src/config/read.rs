@@ -61,9 +61,7 @@ pub(super) fn config(
     state.exact_timeout = gabion::config::exact_timeout(&mut map, state::EXACT_TIMEOUT_MIN_NS);
     check_ordinal(&policy.rules, runtime.member_place, &map);
     let rules = rule_table(&map, policy.rules, &policy.attributes, problems);
-    if let Some(rules) = &rules {
-        warn_about_delays(rules, &mut notices);
-    }
+    notices.extend(rules.iter().flat_map(ignored_delays));
     let auth = forward_auth::read(
         &mut map,
         binds.forward_auth,
@@ -128,20 +126,22 @@ fn rule_table(
     }
 }
 
-/// A policy that is shared with the modules may have `delay`, so it is no error. spec: que-14
-fn warn_about_delays(table: &RuleTable, notices: &mut Vec<String>) {
+/// Warnings about `delay`. It is no error, since the modules may share the policy. spec: que-14
+fn ignored_delays(table: &RuleTable) -> Vec<String> {
+    let mut warnings = Vec::new();
     for (index, rule) in (0..).zip(table.rules()) {
         if rule.mode == Mode::Disabled || table.extensions(index).delay.is_none() {
             continue;
         }
         let place = rule.place.as_ref().map(|place| format!("{place}: "));
-        notices.push(format!(
+        warnings.push(format!(
             "{WARNING}{}{}: gabiond ignores delay, so it admits the whole burst at once; to make \
              calls wait for their turn, lower burst and replace delay with queue",
             place.unwrap_or_default(),
             rule.name
         ));
     }
+    warnings
 }
 
 /// The rules, flags and attributes from all sources, and the files to watch for changes.

@@ -436,7 +436,7 @@ fn files(scratch: &Scratch) -> Vec<(&'static str, String)> {
 }
 
 /// First words that mark a YAML block as another program's configuration.
-const NOT_OURS: [&str; 8] = [
+const NOT_OURS: [&str; 9] = [
     "apiVersion:",
     "bind:",
     "domain:",
@@ -445,6 +445,7 @@ const NOT_OURS: [&str; 8] = [
     "static_resources:",
     "transport_socket:",
     "typed_per_filter_config:",
+    "http2_protocol_options:",
 ];
 
 #[test]

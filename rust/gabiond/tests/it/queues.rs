@@ -96,7 +96,7 @@ async fn a_member_that_stops_takes_releases_while_calls_wait() {
     member.kill();
 }
 
-/// `change` must give three waiters at least one slot. If it is only one, they must keep their order.
+/// `change` must give three waiters a slot or more. With only one, they must keep their order.
 async fn assert_waiters_follow(config: &str, change: impl FnOnce(&Member)) {
     let member = Member::start(config);
     assert_eq!(member.code("d k=a"), OK);
@@ -147,8 +147,8 @@ limits:\n- {{name: few, {QUEUED}, limit_from: plan}}",
 
 #[test]
 fn check_and_the_log_say_that_delay_is_ignored() {
-    let config =
-        "limits:\n- {name: paced, domain: d, descriptors: [{key: k}], rate: 1r/h, burst: 9, delay: 0}";
+    let config = "limits:\n- {name: paced, domain: d, descriptors: [{key: k}], rate: 1r/h,
+   burst: 9, delay: 0}";
     let parts = ["g.yaml:2:", "paced: gabiond ignores delay", "with queue"];
     check(config).unwrap().assert_contains_all(&parts);
     let member = Member::start(config);

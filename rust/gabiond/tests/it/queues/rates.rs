@@ -231,3 +231,13 @@ async fn tenants_take_turns_across_members() {
     }
     quiet.assert_admitted().await;
 }
+
+#[test]
+fn replay_says_that_nothing_waits() {
+    let line = "192.0.2.1 - - [01/Jan/2026:00:00:00 +0000] \"GET / HTTP/1.1\" 200 1\n";
+    let policy = config("burst: 1").replace("key: api", "key: method");
+    let dir = directory(&[("g.yaml", &policy), ("log", &line.repeat(3))]);
+    let [policy, log] = ["g.yaml", "log"].map(|name| dir.0.join(name));
+    let report = stdout(&["replay", "--config", text(&policy), text(&log)]);
+    report.assert_contains_all(&["Denied 2 of 3", "nothing waits"]);
+}
