@@ -28,7 +28,13 @@ enum Stage {
 impl Request<'_> {
     /// Leaves the checks in the batch that are decided now.
     #[cold]
-    pub(super) fn put_delay_first(&self, batch: &mut Batch, open: &mut Open, now_ns: u64) {
+    pub(super) fn put_delay_first(
+        &self,
+        batch: &mut Batch,
+        open: &mut Open,
+        estimate: Estimate,
+        now_ns: u64,
+    ) {
         if let Some(delayed) = &open.delayed {
             let is_first = matches!(delayed.stage, Stage::Undecided);
             let keys = &delayed.keys;
@@ -40,11 +46,7 @@ impl Request<'_> {
         if open.flight.is_resumed() || !batch.may_delay_first(self) {
             return;
         }
-        if let Estimate::All(hits) = open.estimate {
-            for check in batch.checks.iter_mut().filter(|check| check.reserves()) {
-                check.hits = hits;
-            }
-        }
+        estimate.apply(batch);
         if delay_first(batch, self, false, now_ns) == First::Delay {
             open.delayed = Some(Box::new(Delayed {
                 keys: batch.checks.iter().map(|check| check.key).collect(),

@@ -125,15 +125,17 @@ impl Request<'_> {
                 }
             },
         );
-        if let (Some(open), Some(prices)) = (open.as_deref_mut(), prices) {
-            self.price(&mut batch, open, prices);
+        let mut estimate = open.as_ref().map_or(Estimate::Hits, |open| open.estimate);
+        if let Some(prices) = prices {
+            self.price(&mut batch, estimate, prices);
+            estimate = Estimate::Each;
         }
         let now_ns = engine.clock.now_ns();
         let rules = &policy.ruleset.rules;
         let may_wait = rules.may_park();
         match &mut open {
             Some(open) if may_wait || !is_first => {
-                self.begin(engine, &mut batch, open, now_ns);
+                self.begin(engine, &mut batch, open, estimate, now_ns);
                 if open.flight.is_parked() {
                     return Decision::new(policy, &reporter.labels, &Summary::default());
                 }
@@ -183,9 +185,9 @@ impl Request<'_> {
 
     /// Gives each check the hits or the estimate of its own rule.
     #[cold]
-    fn price(&self, batch: &mut Batch, open: &mut Open, prices: Prices<'_>) {
+    fn price(&self, batch: &mut Batch, estimate: Estimate, prices: Prices<'_>) {
         let rules = self.policy.ruleset.rules.rules();
-        let of_all = match std::mem::replace(&mut open.estimate, Estimate::Each) {
+        let of_all = match estimate {
             Estimate::All(estimate) => Some(estimate),
             Estimate::Hits | Estimate::Each => None,
         };
@@ -206,11 +208,18 @@ impl Request<'_> {
     }
 
     #[cold]
-    fn begin(&self, engine: &Engine<Policy>, batch: &mut Batch, open: &mut Open, now_ns: u64) {
+    fn begin(
+        &self,
+        engine: &Engine<Policy>,
+        batch: &mut Batch,
+        open: &mut Open,
+        estimate: Estimate,
+        now_ns: u64,
+    ) {
         if self.policy.ruleset.rules.any_delays() || open.delayed.is_some() {
-            self.put_delay_first(batch, open, now_ns);
+            self.put_delay_first(batch, open, estimate, now_ns);
         }
-        let terms = (End::Seen, open.estimate);
+        let terms = (End::Seen, estimate);
         open.flight
             .begin(&engine.owners, batch, self, terms, now_ns);
     }

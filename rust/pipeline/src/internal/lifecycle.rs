@@ -107,6 +107,18 @@ pub enum Estimate {
     Each,
 }
 
+impl Estimate {
+    /// Gives it to the checks that reserve.
+    #[inline]
+    pub fn apply(self, batch: &mut Batch) {
+        if let Estimate::All(hits) = self {
+            for check in batch.checks.iter_mut().filter(|check| check.reserves()) {
+                check.hits = hits;
+            }
+        }
+    }
+}
+
 /// The outcome of a decision, without the batch that it borrows.
 #[derive(Clone, Copy, Debug)]
 pub struct Decided {
@@ -171,11 +183,7 @@ impl Lifecycle {
     ) -> Option<Vec<Claim>> {
         self.end = terms.end;
         batch.takes_slots = true;
-        if let Estimate::All(hits) = terms.estimate {
-            for check in batch.checks.iter_mut().filter(|check| check.reserves()) {
-                check.hits = hits;
-            }
-        }
+        terms.estimate.apply(batch);
         if self.wait.is_some() || queue::has_any(batch, host) {
             return self.begin_queued(batch, host, terms, now_ns);
         }
