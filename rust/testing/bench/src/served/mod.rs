@@ -6,6 +6,7 @@ pub mod cluster;
 pub mod echo;
 pub mod envoy;
 pub mod exact;
+mod fairness;
 pub(crate) mod gossip_cost;
 mod idle;
 mod load;
@@ -59,6 +60,9 @@ pub async fn run(options: &ServedOptions, report: &mut Report) {
     }
     if wanted("queue") {
         report.take("queue", queue::measure(options).await);
+    }
+    if wanted("fairness") {
+        report.take("fairness", fairness::measure(options).await);
     }
     if wanted("bans") {
         report.take("bans", bans::measure(options).await);

@@ -5,6 +5,7 @@
 use std::time::{Duration, Instant};
 
 use gabion_server::protocol::RateLimitResponse;
+use gabion_testkit::member::Member;
 use gabion_testkit::wait::retry;
 use prost_types::value::Kind;
 use tokio::task::JoinSet;
@@ -41,19 +42,25 @@ async fn run(mut client: Client) -> Result<std::ops::Range<Instant>, BenchError>
     Ok(began..ended)
 }
 
-pub(super) async fn measure(options: &ServedOptions) -> Result<Vec<Figure>, BenchError> {
-    let rule = format!("concurrency: {SLOTS}, pace: exact, queue: {{size: {WAITERS}}}");
-    let (_dir, all) = members(options, MEMBERS, &rule).await?;
+/// A client for each member, once that knows all others as owners.
+pub(super) async fn connect_to_owners(all: &[Member]) -> Result<Vec<Client>, BenchError> {
     let mut clients = Vec::new();
-    for member in &all {
+    for member in all {
         retry(|| async {
             let owners = member.snapshot().await?["rules"][0]["exact"]["owners"].take();
-            let is_ready = (owners == MEMBERS).then_some(());
+            let is_ready = (owners == all.len()).then_some(());
             is_ready.ok_or_else(|| BenchError::Void("the members found no owners".into()))
         })
         .await?;
         clients.push(connect(member.envoy).await?);
     }
+    Ok(clients)
+}
+
+pub(super) async fn measure(options: &ServedOptions) -> Result<Vec<Figure>, BenchError> {
+    let rule = format!("concurrency: {SLOTS}, pace: exact, queue: {{size: {WAITERS}}}");
+    let (_dir, all) = members(options, MEMBERS, &rule).await?;
+    let clients = connect_to_owners(&all).await?;
     let waiters = clients.iter().cycle().take(WAITERS).cloned().map(run);
     let runs = JoinSet::from_iter(waiters).join_all().await;
     let runs: Vec<_> = runs.into_iter().collect::<Result<_, _>>()?;
