@@ -1,6 +1,6 @@
 //! Fails when the product gains something that the oracle does not draw.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use gabion::internal::admin::{Method, Route, ROUTES};
 use gabion::rule::options::OPTIONS;
@@ -10,7 +10,7 @@ use gabion_testkit::{source_root, Scratch};
 use super::draw::rules::FEATURES;
 use super::draw::steps::{operation_of, OPERATIONS};
 use super::fleet::files;
-use super::ideal::Ideal;
+use super::ideal::{Ideal, Verdict};
 use super::known::Known;
 use super::scenario::{word, Member, Scenario, Step};
 use super::{draw, suite};
@@ -92,6 +92,48 @@ fn every_admin_write_is_drawn() {
     let done = BTreeSet::from_iter(steps.filter_map(|step| operation_of(&step)));
     assert_eq!(done, OPERATIONS.iter().map(|own| own.name).collect());
     assert!(WRITES.iter().all(|(_, name)| done.contains(name)));
+}
+
+/// What the waiters of a scenario go through.
+fn waits(scenario: &Scenario) -> BTreeSet<&'static str> {
+    let mut ideal = Ideal::new(&scenario.setup, &BTreeSet::new()).unwrap();
+    let mut met = BTreeSet::new();
+    for step in &scenario.steps {
+        let outcome = ideal.apply(step).unwrap();
+        for waiter in &ideal.waiters {
+            let rule = &waiter.line.rule;
+            met.insert(match rule.concurrency {
+                Some(_) => "waits for a slot",
+                None if rule.reserve => "waits for a reservation",
+                None => "waits for midnight",
+            });
+            if !waiter.turns.is_empty() {
+                met.insert("keeps a turn");
+            }
+        }
+        for (_, verdict) in &outcome.woken {
+            met.insert(match step {
+                Step::Send { .. } => "is displaced",
+                Step::End { .. } => "follows an end",
+                Step::Reload { .. } => "follows a reload",
+                _ if *verdict == Verdict::Admitted => "is admitted after a command",
+                _ => "is denied after a command",
+            });
+        }
+    }
+    met
+}
+
+#[test]
+fn every_kind_of_wait_is_drawn() {
+    let mut seeds = BTreeMap::<_, Vec<u64>>::new();
+    for seed in 1..=100 {
+        for wait in waits(&draw::scenario(seed, &Known::all())) {
+            seeds.entry(wait).or_default().push(seed);
+        }
+    }
+    println!("{seeds:?}");
+    assert_eq!(seeds.len(), 9);
 }
 
 /// An adapter is a crate that is built on the library, or a listener of gabiond.

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::draw::rules::{can_share_a_rule, FEATURES};
+use super::draw::rules::{can_share_a_rule, FEATURES, UNRELEASED};
 use super::draw::steps::{operation_of, OPERATIONS};
 use super::ideal::Ideal;
 use super::policy::Rule;
@@ -59,6 +59,7 @@ impl Coverage {
             let each = names.iter().map(|name| (*name, operation.name));
             whole.operations.extend(each);
         }
+        whole.operations.remove(&(UNRELEASED, "roll back"));
         whole
     }
 

@@ -10,21 +10,15 @@ use serde::Serialize;
 
 use super::ideal::{Ideal, Outcome};
 use super::policy::Source;
-use super::scenario::{Change, Member, Step};
+use super::scenario::{Member, Step};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Known {
-    /// gabiond ignores `delay`, and does not say so.
-    DelayIsIgnored,
     /// The Envoy module charges a rule with `charge` one hit, whatever the request's `hits`.
     ModuleIgnoresHits,
     /// nginx does not keep the value of a flag that none of its rules names.
     NginxDropsUnusedFlag,
-    /// nginx's waiters are decided and counted under the rules from before a reload.
-    NginxWaiterMissesReload,
-    /// A waiter does not follow a flag, a command or a list until a slot is freed.
-    WaiterMissesChange,
     /// Two lookups of one file get the same column, unless they name theirs.
     ColumnsAreMixed,
     /// An IPv6 address in a list misses a client that is counted by its network.
@@ -46,11 +40,8 @@ pub(super) enum Known {
 impl Known {
     pub(super) fn all() -> BTreeSet<Known> {
         BTreeSet::from([
-            Known::DelayIsIgnored,
             Known::ModuleIgnoresHits,
             Known::NginxDropsUnusedFlag,
-            Known::NginxWaiterMissesReload,
-            Known::WaiterMissesChange,
             Known::ColumnsAreMixed,
             Known::ListMissesAddress,
             Known::ReloadDropsList,
@@ -91,26 +82,13 @@ impl Known {
 
     /// Those that a step can show.
     pub(super) fn in_step(before: &Ideal, step: &Step, outcome: &Outcome) -> Vec<Known> {
-        let waits_in_nginx = before.waiters.iter().any(|own| own.1.at == Member::Nginx);
         let known = match step {
-            Step::Send { request, .. } if request.at.is_gabiond() => match outcome.paced_after {
-                Some(_) => Known::DelayIsIgnored,
-                None => return Vec::new(),
-            },
             Step::Send { request, .. } if request.at == Member::Module && request.hits > 1 => {
                 let mut rules = outcome.checks.iter().map(|check| &check.rule);
                 match rules.any(|rule| rule.charge.is_some() && !rule.reserve) {
                     true => Known::ModuleIgnoresHits,
                     false => return Vec::new(),
                 }
-            }
-            Step::Reload { change, .. } if waits_in_nginx && *change != Change::Nothing => {
-                Known::NginxWaiterMissesReload
-            }
-            Step::Flag { .. } | Step::Give { .. } | Step::Reset { .. } | Step::List { .. }
-                if !outcome.woken.is_empty() =>
-            {
-                Known::WaiterMissesChange
             }
             Step::Replace { .. } if before.is_list_broken => Known::NewMemberLacksList,
             Step::Export { .. } if before.billed.len() > before.customers.len() => {

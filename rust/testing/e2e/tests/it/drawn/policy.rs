@@ -32,6 +32,7 @@ pub(super) struct Rule {
     pub(super) concurrency: Option<u64>,
     pub(super) queue: Option<usize>,
     pub(super) queue_timeout: Option<String>,
+    pub(super) queue_fair_by: Option<String>,
     pub(super) reserve: bool,
     pub(super) expiry: Option<String>,
     pub(super) ban: Option<Term>,
@@ -129,6 +130,15 @@ impl Rule {
         self.mode() == Mode::Enforce || self.is_dry_run()
     }
 
+    /// Whether its requests can wait.
+    pub(super) fn has_queue(&self) -> bool {
+        self.queue.is_some() && self.mode() == Mode::Enforce
+    }
+
+    pub(super) fn asks_owner(&self) -> bool {
+        self.pace.is_some() || self.queue.is_some()
+    }
+
     pub(super) fn has_own_limits(&self) -> bool {
         self.tiers.is_some() || self.limit_from.is_some()
     }
@@ -174,6 +184,7 @@ impl Rule {
         }
         names.extend(self.tiers.as_ref().map(|tiers| &*tiers.by));
         names.extend(self.limit_from.as_deref());
+        names.extend(self.queue_fair_by.as_deref());
         names
     }
 
@@ -218,6 +229,8 @@ pub(super) struct Policy {
     pub(super) omits_columns: bool,
     /// Whether the source's name has a typing mistake.
     pub(super) is_source_mistyped: bool,
+    /// Whether a queue is spelled `queue: {size: N, timeout: T, fair_by: A}`.
+    pub(super) nests_queues: bool,
     /// The addresses and networks of the lookup `blocked`.
     pub(super) blocked: Vec<String>,
 }

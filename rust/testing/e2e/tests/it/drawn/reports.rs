@@ -257,7 +257,7 @@ impl Reports<'_> {
         let queues = items(&page).filter_map(|rule| rule["queue"]["waiting"].as_u64());
         let waiting: u64 = queues.sum();
         let waiters = self.ideal.waiters.iter();
-        let ideal = waiters.filter(|(_, own)| own.at == member).count() as u64;
+        let ideal = waiters.filter(|own| own.request.at == member).count() as u64;
         ensure!(
             waiting == ideal,
             "queue",

@@ -9,13 +9,15 @@ use gabion_testkit::wait::poll;
 use super::call::{probe, Call, Seen};
 use super::fleet::files::PROBE_LIMIT;
 use super::fleet::Fleet;
-use super::ideal::{Ideal, Outcome, Verdict};
+use super::ideal::{Ideal, Outcome, Pacing, Verdict};
 use super::policy::{Rule, FLAG};
 use super::reports::{self, Reports, Scope};
 use super::scenario::{word, Member, Port, Request, Scenario, Standing, Step, DAY_S};
 
 /// How much too early a delayed request may go on.
 const TIMER_SLACK: Duration = Duration::from_millis(50);
+/// No stalled machine holds a request for so long, so that a delay would show.
+const LONG_INTERVAL: Duration = Duration::from_secs(15);
 /// How long before midnight the members start on [`Step::NextDay`].
 const BEFORE_MIDNIGHT_S: u64 = 5;
 
@@ -93,7 +95,7 @@ impl Run {
         self.await_agreement(&Scope::Everything)?;
         for step in steps {
             self.steps_taken += 1;
-            let was_waiting = Vec::from_iter(self.ideal.waiters.iter().map(|(id, _)| *id));
+            let was_waiting = Vec::from_iter(self.ideal.waiters.iter().map(|own| own.id));
             let outcome = self.ideal.apply(step);
             let outcome = outcome.unwrap_or_else(|why| panic!("{step} is {why:?}"));
             let mut scope = Scope::Everything;
@@ -162,37 +164,46 @@ impl Run {
         }
         let seen = self.await_verdict(id)?;
         self.judge(id, verdict, &seen)?;
-        let gap = outcome.paced_after.map(|own| self.sent[&own].elapsed());
         let intervals = outcome.checks.iter().filter_map(|own| own.rule.interval());
         let interval = intervals.max().unwrap_or_default();
-        let log = self.fleet.nodes[&request.at].log();
-        let has_warned = log
-            .lines()
-            .any(|l| l.contains("WARN") && l.contains("delay") && !l.contains("forward auth"));
-        match gap {
-            Some(gap) if gap + TIMER_SLACK < interval && !has_warned => Err(about("delay")(
-                format!("request {id} follows after {gap:?}"),
-            )),
-            _ => Ok(()),
+        let (since, is_right) = match outcome.pacing {
+            Some(Pacing::After(earlier)) => {
+                let gap = self.sent[&earlier].elapsed();
+                (gap, gap + TIMER_SLACK >= interval)
+            }
+            Some(Pacing::Ignored) => {
+                let wait = self.sent[&id].elapsed();
+                (wait, interval < LONG_INTERVAL || wait < interval / 2)
+            }
+            None => return Ok(()),
+        };
+        match is_right {
+            true => Ok(()),
+            false => Err(about("delay")(format!(
+                "request {id} follows after {since:?}"
+            ))),
         }
     }
 
-    /// Waiters are equal, so those that are decided at once may swap their verdicts.
+    /// Equal waiters that are decided at once may swap their verdicts.
     fn await_woken(&mut self, woken: &[(u64, Verdict)]) -> Result<(), Finding> {
+        let mut requests = Vec::new();
         let mut decided = Vec::new();
         for (id, _) in woken {
             let seen = self.await_verdict(*id)?;
-            decided.push((seen, self.calls.remove(id).unwrap()));
+            let call = self.calls.remove(id).unwrap();
+            requests.push(call.request.clone());
+            decided.push((seen, call));
         }
-        for (id, verdict) in woken {
+        for ((id, verdict), request) in woken.iter().zip(requests) {
             let is_admitted = *verdict == Verdict::Admitted;
-            let mut all = decided.iter();
-            let at = all.position(|(seen, _)| matches!(seen, Seen::Admitted) == is_admitted);
-            let (seen, call) = decided.remove(at.unwrap_or(0));
+            let equal = (0..decided.len()).filter(|at| decided[*at].1.request == request);
+            let at = equal.min_by_key(|at| matches!(decided[*at].0, Seen::Admitted) != is_admitted);
+            let (seen, call) = decided.remove(at.unwrap());
             self.calls.insert(*id, call);
             self.judge(*id, verdict, &seen)?;
         }
-        for (id, _) in &self.ideal.waiters {
+        for id in self.ideal.waiters.iter().map(|own| &own.id) {
             if let Some(seen) = self.calls.get_mut(id).unwrap().poll(&self.fleet) {
                 return Err(about("verdict")(format!("waiter {id} is {seen:?}")));
             }

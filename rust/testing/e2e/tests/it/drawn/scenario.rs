@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::policy::{compact, Customer, Customers, Mode, Policy, Rule, Term};
 
 pub(super) const DAY_S: u64 = 86_400;
+/// How long before midnight a late run starts: longer than a run, and within a queue's timeout.
+pub(super) const LATE_S: u64 = 1_800;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Scenario {
@@ -19,7 +21,7 @@ pub(super) struct Scenario {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Setup {
-    /// The members' Unix time at the start, at least two hours before midnight.
+    /// The members' Unix time at the start: [`LATE_S`] or at least two hours before midnight.
     pub(super) start: u64,
     pub(super) members: Vec<Member>,
     /// The release that members roll back to.

@@ -9,7 +9,7 @@ use super::ideal::counter::day_of_month;
 use super::ideal::Ideal;
 use super::known::Known;
 use super::policy::{Customer, Policy, Source, SITE};
-use super::scenario::{Member, Release, Scenario, Setup, Site, Stock, DAY_S};
+use super::scenario::{Member, Release, Scenario, Setup, Site, Stock, DAY_S, LATE_S};
 use crate::operations::plan::Random;
 
 /// A user that looks like an API key.
@@ -57,6 +57,7 @@ fn earlier(seed: u64) -> Option<Release> {
 }
 
 /// Half of the runs start on the last day of a month, and a quarter on that of a week.
+/// In half, midnight is near enough to wait for.
 fn start(dice: &mut Dice) -> u64 {
     let mut days = FIRST_DAY + dice.below(4 * 365)..;
     let day = match dice.below(4) {
@@ -64,7 +65,11 @@ fn start(dice: &mut Dice) -> u64 {
         2 => days.find(|day| (day + 1) % 7 == 0),
         _ => days.next(),
     };
-    day.unwrap() * DAY_S + 60 + dice.below(21 * 3_600)
+    let second = match dice.one_in(2) {
+        true => DAY_S - LATE_S,
+        false => 60 + dice.below(21 * 3_600),
+    };
+    day.unwrap() * DAY_S + second
 }
 
 fn customer(dice: &mut Dice) -> Customer {
@@ -115,6 +120,7 @@ fn setup(dice: &mut Dice, earlier: Option<Release>) -> Setup {
         blocked: vec![dice
             .pick(&["198.51.100.0/24", "2001:db8::/32", "2001:db8:1::5"])
             .into()],
+        nests_queues: dice.one_in(2),
         ..Policy::default()
     };
     if earlier == Some(Release::V0_2) {

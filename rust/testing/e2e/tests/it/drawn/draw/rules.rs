@@ -44,7 +44,7 @@ pub(in crate::drawn) static FEATURES: &[Feature] = &[
         |r, d| r.sliding = Some(d.dice.pick(&["live", "strict", "weighted"]).into())),
     feature("burst", &["rate"], burst),
     feature("delay", &["burst"], delay),
-    feature("queue", &["concurrency"], |r, d| r.queue = Some(d.dice.pick(&[1, 2]))),
+    feature("queue", &["concurrency", "rate"], |r, d| r.queue = Some(d.dice.pick(&[1, 2, 3]))),
     feature("queue_timeout", &["queue"], |r, _| r.queue_timeout = Some("1h".into())),
     feature("reserve", &["rate"], reserve),
     feature("expiry", &["concurrency", "reserve"], |r, _| r.expiry = Some("1h".into())),
@@ -71,6 +71,7 @@ pub(in crate::drawn) static FEATURES: &[Feature] = &[
     feature("shared", &["value"], |r, _| project(r).shared = true),
     feature("fallback", &["capture"], |r, _| project(r).fallback = Some("other".into())),
     feature("known", &["fallback"], |r, _| project(r).known = vec!["p1".into()]),
+    feature("queue_fair_by", &["queue"], fair_by),
     feature("metric_values", &[], metric_values),
     feature("log", &[], |r, _| r.log = Some(json!({"message": "over", "fields": ["user"]}))),
     feature("raw_body", &[], |r, _| r.raw_body = Some(format!("denied by {}", r.name))),
@@ -86,6 +87,8 @@ const EXCLUSIONS: &[(&str, &[&str])] = &[
     ("burst", &["window"]),
     ("delay", &["tiers", "limit_from", "reserve", "charge"]),
     ("overdraft", &["reserve", "charge"]),
+    ("queue", &["delay", "overdraft"]),
+    ("queue_fair_by", &["match"]),
     ("if_flag", &["unless_flag"]),
     ("value", &["fallback"]),
     ("match", &["charge", "lookup", "client_address", "capture"]),
@@ -93,6 +96,17 @@ const EXCLUSIONS: &[(&str, &[&str])] = &[
 
 /// What release 0.2.0 lacks, or has only in part.
 const SINCE_0_3: [&str; 4] = ["queue", "lookup", "tiers", "charge"];
+/// No release reads this option, so it never meets a rollback.
+pub(in crate::drawn) const UNRELEASED: &str = "queue_fair_by";
+
+/// Whether a release can load a rule with these features.
+fn is_known_to(release: Release, set: &BTreeSet<&str>) -> bool {
+    let waits_for_quota = set.contains("queue") && set.contains("rate");
+    match release {
+        Release::V0_2 => !SINCE_0_3.iter().any(|own| set.contains(own)),
+        Release::V0_3 => !waits_for_quota && !set.contains(UNRELEASED),
+    }
+}
 
 fn matching(rule: &mut Rule, draw: &mut Draw<'_>) {
     rule.domain = SITE.into();
@@ -129,7 +143,10 @@ fn delay(rule: &mut Rule, _: &mut Draw<'_>) {
 
 fn reserve(rule: &mut Rule, _: &mut Draw<'_>) {
     rule.reserve = true;
-    rule.set_number(3 * rule.number());
+    // Requests wait only where reservations fill the limit.
+    if rule.queue.is_none() {
+        rule.set_number(3 * rule.number());
+    }
 }
 
 fn charge(rule: &mut Rule, draw: &mut Draw<'_>) {
@@ -141,7 +158,8 @@ fn charge(rule: &mut Rule, draw: &mut Draw<'_>) {
 
 fn pace(rule: &mut Rule, draw: &mut Draw<'_>) {
     let is_window = rule.rate.is_some() && rule.burst.is_none();
-    let is_paced = is_window && !rule.overdraft && !rule.reserve && draw.dice.one_in(4);
+    let is_plain = !rule.overdraft && !rule.reserve && rule.queue.is_none();
+    let is_paced = is_window && is_plain && draw.dice.one_in(4);
     rule.pace = Some(if is_paced { "paced" } else { "exact" }.into());
 }
 
@@ -208,6 +226,13 @@ fn project(rule: &mut Rule) -> &mut Entry {
     rule.descriptors.last_mut().unwrap()
 }
 
+/// An attribute that tells apart those who share a counter.
+fn fair_by(rule: &mut Rule, draw: &mut Draw<'_>) {
+    let mut names = vec!["user", "method", "project", "client", "plan"];
+    names.retain(|name| rule.descriptors.iter().all(|entry| entry.key != *name));
+    rule.queue_fair_by = Some(draw.dice.pick(&names).into());
+}
+
 fn metric_values(rule: &mut Rule, _: &mut Draw<'_>) {
     let varying = rule.descriptors.iter().find(|entry| !entry.shared);
     rule.metric_values = Vec::from_iter(varying.map(|entry| entry.key.clone()));
@@ -217,7 +242,8 @@ fn mode(rule: &mut Rule, draw: &mut Draw<'_>) {
     let mut modes = vec![Mode::Enforce, Mode::DryRun, Mode::DryRun, Mode::Quota];
     let is_plain = rule.rate.is_some() && rule.burst.is_none() && !rule.has_own_limits();
     let has_counting_option = rule.reserve || rule.overdraft || rule.charge.is_some();
-    if is_plain && !has_counting_option && rule.ban.is_none() && rule.domain == EDGE {
+    let has_consequence = rule.ban.is_some() || rule.queue.is_some();
+    if is_plain && !has_counting_option && !has_consequence && rule.domain == EDGE {
         modes.extend([Mode::Unlimited, Mode::Disabled]);
         if !rule.only_if.is_empty() {
             modes.push(Mode::Deny);
@@ -257,16 +283,21 @@ pub(in crate::drawn) fn can_share_a_rule(a: &'static str, b: &'static str) -> bo
 
 pub(super) fn draw(dice: &mut Dice, name: &str, policy: &Policy, earlier: Option<Release>) -> Rule {
     // Without a head start these would be rare, since so many features exclude them.
-    let mut wanted = Vec::from_iter(dice.pick(&[
-        Some("concurrency"),
-        Some("queue"),
-        Some("burst"),
-        Some("reserve"),
-        Some("match"),
-        Some("match"),
-        None,
-        None,
-    ]));
+    let head_starts: [&[&str]; 12] = [
+        &["concurrency"],
+        &["queue"],
+        &["queue_fair_by"],
+        &["rate", "queue"],
+        &["rate", "queue_fair_by"],
+        &["reserve", "queue_fair_by"],
+        &["burst"],
+        &["reserve"],
+        &["match"],
+        &["match"],
+        &[],
+        &[],
+    ];
+    let mut wanted = dice.pick(&head_starts).to_vec();
     let rarity = dice.pick(&[4, 7, 20]);
     wanted.extend(dice.some(FEATURES.iter().map(|own| own.name), rarity));
     wanted.push("rate");
@@ -275,7 +306,7 @@ pub(super) fn draw(dice: &mut Dice, name: &str, policy: &Policy, earlier: Option
         let Some(larger) = with(&set, name) else {
             continue;
         };
-        if earlier != Some(Release::V0_2) || !SINCE_0_3.iter().any(|own| larger.contains(own)) {
+        if earlier.is_none_or(|release| is_known_to(release, &larger)) {
             set = larger;
         }
     }

@@ -6,6 +6,8 @@ use crate::drawn::policy::{Mode, Term};
 use crate::drawn::scenario::{Change, Client, Location, Member, Port, Request, Standing, Step};
 
 const ROUNDS: usize = 14;
+/// The most requests that crowd into a queue in one round.
+const CROWD: usize = 7;
 /// How often an operation is drawn again when it cannot be done.
 const ATTEMPTS: usize = 12;
 
@@ -109,12 +111,23 @@ impl Draw<'_> {
         }
     }
 
+    /// Often one that a request waits for.
     fn rule(&mut self) -> Option<String> {
-        Some(self.dice.any(&self.ideal.policy.rules)?.name)
+        match self.dice.any(&self.ideal.waiters) {
+            Some(waiter) if self.dice.one_in(2) => {
+                let rule = self.ideal.policy.limiter(waiter.line.rule.limiter());
+                Some(rule?.name.clone())
+            }
+            _ => Some(self.dice.any(&self.ideal.policy.rules)?.name),
+        }
     }
 
+    /// Mostly one that waits.
     fn known_client(&mut self) -> Option<Client> {
-        Some(self.dice.any(&self.sent)?.client)
+        match self.dice.any(&self.ideal.waiters) {
+            Some(waiter) if !self.dice.one_in(4) => Some(waiter.request.client),
+            _ => Some(self.dice.any(&self.sent)?.client),
+        }
     }
 
     fn reset(&mut self, is_key: bool) -> Option<Step> {
@@ -266,6 +279,43 @@ impl Draw<'_> {
         }
     }
 
+    /// The id of a request, unless it is left out.
+    fn send(&mut self, request: Request) -> Option<u64> {
+        self.sent.push(request.clone());
+        let id = self.sent.len() as u64;
+        self.take(Step::Send { id, request }).then_some(id)
+    }
+
+    /// Repeats a request under a queue, at times as another tenant or at another member.
+    fn crowd(&mut self) {
+        let mut queued = self.sent.clone();
+        queued.retain(|request| self.ideal.has_queue_for(request));
+        let waiting = self.dice.any(&self.ideal.waiters).map(|own| own.request);
+        let Some(model) = waiting.or(self.dice.any(&queued)) else {
+            return;
+        };
+        for _ in 0..CROWD {
+            let mut other = self.request();
+            other.has_numeric_user = false;
+            let mut request = model.clone();
+            match self.dice.below(6) {
+                0 => {
+                    other.client = request.client;
+                    request = other;
+                }
+                1 | 2 => {
+                    other.client.user = request.client.user;
+                    request.client = other.client;
+                }
+                _ => {}
+            }
+            let id = self.send(request);
+            if id.is_some_and(|id| !self.ideal.open_ids().contains(&id)) {
+                break;
+            }
+        }
+    }
+
     fn traffic(&mut self) {
         for id in self.dice.some(self.ideal.open_ids(), 2) {
             self.end(id);
@@ -275,11 +325,13 @@ impl Draw<'_> {
                 Some(last) if self.dice.one_in(3) => last.clone(),
                 _ => self.request(),
             };
-            self.sent.push(request.clone());
-            let id = self.sent.len() as u64;
-            if self.take(Step::Send { id, request }) && self.dice.one_in(3) {
-                self.end(id);
+            match self.send(request) {
+                Some(id) if self.dice.one_in(3) => self.end(id),
+                _ => {}
             }
+        }
+        if self.dice.one_in(3) {
+            self.crowd();
         }
     }
 

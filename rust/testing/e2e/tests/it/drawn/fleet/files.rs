@@ -49,6 +49,23 @@ fn lookup(ideal: &Ideal, policy: &Policy, column: &str, dir: &Path, server: Sock
     json!({"lookup": lookup})
 }
 
+fn nest_queue(rule: &mut Value) {
+    let fields = rule.as_object_mut().unwrap();
+    let mut queue = Map::new();
+    for (flat, nested) in [
+        ("queue", "size"),
+        ("queue_timeout", "timeout"),
+        ("queue_fair_by", "fair_by"),
+    ] {
+        if let Some(value) = fields.remove(flat) {
+            queue.insert(nested.into(), value);
+        }
+    }
+    if !queue.is_empty() {
+        fields.insert("queue".into(), queue.into());
+    }
+}
+
 /// A member's policy file. `server` has the list, if its source is a URL.
 pub(in crate::drawn) fn policy(
     ideal: &Ideal,
@@ -58,6 +75,9 @@ pub(in crate::drawn) fn policy(
 ) -> String {
     let policy = ideal.policy_at(member);
     let mut limits = Vec::from_iter(ideal.rules_at(member).map(|rule| rule.json()));
+    if policy.nests_queues {
+        limits.iter_mut().for_each(nest_queue);
+    }
     // Adapters refuse a default domain without rules.
     limits.push(json!({
         "name": "idle", "domain": EDGE, "match": "request", "rate": "1r/d",

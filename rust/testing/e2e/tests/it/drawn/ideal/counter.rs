@@ -159,9 +159,12 @@ impl Counter {
         }
     }
 
-    pub(super) fn pass_night(&mut self) {
-        self.ban.take_if(|term| *term == Term::Hour);
-        self.by_hand.retain(|(_, term)| *term != Term::Hour);
+    /// A short night takes less than an hour.
+    pub(super) fn pass_night(&mut self, is_short: bool) {
+        if !is_short {
+            self.ban.take_if(|term| *term == Term::Hour);
+            self.by_hand.retain(|(_, term)| *term != Term::Hour);
+        }
         self.lingering = 0;
         self.unseen = 0;
     }

@@ -5,6 +5,7 @@
 
 pub(super) mod counter;
 mod operations;
+mod queues;
 pub(super) mod requests;
 pub(super) mod select;
 
@@ -12,8 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::known::Known;
 use super::policy::{Customers, Policy, Rule, EDGE};
-use super::scenario::{Client, Member, Release, Request, Scenario, Setup, Site, Step, DAY_S};
+use super::scenario::{Client, Member, Release, Request, Scenario, Setup, Site, Step};
+use super::scenario::{DAY_S, LATE_S};
 use counter::{Counter, Span};
+use queues::{Order, Waiter};
 use select::{Attributes, Check, Key};
 
 /// Why a step is left out.
@@ -34,15 +37,23 @@ pub(super) enum Verdict {
     Waits,
 }
 
+/// What a `delay` does to a request that follows an equal one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Pacing {
+    /// It is kept apart from the request with this id.
+    After(u64),
+    /// gabiond delays nothing.
+    Ignored,
+}
+
 /// What the clients must see of a step.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Outcome {
     /// The verdict on the step's own request.
     pub(super) verdict: Option<Verdict>,
-    /// The waiters that are decided now, in order, by id.
+    /// The waiters that are decided now, by id.
     pub(super) woken: Vec<(u64, Verdict)>,
-    /// An earlier request that a `delay` must keep this one apart from.
-    pub(super) paced_after: Option<u64>,
+    pub(super) pacing: Option<Pacing>,
     /// Every rule that took part in a decision or a charge.
     pub(super) checks: Vec<Check>,
 }
@@ -64,7 +75,25 @@ struct Open {
     seen: BTreeSet<String>,
     /// Those of them that have charged it on admission, and are no dry run.
     charged: BTreeSet<String>,
+    /// Those with `delay` that have charged it ahead of the others.
+    prepaid: BTreeSet<String>,
+    /// The limiter whose queue has turned it away.
+    lost_in: Option<String>,
     lease: Lease,
+}
+
+impl Open {
+    fn new(request: &Request) -> Self {
+        Open {
+            request: request.clone(),
+            holds: Vec::new(),
+            seen: BTreeSet::new(),
+            charged: BTreeSet::new(),
+            prepaid: BTreeSet::new(),
+            lost_in: None,
+            lease: Lease::AtItsMember,
+        }
+    }
 }
 
 /// Where a request's slots are.
@@ -100,13 +129,17 @@ pub(super) struct Ideal {
     /// Numbered from 1970.
     pub(super) today: u64,
     nights: u64,
+    /// Whether midnight comes within a queue's timeout.
+    is_late: bool,
     /// By limiter and key.
     pub(super) counters: BTreeMap<(String, Key), Counter>,
     open: BTreeMap<u64, Open>,
     /// The latest request under a rule with `delay`, since the last operation.
     last_paced: Option<(u64, Request)>,
-    /// Equal requests that wait in one queue, the first in front.
-    pub(super) waiters: Vec<(u64, Request)>,
+    /// In order of arrival.
+    pub(super) waiters: Vec<Waiter>,
+    /// nginx's rules, while the waiter of a worker that a reload has replaced is decided.
+    old_worker: Option<Policy>,
 }
 
 impl Ideal {
@@ -128,10 +161,12 @@ impl Ideal {
             cut: None,
             today: setup.start / DAY_S,
             nights: 0,
+            is_late: setup.start % DAY_S >= DAY_S - LATE_S,
             counters: BTreeMap::new(),
             open: BTreeMap::new(),
             last_paced: None,
             waiters: Vec::new(),
+            old_worker: None,
         };
         ideal.avoid(Known::in_state(&ideal))?;
         Ok(ideal)
@@ -146,10 +181,15 @@ impl Ideal {
             Step::End { .. } => next.end(step, &mut outcome)?,
             _ => next.operate(step)?,
         }
-        next.wake(&mut outcome)?;
-        if matches!(step, Step::Send { .. }) && !outcome.woken.is_empty() {
-            return Err(Skip::InDoubt); // a waiter whose key gets banned may still wait for its turn
+        match step {
+            Step::Reload { .. }
+            | Step::Flag { .. }
+            | Step::Reset { .. }
+            | Step::Give { .. }
+            | Step::List { .. } => next.recall(&mut outcome)?,
+            _ => next.wake(Order::InTurn, &mut outcome)?,
         }
+        next.require_patience()?;
         next.avoid(Known::in_state(&next))?;
         next.avoid(Known::in_step(self, step, &outcome))?;
         *self = next;
@@ -176,8 +216,9 @@ impl Ideal {
     }
 
     pub(super) fn policy_at(&self, member: Member) -> &Policy {
-        match &self.canary {
-            Some((canary, policy)) if *canary == member => policy,
+        match (&self.old_worker, &self.canary) {
+            (Some(policy), _) if member == Member::Nginx => policy,
+            (_, Some((canary, policy))) if *canary == member => policy,
             _ => &self.policy,
         }
     }
@@ -210,7 +251,7 @@ impl Ideal {
     }
 
     pub(super) fn open_ids(&self) -> Vec<u64> {
-        let waiting = self.waiters.iter().map(|(id, _)| id);
+        let waiting = self.waiters.iter().map(|own| &own.id);
         self.open.keys().chain(waiting).copied().collect()
     }
 
@@ -238,7 +279,7 @@ impl Ideal {
         for open in self.open.values().filter(|open| open.lease != Lease::Lost) {
             for hold in open.holds.iter().filter(|hold| !hold.is_stale) {
                 let own = &hold.check;
-                if own.rule.limiter() != check.rule.limiter() || own.key != check.key {
+                if !own.has_counter_of(check) {
                     continue;
                 }
                 let weight = match own.rule.concurrency {
@@ -262,7 +303,7 @@ impl Ideal {
         if rule.concurrency.is_some() || rule.reserve {
             used += self.held(member, check);
         }
-        if rule.charge.is_some() && !rule.reserve && rule.pace.is_some() {
+        if rule.charge.is_some() && !rule.reserve && rule.asks_owner() {
             used += Span::up_to(self.held(member, check).most); // a member may show its attempts
         }
         if rule.delay.is_some() {

@@ -133,6 +133,7 @@ impl Ideal {
     }
 
     fn reload(&mut self, change: &Change, canary: Option<Member>) -> Result<(), Skip> {
+        let in_nginx = self.policy_at(Member::Nginx).clone();
         let mut policy = self.policy.clone();
         policy.is_source_mistyped = false;
         self.change(&mut policy, change)?;
@@ -169,7 +170,10 @@ impl Ideal {
                 open.lease = Lease::AtOldWorker;
             }
         }
-        Ok(())
+        match canary {
+            None | Some(Member::Nginx) => self.replace_workers(&in_nginx),
+            Some(_) => Ok(()),
+        }
     }
 
     fn change(&mut self, policy: &mut Policy, change: &Change) -> Result<(), Skip> {
@@ -315,7 +319,10 @@ impl Ideal {
         require(self.open.is_empty() && self.nights < NIGHTS_MAX && self.is_whole())?;
         self.nights += 1;
         self.today += 1;
-        self.counters.values_mut().for_each(Counter::pass_night);
+        for counter in self.counters.values_mut() {
+            counter.pass_night(self.is_late);
+        }
+        self.is_late = false;
         // They are retained for 24 hours.
         for rule in self.removed.clone() {
             self.counters_of(rule.limiter(), |counter| counter.may_forget(0));

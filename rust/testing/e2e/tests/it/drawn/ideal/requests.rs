@@ -1,10 +1,8 @@
-//! The life of a request: its verdict, its wait in a queue, and what it pays at its end.
-
-use std::collections::BTreeSet;
+//! The life of a request: its verdict, and what it pays at its end.
 
 use super::counter::Span;
 use super::select::{select, Check};
-use super::{require, Hold, Ideal, Lease, Open, Outcome, Skip, Verdict};
+use super::{require, Hold, Ideal, Lease, Open, Outcome, Pacing, Skip, Verdict};
 use crate::drawn::policy::{Entry, Mode, Rule, EDGE, SITE};
 use crate::drawn::scenario::{Location, Member, Port, Request, Standing, Step};
 
@@ -13,13 +11,13 @@ pub(in crate::drawn) const INTERCEPTED: [u16; 2] = [401, 500];
 
 /// What one rule says to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ruling {
+pub(super) enum Ruling {
     /// The key is neither counted nor denied.
     Exempt,
     Fits,
     /// The charged hits, or the slots, leave no room.
     Overflows,
-    /// Reservations leave no room, but they may come back.
+    /// Reservations or waiters leave no room, but they may go.
     Reserved,
     /// The rule has banned the key.
     Banned,
@@ -28,7 +26,7 @@ enum Ruling {
 }
 
 impl Ruling {
-    fn admits(self) -> bool {
+    pub(super) fn admits(self) -> bool {
         matches!(self, Ruling::Exempt | Ruling::Fits)
     }
 }
@@ -79,16 +77,21 @@ impl Ideal {
         present.cloned().collect()
     }
 
-    fn first_checks(&self, request: &Request) -> Vec<Check> {
+    fn named_in_first_location(&self) -> Vec<String> {
+        let named = self.present_in_nginx(&self.site.first);
+        match named.is_empty() {
+            true => self.site.server.clone(),
+            false => named,
+        }
+    }
+
+    pub(super) fn first_checks(&self, request: &Request) -> Vec<Check> {
         if request.is_for_site {
             return self.select(request, SITE, None);
         }
         let mut checks = self.select(request, EDGE, None);
         if request.at == Member::Nginx {
-            let mut named = self.present_in_nginx(&self.site.first);
-            if named.is_empty() {
-                named = self.site.server.clone();
-            }
+            let named = self.named_in_first_location();
             checks.extend(self.select(request, SITE, Some(&named)));
         }
         if request.port == Some(Port::ForwardAuth) {
@@ -116,7 +119,25 @@ impl Ideal {
         Ok(checks)
     }
 
-    fn ruling(&self, request: &Request, check: &Check) -> Result<Ruling, Skip> {
+    /// The check of `gabion_limit_conn`.
+    pub(super) fn cap_checks(&self, request: &Request) -> Vec<Check> {
+        match request.at {
+            Member::Nginx => select(&self.limit_conn(), &self.attributes(&request.client), false),
+            _ => Vec::new(),
+        }
+    }
+
+    pub(super) fn ruling(&self, request: &Request, check: &Check) -> Result<Ruling, Skip> {
+        self.ruling_beside(request, check, 0)
+    }
+
+    /// The ruling if `kept` is granted to others.
+    pub(super) fn ruling_beside(
+        &self,
+        request: &Request,
+        check: &Check,
+        kept: u64,
+    ) -> Result<Ruling, Skip> {
         let rule = &check.rule;
         let counter = self.counter(check).cloned().unwrap_or_default();
         let limit = match (counter.by_hand.last(), check.limit) {
@@ -134,8 +155,8 @@ impl Ideal {
             true => Span::exactly(1),
             false => Span::exactly(request.hits),
         };
-        let mut used = self.used(request.at, check);
-        if is_charged_later && rule.pace.is_some() {
+        let mut used = self.used(request.at, check) + Span::exactly(kept);
+        if is_charged_later && rule.asks_owner() {
             // No member shows when such an attempt has come back.
             used += Span::up_to(counter.lingering);
         }
@@ -197,6 +218,9 @@ impl Ideal {
             Some(Port::ForwardAuth) => false,
             _ => rule.concurrency.is_some() || rule.reserve || rule.charge.is_some(),
         };
+        if open.prepaid.contains(rule.limiter()) {
+            return;
+        }
         if is_held {
             let check = check.clone();
             let is_stale = false;
@@ -209,40 +233,20 @@ impl Ideal {
         }
     }
 
-    /// Whether a request that only `denying` keeps out can wait.
-    fn can_wait(&self, denying: &[(&Check, Ruling)]) -> Result<bool, Skip> {
-        let is_queued = |(check, ruling): &(&Check, Ruling)| {
-            check.rule.queue.is_some() && *ruling == Ruling::Overflows
-        };
-        let Some((queue, _)) = denying.iter().find(|own| is_queued(own)) else {
-            return Ok(false);
-        };
-        if denying.len() == 1 {
-            return Ok(queue.rule.queue > Some(self.waiters.len()));
-        }
-        // A waiter confirms other slots and reservations only at its turn.
-        let is_final = |(check, ruling): &(&Check, Ruling)| match ruling {
-            Ruling::Overflows => check.rule.concurrency.is_none(),
-            _ => *ruling != Ruling::Reserved,
-        };
-        match denying.iter().any(is_final) {
-            true => Ok(false),
-            false => Err(Skip::InDoubt),
-        }
-    }
-
     /// Decides under rules that admit a request together, or not at all.
     fn decide(&mut self, open: &mut Open, checks: &[Check]) -> Result<Verdict, Skip> {
         let request = open.request.clone();
         let mut rulings = Vec::new();
         for check in checks {
-            rulings.push((check, self.ruling(&request, check)?));
+            let ruling = self.ruling(&request, check)?;
+            let has_lost = open.lost_in.as_deref() == Some(check.rule.limiter());
+            match has_lost && ruling.admits() {
+                true => rulings.push((check, Ruling::Reserved)),
+                false => rulings.push((check, ruling)),
+            }
         }
         let mut denying = rulings.clone();
         denying.retain(|(check, ruling)| !ruling.admits() && !check.rule.is_dry_run());
-        if self.can_wait(&denying)? {
-            return Ok(Verdict::Waits);
-        }
         for (check, ruling) in rulings {
             let rule = &check.rule;
             let is_counted = match ruling {
@@ -260,11 +264,12 @@ impl Ideal {
                 }
                 self.take(open, check, ruling);
             } else if is_counted && rule.overdraft && check.limit.is_some() {
-                self.charge(&request, check, Span::exactly(request.hits));
+                self.take(open, check, Ruling::Fits);
             }
             if ruling == Ruling::Overflows && !rule.is_dry_run() {
-                // Slots are confirmed only for a request that nothing else denies.
-                let strikes = match rule.concurrency.is_some() && denying.len() > 1 {
+                // Slots are confirmed, and queues joined, only if nothing else denies.
+                let is_later = rule.concurrency.is_some() || rule.has_queue();
+                let strikes = match is_later && denying.len() > 1 {
                     true => Span::up_to(1),
                     false => Span::exactly(1),
                 };
@@ -278,46 +283,105 @@ impl Ideal {
         })
     }
 
+    /// As [`Ideal::decide`], where the ideal limiter follows no wait.
+    fn decide_at_once(&mut self, open: &mut Open, checks: &[Check]) -> Result<Verdict, Skip> {
+        for queue in self.queues(&open.request, checks)? {
+            if !self.is_clear(&open.request, &queue)? && !self.refuses(&open.request, checks)? {
+                return Err(Skip::InDoubt);
+            }
+        }
+        self.decide(open, checks)
+    }
+
     /// nginx goes on to `gabion_limit_conn`, and then to the target of a redirect.
     fn decide_rest(&mut self, open: &mut Open, outcome: &mut Outcome) -> Result<Verdict, Skip> {
-        let attributes = self.attributes(&open.request.client);
-        let mut stages = vec![select(&self.limit_conn(), &attributes, false)];
+        let mut stages = vec![self.cap_checks(&open.request)];
         if matches!(open.request.location, Location::TryFiles | Location::Named) {
             stages.push(self.target_checks(open)?);
         }
         for checks in stages {
-            let verdict = self.decide(open, &checks)?;
+            let verdict = self.decide_at_once(open, &checks)?;
             outcome.checks.extend(checks);
-            match verdict {
-                Verdict::Admitted => {}
-                Verdict::Waits => return Err(Skip::InDoubt),
-                Verdict::Denied { .. } => {
-                    self.settle(open, Ending::Refused);
-                    return Ok(verdict);
-                }
+            if verdict != Verdict::Admitted {
+                self.settle(open, Ending::Refused);
+                return Ok(verdict);
             }
         }
         Ok(Verdict::Admitted)
     }
 
-    fn admit(&mut self, id: u64, request: &Request, out: &mut Outcome) -> Result<Verdict, Skip> {
-        let mut open = Open {
-            request: request.clone(),
-            holds: Vec::new(),
-            seen: BTreeSet::new(),
-            charged: BTreeSet::new(),
-            lease: Lease::AtItsMember,
+    /// `gabion_limit_conn`, if it refuses a request before its other rules are charged. Without a
+    /// queue in the location it comes after them, as `limit_conn` does after `limit_req`.
+    fn refusing_cap(&self, request: &Request) -> Result<Option<Check>, Skip> {
+        let Some(cap) = self.cap_checks(request).pop() else {
+            return Ok(None);
         };
-        let checks = self.first_checks(request);
+        let named = self.named_in_first_location();
+        let has_queue = self.rules_at(Member::Nginx).any(|rule| {
+            let is_named = named.iter().any(|own| own == rule.limiter());
+            rule.queue.is_some() && (rule.domain == EDGE || is_named)
+        });
+        let is_refused = has_queue && !self.ruling(request, &cap)?.admits();
+        Ok(is_refused.then_some(cap))
+    }
+
+    /// Decides a request that waits no more.
+    pub(super) fn admit(
+        &mut self,
+        id: u64,
+        mut open: Open,
+        outcome: &mut Outcome,
+    ) -> Result<Verdict, Skip> {
+        let request = open.request.clone();
+        let mut checks = self.first_checks(&request);
+        checks.extend(self.refusing_cap(&request)?);
         let mut verdict = self.decide(&mut open, &checks)?;
-        out.checks.extend(checks);
+        outcome.checks.extend(checks);
         if verdict == Verdict::Admitted && request.at == Member::Nginx {
-            verdict = self.decide_rest(&mut open, out)?;
+            verdict = self.decide_rest(&mut open, outcome)?;
         }
         if verdict == Verdict::Admitted && request.port != Some(Port::ForwardAuth) {
             self.open.insert(id, open);
         }
         Ok(verdict)
+    }
+
+    /// Charges the rules with `delay` ahead of the others, for a request with a queue or a slot.
+    fn delay(&mut self, open: &mut Open, checks: &[Check]) -> Result<(), Skip> {
+        let mut rules = checks.iter().map(|check| &check.rule);
+        let is_staged = rules.any(|rule| rule.queue.is_some() || rule.concurrency.is_some());
+        if open.request.at.is_gabiond() || !is_staged {
+            return Ok(());
+        }
+        for check in checks.iter().filter(|own| own.rule.delay.is_some()) {
+            if self.ruling(&open.request, check)? == Ruling::Fits {
+                self.take(open, check, Ruling::Fits);
+                open.prepaid.insert(check.rule.limiter().to_owned());
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses, delays, queues and takes, in that order. spec: que-14
+    fn arrive(&mut self, id: u64, request: &Request, out: &mut Outcome) -> Result<Verdict, Skip> {
+        let mut open = Open::new(request);
+        let checks = self.first_checks(request);
+        let queues = self.queues(request, &checks)?;
+        let mut is_clear = true;
+        for queue in &queues {
+            is_clear &= self.is_clear(request, queue)?;
+        }
+        let all = [checks.clone(), self.cap_checks(request)].concat();
+        // What only the peers' slots deny may be delayed first.
+        let refusal = self.refuses(request, &all);
+        if refusal != Ok(true) {
+            self.delay(&mut open, &checks)?;
+        }
+        if is_clear || refusal? {
+            return self.admit(id, open, out);
+        }
+        out.checks.extend(checks);
+        self.join(id, open, &queues, out)
     }
 
     pub(super) fn send(
@@ -328,16 +392,8 @@ impl Ideal {
     ) -> Result<(), Skip> {
         self.require_member(request.at)?;
         require(!self.open_ids().contains(&id))?;
-        let is_other = self.waiters.iter().any(|(_, own)| own != request);
-        let verdict = self.admit(id, request, outcome)?;
-        let is_under_queue = outcome.checks.iter().any(|own| own.rule.queue.is_some());
-        if is_other && is_under_queue {
-            return Err(Skip::InDoubt); // members take turns in any order
-        }
-        if verdict == Verdict::Waits {
-            self.waiters.push((id, request.clone()));
-        }
-        let is_paced = outcome.checks.iter().any(|check| {
+        let verdict = self.arrive(id, request, outcome)?;
+        let is_paced = self.first_checks(request).iter().any(|check| {
             let is_given = self
                 .counter(check)
                 .is_some_and(|own| !own.by_hand.is_empty());
@@ -345,34 +401,16 @@ impl Ideal {
         });
         if is_paced && verdict == Verdict::Admitted {
             match self.last_paced.replace((id, request.clone())) {
-                Some((earlier, own)) if own == *request => outcome.paced_after = Some(earlier),
+                Some((earlier, own)) if own == *request => {
+                    outcome.pacing = Some(match request.at.is_gabiond() {
+                        true => Pacing::Ignored,
+                        false => Pacing::After(earlier),
+                    });
+                }
                 _ => {}
             }
         }
         outcome.verdict = Some(verdict);
-        Ok(())
-    }
-
-    /// Decides the waiters for whom there is room now, or no queue any more.
-    pub(super) fn wake(&mut self, outcome: &mut Outcome) -> Result<(), Skip> {
-        while let Some((id, request)) = self.waiters.first().cloned() {
-            let mut is_waiting = false;
-            for check in self.first_checks(&request) {
-                if check.rule.queue.is_some() && !check.rule.is_dry_run() {
-                    is_waiting |= self.ruling(&request, &check)? == Ruling::Overflows;
-                }
-            }
-            let mut next = self.clone();
-            next.waiters.clear();
-            match next.admit(id, &request, outcome)? {
-                Verdict::Waits => break,
-                // Another rule would deny it, at the latest when its turn comes.
-                _ if is_waiting => return Err(Skip::InDoubt),
-                verdict => outcome.woken.push((id, verdict)),
-            }
-            next.waiters = self.waiters.split_off(1);
-            *self = next;
-        }
         Ok(())
     }
 
@@ -447,8 +485,7 @@ impl Ideal {
         else {
             unreachable!()
         };
-        if let Some(place) = self.waiters.iter().position(|(own, _)| *own == id) {
-            self.waiters.remove(place);
+        if self.leave(id).is_some() {
             return require(status.is_none() && at.is_none());
         }
         let mut open = self.open.remove(&id).ok_or(Skip::Impossible)?;
@@ -468,8 +505,8 @@ impl Ideal {
             // A flag, a command or a list may have changed what applies to the request.
             let now = self.first_checks(&open.request);
             let is_unchanged = now.iter().all(|own| open.seen.contains(own.rule.limiter()));
-            if !is_simple || !is_unchanged || self.decide(&mut open, &checks)? != Verdict::Admitted
-            {
+            let verdict = self.decide_at_once(&mut open, &checks)?;
+            if !is_simple || !is_unchanged || verdict != Verdict::Admitted {
                 return Err(Skip::InDoubt);
             }
         }

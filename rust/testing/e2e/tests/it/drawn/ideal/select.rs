@@ -21,6 +21,12 @@ pub(in crate::drawn) struct Check {
     pub(in crate::drawn) limit: Option<u64>,
 }
 
+impl Check {
+    pub(super) fn has_counter_of(&self, other: &Check) -> bool {
+        self.rule.limiter() == other.rule.limiter() && self.key == other.key
+    }
+}
+
 /// The bits of an address, and how many it has.
 fn bits(address: &str) -> (u128, u32) {
     match address.parse().unwrap() {
