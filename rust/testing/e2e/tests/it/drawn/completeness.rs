@@ -127,7 +127,7 @@ fn waits(scenario: &Scenario) -> BTreeSet<&'static str> {
 #[test]
 fn every_kind_of_wait_is_drawn() {
     let mut seeds = BTreeMap::<_, Vec<u64>>::new();
-    for seed in 1..=100 {
+    for seed in 1..=120 {
         for wait in waits(&draw::scenario(seed, &Known::all())) {
             seeds.entry(wait).or_default().push(seed);
         }

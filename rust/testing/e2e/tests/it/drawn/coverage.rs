@@ -60,6 +60,8 @@ impl Coverage {
             whole.operations.extend(each);
         }
         whole.operations.remove(&(UNRELEASED, "roll back"));
+        // There is one flag, so no request is decided under both.
+        whole.features.remove(&("if_flag", "unless_flag"));
         whole
     }
 

@@ -314,6 +314,13 @@ impl Draw<'_> {
                 break;
             }
         }
+        // Another tenant may find the queue full.
+        let mut last = model;
+        last.client = Client {
+            user: last.client.user,
+            ..self.client()
+        };
+        self.send(last);
     }
 
     fn traffic(&mut self) {

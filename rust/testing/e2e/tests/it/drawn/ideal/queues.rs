@@ -310,7 +310,7 @@ impl Ideal {
         waiter.credit = Span::default();
         self.waiters.insert(at, waiter.clone());
         if self.lane(&waiter).last().unwrap().id != waiter.id {
-            return Err(Skip::InDoubt); // whether it passes those who came later, but are there first
+            return Err(Skip::InDoubt); // whether it passes a later arrival that is there first
         }
         Ok(())
     }
