@@ -22,7 +22,7 @@ use coverage::Coverage;
 use known::Known;
 
 /// A seed with every kind of member and with waiters, and without a rollback.
-const SAMPLE: u64 = 2;
+const SAMPLE: u64 = 7;
 
 #[test]
 fn a_drawn_cluster_agrees_with_one_ideal_limiter() {
