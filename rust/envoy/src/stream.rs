@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use gabion::config::{When, FAMILIES};
 use gabion::driver::monotonic_ns;
-use gabion::internal::http::{is_grpc, outcome, outcome_in_trailers, CLIENT_CLOSED};
+use gabion::internal::http::{
+    is_grpc, outcome, outcome_in_trailers, CLIENT_CLOSED, UNSERVED_STATUS_MIN,
+};
 use gabion::proxy::{Attempt, Member, Parked, Request};
 use gabion::runtime::Throttle;
 use gabion::stats::Cause;
@@ -288,7 +290,7 @@ impl Stream {
         if !admitted.guard.respond(status) {
             return;
         }
-        let is_unserved = status >= 400 && !host.has_reached_upstream();
+        let is_unserved = status >= UNSERVED_STATUS_MIN && !host.has_reached_upstream();
         admitted.guard.end(status, is_unserved, |rule| {
             let own = admitted.costs.as_ref().and_then(|costs| costs.cost(rule));
             let source = own.or(admitted.cost.as_deref())?;

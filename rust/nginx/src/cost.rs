@@ -35,6 +35,13 @@ fn is_late(template: Option<&str>) -> bool {
     names.any(|name| is_among(&name, &MEASURES) || name.starts_with(UPSTREAM))
 }
 
+/// Whether a template reads an upstream's headers, and nothing that is known only later.
+#[cfg_attr(not(feature = "ngx-module"), allow(dead_code))]
+pub(crate) fn is_upstream_header(template: &str) -> bool {
+    let mut names = variables(template).into_iter().peekable();
+    names.peek().is_some() && names.all(|name| name.starts_with("upstream_http_"))
+}
+
 /// The templates of a rule's costs.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Costs {

@@ -51,6 +51,8 @@ pub mod prometheus;
 mod relay;
 pub mod report;
 #[cfg(feature = "ngx-module")]
+mod reported;
+#[cfg(feature = "ngx-module")]
 mod retention;
 pub mod settings;
 pub mod shared;

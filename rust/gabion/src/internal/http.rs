@@ -13,6 +13,8 @@ pub use path::normalized as normalized_path;
 
 /// The status of a request whose client hung up, as nginx logs it.
 pub const CLIENT_CLOSED: u16 = 499;
+/// From this status on, an answer without an upstream is a redirect or a refusal. spec: slt-13
+pub const UNSERVED_STATUS_MIN: u16 = 300;
 
 /// The HTTP status that corresponds to each gRPC status code.
 const OF_GRPC: [u16; 17] = [

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use gabion::in_flight::{Held, LeaseId};
+use gabion::internal::http::UNSERVED_STATUS_MIN;
 use gabion::pipeline::{Batch, Finding};
 use gabion::rule::internal::in_flight::Report;
 use prost_types::value::Kind;
@@ -43,7 +44,8 @@ fn describe(descriptor: &RateLimitDescriptor, report: &mut Report) {
         report.cost = descriptor.hits_addend.max(report.cost);
     }
     report.status = status.or(report.status);
-    report.is_unserved |= has_no_upstream && status.is_none_or(|code| code == 0 || code >= 400);
+    let is_refused = status.is_none_or(|code| code == 0 || code >= UNSERVED_STATUS_MIN);
+    report.is_unserved |= has_no_upstream && is_refused;
 }
 
 /// Whether a request has a release or a refund, and so needs [`Engine::take_back`].

@@ -3,34 +3,43 @@
 use gabion::internal::cost;
 use gabion::pipeline::internal::lifecycle::{Charging, Lifecycle};
 use gabion::pipeline::{Check, Finding};
+use gabion::rule::RuleIdx;
 use gabion::stats::Counter;
 
 use super::{Evaluator, RequestContext, Variable};
 
+/// What a request's earlier upstreams have reported as a rule's cost.
+type Earlier<'e> = &'e dyn Fn(RuleIdx) -> Option<u64>;
+
 impl<R: RequestContext> Evaluator<'_, R> {
     /// Charges the rules that count the response's status.
-    pub(crate) fn respond(&self, life: &mut Lifecycle, status: &[u8]) {
+    pub(crate) fn respond(&self, life: &mut Lifecycle, status: &[u8], earlier: Earlier<'_>) {
         if life.awaits_status() {
             self.charging(|charging| {
-                life.respond(self, status, |check| self.late_cost(check, false), charging);
+                let cost = |check: &Check| self.late_cost(check, false, earlier);
+                life.respond(self, status, cost, charging);
             });
         }
     }
 
     /// Settles the reservations, and frees the slots.
-    pub(crate) fn finish(&self, life: &mut Lifecycle, is_unserved: bool) {
+    pub(crate) fn finish(&self, life: &mut Lifecycle, is_unserved: bool, earlier: Earlier<'_>) {
         self.charging(|charging| {
             life.finish(
                 self,
-                |check| self.late_cost(check, is_unserved),
+                |check| self.late_cost(check, is_unserved, earlier),
                 is_unserved,
                 charging,
             );
         });
     }
 
-    fn late_cost(&self, check: &Check, is_unserved: bool) -> Option<u64> {
+    fn late_cost(&self, check: &Check, is_unserved: bool, earlier: Earlier<'_>) -> Option<u64> {
         let variable = Variable::Cost(check.rule);
+        if let Some(earlier) = earlier(check.rule) {
+            let latest = self.request.value(variable).and_then(cost::parse);
+            return Some(earlier.saturating_add(latest.unwrap_or(0)));
+        }
         if is_unserved {
             // Nobody has sent the cost of such a request, which is no fault of the configuration.
             return cost::parse(self.request.value(variable)?);

@@ -342,6 +342,9 @@ impl Draft {
             except_if: templates.except_if.map(text),
             only_if: templates.only_if.map(text),
             cost: templates.cost.map(text),
+            has_reported_cost: templates
+                .cost
+                .is_some_and(|cost| crate::cost::is_upstream_header(cost)),
             estimate: templates.estimate.map(text),
             tenant: templates.tenant.map(text),
             has_mapped_key: self.inputs.as_ref().is_some_and(|inputs| {

@@ -64,6 +64,8 @@ pub(super) struct Compiled {
     pub(super) except_if: Option<Text>,
     pub(super) only_if: Option<Text>,
     pub(super) cost: Option<Text>,
+    /// Whether that cost is a header of the upstream.
+    pub(super) has_reported_cost: bool,
     pub(super) estimate: Option<Text>,
     pub(super) tenant: Option<Text>,
     /// Whether it counts on this instance alone.
@@ -224,6 +226,8 @@ pub(super) struct LocConf {
     pub(super) limit_conn: stock::Level,
     pub(super) is_stream: bool,
     pub(super) after_access: AfterAccess,
+    /// Whether it or an enclosing location has a directive that selects limits.
+    pub(super) names_limits: bool,
     /// Evaluated before access checks.
     pub(super) early: Limits,
     /// Evaluated after them.

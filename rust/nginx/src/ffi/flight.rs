@@ -24,6 +24,7 @@ use super::request::monotonic_ns;
 use super::subject::Subject;
 use crate::evaluate::{RequestContext as _, Stage};
 use crate::relay;
+use crate::reported::Reported;
 use crate::slots::SlotZone;
 
 /// A life cycle, with its ticket at the leader. Dropping it returns its grants.
@@ -70,6 +71,7 @@ pub(super) struct Flight<'r> {
     pub(super) has_late_cost: bool,
     /// Whether it began in an error page, whose upstream is then the one that its rules limit.
     pub(super) is_of_error_page: bool,
+    pub(super) reported: RefCell<Reported>,
 }
 
 impl Flight<'_> {
@@ -300,6 +302,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             slots: self.ready.slots.get(),
             has_late_cost: batch.checks.iter().any(|check| self.has_late_cost(check)),
             is_of_error_page: self.r.is_error_page(),
+            reported: Reported::after(self.r.upstream()).into(),
         };
         flight.step(|life| life.conclude(batch, host, decided));
         if flight.ticketed.borrow().life.is_over() {

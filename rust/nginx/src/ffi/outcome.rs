@@ -14,6 +14,7 @@ use super::phase::guarded;
 use super::request::Request;
 use super::subject::Subject;
 use crate::evaluate::{RequestContext as _, State, Variable};
+use crate::reported::Upstream;
 
 /// A status as rules match it.
 fn text(status: u16) -> ArrayString<5> {
@@ -54,9 +55,10 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         let has_only_page = self.r.has_got_only_error_page();
         for (flight, evaluator) in self.r.pool().flights().zip(self.evaluators()) {
             let is_unserved = has_no_upstream || (has_only_page && !flight.is_of_error_page);
+            let earlier = |rule| flight.reported.borrow().before(self.r.upstream(), rule);
             flight.step(|life| {
-                evaluator.respond(life, status);
-                evaluator.finish(life, is_unserved);
+                evaluator.respond(life, status, &earlier);
+                evaluator.finish(life, is_unserved, &earlier);
             });
         }
     }
@@ -86,8 +88,31 @@ impl Context<'_> {
             return;
         };
         for (flight, evaluator) in self.r.pool().flights().zip(self.evaluators()) {
-            flight.step(|life| evaluator.respond(life, text(status).as_bytes()));
+            let earlier = |rule| flight.reported.borrow().before(self.r.upstream(), rule);
+            flight.step(|life| evaluator.respond(life, text(status).as_bytes(), &earlier));
         }
+    }
+
+    fn keep_reported_costs(&self, upstream: Upstream) {
+        for (rule, compiled) in (0..).zip(&self.ready.compiled) {
+            if !compiled.has_reported_cost {
+                continue;
+            }
+            let Some(cost) = self.value(Variable::Cost(rule)).and_then(cost::parse) else {
+                continue;
+            };
+            for flight in self.r.pool().flights() {
+                flight.reported.borrow_mut().keep(upstream, rule, cost);
+            }
+        }
+    }
+}
+
+/// A redirect has led the request from its upstream to a location that may have another.
+#[cold]
+pub(super) fn on_leaving_upstream(r: Request<'_>) {
+    if let Some(upstream) = r.upstream() {
+        if_admitted(r, |context| context.keep_reported_costs(upstream));
     }
 }
 
@@ -112,7 +137,7 @@ pub(super) fn on_head(r: Request<'_>) {
         };
         let flights = r.pool().flights().filter(|flight| !flight.has_late_cost);
         for (flight, evaluator) in flights.zip(context.evaluators()) {
-            flight.step(|life| evaluator.respond(life, text(status).as_bytes()));
+            flight.step(|life| evaluator.respond(life, text(status).as_bytes(), &|_| None));
         }
     });
 }

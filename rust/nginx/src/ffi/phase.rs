@@ -12,7 +12,7 @@ use ngx::ffi::{
     ngx_http_phases_NGX_HTTP_PRECONTENT_PHASE as PRECONTENT, ngx_int_t,
 };
 
-use super::conf::Limits;
+use super::conf::{Limits, LocConf};
 use super::context::Context;
 use super::parser::Conf;
 use super::request::Request;
@@ -65,9 +65,10 @@ extern "C" fn content_marker(r: Request<'_>) -> ngx_int_t {
         outcome::on_error_page(r, state);
     } else {
         state.has_failed_unserved.set(false);
-    }
-    if r.get().err_status == 0 {
         state.has_reached_content.set(true);
+    }
+    if r.has_upstream() {
+        outcome::on_leaving_upstream(r);
     }
     code::DECLINED
 }
@@ -86,10 +87,15 @@ extern "C" fn second_preaccess_handler(r: Request<'_>) -> ngx_int_t {
     }
 }
 
-/// Subrequests skip the access phase, so they may arrive here before authentication.
+/// Whether the request may not have passed its access checks, although it is past that phase.
+/// Subrequests skip it, and an error page has only passed its own.
+fn may_be_refused(r: Request<'_>, loc: &LocConf) -> bool {
+    !r.is_main() || (r.is_error_page() && !loc.names_limits)
+}
+
 extern "C" fn precontent_handler(r: Request<'_>) -> ngx_int_t {
     match r.loc() {
-        Some(loc) if r.is_main() => apply(
+        Some(loc) if !may_be_refused(r, loc) => apply(
             r,
             &loc.deferred,
             Stage::RulesAfterAccess,
@@ -101,7 +107,9 @@ extern "C" fn precontent_handler(r: Request<'_>) -> ngx_int_t {
 
 extern "C" fn second_precontent_handler(r: Request<'_>) -> ngx_int_t {
     match r.loc() {
-        Some(loc) if r.is_main() => apply_second(r, &loc.deferred, Stage::RulesAfterAccess),
+        Some(loc) if !may_be_refused(r, loc) => {
+            apply_second(r, &loc.deferred, Stage::RulesAfterAccess)
+        }
         _ => code::DECLINED,
     }
 }
@@ -203,15 +211,12 @@ pub(super) fn install(cf: &mut Conf<'_>) -> Option<()> {
     let draft = &*cf.draft();
     let plan = draft.plan.as_ref()?;
     let has_second = order::needs_second_handler(draft, &plan.catalog.table);
-    let reserves = plan.catalog.reserves();
-    let charges_late = reserves || plan.charges_status;
+    let charges_late = plan.catalog.reserves() || plan.charges_status;
     if cf.draft().settings.serves_admin {
         cf.phase(PRECONTENT, &[super::admin::handler])?;
     }
     if charges_late {
         cf.phase(LOG, &[log_handler])?;
-    }
-    if reserves {
         cf.phase(PRECONTENT, &[content_marker])?;
     }
     if cf.draft().defers_limits {

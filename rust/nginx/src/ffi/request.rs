@@ -2,6 +2,7 @@
 
 use std::{mem, ptr};
 
+use gabion::internal::http::UNSERVED_STATUS_MIN;
 use gabion::internal::masking::masked_value;
 use ngx::ffi::{
     ngx_connection_t, ngx_hash_key, ngx_http_complex_value_t, ngx_http_core_run_phases,
@@ -22,6 +23,7 @@ use super::tables::Module;
 use super::text::Text;
 use crate::evaluate::State;
 use crate::lines::masked_request_line;
+use crate::reported::Upstream;
 
 /// A request during one callback. What lives for `'r` outlives it.
 pub(super) type Request<'r> = Handle<'r, ngx_http_request_t>;
@@ -165,7 +167,13 @@ impl<'r> Subject<'r> for Request<'r> {
         let has_content = self
             .state()
             .is_some_and(|state| state.has_reached_content.get());
-        self.status() >= 400 && (self.has_upstream() || !has_content)
+        let is_own_answer = self.status() >= UNSERVED_STATUS_MIN || self.get().err_status != 0;
+        is_own_answer && (self.has_upstream() || !has_content)
+    }
+
+    /// nginx allocates each one anew, and frees none before the request ends.
+    fn upstream(self) -> Option<Upstream> {
+        self.inner().upstream().map(|upstream| upstream.addr())
     }
 
     fn is_error_page(self) -> bool {

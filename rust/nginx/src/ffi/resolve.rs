@@ -9,11 +9,12 @@ use super::parser::Conf;
 use super::uninherited::Uninherited;
 use crate::catalog::{Bound, Catalog};
 use crate::error::ConfError;
-use crate::evaluate::{Cap, Shortcuts};
+use crate::evaluate::{Block, Cap, Shortcuts};
 use crate::level::{Domain, Names};
 use crate::limit_req::Bucket;
 use crate::lint::timing::Moment;
 use crate::stock::{Family, Limit};
+
 /// Inherits from the level above, and checks the names. [`finish`] completes the level.
 pub(super) fn merge(
     cf: &mut Conf<'_>,
@@ -21,6 +22,10 @@ pub(super) fn merge(
     loc: &mut LocConf,
 ) -> Result<(), ConfError> {
     loc.uninherited = Uninherited::of(cf, loc, above);
+    loc.names_limits = match cf.block() {
+        Block::Server => false,
+        Block::Location | Block::Branch => above.names_limits || selects_limits(loc),
+    };
     loc.level.inherit(&above.level);
     loc.origins.inherit(&above.origins, cf.block());
     // For `if` blocks. Nested locations do not inherit the handler that reads it.
@@ -59,6 +64,14 @@ pub(super) fn merge(
     }
     draft.levels.push(loc);
     Ok(())
+}
+
+/// For a level that has not been merged yet.
+fn selects_limits(loc: &LocConf) -> bool {
+    loc.level.names.is_some()
+        || loc.level.domain.is_some()
+        || !loc.limit_req.limits.is_empty()
+        || !loc.limit_conn.limits.is_empty()
 }
 
 /// A warning if both a cap and a rule have a queue. nginx decides them one after the other.

@@ -7,6 +7,7 @@ use super::handle::Handle;
 use super::log::Log;
 use super::pool::Pool;
 use super::text::Text;
+use crate::reported::Upstream;
 
 /// A handle that is valid during one callback. What lives for `'r` outlives the subject.
 pub(super) trait Subject<'r>: Copy + 'r {
@@ -31,7 +32,7 @@ pub(super) trait Subject<'r>: Copy + 'r {
     fn wake(self, suspended: Self::Suspended);
     /// Whether it is suspended, so that the phase handler must return `NGX_AGAIN`.
     fn is_parked(self) -> bool;
-    /// Whether it has ended with an error that nginx made before it had content of its own.
+    /// Whether it has ended with an error or a redirect that nginx made before it had content of its own.
     fn has_failed_early(self) -> bool;
 
     /// Whether `error_page` has redirected it, and fixed an error as its status. With `=` the
@@ -43,6 +44,11 @@ pub(super) trait Subject<'r>: Copy + 'r {
     /// Whether its only upstream was that of an error page, which its client has received whole.
     fn has_got_only_error_page(self) -> bool {
         false
+    }
+
+    /// The latest upstream of a request.
+    fn upstream(self) -> Option<Upstream> {
+        None
     }
 
     /// The request target as the client sent it. A session has none.

@@ -18,6 +18,8 @@ struct Level<'d> {
     rules: &'d [String],
     /// The argument of `gabion_domain`.
     domain: Option<&'d str>,
+    /// Whether `gabion_after_access on` makes every limit wait for the password.
+    defers_limits: bool,
     /// Whether it admits only some addresses.
     is_restricted: bool,
     /// `satisfy any`, under which other addresses may try the password.
@@ -30,13 +32,14 @@ impl<'d> Level<'d> {
         for directive in block {
             let name = &*directive.words[0];
             let value = directive.words.get(1).map_or("", String::as_str);
-            self.has_limit |= LIMITS.contains(&name) && value != "off";
+            self.has_limit |= names_limit(directive);
             match name {
                 "auth_basic" => self.has_auth_basic = value != "off",
                 "auth_request" => self.has_auth_request = value != "off",
                 "deny" => self.is_restricted |= value == "all",
                 "satisfy" => self.satisfies_any = value == "any",
                 "gabion_limit" => self.rules = &directive.words[1..],
+                "gabion_after_access" => self.defers_limits = value == "on",
                 "gabion_domain" => self.domain = Some(value),
                 _ => {}
             }
@@ -80,6 +83,10 @@ pub(super) fn endpoint(block: &[Directive]) -> Option<&Directive> {
         .find(|own| matches!(&*own.words[0], "gabion_admin" | "gabion_status"))
 }
 
+fn names_limit(directive: &Directive) -> bool {
+    LIMITS.contains(&&*directive.words[0]) && directive.words[1..] != ["off"]
+}
+
 /// Whether a directive chooses the limits of its block, even if it chooses none.
 fn chooses_limits(directive: &Directive) -> bool {
     LIMITS.contains(&&*directive.words[0]) || directive.words == ["gabion", "off"]
@@ -87,16 +94,23 @@ fn chooses_limits(directive: &Directive) -> bool {
 
 fn warning(block: &[Directive], level: Level<'_>, catalog: &Catalog) -> Option<String> {
     let Directive { words, place, .. } = endpoint(block)?;
-    if block.iter().any(chooses_limits) {
+    let (why, remedy) = if !block.iter().any(chooses_limits) {
+        ("inherits no limits", "name a limit on failed logins in it")
+    } else if level.defers_limits && block.iter().any(names_limit) {
+        (
+            "applies its limits only after access checks",
+            "add gabion_after_access off",
+        )
+    } else {
         return None;
-    }
+    };
     let check = level.password_check(catalog).or_else(|| {
         let branch = block.iter().find(|own| own.words[0] == "limit_except")?;
         level.enter(&branch.block).password_check(catalog)
     })?;
     Some(format!(
-        "\"{}\" at {place} inherits no limits, so anyone can guess its {check} password there; \
-         restrict it with allow and deny, or name a limit on failed logins in it",
+        "\"{}\" at {place} {why}, so anyone can guess its {check} password there; restrict it \
+         with allow and deny, or {remedy}",
         words[0]
     ))
 }

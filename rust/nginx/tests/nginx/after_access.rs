@@ -44,6 +44,28 @@ fn addresses_are_limited_before_authentication_and_users_after_it() {
 }
 
 #[test]
+fn the_error_page_of_a_refused_request_counts_it_only_if_it_names_the_limit() {
+    for limit in ["gabion_limit user;", "gabion_limit_req zone=users;"] {
+        for (page, statuses) in [("", [401, 401, 200]), (limit, [401, 429, 429])] {
+            let http = format!(
+                "gabion_limit_zone zone=z:1m; gabion_limit_rule user $arg_user rate=1r/h;
+                 gabion_limit_req_zone $arg_user zone=users:1m rate=1r/m;
+                 server {{ listen 127.0.0.1:PORT; root DIR/html; gabion_limit_req_status 429;
+                     {limit} gabion_after_access on; error_page 401 /page?$args;
+                     location = /auth {{ return 401; }}
+                     location = /wrong {{ auth_request /auth; empty_gif; }}
+                     location = /right {{ empty_gif; }}
+                     location = /page {{ {page} empty_gif; }} }}"
+            );
+            let nginx = Frozen::start("1", &http).nginx;
+            let seen = ["/wrong", "/wrong", "/right"]
+                .map(|path| nginx.get(&format!("{path}?user=ann")).status);
+            assert_eq!(seen, statuses, "{limit} and {page}");
+        }
+    }
+}
+
+#[test]
 fn a_zone_counts_once_although_the_target_of_a_redirect_defers_it() {
     const IPS: &str = "gabion_limit_req zone=ips burst=5 nodelay;";
     const USERS: &str = "gabion_limit_req zone=users burst=3 nodelay;";

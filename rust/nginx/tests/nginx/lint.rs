@@ -381,6 +381,10 @@ fn a_password_that_an_admin_or_status_location_leaves_unlimited_is_reported() {
         ("gabion_admin; satisfy any; deny all;", guess),
         ("gabion_admin; allow 127.0.0.1; deny all;", ""),
         ("gabion_admin; gabion_limit r;", ""),
+        (
+            "gabion_admin; gabion_limit r; gabion_after_access on;",
+            guess,
+        ),
         ("gabion_status; auth_basic off;", ""),
         (
             "gabion_admin; auth_basic off; limit_except GET { auth_basic a; }",

@@ -14,6 +14,8 @@ fn only_a_request_that_reached_its_content_pays_the_estimate() {
         location /denied {{ deny all; }}
         location /page {{ deny all; error_page 403 /gif; }}
         location /down {{ proxy_pass http://127.0.0.1:{down}; }}
+        location /login {{ deny all; error_page 403 http://localhost/; }}
+        location /sorry {{ proxy_pass http://127.0.0.1:{down}; error_page 502 =200 /gif; }}
         location /missing {{ root DIR/none; }}
         location /gif {{ empty_gif; }}"
     );
@@ -22,6 +24,8 @@ fn only_a_request_that_reached_its_content_pays_the_estimate() {
         ("/denied", 403, 0),
         ("/page", 403, 0),
         ("/down", 502, 0),
+        ("/login", 302, 0),
+        ("/sorry", 200, 0),
         ("/missing", 404, 10),
         ("/gif", 200, 10),
     ] {
@@ -80,6 +84,40 @@ fn the_upstream_of_an_error_page_is_not_that_of_the_request() {
     drop(client);
     drain(&upstream);
     assert_eq!(paid_for("/left"), 10, "a client that hangs up");
+}
+
+// spec: slt-16
+#[test]
+fn a_cost_outlasts_a_redirect_to_another_upstream() {
+    let http = "gabion_limit_rule tokens $arg_k rate=1r/d burst=100 reserve=10
+        cost=$upstream_http_x_cost;";
+    let own = "proxy_pass http://127.0.0.1:PORT";
+    let locations = format!(
+        "add_header x-left $gabion_remaining always;
+        location /app {{ gabion_limit tokens; {own}/up/app; }}
+        location /open {{ {own}/up/app; }}
+        location /store {{ {own}/up/store; }}
+        location /priced {{ {own}/up/priced; }}
+        location /limited {{ gabion_limit tokens; {own}/up/priced; }}
+        location /up/app {{ add_header x-cost 30; add_header x-accel-redirect $arg_to?k=$arg_k;
+            return 200; }}
+        location /up/store {{ return 200; }}
+        location /up/priced {{ add_header x-cost 7; return 200; }}
+        location /file {{ empty_gif; }}
+        location /gif {{ gabion_limit tokens; empty_gif; }}"
+    );
+    let nginx = Nginx::start("1", &site(http, &locations));
+    for (path, target, paid) in [
+        ("/app", "/file", 30),
+        ("/app", "/store", 30),
+        ("/app", "/priced", 37),
+        ("/open", "/limited", 7),
+    ] {
+        let response = nginx.get(&format!("{path}?to={target}&k={target}"));
+        assert_eq!(response.status, 200);
+        let left = nginx.get(&format!("/gif?k={target}")).number("x-left");
+        assert_eq!(90 - left, paid, "{target}");
+    }
 }
 
 // spec: pol-22
