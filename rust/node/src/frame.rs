@@ -46,7 +46,8 @@ pub(crate) type Range = (u64, u64);
 pub(crate) struct Carried {
     /// Rows of the dirty log.
     pub(crate) range: Option<Range>,
-    /// Part of a digest list, or relayed or repaired rows. Their loss triggers a new digest list.
+    /// Part of a list of limits and digests, or relayed or repaired rows. Their loss triggers a new
+    /// list.
     pub(crate) relist: bool,
     /// Forwarded packets, by number. spec: dis-5
     pub(crate) packets: Option<Range>,
@@ -208,9 +209,10 @@ impl Plan {
             complete &= w.leave().is_ok();
         }
         debug_assert!(complete, "a plan fits its frame");
+        let has_list = self.listed || !self.limits.is_empty();
         Carried {
             range: self.range,
-            relist: self.relayed + self.repaired > 0 || self.listed || !complete,
+            relist: self.relayed + self.repaired > 0 || has_list || !complete,
             register_cursor: self.register_cursor,
             denial_cursor: self.denial_cursor,
             status: self.status.is_some(),

@@ -42,7 +42,6 @@ impl<P: Policy> Lessor<P> {
 
     /// Takes over what earlier processes have saved beside the state file.
     pub(super) fn adopt_saved(&mut self) {
-        use gabion_pump::internal::Lessor as _;
         self.looked_ns = monotonic_ns();
         let Some(state_file) = &self.state_file else {
             return;
@@ -50,12 +49,37 @@ impl<P: Policy> Lessor<P> {
         for parcel in saved::take(state_file) {
             match parcel {
                 Parcel::Offer(transfer) => {
-                    self.adopt(&transfer);
+                    self.take_over(&transfer);
                 }
                 Parcel::Entrust(release) => self.releases.push(release),
                 _ => {}
             }
         }
+    }
+
+    /// Returns whether there was room for the lease.
+    fn take_over(&self, transfer: &Transfer) -> bool {
+        let Some(engine) = self.engine.upgrade() else {
+            return false;
+        };
+        let mut shard = engine.leases.shard(transfer.lease);
+        if !shard.has_room(transfer.lease) {
+            return false;
+        }
+        let now_ns = engine.clock.now_ns();
+        let (adopted, claims) = Lease::adopt(transfer, engine.policy().ruleset(), now_ns);
+        let mut flight = Flight::of(adopted.request);
+        if !claims.is_empty() {
+            flight.permit = Some(engine.owners.hold(claims).into());
+        }
+        let entry = Lease {
+            request: flight.into(),
+            expiry_ns: monotonic_ns().saturating_add(adopted.expiry_ns - now_ns),
+            is_record: adopted.is_record,
+            custody: adopted.custody,
+        };
+        shard.insert(transfer.lease, entry);
+        true
     }
 
     /// Saves what no peer has taken, and returns whether that worked.
@@ -91,24 +115,7 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
         let Some(engine) = self.engine.upgrade() else {
             return false;
         };
-        let mut shard = engine.leases.shard(transfer.lease);
-        if !shard.has_room(transfer.lease) {
-            return false;
-        }
-        let now_ns = engine.clock.now_ns();
-        let (adopted, claims) = Lease::adopt(transfer, engine.policy().ruleset(), now_ns);
-        let mut flight = Flight::of(adopted.request);
-        if !claims.is_empty() {
-            flight.permit = Some(engine.owners.hold(claims).into());
-        }
-        let entry = Lease {
-            request: flight.into(),
-            expiry_ns: monotonic_ns().saturating_add(adopted.expiry_ns - now_ns),
-            is_record: adopted.is_record,
-            custody: adopted.custody,
-        };
-        shard.insert(transfer.lease, entry);
-        true
+        !Lease::is_foreign(transfer, engine.policy().ruleset()) && self.take_over(transfer)
     }
 
     fn free_adopted(&mut self) {

@@ -263,6 +263,30 @@ fn a_reservation_under_a_rule_that_the_heir_lacks_is_charged_its_estimate() {
     assert_eq!(Member::start_gossiping(&canary).left("d new=a*0"), 40);
 }
 
+// spec: slt-12
+#[test]
+fn a_peer_whose_rule_counts_nothing_refuses_a_lease() {
+    for mode in ["disabled", "unlimited"] {
+        let disk = Scratch::new();
+        let rule = "name: late, domain: d, rate: 100r/mo, descriptors: [{key: k}]";
+        let config = format!(
+            "storage: {{state_file: {:?}}}\nlimits: [{{{rule}, reserve: true}}]",
+            disk.0.join("state")
+        );
+        let mut holder = Member::start_gossiping(&config);
+        let canary = Member::start_gossiping(&format!(
+            "limits: [{{{rule}, mode: {mode}}},
+             {{name: slots, domain: d, concurrency: 1, descriptors: [{{key: s}}]}}]"
+        ));
+        introduce(&[&holder, &canary]);
+        let id = slot(&holder.hit("d k=a*60")).unwrap();
+        holder.shut_down();
+        let restarted = Member::start_gossiping(&config);
+        assert!(release(&restarted, &id, "*7"), "{mode}");
+        assert_eq!(restarted.left("d k=a*0"), 93, "{mode}");
+    }
+}
+
 // spec: exa-17
 #[test]
 fn a_call_that_waits_is_decided_before_its_deadline() {

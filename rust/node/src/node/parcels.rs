@@ -159,6 +159,18 @@ impl Node {
         is_listed && link.has_listed_limiters() && !link.enforces(limiter)
     }
 
+    /// Whether a peer has other settings for one of this member's limiters.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn differs_in_limiter(&self, member: u64, name: u64) -> bool {
+        let (Some(link), Some(limiter)) = (self.link_to(member), self.limiter_named(name)) else {
+            return false;
+        };
+        let mut differing = link.differences().differing.iter();
+        differing.any(|(known, _)| *known == limiter)
+    }
+
     /// The next thing that a peer has said.
     ///
     /// Unstable.

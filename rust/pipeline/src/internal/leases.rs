@@ -8,6 +8,7 @@ use gabion_admit::exact::Claim;
 use gabion_rule::internal::in_flight::{Part, Transfer};
 
 use super::lifecycle::{Catalog as _, Charging, Host, Lifecycle};
+use super::standing_of;
 use crate::Check;
 
 /// How long a record is kept after its expiry.
@@ -57,6 +58,15 @@ pub fn charge_unmoved(
 }
 
 impl Lease<Lifecycle> {
+    /// Whether none of a lease's rules counts here, so that its costs would vanish.
+    pub fn is_foreign(transfer: &Transfer, host: &impl Host) -> bool {
+        let counts = |part: &Part| {
+            let check = host.catalog().check_of(part, 0);
+            check.is_some_and(|check| check.mode.counts() || standing_of(&check).is_some())
+        };
+        !transfer.parts.is_empty() && !transfer.parts.iter().any(counts)
+    }
+
     /// Takes over another member's lease at this cluster time. Also returns the grants to register
     /// with their owners.
     pub fn adopt(transfer: &Transfer, host: &impl Host, now_ns: u64) -> (Self, Vec<Claim>) {

@@ -21,9 +21,16 @@ const PREFERRED_NS: u64 = 500 * MS;
 pub(super) struct Heir {
     pub(super) member: u64,
     lacking: BTreeSet<u64>,
+    /// How many of them it has with other settings, under which it may count nothing.
+    differing: usize,
 }
 
 impl Heir {
+    /// Less is better.
+    fn rank(&self) -> (usize, usize) {
+        (self.lacking.len(), self.differing)
+    }
+
     /// The part of a lease that it can settle. `None` if it has none of the lease's rules.
     pub(super) fn share_of(&self, transfer: &Transfer) -> Option<Transfer> {
         let mut share = transfer.clone();
@@ -101,16 +108,20 @@ impl Heirs {
 
     fn heir(&self, member: u64, round: &Round<'_>) -> Heir {
         let names = self.names.iter().copied();
-        let lacking = names.filter(|name| round.node.lacks_limiter(member, *name));
+        let lacking = names
+            .clone()
+            .filter(|name| round.node.lacks_limiter(member, *name));
+        let differing = names.filter(|name| round.node.differs_in_limiter(member, *name));
         Heir {
             member,
             lacking: lacking.collect(),
+            differing: differing.count(),
         }
     }
 }
 
-/// Keeps those that lack the fewest rules.
+/// Keeps those that lack the fewest rules, and of those the ones that differ in the fewest.
 fn keep_best(heirs: &mut Vec<Heir>) {
-    let fewest = heirs.iter().map(|heir| heir.lacking.len()).min();
-    heirs.retain(|heir| Some(heir.lacking.len()) == fewest);
+    let best = heirs.iter().map(Heir::rank).min();
+    heirs.retain(|heir| Some(heir.rank()) == best);
 }

@@ -71,14 +71,17 @@ struct Cluster {
     random: u64,
 }
 
+/// Marks the name of a rule that has other settings.
+const CHANGED: u64 = 1 << 32;
+
 fn addr(member: usize) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 7_000 + u16::try_from(member).unwrap()))
 }
 
 fn node(id: u64, names: &[u64]) -> Node {
     let limiter = |name: &u64| LimiterSpec {
-        short: *name,
-        digest: 1,
+        short: *name & !CHANGED,
+        digest: 1 + (*name & CHANGED),
         epoch_ns: 3_600 * SECOND,
         live_epochs: 1,
         limit: 100,
@@ -249,10 +252,12 @@ fn an_undelivered_release_goes_to_the_peer_that_is_alive() {
 // spec: slt-12
 #[test]
 fn leases_go_to_the_peer_that_has_their_rules() {
-    let mut cluster = Cluster::new(&[&[SLOTS, TOKENS], &[SLOTS], &[SLOTS, TOKENS]]);
-    let leases = Vec::from_iter((1..=10).map(|number| lease(number, &[TOKENS, SLOTS])));
-    cluster.stop(&leases);
-    assert_eq!(cluster.leases_of(2), leases);
+    for canary in [&[SLOTS][..], &[SLOTS, TOKENS | CHANGED]] {
+        let mut cluster = Cluster::new(&[&[SLOTS, TOKENS], canary, &[SLOTS, TOKENS]]);
+        let leases = Vec::from_iter((1..=10).map(|number| lease(number, &[TOKENS, SLOTS])));
+        cluster.stop(&leases);
+        assert_eq!(cluster.leases_of(2), leases);
+    }
 }
 
 // spec: slt-12
