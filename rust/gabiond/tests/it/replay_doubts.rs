@@ -97,3 +97,11 @@ fn unread_requests_prevent_a_suggestion_and_other_lines_its_promise() {
     let dry_runs = ["mode=dry_run", "mode: dry_run"].map(|mode| report.matches(mode).count());
     assert_eq!(dry_runs, [1, 3], "{report}");
 }
+
+#[test]
+fn an_error_log_beside_the_access_log_raises_no_doubt() {
+    let errors = "2026/03/01 12:00:00 [error] 7#7: *1 open() failed\n".repeat(300);
+    let files = [("access.log", &*direct().concat()), ("error.log", &errors)];
+    let report = replay(&files, ". --suggest");
+    assert_eq!(report["suggestion"]["doubts"], json!([]), "{report}");
+}

@@ -93,8 +93,12 @@ fn a_directory_stands_for_the_regular_files_in_it() {
     let files = whole["files"].as_array().unwrap().iter();
     let read = Vec::from_iter(files.map(|file| file["name"].as_str().unwrap()));
     assert_eq!(read, names);
-    assert_eq!(whole, report(&names.join(" ")));
     assert_eq!(whole, report("day/07.log day/"), "no log is read twice");
+    let (mut whole, mut named) = (whole, report(&names.join(" ")));
+    let note = "did not read the subdirectory day/older";
+    whole["notes"].take().to_string().assert_contains(note);
+    assert!(!named["notes"].take().to_string().contains(note));
+    assert_eq!(whole, named);
     report("day day/older").assert_fields("requests=615");
     ended_with(&run("day day/older/empty"), 1)
         .assert_contains("day/older/empty: this directory has no files");

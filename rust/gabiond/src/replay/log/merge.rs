@@ -120,7 +120,13 @@ impl Logs {
         let mut paths = Vec::new();
         let mut sizes = Vec::new();
         let mut input = Input::default();
-        for path in &source::expand(given)? {
+        let listing = source::expand(given)?;
+        for directory in &listing.unread {
+            let name = source::name_of(directory);
+            let note = format!("did not read the subdirectory {name}; name it to include it");
+            input.notes.push(note);
+        }
+        for path in &listing.logs {
             if known.insert(path.canonicalize().unwrap_or_else(|_| path.clone())) {
                 let name = source::name_of(path);
                 sizes.push(source::size_of(path).map_err(|error| format!("{name}: {error}"))?);
@@ -340,8 +346,13 @@ impl Logs {
             input.notes.push("the logs hold no requests".to_owned());
             return Err(input.notes.join("\n"));
         }
-        let unread = input.files.iter().filter(|file| file.format.is_none());
-        let unread = Vec::from_iter(unread.filter_map(|file| file.first_line.as_ref()));
+        let mut unread = Vec::new();
+        for file in &input.files {
+            if let (None, Some(line)) = (file.format, &file.first_line) {
+                input.skipped.add_log(line, file.lines);
+                unread.push(line);
+            }
+        }
         if let Some(line) = unread.first() {
             let logs = count(unread.len() as u64, "log");
             let note = format!("found text but no request in {logs}, such as {line}");

@@ -30,6 +30,9 @@ pub(in crate::replay) struct Skipped {
     /// The skipped lines that are requests or resemble one.
     #[serde(skip)]
     requests: u64,
+    /// The lines of whole files that are nginx's error log.
+    #[serde(skip)]
+    errors: u64,
     /// A `--reorder` that would have waited for every late line.
     #[serde(skip)]
     reorder_s: u64,
@@ -56,6 +59,21 @@ impl Skipped {
             example: example(),
         });
         tally.lines += 1;
+    }
+
+    /// Notes a log without any request. If it is nginx's error log, nothing is missing.
+    pub(super) fn add_log(&mut self, first_line: &str, lines: u64) {
+        let levels = [
+            " [notice] ",
+            " [warn] ",
+            " [error] ",
+            " [crit] ",
+            " [alert] ",
+            " [emerg] ",
+        ];
+        if contains_any(first_line.as_bytes(), &levels) {
+            self.errors += lines;
+        }
     }
 
     pub(super) fn needs_reorder(&mut self, reorder_s: u64) {
@@ -90,10 +108,10 @@ impl Skipped {
         Some(format!("{lost} were skipped; {remedy}"))
     }
 
-    /// Says how many lines of any kind were skipped, if they are a real share.
+    /// Says how many lines that may be requests were skipped, if they are a real share.
     pub(in crate::replay) fn lost_lines(&self, read: u64) -> Option<String> {
-        let lines = self.by_cause.values().map(|tally| tally.lines).sum();
-        let lost = real_share(lines, read, "line")?;
+        let lines: u64 = self.by_cause.values().map(|tally| tally.lines).sum();
+        let lost = real_share(lines.saturating_sub(self.errors), read, "line")?;
         Some(format!("{lost} were skipped, and may be requests"))
     }
 }

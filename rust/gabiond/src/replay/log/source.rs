@@ -35,40 +35,56 @@ pub(super) fn name_of(path: &Path) -> String {
     printable(path.as_os_str().as_encoded_bytes())
 }
 
-/// The logs that `given` names, in name order. A directory stands for the regular files in it.
-pub(super) fn expand(given: &[PathBuf]) -> Result<BTreeSet<PathBuf>, String> {
-    let mut logs = BTreeSet::new();
+/// What the paths of a command line stand for, in name order.
+#[derive(Default)]
+pub(super) struct Listing {
+    pub(super) logs: BTreeSet<PathBuf>,
+    /// The subdirectories that are not named themselves.
+    pub(super) unread: BTreeSet<PathBuf>,
+}
+
+/// A directory stands for the regular files in it.
+pub(super) fn expand(given: &[PathBuf]) -> Result<Listing, String> {
+    let mut all = Listing::default();
     for path in given {
         if path == Path::new("-") || !path.is_dir() {
-            logs.insert(path.clone());
+            all.logs.insert(path.clone());
             continue;
         }
         let name = name_of(path);
-        let files = files_in(path).map_err(|error| format!("{name}: {error}"))?;
-        if files.is_empty() {
+        let listing = list(path).map_err(|error| format!("{name}: {error}"))?;
+        if listing.logs.is_empty() {
             return Err(format!(
                 "{name}: this directory has no files; name the directories that hold the logs"
             ));
         }
-        logs.extend(files);
+        all.logs.extend(listing.logs);
+        all.unread.extend(listing.unread);
     }
-    Ok(logs)
+    all.unread
+        .retain(|directory| !given.iter().any(|path| path.starts_with(directory)));
+    Ok(all)
 }
 
 /// The regular files of a directory, and its links to such files.
-fn files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut files = Vec::new();
+fn list(directory: &Path) -> io::Result<Listing> {
+    let mut listing = Listing::default();
     for entry in directory.read_dir()? {
         let path = entry?.path();
         match path.metadata() {
+            Ok(metadata) if metadata.is_dir() => {
+                listing.unread.insert(path);
+            }
             Ok(metadata) if !metadata.is_file() => {}
             // A link whose log has been removed.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             // Any other error is reported when the file is opened, under the file's name.
-            Ok(_) | Err(_) => files.push(path),
+            Ok(_) | Err(_) => {
+                listing.logs.insert(path);
+            }
         }
     }
-    Ok(files)
+    Ok(listing)
 }
 
 /// The size of a regular file. Fails if it is missing or unreadable, and leaves a pipe unopened.
