@@ -2,6 +2,7 @@
 //!
 //! `docs/reference/responses.md` lists the fields.
 
+use gabion::internal::masking::masked_limiter;
 use gabion::rule::Rule;
 use prost_types::value::Kind;
 use prost_types::{ListValue, Struct, Value};
@@ -156,7 +157,7 @@ impl Metadata {
     /// Names the deciding rule.
     pub(crate) fn rule(&mut self, rule: &Rule) {
         self.text("rule", rule.name.as_str());
-        self.text("limiter", rule.limiter.as_str());
+        self.text("limiter", masked_limiter(rule));
         self.text("domain", rule.domain.as_str());
     }
 

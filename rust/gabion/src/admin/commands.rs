@@ -119,8 +119,10 @@ impl<'a> Controller<'a> {
                 hint: hint(nearest(limiter, names)),
             });
         }
-        let masked = candidates.find(|rule| masked_limiter(rule) == limiter);
-        let whole = masked.map_or(limiter, |rule| &rule.limiter);
+        let rule =
+            candidates.find(|rule| rule.limiter == limiter || masked_limiter(rule) == limiter);
+        let whole = rule.map_or(limiter, |rule| &rule.limiter);
+        let limiter = rule.map_or(limiter, masked_limiter);
         let mut done = Vec::with_capacity(domains.len());
         for domain in domains {
             let name = limiter_name(domain, whole);

@@ -75,7 +75,7 @@ async fn reset_key(
     let counters = reset_counters(admin, controller, target).await?;
     tracing::info!(
         event = "key_reset",
-        limiter,
+        limiter = target.logged_limiter(admin),
         "one key of a limiter was reset"
     );
     let scope = reach_text(controller.reach);

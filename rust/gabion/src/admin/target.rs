@@ -160,6 +160,13 @@ impl<'a> Target<'a> {
         named.collect()
     }
 
+    /// Its limiter, without the credential that it may be named after.
+    pub(super) fn logged_limiter<'s>(&'s self, admin: &'s impl Admin) -> &'s str {
+        let mut rules = admin.rules().rules().iter();
+        let rule = rules.find(|rule| rule.limiter == self.limiter);
+        rule.map_or(self.limiter, masked_limiter)
+    }
+
     /// # Errors
     /// No rule counts such a key, or it is masked and cannot be found.
     pub(super) fn counters<'i, A: Admin>(

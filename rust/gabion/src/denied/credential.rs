@@ -110,9 +110,13 @@ pub(crate) fn is_credential_name(name: &[u8]) -> bool {
     !is_harmless && !has_harmless_end && NAMES.iter().any(|part| contains(name, part))
 }
 
-/// The start of the first value in a query string that is named like a credential.
+/// The start of the first value that is named like a credential, in a URL's query string or in a
+/// bare one.
 fn parameter_start(target: &[u8]) -> Option<usize> {
-    let mut start = target.iter().position(|byte| *byte == b'?')? + 1;
+    let mut start = match target.iter().position(|byte| *byte == b'?') {
+        Some(mark) => mark + 1,
+        None => 0,
+    };
     for parameter in target[start..].split(|byte| *byte == b'&') {
         if let Some(len) = parameter.iter().position(|byte| *byte == b'=') {
             let name = &parameter[..len];
@@ -218,6 +222,7 @@ mod tests {
             "url=https://a.example/b?token=c",
             "url=redis://ann:b@localhost/",
             "path=/a?key=b",
+            "args=page=2&password=b",
             "path=/reset?t=9f86d081884c7d659a2feaa0c55ad015",
         ] {
             assert!(may_be_credential(text), "{text}");

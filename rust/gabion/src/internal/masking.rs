@@ -13,8 +13,8 @@ use gabion_table::denied::DeniedKeys;
 use sha2::{Digest as _, Sha256};
 
 pub use crate::sampling::disclosure::Disclosure;
-pub use rules::{mask_generated_names, masked_rule};
-pub(crate) use rules::{masked_clauses, masked_limiter};
+pub(crate) use rules::masked_clauses;
+pub use rules::{mask_generated_names, masked_limiter, masked_rule, random_literal};
 
 use crate::denied::credential::{
     credential_start, has_random_word, is_credential_name, is_in_word, is_password, looks_random,

@@ -52,6 +52,7 @@ use crate::admin::commands::Controller;
 use crate::control::Registry;
 use crate::instance::{FlagState, ReloadRecord, State};
 use crate::internal::lookups::{self, Followers};
+use crate::internal::masking::masked_message;
 use crate::internal::survey;
 use crate::sampling::Samples;
 use crate::specs::{Retained, TableSpecs};
@@ -173,7 +174,8 @@ impl<P: Policy> Runtime<P> {
             None => reloads.done += 1,
             Some(_) => reloads.refused += 1,
         }
-        reloads.last_refusal = refusal;
+        // Readers without the token see it.
+        reloads.last_refusal = refusal.as_deref().map(masked_message);
     }
 
     /// The time since the start.

@@ -6,10 +6,10 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use gabion::admit::Plan;
-use gabion::internal::masking::masked_value;
+use gabion::internal::masking::{masked_value, random_literal};
 use gabion::pipeline::{Finding, InOrder, ReferenceMode, ReferenceRule, Summary};
 use gabion::rule::reference::Entry;
-use gabion::rule::{OverrideUnit, Rule, RuleIdx, RuleTable};
+use gabion::rule::{DescriptorPattern, OverrideUnit, Rule, RuleIdx, RuleTable};
 use gabion::sampling::text::Formatter;
 use prost_types::Struct;
 use smallvec::SmallVec;
@@ -21,6 +21,9 @@ use crate::protocol::{
     Code, DescriptorStatus, RateLimit, RateLimitDescriptor, RateLimitRequest, RateLimitResponse,
 };
 use crate::shown::Shown;
+
+/// The name of a statistic.
+type Name = SmallVec<[u8; 512]>;
 
 /// The parts of the active policy that this module reads.
 #[derive(Clone, Copy)]
@@ -98,7 +101,7 @@ impl Reference {
     }
 
     /// The text of `/rlconfig`: one line for each limit.
-    pub(super) fn dump(&self, policy: Active<'_>) -> String {
+    pub(super) fn dump(&self, policy: Active<'_>, formatter: &Formatter) -> String {
         let rules = policy.rules.rules().iter().zip(policy.shown);
         let mut text = String::new();
         for ((rule, shown), limit) in rules.zip(&self.limits) {
@@ -113,7 +116,7 @@ impl Reference {
             let _ = writeln!(
                 text,
                 "{}: unit={} requests_per_unit={}, shadow_mode: {}, quota_mode: {}",
-                String::from_utf8_lossy(&full_key(policy, rule, *entry)),
+                String::from_utf8_lossy(&full_key(policy, rule, *entry, formatter)),
                 shown.unit().as_str_name(),
                 if entry.zero {
                     0
@@ -303,7 +306,7 @@ impl Limit {
             }
         }
         let series = self.series.get_or_init(|| match rule {
-            Some(rule) => stats.series(&full_key(policy, rule, entry)),
+            Some(rule) => stats.series(&full_key(policy, rule, entry, formatter)),
             None => stats.series(b"other.override"),
         });
         Arc::clone(series)
@@ -317,13 +320,28 @@ fn has_static_name(rule: &Rule, entry: Entry, descriptor: &RateLimitDescriptor) 
 }
 
 /// The domain and the composite keys of a rule, joined with dots.
-fn full_key(policy: Active<'_>, rule: &Rule, entry: Entry) -> Vec<u8> {
-    let mut path = Vec::from_iter(entry.path(rule));
-    for level in &mut path {
-        replace_dots(policy, level);
+fn full_key(policy: Active<'_>, rule: &Rule, entry: Entry, formatter: &Formatter) -> Name {
+    let mut name = Name::from_slice(rule.domain.as_bytes());
+    for (at, level) in rule.descriptors.iter().enumerate() {
+        let start = name.len() + 1;
+        append(&mut name, &[b".", &level.key]);
+        append_configured(&mut name, entry.composite(level, at), level, formatter);
+        replace_dots(policy, &mut name[start..]);
     }
-    let parts = std::iter::once(rule.domain.clone().into_bytes()).chain(path);
-    parts.collect::<Vec<_>>().join(&b'.')
+    name
+}
+
+/// Appends what follows the key in a level's composite key, without a credential.
+fn append_configured(
+    name: &mut Name,
+    composite: [&[u8]; 4],
+    level: &DescriptorPattern,
+    formatter: &Formatter,
+) {
+    let [_, separator, value, star] = composite;
+    let masked = random_literal(level).and_then(|value| masked_value(formatter, (b"", value)));
+    let value = masked.as_ref().map_or(value, |text| text.as_bytes());
+    append(name, &[separator, value, star]);
 }
 
 /// Keeps the dots in a key or value from adding levels to a statistic's name, if so configured.
@@ -343,8 +361,8 @@ fn stat_name(
     domain: &[u8],
     descriptor: &RateLimitDescriptor,
     formatter: &Formatter,
-) -> SmallVec<[u8; 512]> {
-    let mut name = SmallVec::from_slice(domain);
+) -> Name {
+    let mut name = Name::from_slice(domain);
     let any_shared = rule.is_some_and(|rule| rule.descriptors.iter().any(|level| level.shared));
     for (at, own) in descriptor.entries.iter().enumerate() {
         let start = name.len() + 1;
@@ -355,11 +373,11 @@ fn stat_name(
         append(&mut name, &[b".", &own.key]);
         match configured {
             Some(level) if level.key == own.key => {
-                append(&mut name, &entry.composite(level, at)[1..])
+                append_configured(&mut name, entry.composite(level, at), level, formatter);
             }
             Some(level) if level.key.contains(&b'*') => {
-                name.push(b'_');
-                append(&mut name, &entry.composite(level, at));
+                append(&mut name, &[b"_", &level.key]);
+                append_configured(&mut name, entry.composite(level, at), level, formatter);
             }
             _ if own.value.is_empty() && (any_shared || !entry.detailed) => {}
             _ => match masked_value(formatter, (&own.key, &own.value)) {
@@ -372,7 +390,7 @@ fn stat_name(
     name
 }
 
-fn append(name: &mut SmallVec<[u8; 512]>, parts: &[&[u8]]) {
+fn append(name: &mut Name, parts: &[&[u8]]) {
     for part in parts {
         name.extend_from_slice(part);
     }

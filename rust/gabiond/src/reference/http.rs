@@ -96,10 +96,11 @@ fn debug_page(member: &Member, stats: Option<&Stats>, path: &str) -> Option<Stri
         "/" => Some(INDEX.to_owned()),
         "/rlconfig" => {
             let policy = member.engine().policy();
+            let formatter = member.engine().observer().formatter();
             let dump = policy
                 .reference
                 .as_ref()
-                .map(|own| own.dump(policy.active()));
+                .map(|own| own.dump(policy.active(), formatter));
             Some(dump.unwrap_or_default())
         }
         "/stats" => {

@@ -193,6 +193,9 @@ fn a_reference_rule_is_not_named_after_a_credential() {
     member.post(&format!("/reset?limiter={limiter}"));
     assert_eq!(member.admits(&call), 1);
     member.log_line("limiter_reset");
+    member.post(&format!("/reset?limiter=k_{SECRET}"));
+    member.post(&format!("/reset?limiter=k_{SECRET}&entry={SECRET}"));
+    member.log_line("key_reset");
     assert!(!member.log().contains(SECRET), "{}", member.log());
 }
 

@@ -200,6 +200,25 @@ fn a_wrong_variable_is_named() {
     }
 }
 
+// spec: ban-15
+#[tokio::test]
+async fn statistics_are_not_named_after_a_credential_that_a_rule_names() {
+    const SECRET: &str = "example_live_9f8e7d6c5b4a39281706";
+    let dir = Scratch::new();
+    let command = command(&dir, "ratelimit", "LOG_LEVEL=info");
+    let limit = "rate_limit: {unit: day, requests_per_unit: 1}";
+    let limits = format!("domain: d\ndescriptors: [{{key: k, value: {SECRET}, {limit}}}]");
+    dir.file("config/limits", &limits);
+    let launched = launch("ratelimit", command, &dir.0.join("ports")).await;
+    let (process, ports) = launched.unwrap();
+    let answer = evaluate(&ports, &["k"], SECRET).to_string();
+    let pages = ["/rlconfig", "/stats"].map(|page| http_get(port(&process, "DEBUG_PORT"), page).1);
+    for page in pages {
+        assert!(page.contains("d.k_***") && !page.contains(SECRET), "{page}");
+    }
+    assert!(!answer.contains(SECRET), "{answer}");
+}
+
 #[tokio::test]
 async fn a_broken_file_keeps_rules_and_counts_and_client_text_stays_text() {
     let (dir, statsd) = (Scratch::new(), UdpSocket::bind("127.0.0.1:0").unwrap());

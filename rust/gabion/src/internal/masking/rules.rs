@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use gabion_rule::policy::Policy;
-use gabion_rule::{Clause, Extensions, Rule, Test, ValuePattern};
+use gabion_rule::{Clause, DescriptorPattern, Extensions, Rule, Test, ValuePattern};
 
 use super::{fingerprint, MASK};
 use crate::denied::credential::{credential_start, has_random_word};
@@ -125,7 +125,7 @@ pub(crate) fn masked_clauses(why: &str, rule: &Rule) -> String {
 }
 
 /// A rule's limiter, or its name if [`mask_generated_names`] has masked the same text there.
-pub(crate) fn masked_limiter(rule: &Rule) -> &str {
+pub fn masked_limiter(rule: &Rule) -> &str {
     match rule.name.split_once(MASK) {
         Some((start, _)) if rule.limiter.starts_with(start) && !rule.limiter.contains(MASK) => {
             &rule.name
@@ -161,16 +161,21 @@ pub fn mask_generated_names(policy: &mut Policy) {
     }
 }
 
+/// The value that a part of a rule requires, if it has a random word.
+pub fn random_literal(part: &DescriptorPattern) -> Option<&[u8]> {
+    let (ValuePattern::Exact(value) | ValuePattern::Prefix(value)) = &part.value else {
+        return None;
+    };
+    // Envoy Gateway repeats a route's name as its value.
+    (*value != part.key && has_random_word(value)).then_some(value)
+}
+
 fn masked_name(rule: &Rule) -> String {
     let mut name = rule.name.clone();
     for part in &rule.descriptors {
-        let (ValuePattern::Exact(value) | ValuePattern::Prefix(value)) = &part.value else {
+        let Some(value) = random_literal(part) else {
             continue;
         };
-        // Envoy Gateway repeats a route's name as its value.
-        if *value == part.key || !has_random_word(value) {
-            continue;
-        }
         let Some(start) = credential_start(b"", value) else {
             continue;
         };
