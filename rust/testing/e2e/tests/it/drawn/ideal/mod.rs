@@ -312,7 +312,7 @@ impl Ideal {
         used
     }
 
-    /// The rules of the buckets whose key has another limit now than when it was charged.
+    /// The rules of the buckets whose key has another limit now than at a charge or a reservation.
     pub(super) fn resized_buckets(&self) -> Vec<&Rule> {
         let mut resized = Vec::new();
         for ((limiter, _), counter) in &self.counters {
@@ -324,6 +324,16 @@ impl Ideal {
                         && !counter.days.is_empty()
                         && select::limit_of(rule, &attributes) != counter.charged_under
                 }));
+            }
+        }
+        for open in self.open.values() {
+            let attributes = self.attributes(&open.request.client);
+            for Hold { check, .. } in &open.holds {
+                let rule = &check.rule;
+                let is_resized = select::limit_of(rule, &attributes) != check.limit;
+                if rule.reserve && rule.burst.is_some() && is_resized {
+                    resized.push(rule);
+                }
             }
         }
         resized
