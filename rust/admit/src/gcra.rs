@@ -82,6 +82,18 @@ impl GcraPlan {
         }
     }
 
+    /// The same bucket, able to owe at least what it refills in this time beyond its depth.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn with_backlog(self, backlog_ns: u64) -> GcraPlan {
+        let most = u64::from(u32::MAX) << self.tick_shift;
+        GcraPlan {
+            overdraft_ticks: self.ticks(backlog_ns).clamp(self.overdraft_ticks, most),
+            ..self
+        }
+    }
+
     /// The same bucket, replicated by replaying hits at the time they happened. `lineage` is an id
     /// for its counters that does not depend on rate or burst. `None` replicates totals per epoch
     /// instead. spec: bkt-1

@@ -3,8 +3,9 @@
 mod retained;
 
 use gabion_node::LimiterSpec;
+use gabion_rule::internal::queue::Queue;
 use gabion_rule::limits::MIN_TOKEN_EPOCH_NS;
-use gabion_rule::{Mode, RuleIdx, RuleTable};
+use gabion_rule::{Extensions, Mode, Rule, RuleIdx, RuleTable};
 use gabion_table::SubSpec;
 
 use crate::internal::masking::masked_rule;
@@ -22,6 +23,14 @@ pub struct TableSpecs {
     pub limiters: Vec<LimiterSpec>,
     /// For log lines.
     pub names: Vec<String>,
+}
+
+/// The longest wait in the queue of a dry run, if a hit accrues in it. A token bucket keeps the hits
+/// that would be waiting as debt. spec: que-7
+fn rehearsed_backlog_ns(rule: &Rule, extensions: &Extensions) -> Option<u64> {
+    let timeout_ns = Queue::of(extensions)?.timeout_ns;
+    let accrues = rule.rate.limit_over(timeout_ns) > 0;
+    (rule.mode == Mode::DryRun && accrues).then_some(timeout_ns)
 }
 
 impl TableSpecs {
@@ -43,6 +52,9 @@ impl TableSpecs {
             let [table, pump] = [SubSpec::of(rule), SubSpec::least(rule)].map(|mut spec| {
                 if !needs_rows(rule.mode) {
                     spec.cardinality = Some(1);
+                }
+                if let Some(backlog_ns) = rehearsed_backlog_ns(rule, extensions) {
+                    spec.plan = spec.plan.map_bucket(|plan| plan.with_backlog(backlog_ns));
                 }
                 spec.extended(extensions).replayed(rules.lineage(index))
             });

@@ -151,7 +151,7 @@ impl Policy {
                 Some(rule) => metadata.rule(rule),
                 None => metadata.limit_override(self.name_of(&found), &request.domain),
             }
-            metadata.counter(&found.shown(), found.limit());
+            metadata.counter(&found.shown(), found.limit(), found.check.hits);
         }
         if refunds > 0 {
             metadata.number("refunds_refused", refunds);

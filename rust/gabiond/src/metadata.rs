@@ -169,13 +169,16 @@ impl Metadata {
     }
 
     /// Adds the state of the deciding limit's counter.
-    pub(crate) fn counter(&mut self, shown: &Shown, limit: u64) {
+    pub(crate) fn counter(&mut self, shown: &Shown, limit: u64, hits: u64) {
         self.number("limit", limit);
         self.number("remaining", shown.remaining_of(limit));
         self.number("reset", shown.reset_s());
         if let Some(ns) = shown.denied_for_ns {
             self.number("retry_after", retry_after_seconds(ns));
-            self.number(RETRY_AFTER_MS, ns.div_ceil(1_000_000).max(1));
+            // No wait helps a cost above the limit.
+            if limit == 0 || hits <= limit {
+                self.number(RETRY_AFTER_MS, ns.div_ceil(1_000_000).max(1));
+            }
         }
         if shown.is_on_share() {
             self.put("on_share", Kind::BoolValue(true));

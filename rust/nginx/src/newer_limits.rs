@@ -22,11 +22,27 @@ const NUMBERS_MAX: usize = 4;
 /// The rules that some level enforces. A zone of `gabion_limit_conn` has its numbers.
 pub(crate) type Enforced = BTreeMap<RuleIdx, BTreeSet<u16>>;
 
+/// What a newer configuration makes of a rule.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    Gone,
+    Enforced,
+    /// It has other counters now, which an old worker cannot find. Its waiters keep the old limit,
+    /// so that they do not all go at once.
+    Restarted,
+    /// It denies everything.
+    Closed,
+}
+
+impl Fate {
+    const ALL: [Fate; 4] = [Fate::Gone, Fate::Enforced, Fate::Restarted, Fate::Closed];
+}
+
 /// One total of a rule.
 #[derive(Clone, Copy)]
 enum Total<'t> {
-    /// 1 if the rule is enforced.
-    IsEnforced,
+    /// Its [`Fate`].
+    Fate,
     Queue,
     Numbers,
     /// The two words of a tier's limit. The rule's own has the empty value.
@@ -43,7 +59,7 @@ struct Totals<'k> {
 impl Totals<'_> {
     fn name(&self, total: Total<'_>) -> u64 {
         let (word, tier): (_, &[u8]) = match total {
-            Total::IsEnforced => ("enforced", b""),
+            Total::Fate => ("enforced", b""),
             Total::Queue => ("queue", b""),
             Total::Numbers => ("numbers", b""),
             Total::Kind(tier) => ("kind", tier),
@@ -135,28 +151,62 @@ pub(crate) fn begin(keys: &DeniedKeys) -> u64 {
 /// Describes what `new` makes of the rules that have a queue in `old`, and starts a generation.
 /// `new` is `None` for a configuration without the module.
 pub(crate) fn publish(old: &RuleTable, new: Option<(&RuleTable, &Enforced)>, keys: &DeniedKeys) {
-    let mut by_name = BTreeMap::new();
+    let mut newer = Vec::new();
     if let Some((table, enforced)) = new {
         for (at, numbers) in enforced {
-            let rule = table.rule(*at).filter(|rule| rule.mode == Mode::Enforce);
-            if let (Some(rule), Some(name)) = (rule, table.counter_name(*at)) {
-                by_name.insert(name, (rule, Queue::of(table.extensions(*at)), numbers));
+            if let (Some(rule), Some(counter_name)) = (table.rule(*at), table.counter_name(*at)) {
+                newer.push(Newer {
+                    rule,
+                    counter_name,
+                    queue: Queue::of(table.extensions(*at)),
+                    numbers,
+                });
             }
         }
     }
     for (at, counter_name) in queue::rules(old) {
         let totals = Totals { keys, counter_name };
-        let newer = by_name.get(&counter_name);
-        if let (Some((rule, queue, numbers)), Some(before)) = (newer, old.rule(at)) {
-            totals.set_queue(*queue);
-            totals.set_numbers(numbers);
-            for tier in tiers(before).chain(tiers(rule)).chain([&b""[..]]) {
-                totals.set_limit(tier, own_limits::of_tier(rule, tier));
+        let Some(before) = old.rule(at) else {
+            continue;
+        };
+        let same = newer.iter().find(|own| own.counter_name == counter_name);
+        let heir = same.or_else(|| newer.iter().find(|own| own.succeeds(before, old)));
+        let fate = match heir {
+            Some(heir) if heir.rule.mode == Mode::DenyAll => Fate::Closed,
+            Some(heir) if heir.rule.mode != Mode::Enforce => Fate::Gone,
+            Some(heir) if same.is_some() => {
+                totals.set_queue(heir.queue);
+                totals.set_numbers(heir.numbers);
+                for tier in tiers(before).chain(tiers(heir.rule)).chain([&b""[..]]) {
+                    totals.set_limit(tier, own_limits::of_tier(heir.rule, tier));
+                }
+                Fate::Enforced
             }
-        }
-        totals.set(Total::IsEnforced, newer.is_some().into());
+            Some(_) => Fate::Restarted,
+            None => Fate::Gone,
+        };
+        totals.set(Total::Fate, fate as u64);
     }
     keys.add_to_total(GENERATION, 1);
+}
+
+/// A rule that some level of the newer configuration applies.
+struct Newer<'n> {
+    rule: &'n Rule,
+    counter_name: u64,
+    queue: Option<Queue>,
+    numbers: &'n BTreeSet<u16>,
+}
+
+impl Newer<'_> {
+    /// Whether it takes the place of a rule of `old`: it has the same name, or it is new and queues
+    /// the same keys.
+    fn succeeds(&self, before: &Rule, old: &RuleTable) -> bool {
+        let is_named = |rule: &Rule| rule.name == self.rule.name && rule.domain == self.rule.domain;
+        let has_same_keys = before.descriptors == self.rule.descriptors;
+        is_named(before)
+            || self.queue.is_some() && has_same_keys && !old.rules().iter().any(is_named)
+    }
 }
 
 fn tiers(rule: &Rule) -> impl Iterator<Item = &[u8]> {
@@ -175,10 +225,24 @@ pub(crate) enum Source<'s> {
 }
 
 /// What the newest configuration says about a waiter's rule. For a worker of an earlier generation.
-pub(crate) fn present(keys: &DeniedKeys, counter_name: u64, source: &Source<'_>) -> Present {
+/// `None` if the waiter keeps the rule that it has.
+pub(crate) fn present(
+    keys: &DeniedKeys,
+    counter_name: u64,
+    source: &Source<'_>,
+) -> Option<Present> {
     let totals = Totals { keys, counter_name };
-    if totals.get(Total::IsEnforced) == 0 {
-        return Present::Gone;
+    let stored = totals.get(Total::Fate);
+    match Fate::ALL.into_iter().find(|fate| *fate as u64 == stored) {
+        None | Some(Fate::Gone) => return Some(Present::Gone),
+        Some(Fate::Restarted) => return None,
+        Some(Fate::Closed) => {
+            return Some(Present::Enforced {
+                limit: Some(OwnLimit::Zero),
+                queue: None,
+            });
+        }
+        Some(Fate::Enforced) => {}
     }
     let limit = match source {
         Source::Tier(tier) => totals.limit(tier).or_else(|| totals.limit(b"")),
@@ -192,7 +256,7 @@ pub(crate) fn present(keys: &DeniedKeys, counter_name: u64, source: &Source<'_>)
         }
     };
     let queue = totals.queue();
-    Present::Enforced { limit, queue }
+    Some(Present::Enforced { limit, queue })
 }
 
 /// The number that has replaced one of a zone's. Locations have no identity across a reload, so the

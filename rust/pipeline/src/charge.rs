@@ -41,7 +41,7 @@ impl Check {
         let mut charge =
             Charge::new(self.index, self.key, hits, mode, 0).ignoring_shares(self.is_exact);
         charge.limit = self.limit;
-        if self.meter.holds == Holds::Slot || self.counted == Counted::Read {
+        if self.meter.holds == Holds::Slot || self.counted == Counted::Read || self.is_turned_away {
             charge.peeking()
         } else if let Some(overdraft) = self.overdraft {
             charge.with_overdraft(overdraft)

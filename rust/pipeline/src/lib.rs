@@ -132,6 +132,8 @@ pub struct Check {
     is_seated: bool,
     /// Set if its life cycle waits for its quota, so that its denial does not end the request.
     is_queued: bool,
+    /// Set if it is a dry run that its queue would have turned away, so that it adds no debt.
+    is_turned_away: bool,
     /// See [`Check::metered`].
     meter: Meter,
     /// The limit in hits if the rule has a meter that is not plain or a scale, and otherwise 0.
@@ -160,6 +162,7 @@ impl Check {
             ban: BanState::Off,
             is_trial: false,
             is_exact: false,
+            is_turned_away: false,
             is_seated: false,
             is_queued: false,
             meter: Meter::PLAIN,

@@ -16,8 +16,8 @@ pub struct Place {
     pub is_exact: bool,
     /// Who the request takes turns as.
     pub tenant: Tenant,
-    /// The rule's own limit, whatever the request's tier. It orders a request's queues.
-    pub rank: u32,
+    /// It orders a request's queues, whatever the request's tier.
+    pub rank: u64,
 }
 
 /// How a request waits.

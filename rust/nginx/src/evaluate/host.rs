@@ -59,16 +59,14 @@ impl<R: RequestContext> Evaluator<'_, R> {
     pub(super) fn present_by(
         &self,
         check: &Check,
-        with_source: impl FnOnce(&dyn Fn(&Source<'_>) -> Present) -> Present,
+        with_source: impl FnOnce(&dyn Fn(&Source<'_>) -> Option<Present>) -> Option<Present>,
     ) -> Option<Present> {
         let keys = self.zone(check.zone)?.table.denied_keys()?;
         if newer_limits::generation(keys) == self.request.generation() {
             return None;
         }
         let name = self.counter_name(check.rule)?;
-        Some(with_source(&|source| {
-            newer_limits::present(keys, name, source)
-        }))
+        with_source(&|source| newer_limits::present(keys, name, source))
     }
 
     /// The value of an attribute or of a descriptor, as a rule sees it. Empty if it has none.

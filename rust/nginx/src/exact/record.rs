@@ -94,7 +94,7 @@ pub(super) fn put_step(ticket: u64, claim: &Claim, step: Step, out: &mut Vec<u8>
                 | (u64::from(place.is_exact) * IS_EXACT)
                 | (u64::from(arrival.is_returning) * IS_RETURNING)
                 | (u64::from(arrival.has_lacked_quota) * HAS_LACKED_QUOTA);
-            [size, place.tenant.to_bits(), place.rank.into()]
+            [size, place.tenant.to_bits(), place.rank]
         }
         _ => [0; 3],
     };
@@ -136,7 +136,7 @@ fn decode_step(words: Words) -> (u64, Claim, Step) {
                 },
                 is_exact: size & IS_EXACT != 0,
                 tenant: Tenant::from_bits(tenant),
-                rank: narrow(rank),
+                rank,
             };
             let arrival = Arrival {
                 at_ns: value,

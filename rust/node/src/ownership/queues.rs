@@ -335,8 +335,12 @@ impl Queuer<'_, '_> {
     /// Denies a request that is in no line. Nothing tells when a slot will be free.
     fn refuse(&mut self, waiter: Waiter, exit: Exit) {
         let line = self.queues.lines.get(&waiter.line());
-        let wait_ns = line.and_then(|line| line.expected_ns).unwrap_or(SECOND);
-        let ruling = exit.ruling(&waiter.need().claim, wait_ns.max(1));
+        let now_ns = self.step.times.mono_ns;
+        let wait_ns = match line.and_then(|line| line.expected_ns) {
+            Some(served_ns) if served_ns > now_ns => served_ns - now_ns,
+            _ => SECOND,
+        };
+        let ruling = exit.ruling(&waiter.need().claim, wait_ns);
         self.dismiss(waiter, ruling);
     }
 

@@ -7,8 +7,10 @@ use crate::error::RuleError;
 use crate::extensions::Extensions;
 use crate::identity::CounterIdentity;
 use crate::key::KeyHasher;
+use crate::limits::IN_FLIGHT_NS;
 use crate::overdraft::Overdraft;
 use crate::pace::Pace;
+use crate::rate::Rate;
 use crate::rule::{Matching, Mode, Rule, ValuePattern};
 use crate::table::{RuleIdx, RuleTable};
 
@@ -41,6 +43,32 @@ impl Queue {
         extensions.queue_fair_by = fair_by;
         extensions.queue_size = Some(self.size);
         extensions.queue_timeout_ns = Some(self.timeout_ns);
+    }
+}
+
+/// Where a rule's queue comes among those of its kind. spec: que-5
+///
+/// A request keeps its earlier turns while it waits, so a client's own limit must come before one
+/// that it shares. Rules with `fair_by` are shared, and so are last. Otherwise the least rate that
+/// any of a rule's keys can have decides.
+pub fn rank(rule: &Rule, extensions: &Extensions) -> u64 {
+    const DAY_NS: u128 = 86_400_000_000_000;
+    const SHARED: u64 = 1 << 63;
+    let daily = |rate: Rate| match rule.algorithm.window_ns() {
+        Some(IN_FLIGHT_NS) => u128::from(rate.hits),
+        // In thousandths of a hit a day, since a rate can be less than one.
+        _ => u128::from(rate.hits).saturating_mul(DAY_NS * 1_000) / u128::from(rate.per_ns.max(1)),
+    };
+    let tiers = rule.tiers.iter().flat_map(|tiers| tiers.all());
+    let rates = tiers.filter(|tier| tier.is_finite()).map(|tier| tier.rate);
+    let least = match rule.limit_from() {
+        Some(_) => 0,
+        None => rates.map(daily).fold(daily(rule.rate), u128::min),
+    };
+    let least = u64::try_from(least).unwrap_or(u64::MAX).min(SHARED - 1);
+    match fair_by(extensions) {
+        Some(_) => SHARED + least,
+        None => least,
     }
 }
 

@@ -241,3 +241,59 @@ fn replay_says_that_nothing_waits() {
     let report = stdout(&["replay", "--config", text(&policy), text(&log)]);
     report.assert_contains_all(&["Denied 2 of 3", "nothing waits"]);
 }
+
+// spec: que-5
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_tenant_that_waits_for_its_own_limit_holds_up_no_other() {
+    let queue = "queue: {size: 9, timeout: 1h}";
+    for (shared, own) in [
+        ("rate: 10r/s, burst: 1", "rate: 2r/h, burst: 2"),
+        (
+            "concurrency: 3",
+            "concurrency: 8, tiers: {by: tenant, rates: {hog: 2}}",
+        ),
+    ] {
+        let member = Member::start(&format!(
+            "exact_timeout_min: 2m
+limits:
+- {{name: own, domain: d, match: request, descriptors: [{{key: tenant}}], {own}, {queue}}}
+- {{name: shared, domain: d, match: request, descriptors: [{{key: api}}], {shared}, {queue}}}"
+        ));
+        for _ in 0..2 {
+            Port::Grpc
+                .send(&member, "hog", 1)
+                .await
+                .assert_admitted()
+                .await;
+        }
+        let waiting = Port::Grpc.waiter(&member, "hog", 1, 1).await;
+        Port::Grpc
+            .send(&member, "ann", 1)
+            .await
+            .assert_admitted()
+            .await;
+        waiting.hang_up();
+    }
+}
+
+// spec: que-7
+#[test]
+fn the_dry_run_of_a_bucket_counts_what_its_queue_would_deny() {
+    let config =
+        config("burst: 1, mode: dry_run").replace("size: 9, timeout: 40m", "size: 2, timeout: 1h");
+    let member = Member::start(&format!("dynamic_metadata: always\n{config}"));
+    let verdicts = [(); 6].map(|()| metadata(&member.hit("d api=v"))["verdict"].clone());
+    assert_eq!(verdicts[..3], ["allowed"; 3]);
+    assert_eq!(verdicts[3..], ["would_deny"; 3]);
+    refund(&member, 1);
+    assert_eq!(metadata(&member.hit("d api=v"))["verdict"], "allowed");
+}
+
+// spec: que-10
+#[test]
+fn a_cost_above_the_burst_is_told_no_wait() {
+    let member = Member::start(&config("burst: 4"));
+    let denial = metadata(&member.hit("d api=v*5"));
+    assert_eq!([&denial["verdict"], &denial["remaining"]], ["denied", "4"]);
+    assert!(!denial.contains_key("retry_after_ms") && !denial.contains_key("on_share"));
+}

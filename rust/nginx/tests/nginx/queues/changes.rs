@@ -46,6 +46,37 @@ fn a_waiter_is_rejected_when_its_limit_loses_its_queue() {
 }
 
 #[test]
+fn waiters_keep_a_limit_that_is_renamed_and_follow_one_that_denies() {
+    let backend = Backend::new();
+    let http = |name: &str, option: &str| {
+        site(
+            &format!("gabion_limit_rule {name} $arg_k {option};"),
+            &format!(
+                "add_header X-Queue '$gabion_status $gabion_queue_time' always;
+                location /slots {{ gabion_limit {name}; proxy_pass http://{}; }}",
+                backend.address()
+            ),
+        )
+    };
+    let queued = "concurrency=1 queue=5 queue_timeout=1h";
+    let nginx = Nginx::start("2", &http("slots", queued));
+    let running = backend.open(nginx.port, "/slots?k=a").unwrap();
+    let [first, second] = [1, 2].map(|number| waiter(&nginx, "slots", "waiting", number));
+    nginx.reload_while_busy(&http("renamed", queued));
+    wait_for("the new leader", || nginx.rule("renamed").is_object());
+    running.finish("", "");
+    let running = backend.serve(first);
+    running.finish("", "");
+    serve(&backend, second, "waiting");
+
+    let nginx = Nginx::start("2", &http("slots", queued));
+    let _running = backend.open(nginx.port, "/slots?k=a").unwrap();
+    let waiting = waiter(&nginx, "slots", "waiting", 1);
+    nginx.reload_while_busy(&http("slots", "mode=deny"));
+    assert!(crate::backend::drain(&waiting).starts_with(b"HTTP/1.1 429"));
+}
+
+#[test]
 fn the_waiters_of_a_tier_follow_its_new_limit() {
     let backend = Backend::new();
     let folder = Folder::new();

@@ -85,7 +85,7 @@ pub(super) struct Line {
     pub(super) asks_with_front: bool,
     /// Until then it does not ask.
     pub(super) paused_until_ns: u64,
-    /// The latest estimate of a wait in it.
+    /// When the latest waiter that has had an estimate is served at the earliest.
     pub(super) expected_ns: Option<u64>,
 }
 

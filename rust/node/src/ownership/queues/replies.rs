@@ -56,10 +56,10 @@ impl Queuer<'_, '_> {
         let Some(waiter) = self.queues.waiters.get(&ticket) else {
             return;
         };
-        if let Some(line) = self.queues.lines.get_mut(&waiter.line()) {
-            line.expected_ns = Some(wait_ns);
-        }
         let served_ns = self.step.times.mono_ns.saturating_add(wait_ns);
+        if let Some(line) = self.queues.lines.get_mut(&waiter.line()) {
+            line.expected_ns = Some(served_ns);
+        }
         let exit = if served_ns > waiter.timeout_at_ns() {
             Exit::Full
         } else if served_ns > waiter.until_ns {

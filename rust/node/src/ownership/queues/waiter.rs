@@ -44,9 +44,8 @@ impl Need {
         (!self.place?.is_exact).then(|| (mark_id(key), is_shared))
     }
 
-    /// A request goes through its queues in this order: rates before slots, and smaller limits
-    /// first.
-    pub(super) fn order(&self) -> Option<(bool, u32, Counter)> {
+    /// A request goes through its queues in this order: rates before slots, and then by rank.
+    pub(super) fn order(&self) -> Option<(bool, u64, Counter)> {
         Some((self.is_for_slot(), self.place?.rank, self.claim.counter))
     }
 

@@ -2,7 +2,7 @@
 
 use gabion_rule::internal::in_flight::Part;
 use gabion_rule::internal::own_limits::{OwnLimit, Plan};
-use gabion_rule::internal::queue::{Queue, Tenant};
+use gabion_rule::internal::queue::{self, Queue, Tenant};
 use gabion_rule::{Applies, Counted, RuleIdx};
 
 use crate::{Check, Cost, Rules, Store};
@@ -30,8 +30,12 @@ pub trait Catalog {
     fn queue(&self, rule: RuleIdx) -> Option<Queue>;
     /// Whether any rule has one.
     fn any_queues(&self) -> bool;
-    /// A rule's own limit, whatever a request's tier is.
-    fn own_limit(&self, rule: RuleIdx) -> u32;
+    /// See [`queue::rank`].
+    fn queue_rank(&self, rule: RuleIdx) -> u64;
+    /// Whether a rule is a token bucket.
+    fn is_bucket(&self, _rule: RuleIdx) -> bool {
+        false
+    }
     /// The excess requests that a rule with `delay` serves at once.
     fn undelayed(&self, _rule: RuleIdx) -> Option<u32> {
         None
@@ -94,9 +98,15 @@ impl<R: Rules> Catalog for R {
         self.table().any_queues()
     }
 
-    fn own_limit(&self, rule: RuleIdx) -> u32 {
+    fn queue_rank(&self, rule: RuleIdx) -> u64 {
+        let extensions = self.table().extensions(rule);
         let rule = self.table().rule(rule);
-        rule.map_or(0, |rule| rule.algorithm.limit())
+        rule.map_or(0, |rule| queue::rank(rule, extensions))
+    }
+
+    fn is_bucket(&self, rule: RuleIdx) -> bool {
+        let rule = self.table().rule(rule);
+        rule.is_some_and(|rule| rule.algorithm.burst().is_some())
     }
 
     fn undelayed(&self, rule: RuleIdx) -> Option<u32> {

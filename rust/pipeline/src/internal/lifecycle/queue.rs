@@ -162,7 +162,7 @@ pub(super) fn place_of(check: &Check, host: &impl Host) -> Option<Place> {
         queue: queue_of(check, host)?,
         is_exact: check.is_exact,
         tenant: host.tenant(check),
-        rank: host.catalog().own_limit(check.rule),
+        rank: host.catalog().queue_rank(check.rule),
     })
 }
 

@@ -7,7 +7,7 @@ use gabion_rule::Holds;
 use gabion_table::in_flight::Want;
 
 use super::queue::{queue_of, Outcome, Queued};
-use super::{quota, Host};
+use super::{quota, Catalog as _, Host};
 use crate::stats::Said;
 use crate::Batch;
 
@@ -79,7 +79,10 @@ fn take_quota(batch: &mut Batch, at: usize, queue: Queue, host: &impl Host, now_
         && found.awaits_quota()
         && quota::least_wait_ns(found) <= queue.timeout_ns
         && excess.div_ceil(hits) <= queue.size.into();
-    batch.checks[at].is_queued = would_wait;
+    let is_empty_bucket = reading.remaining == 0 && host.catalog().is_bucket(found.check.rule);
+    let check = &mut batch.checks[at];
+    check.is_queued = would_wait;
+    check.is_turned_away = !would_wait && is_empty_bucket && !check.holds();
     if would_wait {
         batch.rulings.push((at, Ruling::Granted(reading)));
     }

@@ -113,7 +113,11 @@ impl Lifecycle {
         }
         // The denial may end before the decision, which must not then admit it out of turn.
         for (at, (check, charge)) in batch.checks.iter().zip(&batch.charges).enumerate() {
-            if charge.verdict.outcome == Outcome::Denied && check.is_enforced() {
+            let never_fits = check.hits
+                > check
+                    .full_limit()
+                    .unwrap_or(charge.verdict.reading.limit.into());
+            if charge.verdict.outcome == Outcome::Denied && check.is_enforced() && !never_fits {
                 batch.rulings.push((at, Ruling::Denied(charge.verdict)));
             }
         }

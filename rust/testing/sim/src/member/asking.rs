@@ -161,8 +161,10 @@ impl Catalog for Asking {
         self.has_queues()
     }
 
-    fn own_limit(&self, rule: RuleIdx) -> u32 {
-        self.rules.get(usize::from(rule)).map_or(0, |own| own.limit)
+    fn queue_rank(&self, rule: RuleIdx) -> u64 {
+        self.rules
+            .get(usize::from(rule))
+            .map_or(0, |own| own.limit.into())
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use super::counter::Span;
 use super::requests::Ruling;
-use super::select::{limit_of, Attributes, Check};
+use super::select::Check;
 use super::{require, Ideal, Lease, Open, Outcome, Skip, Verdict};
 use crate::drawn::policy::{Mode, Policy, Rule};
 use crate::drawn::scenario::{Member, Port, Request};
@@ -73,10 +73,23 @@ impl Waiter {
     }
 }
 
-/// Rates come before slots, and then the smaller limit of the rule itself. spec: que-5
-fn rank(rule: &Rule) -> (bool, Option<u64>) {
-    let limit = limit_of(rule, &Attributes::new());
-    (rule.concurrency.is_some(), limit)
+/// Rates come before slots, rules with `fair_by` last among those, and then the least rate of any
+/// key, here in a year. spec: que-5
+fn rank(rule: &Rule) -> (bool, bool, u64) {
+    let tiers = rule.tiers.iter().flat_map(|tiers| tiers.rates.values());
+    let numbers = tiers
+        .filter_map(|text| text.parse().ok())
+        .filter(|number| *number > 0);
+    let least = numbers.fold(rule.number(), u64::min);
+    let periods = match rule.rate.as_deref().and_then(|rate| rate.split_once('/')) {
+        _ if rule.limit_from.is_some() => 0,
+        Some((_, "d")) => 365,
+        Some((_, "w")) => 52,
+        Some((_, "mo")) => 12,
+        _ => 1,
+    };
+    let is_shared = rule.queue_fair_by.is_some();
+    (rule.concurrency.is_some(), is_shared, least * periods)
 }
 
 /// What a worker that a reload replaces learns of the new rules. spec: que-8
