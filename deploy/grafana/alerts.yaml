@@ -201,7 +201,7 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: "{{ $labels.instance }} has no copy of lookup {{ $labels.lookup }}"
-      description: The rules that depend on it limit nobody. The log and the status have the reason.
+      description: Its rules have only a part of the list, apply their highest tier, or are skipped. The log and the status have the reason.
   - alert: GabionLookupStale
     expr: gabion_lookup_age_seconds > 600 and gabion_lookup_failing == 1
     for: 1m

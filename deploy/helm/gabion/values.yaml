@@ -116,7 +116,7 @@ service:
 
 persistence:
   # -- Saves counts, resets and flags in a state file, so that they survive a restart of all pods.
-  # All pods share one volume and one file.
+  # All pods share one volume and one file. A new pod also finds the last good copy of each lookup there.
   enabled: false
   # -- The time between two saves by each pod.
   interval: 30s

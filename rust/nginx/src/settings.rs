@@ -359,6 +359,10 @@ impl Settings {
     fn read_rules_file(&mut self, path: &str) -> Result<(), String> {
         let text = files::text(path, RULES_FILE_BYTES_MAX)?;
         let read = policy::parse_file(path, &text).map_err(|errors| joined(errors.iter()))?;
+        let errors = gabion::internal::lookups::check_paths(&read.attributes);
+        if !errors.is_empty() {
+            return Err(joined(errors.iter()));
+        }
         for notice in &read.notices {
             self.notices.push(notice.to_string());
             if notice.is_warning() {

@@ -168,3 +168,17 @@ namespace_allow: {{ toJson (concat (list .Release.Namespace) $d.namespaces | uni
 {{- $_ := set $settings "discovery" (include "gabion.discovery" . | fromYaml) -}}
 {{- toYaml $settings -}}
 {{- end }}
+
+{{/* The volume for the copies of lookups; empty if the values have a place for them already. */}}
+{{- define "gabion.copyDirectory" -}}
+{{- $own := false -}}
+{{- range .Values.extraVolumeMounts -}}
+{{- $own = or $own (hasPrefix "/var/tmp" .mountPath) -}}
+{{- end -}}
+{{- range .Values.extraEnv -}}
+{{- $own = or $own (eq .name "STATE_DIRECTORY") -}}
+{{- end -}}
+{{- if not $own -}}
+{{- ternary "/var/lib/gabion" "/var/lib/gabion-copies" (default false (.Values.persistence).enabled) -}}
+{{- end -}}
+{{- end -}}

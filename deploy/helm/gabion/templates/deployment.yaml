@@ -3,6 +3,7 @@
 {{- $token := include "gabion.tokenSecret" . }}
 {{- $settings := include "gabion.settings" . }}
 {{- $scheme := hasKey .Values.settings "admin_tls" | ternary "HTTPS" "HTTP" }}
+{{- $copies := include "gabion.copyDirectory" . }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -73,6 +74,10 @@ spec:
             {{- if $token }}
             - {name: GABION_ADMIN_TOKEN_FILE, value: /etc/gabion-generated-token/admin.token}
             {{- end }}
+            {{- if $copies }}
+            # The copies of lookups go to its folder `lookups`.
+            - {name: STATE_DIRECTORY, value: {{ $copies }}}
+            {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -109,6 +114,8 @@ spec:
             {{- end }}
             {{- if (.Values.persistence).enabled }}
             - {name: state, mountPath: /var/lib/gabion}
+            {{- else if $copies }}
+            - {name: gabion-copies, mountPath: {{ $copies }}}
             {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
@@ -131,6 +138,9 @@ spec:
         - name: state
           persistentVolumeClaim:
             claimName: {{ .Values.persistence.existingClaim | default (include "gabion.fullname" .) | quote }}
+        {{- else if $copies }}
+        - name: gabion-copies
+          emptyDir: {}
         {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}

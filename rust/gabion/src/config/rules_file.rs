@@ -11,6 +11,7 @@ use gabion_rule::policy::{FlagSpec, MapReader, Policy, PolicyError, Problems};
 use gabion_rule::Place;
 
 use crate::files::{self, FileError};
+use crate::internal::lookups::check_paths;
 
 /// Reads the inline rules and `rules_file`, which is one path or a list. Relative paths start at
 /// `base`. Also returns every listed file, whether readable or not.
@@ -42,6 +43,9 @@ pub fn policy(
     }
     for error in join(&mut all, from_files) {
         map.problem("rules_file", error);
+    }
+    for error in check_paths(&all.attributes) {
+        problems.add(error);
     }
     (all, paths)
 }

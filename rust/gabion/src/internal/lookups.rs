@@ -1,42 +1,65 @@
 //! Keeps the lookups that follow a file or a URL current, in every adapter. See
 //! `docs/spec/lookups.md`.
 //!
-//! Each lookup has a thread. Processes that follow one source share its copy on disk: one of them
-//! loads it, and all map the result.
+//! Three things are kept apart. A [`Feed`] has the bytes of a source, as they came. A [`Reader`]
+//! turns them into the entries of one lookup, and checks those against one policy. A [`Follower`]
+//! keeps that lookup's entries until it has better ones. Each source has a thread.
 
 mod copy;
+mod directory;
 #[cfg(feature = "lookup-url")]
 mod download;
+mod feed;
 mod follower;
+mod handoff;
+mod log;
+mod once;
+mod poller;
+mod reader;
 mod report;
-mod source;
 mod text;
+#[cfg(feature = "lookup-url")]
+mod trust;
 
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
-use gabion_rule::internal::lists::{followed, Followed, Status};
-use gabion_rule::RuleTable;
+use gabion_rule::attributes::{Attribute, Attributes};
+use gabion_rule::internal::lists::{entries_of, followed, list_of, Followed, Status};
+use gabion_rule::policy::PolicyError;
+use gabion_rule::{Place, RuleTable};
+use serde_json_path::JsonPath;
 
+use feed::Feed;
 use follower::Follower;
-pub use report::{json, report_invalid_limit};
-use source::Reader;
+pub use handoff::Handoff;
+pub(crate) use log::WITHOUT_COPY;
+pub use once::{load_once, Loaded, Sources};
+use reader::Reader;
+pub use report::{failures, json, report_invalid_limit};
 
-/// How often a follower looks at its file and its copy.
+/// How often a thread looks at its source and at the copies on disk.
 const TICK: Duration = super::watch::EVERY;
 /// The same while a start waits, since another process may be loading what this one waits for.
 const TICK_UNSETTLED: Duration = TICK.checked_div(25).unwrap();
-/// How long a start or a reload waits for lookups, unless it holds up a proxy's event loop.
+/// How long a start or a reload waits for lookups, unless that holds up a proxy.
 pub const PATIENCE: Duration = Duration::from_secs(2);
+/// How long it waits if it does.
+pub const PROXY_PATIENCE: Duration = Duration::from_millis(100);
+const NO_CLIENT: &str = "a url needs the crate's feature lookup-url";
+
+fn unix_ms() -> u64 {
+    let elapsed = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    elapsed.as_millis().try_into().unwrap_or(u64::MAX)
+}
 
 /// Why a policy is being loaded.
-#[derive(Clone, Copy)]
-pub enum Occasion<'a> {
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Occasion {
     /// The member is not ready until it has a copy of each lookup, or has stopped waiting.
     Start,
-    /// It stays ready. The earlier rules, if this process has them, pass their copies on.
-    Reload(Option<&'a RuleTable>),
+    /// It stays ready.
+    Reload,
 }
 
 /// The threads that follow the lookups of one policy. They end soon after this is dropped.
@@ -46,26 +69,41 @@ pub struct Followers {
 }
 
 impl Followers {
-    /// Starts to follow. Waits up to `patience` for files, and for URLs that have no copy.
-    pub fn start(rules: &RuleTable, occasion: Occasion<'_>, patience: Duration) -> Followers {
+    /// Takes the copies on disk, and starts to follow. Waits up to `patience` for files, and for
+    /// URLs that have no copy. What cannot be saved on disk goes to `handoff`.
+    pub fn start(
+        rules: &RuleTable,
+        occasion: Occasion,
+        patience: Duration,
+        handoff: Option<&Handoff>,
+    ) -> Followers {
+        let mut groups: Vec<Group> = Vec::new();
+        for lookup in followed(rules.attributes().attributes()) {
+            if lookup.list.status().is_final {
+                continue;
+            }
+            let known = groups.iter().position(|own| own.feed.serves(lookup.source));
+            let at = known.unwrap_or_else(|| {
+                groups.push(Group::new(lookup));
+                groups.len() - 1
+            });
+            let reader = Reader::new(rules, lookup);
+            let spare = handoff.and_then(|handoff| handoff.spare_of(lookup.name));
+            let follower = Follower::open(lookup, reader, spare, occasion);
+            groups[at].followers.push(follower);
+        }
         let (settled, all_settled) = mpsc::channel::<()>();
         let mut stops = Vec::new();
-        let all = followed(rules.attributes().attributes());
-        for lookup in all.filter(|lookup| !lookup.list.status().is_final) {
-            let mut follower = Follower::new(Reader::new(rules, lookup), Arc::clone(lookup.list));
-            match occasion {
-                Occasion::Start => follower.await_first_copy(),
-                Occasion::Reload(before) => inherit(lookup, before),
-            }
+        for group in groups {
+            let name = group.followers[0].name().to_owned();
             let (stop, stopped) = mpsc::channel();
             let settled = settled.clone();
             let thread = std::thread::Builder::new().name("gabion-lookup".to_owned());
-            match thread.spawn(move || run(follower, settled, &stopped)) {
+            match thread.spawn(move || group.run(settled, &stopped)) {
                 Ok(_) => stops.push(stop),
                 Err(error) => tracing::error!(
                     event = "lookup_failed",
-                    "lookup {} is not followed, because its thread did not start: {error}",
-                    lookup.name
+                    "lookup {name} is not followed, because its thread did not start: {error}",
                 ),
             }
         }
@@ -75,42 +113,91 @@ impl Followers {
     }
 }
 
-/// Gives a list the entries of the earlier one with the same source.
-fn inherit(lookup: Followed<'_>, before: Option<&RuleTable>) {
-    let Some(before) = before else {
-        return;
-    };
-    let mut earlier = followed(before.attributes().attributes());
-    let Some(old) = earlier.find(|old| source::identity(old) == source::identity(&lookup)) else {
-        return;
-    };
-    if let Some(snapshot) = old.list.snapshot() {
-        lookup.list.replace(snapshot);
-        lookup.list.set_status((*old.list.status()).clone());
+/// A source, with the lookups that read it.
+struct Group {
+    feed: Feed,
+    followers: Vec<Follower>,
+}
+
+impl Group {
+    fn new(first: Followed<'_>) -> Self {
+        Group {
+            feed: Feed::new(first.source),
+            followers: Vec::new(),
+        }
+    }
+
+    /// Drops `settled` once there is nothing to wait for.
+    fn run(mut self, settled: mpsc::Sender<()>, stopped: &mpsc::Receiver<()>) {
+        let mut settled = Some(settled);
+        loop {
+            // A poll can take long, so what is at hand is read first.
+            self.feed.look();
+            self.read(&mut settled);
+            let need = self.followers.iter().map(Follower::need).max();
+            if self.feed.poll(need.unwrap_or_default()) {
+                self.read(&mut settled);
+            }
+            let pause = if settled.is_some() {
+                TICK_UNSETTLED
+            } else {
+                TICK
+            };
+            if stopped.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
+                return;
+            }
+        }
+    }
+
+    fn read(&mut self, settled: &mut Option<mpsc::Sender<()>>) {
+        for follower in &mut self.followers {
+            follower.step(&mut self.feed, Instant::now());
+        }
+        self.feed.release();
+        if self.followers.iter().all(|own| own.is_settled(&self.feed)) {
+            *settled = None;
+        }
     }
 }
 
-/// Drops `settled` once there is nothing to wait for.
-fn run(mut follower: Follower, settled: mpsc::Sender<()>, stopped: &mpsc::Receiver<()>) {
-    follower.open();
-    let mut settled = Some(settled);
-    loop {
-        if follower.is_settled() {
-            settled = None;
-        }
-        follower.step(Instant::now());
-        if follower.is_settled() {
-            settled = None;
-        }
-        let pause = if settled.is_some() {
-            TICK_UNSETTLED
-        } else {
-            TICK
+/// Gives each lookup the entries that it had before a reload, whatever its source is now.
+/// spec: lkp-8
+pub fn inherit(rules: &RuleTable, before: &RuleTable) {
+    for lookup in followed(rules.attributes().attributes()) {
+        let Some(old) = predecessor(lookup, before) else {
+            continue;
         };
-        if stopped.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
-            return;
-        }
+        let Some(entries) = entries_of(old) else {
+            continue;
+        };
+        let status = match list_of(old) {
+            Some(list) if list.source.is_some() => Status {
+                error: None,
+                is_awaited: false,
+                ..(*list.status()).clone()
+            },
+            _ => Status {
+                confirmed_unix_s: Some(unix_ms() / 1_000),
+                ..Status::default()
+            },
+        };
+        lookup.list.replace(entries);
+        lookup.list.set_status(status);
     }
+}
+
+/// The earlier attribute of the same name, or else one that has read the same entries.
+fn predecessor<'r>(lookup: Followed<'_>, before: &'r RuleTable) -> Option<&'r Attribute> {
+    let attributes = before.attributes().attributes();
+    let named = attributes.iter().find(|old| {
+        let has_networks = list_of(old).is_some_and(|list| list.has_networks);
+        old.name == lookup.name && has_networks == lookup.list.has_networks
+    });
+    named.or_else(|| {
+        let reading = copy::reading_of(lookup);
+        let same = followed(attributes).find(|old| copy::reading_of(*old) == reading)?;
+        Some(same.attribute)
+    })
 }
 
 /// Whether the member is not ready because of a lookup.
@@ -118,48 +205,38 @@ pub fn is_awaited(rules: &RuleTable) -> bool {
     followed(rules.attributes().attributes()).any(|lookup| lookup.list.status().is_awaited)
 }
 
-/// Which sources [`load_once`] reads.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Sources {
-    /// Files only.
-    Files,
-    /// URLs too.
-    All,
-}
-
-/// Loads the lookups for a command that ends, and keeps no copy. Describes each result.
-pub fn load_once(rules: &RuleTable, sources: Sources) -> Vec<Result<String, String>> {
-    followed(rules.attributes().attributes())
-        .filter(|lookup| sources == Sources::All || lookup.source.every_ns().is_none())
-        .map(|lookup| load_final(rules, lookup))
-        .collect()
-}
-
-fn load_final(rules: &RuleTable, lookup: Followed<'_>) -> Result<String, String> {
-    let name = lookup.name;
-    let loaded = Reader::new(rules, lookup).load(None);
-    let mut count = 0;
-    if let Some((snapshot, _)) = loaded.map_err(|why| format!("lookup {name}: {why}"))? {
-        count = snapshot.count();
-        lookup.list.replace(snapshot.into());
+/// The errors in the setting `entries`. The crate that reads policies has no JSON library, since
+/// that would change type inference in the programs that use it.
+pub fn check_paths(attributes: &Attributes) -> Vec<PolicyError> {
+    let mut errors = Vec::new();
+    for lookup in followed(attributes) {
+        let Some(Err(error)) = lookup.source.entries.as_deref().map(JsonPath::parse) else {
+            continue;
+        };
+        let place = lookup.attribute.place.clone();
+        errors.push(PolicyError {
+            place: place.unwrap_or_else(|| Place::new(String::new(), 0, 0)),
+            key: format!("attributes.{}.lookup.entries", lookup.name),
+            message: format!(
+                "it is no JSONPath from character {}; write one like $.prefixes[*].ip_prefix",
+                error.position() + 1
+            ),
+            suggestion: None,
+        });
     }
-    lookup.list.set_status(Status {
-        is_final: true,
-        ..Status::default()
-    });
-    Ok(format!(
-        "lookup {name}: {} has {count} keys",
-        super::masking::masked_message(&lookup.source.shown())
-    ))
+    errors
 }
 
 /// # Errors
-/// A lookup has a URL, and this build has no HTTP client.
+/// A lookup has a bad path, or it has a URL and this build has no HTTP client.
 pub(crate) fn check_support(rules: &RuleTable) -> Result<(), String> {
+    if let Some(error) = check_paths(rules.attributes().attributes()).first() {
+        return Err(error.to_string());
+    }
     let mut lookups = followed(rules.attributes().attributes());
     match lookups.find(|lookup| lookup.source.every_ns().is_some()) {
         Some(lookup) if cfg!(not(feature = "lookup-url")) => {
-            Err(format!("lookup {}: {}", lookup.name, source::NO_CLIENT))
+            Err(format!("lookup {}: {NO_CLIENT}", lookup.name))
         }
         _ => Ok(()),
     }

@@ -8,7 +8,6 @@ mod follows;
 use std::borrow::Cow;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 pub use config::Config;
 use config::Started;
@@ -21,15 +20,13 @@ use super::request::Prices;
 use super::settings::{Loader, Settings};
 use super::{Admission, Attributes, Guard, Limiter, Open};
 use crate::internal::http::Needs;
+use crate::internal::lookups::PROXY_PATIENCE;
 use crate::internal::unmatched::Sender;
 use crate::pipeline::Entry;
 use crate::runtime::{Error, Options, Policy as _, Warnings};
 use crate::sampling::{Samples, EVERY_DEFAULT};
 use crate::stats::{Cause, RuleCounts};
 use crate::sync::lock;
-
-/// A start runs on the proxy's main thread, so it waits only for a lookup that loads at once.
-const LOOKUP_PATIENCE: Duration = Duration::from_millis(100);
 
 /// Reads a member's configuration, again for each reload.
 pub type Source = Arc<dyn Fn() -> Result<Config, String> + Send + Sync>;
@@ -111,7 +108,8 @@ impl Member {
             state_file: config.state_file.clone(),
             has_predecessor,
             remedy: Some(remedy),
-            lookup_patience: Some(LOOKUP_PATIENCE),
+            // A start runs on the proxy's main thread.
+            lookup_patience: Some(PROXY_PATIENCE),
             ..Options::default()
         };
         let started = Arc::new(Mutex::new(config.started()));

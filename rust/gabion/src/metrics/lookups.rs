@@ -13,8 +13,8 @@ type Gauge = (&'static str, &'static str, fn(&Value) -> Option<u64>);
 const GAUGES: [Gauge; 5] = [
     (
         "gabion_lookup_loaded",
-        "1 if the lookup has a copy; without one its rules are skipped",
-        |lookup| lookup["loaded"].as_bool().map(u64::from),
+        "1 if the lookup has a copy of a whole list",
+        |lookup| Some((lookup["loaded"] == true && lookup["partial"] != true).into()),
     ),
     (
         "gabion_lookup_keys",

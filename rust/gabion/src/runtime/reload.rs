@@ -14,7 +14,7 @@ use gabion_table::{Carried, Mem as _, SubSpec, Table, TableError};
 use super::{changes, Change, Counters, Error, Installed, Link, Policy};
 use super::{Resources, Runtime, Setup};
 use crate::cluster::Cluster;
-use crate::internal::lookups::{Followers, Occasion};
+use crate::internal::lookups::{self, Followers, Occasion};
 use crate::specs::{Retained, TableSpecs};
 use crate::sync::lock;
 
@@ -166,8 +166,10 @@ impl<P: Policy> Runtime<P> {
         installed.table_bytes = bytes;
         let policy = policy(self.resources(&table), &before);
         let rules = &policy.ruleset().rules;
-        let occasion = Occasion::Reload(Some(&before.ruleset().rules));
-        installed.followers = Followers::start(rules, occasion, self.lookup_patience);
+        lookups::inherit(rules, &before.ruleset().rules);
+        installed.followers = Followers::start(rules, Occasion::Reload, self.lookup_patience, None);
+        let mut notices = setup.notices.clone();
+        notices.extend(lookups::failures(rules));
         let changes = changes(&before.ruleset().rules, rules);
         let rules = rules.rules().len();
         drop(before);
@@ -176,11 +178,11 @@ impl<P: Policy> Runtime<P> {
         self.configure_owners(&mut installed, setup.exact_timeout);
         self.engine.owners.recall();
         let counts = self.copy_rows(&installed, table);
-        self.notices.store(Arc::new(setup.notices.clone()));
+        self.notices.store(Arc::new(setup.notices));
         Ok(Applied {
             changes,
             restart: Vec::new(),
-            notices: setup.notices,
+            notices,
             counts,
             rules,
             took,

@@ -124,7 +124,7 @@ impl<P: Policy> Runtime<P> {
         }));
         let rules = &policy.ruleset().rules;
         let lookup_patience = options.lookup_patience.unwrap_or(lookups::PATIENCE);
-        let followers = Followers::start(rules, Occasion::Start, lookup_patience);
+        let followers = Followers::start(rules, Occasion::Start, lookup_patience, None);
         let warnings = Warnings::new(options.remedy.unwrap_or(|_| None));
         let is_alone = matches!(secret, KeySecret::Generated(_));
         let runtime = Self {

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use gabion::internal::lookups::{load_once, Sources};
+use gabion::internal::lookups::{load_once, Loaded, Sources};
 use gabion::internal::masking::{masked_rule, Disclosure};
 use gabion::rule::policy::{policy_to_yaml, Policy};
 use gabion::rule::{RuleIdx, RuleTable};
@@ -116,12 +116,18 @@ fn descriptions(rules: &RuleTable, disclosure: Disclosure) -> impl Iterator<Item
 }
 
 /// Only warnings: a member starts with a bad source, on its last good copy.
-fn lookups(config: &Config) -> impl Iterator<Item = String> {
-    let results = load_once(&config.rules, Sources::Files).into_iter();
-    results.map(|result| match result {
-        Ok(loaded) => format!("note: {loaded}"),
-        Err(why) => format!("warning: {why}"),
-    })
+fn lookups(config: &Config) -> Vec<String> {
+    let mut lines = Vec::new();
+    for result in load_once(&config.rules, Sources::Files) {
+        match result {
+            Ok(Loaded { notes, warnings }) => {
+                lines.extend(notes.iter().map(|note| format!("note: {note}")));
+                lines.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
+            }
+            Err(why) => lines.push(format!("warning: {why}")),
+        }
+    }
+    lines
 }
 
 /// Only warnings: a service manager may create a socket's directory when it starts gabiond.

@@ -71,7 +71,9 @@ impl Explain {
         let directory = self.reference.as_deref();
         let mut config = load(file, directory, None, &ReferenceArgs::default())?.without_state();
         for loaded in load_once(&config.rules, Sources::All) {
-            loaded?;
+            for warning in loaded?.warnings {
+                eprintln!("warning: {warning}");
+            }
         }
         let members = members_of(config.gossip.take().as_ref());
         let member = crate::member::Member::start(config).map_err(|e| e.to_string())?;

@@ -185,14 +185,15 @@ impl Policy {
             return Err(format!("{path}: choose with --domain one of: {domains}"));
         }
         let mut policy = Self::new(rules, config.rules.attributes().attributes())?;
+        let mut of_lookups = Vec::new();
         for loaded in load_once(&policy.table, Sources::All) {
-            loaded?;
+            of_lookups.extend(loaded?.warnings);
         }
         let warnings = config
             .notices
             .iter()
             .filter_map(|n| n.strip_prefix(WARNING));
-        policy.warnings = warnings.map(str::to_owned).collect();
+        policy.warnings = warnings.map(str::to_owned).chain(of_lookups).collect();
         Ok(policy)
     }
 

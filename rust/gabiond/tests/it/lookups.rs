@@ -1,5 +1,7 @@
 //! Lookups that follow a file or a URL.
 
+mod fetching;
+mod keeping;
 mod server;
 
 use crate::common::*;
@@ -79,6 +81,12 @@ fn check_reports_a_bad_line() {
     let files = directory(&[("plans", "ann 5\n\nbob 1 2\n")]);
     let report = check(&config("file: DIR/plans", &files)).unwrap();
     report.assert_contains("plans:3: it has 3 fields");
+    files.replace("plans", "id,user,plan\n1,ann,5\n");
+    let report = check(&config("file: DIR/plans", &files)).unwrap();
+    report.assert_contains(r#"note: lookup plan: line 2 maps "ann" to "5""#);
+    report.assert_contains("from column user, not id; set key_column");
+    let error = check(&config("file: a, entries: prefixes", &files)).unwrap_err();
+    error.assert_contains("entries: it is no JSONPath");
     let error = check(&config("file: a, every: 1s", &files)).unwrap_err();
     error.assert_contains("g.yaml:1:");
     error.assert_contains("every: it requires url");
@@ -93,7 +101,7 @@ fn ok(headers: &str, body: &str) -> String {
 fn a_url_is_polled_and_a_bad_answer_changes_nothing() {
     let files = directory(&[("token", "s3cret\n")]);
     let server = Server::start();
-    server.answer(&ok("ETag: \"v1\"\r\n", "ann 5\n"));
+    server.answer(ok("ETag: \"v1\"\r\n", "ann 5\n"));
     let url = server.url();
     let source =
         format!("url: '{url}/p?sig=s3cret', every: 500ms, token_file: DIR/token, max_size: 1k");
@@ -125,7 +133,7 @@ fn a_url_is_polled_and_a_bad_answer_changes_nothing() {
         fails_with(&member, reason);
         assert_eq!(limit_of(&member, "ann"), 5);
     }
-    server.answer(&format!("{chunked}6\r\nann 8\n\r\n0\r\n\r\n"));
+    server.answer(format!("{chunked}6\r\nann 8\n\r\n0\r\n\r\n"));
     wait_for("the new plan", || limit_of(&member, "ann") == 8);
     let shown = member.log() + &member.get("/snapshot").1 + &member.get("/metrics").1;
     assert!(!shown.contains("s3cret"), "{shown}");
@@ -142,8 +150,8 @@ fn the_token_stays_with_its_host() {
     let first = Server::start();
     let other = Server::start();
     let moved = format!("Location: {}/moved\r\nContent-Length: 0", other.url());
-    first.answer(&format!("HTTP/1.1 302 Found\r\n{moved}\r\n\r\n"));
-    other.answer(&ok("", "ann 5\n"));
+    first.answer(format!("HTTP/1.1 302 Found\r\n{moved}\r\n\r\n"));
+    other.answer(ok("", "ann 5\n"));
     let member = start(
         &format!("url: '{}', token_file: DIR/token", first.url()),
         &files,
@@ -157,7 +165,7 @@ fn the_token_stays_with_its_host() {
 fn a_certificate_is_verified() {
     let [server, other] = [(); 2].map(|()| Server::start_tls());
     let files = Scratch::new();
-    server.answer(&ok("", "ann 5\n"));
+    server.answer(ok("", "ann 5\n"));
     let source = format!("url: '{}', ca_file: DIR/ca.pem", server.url());
     files.file("ca.pem", &other.certificate);
     let member = Member::start(&config(&source, &files));
@@ -167,7 +175,7 @@ fn a_certificate_is_verified() {
 }
 
 #[test]
-fn without_a_copy_a_member_is_not_ready_and_then_limits_nobody() {
+fn without_a_copy_a_member_is_not_ready_and_then_only_counts_where_it_has_no_bound() {
     let files = Scratch::new();
     let member = Member::start(&config("file: DIR/plans", &files));
     member.log_line("lookup_failed");
@@ -180,7 +188,10 @@ fn without_a_copy_a_member_is_not_ready_and_then_limits_nobody() {
     assert_eq!(member.metric("gabion_lookup_loaded lookup=plan"), 0.0);
     files.replace("plans", "ann 5\n");
     member.wait_state("/lookups/0/loaded", true);
-    assert_eq!(member.admits("d user=ann"), 5);
+    assert_eq!(
+        ["d user=ann", "d user=bob"].map(|call| member.admits(call)),
+        [0, 1]
+    );
 }
 
 #[test]
@@ -203,7 +214,7 @@ fn lists_of_networks_name_proxies_and_block_clients() {
         ("proxies", "10.0.0.0/8\n"),
         (
             "blocked",
-            "192.0.2.0/24 block\n192.0.2.128/25 allow\n2001:db8::/32 block\n",
+            "192.0.2.0/24 block\n192.0.2.128/25 allow\n2001:db8::/32 block\n2001:db8::7 allow\n",
         ),
     ]);
     let list = |from, file| {
@@ -215,7 +226,7 @@ fn lists_of_networks_name_proxies_and_block_clients() {
     let member = Member::start(&format!(
         "attributes:
   proxies: {}
-  client: {{client_address: {{trusted_proxies: ['lookup:proxies']}}}}
+  client: {{client_address: {{trusted_proxies: ['lookup:proxies'], ipv6_prefix: 64}}}}
   listed: {}
 limits:
 - {{name: block, domain: d, match: request, descriptors: [{{key: client}}], rate: 1r/s, mode: deny,
@@ -228,6 +239,7 @@ limits:
         ("peer=192.0.2.127", OVER),
         ("peer=192.0.2.128", OK),
         ("peer=2001:db8:5::1", OVER),
+        ("peer=2001:db8::7", OK),
         ("peer=10.1.1.1,forwarded=192.0.2.1", OVER),
         ("peer=172.16.0.1,forwarded=192.0.2.1", OK),
     ] {

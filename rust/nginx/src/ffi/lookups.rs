@@ -1,31 +1,78 @@
-//! Has each worker follow the lookups of its configuration.
+//! Has each worker follow the lookups of its configuration, and passes their entries on in a reload.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
-use gabion::internal::lookups::{load_once, Followers, Occasion, Sources, PATIENCE};
+use gabion::internal::lookups::{
+    inherit, load_once, Followers, Handoff, Occasion, Sources, PATIENCE, PROXY_PATIENCE,
+};
 use gabion::rule::RuleTable;
 
 use super::conf::Ready;
 use super::cycle::Process;
+use super::log;
 
+/// What the master has prepared for the workers of the active configuration.
+struct Prepared {
+    handoff: Handoff,
+    activated: Instant,
+}
+
+static PREPARED: Mutex<Option<Prepared>> = Mutex::new(None);
 static FOLLOWERS: Mutex<Option<Followers>> = Mutex::new(None);
 
-/// Starts the threads, and ends those of an earlier configuration. Call it with signals blocked.
-/// Connections wait in the listen queue meanwhile.
-pub(super) fn follow(ready: &Ready) {
-    let occasion = if ready.is_reload {
-        Occasion::Reload(None)
-    } else {
-        Occasion::Start
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Gives a configuration that becomes active the entries that no copy on disk has. Its workers
+/// inherit them. spec: lkp-8
+pub(super) fn prepare(old: Option<&Ready>, new: Option<&Ready>) {
+    let before = lock(&PREPARED).take();
+    let Some(rules) = new.map(|new| &*new.catalog.table) else {
+        return;
     };
-    let followers = Followers::start(&ready.catalog.table, occasion, PATIENCE);
-    *FOLLOWERS.lock().unwrap_or_else(PoisonError::into_inner) = Some(followers);
+    if let (Some(old), Some(before)) = (old, before) {
+        before.handoff.restore(&old.catalog.table);
+        inherit(rules, &old.catalog.table);
+    }
+    let handoff = Handoff::new(rules).unwrap_or_else(|error| {
+        let text =
+            format!("without a copy on disk, reloads will drop the entries of lookups: {error}");
+        log::say(log::ERROR, &text, "handoff_unavailable");
+        Handoff::default()
+    });
+    *lock(&PREPARED) = Some(Prepared {
+        handoff,
+        activated: Instant::now(),
+    });
+}
+
+/// Starts the threads, and ends those of an earlier configuration. Call it with signals blocked.
+///
+/// Connections wait in the listen queue meanwhile. So only a start waits for long. After a reload,
+/// the old workers accept them for as long as a new one waits.
+pub(super) fn follow(ready: &Ready) {
+    let rules = &ready.catalog.table;
+    let prepared = lock(&PREPARED);
+    let handoff = prepared.as_ref().map(|own| &own.handoff);
+    if let Some(handoff) = handoff {
+        // This worker may replace one that has crashed.
+        handoff.restore(rules);
+    }
+    let followers = match &*prepared {
+        Some(own) if !ready.is_reload => {
+            let patience = PATIENCE.saturating_sub(own.activated.elapsed());
+            Followers::start(rules, Occasion::Start, patience, handoff)
+        }
+        _ => Followers::start(rules, Occasion::Reload, PROXY_PATIENCE, handoff),
+    };
+    *lock(&FOLLOWERS) = Some(followers);
 }
 
 /// Whether this process follows a configuration's lookups.
 pub(super) fn is_following() -> bool {
-    let followers = FOLLOWERS.lock().unwrap_or_else(PoisonError::into_inner);
-    followers.is_some()
+    lock(&FOLLOWERS).is_some()
 }
 
 /// Under `nginx -t`, the warnings about the files of lookups.
@@ -33,6 +80,12 @@ pub(super) fn test(rules: &RuleTable) -> Vec<String> {
     if !Process::now().is_testing {
         return Vec::new();
     }
-    let results = load_once(rules, Sources::Files);
-    results.into_iter().filter_map(Result::err).collect()
+    let mut warnings = Vec::new();
+    for result in load_once(rules, Sources::Files) {
+        match result {
+            Ok(loaded) => warnings.extend(loaded.warnings),
+            Err(why) => warnings.push(why),
+        }
+    }
+    warnings
 }

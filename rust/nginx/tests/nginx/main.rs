@@ -35,6 +35,7 @@ mod limits;
 mod lint;
 mod local;
 mod login_guide;
+mod lookups;
 mod lua;
 mod migration;
 mod monitoring;

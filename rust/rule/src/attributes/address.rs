@@ -91,6 +91,8 @@ pub(crate) fn network_of(address: IpAddr, length: u8) -> (IpAddr, IpAddr) {
 pub(crate) struct AddressText {
     bytes: [u8; MAX_TEXT_BYTES],
     len: u8,
+    /// The whole address, even if the text is that of its network.
+    pub(crate) address: IpAddr,
 }
 
 impl AddressText {
@@ -100,6 +102,7 @@ impl AddressText {
         let mut text = AddressText {
             bytes: [0; MAX_TEXT_BYTES],
             len: 0,
+            address,
         };
         // Writing cannot fail, because the buffer fits the longest output.
         let written = match address.to_canonical() {

@@ -35,6 +35,10 @@ pub struct Status {
     pub confirmed_unix_s: Option<u64>,
     /// Why the last attempt failed, if it did.
     pub error: Option<String>,
+    /// The doubts about its entries, and about their last change.
+    pub warnings: Vec<String>,
+    /// The digests of its earlier entries.
+    pub earlier: Vec<u64>,
     /// Whether the member is not ready, because it still waits for the first copy.
     pub is_awaited: bool,
     /// Whether a command has loaded it once, so that it is not followed.
@@ -78,7 +82,7 @@ impl List {
         }
     }
 
-    /// The active entries; `None` until there has been a good copy.
+    /// The active entries; `None` until there have been any.
     pub fn snapshot(&self) -> Option<Arc<Snapshot>> {
         self.snapshot.load_full()
     }
@@ -88,7 +92,7 @@ impl List {
         self.snapshot.store(Some(snapshot));
     }
 
-    /// Whether there has never been a good copy.
+    /// Whether there have never been any entries.
     pub fn is_missing(&self) -> bool {
         self.snapshot.load().is_none()
     }
@@ -108,6 +112,18 @@ impl List {
     pub(crate) fn get(&self, key: &[u8]) -> Result<Listed, Found<'static>> {
         let snapshot = self.snapshot.load();
         let offset = snapshot.as_ref().ok_or(Found::Failed)?.find(key);
+        let offset = offset.ok_or(Found::Absent)?;
+        Ok(Listed { snapshot, offset })
+    }
+
+    /// As [`List::get`], for a list of networks.
+    #[inline]
+    pub(crate) fn get_address(&self, address: IpAddr) -> Result<Listed, Found<'static>> {
+        let snapshot = self.snapshot.load();
+        let offset = snapshot
+            .as_ref()
+            .ok_or(Found::Failed)?
+            .find_address(address);
         let offset = offset.ok_or(Found::Absent)?;
         Ok(Listed { snapshot, offset })
     }

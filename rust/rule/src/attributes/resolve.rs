@@ -101,6 +101,8 @@ enum Step {
     Capture(AttributeRef, Glob),
     Lookup(AttributeRef, LookupTable),
     List(AttributeRef, Arc<List>),
+    /// A list of networks, and the derived attribute to look up in it.
+    Networks(u8, Arc<List>),
 }
 
 /// The trusted proxies: those that are written, and those of lookups.
@@ -150,9 +152,12 @@ impl BoundAttributes {
                 }
                 Derivation::Lookup { from, values } => {
                     let from = bound.reference(from.as_bytes(), names)?;
-                    match values.list() {
-                        Some(list) => Step::List(from, Arc::clone(list)),
-                        None => Step::Lookup(from, values.clone()),
+                    match (values.list(), from) {
+                        (Some(list), AttributeRef::Derived(index)) if list.has_networks => {
+                            Step::Networks(index, Arc::clone(list))
+                        }
+                        (Some(list), _) => Step::List(from, Arc::clone(list)),
+                        (None, _) => Step::Lookup(from, values.clone()),
                     }
                 }
             };
@@ -313,14 +318,29 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
                 Found::Absent => Found::Absent,
                 Found::Failed => Found::Failed,
             }),
-            Step::List(from, list) => match self.input(*from) {
-                Found::Value(key) => match list.get(key) {
-                    Ok(listed) => Derived::Listed(listed),
-                    Err(missing) => Derived::Bytes(missing),
-                },
-                Found::Absent => Derived::Bytes(Found::Absent),
-                Found::Failed => Derived::Bytes(Found::Failed),
-            },
+            Step::List(from, list) => self.listed(*from, list),
+            Step::Networks(from, list) => self.listed_address(*from, list),
+        }
+    }
+
+    #[inline(always)]
+    fn listed(&self, from: AttributeRef, list: &List) -> Derived<'r> {
+        match self.input(from) {
+            Found::Value(key) => list.get(key).map_or_else(Derived::Bytes, Derived::Listed),
+            Found::Absent => Derived::Bytes(Found::Absent),
+            Found::Failed => Derived::Bytes(Found::Failed),
+        }
+    }
+
+    /// A client is looked up by its whole address, whatever prefix it is counted by. spec: lkp-4
+    #[inline(never)]
+    fn listed_address(&self, from: u8, list: &List) -> Derived<'r> {
+        match self.derived(from) {
+            Some(Derived::Address(text)) => {
+                let found = list.get_address(text.address);
+                found.map_or_else(Derived::Bytes, Derived::Listed)
+            }
+            _ => self.listed(AttributeRef::Derived(from), list),
         }
     }
 

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::attributes::{Attribute, Attributes, Derivation, LookupTable, Networks};
+use crate::condition::Test;
 use crate::control::Flag;
 use crate::rule::{Matching, Rule};
 
@@ -33,6 +34,19 @@ fn named(rule: &Rule) -> impl Iterator<Item = &[u8]> {
         .chain(rule.tiers.iter().map(|tiers| tiers.by()))
         .chain(rule.tiers.iter().filter_map(|tiers| tiers.limit_from()))
         .chain(flags(rule).filter_map(|flag| flag.by.as_deref()))
+}
+
+/// Whether a rule tells the values of an attribute apart, and does not only test that it has one.
+pub(crate) fn reads_value(rule: &Rule, name: &[u8]) -> bool {
+    let alternatives = rule.only_if.iter().chain(&rule.except_if);
+    let clauses = alternatives.flat_map(|alternative| &alternative.clauses);
+    let tests = clauses.filter(|clause| match &clause.test {
+        Test::Like(patterns) if clause.key == name => patterns
+            .iter()
+            .all(|own| matches!(&*own.text(), b"" | b"*" | b"?*")),
+        _ => false,
+    });
+    named(rule).filter(|own| *own == name).count() > tests.count()
 }
 
 /// The attributes that a rule reads from its adapter, directly or through derived ones.

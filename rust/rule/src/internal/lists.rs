@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use super::{dependencies, queue};
 pub use crate::attributes::list::{BadLine, Builder, Bytes, List, Snapshot, Status, BARE_VALUE};
 pub use crate::attributes::list::{Location, Remote, Source};
 use crate::attributes::{Attribute, Attributes, Derivation};
+use crate::rule::Rule;
 use crate::table::{RuleIdx, RuleTable};
 
 /// The list of a lookup that follows a source or has networks.
@@ -20,10 +22,59 @@ pub fn list_of(attribute: &Attribute) -> Option<&Arc<List>> {
 pub struct Followed<'a> {
     /// The attribute's name.
     pub name: &'a str,
+    /// Its declaration.
+    pub attribute: &'a Attribute,
     /// Its entries.
     pub list: &'a Arc<List>,
     /// Where they come from.
     pub source: &'a Source,
+}
+
+impl<'a> Followed<'a> {
+    /// The attribute whose value is looked up.
+    pub fn from(self) -> &'a str {
+        self.attribute
+            .derivation
+            .inputs()
+            .next()
+            .unwrap_or_default()
+    }
+}
+
+/// The present entries of a lookup of any kind.
+pub fn entries_of(attribute: &Attribute) -> Option<Arc<Snapshot>> {
+    let Derivation::Lookup { values, .. } = &attribute.derivation else {
+        return None;
+    };
+    if let Some(list) = values.list() {
+        return list.snapshot();
+    }
+    // They are few, and only serve until a source has loaded, so a known secret will do.
+    let mut builder = Builder::new(false, [0; 16]);
+    for (key, value) in values.pairs() {
+        builder
+            .add(0, key.as_bytes(), value.as_bytes(), &|_| Ok(()))
+            .ok()?;
+    }
+    Some(builder.finish().ok()?.into())
+}
+
+/// Whether a policy only asks if a key is in the lookup `name`, and never reads its value.
+pub fn is_only_tested(rules: &[Rule], attributes: &Attributes, name: &str) -> bool {
+    let mut inputs = attributes.iter().flat_map(|own| own.derivation.inputs());
+    let reads = |rule: &Rule| {
+        let fair_by = queue::fair_by(attributes.extensions(rule));
+        fair_by.is_some_and(|by| by == name) || dependencies::reads_value(rule, name.as_bytes())
+    };
+    let mut trusted = attributes
+        .iter()
+        .flat_map(|own| own.derivation.trusted_lookups());
+    // A lookup that nothing names is there for a variable of nginx, which has its value.
+    let is_tested = trusted.any(|own| own == name)
+        || rules
+            .iter()
+            .any(|rule| dependencies::derived(rule, attributes).contains_key(name));
+    is_tested && !inputs.any(|input| input == name) && !rules.iter().any(reads)
 }
 
 /// The lookups that follow a source, in the order of the policy.
@@ -32,13 +83,14 @@ pub fn followed(attributes: &Attributes) -> impl Iterator<Item = Followed<'_>> {
         let list = list_of(attribute)?;
         Some(Followed {
             name: &attribute.name,
+            attribute,
             list,
             source: list.source.as_ref()?,
         })
     })
 }
 
-/// Whether a rule depends on a lookup that has never had a copy.
+/// Whether a rule depends on a lookup that has never had entries.
 pub fn is_awaited_by(table: &RuleTable, rule: RuleIdx) -> bool {
     let lists = table.compiled(rule).map_or(&[][..], |rule| &rule.lists);
     lists.iter().any(|list| list.is_missing())

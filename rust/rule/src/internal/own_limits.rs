@@ -8,6 +8,7 @@ mod plan;
 
 pub use plan::Plan;
 
+use super::lists;
 use crate::attributes::list::BARE_VALUE;
 use crate::attributes::{Attributes, Derivation, Found};
 use crate::duration::shorten;
@@ -181,6 +182,34 @@ pub(crate) fn of_tiers(rule: &Rule) -> impl Iterator<Item = OwnLimit> + '_ {
     tiers.filter_map(move |tier| basis.limit(tier.rate).ok())
 }
 
+/// The most that any key can have, for a request whose lookup has no entries. Without tiers,
+/// `limit_from` has no such bound. spec: lkp-6
+#[cold]
+fn highest(rule: &Rule) -> OwnLimit {
+    if rule
+        .tiers
+        .as_ref()
+        .is_some_and(|tiers| tiers.all().is_empty())
+    {
+        return OwnLimit::Unlimited;
+    }
+    let size = |limit: &OwnLimit| match *limit {
+        OwnLimit::Zero => 0,
+        OwnLimit::Window { hits, .. } => hits,
+        OwnLimit::Bucket { burst, .. } => burst.into(),
+        OwnLimit::Unlimited => u64::MAX,
+    };
+    let all = of_tiers(rule).chain([default_of(rule)]);
+    all.max_by_key(size).unwrap_or(OwnLimit::Unlimited)
+}
+
+/// The limit of a request whose tier or `limit_from` cannot be read.
+#[cold]
+fn of_unreadable(table: &RuleTable, index: RuleIdx) -> Option<OwnLimit> {
+    let rule = table.rule(index)?;
+    lists::is_awaited_by(table, index).then(|| highest(rule))
+}
+
 /// The limit of the tier with this value, or else the rule's own.
 pub fn of_tier(rule: &Rule, value: &[u8]) -> OwnLimit {
     let tier = rule.tiers.as_ref().and_then(|tiers| tiers.find(value));
@@ -228,7 +257,7 @@ pub fn is_deferred(table: &RuleTable, rule: RuleIdx) -> bool {
 }
 
 /// The limit of a request: that in its `limit_from`, or else its tier's, or else the rule's.
-/// `None` if an attribute cannot be read. `invalid` gets the reason if its `limit_from` has a
+/// `None` if an attribute cannot be read, unless a lookup is missing. `invalid` gets the reason if its `limit_from` has a
 /// value that is no limit.
 pub fn of_request(
     table: &RuleTable,
@@ -244,7 +273,7 @@ pub fn of_request(
     let basis = Basis::of(rule, table.meter(index).map_or(1, |meter| meter.unit));
     if let Some(name) = tiers.limit_from() {
         match values.value(name, bindings.limit_from) {
-            Found::Failed => return None,
+            Found::Failed => return of_unreadable(table, index),
             Found::Value(value) if !tiers.is_tier_in_limit_from(value) => match basis.read(value) {
                 Ok(limit) => return Some(limit),
                 Err(error) => invalid(&error),
@@ -253,7 +282,7 @@ pub fn of_request(
         }
     }
     let tier = match values.value(tiers.by(), bindings.tier) {
-        Found::Failed => return None,
+        Found::Failed => return of_unreadable(table, index),
         Found::Value(value) => tiers.find(value),
         Found::Absent => None,
     };
@@ -353,6 +382,14 @@ impl Checker {
     /// Whether the values are limits.
     pub fn has_limits(&self) -> bool {
         self.readers.iter().any(|reader| reader.basis.is_some())
+    }
+
+    /// Whether a value is a tier of some rule. `None` unless the values can only be tiers.
+    pub fn names_tier(&self, value: &[u8]) -> Option<bool> {
+        if self.readers.is_empty() || self.has_limits() {
+            return None;
+        }
+        Some(self.readers.iter().any(|reader| reader.has_tier(value)))
     }
 
     /// # Errors

@@ -17,7 +17,14 @@ const TIMEOUT_NS: u64 = 60 * SECOND_NS;
 const MAX_BYTES: u64 = 1 << 30;
 const KINDS: [&str; 3] = ["values", "file", "url"];
 const OF_URLS: [&str; 4] = ["every", "timeout", "token_file", "ca_file"];
-const OF_SOURCES: [&str; 4] = ["column", "min_keys", "max_size", "copy_dir"];
+const OF_SOURCES: [&str; 6] = [
+    "column",
+    "key_column",
+    "entries",
+    "min_keys",
+    "max_size",
+    "copy_dir",
+];
 
 pub(super) fn read(mut map: MapReader<'_, '_>, problems: &Problems) -> Option<Derivation> {
     let from = map.required_text("from");
@@ -82,6 +89,8 @@ fn read_source(map: &mut MapReader<'_, '_>, problems: &Problems) -> Option<Sourc
     Some(Source {
         location,
         column: map.text("column").map(str::to_owned),
+        key_column: map.text("key_column").map(str::to_owned),
+        entries: map.text("entries").map(|path| path.trim().to_owned()),
         min_keys: map.u64_in("min_keys", 0..=u32::MAX.into()).unwrap_or(1),
         max_bytes: map.size_bytes("max_size", 1..=4 << 30).unwrap_or(MAX_BYTES),
         copy_dir: read_path(map, "copy_dir", base),
@@ -230,8 +239,13 @@ pub(crate) fn settings(source: &Source) -> Vec<(&'static str, String)> {
             }
         }
     }
-    if let Some(column) = &source.column {
-        all.push(("column", column.clone()));
+    let names = [
+        ("column", &source.column),
+        ("key_column", &source.key_column),
+        ("entries", &source.entries),
+    ];
+    for (key, value) in names {
+        all.extend(value.clone().map(|value| (key, value)));
     }
     if source.min_keys != 1 {
         all.push(("min_keys", source.min_keys.to_string()));

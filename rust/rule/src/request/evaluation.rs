@@ -6,10 +6,11 @@ use crate::bindings::{Bindings, STATUS};
 use crate::compiled::{CompiledRule, FlagIdx};
 use crate::condition::{any_holds, Alternative, ClauseRefs, Forms};
 use crate::control::{Share, Switch};
+use crate::internal::lists;
 use crate::key::{flag_key, Key};
 use crate::rule::{DescriptorPattern, Rule};
 use crate::table::{RuleIdx, RuleTable};
-use crate::tier::ChargeAfter;
+use crate::tier::{ChargeAfter, Tiers};
 
 /// When a rule charges a request, and under which limit. See [`Applies`].
 #[derive(Clone, Copy)]
@@ -183,11 +184,11 @@ impl<'a, V: Values> Evaluation<'a, V> {
         };
         let own = Some(self.rule.algorithm.limit());
         match self.values.value(tiers.by(), self.bindings.tier) {
-            Found::Failed => Err(Dropped::Unreadable),
+            Found::Failed => self.highest_tier(tiers),
             _ if self.compiled.defers_limit => {
                 if let Some(name) = tiers.limit_from() {
                     if self.values.value(name, self.bindings.limit_from) == Found::Failed {
-                        return Err(Dropped::Unreadable);
+                        return self.highest_tier(tiers);
                     }
                 }
                 Ok(None)
@@ -195,6 +196,20 @@ impl<'a, V: Values> Evaluation<'a, V> {
             Found::Value(value) => Ok(tiers.limit_for(value).or(own)),
             Found::Absent => Ok(own),
         }
+    }
+
+    /// As [`Evaluation::tier`], for a request whose tier cannot be read. If that is for want of a
+    /// lookup's entries, it gets the benefit of the doubt. spec: lkp-6
+    #[cold]
+    fn highest_tier(&self, tiers: &Tiers) -> Result<Option<u32>, Dropped> {
+        if !lists::is_awaited_by(self.table, self.index) {
+            return Err(Dropped::Unreadable);
+        }
+        if self.compiled.defers_limit {
+            return Ok(None);
+        }
+        let limits = tiers.all().iter().map(|tier| tier.limit);
+        Ok(Some(limits.fold(self.rule.algorithm.limit(), u32::max)))
     }
 
     /// The key that selects this request in a partial rollout.

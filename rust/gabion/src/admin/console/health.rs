@@ -10,7 +10,7 @@ use serde_json::{json, Value};
 use crate::admin::keys::peers_with;
 use crate::exact::report::Exactness;
 use crate::instance::{Instance, Limit, State, Summary};
-use crate::internal::lookups;
+use crate::internal::lookups::{self, WITHOUT_COPY};
 use crate::internal::survey::Survey;
 use crate::internal::unmatched::never_matched;
 use crate::pipeline::internal::activity::UNMATCHED_MIN;
@@ -183,19 +183,25 @@ impl Findings {
         }
         if let Some((peers, names)) = empty.listed() {
             self.errors.push(format!(
-                "there is no copy of lookup {names} at {peers}, so the rules that need it are \
-                 skipped there; open that member's console"
+                "there is no copy of lookup {names} at {peers}, so {WITHOUT_COPY} there; open that member's console"
             ));
         }
         for lookup in items(lookups) {
             let name = lookup["name"].as_str().unwrap_or_default();
             let source = lookup["source"].as_str().unwrap_or_default();
             let error = lookup["error"].as_str();
+            for warning in items(&lookup["warnings"]).filter_map(Value::as_str) {
+                self.warnings.push(format!("lookup {name}: {warning}"));
+            }
             if lookup["loaded"] != true {
                 self.errors.push(format!(
-                    "lookup {name} has no copy, so the rules that need it are skipped; check \
-                     its source: {}",
+                    "lookup {name} has no copy, so {WITHOUT_COPY}; check its source: {}",
                     error.unwrap_or("it has not answered yet")
+                ));
+            } else if lookup["partial"] == true {
+                self.errors.push(format!(
+                    "lookup {name} has only the good rows of a faulty list; check its source: {}",
+                    error.unwrap_or(source)
                 ));
             } else if let Some(error) = error {
                 let age = lookup["age_s"].as_u64();

@@ -1,211 +1,229 @@
-//! The last good copy of a lookup on disk, and the record of the last attempt beside it.
-//! spec: lkp-2
+//! A lookup's entries on disk, and the record of its last reading beside them. spec: lkp-2, lkp-8
 //!
-//! Both are only replaced by a rename, and only by the holder of the lock.
+//! The files are named `NAME-READING-CHECK`, by three hashes. Processes share them only if all
+//! three agree, so one policy's verdict on a list never binds another.
 
-use std::fs::{self, DirBuilder, File, TryLockError};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
-use std::path::{Path, PathBuf};
+use std::cmp::Reverse;
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::Path;
+use std::time::Duration;
 
-use gabion_rule::internal::lists::Snapshot;
+use gabion_rule::internal::lists::{Followed, Location, Snapshot};
 use gabion_table::internal::map_file;
-use serde_json::{json, Value};
+use serde::{Deserialize, Serialize};
 
-use crate::internal::watch::fingerprint;
+use super::directory::{absolute, hash, Directory, Lock, Watched};
 
-/// How following a source has gone, for all processes that follow it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// How long the files of a lookup's earlier settings are kept, for workers that still have those.
+const SUPERSEDED_AGE: Duration = Duration::from_secs(3_600);
+/// The `f_type` of NFS, CIFS, SMB2, FUSE, Ceph and 9P. There, another host's rename can take a
+/// mapped file away.
+const REMOTE_FILE_SYSTEMS: [u32; 6] = [
+    0x6969,
+    0xff53_4d42,
+    0xfe53_4d42,
+    0x6573_5546,
+    0x00c3_6400,
+    0x0102_1997,
+];
+
+/// How reading a source has gone, for all processes that read it alike.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(super) struct Record {
-    /// The digest of the last good copy.
+    /// The digest of the entries.
     pub(super) digest: u64,
-    /// Its source's entity tag, or its file's fingerprint.
+    /// The version of the source that was last read.
     pub(super) version: String,
-    /// When the source was last found good, in milliseconds since 1970; 0 for never.
+    /// When the entries were last found current, in milliseconds since 1970; 0 for never.
     pub(super) confirmed_ms: u64,
-    /// When the last attempt ended.
     pub(super) attempted_ms: u64,
-    /// If that failed, the fingerprint of the file, and the reason.
-    pub(super) failure: Option<(String, String)>,
+    /// Why that version is not used.
+    pub(super) error: Option<String>,
+    /// Whether that is for want of its bytes, so that another attempt may succeed.
+    pub(super) is_unread: bool,
+    /// The doubts about the entries.
+    pub(super) warnings: Vec<String>,
+    /// A warning about their last change, and its time.
+    pub(super) change: Option<(String, u64)>,
+    /// The digests of earlier entries, oldest first.
+    pub(super) earlier: Vec<u64>,
 }
 
-impl Record {
-    fn json(&self) -> Value {
-        json!({
-            "digest": self.digest,
-            "version": self.version,
-            "confirmed_ms": self.confirmed_ms,
-            "attempted_ms": self.attempted_ms,
-            "failure": self.failure,
-        })
-    }
-
-    fn of(json: &Value) -> Option<Record> {
-        Some(Record {
-            digest: json["digest"].as_u64()?,
-            version: text(&json["version"])?,
-            confirmed_ms: json["confirmed_ms"].as_u64()?,
-            attempted_ms: json["attempted_ms"].as_u64()?,
-            failure: text(&json["failure"][0]).zip(text(&json["failure"][1])),
-        })
-    }
+/// Entries that were found on disk.
+pub(super) struct Found {
+    pub(super) entries: Snapshot,
+    pub(super) record: Record,
+    pub(super) is_own: bool,
 }
 
-fn text(value: &Value) -> Option<String> {
-    value.as_str().map(str::to_owned)
+/// The name of a lookup's files in release 0.3.
+fn legacy_name(Followed { list, source, .. }: Followed<'_>) -> u64 {
+    let (url, path) = match &source.location {
+        Location::File(path) => ("", Some(&**path)),
+        Location::Url(remote) => (&*remote.url, remote.token_file.as_deref()),
+    };
+    hash([
+        url.as_bytes(),
+        &absolute(path),
+        source.column.as_deref().unwrap_or_default().as_bytes(),
+        &[list.has_networks.into()],
+    ])
 }
 
-/// A file, and its fingerprint when it was last read.
-struct Watched {
-    path: PathBuf,
-    seen: Option<[u64; 6]>,
+/// The same for lookups that get the same entries. Their names can select columns.
+pub(super) fn reading_of(lookup: Followed<'_>) -> u64 {
+    let source = lookup.source;
+    hash([
+        &legacy_name(lookup).to_le_bytes()[..],
+        source.column.as_deref().unwrap_or(lookup.name).as_bytes(),
+        source
+            .key_column
+            .as_deref()
+            .unwrap_or(lookup.from())
+            .as_bytes(),
+        source.entries.as_deref().unwrap_or_default().as_bytes(),
+    ])
 }
 
-impl Watched {
-    fn new(path: PathBuf) -> Self {
-        Watched { path, seen: None }
+/// The same for a lookup of one policy file, whatever its source. A policy that is no file could
+/// be anybody's, so only its source identifies it.
+fn name_of(lookup: Followed<'_>) -> u64 {
+    let place = lookup.attribute.place.as_ref();
+    let policy = place.map(|place| Path::new(&*place.file));
+    if !policy.is_some_and(Path::is_file) {
+        return reading_of(lookup);
     }
-
-    fn has_changed(&self) -> bool {
-        fs::metadata(&self.path).is_ok_and(|found| Some(fingerprint(&found)) != self.seen)
-    }
-
-    /// Opens it if it has changed.
-    fn open_if_new(&mut self) -> Option<File> {
-        let current = fingerprint(&fs::metadata(&self.path).ok()?);
-        if self.seen == Some(current) {
-            return None;
-        }
-        self.seen = Some(current);
-        File::open(&self.path).ok()
-    }
-
-    fn replace(&self, bytes: &[u8], is_durable: bool) -> io::Result<()> {
-        let temporary = self.path.with_added_extension("new");
-        let written = self.write_through(&temporary, bytes, is_durable);
-        if written.is_err() {
-            let _ = fs::remove_file(&temporary);
-        }
-        written
-    }
-
-    fn write_through(&self, temporary: &Path, bytes: &[u8], is_durable: bool) -> io::Result<()> {
-        let mut file = create(temporary)?;
-        file.set_len(0)?;
-        file.write_all(bytes)?;
-        if is_durable {
-            file.sync_all()?;
-        }
-        fs::rename(temporary, &self.path)
-    }
+    hash([
+        &absolute(policy),
+        lookup.name.as_bytes(),
+        &[lookup.list.has_networks.into()],
+    ])
 }
 
-/// The outcome of [`Store::lock`].
-pub(super) enum Lock {
-    /// Closing the file releases it.
-    Acquired(File),
-    /// Another follower has it.
-    Busy,
-    /// The directory is unusable, so each process loads its own copy.
-    Unavailable(io::Error),
+fn open_entries(mut file: File) -> Option<Snapshot> {
+    let kind = rustix::fs::fstatfs(&file).ok()?.f_type;
+    // Its width and sign depend on the architecture.
+    let kind = u32::try_from(i128::from(kind) & i128::from(u32::MAX)).ok()?;
+    if !REMOTE_FILE_SYSTEMS.contains(&kind) {
+        return Snapshot::open(Box::new(map_file(&file).ok()?));
+    }
+    let mut bytes = Vec::new();
+    file.read_to_end(&mut bytes).ok()?;
+    Snapshot::open(Box::new(bytes))
 }
 
-fn create(path: &Path) -> io::Result<File> {
-    let mut options = File::options();
-    options.write(true).create(true).mode(0o600).open(path)
-}
-
-/// The files of one source.
+/// The files of one lookup under one policy.
 pub(super) struct Store {
-    directory: PathBuf,
+    directory: Directory,
+    name: String,
+    reading: String,
+    legacy: String,
+    stem: String,
     copy: Watched,
     record: Watched,
-    lock: PathBuf,
-}
-
-/// The directory that systemd provides, or else one for this user that outlasts a reboot.
-fn default_directory() -> PathBuf {
-    let state = std::env::var_os("STATE_DIRECTORY");
-    match state.and_then(|all| std::env::split_paths(&all).next()) {
-        Some(state) => state.join("lookups"),
-        None => format!("/var/tmp/gabion-lookups-{}", user()).into(),
-    }
-}
-
-fn user() -> u32 {
-    rustix::process::geteuid().as_raw()
 }
 
 impl Store {
-    pub(super) fn new(directory: Option<&Path>, identity: u64) -> Store {
-        // A volume that is mounted for all users can then hold a private directory.
-        let own = directory.map(|parent| parent.join(format!("gabion-lookups-{}", user())));
-        let directory = own.unwrap_or_else(default_directory);
-        let stem = directory.join(format!("{identity:016x}"));
+    /// `check` stands for what the policy demands of the entries.
+    pub(super) fn new(lookup: Followed<'_>, check: u64) -> Store {
+        let directory = Directory::new(lookup.source.copy_dir.as_deref());
+        let name = format!("{:016x}-", name_of(lookup));
+        let reading = format!("-{:016x}-", reading_of(lookup));
+        let stem = format!("{name}{}{check:016x}", &reading[1..]);
         Store {
-            copy: Watched::new(stem.with_extension("list")),
-            record: Watched::new(stem.with_extension("json")),
-            lock: stem.with_extension("lock"),
+            copy: directory.file(&stem, "list"),
+            record: directory.file(&stem, "json"),
+            legacy: format!("{:016x}", legacy_name(lookup)),
             directory,
+            name,
+            reading,
+            stem,
         }
     }
 
     pub(super) fn directory(&self) -> &Path {
-        &self.directory
+        self.directory.path()
     }
 
-    /// Makes the directory. Whoever can write there decides limits, so it must be this user's.
-    fn prepare(&self) -> io::Result<()> {
-        let mut builder = DirBuilder::new();
-        builder
-            .recursive(true)
-            .mode(0o700)
-            .create(&self.directory)?;
-        let found = fs::symlink_metadata(&self.directory)?;
-        if !found.is_dir() || found.uid() != user() || found.mode() & 0o002 != 0 {
-            return Err(io::Error::other("another user can write there"));
-        }
-        Ok(())
-    }
-
-    /// Makes the directory, and tries to take the lock.
     pub(super) fn lock(&self) -> Lock {
-        let file = match self.prepare().and_then(|()| create(&self.lock)) {
-            Ok(file) => file,
-            Err(error) => return Lock::Unavailable(error),
-        };
-        match file.try_lock() {
-            Ok(()) => Lock::Acquired(file),
-            Err(TryLockError::WouldBlock) => Lock::Busy,
-            Err(TryLockError::Error(error)) => Lock::Unavailable(error),
-        }
+        self.directory.lock(&self.stem)
     }
 
     /// The record and the copy, each if it has changed since the last call and is whole.
     pub(super) fn updates(&mut self) -> (Option<Record>, Option<Snapshot>) {
         let has_changed = self.record.has_changed() || self.copy.has_changed();
-        if !has_changed || self.prepare().is_err() {
+        if !has_changed || self.directory.check_owner().is_err() {
             return (None, None);
         }
         // The copy is replaced first, so in this order it is never older than the record.
-        let record = self.record.open_if_new().map(io::BufReader::new);
-        let record = record.and_then(|file| Record::of(&serde_json::from_reader(file).ok()?));
-        let copy = self.copy.open_if_new();
-        let copy = copy.and_then(|file| Snapshot::open(Box::new(map_file(&file).ok()?)));
-        (record, copy)
+        let record = self.record.record_if_new();
+        (record, self.copy.open_if_new().and_then(open_entries))
     }
 
-    /// Whether the copy that was last read is still there.
+    /// The best entries to start with: `own`, or those that this lookup had under other settings,
+    /// or those of another lookup that reads the same. Whole ones are best, then those that `pass`
+    /// the policy's check, and then the latest.
+    pub(super) fn best(
+        &self,
+        own: Option<Found>,
+        pass: impl Fn(&Snapshot) -> bool,
+    ) -> Option<Found> {
+        self.directory.check_owner().ok()?;
+        let mut all = Vec::from_iter(own.map(|own| (own, true)));
+        for stem in self.directory.stems() {
+            let is_ours = stem.starts_with(&self.name) || stem == self.legacy;
+            if stem != self.stem && (is_ours || stem.contains(&self.reading)) {
+                all.extend(self.open_other(&stem).map(|found| (found, is_ours)));
+            }
+        }
+        all.sort_by_key(|(found, _)| {
+            (
+                found.entries.is_partial(),
+                Reverse(found.record.confirmed_ms),
+            )
+        });
+        let mut failing: Option<Found> = None;
+        for (found, is_ours) in all {
+            if found.entries.is_partial() && failing.is_some() {
+                break;
+            }
+            if found.is_own || pass(&found.entries) {
+                return Some(found);
+            }
+            if is_ours && failing.is_none() {
+                failing = Some(found);
+            }
+        }
+        failing
+    }
+
+    fn open_other(&self, stem: &str) -> Option<Found> {
+        let record = self.directory.file(stem, "json").record_if_new()?;
+        let entries = open_entries(self.directory.file(stem, "list").open_if_new()?)?;
+        Some(Found {
+            entries,
+            record,
+            is_own: false,
+        })
+    }
+
     pub(super) fn has_copy(&self) -> bool {
-        self.copy.seen.is_some() && self.copy.path.exists()
+        self.copy.path().exists()
     }
 
     pub(super) fn save_copy(&self, snapshot: &Snapshot) -> io::Result<()> {
-        self.copy.replace(snapshot.bytes(), true)
+        self.copy.save(snapshot.bytes())
     }
 
     pub(super) fn save_record(&self, record: &Record) -> io::Result<()> {
-        self.record
-            .replace(record.json().to_string().as_bytes(), false)
+        self.record.save_record(record)
+    }
+
+    /// Removes the entries that this lookup had under other settings.
+    pub(super) fn sweep(&self) {
+        let is_superseded = |stem: &str| stem.starts_with(&self.name) && stem != self.stem;
+        self.directory.sweep(SUPERSEDED_AGE, is_superseded);
     }
 }

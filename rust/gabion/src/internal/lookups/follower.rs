@@ -1,295 +1,362 @@
-//! Follows one source: decides when to read it, and activates good copies. spec: lkp-3, lkp-6
+//! Keeps the entries of one lookup, and replaces them only by better ones. spec: lkp-6, lkp-8
 
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
-use gabion_rule::internal::lists::{List, Snapshot, Status};
+use gabion_rule::internal::lists::{Followed, List, Snapshot, Status};
 
-use super::copy::{Lock, Record, Store};
-use super::source::Reader;
-use crate::internal::masking::masked_message;
+use super::copy::{Found, Record, Store};
+use super::directory::Lock;
+use super::feed::Feed;
+use super::handoff::Spare;
+use super::log::Log;
+use super::poller::Need;
+use super::reader::{Reader, Reading, Refusal};
+use super::{unix_ms, Occasion};
 
 /// How long a member without a copy is not ready, once it has tried the source.
 const GRACE: Duration = Duration::from_secs(15);
-/// The longest time until a failed source is tried again.
+/// The time until a source that could not be read is tried again, with entries and without.
 const RETRY_MS: u64 = 30_000;
-/// The same while there is no copy.
 const RETRY_MISSING_MS: u64 = 2_000;
-/// How often it is recorded that a file is unchanged.
+/// How often it is recorded that a source is unchanged.
 const CONFIRM_MS: u64 = 60_000;
-const LOG_EVERY: Duration = Duration::from_secs(60);
-
-fn unix_ms() -> u64 {
-    let elapsed = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    elapsed.as_millis().try_into().unwrap_or(u64::MAX)
-}
+/// How long the status has a warning about a change.
+const CHANGE_SHOWN_MS: u64 = 3_600_000;
+/// How many earlier versions are recognised.
+const EARLIER_MAX: usize = 32;
 
 pub(super) struct Follower {
     reader: Reader,
     list: Arc<List>,
     store: Store,
+    spare: Option<Spare>,
     record: Record,
-    /// The digest of the copy on disk.
+    /// The digest of the entries on disk.
     saved: Option<u64>,
-    /// The fingerprint of the file at the last step.
-    seen: Option<String>,
     started: Instant,
-    started_unix_ms: u64,
+    started_ms: u64,
+    /// Whether any process has read the source for this lookup since this one started.
+    has_read: bool,
     awaits: bool,
-    /// Replaced copies, which are freed here so that no request has to.
+    /// Replaced entries, which are freed here so that no request has to.
     retired: Vec<Arc<Snapshot>>,
-    /// The last failure that was logged, and when.
-    logged: Option<(String, Instant)>,
-    logged_missing: Option<Instant>,
-    has_logged_store: bool,
+    log: Log,
 }
 
 impl Follower {
-    pub(super) fn new(reader: Reader, list: Arc<List>) -> Follower {
-        Follower {
-            store: Store::new(reader.source.copy_dir.as_deref(), reader.identity),
-            seen: reader.file_version(),
+    /// Starts with the entries that the lookup has inherited, or with better ones from the disk.
+    pub(super) fn open(
+        lookup: Followed<'_>,
+        reader: Reader,
+        spare: Option<Spare>,
+        occasion: Occasion,
+    ) -> Follower {
+        let mut follower = Follower {
+            log: Log::new(lookup),
+            store: Store::new(lookup, reader.fingerprint()),
             reader,
-            list,
+            list: Arc::clone(lookup.list),
+            spare,
             record: Record::default(),
             saved: None,
             started: Instant::now(),
-            started_unix_ms: unix_ms(),
-            awaits: false,
+            started_ms: unix_ms(),
+            has_read: false,
+            awaits: occasion == Occasion::Start,
             retired: Vec::new(),
-            logged: None,
-            logged_missing: None,
-            has_logged_store: false,
+        };
+        follower.take_from_disk();
+        if follower.awaits && follower.list.is_missing() {
+            follower.log.awaited();
+        }
+        follower.publish(follower.record.confirmed_ms, None);
+        follower
+    }
+
+    fn take_from_disk(&mut self) {
+        let (record, entries) = self.store.updates();
+        self.record = record.unwrap_or_default();
+        let own = entries.map(|entries| Found {
+            entries,
+            record: self.record.clone(),
+            is_own: true,
+        });
+        let inherited = self.list.status();
+        let inherited_ms = inherited.confirmed_unix_s.unwrap_or(0) * 1_000;
+        match self.store.best(own, |entries| self.reader.passes(entries)) {
+            Some(found) if self.prefers(&found, inherited_ms) => {
+                self.record.confirmed_ms = found.record.confirmed_ms.max(inherited_ms);
+                self.record.earlier = found.record.earlier;
+                if found.is_own {
+                    self.saved = Some(found.entries.digest());
+                }
+                found.entries.prefault();
+                self.activate(found.entries);
+            }
+            _ => {
+                self.record.confirmed_ms = inherited_ms;
+                self.record.earlier.clone_from(&inherited.earlier);
+            }
         }
     }
 
-    pub(super) fn await_first_copy(&mut self) {
-        self.awaits = true;
-        self.publish(Instant::now());
+    /// Whether entries on disk are at least as good as those that were inherited.
+    fn prefers(&self, found: &Found, inherited_ms: u64) -> bool {
+        let Some(inherited) = self.list.snapshot() else {
+            return true;
+        };
+        if found.entries.is_partial() != inherited.is_partial() {
+            return inherited.is_partial();
+        }
+        // The inherited time is rounded down to a second.
+        found.entries.digest() == inherited.digest()
+            || found.record.confirmed_ms >= inherited_ms + 1_000
     }
 
-    /// Takes the copy on disk.
-    pub(super) fn open(&mut self) {
-        let confirmed_s = self.list.status().confirmed_unix_s;
-        self.record.confirmed_ms = confirmed_s.unwrap_or(0) * 1_000;
-        self.adopt();
-        self.publish(Instant::now());
-        if self.awaits && self.list.is_missing() && self.seen.is_none() {
-            tracing::info!(
-                event = "lookup_awaited",
-                "lookup {} has no copy yet; this member is not ready while it downloads {}",
-                self.reader.name,
-                masked_message(&self.reader.source.shown())
-            );
+    pub(super) fn name(&self) -> &str {
+        self.reader.name()
+    }
+
+    pub(super) fn need(&self) -> Need {
+        if self.list.is_missing() {
+            Need::Entries
+        } else if self.record.error.is_some() {
+            Need::GoodVersion
+        } else {
+            Need::Nothing
         }
     }
 
-    /// Whether a start has nothing more to wait for.
-    pub(super) fn is_settled(&self) -> bool {
-        let is_usable = self.seen.as_ref().is_none_or(|seen| self.has(seen));
-        self.was_tried() || is_usable && !self.list.is_missing()
+    /// Whether a start or a reload has nothing more to wait for.
+    pub(super) fn is_settled(&self, feed: &Feed) -> bool {
+        let is_current = feed.version().is_some_and(|version| self.has(version));
+        is_current || feed.is_tried() && !self.is_due(feed)
     }
 
-    fn was_tried(&self) -> bool {
-        self.record.attempted_ms >= self.started_unix_ms
-    }
-
-    fn digest(&self) -> Option<u64> {
-        self.list.snapshot().map(|snapshot| snapshot.digest())
+    fn has_whole_list(&self) -> bool {
+        self.list.snapshot().is_some_and(|own| !own.is_partial())
     }
 
     /// Whether the active entries are those of a version of the source.
     fn has(&self, version: &str) -> bool {
-        self.record.version == version && self.digest() == Some(self.record.digest)
+        let record = &self.record;
+        let digest = self.list.snapshot().map(|entries| entries.digest());
+        record.version == version && record.error.is_none() && digest == Some(record.digest)
     }
 
-    pub(super) fn step(&mut self, now: Instant) {
+    pub(super) fn step(&mut self, feed: &mut Feed, now: Instant) {
         self.adopt();
-        let before = std::mem::replace(&mut self.seen, self.reader.file_version());
-        // A file is read once two looks agree, so that it is not read while it is written.
-        if self.seen == before && self.is_due() {
+        if self.is_due(feed) {
             match self.store.lock() {
-                Lock::Acquired(lock) => self.refresh(Ok(lock), now),
-                Lock::Unavailable(error) => self.refresh(Err(error), now),
+                Lock::Acquired(lock) => self.refresh(feed, Ok(lock)),
+                Lock::Unavailable(error) => self.refresh(feed, Err(error)),
                 Lock::Busy => {}
             }
         }
         self.retired.retain(|old| Arc::strong_count(old) > 1);
-        self.publish(now);
-    }
-
-    /// Reads the source, unless another process just has. Only the lock's holder saves the result.
-    fn refresh(&mut self, lock: io::Result<File>, now: Instant) {
-        self.adopt();
-        if !self.is_due() {
-            return;
+        let failure = feed.failure().map(|why| self.reader.about_source(why));
+        if feed.has_just_polled() {
+            match &failure {
+                Some(why) => self.log.failed(why, &self.list),
+                None if self.record.error.is_none() => self.log.recovered(),
+                None => {}
+            }
         }
-        self.attempt(now);
-        let saved = match lock {
-            Ok(_held) => self.save(),
-            Err(error) => Err(error),
+        let is_settled = self.is_settled(feed);
+        let is_early = now.saturating_duration_since(self.started) < GRACE;
+        self.awaits &= if self.list.is_missing() {
+            !is_settled || is_early
+        } else {
+            // With a copy, a member waits for what is at hand, but not for a server.
+            !is_settled && self.is_due(feed)
         };
-        if let Err(error) = saved {
-            self.log_store(&error);
+        let is_current = feed.version().is_some_and(|version| self.has(version));
+        let confirmed_ms = if is_current {
+            feed.confirmed_ms()
+        } else {
+            self.record.confirmed_ms
+        };
+        self.publish(confirmed_ms, failure);
+        if self.list.is_missing() && is_settled && !self.awaits {
+            self.log.missing(self.list.status().error.as_deref());
         }
     }
 
-    fn is_due(&self) -> bool {
-        // A record from the future, after a step of the clock, is as good as an old one.
-        let since_ms = unix_ms().abs_diff(self.record.attempted_ms);
+    fn is_due(&self, feed: &Feed) -> bool {
+        let record = &self.record;
+        let Some(version) = feed.version() else {
+            return false;
+        };
+        if self.has(version) {
+            return feed.confirmed_ms().abs_diff(record.confirmed_ms) >= CONFIRM_MS;
+        }
+        // The source of an earlier configuration may have come back, with a body from long ago.
+        let is_older = feed.confirmed_ms() < record.confirmed_ms;
+        if feed.is_leftover() && is_older && self.has_whole_list() {
+            return false;
+        }
+        if record.version != version || record.error.is_none() || !self.has_read {
+            return true;
+        }
         let retry_ms = if self.list.is_missing() {
             RETRY_MISSING_MS
         } else {
             RETRY_MS
         };
-        let every_ms = self.reader.source.every_ns().unwrap_or(u64::MAX) / 1_000_000;
-        match (&self.seen, &self.record.failure) {
-            (Some(seen), Some((tried, _))) if seen != tried => true,
-            (_, Some(_)) => !self.was_tried() || since_ms >= retry_ms.min(every_ms),
-            (Some(seen), None) => !self.has(seen) || since_ms >= CONFIRM_MS,
-            (None, None) => !self.was_tried() || self.list.is_missing() || since_ms >= every_ms,
+        record.is_unread && unix_ms().abs_diff(record.attempted_ms) >= retry_ms
+    }
+
+    /// Reads the source, unless another process just has. Only the lock's holder saves the result.
+    fn refresh(&mut self, feed: &mut Feed, lock: io::Result<File>) {
+        self.adopt();
+        if !self.is_due(feed) || !self.attempt(feed) {
+            return;
         }
+        let saved = lock.and_then(|_held| self.save());
+        if let (Err(_), Some(spare), Some(entries)) = (&saved, &self.spare, self.list.snapshot()) {
+            spare.keep(&entries, self.record.confirmed_ms);
+        }
+        self.log.saved(saved, self.store.directory());
     }
 
     /// Takes what this or another process has saved.
     fn adopt(&mut self) {
-        let (record, copy) = self.store.updates();
-        if let Some(copy) = copy {
-            copy.prefault();
-            self.saved = Some(copy.digest());
-            self.activate(copy);
+        let (record, entries) = self.store.updates();
+        if let Some(entries) = entries {
+            self.saved = Some(entries.digest());
+            if !entries.is_partial() || !self.has_whole_list() {
+                entries.prefault();
+                self.activate(entries);
+            }
         }
         if let Some(record) = record {
+            self.has_read |= record.attempted_ms >= self.started_ms;
             self.record = record;
         }
     }
 
-    fn activate(&mut self, snapshot: Snapshot) {
+    fn activate(&mut self, entries: Snapshot) {
         self.retired.extend(self.list.snapshot());
-        self.list.replace(Arc::new(snapshot));
+        self.list.replace(Arc::new(entries));
     }
 
-    fn attempt(&mut self, now: Instant) {
-        let known = Some(&*self.record.version).filter(|version| self.has(version));
-        let loaded = match self.seen.as_deref() {
-            Some(seen) if Some(seen) == known => Ok(None),
-            _ => self.reader.load(known),
+    /// Returns whether there was anything to read.
+    fn attempt(&mut self, feed: &mut Feed) -> bool {
+        let started = Instant::now();
+        let version = feed.version().unwrap_or_default().to_owned();
+        let confirmed_ms = feed.confirmed_ms();
+        if self.has(&version) {
+            self.record.confirmed_ms = confirmed_ms;
+            return true;
+        }
+        let Some(text) = feed.text() else {
+            return false;
         };
+        self.record.is_unread = text.is_err();
+        let result = match text {
+            Ok(text) => self.reader.read(text),
+            Err(why) => Err(self.reader.about_source(why).into()),
+        };
+        self.has_read = true;
+        self.record.version = version;
         self.record.attempted_ms = unix_ms();
-        match loaded {
-            Ok(loaded) => {
-                let had_failed = self.record.failure.take().is_some();
-                self.record.confirmed_ms = self.record.attempted_ms;
-                self.logged = None;
-                let is_new = match loaded {
-                    Some((snapshot, version)) => self.take(snapshot, version),
-                    None => false,
-                };
-                if is_new || had_failed {
-                    self.log_loaded(now);
-                }
+        match result {
+            Ok(reading) => {
+                self.record.confirmed_ms = confirmed_ms;
+                self.accept(reading, started);
             }
-            Err(why) => {
-                self.log_failure(&why, now);
-                self.record.failure = Some((self.seen.clone().unwrap_or_default(), why));
-            }
+            Err(refusal) => self.refuse(refusal),
+        }
+        true
+    }
+
+    fn accept(&mut self, reading: Reading, started: Instant) {
+        let Reading { entries, account } = reading;
+        let before = self.list.snapshot().filter(|old| !old.is_partial());
+        let is_new = before
+            .as_ref()
+            .is_none_or(|old| old.digest() != entries.digest());
+        let has_failed = self.record.error.take().is_some();
+        if is_new || has_failed || self.record.warnings != account.warnings {
+            self.log.loaded(entries.count(), &account, started);
+        }
+        self.record.digest = entries.digest();
+        self.record.warnings = account.warnings;
+        if !is_new {
+            return;
+        }
+        if let Some(before) = before {
+            self.note_change(&before, &entries);
+        }
+        self.saved = None;
+        self.activate(entries);
+    }
+
+    /// A list that is complete but wrong takes effect, so a change that suggests one is reported.
+    /// spec: lkp-9
+    fn note_change(&mut self, old: &Snapshot, new: &Snapshot) {
+        let earlier = &mut self.record.earlier;
+        let (had, has) = (old.count(), new.count());
+        let warning = if has < had && has <= had / 2 {
+            Some(self.log.shrank(had, has))
+        } else if earlier.contains(&new.digest()) {
+            Some(self.log.reverted())
+        } else {
+            None
+        };
+        self.record.change = warning.map(|text| (text, unix_ms()));
+        earlier.retain(|digest| *digest != old.digest());
+        earlier.push(old.digest());
+        if earlier.len() > EARLIER_MAX {
+            earlier.remove(0);
         }
     }
 
-    /// Returns whether the entries have changed.
-    fn take(&mut self, snapshot: Snapshot, version: String) -> bool {
-        self.record.digest = snapshot.digest();
-        self.record.version = version;
-        let is_new = self.digest() != Some(snapshot.digest());
-        if is_new {
-            self.activate(snapshot);
+    fn refuse(&mut self, Refusal { why, good_rows }: Refusal) {
+        if let Some(entries) = good_rows {
+            if !self.has_whole_list() {
+                self.activate(*entries);
+            }
         }
-        is_new
+        self.log.failed(&why, &self.list);
+        self.record.error = Some(why);
     }
 
     /// Saves the active entries, and exchanges them for the mapped file that processes share.
     fn save(&mut self) -> io::Result<()> {
-        if let Some(snapshot) = self.list.snapshot() {
-            let is_saved = self.saved == Some(snapshot.digest()) && self.store.has_copy();
-            if !is_saved {
-                self.store.save_copy(&snapshot)?;
+        if let Some(entries) = self.list.snapshot() {
+            if self.saved != Some(entries.digest()) || !self.store.has_copy() {
+                self.store.save_copy(&entries)?;
             }
         }
         self.store.save_record(&self.record)?;
         self.adopt();
-        self.has_logged_store = false;
+        if self.record.error.is_none() {
+            self.store.sweep();
+        }
         Ok(())
     }
 
-    fn publish(&mut self, now: Instant) {
-        let is_missing = self.list.is_missing();
+    /// `failure` is that of the last poll.
+    fn publish(&self, confirmed_ms: u64, failure: Option<String>) {
         let record = &self.record;
-        let is_unchanged = self.seen.as_ref().is_some_and(|seen| self.has(seen));
-        let confirmed_ms = if is_unchanged && record.failure.is_none() {
-            unix_ms()
-        } else {
-            record.confirmed_ms
-        };
-        let is_early = now.saturating_duration_since(self.started) < GRACE;
-        self.awaits &= !self.is_settled() || is_missing && is_early;
-        let status = Status {
-            confirmed_unix_s: Some(confirmed_ms / 1_000).filter(|s| *s > 0 && !is_missing),
-            error: record.failure.as_ref().map(|(_, why)| why.clone()),
-            is_awaited: self.awaits,
-            is_final: false,
-        };
-        let is_log_due = self.logged_missing.is_none_or(|at| now >= at + LOG_EVERY);
-        if is_missing && !self.awaits && self.was_tried() && is_log_due {
-            self.logged_missing = Some(now);
-            tracing::error!(
-                event = "lookup_missing",
-                "lookup {} has never been loaded, so the rules that depend on it limit nobody: {}",
-                self.reader.name,
-                status.error.as_deref().unwrap_or("its copy cannot be read")
-            );
-        }
-        self.list.set_status(status);
-    }
-
-    fn log_loaded(&self, since: Instant) {
-        tracing::info!(
-            event = "lookup_loaded",
-            "lookup {}: loaded {} keys from {} in {} ms",
-            self.reader.name,
-            self.list.snapshot().map_or(0, |snapshot| snapshot.count()),
-            masked_message(&self.reader.source.shown()),
-            since.elapsed().as_millis()
-        );
-    }
-
-    fn log_failure(&mut self, why: &str, now: Instant) {
-        if let Some((last, at)) = &self.logged {
-            if last == why && now < *at + LOG_EVERY {
-                return;
+        let mut warnings = record.warnings.clone();
+        if let Some((text, at_ms)) = &record.change {
+            if unix_ms().abs_diff(*at_ms) < CHANGE_SHOWN_MS {
+                warnings.push(text.clone());
             }
         }
-        self.logged = Some((why.to_owned(), now));
-        let effect = if self.list.is_missing() {
-            "there is no copy yet"
-        } else {
-            "the last good copy stays active"
-        };
-        let name = &self.reader.name;
-        tracing::error!(event = "lookup_failed", "lookup {name}: {why} ({effect})");
-    }
-
-    fn log_store(&mut self, error: &io::Error) {
-        if !self.has_logged_store {
-            self.has_logged_store = true;
-            tracing::warn!(
-                event = "lookup_copy_failed",
-                "lookup {}: no copy can be kept in {}: {error}. Each process loads its own, and a \
-                 restart needs the source; set copy_dir to a directory that this user can write",
-                self.reader.name,
-                self.store.directory().display()
-            );
-        }
+        let is_confirmed = confirmed_ms > 0 && !self.list.is_missing();
+        self.list.set_status(Status {
+            confirmed_unix_s: is_confirmed.then_some(confirmed_ms / 1_000),
+            error: failure.or_else(|| record.error.clone()),
+            warnings,
+            earlier: record.earlier.clone(),
+            is_awaited: self.awaits,
+            is_final: false,
+        });
     }
 }

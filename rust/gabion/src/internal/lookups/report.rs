@@ -23,14 +23,30 @@ pub fn json(rules: &RuleTable, gossip: &Value) -> Value {
             "name": lookup.name,
             "source": masked_message(&lookup.source.shown()),
             "loaded": copy.is_some(),
+            "partial": copy.as_ref().is_some_and(|copy| copy.is_partial()),
             "keys": copy.as_ref().map_or(0, |copy| copy.count()),
             "digest": copy.map(|copy| format!("{:016x}", copy.digest())),
             "age_s": status.confirmed_unix_s.map(|at_s| now_s.saturating_sub(at_s)),
             "error": status.error,
+            "warnings": status.warnings,
             "differs_at": own.map(|difference| difference["peer"].clone()).collect::<Value>(),
         })
     });
     all.collect()
+}
+
+/// A warning for each lookup that does not have the present version of its source.
+pub fn failures(rules: &RuleTable) -> Vec<String> {
+    let mut all = Vec::new();
+    for lookup in followed(rules.attributes().attributes()) {
+        if let Some(error) = &lookup.list.status().error {
+            all.push(format!(
+                "warning: lookup {} is not current: {error}",
+                lookup.name
+            ));
+        }
+    }
+    all
 }
 
 /// Implements [`crate::pipeline::Rules::report_invalid_limit`].

@@ -11,7 +11,7 @@ use crate::common::until;
 
 #[derive(Default)]
 struct Shared {
-    answer: String,
+    answer: Vec<u8>,
     requests: Vec<String>,
 }
 
@@ -34,7 +34,7 @@ fn serve(stream: impl Read + Write, shared: &Mutex<Shared>) -> std::io::Result<(
     if answer.is_empty() {
         stream.read_line(&mut String::new())?;
     }
-    stream.get_mut().write_all(answer.as_bytes())?;
+    stream.get_mut().write_all(&answer)?;
     stream.get_mut().flush()
 }
 
@@ -44,15 +44,21 @@ impl Server {
     }
 
     pub(super) fn start_tls() -> Server {
-        let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-        let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der());
+        Self::start_signed(&rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap())
+    }
+
+    /// With a self-signed certificate.
+    pub(super) fn start_signed(params: &rcgen::CertificateParams) -> Server {
+        let pair = rcgen::KeyPair::generate().unwrap();
+        let own = params.self_signed(&pair).unwrap();
+        let key = PrivatePkcs8KeyDer::from(pair.serialize_der());
         #[allow(deprecated)] // it lacks post-quantum algorithms; the other provider needs aws-lc
         let config = ServerConfig::builder_with_provider(crypto::ring::default_provider().into())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()
-            .with_single_cert(vec![own.cert.der().clone()], key.into());
-        Self::listen(Some(config.unwrap().into()), own.cert.pem())
+            .with_single_cert(vec![own.der().clone()], key.into());
+        Self::listen(Some(config.unwrap().into()), own.pem())
     }
 
     fn listen(tls: Option<Arc<ServerConfig>>, certificate: String) -> Server {
@@ -80,8 +86,12 @@ impl Server {
     }
 
     /// With an empty answer it hangs until the client leaves.
-    pub(super) fn answer(&self, answer: &str) {
-        answer.clone_into(&mut self.shared.lock().unwrap().answer);
+    pub(super) fn answer(&self, answer: impl AsRef<[u8]>) {
+        self.shared.lock().unwrap().answer = answer.as_ref().to_vec();
+    }
+
+    pub(super) fn requests(&self) -> usize {
+        self.shared.lock().unwrap().requests.len()
     }
 
     /// The first request with this text.

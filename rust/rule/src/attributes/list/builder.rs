@@ -8,8 +8,9 @@ use std::net::IpAddr;
 use siphasher::sip::SipHasher13;
 
 use super::snapshot::{
-    bucket_of, text_at, Snapshot, HASH_RECORD_BYTES, HEADER_BYTES, INDEX_RECORD_BYTES,
-    IPV4_RECORD_BYTES, IPV6_RECORD_BYTES, LENGTH_BYTES, MAGIC, NO_VALUE, VERSION,
+    bucket_of, text_at, Snapshot, HASH_RECORD_BYTES, HAS_NETWORKS, HEADER_BYTES,
+    INDEX_RECORD_BYTES, IPV4_RECORD_BYTES, IPV6_RECORD_BYTES, IS_PARTIAL, LENGTH_BYTES, MAGIC,
+    NO_VALUE, VERSION,
 };
 use crate::attributes::networks::parse_network;
 use crate::error::RuleError;
@@ -85,7 +86,7 @@ impl Builder {
         }
     }
 
-    /// Adds an entry. `check` sees each value at least once.
+    /// Adds an entry. `check` sees each value at least once. An error adds no entry.
     ///
     /// # Errors
     /// A field is too long, the key is not a network, or `check` refuses the value.
@@ -97,20 +98,24 @@ impl Builder {
         check: &dyn Fn(&[u8]) -> Result<(), String>,
     ) -> Result<(), BadLine> {
         let bad = |why| BadLine { line, why };
+        let mut range = None;
+        if self.has_networks {
+            let parsed = parse_network("networks", &String::from_utf8_lossy(key));
+            range = Some(parsed.map_err(|error| bad(reason(&error)))?);
+        }
+        let offset = self.offset_of(value, check).map_err(bad)?;
+        push_text(&mut self.keys, key).map_err(bad)?;
         let mut digest = SipHasher13::new_with_key(DIGEST_KEY);
         digest.write(key);
         digest.write(&[0]);
         digest.write(value);
         self.digest = self.digest.wrapping_add(digest.finish());
-        let value = self.offset_of(value, check).map_err(bad)?;
-        push_text(&mut self.keys, key).map_err(bad)?;
-        if !self.has_networks {
+        let value = offset;
+        let Some((first, last)) = range else {
             let key = SipHasher13::new_with_key(&self.secret).hash(key);
             self.hashed.push(Entry { key, value, line });
             return Ok(());
-        }
-        let range = parse_network("networks", &String::from_utf8_lossy(key));
-        let (first, last) = range.map_err(|error| bad(reason(&error)))?;
+        };
         let key = (to_bits(first), Reverse(to_bits(last)));
         match first {
             IpAddr::V4(_) => self.ipv4.push(Entry { key, value, line }),
@@ -144,13 +149,28 @@ impl Builder {
     /// # Errors
     /// A key has two values.
     pub fn finish(mut self) -> Result<Snapshot, BadLine> {
+        match self.remove_repeats().into_iter().next() {
+            Some(conflict) => Err(conflict),
+            None => Ok(self.build(false)),
+        }
+    }
+
+    /// Sorts the entries, and keeps the first of each key. Returns the lines that give a key
+    /// another value, in order.
+    pub fn remove_repeats(&mut self) -> Vec<BadLine> {
         let added = self.hashed.len();
-        sort_distinct(&mut self.hashed, &self.values)?;
+        let mut conflicts = sort_distinct(&mut self.hashed, &self.values);
         if self.hashed.len() < added {
             self.keys = without_repeats(&self.keys);
         }
-        sort_distinct(&mut self.ipv4, &self.values)?;
-        sort_distinct(&mut self.ipv6, &self.values)?;
+        conflicts.extend(sort_distinct(&mut self.ipv4, &self.values));
+        conflicts.extend(sort_distinct(&mut self.ipv6, &self.values));
+        conflicts.sort_unstable_by_key(|conflict| conflict.line);
+        conflicts
+    }
+
+    /// Lays the entries out, after [`Builder::remove_repeats`]. See [`Snapshot::is_partial`].
+    pub fn build(self, is_partial: bool) -> Snapshot {
         let count = self.hashed.len() + self.ipv4.len() + self.ipv6.len();
         let index = index_of(&self.hashed);
         let ipv4 = ranges_of(&self.ipv4, u32::MAX.into());
@@ -166,7 +186,9 @@ impl Builder {
         let mut out = Vec::with_capacity(HEADER_BYTES + lengths.iter().sum::<usize>());
         out.extend(MAGIC);
         out.extend(VERSION.to_le_bytes());
-        out.extend(u32::from(self.has_networks).to_le_bytes());
+        let flags =
+            u32::from(self.has_networks) * HAS_NETWORKS + u32::from(is_partial) * IS_PARTIAL;
+        out.extend(flags.to_le_bytes());
         out.extend(self.secret);
         out.extend(self.digest.to_le_bytes());
         for number in [count].into_iter().chain(lengths) {
@@ -185,7 +207,7 @@ impl Builder {
         }
         out.extend(self.values);
         out.extend(self.keys);
-        Ok(Snapshot::open(Box::new(out)).expect("it was just written"))
+        Snapshot::open(Box::new(out)).expect("it was just written")
     }
 }
 
@@ -218,20 +240,23 @@ fn reason(error: &RuleError) -> String {
     }
 }
 
-/// Sorts by key, and drops repeated entries.
-fn sort_distinct<K: Copy + Ord>(entries: &mut Vec<Entry<K>>, values: &[u8]) -> Result<(), BadLine> {
-    entries.sort_unstable_by_key(|entry| entry.key);
-    for (entry, next) in entries.iter().zip(entries.iter().skip(1)) {
-        if entry.key == next.key && entry.value_in(values) != next.value_in(values) {
-            let first = entry.line.min(next.line);
-            return Err(BadLine {
-                line: entry.line.max(next.line),
-                why: format!("line {first} gives the same key another value"),
-            });
+/// Sorts by key, and drops repeated entries. Returns those that have another value than the first.
+fn sort_distinct<K: Copy + Ord>(entries: &mut Vec<Entry<K>>, values: &[u8]) -> Vec<BadLine> {
+    entries.sort_unstable_by_key(|entry| (entry.key, entry.line));
+    let mut conflicts = Vec::new();
+    for same in entries.chunk_by(|a, b| a.key == b.key) {
+        let first = &same[0];
+        for later in &same[1..] {
+            if later.value_in(values) != first.value_in(values) {
+                conflicts.push(BadLine {
+                    line: later.line,
+                    why: format!("line {} gives the same key another value", first.line),
+                });
+            }
         }
     }
     entries.dedup_by_key(|entry| entry.key);
-    Ok(())
+    conflicts
 }
 
 /// For each bucket the position of its first hash, and then the number of hashes.

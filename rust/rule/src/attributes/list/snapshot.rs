@@ -1,7 +1,7 @@
 //! One version of a list, as a flat array of bytes that processes can map. spec: lkp-2
 //!
 //! ```text
-//! header  magic, version, whether keys are networks, secret, digest, keys, six section lengths
+//! header  magic, version, flags, secret, digest, keys, six section lengths
 //! index   u32 per bucket, and one more: the first hash whose leading bits select that bucket
 //! hashes  u64 keyed hash of a key, u32 offset of its value; sorted
 //! ipv4    u32 first address of a range, u32 offset of its value or NO_VALUE; sorted
@@ -23,6 +23,9 @@ use crate::attributes::address::parse_hop;
 pub(super) const MAGIC: [u8; 8] = *b"gabionlk";
 pub(super) const VERSION: u32 = 1;
 pub(super) const HEADER_BYTES: usize = 96;
+/// The flags.
+pub(super) const HAS_NETWORKS: u32 = 1;
+pub(super) const IS_PARTIAL: u32 = 2;
 /// The sizes of the records of each section.
 pub(super) const INDEX_RECORD_BYTES: usize = 4;
 pub(super) const HASH_RECORD_BYTES: usize = 12;
@@ -41,6 +44,7 @@ pub type Bytes =
 pub struct Snapshot {
     bytes: Bytes,
     has_networks: bool,
+    is_partial: bool,
     hasher: SipHasher13,
     digest: u64,
     count: u64,
@@ -73,7 +77,7 @@ fn take_section(header: &mut &[u8], end: &mut usize) -> Option<Range<usize>> {
     Some(start..*end)
 }
 
-/// The key at `position` in the section of keys, and the position of the next.
+/// The text at `position` in the section of keys or of values, and the position of the next.
 fn key_at(keys: &[u8], position: usize) -> Option<(&[u8], usize)> {
     let key = text_at(keys.get(position..)?)?;
     Some((key, position + LENGTH_BYTES + key.len()))
@@ -101,14 +105,14 @@ fn offset_of(record: &[u8]) -> Option<u32> {
 }
 
 impl Snapshot {
-    /// Opens what [`super::Builder::finish`] made; `None` for anything else.
+    /// Opens what [`super::Builder::build`] made; `None` for anything else.
     pub fn open(bytes: Bytes) -> Option<Snapshot> {
         let all = (*bytes).as_ref();
         let header = &mut all.get(..HEADER_BYTES)?;
         if take(header)? != MAGIC || u32::from_le_bytes(take(header)?) != VERSION {
             return None;
         }
-        let has_networks = u32::from_le_bytes(take(header)?) != 0;
+        let flags = u32::from_le_bytes(take(header)?);
         let hasher = SipHasher13::new_with_key(&take(header)?);
         let digest = u64::from_le_bytes(take(header)?);
         let count = u64::from_le_bytes(take(header)?);
@@ -123,7 +127,8 @@ impl Snapshot {
             return None;
         }
         Some(Snapshot {
-            has_networks,
+            has_networks: flags & HAS_NETWORKS != 0,
+            is_partial: flags & IS_PARTIAL != 0,
             hasher,
             digest,
             count,
@@ -152,6 +157,18 @@ impl Snapshot {
     /// The same for equal entries in any order, at every member.
     pub fn digest(&self) -> u64 {
         self.digest
+    }
+
+    /// Whether it has only the good rows of a faulty list.
+    pub fn is_partial(&self) -> bool {
+        self.is_partial
+    }
+
+    /// Each value, at least once.
+    pub fn values(&self) -> impl Iterator<Item = &[u8]> {
+        let all = &self.bytes()[self.values.clone()];
+        let values = std::iter::successors(key_at(all, 0), move |(_, next)| key_at(all, *next));
+        values.map(|(value, _)| value)
     }
 
     /// The number of distinct keys.

@@ -7,8 +7,12 @@ use std::path::PathBuf;
 pub struct Source {
     /// Where it is.
     pub location: Location,
-    /// The header of the column with the values; `None` for the second.
+    /// The name of the column with the values; `None` to find it.
     pub column: Option<String>,
+    /// The same for the keys.
+    pub key_column: Option<String>,
+    /// The JSONPath of the entries in a JSON text; `None` for its root.
+    pub entries: Option<String>,
     /// A copy with fewer keys is refused.
     pub min_keys: u64,
     /// So is a larger one.

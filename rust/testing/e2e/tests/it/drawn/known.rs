@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 
 use super::ideal::{Ideal, Outcome};
-use super::policy::Source;
 use super::scenario::{Member, Step};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -19,14 +18,6 @@ pub(super) enum Known {
     ModuleIgnoresHits,
     /// nginx does not keep the value of a flag that none of its rules names.
     NginxDropsUnusedFlag,
-    /// Two lookups of one file get the same column, unless they name theirs.
-    ColumnsAreMixed,
-    /// An IPv6 address in a list misses a client that is counted by its network.
-    ListMissesAddress,
-    /// A reload with a mistyped source drops a lookup's entries.
-    ReloadDropsList,
-    /// A new member that refuses the list limits nobody.
-    NewMemberLacksList,
     /// One quota beyond 2^32 makes members refuse the whole list.
     LargeQuotaFreezesList,
     /// A bucket keeps the share that a key has spent, and not its hits, when its limit changes.
@@ -42,10 +33,6 @@ impl Known {
         BTreeSet::from([
             Known::ModuleIgnoresHits,
             Known::NginxDropsUnusedFlag,
-            Known::ColumnsAreMixed,
-            Known::ListMissesAddress,
-            Known::ReloadDropsList,
-            Known::NewMemberLacksList,
             Known::LargeQuotaFreezesList,
             Known::BucketRescalesUsage,
             Known::ExportOmitsCustomers,
@@ -55,21 +42,11 @@ impl Known {
 
     /// Those that can show in this state, whatever has led to it.
     pub(super) fn in_state(ideal: &Ideal) -> Vec<Known> {
-        let policy = &ideal.policy;
         let mut met = Vec::new();
-        if policy.omits_columns && policy.source != Source::Values {
-            met.push(Known::ColumnsAreMixed);
-        }
-        if policy.blocked.iter().any(|own| own.ends_with("::5")) {
-            met.push(Known::ListMissesAddress);
-        }
         let mut rules = ideal.rules_at(Member::Nginx);
         let names_flag = rules.any(|rule| rule.if_flag.is_some() || rule.unless_flag.is_some());
         if ideal.members.contains(&Member::Nginx) && ideal.flag.is_some() && !names_flag {
             met.push(Known::NginxDropsUnusedFlag);
-        }
-        if policy.is_source_mistyped {
-            met.push(Known::ReloadDropsList);
         }
         if ideal.customers.values().any(|row| row.quota >> 32 > 0) {
             met.push(Known::LargeQuotaFreezesList);
@@ -90,7 +67,6 @@ impl Known {
                     false => return Vec::new(),
                 }
             }
-            Step::Replace { .. } if before.is_list_broken => Known::NewMemberLacksList,
             Step::Export { .. } if before.billed.len() > before.customers.len() => {
                 Known::ExportOmitsCustomers
             }

@@ -211,6 +211,19 @@ pub(super) struct Customer {
     pub(super) quota: u64,
 }
 
+/// How the list of customers is written.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Layout {
+    /// Commas, and the keys first.
+    #[default]
+    Plain,
+    /// As a spreadsheet saves it, with the keys in a column that `key_column` names.
+    Export,
+    /// Read through `entries`.
+    JsonLines,
+}
+
 /// By user.
 pub(super) type Customers = BTreeMap<String, Customer>;
 
@@ -225,6 +238,7 @@ pub(super) struct Policy {
     /// Whether the flag's default is a boolean, as Kubernetes rewrites `on` and `off`.
     pub(super) flag_is_boolean: bool,
     pub(super) source: Source,
+    pub(super) layout: Layout,
     /// Whether the lookups leave it to their names to select a column.
     pub(super) omits_columns: bool,
     /// Whether the source's name has a typing mistake.

@@ -397,7 +397,7 @@ impl Reports<'_> {
         let status = self.get(member, "/snapshot")?;
         let mut expected = Vec::new();
         if self.ideal.is_list_broken {
-            expected.push("stale".to_owned());
+            expected.push("check its source".to_owned());
         }
         for (peer, address) in self.fleet.relay.peers_of(member) {
             if self.fleet.relay.is_cut([member, peer]) && !is_up(&status, address) {
@@ -405,7 +405,7 @@ impl Reports<'_> {
             }
         }
         let is_right = match expected.is_empty() && !self.ideal.policy.is_source_mistyped {
-            true => items(&findings["errors"]).count() == 0 && !problems.contains("stale"),
+            true => items(&findings["errors"]).count() == 0 && !problems.contains("is stale"),
             false => expected.iter().all(|text| problems.contains(text)),
         };
         ensure!(

@@ -327,10 +327,7 @@ impl Run {
     fn reload(&mut self, canary: Option<Member>) -> Result<(), Finding> {
         for member in canary.map_or(self.ideal.members.clone(), |canary| vec![canary]) {
             let reloaded = self.fleet.reload(member, &self.ideal);
-            // A member may also refuse a source that it cannot read.
-            if !self.ideal.policy.is_source_mistyped {
-                reloaded.map_err(about("reload"))?;
-            }
+            reloaded.map_err(about("reload"))?;
         }
         Ok(())
     }

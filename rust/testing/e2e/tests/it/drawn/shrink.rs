@@ -102,6 +102,7 @@ impl<R: FnMut(&Scenario) -> Result<(), Finding>> Shrinker<'_, R> {
             "/site/server",
             "/policy/flag_is_boolean",
             "/policy/omits_columns",
+            "/policy/layout",
             "/policy/nests_queues",
             "/policy/source",
             "/policy/blocked",

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use super::ideal::counter::day_of_month;
 use super::ideal::Ideal;
 use super::known::Known;
-use super::policy::{Customer, Policy, Source, SITE};
+use super::policy::{Customer, Layout, Policy, Source, SITE};
 use super::scenario::{Member, Release, Scenario, Setup, Site, Stock, DAY_S, LATE_S};
 use crate::operations::plan::Random;
 
@@ -116,13 +116,21 @@ fn setup(dice: &mut Dice, earlier: Option<Release>) -> Setup {
         flag_is_on: dice.one_in(2),
         flag_is_boolean: dice.one_in(12),
         source: dice.pick(&[Source::Values, Source::File, Source::File, Source::Url]),
-        omits_columns: dice.one_in(12),
+        omits_columns: dice.one_in(3),
         blocked: vec![dice
             .pick(&["198.51.100.0/24", "2001:db8::/32", "2001:db8:1::5"])
             .into()],
         nests_queues: dice.one_in(2),
         ..Policy::default()
     };
+    // Earlier releases mix the columns of one file, and look a client up by its network.
+    if earlier.is_some() {
+        policy.omits_columns = false;
+        policy.blocked.retain(|own| own.contains('/'));
+        policy.blocked.resize(1, "2001:db8::/32".into());
+    } else {
+        policy.layout = dice.pick(&[Layout::Plain, Layout::Export, Layout::JsonLines]);
+    }
     if earlier == Some(Release::V0_2) {
         policy.source = Source::Values;
         policy.blocked.clear();

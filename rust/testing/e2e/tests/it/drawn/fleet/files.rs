@@ -9,7 +9,7 @@ use gabion_testkit::envoy_config::ANY_PORT;
 use serde_json::{json, Map, Value};
 
 use crate::drawn::ideal::Ideal;
-use crate::drawn::policy::{Policy, Source, EDGE, FLAG};
+use crate::drawn::policy::{Customer, Layout, Policy, Source, EDGE, FLAG};
 use crate::drawn::scenario::Member;
 
 pub(in crate::drawn) const LIST: &str = "customers.csv";
@@ -17,12 +17,24 @@ pub(in crate::drawn) const LIST: &str = "customers.csv";
 pub(in crate::drawn) const PROBE_LIMIT: u64 = 5;
 
 pub(in crate::drawn) fn list(ideal: &Ideal) -> String {
-    let mut text = String::from("user,plan,quota\n");
-    for (user, row) in &ideal.customers {
-        text += &format!("{user},{},{}\n", row.plan, row.quota);
+    let layout = ideal.policy.layout;
+    let mut text = String::from(match layout {
+        Layout::Plain => "user,plan,quota\n",
+        Layout::Export => "Company;Plan;Login;Quota\r\n",
+        Layout::JsonLines => "{\"type\": \"metadata\"}\n",
+    });
+    for (user, Customer { plan, quota }) in &ideal.customers {
+        text += &match layout {
+            Layout::Plain => format!("{user},{plan},{quota}\n"),
+            Layout::Export => format!("\"A; B\";{plan};{user};{quota}\r\n"),
+            Layout::JsonLines => {
+                let row = json!({"user": user, "plan": plan, "quota": quota});
+                format!("{}\n", json!({"customer": row}))
+            }
+        };
     }
     if ideal.is_list_broken {
-        text += "twice,pro,5\ntwice,free,6\n";
+        text += "a row that is cut short\n";
     }
     text
 }
@@ -45,6 +57,11 @@ fn lookup(ideal: &Ideal, policy: &Policy, column: &str, dir: &Path, server: Sock
     lookup["copy_dir"] = json!(dir.join("kept"));
     if !policy.omits_columns {
         lookup["column"] = column.into();
+    }
+    match policy.layout {
+        Layout::Plain => {}
+        Layout::Export => lookup["key_column"] = "login".into(),
+        Layout::JsonLines => lookup["entries"] = "$.customer".into(),
     }
     json!({"lookup": lookup})
 }

@@ -209,7 +209,8 @@ impl Ideal {
                 *self.site.other_zones.get_or_insert(0) += 2;
             }
             Change::MistypeSource => {
-                require(self.follows_list())?;
+                // An earlier release drops the entries.
+                require(self.follows_list() && self.rolled_back.is_empty())?;
                 policy.is_source_mistyped = true;
             }
         }
@@ -239,6 +240,8 @@ impl Ideal {
             }
             Step::Restart { member } => self.stop(member),
             Step::Replace { member } => {
+                // An earlier release uses no row of a faulty list.
+                require(!self.is_list_broken || self.earlier.is_none())?;
                 self.lose_own_counts(member);
                 self.stop(member)
             }

@@ -1,0 +1,132 @@
+//! What a lookup writes to the log. Failures that last are repeated once a minute.
+
+use std::io;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use gabion_rule::internal::lists::{Followed, List};
+
+use super::text::Account;
+use crate::internal::masking::masked_message;
+
+const REPEAT: Duration = Duration::from_secs(60);
+/// What happens to the rules of a lookup without entries.
+pub(crate) const WITHOUT_COPY: &str = "its rules apply their highest tier, or limit nobody";
+
+pub(super) struct Log {
+    name: String,
+    source: String,
+    is_url: bool,
+    /// The last failure that was logged, and when.
+    failure: Option<(String, Instant)>,
+    missing: Option<Instant>,
+    is_unsaved: bool,
+}
+
+impl Log {
+    pub(super) fn new(lookup: Followed<'_>) -> Log {
+        Log {
+            name: lookup.name.to_owned(),
+            source: masked_message(&lookup.source.shown()),
+            is_url: lookup.source.every_ns().is_some(),
+            failure: None,
+            missing: None,
+            is_unsaved: false,
+        }
+    }
+
+    pub(super) fn awaited(&self) {
+        let Log { name, source, .. } = self;
+        if self.is_url {
+            tracing::info!(
+                event = "lookup_awaited",
+                "lookup {name} has no copy yet; this member is not ready while it downloads {source}",
+            );
+        }
+    }
+
+    pub(super) fn loaded(&mut self, keys: u64, account: &Account, started: Instant) {
+        self.failure = None;
+        let Log { name, source, .. } = self;
+        let ms = started.elapsed().as_millis();
+        let notes = String::from_iter(account.notes.iter().map(|note| format!("; {note}")));
+        tracing::info!(
+            event = "lookup_loaded",
+            "lookup {name}: loaded {keys} keys from {source} in {ms} ms{notes}",
+        );
+        for warning in &account.warnings {
+            tracing::warn!(
+                event = "lookup_doubtful",
+                "lookup {name}: {source}: {warning}"
+            );
+        }
+    }
+
+    /// A server has answered, with entries that are active already.
+    pub(super) fn recovered(&mut self) {
+        if self.failure.take().is_some() {
+            let Log { name, source, .. } = self;
+            tracing::info!(
+                event = "lookup_loaded",
+                "lookup {name}: {source} answers again"
+            );
+        }
+    }
+
+    pub(super) fn failed(&mut self, why: &str, list: &List) {
+        if let Some((last, at)) = &self.failure {
+            if last == why && at.elapsed() < REPEAT {
+                return;
+            }
+        }
+        self.failure = Some((why.to_owned(), Instant::now()));
+        let effect = match list.snapshot() {
+            None => "there is no copy yet",
+            Some(own) if own.is_partial() => "there is no good copy, so its good rows are used",
+            Some(_) => "the last good copy stays active",
+        };
+        let name = &self.name;
+        tracing::error!(event = "lookup_failed", "lookup {name}: {why} ({effect})");
+    }
+
+    pub(super) fn missing(&mut self, why: Option<&str>) {
+        if self.missing.is_some_and(|at| at.elapsed() < REPEAT) {
+            return;
+        }
+        self.missing = Some(Instant::now());
+        tracing::error!(
+            event = "lookup_missing",
+            "lookup {} has never been loaded, so {WITHOUT_COPY}: {}",
+            self.name,
+            why.unwrap_or("its copy cannot be read")
+        );
+    }
+
+    /// Returns the warning.
+    pub(super) fn shrank(&self, had: u64, has: u64) -> String {
+        let text =
+            format!("it has shrunk from {had} to {has} keys; set min_keys to refuse such a list");
+        tracing::warn!(event = "lookup_shrank", "lookup {}: {text}", self.name);
+        text
+    }
+
+    /// Returns the warning.
+    pub(super) fn reverted(&self) -> String {
+        let text = "it has returned to an earlier version; check for a stale cache or replica";
+        tracing::warn!(event = "lookup_reverted", "lookup {}: {text}", self.name);
+        text.to_owned()
+    }
+
+    pub(super) fn saved(&mut self, result: io::Result<()>, directory: &Path) {
+        let was_unsaved = std::mem::replace(&mut self.is_unsaved, result.is_err());
+        if let (Err(error), false) = (result, was_unsaved) {
+            tracing::warn!(
+                event = "lookup_copy_failed",
+                "lookup {}: no copy can be kept in {}: {error}. Each process loads its own, and a \
+                 restart needs the source; set copy_dir to a directory that this user can write",
+                self.name,
+                directory.display()
+            );
+        }
+    }
+}

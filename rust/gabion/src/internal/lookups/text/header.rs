@@ -1,0 +1,351 @@
+//! Finds the header row of a table, and in it the columns of the keys and the values.
+
+use super::rows::{Csv, Line, Lines, Row, Separator};
+use super::Format;
+
+/// A header may follow this many lines of titles.
+const TITLE_LINES_MAX: usize = 12;
+const DELIMITERS: [u8; 4] = *b"\t,;|";
+
+/// The second field of a header row, besides the lookup's name.
+const VALUE_WORDS: [&str; 12] = [
+    "value",
+    "plan",
+    "tier",
+    "limit",
+    "rate",
+    "quota",
+    "group",
+    "seats",
+    "concurrency",
+    "reason",
+    "comment",
+    "name",
+];
+/// The names of columns that only remark on a key.
+const REMARK_WORDS: [&str; 5] = ["reason", "comment", "note", "notes", "description"];
+/// Words of which the name of a column of networks has one.
+const NETWORK_WORDS: [&str; 12] = [
+    "network", "networks", "net", "cidr", "ip", "ipv4", "ipv6", "address", "addr", "prefix",
+    "subnet", "range",
+];
+/// The same for the two ends of a range, and for a netmask or a prefix length.
+const FIRST_WORDS: [&str; 4] = ["first", "start", "begin", "from"];
+const LAST_WORDS: [&str; 4] = ["last", "end", "stop", "to"];
+const MASK_WORDS: [&str; 7] = ["mask", "netmask", "length", "len", "bits", "cidr", "prefix"];
+
+/// What the column after the keys adds to an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Extent {
+    LastAddress,
+    Mask,
+}
+
+pub(super) struct Header {
+    pub(super) line: u32,
+    pub(super) separator: Separator,
+    pub(super) names: Vec<Vec<u8>>,
+    pub(super) key: usize,
+    pub(super) extent: Option<Extent>,
+    /// `None` if the keys are bare.
+    pub(super) value: Option<usize>,
+    /// Whether `column`, or the lookup's name, has selected that.
+    is_value_named: bool,
+    /// Whether a row without a value is listed all the same.
+    pub(super) is_value_optional: bool,
+    /// Another column that may be meant to have the keys.
+    pub(super) rival: Option<usize>,
+}
+
+impl Header {
+    pub(super) fn name(&self, at: usize) -> String {
+        String::from_utf8_lossy(&self.names[at]).into_owned()
+    }
+}
+
+/// A name in lower case, with only its letters and digits.
+fn plain(name: &[u8]) -> String {
+    let name = String::from_utf8_lossy(name).to_lowercase();
+    name.chars().filter(|c| c.is_alphanumeric()).collect()
+}
+
+/// The column with a name, such as `Customer ID` for `customer_id`. An exact one comes first.
+pub(super) fn position<'n>(
+    names: impl Iterator<Item = &'n [u8]> + Clone,
+    name: &str,
+) -> Option<usize> {
+    let exact = names
+        .clone()
+        .position(|own| own.eq_ignore_ascii_case(name.as_bytes()));
+    exact.or_else(|| {
+        let name = plain(name.as_bytes());
+        names
+            .clone()
+            .position(|own| !name.is_empty() && plain(own) == name)
+    })
+}
+
+fn is_any(name: &[u8], words: &[&str]) -> bool {
+    words
+        .iter()
+        .any(|word| name.eq_ignore_ascii_case(word.as_bytes()))
+}
+
+fn has_any(name: &[u8], words: &[&str]) -> bool {
+    let mut parts = name.split(|byte| !byte.is_ascii_alphanumeric());
+    parts.any(|part| is_any(part, words))
+}
+
+/// Whether a field could be a column's name, rather than a number or an address.
+fn is_word(field: &[u8]) -> bool {
+    !field.iter().any(|b| b.is_ascii_digit() || *b == b':')
+}
+
+/// Whether it is named like a column of identifiers.
+fn is_id(name: &[u8]) -> bool {
+    let name = name.to_ascii_lowercase();
+    let has_id_end = ["_id", "_key", " id"]
+        .iter()
+        .any(|end| name.ends_with(end.as_bytes()));
+    has_id_end || is_any(&name, &["key", "id"])
+}
+
+/// Whether a line is a comment, or tells a spreadsheet the separator. A key in Base64 can start
+/// with two slashes.
+pub(super) fn is_comment(line: &[u8], format: &Format) -> bool {
+    match line.trim_ascii() {
+        [b'#' | b';', ..] | [b's', b'e', b'p', b'=', _] | b"sep=" => true,
+        [b'/', b'/', rest @ ..] => {
+            let is_base64 = |byte: &&u8| byte.is_ascii_alphanumeric() || b"+/=".contains(byte);
+            let word = Vec::from_iter(rest.iter().take_while(is_base64));
+            let is_key = word.len() >= 8
+                && word
+                    .iter()
+                    .any(|byte| !byte.is_ascii_lowercase() && **byte != b'/');
+            format.has_networks || !is_key
+        }
+        _ => false,
+    }
+}
+
+fn split(line: Line<'_>, separator: Separator) -> Row {
+    let mut row = Row::default();
+    match separator {
+        Separator::Blanks => row.split_at_blanks(line.text),
+        Separator::Csv(delimiter) => {
+            Csv::new(delimiter).split(line.text, &mut row);
+            row.cut_comment(|_| true);
+        }
+    }
+    row
+}
+
+/// The ways in which a line may be split, the likeliest first.
+fn separators(line: Line<'_>) -> Vec<Separator> {
+    let mut all = Vec::new();
+    // Tabs that align columns separate like spaces.
+    let is_aligned = line
+        .text
+        .trim_ascii()
+        .windows(2)
+        .any(|pair| pair == b"\t\t");
+    if line.text.trim_ascii().contains(&b'\t') && !is_aligned {
+        all.push(Separator::Csv(b'\t'));
+    }
+    all.push(Separator::of(line.text).unwrap_or(Separator::Blanks));
+    let present = DELIMITERS.into_iter().filter(|own| line.text.contains(own));
+    all.extend(present.map(Separator::Csv));
+    all
+}
+
+impl Format {
+    /// The header of a text, if it has one.
+    ///
+    /// # Errors
+    /// A line's number, and why it cannot be the header.
+    pub(super) fn find_header(&self, lines: Lines<'_>) -> Result<Option<Header>, (u32, String)> {
+        // The first name can be empty, or a number sign.
+        let starts_table = |line: &Line<'_>| match line.text {
+            [b';', next, ..] => next.is_ascii_alphabetic() || *next == b'"',
+            [b'#', next, ..] => DELIMITERS.contains(next),
+            _ => false,
+        };
+        let candidates = lines.filter(|line| !is_comment(line.text, self) || starts_table(line));
+        let mut first = None;
+        for line in candidates.take(TITLE_LINES_MAX) {
+            for separator in separators(line) {
+                let row = split(line, separator);
+                if self.names_its_columns(&row) {
+                    return self.header(line, separator, &row).map(Some);
+                }
+            }
+            if first.is_none() && !is_comment(line.text, self) {
+                first = Some(line);
+            }
+        }
+        let Some(line) = first else {
+            return Ok(None);
+        };
+        let separator = separators(line)[0];
+        let row = split(line, separator);
+        if self.column.is_some() || self.key_column.is_some() || self.looks_like_header(&row) {
+            return self.header(line, separator, &row).map(Some);
+        }
+        Ok(None)
+    }
+
+    /// Whether a row has the names that the settings ask for, or that stand in for those.
+    fn names_its_columns(&self, row: &Row) -> bool {
+        let key = position(row.iter(), self.key_column.as_deref().unwrap_or(&self.from));
+        let value = position(row.iter(), self.column.as_deref().unwrap_or(&self.name));
+        match (&self.key_column, &self.column) {
+            (Some(_), None) => key.is_some(),
+            (None, Some(_)) => value.is_some(),
+            _ => key.is_some() && value.is_some(),
+        }
+    }
+
+    /// A doubtful row is taken as an entry, which does no harm.
+    fn looks_like_header(&self, row: &Row) -> bool {
+        let key = row.get(0);
+        let from = position(row.iter(), &self.from);
+        let is_key_name = from == Some(0) || is_id(key);
+        if is_word(key) && position(row.iter().skip(1), &self.name).is_some() {
+            return true;
+        }
+        if self.has_networks {
+            let has_names = row.len() > 2
+                && row
+                    .iter()
+                    .all(|name| !name.contains(&b'.') && !name.contains(&b':'));
+            let is_range = has_any(key, &FIRST_WORDS) && has_any(row.get(1), &LAST_WORDS);
+            return is_key_name
+                || is_range
+                || has_any(key, &NETWORK_WORDS)
+                || has_names && row.iter().any(|name| has_any(name, &NETWORK_WORDS));
+        }
+        if row.len() == 1 {
+            return is_key_name;
+        }
+        if from > Some(0) && row.iter().all(is_word) {
+            return key.is_empty()
+                || is_id(key)
+                || row.iter().any(|name| is_any(name, &VALUE_WORDS));
+        }
+        let value = row.get(1);
+        let is_no_limit = is_word(value) && self.checker.check(value).is_err();
+        is_word(key) && is_any(value, &VALUE_WORDS) || is_key_name && is_no_limit
+    }
+
+    fn header(
+        &self,
+        line: Line<'_>,
+        separator: Separator,
+        row: &Row,
+    ) -> Result<Header, (u32, String)> {
+        let find = |name: &str| {
+            let missing = || (line.number, format!("the header row has no column {name}"));
+            position(row.iter(), name).ok_or_else(missing)
+        };
+        let named_value = match &self.column {
+            Some(column) => Some(find(column)?),
+            None => position(row.iter(), &self.name),
+        };
+        let (key, rival) = match &self.key_column {
+            Some(column) => (find(column)?, None),
+            None => self
+                .key_of(row, named_value)
+                .map_err(|why| (line.number, why))?,
+        };
+        // The lookup can be named after its keys.
+        let named_value = named_value.filter(|at| *at != key || self.column.is_some());
+        let extent = if named_value == Some(key + 1) {
+            None
+        } else {
+            self.extent_after(row, key)
+        };
+        let after_key = key + 1 + usize::from(extent.is_some());
+        let is_other = |at: &usize| *at != key && is_any(row.get(*at), &VALUE_WORDS);
+        let value = match named_value {
+            Some(at) => Some(at),
+            None if after_key < row.filled() => Some(after_key),
+            None => (0..key).find(is_other),
+        };
+        let is_remark = value.is_some_and(|at| is_any(row.get(at), &REMARK_WORDS));
+        let is_filter = named_value.is_some() || !self.has_networks && !is_remark;
+        Ok(Header {
+            line: line.number,
+            separator,
+            names: row.iter().map(<[u8]>::to_vec).collect(),
+            key,
+            extent,
+            value,
+            is_value_named: named_value.is_some(),
+            is_value_optional: self.is_only_tested && !is_filter,
+            rival,
+        })
+    }
+
+    /// The column of the keys if no setting names it, and another that may be meant.
+    fn key_of(&self, row: &Row, value: Option<usize>) -> Result<(usize, Option<usize>), String> {
+        let first = row.iter().position(|name| !name.is_empty()).unwrap_or(0);
+        let is_of_networks = |name: &[u8]| self.has_networks && has_any(name, &NETWORK_WORDS);
+        if is_of_networks(row.get(first)) {
+            return Ok((first, None));
+        }
+        let named = position(row.iter(), &self.from).filter(|at| Some(*at) != value);
+        if let Some(named) = named.or_else(|| row.iter().position(is_of_networks)) {
+            let has_values_first = match value {
+                Some(at) => at == first,
+                None => is_any(row.get(first), &VALUE_WORDS),
+            };
+            if named == first || has_values_first || self.has_networks {
+                return Ok((named, None));
+            }
+            // Beside `customer_id`, a column `customer` is likely to have a company's name.
+            if plain(row.get(first)).contains(&plain(self.from.as_bytes())) {
+                return Ok((first, Some(named)));
+            }
+            return Ok((named, Some(first)));
+        }
+        if Some(first) != value || self.is_only_tested || row.filled() == first + 1 {
+            return Ok((first, None));
+        }
+        if row.filled() == first + 2 {
+            return Ok((first + 1, None));
+        }
+        Err(format!(
+            "the header row has no column {}; name the column of the keys in key_column",
+            self.from
+        ))
+    }
+
+    fn extent_after(&self, row: &Row, key: usize) -> Option<Extent> {
+        let next = row.get(key + 1);
+        if !self.has_networks {
+            None
+        } else if has_any(row.get(key), &FIRST_WORDS) && has_any(next, &LAST_WORDS) {
+            Some(Extent::LastAddress)
+        } else {
+            has_any(next, &MASK_WORDS).then_some(Extent::Mask)
+        }
+    }
+}
+
+impl Header {
+    /// Settles between a first column of identifiers and a later one that is named like `from`, by
+    /// the first row: numbers there are a database's own, and anything else is a key.
+    pub(super) fn weigh_rival(&mut self, row: &Row) {
+        let Some(rival) = self.rival else {
+            return;
+        };
+        let is_number = row.get(rival).iter().all(u8::is_ascii_digit);
+        if rival < self.key && is_id(&self.names[rival]) && !is_number {
+            self.rival = Some(self.key);
+            self.key = rival;
+            if !self.is_value_named {
+                self.value = Some(rival + 1);
+            }
+        }
+    }
+}

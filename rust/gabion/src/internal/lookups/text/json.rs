@@ -1,0 +1,193 @@
+//! Reads a JSON document, or JSON lines, through a JSONPath to the entries.
+
+use std::borrow::Cow;
+
+use serde::de::IgnoredAny;
+use serde_json::{Map, Value};
+use serde_json_path::JsonPath;
+
+use super::collect::Collector;
+use super::header::position;
+use super::remarks::Remark;
+use super::rows::{trim, Lines};
+use super::Format;
+
+struct Selection<'f> {
+    format: &'f Format,
+    path: JsonPath,
+    /// Whether the path ends in a wildcard, so that the names of an object's members are keys.
+    has_names: bool,
+    /// The line that is being read, or `None` in a document.
+    line: Option<u32>,
+    /// The entries so far.
+    entries: u32,
+}
+
+/// Whether a text has a whole value in its first line, and goes on.
+fn has_lines(text: &[u8]) -> bool {
+    let mut lines = Lines::new(text);
+    let (Some(first), Some(_)) = (lines.next(), lines.next()) else {
+        return false;
+    };
+    serde_json::from_slice::<IgnoredAny>(first.text).is_ok()
+}
+
+/// The library's message, without its place.
+fn reason(error: &serde_json::Error) -> String {
+    let text = error.to_string();
+    let (what, _) = text.split_once(" at line ").unwrap_or((&text, ""));
+    format!("it is not valid JSON: {what} at column {}", error.column())
+}
+
+pub(super) fn read(text: &[u8], format: &Format, collector: &mut Collector<'_>) {
+    let written = format.entries.as_deref().unwrap_or("$");
+    let path = match JsonPath::parse(written) {
+        Ok(path) => path,
+        Err(error) => return collector.reject(1, format!("entries: {error}")),
+    };
+    let mut selection = Selection {
+        format,
+        path,
+        has_names: written.ends_with('*') || written.ends_with("*]"),
+        line: None,
+        entries: 0,
+    };
+    let mut has_selected = false;
+    if has_lines(text) {
+        collector.describe(format!("it has JSON lines, with entries at {written}"));
+        for line in Lines::new(text) {
+            selection.line = Some(line.number);
+            match serde_json::from_slice(trim(line.text)) {
+                Ok(value) if selection.add_all(&value, collector) => has_selected = true,
+                Ok(_) => collector.remark(Remark::Unselected, line.number),
+                Err(error) => collector.reject(line.number, reason(&error)),
+            }
+        }
+    } else {
+        collector.describe(format!("it is JSON, with entries at {written}"));
+        match serde_json::from_slice(text) {
+            Ok(value) => has_selected = selection.add_all(&value, collector),
+            Err(error) => {
+                return collector.reject(
+                    u32::try_from(error.line()).unwrap_or(u32::MAX),
+                    reason(&error),
+                );
+            }
+        }
+    }
+    // An error message must not empty a list that may be empty.
+    if !has_selected {
+        collector.reject(1, format!("it is JSON, and has nothing at {written}"));
+    }
+}
+
+/// The member with a name, which may be spelt as a column's.
+fn member<'v>(object: &'v Map<String, Value>, name: &str) -> Option<&'v Value> {
+    object.get(name).or_else(|| {
+        let at = position(object.keys().map(String::as_bytes), name)?;
+        object.values().nth(at)
+    })
+}
+
+/// A key or a value as text. `null` is empty.
+fn text_of(value: &Value) -> Result<Cow<'_, str>, String> {
+    match value {
+        Value::Null => Ok("".into()),
+        Value::String(text) => Ok(text.trim().into()),
+        Value::Bool(_) | Value::Number(_) => Ok(value.to_string().into()),
+        Value::Array(_) | Value::Object(_) => {
+            Err("its key or its value is a list or an object, not text or a number".to_owned())
+        }
+    }
+}
+
+fn key_of(value: &Value) -> Result<Cow<'_, str>, String> {
+    if value.is_f64() {
+        return Err(
+            "its key is a number that has lost its digits; write it as a string".to_owned(),
+        );
+    }
+    text_of(value)
+}
+
+impl Selection<'_> {
+    /// Adds the entries of a value, and returns whether the path selects anything there.
+    fn add_all(&mut self, document: &Value, collector: &mut Collector<'_>) -> bool {
+        let mut has_selected = false;
+        if self.has_names {
+            for node in self.path.query_located(document) {
+                let name = node.location().last().and_then(|last| last.as_name());
+                self.add(name, node.node(), collector);
+                has_selected = true;
+            }
+        } else {
+            for node in self.path.query(document) {
+                self.add(None, node, collector);
+                has_selected = true;
+            }
+        }
+        has_selected
+    }
+
+    fn add(&mut self, name: Option<&str>, node: &Value, collector: &mut Collector<'_>) {
+        let Value::Array(items) = node else {
+            return self.add_one(name, node, collector);
+        };
+        for item in items {
+            self.add_one(None, item, collector);
+        }
+    }
+
+    fn add_one(&mut self, name: Option<&str>, node: &Value, collector: &mut Collector<'_>) {
+        self.entries = self.entries.saturating_add(1);
+        if self.line.is_none() {
+            collector.count_entries();
+        }
+        let number = self.line.unwrap_or(self.entries);
+        match self.entry(name, node) {
+            Ok(Entry { key, value }) => {
+                collector.add(number, key.as_bytes(), value.as_deref().map(str::as_bytes));
+            }
+            Err(why) => collector.reject(number, why),
+        }
+    }
+
+    fn entry<'v>(&self, name: Option<&'v str>, node: &'v Value) -> Result<Entry<'v>, String> {
+        let format = self.format;
+        let Value::Object(object) = node else {
+            return Ok(match name {
+                Some(name) => Entry {
+                    key: name.into(),
+                    value: Some(text_of(node)?),
+                },
+                None => Entry {
+                    key: key_of(node)?,
+                    value: None,
+                },
+            });
+        };
+        let key_name = format.key_column.as_deref().unwrap_or(&format.from);
+        let key = match (member(object, key_name), name) {
+            (Some(key), _) => key_of(key)?,
+            (None, Some(name)) => name.into(),
+            (None, None) => {
+                return Err(format!(
+                    "it is JSON without a member {key_name}; set entries to the path of the rows \
+                     or keys, or key_column to the member with the key"
+                ));
+            }
+        };
+        let value = match member(object, format.column.as_deref().unwrap_or(&format.name)) {
+            Some(value) => Some(text_of(value)?),
+            None if format.is_only_tested && format.column.is_none() => None,
+            None => Some("".into()),
+        };
+        Ok(Entry { key, value })
+    }
+}
+
+struct Entry<'v> {
+    key: Cow<'v, str>,
+    /// `None` for a bare key.
+    value: Option<Cow<'v, str>>,
+}

@@ -1,0 +1,335 @@
+//! Reads the rows of a table or of a plain list.
+
+use super::addresses;
+use super::collect::Collector;
+use super::header::{is_comment, Extent, Header};
+use super::remarks::Remark;
+use super::rows::{without_comment, Csv, Line, Lines, Row, Separator};
+use super::Format;
+
+struct Table<'f> {
+    format: &'f Format,
+    header: Option<Header>,
+    /// `None` while every line has had one field.
+    separator: Option<Separator>,
+    csv: Option<Csv>,
+    /// The number of fields of the first row.
+    width: Option<usize>,
+    rows: u64,
+}
+
+pub(super) fn read(text: &[u8], format: &Format, collector: &mut Collector<'_>) {
+    let mut lines = Lines::new(text);
+    let header = match format.find_header(lines.clone()) {
+        Ok(header) => header,
+        Err((line, why)) => return collector.reject(line, why),
+    };
+    let mut table = Table {
+        format,
+        separator: header.as_ref().map(|header| header.separator),
+        header,
+        csv: None,
+        width: None,
+        rows: 0,
+    };
+    let mut row = Row::default();
+    while let Some(line) = lines.next() {
+        if let Err(why) = table.read_line(line, &mut lines, &mut row, collector) {
+            collector.reject(line.number, why);
+        }
+    }
+    table.finish(collector);
+}
+
+impl Table<'_> {
+    fn read_line(
+        &mut self,
+        line: Line<'_>,
+        lines: &mut Lines<'_>,
+        row: &mut Row,
+        collector: &mut Collector<'_>,
+    ) -> Result<(), String> {
+        let header_line = self.header.as_ref().map_or(0, |header| header.line);
+        if line.text.starts_with(b"```") {
+            return Err("it is a code fence of Markdown; remove it".to_owned());
+        }
+        if line.number == header_line {
+            return Ok(());
+        }
+        if is_comment(line.text, self.format) && !self.has_empty_first_field(line) {
+            if self.resembles_row(line, row) {
+                collector.remark(Remark::RowAsComment, line.number);
+            }
+            return Ok(());
+        }
+        if line.number < header_line {
+            if line.text.iter().any(u8::is_ascii_alphanumeric) {
+                collector.remark(Remark::BeforeHeader, line.number);
+            }
+            return Ok(());
+        }
+        self.split(line, lines, row, collector)?;
+        if row.filled() == 0 || self.repeats_header(row) {
+            return Ok(());
+        }
+        self.rows += 1;
+        if let (1, Some(header)) = (self.rows, &mut self.header) {
+            header.weigh_rival(row);
+        }
+        self.check_width(row)?;
+        match &self.header {
+            Some(header) => self.add_by_header(header, line.number, row, collector)?,
+            None if self.format.has_networks => {
+                let has_spaces = self.is_split_at_spaces(line);
+                addresses::add_row(line.number, row, has_spaces, collector)?;
+            }
+            None => self.add_by_position(line, row, collector)?,
+        }
+        Ok(())
+    }
+
+    /// Whether a line that starts with a semicolon is a row of this table.
+    fn has_empty_first_field(&self, line: Line<'_>) -> bool {
+        let Some(header) = &self.header else {
+            return false;
+        };
+        let fields = 1 + memchr::memchr_iter(b';', line.text).count();
+        header.separator == Separator::Csv(b';')
+            && header.key > 0
+            && line.number > header.line
+            && line.text.starts_with(b";")
+            && fields == header.names.len()
+    }
+
+    /// Whether a comment could also be a row whose first field starts with its sign.
+    fn resembles_row(&mut self, line: Line<'_>, row: &mut Row) -> bool {
+        let is_spaced = match line.text.trim_ascii() {
+            [b'#', next, ..] | [b'/', b'/', next, ..] => !next.is_ascii_alphanumeric(),
+            _ => true,
+        };
+        if is_spaced || self.format.has_networks {
+            return false;
+        }
+        match self.separator.or_else(|| Separator::of(line.text)) {
+            Some(Separator::Csv(delimiter)) => _ = Csv::new(delimiter).split(line.text, row),
+            Some(Separator::Blanks) | None => row.split_at_blanks(line.text),
+        }
+        match (&self.header, self.width) {
+            (Some(header), _) => line.number > header.line && row.len() == header.names.len(),
+            (None, Some(width)) => row.len() == width,
+            (None, None) => row.len() <= 2,
+        }
+    }
+
+    fn split(
+        &mut self,
+        line: Line<'_>,
+        lines: &mut Lines<'_>,
+        row: &mut Row,
+        collector: &mut Collector<'_>,
+    ) -> Result<(), String> {
+        if self.separator.is_none() {
+            self.separator = Separator::of(line.text);
+        }
+        let Some(Separator::Csv(delimiter)) = self.separator else {
+            row.split_at_blanks(line.text);
+            if row.len() == 1 && self.separator.is_some() && line.text.ends_with(b"\t") {
+                row.pad();
+            }
+            return Ok(());
+        };
+        let csv = self.csv.get_or_insert_with(|| Csv::new(delimiter));
+        let is_quoted = line.text.contains(&b'"');
+        if self.header.is_none() && self.format.has_networks && !is_quoted && delimiter != b';' {
+            csv.split(without_comment(line.text), row);
+            return Ok(());
+        }
+        csv.read(line, lines, row)?;
+        let is_tabbed = delimiter == b'\t';
+        // Names such as `Store #2` have number signs too.
+        let is_comment = |rest: &[u8]| match rest.first() {
+            Some(next) => *next == b' ' || is_tabbed && !next.is_ascii_digit(),
+            None => true,
+        };
+        let is_value_last = match &self.header {
+            Some(header) => header.value.unwrap_or(header.key).max(header.key) + 1 == row.len(),
+            None => row.len() <= 2,
+        };
+        if is_value_last
+            && !line.text.trim_ascii_end().ends_with(b"\"")
+            && row.cut_comment(is_comment)
+        {
+            collector.remark(Remark::TrailingComment, line.number);
+        }
+        // Under a header with tabs, people also align columns with more of them, or with spaces.
+        let names = self.header.as_ref().map_or(0, |header| header.names.len());
+        if is_tabbed && row.len() != names {
+            let mut aligned = Row::default();
+            aligned.split_at_blanks(line.text);
+            if aligned.len() == names {
+                *row = aligned;
+            }
+        }
+        Ok(())
+    }
+
+    /// Exports that are joined repeat their header.
+    fn repeats_header(&self, row: &Row) -> bool {
+        let header = self.header.as_ref();
+        header.is_some_and(|header| row.iter().eq(header.names.iter().map(Vec::as_slice)))
+    }
+
+    /// A row of another width has lost a field, or has a separator in one. Only empty fields at the
+    /// end of the header, or of every row, do not count.
+    fn check_width(&mut self, row: &Row) -> Result<(), String> {
+        let width = *self.width.get_or_insert(row.len());
+        let Some(Header { names, .. }) = &self.header else {
+            return Ok(());
+        };
+        let count = row.len();
+        let named = names
+            .iter()
+            .rposition(|name| !name.is_empty())
+            .map_or(0, |at| at + 1);
+        let is_padded = count == width && count > names.len() && row.filled() <= names.len();
+        if (named..=names.len()).contains(&count) || is_padded {
+            return Ok(());
+        }
+        Err(format!(
+            "it has {count} fields, and the header has {}",
+            names.len()
+        ))
+    }
+
+    fn add_by_header(
+        &self,
+        header: &Header,
+        line: u32,
+        row: &Row,
+        collector: &mut Collector<'_>,
+    ) -> Result<(), String> {
+        let value = header.value.map(|at| row.get(at));
+        let value = value.filter(|value| !value.is_empty() || !header.is_value_optional);
+        self.check_number(line, value.unwrap_or_default(), collector)?;
+        let key = row.get(header.key);
+        let next = row.get(header.key + 1);
+        match header.extent {
+            Some(Extent::LastAddress) if !next.is_empty() => {
+                collector.add(line, &[key, next].join(&b'-'), value);
+            }
+            Some(Extent::Mask) if addresses::is_mask_of(key, next) => {
+                collector.add(line, &[key, next].join(&b'/'), value);
+            }
+            _ => collector.add(line, key, value),
+        }
+        Ok(())
+    }
+
+    fn is_split_at_spaces(&self, line: Line<'_>) -> bool {
+        self.separator == Some(Separator::Blanks) && !line.text.trim_ascii().contains(&b'\t')
+    }
+
+    fn add_by_position(
+        &self,
+        line: Line<'_>,
+        row: &Row,
+        collector: &mut Collector<'_>,
+    ) -> Result<(), String> {
+        let count = row.len();
+        if count > 2 && self.is_split_at_spaces(line) {
+            return Err(format!(
+                "it has {count} fields; write `key value`, with quotes around one that has spaces"
+            ));
+        }
+        let value = (count > 1).then(|| row.get(1));
+        if row.filled() > 2 {
+            let is_number =
+                |field: &[u8]| !field.is_empty() && field.iter().all(u8::is_ascii_digit);
+            let is_split_number = self.format.checker.has_limits() && is_number(row.get(1));
+            match row.get(2) {
+                [b'0', b'0', b'0', ..] if is_split_number => {
+                    return Err("its number has a comma; write 5000, not 5,000".to_owned());
+                }
+                low if is_split_number && low.len() == 3 && is_number(low) => {
+                    collector.remark(Remark::Thousands, line.number);
+                }
+                _ => collector.remark(Remark::FurtherFields, line.number),
+            }
+        }
+        self.check_number(line.number, value.unwrap_or_default(), collector)?;
+        collector.add(line.number, row.get(0), value);
+        Ok(())
+    }
+
+    /// In much of the world `5.000` is five thousand, and spreadsheets there write semicolons.
+    fn check_number(
+        &self,
+        line: u32,
+        value: &[u8],
+        collector: &mut Collector<'_>,
+    ) -> Result<(), String> {
+        let Some(point) = memchr::memchr(b'.', value) else {
+            return Ok(());
+        };
+        let is_digit = |byte: &&u8| byte.is_ascii_digit();
+        let whole = value.iter().take_while(is_digit).count();
+        let fraction = value[point + 1..].iter().take_while(is_digit).count();
+        let is_grouped =
+            whole == point && (1..=3).contains(&whole) && fraction == 3 && value[0] != b'0';
+        if !is_grouped || !self.format.checker.has_limits() {
+            return Ok(());
+        }
+        if self.separator == Some(Separator::Csv(b';')) {
+            return Err("its number has a point; write 5000 or 5, not 5.000".to_owned());
+        }
+        collector.remark(Remark::Thousands, line);
+        Ok(())
+    }
+
+    fn finish(self, collector: &mut Collector<'_>) {
+        let fields = self
+            .separator
+            .map_or("one key in each line", Separator::describe);
+        let Some(header) = &self.header else {
+            if self.rows == 1
+                && self.format.is_only_tested
+                && !self.format.has_networks
+                && self.width > Some(2)
+            {
+                collector.warn(
+                    "its only line has one key; write each key in a line of its own".to_owned(),
+                );
+            }
+            return collector.describe(format!("it has {fields}, and no header"));
+        };
+        if self.rows == 0 && header.separator == Separator::Blanks && header.names.len() > 1 {
+            collector.reject(1, "it is one line of words, like an error message");
+        }
+        let key = header.name(header.key);
+        if let Some(rival) = header.rival {
+            let rival = header.name(rival);
+            collector.warn(format!(
+                "its keys are taken from column {key}, not {rival}; set key_column to the right one"
+            ));
+        }
+        let values = match header.value {
+            Some(at) => format!("values in column {}", header.name(at)),
+            None => "no values".to_owned(),
+        };
+        for at in [header.key].into_iter().chain(header.value) {
+            let mut same = header
+                .names
+                .iter()
+                .filter(|name| name.eq_ignore_ascii_case(&header.names[at]));
+            if same.nth(1).is_some() {
+                collector.warn(format!(
+                    "it has several columns {}; the first is used",
+                    header.name(at)
+                ));
+            }
+        }
+        collector.describe(format!(
+            "it has {fields}, keys in column {key}, and {values}"
+        ));
+    }
+}

@@ -1,0 +1,138 @@
+//! Verifies the certificate of a lookup's server. spec: lkp-3
+
+use std::path::Path;
+use std::sync::Arc;
+
+use tokio_rustls::rustls::client::danger::{
+    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
+};
+use tokio_rustls::rustls::client::{verify_server_name, WebPkiServerVerifier};
+use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::ParsedCertificate;
+use tokio_rustls::rustls::{
+    crypto, CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore,
+    SignatureScheme,
+};
+
+use crate::files;
+
+const CA_BYTES_MAX: u64 = 4 << 20;
+
+/// Also accepts a server whose own certificate is in `ca_file`, as OpenSSL does. The library
+/// refuses that if it is marked as a CA, which is the default of `openssl req -x509`.
+#[derive(Debug)]
+struct Verifier {
+    standard: Arc<WebPkiServerVerifier>,
+    named: Vec<CertificateDer<'static>>,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let result = self
+            .standard
+            .verify_server_cert(own, intermediates, name, ocsp, now);
+        // The library checks a certificate's dates before that mark, which has no variant.
+        let is_marked = matches!(
+            result,
+            Err(Error::InvalidCertificate(CertificateError::Other(_)))
+        );
+        if !is_marked || !self.named.contains(own) {
+            return result;
+        }
+        match verify_server_name(&ParsedCertificate::try_from(own)?, name) {
+            Ok(()) => Ok(ServerCertVerified::assertion()),
+            // Without `-addext` it has only a common name, which the library does not read.
+            Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
+                presented,
+                ..
+            })) if presented.is_empty() => Ok(ServerCertVerified::assertion()),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        own: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.standard
+            .verify_tls12_signature(message, own, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        own: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.standard
+            .verify_tls13_signature(message, own, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.standard.supported_verify_schemes()
+    }
+}
+
+fn verifier(
+    ca_file: Option<&Path>,
+    provider: Arc<crypto::CryptoProvider>,
+) -> Result<Verifier, String> {
+    let mut roots = RootCertStore::empty();
+    let mut named = Vec::new();
+    if let Some(path) = ca_file {
+        let pem = files::read(path, CA_BYTES_MAX);
+        let pem = pem.map_err(|error| format!("ca_file {}: {error}", path.display()))?;
+        named.extend(CertificateDer::pem_slice_iter(&pem).flatten());
+        roots.add_parsable_certificates(named.iter().cloned());
+    } else {
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    }
+    match (
+        WebPkiServerVerifier::builder_with_provider(roots.into(), provider).build(),
+        ca_file,
+    ) {
+        (Ok(standard), _) => Ok(Verifier { standard, named }),
+        (Err(_), Some(path)) => Err(format!("ca_file {} has no PEM certificate", path.display())),
+        (Err(_), None) => Err("this system has no CA certificates; set ca_file".to_owned()),
+    }
+}
+
+/// A configuration that trusts `ca_file` or the system's roots; nobody unless `is_https`.
+pub(super) fn config(ca_file: Option<&Path>, is_https: bool) -> Result<ClientConfig, String> {
+    #[allow(deprecated)] // it lacks post-quantum algorithms; the other provider needs aws-lc
+    let provider = Arc::new(crypto::ring::default_provider());
+    let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
+        .with_safe_default_protocol_versions()
+        .map_err(|error| error.to_string())?;
+    let builder = if is_https {
+        let verifier = Arc::new(verifier(ca_file, provider)?);
+        builder
+            .dangerous()
+            .with_custom_certificate_verifier(verifier)
+    } else {
+        builder.with_root_certificates(RootCertStore::empty())
+    };
+    Ok(builder.with_no_client_auth())
+}
+
+/// Says in plain words why a certificate is not trusted, where the library does not.
+pub(super) fn explain(error: &Error) -> Option<&'static str> {
+    use CertificateError::{BadSignature, Other, UnknownIssuer};
+    match error {
+        Error::InvalidCertificate(UnknownIssuer | BadSignature | Other(_)) => Some(
+            "the server's certificate is not trusted; name its CA in ca_file, or the certificate \
+             itself if it is self-signed",
+        ),
+        _ => None,
+    }
+}

@@ -1,0 +1,99 @@
+//! Lookups across reloads, whose workers share no memory with the old ones. spec: lkp-8
+
+use std::os::unix::fs::PermissionsExt as _;
+
+use gabion_testkit::Scratch;
+
+use crate::backend::Backend;
+use crate::server::*;
+
+/// A directory with the list `plans`, in which the workers' user can keep copies.
+fn files() -> Scratch {
+    let files = Scratch::new();
+    std::fs::set_permissions(&files.0, std::fs::Permissions::from_mode(0o777)).unwrap();
+    files.file("plans", "ann pro\n");
+    files
+}
+
+/// Writes a policy, and returns the configuration that loads it.
+fn config(files: &Scratch, source: &str, tiers: &str, backend: &Backend) -> String {
+    let policy = format!(
+        "attributes: {{plan: {{lookup: {{from: arg_k, {source}}}}}}}
+limits:
+- {{name: calls, domain: d, match: request, descriptors: [{{key: arg_k}}], rate: 100r/d,
+   tiers: {{by: plan, rates: {{{tiers}, top: 900r/d}}}}, limit_from: plan}}"
+    );
+    site(
+        &format!(
+            "gabion_rules_file {};",
+            files.file("policy.yaml", &policy).display()
+        ),
+        &format!(
+            "location /gif {{ gabion_domain d; empty_gif; }}
+            location /held {{ proxy_pass http://{}; }}",
+            backend.address()
+        ),
+    )
+}
+
+fn limit_of(nginx: &Nginx, user: &str) -> u64 {
+    let response = nginx.get(&format!("/gif?k={user}"));
+    response.number("X-RateLimit-Limit")
+}
+
+#[test]
+fn the_first_request_after_a_reload_has_the_entries_with_or_without_a_disk() {
+    for copy_dir in [".", "plans"] {
+        let files = files();
+        let backend = Backend::new();
+        let with_file = |file: &str| {
+            let source = format!("file: {file}, copy_dir: {copy_dir}");
+            config(&files, &source, "pro: 200r/d", &backend)
+        };
+        let nginx = Nginx::start("1", &with_file("plans"));
+        wait_for("the list", || limit_of(&nginx, "ann") == 200);
+        files.replace("plans", "ann 300\n");
+        wait_for("the new list", || limit_of(&nginx, "ann") == 300);
+        // The worker reports this only after it has saved the list before it.
+        files.replace("plans", "ann 1 2\n");
+        nginx.log_line("it has 3 fields");
+        for file in ["mistyped", "still-mistyped"] {
+            nginx.reload(&with_file(file));
+            assert_eq!(limit_of(&nginx, "ann"), 300, "{copy_dir}");
+            nginx.log_line(&format!("/{file}: it cannot be read"));
+        }
+        assert_eq!(
+            nginx.log().contains("lookup_copy_failed"),
+            copy_dir == "plans"
+        );
+    }
+}
+
+#[test]
+fn an_old_worker_does_not_judge_a_list_for_the_new_ones() {
+    let files = files();
+    let backend = Backend::new();
+    let with_tiers = |tiers: &str| config(&files, "file: plans, copy_dir: .", tiers, &backend);
+    let nginx = Nginx::start("1", &with_tiers("pro: 200r/d"));
+    let _held = backend.open(nginx.port, "/held").unwrap();
+    nginx.reload_while_busy(&with_tiers("pro: 200r/d, gold: 500r/d"));
+    files.replace("plans", "ann gold\n");
+    nginx.log_line("\"gold\" is neither a rate nor a tier");
+    wait_for("the new plan", || limit_of(&nginx, "ann") == 500);
+    assert!(nginx.state()["lookups"][0]["error"].is_null());
+}
+
+#[test]
+fn a_worker_serves_before_a_silent_server_has_answered() {
+    let files = files();
+    let backend = Backend::new();
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let source = format!(
+        "url: 'http://{}/', copy_dir: .",
+        silent.local_addr().unwrap()
+    );
+    let http = config(&files, &source, "pro: 200r/d", &backend);
+    let nginx = Nginx::start("1", &http);
+    nginx.reload(&http);
+    assert_eq!(limit_of(&nginx, "ann"), 900);
+}
