@@ -6,6 +6,7 @@
 //! exceeds `max_descriptor_bytes`. Any other problem is answered OK, and counted by cause.
 #![forbid(unsafe_code)]
 
+mod abandonment;
 pub mod admin;
 mod answer;
 mod bound;

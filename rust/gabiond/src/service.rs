@@ -12,6 +12,7 @@ use gabion::in_flight::LeaseId;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
+use crate::abandonment::Abandonment;
 use crate::answer::uniform;
 use crate::engine::{gives_back, time_until, Engine, Open};
 use crate::grpc::deadline;
@@ -72,7 +73,10 @@ impl Service {
         let mut open = Open::default();
         let answer = self.answer(&request, Some(&mut open));
         if open.flight.is_parked() {
-            return self.park(open, request, deadline, Timing::default()).await;
+            let abandonment = Abandonment::watch(&self.engine);
+            let answer = self.park(open, request, deadline, Timing::default()).await;
+            abandonment.disarm();
+            return answer;
         }
         answer
     }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use gabion::config::unknown;
 use gabion::internal::http::{descriptors, Field, Needs};
 use gabion::rule::attributes::Networks;
+use gabion::rule::internal::queue::Queue;
 use gabion::rule::policy::yaml::Node;
 use gabion::rule::policy::{MapReader, Problems};
 use gabion::rule::{Mode, Rule, RuleTable};
@@ -151,6 +152,9 @@ fn unsupported<'r>(table: &'r RuleTable, rules: &'r [&Rule]) -> impl Iterator<It
             "never sees the response, so it only reads this rule"
         } else if options.delay.is_some() {
             "does not delay, so it admits a burst at once"
+        } else if Queue::of(options).is_some_and(|queue| queue.timeout_ns >= RECIPE_TIMEOUT_NS) {
+            "makes the proxy wait in this rule's queue; the recipes admit a request after 1 s, so \
+             make sure that the proxy's timeout is above the queue's"
         } else {
             return None;
         };
@@ -160,6 +164,9 @@ fn unsupported<'r>(table: &'r RuleTable, rules: &'r [&Rule]) -> impl Iterator<It
         Some(format!("{place}{name}: forward auth {what}"))
     })
 }
+
+/// How long the proxies in `examples/forward-auth` wait for gabiond.
+const RECIPE_TIMEOUT_NS: u64 = 1_000_000_000;
 
 /// Warnings about the attributes that rules read and no call has.
 fn missing(table: &RuleTable, rules: &[&Rule], known: &BTreeMap<Bytes, HeaderName>) -> Vec<String> {

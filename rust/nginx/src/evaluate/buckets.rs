@@ -164,6 +164,21 @@ impl<R: RequestContext> Evaluator<'_, R> {
         limited
     }
 
+    /// Whether [`Evaluator::limit_req`] would reject the request.
+    #[cold]
+    pub(crate) fn buckets_refuse(&self, buckets: &[Bucket], scratch: &mut Scratch) -> bool {
+        let batch = &mut scratch.batch;
+        batch.checks.clear();
+        for bucket in buckets {
+            let value = self.request.value(Variable::Binding(bucket.rule, 0));
+            if let Some(value @ [_, ..]) = value {
+                batch.checks.extend(self.bucket_check(bucket, value, false));
+            }
+        }
+        let now_ns = self.now_ns(batch);
+        batch.preview(self, now_ns).denied
+    }
+
     #[inline(always)]
     fn bucket_check(&self, bucket: &Bucket, value: &[u8], dry_run: bool) -> Option<Check> {
         let rule = bucket.rule;

@@ -273,6 +273,8 @@ pub(super) struct Limits {
     pub(super) postpones_rules: bool,
     /// Whether the rules have a queue, which a request that the caps reject must not join.
     pub(super) previews_caps: bool,
+    /// Whether a rule can delay a request, which it must not if the buckets reject that.
+    pub(super) previews_buckets: bool,
     /// Whether the target of a redirect may evaluate the same buckets after access checks.
     pub(super) buckets_may_recur: bool,
     pub(super) prepared_rules: Shortcut,

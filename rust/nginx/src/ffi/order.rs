@@ -20,7 +20,10 @@ use crate::newer_limits::Enforced;
 use crate::stock::Family;
 
 /// The rules that the limits name, and those of their domain.
-fn rules<'l>(limits: &'l Limits, table: &'l RuleTable) -> impl Iterator<Item = RuleIdx> + 'l {
+pub(super) fn rules<'l>(
+    limits: &'l Limits,
+    table: &'l RuleTable,
+) -> impl Iterator<Item = RuleIdx> + 'l {
     let domain = limits.domain.iter();
     let of_domain = domain.flat_map(|name| table.request_rules(name.as_bytes()));
     limits.rules.iter().chain(of_domain).copied()
@@ -32,12 +35,13 @@ pub(super) fn needs_second_handler(draft: &Draft, table: &RuleTable) -> bool {
     let may_delay = has_buckets || table.any_delays() || draft.neighbours.has_delay;
     draft.stock[Family::Conn as usize].is_mentioned()
         || table.any_queues()
+        || (has_buckets && table.any_delays())
         || (table.any_holds() && may_delay)
 }
 
 /// Decides whether the rules of a level wait for the second handler.
 pub(super) fn arrange(limits: &mut Limits, loc: &LocConf, draft: &Draft, table: &RuleTable) {
-    if !table.any_queues() && !table.any_holds() {
+    if !table.any_queues() && !table.any_holds() && !table.any_delays() {
         return;
     }
     let mut has_queue = false;
@@ -48,6 +52,8 @@ pub(super) fn arrange(limits: &mut Limits, loc: &LocConf, draft: &Draft, table: 
         has_slot |= table.meter(at).is_some_and(|own| own.holds == Holds::Slot);
         has_delay |= table.extensions(at).delay.is_some();
     }
+    limits.previews_buckets =
+        has_delay && !limits.buckets.is_empty() && !loc.limit_req.is_dry_run();
     let mut has_other_limits = !limits.caps.is_empty() || !limits.buckets.is_empty();
     if !loc.is_stream {
         has_delay |= limits.buckets.iter().any(Bucket::can_delay) || draft.neighbours.has_delay;
@@ -56,7 +62,8 @@ pub(super) fn arrange(limits: &mut Limits, loc: &LocConf, draft: &Draft, table: 
     let has_rules = !limits.rules.is_empty() || limits.domain.is_some();
     limits.postpones_rules = (has_rules && limits.has_queued_caps)
         || (has_queue && (has_delay || has_other_limits))
-        || (has_slot && has_delay);
+        || (has_slot && has_delay)
+        || limits.previews_buckets;
     limits.previews_caps = has_queue && !limits.caps.is_empty() && !loc.limit_conn.is_dry_run();
 }
 
@@ -101,6 +108,21 @@ pub(super) fn queue_and_take<'r, R: Subject<'r>>(
         code::DECLINED => apply_caps(),
         result => result,
     }
+}
+
+/// Whether `gabion_limit_req` will reject the request, so that no rule need delay it first.
+pub(super) fn buckets_refuse<'r, R: Subject<'r>>(r: R, limits: &'r Limits) -> bool {
+    if !limits.previews_buckets {
+        return false;
+    }
+    let result = guarded(r, false, |context| {
+        let mut scratch = context.ready.scratch.borrow_mut();
+        match context.evaluator() {
+            Some(evaluator) if evaluator.buckets_refuse(&limits.buckets, &mut scratch) => code::OK,
+            _ => code::DECLINED,
+        }
+    });
+    result == code::OK
 }
 
 fn caps_refuse<'r, R: Subject<'r>>(r: R, limits: &'r Limits) -> bool {

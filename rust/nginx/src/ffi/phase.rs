@@ -160,6 +160,9 @@ fn apply_rules<'r>(r: Request<'r>, limits: &'r Limits, stage: Stage) -> ngx_int_
 #[cold]
 #[inline(never)]
 fn preview_rules<'r>(r: Request<'r>, limits: &'r Limits, stage: Stage) -> ngx_int_t {
+    if order::buckets_refuse(r, limits) {
+        return code::DECLINED;
+    }
     let pass = Pass::BeforeDelays {
         has_queued_caps: limits.has_queued_caps,
     };
@@ -211,6 +214,8 @@ pub(super) fn install(cf: &mut Conf<'_>) -> Option<()> {
     let draft = &*cf.draft();
     let plan = draft.plan.as_ref()?;
     let has_second = order::needs_second_handler(draft, &plan.catalog.table);
+    let waits_before_limit_conn =
+        draft.neighbours.has_limit_conn && plan.catalog.table.any_queues();
     let charges_late = plan.catalog.reserves() || plan.charges_status;
     if cf.draft().settings.serves_admin {
         cf.phase(PRECONTENT, &[super::admin::handler])?;
@@ -238,9 +243,10 @@ pub(super) fn install(cf: &mut Conf<'_>) -> Option<()> {
         preaccess[realip..].rotate_right(1);
     }
     if has_second {
-        // Last, like `limit_conn`, so that a request which `limit_req` delays holds no slot.
-        cf.phase(PREACCESS, &[second_preaccess_handler])?
-            .rotate_right(1);
+        // After `limit_req`, so that a request which that delays holds no slot. Handlers run from
+        // the last to the first, which is that of `limit_conn`: a waiter must not hold its slot.
+        let handlers = cf.phase(PREACCESS, &[second_preaccess_handler])?;
+        handlers[usize::from(waits_before_limit_conn)..].rotate_right(1);
     }
     Some(())
 }

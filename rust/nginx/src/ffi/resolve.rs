@@ -59,8 +59,11 @@ pub(super) fn merge(
         let unset = &unset.unwrap_or_default();
         warn_if_too_early(draft, &early, Moment { unset, ..moment });
         warn_if_too_early(draft, &deferred, moment);
-        let warning = two_queues_warning(draft, [&early, &deferred]);
-        draft.warn(warning);
+        let warnings = [
+            two_queues_warning(draft, [&early, &deferred]),
+            late_wait_warning(draft, &early, &deferred),
+        ];
+        draft.warn(warnings.into_iter().flatten());
     }
     draft.levels.push(loc);
     Ok(())
@@ -89,6 +92,28 @@ fn two_queues_warning(draft: &Draft, phases: [&Limits; 2]) -> Option<String> {
         "a request holds its slot of zone {zone} while it waits in the queue of rule {}; give a \
          location only one kind of queue",
         table.rule(*queued)?.name
+    ))
+}
+
+/// A warning if a request takes a slot before access checks, and can wait after them.
+fn late_wait_warning(draft: &Draft, early: &Limits, deferred: &Limits) -> Option<String> {
+    let table = &draft.plan.as_ref()?.catalog.table;
+    let waits = |at: u16| {
+        let extensions = table.extensions(at);
+        extensions.delay.is_some() || Queue::of(extensions).is_some()
+    };
+    if !deferred.buckets.iter().any(Bucket::can_delay) && !order::rules(deferred, table).any(waits)
+    {
+        return None;
+    }
+    let mut rules = order::rules(early, table).filter_map(|at| table.rule(at));
+    let name = match early.caps.first() {
+        Some(cap) => &*cap.zone,
+        None => &*rules.find(|rule| rule.is_concurrency())?.name,
+    };
+    Some(format!(
+        "a request holds its slot of {name} while a limit with gabion_after_access makes it wait; \
+         add {name} to gabion_after_access"
     ))
 }
 

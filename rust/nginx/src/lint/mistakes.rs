@@ -82,7 +82,7 @@ impl<'d> Use<'d> {
         }
     }
 
-    /// Reads an argument of `gabion_limit_rule`.
+    /// Reads an argument of `gabion_limit_rule`, or an option of `gabion_limit_conn`.
     fn of_rule(word: &'d str) -> Option<Self> {
         if word.starts_with('$') {
             return Some(Use::key(word));
@@ -90,7 +90,7 @@ impl<'d> Use<'d> {
         let (name, rest) = word.split_at(word.find([':', '='])?);
         let (role, text) = match (name, rest.split_at(1)) {
             (_, (":", text)) => (Role::Key, text.trim_matches('"')),
-            ("fallback", (_, text)) => (Role::Key, text),
+            ("fallback" | "queue_fair_by", (_, text)) => (Role::Key, text),
             ("only_if" | "except_if", (_, text)) => (Role::Condition, text),
             ("cost" | "reserve", (_, text)) => (Role::Cost, text),
             _ => return None,
@@ -104,6 +104,10 @@ fn uses(directive: &Directive) -> Vec<Use<'_>> {
         ("gabion_limit_rule", [_, words @ ..]) => {
             words.iter().filter_map(|word| Use::of_rule(word)).collect()
         }
+        ("gabion_limit_conn", [_, _, options @ ..]) => options
+            .iter()
+            .filter_map(|word| Use::of_rule(word))
+            .collect(),
         ("gabion_bind", [_, text]) => vec![Use::key(text)],
         ("gabion_limit_req_zone" | "gabion_limit_conn_zone", [key, ..]) => vec![Use::key(key)],
         _ => Vec::new(),

@@ -7,6 +7,8 @@ use super::{flatten, named};
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Neighbours {
     pub(crate) has_limit_req: bool,
+    /// A `limit_conn` in `http`.
+    pub(crate) has_limit_conn: bool,
     /// A `limit_req` that can delay a request.
     pub(crate) has_delay: bool,
     /// `proxy_half_close on`.
@@ -17,9 +19,12 @@ impl Neighbours {
     pub(crate) fn of(outline: &[Directive]) -> Self {
         let all = flatten(outline);
         let limits = named(&all, "limit_req");
+        let http = named(&all, "http");
+        let of_http = Vec::from_iter(http.iter().flat_map(|http| flatten(&http.block)));
         let half_closes = named(&all, "proxy_half_close");
         Neighbours {
             has_limit_req: !limits.is_empty(),
+            has_limit_conn: !named(&of_http, "limit_conn").is_empty(),
             has_delay: limits.iter().any(|limit| delays(limit)),
             has_half_close: half_closes.iter().any(|own| has_word(own, "on")),
         }

@@ -242,6 +242,21 @@ fn replay_says_that_nothing_waits() {
     report.assert_contains_all(&["Denied 2 of 3", "nothing waits"]);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn an_http_caller_that_gives_up_is_reported() {
+    for port in [Port::Json, Port::ForwardAuth] {
+        let member = Member::start(&config("burst: 1"));
+        member.log_line("make sure that the proxy's timeout is above the queue's");
+        port.send(&member, "a", 1).await.assert_admitted().await;
+        let waiting = port.waiter(&member, "a", 1, 1).await;
+        let uptime_ms = || member.snapshot()["uptime_ms"].as_u64().unwrap();
+        let since_ms = uptime_ms();
+        wait_for("a wait worth reporting", || uptime_ms() > since_ms + 200);
+        waiting.hang_up();
+        member.log_line("queue_abandoned");
+    }
+}
+
 // spec: que-5
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_tenant_that_waits_for_its_own_limit_holds_up_no_other() {

@@ -66,8 +66,9 @@ fn waiters_keep_a_limit_that_is_renamed_and_follow_one_that_denies() {
     wait_for("the new leader", || nginx.rule("renamed").is_object());
     running.finish("", "");
     let running = backend.serve(first);
+    assert!(backend.accept().is_none());
     running.finish("", "");
-    serve(&backend, second, "waiting");
+    assert_eq!(backend.serve(second).finish("", "").status, 200);
 
     let nginx = Nginx::start("2", &http("slots", queued));
     let _running = backend.open(nginx.port, "/slots?k=a").unwrap();

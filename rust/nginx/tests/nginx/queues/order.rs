@@ -111,3 +111,44 @@ fn tenants_take_turns_and_the_longest_lane_makes_room() {
         assert_eq!(nginx.rule(rule)["queue"]["fair"]["active"], true);
     }
 }
+
+#[test]
+fn a_zone_refuses_before_a_rule_delays_or_charges() {
+    let http = "gabion_limit_req_zone $arg_k zone=once:1m rate=1r/m;
+        gabion_limit_rule pace $uri rate=1r/h burst=9 delay=0;";
+    let location = "location / { gabion_limit pace; gabion_limit_req zone=once; empty_gif; }";
+    let nginx = crate::clock::Frozen::start("1", &site(http, location)).nginx;
+    assert_eq!(nginx.statuses("/?k=a", 3), [200, 503, 503]);
+    assert_eq!(nginx.count("pace", "allowed"), 1);
+}
+
+#[test]
+fn a_waiter_holds_no_slot_of_nginx_s_own_limit_conn() {
+    let http = "limit_conn_zone $uri zone=own:1m; limit_req_zone $uri zone=other:1m rate=1r/s;
+        gabion_limit_rule api $arg_k rate=2r/h burst=1 queue=9 queue_timeout=1h;";
+    let locations = "location /api { limit_conn own 1; gabion_limit api; empty_gif; }
+        location /other { limit_req zone=other burst=3; }";
+    let nginx = Nginx::start("1", &site(http, locations));
+    assert_eq!(nginx.get("/api?k=a").status, 200);
+    let _waiting = waiter(&nginx, "api", "waiting", 1);
+    assert_eq!(nginx.get("/api?k=b").status, 200);
+}
+
+#[test]
+fn a_slot_that_is_held_through_a_later_wait_and_a_misspelt_tenant_are_reported() {
+    let zones =
+        "gabion_limit_conn_zone $uri zone=c:1m; gabion_limit_req_zone $uri zone=q:1m rate=1r/s;";
+    let late = "gabion_limit_conn c 2; gabion_limit_req zone=q burst=5; gabion_after_access q";
+    for (limits, warning) in [
+        (late, "add c to gabion_after_access"),
+        (
+            "gabion_limit_conn c 2 queue=5 queue_fair_by=$http_x-tenant",
+            "write $http_x_tenant",
+        ),
+    ] {
+        let (accepted, printed) = check(&site(zones, &format!("location / {{ {limits}; }}")));
+        assert!(accepted && printed.contains(warning), "{printed}");
+    }
+    let (_, printed) = check(&site(zones, &format!("location / {{ {late} c; }}")));
+    assert!(!printed.contains("holds its slot"), "{printed}");
+}

@@ -79,7 +79,8 @@ fn take_quota(batch: &mut Batch, at: usize, queue: Queue, host: &impl Host, now_
         && found.awaits_quota()
         && quota::least_wait_ns(found) <= queue.timeout_ns
         && excess.div_ceil(hits) <= queue.size.into();
-    let is_empty_bucket = reading.remaining == 0 && host.catalog().is_bucket(found.check.rule);
+    let is_empty = found.said() == Said::WouldDeny && reading.remaining == 0;
+    let is_empty_bucket = is_empty && host.catalog().is_bucket(found.check.rule);
     let check = &mut batch.checks[at];
     check.is_queued = would_wait;
     check.is_turned_away = !would_wait && is_empty_bucket && !check.holds();
