@@ -257,7 +257,9 @@ impl<M: Mem> Table<M> {
             let (Some(hits), Some(sub)) = (charge.merged, self.sub(charge.rule)) else {
                 continue;
             };
-            if charge.overdraft.is_some() {
+            // A dry run's peek that does not fit has nothing to record, and keeps its verdict.
+            let is_refused_peek = hits == 0 && charge.verdict.outcome == Outcome::Denied;
+            if charge.overdraft.is_some() || is_refused_peek {
                 continue;
             }
             let act = match charge.mode {

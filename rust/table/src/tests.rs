@@ -303,6 +303,9 @@ fn a_peek_is_denied_as_a_charge_would_be_and_counts_nothing() {
                 one(&t, 0, 1, 1, T0).verdict.retry_after_ns
             );
         }
+        let mut dry_run = [Charge::new(0, key(1), 1, Mode::DryRun, 0).peeking()];
+        assert_eq!(t.decide(&mut dry_run, T0).outcome, Outcome::Allowed);
+        assert_eq!(dry_run[0].verdict.outcome, Outcome::Denied);
         assert_eq!(
             t.read(1, key(1), T0).used,
             3,
