@@ -10,6 +10,7 @@ mod directory;
 #[cfg(feature = "lookup-url")]
 mod download;
 mod feed;
+mod file;
 mod follower;
 mod handoff;
 mod log;

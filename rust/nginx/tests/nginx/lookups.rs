@@ -97,3 +97,23 @@ fn a_worker_serves_before_a_silent_server_has_answered() {
     nginx.reload(&http);
     assert_eq!(limit_of(&nginx, "ann"), 900);
 }
+
+#[test]
+fn a_policy_that_is_rolled_back_keeps_the_latest_entries() {
+    let files = files();
+    let backend = Backend::new();
+    let with_tiers = |tiers| config(&files, "file: plans, copy_dir: .", tiers, &backend);
+    let nginx = Nginx::start("1", &with_tiers("pro: 200r/d"));
+    wait_for("the list", || limit_of(&nginx, "ann") == 200);
+    nginx.reload(&with_tiers("pro: 200r/d, gold: 500r/d"));
+    files.replace("plans", "bob pro\ncy gold\n");
+    wait_for("the new list", || limit_of(&nginx, "cy") == 500);
+    // The worker reports this only after it has saved the list before it.
+    files.replace("plans", "ann 1 2\n");
+    nginx.log_line("it has 3 fields");
+    nginx.reload(&with_tiers("pro: 200r/d"));
+    assert_eq!(
+        ["ann", "bob"].map(|user| limit_of(&nginx, user)),
+        [100, 200]
+    );
+}

@@ -163,8 +163,8 @@ impl Store {
     }
 
     /// The best entries to start with: `own`, or those that this lookup had under other settings,
-    /// or those of another lookup that reads the same. Whole ones are best, then those that `pass`
-    /// the policy's check, and then the latest.
+    /// or those of another lookup that reads the same, if they `pass` the policy's check. Whole ones
+    /// are best, and then the latest.
     pub(super) fn best(
         &self,
         own: Option<Found>,
@@ -184,19 +184,9 @@ impl Store {
                 Reverse(found.record.confirmed_ms),
             )
         });
-        let mut failing: Option<Found> = None;
-        for (found, is_ours) in all {
-            if found.entries.is_partial() && failing.is_some() {
-                break;
-            }
-            if found.is_own || pass(&found.entries) {
-                return Some(found);
-            }
-            if is_ours && failing.is_none() {
-                failing = Some(found);
-            }
-        }
-        failing
+        let mut all = all.into_iter();
+        let (found, _) = all.find(|(found, is_ours)| *is_ours || pass(&found.entries))?;
+        Some(found)
     }
 
     fn open_other(&self, stem: &str) -> Option<Found> {

@@ -1,15 +1,15 @@
 //! The bytes of a file or a URL, and their version. Nothing here judges them. spec: lkp-3
 
 use std::io::Read as _;
-use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use flate2::read::MultiGzDecoder;
 use gabion_rule::internal::lists::{Location, Source};
 
+use super::file::{read_file, ListFile};
 use super::poller::{Need, Poller};
 use super::unix_ms;
-use crate::files::{self, FileError};
-use crate::internal::watch::fingerprint;
+use crate::files;
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
@@ -40,32 +40,8 @@ pub(super) fn unpack(mut bytes: Vec<u8>, max_bytes: u64) -> Result<Vec<u8>, Stri
     Ok(files::without_bom(bytes))
 }
 
-/// Changes when a file does.
-fn version_of(path: &Path) -> String {
-    let found = std::fs::metadata(path).map(|metadata| fingerprint(&metadata));
-    format!("{:x?}", found.map_err(|error| error.kind()))
-}
-
-pub(super) fn read_file(path: &Path, max_bytes: u64) -> Result<Vec<u8>, String> {
-    let version = version_of(path);
-    let bytes = files::read(path, max_bytes).map_err(|error| match error {
-        FileError::TooLarge(..) => too_large(max_bytes),
-        other => other.to_string(),
-    })?;
-    if version_of(path) != version {
-        return Err("it changed while it was read; replace it by a rename".into());
-    }
-    Ok(bytes)
-}
-
 enum Origin {
-    File {
-        path: PathBuf,
-        /// Its version at the last look.
-        seen: String,
-        /// Whether the look before agrees, so that it is not read while it is written.
-        is_stable: bool,
-    },
+    File(ListFile),
     Url(Box<Poller>),
 }
 
@@ -80,11 +56,7 @@ pub(super) struct Feed {
 impl Feed {
     pub(super) fn new(source: &Source) -> Feed {
         let origin = match &source.location {
-            Location::File(path) => Origin::File {
-                path: path.clone(),
-                seen: version_of(path),
-                is_stable: false,
-            },
+            Location::File(path) => Origin::File(ListFile::new(path)),
             Location::Url(remote) => Origin::Url(Box::new(Poller::new(source, remote))),
         };
         Feed {
@@ -104,7 +76,7 @@ impl Feed {
 
     fn poller(&self) -> Option<&Poller> {
         match &self.origin {
-            Origin::File { .. } => None,
+            Origin::File(_) => None,
             Origin::Url(poller) => Some(poller),
         }
     }
@@ -112,15 +84,7 @@ impl Feed {
     /// Notices a changed file, or another process's download.
     pub(super) fn look(&mut self) {
         match &mut self.origin {
-            Origin::File {
-                path,
-                seen,
-                is_stable,
-            } => {
-                let version = version_of(path);
-                *is_stable = version == *seen;
-                *seen = version;
-            }
+            Origin::File(file) => file.look(Instant::now()),
             Origin::Url(poller) => poller.adopt(),
         }
     }
@@ -128,7 +92,7 @@ impl Feed {
     /// Asks the server if that is due, and returns whether it was.
     pub(super) fn poll(&mut self, need: Need) -> bool {
         match &mut self.origin {
-            Origin::File { .. } => false,
+            Origin::File(_) => false,
             Origin::Url(poller) => poller.poll(need),
         }
     }
@@ -136,9 +100,7 @@ impl Feed {
     /// The version that can be read now.
     pub(super) fn version(&self) -> Option<&str> {
         match &self.origin {
-            Origin::File {
-                seen, is_stable, ..
-            } => is_stable.then_some(seen),
+            Origin::File(file) => file.version(),
             Origin::Url(poller) => poller.version(),
         }
     }
@@ -151,7 +113,7 @@ impl Feed {
     /// Whether a start has nothing more to expect of it for now.
     pub(super) fn is_tried(&self) -> bool {
         match &self.origin {
-            Origin::File { is_stable, .. } => *is_stable,
+            Origin::File(file) => file.version().is_some() || file.failure().is_some(),
             Origin::Url(poller) => poller.is_tried(),
         }
     }
@@ -161,14 +123,20 @@ impl Feed {
         self.poller().is_some_and(|poller| !poller.has_answered())
     }
 
-    /// Why the last poll failed.
+    /// Why the last poll failed, or a file cannot be read yet.
     pub(super) fn failure(&self) -> Option<&str> {
-        self.poller()?.failure()
+        match &self.origin {
+            Origin::File(file) => file.failure(),
+            Origin::Url(poller) => poller.failure(),
+        }
     }
 
-    /// Whether that poll was this process's, and has just ended.
+    /// Whether this process has just found that out.
     pub(super) fn has_just_polled(&self) -> bool {
-        self.poller().is_some_and(Poller::has_just_polled)
+        match &self.origin {
+            Origin::File(file) => file.failure().is_some(),
+            Origin::Url(poller) => poller.has_just_polled(),
+        }
     }
 
     /// The text of the present version. `None` if it must be downloaded again.
@@ -176,7 +144,7 @@ impl Feed {
         if self.text.is_none() {
             let max_bytes = self.source.max_bytes;
             let bytes = match &mut self.origin {
-                Origin::File { path, .. } => read_file(path, max_bytes),
+                Origin::File(file) => read_file(&file.path, max_bytes),
                 Origin::Url(poller) => Ok(poller.body()?),
             };
             self.text = Some(bytes.and_then(|bytes| unpack(bytes, max_bytes)));

@@ -27,6 +27,20 @@ const CONFIRM_MS: u64 = 60_000;
 const CHANGE_SHOWN_MS: u64 = 3_600_000;
 /// How many earlier versions are recognised.
 const EARLIER_MAX: usize = 32;
+const SAMPLED_KEYS: u64 = 1_000;
+
+/// Whether `new` lacks several keys of `old`, and more than half, by a sample of those.
+fn lacks_half(old: &Snapshot, new: &Snapshot) -> bool {
+    let step = usize::try_from(old.count() / SAMPLED_KEYS).unwrap_or(0) + 1;
+    let (mut kept, mut lost) = (0, 0);
+    for (key, _) in old.keys(0).step_by(step) {
+        match new.get(key) {
+            Some(_) => kept += 1,
+            None => lost += 1,
+        }
+    }
+    lost > kept.max(1)
+}
 
 pub(super) struct Follower {
     reader: Reader,
@@ -302,6 +316,8 @@ impl Follower {
         let (had, has) = (old.count(), new.count());
         let warning = if has < had && has <= had / 2 {
             Some(self.log.shrank(had, has))
+        } else if lacks_half(old, new) {
+            Some(self.log.replaced())
         } else if earlier.contains(&new.digest()) {
             Some(self.log.reverted())
         } else {

@@ -111,6 +111,14 @@ impl Log {
     }
 
     /// Returns the warning.
+    pub(super) fn replaced(&self) -> String {
+        let text =
+            "it has lost most of its keys, and has others; check that they are the right ones";
+        tracing::warn!(event = "lookup_shrank", "lookup {}: {text}", self.name);
+        text.to_owned()
+    }
+
+    /// Returns the warning.
     pub(super) fn reverted(&self) -> String {
         let text = "it has returned to an earlier version; check for a stale cache or replica";
         tracing::warn!(event = "lookup_reverted", "lookup {}: {text}", self.name);

@@ -3,7 +3,8 @@
 use gabion_rule::internal::lists::{followed, Followed, Location, Status};
 use gabion_rule::RuleTable;
 
-use super::feed::{read_file, unpack};
+use super::feed::unpack;
+use super::file::read_file;
 use super::poller::{self, Poller};
 use super::reader::{Reader, Reading};
 use crate::internal::masking::masked_message;

@@ -96,13 +96,14 @@ impl Reader {
         let Parsed {
             entries,
             fault,
+            is_plausible,
             account,
         } = parsed;
         let count = entries.count();
         let least = self.source.min_keys;
         if let Some(fault) = fault {
             let why = masked_message(&format!("{}{fault}", self.source.shown()));
-            let good_rows = (count >= least.max(1)).then(|| Box::new(entries));
+            let good_rows = (is_plausible && count >= least.max(1)).then(|| Box::new(entries));
             return Err(Refusal { why, good_rows });
         }
         let mut why = match count {

@@ -96,6 +96,8 @@ pub(super) struct Parsed {
     /// With a fault, those of the good rows.
     pub(super) entries: Snapshot,
     pub(super) fault: Option<Fault>,
+    /// Whether it looks like a list, however faulty, rather than some other text.
+    pub(super) is_plausible: bool,
     pub(super) account: Account,
 }
 

@@ -114,7 +114,8 @@ fn a_list_that_shrinks_or_goes_back_gets_a_warning() {
         (second, 6, None),
         (first, 5, Some("returned to an earlier version")),
         ("ann 7\n", 7, Some("shrunk from 2 to 1 keys")),
-        ("ann 8\n", 8, None),
+        ("ann 8\nbob 1\ncy 1\n", 8, None),
+        ("ann 9\n1 1\n2 1\n", 9, Some("lost most of its keys")),
     ] {
         files.replace("plans", text);
         wait_for("the new plan", || limit_of(&member, "ann") == limit);

@@ -58,6 +58,8 @@ pub struct Builder {
     hashed: Vec<Entry<u64>>,
     ipv4: Vec<Entry<Network>>,
     ipv6: Vec<Entry<Network>>,
+    /// The lines whose networks make one range, in order.
+    joined: Vec<u32>,
     values: Vec<u8>,
     offsets: BTreeMap<Box<[u8]>, u32>,
     keys: Vec<u8>,
@@ -80,6 +82,7 @@ impl Builder {
             hashed: Vec::new(),
             ipv4: Vec::new(),
             ipv6: Vec::new(),
+            joined: Vec::new(),
             values: Vec::new(),
             offsets: BTreeMap::new(),
             keys: Vec::new(),
@@ -124,6 +127,12 @@ impl Builder {
         Ok(())
     }
 
+    /// Says that the networks of the latest line make one range. A smaller entry then wins over all
+    /// of them.
+    pub fn join_line(&mut self, line: u32) {
+        self.joined.push(line);
+    }
+
     fn offset_of(
         &mut self,
         value: &[u8],
@@ -163,8 +172,12 @@ impl Builder {
         if self.hashed.len() < added {
             self.keys = without_repeats(&self.keys);
         }
-        conflicts.extend(sort_distinct(&mut self.ipv4, &self.values));
-        conflicts.extend(sort_distinct(&mut self.ipv6, &self.values));
+        for networks in [&mut self.ipv4, &mut self.ipv6] {
+            if !self.joined.is_empty() {
+                remove_covered(networks, &self.joined);
+            }
+            conflicts.extend(sort_distinct(networks, &self.values));
+        }
         conflicts.sort_unstable_by_key(|conflict| conflict.line);
         conflicts
     }
@@ -237,6 +250,35 @@ fn reason(error: &RuleError) -> String {
     match error {
         RuleError::Malformed { why, .. } => why.clone(),
         other => other.to_string(),
+    }
+}
+
+/// Drops each network of a range that lies in an entry which is smaller than that range. `networks`
+/// are in the order in which they were added.
+fn remove_covered(networks: &mut Vec<Entry<Network>>, joined: &[u32]) {
+    let size_of = |entry: &Entry<Network>| {
+        let (first, Reverse(last)) = entry.key;
+        (last - first).saturating_add(1)
+    };
+    let mut sized = Vec::with_capacity(networks.len());
+    for of_line in networks.chunk_by(|a, b| a.line == b.line) {
+        let is_range = joined.binary_search(&of_line[0].line).is_ok();
+        let whole = of_line.iter().map(size_of).fold(0, u128::saturating_add);
+        for entry in of_line {
+            sized.push((*entry, if is_range { whole } else { size_of(entry) }));
+        }
+    }
+    sized.sort_unstable_by_key(|(entry, size)| (entry.key, *size));
+    networks.clear();
+    // The last address and the size of the entries around the current one, outermost first.
+    let mut open: Vec<(u128, u128)> = Vec::new();
+    for (entry, size) in sized {
+        let (first, Reverse(last)) = entry.key;
+        open.retain(|(end, _)| *end >= first);
+        if open.last().is_none_or(|(_, around)| *around >= size) {
+            open.push((last, size));
+            networks.push(entry);
+        }
     }
 }
 

@@ -11,8 +11,6 @@ use crate::sampling::text::is_unprintable;
 /// How many entries an [`Account`] shows, and how many characters of each field.
 const FIRST_ROWS: usize = 3;
 const SHOWN_CHARS: usize = 64;
-/// How databases export a missing value.
-const NULLS: [&[u8]; 2] = [b"NULL", b"\\N"];
 
 pub(super) struct Collector<'f> {
     format: &'f Format,
@@ -23,6 +21,11 @@ pub(super) struct Collector<'f> {
     account: Account,
     /// Whether any value has named a tier.
     has_tier: bool,
+}
+
+/// Whether it is how databases export a missing value.
+pub(super) fn is_null(value: &[u8]) -> bool {
+    matches!(value, b"NULL" | b"\\N")
 }
 
 /// A key or a value of the attribute `name`, without its credential.
@@ -104,7 +107,7 @@ impl<'f> Collector<'f> {
             return Err("its key is empty".to_owned());
         }
         let value = match value {
-            Some(value) if value.is_empty() || NULLS.contains(&value) && !format.is_only_tested => {
+            Some(value) if value.is_empty() || is_null(value) && !format.is_only_tested => {
                 self.remark(Remark::NoValue, number);
                 return Ok(());
             }
@@ -131,8 +134,11 @@ impl<'f> Collector<'f> {
         if key.contains(&b'-') {
             self.remark(Remark::Range, number);
         }
-        for network in networks {
+        for network in &networks {
             self.insert(number, network.as_bytes(), value)?;
+        }
+        if networks.len() > 1 && !self.format.is_only_tested {
+            self.builder.join_line(number);
         }
         Ok(())
     }
@@ -161,8 +167,11 @@ impl<'f> Collector<'f> {
     }
 
     fn judge_key(&mut self, number: u32, key: &[u8]) {
-        let prefix = self.format.ipv6_prefix;
-        if prefix.is_some_and(|prefix| addresses::is_never_a_client(key, prefix)) {
+        let is_unmatched = match self.format.ipv6_prefix {
+            Some(prefix) => addresses::is_never_a_client(key, prefix),
+            None => addresses::is_ipv4_network(key) && !addresses::has_networks(&self.format.from),
+        };
+        if is_unmatched {
             self.remark(Remark::NetworkAsText, number);
         } else if let Some(remark) = Remark::of_key(key) {
             self.remark(remark, number);
@@ -188,7 +197,8 @@ impl<'f> Collector<'f> {
                 self.reject(line, why.replacen("line", self.unit.noun(), 1));
             }
         }
-        if self.remarks.has(Remark::NoTier) && !self.has_tier {
+        let lacks_tiers = self.remarks.has(Remark::NoTier) && !self.has_tier;
+        if lacks_tiers {
             self.warn(
                 "none of its values is a tier; check that the right column is read".to_owned(),
             );
@@ -200,7 +210,9 @@ impl<'f> Collector<'f> {
             self.account.warnings.push(warning.to_owned());
         }
         self.remarks.write(self.unit, &mut self.account);
+        let bad_rows = self.fault.as_ref().map_or(0, |fault| 1 + fault.others);
         Parsed {
+            is_plausible: entries.count() >= bad_rows && !lacks_tiers,
             entries,
             fault: self.fault,
             account: self.account,

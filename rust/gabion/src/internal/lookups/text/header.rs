@@ -5,6 +5,8 @@ use super::Format;
 
 /// A header may follow this many lines of titles.
 const TITLE_LINES_MAX: usize = 12;
+/// Enough rows that keys with letters do not all look like numbers by chance.
+const WEIGHED_ROWS: usize = 20;
 const DELIMITERS: [u8; 4] = *b"\t,;|";
 
 /// The second field of a header row, besides the lookup's name.
@@ -50,7 +52,7 @@ pub(super) struct Header {
     /// `None` if the keys are bare.
     pub(super) value: Option<usize>,
     /// Whether `column`, or the lookup's name, has selected that.
-    is_value_named: bool,
+    pub(super) is_value_named: bool,
     /// Whether a row without a value is listed all the same.
     pub(super) is_value_optional: bool,
     /// Another column that may be meant to have the keys.
@@ -85,7 +87,7 @@ pub(super) fn position<'n>(
     })
 }
 
-fn is_any(name: &[u8], words: &[&str]) -> bool {
+pub(super) fn is_any(name: &[u8], words: &[&str]) -> bool {
     words
         .iter()
         .any(|word| name.eq_ignore_ascii_case(word.as_bytes()))
@@ -94,6 +96,11 @@ fn is_any(name: &[u8], words: &[&str]) -> bool {
 fn has_any(name: &[u8], words: &[&str]) -> bool {
     let mut parts = name.split(|byte| !byte.is_ascii_alphanumeric());
     parts.any(|part| is_any(part, words))
+}
+
+/// Whether two columns are named like the first and the last address of a range.
+pub(super) fn are_ends(first: &[u8], last: &[u8]) -> bool {
+    has_any(first, &FIRST_WORDS) && has_any(last, &LAST_WORDS)
 }
 
 /// Whether a field could be a column's name, rather than a number or an address.
@@ -218,9 +225,8 @@ impl Format {
                 && row
                     .iter()
                     .all(|name| !name.contains(&b'.') && !name.contains(&b':'));
-            let is_range = has_any(key, &FIRST_WORDS) && has_any(row.get(1), &LAST_WORDS);
             return is_key_name
-                || is_range
+                || are_ends(key, row.get(1))
                 || has_any(key, &NETWORK_WORDS)
                 || has_names && row.iter().any(|name| has_any(name, &NETWORK_WORDS));
         }
@@ -272,7 +278,9 @@ impl Format {
             None => (0..key).find(is_other),
         };
         let is_remark = value.is_some_and(|at| is_any(row.get(at), &REMARK_WORDS));
-        let is_filter = named_value.is_some() || !self.has_networks && !is_remark;
+        // Beside a range or after other columns, the next one only describes the address.
+        let is_description = self.has_networks && (extent.is_some() || key > 0);
+        let is_filter = named_value.is_some() || !is_remark && !is_description;
         Ok(Header {
             line: line.number,
             separator,
@@ -293,7 +301,9 @@ impl Format {
         if is_of_networks(row.get(first)) {
             return Ok((first, None));
         }
-        let named = position(row.iter(), &self.from).filter(|at| Some(*at) != value);
+        let named = position(row.iter(), &self.from)
+            .or_else(|| position(row.iter(), &format!("{}_id", self.from)))
+            .filter(|at| Some(*at) != value);
         if let Some(named) = named.or_else(|| row.iter().position(is_of_networks)) {
             let has_values_first = match value {
                 Some(at) => at == first,
@@ -324,7 +334,7 @@ impl Format {
         let next = row.get(key + 1);
         if !self.has_networks {
             None
-        } else if has_any(row.get(key), &FIRST_WORDS) && has_any(next, &LAST_WORDS) {
+        } else if are_ends(row.get(key), next) {
             Some(Extent::LastAddress)
         } else {
             has_any(next, &MASK_WORDS).then_some(Extent::Mask)
@@ -333,14 +343,21 @@ impl Format {
 }
 
 impl Header {
-    /// Settles between a first column of identifiers and a later one that is named like `from`, by
-    /// the first row: numbers there are a database's own, and anything else is a key.
-    pub(super) fn weigh_rival(&mut self, row: &Row) {
+    /// Settles between a first column `id` and a later one that is named like `from`. If the former
+    /// has only numbers, they are a database's own. Otherwise they are the keys.
+    pub(super) fn weigh_rival(&mut self, lines: Lines<'_>, format: &Format) {
         let Some(rival) = self.rival else {
             return;
         };
-        let is_number = row.get(rival).iter().all(u8::is_ascii_digit);
-        if rival < self.key && is_id(&self.names[rival]) && !is_number {
+        if rival > self.key || !is_any(&self.names[rival], &["id", "key"]) {
+            return;
+        }
+        let rows = lines.filter(|line| line.number > self.line && !is_comment(line.text, format));
+        let mut rows = rows
+            .take(WEIGHED_ROWS)
+            .map(|line| split(line, self.separator));
+        let has_text = |row: Row| !row.get(rival).iter().all(u8::is_ascii_digit);
+        if rows.any(|row| row.len() == self.names.len() && has_text(row)) {
             self.rival = Some(self.key);
             self.key = rival;
             if !self.is_value_named {

@@ -7,9 +7,9 @@ use serde_json::{Map, Value};
 use serde_json_path::JsonPath;
 
 use super::collect::Collector;
-use super::header::position;
+use super::header::{are_ends, position};
 use super::remarks::Remark;
-use super::rows::{trim, Lines};
+use super::rows::{trim, Line, Lines};
 use super::Format;
 
 struct Selection<'f> {
@@ -23,13 +23,14 @@ struct Selection<'f> {
     entries: u32,
 }
 
-/// Whether a text has a whole value in its first line, and goes on.
+/// Whether a text has a whole value in its first line and goes on, or one in each of the next two.
 fn has_lines(text: &[u8]) -> bool {
-    let mut lines = Lines::new(text);
-    let (Some(first), Some(_)) = (lines.next(), lines.next()) else {
+    if Lines::new(text).nth(1).is_none() {
         return false;
-    };
-    serde_json::from_slice::<IgnoredAny>(first.text).is_ok()
+    }
+    let is_whole = |line: Line<'_>| serde_json::from_slice::<IgnoredAny>(line.text).is_ok();
+    let whole = Vec::from_iter(Lines::new(text).take(3).map(is_whole));
+    matches!(whole[..], [true, ..] | [false, true, true])
 }
 
 /// The library's message, without its place.
@@ -167,7 +168,7 @@ impl Selection<'_> {
             });
         };
         let key_name = format.key_column.as_deref().unwrap_or(&format.from);
-        let key = match (member(object, key_name), name) {
+        let mut key = match (member(object, key_name), name) {
             (Some(key), _) => key_of(key)?,
             (None, Some(name)) => name.into(),
             (None, None) => {
@@ -177,6 +178,12 @@ impl Selection<'_> {
                 ));
             }
         };
+        if format.has_networks {
+            let is_end = |name: &String| are_ends(key_name.as_bytes(), name.as_bytes());
+            if let Some((_, Value::String(last))) = object.iter().find(|(name, _)| is_end(name)) {
+                key = format!("{key}-{last}").into();
+            }
+        }
         let value = match member(object, format.column.as_deref().unwrap_or(&format.name)) {
             Some(value) => Some(text_of(value)?),
             None if format.is_only_tested && format.column.is_none() => None,

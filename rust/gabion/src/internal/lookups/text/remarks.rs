@@ -15,6 +15,7 @@ pub(super) enum Remark {
     Unselected,
     BeforeHeader,
     RowAsComment,
+    NotListed,
     Thousands,
     NetworkAsValue,
     NetworkAsText,
@@ -45,12 +46,16 @@ impl Remark {
                 "is taken as a comment; quote its first field if it is a row, or else put a space \
                  after its sign"
             }
+            Remark::NotListed => {
+                "has no value, and is left out; set column to the values if that is right, or else \
+                 to the keys"
+            }
             Remark::Thousands => {
                 "has a limit that may have a thousands separator; write 5000, not 5.000 or 5,000"
             }
             Remark::NetworkAsValue => {
-                "has an address or a prefix length as its value; write FIRST-LAST for a range, and \
-                 ADDRESS/LENGTH for a network"
+                "has an address or a prefix length as its value; write FIRST-LAST or add the header \
+                 first,last for a range, and ADDRESS/LENGTH for a network"
             }
             Remark::NetworkAsText => "has a key that no client's address matches; set networks: true",
             Remark::NotUtf8 => "is not UTF-8, so requests may not match it; save the list as UTF-8",

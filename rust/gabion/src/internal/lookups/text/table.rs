@@ -1,7 +1,7 @@
 //! Reads the rows of a table or of a plain list.
 
 use super::addresses;
-use super::collect::Collector;
+use super::collect::{is_null, Collector};
 use super::header::{is_comment, Extent, Header};
 use super::remarks::Remark;
 use super::rows::{without_comment, Csv, Line, Lines, Row, Separator};
@@ -16,14 +16,18 @@ struct Table<'f> {
     /// The number of fields of the first row.
     width: Option<usize>,
     rows: u64,
+    addresses: addresses::Rows,
 }
 
 pub(super) fn read(text: &[u8], format: &Format, collector: &mut Collector<'_>) {
     let mut lines = Lines::new(text);
-    let header = match format.find_header(lines.clone()) {
+    let mut header = match format.find_header(lines.clone()) {
         Ok(header) => header,
         Err((line, why)) => return collector.reject(line, why),
     };
+    if let Some(header) = &mut header {
+        header.weigh_rival(lines.clone(), format);
+    }
     let mut table = Table {
         format,
         separator: header.as_ref().map(|header| header.separator),
@@ -31,6 +35,7 @@ pub(super) fn read(text: &[u8], format: &Format, collector: &mut Collector<'_>) 
         csv: None,
         width: None,
         rows: 0,
+        addresses: addresses::Rows::default(),
     };
     let mut row = Row::default();
     while let Some(line) = lines.next() {
@@ -73,15 +78,13 @@ impl Table<'_> {
             return Ok(());
         }
         self.rows += 1;
-        if let (1, Some(header)) = (self.rows, &mut self.header) {
-            header.weigh_rival(row);
-        }
         self.check_width(row)?;
         match &self.header {
             Some(header) => self.add_by_header(header, line.number, row, collector)?,
             None if self.format.has_networks => {
                 let has_spaces = self.is_split_at_spaces(line);
-                addresses::add_row(line.number, row, has_spaces, collector)?;
+                self.addresses
+                    .add(line.number, row, has_spaces, collector)?;
             }
             None => self.add_by_position(line, row, collector)?,
         }
@@ -209,7 +212,15 @@ impl Table<'_> {
         collector: &mut Collector<'_>,
     ) -> Result<(), String> {
         let value = header.value.map(|at| row.get(at));
-        let value = value.filter(|value| !value.is_empty() || !header.is_value_optional);
+        let value = match value {
+            Some([]) if header.is_value_optional => None,
+            Some([]) if self.format.is_only_tested && !header.is_value_named => {
+                collector.remark(Remark::NotListed, line);
+                return Ok(());
+            }
+            Some(value) if header.is_value_named && is_null(value) => Some(&b""[..]),
+            value => value,
+        };
         self.check_number(line, value.unwrap_or_default(), collector)?;
         let key = row.get(header.key);
         let next = row.get(header.key + 1);

@@ -67,6 +67,7 @@ fn read(text: &str, format: &Format) -> String {
         entries,
         fault,
         account,
+        ..
     } = parsed(text, format);
     assert!(
         fault.is_none() && account.warnings.is_empty(),
@@ -268,6 +269,43 @@ fn what_can_be_read_in_two_ways_gets_a_warning() {
             "a prefix length as its value",
         ),
         (
+            &blocked(),
+            "9.0.0.1,203.0.113.5,ssh scan\n",
+            "9.0.0.1=203.0.113.5",
+            "an address or",
+        ),
+        (
+            &blocked(),
+            "9.0.0.1,9.0.0.0/16\n",
+            "9.0.0.1=9.0.0.0/16",
+            "an address or",
+        ),
+        (
+            &blocked(),
+            "ip,enabled\n9.0.0.1,yes\n9.0.0.2,\n",
+            "9.0.0.1=yes",
+            "line 3 has no value",
+        ),
+        (&plans(), "9.0.0.0/8\n", "9.0.0.0/8=1", "set networks: true"),
+        (
+            &plans(),
+            "id,user,plan\n12,Ann,pro\n3f,Bob,pro\n",
+            "12=pro|3f=pro",
+            "from column id, not user",
+        ),
+        (
+            &plans(),
+            "api_key,user,plan\nk1,ann,pro\n",
+            "ann=pro",
+            "from column user, not api_key",
+        ),
+        (
+            &plans(),
+            "Created,User ID,Plan\n2026-01-01,ann,pro\n",
+            "ann=pro",
+            "from column User ID, not Created",
+        ),
+        (
             &regions,
             "10.0.0.0/8 10.0.0.1\n",
             "10.0.0.0/8=10.0.0.1",
@@ -298,6 +336,10 @@ fn address_lists_have_ranges_netmasks_comments_and_repeats() {
         "192.0.2.0/24 ssh brute force\n198.51.100.7\n",
         "192.0.2.0 255.255.255.0\n198.51.100.7/255.255.255.255\n",
         "192.0.2.0-192.0.2.255\n198.51.100.7 - 198.51.100.7\n",
+        "192.0.2.0 \u{2013} 192.0.2.255\n198.51.100.7 to 198.51.100.7\n",
+        "192.0.2.0 /24\n198.51.100.7 netmask 255.255.255.255\n",
+        "192.0.2.0,192.0.2.7,AA\n192.0.2.8,192.0.2.10,BB\n192.0.2.11,192.0.2.255,CC\n198.51.100.7",
+        "192.0.2.0/24 spam\n9.0.0.1 198.51.100.7 scanners\n",
         "192.0.2.0,192.0.2.255\n198.51.100.7,198.51.100.7,AA\n",
         "192.0.2.0\t192.0.2.255\t24\t90\n198.51.100.7\t198.51.100.7\t32\t1\n",
         "start_ip,end_ip,country\n192.0.2.0,192.0.2.255,AA\n198.51.100.7,,BB\n",
@@ -359,7 +401,55 @@ fn a_range_has_exactly_the_addresses_between_its_ends() {
 }
 
 #[test]
+fn the_smaller_of_two_ranges_wins() {
+    let regions = Format {
+        is_only_tested: false,
+        ..blocked()
+    };
+    let spans = (0..12).flat_map(|first| (first..12).map(move |last| first..=last));
+    for outer in spans.clone() {
+        for inner in spans.clone() {
+            if inner.clone().count() >= outer.clone().count() {
+                continue;
+            }
+            let row = |span: &std::ops::RangeInclusive<u32>, value| {
+                format!("10.0.0.{}-10.0.0.{} {value}\n", span.start(), span.end())
+            };
+            let text = row(&outer, "large") + &row(&inner, "small");
+            let all = parsed(&text, &regions);
+            assert!(all.fault.is_none(), "{text}");
+            for own in 0..12 {
+                let spans = [(&inner, &b"small"[..]), (&outer, b"large")];
+                let expected = spans.iter().find(|(span, _)| span.contains(&own));
+                let found = all.entries.get(format!("10.0.0.{own}").as_bytes());
+                assert_eq!(found, expected.map(|(_, value)| *value), "{own} in {text}");
+            }
+        }
+    }
+}
+
+#[test]
+fn null_lists_no_key_in_a_column_that_is_asked_for() {
+    let tested = |column: Option<&str>| Format {
+        is_only_tested: true,
+        column: column.map(str::to_owned),
+        ..plans()
+    };
+    let text = "user\treason\nann\tfraud\nbob\tNULL\n";
+    assert_eq!(read(text, &tested(Some("reason"))), "ann=fraud");
+    assert_eq!(read(text, &tested(None)), "ann=fraud|bob=NULL");
+    let text = "user,why\nann,fraud\nbob,\n";
+    assert_eq!(read(text, &tested(Some("user"))), "ann=ann|bob=bob");
+}
+
+#[test]
 fn json_is_read_through_a_path() {
+    let by_start = Format {
+        key_column: Some("start".into()),
+        ..blocked()
+    };
+    let range = r#"[{"start": "192.0.2.0", "end": "192.0.2.255"}]"#;
+    assert_eq!(read(range, &by_start), "192.0.2.0/24=1");
     let aws = r#"{"syncToken": "1", "prefixes": [
         {"ip_prefix": "192.0.2.0/24", "service": "AMAZON"},
         {"ip_prefix": "192.0.2.0/24", "service": "CLOUDFRONT"},
@@ -471,6 +561,19 @@ fn the_good_rows_of_a_faulty_text_are_kept_apart() {
         .ends_with("2 more rows are bad"));
     assert!(all.entries.is_partial());
     assert_eq!(shown(&all.entries), "ann=pro|dan=7");
+    for (text, is_plausible) in [
+        ("ann pro\nbob pro plus\n", true),
+        (
+            "{\"user\n{\"user\": 1, \"plan\": \"pro\"}\n{\"user\": 2}\n",
+            true,
+        ),
+        ("Access denied\nPlease try again later\n", false),
+        ("Plans pro\nann,pro\nbob,pro\n", false),
+    ] {
+        let all = parsed(text, &checked("TIERS"));
+        assert!(all.fault.is_some(), "{text:?}");
+        assert_eq!(all.is_plausible, is_plausible, "{text:?}");
+    }
 }
 
 #[test]
