@@ -132,7 +132,10 @@ impl Owners {
     }
 
     /// Has all waiters selected again. spec: que-8
-    pub(crate) fn recall(&self) {
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn recall(&self) {
         if let Some(link) = self.link.get() {
             link.instruct(Instruction::Recall);
         }

@@ -1,7 +1,6 @@
 //! Runs a request through [`gabion::pipeline`], with values from variables and counters in zones.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
@@ -88,8 +87,6 @@ pub(crate) trait RequestContext {
     fn is_shared(&self, rule: RuleIdx) -> bool;
     /// The [`crate::newer_limits::generation`] of this worker's configuration.
     fn generation(&self) -> u64;
-    /// The numbers that `gabion_limit_conn` gives a zone's rule.
-    fn numbers(&self, rule: RuleIdx) -> Option<&BTreeSet<u16>>;
     /// Whether no location or stage has seen the request yet.
     fn is_first_evaluation(&self) -> bool;
     /// Begins a life cycle, and returns whether the batch can be decided. Otherwise the request is

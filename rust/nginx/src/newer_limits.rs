@@ -16,11 +16,37 @@ use gabion::table::denied::DeniedKeys;
 const GENERATION: u64 = u64::from_be_bytes(*b"reloads!");
 /// A queue's size is stored above this many bits of its timeout.
 const TIMEOUT_BITS: u32 = 44;
-/// The numbers of a zone that fit a word.
-const NUMBERS_MAX: usize = 4;
+/// In place of the number of a `gabion_limit_conn` that its level no longer enforces.
+const NO_CAP: u64 = u64::MAX;
 
-/// The rules that some level enforces. A zone of `gabion_limit_conn` has its numbers.
-pub(crate) type Enforced = BTreeMap<RuleIdx, BTreeSet<u16>>;
+/// Identifies a server or a location across reloads. The default is the top level.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LevelId(u64);
+
+impl LevelId {
+    /// The next level with this name inside this one. `counts` has those that came before.
+    pub(crate) fn child(self, name: &[u8], counts: &mut BTreeMap<LevelId, u64>) -> LevelId {
+        let first = LevelId(flag_name(&format!("{} {}", self.0, name.escape_ascii())));
+        let count = counts.entry(first).or_default();
+        *count += 1;
+        LevelId(first.0.wrapping_add(*count))
+    }
+}
+
+/// A `gabion_limit_conn` of one level.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct LevelCap {
+    pub(crate) number: u16,
+    pub(crate) queue: Option<Queue>,
+}
+
+/// What the levels of a configuration enforce.
+#[derive(Default)]
+pub(crate) struct Enforced {
+    pub(crate) rules: BTreeSet<RuleIdx>,
+    /// Every level, with its caps by their rule.
+    pub(crate) caps: BTreeMap<LevelId, BTreeMap<RuleIdx, LevelCap>>,
+}
 
 /// What a newer configuration makes of a rule.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,8 +69,9 @@ impl Fate {
 enum Total<'t> {
     /// Its [`Fate`].
     Fate,
-    Queue,
-    Numbers,
+    /// That of a level's cap, or at the top level the rule's.
+    Queue(LevelId),
+    Number(LevelId),
     /// The two words of a tier's limit. The rule's own has the empty value.
     Kind(&'t [u8]),
     Amount(&'t [u8]),
@@ -58,14 +85,14 @@ struct Totals<'k> {
 
 impl Totals<'_> {
     fn name(&self, total: Total<'_>) -> u64 {
-        let (word, tier): (_, &[u8]) = match total {
-            Total::Fate => ("enforced", b""),
-            Total::Queue => ("queue", b""),
-            Total::Numbers => ("numbers", b""),
-            Total::Kind(tier) => ("kind", tier),
-            Total::Amount(tier) => ("amount", tier),
+        let text = match total {
+            Total::Fate => "enforced".to_owned(),
+            Total::Queue(level) => format!("queue {}", level.0),
+            Total::Number(level) => format!("number {}", level.0),
+            Total::Kind(tier) => format!("kind {}", tier.escape_ascii()),
+            Total::Amount(tier) => format!("amount {}", tier.escape_ascii()),
         };
-        self.counter_name ^ flag_name(&format!("{word} {}", tier.escape_ascii()))
+        self.counter_name ^ flag_name(&text)
     }
 
     fn get(&self, total: Total<'_>) -> u64 {
@@ -106,13 +133,13 @@ impl Totals<'_> {
         })
     }
 
-    fn set_queue(&self, queue: Option<Queue>) {
+    fn set_queue(&self, level: LevelId, queue: Option<Queue>) {
         let word = queue.map(|own| u64::from(own.size) << TIMEOUT_BITS | own.timeout_ns);
-        self.set(Total::Queue, word.unwrap_or(0));
+        self.set(Total::Queue(level), word.unwrap_or(0));
     }
 
-    fn queue(&self) -> Option<Queue> {
-        let word = self.get(Total::Queue);
+    fn queue(&self, level: LevelId) -> Option<Queue> {
+        let word = self.get(Total::Queue(level));
         let queue = Queue {
             size: (word >> TIMEOUT_BITS).try_into().ok()?,
             timeout_ns: word % (1 << TIMEOUT_BITS),
@@ -120,20 +147,26 @@ impl Totals<'_> {
         (queue.size > 0).then_some(queue)
     }
 
-    /// Keeps the largest number, and as many of the smallest as fit. 2 and 5 give `0x0002_0005`.
-    fn set_numbers(&self, numbers: &BTreeSet<u16>) {
-        let mut all = numbers.iter();
-        let largest = all.next_back();
-        let kept = all.take(NUMBERS_MAX - 1).chain(largest);
-        let word = kept.fold(0, |word, number| word << 16 | u64::from(*number));
-        self.set(Total::Numbers, word);
+    /// Only changes are kept, since thousands of locations can inherit one cap.
+    fn set_cap(&self, level: LevelId, before: LevelCap, now: Option<LevelCap>) {
+        if now == Some(before) && self.get(Total::Number(level)) == 0 {
+            return;
+        }
+        self.set_queue(level, now.and_then(|cap| cap.queue));
+        let number = now.map_or(NO_CAP, |cap| cap.number.into());
+        self.set(Total::Number(level), number);
     }
 
-    fn numbers(&self) -> Vec<u16> {
-        let bytes = self.get(Total::Numbers).to_be_bytes();
-        let (pairs, _) = bytes.as_chunks();
-        let numbers = pairs.iter().map(|pair| u16::from_be_bytes(*pair));
-        numbers.filter(|number| *number > 0).collect()
+    fn cap(&self, level: LevelId) -> Option<Present> {
+        let hits = self.get(Total::Number(level));
+        if hits == NO_CAP {
+            return Some(Present::Gone);
+        }
+        let units = u32::try_from(hits).ok().filter(|units| *units > 0)?;
+        Some(Present::Enforced {
+            limit: Some(OwnLimit::Window { units, hits }),
+            queue: self.queue(level),
+        })
     }
 }
 
@@ -150,16 +183,21 @@ pub(crate) fn begin(keys: &DeniedKeys) -> u64 {
 
 /// Describes what `new` makes of the rules that have a queue in `old`, and starts a generation.
 /// `new` is `None` for a configuration without the module.
-pub(crate) fn publish(old: &RuleTable, new: Option<(&RuleTable, &Enforced)>, keys: &DeniedKeys) {
+pub(crate) fn publish(
+    (old, old_enforced): (&RuleTable, &Enforced),
+    new: Option<(&RuleTable, &Enforced)>,
+    keys: &DeniedKeys,
+) {
     let mut newer = Vec::new();
     if let Some((table, enforced)) = new {
-        for (at, numbers) in enforced {
+        for at in &enforced.rules {
             if let (Some(rule), Some(counter_name)) = (table.rule(*at), table.counter_name(*at)) {
                 newer.push(Newer {
                     rule,
                     counter_name,
                     queue: Queue::of(table.extensions(*at)),
-                    numbers,
+                    at: *at,
+                    enforced,
                 });
             }
         }
@@ -175,8 +213,13 @@ pub(crate) fn publish(old: &RuleTable, new: Option<(&RuleTable, &Enforced)>, key
             Some(heir) if heir.rule.mode == Mode::DenyAll => Fate::Closed,
             Some(heir) if heir.rule.mode != Mode::Enforce => Fate::Gone,
             Some(heir) if same.is_some() => {
-                totals.set_queue(heir.queue);
-                totals.set_numbers(heir.numbers);
+                totals.set_queue(LevelId::default(), heir.queue);
+                for (level, caps) in &old_enforced.caps {
+                    let cap = caps.get(&at).filter(|cap| cap.queue.is_some());
+                    if let (Some(cap), Some(now)) = (cap, heir.enforced.caps.get(level)) {
+                        totals.set_cap(*level, *cap, now.get(&heir.at).copied());
+                    }
+                }
                 for tier in tiers(before).chain(tiers(heir.rule)).chain([&b""[..]]) {
                     totals.set_limit(tier, own_limits::of_tier(heir.rule, tier));
                 }
@@ -195,7 +238,8 @@ struct Newer<'n> {
     rule: &'n Rule,
     counter_name: u64,
     queue: Option<Queue>,
-    numbers: &'n BTreeSet<u16>,
+    at: RuleIdx,
+    enforced: &'n Enforced,
 }
 
 impl Newer<'_> {
@@ -220,8 +264,8 @@ pub(crate) enum Source<'s> {
     Tier(&'s [u8]),
     /// Its `limit_from`, which a reload does not change.
     Attribute,
-    /// This number of a `gabion_limit_conn`, among those of its zone.
-    Number(u16, &'s BTreeSet<u16>),
+    /// The `gabion_limit_conn` of this level.
+    Cap(LevelId),
 }
 
 /// What the newest configuration says about a waiter's rule. For a worker of an earlier generation.
@@ -247,43 +291,8 @@ pub(crate) fn present(
     let limit = match source {
         Source::Tier(tier) => totals.limit(tier).or_else(|| totals.limit(b"")),
         Source::Attribute => None,
-        Source::Number(own, before) => {
-            let number = successor(*own, before, &totals.numbers());
-            number.map(|number| OwnLimit::Window {
-                units: number.into(),
-                hits: number.into(),
-            })
-        }
+        Source::Cap(level) => return totals.cap(*level),
     };
-    let queue = totals.queue();
+    let queue = totals.queue(LevelId::default());
     Some(Present::Enforced { limit, queue })
-}
-
-/// The number that has replaced one of a zone's. Locations have no identity across a reload, so the
-/// numbers that went are paired with those that came, in order of size. Without a partner, it is
-/// the nearest.
-fn successor(own: u16, before: &BTreeSet<u16>, after: &[u16]) -> Option<u16> {
-    if after.contains(&own) {
-        return None;
-    }
-    let gone = before.iter().filter(|number| !after.contains(number));
-    let smaller = gone.take_while(|number| **number < own).count();
-    let mut added = after.iter().filter(|number| !before.contains(number));
-    let nearest = after.iter().min_by_key(|number| number.abs_diff(own));
-    added.nth(smaller).or(nearest).copied()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_number_that_went_is_paired_with_one_that_came() {
-        let before = BTreeSet::from([2, 5, 9]);
-        let successors = |after: &[u16]| [2, 5, 9].map(|own| successor(own, &before, after));
-        assert_eq!(successors(&[2, 5, 9]), [None; 3]);
-        assert_eq!(successors(&[5, 9, 20]), [Some(20), None, None]);
-        assert_eq!(successors(&[4, 5, 18]), [Some(4), None, Some(18)]);
-        assert_eq!(successors(&[2, 10]), [None, Some(10), Some(10)]);
-    }
 }

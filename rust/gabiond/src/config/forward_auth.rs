@@ -6,7 +6,7 @@ use axum::http::{HeaderName, StatusCode};
 use bytes::Bytes;
 use gabion::config::unknown;
 use gabion::internal::http::{descriptors, Field, Needs};
-use gabion::rule::attributes::Networks;
+use gabion::rule::attributes::{Attributes, Networks};
 use gabion::rule::internal::queue::Queue;
 use gabion::rule::policy::yaml::Node;
 use gabion::rule::policy::{MapReader, Problems};
@@ -170,15 +170,34 @@ const RECIPE_TIMEOUT_NS: u64 = 1_000_000_000;
 
 /// Warnings about the attributes that rules read and no call has.
 fn missing(table: &RuleTable, rules: &[&Rule], known: &BTreeMap<Bytes, HeaderName>) -> Vec<String> {
-    let own = rules.iter().map(|rule| (*rule).clone()).collect();
-    let own = RuleTable::with_attributes(own, table.attributes().attributes()).ok();
-    let mut names = BTreeSet::from_iter(own.iter().flat_map(|own| Needs::of(own).attributes));
+    let attributes = table.attributes().attributes();
+    let mut without_turns = attributes.clone();
+    for rule in rules {
+        let mut options = attributes.extensions(rule).clone();
+        if let Some(queue) = Queue::of(&options) {
+            queue.add_to(None, &mut options);
+            without_turns.set_extensions(&rule.domain, &rule.name, options);
+        }
+    }
+    let needed = attributes_of(rules, &without_turns);
+    let mut names = attributes_of(rules, attributes);
     names.retain(|name| !known.contains_key(name.as_bytes()) && Field::named(name).is_none());
     let warnings = names.into_iter().map(|name| {
+        let effect = if needed.contains(&name) {
+            "it skips the rules that need it"
+        } else {
+            "all its waiters share one turn"
+        };
         format!(
-            "forward auth has no attribute {name}, so it skips the rules that need it; name its \
-             header in forward_auth.headers. A derived attribute needs match: request"
+            "forward auth has no attribute {name}, so {effect}; name its header in \
+             forward_auth.headers. A derived attribute needs match: request"
         )
     });
     warnings.collect()
+}
+
+fn attributes_of(rules: &[&Rule], attributes: &Attributes) -> BTreeSet<String> {
+    let rules = rules.iter().map(|rule| (*rule).clone()).collect();
+    let table = RuleTable::with_attributes(rules, attributes).ok();
+    BTreeSet::from_iter(table.iter().flat_map(|own| Needs::of(own).attributes))
 }

@@ -203,6 +203,7 @@ fn rules_that_need_the_end_of_a_request_hold_nothing_and_are_warned_about() {
 - {{name: failed, {rule}, rate: 1r/h, pace: exact, charge: {{after: response, status: [401]}}}}
 - {{name: tokens, {rule}, rate: 4r/h, pace: exact, reserve: true}}
 - {{name: paced, {rule}, rate: 1r/h, burst: 9, delay: 0}}
+- {{name: turns, {rule}, rate: 99r/h, queue: {{size: 1, timeout: 1ms, fair_by: team}}}}
 - {{name: plan, domain: edge, match: request, descriptors: [{{key: plan}}], rate: 1r/h}}"
     );
     let warnings = [
@@ -210,7 +211,8 @@ fn rules_that_need_the_end_of_a_request_hold_nothing_and_are_warned_about() {
         "failed: forward auth never sees the response",
         "tokens: forward auth never sees the real cost",
         "paced: forward auth does not delay",
-        "forward auth has no attribute plan",
+        "forward auth has no attribute plan, so it skips",
+        "forward auth has no attribute team, so all its waiters share one turn",
     ];
     check(&config).unwrap().assert_contains_all(&warnings);
     let member = Member::start(&config);

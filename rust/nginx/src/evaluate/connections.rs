@@ -13,7 +13,7 @@ use gabion::table::{RawMem, Table};
 use super::{Evaluator, RequestContext, Scratch, Stage, Variable};
 use crate::answer::{Answer, Status};
 use crate::catalog::Catalog;
-use crate::newer_limits::Source;
+use crate::newer_limits::{LevelId, Source};
 use crate::stock::Limit;
 
 /// One `gabion_limit_conn`.
@@ -24,13 +24,19 @@ pub(crate) struct Cap {
     pub(crate) number: u16,
     /// That of its level, which need not be the rule's.
     pub(crate) queue: Option<Queue>,
+    level_id: LevelId,
     /// Complete but for its key.
     check: Check,
     hasher: RefCell<ValueHasher>,
 }
 
 impl Cap {
-    pub(crate) fn new(limit: &Limit, catalog: &Catalog, rule: RuleIdx) -> Option<Cap> {
+    pub(crate) fn new(
+        limit: &Limit,
+        catalog: &Catalog,
+        rule: RuleIdx,
+        level_id: LevelId,
+    ) -> Option<Cap> {
         let applies = Applies {
             rule,
             key: Key::new(0, 0),
@@ -46,6 +52,7 @@ impl Cap {
             rule,
             number: limit.size.try_into().ok()?,
             queue: limit.queue,
+            level_id,
             check: check.metered(*table.meter(rule)?, limit.size),
             hasher: table.value_hasher(rule)?.into(),
         })
@@ -97,8 +104,7 @@ impl<R: RequestContext> lifecycle::Host for Capped<'_, '_, R> {
 
     fn present(&self, check: &Check) -> Option<Present> {
         let cap = self.caps.iter().find(|cap| cap.rule == check.rule)?;
-        let numbers = self.evaluator.request.numbers(check.rule)?;
-        let source = Source::Number(cap.number, numbers);
+        let source = Source::Cap(cap.level_id);
         self.evaluator.present_by(check, |read| read(&source))
     }
 }

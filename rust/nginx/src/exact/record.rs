@@ -21,6 +21,8 @@ pub(super) enum Step {
     End(Ending),
     /// The worker has relayed charges, which must be counted before the claim ends.
     Collect,
+    /// Its limit may have changed, so the waiters of all workers are selected again together.
+    Recall,
 }
 
 /// The fields of a request's `Queueing` beside its places.
@@ -40,6 +42,7 @@ mod step_kind {
     pub(super) const SETTLED: u64 = 4;
     pub(super) const QUEUE: u64 = 5;
     pub(super) const COLLECT: u64 = 6;
+    pub(super) const RECALL: u64 = 7;
 }
 
 /// The bits of a queue's record, above its size.
@@ -87,6 +90,7 @@ pub(super) fn put_step(ticket: u64, claim: &Claim, step: Step, out: &mut Vec<u8>
         Step::End(Ending::Settled(at_ns, cost)) => (step_kind::SETTLED, at_ns, cost.into()),
         Step::Queue(place, arrival) => (step_kind::QUEUE, arrival.at_ns, place.queue.timeout_ns),
         Step::Collect => (step_kind::COLLECT, 0, 0),
+        Step::Recall => (step_kind::RECALL, 0, 0),
     };
     let [size, tenant, rank] = match step {
         Step::Queue(place, arrival) => {
@@ -128,6 +132,7 @@ fn decode_step(words: Words) -> (u64, Claim, Step) {
         step_kind::HOLD => Step::Hold(narrow(value) as usize),
         step_kind::SETTLED => Step::End(Ending::Settled(value, narrow(cost))),
         step_kind::COLLECT => Step::Collect,
+        step_kind::RECALL => Step::Recall,
         _ => {
             let place = Place {
                 queue: Queue {

@@ -14,6 +14,7 @@ use gabion::internal::acquire;
 use gabion::pump::InFlight;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::Instant;
 
 use super::closing::{Gate, Undecided};
 use super::record::{self, Step};
@@ -58,13 +59,13 @@ pub(crate) fn start(
     let _entered = driver.event_loop().enter();
     let listener = UnixListener::from_std(listener.try_clone()?)?;
     let own_user = own_user()?;
-    let now_ns = monotonic_ns();
-    let starting_until_ns = now_ns + exact.timeout.max_ns;
-    let queues_from_ns = starting_until_ns.min(now_ns + EXACT_HOLDS_MS * 1_000_000);
-    let asks_from_ns = if exact.holds_grants {
-        queues_from_ns
+    let starting_until_ns = monotonic_ns() + exact.timeout.max_ns;
+    let pause = Duration::from_nanos(exact.timeout.max_ns.min(EXACT_HOLDS_MS * 1_000_000));
+    let queues_from = Some(Instant::now() + pause);
+    let asks_from = if exact.holds_grants {
+        queues_from
     } else {
-        now_ns
+        None
     };
     let collect = exact.collect.get().cloned();
     let shared = Arc::clone(&owners);
@@ -87,8 +88,8 @@ pub(crate) fn start(
                 let mut worker = Worker {
                     owners: Arc::clone(&shared),
                     gate: Arc::clone(&gate),
-                    asks_from_ns,
-                    queues_from_ns,
+                    asks_from,
+                    queues_from,
                     collect: collect.clone(),
                     starting_until_ns,
                     ..Worker::default()
@@ -112,9 +113,9 @@ struct Worker {
     owners: Arc<Owners>,
     gate: Arc<Gate>,
     /// Until then workers may still be registering the grants that they hold.
-    asks_from_ns: u64,
+    asks_from: Option<Instant>,
     /// Until then they may still be sending the waiters that the last leader had.
-    queues_from_ns: u64,
+    queues_from: Option<Instant>,
     collect: Option<Collect>,
     /// Until then the driver may still be looking for its peers.
     starting_until_ns: u64,
@@ -196,6 +197,7 @@ impl Worker {
                         collect();
                     }
                 }
+                (Step::Recall, _) => self.owners.recall(),
                 (Step::Queue(place, arrival), _) => {
                     let queueing = self.queueing.get_or_insert_with(|| Queueing {
                         places: Vec::new(),
@@ -244,9 +246,9 @@ impl Worker {
             places.resize(claims.len(), None);
             places.shrink_to_fit();
         }
-        let asks_from_ns = match queueing {
-            Some(_) => self.queues_from_ns,
-            None => self.asks_from_ns,
+        let asks_from = match queueing {
+            Some(_) => self.queues_from,
+            None => self.asks_from,
         };
         if monotonic_ns() >= starting_until_ns {
             // Without copies for another try, the task is smaller.
@@ -256,8 +258,9 @@ impl Worker {
             return;
         }
         let task = self.tasks.spawn(async move {
-            if let Some(early_ns) = asks_from_ns.checked_sub(monotonic_ns()) {
-                tokio::time::sleep(Duration::from_nanos(early_ns)).await;
+            // With one deadline, all waiters join their lines before any line asks.
+            if let Some(from) = asks_from.filter(|from| *from > Instant::now()) {
+                tokio::time::sleep_until(from).await;
             }
             // Asking again keeps a reload from causing lapses.
             loop {

@@ -134,6 +134,16 @@ impl<W> Tickets<W> {
         }
     }
 
+    /// Has the leader recall all waiters, if any is this worker's.
+    pub(crate) fn ask_for_recall(&mut self) {
+        let is_queued = |own: &Request<W>| own.queueing.is_some() && own.waiter.is_some();
+        if let Some((ticket, request)) = self.open.iter().find(|(_, own)| is_queued(own)) {
+            if let Some((claim, _)) = request.rulings.first() {
+                record::put_step(*ticket, claim, Step::Recall, &mut self.output);
+            }
+        }
+    }
+
     /// Ignores further answers to a request. Returns whether it still lacked any.
     pub(crate) fn stop_waiting(&mut self, ticket: u64) -> bool {
         match self.open.get_mut(&ticket) {

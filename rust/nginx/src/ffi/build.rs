@@ -87,7 +87,7 @@ pub(super) fn finish(cf: &mut Conf<'_>) -> Result<(), ConfError> {
     let table = &plan.catalog.table;
     let has_waiters =
         table.any_queues() || previous.is_some_and(|old| old.catalog.table.any_queues());
-    let mut enforced = Enforced::new();
+    let mut enforced = Enforced::default();
     for level in &draft.levels {
         // SAFETY: the level is in the configuration's pool, and nginx has finished merging.
         let level = unsafe { &mut **level };

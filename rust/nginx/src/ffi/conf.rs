@@ -22,7 +22,7 @@ use crate::limit_req::Bucket;
 use crate::lint::neighbours::Neighbours;
 use crate::lint::outline::Directive;
 use crate::lint::timing::Inputs;
-use crate::newer_limits::Enforced;
+use crate::newer_limits::{Enforced, LevelId};
 use crate::retention::Retention;
 use crate::settings::Settings;
 use crate::shared::Shared;
@@ -176,6 +176,8 @@ pub(super) struct Draft {
     pub(super) neighbours: Neighbours,
     /// The merged levels, which live in the configuration's pool.
     pub(super) levels: Vec<*mut LocConf>,
+    /// How many of those have each name.
+    pub(super) level_names: BTreeMap<LevelId, u64>,
     pub(super) outline: Option<Vec<Directive>>,
     /// What the templates depend on, by that outline.
     pub(super) inputs: Option<Inputs>,
@@ -198,6 +200,7 @@ impl Default for Draft {
             tenants: PerBlock::default(),
             neighbours: Neighbours::default(),
             levels: Vec::new(),
+            level_names: BTreeMap::new(),
             outline: None,
             inputs: None,
             defers_limits: false,
@@ -218,6 +221,7 @@ pub(super) struct Plan {
 /// The module's part of a location, or of a server in `stream`.
 #[derive(Default)]
 pub(super) struct LocConf {
+    pub(super) level_id: LevelId,
     pub(super) level: Level,
     pub(super) origins: Origins,
     pub(super) uninherited: super::uninherited::Uninherited,

@@ -1,7 +1,6 @@
 //! Connects an nginx request to the [`Evaluator`].
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use gabion::pipeline::internal::lifecycle;
@@ -95,10 +94,6 @@ impl<'r, R: Subject<'r>> RequestContext for Context<'r, R> {
 
     fn generation(&self) -> u64 {
         self.ready.generation.get()
-    }
-
-    fn numbers(&self, rule: u16) -> Option<&BTreeSet<u16>> {
-        self.ready.enforced.get(&rule)
     }
 
     fn is_first_evaluation(&self) -> bool {

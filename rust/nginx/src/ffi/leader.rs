@@ -125,9 +125,14 @@ fn wake(event: *mut ngx_event_t) {
 }
 
 impl Leader {
-    /// See [`Tickets::recall`].
+    /// Has the waiters selected again. Workers notice a change at different times, so the leader
+    /// does it for all of them. Otherwise the first worker's would overtake the rest.
     pub(super) fn recall(&mut self) {
-        self.tickets.recall(wake);
+        if self.socket.is_some() {
+            self.tickets.ask_for_recall();
+        } else {
+            self.tickets.recall(wake);
+        }
     }
 
     /// Leaves a leader that has said nothing for this long, since another may have the lease now.
@@ -173,7 +178,7 @@ impl Leader {
         }
         self.tickets.output.clear();
         // After a reload, the next leader must hear of the waiters under their new limits.
-        self.recall();
+        self.tickets.recall(wake);
         let connection = connection();
         connection.edit(|own| own.fd = -1);
         for event in [connection.read(), connection.write()] {

@@ -16,7 +16,7 @@ use super::phase::guarded;
 use super::subject::Subject;
 use crate::evaluate::Stage;
 use crate::limit_req::Bucket;
-use crate::newer_limits::Enforced;
+use crate::newer_limits::{Enforced, LevelCap};
 use crate::stock::Family;
 
 /// The rules that the limits name, and those of their domain.
@@ -69,13 +69,14 @@ pub(super) fn arrange(limits: &mut Limits, loc: &LocConf, draft: &Draft, table: 
 
 /// Adds the rules that a level enforces.
 pub(super) fn note_enforced(loc: &LocConf, table: &RuleTable, enforced: &mut Enforced) {
+    let caps = enforced.caps.entry(loc.level_id).or_default();
     for limits in [&loc.early, &loc.deferred] {
-        for at in rules(limits, table) {
-            enforced.entry(at).or_default();
-        }
+        enforced.rules.extend(rules(limits, table));
         if !loc.limit_conn.is_dry_run() {
             for cap in &limits.caps {
-                enforced.entry(cap.rule).or_default().insert(cap.number);
+                let (number, queue) = (cap.number, cap.queue);
+                enforced.rules.insert(cap.rule);
+                caps.insert(cap.rule, LevelCap { number, queue });
             }
         }
     }

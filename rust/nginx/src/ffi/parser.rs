@@ -8,7 +8,10 @@ use ngx::ffi::{
     ngx_array_push, ngx_array_t, ngx_conf_t, ngx_hash_key_t, ngx_http_handler_pt, ngx_http_phases,
     ngx_http_variable_t, ngx_str_t, ngx_uint_t,
 };
-use ngx::http::{HttpModuleConfExt, HttpModuleLocationConf, HttpModuleMainConf, NgxHttpCoreModule};
+use ngx::http::{
+    HttpModuleConfExt, HttpModuleLocationConf, HttpModuleMainConf, HttpModuleServerConf,
+    NgxHttpCoreModule,
+};
 
 use super::conf::{Draft, LocConf, MainConf, Ready};
 use super::handle::{raw, Handle};
@@ -199,6 +202,17 @@ impl<'c> Conf<'c> {
             Some(core) if !core.name.is_empty() => Block::Location,
             _ => Block::Server,
         }
+    }
+
+    /// The name of the server or location that is being merged.
+    pub(super) fn level_name(&self) -> &[u8] {
+        if self.is_stream() {
+            return b"stream";
+        }
+        if !matches!(self.block(), Block::Server) {
+            return self.location();
+        }
+        NgxHttpCoreModule::server_conf(self.raw()).map_or(&[], |core| core.server_name.as_bytes())
     }
 
     /// Whether only a redirect can reach the level that is being merged.

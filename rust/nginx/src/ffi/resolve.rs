@@ -49,11 +49,13 @@ pub(super) fn merge(
         is_internal: !loc.is_stream && cf.is_internal_location(),
         unset: &[],
     };
+    let name = cf.level_name().to_vec();
     let draft = cf.draft();
     // OpenResty merges levels of its own in each worker.
     let Some(plan) = &draft.plan else {
         return Ok(());
     };
+    loc.level_id = above.level_id.child(&name, &mut draft.level_names);
     let Phases { early, deferred } = select(loc, draft, plan)?;
     if loc.level.is_on() {
         let unset = &unset.unwrap_or_default();
@@ -287,7 +289,9 @@ fn select(loc: &LocConf, draft: &Draft, plan: &Plan) -> Result<Phases, ConfError
     let phase = phases.get_mut(caps.iter().any(|limit| after_access.defers(&limit.zone)));
     for limit in caps {
         let rule = finder.rule_of_zone(Family::Conn, limit)?;
-        phase.caps.extend(Cap::new(limit, catalog, rule));
+        phase
+            .caps
+            .extend(Cap::new(limit, catalog, rule, loc.level_id));
         let tenants = draft.tenants.of(loc.is_stream);
         if let Some(text) = limit.fair_by.as_ref().and_then(|by| tenants.get(by)) {
             phase.tenants.push((rule, text.clone()));

@@ -79,7 +79,7 @@ pub(super) fn publish_limits(old: Option<&Ready>, new: Option<&Ready>) {
     if let Some(old) = old.filter(|old| old.catalog.table.any_queues()) {
         if let Some(keys) = totals(old) {
             let new = new.map(|new| (&*new.catalog.table, &new.enforced));
-            newer_limits::publish(&old.catalog.table, new, keys);
+            newer_limits::publish((&old.catalog.table, &old.enforced), new, keys);
         }
     }
     if let Some(new) = new {

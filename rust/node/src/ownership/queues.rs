@@ -179,8 +179,8 @@ impl Queuer<'_, '_> {
         }
     }
 
-    /// Returns whether a request can join its line, if necessary in the place of another tenant's
-    /// waiter. spec: que-4
+    /// Returns whether a request can join its line, if necessary in the place of another waiter.
+    /// spec: que-4
     fn make_room(&mut self, waiter: &Waiter, is_crowded: bool) -> bool {
         let id @ (counter, limit) = waiter.line();
         let is_key_full = self.queues.len_of_key(counter) >= OF_KEY_MAX;
@@ -191,7 +191,7 @@ impl Queuer<'_, '_> {
         if !is_hopeless && !is_key_full && !(is_crowded && line.is_contended) {
             return true;
         }
-        let displaced = line.displaced_by(waiter.position().tenant);
+        let displaced = line.displaced_by(waiter.position());
         let Some(displaced) = displaced.and_then(|ticket| self.take(ticket)) else {
             return false;
         };

@@ -51,25 +51,48 @@ impl Queue {
 /// A request keeps its earlier turns while it waits, so a client's own limit must come before one
 /// that it shares. Rules with `fair_by` are shared, and so are last. Otherwise the least rate that
 /// any of a rule's keys can have decides.
-pub fn rank(rule: &Rule, extensions: &Extensions) -> u64 {
-    const DAY_NS: u128 = 86_400_000_000_000;
+///
+/// Several rates can share one key among the same tenants, such as a vendor's calls and tokens. The
+/// one that holds most comes first, since a turn that is kept uses up the least of it.
+pub fn rank(table: &RuleTable, at: RuleIdx) -> u64 {
     const SHARED: u64 = 1 << 63;
+    const PLACES: u64 = 16;
+    let Some(rule) = table.rule(at) else {
+        return 0;
+    };
+    let mut least = least_daily(rule);
+    let Some(tenants) = fair_by(table.extensions(at)) else {
+        return least.min(SHARED - 1);
+    };
+    let mut larger = 0;
+    if !rule.is_concurrency() {
+        for (other_at, other) in (0..=RuleIdx::MAX).zip(table.rules()) {
+            if fair_by(table.extensions(other_at)) == Some(tenants)
+                && !other.is_concurrency()
+                && (&other.domain, &other.descriptors) == (&rule.domain, &rule.descriptors)
+            {
+                least = least.min(least_daily(other));
+                larger += u64::from(other.algorithm.limit() > rule.algorithm.limit());
+            }
+        }
+    }
+    SHARED + least.min(SHARED / PLACES - 1) * PLACES + larger.min(PLACES - 1)
+}
+
+/// The least that any of a rule's keys can have: slots, or thousandths of a hit a day.
+fn least_daily(rule: &Rule) -> u64 {
+    const DAY_NS: u128 = 86_400_000_000_000;
+    if rule.limit_from().is_some() {
+        return 0;
+    }
     let daily = |rate: Rate| match rule.algorithm.window_ns() {
         Some(IN_FLIGHT_NS) => u128::from(rate.hits),
-        // In thousandths of a hit a day, since a rate can be less than one.
         _ => u128::from(rate.hits).saturating_mul(DAY_NS * 1_000) / u128::from(rate.per_ns.max(1)),
     };
     let tiers = rule.tiers.iter().flat_map(|tiers| tiers.all());
     let rates = tiers.filter(|tier| tier.is_finite()).map(|tier| tier.rate);
-    let least = match rule.limit_from() {
-        Some(_) => 0,
-        None => rates.map(daily).fold(daily(rule.rate), u128::min),
-    };
-    let least = u64::try_from(least).unwrap_or(u64::MAX).min(SHARED - 1);
-    match fair_by(extensions) {
-        Some(_) => SHARED + least,
-        None => least,
-    }
+    let least = rates.map(daily).fold(daily(rule.rate), u128::min);
+    least.try_into().unwrap_or(u64::MAX)
 }
 
 /// Who a waiter takes turns as: a hash of its value of `fair_by`. spec: que-12

@@ -312,3 +312,15 @@ fn a_cost_above_the_burst_is_told_no_wait() {
     assert_eq!([&denial["verdict"], &denial["remaining"]], ["denied", "4"]);
     assert!(!denial.contains_key("retry_after_ms") && !denial.contains_key("on_share"));
 }
+
+// spec: que-5
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn of_two_shared_rates_the_larger_one_gives_the_turns() {
+    let calls = "
+- {name: calls, domain: d, match: request, descriptors: [{key: api}], rate: 3r/h, burst: 2,
+   queue: {size: 9, timeout: 1h, fair_by: tenant}}";
+    let member = Member::start(&(config("burst: 3") + calls));
+    assert_eq!(member.code("d api=v*2"), OK);
+    let _waiting = Port::Grpc.waiter(&member, "a", 2, 1).await;
+    member.wait_state("/rules/1/queue/waiting", 0);
+}

@@ -136,3 +136,28 @@ fn waiters_use_the_quota_that_is_left_in_a_zone_that_a_reload_has_replaced() {
     assert!(crate::backend::drain(&third).starts_with(b"HTTP/1.1 429"));
     assert_eq!(nginx.get("/quota?k=a").status, 429);
 }
+
+#[test]
+fn the_waiters_of_a_cap_follow_their_own_location() {
+    let backend = Backend::new();
+    let http = |own: u32, other: u32| {
+        let rest = format!(
+            "queue=5 queue_timeout=1h; proxy_pass http://{};",
+            backend.address()
+        );
+        site(
+            "gabion_limit_conn_zone $arg_k zone=zone:1m;",
+            &format!(
+                "location /other {{ gabion_limit_conn zone {other} {rest} }}
+                location /zone {{ gabion_limit_conn zone {own} {rest} }}"
+            ),
+        )
+    };
+    let nginx = Nginx::start("2", &http(1, 2));
+    let _running = backend.open(nginx.port, "/zone?k=a").unwrap();
+    let [first, _second] = [1, 2].map(|number| waiter(&nginx, "zone", "waiting", number));
+    nginx.reload_while_busy(&http(2, 9));
+    let _served = backend.serve(first);
+    wait_until_queued(&nginx, "zone", 1);
+    assert!(backend.accept().is_none());
+}

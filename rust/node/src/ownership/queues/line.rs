@@ -164,11 +164,13 @@ impl Line {
         (*len > than).then_some(*tenant)
     }
 
-    /// The waiter that makes room for a newcomer of this tenant in a line that cannot grow. `None`
-    /// if no other tenant would then have more.
-    pub(super) fn displaced_by(&self, tenant: Tenant) -> Option<u64> {
-        let longest = self.longest(self.len_of(tenant) + 1)?;
-        self.newest_of(longest, |_| true)
+    /// The waiter that makes room for this one in a line that cannot grow: the newest of a tenant
+    /// that would still have more, or else a newer one of the same tenant.
+    pub(super) fn displaced_by(&self, position: Position) -> Option<u64> {
+        match self.longest(self.len_of(position.tenant) + 1) {
+            Some(longest) => self.newest_of(longest, |_| true),
+            None => self.newest_of(position.tenant, |other| **other > position),
+        }
     }
 
     /// Counts a tentative waiter towards the size. Returns the waiter that must leave for that.
@@ -199,5 +201,29 @@ impl Line {
             self.unbalanced.pop_first();
         }
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn position(tenant: u64, arrived_ns: u64) -> Position {
+        Position {
+            tenant: Tenant::from_bits(tenant),
+            arrived_ns,
+            ticket: arrived_ns,
+        }
+    }
+
+    #[test]
+    fn a_waiter_that_returns_to_a_full_line_displaces_only_a_newer_one() {
+        let mut line = Line::default();
+        for arrived_ns in [20, 40, 30] {
+            line.push(position(1, arrived_ns));
+        }
+        assert_eq!(line.displaced_by(position(1, 10)), Some(40));
+        assert_eq!(line.displaced_by(position(1, 50)), None);
+        assert_eq!(line.displaced_by(position(2, 50)), Some(40));
     }
 }

@@ -99,9 +99,7 @@ impl<R: Rules> Catalog for R {
     }
 
     fn queue_rank(&self, rule: RuleIdx) -> u64 {
-        let extensions = self.table().extensions(rule);
-        let rule = self.table().rule(rule);
-        rule.map_or(0, |rule| queue::rank(rule, extensions))
+        queue::rank(self.table(), rule)
     }
 
     fn is_bucket(&self, rule: RuleIdx) -> bool {

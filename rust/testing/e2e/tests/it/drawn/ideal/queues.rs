@@ -2,11 +2,12 @@
 //!
 //! The specification leaves some orders open. All of those are tried, and must end alike.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use super::counter::Span;
 use super::requests::Ruling;
-use super::select::Check;
+use super::select::{limit_of, Check};
 use super::{require, Ideal, Lease, Open, Outcome, Skip, Verdict};
 use crate::drawn::policy::{Mode, Policy, Rule};
 use crate::drawn::scenario::{Member, Port, Request};
@@ -74,8 +75,26 @@ impl Waiter {
 }
 
 /// Rates come before slots, rules with `fair_by` last among those, and then the least rate of any
-/// key, here in a year. spec: que-5
-fn rank(rule: &Rule) -> (bool, bool, u64) {
+/// key. Of rates that share a key among the same tenants, the largest is first. spec: que-5
+fn rank(rule: &Rule, policy: &Policy) -> (bool, bool, u64, Reverse<u64>) {
+    let is_shared = rule.queue_fair_by.is_some();
+    if rule.concurrency.is_some() || !is_shared {
+        let is_slot = rule.concurrency.is_some();
+        return (is_slot, is_shared, least_yearly(rule), Reverse(0));
+    }
+    let siblings = policy.rules.iter().filter(|other| {
+        other.concurrency.is_none()
+            && other.queue_fair_by == rule.queue_fair_by
+            && (&other.domain, &other.descriptors) == (&rule.domain, &rule.descriptors)
+    });
+    let least = siblings
+        .map(least_yearly)
+        .fold(least_yearly(rule), u64::min);
+    let limit = limit_of(rule, &Default::default());
+    (false, true, least, Reverse(limit.unwrap_or(0)))
+}
+
+fn least_yearly(rule: &Rule) -> u64 {
     let tiers = rule.tiers.iter().flat_map(|tiers| tiers.rates.values());
     let numbers = tiers
         .filter_map(|text| text.parse().ok())
@@ -88,8 +107,7 @@ fn rank(rule: &Rule) -> (bool, bool, u64) {
         Some((_, "mo")) => 12,
         _ => 1,
     };
-    let is_shared = rule.queue_fair_by.is_some();
-    (rule.concurrency.is_some(), is_shared, least * periods)
+    least * periods
 }
 
 /// What a worker that a reload replaces learns of the new rules. spec: que-8
@@ -125,7 +143,7 @@ impl Ideal {
                 queues.push(check.clone());
             }
         }
-        queues.sort_by_key(|check| rank(&check.rule));
+        queues.sort_by_key(|check| rank(&check.rule, &self.policy));
         Ok(queues)
     }
 
@@ -333,7 +351,7 @@ impl Ideal {
         let mut has_given = false;
         for at in 0..self.waiters.len() {
             let waiter = &self.waiters[at];
-            let own_rank = rank(&waiter.line.rule);
+            let own_rank = rank(&waiter.line.rule, &self.policy);
             let is_first = self.lane(waiter)[0].id == waiter.id;
             if waiter.turns.is_empty() || (is_first && self.fits(waiter)?) {
                 continue;
@@ -343,7 +361,7 @@ impl Ideal {
             let before = turns.len();
             turns.retain(|turn| {
                 let is_slot = turn.rule.concurrency.is_some();
-                let is_earlier = rank(&turn.rule) < own_rank;
+                let is_earlier = rank(&turn.rule, &self.policy) < own_rank;
                 match waits_for_slot {
                     true => is_slot && is_earlier,
                     false => is_first && (is_slot || is_earlier),
@@ -475,7 +493,7 @@ impl Ideal {
         outcome: &mut Outcome,
     ) -> Result<Verdict, Skip> {
         require(self.waiters.len() < WAITERS_MAX)?;
-        let ranks = BTreeSet::from_iter(queues.iter().map(|own| rank(&own.rule)));
+        let ranks = BTreeSet::from_iter(queues.iter().map(|own| rank(&own.rule, &self.policy)));
         let mut others = self.waiters.iter();
         let is_simple = queues.len() == 1 && others.all(|own| own.request == open.request);
         // Earlier releases know neither turns nor an order of queues.
@@ -523,7 +541,7 @@ impl Ideal {
         for mut waiter in std::mem::take(&mut self.waiters) {
             let checks = self.checks_of(&waiter);
             let queues = self.queues(&waiter.request, &checks)?;
-            let ranks = BTreeSet::from_iter(queues.iter().map(|own| rank(&own.rule)));
+            let ranks = BTreeSet::from_iter(queues.iter().map(|own| rank(&own.rule, &self.policy)));
             if ranks.len() < queues.len() {
                 return Err(Skip::InDoubt);
             }
