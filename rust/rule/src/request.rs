@@ -272,7 +272,7 @@ impl RuleTable {
         {
             return true;
         }
-        lists::is_awaited_by(self, index)
+        lists::spares_while_awaited(self, index)
             && matches!(self.check(index, values, context), Err(Dropped::Unreadable))
     }
 

@@ -313,6 +313,10 @@ fn for_each_entry(
                     format!("lookup {name} has not been loaded"),
                 ));
             };
+            if copy.is_partial() {
+                let error = format!("lookup {name} has only the good rows of a faulty list");
+                return Err(Response::error(503, error));
+            }
             for (key, _) in copy.keys(0).skip(offset).take(PAGE_KEYS) {
                 visit(key, copy.get(key).unwrap_or_default());
             }

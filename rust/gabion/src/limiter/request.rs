@@ -20,7 +20,7 @@ use crate::pipeline::bans::Ban;
 use crate::pipeline::{
     Batch, Check, Descriptor, Entry, Finding, Matched, Rules as _, Store, Summary,
 };
-use crate::runtime::{Counters, Engine, OwnWords, Take, Throttle, VerdictLine};
+use crate::runtime::{Counters, Engine, OwnWords, Take, Throttle, VerdictLine, Warnings};
 use crate::sampling::Samples;
 use crate::stats::{Counter, Said};
 
@@ -115,7 +115,7 @@ impl Request<'_> {
             Scan::Indexed,
             |at, rule, why| {
                 if is_first {
-                    self.count_skipped(at, rule, why);
+                    self.count_skipped(warnings, at, rule, why);
                 }
             },
             |domain, each, matched| {
@@ -170,12 +170,15 @@ impl Request<'_> {
 
     /// Counts that selection skipped a rule for the descriptor at position `at`.
     #[inline]
-    fn count_skipped(&self, at: usize, rule: RuleIdx, why: Dropped) {
+    fn count_skipped(&self, warnings: &Warnings, at: usize, rule: RuleIdx, why: Dropped) {
         let Some(counter) = Counter::of_skipped(why) else {
             return;
         };
         if self.descriptors[at].own.is_none() {
             return; // a charge for a response is no request
+        }
+        if let Some(cause) = counter.cause() {
+            warnings.fail_open(cause, 1);
         }
         match counter {
             Counter::Absent => note_absent(self.policy, rule),

@@ -90,7 +90,9 @@ extern "C" fn second_preaccess_handler(r: Request<'_>) -> ngx_int_t {
 /// Whether the request may not have passed its access checks, although it is past that phase.
 /// Subrequests skip it, and an error page has only passed its own.
 fn may_be_refused(r: Request<'_>, loc: &LocConf) -> bool {
-    !r.is_main() || (r.is_error_page() && !loc.names_limits)
+    // As after `error_page 401 =200`.
+    let is_challenged = r.get().err_status != 0 && !r.get().headers_out.www_authenticate.is_null();
+    !r.is_main() || ((r.is_error_page() || is_challenged) && !loc.names_limits)
 }
 
 extern "C" fn precontent_handler(r: Request<'_>) -> ngx_int_t {

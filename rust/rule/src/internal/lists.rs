@@ -6,7 +6,7 @@ use super::{dependencies, queue};
 pub use crate::attributes::list::{BadLine, Builder, Bytes, List, Snapshot, Status, BARE_VALUE};
 pub use crate::attributes::list::{Location, Remote, Source};
 use crate::attributes::{Attribute, Attributes, Derivation};
-use crate::rule::Rule;
+use crate::rule::{Mode, Rule};
 use crate::table::{RuleIdx, RuleTable};
 
 /// The list of a lookup that follows a source or has networks.
@@ -94,6 +94,32 @@ pub fn followed(attributes: &Attributes) -> impl Iterator<Item = Followed<'_>> {
 pub fn is_awaited_by(table: &RuleTable, rule: RuleIdx) -> bool {
     let lists = table.compiled(rule).map_or(&[][..], |rule| &rule.lists);
     lists.iter().any(|list| list.is_missing())
+}
+
+/// Whether a rule that lacks a lookup's entries still sets other rules aside. It does if it is more
+/// generous than one of them, which would otherwise limit those whom the list spares. spec: lkp-6
+pub fn spares_while_awaited(table: &RuleTable, at: RuleIdx) -> bool {
+    let Some(rule) = table.rule(at).filter(|_| is_awaited_by(table, at)) else {
+        return false;
+    };
+    if rule.mode != Mode::Enforce || rule.tiers.is_some() {
+        return rule.mode != Mode::DenyAll;
+    }
+    for (other_at, other) in (0..=RuleIdx::MAX).zip(table.rules()) {
+        let is_displaced = rule.last && other_at > at || rule.replaces.contains(&other.limiter);
+        if is_displaced && other.domain == rule.domain && !is_as_strict(rule, other) {
+            return true;
+        }
+    }
+    false
+}
+
+/// Whether `rule` allows no more than `other`, as far as their rates tell.
+fn is_as_strict(rule: &Rule, other: &Rule) -> bool {
+    other.mode != Mode::DenyAll
+        && rule.is_concurrency() == other.is_concurrency()
+        && u128::from(rule.rate.hits) * u128::from(other.rate.per_ns)
+            <= u128::from(other.rate.hits) * u128::from(rule.rate.per_ns)
 }
 
 /// A number that changes with the entries of any list that follows a source.

@@ -83,8 +83,8 @@ impl Follower {
             retired: Vec::new(),
         };
         follower.take_from_disk();
-        if follower.awaits && follower.list.is_missing() {
-            follower.log.awaited();
+        if follower.list.is_missing() {
+            follower.log.awaited(occasion);
         }
         follower.publish(follower.record.confirmed_ms, None);
         follower
@@ -205,7 +205,8 @@ impl Follower {
             return false;
         };
         if self.has(version) {
-            return feed.confirmed_ms().abs_diff(record.confirmed_ms) >= CONFIRM_MS;
+            let is_deleted = self.saved.is_some() && !self.store.has_copy();
+            return is_deleted || feed.confirmed_ms().abs_diff(record.confirmed_ms) >= CONFIRM_MS;
         }
         // The source of an earlier configuration may have come back, with a body from long ago.
         let is_older = feed.confirmed_ms() < record.confirmed_ms;
@@ -230,8 +231,11 @@ impl Follower {
             return;
         }
         let saved = lock.and_then(|_held| self.save());
-        if let (Err(_), Some(spare), Some(entries)) = (&saved, &self.spare, self.list.snapshot()) {
-            spare.keep(&entries, self.record.confirmed_ms);
+        if saved.is_err() {
+            self.saved = None;
+            if let (Some(spare), Some(entries)) = (&self.spare, self.list.snapshot()) {
+                spare.keep(&entries, self.record.confirmed_ms);
+            }
         }
         self.log.saved(saved, self.store.directory());
     }

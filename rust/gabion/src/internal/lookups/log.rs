@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use gabion_rule::internal::lists::{Followed, List};
 
 use super::text::Account;
+use super::Occasion;
 use crate::internal::masking::masked_message;
 
 const REPEAT: Duration = Duration::from_secs(60);
@@ -35,13 +36,18 @@ impl Log {
         }
     }
 
-    pub(super) fn awaited(&self) {
+    pub(super) fn awaited(&self, occasion: Occasion) {
         let Log { name, source, .. } = self;
-        if self.is_url {
-            tracing::info!(
+        match occasion {
+            _ if !self.is_url => {}
+            Occasion::Start => tracing::info!(
                 event = "lookup_awaited",
                 "lookup {name} has no copy yet; this member is not ready while it downloads {source}",
-            );
+            ),
+            Occasion::Reload => tracing::warn!(
+                event = "lookup_awaited",
+                "lookup {name} has no copy yet; until {source} is downloaded, {WITHOUT_COPY}",
+            ),
         }
     }
 

@@ -129,6 +129,11 @@ pub(super) fn config(ca_file: Option<&Path>, is_https: bool) -> Result<ClientCon
 pub(super) fn explain(error: &Error) -> Option<&'static str> {
     use CertificateError::{BadSignature, Other, UnknownIssuer};
     match error {
+        // rustls has no variant for this.
+        Error::InvalidCertificate(Other(why)) if why.to_string().contains("CertVersion") => Some(
+            "the server's certificate has X.509 version 1, which is not supported; make a new one \
+             with openssl req -x509",
+        ),
         Error::InvalidCertificate(UnknownIssuer | BadSignature | Other(_)) => Some(
             "the server's certificate is not trusted; name its CA in ca_file, or the certificate \
              itself if it is self-signed",

@@ -82,6 +82,7 @@ fn a_member_without_a_copy_uses_the_good_rows() {
     member.wait_state("/state", "ready");
     member.snapshot()["lookups"][0].assert_fields("loaded=true partial=true keys=1");
     assert_eq!(["ann", "bob"].map(|user| limit_of(&member, user)), [7, 1]);
+    assert_eq!(member.get("/usage?rule=plan&lookup=plan").0, 503);
     files.replace("plans", "ann gold\nbob trial\n");
     wait_for("the newer rows", || limit_of(&member, "ann") == 9);
     files.replace("plans", "ann gold\n");
@@ -103,6 +104,41 @@ fn a_member_without_a_list_applies_the_highest_tier_and_bans() {
         let admitted = ["d user=ann", "d user=thief"].map(|call| member.admits(call));
         assert_eq!(admitted, [9, 0], "{config}");
     }
+}
+
+#[test]
+fn a_rule_without_its_list_sets_others_aside_only_to_spare_clients() {
+    let files = Scratch::new();
+    for (options, admitted) in [
+        ("mode: deny, last: true", 2),
+        ("rate: 1r/h, replaces: [anyone]", 2),
+        ("rate: 3r/h, replaces: [anyone]", 5),
+        ("mode: unlimited, last: true", 5),
+    ] {
+        let config = config("file: DIR/plans", &files).replace(
+            "rate: 1r/h,\n   limit_from: plan, replaces: [anyone]",
+            &format!("only_if: [{{plan: '*'}}], {options}"),
+        );
+        let member = Member::start(&config);
+        let codes = [(); 5].map(|()| member.code("d user=ann"));
+        let passed = codes.iter().filter(|code| **code == OK).count();
+        assert_eq!(passed, admitted, "{options}");
+    }
+}
+
+#[test]
+fn a_copy_that_is_deleted_is_written_again() {
+    let files = directory(&[("plans", "ann 5\n")]);
+    let _member = start("file: DIR/plans", &files);
+    let find_copy = || {
+        let folders = std::fs::read_dir(&files.0).unwrap().flatten();
+        let inner = folders.flat_map(|folder| std::fs::read_dir(folder.path()).into_iter());
+        let mut paths = inner.flatten().flatten().map(|file| file.path());
+        paths.find(|path| path.extension().is_some_and(|own| own == "list"))
+    };
+    wait_for("the copy", || find_copy().is_some());
+    std::fs::remove_file(find_copy().unwrap()).unwrap();
+    wait_for("another copy", || find_copy().is_some());
 }
 
 #[test]
