@@ -25,8 +25,8 @@ pub struct TableSpecs {
     pub names: Vec<String>,
 }
 
-/// The longest wait in the queue of a dry run, if a hit accrues in it. A token bucket keeps the hits
-/// that would be waiting as debt. spec: que-7
+/// The longest wait in the queue of a dry run, if a hit accrues in it. A token bucket keeps the
+/// hits that would be waiting as debt. spec: que-7
 fn rehearsed_backlog_ns(rule: &Rule, extensions: &Extensions) -> Option<u64> {
     let timeout_ns = Queue::of(extensions)?.timeout_ns;
     let accrues = rule.rate.limit_over(timeout_ns) > 0;

@@ -41,7 +41,7 @@ impl Reported {
         }
     }
 
-    /// The sum of a rule's costs at the upstreams before the `present` one, if any has reported one.
+    /// The sum of a rule's costs at the upstreams before the `present` one, if any reported one.
     pub(crate) fn before(&self, present: Option<Upstream>, rule: RuleIdx) -> Option<u64> {
         self.entries
             .iter()

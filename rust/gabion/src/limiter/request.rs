@@ -131,8 +131,7 @@ impl Request<'_> {
             estimate = Estimate::Each;
         }
         let now_ns = engine.clock.now_ns();
-        let rules = &policy.ruleset.rules;
-        let may_wait = rules.may_park();
+        let may_wait = policy.ruleset.rules.may_park();
         match &mut open {
             Some(open) if may_wait || !is_first => {
                 self.begin(engine, &mut batch, open, estimate, now_ns);

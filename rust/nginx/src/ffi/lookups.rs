@@ -1,4 +1,4 @@
-//! Has each worker follow the lookups of its configuration, and passes their entries on in a reload.
+//! Has each worker follow its lookups, and passes their entries on in a reload.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;

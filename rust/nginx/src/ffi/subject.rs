@@ -32,7 +32,7 @@ pub(super) trait Subject<'r>: Copy + 'r {
     fn wake(self, suspended: Self::Suspended);
     /// Whether it is suspended, so that the phase handler must return `NGX_AGAIN`.
     fn is_parked(self) -> bool;
-    /// Whether it has ended with an error or a redirect that nginx made before it had content of its own.
+    /// Whether it has ended with an error or a redirect that nginx made before it had content.
     fn has_failed_early(self) -> bool;
 
     /// Whether `error_page` has redirected it, and fixed an error as its status. With `=` the

@@ -257,8 +257,8 @@ pub fn is_deferred(table: &RuleTable, rule: RuleIdx) -> bool {
 }
 
 /// The limit of a request: that in its `limit_from`, or else its tier's, or else the rule's.
-/// `None` if an attribute cannot be read, unless a lookup is missing. `invalid` gets the reason if its `limit_from` has a
-/// value that is no limit.
+/// `None` if an attribute cannot be read, unless a lookup is missing. `invalid` gets the reason if
+/// its `limit_from` has a value that is no limit.
 pub fn of_request(
     table: &RuleTable,
     index: RuleIdx,

@@ -183,7 +183,8 @@ impl Findings {
         }
         if let Some((peers, names)) = empty.listed() {
             self.errors.push(format!(
-                "there is no copy of lookup {names} at {peers}, so {WITHOUT_COPY} there; open that member's console"
+                "there is no copy of lookup {names} at {peers}, so {WITHOUT_COPY} there; \
+                 open that member's console"
             ));
         }
         for lookup in items(lookups) {

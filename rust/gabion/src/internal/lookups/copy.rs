@@ -163,8 +163,8 @@ impl Store {
     }
 
     /// The best entries to start with: `own`, or those that this lookup had under other settings,
-    /// or those of another lookup that reads the same, if they `pass` the policy's check. Whole ones
-    /// are best, and then the latest.
+    /// or those of another lookup that reads the same, if they `pass` the policy's check. Whole
+    /// ones are best, and then the latest.
     pub(super) fn best(
         &self,
         own: Option<Found>,

@@ -42,7 +42,8 @@ impl Log {
             _ if !self.is_url => {}
             Occasion::Start => tracing::info!(
                 event = "lookup_awaited",
-                "lookup {name} has no copy yet; this member is not ready while it downloads {source}",
+                "lookup {name} has no copy yet; this member is not ready while it \
+                 downloads {source}",
             ),
             Occasion::Reload => tracing::warn!(
                 event = "lookup_awaited",

@@ -1,8 +1,8 @@
 //! Parses the text of a lookup: lines of `key value`, bare keys, a table or JSON. spec: lkp-5
 //!
-//! [`rows`] splits a text into fields, [`header`] finds the columns, and [`table`] or [`json`] gives
-//! each key with its value to [`collect`]. A row that could be read in two ways gets a remark, and
-//! one that cannot be read is a [`Fault`].
+//! [`rows`] splits a text into fields, [`header`] finds the columns, and [`table`] or [`json`]
+//! gives each key with its value to [`collect`]. A row that could be read in two ways gets a
+//! remark, and one that cannot be read is a [`Fault`].
 
 mod addresses;
 mod collect;

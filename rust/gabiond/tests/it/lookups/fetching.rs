@@ -97,7 +97,8 @@ fn lookups_of_one_source_share_its_download_and_read_their_own_columns() {
     );
     let member = Member::start(&format!(
         "attributes: {{org: {{lookup: {source}}}, plan: {{lookup: {source}}}}}
-limits: [{{name: r, domain: d, match: request, descriptors: [{{key: org}}], rate: 1r/d, limit_from: plan}}]"
+limits: [{{name: r, domain: d, match: request, descriptors: [{{key: org}}], rate: 1r/d,
+          limit_from: plan}}]"
     ));
     member.wait_state("/state", "ready");
     assert_eq!(

@@ -187,7 +187,8 @@ fn the_copy_of_release_0_3_is_used() {
         .step_by(2)
         .map(|at| u8::from_str_radix(&copy[at..at + 2], 16).unwrap());
     std::fs::write(stem.with_extension("list"), Vec::from_iter(bytes)).unwrap();
-    let record = r#"{"attempted_ms":1798694650262,"confirmed_ms":1798694650262,"digest":9960985103718988211,
+    let record = r#"{"attempted_ms":1798694650262,"confirmed_ms":1798694650262,
+        "digest":9960985103718988211,
         "failure":null,"version":"Ok([2c, 3, 6, 6b35e6fa, ec65ba4, 6b35e6fa0ec65ba4])"}"#;
     std::fs::write(stem.with_extension("json"), record).unwrap();
     let member = start("file: /mnt/gabion-test/plans", &files);

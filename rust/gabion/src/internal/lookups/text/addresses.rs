@@ -205,7 +205,8 @@ impl Rows {
             }
             _ if fields.len() > 2 => Ok(false),
             _ => Err(
-                "it has two addresses; write FIRST-LAST for a range, or else each in a line of its own"
+                "it has two addresses; write FIRST-LAST for a range, or else each in a \
+                 line of its own"
                     .to_owned(),
             ),
         }

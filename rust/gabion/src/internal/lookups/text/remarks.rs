@@ -54,18 +54,23 @@ impl Remark {
                 "has a limit that may have a thousands separator; write 5000, not 5.000 or 5,000"
             }
             Remark::NetworkAsValue => {
-                "has an address or a prefix length as its value; write FIRST-LAST or add the header \
-                 first,last for a range, and ADDRESS/LENGTH for a network"
+                "has an address or a prefix length as its value; write FIRST-LAST or add the \
+                 header first,last for a range, and ADDRESS/LENGTH for a network"
             }
-            Remark::NetworkAsText => "has a key that no client's address matches; set networks: true",
+            Remark::NetworkAsText => {
+                "has a key that no client's address matches; set networks: true"
+            }
             Remark::NotUtf8 => "is not UTF-8, so requests may not match it; save the list as UTF-8",
             Remark::Decomposed => {
                 "has a key with an accent as a separate character, so requests may not match it"
             }
             Remark::Reformatted => {
-                "has a key like 42.0 or 1.2E+15, as a spreadsheet rewrites numbers; export it as text"
+                "has a key like 42.0 or 1.2E+15, as a spreadsheet rewrites numbers; export it \
+                 as text"
             }
-            Remark::SingleQuotes => "has a key in single quotes, which are part of it; use double ones",
+            Remark::SingleQuotes => {
+                "has a key in single quotes, which are part of it; use double ones"
+            }
         }
     }
 

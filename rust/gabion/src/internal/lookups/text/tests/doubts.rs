@@ -1,0 +1,136 @@
+//! What can be read in two ways gets a warning.
+
+use super::*;
+
+#[track_caller]
+fn assert_doubt(format: &Format, text: &str, entries: &str, warning: &str) {
+    let all = parsed(text, format);
+    assert_eq!(shown(&all.entries), entries, "{text:?}");
+    let said = all.account.warnings.concat();
+    assert!(
+        all.fault.is_none() && said.contains(warning),
+        "{text:?}: {said}"
+    );
+}
+
+#[test]
+fn columns_that_could_be_meant() {
+    for (text, entries, warning) in [
+        (
+            "id,user,plan\n1,ann,pro\n",
+            "ann=pro",
+            "column user, not id",
+        ),
+        (
+            "id,user,plan\nu_1,Ann,pro\n",
+            "u_1=pro",
+            "column id, not user",
+        ),
+        (
+            "id,user,plan\n12,Ann,pro\n3f,Bob,pro\n",
+            "12=pro|3f=pro",
+            "column id, not user",
+        ),
+        (
+            "user_id,user,plan\n1,Ann,pro\n",
+            "1=pro",
+            "column user_id, not user",
+        ),
+        (
+            "api_key,user,plan\nk1,ann,pro\n",
+            "ann=pro",
+            "column user, not api_key",
+        ),
+        (
+            "Created,User ID,Plan\n2026-01-01,ann,pro\n",
+            "ann=pro",
+            "column User ID, not Created",
+        ),
+        (
+            "user,plan,plan\nann,pro,x\n",
+            "ann=pro",
+            "several columns plan",
+        ),
+    ] {
+        assert_doubt(&plans(), text, entries, warning);
+    }
+}
+
+#[test]
+fn rows_that_are_left_out_and_keys_that_were_rewritten() {
+    for (text, entries, warning) in [
+        (
+            "Plans\n\nuser,plan\nann,pro\n",
+            "ann=pro",
+            "line 1 comes before the header",
+        ),
+        (
+            "user,plan\n#1001,pro\na,b\n",
+            "a=b",
+            "line 2 is taken as a comment",
+        ),
+        ("ann,\n", "", "none of its rows has a value"),
+        (
+            "1.23457E+15,pro\n",
+            "1.23457E+15=pro",
+            "as a spreadsheet rewrites",
+        ),
+        ("42.0,pro\n", "42.0=pro", "as a spreadsheet rewrites"),
+        ("'ann',pro\n", "'ann'=pro", "single quotes"),
+        ("e\u{301},pro\n", "e\u{301}=pro", "an accent"),
+        ("9.0.0.0/8\n", "9.0.0.0/8=1", "set networks: true"),
+    ] {
+        assert_doubt(&plans(), text, entries, warning);
+    }
+    let latin = parse(b"caf\xe9,pro\n", &plans(), [1; 16]);
+    assert!(latin.account.warnings[0].contains("not UTF-8"));
+}
+
+#[test]
+fn values_that_a_rule_may_misread() {
+    assert_doubt(
+        &checked("TIERS"),
+        "a,Acme,pro\n",
+        "a=Acme",
+        "none of its values is a tier",
+    );
+    for (text, entries) in [("a,5.000\n", "a=5.000"), ("a,1,500\n", "a=1")] {
+        assert_doubt(
+            &checked("limit_from: plan"),
+            text,
+            entries,
+            "thousands separator",
+        );
+    }
+}
+
+#[test]
+fn addresses_that_may_mean_more() {
+    let clients = Format {
+        ipv6_prefix: Some(64),
+        ..plans()
+    };
+    for key in ["2001:db8::7", "10.0.0.0/8"] {
+        let (text, entries) = (format!("{key} pro\n"), format!("{key}=pro"));
+        assert_doubt(&clients, &text, &entries, "set networks: true");
+    }
+    for (text, entries) in [
+        ("192.0.2.0,24\n", "192.0.2.0=24"),
+        ("9.0.0.1,203.0.113.5,ssh scan\n", "9.0.0.1=203.0.113.5"),
+        ("9.0.0.1,9.0.0.0/16\n", "9.0.0.1=9.0.0.0/16"),
+    ] {
+        assert_doubt(&blocked(), text, entries, "a prefix length as its value");
+    }
+    let switched = "ip,enabled\n9.0.0.1,yes\n9.0.0.2,\n";
+    assert_doubt(&blocked(), switched, "9.0.0.1=yes", "line 3 has no value");
+    let regions = Format {
+        is_only_tested: false,
+        ..blocked()
+    };
+    assert_doubt(
+        &regions,
+        "10.0.0.0/8 10.0.0.1\n",
+        "10.0.0.0/8=10.0.0.1",
+        "an address or",
+    );
+}
