@@ -10,7 +10,8 @@ use crate::server::*;
 /// A directory with the list `plans`, in which the workers' user can keep copies.
 fn files() -> Scratch {
     let files = Scratch::new();
-    std::fs::set_permissions(&files.0, std::fs::Permissions::from_mode(0o777)).unwrap();
+    let for_all = std::fs::Permissions::from_mode(0o777);
+    std::fs::set_permissions(&files.0, for_all).expect("the directory is this test's");
     files.file("plans", "ann pro\n");
     files
 }

@@ -188,7 +188,8 @@ impl Queuer<'_, '_> {
             return !is_key_full;
         };
         let is_hopeless = line.len() >= waiter.size() + limit as usize;
-        if !is_hopeless && !is_key_full && !(is_crowded && line.is_contended) {
+        let is_full = is_hopeless || is_key_full || (is_crowded && line.is_contended);
+        if !is_full {
             return true;
         }
         let displaced = line.displaced_by(waiter.position());
