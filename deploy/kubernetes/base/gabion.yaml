@@ -270,6 +270,8 @@ spec:
               valueFrom: {fieldRef: {fieldPath: status.podIPs}}
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            # The copies of lookups go to its folder `lookups`.
+            - {name: STATE_DIRECTORY, value: /var/lib/gabion-copies}
           ports:
             - {name: grpc, containerPort: 8081, protocol: TCP}
             - {name: admin, containerPort: 9090, protocol: TCP}
@@ -306,9 +308,12 @@ spec:
           volumeMounts:
             # Whole folders: a subPath would not be updated.
             - {name: config, mountPath: /etc/gabion, readOnly: true}
+            - {name: gabion-copies, mountPath: /var/lib/gabion-copies}
       volumes:
         - name: config
           configMap: {name: gabion}
+        - name: gabion-copies
+          emptyDir: {}
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
