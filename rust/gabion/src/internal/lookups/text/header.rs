@@ -322,7 +322,7 @@ impl Format {
             return Ok((first, None));
         }
         if row.filled() == first + 2 {
-            return Ok((first + 1, None));
+            return Ok((first + 1, Some(first)));
         }
         Err(format!(
             "the header row has no column {}; name the column of the keys in key_column",

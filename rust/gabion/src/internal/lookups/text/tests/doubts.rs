@@ -46,6 +46,7 @@ fn columns_that_could_be_meant() {
             "ann=pro",
             "column User ID, not Created",
         ),
+        ("plan,seats\npro,5\n", "5=pro", "column seats, not plan"),
         (
             "user,plan,plan\nann,pro,x\n",
             "ann=pro",
