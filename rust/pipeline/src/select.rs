@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use gabion_rule::internal::lists::spares_while_awaited;
+use gabion_rule::internal::lists::is_awaited_by;
 use gabion_rule::internal::normal_form::displaces;
 use gabion_rule::internal::own_limits::{self, is_deferred, OwnLimit};
 use gabion_rule::{
@@ -194,8 +194,8 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
             }
             Err(why) => {
                 // The rules that it replaces must not limit in its place. spec: lkp-6
-                if why == Dropped::Unreadable && spares_while_awaited(table, rule) {
-                    self.aside.note(table, rule);
+                if why == Dropped::Unreadable && is_awaited_by(table, rule) {
+                    self.aside.note_awaited(table, rule);
                 }
                 (self.skipped)(self.cost.descriptor, rule, why);
             }

@@ -175,6 +175,8 @@ pub struct Aside {
     replacing: SmallVec<[RuleIdx; MAX_STANDING]>,
     /// Rules with `last`.
     lasts: SmallVec<[RuleIdx; MAX_STANDING]>,
+    /// Those of them that only might apply, since they lack a lookup's entries.
+    awaited: Vec<RuleIdx>,
 }
 
 impl Aside {
@@ -184,6 +186,27 @@ impl Aside {
         if table.any_aside() {
             self.take(table, index);
         }
+    }
+
+    /// Records that a rule might apply, but for a lookup that has not loaded. spec: lkp-6
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[cold]
+    pub fn note_awaited(&mut self, table: &RuleTable, index: RuleIdx) {
+        if table.any_aside() {
+            self.take(table, index);
+            self.awaited.push(index);
+        }
+    }
+
+    /// Whether one of its rules displaces `other`, given that it names or precedes that.
+    fn holds_against(&self, table: &RuleTable, own: RuleIdx, other: RuleIdx) -> bool {
+        if !self.awaited.contains(&own) {
+            return true;
+        }
+        let rules = table.rule(own).zip(table.rule(other));
+        rules.is_some_and(|(own, other)| lists::may_spare(own, other))
     }
 
     #[cold]
@@ -248,9 +271,7 @@ impl RuleTable {
         // A rule can replace an earlier one, so these are found first.
         if self.any_aside() {
             rules.for_each(scan, values, |index| {
-                if self.displaces_others(index, values, context) {
-                    aside.note(self, index);
-                }
+                self.note_if_displacing(index, values, context, aside);
             });
         }
         rules.for_each(scan, values, |index| {
@@ -258,22 +279,25 @@ impl RuleTable {
         });
     }
 
-    /// Whether a rule's `replaces` and `last` take effect for this request. They do if the rule
+    /// Notes a rule whose `replaces` and `last` take effect for this request. They do if the rule
     /// applies, and also if it might apply but for a lookup that has not loaded yet.
     // spec: lkp-6
     #[inline]
-    fn displaces_others(
+    fn note_if_displacing(
         &self,
         index: RuleIdx,
         values: &impl Values,
         context: &Context<'_>,
-    ) -> bool {
+        aside: &mut Aside,
+    ) {
         if normal_form::displaces(self, index, values) && self.check(index, values, context).is_ok()
         {
-            return true;
-        }
-        lists::spares_while_awaited(self, index)
+            aside.note(self, index);
+        } else if lists::is_awaited_by(self, index)
             && matches!(self.check(index, values, context), Err(Dropped::Unreadable))
+        {
+            aside.note_awaited(self, index);
+        }
     }
 
     /// Checks a rule on its own, without computing its key.
@@ -385,6 +409,7 @@ impl RuleTable {
             if last < index
                 && self.domain_of(last) == self.domain_of(index)
                 && self.may_displace(last, index)
+                && aside.holds_against(self, last, index)
                 && self.replaced_by(aside, last).is_none()
             {
                 return Some(Dropped::AfterLast(last));
@@ -400,7 +425,7 @@ impl RuleTable {
             .replacing
             .iter()
             .copied()
-            .find(|by| self.replaces(*by, index))
+            .find(|by| self.replaces(*by, index) && aside.holds_against(self, *by, index))
     }
 
     fn domain_of(&self, index: RuleIdx) -> Option<&str> {

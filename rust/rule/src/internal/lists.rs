@@ -6,8 +6,10 @@ use super::{dependencies, queue};
 pub use crate::attributes::list::{BadLine, Builder, Bytes, List, Snapshot, Status, BARE_VALUE};
 pub use crate::attributes::list::{Location, Remote, Source};
 use crate::attributes::{Attribute, Attributes, Derivation};
+use crate::rate::Rate;
 use crate::rule::{Mode, Rule};
 use crate::table::{RuleIdx, RuleTable};
+use crate::tier::Tier;
 
 /// The list of a lookup that follows a source or has networks.
 pub fn list_of(attribute: &Attribute) -> Option<&Arc<List>> {
@@ -96,30 +98,29 @@ pub fn is_awaited_by(table: &RuleTable, rule: RuleIdx) -> bool {
     lists.iter().any(|list| list.is_missing())
 }
 
-/// Whether a rule that lacks a lookup's entries still sets other rules aside. It does if it is more
-/// generous than one of them, which would otherwise limit those whom the list spares. spec: lkp-6
-pub fn spares_while_awaited(table: &RuleTable, at: RuleIdx) -> bool {
-    let Some(rule) = table.rule(at).filter(|_| is_awaited_by(table, at)) else {
-        return false;
+/// Whether a rule may allow more than another. Only then does it set that aside while it lacks a
+/// lookup's entries, since the other would limit those whom the list spares. spec: lkp-6
+pub(crate) fn may_spare(rule: &Rule, other: &Rule) -> bool {
+    match (rule.mode, other.mode) {
+        (Mode::DenyAll, _) => return false,
+        (Mode::Unlimited, _) | (_, Mode::DenyAll) => return true,
+        _ => {}
+    }
+    if rule.limit_from().is_some() || rule.is_concurrency() != other.is_concurrency() {
+        return true;
+    }
+    let exceeds = |own: Rate| {
+        let is_lower = |theirs: Rate| {
+            u128::from(theirs.hits) * u128::from(own.per_ns)
+                < u128::from(own.hits) * u128::from(theirs.per_ns)
+        };
+        is_lower(other.rate) || tiers(other).any(|tier| tier.is_finite() && is_lower(tier.rate))
     };
-    if rule.mode != Mode::Enforce || rule.tiers.is_some() {
-        return rule.mode != Mode::DenyAll;
-    }
-    for (other_at, other) in (0..=RuleIdx::MAX).zip(table.rules()) {
-        let is_displaced = rule.last && other_at > at || rule.replaces.contains(&other.limiter);
-        if is_displaced && other.domain == rule.domain && !is_as_strict(rule, other) {
-            return true;
-        }
-    }
-    false
+    exceeds(rule.rate) || tiers(rule).any(|tier| exceeds(tier.rate))
 }
 
-/// Whether `rule` allows no more than `other`, as far as their rates tell.
-fn is_as_strict(rule: &Rule, other: &Rule) -> bool {
-    other.mode != Mode::DenyAll
-        && rule.is_concurrency() == other.is_concurrency()
-        && u128::from(rule.rate.hits) * u128::from(other.rate.per_ns)
-            <= u128::from(other.rate.hits) * u128::from(rule.rate.per_ns)
+fn tiers(rule: &Rule) -> impl Iterator<Item = &Tier> {
+    rule.tiers.iter().flat_map(|tiers| tiers.all())
 }
 
 /// A number that changes with the entries of any list that follows a source.

@@ -112,6 +112,7 @@ fn a_rule_without_its_list_sets_others_aside_only_to_spare_clients() {
     for (options, admitted) in [
         ("mode: deny, last: true", 2),
         ("rate: 1r/h, replaces: [anyone]", 2),
+        ("rate: 1r/h, last: true", 2),
         ("rate: 3r/h, replaces: [anyone]", 5),
         ("mode: unlimited, last: true", 5),
     ] {
@@ -119,7 +120,8 @@ fn a_rule_without_its_list_sets_others_aside_only_to_spare_clients() {
             "rate: 1r/h,\n   limit_from: plan, replaces: [anyone]",
             &format!("only_if: [{{plan: '*'}}], {options}"),
         );
-        let member = Member::start(&config);
+        let slots = "- {name: slots, domain: d, match: request, descriptors: [], concurrency: 9}";
+        let member = Member::start(&(config + slots));
         let codes = [(); 5].map(|()| member.code("d user=ann"));
         let passed = codes.iter().filter(|code| **code == OK).count();
         assert_eq!(passed, admitted, "{options}");

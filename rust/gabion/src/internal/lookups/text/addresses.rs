@@ -19,7 +19,7 @@ fn address(text: &[u8]) -> Option<IpAddr> {
 }
 
 /// Whether it starts like a network or a range.
-fn is_network(text: &[u8]) -> bool {
+pub(super) fn is_network(text: &[u8]) -> bool {
     let mut parts = text.split(|byte| b"/-".contains(byte));
     parts.next().and_then(address).is_some()
 }
@@ -82,6 +82,12 @@ impl Span {
         }
     }
 
+    /// Whether it is larger than an IPv4 /8 or an IPv6 /32.
+    fn is_vast(self) -> bool {
+        let host_bits = if self.bits == 32 { 24 } else { 96 };
+        (self.last - self.first) >> host_bits > 0
+    }
+
     /// Whether its ends are those of a network, so that they are no two hosts.
     fn is_aligned(self) -> bool {
         self.first % 256 == 0 && self.last % 256 == 255 || self.networks().len() == 1
@@ -108,7 +114,11 @@ pub(super) fn expand(key: &[u8]) -> Result<Option<Vec<String>>, &'static str> {
     };
     if key[at] == b'-' {
         let last = address(rest).ok_or("its range does not end in a whole address")?;
-        return Ok(Some(Span::new(first, last)?.networks()));
+        let span = Span::new(first, last)?;
+        if span.is_vast() && !span.is_aligned() {
+            return Err("its range is so large that it may be two hosts; write it as networks");
+        }
+        return Ok(Some(span.networks()));
     }
     Ok(netmask_length(rest).map(|length| vec![format!("{first}/{length}")]))
 }

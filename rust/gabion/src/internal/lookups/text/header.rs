@@ -5,8 +5,6 @@ use super::Format;
 
 /// A header may follow this many lines of titles.
 const TITLE_LINES_MAX: usize = 12;
-/// Enough rows that keys with letters do not all look like numbers by chance.
-const WEIGHED_ROWS: usize = 20;
 const DELIMITERS: [u8; 4] = *b"\t,;|";
 
 /// The second field of a header row, besides the lookup's name.
@@ -309,14 +307,11 @@ impl Format {
                 Some(at) => at == first,
                 None => is_any(row.get(first), &VALUE_WORDS),
             };
-            if named == first || has_values_first || self.has_networks {
+            if named == first || first > 0 || has_values_first || self.has_networks {
                 return Ok((named, None));
             }
-            // Beside `customer_id`, a column `customer` is likely to have a company's name.
-            if plain(row.get(first)).contains(&plain(self.from.as_bytes())) {
-                return Ok((first, Some(named)));
-            }
-            return Ok((named, Some(first)));
+            // Release 0.3 took the first, and rightly so if `customer` has a company's name.
+            return Ok((first, Some(named)));
         }
         if Some(first) != value || self.is_only_tested || row.filled() == first + 1 {
             return Ok((first, None));
@@ -338,31 +333,6 @@ impl Format {
             Some(Extent::LastAddress)
         } else {
             has_any(next, &MASK_WORDS).then_some(Extent::Mask)
-        }
-    }
-}
-
-impl Header {
-    /// Settles between a first column `id` and a later one that is named like `from`. If the former
-    /// has only numbers, they are a database's own. Otherwise they are the keys.
-    pub(super) fn weigh_rival(&mut self, lines: Lines<'_>, format: &Format) {
-        let Some(rival) = self.rival else {
-            return;
-        };
-        if rival > self.key || !is_any(&self.names[rival], &["id", "key"]) {
-            return;
-        }
-        let rows = lines.filter(|line| line.number > self.line && !is_comment(line.text, format));
-        let mut rows = rows
-            .take(WEIGHED_ROWS)
-            .map(|line| split(line, self.separator));
-        let has_text = |row: Row| !row.get(rival).iter().all(u8::is_ascii_digit);
-        if rows.any(|row| row.len() == self.names.len() && has_text(row)) {
-            self.rival = Some(self.key);
-            self.key = rival;
-            if !self.is_value_named {
-                self.value = Some(rival + 1);
-            }
         }
     }
 }

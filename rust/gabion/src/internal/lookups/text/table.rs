@@ -21,13 +21,10 @@ struct Table<'f> {
 
 pub(super) fn read(text: &[u8], format: &Format, collector: &mut Collector<'_>) {
     let mut lines = Lines::new(text);
-    let mut header = match format.find_header(lines.clone()) {
+    let header = match format.find_header(lines.clone()) {
         Ok(header) => header,
         Err((line, why)) => return collector.reject(line, why),
     };
-    if let Some(header) = &mut header {
-        header.weigh_rival(lines.clone(), format);
-    }
     let mut table = Table {
         format,
         separator: header.as_ref().map(|header| header.separator),
@@ -231,7 +228,13 @@ impl Table<'_> {
             Some(Extent::Mask) if addresses::is_mask_of(key, next) => {
                 collector.add(line, &[key, next].join(&b'/'), value);
             }
-            _ => collector.add(line, key, value),
+            _ => {
+                let is_guessed = self.format.has_networks && !header.is_value_named;
+                if is_guessed && value.is_some_and(addresses::is_network) {
+                    collector.remark(Remark::NetworkAsValue, line);
+                }
+                collector.add(line, key, value);
+            }
         }
         Ok(())
     }

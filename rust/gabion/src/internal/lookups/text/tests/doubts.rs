@@ -16,35 +16,11 @@ fn assert_doubt(format: &Format, text: &str, entries: &str, warning: &str) {
 #[test]
 fn columns_that_could_be_meant() {
     for (text, entries, warning) in [
+        ("id,user,plan\n1,Ann,pro\n", "1=pro", "column id, not user"),
         (
-            "id,user,plan\n1,ann,pro\n",
-            "ann=pro",
-            "column user, not id",
-        ),
-        (
-            "id,user,plan\nu_1,Ann,pro\n",
-            "u_1=pro",
-            "column id, not user",
-        ),
-        (
-            "id,user,plan\n12,Ann,pro\n3f,Bob,pro\n",
-            "12=pro|3f=pro",
-            "column id, not user",
-        ),
-        (
-            "user_id,user,plan\n1,Ann,pro\n",
-            "1=pro",
-            "column user_id, not user",
-        ),
-        (
-            "api_key,user,plan\nk1,ann,pro\n",
-            "ann=pro",
-            "column user, not api_key",
-        ),
-        (
-            "Created,User ID,Plan\n2026-01-01,ann,pro\n",
-            "ann=pro",
-            "column User ID, not Created",
+            "Account,User ID,Plan\na,1,pro\n",
+            "a=pro",
+            "column Account, not User ID",
         ),
         ("plan,seats\npro,5\n", "5=pro", "column seats, not plan"),
         (
@@ -118,6 +94,7 @@ fn addresses_that_may_mean_more() {
     for (text, entries) in [
         ("192.0.2.0,24\n", "192.0.2.0=24"),
         ("9.0.0.1,203.0.113.5,ssh scan\n", "9.0.0.1=203.0.113.5"),
+        ("ip,until\n9.0.0.1,9.0.0.7\n", "9.0.0.1=9.0.0.7"),
         ("9.0.0.1,9.0.0.0/16\n", "9.0.0.1=9.0.0.0/16"),
     ] {
         assert_doubt(&blocked(), text, entries, "a prefix length as its value");

@@ -55,6 +55,10 @@ fn address_lists_have_ranges_netmasks_comments_and_repeats() {
         ("10.0.0.0/8\n10.0.0.300\n", ":2: it is not an address"),
         ("10.0.0.9,192.0.2.1\n", ":1: it has two addresses"),
         ("10.0.0.9-10.0.0.1\n", ":1: its range ends before"),
+        (
+            "9.0.0.1 to 203.0.113.5 port 22\n",
+            ":1: its range is so large",
+        ),
         ("10.0.0.1-9\n", ":1: its range does not end"),
         ("Unauthorized", ":1: "),
         ("error code: 1015", ":1: "),
