@@ -20,16 +20,22 @@ const TIMEOUT_BITS: u32 = 44;
 const NO_CAP: u64 = u64::MAX;
 
 /// Identifies a server or a location across reloads. The default is the top level.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct LevelId(u64);
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LevelId {
+    /// A hash of its name and of those around it.
+    name: u64,
+    /// The earlier levels with that name.
+    ordinal: usize,
+}
 
 impl LevelId {
     /// The next level with this name inside this one. `counts` has those that came before.
-    pub(crate) fn child(self, name: &[u8], counts: &mut BTreeMap<LevelId, u64>) -> LevelId {
-        let first = LevelId(flag_name(&format!("{} {}", self.0, name.escape_ascii())));
-        let count = counts.entry(first).or_default();
+    pub(crate) fn child(self, name: &[u8], counts: &mut BTreeMap<u64, usize>) -> LevelId {
+        let name = flag_name(&format!("{} {}", self.name, name.escape_ascii()));
+        let count = counts.entry(name).or_default();
+        let ordinal = *count;
         *count += 1;
-        LevelId(first.0.wrapping_add(*count))
+        LevelId { name, ordinal }
     }
 }
 
@@ -44,8 +50,22 @@ pub(crate) struct LevelCap {
 #[derive(Default)]
 pub(crate) struct Enforced {
     pub(crate) rules: BTreeSet<RuleIdx>,
-    /// Every level, with its caps by their rule.
-    pub(crate) caps: BTreeMap<LevelId, BTreeMap<RuleIdx, LevelCap>>,
+    /// The caps of every level by their rule, under the level's name and in its order.
+    caps: BTreeMap<u64, Vec<BTreeMap<RuleIdx, LevelCap>>>,
+}
+
+impl Enforced {
+    /// Adds a level. Those with one name come in order.
+    pub(crate) fn add_level(&mut self, level: LevelId, caps: BTreeMap<RuleIdx, LevelCap>) {
+        self.rules.extend(caps.keys());
+        self.caps.entry(level.name).or_default().push(caps);
+    }
+
+    /// The cap of a zone's rule at each level with this name.
+    fn caps_named(&self, name: u64, rule: RuleIdx) -> Vec<Option<LevelCap>> {
+        let levels = self.caps.get(&name).into_iter().flatten();
+        levels.map(|caps| caps.get(&rule).copied()).collect()
+    }
 }
 
 /// What a newer configuration makes of a rule.
@@ -87,8 +107,8 @@ impl Totals<'_> {
     fn name(&self, total: Total<'_>) -> u64 {
         let text = match total {
             Total::Fate => "enforced".to_owned(),
-            Total::Queue(level) => format!("queue {}", level.0),
-            Total::Number(level) => format!("number {}", level.0),
+            Total::Queue(level) => format!("queue {level:?}"),
+            Total::Number(level) => format!("number {level:?}"),
             Total::Kind(tier) => format!("kind {}", tier.escape_ascii()),
             Total::Amount(tier) => format!("amount {}", tier.escape_ascii()),
         };
@@ -145,6 +165,19 @@ impl Totals<'_> {
             timeout_ns: word % (1 << TIMEOUT_BITS),
         };
         (queue.size > 0).then_some(queue)
+    }
+
+    /// Levels with one name are paired in order, unless they may have moved: their number has
+    /// changed, or several of their caps have. Then each keeps its own.
+    fn set_caps(&self, name: u64, before: &[Option<LevelCap>], now: &[Option<LevelCap>]) {
+        let changed = before.iter().zip(now).filter(|(old, new)| old != new);
+        let is_paired = before.len() == now.len() && changed.count() <= 1;
+        let now = if is_paired { now } else { before };
+        for (ordinal, (before, now)) in before.iter().zip(now).enumerate() {
+            if let Some(before) = before.filter(|cap| cap.queue.is_some()) {
+                self.set_cap(LevelId { name, ordinal }, before, *now);
+            }
+        }
     }
 
     /// Only changes are kept, since thousands of locations can inherit one cap.
@@ -214,11 +247,9 @@ pub(crate) fn publish(
             Some(heir) if heir.rule.mode != Mode::Enforce => Fate::Gone,
             Some(heir) if same.is_some() => {
                 totals.set_queue(LevelId::default(), heir.queue);
-                for (level, caps) in &old_enforced.caps {
-                    let cap = caps.get(&at).filter(|cap| cap.queue.is_some());
-                    if let (Some(cap), Some(now)) = (cap, heir.enforced.caps.get(level)) {
-                        totals.set_cap(*level, *cap, now.get(&heir.at).copied());
-                    }
+                for &name in old_enforced.caps.keys() {
+                    let now = heir.enforced.caps_named(name, heir.at);
+                    totals.set_caps(name, &old_enforced.caps_named(name, at), &now);
                 }
                 for tier in tiers(before).chain(tiers(heir.rule)).chain([&b""[..]]) {
                     totals.set_limit(tier, own_limits::of_tier(heir.rule, tier));

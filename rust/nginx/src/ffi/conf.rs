@@ -177,7 +177,7 @@ pub(super) struct Draft {
     /// The merged levels, which live in the configuration's pool.
     pub(super) levels: Vec<*mut LocConf>,
     /// How many of those have each name.
-    pub(super) level_names: BTreeMap<LevelId, u64>,
+    pub(super) level_names: BTreeMap<u64, usize>,
     pub(super) outline: Option<Vec<Directive>>,
     /// What the templates depend on, by that outline.
     pub(super) inputs: Option<Inputs>,

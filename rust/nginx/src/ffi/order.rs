@@ -5,6 +5,8 @@
 //! delayed with a slot, or be charged before a queue, the first only previews the rules and decides
 //! those with `delay`. The second decides the rest.
 
+use std::collections::BTreeMap;
+
 use gabion::rule::internal::queue::Queue;
 use gabion::rule::{Holds, RuleIdx, RuleTable};
 use ngx::ffi::ngx_int_t;
@@ -69,17 +71,17 @@ pub(super) fn arrange(limits: &mut Limits, loc: &LocConf, draft: &Draft, table: 
 
 /// Adds the rules that a level enforces.
 pub(super) fn note_enforced(loc: &LocConf, table: &RuleTable, enforced: &mut Enforced) {
-    let caps = enforced.caps.entry(loc.level_id).or_default();
+    let mut caps = BTreeMap::new();
     for limits in [&loc.early, &loc.deferred] {
         enforced.rules.extend(rules(limits, table));
         if !loc.limit_conn.is_dry_run() {
             for cap in &limits.caps {
                 let (number, queue) = (cap.number, cap.queue);
-                enforced.rules.insert(cap.rule);
                 caps.insert(cap.rule, LevelCap { number, queue });
             }
         }
     }
+    enforced.add_level(loc.level_id, caps);
 }
 
 /// Queues a request whose rules are postponed, and then decides those and its caps. nginx calls the

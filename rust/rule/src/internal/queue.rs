@@ -49,8 +49,8 @@ impl Queue {
 /// Where a rule's queue comes among those of its kind. spec: que-5
 ///
 /// A request keeps its earlier turns while it waits, so a client's own limit must come before one
-/// that it shares. Rules with `fair_by` are shared, and so are last. Otherwise the least rate that
-/// any of a rule's keys can have decides.
+/// that it shares. A rule is known to be shared if its tenants are the keys of another queue.
+/// Otherwise the least rate that any of its keys can have decides.
 ///
 /// Several rates can share one key among the same tenants, such as a vendor's calls and tokens. The
 /// one that holds most comes first, since a turn that is kept uses up the least of it.
@@ -61,22 +61,28 @@ pub fn rank(table: &RuleTable, at: RuleIdx) -> u64 {
         return 0;
     };
     let mut least = least_daily(rule);
-    let Some(tenants) = fair_by(table.extensions(at)) else {
-        return least.min(SHARED - 1);
-    };
+    let mut is_shared = false;
     let mut larger = 0;
-    if !rule.is_concurrency() {
+    if let Some(tenants) = fair_by(table.extensions(at)) {
+        // In nginx it is a variable, whose name is a descriptor's by default.
+        let key = tenants.trim_start_matches('$').as_bytes();
         for (other_at, other) in (0..=RuleIdx::MAX).zip(table.rules()) {
-            if fair_by(table.extensions(other_at)) == Some(tenants)
-                && !other.is_concurrency()
-                && (&other.domain, &other.descriptors) == (&rule.domain, &rule.descriptors)
+            let options = table.extensions(other_at);
+            if other.domain != rule.domain || Queue::of(options).is_none() {
+                continue;
+            }
+            is_shared |= other.descriptors.iter().any(|own| own.key == key);
+            let are_rates = !rule.is_concurrency() && !other.is_concurrency();
+            if are_rates
+                && fair_by(options) == Some(tenants)
+                && other.descriptors == rule.descriptors
             {
                 least = least.min(least_daily(other));
                 larger += u64::from(other.algorithm.limit() > rule.algorithm.limit());
             }
         }
     }
-    SHARED + least.min(SHARED / PLACES - 1) * PLACES + larger.min(PLACES - 1)
+    u64::from(is_shared) * SHARED + least.min(SHARED / PLACES - 1) * PLACES + larger.min(PLACES - 1)
 }
 
 /// The least that any of a rule's keys can have: slots, or thousandths of a hit a day.

@@ -264,6 +264,10 @@ async fn a_tenant_that_waits_for_its_own_limit_holds_up_no_other() {
     for (shared, own) in [
         ("rate: 10r/s, burst: 1", "rate: 2r/h, burst: 2"),
         (
+            "rate: 10r/s, burst: 1",
+            "rate: 2r/h, burst: 2, queue_fair_by: user",
+        ),
+        (
             "concurrency: 3",
             "concurrency: 8, tiers: {by: tenant, rates: {hog: 2}}",
         ),

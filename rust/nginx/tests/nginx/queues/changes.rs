@@ -161,3 +161,32 @@ fn the_waiters_of_a_cap_follow_their_own_location() {
     wait_until_queued(&nginx, "zone", 1);
     assert!(backend.accept().is_none());
 }
+
+#[test]
+fn the_waiters_of_a_cap_keep_its_number_if_another_block_takes_its_name() {
+    let backend = Backend::new();
+    let http = |first: &str| {
+        let rest = format!(
+            "queue=5 queue_timeout=1h; proxy_pass http://{};",
+            backend.address()
+        );
+        let locations = format!(
+            "{} location /zone {{ gabion_limit_conn zone 1 {rest} }}
+            location /other {{ gabion_limit_conn zone {} {rest} }}",
+            first.replace("REST", &rest),
+            1 + usize::from(!first.is_empty()),
+        );
+        site("gabion_limit_conn_zone $arg_k zone=zone:1m;", &locations)
+    };
+    let nginx = Nginx::start("1", &http(""));
+    let _running = backend.open(nginx.port, "/zone/a?k=a").unwrap();
+    let _kept = connect(nginx.port, "GET /zone/a?k=a HTTP/1.0\r\n\r\n");
+    wait_until_queued(&nginx, "zone", 1);
+    let following = connect(nginx.port, "GET /other?k=a HTTP/1.0\r\n\r\n");
+    wait_until_queued(&nginx, "zone", 2);
+    nginx.reload_while_busy(&http("location = /zone { gabion_limit_conn zone 8 REST }"));
+    let served = backend.serve(following);
+    served.line.assert_contains("/other");
+    wait_until_queued(&nginx, "zone", 1);
+    assert!(backend.accept().is_none());
+}

@@ -2,7 +2,6 @@
 //!
 //! The specification leaves some orders open. All of those are tried, and must end alike.
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use super::counter::Span;
@@ -74,24 +73,31 @@ impl Waiter {
     }
 }
 
-/// Rates come before slots, rules with `fair_by` last among those, and then the least rate of any
-/// key. Of rates that share a key among the same tenants, the largest is first. spec: que-5
-fn rank(rule: &Rule, policy: &Policy) -> (bool, bool, u64, Reverse<u64>) {
-    let is_shared = rule.queue_fair_by.is_some();
-    if rule.concurrency.is_some() || !is_shared {
-        let is_slot = rule.concurrency.is_some();
-        return (is_slot, is_shared, least_yearly(rule), Reverse(0));
+/// Rates come before slots. Last among those are rules whose tenants are the keys of another queue,
+/// and otherwise the least rate of any key decides. Of rates that share a key among the same
+/// tenants, the largest is first. spec: que-5
+fn rank(rule: &Rule, policy: &Policy) -> (bool, bool, u64, usize) {
+    let queued = policy
+        .rules
+        .iter()
+        .filter(|other| other.queue.is_some() && other.domain == rule.domain);
+    let mut keys = queued.flat_map(|other| &other.descriptors);
+    let is_shared = keys.any(|entry| rule.queue_fair_by.as_ref() == Some(&entry.key));
+    let is_slot = rule.concurrency.is_some();
+    if is_slot || rule.queue_fair_by.is_none() {
+        return (is_slot, is_shared, least_yearly(rule), 0);
     }
     let siblings = policy.rules.iter().filter(|other| {
         other.concurrency.is_none()
             && other.queue_fair_by == rule.queue_fair_by
             && (&other.domain, &other.descriptors) == (&rule.domain, &rule.descriptors)
     });
+    let limit = |rule: &Rule| limit_of(rule, &Default::default());
+    let larger = siblings.clone().filter(|other| limit(other) > limit(rule));
     let least = siblings
         .map(least_yearly)
         .fold(least_yearly(rule), u64::min);
-    let limit = limit_of(rule, &Default::default());
-    (false, true, least, Reverse(limit.unwrap_or(0)))
+    (false, is_shared, least, larger.count())
 }
 
 fn least_yearly(rule: &Rule) -> u64 {
