@@ -6,7 +6,7 @@ use std::time::Instant;
 use flate2::read::MultiGzDecoder;
 use gabion_rule::internal::lists::{Location, Source};
 
-use super::file::{read_file, ListFile};
+use super::file::ListFile;
 use super::poller::{Need, Poller};
 use super::unix_ms;
 use crate::files;
@@ -144,7 +144,7 @@ impl Feed {
         if self.text.is_none() {
             let max_bytes = self.source.max_bytes;
             let bytes = match &mut self.origin {
-                Origin::File(file) => read_file(&file.path, max_bytes),
+                Origin::File(file) => file.read(max_bytes),
                 Origin::Url(poller) => Ok(poller.body()?),
             };
             self.text = Some(bytes.and_then(|bytes| unpack(bytes, max_bytes)));

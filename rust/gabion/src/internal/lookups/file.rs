@@ -1,8 +1,8 @@
 //! Watches the file of a list, so that it is not read while it is written. spec: lkp-3
 
-use std::fs::{self, Metadata};
+use std::fs::{self, File, Metadata};
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -19,33 +19,69 @@ fn version_of(found: &io::Result<Metadata>) -> String {
     format!("{version:x?}")
 }
 
-/// Whether the last thing that happened to a file was no write. A rename sets only `ctime`.
-fn is_renamed(found: &io::Result<Metadata>) -> bool {
-    found
-        .as_ref()
-        .is_ok_and(|file| (file.ctime(), file.ctime_nsec()) > (file.mtime(), file.mtime_nsec()))
-}
-
 pub(super) fn read_file(path: &Path, max_bytes: u64) -> Result<Vec<u8>, String> {
-    let before = fs::metadata(path);
+    let version = version_of(&fs::metadata(path));
     let bytes = files::read(path, max_bytes).map_err(|error| match error {
         FileError::TooLarge(..) => too_large(max_bytes),
         other => other.to_string(),
     })?;
-    let after = fs::metadata(path);
-    if version_of(&after) != version_of(&before) && !(is_renamed(&before) && is_renamed(&after)) {
+    if version_of(&fs::metadata(path)) != version {
         return Err("it changed while it was read; replace it by a rename".into());
     }
     Ok(bytes)
 }
 
+/// One version of a file, which stays open after another has taken its place.
+struct Opened {
+    file: File,
+    metadata: Metadata,
+    version: String,
+}
+
+impl Opened {
+    fn new(path: &Path) -> Option<Opened> {
+        // Opening a pipe would block.
+        if !path.is_file() {
+            return None;
+        }
+        let file = File::open(path).ok()?;
+        let found = file.metadata();
+        Some(Opened {
+            version: version_of(&found),
+            metadata: found.ok()?,
+            file,
+        })
+    }
+
+    fn is_unchanged(&self) -> bool {
+        let content = |own: &Metadata| (own.len(), own.mtime(), own.mtime_nsec());
+        let now = self.file.metadata();
+        now.is_ok_and(|now| content(&now) == content(&self.metadata))
+    }
+
+    fn read(&self, max_bytes: u64) -> Result<Vec<u8>, String> {
+        let length = usize::try_from(self.metadata.len()).ok();
+        let Some(length) = length.filter(|_| self.metadata.len() <= max_bytes) else {
+            return Err(too_large(max_bytes));
+        };
+        let mut bytes = vec![0; length];
+        let read = self.file.read_exact_at(&mut bytes, 0);
+        read.map_err(|error| error.to_string())?;
+        Ok(bytes)
+    }
+}
+
 pub(super) struct ListFile {
-    pub(super) path: PathBuf,
+    path: PathBuf,
     /// As of the last look.
     version: String,
-    is_readable: bool,
-    /// Since when every look has found a change, or the last of those that could be read.
-    changing_since: Option<Instant>,
+    is_stable: bool,
+    /// The file that the last look found, if that was a change.
+    latest: Option<Opened>,
+    /// The one before it, if that was replaced without having been written to again.
+    replaced: Option<Opened>,
+    /// Since when no look has found a version that can be read.
+    unreadable_since: Option<Instant>,
     is_overdue: bool,
 }
 
@@ -54,46 +90,59 @@ impl ListFile {
         ListFile {
             path: path.to_owned(),
             version: version_of(&fs::metadata(path)),
-            is_readable: false,
-            changing_since: None,
+            is_stable: false,
+            latest: None,
+            replaced: None,
+            unreadable_since: None,
             is_overdue: false,
         }
     }
 
-    /// A file can be read once it has stopped changing, or while whole ones keep replacing it.
+    /// A file is whole once it has not changed from one look to the next, even if a rename has
+    /// replaced it meanwhile.
     pub(super) fn look(&mut self, now: Instant) {
-        let found = fs::metadata(&self.path);
-        let version = version_of(&found);
-        if version == self.version {
-            self.is_readable = true;
-            self.changing_since = None;
-        } else {
-            self.is_readable = is_renamed(&found) && self.changing_since.is_some();
-            if self.is_readable || self.changing_since.is_none() {
-                self.changing_since = Some(now);
-            }
-        }
-        let is_late = |since: Instant| now.duration_since(since) >= WRITING_MAX;
-        self.is_overdue = !self.is_readable && self.changing_since.is_some_and(is_late);
+        let version = version_of(&fs::metadata(&self.path));
+        self.is_stable = version == self.version;
         self.version = version;
+        let previous = self.latest.take();
+        self.replaced = None;
+        if !self.is_stable {
+            self.replaced = previous.filter(Opened::is_unchanged);
+            self.latest = Opened::new(&self.path);
+        }
+        if self.version().is_some() {
+            self.unreadable_since = None;
+            self.is_overdue = false;
+        } else {
+            let since = *self.unreadable_since.get_or_insert(now);
+            self.is_overdue = now.duration_since(since) >= WRITING_MAX;
+        }
     }
 
     /// The version that can be read now.
     pub(super) fn version(&self) -> Option<&str> {
-        self.is_readable.then_some(&self.version)
+        match &self.replaced {
+            Some(replaced) => Some(&replaced.version),
+            None => self.is_stable.then_some(&self.version),
+        }
+    }
+
+    /// The bytes of that version.
+    pub(super) fn read(&self, max_bytes: u64) -> Result<Vec<u8>, String> {
+        match &self.replaced {
+            Some(replaced) => replaced.read(max_bytes),
+            None => read_file(&self.path, max_bytes),
+        }
     }
 
     pub(super) fn failure(&self) -> Option<&'static str> {
-        let why = "it keeps changing, so it may not be whole; write it at most once a second";
+        let why = "it keeps changing, so it may not be whole; replace it by a rename";
         self.is_overdue.then_some(why)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::fs::File;
-    use std::time::SystemTime;
-
     use gabion_testkit::Scratch;
 
     use super::*;
@@ -111,11 +160,12 @@ mod tests {
             assert_eq!(file.version(), None);
         }
         assert!(file.failure().is_some());
-        let next = folder.file("next", "c\n");
-        let earlier = SystemTime::now() - Duration::from_secs(1);
-        File::open(&next).unwrap().set_modified(earlier).unwrap();
-        fs::rename(next, &path).unwrap();
-        file.look(start + Duration::from_secs(6));
+        for text in ["c\n", "d\n"] {
+            fs::rename(folder.file("next", text), &path).unwrap();
+            file.look(start + Duration::from_secs(6));
+        }
         assert!(file.version().is_some() && file.failure().is_none());
+        assert_eq!(file.read(2).unwrap(), b"c\n");
+        assert!(file.read(1).is_err());
     }
 }
