@@ -73,6 +73,14 @@ impl Flight {
         !self.claims.is_empty() || self.delay.is_some()
     }
 
+    /// Whether any of the claims that it waits for has a queue.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn is_queued(&self) -> bool {
+        self.life.is_queued()
+    }
+
     /// Whether it has waited.
     #[inline]
     pub fn is_resumed(&self) -> bool {

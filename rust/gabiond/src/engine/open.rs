@@ -53,7 +53,8 @@ pub(crate) struct Open {
     pub(crate) flight: Flight,
     /// Set when it is parked, as is the next.
     pub(super) is_sampled: bool,
-    /// Whether it has a cost that is recorded whatever the verdict.
+    /// Whether it has a cost that is recorded whatever the verdict. A request in a queue has not
+    /// been served, so it has none yet.
     pub(crate) has_overdraft: bool,
 }
 
@@ -80,7 +81,8 @@ impl Engine {
             .begin(self.owners(), batch, &call, (end, Estimate::Hits), now_ns);
         if open.flight.is_parked() && !open.flight.is_resumed() {
             let mut checks = batch.checks.iter();
-            open.has_overdraft = checks.any(|check| check.overdraft.is_some() && check.hits > 0);
+            open.has_overdraft = !open.flight.is_queued()
+                && checks.any(|check| check.overdraft.is_some() && check.hits > 0);
             open.is_sampled = replace(watch, Watch::new(false)).looks();
         }
     }

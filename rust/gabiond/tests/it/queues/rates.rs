@@ -141,7 +141,9 @@ async fn each_port_queues_tenants_in_turn_and_refuses_what_would_time_out() {
 async fn a_caller_that_hangs_up_frees_its_place_and_pays_nothing() {
     for port in PORTS {
         println!("{port:?}");
-        let member = Member::start(&config("burst: 1"));
+        let overdraft = "
+- {name: spent, domain: d, match: request, descriptors: [{key: api}], rate: 9r/h, overdraft: true}";
+        let member = Member::start(&(config("burst: 1") + overdraft));
         assert_eq!(member.code("d api=v"), OK);
         port.waiter(&member, "a", 1, 1).await.hang_up();
         let next = port.waiter(&member, "a", 1, 1).await;

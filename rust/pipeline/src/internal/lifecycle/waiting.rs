@@ -178,6 +178,11 @@ impl Lifecycle {
         })
     }
 
+    /// Whether any claim of [`Lifecycle::begin`] has a queue.
+    pub fn is_queued(&self) -> bool {
+        self.wait.is_some() && self.claims.places().iter().any(Option::is_some)
+    }
+
     /// How the claims of [`Lifecycle::begin`] wait, if any has a queue.
     pub fn queueing(&mut self, mono_ns: u64) -> Option<Queueing> {
         let wait = self.wait.as_deref_mut()?;

@@ -56,7 +56,8 @@ impl Ideal {
                 self.require_member(*at)?;
                 let rule = self.rules_at(*at).find(|own| own.name == *rule);
                 let is_billed = rule.is_some_and(|rule| rule.is_per_user() && rule.counts());
-                require(is_billed && self.follows_list())
+                // A member that has started since has only the good rows, and refuses.
+                require(is_billed && self.follows_list() && !self.is_list_broken)
             }
             Step::Reload { change, canary } => self.reload(change, *canary),
             Step::Cut { between } => {
@@ -251,6 +252,8 @@ impl Ideal {
             } => self.crash(member, then_restart),
             Step::Rollback { member } => {
                 require(self.earlier.is_some() && member.is_gabiond())?;
+                // Earlier releases read neither this release's copies nor a flag's `false`.
+                require(!self.is_list_broken && !self.policy.flag_is_boolean)?;
                 require(self.rolled_back.insert(member))?;
                 self.stop(member)
             }
