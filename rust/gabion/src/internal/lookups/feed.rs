@@ -41,7 +41,7 @@ pub(super) fn unpack(mut bytes: Vec<u8>, max_bytes: u64) -> Result<Vec<u8>, Stri
 }
 
 enum Origin {
-    File(ListFile),
+    File(Box<ListFile>),
     Url(Box<Poller>),
 }
 
@@ -56,7 +56,7 @@ pub(super) struct Feed {
 impl Feed {
     pub(super) fn new(source: &Source) -> Feed {
         let origin = match &source.location {
-            Location::File(path) => Origin::File(ListFile::new(path)),
+            Location::File(path) => Origin::File(Box::new(ListFile::new(path))),
             Location::Url(remote) => Origin::Url(Box::new(Poller::new(source, remote))),
         };
         Feed {
