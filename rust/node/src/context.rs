@@ -142,13 +142,13 @@ impl Context {
         })
     }
 
-    /// Whether an epoch will count for long enough to be worth a digest. spec: rep-6
+    /// Whether an epoch will be needed for long enough to be worth a digest. spec: rep-6
     pub(crate) fn is_lasting(&self, limiter: RuleIdx, epoch: u64) -> bool {
         if usize::from(limiter) >= self.limiters.len() {
             return false;
         }
-        let (end, _) = self.cells.deadlines_ns(limiter, epoch);
-        end > self.now.cluster_ns.saturating_add(self.t.idle_heartbeat_ns)
+        let until_ns = self.cells.needed_until_ns(limiter, epoch);
+        until_ns > self.now.cluster_ns.saturating_add(self.t.idle_heartbeat_ns)
     }
 
     /// Resolves a limiter's wire name. If it is unknown or the epoch is not accepted, counts `rows`

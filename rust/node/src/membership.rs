@@ -167,12 +167,11 @@ impl Membership {
 
     /// Whether the peer is caught up and updates flow in both directions. spec: bnd-6
     pub(crate) fn is_reached(&self, link: &Link, now_ns: u64, cx: &Context) -> bool {
-        let silent = now_ns.saturating_sub(link.last_in_ns);
         link.up
             && link.caught_up
             && !self.has_other_secret(link)
             && link.hears_us(now_ns, &cx.t)
-            && silent <= cx.t.idle_heartbeat_ns * link.slow * 5 / 2
+            && !link.is_silent(now_ns, &cx.t)
     }
 
     pub(crate) fn reaches(&self, node: u64, now: Now, cx: &Context) -> bool {

@@ -11,6 +11,8 @@ pub(crate) mod corrections;
 mod counts;
 mod detours;
 mod exactness;
+pub(crate) mod exports;
+mod former;
 pub(crate) mod lookups;
 pub(crate) mod manual;
 pub(crate) mod parcels;

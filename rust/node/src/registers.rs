@@ -1,5 +1,5 @@
-//! Registers: the replicated reset generations (eras), flags and tombstones, and the bans and
-//! exemptions that were given by hand.
+//! Registers: the replicated reset generations (eras), flags and tombstones, the bans and
+//! exemptions that were given by hand, and the keys that have left a lookup.
 //!
 //! Merging keeps the higher value, so the result does not depend on arrival order. A changed
 //! register moves to the end of a log with one entry per register, and each link sends the entries
@@ -9,17 +9,19 @@ use std::collections::BTreeMap;
 
 use gabion_rule::internal::manual::Kind;
 use gabion_rule::{Key, Order, Share};
-use gabion_wire::internal::{write_manual, ManualEntry};
+use gabion_wire::internal::{write_former, write_manual, FormerKey, ManualEntry};
 use gabion_wire::limits::MAX_FLAG_VERSION;
 use gabion_wire::{EraEntry, FlagEntry, FrameWriter, Tombstone};
 use thiserror::Error;
 
+mod former;
 mod manual;
 mod tombstones;
 
 use crate::denials::ban_of;
 use crate::limits::{MAX_FLAGS, REGISTERS_PER_FRAME};
 use crate::Now;
+use former::FormerKeys;
 use tombstones::Expiry;
 pub(crate) use tombstones::Tombstones;
 
@@ -35,22 +37,21 @@ pub(crate) struct Changes {
     /// Already encoded.
     tombstones: Vec<u8>,
     manual: Vec<u8>,
+    former: Vec<u8>,
 }
 
 impl Changes {
     pub(crate) const MAX_BYTES: usize = 3 * SECTION_HEAD_BYTES + FLAG_BYTES * REGISTERS_PER_FRAME;
 
     pub(crate) fn bytes(&self) -> usize {
-        let manual_bytes = if self.manual.is_empty() {
-            0
-        } else {
-            SECTION_HEAD_BYTES + self.manual.len()
-        };
+        let optional = [&self.manual, &self.former].into_iter();
+        let optional = optional.filter(|section| !section.is_empty());
+        let optional_bytes: usize = optional.map(|own| SECTION_HEAD_BYTES + own.len()).sum();
         3 * SECTION_HEAD_BYTES
             + ERA_BYTES * self.eras.len()
             + FLAG_BYTES * self.flags.len()
             + self.tombstones.len()
-            + manual_bytes
+            + optional_bytes
     }
 
     pub(crate) fn eras_and_flags(&self) -> usize {
@@ -58,7 +59,10 @@ impl Changes {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.eras_and_flags() == 0 && self.tombstones.is_empty() && self.manual.is_empty()
+        self.eras_and_flags() == 0
+            && self.tombstones.is_empty()
+            && self.manual.is_empty()
+            && self.former.is_empty()
     }
 
     /// Writes the sections, and returns whether all of them fitted.
@@ -67,6 +71,7 @@ impl Changes {
             && (self.flags.is_empty() || w.flags(&self.flags).is_ok())
             && (self.tombstones.is_empty() || w.tombstones(&self.tombstones).is_ok())
             && (self.manual.is_empty() || write_manual(w, &self.manual).is_ok())
+            && (self.former.is_empty() || write_former(w, &self.former).is_ok())
     }
 }
 
@@ -125,6 +130,7 @@ enum Name {
     Flag(u64),
     Tombstone(Tombstone),
     Manual((Kind, Key)),
+    Former(Key),
 }
 
 /// All registers of a member.
@@ -136,6 +142,7 @@ pub(crate) struct Registers {
     flags: BTreeMap<u64, (FlagValue, u64)>,
     tombstones: Tombstones,
     manual: BTreeMap<(Kind, Key), (ManualEntry, u64)>,
+    former: FormerKeys,
     /// The register whose latest change is at each position.
     log: BTreeMap<u64, Name>,
     head: u64,
@@ -151,6 +158,7 @@ impl Registers {
             flags: BTreeMap::new(),
             tombstones: Tombstones::new(max),
             manual: BTreeMap::new(),
+            former: FormerKeys::default(),
             log: BTreeMap::new(),
             head: 0,
             head_before_bans: 0,
@@ -307,7 +315,7 @@ impl Registers {
         self.log.insert(self.head, name);
         match &name {
             Name::Tombstone(tombstone) if ban_of(tombstone).is_some() => {}
-            Name::Manual(_) => {}
+            Name::Manual(_) | Name::Former(_) => {}
             _ => self.head_before_bans = self.head,
         }
         self.head
@@ -353,6 +361,7 @@ impl Registers {
         for (pos, name) in self.log.range(cursor + 1..).take(REGISTERS_PER_FRAME) {
             let most_bytes = match name {
                 Name::Manual(_) => SECTION_HEAD_BYTES + ManualEntry::MAX_BYTES,
+                Name::Former(_) => SECTION_HEAD_BYTES + FormerKey::MAX_BYTES,
                 _ => Tombstone::MAX_BYTES,
             };
             let is_full = changes.bytes() + most_bytes > Changes::MAX_BYTES;
@@ -374,6 +383,11 @@ impl Registers {
                         entry.encode(&mut changes.manual);
                     }
                 }
+                Name::Former(id) => {
+                    if let Some(entry) = self.former().get(*id) {
+                        entry.encode(&mut changes.former);
+                    }
+                }
             }
         }
         (changes, end)
@@ -383,7 +397,7 @@ impl Registers {
     pub(crate) fn commands_after(&self, cursor: u64) -> impl Iterator<Item = Order> + '_ {
         self.log.range(cursor + 1..).filter_map(|(_, name)| {
             Some(match *name {
-                Name::Tombstone(_) | Name::Manual(_) => return None,
+                Name::Tombstone(_) | Name::Manual(_) | Name::Former(_) => return None,
                 Name::Era(limiter) => Order::Era {
                     limiter,
                     era: self.era(limiter),

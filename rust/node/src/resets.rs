@@ -132,8 +132,12 @@ impl Counter<'_> {
     }
 
     /// The resets that forgive all known hits. The current epoch always gets one, so that every
-    /// member clears the key's row in its counter table.
+    /// member clears the key's row in its counter table. A period that has ended stays as it was.
     pub(crate) fn reset_all(&self) -> Vec<KeyReset> {
+        if let Some(periods) = self.cells.periods_of(self.limiter) {
+            let current = periods.at(self.now_ns);
+            return self.resets(self.now_ns / MS, |epoch| epoch >= current, Some(current));
+        }
         let current = match self.limiters.series(self.limiter) {
             Some(series) => Some(series.at(self.now_ns).epoch()),
             None => self

@@ -86,6 +86,8 @@ pub(crate) struct Cells {
     retired: Retired,
     /// For limiters that have lost counts, the cluster time until which those would have counted.
     losses: BTreeMap<u16, u64>,
+    /// The (limiter, epoch) of the losses that the pump has yet to learn of.
+    lost_epochs: BTreeSet<(u16, u64)>,
     count: u32,
     /// How many more per-origin digests may be created.
     sums_left: u64,
@@ -115,6 +117,7 @@ impl Cells {
             origins: Origins::new(0),
             retired: Retired::default(),
             losses: BTreeMap::new(),
+            lost_epochs: BTreeSet::new(),
             count: 0,
             sums_left: 0,
             max_shelves: 0,
@@ -193,7 +196,10 @@ impl Cells {
             return Ok(at);
         }
         let is_full = self.by_epoch.len() >= self.max_shelves as usize;
-        if is_full && !self.drop_ended_shelf(None) && !self.drop_retained_shelf_for(limiter) {
+        if is_full
+            && !self.drop_ended_shelf(limiter, epoch)
+            && !self.drop_retained_shelf_for(limiter)
+        {
             self.note_loss(limiter, epoch);
             return Err(Refused::Shelves);
         }

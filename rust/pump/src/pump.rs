@@ -2,6 +2,7 @@
 
 pub(crate) mod books;
 mod inward;
+mod losses;
 mod outward;
 pub(crate) mod reload;
 mod renewal;
@@ -10,6 +11,7 @@ pub(crate) mod rest;
 
 use std::collections::{BTreeSet, VecDeque};
 
+use gabion_admit::internal::period::{Periods, Priority};
 use gabion_admit::Plan;
 use gabion_node::limits::FUTURE_EPOCHS_MAX;
 use gabion_node::{Effect, Node, Now};
@@ -94,6 +96,9 @@ struct RulePlan {
     plan: Plan,
     limit: u64,
     live_epochs: u64,
+    /// Whether it is a fixed window that keeps its previous period.
+    has_periods: bool,
+    priority: Priority,
     /// The first epoch that is replicated; `u64::MAX` for a local rule. spec: pmp-15, rep-25
     shared_from: u64,
     /// Whether a row that is new to the pump may be a copy from the table before a reload, and so
@@ -107,6 +112,8 @@ impl RulePlan {
             plan: rule.plan,
             limit: u64::from(rule.plan.limit()),
             live_epochs: u64::from(rule.plan.live_epochs().max(1)),
+            has_periods: Periods::of(&rule.plan).is_some(),
+            priority: Priority::of(&rule.plan),
             shared_from: if rule.identity == LOCAL { u64::MAX } else { 0 },
             has_copies: false,
         }
@@ -120,7 +127,18 @@ impl RulePlan {
     /// whose clock is ahead.
     fn live(&self, now_ns: u64) -> std::ops::RangeInclusive<u64> {
         let now = self.plan.epoch_of(now_ns);
-        now.saturating_sub(self.live_epochs.saturating_sub(1))..=now.saturating_add(1)
+        let closed = if self.has_periods {
+            0
+        } else {
+            self.live_epochs.saturating_sub(1)
+        };
+        now.saturating_sub(closed)..=now.saturating_add(1)
+    }
+
+    /// Epochs that a row holds: the live ones, and the previous period. spec: use-1
+    fn kept(&self, now_ns: u64) -> std::ops::RangeInclusive<u64> {
+        let (oldest, newest) = self.live(now_ns).into_inner();
+        oldest.saturating_sub(self.has_periods.into())..=newest
     }
 }
 
@@ -162,9 +180,12 @@ pub struct Pump {
     resets: BTreeSet<(RuleIdx, Key)>,
     /// Those of them that are token buckets, and whose reset an earlier pump has applied.
     repeated_resets: BTreeSet<(RuleIdx, Key)>,
+    /// The (rule, epoch) whose losses the peers have been told of.
+    marked_losses: BTreeSet<(RuleIdx, u64)>,
     startup: Startup,
     /// Whether the scrub has ever passed over a whole table.
     has_read: bool,
+    has_totals_waiting: bool,
     /// Whether rows are being copied into the table. The scrub waits for that.
     is_copying: bool,
     /// [`Counters::rebuilds`] at the first turn.
@@ -195,8 +216,10 @@ impl Pump {
             rewind: Rewind::default(),
             resets: BTreeSet::new(),
             repeated_resets: BTreeSet::new(),
+            marked_losses: BTreeSet::new(),
             startup: Startup::default(),
             has_read: false,
+            has_totals_waiting: false,
             is_copying: false,
             inherited_rebuilds: 0,
             bases: Bases::new(tunables.bases_max),
@@ -219,6 +242,7 @@ impl Pump {
         for (rule, name, series) in self.buckets.names() {
             node.name_bucket(rule, name, series);
         }
+        self.set_priorities(node);
     }
 
     /// One turn. The tunables bound its work, except that pending key resets are all handled at
@@ -254,9 +278,11 @@ impl Pump {
         }
         self.follow_clock(table, node, now);
         let (remote_totals, more_effects) = self.effects(table, node, now);
+        self.has_totals_waiting = more_effects;
         let remote_totals = remote_totals + begun;
         let found_rows = self.scrub(table, node, now);
         self.has_read |= self.scrub.has_passed();
+        self.exchange_losses(table, node, now);
         self.expire(now);
         self.buckets.turn(
             &mut Member { table, node, now },
@@ -349,6 +375,14 @@ impl Pump {
         self.buckets.has_waiting_keys()
     }
 
+    /// Whether the last turn left totals in the node that the table lacks.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn has_totals_waiting(&self) -> bool {
+        self.has_totals_waiting
+    }
+
     /// Counters since the start.
     pub fn stats(&self) -> PumpStats {
         self.stats
@@ -413,7 +447,7 @@ impl Pump {
                 return;
             };
             let current = plan.epoch_of(now.cluster_ns);
-            let oldest = *self.rules[usize::from(rule)].live(now.cluster_ns).start();
+            let oldest = *self.rules[usize::from(rule)].kept(now.cluster_ns).start();
             for epoch in oldest..=current + FUTURE_EPOCHS_MAX {
                 let own = node.own_count(rule, key, epoch);
                 if own > 0 {

@@ -22,6 +22,7 @@ use crate::word::{
 };
 use crate::worth::Worth;
 use crate::Table;
+use gabion_admit::internal::period::{Periods, Priority};
 use gabion_admit::{GcraPlan, Pacing, Plan, Verdict};
 use gabion_rule::RuleIdx;
 
@@ -108,6 +109,8 @@ impl Sub {
             remote_at: RING + ring,
             remote,
             inherits_from: None,
+            has_periods: Periods::of(&spec.plan).is_some(),
+            priority: Priority::of(&spec.plan),
         }
     }
 
@@ -167,6 +170,10 @@ impl Sub {
             Plan::Window(w) => {
                 let (now_epoch, _) = w.split(now_ns);
                 let (epoch, word) = ancestor?.head_as_word(now_epoch, generation);
+                // The only ring word of a fixed window then holds its previous period.
+                if self.has_periods && epoch >= now_epoch {
+                    return None;
+                }
                 Some((self.offset(RING + ring_index(self, epoch)), word))
             }
             // A local count of 0 records the epoch in which the row was created. An inherited row

@@ -16,6 +16,7 @@ use std::sync::{Arc, Weak};
 use crate::evict::Claimant;
 use crate::layout::{Sub, AT_REFUNDS};
 use crate::limits::CARRY_ROWS_PER_PAUSE;
+use crate::losses::Loss;
 use crate::mem::Mem;
 use crate::pool::Row;
 use crate::probe::Lookup;
@@ -88,6 +89,7 @@ impl<M: Mem> Table<M> {
         self.inherit_shares(old);
         self.set_legacy_peers(old.has_legacy_peers());
         self.set_renewal(old.renewal());
+        self.inherit_losses(old);
         self.set_rebuilds(old.rebuilds());
         self.mem.fetch_or(AT_REFUNDS, old.mem.load(AT_REFUNDS));
     }
@@ -155,10 +157,16 @@ impl<M: Mem> Table<M> {
         } = row;
         let now_ns = now();
         let worth = old.worth(from, from.format, spot, now_ns);
-        if worth.dead || worth.exhausted != exhausted {
+        if worth.is_spent() || worth.exhausted != exhausted {
             return;
         }
-        match self.inherit_row(sub, key, now_ns) {
+        let inherited = self.inherit_row(sub, key, now_ns);
+        if worth.previous > 0 && matches!(inherited, Some(Err(_))) {
+            let epoch = sub.plan.epoch_of(now_ns).saturating_sub(1);
+            self.note_loss_in(sub, Loss::Here, epoch, now_ns);
+        }
+        match inherited {
+            _ if worth.dead => {}
             Some(Ok(spot)) => {
                 carried.rows += 1;
                 if exhausted {
@@ -166,6 +174,7 @@ impl<M: Mem> Table<M> {
                 }
             }
             Some(Err(_)) => {
+                self.note_loss_now(sub, Loss::Here, now_ns);
                 carried.left_rows += 1;
                 carried.left_exhausted += u64::from(exhausted);
                 carried.left_hits = carried.left_hits.saturating_add(worth.local_hits);
@@ -184,12 +193,17 @@ impl<M: Mem> Table<M> {
         key: Key,
         now_ns: u64,
     ) -> Option<Result<Spot, FailOpen>> {
-        let ancestor = self.ancestor(sub, key)?;
-        if ancestor.worth(now_ns).dead {
+        let worth = self.ancestor(sub, key)?.worth(now_ns);
+        if worth.is_spent() {
             return None;
         }
+        let who = if worth.dead && !sub.priority.is_quota() {
+            Claimant::Spare
+        } else {
+            Claimant::Remote
+        };
         let lookup = Lookup::of(sub, key);
-        Some(self.claim(sub, sub.format, &lookup, key, now_ns, Claimant::Remote))
+        Some(self.claim(sub, sub.format, &lookup, key, now_ns, who))
     }
 
     /// Lets a key that is exhausted in the predecessor bypass the doorkeeper, by treating it as a

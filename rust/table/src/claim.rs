@@ -11,6 +11,7 @@
 use crate::evict::{Choice, Claimant};
 use crate::layout::{Sub, HEAD, KEY_A, KEY_B, LINE, RING, TAG_LINE};
 use crate::limits::{CLAIM_ATTEMPTS_MAX, CLAIM_STALE_NS, STAMP_SHIFT};
+use crate::losses::Loss;
 use crate::mem::{Fault, Mem};
 use crate::probe::Lookup;
 use crate::stats::Stat;
@@ -30,6 +31,23 @@ impl<M: Mem> Table<M> {
     #[cold]
     #[inline(never)]
     pub(crate) fn claim(
+        &self,
+        sub: &Sub,
+        fmt: HeadFormat,
+        lookup: &Lookup,
+        key: Key,
+        now_ns: u64,
+        who: Claimant,
+    ) -> Result<Spot, FailOpen> {
+        let claimed = self.try_claim(sub, fmt, lookup, key, now_ns, who);
+        if claimed.is_err() && matches!(who, Claimant::Request { .. }) {
+            self.note_loss_now(sub, Loss::Everywhere, now_ns);
+        }
+        claimed
+    }
+
+    #[inline(always)]
+    fn try_claim(
         &self,
         sub: &Sub,
         fmt: HeadFormat,

@@ -1,7 +1,9 @@
 //! Chooses the slot for a new key, evicting another row if need be.
 //!
-//! Free slots come first, then rows of a rule that holds more of the pool, then the least valuable
-//! row of the key's own rule. That last step needs the key to have been seen before (the
+//! Free slots come first, then rows of a rule that holds more of the pool or has a lower priority,
+//! then the least valuable row of the key's own rule.
+//!
+//! That last step needs the key to have been seen before (the
 //! *doorkeeper* filter), unless it charges a large part of the limit at once. A rule at its
 //! cardinality cap first gives up one of its own rows. Among equals the last one examined is
 //! evicted, so that a key flood churns through one row per set. spec: adm-28, adm-35, adm-36
@@ -11,7 +13,7 @@ use std::cmp::Reverse;
 use crate::layout::Sub;
 use crate::limits::{
     CAPPED_ROWS_PER_SET, CAPPED_SAMPLE_ROWS, DOORKEEPER_SHARE, FIRST_SET_FILL_WAYS,
-    FIRST_SET_FILL_WAYS_MIXED, HOARDING_PERCENT, STARVED_RATIO, WAYS,
+    FIRST_SET_FILL_WAYS_MIXED, WAYS,
 };
 use crate::mem::{Fault, Mem};
 use crate::pool::{Occupant, Row};
@@ -21,6 +23,7 @@ use crate::types::FailOpen;
 use crate::word::{index, Spot, State};
 use crate::worth::{Worth, RANK_EXHAUSTED};
 use crate::Table;
+use gabion_admit::internal::period::DAY_NS;
 use gabion_rule::Key;
 
 /// On whose behalf a row is claimed.
@@ -106,7 +109,7 @@ impl<M: Mem> Table<M> {
         if sub.cap.is_some_and(|cap| self.held(sub) >= cap) {
             if let Some(victim) = self.least_of_rule(sub, lookup, key, now_ns) {
                 self.permit(sub, lookup, victim.cost, who, now_ns)?;
-                if !self.evict(sub, victim.evictee) {
+                if !self.evict(sub, victim.evictee, now_ns) {
                     return Ok(Choice::Again);
                 }
             }
@@ -296,33 +299,20 @@ impl<M: Mem> Table<M> {
     fn price<'t>(&self, sub: &Sub, row: Row<'t>, now_ns: u64) -> (Evictee<'t>, Cost) {
         let worth = self.worth(row.sub, row.sub.format, row.spot, now_ns);
         let slot = row.spot.slot;
-        let cost = if worth.dead {
-            if self.can_free(row.sub, row.spot, now_ns) {
+        let cost = if worth.dead && !keeps_previous(sub, row.sub, &worth) {
+            if worth.is_spent() && self.can_free(row.sub, row.spot, now_ns) {
                 Cost::Nothing
             } else {
                 Cost::Expired
             }
         } else if row.sub.rule == sub.rule || self.mem.planted(Fault::EvictsAnyRule) {
             Cost::Own(self.rank(row.sub, &worth, slot, now_ns))
-        } else if let Some(weight) = self.weight(sub, row.sub, worth.exhausted) {
+        } else if let Some(weight) = self.weight(sub, row.sub, &worth) {
             Cost::Foreign(Reverse(weight), self.rank(row.sub, &worth, slot, now_ns))
         } else {
             Cost::Forbidden
         };
         (Evictee::Row(row, worth), cost)
-    }
-
-    /// How strongly `taker` should prefer to evict a row of `owner`; `None` when it may not.
-    /// spec: adm-35
-    fn weight(&self, taker: &Sub, owner: &Sub, exhausted: bool) -> Option<u64> {
-        let wanted = (self.held(taker) + 1) * taker.lines as u64;
-        let owned = self.held(owner) * owner.lines as u64;
-        let hoards = owned * 100 > owner.pool.slots() as u64 * HOARDING_PERCENT;
-        if exhausted && !hoards {
-            return (owned > wanted * STARVED_RATIO).then_some(owned * 2 / STARVED_RATIO);
-        }
-        // The margin keeps two rules of one size from evicting each other in turn.
-        (owned > wanted + wanted / 8).then_some(owned)
     }
 
     /// The least valuable row in a sample of the rule's rows, other than `key`'s. spec: adm-36
@@ -373,6 +363,14 @@ impl<M: Mem> Table<M> {
         let _ = self.mem.cas(at, old, old << 32 | lookup.fp() << 8 | epoch);
         false
     }
+}
+
+/// Whether an expired row of `owner` holds the previous period of a quota, which `taker` must not
+/// take for nothing. Within its rule, only one of a day or more outweighs a new key. spec: use-4
+fn keeps_previous(taker: &Sub, owner: &Sub, worth: &Worth) -> bool {
+    let is_own = taker.rule == owner.rule;
+    let is_long = owner.plan.epoch_ns() >= DAY_NS;
+    worth.previous > 0 && owner.priority.is_quota() && (is_long || !is_own)
 }
 
 /// Whether a doorkeeper entry has this fingerprint, and `epoch` or the one before, modulo 256. The

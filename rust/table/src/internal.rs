@@ -2,4 +2,5 @@
 
 pub use crate::denied::key_limits::BYTES_WITH_LIMITS;
 pub use crate::denied::manual::manual_of;
+pub use crate::losses::Loss;
 pub use crate::raw::mapped::map_file;

@@ -2,7 +2,7 @@
 //! bitmap.
 //!
 //! ```text
-//! header   64 words: magic, version, digest, rules, drain cursor, statistics
+//! header   64 words: magic, version, digest, rules, drain cursor, statistics, losses
 //! held     1 word  a rule  (its live rows)
 //! tags     8 words a set   (one cache line, two tags a word)
 //! refs     4 bits  a line  (when its row last denied)
@@ -21,6 +21,7 @@ use crate::limits::{
 use crate::mem::Mem;
 use crate::types::{SubSpec, TableError};
 use crate::word::{index, HeadFormat, KEY_MASK, NARROW};
+use gabion_admit::internal::period::Priority;
 use gabion_admit::{GcraPlan, Plan, WindowPlan};
 use gabion_rule::{CounterIdentity, Key, RuleIdx};
 
@@ -53,6 +54,8 @@ pub(crate) const AT_RENEWED: usize = 14;
 /// How often the driver has rebuilt rows of reset keys. spec: pmp-16
 pub(crate) const AT_REBUILDS: usize = 15;
 pub(crate) const AT_STATS: usize = 16;
+/// From here to the end of the header, the rules that have lost counts. spec: use-6
+pub(crate) const AT_LOSSES: usize = 32;
 
 /// Words of a line of the pool.
 pub(crate) const LINE: usize = 8;
@@ -194,6 +197,9 @@ pub(crate) struct Sub {
     pub(crate) remote: usize,
     /// The rule of the predecessor table whose counters this one inherits.
     pub(crate) inherits_from: Option<RuleIdx>,
+    /// Whether its rows keep the previous period.
+    pub(crate) has_periods: bool,
+    pub(crate) priority: Priority,
 }
 
 /// The layout of a whole table.

@@ -6,6 +6,7 @@
 
 use crate::evict::Claimant;
 use crate::layout::{Sub, HEAD};
+use crate::losses::Loss;
 use crate::mem::{Fault, Mem};
 use crate::probe::Lookup;
 use crate::row::remote_index;
@@ -97,7 +98,10 @@ impl<M: Mem> Table<M> {
         let lookup = Lookup::of(sub, key);
         match self.claim(sub, sub.format, &lookup, key, now_ns, who) {
             Ok(spot) => self.raise(sub, spot, epoch, total, now_ns, Age::Recent),
-            Err(_) => Publish::Absent,
+            Err(_) => {
+                self.note_loss_in(sub, Loss::Here, epoch, now_ns);
+                Publish::Absent
+            }
         }
     }
 

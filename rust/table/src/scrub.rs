@@ -113,8 +113,8 @@ impl<M: Mem> Table<M> {
                 let Some(Row { sub, spot, .. }) = self.identify(pool, Spot { slot, head }) else {
                     return;
                 };
-                let dead = self.worth(sub, sub.format, spot, now_ns).dead;
-                if dead && self.can_free(sub, spot, now_ns) {
+                let worth = self.worth(sub, sub.format, spot, now_ns);
+                if worth.is_spent() && self.can_free(sub, spot, now_ns) {
                     if self.release(sub, spot) {
                         self.note(Stat::Scrubbed, 1);
                     }

@@ -7,9 +7,12 @@ use crate::claim::stamp;
 use crate::evict::{Cost, Evictee, Victim};
 use crate::layout::{Sub, HEAD};
 use crate::limits::ROW_LINES_MAX;
+use crate::losses::Loss;
 use crate::mem::{Fault, Mem};
+use crate::pool::Row;
 use crate::stats::Stat;
 use crate::word::{sign_extend, HeadFormat, Spot, State, COMMON_GEN_MASK};
+use crate::worth::Worth;
 use crate::Table;
 
 impl<M: Mem> Table<M> {
@@ -34,7 +37,7 @@ impl<M: Mem> Table<M> {
             generation_after(fmt, lines)
         };
         let head = fmt.make(generation, State::Pending, stamp(now_ns));
-        if !self.take(sub, victim, head) {
+        if !self.take(sub, victim, head, now_ns) {
             return None;
         }
         for (distance, &line) in (1..).zip(&lines[1..]) {
@@ -44,7 +47,7 @@ impl<M: Mem> Table<M> {
                 || victim.cost > Cost::Expired && tail.cost != Cost::Forbidden;
             let marked = fmt.make(generation, State::Tail, distance);
             let is_taken = if affordable && tail.line == line {
-                self.take(sub, tail, marked)
+                self.take(sub, tail, marked, now_ns)
             } else {
                 false
             };
@@ -57,24 +60,24 @@ impl<M: Mem> Table<M> {
     }
 
     /// Gives one line the head `new`, which ends the row that it belonged to.
-    fn take(&self, sub: &Sub, victim: Victim<'_>, new: u64) -> bool {
+    fn take(&self, sub: &Sub, victim: Victim<'_>, new: u64, now_ns: u64) -> bool {
         let Victim { line, evictee, .. } = victim;
         let at = sub.row(line.slot) + HEAD;
         if sub.format.state(line.head) == State::Tail {
-            if !self.evict(sub, evictee) {
+            if !self.evict(sub, evictee, now_ns) {
                 return false;
             }
             return self.mem.cas(at, line.head, new).is_ok();
         }
         let replaced = self.mem.cas(at, line.head, new).is_ok();
         if replaced {
-            self.count_loss(evictee);
+            self.count_loss(evictee, now_ns);
         }
         replaced
     }
 
     /// Ends a row or a claim in the pool of `sub`. False when its head has changed.
-    pub(crate) fn evict(&self, sub: &Sub, evictee: Evictee<'_>) -> bool {
+    pub(crate) fn evict(&self, sub: &Sub, evictee: Evictee<'_>, now_ns: u64) -> bool {
         let (spot, fmt) = match evictee {
             Evictee::Nobody => return true,
             Evictee::Claim(spot) => (spot, self.layout.format_in(&sub.pool)),
@@ -83,12 +86,12 @@ impl<M: Mem> Table<M> {
         let at = sub.row(spot.slot) + HEAD;
         let ended = self.mem.cas(at, spot.head, fmt.emptied(spot.head)).is_ok();
         if ended {
-            self.count_loss(evictee);
+            self.count_loss(evictee, now_ns);
         }
         ended
     }
 
-    fn count_loss(&self, evictee: Evictee<'_>) {
+    fn count_loss(&self, evictee: Evictee<'_>, now_ns: u64) {
         match evictee {
             Evictee::Nobody => {}
             Evictee::Claim(_) => self.note(Stat::Takeovers, 1),
@@ -99,7 +102,26 @@ impl<M: Mem> Table<M> {
                     self.note(Stat::EvictedHits, worth.local_hits);
                     self.note(Stat::EvictedExhausted, u64::from(worth.exhausted));
                 }
+                self.note_eviction(row, &worth, now_ns);
             }
+        }
+    }
+
+    fn note_eviction(&self, row: Row<'_>, worth: &Worth, now_ns: u64) {
+        let sub = row.sub;
+        if worth.previous > 0 {
+            let epoch = sub.plan.epoch_of(now_ns).saturating_sub(1);
+            self.note_loss_in(sub, Loss::Here, epoch, now_ns);
+        }
+        if worth.is_used {
+            // Only the hits that the driver has collected can have reached a peer.
+            let is_announced = !sub.priority.is_quota() || !self.is_dirty(sub, row.spot.slot);
+            let loss = if is_announced {
+                Loss::Here
+            } else {
+                Loss::Everywhere
+            };
+            self.note_loss_now(sub, loss, now_ns);
         }
     }
 }

@@ -18,14 +18,33 @@ use gabion_admit::{GcraPlan, WindowPlan};
 pub(crate) struct Worth {
     /// Expired: nothing in it counts any more.
     pub(crate) dead: bool,
+    /// Whether any hit in it counts. A row that was claimed for the previous period has none.
+    pub(crate) is_used: bool,
     pub(crate) exhausted: bool,
     pub(crate) local_hits: u64,
+    /// Its count in the previous period, if its rule has periods.
+    pub(crate) previous: u64,
     /// Used, in 1024ths of the limit, at most 1023.
     share: u64,
     /// Epochs it will still count.
     life: u64,
 }
 
+impl Worth {
+    /// Whether it holds nothing that decisions or exports read.
+    pub(crate) fn is_spent(&self) -> bool {
+        self.dead && self.previous == 0
+    }
+
+    /// Whether its key has hardly been used, like those of a flood.
+    pub(crate) fn is_slight(&self) -> bool {
+        !self.exhausted && (self.share < SLIGHT_SHARE || self.local_hits <= SLIGHT_HITS)
+    }
+}
+
+/// An eighth of the limit.
+const SLIGHT_SHARE: u64 = 128;
+const SLIGHT_HITS: u64 = 2;
 /// Ranks from here on are of exhausted rows.
 pub(crate) const RANK_EXHAUSTED: u64 = 1 << 32;
 const RANK_DENIED: u64 = 1 << 33;
@@ -72,23 +91,32 @@ impl<M: Mem> Table<M> {
                 }
             }
         }
+        let previous = self.previous_of(sub, spot, view.epoch);
+        // An invoice depends on the previous period of a quota.
+        let hits = if sub.priority.is_quota() {
+            view.used.max(previous)
+        } else {
+            view.used
+        };
         let (exhausted, share) = if plan.limit == OPEN_LIMIT {
             // The row does not store its limit, so it counts as exhausted if it denied recently,
             // and ranks by the bit length of its count. spec: adm-30
             let denied = view.used > 0 && self.denied_recently(sub, spot.slot, now_ns);
-            let bits = u64::from(u64::BITS - view.used.leading_zeros());
+            let bits = u64::from(u64::BITS - hits.leading_zeros());
             (denied, (bits * 31).min(1023))
         } else {
-            let share = (view.used.saturating_mul(1024) / u64::from(plan.limit)).min(1023);
+            let share = (hits.saturating_mul(1024) / u64::from(plan.limit)).min(1023);
             // A strict member's row is also exhausted once its share is used up.
             let part = u64::from(plan.pacing.part_of(plan.limit));
             let spent = sub.shares && local_hits >= part;
             (spent || !plan.fits(view.used, 1), share)
         };
         Worth {
-            dead: view.used == 0 && !counts,
+            dead: view.used == 0 && (!counts || previous > 0),
+            is_used: view.used > 0,
             exhausted,
             local_hits,
+            previous,
             share,
             life: closed.saturating_sub(view.head_age),
         }
@@ -115,8 +143,10 @@ impl<M: Mem> Table<M> {
             // A newly claimed row has no debt either, so a row expires only after the slack for
             // late remote totals.
             dead: ahead < 0 && ahead.unsigned_abs() > plan.slack_ticks(),
+            is_used: reading.used > 0,
             exhausted: reading.remaining == 0,
             local_hits: own.min(reading.used),
+            previous: 0,
             share: (reading.used.saturating_mul(1024) / u64::from(reading.limit)).min(1023),
             life: 0,
         }

@@ -20,6 +20,7 @@ mod denials;
 mod digest;
 mod envelope;
 mod error;
+mod former;
 mod grants;
 mod header;
 pub mod internal;

@@ -46,6 +46,8 @@ pub const RELEASE: u8 = 2;
 pub const RELEASE_WITH_DETOURS: u8 = 2;
 /// The first whose owners serve tenants in turn. spec: que-13
 pub const RELEASE_WITH_TENANTS: u8 = 2;
+/// The first that replicates a period after its end.
+pub const RELEASE_WITH_PERIODS: u8 = 2;
 
 /// What a member does with the leases of requests in flight. spec: slt-9
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

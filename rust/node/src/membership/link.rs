@@ -226,6 +226,11 @@ impl Link {
         self.caught_up
     }
 
+    /// Whether two of the peer's keepalives are overdue.
+    pub(crate) fn is_silent(&self, now_ns: u64, t: &Tunables) -> bool {
+        now_ns.saturating_sub(self.last_in_ns) > t.idle_heartbeat_ns * self.slow * 5 / 2
+    }
+
     pub(crate) fn is_alias(&self) -> bool {
         self.alias_of.is_some()
     }

@@ -65,8 +65,7 @@ impl Node {
     pub(super) fn expire_bases(&mut self) {
         let cx = &self.cx;
         self.bases.kept.retain(|&(limiter, _, epoch), _| {
-            let (end_ns, _) = cx.cells.deadlines_ns(limiter, epoch);
-            cx.now.cluster_ns < end_ns
+            cx.now.cluster_ns < cx.cells.needed_until_ns(limiter, epoch)
         });
     }
 

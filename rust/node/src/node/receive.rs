@@ -2,7 +2,9 @@
 
 use std::net::SocketAddr;
 
-use gabion_wire::internal::{read_lookups, read_manual, read_parcels, LookupDigest, Parcel};
+use gabion_wire::internal::{
+    read_former, read_lookups, read_manual, read_parcels, LookupDigest, Parcel,
+};
 use gabion_wire::{
     origin_weight, peek_header, Ack, Frame, Header, Origin, Section, Status, WireError,
 };
@@ -149,6 +151,7 @@ impl Node {
         let denials = frame.denials();
         let parcels = read_parcels(frame);
         let manual = read_manual(frame);
+        let former = read_former(frame);
         let lookups = read_lookups(frame);
         self.cx.stats.sections_unknown += frame.unknown_sections() as u64
             - u64::from(status.is_some())
@@ -157,6 +160,7 @@ impl Node {
             - u64::from(denials.is_some())
             - u64::from(parcels.is_some())
             - u64::from(manual.is_some())
+            - u64::from(former.is_some())
             - u64::from(lookups.is_some());
         for parcel in parcels.into_iter().flatten() {
             match parcel {
@@ -169,6 +173,9 @@ impl Node {
         }
         if let Some(entries) = manual {
             self.on_manual(at, entries);
+        }
+        if let Some(entries) = former {
+            self.on_former(at, entries);
         }
         if let Some(status) = status {
             self.on_status(at, h, status, lookups.unwrap_or_default());

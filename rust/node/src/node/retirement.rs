@@ -6,7 +6,7 @@ use gabion_wire::{origin_weight, Origin, Retirement, Tombstone};
 
 use crate::api::{Input, Now};
 use crate::incarnation::{dated_incarnation, DATED};
-use crate::limits::MS;
+use crate::limits::{MS, SECOND};
 use crate::node::Node;
 use crate::retirement::{of_range, Subject};
 use crate::store::Refused;
@@ -81,6 +81,8 @@ impl Node {
         }
         self.registers
             .expire_manual(self.cx.now.cluster_ns / crate::limits::MS);
+        self.registers
+            .expire_former(self.cx.now.cluster_ns / SECOND);
         self.retire_departed();
     }
 

@@ -69,13 +69,12 @@ fn share(spec: &LimiterSpec, used: u64, members: u64) -> u64 {
     share_hits(left, spec.error_budget_ppm, members)
 }
 
-/// Whether a shelf's counts can still affect a decision. spec: rep-3
+/// Whether a shelf's counts can still affect a decision or an export. spec: rep-3
 fn is_needed(shelf: u32, cx: &Context) -> bool {
     let Some(shelf) = cx.cells.shelf(shelf) else {
         return false;
     };
-    let (end_ns, _) = cx.cells.deadlines_ns(shelf.limiter, shelf.epoch);
-    cx.now.cluster_ns < end_ns
+    cx.now.cluster_ns < cx.cells.needed_until_ns(shelf.limiter, shelf.epoch)
 }
 
 impl Replication {

@@ -274,7 +274,7 @@ impl Cells {
             let named = active.filter_map(|sum| Some((self.origins.name(sum.origin)?, sum.sum)));
             for (name, hash) in named {
                 if !span.is_slot {
-                    until_ms = until_ms.max(span.end_ms);
+                    until_ms = until_ms.max(self.needed_until_ns(shelf.limiter, shelf.epoch) / MS);
                 } else if !(by_range && DATED.contains(&name.incarnation)) {
                     continue;
                 }

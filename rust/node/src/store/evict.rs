@@ -1,8 +1,10 @@
 //! Evicts counts when the store is full. spec: rep-2, rep-13
 //!
-//! Epochs that no longer count go first. After that the largest rule loses the cell with the lowest
-//! total in a sample, which shares the pools max-min fairly between rules. A count below half the
-//! limit that would displace a higher one of its own rule is rejected instead.
+//! Epochs that no longer count go first. After that the rule that [`Usage`] names loses the cell
+//! with the lowest total in a sample. A count below half the limit that would displace a higher one
+//! of its own rule is rejected instead.
+
+use gabion_admit::internal::period::Priority;
 
 use super::usage::Usage;
 use super::{Cells, Refused, Shelf, CHAIN_END, CHAIN_MASK};
@@ -50,6 +52,13 @@ impl Cells {
         })
     }
 
+    pub(crate) fn set_priority(&mut self, limiter: u16, priority: Priority) {
+        if usize::from(limiter) < self.limiters.len() {
+            self.cell_usage.set_priority(limiter, priority);
+            self.chunk_usage.set_priority(limiter, priority);
+        }
+    }
+
     /// Live cells evicted since the last call.
     pub(crate) fn take_evicted(&mut self) -> u64 {
         std::mem::take(&mut self.evicted)
@@ -62,9 +71,11 @@ impl Cells {
         claim: Claim,
     ) -> Result<(), Refused> {
         while self.is_full(resource) {
+            let shelf = self.shelf(claim.shelf).ok_or(Refused::Shelves)?;
+            let Shelf { limiter, epoch, .. } = *shelf;
             if !self.dropped.is_empty() {
                 self.reclaim(1);
-            } else if !self.drop_ended_shelf(Some(claim.shelf)) {
+            } else if !self.drop_ended_shelf(limiter, epoch) {
                 let victim = self.choose_victim(resource, claim);
                 if let (Err(_), Some(shelf)) = (victim, self.shelf_mut(claim.shelf)) {
                     shelf.lossy = true;

@@ -2,8 +2,11 @@
 //! in bounded batches. spec: time-5
 //!
 //! A window's epoch that stops counting stays for a grace period; a token bucket's slot has none.
+//! That of a fixed window lasts until the next period ends, and is replicated meanwhile.
 //! Shelves are queued by deadline, so the cost depends on how many expire, not on the number of
 //! rules.
+
+use gabion_admit::internal::period::{Periods, DAY_NS};
 
 use super::Cells;
 use crate::limits::{GRACE_EPOCHS, GRACE_MAX_NS};
@@ -18,10 +21,28 @@ impl Cells {
         let spec = &self.limiters[usize::from(limiter)];
         let end_epoch = epoch.saturating_add(u64::from(spec.live_epochs));
         let end_ns = end_epoch.saturating_mul(spec.epoch_ns);
+        if let Some(periods) = self.periods_of(limiter) {
+            return (end_ns, periods.kept_until_ns(epoch).max(end_ns));
+        }
         let drop_ns = end_epoch
             .saturating_add(GRACE_EPOCHS)
             .saturating_mul(spec.epoch_ns);
         (end_ns, drop_ns.min(end_ns.saturating_add(GRACE_MAX_NS)))
+    }
+
+    pub(crate) fn periods_of(&self, limiter: u16) -> Option<Periods> {
+        let spec = self.limiters.get(usize::from(limiter))?;
+        Periods::of_epochs(spec.epoch_ns, spec.live_epochs)
+    }
+
+    /// The cluster time until which a decision or an export can need an epoch. spec: use-1
+    pub(crate) fn needed_until_ns(&self, limiter: u16, epoch: u64) -> u64 {
+        let (end_ns, drop_ns) = self.deadlines_ns(limiter, epoch);
+        if self.periods_of(limiter).is_some() {
+            drop_ns
+        } else {
+            end_ns
+        }
     }
 
     /// Drops the shelves whose grace period is over at `cluster_ns`.
@@ -59,14 +80,33 @@ impl Cells {
         u64::from(before - self.count)
     }
 
-    /// Cuts short the grace period of one shelf other than `spare`; false when there is none.
-    pub(super) fn drop_ended_shelf(&mut self, spare: Option<u32>) -> bool {
-        let mut ended = self.ended.iter().map(|(_, at)| *at);
-        let Some(at) = ended.find(|at| Some(*at) != spare) else {
+    /// Cuts short the grace period of one shelf, to make room for an epoch of `limiter`. False when
+    /// there is none.
+    pub(super) fn drop_ended_shelf(&mut self, limiter: u16, epoch: u64) -> bool {
+        let mut ended = self.ended.iter();
+        let found = ended.find_map(|&(_, at)| {
+            let shelf = self.shelf(at)?;
+            let is_claimant = (shelf.limiter, shelf.epoch) == (limiter, epoch);
+            let may_go = !is_claimant && !self.keeps_previous(shelf.limiter, limiter);
+            may_go.then_some((at, shelf.limiter, shelf.epoch, shelf.cell_count))
+        });
+        let Some((at, loser, period, cells)) = found else {
             return false;
         };
+        if cells > 0 && self.periods_of(loser).is_some() {
+            self.note_loss(loser, period);
+        }
         self.drop_shelf(at);
         true
+    }
+
+    /// Whether `owner` holds quotas, whose previous period `taker` must not drop whole. Within its
+    /// rule, only one of a day or more outweighs a new count. spec: use-4
+    fn keeps_previous(&self, owner: u16, taker: u16) -> bool {
+        let is_long = self.limiters[usize::from(owner)].epoch_ns >= DAY_NS;
+        self.periods_of(owner).is_some()
+            && self.cell_usage.priority(owner).is_quota()
+            && (is_long || owner != taker)
     }
 
     pub(super) fn drop_shelf(&mut self, at: u32) {

@@ -1,6 +1,6 @@
 //! Remembers which limiters have lost counts for lack of capacity, so that the reported bound can
-//! allow for them.
-//! spec: bnd-13
+//! allow for them, and an export can say so.
+//! spec: bnd-13, use-6
 
 use gabion_wire::Origin;
 
@@ -12,6 +12,13 @@ impl Cells {
         let (end_ns, _) = self.deadlines_ns(limiter, epoch);
         let until_ns = self.losses.entry(limiter).or_default();
         *until_ns = end_ns.max(*until_ns);
+        if self.lost_epochs.len() < self.max_shelves as usize {
+            self.lost_epochs.insert((limiter, epoch));
+        }
+    }
+
+    pub(crate) fn take_lost_epoch(&mut self) -> Option<(u16, u64)> {
+        self.lost_epochs.pop_first()
     }
 
     pub(super) fn note_loss_on(&mut self, shelf: u32) {

@@ -54,11 +54,11 @@ impl Cells {
         }
     }
 
-    /// The limiters with counts that still count at `cluster_ns`, each once.
+    /// The limiters with counts that are still needed at `cluster_ns`, each once.
     pub(crate) fn limiters_counting_at(&self, cluster_ns: u64) -> Vec<u16> {
         let counting = self.by_epoch.iter().filter(|(&(limiter, epoch), &at)| {
-            let (end_ns, _) = self.deadlines_ns(limiter, epoch);
-            end_ns > cluster_ns && self.shelf(at).is_some_and(|shelf| shelf.cell_count > 0)
+            let is_needed = self.needed_until_ns(limiter, epoch) > cluster_ns;
+            is_needed && self.shelf(at).is_some_and(|shelf| shelf.cell_count > 0)
         });
         let mut limiters: Vec<u16> = counting.map(|((limiter, _), _)| *limiter).collect();
         limiters.dedup();

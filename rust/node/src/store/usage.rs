@@ -1,16 +1,34 @@
-//! How many records of one pool each rule holds, and which rule holds the most.
+//! How many records of one pool each rule holds, and which rule gives one up when it is full.
+//!
+//! Of rules with the same priority that is the largest, which shares the pool max-min fairly. Those
+//! of a higher priority keep their records until they pass the pool's rated load.
 //!
 //! Rules are ranked by their count rounded down to five significant bits. The ranking therefore
 //! changes rarely, and two rules of nearly equal size do not take records from each other in turn.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
+use gabion_admit::internal::period::Priority;
 use gabion_rule::RuleIdx;
+
+/// The rated load.
+const HOARDING_PERCENT: u64 = 82;
+/// A rule with at most this part of the pool loses no record to a larger one.
+const SPARED_DIVISOR: u64 = 8;
+
+/// The rules of one priority.
+#[derive(Debug, Default)]
+struct Class {
+    held: u64,
+    ranking: BTreeSet<(u32, RuleIdx)>,
+}
 
 #[derive(Debug)]
 pub(super) struct Usage {
     held: Vec<u32>,
-    ranking: BTreeSet<(u32, RuleIdx)>,
+    priorities: Vec<Priority>,
+    classes: [Class; Priority::ALL.len()],
 }
 
 /// Keeps five significant bits: 103 (`0b110_0111`) becomes 100 (`0b110_0100`).
@@ -23,12 +41,25 @@ impl Usage {
     pub(super) fn new(rules: usize) -> Self {
         Usage {
             held: vec![0; rules],
-            ranking: BTreeSet::new(),
+            priorities: vec![Priority::default(); rules],
+            classes: Default::default(),
         }
     }
 
     pub(super) fn push_rule(&mut self) {
         self.held.push(0);
+        self.priorities.push(Priority::default());
+    }
+
+    pub(super) fn priority(&self, rule: RuleIdx) -> Priority {
+        self.priorities[usize::from(rule)]
+    }
+
+    pub(super) fn set_priority(&mut self, rule: RuleIdx, priority: Priority) {
+        let held = self.of(rule);
+        self.set(rule, 0);
+        self.priorities[usize::from(rule)] = priority;
+        self.set(rule, held);
     }
 
     pub(super) fn of(&self, rule: RuleIdx) -> u32 {
@@ -45,23 +76,84 @@ impl Usage {
 
     pub(super) fn set(&mut self, rule: RuleIdx, count: u32) {
         let old = std::mem::replace(&mut self.held[usize::from(rule)], count);
+        let class = &mut self.classes[self.priorities[usize::from(rule)] as usize];
+        class.held = class.held + u64::from(count) - u64::from(old);
         if rank(old) != rank(count) {
-            self.ranking.remove(&(rank(old), rule));
-            self.ranking.insert((rank(count), rule));
+            class.ranking.remove(&(rank(old), rule));
+            if count > 0 {
+                class.ranking.insert((rank(count), rule));
+            }
         }
     }
 
-    /// The rule that gives up a record when `rule` needs one: the largest, or `rule` itself when
-    /// no other is clearly larger.
+    /// The size and index of the largest rule of a priority.
+    fn largest(&self, priority: Priority) -> Option<(u32, RuleIdx)> {
+        self.classes[priority as usize].ranking.last().copied()
+    }
+
+    /// Whether the rules of `least` priority and above hold more than the rated load.
+    fn is_hoarded_from(&self, least: Priority) -> bool {
+        let held: u64 = self.classes[least as usize..].iter().map(|c| c.held).sum();
+        held * 100 > self.total() * HOARDING_PERCENT
+    }
+
+    fn total(&self) -> u64 {
+        self.classes.iter().map(|class| class.held).sum()
+    }
+
+    /// The rule that gives up a record when `rule` needs one, which may be `rule` itself.
+    /// spec: rep-13, use-4
     pub(super) fn donor_for(&self, rule: RuleIdx) -> RuleIdx {
-        match self.ranking.last() {
-            Some(&(size, largest)) if size > self.of(rule) + 1 => largest,
-            _ => rule,
+        let own = self.priority(rule);
+        for priority in Priority::ALL {
+            let Some((size, largest)) = self.largest(priority) else {
+                continue;
+            };
+            let is_larger = size > self.of(rule) + 1;
+            let gives_way = match priority.cmp(&own) {
+                Ordering::Less => {
+                    let is_spared = u64::from(size) <= self.total() / SPARED_DIVISOR;
+                    is_larger || !is_spared && !self.is_hoarded_from(own)
+                }
+                Ordering::Equal => is_larger,
+                Ordering::Greater => is_larger && self.is_hoarded_from(priority),
+            };
+            if gives_way {
+                return largest;
+            }
         }
+        rule
     }
 
-    /// Whether `rule` holds less than half of what the largest rule holds.
+    /// Whether `rule` can grow at another's cost: one of lower priority, or over twice its size.
     pub(super) fn is_small(&self, rule: RuleIdx) -> bool {
-        self.of(rule) < self.of(self.donor_for(rule)) / 2
+        let donor = self.donor_for(rule);
+        self.priority(donor) < self.priority(rule) || self.of(rule) < self.of(donor) / 2
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // spec: use-4
+    #[test]
+    fn quotas_keep_their_records_up_to_the_rated_load() {
+        // Rule 0 holds quotas. The result is the donor for each rule.
+        for (held, donors) in [
+            ([600, 390, 10], [1, 1, 1]),
+            ([800, 190, 10], [1, 1, 1]),
+            ([850, 140, 10], [0, 0, 1]),
+            ([990, 0, 0], [0, 0, 0]),
+            ([100, 800, 100], [1, 1, 1]),
+            ([780, 110, 110], [0, 1, 2]),
+        ] {
+            let mut usage = Usage::new(3);
+            for (rule, held) in (0..).zip(held) {
+                usage.set(rule, held);
+            }
+            usage.set_priority(0, Priority::Long);
+            assert_eq!([0, 1, 2].map(|r| usage.donor_for(r)), donors, "{held:?}");
+        }
     }
 }

@@ -2,8 +2,10 @@
 
 use gabion_node::{Effect, Node, Now, Slot};
 use gabion_rule::{Key, RuleIdx};
+use gabion_table::internal::Loss;
 use gabion_table::Publish;
 
+use super::losses::LOSS_MARK;
 use super::{in_runs, Pump, RulePlan};
 use crate::buckets::Member;
 use crate::counters::Counters;
@@ -85,6 +87,12 @@ impl Pump {
             }
             match node.poll_effect() {
                 None => return (totals, false),
+                Some(Effect::RemoteTotal {
+                    limiter,
+                    key: LOSS_MARK,
+                    epoch,
+                    ..
+                }) => table.note_loss(limiter, Loss::Everywhere, epoch, now.cluster_ns),
                 Some(Effect::RemoteTotal {
                     limiter,
                     key,
@@ -170,16 +178,17 @@ impl Pump {
     ) {
         let plan = self.rules[usize::from(rule)];
         let live = plan.live(now.cluster_ns);
-        let totals = live.clone().map(|epoch| net_total(node, rule, key, epoch));
+        let totals = live.map(|epoch| net_total(node, rule, key, epoch));
         let sum = totals.fold(0u64, u64::saturating_add);
-        if is_needed && sum == 0 {
+        if is_needed && sum == 0 && !plan.has_periods {
             return;
         }
-        // A key without the row of its refunds would be denied too early.
-        let is_needed = is_needed || self.buckets.has_refunds(rule);
+        // A key without the row of its refunds would be denied too early, and one without that of
+        // its quota would be missing from an export.
+        let is_needed = is_needed || self.buckets.has_refunds(rule) || plan.priority.is_quota();
         let small = !is_needed && sum <= plan.limit / self.members(node).saturating_mul(2);
         let mut claimed = false;
-        for epoch in live {
+        for epoch in plan.kept(now.cluster_ns) {
             let total = net_total(node, rule, key, epoch);
             if total == 0 {
                 continue;

@@ -114,7 +114,7 @@ impl Pump {
         claimed: bool,
     ) {
         self.stats.rows_adopted += 1;
-        for epoch in self.rules[usize::from(row.rule)].live(now.cluster_ns) {
+        for epoch in self.rules[usize::from(row.rule)].kept(now.cluster_ns) {
             let known = node.own_count(row.rule, row.key, epoch);
             let base = if claimed && known > 0 {
                 self.rebase(node, row, epoch, known)

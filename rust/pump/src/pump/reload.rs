@@ -97,6 +97,8 @@ impl Pump {
         self.tunables = reload.tunables;
         self.members_hint = reload.members_hint;
         let changed = self.renumber(reload.rules, &renumbering);
+        self.set_priorities(node);
+        self.marked_losses.clear();
         self.buckets.reload(buckets, &renumbering, now);
         grants.renumber(&renumbering, &changed);
         for rule in changed {

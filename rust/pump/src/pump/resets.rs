@@ -99,7 +99,7 @@ impl Pump {
             self.absorb_all(m, &last);
         }
         let mut bases = Vec::from_iter(self.buckets.rebase(m, rule, key, &rows));
-        for epoch in self.rules[usize::from(rule)].live(now.cluster_ns) {
+        for epoch in self.rules[usize::from(rule)].kept(now.cluster_ns) {
             let holds_own = rows.iter().any(|row| {
                 let counts = &row.counts[..usize::from(row.n)];
                 !row.is_replayed() && counts.iter().any(|(counted, _)| *counted == epoch)

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::glob::Glob;
-use super::list::List;
+use super::list::{Former, List};
 use super::networks::Networks;
 use super::notation::Subject;
 use crate::duration::shorten;
@@ -87,6 +87,7 @@ pub struct LookupTable {
     pairs: Arc<[(Box<str>, Box<str>)]>,
     /// Set if the lookup follows a source or has networks. Requests then read this instead.
     list: Option<Arc<List>>,
+    former: Arc<Former>,
 }
 
 impl LookupTable {
@@ -126,6 +127,7 @@ impl LookupTable {
         Ok(LookupTable {
             pairs: all.into(),
             list: None,
+            former: Arc::default(),
         })
     }
 
@@ -133,6 +135,7 @@ impl LookupTable {
         LookupTable {
             pairs: Arc::default(),
             list: Some(Arc::new(list)),
+            former: Arc::default(),
         }
     }
 
@@ -143,6 +146,10 @@ impl LookupTable {
 
     pub(crate) fn list(&self) -> Option<&Arc<List>> {
         self.list.as_ref()
+    }
+
+    pub(crate) fn former(&self) -> &Arc<Former> {
+        &self.former
     }
 
     /// Checks the lengths of a key and its value.

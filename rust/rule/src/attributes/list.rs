@@ -3,6 +3,7 @@
 //! A request reads the current [`Snapshot`] without a lock. The follower replaces it whole.
 
 mod builder;
+mod former;
 mod snapshot;
 mod source;
 
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use arc_swap::{ArcSwap, ArcSwapOption, Guard};
 
 pub use builder::{BadLine, Builder, BARE_VALUE};
+pub use former::{Departure, Departures, Former, FORMER_KEYS_MAX, UNNAMED_KEYS};
 pub use snapshot::{Bytes, Snapshot};
 pub use source::{Location, Remote, Source};
 

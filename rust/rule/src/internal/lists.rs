@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::{dependencies, queue};
 pub use crate::attributes::list::{BadLine, Builder, Bytes, List, Snapshot, Status, BARE_VALUE};
+pub use crate::attributes::list::{Departure, Departures, Former, FORMER_KEYS_MAX, UNNAMED_KEYS};
 pub use crate::attributes::list::{Location, Remote, Source};
 use crate::attributes::{Attribute, Attributes, Derivation};
 use crate::rate::Rate;
@@ -15,6 +16,14 @@ use crate::tier::Tier;
 pub fn list_of(attribute: &Attribute) -> Option<&Arc<List>> {
     match &attribute.derivation {
         Derivation::Lookup { values, .. } => values.list(),
+        _ => None,
+    }
+}
+
+/// The keys that have left a lookup of any kind.
+pub fn former_of(attribute: &Attribute) -> Option<&Arc<Former>> {
+    match &attribute.derivation {
+        Derivation::Lookup { values, .. } => Some(values.former()),
         _ => None,
     }
 }

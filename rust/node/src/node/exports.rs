@@ -1,0 +1,95 @@
+//! What an export of usage needs from the node: room for quotas, and word of the counts that may be
+//! missing. spec: use-4 to use-6
+
+use std::net::SocketAddr;
+
+use gabion_admit::internal::period::Priority;
+use gabion_rule::RuleIdx;
+use gabion_wire::internal::RELEASE_WITH_PERIODS;
+
+use crate::api::Now;
+use crate::membership::link::Link;
+use crate::node::Node;
+
+/// Whether a member has a peer's counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// All that the peer had published by its last frame.
+    Current,
+    /// The same, but the peer does not publish what it counts at the very end of a period.
+    EarlierRelease,
+    /// The link is up, and counts are still arriving.
+    CatchingUp,
+    /// The link is down or silent.
+    Unreachable,
+    /// The peer counts under another secret.
+    OtherSecret,
+}
+
+/// A peer, as a source of counts.
+#[derive(Clone, Copy, Debug)]
+pub struct Source {
+    /// Its address.
+    pub addr: SocketAddr,
+    /// Its node id, once verified.
+    pub node: Option<u64>,
+    /// Whether this member has its counts.
+    pub standing: Standing,
+    /// Whether discovery lists it.
+    pub is_listed: bool,
+    /// Whether its link is up.
+    pub is_up: bool,
+    /// The time since its last frame.
+    pub silent_ns: u64,
+}
+
+impl Node {
+    /// Sets which counts a full store keeps.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn set_priority(&mut self, limiter: RuleIdx, priority: Priority) {
+        self.cx.cells.set_priority(limiter, priority);
+    }
+
+    /// The next limiter and epoch that has lost counts for lack of capacity.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn take_lost_epoch(&mut self) -> Option<(RuleIdx, u64)> {
+        self.cx.cells.take_lost_epoch()
+    }
+
+    /// Every link but the second addresses of members.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn sources(&self, now: Now) -> impl Iterator<Item = Source> + '_ {
+        let links = self.membership.links().iter();
+        links
+            .filter(|link| !link.is_alias())
+            .map(move |link| Source {
+                addr: link.addr(),
+                node: link.origin().map(|origin| origin.node),
+                standing: self.standing_of(link, now),
+                is_listed: link.is_configured(),
+                is_up: link.is_up(),
+                silent_ns: now.mono_ns.saturating_sub(link.last_in_ns()),
+            })
+    }
+
+    fn standing_of(&self, link: &Link, now: Now) -> Standing {
+        let release = link.status().peer().map_or(0, |status| status.release());
+        if !link.is_up() || link.is_silent(now.mono_ns, &self.cx.t) {
+            Standing::Unreachable
+        } else if self.membership.has_other_secret(link) {
+            Standing::OtherSecret
+        } else if !link.is_caught_up() || self.replication.is_catching_up() {
+            Standing::CatchingUp
+        } else if release < RELEASE_WITH_PERIODS {
+            Standing::EarlierRelease
+        } else {
+            Standing::Current
+        }
+    }
+}

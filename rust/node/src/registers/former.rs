@@ -1,0 +1,76 @@
+//! The registers of keys that have left a lookup. spec: use-8
+
+use std::collections::BTreeMap;
+
+use gabion_rule::internal::lists::FORMER_KEYS_MAX;
+use gabion_rule::Key;
+use gabion_wire::internal::FormerKey;
+
+use super::{Merged, Name, Registers};
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FormerKeys {
+    /// Each with its position in the log.
+    entries: BTreeMap<Key, (FormerKey, u64)>,
+    /// Rises with every change.
+    pub(crate) revision: u64,
+    /// When the latest key left for which there was no room.
+    pub(crate) refused_s: u64,
+    /// Nothing expires before this.
+    first_expiry_s: u64,
+}
+
+impl FormerKeys {
+    pub(crate) fn get(&self, id: Key) -> Option<&FormerKey> {
+        self.entries.get(&id).map(|(entry, _)| entry)
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = &FormerKey> {
+        self.entries.values().map(|(entry, _)| entry)
+    }
+}
+
+/// The later departure wins, and then the one with a text.
+fn rank(entry: &FormerKey) -> impl Ord + '_ {
+    (entry.left_s, &entry.sealed, entry.until_s)
+}
+
+impl Registers {
+    pub(crate) fn former(&self) -> &FormerKeys {
+        &self.former
+    }
+
+    pub(crate) fn merge_former(&mut self, new: FormerKey, now_s: u64) -> Merged {
+        let former = &mut self.former;
+        let pos = match former.entries.get(&new.id) {
+            _ if new.until_s <= now_s => return Merged::Older,
+            Some((old, _)) if rank(old) >= rank(&new) => return Merged::Older,
+            Some((_, pos)) => Some(*pos),
+            None if former.entries.len() >= FORMER_KEYS_MAX => {
+                former.refused_s = former.refused_s.max(new.left_s);
+                return Merged::Refused;
+            }
+            None => None,
+        };
+        former.revision += 1;
+        former.first_expiry_s = former.first_expiry_s.min(new.until_s);
+        let pos = self.move_to_head(pos, Name::Former(new.id));
+        self.former.entries.insert(new.id, (new, pos));
+        Merged::Newer
+    }
+
+    pub(crate) fn expire_former(&mut self, now_s: u64) {
+        let former = &mut self.former;
+        if now_s < former.first_expiry_s {
+            return;
+        }
+        let expired = former
+            .entries
+            .extract_if(.., |_, (entry, _)| entry.until_s <= now_s);
+        for (_, (_, pos)) in expired {
+            self.log.remove(&pos);
+        }
+        let expiries = former.all().map(|entry| entry.until_s);
+        former.first_expiry_s = expiries.min().unwrap_or(u64::MAX);
+    }
+}

@@ -1,0 +1,239 @@
+//! Several tables under one numbering of their rules.
+//!
+//! They are scrubbed as one sequence of slots, and each gets a fair part of a turn's budget for
+//! dirty rows.
+
+use std::ops::Range;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use gabion_admit::{Crowd, Verdict};
+use gabion_rule::{Key, RuleIdx};
+use gabion_table::denied::DeniedKeys;
+use gabion_table::internal::Loss;
+use gabion_table::{Announced, DirtyRow, Forget, Level, Mem, Publish, Renewal, Table};
+
+use super::Counters;
+
+struct Part<M: Mem> {
+    table: Arc<Table<M>>,
+    /// Its position among the tables that were given.
+    position: usize,
+    /// Number of its first rule.
+    first: RuleIdx,
+    rules: RuleIdx,
+    rows: u64,
+}
+
+/// Several tables as one. Rules are numbered consecutively: those of the first table, then those of
+/// the second, and so on. spec: pmp-13
+pub struct Joined<M: Mem> {
+    parts: Vec<Part<M>>,
+    fence: Option<AssertUnwindSafe<Box<Fence>>>,
+}
+
+type Fence = dyn Fn(usize) -> bool + Send + Sync;
+
+impl<M: Mem> Joined<M> {
+    /// Joins tables, each with its number of rules; those without rules and rules beyond 65,535
+    /// are left out.
+    pub fn new(tables: impl IntoIterator<Item = (Arc<Table<M>>, usize)>) -> Self {
+        let mut parts = Vec::new();
+        let mut first: RuleIdx = 0;
+        for (position, (table, rules)) in tables.into_iter().enumerate() {
+            let unused = RuleIdx::MAX - first;
+            let rules = RuleIdx::try_from(rules).unwrap_or(RuleIdx::MAX).min(unused);
+            if rules == 0 {
+                continue;
+            }
+            let rows = table.slots();
+            parts.push(Part {
+                table,
+                position,
+                first,
+                rules,
+                rows,
+            });
+            first += rules;
+        }
+        Joined { parts, fence: None }
+    }
+
+    /// Stops reading a table's rows once `is_fenced` holds for its position. spec: pmp-17
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fenced(mut self, is_fenced: impl Fn(usize) -> bool + Send + Sync + 'static) -> Self {
+        self.fence = Some(AssertUnwindSafe(Box::new(is_fenced)));
+        self
+    }
+
+    fn is_fenced(&self, part: &Part<M>) -> bool {
+        self.fence
+            .as_ref()
+            .is_some_and(|AssertUnwindSafe(is_fenced)| is_fenced(part.position))
+    }
+
+    /// Passes on a row under its joint rule index, unless the fence closed while it was read.
+    fn pass(&self, part: &Part<M>, mut row: DirtyRow, f: &mut dyn FnMut(DirtyRow)) {
+        if !self.is_fenced(part) {
+            row.rule = row.rule.saturating_add(part.first);
+            f(row);
+        }
+    }
+
+    /// The table that holds a slot of the joint sequence, and the slot's number there.
+    fn part_at(&self, mut slot: u64) -> Option<(&Part<M>, u64)> {
+        for part in &self.parts {
+            if slot < part.rows {
+                return Some((part, slot));
+            }
+            slot -= part.rows;
+        }
+        None
+    }
+
+    fn part_of(&self, rule: RuleIdx) -> Option<(&Table<M>, RuleIdx)> {
+        let after = self.parts.partition_point(|part| part.first <= rule);
+        let part = self.parts.get(after.checked_sub(1)?)?;
+        let within = rule.checked_sub(part.first).filter(|r| *r < part.rules)?;
+        Some((&part.table, within))
+    }
+}
+
+impl<M: Mem> Counters for Joined<M> {
+    delegate_by_rule!(Self::part_of);
+
+    fn pool(&self, rule: RuleIdx) -> (RuleIdx, u64) {
+        self.part_of(rule)
+            .map_or((rule, 0), |(table, r)| (rule - r, table.slots()))
+    }
+
+    fn drain_dirty(&self, budget: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) -> usize {
+        let share = (budget / self.parts.len().max(1)).max(1);
+        let mut left = budget;
+        // Each table gets an equal share first. If one used all of its share, a second pass hands
+        // out the rest.
+        for most in [share, budget] {
+            let mut has_more = false;
+            for part in self.parts.iter().filter(|part| !self.is_fenced(part)) {
+                let most = most.min(left);
+                let taken = part
+                    .table
+                    .drain_dirty(most, now_ns, &mut |row| self.pass(part, row, f));
+                left = left.saturating_sub(taken);
+                has_more |= taken == most;
+            }
+            if !has_more {
+                break;
+            }
+        }
+        budget - left
+    }
+
+    fn scrub(&self, cursor: &mut u64, rows: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) {
+        let total: u64 = self.parts.iter().map(|part| part.rows).sum();
+        if total == 0 {
+            return;
+        }
+        let mut left = u64::try_from(rows).unwrap_or(u64::MAX).min(total);
+        *cursor %= total;
+        while left > 0 {
+            let Some((part, mut within)) = self.part_at(*cursor) else {
+                return;
+            };
+            let count = left.min(part.rows - within);
+            let rows = usize::try_from(count).unwrap_or(usize::MAX);
+            part.table.scrub(&mut within, rows, now_ns, &mut |row| {
+                self.pass(part, row, f)
+            });
+            *cursor = (*cursor + count) % total;
+            left -= count;
+        }
+    }
+
+    fn rewind(
+        &self,
+        slots: Range<usize>,
+        by_ns: u64,
+        now_ns: u64,
+        f: &mut dyn FnMut(RuleIdx, Key),
+    ) {
+        for part in &self.parts {
+            part.table
+                .rewind(slots.clone(), by_ns, now_ns, &mut |rule, key| {
+                    f(part.first + rule, key);
+                });
+        }
+    }
+
+    fn set_legacy_peers(&self, present: bool) {
+        for part in &self.parts {
+            part.table.set_legacy_peers(present);
+        }
+    }
+
+    fn denied_keys(&self) -> Option<&Arc<DeniedKeys>> {
+        self.parts.first()?.table.denied_keys()
+    }
+
+    fn is_superseded(&self) -> bool {
+        self.parts.iter().any(|part| self.is_fenced(part))
+    }
+
+    fn each_loss(&self, f: &mut dyn FnMut(RuleIdx, Loss, u64)) {
+        for Part { table, first, .. } in &self.parts {
+            table.each_loss(&mut |rule, loss, epoch| f(rule.saturating_add(*first), loss, epoch));
+        }
+    }
+
+    fn has_rows(&self) -> bool {
+        self.parts.iter().any(|part| part.table.has_rows())
+    }
+
+    fn rebuilds(&self) -> u64 {
+        self.parts
+            .iter()
+            .map(|p| p.table.rebuilds())
+            .min()
+            .unwrap_or(0)
+    }
+
+    fn set_rebuilds(&self, rebuilds: u64) {
+        for part in &self.parts {
+            part.table.set_rebuilds(rebuilds);
+        }
+    }
+
+    /// Tables differ if one was copied during a renewal. Returning the oldest record makes the pump
+    /// repeat the renewal.
+    fn renewal(&self) -> Option<Renewal> {
+        self.parts.iter().map(|p| p.table.renewal()).min()
+    }
+
+    fn set_renewal(&self, renewal: Renewal) {
+        // The fence may have closed while the renewal read the rows.
+        if !self.is_superseded() {
+            for part in &self.parts {
+                part.table.set_renewal(renewal);
+            }
+        }
+    }
+
+    fn mark_started(&self, now_ns: u64) {
+        for part in &self.parts {
+            part.table.mark_started(now_ns);
+        }
+    }
+
+    fn set_crowd(&self, crowd: Crowd) {
+        for part in &self.parts {
+            part.table.set_crowd(crowd);
+        }
+    }
+
+    fn forget_before(&self, now_ns: u64) {
+        for part in &self.parts {
+            part.table.forget_before(now_ns);
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Divides a full pool between rules, by deciding whose rows a new key may evict.
+//! spec: adm-35, use-4
+//!
+//! Of two rules with the same priority, the larger gives way. A rule of higher priority keeps its
+//! rows until it passes the pool's rated load, and takes slight rows from the others to get there.
+
+use gabion_admit::internal::period::Priority;
+
+use crate::layout::Sub;
+use crate::limits::{HOARDING_PERCENT, STARVED_RATIO};
+use crate::mem::Mem;
+use crate::worth::Worth;
+use crate::Table;
+
+/// A rule with at most this part of the pool loses no row to a larger one.
+const SPARED_DIVISOR: u64 = 8;
+/// No pool has this many lines, so the bits from here on can order the weights by priority.
+const PRIORITY_SHIFT: u32 = 48;
+
+fn is_hoard(lines: u64, sub: &Sub) -> bool {
+    lines * 100 > sub.pool.slots() as u64 * HOARDING_PERCENT
+}
+
+/// The weight of a row whose rule holds `owned` lines, for a rule that would hold `wanted`.
+fn weight_by_size(owner: &Sub, owned: u64, wanted: u64, worth: &Worth) -> Option<u64> {
+    if worth.exhausted && !is_hoard(owned, owner) {
+        return (owned > wanted * STARVED_RATIO).then_some(owned * 2 / STARVED_RATIO);
+    }
+    // The margin keeps two rules of one size from evicting each other in turn.
+    (owned > wanted + wanted / 8).then_some(owned)
+}
+
+impl<M: Mem> Table<M> {
+    fn lines_of(&self, sub: &Sub) -> u64 {
+        self.held(sub) * sub.lines as u64
+    }
+
+    /// How strongly `taker` should prefer to evict a row of `owner`; `None` when it may not.
+    pub(crate) fn weight(&self, taker: &Sub, owner: &Sub, worth: &Worth) -> Option<u64> {
+        let wanted = self.lines_of(taker) + taker.lines as u64;
+        let owned = self.lines_of(owner);
+        if owner.priority > taker.priority && !self.crowds_out(owner, taker, wanted) {
+            return None;
+        }
+        let gives_way = owner.priority < taker.priority
+            && worth.is_slight()
+            && owned > owner.pool.slots() as u64 / SPARED_DIVISOR
+            && !is_hoard(wanted, taker);
+        let weight = if gives_way {
+            owned
+        } else {
+            weight_by_size(owner, owned, wanted, worth)?
+        };
+        let rank = Priority::LongPlans as u64 - owner.priority as u64;
+        Some(rank << PRIORITY_SHIFT | weight)
+    }
+
+    /// Whether `owner` leaves too little to a rule of lower priority, alone or with others.
+    fn crowds_out(&self, owner: &Sub, taker: &Sub, wanted: u64) -> bool {
+        let owned = self.lines_of(owner);
+        if is_hoard(owned, owner) {
+            return true;
+        }
+        if owned <= wanted * STARVED_RATIO {
+            return false;
+        }
+        let higher = self
+            .layout
+            .all()
+            .filter(|sub| sub.priority > taker.priority);
+        is_hoard(higher.map(|sub| self.lines_of(sub)).sum(), owner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use gabion_rule::RuleIdx;
+
+    use crate::internal::Loss;
+    use crate::tests::{fixed, key, one, S, T0};
+    use crate::{RawMem, Table};
+
+    const DAY: u64 = 86_400 * S;
+    const QUOTAS: RuleIdx = 0;
+    const ADDRESSES: RuleIdx = 1;
+    const LOGINS: RuleIdx = 2;
+
+    fn table() -> Table<RawMem> {
+        let rules = [
+            fixed(1, 100_000, 30 * DAY),
+            fixed(2, 1_000, DAY),
+            fixed(3, 10, DAY),
+        ];
+        Table::private(256 << 10, &rules).unwrap()
+    }
+
+    /// Each key comes twice, which passes the doorkeeper.
+    fn flood(table: &Table<RawMem>, rule: RuleIdx, keys: std::ops::Range<u64>, now_ns: u64) {
+        for of in keys {
+            one(table, rule, of, 2, now_ns);
+            one(table, rule, of, 2, now_ns);
+        }
+    }
+
+    #[test]
+    fn a_flood_takes_no_quota_whether_it_comes_first_or_in_the_next_period() {
+        for (comes_first, flood_ns) in [(false, T0), (true, T0), (false, T0 + 30 * DAY)] {
+            let table = table();
+            let customers = table.capacity(QUOTAS) * 2 / 3;
+            if comes_first {
+                flood(&table, ADDRESSES, 0..20_000, T0);
+            }
+            for of in 0..customers {
+                one(&table, QUOTAS, of, 1, T0);
+            }
+            flood(&table, ADDRESSES, 20_000..40_000, flood_ns);
+            flood(&table, LOGINS, 0..50, flood_ns);
+            for of in 0..customers {
+                assert_eq!(table.read_previous(QUOTAS, key(of), T0 + 30 * DAY), 1);
+            }
+            assert!((0..50).all(|of| table.read(LOGINS, key(of), flood_ns).used == 4));
+            assert_eq!(table.losses_at(QUOTAS, T0), []);
+            assert!(table.losses_at(ADDRESSES, flood_ns).contains(&Loss::Here));
+        }
+    }
+
+    #[test]
+    fn a_flood_of_quotas_takes_no_used_counter_and_starves_nobody() {
+        let table = table();
+        let users = table.capacity(ADDRESSES) / 3;
+        for of in 0..users {
+            one(&table, ADDRESSES, of, 500, T0);
+        }
+        flood(&table, QUOTAS, 0..20_000, T0);
+        assert!((0..users).all(|of| table.read(ADDRESSES, key(of), T0).used == 500));
+        assert_ne!(table.losses_at(QUOTAS, T0), []);
+
+        let table = self::table();
+        flood(&table, QUOTAS, 0..20_000, T0);
+        let logins = table.capacity(LOGINS) / 8;
+        flood(&table, LOGINS, 0..logins, T0);
+        assert!((0..logins).all(|of| table.read(LOGINS, key(of), T0).used == 4));
+    }
+}

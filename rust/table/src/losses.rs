@@ -1,0 +1,193 @@
+//! Remembers in which epochs a rule has lost counts, so that an export can say so. spec: use-6
+//!
+//! The records are in the header, one word for each rule and kind of loss, in the order in which
+//! they were first needed:
+//!
+//! ```text
+//! rule16 | kind2 | before1 | epoch45
+//! ```
+//!
+//! `epoch` is the latest with such a loss, and `before` is set if the one before had one too. The
+//! last word serves all rules that find no other, and holds the time of their latest loss.
+
+use gabion_admit::internal::period::{self, Periods};
+use gabion_rule::RuleIdx;
+
+use crate::layout::{Sub, AT_LOSSES, HEADER_WORDS};
+use crate::mem::Mem;
+use crate::Table;
+
+const AT_OTHERS: usize = HEADER_WORDS - 1;
+const BEFORE: u64 = 1 << 45;
+const EPOCH_MASK: u64 = BEFORE - 1;
+const NAME_SHIFT: u32 = 46;
+
+/// Why a table lacks counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// It had no room for them. Peers may have them.
+    Here = 1,
+    /// Some member had no room for its own hits, so that no other has them either.
+    Everywhere = 2,
+    /// The whole rule was reset.
+    Reset = 3,
+}
+
+impl Loss {
+    const ALL: [Loss; 3] = [Loss::Here, Loss::Everywhere, Loss::Reset];
+}
+
+/// The bits of a word above [`NAME_SHIFT`]. They are never 0.
+fn name_of(rule: RuleIdx, loss: Loss) -> u64 {
+    u64::from(rule) << 2 | loss as u64
+}
+
+/// The epochs in a word.
+fn epochs_in(word: u64) -> impl Iterator<Item = u64> {
+    let latest = word & EPOCH_MASK;
+    let first = latest.saturating_sub(u64::from(word & BEFORE != 0));
+    first..=latest
+}
+
+/// The word after a loss in `epoch`.
+fn with_epoch(word: u64, name: u64, epoch: u64) -> u64 {
+    let latest = word & EPOCH_MASK;
+    let new = name << NAME_SHIFT | epoch;
+    if word == 0 || epoch > latest + 1 {
+        new
+    } else if epoch == latest + 1 {
+        new | BEFORE
+    } else if epoch + 1 == latest {
+        word | BEFORE
+    } else {
+        word
+    }
+}
+
+impl<M: Mem> Table<M> {
+    /// Records that a rule lacks counts of an epoch.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn note_loss(&self, rule: RuleIdx, loss: Loss, epoch: u64, now_ns: u64) {
+        if let Some(sub) = self.sub(rule) {
+            self.note_loss_in(sub, loss, epoch, now_ns);
+        }
+    }
+
+    /// The same for the epoch of `now_ns`.
+    #[cold]
+    pub(crate) fn note_loss_now(&self, sub: &Sub, loss: Loss, now_ns: u64) {
+        self.note_loss_in(sub, loss, sub.plan.epoch_of(now_ns), now_ns);
+    }
+
+    pub(crate) fn note_loss_in(&self, sub: &Sub, loss: Loss, epoch: u64, now_ns: u64) {
+        let is_twin = usize::from(sub.rule) >= self.layout.subs.len();
+        if is_twin || period::length_ns(&sub.plan) < period::SHORTEST_NS {
+            return;
+        }
+        let name = name_of(sub.rule, loss);
+        for at in AT_LOSSES..AT_OTHERS {
+            let mut word = self.mem.load(at);
+            while word == 0 || word >> NAME_SHIFT == name {
+                let new = with_epoch(word, name, epoch & EPOCH_MASK);
+                if new == word {
+                    return;
+                }
+                match self.mem.cas(at, word, new) {
+                    Ok(_) => return,
+                    Err(changed) => word = changed,
+                }
+            }
+        }
+        if now_ns > self.mem.load(AT_OTHERS).saturating_add(period::SHORTEST_NS) {
+            self.mem.swap(AT_OTHERS, now_ns);
+        }
+    }
+
+    /// Calls `f` with the rule, the kind and the epoch of each recorded loss.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn each_loss(&self, f: &mut dyn FnMut(RuleIdx, Loss, u64)) {
+        let words = (AT_LOSSES..AT_OTHERS).map(|at| self.mem.load(at));
+        for word in words.take_while(|word| *word != 0) {
+            let name = word >> NAME_SHIFT;
+            let rule = RuleIdx::try_from(name >> 2).unwrap_or(RuleIdx::MAX);
+            let loss = Loss::ALL.into_iter().find(|loss| *loss as u64 == name & 3);
+            for epoch in epochs_in(word) {
+                f(rule, loss.unwrap_or(Loss::Here), epoch);
+            }
+        }
+    }
+
+    /// Why a rule may lack counts that apply at `at_ns`, which is now or in the previous period.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn losses_at(&self, rule: RuleIdx, at_ns: u64) -> Vec<Loss> {
+        let Some(Sub { plan, .. }) = self.sub(rule) else {
+            return Vec::new();
+        };
+        let last = plan.epoch_of(at_ns);
+        let since_ns = match Periods::of(plan) {
+            Some(periods) => periods.span_ns(last).start,
+            None => at_ns.saturating_sub(period::length_ns(plan)),
+        };
+        let epochs = plan.epoch_of(since_ns)..=last;
+        let mut found = Vec::new();
+        self.each_loss(&mut |loser, loss, epoch| {
+            if loser == rule && epochs.contains(&epoch) && !found.contains(&loss) {
+                found.push(loss);
+            }
+        });
+        let other_ns = self.mem.load(AT_OTHERS);
+        if found.is_empty() && other_ns > 0 && other_ns + period::SHORTEST_NS >= since_ns {
+            found.push(Loss::Here);
+        }
+        found
+    }
+
+    /// Copies the records of the rules that this table inherits.
+    pub(crate) fn inherit_losses(&self, old: &Table<M>) {
+        let other_ns = old.mem.load(AT_OTHERS);
+        old.each_loss(&mut |rule, loss, epoch| {
+            let mut subs = self.layout.subs.iter();
+            if let Some(sub) = subs.find(|sub| sub.inherits_from == Some(rule)) {
+                self.note_loss_in(sub, loss, epoch, other_ns);
+            }
+        });
+        if other_ns > 0 {
+            self.mem.swap(AT_OTHERS, other_ns);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::{fixed, S, T0};
+
+    #[test]
+    fn a_loss_is_known_for_its_own_rule_and_period() {
+        let rules = Vec::from_iter((1..=40).map(|id| fixed(id, 10, 60 * S)));
+        let table = Table::private(1 << 20, &rules).unwrap();
+        let now = T0 / (60 * S);
+        table.note_loss(0, Loss::Here, now, T0);
+        table.note_loss(1, Loss::Reset, now - 1, T0);
+        table.note_loss(2, Loss::Everywhere, now, T0);
+        table.note_loss(2, Loss::Everywhere, now - 1, T0);
+        let at = |at_ns| [0, 1, 2, 3].map(|rule| table.losses_at(rule, at_ns));
+        let none = Vec::new;
+        let everywhere = || vec![Loss::Everywhere];
+        assert_eq!(at(T0), [vec![Loss::Here], none(), everywhere(), none()]);
+        let before = at(T0 - 60 * S);
+        assert_eq!(before, [none(), vec![Loss::Reset], everywhere(), none()]);
+        assert_eq!(at(T0 + 60 * S), [none(), none(), none(), none()]);
+        for rule in 4..40 {
+            table.note_loss(rule, Loss::Here, now, T0);
+        }
+        assert_eq!(table.losses_at(39, T0), [Loss::Here], "beyond the words");
+        assert_eq!(table.losses_at(39, T0 + 120 * S), []);
+    }
+}

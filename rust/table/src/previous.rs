@@ -1,0 +1,136 @@
+//! Reads the period before the current one from the row of a fixed window. spec: use-1
+//!
+//! The row has it anyway: the local count in the head or, once that has moved on, in the ring, and
+//! the remote total in its own word. Such a row is only kept for longer.
+
+use gabion_rule::{Key, RuleIdx};
+
+use crate::layout::{Sub, AT_COMPLETE_SINCE, RING};
+use crate::mem::Mem;
+use crate::row::{remote_index, ring_index};
+use crate::types::Forget;
+use crate::word::{epoch_ahead, tagged_count, tagged_epoch, tagged_is_of, Spot};
+use crate::Table;
+
+impl<M: Mem> Table<M> {
+    /// A key's local and remote count in the period before that of `now_ns`. It is 0 unless the
+    /// rule has periods.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn read_previous(&self, rule: RuleIdx, key: Key, now_ns: u64) -> u64 {
+        let Some(sub) = self.sub(rule) else {
+            return 0;
+        };
+        let Some(spot) = self.live(sub, key, now_ns) else {
+            return 0;
+        };
+        let count = self.previous_of(sub, spot, sub.plan.epoch_of(now_ns));
+        if self.still_alive(sub, sub.format, spot) {
+            count
+        } else {
+            0
+        }
+    }
+
+    /// A row's count in the period before `current`.
+    pub(crate) fn previous_of(&self, sub: &Sub, spot: Spot, current: u64) -> u64 {
+        if !sub.has_periods {
+            return 0;
+        }
+        let epoch = current.saturating_sub(1);
+        let local = match epoch_ahead(&self.mem, sub.format.epoch(spot.head), epoch) {
+            0 => sub.format.count(spot.head),
+            1.. => self.count_in(sub, spot, RING + ring_index(sub, epoch), epoch),
+            _ => 0,
+        };
+        local + self.count_in(sub, spot, sub.remote_at + remote_index(sub, epoch), epoch)
+    }
+
+    /// The count in word `i` of a row, if it is of that row and of `epoch`.
+    fn count_in(&self, sub: &Sub, spot: Spot, i: usize, epoch: u64) -> u64 {
+        let word = self.mem.load(sub.row(spot.slot) + sub.offset(i));
+        let is_of_row = tagged_is_of(word, sub.format.generation(spot.head));
+        if is_of_row && epoch_ahead(&self.mem, tagged_epoch(word), epoch) == 0 {
+            tagged_count(word).into()
+        } else {
+            0
+        }
+    }
+
+    /// As [`Table::forget`], but the key keeps its previous period. For a member without a driver.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn forget_current(&self, rule: RuleIdx, key: Key, now_ns: u64) -> Forget {
+        let previous = self.read_previous(rule, key, now_ns);
+        let result = self.forget(rule, key);
+        if result == Forget::Forgotten {
+            self.restore_previous(rule, key, previous, now_ns);
+        }
+        result
+    }
+
+    /// Gives a key whose row was freed its previous period again.
+    pub(crate) fn restore_previous(&self, rule: RuleIdx, key: Key, count: u64, now_ns: u64) {
+        if let (Some(plan), 1..) = (self.plan(rule), count) {
+            let epoch = plan.epoch_of(now_ns).saturating_sub(1);
+            self.publish_remote_or_claim(rule, key, epoch, count, now_ns);
+        }
+    }
+
+    /// When this table, or the first that it has inherited from, began to count; 0 if it has not.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn counting_since_ns(&self) -> u64 {
+        self.mem.load(AT_COMPLETE_SINCE)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::tests::{fixed, key, one, S, T0};
+
+    const MINUTE: u64 = 60 * S;
+
+    fn scrub_all(table: &Table<impl Mem>, now_ns: u64) {
+        table.scrub(&mut 0, usize::MAX, now_ns, &mut |_| {});
+    }
+
+    #[test]
+    fn a_period_is_kept_until_the_next_one_ends() {
+        let rules = [fixed(1, 100, MINUTE)];
+        let table = Arc::new(Table::private(1 << 20, &rules).unwrap());
+        let epoch = T0 / MINUTE;
+        let later = T0 + MINUTE;
+        // Key 1 returns in the next period, 2 does not, and 3 was last here two periods before.
+        one(&table, 0, 3, 1, T0 - MINUTE);
+        for (of, hits) in [(1, 7), (2, 8)] {
+            one(&table, 0, of, hits, T0);
+        }
+        for of in [1, 3] {
+            table.publish_remote(0, key(of), epoch, 20, T0);
+        }
+        one(&table, 0, 1, 5, later);
+        // Key 4 is only heard of afterwards, as at a member that starts.
+        table.publish_remote_or_claim(0, key(4), epoch, 9, later);
+        scrub_all(&table, later);
+        let mut heir = Table::private(1 << 21, &rules).unwrap();
+        crate::carry((&table, &rules), (&mut heir, &rules), later);
+        for table in [&*table, &heir] {
+            let previous = |at_ns| [1, 2, 3, 4, 5].map(|of| table.read_previous(0, key(of), at_ns));
+            assert_eq!(previous(later), [27, 8, 20, 9, 0]);
+            assert_eq!(table.read(0, key(1), later).used, 5);
+            assert_eq!(previous(later + MINUTE), [5, 0, 0, 0, 0]);
+            assert_eq!(table.forget_current(0, key(1), later), Forget::Forgotten);
+            assert_eq!(table.read(0, key(1), later).used, 0);
+            assert_eq!(previous(later), [27, 8, 20, 9, 0]);
+            scrub_all(table, later + 2 * MINUTE);
+            assert_eq!(table.stats().live, 0);
+        }
+    }
+}
