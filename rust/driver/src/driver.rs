@@ -24,6 +24,7 @@ use crate::clock::{monotonic_ns, ClusterClock, Steering};
 use crate::discovery::Discovery;
 use crate::error::DriverError;
 use crate::exact::{self, ExactLink};
+use crate::exports::FormerKeys;
 use crate::limits::{ORDERS_WAITING, RESTART_MAX_NS, RESTART_MIN_NS};
 use crate::monitor::Hosting;
 use crate::orders::{Command, CommandQueue, OrderError, Registers, Reset};
@@ -256,6 +257,23 @@ impl DriverHandle {
     #[doc(hidden)]
     pub fn lookup_differences(&self) -> Arc<serde_json::Value> {
         self.shared.lookup_differences.load_full()
+    }
+
+    /// Has the driver replicate and save the keys that leave a lookup.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn set_former_keys(&self, keys: Box<dyn FormerKeys>) {
+        let shared = self.shared.former_keys.lock();
+        *shared.unwrap_or_else(std::sync::PoisonError::into_inner) = Some(keys);
+    }
+
+    /// What an export of usage may lack, as the status shows it. Null until it is known.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn exports(&self) -> Arc<serde_json::Value> {
+        self.shared.exports.load_full()
     }
 
     /// Whether gossip is authenticated.

@@ -18,6 +18,7 @@ mod driver;
 mod entropy;
 mod error;
 mod exact;
+mod exports;
 mod health;
 pub mod internal;
 pub mod limits;

@@ -1,12 +1,13 @@
 //! What the driver's loop and its handle share.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use gabion_rule::attributes::Attributes;
 use serde_json::Value;
 
+use crate::exports::FormerKeys;
 use crate::monitor::Hosting;
 use crate::orders::Registers;
 use crate::stats::DriverSnapshot;
@@ -19,6 +20,8 @@ pub(crate) struct Shared {
     pub(crate) hosting: ArcSwap<Hosting>,
     pub(crate) attributes: ArcSwap<Attributes>,
     pub(crate) lookup_differences: ArcSwap<Value>,
+    pub(crate) exports: ArcSwap<Value>,
+    pub(crate) former_keys: Mutex<Option<Box<dyn FormerKeys>>>,
     pub(crate) problem: ArcSwapOption<String>,
     pub(crate) reporter: ArcSwapOption<Reporter>,
     pub(crate) is_signed: AtomicBool,
@@ -39,6 +42,8 @@ impl Shared {
             hosting: ArcSwap::default(),
             attributes: ArcSwap::default(),
             lookup_differences: ArcSwap::from_pointee(Value::Array(Vec::new())),
+            exports: ArcSwap::default(),
+            former_keys: Mutex::default(),
             problem: ArcSwapOption::empty(),
             reporter: ArcSwapOption::empty(),
             is_signed: AtomicBool::new(false),

@@ -6,33 +6,32 @@
 
 mod leave;
 mod reload;
+mod status;
 mod wait;
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
-use gabion_discovery::{Health, SelfAddress};
+use gabion_discovery::SelfAddress;
 use gabion_node::{Effect, Input, Node, Now};
 use gabion_pipeline::internal::idle::Rest;
 use gabion_pipeline::wake::PollSchedule;
-use gabion_pump::internal::{Connection, Phase};
+use gabion_pump::internal::Connection;
 use gabion_pump::{Counters, Pump};
-use gabion_wire::Origin;
 use tokio::sync::watch;
 
 use crate::address::{canonical, on_this_host};
 use crate::batch::{Batch, Inbox};
 use crate::blueprint::Blueprint;
 use crate::changes::Changes;
-use crate::clock::{difference_ns, monotonic_ns, Steering};
+use crate::clock::{monotonic_ns, Steering};
 use crate::discovery::Discovery;
 use crate::entropy::Entropy;
 use crate::exact::Exact;
-use crate::health::{log_note, log_peer, log_readiness, log_renewal, Warnings};
-use crate::limits::{
-    EFFECTS_PER_TURN, RECEIVES_PER_TURN, SENDS_PER_TURN, SNAPSHOT_EVERY_NS, SNAPSHOT_PER_RULE_NS,
-};
+use crate::exports::Exports;
+use crate::health::{log_note, log_peer, log_renewal, Warnings};
+use crate::limits::{EFFECTS_PER_TURN, RECEIVES_PER_TURN, SENDS_PER_TURN};
 use crate::lookups::Comparison;
 use crate::monitor::Monitor;
 use crate::orders::{CommandCursor, CommandQueue};
@@ -41,7 +40,7 @@ use crate::replace::ReloadReceiver;
 use crate::shared::Shared;
 use crate::socket::Binder;
 use crate::state::{Jobs, PumpState, StateLink, FLUSH_MAX_NS};
-use crate::stats::{DriverSnapshot, DriverStats};
+use crate::stats::DriverStats;
 
 /// State that survives restarts of the loop.
 pub(crate) struct LoopState<T, B> {
@@ -83,6 +82,7 @@ pub(crate) struct Loop<'a, T: Counters, B> {
     warnings: Warnings,
     monitor: Monitor,
     lookups: Comparison,
+    exports: Exports,
     changes: Changes,
     state: Option<Jobs>,
 }
@@ -121,6 +121,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             warnings: Warnings::default(),
             monitor: Monitor::default(),
             lookups: Comparison::default(),
+            exports: Exports::default(),
             changes: Changes::default(),
             state,
             table,
@@ -451,90 +452,6 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
                 on_offset(offset_ns);
             }
         }
-    }
-
-    fn check_readiness(&mut self, mono_ns: u64) {
-        if self.pump.is_warm() {
-            self.shared.warm.store(true, Ordering::Release);
-        }
-        let Phase::Ready(readiness) = self.pump.phase() else {
-            return;
-        };
-        if !self.shared.ready.load(Ordering::Relaxed) {
-            log_readiness(readiness, mono_ns.saturating_sub(self.started_ns));
-            // Publish the snapshot first, so that a ready member's status lists its peers.
-            self.snapshot_due_ns = 0;
-            self.publish_if_due(mono_ns);
-            self.shared.ready.store(true, Ordering::Release);
-        }
-    }
-
-    fn check_health(&mut self, mono_ns: u64) {
-        if let Some((host_ns, now)) = self.blueprint.clock.read_host() {
-            self.node.set_host_time(host_ns, now);
-            self.clock_offset_ns = difference_ns(now.cluster_ns, host_ns) / 1_000_000 * 1_000_000;
-        }
-        self.warnings
-            .check(&self.node, self.clock_offset_ns, mono_ns);
-        self.warnings
-            .check_capacities(&self.node, &self.pump.stats(), mono_ns);
-    }
-
-    fn compare_with_peers(&mut self, mono_ns: u64) {
-        let shared = self.shared;
-        let node = &mut self.node;
-        let differences = self.lookups.run(&shared.attributes.load(), node, mono_ns);
-        if **shared.lookup_differences.load() != differences {
-            shared.lookup_differences.store(Arc::new(differences));
-        }
-        // Relaxed: the flag publishes no other memory.
-        shared.is_signed.store(node.is_signed(), Ordering::Relaxed);
-    }
-
-    fn publish_if_due(&mut self, mono_ns: u64) {
-        if mono_ns < self.snapshot_due_ns {
-            return;
-        }
-        let interval_ns = SNAPSHOT_PER_RULE_NS * self.blueprint.names.len() as u64;
-        self.snapshot_due_ns = mono_ns.saturating_add(interval_ns.max(SNAPSHOT_EVERY_NS));
-        self.check_health(mono_ns);
-        self.compare_with_peers(mono_ns);
-        self.kept.exact.publish(&self.node, self.now());
-        let Origin { node, incarnation } = self.node.origin();
-        let bounds = self.node.bounds(self.now());
-        let snapshot = DriverSnapshot {
-            bounds,
-            node,
-            incarnation,
-            session: self.blueprint.session(),
-            local_addr: self.port.local_addr(),
-            rules: self.blueprint.names.clone(),
-            stands_in_for: self.port.stands_in_for(),
-            socket_buffers: self.port.buffers(),
-            discovered: self.discovered,
-            sources: self
-                .kept
-                .discovery
-                .sources
-                .iter()
-                .map(Health::view)
-                .collect(),
-            peers: self.node.peers().collect(),
-            node_stats: self.node.stats().clone(),
-            pump_stats: self.pump.stats(),
-            stats: self.kept.stats,
-            clock_correction_ns: self.clock_offset_ns,
-            taken_mono_ns: mono_ns,
-            running: true,
-        };
-        if !self.holds_gossip() {
-            let hosting = self.shared.hosting.load();
-            let problem = self.monitor.check(&snapshot, self.blueprint.bind, &hosting);
-            if self.shared.problem.load().as_deref() != problem.as_ref() {
-                self.shared.problem.store(problem.map(Arc::new));
-            }
-        }
-        self.shared.snapshot.store(Arc::new(snapshot));
     }
 }
 

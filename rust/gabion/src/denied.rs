@@ -12,7 +12,7 @@ use crate::pipeline::bans::BanState;
 use crate::pipeline::{Finding, Rules};
 use crate::sampling::text::Text;
 use crate::throttle::{Gate, Throttle, DENIALS_TARGET};
-pub(crate) use seal::{seal, unseal};
+pub(crate) use seal::{decrypt, encrypt, seal, unseal};
 
 /// The most bans that a process logs in a second.
 const LINES_PER_SECOND: u16 = 100;

@@ -9,6 +9,7 @@ use std::task::{Context, Poll, Waker};
 use gabion::admin::commands::{Controller, Store};
 use gabion::admin::{self, Admin, Descriptor, Request, Response};
 use gabion::driver::{monotonic_ns, DriverHandle};
+use gabion::internal::lookups::former_keys;
 use gabion::internal::masking::has_credential_variable;
 use gabion::metrics::Scrape;
 use gabion::rule::{KeyHasher, Order, RuleIdx};
@@ -157,6 +158,9 @@ impl Site {
                 if known.as_ptr() != Arc::as_ptr(driver) {
                     known = Arc::downgrade(driver);
                     self.report_to(driver);
+                    if let Some(hasher) = &self.hasher {
+                        driver.set_former_keys(former_keys(&self.catalog.table, hasher));
+                    }
                 }
                 while let Some((ticket, text)) = mailbox.receive(monotonic_ns()) {
                     running.push((ticket, self.answer(&text, Arc::clone(driver))));

@@ -9,7 +9,7 @@ use std::io::{self, BufRead, Read, Seek, Write};
 
 use gabion_node::Count;
 use gabion_rule::{CounterIdentity, Key};
-use gabion_wire::internal::ManualEntry;
+use gabion_wire::internal::{FormerKey, ManualEntry};
 use gabion_wire::limits::MAX_FLAG_VERSION;
 use gabion_wire::{EraEntry, FlagEntry, Origin, Tombstone};
 use siphasher::sip::SipHasher13;
@@ -26,6 +26,7 @@ const RESET: u8 = 2;
 const FLAG: u8 = 3;
 const TOMBSTONES: u8 = 4;
 const MANUAL: u8 = 5;
+const FORMER: u8 = 6;
 const DEFAULT_SHARE: u8 = 255;
 
 /// Why a file is not used.
@@ -214,18 +215,34 @@ impl Batch {
     }
 }
 
-/// Reads what follows the end tag.
-pub(super) fn read_manual(input: &mut impl Read) -> Result<Vec<ManualEntry>, Rejection> {
-    let mut rest = Vec::new();
-    input.read_to_end(&mut rest)?;
-    let Some(([MANUAL, record @ ..], _checksum)) = rest.split_last_chunk::<8>() else {
-        return Ok(Vec::new());
-    };
-    let mut record = record;
-    let length = usize::try_from(read_u64(&mut record)?).ok();
-    let bytes = length.and_then(|length| record.get(..length));
-    let entries = bytes.and_then(|bytes| ManualEntry::decode_all(bytes).ok());
-    entries.ok_or(Rejection::Corrupt)
+/// The optional records that follow the end tag.
+#[derive(Default)]
+pub(super) struct Trailer {
+    pub(super) manual: Vec<ManualEntry>,
+    pub(super) former: Vec<FormerKey>,
+}
+
+impl Trailer {
+    /// Stops at a record of a later release.
+    pub(super) fn read(input: &mut impl Read) -> Result<Trailer, Rejection> {
+        let mut all = Vec::new();
+        input.read_to_end(&mut all)?;
+        let mut trailer = Trailer::default();
+        let mut records = all.split_last_chunk::<8>().map_or(&[][..], |(own, _)| own);
+        while let [tag @ (MANUAL | FORMER), rest @ ..] = records {
+            let mut rest = rest;
+            let length = usize::try_from(read_u64(&mut rest)?).ok();
+            let parts = length.and_then(|length| rest.split_at_checked(length));
+            let (bytes, later) = parts.ok_or(Rejection::Corrupt)?;
+            if *tag == MANUAL {
+                trailer.manual = ManualEntry::decode_all(bytes).map_err(|_| Rejection::Corrupt)?;
+            } else {
+                trailer.former = FormerKey::decode_all(bytes).map_err(|_| Rejection::Corrupt)?;
+            }
+            records = later;
+        }
+        Ok(trailer)
+    }
 }
 
 fn read_flag(input: &mut impl Read) -> Result<FlagEntry, Rejection> {
@@ -260,6 +277,7 @@ pub(super) struct Encoder<W> {
     output: W,
     pending: Vec<u8>,
     manual: Vec<u8>,
+    former: Vec<u8>,
     checksum: SipHasher13,
 }
 
@@ -278,6 +296,7 @@ impl<W: Write> Encoder<W> {
             output,
             pending: fields.concat(),
             manual: Vec::new(),
+            former: Vec::new(),
             checksum: SipHasher13::new(),
         }
     }
@@ -310,6 +329,12 @@ impl<W: Write> Encoder<W> {
         }
     }
 
+    pub(super) fn former(&mut self, entries: &[FormerKey]) {
+        for entry in entries {
+            entry.encode(&mut self.former);
+        }
+    }
+
     pub(super) fn counts(&mut self, counts: &mut [Count]) -> io::Result<()> {
         counts.sort_by_key(scope);
         let groups = counts.chunk_by(|a, b| scope(a) == scope(b));
@@ -334,8 +359,12 @@ impl<W: Write> Encoder<W> {
         }
         self.record(END, &[], &[]);
         let manual = std::mem::take(&mut self.manual);
-        if !manual.is_empty() {
-            self.record(MANUAL, &[manual.len() as u64], &manual);
+        let former = std::mem::take(&mut self.former);
+        // Release 0.3 reads only the first.
+        for (tag, bytes) in [(MANUAL, manual), (FORMER, former)] {
+            if !bytes.is_empty() {
+                self.record(tag, &[bytes.len() as u64], &bytes);
+            }
         }
         self.flush()?;
         self.output.write_all(&self.checksum.finish().to_le_bytes())

@@ -148,6 +148,23 @@ impl StateStatus {
         }
     }
 
+    /// Whether there is a state file, and it has been written.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn has_saved(&self) -> bool {
+        self.get(Word::Saves) > 0
+    }
+
+    /// Whether a state file was rejected or could not be read.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn has_failed_to_load(&self) -> bool {
+        let causes = [Word::Corrupt, Word::Foreign, Word::Newer, Word::Read];
+        causes.into_iter().any(|cause| self.get(cause) > 0)
+    }
+
     pub(super) fn is_loading(&self) -> bool {
         self.get(Word::Loading) != 0
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use gabion_wire::Tombstone;
 
 use super::access::Access;
-use super::format::{read_manual, verify, Batch, Encoder, Header, Rejection};
+use super::format::{verify, Batch, Encoder, Header, Rejection, Trailer};
 use crate::orders::Registers;
 
 /// Counts per job, which bounds how long the driver's loop is occupied.
@@ -42,8 +42,11 @@ pub(super) fn read(
             live
         })?;
     }
-    let manual = read_manual(&mut input)?;
-    node.call(move |node, _| node.merge_manual(manual))?;
+    let trailer = Trailer::read(&mut input)?;
+    node.call(move |node, _| {
+        node.merge_manual(trailer.manual);
+        node.merge_former_keys(trailer.former);
+    })?;
     Ok((header, counts, live))
 }
 
@@ -82,5 +85,6 @@ pub(super) fn write(file: &File, header: &Header, node: &mut Access) -> io::Resu
     }
     encoder.tombstones(&node.call(|node, _| node.file_tombstones())?);
     encoder.manual(&node.call(|node, _| Vec::from_iter(node.manual_since(0).cloned()))?);
+    encoder.former(&node.call(|node, _| Vec::from_iter(node.former_keys().cloned()))?);
     encoder.finish(&node.call(|node, _| Registers::new(node.eras(), node.flags()))?)
 }

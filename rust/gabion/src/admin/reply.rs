@@ -70,10 +70,15 @@ pub struct Coverage {
     pub other_secret: Vec<String>,
 }
 
-/// `/usage`. Only that of a lookup has the other fields.
+/// `/usage`. Only that of a lookup has the optional fields.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UsagePage {
     pub usage: Vec<KeyUsage>,
+    /// Whether `missing` is empty. Earlier releases have neither.
+    #[serde(default)]
+    pub complete: bool,
+    #[serde(default)]
+    pub missing: Vec<UsageGap>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lookup: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -92,6 +97,46 @@ pub struct UsagePage {
     pub next_offset: Option<Option<u64>>,
 }
 
+impl UsagePage {
+    pub(super) fn new(usage: Vec<KeyUsage>, missing: Vec<UsageGap>) -> UsagePage {
+        UsagePage {
+            usage,
+            complete: missing.is_empty(),
+            missing,
+            lookup: None,
+            keys: None,
+            digest: None,
+            next_offset: None,
+        }
+    }
+}
+
+/// Something that a page of usage may lack.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct UsageGap {
+    pub reason: GapReason,
+    /// The peer's gossip address, if it is about one.
+    pub member: Option<String>,
+    pub message: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GapReason {
+    CatchingUp,
+    Unreachable,
+    OtherSecret,
+    EarlierRelease,
+    MemoryFull,
+    Reset,
+    NoState,
+    FormerKeys,
+    LookupDiffers,
+    /// One of a later release.
+    #[serde(other)]
+    Other,
+}
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct KeyUsage {
     pub key: String,
@@ -105,6 +150,8 @@ pub struct KeyUsage {
     pub remaining: Option<u64>,
     pub reset_s: Option<u64>,
     pub reset_unix_s: Option<u64>,
+    pub period_start: Option<String>,
+    pub period_end: Option<String>,
 }
 
 /// `/reset` for a whole limiter.

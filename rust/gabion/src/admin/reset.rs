@@ -1,7 +1,9 @@
 //! The `reset` route: clears the counters that a request means, and lifts their bans.
 
+use gabion_admit::internal::period::Periods;
 use gabion_rule::denied::Dated;
 use gabion_rule::internal::manual::Kind;
+use gabion_table::internal::Loss;
 use gabion_table::Forget;
 
 use super::commands::{reach_name, reach_text, CommandError, Controller};
@@ -10,6 +12,8 @@ use super::query::Query;
 use super::reply::{CounterReset, DomainReset, KeyReset, LimiterReset};
 use super::target::{has_manual, is_counted, Target};
 use super::{Admin, Request, Response};
+use crate::instance::Limit;
+use crate::internal::masking::masked_limiter;
 
 const RESET: &str = "POST /reset?limiter=NAME, &domain=D for one domain, &entry=KEY=VALUE (once \
                      per entry) for one key; limiter=override:UNIT&domain=D&entry=KEY=VALUE for a \
@@ -50,6 +54,9 @@ async fn reset_limiter(
     let done = controller
         .reset_limiter(admin.rules(), limiter, target.domain)
         .await?;
+    if controller.driver.is_none() {
+        note_reset(admin, target);
+    }
     let domains = Vec::from_iter(done.iter().map(|reset| &*reset.domain)).join(", ");
     let scope = reach_text(controller.reach);
     let resets = done.into_iter().map(|reset| DomainReset {
@@ -64,6 +71,22 @@ async fn reset_limiter(
             "the counters of limiter {limiter} of domain {domains} were reset {scope}"
         ),
     })
+}
+
+/// Without a driver, a reset generation does not tell when the previous period was dropped.
+fn note_reset(admin: &impl Admin, target: &Target<'_>) {
+    let now_ns = admin.now_ns();
+    for limit in Limit::all(admin) {
+        let (Some(rule), Some((table, at))) = (limit.rule, limit.state.table) else {
+            continue;
+        };
+        let is_named = [&*rule.limiter, masked_limiter(rule)].contains(&target.limiter);
+        let is_reset = is_named && target.domain.is_none_or(|domain| domain == rule.domain);
+        if let (true, Some(periods)) = (is_reset, table.plan(at).and_then(Periods::of)) {
+            let previous = periods.at(now_ns).saturating_sub(1);
+            table.note_loss(at, Loss::Reset, previous, now_ns);
+        }
+    }
 }
 
 async fn reset_key(
@@ -121,8 +144,8 @@ async fn reset_counters(
             }
         } else {
             table.forget_legacy(at, counter.legacy);
-            table.forget(at, key.refunds());
-            is_busy = table.forget(at, key) == Forget::Busy;
+            table.forget_current(at, key.refunds(), admin.now_ns());
+            is_busy = table.forget_current(at, key, admin.now_ns()) == Forget::Busy;
         }
         let result = if is_busy {
             BUSY

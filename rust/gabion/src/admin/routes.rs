@@ -86,7 +86,7 @@ pub const ROUTES: &[RouteSpec] = &[
     // It lists keys in full, and they can be credentials.
     get(Route::Usage, "/usage").with_token().help(
         "GET  /usage     used, limit and reset time; ?rule=NAME&entry=KEY=VALUE or ?lookup=NAME, \
-         &format=csv\n"),
+         &period=previous, &format=csv\n"),
     get(Route::Explain, "/explain").help(
         "GET  /explain   what would happen to a request; \
          ?domain=D&descriptor=key=value,key=value&hits=N\n"),

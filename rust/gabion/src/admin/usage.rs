@@ -1,17 +1,18 @@
 //! The `usage` page: what one key, or every key of a lookup, has used. It charges nothing.
 
+mod export;
+mod gaps;
+mod period;
+
 use gabion_admit::Plan;
-use gabion_rule::attributes::{Attribute, Derivation};
-use gabion_rule::internal::attributes::{excludes, follows, with_given};
+use gabion_rule::attributes::Derivation;
+use gabion_rule::internal::attributes::{follows, with_given};
 use gabion_rule::internal::lists::list_of;
 use gabion_rule::internal::manual::Kind;
 use gabion_rule::internal::own_limits::{self, OwnLimit};
-use gabion_rule::policy::yaml::nearest;
-use gabion_rule::{Entries, Key, KeyHasher, Matching, Mode, Rule, RuleIdx};
+use gabion_rule::{Entries, Key, Matching, Mode, Rule, RuleIdx};
 
-use super::commands::hint;
-use super::error::ErrorCode;
-use super::keys::{select, used};
+use super::keys::used;
 use super::known::{Known, Listed};
 use super::query::{parse_descriptor, Query};
 use super::reader::Reader;
@@ -22,12 +23,12 @@ use crate::in_flight::Usage;
 use crate::instance::Limit;
 use crate::internal::usage_csv;
 use crate::pipeline::Entry;
+use export::PAGE_KEYS;
+use gaps::Gaps;
+use period::{Period, SECOND_NS};
 
-const SECOND_NS: u64 = 1_000_000_000;
-/// The most keys in one response, which bounds how long it holds an nginx worker.
-const PAGE_KEYS: usize = 10_000;
 const USAGE: &str = "GET /usage?rule=NAME&entry=KEY=VALUE for one key, or ?lookup=NAME for all of \
-                     its keys, with &rule=NAME, &domain=D, &offset=N, &format=csv";
+                     its keys, with &rule=NAME, &domain=D, &period=previous, &offset=N, &format=csv";
 
 /// The limit of a request with these attributes; `None` if that is not known.
 fn limit_of<A: Admin>(
@@ -114,12 +115,23 @@ fn value_of(admin: &impl Admin, rule: &Rule, given: &[Entry<'_>]) -> Option<Stri
     }
 }
 
+/// A key's hits in the previous period, after refunds.
+fn used_before(limit: &Limit<'_, impl gabion_table::Mem>, key: Key, now_ns: u64) -> Option<u64> {
+    let (table, at) = limit.state.table?;
+    let refunded = table.read_previous(at, key.refunds(), now_ns);
+    let units = table
+        .read_previous(at, key, now_ns)
+        .saturating_sub(refunded);
+    Some(units * u64::from(limit.rule.map_or(1, Rule::unit)))
+}
+
 /// One moment of a member.
 pub(super) struct Meters<'a, A> {
     admin: &'a A,
     slots: Option<Usage>,
     now_ns: u64,
     reader: Reader,
+    period: Period,
 }
 
 impl<'a, A: Admin> Meters<'a, A> {
@@ -129,12 +141,14 @@ impl<'a, A: Admin> Meters<'a, A> {
             slots: admin.slots(),
             now_ns: admin.now_ns(),
             reader,
+            period: Period::Current,
         }
     }
 
-    /// The time until a window ends or a bucket is full again; `None` for requests in flight.
+    /// The time until a window ends or a bucket is full again; `None` for requests in flight,
+    /// and for a period that is over.
     fn reset_ns(&self, limit: &Limit<'_, A::Mem>, key: Key) -> Option<u64> {
-        if limit.rule.is_some_and(|rule| rule.is_concurrency()) {
+        if self.period == Period::Previous || limit.rule.is_some_and(Rule::is_concurrency) {
             return None;
         }
         let (table, at) = limit.state.table?;
@@ -145,6 +159,14 @@ impl<'a, A: Admin> Meters<'a, A> {
             None if reading.used == 0 => Some(Plan::epoch_rest_ns(plan, self.now_ns)),
             None => Some(reading.reset_ns),
         }
+    }
+
+    fn used(&self, limit: &Limit<'_, A::Mem>, key: Key, scale: Option<u32>) -> u64 {
+        let used = match self.period {
+            Period::Current => used(limit, self.slots.as_ref(), key, scale, self.now_ns),
+            Period::Previous => used_before(limit, key, self.now_ns),
+        };
+        used.unwrap_or(0)
     }
 
     /// A key's usage, without its `value`.
@@ -160,7 +182,8 @@ impl<'a, A: Admin> Meters<'a, A> {
             _ => is_banned(limit, key, now_ms).then_some("banned"),
         };
         let scale = quota.and_then(|quota| quota.scale);
-        let used = used(limit, self.slots.as_ref(), key, scale, self.now_ns).unwrap_or(0);
+        let used = self.used(limit, key, scale);
+        let span = self.period.span_ns(limit, self.now_ns);
         let reset_ns = self.reset_ns(limit, key);
         KeyUsage {
             key: self.key_text(limit, key, given),
@@ -174,6 +197,8 @@ impl<'a, A: Admin> Meters<'a, A> {
             remaining: quota.map(|quota| quota.most.saturating_sub(used)),
             reset_s: reset_ns.map(|ns| ns.div_ceil(SECOND_NS)),
             reset_unix_s: reset_ns.map(|ns| (self.now_ns + ns).div_ceil(SECOND_NS)),
+            period_start: span.as_ref().and_then(|span| period::text_of(span.start)),
+            period_end: span.and_then(|span| period::text_of(span.end)),
         }
     }
 
@@ -196,140 +221,27 @@ impl<'a, A: Admin> Meters<'a, A> {
             Listed::empty(self.admin)
         };
         let mut usage = Vec::new();
+        let mut gaps = self.gaps();
         for counter in target.counters(self.admin, &listed)? {
+            if !self.period.applies_to(&counter.limit, self.now_ns) {
+                continue;
+            }
             let given = borrowed(&counter.entries);
             let mut row = self.row(&counter.limit, counter.key, &given);
             if let Some(rule) = counter.limit.rule {
                 row.value = value_of(self.admin, rule, &given);
             }
             usage.push(row);
+            gaps.of_rule(&counter.limit);
         }
-        Ok(UsagePage {
-            usage,
-            lookup: None,
-            keys: None,
-            digest: None,
-            next_offset: None,
-        })
+        if usage.is_empty() && self.period == Period::Previous {
+            return Err(period::none_before(target.limiter));
+        }
+        Ok(UsagePage::new(usage, gaps.finish()))
     }
 
-    /// The key under which a rule counts a request that has only this attribute.
-    fn key_of(
-        &self,
-        limit: &Limit<'_, A::Mem>,
-        hasher: &KeyHasher,
-        given: Entry<'_>,
-    ) -> Option<Key> {
-        let (name, value) = given;
-        let rules = self.admin.rules();
-        let rule = limit.rule?;
-        let index = RuleIdx::try_from(limit.index).ok()?;
-        let generation = limit.state.generation;
-        match (rule.matching, &rule.descriptors[..]) {
-            (_, []) => None,
-            (Matching::Request, _) => with_given(rules, &[given], |values| {
-                if excludes(rules, index, name, values) {
-                    return None;
-                }
-                rules.key(hasher, index, &rules.counted_by(index, values)?, generation)
-            }),
-            (_, [only]) if only.key == name && only.value.matches(value) => {
-                rules.key(hasher, index, &[given], generation)
-            }
-            _ => None,
-        }
-    }
-
-    fn of_lookup(&self, name: &str, query: &Query) -> Result<UsagePage, Response> {
-        let rule = query.one("rule")?;
-        let domain = query.one("domain")?;
-        let offset: usize = query.number("offset")?.unwrap_or(0);
-        let mut limits = Vec::new();
-        for limit in select(self.admin, query, false)? {
-            if let Some((hasher, _)) = self.admin.locate(limit.index) {
-                limits.push((limit, hasher));
-            }
-        }
-        let attribute = find_lookup(self.admin, name)?;
-        let mut usage = Vec::new();
-        let from = attribute.derivation.inputs().next().unwrap_or_default();
-        let (count, digest) = for_each_entry(attribute, offset, |text, value| {
-            let given = (from.as_bytes(), text);
-            for (limit, hasher) in &limits {
-                if let Some(key) = self.key_of(limit, hasher, given) {
-                    let mut row = self.row(limit, key, &[given]);
-                    row.value = Some(String::from_utf8_lossy(value).into());
-                    usage.push(row);
-                }
-            }
-        })?;
-        if usage.is_empty() && offset == 0 && (1..=PAGE_KEYS).contains(&count) {
-            let which = if rule.or(domain).is_some() {
-                "such "
-            } else {
-                ""
-            };
-            let error = format!("no {which}rule counts by {from} alone, the keys of lookup {name}");
-            return Err(Response::coded(404, ErrorCode::UnknownRule, error));
-        }
-        let next = offset.saturating_add(PAGE_KEYS);
-        Ok(UsagePage {
-            usage,
-            lookup: Some(name.to_owned()),
-            keys: Some(count as u64),
-            digest: Some(digest.map(|digest| format!("{digest:016x}"))),
-            next_offset: Some((next < count).then_some(next as u64)),
-        })
-    }
-}
-
-fn find_lookup<'a>(admin: &'a impl Admin, name: &str) -> Result<&'a Attribute, Response> {
-    let all = admin.rules().attributes().attributes().iter();
-    let all = Vec::from_iter(all.filter(|a| matches!(a.derivation, Derivation::Lookup { .. })));
-    if let Some(found) = all.iter().find(|attribute| attribute.name == name) {
-        return Ok(found);
-    }
-    let near = nearest(name, all.iter().map(|attribute| &*attribute.name));
-    let error = format!("there is no lookup {name}{}", hint(near));
-    Err(Response::coded(404, ErrorCode::UnknownLookup, error))
-}
-
-/// Visits one page of a lookup. Returns its number of keys, and its digest if it has a source.
-fn for_each_entry(
-    attribute: &Attribute,
-    offset: usize,
-    mut visit: impl FnMut(&[u8], &[u8]),
-) -> Result<(usize, Option<u64>), Response> {
-    let name = &attribute.name;
-    match (list_of(attribute), &attribute.derivation) {
-        (Some(list), _) if list.has_networks => {
-            let error = format!("the keys of lookup {name} are networks, which have no usage");
-            Err(Response::error(400, error))
-        }
-        (Some(list), _) => {
-            let Some(copy) = list.snapshot() else {
-                return Err(Response::error(
-                    503,
-                    format!("lookup {name} has not been loaded"),
-                ));
-            };
-            if copy.is_partial() {
-                let error = format!("lookup {name} has only the good rows of a faulty list");
-                return Err(Response::error(503, error));
-            }
-            for (key, _) in copy.keys(0).skip(offset).take(PAGE_KEYS) {
-                visit(key, copy.get(key).unwrap_or_default());
-            }
-            let count = copy.count().try_into().unwrap_or(usize::MAX);
-            Ok((count, Some(copy.digest())))
-        }
-        (None, Derivation::Lookup { values, .. }) => {
-            for (key, value) in values.pairs().skip(offset).take(PAGE_KEYS) {
-                visit(key.as_bytes(), value.as_bytes());
-            }
-            Ok((values.pairs().count(), None))
-        }
-        (None, _) => Ok((0, None)),
+    fn gaps(&self) -> Gaps {
+        Gaps::new(self.admin.summary(), self.period, self.now_ns)
     }
 }
 
@@ -339,7 +251,7 @@ pub(super) fn page(
     reader: Reader,
 ) -> Result<Response, Response> {
     let known = [
-        "rule", "limiter", "domain", "entry", "lookup", "offset", "format",
+        "rule", "limiter", "domain", "entry", "lookup", "period", "offset", "format",
     ];
     let query = Query::parse(request, &known, USAGE)?;
     let accepts_csv = request
@@ -356,7 +268,10 @@ pub(super) fn page(
         Reader::Anonymous => Reader::Trusted,
         other => other,
     };
-    let meters = Meters::of(admin, reader);
+    let meters = Meters {
+        period: Period::parse(&query)?,
+        ..Meters::of(admin, reader)
+    };
     let page = match (query.one("lookup")?, query.all("entry").next()) {
         (Some(name), None) => meters.of_lookup(name, &query)?,
         (None, Some(_)) => meters.of_key(&query)?,
@@ -372,6 +287,12 @@ pub(super) fn page(
             page.keys.unwrap_or_default()
         );
         return Err(Response::error(400, error));
+    }
+    let is_export = page.lookup.is_some() || meters.period == Period::Previous;
+    if is_export && !page.complete {
+        let gaps = Vec::from_iter(page.missing.iter().map(|gap| &*gap.message)).join("; ");
+        let error = format!("the usage is incomplete, which CSV cannot say: {gaps}");
+        return Err(Response::error(503, error));
     }
     Ok(Response {
         status: 200,

@@ -37,7 +37,7 @@ const NUMBER_CHARS_MAX: usize = 8;
 const MIXED_CHARS_MAX: usize = 5;
 
 /// Takes a text of the form `name=value,name=value`. Does not allocate.
-pub(super) fn may_be_credential(text: &str) -> bool {
+pub(crate) fn may_be_credential(text: &str) -> bool {
     text.split(',').any(|entry| {
         let (name, value) = entry.split_once('=').unwrap_or(("", entry));
         credential_start(name.as_bytes(), value.as_bytes()).is_some()

@@ -50,7 +50,20 @@ pub(crate) fn unseal(hasher: &KeyHasher, key: Key, sealed: &[u8]) -> Option<Stri
 }
 
 fn open(hasher: &KeyHasher, key: Key, sealed: &[u8]) -> Option<Vec<u8>> {
-    let sealed = sealed.strip_prefix(UNSENT).unwrap_or(sealed);
+    decrypt(hasher, key, sealed.strip_prefix(UNSENT).unwrap_or(sealed))
+}
+
+/// Encrypts any bytes, whole.
+pub(crate) fn encrypt(hasher: &KeyHasher, key: Key, bytes: &[u8]) -> Option<Vec<u8>> {
+    let mut sealed = bytes.to_vec();
+    let nonce = key.to_bytes().into();
+    let tag = cipher(hasher)?.encrypt_in_place_detached(&nonce, b"", &mut sealed);
+    sealed.extend(tag.ok()?);
+    Some(sealed)
+}
+
+/// The inverse of [`encrypt`].
+pub(crate) fn decrypt(hasher: &KeyHasher, key: Key, sealed: &[u8]) -> Option<Vec<u8>> {
     let (text, tag) = sealed.split_last_chunk::<TAG_BYTES>()?;
     let mut text = text.to_vec();
     let nonce = key.to_bytes().into();

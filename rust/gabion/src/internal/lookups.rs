@@ -12,12 +12,14 @@ mod download;
 mod feed;
 mod file;
 mod follower;
+mod former;
 mod handoff;
 mod log;
 mod once;
 mod poller;
 mod reader;
 mod report;
+mod sharing;
 mod text;
 #[cfg(feature = "lookup-url")]
 mod trust;
@@ -33,11 +35,13 @@ use serde_json_path::JsonPath;
 
 use feed::Feed;
 use follower::Follower;
+use former::FormerFile;
 pub use handoff::Handoff;
 pub(crate) use log::WITHOUT_COPY;
 pub use once::{load_once, Loaded, Sources};
 use reader::Reader;
 pub use report::{failures, json, report_invalid_limit};
+pub use sharing::former_keys;
 
 /// How often a thread looks at its source and at the copies on disk.
 const TICK: Duration = super::watch::EVERY;
@@ -90,7 +94,8 @@ impl Followers {
             });
             let reader = Reader::new(rules, lookup);
             let spare = handoff.and_then(|handoff| handoff.spare_of(lookup.name));
-            let follower = Follower::open(lookup, reader, spare, occasion);
+            let former = FormerFile::new(rules, lookup);
+            let follower = Follower::open(lookup, reader, spare, former, occasion);
             groups[at].followers.push(follower);
         }
         let (settled, all_settled) = mpsc::channel::<()>();
@@ -164,6 +169,7 @@ impl Group {
 /// Gives each lookup the entries that it had before a reload, whatever its source is now.
 /// spec: lkp-8
 pub fn inherit(rules: &RuleTable, before: &RuleTable) {
+    former::inherit(rules, before);
     for lookup in followed(rules.attributes().attributes()) {
         let Some(old) = predecessor(lookup, before) else {
             continue;

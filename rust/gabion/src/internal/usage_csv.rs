@@ -2,7 +2,7 @@
 
 use crate::admin::reply::KeyUsage;
 
-const COLUMNS: [&str; 10] = [
+const COLUMNS: [&str; 12] = [
     "key",
     "value",
     "domain",
@@ -13,6 +13,8 @@ const COLUMNS: [&str; 10] = [
     "reset_s",
     "reset_unix_s",
     "state",
+    "period_start",
+    "period_end",
 ];
 const MONTHS: [&str; 12] = [
     "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
@@ -44,12 +46,23 @@ fn line(row: &KeyUsage) -> String {
         number(row.reset_s),
         number(row.reset_unix_s),
         row.state.as_deref().map(cell).unwrap_or_default(),
+        time(row.period_start.as_deref()),
+        time(row.period_end.as_deref()),
     ];
     cells.join(",") + "\r\n"
 }
 
 fn number(number: Option<u64>) -> String {
     number.map(|number| number.to_string()).unwrap_or_default()
+}
+
+/// A time is meant to be read as one. Anything else that a member sends stays text.
+fn time(text: Option<&str>) -> String {
+    match text {
+        None => String::new(),
+        Some(text) if text.parse::<jiff::Timestamp>().is_ok() => text.to_owned(),
+        Some(text) => cell(text),
+    }
 }
 
 /// Whether a spreadsheet would take a word for a date or a truth value.

@@ -137,6 +137,7 @@ impl<R: Deref<Target: Adapter>> Instance for View<R> {
         let gossip = gossip.map(|(snapshot, driver)| {
             let mut json = snapshot.json(usize::MAX);
             json["lookup_differences"] = (*driver.lookup_differences()).clone();
+            json["exports"] = (*driver.exports()).clone();
             json["problem"] = driver.problem().into();
             json
         });

@@ -166,6 +166,9 @@ fn load(
     Ok(config)
 }
 
+/// The exit status of an export that may lack something.
+const INCOMPLETE: u8 = 3;
+
 /// Parses the process's arguments and runs the command.
 pub fn main() -> ExitCode {
     let (words, alias) = swap::arguments(std::env::args_os().collect());
@@ -181,7 +184,10 @@ pub fn main() -> ExitCode {
         Some(Command::Reset(reset)) => reset.run(),
         Some(Command::Ban(ban)) => ban.run(&manual::BAN),
         Some(Command::Exempt(exempt)) => exempt.run(&manual::EXEMPT),
-        Some(Command::Usage(usage)) => usage.run(),
+        Some(Command::Usage(usage)) => match usage.run() {
+            Ok(report) => return print_usage(&report),
+            Err(error) => Err(error),
+        },
         Some(Command::Keygen(keygen)) => keygen.run(),
         Some(Command::Licenses) => Ok([
             include_str!("../../../../LICENSE"),
@@ -206,6 +212,27 @@ pub fn main() -> ExitCode {
             print_error(&text);
             ExitCode::FAILURE
         }
+    }
+}
+
+fn print_usage(report: &usage::Report) -> ExitCode {
+    let mut output = std::io::stdout();
+    let written = output.write_all(report.text.as_bytes());
+    match written.and_then(|()| output.flush()) {
+        // A full disk would otherwise leave a short export, and the status 0.
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+            print_error(&format!("the usage could not be written: {error}"));
+            return ExitCode::FAILURE;
+        }
+        _ => {}
+    }
+    for warning in &report.warnings {
+        print_error(warning);
+    }
+    if report.is_incomplete {
+        ExitCode::from(INCOMPLETE)
+    } else {
+        ExitCode::SUCCESS
     }
 }
 

@@ -1,15 +1,22 @@
 //! `gabiond usage`: what one key, or every key of a lookup, has used.
 
-use gabion::internal::admin::reply::{KeyUsage, UsagePage};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use gabion::internal::admin::reply::{GapReason, KeyUsage, UsageGap, UsagePage};
 use gabion::internal::admin::Route;
 use gabion::internal::usage_csv;
+use serde_json::{json, Value};
 
 use super::client::Query;
 use super::columns::{duration, or_dash, table};
 use super::Member;
 
-/// How often a listing starts again because its lookup has changed meanwhile.
+/// How often a listing is tried while its lookup or its period changes under it.
 const ATTEMPTS: usize = 3;
+/// How long an export waits for counts that are on their way.
+const PATIENCE: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_millis(250);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Usage {
@@ -19,9 +26,12 @@ pub(super) struct Usage {
     /// The key: its value, or KEY=VALUE.
     #[arg(conflicts_with = "entries", required_unless_present_any = ["entries", "lookup"])]
     key: Option<String>,
-    /// Every key of this lookup.
+    /// Every key of this lookup, and those that have left it during the period.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["key", "entries"])]
     lookup: Option<String>,
+    /// The last whole period of a fixed or calendar window, instead of the current one.
+    #[arg(long)]
+    previous: bool,
     /// Only in this domain.
     #[arg(long)]
     domain: Option<String>,
@@ -38,79 +48,151 @@ pub(super) struct Usage {
     member: Member,
 }
 
+/// What the command prints.
+pub(super) struct Report {
+    /// For standard output.
+    pub(super) text: String,
+    /// For standard error: what the text may lack.
+    pub(super) warnings: Vec<String>,
+    /// Whether it is an export that must not be taken for whole.
+    pub(super) is_incomplete: bool,
+}
+
 /// What has been read so far, in the form that will be printed.
 #[derive(Default)]
 struct Output {
     text: String,
     rows: Vec<[String; 7]>,
+    missing: Vec<UsageGap>,
+    /// The start of the period of each domain and rule.
+    periods: BTreeMap<(String, String), Option<String>>,
+    has_mixed_periods: bool,
+}
+
+/// Whether waiting is likely to make a page complete.
+fn is_pending(page: &UsagePage) -> bool {
+    let mut reasons = page.missing.iter().map(|gap| gap.reason);
+    !page.missing.is_empty() && reasons.all(|reason| reason == GapReason::CatchingUp)
 }
 
 impl Usage {
-    pub(super) fn run(self) -> Result<String, String> {
+    pub(super) fn run(self) -> Result<Report, String> {
+        let deadline = Instant::now() + PATIENCE;
+        let mut last = None;
         for _ in 0..ATTEMPTS {
-            if let Some(output) = self.read()? {
-                return Ok(self.finish(&output));
+            last = self.read(deadline)?.or(last);
+            if last.as_ref().is_some_and(|own| !own.has_mixed_periods) {
+                break;
             }
         }
-        Err("the lookup keeps changing while it is read; try again".to_owned())
+        // A window may be shorter than a listing takes. Each row then names its own period.
+        let output = last.ok_or("the lookup keeps changing while it is read; try again")?;
+        let warnings = output.missing.iter();
+        let warnings = warnings.map(|gap| format!("the usage is incomplete: {}", gap.message));
+        Ok(Report {
+            text: self.render(&output),
+            warnings: warnings.collect(),
+            is_incomplete: self.is_export() && !output.missing.is_empty(),
+        })
     }
 
-    fn finish(&self, output: &Output) -> String {
+    fn is_export(&self) -> bool {
+        self.lookup.is_some() || self.previous
+    }
+
+    fn render(&self, output: &Output) -> String {
         if self.csv {
-            usage_csv::header() + &output.text
-        } else if self.json {
-            format!("{{\"usage\":[{}\n]}}\n", output.text.trim_end_matches(','))
-        } else {
-            let header = [
-                "DOMAIN", "RULE", "USED", "LIMIT", "RESET IN", "VALUE", "KEY",
-            ];
-            table(header, &output.rows)
+            return usage_csv::header() + &output.text;
         }
+        if self.json {
+            return format!(
+                "{{\"complete\":{},\"missing\":{},\"usage\":[{}\n]}}\n",
+                output.missing.is_empty(),
+                json!(output.missing),
+                output.text.trim_end_matches(',')
+            );
+        }
+        let time = if self.previous { "PERIOD" } else { "RESET IN" };
+        let header = ["DOMAIN", "RULE", "USED", "LIMIT", time, "VALUE", "KEY"];
+        table(header, &output.rows)
     }
 
-    /// Reads all pages; `None` if they are not of one version of the lookup.
-    fn read(&self) -> Result<Option<Output>, String> {
-        let mut output = Output::default();
-        let mut first_digest = None;
-        let mut next_offset = Some(0);
-        while let Some(offset) = next_offset {
+    fn read_page(&self, offset: u64, deadline: Instant) -> Result<(UsagePage, Value), String> {
+        loop {
             let query = Query::new(Route::Usage)
                 .with("rule", &self.rule)
                 .with("domain", &self.domain)
                 .with("lookup", &self.lookup)
+                .with("period", self.previous.then_some("previous"))
                 .with("offset", [offset])
                 .with("entry", self.entries.iter().chain(&self.key));
-            let (page, json): (UsagePage, _) = self.member.read_with_json(query)?;
+            let (page, json) = self.member.read_with_json(query)?;
+            if !self.is_export() || !is_pending(&page) || Instant::now() >= deadline {
+                return Ok((page, json));
+            }
+            std::thread::sleep(PAUSE);
+        }
+    }
+
+    /// Reads all pages; `None` if they are not of one version of the lookup.
+    fn read(&self, deadline: Instant) -> Result<Option<Output>, String> {
+        let mut output = Output::default();
+        let mut first_digest = None;
+        let mut next_offset = Some(0);
+        while let Some(offset) = next_offset {
+            let (page, json) = self.read_page(offset, deadline)?;
             if *first_digest.get_or_insert_with(|| page.digest.clone()) != page.digest {
                 return Ok(None);
             }
+            next_offset = page.next_offset.flatten();
+            output.note(&page);
             if self.csv {
                 output.text += &usage_csv::rows(&page.usage);
             } else if self.json {
                 let rows = json["usage"].as_array().into_iter().flatten();
                 output.text.extend(rows.map(|row| format!("\n{row},")));
             } else {
-                output.rows.extend(page.usage.into_iter().map(cells));
+                let rows = page.usage.into_iter();
+                output.rows.extend(rows.map(|row| self.cells(row)));
             }
-            next_offset = page.next_offset.flatten();
         }
         Ok(Some(output))
     }
+
+    fn cells(&self, row: KeyUsage) -> [String; 7] {
+        let limit = match (row.state, row.limit) {
+            (Some(state), _) => state,
+            (None, None) if row.unlimited => "unlimited".to_owned(),
+            (None, limit) => or_dash(limit),
+        };
+        let time = match (row.period_start, row.period_end) {
+            (Some(start), Some(end)) if self.previous => format!("{start}/{end}"),
+            _ => or_dash(row.reset_s.map(duration)),
+        };
+        [
+            row.domain,
+            row.rule,
+            row.used.to_string(),
+            limit,
+            time,
+            or_dash(row.value),
+            row.key,
+        ]
+    }
 }
 
-fn cells(row: KeyUsage) -> [String; 7] {
-    let limit = match (row.state, row.limit) {
-        (Some(state), _) => state,
-        (None, None) if row.unlimited => "unlimited".to_owned(),
-        (None, limit) => or_dash(limit),
-    };
-    [
-        row.domain,
-        row.rule,
-        row.used.to_string(),
-        limit,
-        or_dash(row.reset_s.map(duration)),
-        or_dash(row.value),
-        row.key,
-    ]
+impl Output {
+    /// Adds the gaps and the periods of a page.
+    fn note(&mut self, page: &UsagePage) {
+        for gap in &page.missing {
+            if !self.missing.contains(gap) {
+                self.missing.push(gap.clone());
+            }
+        }
+        for row in &page.usage {
+            let known = self.periods.entry((row.domain.clone(), row.rule.clone()));
+            let start = known.or_insert_with(|| row.period_start.clone());
+            self.has_mixed_periods |= *start != row.period_start;
+        }
+    }
 }

@@ -89,7 +89,7 @@ pub(super) fn reading_of(lookup: Followed<'_>) -> u64 {
 
 /// The same for a lookup of one policy file, whatever its source. A policy that is no file could
 /// be anybody's, so only its source identifies it.
-fn name_of(lookup: Followed<'_>) -> u64 {
+pub(super) fn name_of(lookup: Followed<'_>) -> u64 {
     let place = lookup.attribute.place.as_ref();
     let policy = place.map(|place| Path::new(&*place.file));
     if !policy.is_some_and(Path::is_file) {

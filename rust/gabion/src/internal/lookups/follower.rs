@@ -10,6 +10,7 @@ use gabion_rule::internal::lists::{Followed, List, Snapshot, Status};
 use super::copy::{Found, Record, Store};
 use super::directory::Lock;
 use super::feed::Feed;
+use super::former::FormerFile;
 use super::handoff::Spare;
 use super::log::Log;
 use super::poller::Need;
@@ -47,6 +48,7 @@ pub(super) struct Follower {
     list: Arc<List>,
     store: Store,
     spare: Option<Spare>,
+    former: Option<FormerFile>,
     record: Record,
     /// The digest of the entries on disk.
     saved: Option<u64>,
@@ -66,6 +68,7 @@ impl Follower {
         lookup: Followed<'_>,
         reader: Reader,
         spare: Option<Spare>,
+        former: Option<FormerFile>,
         occasion: Occasion,
     ) -> Follower {
         let mut follower = Follower {
@@ -74,6 +77,7 @@ impl Follower {
             reader,
             list: Arc::clone(lookup.list),
             spare,
+            former,
             record: Record::default(),
             saved: None,
             started: Instant::now(),
@@ -83,6 +87,7 @@ impl Follower {
             retired: Vec::new(),
         };
         follower.take_from_disk();
+        follower.sync_former();
         if follower.list.is_missing() {
             follower.log.awaited(occasion);
         }
@@ -114,6 +119,12 @@ impl Follower {
                 self.record.confirmed_ms = inherited_ms;
                 self.record.earlier.clone_from(&inherited.earlier);
             }
+        }
+    }
+
+    fn sync_former(&mut self) {
+        if let Some(former) = &mut self.former {
+            former.sync();
         }
     }
 
@@ -163,6 +174,7 @@ impl Follower {
 
     pub(super) fn step(&mut self, feed: &mut Feed, now: Instant) {
         self.adopt();
+        self.sync_former();
         if self.is_due(feed) {
             match self.store.lock() {
                 Lock::Acquired(lock) => self.refresh(feed, Ok(lock)),
@@ -247,6 +259,7 @@ impl Follower {
             self.saved = Some(entries.digest());
             if !entries.is_partial() || !self.has_whole_list() {
                 entries.prefault();
+                self.sync_former();
                 self.activate(entries);
             }
         }
@@ -308,6 +321,11 @@ impl Follower {
         }
         if let Some(before) = before {
             self.note_change(&before, &entries);
+        }
+        // Before the entries change, so that no export and no restart finds a key in neither.
+        if let (Some(former), Some(old)) = (&mut self.former, self.list.snapshot()) {
+            former.tracked.compare(&old, &entries);
+            former.sync();
         }
         self.saved = None;
         self.activate(entries);

@@ -1,0 +1,208 @@
+//! Finds out what an export of usage from this member may lack: the counts of peers, and keys that
+//! have left a lookup. spec: use-5, use-8
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use gabion_node::internal::{Source, Standing};
+use gabion_node::{Node, Now};
+use serde_json::{json, Value};
+
+const SECOND_NS: u64 = 1_000_000_000;
+const MS_NS: u64 = 1_000_000;
+/// A peer that goes down sooner after its last frame did not time out: it announced its leave.
+const LEAVE_SILENCE_NS: u64 = 4 * SECOND_NS;
+/// For how long a peer that has vanished, also from discovery, may only be cut off.
+const VANISHED_NS: u64 = 3_600 * SECOND_NS;
+/// Keepalives are rare in large clusters. A link that is up has delivered what is this old.
+const DELIVERY_NS: u64 = 2 * SECOND_NS;
+const PEERS_MAX: usize = 8_192;
+const SHOWN_MAX: usize = 32;
+
+/// What a member knows of the keys that have left one lookup.
+#[derive(Clone, Debug)]
+pub struct KnownKeys {
+    /// Its name.
+    pub lookup: String,
+    /// A time in seconds since 1970.
+    pub since_s: u64,
+    /// How many that it can name have left since then.
+    pub count: usize,
+    /// When the latest left that it cannot name; 0 for none.
+    pub unnamed_s: u64,
+}
+
+/// The adapter's side of the keys that have left its lookups.
+pub trait FormerKeys: Send {
+    /// Gives the node those that it lacks, and takes the others. `None` if nothing has changed.
+    fn exchange(&mut self, node: &mut Node, now_s: u64) -> Option<Vec<KnownKeys>>;
+}
+
+/// A peer that is up or listed, or has vanished.
+#[derive(Clone, Copy)]
+struct Peer {
+    source: Source,
+    /// The cluster time up to which its counts have arrived; 0 if they never have.
+    through_ns: u64,
+    /// The monotonic time of its last frame.
+    heard_ns: u64,
+    /// Whether it has stopped without announcing that.
+    has_vanished: bool,
+}
+
+impl Peer {
+    /// Follows a link. `before` is the peer at its address at the last look.
+    fn of(source: Source, before: Option<Peer>, now: Now) -> Peer {
+        let was_up = before.is_some_and(|before| before.source.is_up);
+        let has_vanished = match before {
+            _ if source.is_up => false,
+            _ if was_up => source.silent_ns >= LEAVE_SILENCE_NS,
+            Some(before) => before.has_vanished,
+            None => false,
+        };
+        let through_ns = match source.standing {
+            Standing::Current | Standing::EarlierRelease => {
+                let behind_ns = source.silent_ns.min(DELIVERY_NS);
+                now.cluster_ns.saturating_sub(behind_ns)
+            }
+            _ => before.map_or(0, |before| before.through_ns),
+        };
+        Peer {
+            source,
+            through_ns,
+            heard_ns: now.mono_ns.saturating_sub(source.silent_ns),
+            has_vanished,
+        }
+    }
+
+    /// Follows a peer whose link is gone.
+    fn unlinked(mut self, now: Now) -> Peer {
+        self.has_vanished |=
+            now.mono_ns.saturating_sub(self.heard_ns) >= LEAVE_SILENCE_NS && self.source.is_up;
+        self.source.is_up = false;
+        self.source.is_listed = false;
+        self.source.standing = Standing::Unreachable;
+        self
+    }
+
+    fn reason(&self) -> Option<&'static str> {
+        match self.source.standing {
+            Standing::Current => None,
+            Standing::EarlierRelease => Some("earlier_release"),
+            Standing::CatchingUp => Some("catching_up"),
+            Standing::Unreachable => Some("unreachable"),
+            Standing::OtherSecret => Some("other_secret"),
+        }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Exports {
+    peers: BTreeMap<SocketAddr, Peer>,
+    former: Vec<KnownKeys>,
+}
+
+impl Exports {
+    pub(crate) fn exchange(&mut self, keys: &mut dyn FormerKeys, node: &mut Node, now: Now) {
+        if let Some(known) = keys.exchange(node, now.cluster_ns / SECOND_NS) {
+            self.former = known;
+        }
+    }
+
+    pub(crate) fn observe(&mut self, sources: impl Iterator<Item = Source>, now: Now) {
+        let mut before = std::mem::take(&mut self.peers);
+        for source in sources {
+            let peer = Peer::of(source, before.remove(&source.addr), now);
+            self.peers.insert(source.addr, peer);
+        }
+        for (addr, peer) in before.into_iter().take(PEERS_MAX) {
+            self.peers.insert(addr, peer.unlinked(now));
+        }
+        let up = self.peers.values().filter(|peer| peer.source.is_up);
+        let up = Vec::from_iter(up.map(|peer| peer.source.node));
+        self.peers.retain(|_, peer| {
+            let Source { node, .. } = peer.source;
+            let may_run = peer.has_vanished && now.mono_ns < peer.heard_ns + VANISHED_NS;
+            peer.source.is_up || peer.source.is_listed || may_run && !up.contains(&node)
+        });
+    }
+
+    /// The `exports` object of the status. `is_writing`: the table lacks counts of the node.
+    pub(crate) fn json(&self, is_writing: bool) -> Value {
+        let mut behind = Vec::from_iter(self.peers.iter().filter(|(_, p)| p.reason().is_some()));
+        behind.sort_by_key(|(_, peer)| peer.through_ns);
+        let behind = behind.iter().take(SHOWN_MAX).map(|(addr, peer)| {
+            json!({
+                "address": addr,
+                "reason": peer.reason(),
+                "through_unix_ms": peer.through_ns / MS_NS,
+            })
+        });
+        let former = self.former.iter().map(|known| {
+            json!({
+                "lookup": known.lookup,
+                "since_unix_s": known.since_s,
+                "count": known.count,
+                "unnamed_unix_s": known.unnamed_s,
+            })
+        });
+        let through_ms = self.peers.values().map(|peer| peer.through_ns / MS_NS);
+        json!({
+            "through_unix_ms": through_ms.min(),
+            "peers_behind": Vec::from_iter(behind),
+            "is_loading": is_writing,
+            "former_keys": Vec::from_iter(former),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn source(port: u16, standing: Standing, is_listed: bool, silent_s: u64) -> Source {
+        Source {
+            addr: ([127, 0, 0, 1], port).into(),
+            node: Some(port.into()),
+            standing,
+            is_listed,
+            is_up: standing != Standing::Unreachable,
+            silent_ns: silent_s * SECOND_NS,
+        }
+    }
+
+    /// The ports of the peers that are behind after a look, and through which second each is.
+    fn look(exports: &mut Exports, at_s: u64, sources: &[Source]) -> Vec<(String, u64)> {
+        let now = Now {
+            mono_ns: at_s * SECOND_NS,
+            cluster_ns: at_s * SECOND_NS,
+        };
+        exports.observe(sources.iter().copied(), now);
+        let status = exports.json(false);
+        let behind = status["peers_behind"].as_array().unwrap().iter();
+        let behind = behind.map(|peer| {
+            let port = peer["address"].as_str().unwrap().replace("127.0.0.1:", "");
+            (port, peer["through_unix_ms"].as_u64().unwrap() / 1_000)
+        });
+        behind.collect()
+    }
+
+    #[test]
+    fn a_peer_is_missing_while_it_is_listed_or_may_be_cut_off() {
+        use Standing::{Current, Unreachable};
+        let mut exports = Exports::default();
+        let all = [1, 2, 3].map(|port| source(port, Current, true, 0));
+        assert_eq!(look(&mut exports, 100, &all), []);
+        // 1 is silent, 2 has left and is no longer listed, and 3 has timed out and is not either.
+        let later = [
+            source(1, Unreachable, true, 9),
+            source(2, Unreachable, false, 0),
+            source(3, Unreachable, false, 9),
+        ];
+        let missing = [("1".to_owned(), 100), ("3".to_owned(), 100)];
+        assert_eq!(look(&mut exports, 109, &later), missing);
+        assert_eq!(look(&mut exports, 3_000, &later[..1]), missing);
+        assert_eq!(look(&mut exports, 4_000, &later[..1]), missing[..1]);
+        assert_eq!(look(&mut exports, 4_001, &all), []);
+    }
+}

@@ -1,0 +1,118 @@
+//! Publishes the loop's readiness and status, and logs what is amiss.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+
+use gabion_discovery::Health;
+use gabion_pump::internal::{Connection, Phase};
+use gabion_pump::Counters;
+use gabion_wire::Origin;
+
+use super::Loop;
+use crate::clock::difference_ns;
+use crate::health::log_readiness;
+use crate::limits::{SNAPSHOT_EVERY_NS, SNAPSHOT_PER_RULE_NS};
+use crate::socket::Binder;
+use crate::stats::DriverSnapshot;
+
+impl<T: Counters, B: Binder> Loop<'_, T, B> {
+    pub(super) fn check_readiness(&mut self, mono_ns: u64) {
+        if self.pump.is_warm() {
+            self.shared.warm.store(true, Ordering::Release);
+        }
+        let Phase::Ready(readiness) = self.pump.phase() else {
+            return;
+        };
+        if !self.shared.ready.load(Ordering::Relaxed) {
+            log_readiness(readiness, mono_ns.saturating_sub(self.started_ns));
+            // Publish the snapshot first, so that a ready member's status lists its peers.
+            self.snapshot_due_ns = 0;
+            self.publish_if_due(mono_ns);
+            self.shared.ready.store(true, Ordering::Release);
+        }
+    }
+
+    fn check_health(&mut self, mono_ns: u64) {
+        if let Some((host_ns, now)) = self.blueprint.clock.read_host() {
+            self.node.set_host_time(host_ns, now);
+            self.clock_offset_ns = difference_ns(now.cluster_ns, host_ns) / 1_000_000 * 1_000_000;
+        }
+        self.warnings
+            .check(&self.node, self.clock_offset_ns, mono_ns);
+        self.warnings
+            .check_capacities(&self.node, &self.pump.stats(), mono_ns);
+    }
+
+    fn compare_with_peers(&mut self, mono_ns: u64) {
+        let shared = self.shared;
+        let node = &mut self.node;
+        let differences = self.lookups.run(&shared.attributes.load(), node, mono_ns);
+        if **shared.lookup_differences.load() != differences {
+            shared.lookup_differences.store(Arc::new(differences));
+        }
+        // Relaxed: the flag publishes no other memory.
+        shared.is_signed.store(node.is_signed(), Ordering::Relaxed);
+    }
+
+    fn review_exports(&mut self) {
+        let now = self.now();
+        let keys = self.shared.former_keys.lock();
+        if let Some(keys) = &mut *keys.unwrap_or_else(PoisonError::into_inner) {
+            self.exports.exchange(&mut **keys, &mut self.node, now);
+        }
+        self.exports.observe(self.node.sources(now), now);
+        let is_loading = !self.pump.is_warm()
+            || self.connection() != Connection::Open
+            || self.node.is_restoring()
+            || self.pump.has_totals_waiting();
+        let status = self.exports.json(is_loading);
+        self.shared.exports.store(Arc::new(status));
+    }
+
+    pub(super) fn publish_if_due(&mut self, mono_ns: u64) {
+        if mono_ns < self.snapshot_due_ns {
+            return;
+        }
+        let interval_ns = SNAPSHOT_PER_RULE_NS * self.blueprint.names.len() as u64;
+        self.snapshot_due_ns = mono_ns.saturating_add(interval_ns.max(SNAPSHOT_EVERY_NS));
+        self.check_health(mono_ns);
+        self.compare_with_peers(mono_ns);
+        self.review_exports();
+        self.kept.exact.publish(&self.node, self.now());
+        let Origin { node, incarnation } = self.node.origin();
+        let bounds = self.node.bounds(self.now());
+        let snapshot = DriverSnapshot {
+            bounds,
+            node,
+            incarnation,
+            session: self.blueprint.session(),
+            local_addr: self.port.local_addr(),
+            rules: self.blueprint.names.clone(),
+            stands_in_for: self.port.stands_in_for(),
+            socket_buffers: self.port.buffers(),
+            discovered: self.discovered,
+            sources: self
+                .kept
+                .discovery
+                .sources
+                .iter()
+                .map(Health::view)
+                .collect(),
+            peers: self.node.peers().collect(),
+            node_stats: self.node.stats().clone(),
+            pump_stats: self.pump.stats(),
+            stats: self.kept.stats,
+            clock_correction_ns: self.clock_offset_ns,
+            taken_mono_ns: mono_ns,
+            running: true,
+        };
+        if !self.holds_gossip() {
+            let hosting = self.shared.hosting.load();
+            let problem = self.monitor.check(&snapshot, self.blueprint.bind, &hosting);
+            if self.shared.problem.load().as_deref() != problem.as_ref() {
+                self.shared.problem.store(problem.map(Arc::new));
+            }
+        }
+        self.shared.snapshot.store(Arc::new(snapshot));
+    }
+}

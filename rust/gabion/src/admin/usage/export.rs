@@ -1,0 +1,280 @@
+//! Lists the usage of every key of a lookup, and of those that have left it. spec: use-2, use-7
+
+use std::sync::Arc;
+
+use gabion_rule::attributes::{Attribute, Derivation};
+use gabion_rule::internal::attributes::{excludes, with_given};
+use gabion_rule::internal::lists::{
+    entries_of, former_of, list_of, Departures, Snapshot, UNNAMED_KEYS,
+};
+use gabion_rule::policy::yaml::nearest;
+use gabion_rule::{Key, KeyHasher, Matching, RuleIdx};
+
+use super::gaps::Gaps;
+use super::period::{none_before, Period, SECOND_NS};
+use super::Meters;
+use crate::admin::commands::hint;
+use crate::admin::error::ErrorCode;
+use crate::admin::keys::select;
+use crate::admin::query::Query;
+use crate::admin::reply::{KeyUsage, UsagePage};
+use crate::admin::{Admin, Response};
+use crate::instance::Limit;
+use crate::pipeline::Entry;
+
+/// The most keys in one response, which bounds how long it holds an nginx worker.
+pub(super) const PAGE_KEYS: usize = 10_000;
+/// The `state` of a key that has left its lookup.
+const REMOVED: &str = "removed";
+
+/// A key of a lookup.
+#[derive(Clone, Copy)]
+struct Customer<'k> {
+    key: &'k [u8],
+    value: &'k [u8],
+    /// When it left the lookup, if it has.
+    left_s: Option<u64>,
+}
+
+/// The present and former keys of a lookup at one moment.
+struct Customers<'a> {
+    attribute: &'a Attribute,
+    entries: Arc<Snapshot>,
+    former: Arc<Departures>,
+}
+
+impl<'a> Customers<'a> {
+    fn of(admin: &'a impl Admin, name: &str) -> Result<Self, Response> {
+        let attribute = find_lookup(admin, name)?;
+        if list_of(attribute).is_some_and(|list| list.has_networks) {
+            let error = format!("the keys of lookup {name} are networks, which have no usage");
+            return Err(Response::error(400, error));
+        }
+        let Some(entries) = entries_of(attribute) else {
+            let error = format!("lookup {name} has not been loaded");
+            return Err(Response::error(503, error));
+        };
+        if entries.is_partial() {
+            let error = format!("lookup {name} has only the good rows of a faulty list");
+            return Err(Response::error(503, error));
+        }
+        Ok(Customers {
+            attribute,
+            entries,
+            former: former_of(attribute)
+                .map(|own| own.all())
+                .unwrap_or_default(),
+        })
+    }
+
+    fn from(&self) -> &'a str {
+        self.attribute
+            .derivation
+            .inputs()
+            .next()
+            .unwrap_or_default()
+    }
+
+    fn present(&self, offset: usize) -> impl Iterator<Item = Customer<'_>> {
+        self.entries.keys(0).skip(offset).map(|(key, _)| Customer {
+            key,
+            value: self.entries.get(key).unwrap_or_default(),
+            left_s: None,
+        })
+    }
+
+    /// Those that have left since a time, and have not returned.
+    fn gone(&self, since_ns: u64) -> Vec<Customer<'_>> {
+        let mut gone = Vec::new();
+        for (key, departure) in &*self.former {
+            let is_recent = departure.left_s >= since_ns / SECOND_NS;
+            if is_recent && **key != *UNNAMED_KEYS && self.entries.get(key).is_none() {
+                gone.push(Customer {
+                    key,
+                    value: &departure.value,
+                    left_s: Some(departure.left_s),
+                });
+            }
+        }
+        gone
+    }
+}
+
+fn find_lookup<'a>(admin: &'a impl Admin, name: &str) -> Result<&'a Attribute, Response> {
+    let all = admin.rules().attributes().attributes().iter();
+    let all = Vec::from_iter(all.filter(|a| matches!(a.derivation, Derivation::Lookup { .. })));
+    if let Some(found) = all.iter().find(|attribute| attribute.name == name) {
+        return Ok(found);
+    }
+    let near = nearest(name, all.iter().map(|attribute| &*attribute.name));
+    let error = format!("there is no lookup {name}{}", hint(near));
+    Err(Response::coded(404, ErrorCode::UnknownLookup, error))
+}
+
+/// A rule that may count by the keys of the lookup.
+struct Candidate<'a, A: Admin> {
+    limit: Limit<'a, A::Mem>,
+    hasher: KeyHasher,
+    /// Whether it counts by any key of the page.
+    is_met: bool,
+}
+
+impl<'a, A: Admin> Meters<'a, A> {
+    /// The key under which a rule counts a request that has only the lookup's attribute.
+    fn key_of(&self, rule: &Candidate<'_, A>, from: &str, customer: Customer<'_>) -> Option<Key> {
+        let Candidate { limit, hasher, .. } = rule;
+        let given = (from.as_bytes(), customer.key);
+        let rules = self.admin.rules();
+        let rule = limit.rule?;
+        let index = RuleIdx::try_from(limit.index).ok()?;
+        let generation = limit.state.generation;
+        match (rule.matching, &rule.descriptors[..]) {
+            (_, []) => None,
+            (Matching::Request, _) => {
+                let last = self.last_values(from, customer);
+                let last = last.iter().map(|(name, value)| (name.as_bytes(), &**value));
+                let entries: Vec<Entry<'_>> = last.chain([given]).collect();
+                with_given(rules, &entries, |values| {
+                    if excludes(rules, index, from.as_bytes(), values) {
+                        return None;
+                    }
+                    rules.key(hasher, index, &rules.counted_by(index, values)?, generation)
+                })
+            }
+            (_, [only]) if only.key == from.as_bytes() && only.value.matches(customer.key) => {
+                rules.key(hasher, index, &[given], generation)
+            }
+            _ => None,
+        }
+    }
+
+    /// What a key that has gone had in each lookup of `from`, since its counter can depend on that.
+    fn last_values(&self, from: &str, customer: Customer<'_>) -> Vec<(&'a str, Box<[u8]>)> {
+        let mut values = Vec::new();
+        if customer.left_s.is_none() {
+            return values;
+        }
+        for attribute in self.admin.rules().attributes().attributes().iter() {
+            let is_from = attribute.derivation.inputs().next() == Some(from);
+            let Some(former) = former_of(attribute).filter(|_| is_from) else {
+                continue;
+            };
+            if let Some(departure) = former.all().get(customer.key) {
+                values.push((&*attribute.name, departure.value.clone()));
+            }
+        }
+        values
+    }
+
+    /// A key's row under a rule. One that has gone has a row only if it has usage.
+    fn row_of(
+        &self,
+        rule: &Candidate<'_, A>,
+        from: &str,
+        customer: Customer<'_>,
+    ) -> Option<KeyUsage> {
+        let key = self.key_of(rule, from, customer)?;
+        let mut row = self.row(&rule.limit, key, &[(from.as_bytes(), customer.key)]);
+        row.value = Some(String::from_utf8_lossy(customer.value).into());
+        if let Some(left_s) = customer.left_s {
+            let since_s = self.period.since_ns(&rule.limit, self.now_ns) / SECOND_NS;
+            if row.used == 0 || left_s < since_s {
+                return None;
+            }
+            row.state = Some(REMOVED.to_owned());
+        }
+        Some(row)
+    }
+
+    fn candidates(&self, query: &'a Query) -> Result<Vec<Candidate<'a, A>>, Response> {
+        let mut candidates = Vec::new();
+        let mut without_period = None;
+        for limit in select(self.admin, query, false)? {
+            if !self.period.applies_to(&limit, self.now_ns) {
+                without_period.get_or_insert(limit.name);
+            } else if let Some((hasher, _)) = self.admin.locate(limit.index) {
+                candidates.push(Candidate {
+                    limit,
+                    hasher,
+                    is_met: false,
+                });
+            }
+        }
+        match without_period {
+            Some(rule) if candidates.is_empty() => Err(none_before(&rule)),
+            _ => Ok(candidates),
+        }
+    }
+
+    pub(super) fn of_lookup(&self, name: &str, query: &'a Query) -> Result<UsagePage, Response> {
+        let offset: usize = query.number("offset")?.unwrap_or(0);
+        let mut rules = self.candidates(query)?;
+        let customers = Customers::of(self.admin, name)?;
+        let from = customers.from();
+        let starts = rules.iter();
+        let starts = starts.map(|rule| self.period.since_ns(&rule.limit, self.now_ns));
+        let since_ns = starts.min().unwrap_or(self.now_ns);
+        let gone = customers.gone(since_ns);
+        let present = usize::try_from(customers.entries.count()).unwrap_or(usize::MAX);
+        let later = gone.iter().copied().skip(offset.saturating_sub(present));
+        let mut usage = Vec::new();
+        for customer in customers.present(offset).chain(later).take(PAGE_KEYS) {
+            for rule in &mut rules {
+                let row = self.row_of(rule, from, customer);
+                rule.is_met |= row.is_some();
+                usage.extend(row);
+            }
+        }
+        if usage.is_empty() && offset == 0 && (1..=PAGE_KEYS).contains(&present) {
+            return Err(self.no_rule(name, from, query)?);
+        }
+        let mut gaps = self.gaps();
+        gaps.of_lookup(name, &customers.former, since_ns);
+        for rule in rules.iter().filter(|rule| rule.is_met) {
+            gaps.of_rule(&rule.limit);
+            if offset == 0 {
+                self.check_use(rule, &customers, &gone, &mut gaps);
+            }
+        }
+        let count = present + gone.len();
+        let next = offset.saturating_add(PAGE_KEYS);
+        let digest = customers.entries.digest().wrapping_add(gone.len() as u64);
+        let has_source = list_of(customers.attribute).is_some();
+        Ok(UsagePage {
+            lookup: Some(name.to_owned()),
+            keys: Some(count as u64),
+            digest: Some(has_source.then(|| format!("{digest:016x}"))),
+            next_offset: Some((next < count).then_some(next as u64)),
+            ..UsagePage::new(usage, gaps.finish())
+        })
+    }
+
+    /// A past period without any usage may be one that this member has never known.
+    fn check_use(
+        &self,
+        rule: &Candidate<'_, A>,
+        customers: &Customers<'_>,
+        gone: &[Customer<'_>],
+        gaps: &mut Gaps,
+    ) {
+        if self.period != Period::Previous {
+            return;
+        }
+        let all = customers.present(0).chain(gone.iter().copied());
+        let mut keys = all.filter_map(|customer| self.key_of(rule, customers.from(), customer));
+        if keys.all(|key| self.used(&rule.limit, key, None) == 0) {
+            gaps.of_unused_rule(&rule.limit);
+        }
+    }
+
+    fn no_rule(&self, name: &str, from: &str, query: &Query) -> Result<Response, Response> {
+        let is_selected = query.one("rule")?.or(query.one("domain")?).is_some();
+        let which = if is_selected { "such " } else { "" };
+        let what = match self.period {
+            Period::Current => "rule",
+            Period::Previous => "rule with a fixed or calendar window",
+        };
+        let error = format!("no {which}{what} counts by {from} alone, the keys of lookup {name}");
+        Ok(Response::coded(404, ErrorCode::UnknownRule, error))
+    }
+}

@@ -1,0 +1,191 @@
+//! Says what a page of usage may lack. spec: use-5, use-6
+
+use gabion_rule::internal::lists::{Departures, UNNAMED_KEYS};
+use gabion_table::internal::Loss;
+use gabion_table::Mem;
+use serde_json::Value;
+
+use super::period::{Period, SECOND_NS};
+use crate::admin::reply::{GapReason, UsageGap};
+use crate::instance::{Limit, State, Summary};
+
+const MS_NS: u64 = 1_000_000;
+/// By this time after a period's end, a peer has published its last hits.
+const SETTLED_NS: u64 = 750 * MS_NS;
+/// The status of nginx's gossip is renewed far more often than this.
+const STATUS_AGE_MS_MAX: u64 = 5_000;
+
+fn items(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().into_iter().flatten()
+}
+
+/// The gaps of one page.
+pub(super) struct Gaps {
+    summary: Summary,
+    period: Period,
+    now_ns: u64,
+    /// The latest end of the page's periods, if they are over.
+    end_ns: Option<u64>,
+    found: Vec<UsageGap>,
+}
+
+impl Gaps {
+    pub(super) fn new(summary: Summary, period: Period, now_ns: u64) -> Gaps {
+        Gaps {
+            summary,
+            period,
+            now_ns,
+            end_ns: None,
+            found: Vec::new(),
+        }
+    }
+
+    fn add(&mut self, reason: GapReason, member: Option<&str>, message: String) {
+        let gap = UsageGap {
+            reason,
+            member: member.map(str::to_owned),
+            message,
+        };
+        if !self.found.contains(&gap) {
+            self.found.push(gap);
+        }
+    }
+
+    /// Adds those of a rule that has rows on the page.
+    pub(super) fn of_rule(&mut self, limit: &Limit<'_, impl Mem>) {
+        let Some((table, at)) = limit.state.table else {
+            return;
+        };
+        let mut losses = table.losses_at(at, self.now_ns);
+        if self.period == Period::Previous {
+            let Some(span) = self.period.span_ns(limit, self.now_ns) else {
+                return;
+            };
+            self.end_ns = self.end_ns.max(Some(span.end));
+            losses = table.losses_at(at, span.start);
+            // With a driver, a generation is at least the second of its reset. spec: ord-3
+            if u64::from(limit.state.generation) >= span.end / SECOND_NS {
+                losses.push(Loss::Reset);
+            }
+        }
+        let rule = &limit.name;
+        for loss in losses {
+            let (reason, message) = match loss {
+                Loss::Here | Loss::Everywhere => (
+                    GapReason::MemoryFull,
+                    format!(
+                        "rule {rule} has lost counts because memory was full; give every member a \
+                         larger table or zone"
+                    ),
+                ),
+                Loss::Reset => (
+                    GapReason::Reset,
+                    format!("rule {rule} was reset after the period, which dropped its counts"),
+                ),
+            };
+            self.add(reason, None, message);
+        }
+    }
+
+    /// Adds that of a rule of which no key has any usage.
+    pub(super) fn of_unused_rule(&mut self, limit: &Limit<'_, impl Mem>) {
+        let span = self.period.span_ns(limit, self.now_ns);
+        let (Some(span), Some((table, _))) = (span, limit.state.table) else {
+            return;
+        };
+        if table.counting_since_ns() >= span.end && !self.summary.state_file.has_saved() {
+            let message = format!(
+                "this member started after the period, has no state file, and knows no usage of \
+                 rule {} in it",
+                limit.name
+            );
+            self.add(GapReason::NoState, None, message);
+        }
+    }
+
+    /// Adds those of a lookup whose keys are listed from `since_ns` on.
+    pub(super) fn of_lookup(&mut self, name: &str, former: &Departures, since_ns: u64) {
+        let gossip = &self.summary.gossip;
+        let differences = items(&gossip["lookup_differences"]).filter(|own| own["lookup"] == name);
+        let peers = differences.filter_map(|own| own["peer"].as_str().map(str::to_owned));
+        let peers = Vec::from_iter(peers);
+        let shared = items(&gossip["exports"]["former_keys"]).find(|own| own["lookup"] == name);
+        let shared = shared.unwrap_or(&Value::Null);
+        let unnamed_s = former.get(UNNAMED_KEYS).map(|own| own.left_s);
+        let unnamed_s = unnamed_s.max(shared["unnamed_unix_s"].as_u64());
+        let counted_s = shared["since_unix_s"].as_u64().unwrap_or(0);
+        let here = former.values().filter(|own| own.left_s >= counted_s);
+        let is_behind = Some(here.count() as u64) < shared["count"].as_u64();
+        if unnamed_s.is_some_and(|left_s| left_s > 0 && left_s >= since_ns / SECOND_NS) {
+            let message = format!(
+                "keys have left lookup {name} that this member cannot name; ask one that was \
+                 running then, and give all members a counter secret"
+            );
+            self.add(GapReason::FormerKeys, None, message);
+        } else if is_behind {
+            let message = format!(
+                "this worker has yet to learn of keys that have left lookup {name}; if that \
+                 lasts, check that the workers can write its copy_dir"
+            );
+            self.add(GapReason::CatchingUp, None, message);
+        }
+        for peer in peers {
+            let message = format!("lookup {name} has other entries at {peer}");
+            self.add(GapReason::LookupDiffers, Some(&peer), message);
+        }
+    }
+
+    fn of_member(&mut self) {
+        let gossip = &self.summary.gossip;
+        let is_outdated = gossip["age_ms"].as_u64() > Some(STATUS_AGE_MS_MAX);
+        let is_unknown = !gossip.is_null() && (gossip["exports"].is_null() || is_outdated);
+        let is_loading = gossip["exports"]["is_loading"] == true;
+        let has_peers = items(&gossip["peers"]).any(|peer| peer["up"] == true);
+        if self.summary.state == State::Starting || is_unknown || is_loading {
+            let message = "this member is still loading its counts".to_owned();
+            self.add(GapReason::CatchingUp, None, message);
+        }
+        if self.summary.state_file.has_failed_to_load() && !has_peers {
+            let message = "this member could not load its state file; see its log".to_owned();
+            self.add(GapReason::NoState, None, message);
+        }
+    }
+
+    fn of_peers(&mut self) {
+        let exports = self.summary.gossip["exports"].take();
+        // A peer that was heard after the period had ended has delivered all of it.
+        let needed_ms = self
+            .end_ns
+            .map_or(u64::MAX, |end_ns| (end_ns + SETTLED_NS) / MS_NS);
+        let before = self.found.len();
+        for peer in items(&exports["peers_behind"]) {
+            let address = peer["address"].as_str().unwrap_or_default();
+            let (reason, text) = match peer["reason"].as_str().unwrap_or_default() {
+                "earlier_release" if self.end_ns.is_none() => continue,
+                "earlier_release" => (
+                    GapReason::EarlierRelease,
+                    "runs an earlier release, which keeps back the last hits of a period",
+                ),
+                _ if peer["through_unix_ms"].as_u64() >= Some(needed_ms) => continue,
+                "catching_up" => (GapReason::CatchingUp, "is still sending its counts"),
+                "other_secret" => (GapReason::OtherSecret, "has another counter secret"),
+                _ => (GapReason::Unreachable, "does not answer"),
+            };
+            self.add(reason, Some(address), format!("member {address} {text}"));
+        }
+        let through_ms = exports["through_unix_ms"].as_u64().unwrap_or(u64::MAX);
+        if self.end_ns.is_some() && through_ms < needed_ms && self.found.len() == before {
+            let message = "the period has just ended, and its last hits are on their way";
+            self.add(GapReason::CatchingUp, None, message.to_owned());
+        }
+    }
+
+    /// All of them, with those of the member and its peers.
+    pub(super) fn finish(mut self) -> Vec<UsageGap> {
+        self.of_member();
+        if !self.summary.gossip.is_null() {
+            self.of_peers();
+        }
+        self.found
+    }
+}

@@ -1,0 +1,198 @@
+//! Notices the keys that leave a lookup, and keeps them on disk beside its entries. spec: use-7
+
+use std::io;
+use std::sync::Arc;
+
+use base64::prelude::{Engine as _, BASE64_STANDARD};
+use gabion_admit::internal::period::DAY_NS;
+use gabion_rule::attributes::Attribute;
+use gabion_rule::internal::attributes::follows;
+use gabion_rule::internal::lists::{
+    entries_of, former_of, list_of, Departure, Departures, Followed, Former, Snapshot,
+};
+use gabion_rule::{Rule, RuleTable};
+
+use super::copy::name_of;
+use super::directory::{Directory, Lock, Watched};
+use super::unix_ms;
+
+const SECOND_NS: u64 = 1_000_000_000;
+const HOUR_NS: u64 = DAY_NS / 24;
+/// A process keeps a key this much longer than it is needed, so that all that share a lookup have
+/// those that are.
+const SLACK_S: u64 = 3_600;
+
+/// A key in Base64, its value likewise, and when it left.
+type Line = (String, String, u64);
+
+/// A lookup under whose keys some rule counts what may be billed.
+#[derive(Clone)]
+pub(crate) struct Tracked {
+    pub(crate) name: String,
+    /// The attribute whose values are its keys.
+    pub(crate) from: String,
+    pub(crate) former: Arc<Former>,
+    /// For how long an export can need a key that has left.
+    pub(crate) kept_s: u64,
+}
+
+fn is_billed_by(rules: &RuleTable, rule: &Rule, from: &str) -> bool {
+    let mut keys = rule.descriptors.iter().map(|descriptor| &descriptor.key);
+    !rule.descriptors.is_empty()
+        && !rule.is_concurrency()
+        && (rule.tiers.is_some() || rule.algorithm.period_ns() >= HOUR_NS)
+        && keys.all(|key| follows(rules, key, from.as_bytes()))
+}
+
+impl Tracked {
+    pub(crate) fn of(rules: &RuleTable, attribute: &Attribute) -> Option<Tracked> {
+        let former = former_of(attribute)?;
+        if list_of(attribute).is_some_and(|list| list.has_networks) {
+            return None;
+        }
+        let from = attribute.derivation.inputs().next()?;
+        let billed = rules.rules().iter();
+        let billed = billed.filter(|rule| is_billed_by(rules, rule, from));
+        let period_s = billed.map(|rule| rule.algorithm.period_ns()).max()? / SECOND_NS;
+        Some(Tracked {
+            name: attribute.name.clone(),
+            from: from.to_owned(),
+            former: Arc::clone(former),
+            // Two periods, which may be months of more than their mean length.
+            kept_s: 2 * period_s + period_s / 8 + 60,
+        })
+    }
+
+    pub(crate) fn merge(&self, departures: &Departures) {
+        let since_s = (unix_ms() / 1_000).saturating_sub(self.kept_s + SLACK_S);
+        self.former.merge(departures, since_s);
+    }
+
+    /// Records the keys that `new` lacks.
+    pub(super) fn compare(&self, old: &Snapshot, new: &Snapshot) {
+        if old.digest() == new.digest() || new.is_partial() {
+            return;
+        }
+        let left_s = unix_ms() / 1_000;
+        let mut departures = Departures::new();
+        for (key, _) in old.keys(0).filter(|(key, _)| new.get(key).is_none()) {
+            let value = old.get(key).unwrap_or_default().into();
+            departures.insert(key.into(), Departure { left_s, value });
+        }
+        self.merge(&departures);
+    }
+}
+
+/// Gives each lookup the former keys of the one with its name. Entries that are written in the
+/// policy change with it, so those that have gone are recorded here.
+pub(super) fn inherit(rules: &RuleTable, before: &RuleTable) {
+    for attribute in rules.attributes().attributes().iter() {
+        let mut earlier = before.attributes().attributes().iter();
+        let Some(old) = earlier.find(|old| old.name == attribute.name) else {
+            continue;
+        };
+        let (Some(former), Some(old_former)) = (former_of(attribute), former_of(old)) else {
+            continue;
+        };
+        former.merge(&old_former.all(), 0);
+        if list_of(attribute).is_some() {
+            continue;
+        }
+        let Some(tracked) = Tracked::of(rules, attribute) else {
+            continue;
+        };
+        if let (Some(old), Some(new)) = (entries_of(old), entries_of(attribute)) {
+            tracked.compare(&old, &new);
+        }
+    }
+}
+
+/// The file through which processes share the former keys of one lookup. Each adds its own.
+pub(super) struct FormerFile {
+    pub(super) tracked: Tracked,
+    directory: Directory,
+    stem: String,
+    file: Watched,
+    /// What the file is known to hold, or what could not be written to it.
+    settled: Arc<Departures>,
+}
+
+fn decode((key, value, left_s): Line) -> Option<(Box<[u8]>, Departure)> {
+    let value = BASE64_STANDARD.decode(value).ok()?.into();
+    let key = BASE64_STANDARD.decode(key).ok()?.into();
+    Some((key, Departure { left_s, value }))
+}
+
+impl FormerFile {
+    pub(super) fn new(rules: &RuleTable, lookup: Followed<'_>) -> Option<FormerFile> {
+        let directory = Directory::new(lookup.source.copy_dir.as_deref());
+        let stem = format!("{:016x}", name_of(lookup));
+        Some(FormerFile {
+            tracked: Tracked::of(rules, lookup.attribute)?,
+            file: directory.file(&stem, "former"),
+            directory,
+            stem,
+            settled: Arc::default(),
+        })
+    }
+
+    /// Takes what other processes have saved, and saves what they lack. A directory that cannot be
+    /// written is reported when the entries are saved.
+    pub(super) fn sync(&mut self) {
+        self.load();
+        if self.is_settled() {
+            return;
+        }
+        let _held = match self.directory.lock(&self.stem) {
+            Lock::Acquired(held) => held,
+            Lock::Unavailable(_) => {
+                self.settled = self.tracked.former.all();
+                return;
+            }
+            Lock::Busy => return,
+        };
+        self.load();
+        if !self.is_settled() {
+            self.settled = self.tracked.former.all();
+            if let Err(error) = self.save() {
+                let (name, path) = (&self.tracked.name, self.file.path().display());
+                tracing::error!(
+                    event = "lookup_not_saved",
+                    "lookup {name}: {path}: {error}; after a restart, an export may lack the keys \
+                     that have left it"
+                );
+            }
+        }
+    }
+
+    fn is_settled(&self) -> bool {
+        let all = self.tracked.former.all();
+        all.is_empty() || Arc::ptr_eq(&all, &self.settled)
+    }
+
+    fn load(&mut self) {
+        if !self.file.has_changed() || self.directory.check_owner().is_err() {
+            return;
+        }
+        let lines: Vec<Line> = self.file.record_if_new().unwrap_or_default();
+        let saved: Departures = lines.into_iter().filter_map(decode).collect();
+        self.tracked.merge(&saved);
+        let all = self.tracked.former.all();
+        let is_saved = all.iter().all(|(key, own)| saved.get(key) >= Some(own));
+        // Full sets can differ for good, and their processes must not overwrite each other in turn.
+        let is_full = saved.len() >= gabion_rule::internal::lists::FORMER_KEYS_MAX;
+        self.settled = if is_saved || is_full {
+            all
+        } else {
+            Arc::default()
+        };
+    }
+
+    fn save(&self) -> io::Result<()> {
+        let lines = self.settled.iter().map(|(key, departure)| -> Line {
+            let value = BASE64_STANDARD.encode(&departure.value);
+            (BASE64_STANDARD.encode(key), value, departure.left_s)
+        });
+        self.file.save(&serde_json::to_vec(&Vec::from_iter(lines))?)
+    }
+}

@@ -1,0 +1,150 @@
+//! Exchanges the keys that have left a lookup with the gossip node, which replicates and saves
+//! them. It runs on the gossip thread. spec: use-8
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use gabion_driver::internal::{FormerKeys, KnownKeys};
+use gabion_node::Node;
+use gabion_rule::internal::lists::{Departure, Departures, UNNAMED_KEYS};
+use gabion_rule::internal::secret;
+use gabion_rule::{flag_name, CounterIdentity, Key, KeyHasher, RuleTable};
+use gabion_wire::internal::FormerKey;
+
+use super::former::Tracked;
+use crate::denied::credential::may_be_credential;
+use crate::denied::{decrypt, encrypt};
+
+const IDENTITY: CounterIdentity = CounterIdentity(*b"left its lookup ");
+/// Members notice one departure at slightly different times, and one report of it is enough.
+const SAME_DEPARTURE_S: u64 = 5;
+/// How often the count of the keys that are still needed is renewed.
+const RECOUNT_S: u64 = 60;
+
+struct Lookup {
+    tracked: Tracked,
+    /// The set after the last exchange.
+    exchanged: Arc<Departures>,
+}
+
+struct Exchange {
+    hasher: KeyHasher,
+    lookups: Vec<Lookup>,
+    /// The node's revision after the last exchange.
+    revision: u64,
+    due_s: u64,
+}
+
+/// What a driver calls to share the former keys of these rules' lookups.
+pub fn former_keys(rules: &RuleTable, hasher: &KeyHasher) -> Box<dyn FormerKeys> {
+    let attributes = rules.attributes().attributes().iter();
+    let tracked = attributes.filter_map(|attribute| Tracked::of(rules, attribute));
+    let lookups = tracked.map(|tracked| Lookup {
+        tracked,
+        exchanged: Arc::default(),
+    });
+    Box::new(Exchange {
+        hasher: hasher.clone(),
+        lookups: lookups.collect(),
+        revision: 0,
+        due_s: 0,
+    })
+}
+
+impl FormerKeys for Exchange {
+    fn exchange(&mut self, node: &mut Node, now_s: u64) -> Option<Vec<KnownKeys>> {
+        let mut lookups = self.lookups.iter();
+        let has_changed =
+            lookups.any(|own| !Arc::ptr_eq(&own.exchanged, &own.tracked.former.all()));
+        if !has_changed && self.revision == node.former_keys_revision() && now_s < self.due_s {
+            return None;
+        }
+        let mut known = Vec::new();
+        for lookup in &mut self.lookups {
+            known.push(lookup.exchange(&self.hasher, node, now_s));
+        }
+        self.revision = node.former_keys_revision();
+        self.due_s = now_s + RECOUNT_S;
+        Some(known)
+    }
+}
+
+impl Lookup {
+    fn exchange(&mut self, hasher: &KeyHasher, node: &mut Node, now_s: u64) -> KnownKeys {
+        let tracked = &self.tracked;
+        let since_s = now_s.saturating_sub(tracked.kept_s);
+        self.exchanged = tracked.former.all();
+        let mut current = BTreeSet::new();
+        let mut own = Vec::new();
+        for (key, departure) in &*self.exchanged {
+            let id = hasher.key(&IDENTITY, &[(tracked.name.as_bytes(), key)], 0);
+            let shared_s = node.former_key(id).map_or(0, |shared| shared.left_s);
+            if departure.left_s > shared_s + SAME_DEPARTURE_S && departure.left_s >= since_s {
+                own.push(self.register(hasher, id, key, departure));
+            }
+            if departure.left_s + SAME_DEPARTURE_S >= shared_s {
+                current.insert(id);
+            }
+        }
+        node.merge_former_keys(own);
+        let name = flag_name(&tracked.name);
+        let mut unnamed_s = node.former_key_refused_s();
+        let mut learnt = Departures::new();
+        for shared in node.former_keys() {
+            if shared.lookup != name || current.contains(&shared.id) {
+                continue;
+            }
+            match open(hasher, shared) {
+                Some((key, departure)) => {
+                    learnt.insert(key, departure);
+                }
+                None => unnamed_s = unnamed_s.max(shared.left_s),
+            }
+        }
+        tracked.merge(&learnt);
+        let all = tracked.former.all();
+        KnownKeys {
+            lookup: tracked.name.clone(),
+            since_s,
+            count: all.values().filter(|own| own.left_s >= since_s).count(),
+            unnamed_s,
+        }
+    }
+
+    fn register(&self, hasher: &KeyHasher, id: Key, key: &[u8], own: &Departure) -> FormerKey {
+        let tracked = &self.tracked;
+        let text = format!("{}={}", tracked.from, String::from_utf8_lossy(key));
+        // spec: ban-11
+        let is_withheld = secret::is_public(hasher) && may_be_credential(&text);
+        let sealed = if is_withheld || key == UNNAMED_KEYS {
+            None
+        } else {
+            seal(hasher, id, key, &own.value)
+        };
+        FormerKey {
+            lookup: flag_name(&tracked.name),
+            id,
+            left_s: own.left_s,
+            until_s: own.left_s + tracked.kept_s,
+            sealed: sealed.unwrap_or_default(),
+        }
+    }
+}
+
+/// Encrypts the length of the key, the key and the value, if they fit a register.
+fn seal(hasher: &KeyHasher, id: Key, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
+    let length = u8::try_from(key.len()).ok()?;
+    let sealed = encrypt(hasher, id, &[&[length], key, value].concat())?;
+    (sealed.len() <= FormerKey::SEALED_BYTES_MAX).then_some(sealed)
+}
+
+fn open(hasher: &KeyHasher, shared: &FormerKey) -> Option<(Box<[u8]>, Departure)> {
+    let text = decrypt(hasher, shared.id, &shared.sealed)?;
+    let (length, rest) = text.split_first()?;
+    let (key, value) = rest.split_at_checked((*length).into())?;
+    let departure = Departure {
+        left_s: shared.left_s,
+        value: value.into(),
+    };
+    Some((key.into(), departure))
+}
