@@ -195,6 +195,19 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} has no room for more bans"
       description: Further keys are limited but not banned. Shorten ban, or ban networks instead of addresses.
+  - alert: GabionEventsUndelivered
+    expr: gabion_events_failing == 1
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }} cannot post its events"
+      description: They wait in memory. Search the log for events_undelivered.
+  - alert: GabionEventsDropped
+    expr: increase(gabion_events_dropped_total[15m]) > 0
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }} has dropped events ({{ $labels.cause }})"
+      description: The receiver has missed them. Unless the cause is ring_full, they are in the log.
   - alert: GabionLookupMissing
     expr: gabion_lookup_loaded == 0
     for: 1m

@@ -29,6 +29,7 @@ use crate::limits::{ORDERS_WAITING, RESTART_MAX_NS, RESTART_MIN_NS};
 use crate::monitor::Hosting;
 use crate::orders::{Command, CommandQueue, OrderError, Registers, Reset};
 use crate::replace::{pair, Replacer};
+use crate::resets::ResetListener;
 use crate::shared::Shared;
 use crate::socket::{Binder, UdpBinder};
 use crate::state::{self, Persistence};
@@ -230,6 +231,15 @@ impl DriverHandle {
     #[doc(hidden)]
     pub fn set_reporter(&self, reporter: Arc<Reporter>) {
         self.shared.reporter.store(Some(reporter));
+    }
+
+    /// Has the driver name every key reset that it knows, and each later one.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn set_reset_listener(&self, listener: ResetListener) {
+        self.shared.reset_listener.store(Some(Arc::new(listener)));
+        self.rouse();
     }
 
     /// Asks the peers. `None` if gossip is not running, or too many callers wait.

@@ -3,4 +3,5 @@
 pub use crate::bell::Bell;
 pub use crate::exports::{FormerKeys, KnownKeys};
 pub use crate::monitor::{Hosting, Terms};
+pub use crate::resets::ResetListener;
 pub use crate::survey::{Gap, Reporter, Survey};

@@ -28,6 +28,7 @@ mod monitor;
 mod orders;
 mod port;
 mod replace;
+mod resets;
 mod shared;
 mod socket;
 mod state;

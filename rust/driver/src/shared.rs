@@ -10,6 +10,7 @@ use serde_json::Value;
 use crate::exports::FormerKeys;
 use crate::monitor::Hosting;
 use crate::orders::Registers;
+use crate::resets::ResetListener;
 use crate::stats::DriverSnapshot;
 use crate::survey::Reporter;
 use crate::wake::HitWaker;
@@ -24,6 +25,7 @@ pub(crate) struct Shared {
     pub(crate) former_keys: Mutex<Option<Box<dyn FormerKeys>>>,
     pub(crate) problem: ArcSwapOption<String>,
     pub(crate) reporter: ArcSwapOption<Reporter>,
+    pub(crate) reset_listener: ArcSwapOption<ResetListener>,
     pub(crate) is_signed: AtomicBool,
     pub(crate) turns: AtomicU64,
     pub(crate) warm: AtomicBool,
@@ -46,6 +48,7 @@ impl Shared {
             former_keys: Mutex::default(),
             problem: ArcSwapOption::empty(),
             reporter: ArcSwapOption::empty(),
+            reset_listener: ArcSwapOption::empty(),
             is_signed: AtomicBool::new(false),
             turns: AtomicU64::new(0),
             warm: AtomicBool::new(false),

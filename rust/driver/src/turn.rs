@@ -37,6 +37,7 @@ use crate::monitor::Monitor;
 use crate::orders::{CommandCursor, CommandQueue};
 use crate::port::{Port, Step};
 use crate::replace::ReloadReceiver;
+use crate::resets::ResetCursor;
 use crate::shared::Shared;
 use crate::socket::Binder;
 use crate::state::{Jobs, PumpState, StateLink, FLUSH_MAX_NS};
@@ -66,6 +67,7 @@ pub(crate) struct Loop<'a, T: Counters, B> {
     stopped: watch::Receiver<bool>,
     node: Node,
     cursor: CommandCursor,
+    reset_cursor: ResetCursor,
     started_ns: u64,
     pump: Pump,
     port: Port,
@@ -107,6 +109,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         Self {
             node,
             cursor,
+            reset_cursor: ResetCursor::default(),
             started_ns: monotonic_ns(),
             pump,
             port: Port::new(kept.bound.unwrap_or(blueprint.bind)),
@@ -312,8 +315,10 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             self.pump_if_due(true);
             let done = self.node.reset_keys(&reset.keys, self.now());
             self.pump_if_due(true);
+            self.reset_cursor.publish(&self.node, self.shared);
             let _ = reset.answer.send(done.map_err(Into::into));
         }
+        self.reset_cursor.publish(&self.node, self.shared);
     }
 
     /// Publishes resets and flag changes to the adapter.

@@ -8,6 +8,8 @@ use gabion_rule::{
     applied, concerns, flag_name, limiter_name, FlagIdx, Order, Orders, RuleTable, Share,
 };
 
+use crate::internal::events::Events;
+
 /// The reset generation of each rule and the override of each flag, in a rule table's order.
 #[derive(Debug)]
 pub struct Switches {
@@ -55,6 +57,8 @@ impl Words {
 #[derive(Debug, Default)]
 pub struct Registry {
     all: Mutex<State>,
+    /// They are here because commands and policies, which all have the registry, emit them.
+    pub(crate) events: Arc<Events>,
 }
 
 #[derive(Debug, Default)]

@@ -7,15 +7,13 @@ use gabion_rule::denied::Scope;
 use gabion_rule::{Rule, RuleTable};
 use gabion_table::denied::DeniedKeys;
 
-use crate::internal::masking::{masked_key, Disclosure};
+use crate::internal::events::{self, Event, Events, Kind, Name};
+use crate::internal::masking::Disclosure;
 use crate::pipeline::bans::BanState;
 use crate::pipeline::{Finding, Rules};
 use crate::sampling::text::Text;
-use crate::throttle::{Gate, Throttle, DENIALS_TARGET};
+use crate::throttle::Throttle;
 pub(crate) use seal::{decrypt, encrypt, seal, unseal};
-
-/// The most bans that a process logs in a second.
-const LINES_PER_SECOND: u16 = 100;
 
 /// The most memory that denied keys and bans take: in their table, and to replicate or save them.
 pub fn memory_bound(rules: &RuleTable) -> (u64, u64) {
@@ -43,17 +41,26 @@ impl Denial<'_> {
     /// Adds it to `keys`, and logs a ban that it starts. `text` gives the key's text if that may be
     /// kept, and is called only for a new key or ban. Allocates only to log.
     pub fn record(&self, keys: &DeniedKeys, rules: &impl Rules, text: &dyn Fn() -> Option<Text>) {
-        self.record_with(keys, rules, Disclosure::Masked, &|| false, text);
+        self.record_with(keys, rules, None, &|| {
+            Some(Name {
+                text: text()?,
+                disclosure: Disclosure::Masked,
+                is_secret: false,
+            })
+        });
     }
 
+    /// As [`Denial::record`]. A ban is one of the `events`, and `key_name` says how to mask it.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     #[inline(never)]
-    pub(crate) fn record_with(
+    pub fn record_with(
         &self,
         keys: &DeniedKeys,
         rules: &impl Rules,
-        disclosure: Disclosure,
-        is_secret: &dyn Fn() -> bool,
-        text: &dyn Fn() -> Option<Text>,
+        events: Option<&Events>,
+        key_name: &dyn Fn() -> Option<Name>,
     ) {
         let check = self.finding.check;
         let table = rules.table();
@@ -66,7 +73,7 @@ impl Denial<'_> {
             (scope.with(check.is_dry_run(), self.is_shared), check.key),
             (self.finding.charge.verdict.reading.limit, seconds),
             self.now_ns / 1_000_000,
-            || seal(rules.hasher(), check.key, &text()?),
+            || seal(rules.hasher(), check.key, &key_name()?.text),
         );
         if let (BanState::Began | BanState::Dropped, Some(rule)) =
             (check.ban, table.rule(check.rule))
@@ -74,44 +81,41 @@ impl Denial<'_> {
             if check.ban == BanState::Began {
                 keys.count_ban(name);
             }
-            self.log(rule, seconds, disclosure, is_secret, text);
+            self.report(rule, seconds, events, key_name);
         }
     }
 
     #[cold]
-    fn log(
+    fn report(
         &self,
-        banning: &Rule,
+        rule: &Rule,
         seconds: u32,
-        disclosure: Disclosure,
-        is_secret: &dyn Fn() -> bool,
-        text: &dyn Fn() -> Option<Text>,
+        events: Option<&Events>,
+        key_name: &dyn Fn() -> Option<Name>,
     ) {
-        static BANS: Gate = Gate::new();
         static DROPPED: Throttle = Throttle::new();
         let check = self.finding.check;
-        let rule = &*banning.name;
         if check.ban == BanState::Dropped {
             if DROPPED.pass(self.now_ns) {
                 let text = "too many keys are banned, so this one is only limited; shorten ban";
-                tracing::warn!(event = "ban_dropped", rule, "{text}");
+                tracing::warn!(event = "ban_dropped", rule = rule.name, "{text}");
             }
-        } else if let Some(suppressed) = BANS.pass(self.now_ns, LINES_PER_SECOND) {
-            let (event, message) = if check.is_dry_run() {
-                ("would_ban", "would be banned")
-            } else {
-                ("banned", "banned")
-            };
-            let text = text().unwrap_or_default();
-            let masked = match disclosure {
-                Disclosure::Masked => masked_key(&text, check.key, Some(banning), is_secret()),
-                Disclosure::Shown | Disclosure::Hashed => None,
-            };
-            let key = masked.as_deref().unwrap_or(&text);
-            tracing::warn!(
-                target: DENIALS_TARGET,
-                event, rule, key, seconds, suppressed, "{message}"
-            );
+            return;
+        }
+        let (kind, message) = if check.is_dry_run() {
+            (Kind::WouldBan, "would be banned")
+        } else {
+            (Kind::Banned, "banned")
+        };
+        let key = key_name().map(|name| name.shown(check.key, rule));
+        // Members that begin a ban before they learn of each other's do so within moments.
+        let second = self.now_ns / 1_000_000_000;
+        let event = Event::new(kind, message, self.now_ns, &check.key.to_bytes(), &[second])
+            .about(&rule.domain, &rule.name, key.unwrap_or_default())
+            .lasting(seconds, check.is_dry_run());
+        match events {
+            Some(events) => events.report_ban(event),
+            None => events::emit(None, event),
         }
     }
 }

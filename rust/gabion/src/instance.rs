@@ -16,6 +16,7 @@ use serde::ser::{Serialize, SerializeStruct, Serializer};
 use serde_json::Value;
 
 use crate::in_flight::Usage;
+use crate::internal::events::Events;
 use crate::sampling::Samples;
 use crate::stats::{RuleCounts, Tally};
 
@@ -73,6 +74,14 @@ pub trait Instance {
     /// [`crate::exact::report::json`]; null unless it asks owners.
     fn exact(&self) -> &Value {
         &Value::Null
+    }
+
+    /// Its events.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    fn events(&self) -> Option<&Events> {
+        None
     }
 }
 

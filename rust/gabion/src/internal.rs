@@ -2,6 +2,7 @@
 
 pub mod admin;
 pub mod cost;
+pub mod events;
 pub mod explain;
 pub mod http;
 pub mod lookups;

@@ -46,13 +46,6 @@ pub struct Gate {
 }
 
 impl Gate {
-    pub(crate) const fn new() -> Self {
-        Self {
-            window: AtomicU64::new(0),
-            suppressed: AtomicU64::new(0),
-        }
-    }
-
     /// If a line may be logged, the number of lines suppressed before it. It does not retry: when
     /// two threads race, the loser's line is suppressed.
     pub fn pass(&self, now_ns: u64, per_second: u16) -> Option<u64> {

@@ -230,14 +230,14 @@ impl Engine {
         }
         let shows_all = watch.looks() || decision_log_enabled();
         let summary = batch.decide_in(call.mode(), &call, now_ns, |finding, withheld| {
-            self.count(call, finding, withheld);
-            if let Some(tally) = policy.tallies.get(usize::from(finding.check.rule)) {
-                tally.stats.note_match(now_ns);
-            }
+            self.count(call, finding, withheld, now_ns);
             let reading = &finding.charge.verdict.reading;
             weight.include(finding.weight(withheld), reading);
             if shows_all || finding.said() != Said::Allowed {
                 self.show(call, watch, finding, now_ns);
+            }
+            if finding.check.notifies {
+                self.notify(call, finding, now_ns);
             }
         });
         let mut response = policy.respond(request, &summary);
@@ -305,7 +305,7 @@ impl Engine {
         }
     }
 
-    fn count(&self, call: Call<'_>, finding: Finding<'_>, denied: bool) {
+    fn count(&self, call: Call<'_>, finding: Finding<'_>, denied: bool, now_ns: u64) {
         let policy = call.policy;
         let check = finding.check;
         let said = finding.said();
@@ -318,6 +318,7 @@ impl Engine {
         if let Some(tally) = policy.tallies.get(usize::from(check.rule)) {
             overdraft::observe(policy, tally, check, said);
             finding.count(denied, |counter, n| tally.stats.add(counter, n));
+            tally.stats.note_match(now_ns);
         }
         if let Some(values) = &policy.values {
             let verdict = Verdict {
@@ -344,6 +345,20 @@ impl Engine {
                 values.add(index, rule, tally, entries, verdict, formatter);
             });
         }
+    }
+
+    #[cold]
+    fn notify(&self, call: Call<'_>, finding: Finding<'_>, now_ns: u64) {
+        let check = finding.check;
+        let name = &|| {
+            let descriptor = call.request.descriptors.get(check.descriptor)?;
+            let mut name = None;
+            counted_by(call.policy, check.rule, descriptor, |entries| {
+                name = Some(self.observer.samples().name(entries));
+            });
+            name
+        };
+        call.policy.ruleset.notify(finding, now_ns, Some(name));
     }
 
     /// Reports a finding to the observer, for logs and key samples.

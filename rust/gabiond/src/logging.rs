@@ -19,6 +19,7 @@ use tracing_subscriber::layer::{Context, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer};
 
+use gabion::internal::events;
 use gabion::runtime::{CUSTOM_FIELDS, DECISIONS_TARGET, DENIALS_TARGET};
 use gabion::sampling::text::is_unprintable;
 use serde_json::Value;
@@ -73,8 +74,13 @@ struct Lines {
 
 impl<S: Subscriber> Layer<S> for Lines {
     fn on_event(&self, event: &Event<'_>, _context: Context<'_, S>) {
-        // Denials are throttled at their source, and the decision log must be complete.
-        let exempt = [DENIALS_TARGET, DECISIONS_TARGET, RELOAD_TARGET];
+        // Denials are throttled at their source, and decisions and events must be complete.
+        let exempt = [
+            DENIALS_TARGET,
+            DECISIONS_TARGET,
+            RELOAD_TARGET,
+            events::TARGET,
+        ];
         let suppressed = if exempt.contains(&event.metadata().target()) {
             0
         } else {

@@ -9,6 +9,7 @@ use std::task::{Context, Poll, Waker};
 use gabion::admin::commands::{Controller, Store};
 use gabion::admin::{self, Admin, Descriptor, Request, Response};
 use gabion::driver::{monotonic_ns, DriverHandle};
+use gabion::internal::events::Events;
 use gabion::internal::lookups::former_keys;
 use gabion::internal::masking::has_credential_variable;
 use gabion::metrics::Scrape;
@@ -184,6 +185,10 @@ impl Store for Site {
         let rules = rules.filter(|rule| rule.order_names.limiter == limiter);
         let all = rules.filter_map(|r| Some(self.zones[r.zone].as_ref()?.era(r.index.into())));
         all.max().unwrap_or(0)
+    }
+
+    fn events(&self) -> Option<&Events> {
+        crate::events::get()
     }
 
     fn apply(&self, update: Order) {

@@ -295,8 +295,11 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         wide.clear();
         let summary = batch.decide(self, now_ns, |finding, denied| {
             self.record(finding, denied, Counter::Denied);
+            if finding.check.notifies {
+                self.notify(finding, now_ns, Some(&|| self.key_name(finding.check.rule)));
+            }
             status = status.after(finding);
-            if finding.check.meter().unit > 1 {
+            if finding.check.meter().unit > 1 || finding.limit() > u32::MAX.into() {
                 wide.push(*finding.check);
             }
         });

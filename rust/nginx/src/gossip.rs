@@ -326,6 +326,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         let (driver, _) = started.map_err(|error| error.to_string())?;
         driver.set_hosting(hosting(settings));
         driver.set_attributes(settings.attributes.clone());
+        crate::events::follow_resets(&driver);
         if let Some(bell) = BELL.get() {
             driver.listen_to(bell);
         }

@@ -21,6 +21,7 @@ mod drain;
 pub mod error;
 #[cfg(feature = "ngx-module")]
 mod evaluate;
+mod events;
 mod exact;
 mod explain;
 #[cfg(feature = "ngx-module")]

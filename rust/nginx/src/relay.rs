@@ -9,6 +9,7 @@ use std::os::fd::{AsFd as _, BorrowedFd};
 use std::sync::{Arc, OnceLock};
 
 use gabion::driver::monotonic_ns;
+use gabion::internal::events::Decided;
 use gabion::pipeline::internal::lifecycle::Catalog as _;
 use gabion::pipeline::{Batch, Check, Rules, Store};
 use gabion::rule::internal::in_flight::Part;
@@ -118,6 +119,15 @@ impl Sink {
         batch.decide(self, now_ns, |finding, denied| {
             if let Some(add) = zone.counters(self.worker, check.index.into()) {
                 finding.count(denied, add);
+            }
+            if let (true, Some(events)) = (check.notifies, crate::events::get()) {
+                let decided = Decided {
+                    rules: &self.catalog.table,
+                    finding,
+                    now_ns,
+                    name: None,
+                };
+                events.notify(decided, self);
             }
         });
         crate::gossip::note_request();

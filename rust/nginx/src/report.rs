@@ -7,6 +7,7 @@ use gabion::exact::report as exact;
 use gabion::in_flight::Usage;
 use gabion::instance::{FlagState, Instance, RuleState, State, Summary};
 use gabion::internal::admin::{rule_status, Reader};
+use gabion::internal::events::Events;
 use gabion::internal::lookups;
 use gabion::internal::masking::Disclosure;
 use gabion::node::ownership::ExactStatus;
@@ -303,6 +304,10 @@ impl<M: Mem> Instance for Member<'_, M> {
 
     fn rules(&self) -> &RuleTable {
         &self.view.catalog.table
+    }
+
+    fn events(&self) -> Option<&Events> {
+        crate::events::get()
     }
 
     fn last_match_s(&self, index: usize) -> Option<u64> {

@@ -5,6 +5,7 @@
 //! directives name are read here.
 
 mod attributes;
+mod events;
 mod exact;
 mod kubernetes;
 mod values;
@@ -135,6 +136,7 @@ pub struct Settings {
     state_path: Option<PathBuf>,
     state_interval_ns: Option<u64>,
     seen: BTreeSet<String>,
+    events: events::Directives,
     pub(crate) sharing: zones::Sharing,
     pub(crate) exact: Exact,
     /// By the name of the rule.
@@ -181,6 +183,7 @@ impl Default for Settings {
             defines_remote_address: false,
             state_path: None,
             state_interval_ns: None,
+            events: events::Directives::default(),
             seen: BTreeSet::new(),
             warnings: BTreeSet::new(),
             sharing: zones::Sharing::default(),
@@ -238,6 +241,9 @@ pub const DIRECTIVES: [&str; 40] = [
 /// The directives added since 0.1. The length of [`DIRECTIVES`] is part of its public type.
 pub const LATER_DIRECTIVES: &[&str] = &[
     "gabion_admin_token_file",
+    events::CA_FILE,
+    events::TOKEN_FILE,
+    events::URL,
     exact::DIRECTIVE,
     "gabion_observe_values",
     "gabion_state_file",
@@ -250,6 +256,9 @@ impl Settings {
     /// # Errors
     /// The directive is invalid or repeated.
     pub fn apply(&mut self, name: &str, args: &[&str], place: Place) -> Result<(), ConfError> {
+        if matches!(name, events::URL | events::TOKEN_FILE | events::CA_FILE) {
+            return self.events.apply(name, args);
+        }
         let many = matches!(
             name,
             "gabion_limit_zone"
@@ -456,6 +465,7 @@ impl Settings {
     /// The directives contradict each other, or a required one is missing.
     pub fn finish(&mut self) -> Result<(), ConfError> {
         self.check_zones()?;
+        std::mem::take(&mut self.events).add_to(&mut self.attributes)?;
         if self.state_interval_ns.is_some() && !self.seen.contains("gabion_state_file") {
             let notice = "gabion_state_interval has no effect without gabion_state_file";
             self.notices.push(notice.to_owned());

@@ -4,5 +4,6 @@ pub mod activity;
 pub mod idle;
 pub mod leases;
 pub mod lifecycle;
+pub mod thresholds;
 
 pub use crate::own_limit::standing_of;

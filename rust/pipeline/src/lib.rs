@@ -126,6 +126,9 @@ pub struct Check {
     /// Set if it is charged as an enforced check, but the adapter only reports its denial.
     #[doc(hidden)]
     pub is_trial: bool,
+    /// Set if its rule has `notify`.
+    #[doc(hidden)]
+    pub notifies: bool,
     /// Set by [`Batch::apply`] if an owner decides, so that the shares of `paced` do not apply.
     is_exact: bool,
     /// Set if its life cycle provides its slot, so that it neither takes one nor denies.
@@ -161,6 +164,7 @@ impl Check {
             descriptor: cost.descriptor,
             ban: BanState::Off,
             is_trial: false,
+            notifies: false,
             is_exact: false,
             is_turned_away: false,
             is_seated: false,

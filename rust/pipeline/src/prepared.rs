@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 
 use gabion_admit::{Outcome, Reading};
+use gabion_rule::internal::notify;
 use gabion_rule::{Applies, Counted, Key, Meter, Mode, Overdraft, RuleIdx, RuleTable, ValueHasher};
 use gabion_table::limits::CHARGES_MAX;
 use gabion_table::{Charge, Mem, Table};
@@ -56,7 +57,8 @@ impl Prepared {
         let overdraws = table.extensions(rule).overdraft != Overdraft::Off;
         let is_local = table.exact_name(rule).is_none() && table.meter(rule).is_none();
         let is_plain = enforced && !overdraws && table.extensions(rule).ban_seconds.is_none();
-        if !fits || !is_plain || !is_local || self.checks.len() == CHARGES_MAX {
+        let notifies = notify::is_set(table.extensions(rule));
+        if !fits || !is_plain || !is_local || notifies || self.checks.len() == CHARGES_MAX {
             return None;
         }
         let applies = Applies {

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use gabion_rule::internal::lists::is_awaited_by;
 use gabion_rule::internal::normal_form::displaces;
+use gabion_rule::internal::notify;
 use gabion_rule::internal::own_limits::{self, is_deferred, OwnLimit};
 use gabion_rule::{
     Applies, Aside, Context, Dropped, Entries, FlagStates, Meter, RuleIdx, RuleTable, Scan, Values,
@@ -291,6 +292,7 @@ impl Check {
         if extensions.ban_seconds.is_some() {
             check.ban = BanState::Clear;
         }
+        check.notifies = notify::is_set(extensions);
         if let Some(meter) = table.meter(rule) {
             check = metered(check, table, *meter);
         }

@@ -5,6 +5,7 @@
 //! [`crate::RuleTable::extensions`] finds them by index.
 
 use crate::error::RuleError;
+use crate::internal::notify::{self, Thresholds};
 use crate::internal::queue;
 use crate::overdraft::Overdraft;
 use crate::pace::Pace;
@@ -39,6 +40,8 @@ pub struct Extensions {
     pub(crate) queue_size: Option<u32>,
     pub(crate) queue_timeout_ns: Option<u64>,
     pub(crate) queue_fair_by: Option<String>,
+    /// Boxed, so that a rule without it pays for one comparison.
+    pub(crate) notify: Option<Box<Thresholds>>,
 }
 
 impl Extensions {
@@ -57,6 +60,7 @@ impl Extensions {
         queue_size: None,
         queue_timeout_ns: None,
         queue_fair_by: None,
+        notify: None,
     };
 
     /// Checks that these options fit `rule`.
@@ -89,6 +93,7 @@ impl Extensions {
             check_delay(rule)?;
         }
         queue::check(rule, self)?;
+        notify::check(rule, self)?;
         self.check_holds(rule)
     }
 

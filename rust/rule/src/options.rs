@@ -7,6 +7,7 @@ use crate::ban;
 use crate::duration::{parse_duration_ns, shorten, DurationText, IN_FLIGHT};
 use crate::error::{Notice, RuleError};
 use crate::extensions::Extensions;
+use crate::internal::notify::Thresholds;
 use crate::internal::queue::{self, Queue};
 use crate::limits::DEFAULT_ERROR_BUDGET_PPM;
 use crate::overdraft::Overdraft;
@@ -104,6 +105,7 @@ pub static OPTIONS: &[RuleOption] = &[
         yaml(DurationText(u64::from(ext.ban_seconds?) * 1_000_000_000))
     }),
     extension("ban_after", set_ban_after, |_, ext| yaml(ext.ban_after?)),
+    extension("notify", set_notify, |_, ext| yaml(ext.notify.as_ref()?)),
     spec(
         "cardinality",
         |spec| &mut spec.cardinality,
@@ -496,6 +498,11 @@ fn set_ban(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
 
 fn set_ban_after(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
     extensions.ban_after = Some(ban::parse_denials(text)?);
+    Ok(())
+}
+
+fn set_notify(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
+    extensions.notify = Some(Thresholds::parse(text)?.into());
     Ok(())
 }
 

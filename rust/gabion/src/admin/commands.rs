@@ -8,6 +8,7 @@ use thiserror::Error;
 
 use crate::control::Registry;
 use crate::instance::FlagState;
+use crate::internal::events::{self, Event, Events, Kind};
 use crate::internal::masking::masked_limiter;
 
 /// Why a command failed. Nothing changed, unless the message says otherwise.
@@ -55,6 +56,14 @@ pub trait Store: Sync {
 
     /// Makes an update visible to decisions.
     fn apply(&self, update: Order);
+
+    /// The events of its member. Without them, commands are only logged.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    fn events(&self) -> Option<&Events> {
+        None
+    }
 }
 
 impl Store for Registry {
@@ -64,6 +73,10 @@ impl Store for Registry {
 
     fn apply(&self, update: Order) {
         self.take(update);
+    }
+
+    fn events(&self) -> Option<&Events> {
+        Some(&self.events)
     }
 }
 
@@ -88,6 +101,14 @@ impl<'a> Controller<'a> {
             driver,
             reach,
         }
+    }
+
+    pub(super) fn events(self) -> Option<&'a Events> {
+        self.store.events()
+    }
+
+    pub(super) fn emit(self, event: Event) {
+        events::emit(self.events(), event);
     }
 
     /// Resets every key of a limiter, in one domain or in all that have it.
@@ -134,13 +155,12 @@ impl<'a> Controller<'a> {
                     era
                 }
             };
-            tracing::info!(
-                event = "limiter_reset",
-                domain,
-                limiter,
-                era,
-                "the counters of a limiter were reset"
-            );
+            let message = "the counters of a limiter were reset";
+            let mut event = Event::now(Kind::LimiterReset, message, &name.to_le_bytes());
+            event.domain = Some(domain.to_owned());
+            event.limiter = Some(limiter.to_owned());
+            event.era = Some(era);
+            self.emit(event);
             done.push(Reset {
                 domain: domain.to_owned(),
                 era,
@@ -176,13 +196,11 @@ impl<'a> Controller<'a> {
             }
         };
         let share = share.map_or_else(|| "default".to_owned(), |share| share.to_string());
-        tracing::info!(
-            event = "flag_set",
-            flag,
-            share,
-            reach = reach_name(reach),
-            "a flag was set"
-        );
+        let mut event = Event::now(Kind::FlagSet, "a flag was set", flag.as_bytes());
+        event.flag = Some(flag.to_owned());
+        event.share = Some(share);
+        event.reach = Some(reach_name(reach));
+        self.emit(event);
         Ok(reach)
     }
 }

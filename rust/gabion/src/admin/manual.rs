@@ -17,6 +17,7 @@ use super::reply::{ChangedCounter, ManualChange};
 use super::target::{counted_by, has_manual, is_banned, is_counted, Counter, Target};
 use super::{Admin, Request, Response};
 use crate::denied::seal;
+use crate::internal::events::{self, Event};
 
 const SECOND_NS: u64 = 1_000_000_000;
 const USAGE: &str = "POST /ban or /exempt?limiter=NAME&entry=KEY=VALUE&for=1h, with entry once \
@@ -97,21 +98,24 @@ impl<M: Mem> Counter<'_, M> {
     }
 
     /// Its key, for the log and the response.
-    fn masked_text(&self, admin: &impl Admin<Mem = M>) -> String {
+    pub(super) fn masked_text(&self, admin: &impl Admin<Mem = M>) -> String {
         let reader = Reader::Anonymous.at(admin);
         let masked = reader.substitute(admin, &self.limit, &self.text, self.key);
         masked.unwrap_or_else(|| self.text.clone())
     }
 
-    fn log(&self, key: &str, kind: Kind, seconds: u32) {
-        let (event, message) = match (kind, seconds) {
-            (Kind::Ban, 0) => ("ban_lifted", "a key's ban was lifted"),
-            (Kind::Ban, _) => ("banned_by_hand", "a key was banned by hand"),
-            (Kind::Exemption, 0) => ("exemption_lifted", "a key's exemption was lifted"),
-            (Kind::Exemption, _) => ("exempted", "a key was exempted by hand"),
+    /// The event of [`Counter::give`]. `key` is its masked text.
+    fn event(&self, domain: &str, key: &str, kind: Kind, seconds: u32) -> Event {
+        use events::Kind::{BanLifted, BannedByHand, Exempted, ExemptionLifted};
+        let (kind, message) = match (kind, seconds) {
+            (Kind::Ban, 0) => (BanLifted, "a key's ban was lifted"),
+            (Kind::Ban, _) => (BannedByHand, "a key was banned by hand"),
+            (Kind::Exemption, 0) => (ExemptionLifted, "a key's exemption was lifted"),
+            (Kind::Exemption, _) => (Exempted, "a key was exempted by hand"),
         };
-        let rule = &*self.limit.name;
-        tracing::warn!(event, rule, key, seconds, "{message}");
+        Event::now(kind, message, &self.key.to_bytes())
+            .about(domain, &self.limit.name, key.to_owned())
+            .lasting(seconds, self.limit.is_dry_run())
     }
 }
 
@@ -201,9 +205,10 @@ pub(super) fn give(
             counter.lift_automatic(limit.may_ban(admin.rules()), now_ms);
         }
         let text = counter.masked_text(admin);
-        counter.log(&text, kind, seconds);
+        let domain = target.domain.unwrap_or(limit.domain);
+        controller.emit(counter.event(domain, &text, kind, seconds));
         shown.push(ChangedCounter {
-            domain: target.domain.unwrap_or(limit.domain).to_owned(),
+            domain: domain.to_owned(),
             rule: limit.name.to_string(),
             key: text,
             was_counted,

@@ -10,9 +10,10 @@ use super::commands::{reach_name, reach_text, CommandError, Controller};
 use super::known::Listed;
 use super::query::Query;
 use super::reply::{CounterReset, DomainReset, KeyReset, LimiterReset};
-use super::target::{has_manual, is_counted, Target};
+use super::target::{has_manual, is_counted, Counter, Target};
 use super::{Admin, Request, Response};
 use crate::instance::Limit;
+use crate::internal::events::{self, Event};
 use crate::internal::masking::masked_limiter;
 
 const RESET: &str = "POST /reset?limiter=NAME, &domain=D for one domain, &entry=KEY=VALUE (once \
@@ -96,11 +97,6 @@ async fn reset_key(
 ) -> Result<KeyReset, Response> {
     let limiter = target.limiter;
     let counters = reset_counters(admin, controller, target).await?;
-    tracing::info!(
-        event = "key_reset",
-        limiter = target.logged_limiter(admin),
-        "one key of a limiter was reset"
-    );
     let scope = reach_text(controller.reach);
     let found = counters.iter().any(|counter| counter.result != ABSENT);
     let message = if counters.iter().any(|counter| counter.result == HELD) {
@@ -179,9 +175,22 @@ async fn reset_counters(
         if has_manual(&counter.limit, Kind::Ban, counter.key, now_ms) {
             counter.give(Kind::Ban, Dated::new(now_ms, 0));
         }
+        // A driver notes the time that its peers learn too.
+        if let (None, Some(events)) = (controller.driver, controller.events()) {
+            events.note_reset(counter.key, now_ms);
+        }
+        controller.emit(event_of(admin, target, &counter));
     }
     if let Some(driver) = controller.driver {
         driver.rouse();
     }
     Ok(shown)
+}
+
+fn event_of<A: Admin>(admin: &A, target: &Target<'_>, counter: &Counter<'_, A::Mem>) -> Event {
+    let message = "one key of a limiter was reset";
+    let domain = target.domain.unwrap_or(counter.limit.domain);
+    let mut event = Event::now(events::Kind::KeyReset, message, &counter.key.to_bytes());
+    event.limiter = Some(target.logged_limiter(admin).to_owned());
+    event.about(domain, &counter.limit.name, counter.masked_text(admin))
 }

@@ -5,6 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
+use gabion_rule::internal::receiver::Receiver;
 use gabion_rule::limits::MAX_DOCUMENT_BYTES;
 use gabion_rule::policy::{parse_file, read_limits};
 use gabion_rule::policy::{FlagSpec, MapReader, Policy, PolicyError, Problems};
@@ -27,6 +28,7 @@ pub fn policy(
     for path in &paths {
         match read(path) {
             Ok(policy) => {
+                check_receivers(map, &from_files, &policy);
                 for message in join(&mut from_files, policy) {
                     map.problem("rules_file", format!("{}: {message}", path.display()));
                 }
@@ -41,6 +43,7 @@ pub fn policy(
             }
         }
     }
+    check_receivers(map, &all, &from_files);
     for error in join(&mut all, from_files) {
         map.problem("rules_file", error);
     }
@@ -48,6 +51,14 @@ pub fn policy(
         problems.add(error);
     }
     (all, paths)
+}
+
+fn check_receivers(map: &MapReader<'_, '_>, one: &Policy, other: &Policy) {
+    let receivers = [one, other].map(|policy| Receiver::of(&policy.attributes));
+    if matches!(receivers, [Some(one), Some(other)] if one != other) {
+        let message = "two files have different sections events; keep one of the two";
+        map.problem("rules_file", message);
+    }
 }
 
 enum ReadError {

@@ -8,7 +8,7 @@
 mod copy;
 mod directory;
 #[cfg(feature = "lookup-url")]
-mod download;
+pub(super) mod download;
 mod feed;
 mod file;
 mod follower;
@@ -25,14 +25,17 @@ mod text;
 mod trust;
 
 use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use gabion_rule::attributes::{Attribute, Attributes};
 use gabion_rule::internal::lists::{entries_of, followed, list_of, Followed, Status};
+use gabion_rule::internal::receiver::Receiver;
 use gabion_rule::policy::PolicyError;
 use gabion_rule::{Place, RuleTable};
 use serde_json_path::JsonPath;
 
+use super::events::Events;
 use feed::Feed;
 use follower::Follower;
 use former::FormerFile;
@@ -81,6 +84,7 @@ impl Followers {
         occasion: Occasion,
         patience: Duration,
         handoff: Option<&Handoff>,
+        events: Option<&Arc<Events>>,
     ) -> Followers {
         let mut groups: Vec<Group> = Vec::new();
         for lookup in followed(rules.attributes().attributes()) {
@@ -95,7 +99,7 @@ impl Followers {
             let reader = Reader::new(rules, lookup);
             let spare = handoff.and_then(|handoff| handoff.spare_of(lookup.name));
             let former = FormerFile::new(rules, lookup);
-            let follower = Follower::open(lookup, reader, spare, former, occasion);
+            let follower = Follower::open(lookup, reader, spare, former, occasion, events.cloned());
             groups[at].followers.push(follower);
         }
         let (settled, all_settled) = mpsc::channel::<()>();
@@ -235,10 +239,14 @@ pub fn check_paths(attributes: &Attributes) -> Vec<PolicyError> {
 }
 
 /// # Errors
-/// A lookup has a bad path, or it has a URL and this build has no HTTP client.
+/// A lookup has a bad path, or the policy has a URL and this build has no HTTP client.
 pub(crate) fn check_support(rules: &RuleTable) -> Result<(), String> {
     if let Some(error) = check_paths(rules.attributes().attributes()).first() {
         return Err(error.to_string());
+    }
+    if cfg!(not(feature = "lookup-url")) && Receiver::of(rules.attributes().attributes()).is_some()
+    {
+        return Err(format!("events: {NO_CLIENT}"));
     }
     let mut lookups = followed(rules.attributes().attributes());
     match lookups.find(|lookup| lookup.source.every_ns().is_some()) {

@@ -9,7 +9,6 @@ use std::fmt::Write as _;
 
 use arrayvec::ArrayString;
 use gabion_rule::{Key, Rule};
-use gabion_table::denied::DeniedKeys;
 use sha2::{Digest as _, Sha256};
 
 pub use crate::sampling::disclosure::Disclosure;
@@ -19,9 +18,8 @@ pub use rules::{mask_generated_names, masked_limiter, masked_rule, random_litera
 use crate::denied::credential::{
     credential_start, has_random_word, is_credential_name, is_in_word, is_password, looks_random,
 };
-use crate::denied::Denial;
 use crate::key_id::{id_in, Id};
-use crate::pipeline::{Entry, Rules};
+use crate::pipeline::Entry;
 use crate::sampling::text::{fnv1a, name, Formatter, Text, FNV_START, TEXT_BYTES};
 
 /// What stands for a credential.
@@ -98,19 +96,6 @@ pub(crate) fn logged_key(formatter: &Formatter, entries: &[Entry<'_>]) -> (Text,
         Some((text, _)) => (text, true),
         None => (formatter.entries(entries.iter().copied()).0, false),
     }
-}
-
-/// As [`Denial::record`], which masks credentials in the log whatever the setting. `is_secret`
-/// tells whether the key's only entry holds a credential, although its name does not say so.
-pub fn record_denial(
-    denial: &Denial<'_>,
-    keys: &DeniedKeys,
-    rules: &impl Rules,
-    formatter: &Formatter,
-    is_secret: &dyn Fn() -> bool,
-    text: &dyn Fn() -> Option<Text>,
-) {
-    denial.record_with(keys, rules, formatter.disclosure, is_secret, text);
 }
 
 /// Whether an expression such as `$host:$http_x_api_key` has a variable named like a credential.

@@ -14,6 +14,7 @@ use super::request::{Attributes, Open, Prices, Reporter, Request};
 use super::settings::{Loaded, Loader, Settings, Source};
 use crate::admin::{Descriptor, Response};
 use crate::instance::Instance;
+use crate::internal::events::Event;
 use crate::internal::unmatched::Sender;
 use crate::metrics::Scrape;
 use crate::pipeline::Entry;
@@ -209,14 +210,14 @@ impl Inner {
         let refusal = applied.as_ref().err().map(ToString::to_string);
         if let Some(error) = &refusal {
             let error = error.replace('\n', "; ");
-            tracing::error!(
-                event = "reload_refused",
-                "the new configuration was refused: {error}"
-            );
+            let message = format!("the new configuration was refused: {error}");
+            self.runtime.events().emit(Event::reload_refused(&message));
         }
         self.runtime.record_reload(refusal);
         let applied = applied?;
-        tracing::info!(event = "reloaded", "{applied}");
+        let policy = self.runtime.engine().policy();
+        let event = Event::reloaded(&applied.to_string(), &policy.ruleset.rules);
+        self.runtime.events().emit(event);
         for change in &applied.changes {
             tracing::info!(event = "rule_changed", "reload: {change}");
         }
@@ -246,6 +247,8 @@ impl Drop for Inner {
     fn drop(&mut self) {
         if self.runtime.has_state_file() {
             self.runtime.shutdown(Duration::from_secs(1));
+        } else {
+            self.runtime.events().flush(Duration::from_secs(1));
         }
     }
 }

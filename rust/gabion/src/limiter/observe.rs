@@ -6,6 +6,7 @@ use gabion_table::RawMem;
 use super::policy::Policy;
 use super::Limiter;
 use crate::instance::{Instance, RuleState, Summary};
+use crate::internal::events::Events;
 use crate::metrics::Format;
 use crate::runtime::{rule_state, Adapter as _, View};
 
@@ -35,6 +36,10 @@ impl Instance for Limiter {
         self.0.flush();
         let gossip = self.0.runtime.gossip().map(|driver| driver.snapshot());
         rule_state(self.lent(), gossip.as_deref(), index)
+    }
+
+    fn events(&self) -> Option<&Events> {
+        Some(self.0.runtime.events())
     }
 
     fn now_ns(&self) -> u64 {

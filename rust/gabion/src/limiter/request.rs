@@ -148,9 +148,7 @@ impl Request<'_> {
                 stats.add(counter, n)
             });
             stats.note_match(now_ns);
-            if self.is_sampled || finding.said() != Said::Allowed {
-                self.record(finding, &reporter.samples, now_ns);
-            }
+            self.observe(finding, &reporter.samples, now_ns);
         });
         if let Some(counters) = &policy.ruleset.counters {
             warnings.report_evictions(counters);
@@ -336,6 +334,27 @@ impl Request<'_> {
             Matching::Request => Some(Descriptor(attributes.all)),
             _ => attributes.own.map(Descriptor),
         }
+    }
+
+    #[inline(always)]
+    fn observe(&self, finding: Finding<'_>, samples: &Samples, now_ns: u64) {
+        if self.is_sampled || finding.said() != Said::Allowed {
+            self.record(finding, samples, now_ns);
+        }
+        if finding.check.notifies {
+            self.notify(finding, samples, now_ns);
+        }
+    }
+
+    #[cold]
+    fn notify(&self, finding: Finding<'_>, samples: &Samples, now_ns: u64) {
+        let ruleset = &self.policy.ruleset;
+        let check = finding.check;
+        let name = &|| {
+            let descriptor = self.descriptor(check)?;
+            Some(descriptor.with_key(ruleset.table(), check.rule, |key| samples.name(key)))
+        };
+        ruleset.notify(finding, now_ns, Some(name));
     }
 
     /// Records a sampled or denied key, and logs a denial by a rule that has `log`.

@@ -1,5 +1,6 @@
 //! Prometheus metrics, collected on each scrape. The number of series is bounded.
 
+mod events;
 mod gossip;
 mod label;
 mod lookups;
@@ -71,6 +72,8 @@ impl Scrape {
         let repeat = I::REPEATS_GOSSIP_EVENTS;
         let exact = instance.exact().clone();
         let lookups = crate::internal::lookups::json(instance.rules(), &summary.gossip);
+        let totals = instance.events().map(events::Totals::of);
+        let totals = totals.unwrap_or_default();
         Self(vec![samples(instance.samples())]).with(move |page| {
             lifecycle(&summary, page)?;
             requests(&summary, rules_max, page)?;
@@ -82,6 +85,7 @@ impl Scrape {
             rules::write_bans(&series, dropped, page)?;
             rules::write_exact(&series, &exact, page)?;
             lookups::write(&lookups, page)?;
+            totals.write(page)?;
             tables(&summary.tables, page)?;
             state_file(&summary, page)?;
             gossip::write(&summary.gossip, peers_max, page)?;

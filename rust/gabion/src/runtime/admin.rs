@@ -13,6 +13,7 @@ use super::{Policy, Runtime};
 use crate::admin::{Admin, Descriptor, Response};
 use crate::in_flight::Usage;
 use crate::instance::{Instance, RuleState, State, Summary};
+use crate::internal::events::Events;
 use crate::metrics::Scrape;
 use crate::pipeline::Rules as _;
 use crate::sampling::Samples;
@@ -115,6 +116,10 @@ impl<R: Deref<Target: Adapter>> Instance for View<R> {
 
     fn rule_state(&self, index: usize) -> RuleState<'_, RawMem> {
         rule_state(&*self.policy, self.gossip.as_deref(), index)
+    }
+
+    fn events(&self) -> Option<&Events> {
+        Some(&self.policy.ruleset().events)
     }
 
     fn last_match_s(&self, index: usize) -> Option<u64> {

@@ -22,6 +22,9 @@ impl<P: Policy> Engine<P> {
         step: impl FnOnce(&mut Lifecycle, &P, &mut Charging<'_>),
     ) {
         self.decide(|policy, weight| {
+            // Most requests only free a slot, and reading the clock would double that work.
+            let charges = flight.life.awaits_status() || flight.life.awaits_cost();
+            let now_ns = if charges { self.clock.now_ns() } else { 0 };
             let record = &mut |finding: Finding<'_>| {
                 let stats = policy.stats(finding.check.rule.into());
                 finding.count(false, |counter, n| {
@@ -33,10 +36,10 @@ impl<P: Policy> Engine<P> {
                     self.warnings.fail_open(why.into(), 1);
                 }
                 weight.include(finding.weight(false), &finding.charge.verdict.reading);
+                if finding.check.notifies {
+                    policy.ruleset().notify(finding, now_ns, None);
+                }
             };
-            // Most requests only free a slot, and reading the clock would double that work.
-            let charges = flight.life.awaits_status() || flight.life.awaits_cost();
-            let now_ns = if charges { self.clock.now_ns() } else { 0 };
             step(&mut flight.life, policy, &mut Charging { now_ns, record });
             flight.send_endings(policy.ruleset().slots());
         });

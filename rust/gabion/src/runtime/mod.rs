@@ -51,6 +51,7 @@ pub use crate::throttle::{Gate, Throttle, DENIALS_TARGET, LOG_WINDOW};
 use crate::admin::commands::Controller;
 use crate::control::Registry;
 use crate::instance::{FlagState, ReloadRecord, State};
+use crate::internal::events::Events;
 use crate::internal::lookups::{self, Followers};
 use crate::internal::masking::masked_message;
 use crate::internal::survey;
@@ -148,6 +149,14 @@ impl<P: Policy> Runtime<P> {
         Controller::new(&*self.registry, driver, self.gossip().is_some())
     }
 
+    /// Its events.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn events(&self) -> &Events {
+        &self.registry.events
+    }
+
     /// The declared flags, with their overrides.
     pub fn flags(&self) -> Vec<FlagState> {
         let policy = self.engine.policy();
@@ -201,9 +210,16 @@ impl<P: Policy> Runtime<P> {
     }
 
     /// Hands the counts to the peers and leaves the cluster. Blocks for up to `timeout`, then for
-    /// the last save of the state file. Returns whether it left in time.
+    /// the last save of the state file, and for up to as long again, but at most 2 s, for the
+    /// receiver of events. Returns whether it left in time.
     pub fn shutdown(&self, timeout: Duration) -> bool {
         self.start_draining();
+        let left = self.leave(timeout);
+        self.events().flush(timeout);
+        left
+    }
+
+    fn leave(&self, timeout: Duration) -> bool {
         let Some(driver) = self.driver() else {
             return true;
         };

@@ -12,6 +12,7 @@ use gabion_table::{RawMem, Table};
 
 use crate::control::{Registry, Switches};
 use crate::in_flight::SlotMemory;
+use crate::internal::events::Events;
 use crate::internal::lookups::report_invalid_limit;
 use crate::pipeline::{Check, Rules, Store};
 use crate::stats::{RuleCounts, RuleStats};
@@ -81,6 +82,7 @@ pub struct Ruleset {
     /// The denied and banned keys.
     pub denied_keys: Option<Arc<DeniedKeys>>,
     switches: Arc<Switches>,
+    pub(crate) events: Arc<Events>,
 }
 
 impl Ruleset {
@@ -96,6 +98,7 @@ impl Ruleset {
             denied_keys: resources.denied_keys,
             slot_memory: resources.slot_memory,
             switches: resources.registry.board(&rules),
+            events: Arc::clone(&resources.registry.events),
             rules,
             flags,
             hasher: resources.hasher,

@@ -167,7 +167,11 @@ impl<P: Policy> Runtime<P> {
         let policy = policy(self.resources(&table), &before);
         let rules = &policy.ruleset().rules;
         lookups::inherit(rules, &before.ruleset().rules);
-        installed.followers = Followers::start(rules, Occasion::Reload, self.lookup_patience, None);
+        let events = &self.registry.events;
+        events.configure(rules);
+        let patience = self.lookup_patience;
+        installed.followers =
+            Followers::start(rules, Occasion::Reload, patience, None, Some(events));
         let mut notices = setup.notices.clone();
         notices.extend(lookups::failures(rules));
         let changes = changes(&before.ruleset().rules, rules);

@@ -1,7 +1,8 @@
-//! Records the denied keys of a ruleset.
+//! Records the denied keys of a ruleset, and the thresholds that its keys reach.
 
 use super::policy::Ruleset;
 use crate::denied::Denial;
+use crate::internal::events::{Decided, Name};
 use crate::pipeline::bans::BanState;
 use crate::pipeline::{Entry, Finding};
 use crate::sampling::Samples;
@@ -25,8 +26,43 @@ impl Samples {
                 is_shared: true,
                 now_ns,
             };
-            let text = || Some(self.formatter.entries(entries.iter().copied()).0);
-            denial.record_with(keys, ruleset, self.formatter.disclosure, &|| false, &text);
+            let events = Some(&*ruleset.events);
+            denial.record_with(keys, ruleset, events, &|| Some(self.name(entries)));
         }
+    }
+
+    /// The name of a key in events.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn name(&self, entries: &[Entry<'_>]) -> Name {
+        let (text, _) = self.formatter.entries(entries.iter().copied());
+        Name {
+            text,
+            disclosure: self.formatter.disclosure,
+            is_secret: false,
+        }
+    }
+}
+
+impl Ruleset {
+    /// Reports the thresholds that a finding of a rule with `notify` shows. See [`Decided`].
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[cold]
+    pub fn notify(
+        &self,
+        finding: Finding<'_>,
+        now_ns: u64,
+        name: Option<&dyn Fn() -> Option<Name>>,
+    ) {
+        let decided = Decided {
+            rules: &self.rules,
+            finding,
+            now_ns,
+            name,
+        };
+        self.events.notify(decided, self);
     }
 }

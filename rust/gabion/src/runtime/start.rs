@@ -18,6 +18,7 @@ use super::lessor::Lessor;
 use super::warnings::Remedy;
 use super::{Counters, Engine, Installed, Link, Policy, Resources, Runtime, Warnings};
 use crate::cluster::{key_secret, Cluster, Host, STANDALONE};
+use crate::control::Registry;
 use crate::exact::{holds_grants, Timeout};
 use crate::in_flight::SlotMemory;
 use crate::internal::lookups::{self, Followers, Occasion};
@@ -114,7 +115,7 @@ impl<P: Policy> Runtime<P> {
         getrandom::fill(&mut random).map_err(|why| Error::Random(why.to_string()))?;
         let secret = key_secret(options.shared_hasher, options.state_file.as_ref(), random);
         let hasher = secret.hasher();
-        let registry = Arc::default();
+        let registry = Arc::<Registry>::default();
         let policy = Arc::new(policy(Resources {
             hasher: hasher.clone(),
             counters: counters.clone(),
@@ -124,7 +125,10 @@ impl<P: Policy> Runtime<P> {
         }));
         let rules = &policy.ruleset().rules;
         let lookup_patience = options.lookup_patience.unwrap_or(lookups::PATIENCE);
-        let followers = Followers::start(rules, Occasion::Start, lookup_patience, None);
+        let events = &registry.events;
+        events.configure(rules);
+        let followers =
+            Followers::start(rules, Occasion::Start, lookup_patience, None, Some(events));
         let warnings = Warnings::new(options.remedy.unwrap_or(|_| None));
         let is_alone = matches!(secret, KeySecret::Generated(_));
         let runtime = Self {
@@ -235,6 +239,7 @@ impl<P: Policy> Runtime<P> {
             has_predecessor: self.has_predecessor,
             ..Hosting::default()
         });
+        driver.set_reset_listener(self.events().reset_listener());
         if let Some(reporter) = self.reporter.load_full() {
             driver.set_reporter(reporter);
         }

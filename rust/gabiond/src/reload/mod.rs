@@ -14,6 +14,8 @@ pub use gabion::runtime::{Applied, Counts};
 
 pub use crate::reload_queue::{Outcome, Reloads};
 
+use gabion::internal::events::Event;
+
 use crate::config::{Config, FullConfig, StateSettings};
 use crate::limits::{CHANGES_LOGGED, WATCH_EVERY, WATCH_TIME_PART};
 use crate::logging::RELOAD_TARGET;
@@ -143,16 +145,19 @@ impl Reloader {
         }
         Some(match applied {
             Ok(applied) => {
-                let summary = log_applied(why, &applied);
+                let summary = log_applied(&member, why, &applied);
                 member.runtime.record_reload(None);
                 Ok(summary)
             }
             Err(errors) => {
                 let errors = errors.replace('\n', "; ");
-                tracing::error!(
-                    event = "reload_refused",
+                let message = format!(
                     "{why}: the new configuration was refused; the active one stays: {errors}"
                 );
+                member
+                    .runtime
+                    .events()
+                    .emit(Event::reload_refused(&message));
                 member.runtime.record_reload(Some(errors.clone()));
                 Err(errors)
             }
@@ -177,9 +182,10 @@ fn cpu_time() -> std::time::Duration {
 }
 
 /// Logs the changes of a reload, and returns the summary line.
-fn log_applied(why: &str, applied: &Applied) -> String {
+fn log_applied(member: &Member, why: &str, applied: &Applied) -> String {
     let summary = format!("{why}: {applied}");
-    tracing::info!(target: RELOAD_TARGET, event = "reloaded", "{summary}");
+    let event = Event::reloaded(&summary, member.engine().policy().rules());
+    member.runtime.events().emit(event);
     for change in applied.changes.iter().take(CHANGES_LOGGED) {
         tracing::info!(target: RELOAD_TARGET, event = "rule_changed", "reload: {change}");
     }

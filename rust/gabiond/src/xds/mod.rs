@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
+use gabion::internal::events::Event;
 use hyper::http::uri::PathAndQuery;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -128,10 +129,9 @@ impl Client<'_> {
     }
 
     fn refuse(&self, error: String) {
-        tracing::error!(
-            event = "reload_refused",
-            "an xDS update cannot be decoded; keeping the active rules: {error}"
-        );
+        let message = format!("an xDS update cannot be decoded; keeping the active rules: {error}");
+        let events = self.member.runtime.events();
+        events.emit(Event::reload_refused(&message));
         self.member.runtime.record_reload(Some(error));
     }
 

@@ -18,6 +18,7 @@ mod denied;
 mod deploy;
 mod docs;
 mod envoy_calls;
+mod events;
 mod exact;
 mod forward_auth;
 mod framing;

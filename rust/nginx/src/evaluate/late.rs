@@ -48,9 +48,16 @@ impl<R: RequestContext> Evaluator<'_, R> {
     }
 
     fn charging(&self, step: impl FnOnce(&mut Charging<'_>)) {
+        let now_ns = self.first_zone().map_or(0, |zone| self.zone_time_ns(zone));
         step(&mut Charging {
-            now_ns: self.first_zone().map_or(0, |zone| self.zone_time_ns(zone)),
-            record: &mut |finding: Finding<'_>| self.record(finding, false, Counter::Denied),
+            now_ns,
+            record: &mut |finding: Finding<'_>| {
+                self.record(finding, false, Counter::Denied);
+                if finding.check.notifies {
+                    // The variables of its key may have changed since.
+                    self.notify(finding, now_ns, None);
+                }
+            },
         });
     }
 }

@@ -1,10 +1,12 @@
-//! Samples decisions for the latency histogram and the admin API's `keys`, and records denials.
+//! Samples decisions for the latency histogram and the admin API's `keys`, and records denials
+//! and thresholds.
 
 use std::time::Instant;
 
 use gabion::denied::Denial;
 use gabion::driver::monotonic_ns;
-use gabion::internal::masking;
+use gabion::internal::events::{Decided, Name};
+use gabion::internal::masking::Disclosure;
 use gabion::pipeline::bans::BanState;
 use gabion::pipeline::{Finding, Rules as _, Summary};
 use gabion::rule::RuleIdx;
@@ -92,15 +94,40 @@ impl<R: RequestContext> Evaluator<'_, R> {
             is_shared: self.request.is_shared(check.rule),
             now_ns: self.zone_time_ns(zone),
         };
-        let is_secret = &|| has_secret_key(self.bound(check.rule));
-        let formatter = &settings.formatter;
-        masking::record_denial(&denial, keys, self, formatter, is_secret, &|| {
+        denial.record_with(keys, self, crate::events::get(), &|| {
             if has_text {
-                self.key_text(check.rule)
+                self.key_name(check.rule)
             } else {
                 None
             }
         });
+    }
+
+    /// Reports the thresholds that a finding of a rule with `notify` shows. See [`Decided`].
+    #[cold]
+    pub(super) fn notify(
+        &self,
+        finding: Finding<'_>,
+        now_ns: u64,
+        name: Option<&dyn Fn() -> Option<Name>>,
+    ) {
+        if let Some(events) = crate::events::get() {
+            let decided = Decided {
+                rules: &self.catalog.table,
+                finding,
+                now_ns,
+                name,
+            };
+            events.notify(decided, self);
+        }
+    }
+
+    pub(super) fn key_name(&self, rule: RuleIdx) -> Option<Name> {
+        Some(Name {
+            text: self.key_text(rule)?,
+            disclosure: Disclosure::of(&self.settings.formatter),
+            is_secret: has_secret_key(self.bound(rule)),
+        })
     }
 
     fn key_text(&self, rule: RuleIdx) -> Option<Text> {

@@ -5,6 +5,7 @@ use std::ptr;
 use std::sync::atomic::{AtomicPtr, AtomicU64, Ordering};
 
 use gabion::driver::monotonic_ns;
+use gabion::internal::events;
 use gabion::runtime::Throttle;
 use ngx::ffi::{
     ngx_log_t, ngx_uint_t, NGX_LOG_DEBUG, NGX_LOG_EMERG, NGX_LOG_ERR, NGX_LOG_INFO, NGX_LOG_NOTICE,
@@ -121,20 +122,35 @@ impl LineThrottle {
 /// nginx dates a line by a clock that stands still while the worker is idle, and that only its own
 /// thread may advance safely. So the line passes through a log that corrects its date.
 pub(super) fn say_from_thread(level: ngx_uint_t, text: &str, event: &str) {
+    say_if_enabled(level, level, text, event);
+}
+
+/// As [`say_from_thread`], to the logs that show the level `shown_as`.
+fn say_if_enabled(shown_as: ngx_uint_t, level: ngx_uint_t, text: &str, event: &str) {
     let target = Log::shared();
-    if target.enabled(level) {
+    if target.enabled(shown_as) {
+        let destination = Destination {
+            first: target.as_ptr(),
+            shown_as,
+        };
         // A log with a writer needs no file.
         let redating = Owned::<ngx_log_t>::new();
         redating.handle().edit(|log| {
             log.log_level = level;
             log.writer = Some(write_redated);
-            log.wdata = target.as_ptr().cast();
+            log.wdata = ptr::from_ref(&destination).cast_mut().cast();
         });
         Log::of(redating.handle()).line(level, text, event);
     }
 }
 
-/// Puts the current time at the start of a line, and writes it to the logs in `wdata`.
+/// The logs that take a line: those of a chain that show a level.
+struct Destination {
+    first: *mut ngx_log_t,
+    shown_as: ngx_uint_t,
+}
+
+/// Puts the current time at the start of a line, and writes it to the [`Destination`] in `wdata`.
 unsafe extern "C" fn write_redated(
     log: *mut ngx_log_t,
     level: ngx_uint_t,
@@ -142,7 +158,7 @@ unsafe extern "C" fn write_redated(
     len: usize,
 ) {
     const DATE_BYTES: usize = "1970/09/28 12:00:00".len();
-    // SAFETY: nginx passes the log of `say_from_thread`, and a line on its stack that starts with a
+    // SAFETY: nginx passes the log of `say_if_enabled`, and a line on its stack that starts with a
     // date. Each log of a cycle has a writer or a file.
     unsafe {
         let now = libc::time(ptr::null_mut());
@@ -153,8 +169,9 @@ unsafe extern "C" fn write_redated(
         if libc::strftime(date.as_mut_ptr(), date.len(), format, &local) == DATE_BYTES {
             line.copy_from(date.as_ptr().cast(), DATE_BYTES.min(len));
         }
-        let mut next = (*log).wdata.cast::<ngx_log_t>();
-        while Log::of(Handle::new(next)).enabled(level) {
+        let destination = &*(*log).wdata.cast::<Destination>();
+        let mut next = destination.first;
+        while Log::of(Handle::new(next)).enabled(destination.shown_as) {
             match (*next).writer {
                 Some(writer) => writer(next, level, line, len),
                 None => _ = libc::write((*(*next).file).fd, line.cast(), len),
@@ -234,7 +251,10 @@ impl tracing::Subscriber for LogSubscriber {
             tracing::Level::WARN | tracing::Level::ERROR => ERROR,
             _ => NOTICE,
         };
-        say_from_thread(level, &(parts.message + &parts.fields), name);
+        // nginx shows only errors by default, and a reload must be seen without looking like one.
+        let is_event = event.metadata().target() == events::TARGET;
+        let shown_as = if is_event { ERROR } else { level };
+        say_if_enabled(shown_as, level, &(parts.message + &parts.fields), name);
     }
     fn enter(&self, _: &span::Id) {}
     fn exit(&self, _: &span::Id) {}

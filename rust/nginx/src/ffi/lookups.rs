@@ -60,12 +60,13 @@ pub(super) fn follow(ready: &Ready) {
         // This worker may replace one that has crashed.
         handoff.restore(rules);
     }
+    let events = crate::events::EVENTS.get();
     let followers = match &*prepared {
         Some(own) if !ready.is_reload => {
             let patience = PATIENCE.saturating_sub(own.activated.elapsed());
-            Followers::start(rules, Occasion::Start, patience, handoff)
+            Followers::start(rules, Occasion::Start, patience, handoff, events)
         }
-        _ => Followers::start(rules, Occasion::Reload, PROXY_PATIENCE, handoff),
+        _ => Followers::start(rules, Occasion::Reload, PROXY_PATIENCE, handoff, events),
     };
     *lock(&FOLLOWERS) = Some(followers);
 }

@@ -14,6 +14,7 @@ mod context;
 mod cycle;
 mod delay;
 mod event;
+mod events;
 mod flight;
 mod guard;
 mod handle;

@@ -11,7 +11,7 @@ use ngx::ffi::ngx_int_t;
 
 use super::conf::Ready;
 use super::cycle::{Cycle, Process};
-use super::{bell, caught, code, context, log, lookups, planted, reloads, upkeep};
+use super::{bell, caught, code, context, events, log, lookups, planted, reloads, upkeep};
 use crate::drain::Drain;
 use crate::gossip::{Duty, Leader, Part, Say, Stop};
 use crate::limits::RELAY_BYTES;
@@ -57,6 +57,7 @@ pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
             }
         }
         open_channels(ready);
+        events::activated(ready);
         lookups::prepare(old, ready);
         // A single process has no worker that ends with the old configuration, whose memory is
         // about to be unmapped: its thread must not outlive it.
@@ -105,6 +106,7 @@ pub(super) extern "C" fn init_process(cycle: Cycle<'_>) -> ngx_int_t {
             if let Some(ready) = cycle.ready() {
                 upkeep::release_own(ready);
                 upkeep::start(cycle, ready);
+                events::start(ready);
                 start(ready);
                 without_signals(|| lookups::follow(ready));
             }
@@ -132,6 +134,7 @@ pub(super) extern "C" fn exit_process(cycle: Cycle<'_>) {
             }
             collect_charges(ready);
         });
+        events::finish();
         let late = context::counted_late();
         if late > 0 {
             let text = format!(

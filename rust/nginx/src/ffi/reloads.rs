@@ -30,6 +30,9 @@ impl Drop for Attempt {
             zone.set_copied(false);
         }
         let has_failed = LOADING.take();
+        if has_failed {
+            super::events::refused();
+        }
         match ACTIVE.with_borrow(Weak::upgrade) {
             Some(shared) if has_failed => shared.record_reload(true),
             _ => {}

@@ -21,6 +21,7 @@ mod delay;
 mod differential;
 mod draining;
 mod dry_run;
+mod events;
 mod exact;
 mod failures;
 mod gossip;

@@ -12,6 +12,7 @@ use super::notation::Subject;
 use crate::duration::shorten;
 use crate::error::{Place, RuleError};
 use crate::extensions::Extensions;
+use crate::internal::receiver::Receiver;
 use crate::limits::{MAX_DERIVED_ATTRIBUTES, MAX_LOOKUP_VALUES, MAX_NAME_BYTES, MAX_VALUE_BYTES};
 use crate::rule::Rule;
 
@@ -198,6 +199,8 @@ pub struct Attributes {
     derived: Arc<Vec<Attribute>>,
     /// By domain and rule name.
     extensions: Arc<BTreeMap<(String, String), Extensions>>,
+    /// The section `events`, for which the released `Policy` cannot gain a field.
+    pub(crate) receiver: Option<Arc<Receiver>>,
 }
 
 impl Attributes {
@@ -246,6 +249,7 @@ impl Attributes {
             Ok(Attributes {
                 derived: Arc::new(list),
                 extensions: Arc::default(),
+                receiver: None,
             })
         } else {
             Err(errors)
@@ -289,6 +293,7 @@ impl Attributes {
         let mut merged = Attributes::new(list)?;
         merged.add_extensions(self);
         merged.add_extensions(other);
+        merged.receiver = self.receiver.clone().or_else(|| other.receiver.clone());
         Ok(merged)
     }
 

@@ -10,13 +10,15 @@ use super::document::Policy;
 use super::flags::FlagSpec;
 use super::print::{scalar, ITEM};
 use crate::attributes::Attributes;
+use crate::internal::receiver::Receiver;
 use crate::options::OPTIONS;
 use crate::rule::Rule;
 
 /// Prints a whole policy file.
 pub fn policy_to_yaml(policy: &Policy) -> String {
-    let attributes = attributes_to_yaml(&policy.attributes);
-    attributes + &flags_to_yaml(&policy.flags) + &limits(&policy.rules, &policy.attributes)
+    let mut out = attributes_to_yaml(&policy.attributes);
+    out.extend(Receiver::of(&policy.attributes).map(Receiver::to_yaml));
+    out + &flags_to_yaml(&policy.flags) + &limits(&policy.rules, &policy.attributes)
 }
 
 /// Prints the `limits:` section. Invalid UTF-8 in a value is replaced, since YAML cannot hold it.

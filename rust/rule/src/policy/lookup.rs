@@ -97,26 +97,38 @@ fn read_source(map: &mut MapReader<'_, '_>, problems: &Problems) -> Option<Sourc
     })
 }
 
-fn read_path(map: &mut MapReader<'_, '_>, key: &'static str, base: &Path) -> Option<PathBuf> {
+pub(crate) fn read_path(
+    map: &mut MapReader<'_, '_>,
+    key: &'static str,
+    base: &Path,
+) -> Option<PathBuf> {
     Some(base.join(map.text(key)?))
 }
 
 fn read_url(map: &mut MapReader<'_, '_>) -> Option<String> {
     let url = map.text("url")?.trim();
-    let (scheme, rest) = url.split_once("://").unwrap_or_default();
-    let authority = &rest[..rest.find(['/', '?', '#']).unwrap_or(rest.len())];
-    let is_http = ["http", "https"].contains(&&*scheme.to_ascii_lowercase());
-    let problem = if !is_http || authority.is_empty() {
-        "it must start with http:// or https:// and a host; name a local file with file"
-    } else if authority.contains('@') {
-        "it has a user name or a password; put a bearer token in token_file"
-    } else if !url.bytes().all(|byte| byte.is_ascii_graphic()) {
-        "it has a space or a character that is not ASCII; percent-encode it"
-    } else {
+    let not_http = "it must start with http:// or https:// and a host; name a local file with file";
+    let Some(problem) = url_problem(url, not_http) else {
         return Some(url.to_owned());
     };
     map.problem("url", problem);
     None
+}
+
+/// Why a URL cannot be requested, which is `not_http` if it has another scheme or no host.
+pub(crate) fn url_problem(url: &str, not_http: &'static str) -> Option<&'static str> {
+    let (scheme, rest) = url.split_once("://").unwrap_or_default();
+    let authority = &rest[..rest.find(['/', '?', '#']).unwrap_or(rest.len())];
+    let is_http = ["http", "https"].contains(&&*scheme.to_ascii_lowercase());
+    if !is_http || authority.is_empty() {
+        Some(not_http)
+    } else if authority.contains('@') {
+        Some("it has a user name or a password; put a bearer token in token_file")
+    } else if !url.bytes().all(|byte| byte.is_ascii_graphic()) {
+        Some("it has a space or a character that is not ASCII; percent-encode it")
+    } else {
+        None
+    }
 }
 
 fn read_values(

@@ -7,6 +7,7 @@
 use crate::error::{Notice, NoticeKind, RuleError};
 use crate::extensions::Extensions;
 use crate::internal::queue;
+use crate::internal::receiver::Receiver;
 use crate::internal::shared_ban;
 use crate::limits::MAX_RULES;
 use crate::options::{Draft, Input, OPTIONS};
@@ -37,7 +38,7 @@ use vocabulary::{
 };
 use yaml::{Node, Pos};
 
-/// Parses a policy file: a mapping whose only keys are `limits`, `flags` and `attributes`.
+/// Parses a policy file: a mapping whose only keys are those of [`read_limits`].
 ///
 /// # Errors
 /// Every error found, in file order.
@@ -77,11 +78,14 @@ pub fn parse_file(file_name: &str, text: &str) -> Result<Policy, Vec<PolicyError
     }
 }
 
-/// Reads the keys `limits`, `flags` and `attributes` of a larger document, treating absent keys as
-/// empty. Errors, including conflicts between rules, go to `problems`, and the result is meaningful
-/// only if there are none.
+/// Reads the keys `limits`, `flags`, `attributes` and `events` of a larger document, treating
+/// absent keys as empty. Errors, including conflicts between rules, go to `problems`, and the
+/// result is meaningful only if there are none.
 pub fn read_limits(map: &mut MapReader<'_, '_>, problems: &Problems) -> Policy {
     let mut attributes = attributes::read_attributes(map, problems);
+    if let Some(receiver) = Receiver::read(map, problems) {
+        receiver.add_to(&mut attributes);
+    }
     let flags = flags::read_flags(map, problems);
     let path = map.path_of("limits");
     let items = map.list("limits").unwrap_or_default();
@@ -149,6 +153,11 @@ fn read_rule(
         }
         if option.key == "queue" && map.node("queue").is_some_and(|own| own.as_map().is_some()) {
             read_queue(&mut map, &mut draft.extensions);
+        } else if option.key == "notify" {
+            let shares = map.texts("notify").unwrap_or_default();
+            if !shares.is_empty() {
+                draft.set(option, &shares.join(","));
+            }
         } else if let Some(text) = map.text(option.key) {
             draft.set(option, text);
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use gabion_driver::internal::Gap;
+use gabion_rule::internal::receiver::Receiver;
 use gabion_rule::{Mode, OverrideUnit};
 use gabion_table::Mem;
 use serde_json::{json, Value};
@@ -10,6 +11,7 @@ use serde_json::{json, Value};
 use crate::admin::keys::peers_with;
 use crate::exact::report::Exactness;
 use crate::instance::{Instance, Limit, State, Summary};
+use crate::internal::events::{Events, Failure};
 use crate::internal::lookups::{self, WITHOUT_COPY};
 use crate::internal::survey::Survey;
 use crate::internal::unmatched::never_matched;
@@ -102,6 +104,22 @@ impl Findings {
             State::Ready => return,
         };
         self.warnings.push(state.to_owned());
+    }
+
+    fn of_events(&mut self, instance: &impl Instance) {
+        let receiver = Receiver::of(instance.rules().attributes().attributes());
+        let failure = instance.events().and_then(Events::failure);
+        let (Some(receiver), Some(failure)) = (receiver, failure) else {
+            return;
+        };
+        let why = match failure {
+            Failure::NoAnswer => "cannot be reached".to_owned(),
+            Failure::Status(status) => format!("answers {status}"),
+        };
+        self.warnings.push(format!(
+            "events are not delivered, because {} {why}; search the log for events_undelivered",
+            receiver.origin()
+        ));
     }
 
     fn of_peers(&mut self, gossip: &Value, survey: &Survey) {
@@ -274,6 +292,7 @@ pub(super) fn findings(instance: &impl Instance, summary: &Summary, survey: &Sur
     all.of_lookups(&lookups, &summary.gossip);
     all.of_unmatched(instance, summary);
     all.of_exact(instance);
+    all.of_events(instance);
     all.notes.extend_from_slice(&summary.notices);
     json!({"errors": all.errors, "warnings": all.warnings, "notes": all.notes})
 }

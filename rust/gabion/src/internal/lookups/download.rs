@@ -1,4 +1,4 @@
-//! Fetches a lookup's URL. spec: lkp-3
+//! Fetches a lookup's URL, with a client that also posts events. spec: lkp-3
 
 use std::error::Error;
 use std::io;
@@ -11,7 +11,7 @@ use gabion_rule::DurationText;
 use http::header::{self, HeaderName, HeaderValue};
 use http::{Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Empty};
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::{connect::HttpConnector, Client};
 use hyper_util::rt::TokioExecutor;
@@ -23,7 +23,7 @@ use super::trust;
 use crate::files;
 
 const REDIRECTS_MAX: usize = 5;
-const AGENT: &str = concat!("gabion/", env!("CARGO_PKG_VERSION"));
+pub(crate) const AGENT: &str = concat!("gabion/", env!("CARGO_PKG_VERSION"));
 /// Object stores return whatever `Content-Encoding` an upload had, such as `aws-chunked` or
 /// `UTF-8`. So only these are refused, and gzip is told by its bytes.
 const OTHER_COMPRESSIONS: [&str; 4] = ["br", "compress", "deflate", "zstd"];
@@ -49,14 +49,14 @@ pub(super) fn get(
 }
 
 /// A URL, and the text to request.
-struct Target {
+pub(crate) struct Target {
     url: Url,
-    uri: Uri,
+    pub(crate) uri: Uri,
 }
 
 impl Target {
     /// A signature covers a URL as it is written, so it is normalised only if it must be.
-    fn new(url: Url, written: &str) -> Result<Target, String> {
+    pub(crate) fn new(url: Url, written: &str) -> Result<Target, String> {
         let uri = match written.parse::<Uri>() {
             Ok(uri) if uri.scheme_str() == Some(url.scheme()) && uri.host() == url.host_str() => {
                 uri
@@ -98,9 +98,9 @@ async fn fetch(
             request = request.header(header::IF_NONE_MATCH, etag);
         }
         let request = request
-            .body(Empty::new())
+            .body(Empty::<Bytes>::new())
             .map_err(|error| describe(&error))?;
-        let response = client(remote, &target.url)?.request(request);
+        let response = client(remote.ca_file.as_deref(), &target.url)?.request(request);
         let response = response.await.map_err(|error| describe(&error))?;
         match (response.status(), text(&response, header::LOCATION)) {
             (StatusCode::OK | StatusCode::NON_AUTHORITATIVE_INFORMATION, _) => {
@@ -120,7 +120,7 @@ fn date(response: &Response<Incoming>, name: HeaderName) -> Option<SystemTime> {
     httpdate::parse_http_date(text(response, name)?).ok()
 }
 
-fn retry_after(response: &Response<Incoming>) -> Option<Duration> {
+pub(crate) fn retry_after(response: &Response<Incoming>) -> Option<Duration> {
     if let Ok(seconds) = text(response, header::RETRY_AFTER)?.trim().parse() {
         return Some(Duration::from_secs(seconds));
     }
@@ -141,7 +141,7 @@ fn refusal(response: &Response<Incoming>) -> Failure {
 }
 
 /// The file is read for each request, so that the token can be rotated.
-fn bearer(path: &Path) -> Result<HeaderValue, String> {
+pub(crate) fn bearer(path: &Path) -> Result<HeaderValue, String> {
     read_bearer(path).map_err(|why| format!("token_file {}: {why}", path.display()))
 }
 
@@ -158,10 +158,13 @@ fn read_bearer(path: &Path) -> Result<HeaderValue, String> {
     Ok(value)
 }
 
-type Https = Client<HttpsConnector<HttpConnector>, Empty<Bytes>>;
+pub(crate) type Https<B> = Client<HttpsConnector<HttpConnector>, B>;
 
-fn client(remote: &Remote, url: &Url) -> Result<Https, String> {
-    let tls = trust::config(remote.ca_file.as_deref(), url.scheme() == "https")?;
+pub(crate) fn client<B>(ca_file: Option<&Path>, url: &Url) -> Result<Https<B>, String>
+where
+    B: Body<Data = Bytes> + Send,
+{
+    let tls = trust::config(ca_file, url.scheme() == "https")?;
     let connector = HttpsConnectorBuilder::new().with_tls_config(tls);
     let connector = connector.https_or_http().enable_http1().build();
     Ok(Client::builder(TokioExecutor::new()).build(connector))
@@ -232,7 +235,7 @@ fn cause<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e (dyn Error + 'stati
 }
 
 /// The innermost cause, since the outer ones only name a layer.
-fn describe(mut error: &(dyn Error + 'static)) -> String {
+pub(crate) fn describe(mut error: &(dyn Error + 'static)) -> String {
     while let Some(inner) = cause(error) {
         error = inner;
     }

@@ -16,6 +16,7 @@ use super::log::Log;
 use super::poller::Need;
 use super::reader::{Reader, Reading, Refusal};
 use super::{unix_ms, Occasion};
+use crate::internal::events::Events;
 
 /// How long a member without a copy is not ready, once it has tried the source.
 const GRACE: Duration = Duration::from_secs(15);
@@ -70,9 +71,10 @@ impl Follower {
         spare: Option<Spare>,
         former: Option<FormerFile>,
         occasion: Occasion,
+        events: Option<Arc<Events>>,
     ) -> Follower {
         let mut follower = Follower {
-            log: Log::new(lookup),
+            log: Log::new(lookup, events),
             store: Store::new(lookup, reader.fingerprint()),
             reader,
             list: Arc::clone(lookup.list),

@@ -2,12 +2,14 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use gabion_rule::internal::lists::{Followed, List};
 
 use super::text::Account;
 use super::Occasion;
+use crate::internal::events::{self, Event, Events, Kind};
 use crate::internal::masking::masked_message;
 
 const REPEAT: Duration = Duration::from_secs(60);
@@ -22,10 +24,11 @@ pub(super) struct Log {
     failure: Option<(String, Instant)>,
     missing: Option<Instant>,
     is_unsaved: bool,
+    events: Option<Arc<Events>>,
 }
 
 impl Log {
-    pub(super) fn new(lookup: Followed<'_>) -> Log {
+    pub(super) fn new(lookup: Followed<'_>, events: Option<Arc<Events>>) -> Log {
         Log {
             name: lookup.name.to_owned(),
             source: masked_message(&lookup.source.shown()),
@@ -33,7 +36,14 @@ impl Log {
             failure: None,
             missing: None,
             is_unsaved: false,
+            events,
         }
+    }
+
+    fn emit(&self, kind: Kind, message: String) {
+        let mut event = Event::now(kind, message, self.name.as_bytes());
+        event.lookup = Some(self.name.clone());
+        events::emit(self.events.as_deref(), event);
     }
 
     pub(super) fn awaited(&self, occasion: Occasion) {
@@ -53,14 +63,16 @@ impl Log {
     }
 
     pub(super) fn loaded(&mut self, keys: u64, account: &Account, started: Instant) {
-        self.failure = None;
-        let Log { name, source, .. } = self;
+        let has_failed = self.failure.take().is_some();
+        let Log { name, source, .. } = &*self;
         let ms = started.elapsed().as_millis();
         let notes = String::from_iter(account.notes.iter().map(|note| format!("; {note}")));
-        tracing::info!(
-            event = "lookup_loaded",
-            "lookup {name}: loaded {keys} keys from {source} in {ms} ms{notes}",
-        );
+        let message = format!("lookup {name}: loaded {keys} keys from {source} in {ms} ms{notes}");
+        if has_failed {
+            self.emit(Kind::LookupRecovered, message);
+        } else {
+            tracing::info!(event = "lookup_loaded", "{message}");
+        }
         for warning in &account.warnings {
             tracing::warn!(
                 event = "lookup_doubtful",
@@ -73,10 +85,8 @@ impl Log {
     pub(super) fn recovered(&mut self) {
         if self.failure.take().is_some() {
             let Log { name, source, .. } = self;
-            tracing::info!(
-                event = "lookup_loaded",
-                "lookup {name}: {source} answers again"
-            );
+            let message = format!("lookup {name}: {source} answers again");
+            self.emit(Kind::LookupRecovered, message);
         }
     }
 
@@ -86,14 +96,17 @@ impl Log {
                 return;
             }
         }
-        self.failure = Some((why.to_owned(), Instant::now()));
+        let earlier = self.failure.replace((why.to_owned(), Instant::now()));
         let effect = match list.snapshot() {
             None => "there is no copy yet",
             Some(own) if own.is_partial() => "there is no good copy, so its good rows are used",
             Some(_) => "the last good copy stays active",
         };
-        let name = &self.name;
-        tracing::error!(event = "lookup_failed", "lookup {name}: {why} ({effect})");
+        let message = format!("lookup {}: {why} ({effect})", self.name);
+        match earlier {
+            None => self.emit(Kind::LookupFailed, message),
+            Some(_) => tracing::error!(event = "lookup_failed", "{message}"),
+        }
     }
 
     pub(super) fn missing(&mut self, why: Option<&str>) {

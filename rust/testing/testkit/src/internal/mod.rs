@@ -2,6 +2,8 @@
 
 mod clock;
 mod retries;
+mod webhook;
 
 pub use clock::ShiftedClock;
 pub use retries::retry_after_stall;
+pub use webhook::Webhook;

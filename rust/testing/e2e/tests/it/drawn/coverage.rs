@@ -59,7 +59,9 @@ impl Coverage {
             let each = names.iter().map(|name| (*name, operation.name));
             whole.operations.extend(each);
         }
-        whole.operations.remove(&(UNRELEASED, "roll back"));
+        for name in UNRELEASED {
+            whole.operations.remove(&(name, "roll back"));
+        }
         // There is one flag, so no request is decided under both.
         whole.features.remove(&("if_flag", "unless_flag"));
         whole

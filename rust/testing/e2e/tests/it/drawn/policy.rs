@@ -37,6 +37,7 @@ pub(super) struct Rule {
     pub(super) expiry: Option<String>,
     pub(super) ban: Option<Term>,
     pub(super) ban_after: Option<u64>,
+    pub(super) notify: Vec<String>,
     pub(super) cardinality: Option<u64>,
     pub(super) mode: Option<Mode>,
     pub(super) if_flag: Option<String>,

@@ -3,6 +3,7 @@
 mod cluster;
 mod configuration;
 mod costs;
+mod events;
 mod in_flight;
 mod listeners;
 pub(crate) mod proxy;

@@ -52,6 +52,7 @@ pub(in crate::drawn) static FEATURES: &[Feature] = &[
     feature("charge", &["rate"], charge),
     feature("ban", &[], |r, d| r.ban = Some(d.dice.pick(&[Term::Hour, Term::Month]))),
     feature("ban_after", &["ban"], |r, d| r.ban_after = Some(2 + d.dice.below(2))),
+    feature("notify", &["rate"], |r, _| r.notify = ["20%", "60%", "100%"].map(Into::into).into()),
     feature("cardinality", &["rate"], |r, _| r.cardinality = Some(1_000)),
     feature("pace", &[], pace),
     feature("error_budget", &[],
@@ -84,7 +85,7 @@ pub(in crate::drawn) static FEATURES: &[Feature] = &[
 /// Features that one rule cannot have together.
 const EXCLUSIONS: &[(&str, &[&str])] = &[
     ("concurrency", &["rate"]),
-    ("burst", &["window"]),
+    ("burst", &["window", "notify"]),
     ("delay", &["tiers", "limit_from", "reserve", "charge"]),
     ("overdraft", &["reserve", "charge"]),
     ("queue", &["delay", "overdraft"]),
@@ -96,15 +97,16 @@ const EXCLUSIONS: &[(&str, &[&str])] = &[
 
 /// What release 0.2.0 lacks, or has only in part.
 const SINCE_0_3: [&str; 4] = ["queue", "lookup", "tiers", "charge"];
-/// No release reads this option, so it never meets a rollback.
-pub(in crate::drawn) const UNRELEASED: &str = "queue_fair_by";
+/// No release reads these options, so they never meet a rollback.
+pub(in crate::drawn) const UNRELEASED: [&str; 2] = ["queue_fair_by", "notify"];
 
 /// Whether a release can load a rule with these features.
 fn is_known_to(release: Release, set: &BTreeSet<&str>) -> bool {
     let waits_for_quota = set.contains("queue") && set.contains("rate");
     match release {
+        _ if UNRELEASED.iter().any(|own| set.contains(own)) => false,
         Release::V0_2 => !SINCE_0_3.iter().any(|own| set.contains(own)),
-        Release::V0_3 => !waits_for_quota && !set.contains(UNRELEASED),
+        Release::V0_3 => !waits_for_quota,
     }
 }
 

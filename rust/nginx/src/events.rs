@@ -1,0 +1,20 @@
+//! The events of this instance. The master opens them once, and every worker inherits them.
+
+use std::sync::{Arc, OnceLock};
+
+use gabion::driver::DriverHandle;
+use gabion::internal::events::Events;
+
+pub(crate) static EVENTS: OnceLock<Arc<Events>> = OnceLock::new();
+
+/// `None` before the first configuration is active, or if there was no memory.
+pub(crate) fn get() -> Option<&'static Events> {
+    Some(EVENTS.get()?)
+}
+
+/// Has every worker learn of the key resets that this driver knows.
+pub(crate) fn follow_resets(driver: &DriverHandle) {
+    if let Some(events) = get() {
+        driver.set_reset_listener(events.reset_listener());
+    }
+}

@@ -1,0 +1,141 @@
+//! Opens the events in the master, and has each worker log and post its own. spec: evt-9
+
+use std::cell::{Cell, RefCell};
+use std::io;
+use std::os::unix::net::UnixDatagram;
+use std::ptr::{self, NonNull};
+use std::time::Duration;
+
+use gabion::driver::monotonic_ns;
+use gabion::internal::events::{Event, Events, FLUSH_MAX, MEMORY_BYTES};
+use gabion::rule::internal::receiver::Receiver;
+use gabion::rule::RuleTable;
+use gabion::table::RawMem;
+
+use super::conf::Ready;
+use super::cycle::Process;
+use super::log;
+use super::process::without_signals;
+use super::request::worker;
+use crate::events::{self, EVENTS};
+
+/// The master kills a worker that takes much longer to obey `nginx -s stop`.
+const FLUSH_WHEN_TERMINATING: Duration = Duration::from_millis(700);
+
+/// Takes the master's events to the workers of one configuration, since it can have no thread.
+struct Relay {
+    sender: UnixDatagram,
+    receiver: UnixDatagram,
+}
+
+thread_local! {
+    /// When the active configuration became so; 0 if there is none.
+    static ACTIVATED_NS: Cell<u64> = const { Cell::new(0) };
+    static RELAY: RefCell<Option<Relay>> = const { RefCell::new(None) };
+    static IS_STARTED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Zeroed memory that the workers of all configurations share. It is no zone of nginx's, whose
+/// allocator would touch it.
+fn map(bytes: usize) -> io::Result<RawMem> {
+    let access = libc::PROT_READ | libc::PROT_WRITE;
+    let flags = libc::MAP_SHARED | libc::MAP_ANONYMOUS;
+    // SAFETY: a new mapping, at an address that the system chooses.
+    let start = unsafe { libc::mmap(ptr::null_mut(), bytes, access, flags, -1, 0) };
+    let words = match NonNull::new(start.cast()) {
+        Some(words) if start != libc::MAP_FAILED => words,
+        _ => return Err(io::Error::last_os_error()),
+    };
+    // SAFETY: it is aligned to a page, is never unmapped, and has no other user.
+    Ok(unsafe { RawMem::from_raw(words, bytes / 8) })
+}
+
+fn open(rules: &RuleTable) -> io::Result<()> {
+    RELAY.take();
+    if EVENTS.get().is_none() {
+        let [always, of_notify] = MEMORY_BYTES.map(map);
+        let events = Events::of_processes([always?, of_notify?]);
+        EVENTS.get_or_init(|| events.into());
+    }
+    if Receiver::of(rules.attributes().attributes()).is_some() {
+        let (sender, receiver) = UnixDatagram::pair()?;
+        sender.set_nonblocking(true)?;
+        receiver.set_nonblocking(true)?;
+        RELAY.set(Some(Relay { sender, receiver }));
+    }
+    Ok(())
+}
+
+/// A configuration has become the active one.
+pub(super) fn activated(ready: Option<&Ready>) {
+    let Some(ready) = ready else {
+        ACTIVATED_NS.set(0);
+        return;
+    };
+    let rules = &ready.catalog.table;
+    if let Err(error) = open(rules) {
+        let text = format!("events will be lost: {error}");
+        log::say(log::ERROR, &text, "events_unavailable");
+    }
+    let is_reload = ACTIVATED_NS.replace(monotonic_ns()) != 0;
+    if is_reload {
+        let count = rules.rules().len();
+        let message = format!("the configuration was reloaded: {count} rules active");
+        announce(Event::reloaded(&message, rules));
+    }
+    // A single process gets no new worker.
+    if IS_STARTED.get() {
+        start(ready);
+    }
+}
+
+/// nginx has dropped a configuration without activating it.
+pub(super) fn refused() {
+    if ACTIVATED_NS.get() != 0 {
+        let message = "the new configuration was refused; the active one stays";
+        announce(Event::reload_refused(message));
+    }
+}
+
+fn announce(event: Event) {
+    let Some(events) = events::get() else {
+        return;
+    };
+    let json = log::listening(|| events.log(event));
+    RELAY.with_borrow(|relay| {
+        if let Some(Err(error)) = relay.as_ref().map(|own| own.sender.send(json.as_bytes())) {
+            let text = format!("the event of this reload is not posted: {error}");
+            log::say(log::ERROR, &text, "events_unavailable");
+        }
+    });
+}
+
+/// Starts the threads that this worker's configuration needs.
+pub(super) fn start(ready: &Ready) {
+    let Some(events) = events::get() else {
+        return;
+    };
+    IS_STARTED.set(true);
+    log::listen_to_library();
+    events.note_worker(worker(), ACTIVATED_NS.get());
+    let relayed = RELAY.with_borrow(|relay| relay.as_ref()?.receiver.try_clone().ok());
+    without_signals(|| {
+        events.configure(&ready.catalog.table);
+        if let Some(socket) = relayed {
+            events.relay_from(socket);
+        }
+    });
+}
+
+/// Passes on what this worker has left, for a bounded time.
+pub(super) fn finish() {
+    let Some(events) = events::get() else {
+        return;
+    };
+    if Process::now().is_terminating {
+        events.flush(FLUSH_WHEN_TERMINATING);
+    } else {
+        events.flush(FLUSH_MAX);
+    }
+    events.close();
+}

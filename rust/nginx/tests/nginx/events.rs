@@ -1,0 +1,151 @@
+//! Events in nginx: several workers, reloads, the default log level, and gabiond as a peer.
+#![allow(clippy::unwrap_used)] // a test fails by panicking
+
+use gabion_testkit::internal::Webhook;
+
+use crate::http::Connection;
+use crate::peer::Gabiond;
+use crate::server::*;
+
+const THRESHOLD: &str = "threshold_reached";
+const TOKEN: &str = "0123456789abcdef";
+
+fn config(url: &str, more: &str) -> String {
+    let http = format!(
+        "gabion_events_url {url}; gabion_events_token_file token; {more}
+        gabion_limit_rule quota k:$arg_k rate=10r/d domain=edge notify=50%,100%;
+        gabion_limit_rule sent late:$uri rate=10r/d cost=$arg_cost charge=response notify=50%;
+        gabion_limit_rule address $binary_remote_addr rate=2r/d notify=50%;"
+    );
+    let locations = "location / { gabion_limit quota; empty_gif; }
+        location /late { gabion_limit sent; try_files /x.txt =404; }
+        location /address { gabion_limit address; empty_gif; }
+        location /admin/ { gabion_admin token_file=token; }";
+    site(&http, locations)
+}
+
+/// `default.log` has nginx's default level.
+fn start(workers: &'static str, config: &str) -> Nginx {
+    let folder = Folder::new();
+    folder.write("token", TOKEN);
+    let environment = Environment {
+        more: "error_log DIR/default.log;",
+        env: &[],
+    };
+    Nginx::start_with(folder, workers, &environment, config)
+}
+
+fn post(nginx: &Nginx, route: &str) {
+    let headers = format!("Host: localhost\r\nAuthorization: Bearer {TOKEN}\r\n");
+    let mut connection = Connection::open(nginx.port).unwrap();
+    let response = connection.request(&format!("POST /admin/{route}"), &headers);
+    assert_eq!(response.unwrap().status, 200);
+}
+
+// spec: evt-9
+#[test]
+fn workers_report_a_threshold_once_through_reloads_and_log_it_by_default() {
+    let webhook = Webhook::start();
+    let config = config(webhook.url(), "");
+    let nginx = start("3", &config);
+    nginx.statuses("/?k=a", 7);
+    nginx.reload(&config);
+    nginx.statuses("/?k=a", 12);
+    nginx.statuses("/late?cost=3", 2);
+    nginx.get("/address");
+    nginx.statuses("/?k=example_0000aaaa1111bbbb2222", 5);
+    post(&nginx, "reset?limiter=quota&entry=a");
+    nginx.statuses("/?k=a", 5);
+    // The old workers have passed everything on when they end.
+    nginx.reload(&config);
+    let mut found = webhook.thresholds(6);
+    assert!(found.remove(1).starts_with("k=***#"), "{found:?}");
+    let expected = [
+        "binary_remote_addr=127.0.0.1 50% 1/2",
+        "k=a 100% 10/10",
+        "k=a 50% 5/10",
+        "k=a 50% 5/10",
+        "late=/late 50% 6/10",
+    ];
+    assert_eq!(found, expected);
+    assert_eq!(webhook.repeats(THRESHOLD), [1; 6]);
+    nginx.change("nonsense;");
+    nginx.signal(nginx.master_pid(), "HUP");
+    webhook.wait_for("reload_refused", 1);
+    webhook.wait_for("reloaded", 2);
+    assert_eq!(webhook.repeats("reloaded"), [1, 1]);
+    let log = std::fs::read_to_string(nginx.folder.0.join("default.log")).unwrap();
+    for kind in [THRESHOLD, "key_reset", "reloaded", "reload_refused"] {
+        for event in webhook.wait_for(kind, 1) {
+            assert!(log.contains(&format!("id={} event={kind}", event["id"])));
+        }
+    }
+    assert!(!nginx.errors().contains("event=reloaded"));
+    assert!(webhook.heads().iter().all(|head| head.contains(TOKEN)));
+    wait_for("the totals of all processes", || {
+        let metrics = nginx.get("/metrics").body;
+        metrics.contains("gabion_events_emitted_total 10\n")
+            && metrics.contains("gabion_events_delivered_total 10\n")
+    });
+}
+
+// spec: evt-8
+#[test]
+fn what_a_worker_could_not_deliver_is_counted_and_reported_again() {
+    let hanging = Webhook::start();
+    hanging.answer(None);
+    let webhook = Webhook::start();
+    let nginx = start("1", &config(hanging.url(), ""));
+    nginx.statuses("/?k=a", 5);
+    nginx.log_line("event=threshold_reached");
+    nginx.reload(&config(webhook.url(), ""));
+    nginx.log_line("event=events_abandoned");
+    let metrics = nginx.get("/metrics").body;
+    assert!(metrics.contains("gabion_events_dropped_total{cause=\"abandoned\"} 1\n"));
+    nginx.get("/?k=a");
+    assert_eq!(webhook.thresholds(1), ["k=a 50% 6/10"]);
+}
+
+// spec: evt-3
+#[test]
+fn nginx_and_gabiond_give_a_threshold_the_same_id_also_after_a_reset() {
+    let webhook = Webhook::start();
+    let [own, peer] = [(); 2].map(|()| udp_port());
+    let limits = format!(
+        "- {{name: quota, domain: edge, rate: 10r/d, notify: 50%, descriptors: [{{key: k}}]}}\n\
+         events: {{url: '{}'}}\n",
+        webhook.url()
+    );
+    let gabiond = Gabiond::start(&limits, peer, own);
+    let gossip = format!(
+        "gabion_gossip_bind 127.0.0.1:{own}; gabion_gossip_cluster test; \
+         gabion_peers 127.0.0.1:{peer};"
+    );
+    let nginx = start(
+        "2",
+        &config(webhook.url(), &gossip).replace("50%,100%", "50%"),
+    );
+    for round in 1..=2 {
+        wait_for("both members' events", || {
+            nginx.get("/?k=a");
+            gabiond.hit(&[("k", "a")]);
+            webhook.repeats(THRESHOLD) == vec![2; round]
+        });
+        post(&nginx, "reset?limiter=quota&entry=a");
+    }
+}
+
+#[test]
+fn a_bad_receiver_or_share_is_refused_without_showing_the_url() {
+    let rule = "gabion_limit_zone zone=z:1m; gabion_limit_rule a $arg_k rate=9r/d";
+    refused(&format!("{rule} notify=80;"), "hits or a share");
+    refused(&format!("{rule} burst=2 notify=80%;"), "only a window");
+    refused(
+        &format!("{rule}; gabion_events_ca_file a;"),
+        "it is missing",
+    );
+    let (is_ok, printed) = check(&format!(
+        "{rule}; gabion_events_url http://a:hunter2@[::1]/;"
+    ));
+    assert!(!is_ok && printed.contains("token_file") && !printed.contains("hunter2"));
+}

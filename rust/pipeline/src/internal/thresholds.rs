@@ -1,0 +1,167 @@
+//! Finds the share of its limit that a key has reached, for rules with `notify`. spec: evt-2
+
+use gabion_admit::Plan;
+use gabion_rule::limits::CALENDAR_MONTH_NS;
+use gabion_rule::{Counted, Holds, Mode, Rule};
+
+use crate::bans::BanState;
+use crate::own_limit::Standing;
+use crate::stats::Said;
+use crate::{Batch, Check, Finding, Store};
+
+/// More than any month, and less than any two.
+const MONTH_AND_A_DAY_NS: u64 = 32 * 86_400 * 1_000_000_000;
+
+/// The time in which a threshold is reported once: a fixed window, or the part of a sliding one
+/// that a fixed window of its length would cover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Period {
+    /// Its first nanosecond, in cluster time.
+    pub start_ns: u64,
+    /// The first of the next period.
+    pub end_ns: u64,
+}
+
+impl Period {
+    /// The one around `now_ns`; `None` if the rule has no window.
+    pub fn of(rule: &Rule, now_ns: u64) -> Option<Period> {
+        let window_ns = rule.algorithm.window_ns()?;
+        let plan = Plan::fixed_window(1, window_ns);
+        let end_ns = now_ns.saturating_add(plan.epoch_rest_ns(now_ns));
+        let start_ns = if window_ns == CALENDAR_MONTH_NS {
+            let earlier_ns = end_ns.saturating_sub(MONTH_AND_A_DAY_NS);
+            earlier_ns + plan.epoch_rest_ns(earlier_ns)
+        } else {
+            end_ns.saturating_sub(window_ns)
+        };
+        Some(Period { start_ns, end_ns })
+    }
+}
+
+/// How much of its limit a key has used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Level {
+    /// In hits.
+    pub used: u64,
+    /// In hits, and never 0.
+    pub limit: u64,
+    /// Whether the limit has denied the request, or would have.
+    pub is_exhausted: bool,
+}
+
+impl Level {
+    /// The most that a finding's key can have reached; `None` if its counter has not decided it.
+    /// [`Level::confirmed`] has the exact figure.
+    pub fn at_most(finding: Finding<'_>) -> Option<Level> {
+        let check = finding.check;
+        let is_counted = check.standing == Standing::Counted
+            && matches!(check.mode, Mode::Enforce | Mode::DryRun)
+            && finding.charge.fail_open.is_none();
+        let limit = finding.limit();
+        if !is_counted || check.refund || check.ban == BanState::Banned || limit == 0 {
+            return None;
+        }
+        let reading = finding.charge.verdict.reading;
+        Some(Level {
+            used: reading.used,
+            limit,
+            is_exhausted: finding.said() != Said::Allowed && !reading.is_share_used_up(),
+        })
+    }
+
+    /// Reads the counter again, without the estimates of requests in flight or the hits of a
+    /// request that another rule has denied. `None` if the key is exempt or banned by hand.
+    /// `was_reset` if a reset may have come between the finding and now.
+    pub fn confirmed(
+        self,
+        check: &Check,
+        store: &impl Store,
+        was_reset: bool,
+        now_ns: u64,
+    ) -> Option<Level> {
+        let mut meter = check.meter;
+        meter.holds = Holds::Nothing;
+        let mut batch = Batch::default();
+        batch.checks.push(Check {
+            hits: 0,
+            counted: Counted::Read,
+            overdraft: None,
+            descriptor: 0,
+            ban: BanState::Off,
+            is_seated: false,
+            meter,
+            ..*check
+        });
+        let found = batch.preview(store, now_ns).findings().next()?;
+        if found.check.standing != Standing::Counted {
+            return None;
+        }
+        let used = self.used.min(found.charge.verdict.reading.used);
+        let would_fit = used.saturating_add(check.hits.max(1)) <= self.limit;
+        let is_temporary = would_fit && (was_reset || check.reserves());
+        Some(Level {
+            used,
+            is_exhausted: self.is_exhausted && !is_temporary,
+            ..self
+        })
+    }
+
+    /// The whole percents of the limit that are used, up to 100.
+    pub fn percent(self) -> u8 {
+        if self.is_exhausted {
+            return 100;
+        }
+        let percent = u128::from(self.used) * 100 / u128::from(self.limit);
+        u8::try_from(percent.min(100)).unwrap_or(100)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use gabion_rule::policy::parse_limits;
+
+    use super::*;
+
+    #[test]
+    fn periods_follow_the_calendar_or_the_length_of_the_window() {
+        // 2024-02-10T12:00:00Z, in a leap year.
+        let now_s = 1_707_566_400;
+        for (options, start_s, end_s) in [
+            (
+                "9r/mo, window: calendar_month",
+                1_706_745_600,
+                1_709_251_200,
+            ),
+            ("9r/d", 1_707_523_200, 1_707_609_600),
+            ("9r/d, bucket: 1h", 1_707_523_200, 1_707_609_600),
+            ("9r/h", now_s, now_s + 3_600),
+        ] {
+            let rule =
+                format!("{{name: a, domain: d, descriptors: [{{key: k}}], rate: {options}}}");
+            let policy = parse_limits("test", &format!("limits: [{rule}]")).unwrap();
+            let expected = Period {
+                start_ns: start_s * 1_000_000_000,
+                end_ns: end_s * 1_000_000_000,
+            };
+            let found = Period::of(&policy.rules[0], now_s * 1_000_000_000);
+            assert_eq!(found, Some(expected), "{options}");
+        }
+    }
+
+    #[test]
+    fn a_share_is_rounded_down_at_any_size() {
+        for (used, limit, percent) in [
+            (7, 9, 77),
+            (8, 10, 80),
+            (11, 10, 100),
+            (1 << 62, 1 << 63, 50),
+        ] {
+            let level = Level {
+                used,
+                limit,
+                is_exhausted: false,
+            };
+            assert_eq!(level.percent(), percent);
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! The section `events` of a policy: where events are posted. spec: evt-7
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use crate::attributes::Attributes;
+use crate::policy::lookup::{read_path, url_problem};
+use crate::policy::print::scalar;
+use crate::policy::{MapReader, Problems};
+
+/// A server that takes events.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Receiver {
+    /// It starts with `http://` or `https://`, and names no user.
+    pub url: String,
+    /// A file whose first line is a bearer token.
+    pub token_file: Option<PathBuf>,
+    /// The certificates to trust instead of the system's.
+    pub ca_file: Option<PathBuf>,
+}
+
+impl Receiver {
+    /// # Errors
+    /// What is wrong with the URL, without repeating it.
+    pub fn new(url: &str) -> Result<Receiver, &'static str> {
+        match url_problem(url, "it must start with http:// or https:// and a host") {
+            Some(problem) => Err(problem),
+            None => Ok(Receiver {
+                url: url.to_owned(),
+                token_file: None,
+                ca_file: None,
+            }),
+        }
+    }
+
+    /// That of a policy.
+    pub fn of(attributes: &Attributes) -> Option<&Receiver> {
+        attributes.receiver.as_deref()
+    }
+
+    /// Makes it that of a policy.
+    pub fn add_to(self, attributes: &mut Attributes) {
+        attributes.receiver = Some(self.into());
+    }
+
+    /// The scheme, host and port. The rest of a webhook's URL is often its secret.
+    pub fn origin(&self) -> &str {
+        let start = self.url.find("://").map_or(0, |at| at + "://".len());
+        match self.url[start..].find(['/', '?', '#']) {
+            Some(length) => &self.url[..start + length],
+            None => &self.url,
+        }
+    }
+
+    /// Reads the section, if the document has it. Relative paths start at its directory.
+    pub(crate) fn read(document: &mut MapReader<'_, '_>, problems: &Problems) -> Option<Receiver> {
+        let mut map = document.map("events")?;
+        let policy = problems.place(map.pos()).file;
+        let base = Path::new(&*policy).parent().unwrap_or(Path::new(""));
+        let token_file = read_path(&mut map, "token_file", base);
+        let ca_file = read_path(&mut map, "ca_file", base);
+        let receiver = map.required_text("url").map(str::trim).map(Receiver::new);
+        if let Some(Err(problem)) = receiver {
+            map.problem("url", problem);
+        }
+        map.finish();
+        Some(Receiver {
+            token_file,
+            ca_file,
+            ..receiver?.ok()?
+        })
+    }
+
+    pub(crate) fn to_yaml(&self) -> String {
+        let mut out = format!("events:\n  url: {}\n", scalar(&self.url));
+        for (key, path) in [("token_file", &self.token_file), ("ca_file", &self.ca_file)] {
+            if let Some(path) = path {
+                out += &format!("  {key}: {}\n", scalar(&path.display().to_string()));
+            }
+        }
+        out
+    }
+}
+
+impl fmt::Debug for Receiver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Receiver({})", self.origin())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::policy::{parse_limits, policy_to_yaml};
+
+    #[test]
+    fn a_receiver_is_read_and_printed_but_shown_only_by_its_origin() {
+        let text = "limits: []\nevents: {url: 'https://a.test:8/hook/s?t=s', token_file: t}";
+        let read = parse_limits("/etc/p.yaml", text).unwrap();
+        let receiver = Receiver::of(&read.attributes).unwrap();
+        assert_eq!(receiver.token_file.as_deref(), Some(Path::new("/etc/t")));
+        assert_eq!(format!("{receiver:?}"), "Receiver(https://a.test:8)");
+        let again = parse_limits("p.yaml", &policy_to_yaml(&read)).unwrap();
+        assert_eq!(Receiver::of(&again.attributes), Some(receiver));
+    }
+
+    #[test]
+    fn a_bad_url_is_refused_without_being_repeated() {
+        for (section, why) in [
+            ("{url: 'https://a:hunter2@a.test/'}", "token_file"),
+            ("{url: a.test/hunter2}", "must start with http://"),
+            ("{url: 'http://a.test/hunter2 x'}", "percent-encode"),
+            ("{token_file: t}", "required"),
+        ] {
+            let errors = parse_limits("p.yaml", &format!("limits: []\nevents: {section}"));
+            let error = errors.unwrap_err()[0].to_string();
+            assert!(error.starts_with("p.yaml:2:"), "{error}");
+            assert!(
+                error.contains("events.url") && error.contains(why),
+                "{error}"
+            );
+            assert!(!error.contains("hunter2"), "{error}");
+        }
+    }
+}
