@@ -13,16 +13,18 @@ use gabion_rule::{Counted, Holds, Key, Mode};
 use gabion_table::limits::CHARGES_MAX;
 use gabion_table::{Charge, FailOpen, Table};
 
-use super::bans::{BanState, MS_NS};
+use super::bans::BanState;
 use super::exact::overrule;
 use super::metered::{Action, Sight};
+use super::own_limit::Standing;
 use super::{scaled, Batch, Check, Finding, Store, Summary};
 
 impl Check {
     /// Whether it is denied because no counter can hold its hits.
     #[inline]
     fn is_impossible(&self) -> bool {
-        let is_too_many = self.hits > u64::from(u32::MAX) && self.meter.unit == 1;
+        let most = u64::from(u32::MAX);
+        let is_too_many = self.hits > most && self.meter.unit == 1 && self.full_limit <= most;
         is_too_many && self.mode == Mode::Enforce && !self.is_passive()
     }
 
@@ -152,9 +154,10 @@ impl Batch {
         let zone = checks.first().map_or(0, |first| first.zone);
         self.charges.clear();
         for check in checks {
-            if let Some(keys) = store.counters(check.zone).and_then(Table::denied_keys) {
+            let table = store.counters(check.zone);
+            if let (Some(table), Some(keys)) = (table, table.and_then(Table::denied_keys)) {
                 if keys.may_be_manual(check.key) {
-                    check.follow_manual(keys, now_ns / MS_NS);
+                    check.follow_manual(table, now_ns);
                 }
                 if let Some(limit) = check.limit {
                     keys.note_limit(check.key, limit);
@@ -162,7 +165,7 @@ impl Batch {
             }
             self.charges.push(check.charge());
             one_call &= check.zone == zone && !check.is_impossible();
-            one_call &= !check.is_refused();
+            one_call &= matches!(check.standing, Standing::Counted | Standing::Unlimited(_));
             one_call &= !check.is_metered(store) && check.ban == BanState::Off;
             if let Some((table, key)) = legacy(store, check) {
                 table.import_legacy(check.index, check.key, key, now_ns);

@@ -6,11 +6,13 @@ use std::collections::BTreeMap;
 
 use gabion_admit::exact::{Claim, Counter, Ending, Hold, Lapse, Ruling};
 use gabion_admit::{Outcome, Reading, Verdict};
-use gabion_rule::{Counted, Holds, Mode};
+use gabion_rule::internal::own_limits::rows::{is_kin, Tally};
+use gabion_rule::{Counted, Holds, Key, Mode};
 use gabion_table::Charge;
 
 use super::bans::BanState;
-use super::metered::Sight;
+use super::metered::{narrow, Sight};
+use super::scaled::Plans;
 use super::stats::Said;
 use super::{Batch, Check, Finding, Store, Summary};
 
@@ -29,14 +31,15 @@ impl Check {
     }
 
     /// Whether slots that are not `sure` to be in use could deny it.
-    fn is_in_doubt(&self, store: &impl Store, sure: Sight) -> bool {
+    fn is_in_doubt(&self, store: &impl Store, sure: Sight, now_ns: u64) -> bool {
         if !self.holds() || !self.is_enforced() || self.is_seated {
             return false;
         }
         let Some(slots) = store.slots() else {
             return false;
         };
-        let in_use = slots.read(self.slot_id(store));
+        let key = Plans::of(store, self, now_ns).map_or(self.key, |plans| plans.row());
+        let in_use = slots.read(Check { key, ..*self }.slot_id(store));
         let unsure = match sure {
             Sight::None => in_use.remote + in_use.own,
             Sight::Own | Sight::All => in_use.remote,
@@ -53,9 +56,50 @@ impl Check {
             None => None,
         }
     }
+
+    /// Whether a counter is its own, or another row of its key.
+    fn has_counter(&self, (name, row): Counter, names: Names<'_>) -> bool {
+        let own = self.counter(names);
+        own.is_some_and(|(own, key)| own == name && is_kin(key, row))
+    }
+}
+
+/// What a check asks of the owner of one row, in that row's units.
+pub(super) struct Ask {
+    pub(super) row: Key,
+    pub(super) hits: u32,
+    pub(super) limit: u32,
 }
 
 impl Finding<'_> {
+    /// The claim on the row that it charges, under the limit that its key's other rows leave. One
+    /// that `is_for_slots` is on the row under which those are held.
+    pub(super) fn ask(self, store: &impl Store, is_for_slots: bool, now_ns: u64) -> Ask {
+        let check = self.check;
+        let mut ask = Ask {
+            row: check.slot_key(),
+            hits: check.weight(),
+            limit: self.claimed_limit(),
+        };
+        if let Some(plans) = Plans::of(store, check, now_ns) {
+            ask.row = plans.row();
+        } else if let Some(table) = store.counters(check.zone) {
+            let tally = match check.tally(table, now_ns) {
+                Tally::Coarse if is_for_slots => Tally::Ordinary,
+                tally => tally,
+            };
+            let beside = check.hits_beside(tally, table, now_ns);
+            if beside > 0 || tally == Tally::Coarse {
+                let unit = u64::from(tally.unit(check.meter.unit));
+                let limit = check.full_limit().unwrap_or(ask.limit.into());
+                ask.row = tally.key(check.key);
+                ask.hits = narrow(check.hits.div_ceil(unit));
+                ask.limit = narrow(limit.saturating_sub(beside).div_ceil(unit).max(1));
+            }
+        }
+        ask
+    }
+
     /// The limit in its claim.
     pub(super) fn claimed_limit(self) -> u32 {
         match (self.check.full_limit(), self.check.limit) {
@@ -91,9 +135,18 @@ impl Batch {
         let has_doubt = self
             .checks
             .iter()
-            .any(|check| check.is_in_doubt(store, sure));
+            .any(|check| check.is_in_doubt(store, sure, now_ns));
         let may_wait = has_doubt || self.checks.iter().any(Check::asks);
-        if !may_wait || self.is_refused(store, sure, now_ns) {
+        if !may_wait {
+            return Vec::new();
+        }
+        // The owner of a new plan's row must learn what the key owes before the request is decided.
+        for check in &self.checks {
+            if let Some(mut plans) = Plans::of(store, check, now_ns) {
+                plans.begin(check);
+            }
+        }
+        if self.is_refused(store, sure, now_ns) {
             return Vec::new();
         }
         if has_doubt {
@@ -114,10 +167,12 @@ impl Batch {
             } else {
                 continue;
             };
-            if let Some(counter) = check.counter(names) {
-                let limit = finding.claimed_limit();
-                let hits = claims.entry((counter, limit, hold)).or_default();
-                *hits = hits.saturating_add(check.weight().max(1));
+            if let Some((name, _)) = check.counter(names) {
+                let ask = finding.ask(store, hold == Hold::Confirm, now_ns);
+                let hits = claims
+                    .entry(((name, ask.row), ask.limit, hold))
+                    .or_default();
+                *hits = hits.saturating_add(ask.hits.max(1));
             }
         }
         claims
@@ -146,7 +201,7 @@ impl Batch {
         for (at, check) in self.checks.iter_mut().enumerate() {
             check.is_exact = names(check).is_some();
             for (claim, ruling) in rulings {
-                if check.is_enforced() && Some(claim.counter) == check.counter(names) {
+                if check.is_enforced() && check.has_counter(claim.counter, names) {
                     self.rulings.push((at, *ruling));
                 }
             }
@@ -165,7 +220,7 @@ pub(super) fn overrule(
         let charge = &mut charges[*at];
         let local = charge.verdict.reading;
         // An owner's reading is in units or parts, and leaves out slots.
-        let is_plain = checks[*at].meter.is_plain() && checks[*at].scale == 0;
+        let is_plain = checks[*at].meter.is_plain() && checks[*at].full_limit == 0;
         match *ruling {
             // The queue knows the wait better than the counter does.
             Ruling::Denied(verdict) if checks[*at].is_queued => {
@@ -215,7 +270,7 @@ pub fn ending(counter: Counter, names: Names<'_>, summary: &Summary<'_>, now_ns:
     let withheld = summary.denied && !summary.denied_by_quotas;
     let mut own = summary
         .findings()
-        .filter(|found| found.check.counter(names) == Some(counter));
+        .filter(|found| found.check.has_counter(counter, names));
     match own.find(|found| found.recorded_hits(withheld) > 0) {
         Some(found) if found.check.meter.holds == Holds::Reservation => {
             Ending::Settled(now_ns, found.check.weight())

@@ -8,6 +8,7 @@ use gabion_rule::{Counted, Mode};
 use gabion_table::{Charge, FailOpen};
 
 use super::bans::BanState;
+use super::metered::narrow;
 use super::own_limit::Standing;
 use super::Check;
 use crate::stats::{is_near, Counter, Said};
@@ -62,6 +63,7 @@ impl<'b> Finding<'b> {
         let saturated = self.charge.verdict.reading.limit.into();
         match self.check.standing {
             Standing::Closed | Standing::Banned { has_limit: false } => 0,
+            Standing::Exempt => saturated,
             _ => self.check.full_limit().unwrap_or(saturated),
         }
     }
@@ -103,10 +105,16 @@ impl<'b> Finding<'b> {
     #[inline(always)]
     pub fn is_near_limit(self) -> bool {
         let reading = &self.charge.verdict.reading;
-        match u64::from(self.check.meter.unit) {
-            1 => is_near(reading.used, reading.limit),
-            unit => is_near(reading.used / unit, self.check.limit_in_units()),
+        if self.check.full_limit <= u32::MAX.into() {
+            return is_near(reading.used, reading.limit);
         }
+        let divisor = (self.check.full_limit >> 31) + 1;
+        let is_limited = self.check.standing != Standing::Exempt;
+        is_limited
+            && is_near(
+                reading.used / divisor,
+                narrow(self.check.full_limit / divisor),
+            )
     }
 
     /// The statistic that this finding increments.
@@ -125,7 +133,7 @@ impl<'b> Finding<'b> {
         count_outcome(self.counter(), self.is_near_limit(), &add);
         match self.recorded_hits(denied) {
             0 => {}
-            _ if self.check.meter.unit > 1 => add(Counter::Hits, self.check.hits),
+            u32::MAX => add(Counter::Hits, self.check.hits),
             hits => add(Counter::Hits, hits.into()),
         }
     }
@@ -216,6 +224,7 @@ impl<'b> Summary<'b> {
             Mode::Enforce | Mode::DenyAll => {
                 self.enforced = Some(finding.or_tighter(self.enforced))
             }
+            Mode::DryRun if finding.check.standing == Standing::Exempt => {}
             Mode::DryRun if finding.said() == Said::Allowed => {
                 self.dry_run = Some(finding.or_tighter(self.dry_run));
             }

@@ -1,11 +1,11 @@
 //! Applies the bans and exemptions that were given by hand. spec: ban-12
 
 use gabion_rule::internal::manual::Kind;
-use gabion_rule::Mode;
+use gabion_rule::{Holds, Mode};
 use gabion_table::denied::DeniedKeys;
 use gabion_table::{Mem, Table};
 
-use super::bans::MS_NS;
+use super::bans::{BanState, MS_NS};
 use super::own_limit::Standing;
 use super::{Batch, Check, Store};
 
@@ -25,8 +25,8 @@ impl Batch {
     /// For what must be settled before the decision, which otherwise does this itself.
     pub(crate) fn follow_manual(&mut self, store: &impl Store, now_ns: u64) {
         for check in &mut self.checks {
-            if let Some(keys) = store.counters(check.zone).and_then(Table::denied_keys) {
-                check.follow_manual(keys, now_ns / MS_NS);
+            if let Some(table) = store.counters(check.zone) {
+                check.follow_manual(table, now_ns);
             }
         }
     }
@@ -35,17 +35,25 @@ impl Batch {
 impl Check {
     /// A refund, or the cost of a request that was admitted before, is counted as ever.
     #[cold]
-    pub(super) fn follow_manual(&mut self, keys: &DeniedKeys, now_ms: u64) {
-        let manual = keys.manual(self.key, now_ms);
-        if self.is_passive() || self.mode == Mode::Disabled {
+    pub(super) fn follow_manual(&mut self, table: &Table<impl Mem>, now_ns: u64) {
+        let Some(keys) = table.denied_keys() else {
+            return;
+        };
+        if self.refund || self.mode == Mode::Disabled {
             return;
         }
-        match manual {
+        let is_window = table
+            .plan(self.index)
+            .is_some_and(|plan| plan.as_window().is_some());
+        let goes_on_counting = is_window && self.mode.counts() && self.meter.holds != Holds::Slot;
+        match keys.manual(self.key, now_ns / MS_NS) {
+            Some((Kind::Exemption, _)) if goes_on_counting => self.exempt(),
+            _ if self.is_passive() => {}
             Some((Kind::Exemption, _)) => self.waive(Standing::Exempt),
             Some((Kind::Ban, _)) => {
                 let (mode, has_limit) = match (self.standing, self.mode) {
                     (Standing::Unlimited(mode), _) => (mode, false),
-                    (_, Mode::Unlimited) => (Mode::Enforce, false),
+                    (Standing::Exempt, _) | (_, Mode::Unlimited) => (Mode::Enforce, false),
                     (Standing::Banned { has_limit }, mode) => (mode, has_limit),
                     (standing, mode) => (mode, standing != Standing::Closed),
                 };
@@ -55,5 +63,13 @@ impl Check {
             }
             None => {}
         }
+    }
+
+    /// Charges it as a dry run, which counts past the limit. [`Check::lift_limit`] then admits it.
+    fn exempt(&mut self) {
+        self.mode = Mode::DryRun;
+        self.overdraft = None;
+        self.ban = BanState::Off;
+        self.standing = Standing::Exempt;
     }
 }

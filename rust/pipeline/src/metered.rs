@@ -4,10 +4,13 @@
 //! The table knows none of these. Each such charge gets the limit under which the table's verdict
 //! is the right one, and its reading is converted back afterwards.
 
+mod tallies;
+
 use gabion_admit::exact::Hold;
 use gabion_admit::limits::SECOND_NS;
 use gabion_admit::{Outcome, Reading, Verdict};
-use gabion_rule::{Holds, Mode};
+use gabion_rule::internal::own_limits::rows::Tally;
+use gabion_rule::{Holds, Key, Mode};
 use gabion_table::in_flight::{InUse, Refusal, Slot, Want};
 use gabion_table::{Charge, FailOpen, Mem, Overdraft, Table};
 use smallvec::SmallVec;
@@ -65,26 +68,46 @@ impl Check {
                 .is_some_and(|table| table.has_refunds(self.index))
     }
 
+    /// The hits in one unit of its slots and reservations.
+    #[inline]
+    fn slot_unit(&self) -> u32 {
+        if self.is_fine() {
+            1
+        } else {
+            self.meter.unit
+        }
+    }
+
+    /// The key of those, unless it is counted in parts.
+    #[inline]
+    pub(super) fn slot_key(&self) -> Key {
+        if self.is_fine() {
+            Tally::Fine.key(self.key)
+        } else {
+            self.key
+        }
+    }
+
     /// Its hits in the counter's units or parts, rounded up.
     #[inline]
     pub(super) fn weight(&self) -> u32 {
-        match self.meter.unit {
+        match self.slot_unit() {
             1 => narrow(self.hits.saturating_mul(self.scale.max(1).into())),
             unit => narrow(self.hits.div_ceil(unit.into())),
         }
     }
 
     pub(super) fn limit_in_units(&self) -> u32 {
-        narrow(self.full_limit.div_ceil(self.meter.unit.into()) * u64::from(self.scale.max(1)))
+        narrow(self.full_limit.div_ceil(self.slot_unit().into()) * u64::from(self.scale.max(1)))
     }
 
     /// A rule that counts alone must not see the slots of peers that share it.
     #[inline]
     pub(super) fn slot_id(&self, store: &impl Store) -> u64 {
         if store.is_shared(self) {
-            self.key.slot_id()
+            self.slot_key().slot_id()
         } else {
-            !self.key.slot_id()
+            !self.slot_key().slot_id()
         }
     }
 
@@ -166,11 +189,15 @@ struct Offsets<'s, M: Mem> {
     table: &'s Table<M>,
     /// In hits.
     limit: u64,
+    /// The row that is charged, and the hits in one of its units.
+    tally: Tally,
     unit: u64,
     /// In units.
     refunded: u64,
     /// The hits that the counter's units leave out.
     rest: i128,
+    /// Whether those include hits in the key's other rows.
+    has_other_rows: bool,
     in_use: InUse,
     has_slot: bool,
     is_short: bool,
@@ -178,15 +205,21 @@ struct Offsets<'s, M: Mem> {
 }
 
 impl<'s, M: Mem> Offsets<'s, M> {
-    fn of(store: &'s impl Store<Mem = M>, at: usize, check: &'s Check) -> Option<Self> {
+    fn of(
+        store: &'s impl Store<Mem = M>,
+        at: usize,
+        check: &'s Check,
+        now_ns: u64,
+    ) -> Option<Self> {
         let table = store.counters(check.zone)?;
         if !check.mode.counts() {
             return None;
         }
         let plan = table.plan(check.index)?;
-        if !check.is_metered(store) {
+        if !check.is_metered(store) && !check.is_large() {
             return None;
         }
+        let tally = check.tally(table, now_ns);
         let needs_slots = check.meter.holds != Holds::Nothing;
         let slots = if needs_slots { store.slots() } else { None };
         let mut in_use = slots.map_or_else(InUse::default, |all| all.read(check.slot_id(store)));
@@ -199,9 +232,11 @@ impl<'s, M: Mem> Offsets<'s, M> {
             check,
             table,
             limit: check.full_limit().unwrap_or(plain_limit.into()),
-            unit: check.meter.unit.into(),
+            tally,
+            unit: tally.unit(check.meter.unit).into(),
             refunded: 0,
             rest: 0,
+            has_other_rows: false,
             in_use,
             has_slot: check.is_seated,
             is_short: false,
@@ -209,12 +244,19 @@ impl<'s, M: Mem> Offsets<'s, M> {
         })
     }
 
+    fn row(&self) -> Key {
+        self.tally.key(self.check.key)
+    }
+
     fn read(&mut self, now_ns: u64) {
-        let Check { index, key, .. } = *self.check;
-        self.refunded = self.table.refunded(index, key, now_ns);
-        let charged_rest = self.table.remainder(index, key, now_ns);
-        let refunded_rest = self.table.remainder(index, key.refunds(), now_ns);
-        self.rest = i128::from(charged_rest) - i128::from(refunded_rest);
+        let index = self.check.index;
+        let row = self.row();
+        self.refunded = self.table.refunded(index, row, now_ns);
+        let beside = self.check.hits_beside(self.tally, self.table, now_ns);
+        let charged_rest = self.table.remainder(index, row, now_ns);
+        let refunded_rest = self.table.remainder(index, row.refunds(), now_ns);
+        self.rest = i128::from(beside) + i128::from(charged_rest) - i128::from(refunded_rest);
+        self.has_other_rows = beside > 0;
     }
 
     /// The hits that are charged and not refunded, given the counter's units.
@@ -226,18 +268,13 @@ impl<'s, M: Mem> Offsets<'s, M> {
     /// Gives back the check's hits, as far as they were charged. spec: bud-5
     fn refund(&mut self, is_real: bool, now_ns: u64) {
         let table = self.table;
-        let Check { index, key, .. } = *self.check;
         self.read(now_ns);
-        let charged = self.charged(table.read(index, key, now_ns).used);
+        let charged = self.charged(table.read(self.check.index, self.row(), now_ns).used);
         let hits = self.check.hits.min(charged);
         self.is_short = hits < self.check.hits;
         if is_real && hits > 0 {
-            let units = narrow(hits / self.unit);
-            let limit = narrow(self.limit.div_ceil(self.unit));
-            let refunded = table.refund(index, key, (units, limit), now_ns);
-            self.is_short |= refunded < units;
-            let lost = table.add_remainder(index, key.refunds(), narrow(hits % self.unit), now_ns);
-            self.is_short |= lost.is_some();
+            let is_whole = self.check.give_back(table, hits, self.limit, now_ns);
+            self.is_short |= !is_whole;
         }
     }
 
@@ -253,25 +290,27 @@ impl<'s, M: Mem> Offsets<'s, M> {
         }
     }
 
-    /// The units that other requests hold, as far as they count against this one.
+    /// The hits that other requests hold, as far as they count against this one.
     fn held(&self, sight: Sight) -> u64 {
         if self.check.is_passive() {
             return 0;
         }
-        match (sight, self.check.mode) {
+        let units = match (sight, self.check.mode) {
             (Sight::All, _) | (_, Mode::DryRun) => self.in_use.own + self.in_use.remote,
             (Sight::Own, _) => self.in_use.own,
             (Sight::None, _) => 0,
-        }
+        };
+        units * u64::from(self.check.slot_unit())
     }
 
     /// The charge in units, under the limit that leaves room for everything else.
     fn charge(&self, sight: Sight) -> Charge {
         let needed = self.needed();
         let room = i128::from(self.limit) - self.rest - i128::from(needed % self.unit);
-        let limit = room.div_euclid(self.unit.into()) + i128::from(self.refunded)
-            - i128::from(self.held(sight));
+        let room = room - i128::from(self.held(sight));
+        let limit = room.div_euclid(self.unit.into()) + i128::from(self.refunded);
         let mut check = *self.check;
+        check.key = self.row();
         check.hits /= self.unit;
         check.limit = Some(narrow(limit.max(0)));
         check.overdraft = check.overdraft.map(|_| Overdraft::PastLimit);
@@ -292,7 +331,7 @@ impl<'s, M: Mem> Offsets<'s, M> {
             return None;
         }
         let left = self.limit.saturating_sub(self.charged(reading.used));
-        let want = check.want(store, left.div_ceil(self.unit));
+        let want = check.want(store, left.div_ceil(check.slot_unit().into()));
         if !check.holds() || want.weight == 0 {
             return None;
         }
@@ -310,9 +349,11 @@ impl<'s, M: Mem> Offsets<'s, M> {
         let check = self.check;
         let hits = narrow(check.hits % self.unit);
         if check.charge().hits > 0 && (!denied || check.overdraft.is_some()) {
-            let lost = self
-                .table
-                .add_remainder(check.index, check.key, hits, now_ns);
+            let Check { index, key, .. } = *check;
+            let lost = match self.tally {
+                Tally::Coarse => self.table.add_coarse_remainder(index, key, hits, now_ns),
+                _ => self.table.add_remainder(index, key, hits, now_ns),
+            };
             self.rest += i128::from(hits);
             self.fail_open = self.fail_open.or(lost);
         }
@@ -329,18 +370,23 @@ impl<'s, M: Mem> Offsets<'s, M> {
         } else {
             0
         };
-        let used = charged + (self.in_use.own + self.in_use.remote) * self.unit + own;
+        let held = (self.in_use.own + self.in_use.remote) * u64::from(check.slot_unit());
+        let used = charged.saturating_add(held).saturating_add(own);
         let mut reading = Reading {
             limit: narrow(self.limit),
             remaining: narrow(self.limit.saturating_sub(used)),
             reset_ns: found.reading.reset_ns,
             used,
         };
+        if reading.reset_ns == 0 && (self.has_other_rows || self.tally == Tally::Coarse) {
+            let plan = self.table.plan(check.index);
+            reading.reset_ns = plan.map_or(0, |plan| plan.epoch_rest_ns(now_ns));
+        }
         let is_over = if check.refund {
             self.is_short
         } else if check.mode == Mode::DryRun && check.holds() {
             // The table does not test whether hits that a dry run only peeks at would fit.
-            needed.saturating_add(charged + self.held(sight) * self.unit) > self.limit
+            needed.saturating_add(charged + self.held(sight)) > self.limit
         } else {
             found.outcome == Outcome::Denied
         };
@@ -351,19 +397,38 @@ impl<'s, M: Mem> Offsets<'s, M> {
             Verdict::denied(reading, HELD_WAIT_NS)
         } else {
             let hits = if check.overdraft.is_some() { 1 } else { needed };
-            let units = narrow(hits.div_ceil(self.unit));
-            let limit = narrow(self.limit / self.unit);
-            let Check { index, key, .. } = *check;
-            let wait_ns = match self.table.net_wait_ns(index, key, (units, limit), now_ns) {
-                Some(net_wait_ns) if self.refunded > 0 => net_wait_ns,
-                _ => found.retry_after_ns,
-            };
-            Verdict::denied(reading, wait_ns)
+            let wait_ns = self.wait_ns(hits, now_ns);
+            Verdict::denied(reading, wait_ns.unwrap_or(found.retry_after_ns))
         };
         let fail_open = charge.fail_open.or(self.fail_open);
         *charge = check.charge();
         charge.verdict = verdict;
         charge.fail_open = fail_open;
+        check.lift_limit(charge);
+    }
+
+    /// The time until `hits` fit, unless the row alone tells it.
+    fn wait_ns(&self, hits: u64, now_ns: u64) -> Option<u64> {
+        let table = self.table;
+        let Check { index, key, .. } = *self.check;
+        if self.has_other_rows {
+            table.joint_wait_ns(index, key, hits, self.limit, now_ns)
+        } else if self.refunded > 0 {
+            let units = narrow(hits.div_ceil(self.unit));
+            let limit = narrow(self.limit / self.unit);
+            table.net_wait_ns(index, self.row(), (units, limit), now_ns)
+        } else {
+            None
+        }
+    }
+
+    /// Lets peers know that a further row is about to be charged.
+    fn open_row(&self, now_ns: u64) {
+        if self.tally != Tally::Ordinary && self.check.charge().hits > 0 {
+            let limit = narrow(self.limit.div_ceil(self.unit));
+            let table = self.table;
+            table.open_row(self.check.index, self.row(), limit, now_ns);
+        }
     }
 }
 
@@ -378,7 +443,7 @@ pub(super) fn run<S: Store>(
     let mut all: SmallVec<[Offsets<'_, S::Mem>; 8]> = checks
         .iter()
         .enumerate()
-        .filter_map(|(at, check)| Offsets::of(store, at, check))
+        .filter_map(|(at, check)| Offsets::of(store, at, check, now_ns))
         .collect();
     let (sight, is_real) = match action {
         Action::Preview(sight) => (sight, false),
@@ -388,6 +453,9 @@ pub(super) fn run<S: Store>(
         offsets.refund(is_real, now_ns);
     }
     for offsets in &mut all {
+        if is_real {
+            offsets.open_row(now_ns);
+        }
         offsets.read(now_ns);
         charges[offsets.at] = offsets.charge(sight);
     }

@@ -13,9 +13,11 @@
 //!
 //! spec: pol-14, pol-24
 
+use gabion_admit::{Outcome, Reading, Verdict};
 use gabion_rule::internal::own_limits::OwnLimit;
 use gabion_rule::{Counted, Meter, Mode};
 use gabion_table::limits::OPEN_LIMIT;
+use gabion_table::Charge;
 
 use super::bans::BanState;
 use super::Check;
@@ -41,8 +43,8 @@ impl Check {
         match limit {
             OwnLimit::Window { units, hits } => {
                 self.limit = Some(units);
-                // It stays 0 in a plain rule, which the table decides alone.
-                if self.full_limit > 0 {
+                // It stays 0 in a plain rule, which the table decides alone if one row is enough.
+                if self.full_limit > 0 || units == OPEN_LIMIT {
                     self.full_limit = hits;
                 }
             }
@@ -83,6 +85,22 @@ impl Check {
         check.overdraft = None;
         check.ban = BanState::Off;
         check
+    }
+
+    /// Admits a check that is counted without a limit, whatever its counter has said.
+    pub(super) fn lift_limit(&self, charge: &mut Charge) {
+        let is_lifted = match self.standing {
+            Standing::Exempt => true,
+            Standing::Unlimited(_) => charge.verdict.outcome == Outcome::Denied,
+            _ => false,
+        };
+        if is_lifted && !self.refund {
+            charge.verdict = Verdict::allowed(Reading {
+                limit: u32::MAX,
+                remaining: u32::MAX,
+                ..charge.verdict.reading
+            });
+        }
     }
 
     /// Makes the check admit its request and count nothing, now or after the response.

@@ -2,33 +2,56 @@
 //! burst, so hits become parts on the way in, and readings become hits on the way out.
 //! spec: pol-24
 
+mod plans;
+#[cfg(test)]
+mod tests;
+
 use gabion_admit::{GcraPlan, Outcome, Reading};
 use gabion_table::Charge;
 use smallvec::SmallVec;
 
 use super::metered::{self, narrow, Action, HELD_WAIT_NS};
 use super::{Check, Store};
+pub use plans::Plans;
+
+/// The parts that count against a check, and that its row does not show.
+#[derive(Clone, Copy, Default)]
+struct Beside {
+    /// Owed under the key's earlier plan.
+    owed: u64,
+    /// Reserved under its other plans.
+    reserved: u64,
+}
 
 impl Check {
-    fn in_parts(&self) -> Check {
-        let scale = u64::from(self.scale.max(1));
+    fn in_parts(&self, beside: Beside) -> Check {
+        let scale = u64::from(self.scale);
+        let limit = (self.full_limit * scale).saturating_sub(beside.owed + beside.reserved);
         Check {
             hits: self.hits.saturating_mul(scale),
-            full_limit: self.full_limit * scale,
+            full_limit: limit.max(1),
             scale: 0,
             ..*self
         }
     }
 
-    fn in_hits(&self, plan: &GcraPlan, charge: &mut Charge) {
+    fn in_hits(&self, plan: &GcraPlan, beside: Beside, charge: &mut Charge) {
         let mut verdict = charge.verdict;
         let burst = self.full_limit;
-        let parts = verdict.reading;
+        let mut parts = verdict.reading;
         let scale = u64::from(self.scale);
-        let used = parts.used.div_ceil(scale);
+        parts.used += beside.owed;
+        if verdict.outcome == Outcome::Denied && beside.owed + beside.reserved > 0 {
+            let wanted = self.hits.clamp(1, burst) * scale;
+            verdict.retry_after_ns = match (parts.used + wanted).saturating_sub(burst * scale) {
+                0 => HELD_WAIT_NS,
+                excess => plan.ticks_to_ns(excess << plan.tick_shift()),
+            };
+        }
+        let used = (parts.used + beside.reserved).div_ceil(scale);
         let is_held = verdict.outcome == Outcome::Denied && verdict.retry_after_ns == HELD_WAIT_NS;
         let reset_ns = if is_held {
-            parts.reset_ns
+            HELD_WAIT_NS
         } else {
             // The time until one more whole hit fits.
             plan.drain_ns(&parts, narrow(used.min(burst).saturating_sub(1) * scale))
@@ -47,8 +70,8 @@ impl Check {
 }
 
 /// As [`metered::run`].
-pub(super) fn run(
-    store: &impl Store,
+pub(super) fn run<S: Store>(
+    store: &S,
     checks: &[Check],
     charges: &mut [Charge],
     action: Action<'_>,
@@ -57,15 +80,36 @@ pub(super) fn run(
     if checks.iter().all(|check| check.scale == 0) {
         return metered::run(store, checks, charges, action, now_ns);
     }
-    let in_parts: SmallVec<[Check; 8]> = checks.iter().map(Check::in_parts).collect();
-    let denied = metered::run(store, &in_parts, charges, action, now_ns);
-    for (check, charge) in checks.iter().zip(charges) {
-        if check.scale == 0 || !check.mode.counts() {
+    let is_real = matches!(action, Action::Decide { .. });
+    let mut in_parts = SmallVec::<[Check; 8]>::from_slice(checks);
+    let mut scaled = SmallVec::<[(usize, Plans<'_, S::Mem>, Beside); 8]>::new();
+    for (at, check) in checks.iter().enumerate() {
+        let Some(mut plans) = Plans::of(store, check, now_ns) else {
             continue;
+        };
+        if is_real {
+            plans.begin(check);
+        }
+        let beside = Beside {
+            owed: plans.lacking(check),
+            reserved: plans.reserved(store, check),
+        };
+        in_parts[at] = check.in_parts(beside);
+        in_parts[at].key = plans.row();
+        scaled.push((at, plans, beside));
+    }
+    let denied = metered::run(store, &in_parts, charges, action, now_ns);
+    for (at, plans, beside) in &scaled {
+        let check = &checks[*at];
+        let charge = &mut charges[*at];
+        if is_real && charge.fail_open.is_none() {
+            let is_charged = charge.hits > 0 && (!denied || check.overdraft.is_some());
+            let hits = if is_charged { check.hits } else { 0 };
+            plans.conclude(check, hits, charge.verdict.reading.used);
         }
         let table = store.counters(check.zone);
         if let Some(plan) = table.and_then(|table| table.plan(check.index)?.as_bucket()) {
-            check.in_hits(plan, charge);
+            check.in_hits(plan, *beside, charge);
         }
     }
     denied

@@ -9,6 +9,7 @@ mod catch_up;
 mod debt;
 mod history;
 mod refunded;
+mod seeds;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -172,6 +173,9 @@ impl Buckets {
         let Some(&Bucket { series, .. }) = self.rules.get(&rule) else {
             return false;
         };
+        if self.absorb_seed(m, row) {
+            return true;
+        }
         let mut raised = false;
         let mut rebased = false;
         let refunded_debt = self.refunded_debt(m, rule, key);

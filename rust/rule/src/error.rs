@@ -135,6 +135,12 @@ pub enum RuleError {
         /// The limit it would be.
         limit: u128,
     },
+    /// A request's `limit_from` is a limit that its rule cannot count.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[error("the rule cannot count this limit, so the nearest that it can count applies")]
+    LimitApproximated,
     /// Two settings exclude each other.
     #[error("{first} and {second} cannot be combined: {why}")]
     Conflict {

@@ -12,7 +12,7 @@ use crate::rule::{Mode, Rule};
 use crate::spec::calendar::nominal_ns;
 
 /// The most units in a limit beyond 32 bits. The rest of a counter is for overdrafts and refunds.
-const UNITS_MAX: u128 = 2_000_000_000;
+pub(crate) const UNITS_MAX: u128 = 2_000_000_000;
 /// The units to choose from. There are few, because a change of unit restarts the counters.
 const UNITS: [u32; 4] = [100, 10_000, 1_000_000, 100_000_000];
 /// The fewest units in any limit of such a rule.

@@ -9,6 +9,8 @@
 //! 1 word   the ceiling: the last merged debt that exceeded the plan's maximum, in hits
 //! ```
 
+mod plans;
+
 use crate::evict::Claimant;
 use crate::layout::{Sub, HEAD, RING};
 use crate::mem::Mem;

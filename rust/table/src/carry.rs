@@ -216,6 +216,16 @@ impl<M: Mem> Table<M> {
         })
     }
 
+    /// The old table, while it may have rows that this one lacks.
+    pub(crate) fn unfinished_predecessor(&self) -> Option<Arc<Table<M>>> {
+        let predecessor = self.predecessor.as_ref()?;
+        // Acquire: pairs with `take_over`, so the caller then finds the copied rows.
+        if predecessor.is_complete.load(Ordering::Acquire) {
+            return None;
+        }
+        predecessor.old.upgrade()
+    }
+
     /// The key's live row in the old table.
     #[inline(always)]
     pub(crate) fn ancestor(&self, sub: &Sub, key: Key) -> Option<OldRow<M>> {

@@ -158,12 +158,12 @@ impl<M: Mem> Table<M> {
         missing << plan.tick_shift()
     }
 
-    fn window(&self, rule: RuleIdx) -> Option<(&Sub, &WindowPlan)> {
+    pub(crate) fn window(&self, rule: RuleIdx) -> Option<(&Sub, &WindowPlan)> {
         self.sub(rule)
             .and_then(|sub| Some((sub, sub.plan.as_window()?)))
     }
 
-    fn history(&self, sub: &Sub, plan: &WindowPlan, key: Key, now_ns: u64) -> ByAge {
+    pub(crate) fn history(&self, sub: &Sub, plan: &WindowPlan, key: Key, now_ns: u64) -> ByAge {
         match self.live(sub, key, now_ns) {
             Some(spot) => self.by_age(sub, plan, spot, now_ns),
             None => [0; CLOSED_BUCKETS_MAX + 1],
@@ -171,7 +171,13 @@ impl<M: Mem> Table<M> {
     }
 
     /// A key's hits by age, before and after its refunds.
-    fn net_history(&self, sub: &Sub, plan: &WindowPlan, key: Key, now_ns: u64) -> (ByAge, ByAge) {
+    pub(crate) fn net_history(
+        &self,
+        sub: &Sub,
+        plan: &WindowPlan,
+        key: Key,
+        now_ns: u64,
+    ) -> (ByAge, ByAge) {
         let charged = self.history(sub, plan, key, now_ns);
         let refunds = self.history(sub, plan, key.refunds(), now_ns);
         let mut net = charged;
@@ -220,7 +226,7 @@ impl<M: Mem> Table<M> {
 
     /// Empties a narrow head before it can saturate, by moving the key to a new row whose remote
     /// totals hold all its hits. The driver handles that as an eviction. spec: bud-8
-    fn spill(&self, sub: &Sub, plan: &WindowPlan, key: Key, now_ns: u64) {
+    pub(crate) fn spill(&self, sub: &Sub, plan: &WindowPlan, key: Key, now_ns: u64) {
         let Some(spot) = self.live(sub, key, now_ns) else {
             return;
         };
@@ -230,10 +236,12 @@ impl<M: Mem> Table<M> {
         let by_age = self.by_age(sub, plan, spot, now_ns);
         let (now_epoch, _) = plan.split(now_ns);
         let epochs = (0..=now_epoch).rev();
+        let previous = self.read_previous(sub.rule, key, now_ns);
         if self.release(sub, spot) {
             for (epoch, total) in epochs.zip(by_age).filter(|(_, total)| *total > 0) {
                 self.publish_remote_or_claim(sub.rule, key, epoch, total, now_ns);
             }
+            self.restore_previous(sub.rule, key, previous, now_ns);
         }
     }
 
@@ -265,7 +273,7 @@ impl<M: Mem> Table<M> {
     }
 
     /// Adds hits for replication to a replayed bucket's row, without debt. Returns its slot.
-    fn record_local(
+    pub(crate) fn record_local(
         &self,
         sub: &Sub,
         plan: &GcraPlan,

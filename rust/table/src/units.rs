@@ -1,6 +1,8 @@
 //! Keeps the hits that do not make a whole unit yet, for windows whose limit exceeds 32 bits. This
 //! *remainder* is in the row's last word, and is not replicated. spec: bud-2
 
+mod tallies;
+
 use gabion_rule::{Key, RuleIdx};
 
 use crate::charge::{Act, RowOp};

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use gabion_driver::internal::Gap;
 use gabion_rule::denied::{Scope, RECENT_MS};
 use gabion_rule::internal::own_limits;
+use gabion_rule::internal::own_limits::rows::{self, Tally};
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{Key, Rule};
 use gabion_table::Mem;
@@ -21,6 +22,7 @@ use crate::in_flight::Usage;
 use crate::instance::{Instance, Limit};
 use crate::internal::masking::masked_limiter;
 use crate::internal::survey::{Question, Survey};
+use crate::pipeline::internal::lifecycle::Plans;
 use crate::sampling::HALF_LIFE_S;
 use crate::status::{self, Streamed};
 
@@ -117,15 +119,35 @@ pub(super) fn used(
     now_ns: u64,
 ) -> Option<u64> {
     let (table, at) = limit.state.table?;
+    if let Some(plans) = plans_of(limit, key, scale, now_ns) {
+        return Some(plans.used(|row| held(slots, row)));
+    }
     let unit = limit.rule.map_or(1, Rule::unit);
-    let charged = table.read(at, key, now_ns).used;
-    let held = slots.map_or(0, |slots| slots.of_key(key));
-    let units = charged.saturating_sub(table.refunded(at, key, now_ns)) + held;
-    let remainder = u64::from(table.remainder(at, key, now_ns));
-    let refunded_remainder = u64::from(table.remainder(at, key.refunds(), now_ns));
-    let used = (units * u64::from(unit) + remainder).saturating_sub(refunded_remainder);
-    let scale = scale.or(limit.rule.map(own_limits::default_scale));
-    Some(used.div_ceil(scale.unwrap_or(1).max(1).into()))
+    let held = held(slots, key) * u64::from(unit) + held(slots, Tally::Fine.key(key));
+    Some(rows::used(&table.rows_at(at, now_ns), key, unit).saturating_add(held))
+}
+
+fn held(slots: Option<&Usage>, row: Key) -> u64 {
+    slots.map_or(0, |slots| slots.of_key(row))
+}
+
+/// A key's buckets, if its rule counts parts. Without a `scale`, its largest plan is read.
+pub(super) fn plans_of<'l, M: Mem>(
+    limit: &Limit<'l, M>,
+    key: Key,
+    scale: Option<u32>,
+    now_ns: u64,
+) -> Option<Plans<'l, M>> {
+    let (table, at) = limit.state.table?;
+    let rule = limit.rule.filter(|rule| own_limits::is_scaled(rule))?;
+    let mut scale = scale.filter(|scale| (1..u32::MAX).contains(scale));
+    if scale.is_none() {
+        table.each_plan(at, key, now_ns, &mut |plan, _| {
+            scale = Some(scale.map_or(plan.scale, |least| least.min(plan.scale)));
+        });
+    }
+    let scale = scale.unwrap_or_else(|| own_limits::default_scale(rule));
+    Some(Plans::find(table, at, key, scale, now_ns))
 }
 
 /// Which keys a page lists.

@@ -133,15 +133,18 @@ async fn reset_counters(
         let key = counter.key;
         let was_counted = is_counted(admin, limit, key);
         let mut is_busy = false;
+        let rows = table.keys_of(at, key, admin.now_ns());
         if controller.driver.is_some() {
-            replicated.push((counter.in_driver, key));
+            replicated.extend(rows.into_iter().map(|row| (counter.in_driver, row)));
             if counter.legacy != key {
                 replicated.push((counter.in_driver, counter.legacy));
             }
         } else {
             table.forget_legacy(at, counter.legacy);
-            table.forget_current(at, key.refunds(), admin.now_ns());
-            is_busy = table.forget_current(at, key, admin.now_ns()) == Forget::Busy;
+            for row in rows {
+                table.forget_current(at, row.refunds(), admin.now_ns());
+                is_busy |= table.forget_current(at, row, admin.now_ns()) == Forget::Busy;
+            }
         }
         let result = if is_busy {
             BUSY
@@ -163,10 +166,8 @@ async fn reset_counters(
         }
     }
     if let Some(driver) = controller.driver {
-        driver
-            .reset_keys(replicated)
-            .await
-            .map_err(CommandError::from)?;
+        let done = driver.reset_keys(replicated).await;
+        done.map_err(CommandError::from)?;
     }
     // Only now, or a request would find the counter full and ban the key again. spec: ban-5
     let now_ms = admin.now_ns() / 1_000_000;

@@ -537,8 +537,10 @@ pub(super) fn is_banned(limit: &Limit<'_, impl Mem>, key: Key, now_ms: u64) -> b
 pub(super) fn is_counted<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, key: Key) -> bool {
     let table = limit.state.table;
     let now_ns = admin.now_ns();
-    table.is_some_and(|(table, at)| table.read(at, key, now_ns).used > 0)
-        || admin.slots().is_some_and(|slots| slots.of_key(key) > 0)
+    table.is_some_and(|(table, at)| {
+        let mut rows = table.keys_of(at, key, now_ns).into_iter();
+        rows.any(|row| table.read(at, row, now_ns).used > 0)
+    }) || admin.slots().is_some_and(|slots| slots.of_key(key) > 0)
         || denials(limit, key).any(|entry| entry.is_listed(now_ns / 1_000_000))
         || has_manual(limit, Kind::Ban, key, now_ns / 1_000_000)
 }

@@ -9,10 +9,10 @@ use gabion_rule::attributes::Derivation;
 use gabion_rule::internal::attributes::{follows, with_given};
 use gabion_rule::internal::lists::list_of;
 use gabion_rule::internal::manual::Kind;
-use gabion_rule::internal::own_limits::{self, OwnLimit};
+use gabion_rule::internal::own_limits::{self, rows, OwnLimit};
 use gabion_rule::{Entries, Key, Matching, Mode, Rule, RuleIdx};
 
-use super::keys::used;
+use super::keys::{plans_of, used};
 use super::known::{Known, Listed};
 use super::query::{parse_descriptor, Query};
 use super::reader::Reader;
@@ -118,11 +118,12 @@ fn value_of(admin: &impl Admin, rule: &Rule, given: &[Entry<'_>]) -> Option<Stri
 /// A key's hits in the previous period, after refunds.
 fn used_before(limit: &Limit<'_, impl gabion_table::Mem>, key: Key, now_ns: u64) -> Option<u64> {
     let (table, at) = limit.state.table?;
-    let refunded = table.read_previous(at, key.refunds(), now_ns);
-    let units = table
-        .read_previous(at, key, now_ns)
-        .saturating_sub(refunded);
-    Some(units * u64::from(limit.rule.map_or(1, Rule::unit)))
+    let unit = limit.rule.map_or(1, Rule::unit);
+    Some(rows::used(
+        &|row| table.read_previous(at, row, now_ns),
+        key,
+        unit,
+    ))
 }
 
 /// One moment of a member.
@@ -147,13 +148,14 @@ impl<'a, A: Admin> Meters<'a, A> {
 
     /// The time until a window ends or a bucket is full again; `None` for requests in flight,
     /// and for a period that is over.
-    fn reset_ns(&self, limit: &Limit<'_, A::Mem>, key: Key) -> Option<u64> {
+    fn reset_ns(&self, limit: &Limit<'_, A::Mem>, key: Key, scale: Option<u32>) -> Option<u64> {
         if self.period == Period::Previous || limit.rule.is_some_and(Rule::is_concurrency) {
             return None;
         }
         let (table, at) = limit.state.table?;
         let plan = table.plan(at)?;
-        let reading = table.read(at, key, self.now_ns);
+        let plans = plans_of(limit, key, scale, self.now_ns);
+        let reading = table.read(at, plans.map_or(key, |plans| plans.source()), self.now_ns);
         match plan.as_bucket() {
             Some(bucket) => Some(bucket.drain_ns(&reading, 0)),
             None if reading.used == 0 => Some(Plan::epoch_rest_ns(plan, self.now_ns)),
@@ -184,7 +186,7 @@ impl<'a, A: Admin> Meters<'a, A> {
         let scale = quota.and_then(|quota| quota.scale);
         let used = self.used(limit, key, scale);
         let span = self.period.span_ns(limit, self.now_ns);
-        let reset_ns = self.reset_ns(limit, key);
+        let reset_ns = self.reset_ns(limit, key, scale);
         KeyUsage {
             key: self.key_text(limit, key, given),
             value: None,

@@ -31,6 +31,10 @@ fn all_list(members: &[Member], route: &str, count: usize) {
     }
 }
 
+fn used(member: &Member, rule: &str) -> Value {
+    member.json(&format!("GET /usage?rule={rule}&entry={rule}=a"), 200)["usage"][0]["used"].clone()
+}
+
 fn signed_cluster<const N: usize>(keys: &Scratch) -> [Member; N] {
     stdout(&["keygen", text(&keys.0)]);
     let key_file = keys.0.join("gossip.keys");
@@ -82,7 +86,7 @@ fn a_ban_holds_under_any_rule_at_every_member_until_it_is_lifted() {
 }
 
 #[test]
-fn an_exemption_spares_a_key_and_counts_nothing() {
+fn an_exemption_spares_a_key_and_only_a_window_counts_it() {
     let keys = Scratch::new();
     let members = signed_cluster::<2>(&keys);
     for rule in ["window", "bucket", "exact", "strict", "slots"] {
@@ -94,7 +98,12 @@ fn an_exemption_spares_a_key_and_counts_nothing() {
         cli(&members[1], "exempt --list").assert_contains(&format!("{rule}=a"));
         cli(&members[1], &format!("exempt {rule} a --lift"));
         all_list(&members, "/exemptions", 0);
-        members[0].expect(&call, &format!("{rule} 0"));
+        if ["bucket", "slots"].contains(&rule) {
+            members[0].expect(&call, &format!("{rule} 0"));
+        } else {
+            wait_for("its hits", || used(&members[0], rule) == 101);
+            members[0].expect(&call, &format!("{rule} 0 OVER"));
+        }
     }
     // The rule bans this key. Of two decisions by hand, the later holds.
     assert_eq!(members[0].code("d strict=a"), OVER);
@@ -105,6 +114,20 @@ fn an_exemption_spares_a_key_and_counts_nothing() {
 }
 
 #[test]
+fn an_exempt_key_is_counted_past_what_its_row_holds() {
+    let member = Member::start(RULES);
+    member.post("/exempt?limiter=window&entry=window=a&for=1h");
+    let mut sum = 0;
+    for hits in [[5_000_001; 8], [3_000_000_007u64; 8]].concat() {
+        assert_eq!(member.code(&format!("d window=a*{hits}")), OK);
+        sum += hits;
+        assert_eq!(used(&member, "window"), sum);
+    }
+    let (_, denied) = member.get("/denied");
+    assert!(!denied.contains("window=a"), "{denied}");
+}
+
+#[test]
 fn an_exemption_stays_on_its_member_without_authentication() {
     let members = cluster::<2>(RULES);
     let answer = members[0].post("/exempt?limiter=window&entry=window=a&for=1h");
@@ -112,7 +135,8 @@ fn an_exemption_stays_on_its_member_without_authentication() {
     // Registers travel in order, so the exemption would have arrived before this ban.
     members[0].post("/ban?limiter=window&entry=b&for=1h");
     all_list(&members, "/bans", 1);
-    assert_eq!(members.each_ref().map(|m| m.admits("d window=a")), [100, 2]);
+    assert_eq!(members[1].admits("d window=a"), 2);
+    assert_eq!(members[0].admits("d window=a"), 100);
 }
 
 #[test]

@@ -69,9 +69,8 @@ fn usage_is_kept_when_a_limit_changes() {
     assert_eq!(member.admits("d window=a,plan=pro"), 3);
     member.hit_times("d window=a,plan=staff", 4);
     assert_eq!(member.admits("d window=a,limit=12"), 2);
-    // A bucket keeps the share that is spent.
     member.hit_times("d bucket=a,plan=pro", 3);
-    assert_eq!(member.admits("d bucket=a,limit=20"), 10);
+    assert_eq!(member.admits("d bucket=a,limit=20"), 17);
     // As in envoyproxy/ratelimit, whose key has no limit in it.
     assert_eq!(member.admits("d k=a@5/HOUR"), 5);
     assert_eq!(member.admits("d k=a@8/HOUR"), 3);
@@ -98,6 +97,115 @@ fn members_share_each_keys_limit() {
             assert_eq!(members[1].admits(&format!("d {rule}=c,plan=staff")), 100);
         }
     }
+}
+
+fn used(member: &Member, rule: &str, limit: u64) -> Value {
+    let path = format!("GET /usage?rule={rule}&entry={rule}=a&entry=limit={limit}");
+    member.json(&path, 200)["usage"][0]["used"].clone()
+}
+
+fn all_report(members: &[Member], rule: &str, limit: u64, hits: u64) {
+    for member in members {
+        let what = format!("{hits} of {limit}");
+        wait_for(&what, || used(member, rule, limit) == hits);
+    }
+}
+
+#[test]
+fn a_bucket_keeps_its_hits_at_members_that_never_saw_the_old_plan() {
+    for options in ["pace: fast", "pace: exact"] {
+        let members = cluster::<3>(&format!("exact_timeout_min: 1m\n{}", rules(options)));
+        assert_eq!(members[0].admits("d bucket=a,limit=10"), 10);
+        all_report(&members, "bucket", 5_000, 10);
+        // The hits owed are far less than a hundredth of the new burst.
+        for (at, member) in (1..).zip(&members[1..]) {
+            assert_eq!(member.code("d bucket=a,limit=5000*3"), OK);
+            all_report(&members, "bucket", 5_000, 10 + 3 * at);
+        }
+        assert_eq!(members[0].admits("d bucket=a,limit=20"), 4, "{options}");
+        all_report(&members, "bucket", 20, 20);
+        all_report(&members, "bucket", 5_000, 20);
+        assert_eq!(members[1].admits("d bucket=a,limit=10"), 0);
+        members[2].post("/reset?rule=bucket&entry=bucket=a");
+        all_report(&members, "bucket", 5_000, 0);
+        all_report(&members, "bucket", 20, 0);
+        assert_eq!(members[1].admits("d bucket=a,limit=20"), 20);
+    }
+}
+
+#[test]
+fn a_bucket_keeps_its_hits_through_reloads_and_restarts() {
+    let files = Scratch::new();
+    let storage = format!("storage: {{state_file: '{}/state'}}\n", files.0.display());
+    for storage in ["", &storage] {
+        let config = |limit: &str, pro: &str| {
+            let rules = rules("").replace("rate: 3r/d, burst: 3", limit);
+            format!("{storage}{}", rules.replace("pro: 6", pro))
+        };
+        let mut member = Member::start(&config("rate: 3r/d, burst: 3", "pro: 6"));
+        let calls = ["d bucket=a", "d bucket=b,plan=pro"];
+        assert_eq!(calls.map(|call| member.admits(call)), [3, 6]);
+        let raised = config("rate: 3r/d, burst: 30", "pro: 9");
+        member.reload(&format!("{PORTS}{raised}"));
+        assert_eq!(member.left(calls[0]), 26);
+        if !storage.is_empty() {
+            member.shut_down();
+            member = Member::start(&raised);
+        }
+        assert_eq!(calls.map(|call| member.admits(call)), [26, 84]);
+    }
+}
+
+#[test]
+fn a_limit_of_any_size_holds_on_one_count() {
+    const GB: u64 = 1_000_000_000;
+    for options in ["pace: fast", "pace: exact"] {
+        let members = cluster::<2>(&format!("exact_timeout_min: 1m\n{}", rules(options)));
+        let mut sum = 0;
+        for (at, (limit, hits, code)) in [
+            (4 * GB, 3 * GB / 2 + 1, OK),
+            (5 * GB, 3 * GB + 23, OK),
+            (5 * GB, GB / 2 - 23, OVER),
+            (5 * GB, GB / 2 - 24, OK),
+            (5 * GB, 1, OVER),
+            (4 * GB, 1, OVER),
+            (10_000 * GB, 9_000 * GB + 7, OK),
+            (10_000 * GB, 996 * GB, OVER),
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            let call = format!("d window=a,limit={limit}*{hits}");
+            assert_eq!(members[at % 2].code(&call), code, "{options}: {call}");
+            sum += if code == OK { hits } else { 0 };
+            all_report(&members, "window", limit, sum);
+        }
+        let answer = members[0].hit(&format!("d -window=a,limit={}*{}", 10_000 * GB, sum - 5));
+        assert_eq!(answer.overall_code(), OK);
+        all_report(&members, "window", 5 * GB, 5);
+        members[1].hit(&format!("d window=a,plan=staff*{}", 7 * GB));
+        all_report(&members, "window", 5 * GB, 7 * GB + 5);
+        members[0].post("/reset?rule=window&entry=window=a");
+        all_report(&members, "window", 5 * GB, 0);
+    }
+}
+
+#[test]
+fn a_small_limit_is_shared_to_the_hit_under_a_large_unit() {
+    let members = cluster::<2>(&rules("").replace("3r/h", "5T/h").replace("pro: 6, ", ""));
+    members[0].hit_times("d window=a,limit=50", 20);
+    all_report(&members, "window", 50, 20);
+    assert_eq!(members[1].admits("d window=a,limit=50"), 30);
+    all_report(&members, "window", 5_000_000_000, 50);
+}
+
+#[test]
+fn a_limit_that_cannot_be_counted_gives_the_nearest_and_a_warning() {
+    let member = with_plans("user,plan\nann,1r/d\nbob,900000T/h\ncy,5\n");
+    let admitted = ["ann", "bob", "cy"].map(|user| member.admits(&format!("d user={user}")));
+    assert_eq!(admitted, [1, 100, 4]);
+    member.log_line("line 2 has a limit that is too large or too small");
+    member.log_line("invalid_limit").assert_contains("nearest");
 }
 
 /// Frames are counted, so a busy machine only lowers the figure.
@@ -140,7 +248,7 @@ fn usage_is_read_without_charging() {
     let at = member.admin.to_string();
     let usage = |arguments: &[&str]| stdout(&[&["usage", "--member", &at], arguments].concat());
     let csv = usage(&["--lookup", "plan", "--csv"]);
-    let rows = Vec::from_iter(csv.lines().map(|row| row.rsplitn(4, ',').last().unwrap()));
+    let rows = Vec::from_iter(csv.lines().map(|row| row.rsplitn(6, ',').last().unwrap()));
     assert_eq!(
         rows,
         [

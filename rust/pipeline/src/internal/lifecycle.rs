@@ -26,12 +26,13 @@ mod waiting;
 
 use gabion_admit::exact::{Claim, Ending, Hold, Ruling};
 use gabion_rule::internal::in_flight::Part;
-
+use gabion_rule::internal::own_limits::rows::is_kin;
 use gabion_rule::{Counted, Holds, Key, RuleIdx};
 use gabion_table::in_flight::{Slot, Slots};
 use smallvec::SmallVec;
 
 use crate::exact::ending;
+pub use crate::scaled::Plans;
 use crate::{Batch, Check, Summary};
 use claims::Claims;
 pub use claims::{reports, Ended};
@@ -92,7 +93,7 @@ fn has_hits(batch: &Batch, claim: &Claim) -> bool {
     batch
         .checks
         .iter()
-        .any(|check| check.key == key && check.hits > 0)
+        .any(|check| is_kin(check.key, key) && check.hits > 0)
 }
 
 /// What the reservations of a request hold.

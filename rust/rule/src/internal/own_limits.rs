@@ -4,8 +4,12 @@
 //! and a key's rate sets how many parts a hit takes. With `rate: 10r/s, burst: 20` there are 2^28
 //! parts, which refill in 2 s. A key of 50r/s gets a burst of 100, and pays 2^28 / 100 parts a hit.
 
+pub mod buckets;
+mod nearest;
 mod plan;
+pub mod rows;
 
+use nearest::Nearest;
 pub use plan::Plan;
 
 use super::lists;
@@ -37,7 +41,7 @@ pub enum OwnLimit {
     Unlimited,
     /// Hits in the rule's window, or requests in flight.
     Window {
-        /// In [`Rule::unit`]s, rounded up.
+        /// In [`Rule::unit`]s, rounded up; `u32::MAX` if the key's ordinary row cannot hold it.
         units: u32,
         /// In hits.
         hits: u64,
@@ -57,6 +61,8 @@ pub(crate) struct Basis {
     pub(crate) rate: Rate,
     pub(crate) algorithm: Algorithm,
     pub(crate) unit: u32,
+    /// Whether members divide a limit among them. Only `limit_from` depends on it.
+    pub(crate) has_shares: bool,
 }
 
 fn parts_of(algorithm: &Algorithm) -> u32 {
@@ -70,6 +76,7 @@ impl Basis {
             rate: rule.rate,
             algorithm: rule.algorithm,
             unit,
+            has_shares: rule.pace != crate::Pace::Fast,
         }
     }
 
@@ -112,7 +119,7 @@ impl Basis {
     }
 
     /// The burst grows with the rate, so that every key's bucket fills in the same time.
-    fn bucket(&self, rate: Rate) -> Result<OwnLimit, RuleError> {
+    fn burst_and_scale(&self, rate: Rate) -> (u128, u128) {
         let own = self.rate.reduced();
         let rate_of_key = rate.reduced();
         // The key's burst is `over / under`.
@@ -120,7 +127,12 @@ impl Basis {
             .saturating_mul(self.algorithm.limit().into());
         let under = u128::from(own.hits) * u128::from(rate_of_key.per_ns);
         let scale = under.saturating_mul(parts_of(&self.algorithm).into()) / over;
-        let why = match (u32::try_from(over / under), u32::try_from(scale)) {
+        (over / under, scale)
+    }
+
+    fn bucket(&self, rate: Rate) -> Result<OwnLimit, RuleError> {
+        let (burst, scale) = self.burst_and_scale(rate);
+        let why = match (u32::try_from(burst), u32::try_from(scale)) {
             (Ok(burst @ 1..), Ok(parts)) if scale >= PARTS_PER_HIT_MIN => {
                 return Ok(OwnLimit::Bucket {
                     burst,
@@ -137,8 +149,15 @@ impl Basis {
         })
     }
 
-    fn read(&self, value: &[u8]) -> Result<OwnLimit, RuleError> {
-        self.limit(self.parse(&String::from_utf8_lossy(value))?)
+    fn read(&self, value: &[u8]) -> Result<Nearest, RuleError> {
+        let text = String::from_utf8_lossy(value);
+        match text.trim().parse() {
+            Ok(hits) if hits != UNLIMITED_HITS && self.is_concurrency() => {
+                let per_ns = self.rate.unit_ns();
+                self.nearest(Rate { hits, per_ns })
+            }
+            _ => self.nearest(self.parse(&text)?),
+        }
     }
 }
 
@@ -258,7 +277,7 @@ pub fn is_deferred(table: &RuleTable, rule: RuleIdx) -> bool {
 
 /// The limit of a request: that in its `limit_from`, or else its tier's, or else the rule's.
 /// `None` if an attribute cannot be read, unless a lookup is missing. `invalid` gets the reason if
-/// its `limit_from` has a value that is no limit.
+/// its `limit_from` has a value that is no limit, or one that the rule cannot count.
 pub fn of_request(
     table: &RuleTable,
     index: RuleIdx,
@@ -275,7 +294,12 @@ pub fn of_request(
         match values.value(name, bindings.limit_from) {
             Found::Failed => return of_unreadable(table, index),
             Found::Value(value) if !tiers.is_tier_in_limit_from(value) => match basis.read(value) {
-                Ok(limit) => return Some(limit),
+                Ok(Nearest { limit, is_exact }) => {
+                    if !is_exact {
+                        invalid(&RuleError::LimitApproximated);
+                    }
+                    return Some(limit);
+                }
                 Err(error) => invalid(&error),
             },
             Found::Value(_) | Found::Absent => {}
@@ -335,6 +359,24 @@ impl Reader {
         self.tiers
             .binary_search_by(|own| own[..].cmp(value))
             .is_ok()
+    }
+
+    /// Why the rule holds a key with this value only to the nearest limit, if it does.
+    fn why_approximated(&self, value: &[u8]) -> Option<String> {
+        let basis = self.basis?;
+        if self.has_tier(value) || basis.read(value).ok()?.is_exact {
+            return None;
+        }
+        let why = match basis.parse(&String::from_utf8_lossy(value)) {
+            Ok(rate) => basis.limit(rate).err(),
+            Err(error) => Some(error),
+        };
+        Some(match why {
+            Some(RuleError::LimitTooLarge { .. }) | None => {
+                format!("it is more than rule {} can count", self.rule)
+            }
+            Some(error) => format!("rule {} cannot take its limit from it: {error}", self.rule),
+        })
     }
 
     fn check(&self, value: &[u8]) -> Result<(), String> {
@@ -400,6 +442,12 @@ impl Checker {
             .try_for_each(|reader| reader.check(value))
     }
 
+    /// Why some rule holds a key with this value only to the nearest limit that it can count.
+    pub fn why_approximated(&self, value: &[u8]) -> Option<String> {
+        let mut readers = self.readers.iter();
+        readers.find_map(|reader| reader.why_approximated(value))
+    }
+
     /// A bare key is more likely a line that was cut off, or an error message, than a limit of 1.
     ///
     /// # Errors
@@ -427,7 +475,8 @@ pub(crate) fn check_lookups(rules: &[Rule], attributes: &Attributes) -> Vec<Rule
             continue;
         }
         for (_, value) in values.pairs() {
-            if let Err(why) = checker.check(value.as_bytes()) {
+            let why = checker.check(value.as_bytes()).err();
+            if let Some(why) = why.or_else(|| checker.why_approximated(value.as_bytes())) {
                 errors.push(RuleError::OutOfRange {
                     setting: "values",
                     text: shorten(value),

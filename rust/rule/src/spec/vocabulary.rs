@@ -226,6 +226,7 @@ impl Validator<'_> {
             rate,
             algorithm,
             unit: self.unit,
+            has_shares: false,
         });
         if let Some(basis) = basis.filter(|basis| basis.algorithm.burst().is_some()) {
             self.keep(basis.limit(basis.rate));

@@ -40,6 +40,8 @@ pub(super) fn row<A: Admin>(
     let mut item = item(admin, limit, known, listed.now_ms);
     item.hits = known.hits;
     item.dry_run |= limit.is_dry_run();
+    // A sample's limit saturates, so that of a very large plan looks like none.
+    let is_large = item.limit > OPEN_LIMIT.into();
     let mut row = json!(item);
     row["limiter"] = command_name(admin.rules(), limit).into();
     row["is_masked"] = known.hidden_text.is_some().into();
@@ -47,7 +49,7 @@ pub(super) fn row<A: Admin>(
     row["has_few_samples"] = (every > 1 && known.hits < SAMPLES_MIN * u64::from(every)).into();
     if limit
         .rule
-        .is_some_and(|rule| is_unlimited(rule, known.limit))
+        .is_some_and(|rule| is_unlimited(rule, known.limit) && !is_large)
     {
         row["limit"] = Value::Null;
     }

@@ -59,12 +59,19 @@ impl Histogram {
                 return;
             }
             if own_limits::is_scaled(rule) {
-                // Such a bucket counts parts of each key's own burst.
-                let reading = table.read(at, key, now_ns);
-                self.add(reading.used, reading.limit.into());
+                // Such a bucket counts parts of each key's own burst. Only a real key has plans,
+                // and the marker that lasts longest is that of its latest.
+                let mut latest = None;
+                table.each_plan(at, key, now_ns, &mut |plan, marked| {
+                    latest = latest.max(Some((marked, plan.row(key))));
+                });
+                if let Some((_, row)) = latest {
+                    let reading = table.read(at, row, now_ns);
+                    self.add(reading.used, reading.limit.into());
+                }
                 return;
             }
-            let used = used(limit, slots, key, Some(1), now_ns).unwrap_or(0);
+            let used = used(limit, slots, key, None, now_ns).unwrap_or(0);
             if rule.tiers.is_some() {
                 self.add_tiered(limit, rule, key, used);
             } else {

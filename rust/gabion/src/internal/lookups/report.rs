@@ -56,7 +56,16 @@ pub fn report_invalid_limit(rules: &RuleTable, rule: RuleIdx, error: &RuleError)
     let Some(rule) = rules.rule(rule) else {
         return;
     };
-    if THROTTLE.pass(monotonic_ns()) {
+    if !THROTTLE.pass(monotonic_ns()) {
+        return;
+    }
+    if *error == RuleError::LimitApproximated {
+        tracing::warn!(
+            event = "invalid_limit",
+            "rule {}: a request's limit_from is too large or too small: {error}",
+            rule.name
+        );
+    } else {
         // The value may be a client's text.
         let error =
             masked_message(&error.to_string()).replace(crate::sampling::text::is_unprintable, "?");

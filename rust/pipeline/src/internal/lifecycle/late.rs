@@ -4,6 +4,7 @@ use std::io::Write as _;
 
 use gabion_admit::exact::{Claim, Ending, Hold};
 use gabion_rule::internal::in_flight::{Part, Report, Transfer};
+use gabion_rule::internal::own_limits::rows::is_kin;
 use gabion_rule::{Holds, Key, Mode};
 use gabion_table::in_flight::{Slots, Want};
 use gabion_table::Table;
@@ -128,10 +129,10 @@ impl Lifecycle {
     fn ending_of(&self, claim: &Claim, holds: Holds, batch: &Batch, now_ns: u64) -> Option<Ending> {
         let (_, key) = claim.counter;
         let mut due = self.pending.iter().filter(|each| each.holds == holds);
-        if !due.any(|each| each.part.key == key) {
+        if !due.any(|each| is_kin(each.part.key, key)) {
             return None;
         }
-        let checks = batch.checks.iter().filter(|check| check.key == key);
+        let checks = batch.checks.iter().filter(|check| is_kin(check.key, key));
         let weight = checks.map(Check::weight).fold(0, u32::saturating_add);
         Some(match (weight, holds) {
             (0, _) => Ending::Unused,
@@ -192,7 +193,7 @@ impl Lifecycle {
             }
             if let Some(name) = host.exact_name(&check) {
                 claims.push(Claim {
-                    counter: (name, check.key),
+                    counter: (name, check.slot_key()),
                     hits: want.weight,
                     limit: check.limit_in_units(),
                     hold: Hold::Response,

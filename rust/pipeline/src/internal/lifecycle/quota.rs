@@ -5,6 +5,7 @@
 
 use gabion_admit::exact::Claim;
 use gabion_admit::internal::queue::Place;
+use gabion_rule::internal::own_limits::rows::is_kin;
 use gabion_rule::Counted;
 
 use super::queue::{place_of, queue_of, Outcome, Queued};
@@ -16,7 +17,7 @@ use crate::{Batch, Check, Finding};
 /// Whether a claim is that of a check which waits for quota.
 pub(super) fn is_for(claim: &Claim, check: &Check, host: &impl Host) -> bool {
     let (name, key) = claim.counter;
-    check.is_queued && check.key == key && host.exact_name(check) == Some(name)
+    check.is_queued && is_kin(check.key, key) && host.exact_name(check) == Some(name)
 }
 
 /// Where a claim waits, if it is for quota in a queue.

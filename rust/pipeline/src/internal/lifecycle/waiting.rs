@@ -3,6 +3,7 @@
 use gabion_admit::exact::{Claim, Hold, Ruling};
 use gabion_admit::internal::queue::{Place, Queueing};
 use gabion_admit::Outcome;
+use gabion_rule::internal::own_limits::rows::is_kin;
 use gabion_rule::Counted;
 
 use super::claims::Claims;
@@ -82,7 +83,7 @@ impl Lifecycle {
         if others.is_empty() && !is_returning && queue::seat(batch, host, Rivals::All) {
             return None;
         }
-        let claims = placed_claims(batch, others, host, is_returning);
+        let claims = placed_claims(batch, others, host, is_returning, now_ns);
         self.claims = Claims::placed(claims.iter().copied());
         let wait = self.wait.get_or_insert_with(|| {
             Box::new(Wait {
@@ -211,10 +212,11 @@ fn placed_claims(
     exact: Vec<Claim>,
     host: &impl Host,
     is_returning: bool,
+    now_ns: u64,
 ) -> Vec<(Claim, Option<Place>)> {
-    let mut unplaced = confirmations(batch, &exact, host);
+    let mut unplaced = confirmations(batch, &exact, host, now_ns);
     if is_returning {
-        unplaced.extend(claims_of_moved(batch, host));
+        unplaced.extend(claims_of_moved(batch, host, now_ns));
     }
     let mut claims = queue::claims(batch, host);
     claims.extend(
@@ -244,16 +246,22 @@ fn is_judged_by_driver(check: &Check, host: &impl Host) -> bool {
 }
 
 /// The claims with which a waiter's other rules are decided by their present counts. spec: que-8
-fn claims_of_moved<'b>(batch: &'b Batch, host: &'b impl Host) -> impl Iterator<Item = Claim> + 'b {
-    batch.findings().filter_map(|found| {
+fn claims_of_moved<'b>(
+    batch: &'b Batch,
+    host: &'b impl Host,
+    now_ns: u64,
+) -> impl Iterator<Item = Claim> + 'b {
+    batch.findings().filter_map(move |found| {
         let check = found.check;
         if host.exact_name(check).is_some() {
             return None;
         }
+        let name = name_of(check, host, true)?;
+        let ask = found.ask(host, false, now_ns);
         Some(Claim {
-            counter: (name_of(check, host, true)?, check.key),
-            hits: check.weight(),
-            limit: found.claimed_limit(),
+            counter: (name, ask.row),
+            hits: ask.hits,
+            limit: ask.limit,
             hold: Hold::Confirm,
         })
     })
@@ -275,18 +283,23 @@ pub(super) fn divert(summary: &Summary<'_>, host: &impl Host) {
 }
 
 /// Peers' slots can fill another rule during the wait, so they are looked at afterwards.
-fn confirmations(batch: &Batch, claims: &[Claim], host: &impl Host) -> Vec<Claim> {
+fn confirmations(batch: &Batch, claims: &[Claim], host: &impl Host, now_ns: u64) -> Vec<Claim> {
     let mut all = Vec::new();
-    for check in &batch.checks {
+    for found in batch.findings() {
+        let check = found.check;
         let holds = check.holds() && check.is_enforced() && check.hits > 0;
         if !holds || check.is_seated || !host.is_shared(check) {
             continue;
         }
-        let counter = (check.meter.name, check.key);
-        if !claims.iter().any(|claim| claim.counter == counter) {
+        let name = check.meter.name;
+        let mut counters = claims.iter().map(|claim| claim.counter);
+        if !counters.any(|(other, row)| other == name && is_kin(row, check.key)) {
+            let ask = found.ask(host, true, now_ns);
             all.push(Claim {
+                counter: (name, ask.row),
+                hits: ask.hits,
+                limit: ask.limit,
                 hold: Hold::Confirm,
-                ..queue::claim_of(check, host)
             });
         }
     }

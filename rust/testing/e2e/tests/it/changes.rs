@@ -22,6 +22,8 @@ const POLICY: &str = "attributes: {plan: {lookup: {from: user, file: plans, copy
 limits:
 - {name: plans, domain: plans, match: request, descriptors: [{key: user}], rate: 1r/d, burst: 1,
    limit_from: plan}
+- {name: bytes, domain: bytes, match: request, descriptors: [{key: user}], rate: 1GB/d,
+   limit_from: plan}
 - {name: plain, domain: plain, descriptors: [{key: user}], rate: 2r/d}
 ";
 
@@ -49,6 +51,7 @@ http {{
     server {{
         listen {address};
         location /plans {{ gabion_domain plans; empty_gif; }}
+        location /bytes {{ gabion_domain bytes; empty_gif; }}
         location /plain {{ gabion_limit plain; empty_gif; }}
         location /req {{ gabion_limit_req zone=req burst=1 nodelay; empty_gif; }}
         location /conn {{ gabion_limit_conn conn 1; empty_gif; }}
@@ -139,7 +142,7 @@ fn a_changed_plan_holds_in_nginx_and_envoy_on_one_count() {
     let usage = |of: Value| [&of["usage"][0]["used"], &of["usage"][0]["limit"]].map(Value::as_u64);
     let wait_for_usage = |used, limit| {
         wait_for("both to agree", || {
-            let path = "/usage?lookup=plan";
+            let path = "/usage?lookup=plan&rule=plans";
             let both = [
                 site.admin(&format!("GET {path}")).1,
                 site.envoy[0].json(path),
@@ -151,13 +154,32 @@ fn a_changed_plan_holds_in_nginx_and_envoy_on_one_count() {
     assert!((0..3).all(|_| site.envoy[0].as_user("ann").status == 200));
     wait_for_usage(3, 6);
     site.dir.replace("plans", "ann 12\n");
-    wait_for_usage(6, 12);
-    assert!((0..6).all(|_| site.envoy[0].as_user("ann").status == 200));
+    wait_for_usage(3, 12);
+    assert!((0..4).all(|_| site.nginx_admits("plans", "ann")));
+    wait_for_usage(7, 12);
+    assert!((0..5).all(|_| site.envoy[0].as_user("ann").status == 200));
     wait_for_usage(12, 12);
     assert!(!site.nginx_admits("plans", "ann"));
     let log = site.nginx.0.log()
         + &std::fs::read_to_string(site.dir.0.join("error.log")).unwrap_or_default();
     assert!(!log.contains("no copy can be kept"), "{log}");
+}
+
+#[test]
+fn a_plan_beyond_32_bits_holds_in_nginx_and_envoy() {
+    let site = Site::start();
+    assert!(site.nginx_admits("bytes", "ann"));
+    site.dir.replace("plans", "ann 5GB/d\n");
+    wait_for("the plan", || {
+        let path = "/usage?rule=bytes&entry=ann";
+        let both = [
+            site.admin(&format!("GET {path}")).1,
+            site.envoy[0].json(path),
+        ];
+        let mut rows = both.iter().map(|page| &page["usage"][0]);
+        rows.all(|row| row["limit"] == 5_000_000_000u64 && row["used"] == 1)
+    });
+    assert!(site.nginx_admits("bytes", "ann"));
 }
 
 #[test]

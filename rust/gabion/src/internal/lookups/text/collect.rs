@@ -184,6 +184,9 @@ impl<'f> Collector<'f> {
             Some(false) => self.remark(Remark::NoTier, number),
             None => {}
         }
+        if self.format.checker.why_approximated(value).is_some() {
+            self.remark(Remark::Approximated, number);
+        }
         if !value.is_ascii() && std::str::from_utf8(value).is_err() {
             self.remark(Remark::NotUtf8, number);
         }

@@ -17,6 +17,7 @@ pub(super) enum Remark {
     RowAsComment,
     NotListed,
     Thousands,
+    Approximated,
     NetworkAsValue,
     NetworkAsText,
     NotUtf8,
@@ -52,6 +53,10 @@ impl Remark {
             }
             Remark::Thousands => {
                 "has a limit that may have a thousands separator; write 5000, not 5.000 or 5,000"
+            }
+            Remark::Approximated => {
+                "has a limit that is too large or too small for its rule to count, and gets the \
+                 nearest one; give it a rule of its own"
             }
             Remark::NetworkAsValue => {
                 "has an address or a prefix length as its value; write FIRST-LAST or add the \

@@ -18,10 +18,6 @@ pub(super) enum Known {
     ModuleIgnoresHits,
     /// nginx does not keep the value of a flag that none of its rules names.
     NginxDropsUnusedFlag,
-    /// One quota beyond 2^32 makes members refuse the whole list.
-    LargeQuotaFreezesList,
-    /// A bucket keeps the share that a key has spent, and not its hits, when its limit changes.
-    BucketRescalesUsage,
     /// An export lacks the customers who have left the list.
     ExportOmitsCustomers,
     /// An export does not say that it lacks a member's hits.
@@ -33,8 +29,6 @@ impl Known {
         BTreeSet::from([
             Known::ModuleIgnoresHits,
             Known::NginxDropsUnusedFlag,
-            Known::LargeQuotaFreezesList,
-            Known::BucketRescalesUsage,
             Known::ExportOmitsCustomers,
             Known::ExportHidesGap,
         ])
@@ -47,12 +41,6 @@ impl Known {
         let names_flag = rules.any(|rule| rule.if_flag.is_some() || rule.unless_flag.is_some());
         if ideal.members.contains(&Member::Nginx) && ideal.flag.is_some() && !names_flag {
             met.push(Known::NginxDropsUnusedFlag);
-        }
-        if ideal.customers.values().any(|row| row.quota >> 32 > 0) {
-            met.push(Known::LargeQuotaFreezesList);
-        }
-        if ideal.resized_buckets().iter().any(|r| r.has_own_limits()) {
-            met.push(Known::BucketRescalesUsage);
         }
         met
     }

@@ -168,6 +168,7 @@ impl Ideal {
             waiters: Vec::new(),
             old_worker: None,
         };
+        ideal.require_countable_buckets()?;
         ideal.avoid(Known::in_state(&ideal))?;
         Ok(ideal)
     }
@@ -181,6 +182,8 @@ impl Ideal {
             Step::End { .. } => next.end(step, &mut outcome)?,
             _ => next.operate(step)?,
         }
+        next.resize_buckets();
+        next.require_countable_buckets()?;
         match step {
             Step::Reload { .. }
             | Step::Flag { .. }
@@ -312,31 +315,36 @@ impl Ideal {
         used
     }
 
-    /// The rules of the buckets whose key has another limit now than at a charge or a reservation.
-    pub(super) fn resized_buckets(&self) -> Vec<&Rule> {
+    /// A bucket need keep a key's hits only up to the burst of its new plan. spec: bkt-16
+    fn resize_buckets(&mut self) {
         let mut resized = Vec::new();
-        for ((limiter, _), counter) in &self.counters {
+        for (name @ (limiter, _), counter) in &self.counters {
             let attributes = self.attributes(&counter.client);
             for member in &self.members {
                 let rule = self.policy_at(*member).limiter(limiter);
-                resized.extend(rule.filter(|rule| {
-                    rule.burst.is_some()
-                        && !counter.days.is_empty()
-                        && select::limit_of(rule, &attributes) != counter.charged_under
-                }));
-            }
-        }
-        for open in self.open.values() {
-            let attributes = self.attributes(&open.request.client);
-            for Hold { check, .. } in &open.holds {
-                let rule = &check.rule;
-                let is_resized = select::limit_of(rule, &attributes) != check.limit;
-                if rule.reserve && rule.burst.is_some() && is_resized {
-                    resized.push(rule);
+                let Some(rule) = rule.filter(|rule| rule.burst.is_some()) else {
+                    continue;
+                };
+                match select::limit_of(rule, &attributes) {
+                    limit if limit == counter.charged_under => {}
+                    Some(burst @ 1..) => resized.push((name.clone(), burst)),
+                    _ => {}
                 }
             }
         }
-        resized
+        for (name, burst) in resized {
+            self.counters.get_mut(&name).unwrap().may_forget(burst);
+        }
+    }
+
+    /// A bucket holds a key only to the nearest limit that it can count. spec: pol-26
+    fn require_countable_buckets(&self) -> Result<(), Skip> {
+        let mut rules = self.members.iter().flat_map(|own| self.rules_at(*own));
+        let has_bucket = rules.any(|rule| rule.burst.is_some() && rule.limit_from.is_some());
+        match has_bucket && self.customers.values().any(|row| row.quota >> 32 > 0) {
+            true => Err(Skip::InDoubt),
+            false => Ok(()),
+        }
     }
 }
 

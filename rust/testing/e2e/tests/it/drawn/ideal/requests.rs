@@ -12,7 +12,7 @@ pub(in crate::drawn) const INTERCEPTED: [u16; 2] = [401, 500];
 /// What one rule says to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ruling {
-    /// The key is neither counted nor denied.
+    /// The key is not denied. Only a window counts it.
     Exempt,
     Fits,
     /// The charged hits, or the slots, leave no room.
@@ -250,11 +250,12 @@ impl Ideal {
         for (check, ruling) in rulings {
             let rule = &check.rule;
             let is_counted = match ruling {
-                Ruling::Exempt => false,
+                Ruling::Exempt => rule.counts() && rule.burst.or(rule.concurrency).is_none(),
                 // A dry run only reports a ban by hand.
                 Ruling::Closed => rule.is_dry_run() && check.limit != Some(0),
                 _ => true,
             };
+            let is_limited = check.limit.is_some() && ruling != Ruling::Exempt;
             if is_counted && denying.is_empty() {
                 open.seen.insert(rule.limiter().to_owned());
                 let charges_now =
@@ -263,7 +264,7 @@ impl Ideal {
                     open.charged.insert(rule.limiter().to_owned());
                 }
                 self.take(open, check, ruling);
-            } else if is_counted && rule.overdraft && check.limit.is_some() {
+            } else if is_counted && rule.overdraft && is_limited {
                 self.take(open, check, Ruling::Fits);
             }
             if ruling == Ruling::Overflows && !rule.is_dry_run() {

@@ -1,0 +1,107 @@
+//! Chooses the row of a key whose own limit does not suit its window's unit, and refunds hits from
+//! all its rows. spec: bud-3, bud-4
+
+use gabion_rule::internal::own_limits::rows::{self, Rows as _, Tally, WHOLE_MAX};
+use gabion_table::limits::OPEN_LIMIT;
+use gabion_table::{Mem, Table};
+
+use super::narrow;
+use crate::own_limit::Standing;
+use crate::Check;
+
+/// A limit of fewer units is counted in hits. spec: bud-1
+const UNITS_MIN: u32 = 100;
+
+impl Check {
+    /// Whether its limit is too small for its rule's unit.
+    #[inline]
+    pub(super) fn is_fine(&self) -> bool {
+        let unit = u64::from(self.meter.unit);
+        let units = self.limit.unwrap_or(OPEN_LIMIT);
+        let is_small = unit > 1 && units < UNITS_MIN && u64::from(units) * unit <= WHOLE_MAX;
+        is_small && self.standing != Standing::Exempt
+    }
+
+    /// Whether its key's usage can pass what an ordinary row holds.
+    pub(super) fn is_large(&self) -> bool {
+        let has_large_limit = self.limit == Some(OPEN_LIMIT) && self.full_limit > 0;
+        has_large_limit || self.standing == Standing::Exempt
+    }
+
+    /// The row that its hits are charged to.
+    pub(crate) fn tally(&self, table: &Table<impl Mem>, now_ns: u64) -> Tally {
+        if self.is_fine() {
+            Tally::Fine
+        } else if self.is_large() {
+            table.tally_for(self.index, self.key, self.hits, now_ns)
+        } else {
+            Tally::Ordinary
+        }
+    }
+
+    /// The hits of its key that are not in the count of `tally`, apart from an ordinary remainder.
+    pub(crate) fn hits_beside(&self, tally: Tally, table: &Table<impl Mem>, now_ns: u64) -> u64 {
+        let is_window = table
+            .plan(self.index)
+            .is_some_and(|own| own.as_window().is_some());
+        let has_further_rows = table.has_refunds(self.index) && is_window;
+        if tally == Tally::Ordinary && !has_further_rows {
+            return 0;
+        }
+        let rows = table.rows_at(self.index, now_ns);
+        let unit = self.meter.unit;
+        let others = Tally::ALL.into_iter().filter(|other| *other != tally);
+        let mut hits: u64 = others.map(|other| other.hits(&rows, self.key, unit)).sum();
+        if tally == Tally::Ordinary && rows.count(self.key) >= rows::REMAINDERS_MAX {
+            hits += rows.count(rows::loose_key(self.key)) * u64::from(unit);
+        }
+        hits
+    }
+
+    /// Gives back `hits`, which its key has used, under `limit`. Returns whether all were.
+    pub(super) fn give_back(
+        &self,
+        table: &Table<impl Mem>,
+        mut hits: u64,
+        limit: u64,
+        now_ns: u64,
+    ) -> bool {
+        let Check { index, key, .. } = *self;
+        let unit = self.meter.unit;
+        let has_further_rows = self.hits_beside(Tally::Ordinary, table, now_ns) > 0;
+        if has_further_rows {
+            hits -= u64::from(self.refund_units(table, Tally::Fine, hits, 0, now_ns));
+            let coarse = u64::from(Tally::Coarse.unit(unit));
+            let ordinary = Tally::Ordinary.hits(&table.rows_at(index, now_ns), key, unit);
+            // A whole unit is refunded for a remainder that the ordinary row lacks.
+            let units = (hits / coarse).max(hits.saturating_sub(ordinary).div_ceil(coarse));
+            let units = self.refund_units(table, Tally::Coarse, units, 0, now_ns);
+            let refunded = u64::from(units) * coarse;
+            let excess = narrow(refunded.saturating_sub(hits));
+            table.add_coarse_remainder(index, key, excess, now_ns);
+            hits = hits.saturating_sub(refunded);
+        }
+        let units = hits / u64::from(unit);
+        // A large key goes on in its coarse row, so the ordinary one needs no room for the limit.
+        let limit = match self.is_large() {
+            true => 0,
+            false => narrow(limit.div_ceil(unit.into())),
+        };
+        let refunded = self.refund_units(table, Tally::Ordinary, units, limit, now_ns);
+        let rest = narrow(hits % u64::from(unit));
+        let lost = table.add_remainder(index, key.refunds(), rest, now_ns);
+        refunded >= narrow(units) && lost.is_none()
+    }
+
+    fn refund_units(
+        &self,
+        table: &Table<impl Mem>,
+        tally: Tally,
+        units: u64,
+        limit: u32,
+        now_ns: u64,
+    ) -> u32 {
+        let row = tally.key(self.key);
+        table.refund(self.index, row, (narrow(units), limit), now_ns)
+    }
+}

@@ -1,0 +1,212 @@
+//! Keeps the hits that a key owes when its plan changes. spec: bkt-15 to bkt-17
+//!
+//! Each plan that a key has had lately has a bucket of its own, which is charged with all the key's
+//! hits. A request is decided by that of its plan. So no debt is ever converted in place, and a key
+//! that alternates between plans gets no more than the largest allows.
+//!
+//! Take a key that has spent 10 of 10, and buys 1,000. The new bucket begins with a debt of 10. The
+//! old one stays empty while the key is busy, and is forgotten once its marker has drained.
+
+use gabion_rule::internal::own_limits::buckets::KeyPlan;
+use gabion_rule::{Holds, Key, RuleIdx};
+use gabion_table::{Mem, Table};
+use smallvec::SmallVec;
+
+use crate::metered::narrow;
+use crate::{Check, Store};
+
+/// The most plans that a key begins at once. A further one shares the row of the nearest.
+const PLANS_MAX: usize = 8;
+
+/// The buckets of one key, as a request under one plan sees them.
+pub struct Plans<'t, M: Mem> {
+    table: &'t Table<M>,
+    rule: RuleIdx,
+    key: Key,
+    now_ns: u64,
+    own: KeyPlan,
+    row: Key,
+    /// The parts that the own plan's marker owes; 0 without one.
+    marked: u64,
+    /// Those with other rows.
+    others: SmallVec<[KeyPlan; 2 * PLANS_MAX]>,
+    /// Set if the row is another plan's.
+    is_guest: bool,
+}
+
+impl<'t, M: Mem> Plans<'t, M> {
+    /// For the plan under which a hit takes `scale` parts. It only reads.
+    pub fn find(table: &'t Table<M>, rule: RuleIdx, key: Key, scale: u32, now_ns: u64) -> Self {
+        let mut found = None;
+        let mut first: Option<(KeyPlan, u64)> = None;
+        let mut others = SmallVec::<[KeyPlan; 2 * PLANS_MAX]>::new();
+        table.each_plan(rule, key, now_ns, &mut |plan, marked| {
+            if plan.is_first {
+                // Members that lack each other's markers can each begin a first plan. The key's own
+                // row belongs to the one that has put more into it.
+                if first.is_none_or(|(known, most)| (marked, plan.scale) > (most, known.scale)) {
+                    first = Some((plan, marked));
+                }
+            } else if plan.scale == scale {
+                found = Some((plan, marked));
+            } else if others.len() < PLANS_MAX && !others.contains(&plan) {
+                others.push(plan);
+            }
+        });
+        match first {
+            Some((plan, _)) if plan.scale == scale && found.is_none() => found = first,
+            Some((plan, _)) => others.push(plan),
+            None => {}
+        }
+        let mut own = KeyPlan {
+            scale,
+            is_first: false,
+        };
+        let mut marked = 0;
+        let mut guest_of = None;
+        if let Some(known) = found {
+            (own, marked) = known;
+        } else if others.is_empty() {
+            // A debt can outlast its marker, as when that is evicted.
+            own.is_first = table.read(rule, own.row(key), now_ns).used == 0;
+        } else if others.len() >= PLANS_MAX {
+            let all = others.iter().copied();
+            guest_of = all.min_by_key(|other| (other.scale.abs_diff(scale), other.scale));
+        }
+        let row = guest_of.unwrap_or(own).row(key);
+        others.retain(|other| other.row(key) != row);
+        Plans {
+            table,
+            rule,
+            key,
+            now_ns,
+            own,
+            row,
+            marked,
+            others,
+            is_guest: guest_of.is_some(),
+        }
+    }
+
+    /// `None` unless the check is counted in parts.
+    pub(crate) fn of(store: &'t impl Store<Mem = M>, check: &Check, now_ns: u64) -> Option<Self> {
+        if check.scale == 0 || !check.mode.counts() {
+            return None;
+        }
+        let table = store.counters(check.zone)?;
+        let Check { index, key, .. } = *check;
+        Some(Plans::find(table, index, key, check.scale, now_ns))
+    }
+
+    /// The key of the row that decides.
+    pub fn row(&self) -> Key {
+        self.row
+    }
+
+    /// The key of the row that tells what is owed now. Until a new plan has begun, it is that of
+    /// the largest other one.
+    pub fn source(&self) -> Key {
+        match self.others.iter().min_by_key(|other| other.scale) {
+            Some(largest) if self.is_new() => largest.row(self.key),
+            _ => self.row,
+        }
+    }
+
+    /// The hits that the key owes, with what `held` gives for each of its rows, in parts.
+    pub fn used(&self, held: impl Fn(Key) -> u64) -> u64 {
+        let parts = self.owed(self.source()) + held(self.row) + self.held_by_others(held);
+        parts.div_ceil(self.own.scale.into())
+    }
+
+    fn is_new(&self) -> bool {
+        self.marked == 0 && !self.is_guest && !self.others.is_empty()
+    }
+
+    /// The debt of the `source` row, in the own plan's parts.
+    fn owed(&self, source: Key) -> u64 {
+        let parts = self.table.read(self.rule, source, self.now_ns).used;
+        let mut others = self.others.iter();
+        match others.find(|other| other.row(self.key) == source) {
+            Some(other) => self.converted(parts, *other),
+            None => parts,
+        }
+    }
+
+    fn converted(&self, parts: u64, from: KeyPlan) -> u64 {
+        parts.saturating_mul(self.own.scale.into()) / u64::from(from.scale)
+    }
+
+    fn held_by_others(&self, held: impl Fn(Key) -> u64) -> u64 {
+        let others = self.others.iter();
+        others
+            .map(|other| self.converted(held(other.row(self.key)), *other))
+            .sum()
+    }
+
+    /// The parts that requests in flight have reserved under other plans.
+    pub(super) fn reserved(&self, store: &impl Store, check: &Check) -> u64 {
+        let Some(slots) = store.slots() else { return 0 };
+        if check.meter.holds != Holds::Reservation || check.is_passive() {
+            return 0;
+        }
+        self.held_by_others(|key| {
+            let in_use = slots.read(Check { key, ..*check }.slot_id(store));
+            in_use.own + in_use.remote
+        })
+    }
+
+    /// The debt with which a new plan's row begins: the hits owed, up to the check's burst.
+    fn seed(&self, check: &Check) -> u64 {
+        let burst = check.full_limit * u64::from(check.scale);
+        self.owed(self.source()).min(burst)
+    }
+
+    /// The parts that the row lacks until its plan has begun.
+    pub(super) fn lacking(&self, check: &Check) -> u64 {
+        if !self.is_new() {
+            return 0;
+        }
+        self.seed(check).saturating_sub(self.owed(self.row))
+    }
+
+    /// Gives the row of a new plan the hits that the key owes. A key that is refused anyway has no
+    /// plan.
+    pub(crate) fn begin(&mut self, check: &Check) {
+        if !self.is_new() || check.is_refused() {
+            return;
+        }
+        let seed = self.seed(check);
+        // A thread marks the plan before it charges. Without a marker, `seed` has none of its hits.
+        *self = Plans::find(self.table, self.rule, self.key, self.own.scale, self.now_ns);
+        if self.is_new() {
+            self.table.seed_plan(self.rule, self.row, seed, self.now_ns);
+            self.keep(seed);
+            *self = Plans::find(self.table, self.rule, self.key, self.own.scale, self.now_ns);
+        }
+    }
+
+    /// Follows a decision that has charged `hits` and left the row with `owed` parts.
+    pub(super) fn conclude(&self, check: &Check, hits: u64, mut owed: u64) {
+        for other in &self.others {
+            let row = other.row(self.key);
+            let scale = u64::from(other.scale);
+            if check.refund {
+                let parts = narrow(check.hits.saturating_mul(scale));
+                self.table.refund(self.rule, row, (parts, 0), self.now_ns);
+            } else if hits > 0 {
+                let parts = hits.saturating_mul(scale);
+                // The key's own row must not seem unclaimed while it has this debt.
+                owed = owed.max(self.table.mirror(self.rule, row, parts, self.now_ns));
+            }
+        }
+        if owed > 0 && !self.is_guest && !check.is_refused() {
+            self.keep(owed);
+        }
+    }
+
+    fn keep(&self, owed: u64) {
+        let marker = self.own.marker(self.key);
+        let table = self.table;
+        table.keep_marker(self.rule, marker, self.marked, owed, self.now_ns);
+    }
+}

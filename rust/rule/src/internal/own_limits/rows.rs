@@ -1,0 +1,111 @@
+//! The rows that make up a key's usage under a window. spec: bud-3, bud-4
+//!
+//! A rule's unit suits the limits that are written in it. A key whose own limit is far larger or
+//! smaller is counted in a further row, under a derived key and in another unit. Its usage is the
+//! sum of all its rows, so it survives any change of limit.
+
+use crate::key::Key;
+
+/// The units of a rule in one unit of a [`Tally::Coarse`] row.
+const COARSE_FACTOR: u32 = 100_000;
+/// The most hits in such a unit. It is a multiple of every rule's unit.
+const COARSE_UNIT_MAX: u32 = 1_000_000_000;
+/// An ordinary row takes a large key's charges up to this count ...
+pub const WHOLE_MAX: u64 = 1 << 31;
+/// ... and what they leave of a coarse unit up to this one.
+pub const REMAINDERS_MAX: u64 = 3 << 30;
+
+/// One of a key's counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tally {
+    /// In hits, under a limit for which the rule's unit is too large.
+    Fine,
+    /// In large units, for what the ordinary row cannot hold.
+    Coarse,
+    /// In the rule's unit, under the key itself.
+    Ordinary,
+}
+
+impl Tally {
+    /// In the order in which refunds are taken from them.
+    pub const ALL: [Tally; 3] = [Tally::Fine, Tally::Coarse, Tally::Ordinary];
+
+    /// The key of its row.
+    #[inline]
+    pub fn key(self, key: Key) -> Key {
+        match self {
+            Tally::Fine => Key::new(key.a, key.b ^ 0x5bd1_e995_3c6f),
+            Tally::Coarse => Key::new(key.a, key.b ^ 0xa54f_f53a_1d37),
+            Tally::Ordinary => key,
+        }
+    }
+
+    /// The hits in one of its units, under a rule with this unit.
+    #[inline]
+    pub fn unit(self, unit: u32) -> u32 {
+        match self {
+            Tally::Fine => 1,
+            Tally::Coarse => unit.saturating_mul(COARSE_FACTOR).min(COARSE_UNIT_MAX),
+            Tally::Ordinary => unit,
+        }
+    }
+
+    /// Its hits after refunds.
+    pub fn hits(self, rows: &impl Rows, key: Key, unit: u32) -> u64 {
+        let row = self.key(key);
+        let count = rows.count(row);
+        let mut units = match count {
+            0 => 0,
+            _ => count.saturating_sub(rows.refunded(row)),
+        };
+        if self != Tally::Ordinary {
+            return units.saturating_mul(self.unit(unit).into());
+        }
+        if count >= REMAINDERS_MAX {
+            units += rows.count(loose_key(key));
+        }
+        let hits = units * u64::from(unit) + rows.remainder(row);
+        hits.saturating_sub(rows.remainder(row.refunds()))
+    }
+}
+
+/// The row in which a member keeps less than a coarse unit, once the ordinary one is full.
+pub fn loose_key(key: Key) -> Key {
+    Key::new(key.a, key.b ^ 0x510e_527f_2b3e)
+}
+
+/// Whether two of a request's keys belong to one counter. Every row that a request can claim has
+/// the first half of its key.
+#[inline]
+pub fn is_kin(key: Key, other: Key) -> bool {
+    key.a == other.a
+}
+
+/// A way to read the rows of one rule. A function from a key to its count is enough for a fixed
+/// window.
+pub trait Rows {
+    /// A row's count.
+    fn count(&self, row: Key) -> u64;
+
+    /// How much of it has been refunded.
+    fn refunded(&self, row: Key) -> u64 {
+        self.count(row.refunds())
+    }
+
+    /// The hits beside it that make no whole unit.
+    fn remainder(&self, _row: Key) -> u64 {
+        0
+    }
+}
+
+impl<F: Fn(Key) -> u64> Rows for F {
+    fn count(&self, row: Key) -> u64 {
+        self(row)
+    }
+}
+
+/// The hits that a key has used under a rule with this unit, after refunds.
+pub fn used(rows: &impl Rows, key: Key, unit: u32) -> u64 {
+    let all = Tally::ALL.map(|tally| tally.hits(rows, key, unit));
+    all.into_iter().fold(0, u64::saturating_add)
+}

@@ -1,0 +1,116 @@
+//! Finds, begins and keeps the rows of a key's plans, under a token bucket with tiers.
+//! spec: bkt-15 to bkt-17
+//!
+//! Markers and seeds are ordinary rows of the bucket. A marker holds while it has debt, so it
+//! drains, migrates, replicates and is saved in step with the debt that it describes.
+
+use gabion_rule::internal::own_limits::buckets::{family, seed_of, KeyPlan, SEED_HITS};
+use gabion_rule::{Key, RuleIdx};
+
+use super::owed_ticks;
+use crate::charge::{Act, RowOp};
+use crate::layout::{Sub, TAG_LINE};
+use crate::mem::Mem;
+use crate::pool::Row;
+use crate::probe::Lookup;
+use crate::word::tag_hits;
+use crate::Table;
+
+#[doc(hidden)]
+impl<M: Mem> Table<M> {
+    /// Visits the plans that a key has had lately, each with the parts that its marker owes. During
+    /// a migration it can visit one twice.
+    pub fn each_plan(
+        &self,
+        rule: RuleIdx,
+        key: Key,
+        now_ns: u64,
+        visit: &mut dyn FnMut(KeyPlan, u64),
+    ) {
+        let Some(sub) = self.sub(rule) else { return };
+        if let (Some(old), Some(from)) = (self.unfinished_predecessor(), sub.inherits_from) {
+            if let Some(old_sub) = old.sub(from) {
+                old.each_marker(old_sub, key, now_ns, visit);
+            }
+        }
+        self.each_marker(sub, key, now_ns, visit);
+    }
+
+    fn each_marker(&self, sub: &Sub, key: Key, now_ns: u64, visit: &mut dyn FnMut(KeyPlan, u64)) {
+        let Some(bucket) = sub.gcra() else { return };
+        let lookup = Lookup::of(sub, family(key));
+        for &set in lookup.distinct() {
+            for word in 0..sub.pool.tag_words {
+                let tags = self.mem.load(sub.pool.tags + set * TAG_LINE + word);
+                let mut hits = tag_hits(tags, lookup.fp_twice);
+                while hits != 0 {
+                    // As in `find_in`.
+                    let way = word * 2 + (hits.trailing_zeros() >> 5) as usize;
+                    hits &= hits - 1;
+                    let row = self.live_row(&sub.pool, sub.pool.slot(set, way));
+                    let Some(Row {
+                        key: marker, spot, ..
+                    }) = row.filter(|row| row.sub.rule == sub.rule)
+                    else {
+                        continue;
+                    };
+                    let parts = owed_ticks(spot, bucket.ticks(now_ns)) >> bucket.tick_shift();
+                    if let (Some(plan), 1..) = (KeyPlan::of_marker(key, marker), parts) {
+                        visit(plan, parts);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Gives the row of a later plan at least this debt, and has the driver replicate that.
+    pub fn seed_plan(&self, rule: RuleIdx, row: Key, parts: u64, now_ns: u64) {
+        self.raise_and_record(rule, seed_of(row), parts, SEED_HITS, now_ns);
+        self.raise_and_record(rule, row, parts, 0, now_ns);
+    }
+
+    /// Makes a marker that owes `marked` parts outlast a debt of `owed` parts. It is raised by half
+    /// as much again and a 32nd of the burst, so that few requests do this.
+    pub fn keep_marker(&self, rule: RuleIdx, marker: Key, marked: u64, owed: u64, now_ns: u64) {
+        let Some(burst) = self.plan(rule).map(|plan| u64::from(plan.limit())) else {
+            return;
+        };
+        if marked > owed + burst / 128 {
+            return;
+        }
+        let parts = owed + owed / 2 + burst.div_ceil(32);
+        let added = u32::try_from(parts.saturating_sub(marked)).unwrap_or(u32::MAX);
+        self.raise_and_record(rule, marker, parts, added, now_ns);
+    }
+
+    /// Charges the row of a plan for hits under another, until its bucket is empty. Returns the
+    /// parts that it then owes.
+    pub fn mirror(&self, rule: RuleIdx, row: Key, parts: u64, now_ns: u64) -> u64 {
+        let Some(sub) = self.sub(rule) else { return 0 };
+        let before = self.read(rule, row, now_ns);
+        let parts = u32::try_from(parts).unwrap_or(u32::MAX);
+        let op = RowOp::of(parts.min(before.remaining), None, Act::Saturate);
+        if op.hits == 0 {
+            return before.used;
+        }
+        let spot = self.live_or_claimed(sub, row, now_ns).ok();
+        let (verdict, _) = self.charge(sub, row, op, spot, now_ns);
+        verdict.reading.used
+    }
+
+    /// Raises a row's debt to `parts`, and adds `recorded` to the hits that are replicated.
+    fn raise_and_record(&self, rule: RuleIdx, row: Key, parts: u64, recorded: u32, now_ns: u64) {
+        let Some(sub) = self.sub(rule) else { return };
+        let Some(bucket) = sub.gcra() else { return };
+        if parts == 0 || self.live_or_claimed(sub, row, now_ns).is_err() {
+            return;
+        }
+        self.merge_level(rule, row, parts << bucket.tick_shift(), now_ns);
+        if recorded == 0 {
+            return;
+        }
+        if let Some(slot) = self.record_local(sub, bucket, row, recorded, now_ns) {
+            self.mark_reserved(sub, slot);
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! Reads and charges the further rows of a key whose own limit does not suit its window's unit.
+//! spec: bud-3, bud-4
+
+use gabion_admit::limits::CLOSED_BUCKETS_MAX;
+use gabion_rule::internal::own_limits::rows::{loose_key, Rows, Tally, REMAINDERS_MAX, WHOLE_MAX};
+use gabion_rule::{Key, RuleIdx};
+
+use super::{remainder_in, unit_of};
+use crate::charge::{Act, RowOp};
+use crate::layout::{Sub, NARROW_LIMIT};
+use crate::mem::Mem;
+use crate::row::remote_index;
+use crate::types::FailOpen;
+use crate::word::{tagged, NARROW};
+use crate::Table;
+
+/// The rows of one rule as they are now.
+struct Present<'t, M: Mem> {
+    table: &'t Table<M>,
+    rule: RuleIdx,
+    now_ns: u64,
+}
+
+impl<M: Mem> Rows for Present<'_, M> {
+    fn count(&self, row: Key) -> u64 {
+        self.table.read(self.rule, row, self.now_ns).used
+    }
+
+    fn refunded(&self, row: Key) -> u64 {
+        self.table.refunded(self.rule, row, self.now_ns)
+    }
+
+    fn remainder(&self, row: Key) -> u64 {
+        self.table.remainder(self.rule, row, self.now_ns).into()
+    }
+}
+
+#[doc(hidden)]
+impl<M: Mem> Table<M> {
+    /// Reads a rule's rows at this time.
+    pub fn rows_at(&self, rule: RuleIdx, now_ns: u64) -> impl Rows + '_ {
+        Present {
+            table: self,
+            rule,
+            now_ns,
+        }
+    }
+
+    /// The key itself and the others under which it is counted, without those of their refunds.
+    pub fn keys_of(&self, rule: RuleIdx, key: Key, now_ns: u64) -> Vec<Key> {
+        let mut keys = vec![key];
+        if self
+            .plan(rule)
+            .is_some_and(|plan| plan.as_bucket().is_some())
+        {
+            self.each_plan(rule, key, now_ns, &mut |plan, _| {
+                if !plan.is_first {
+                    keys.push(plan.row(key));
+                }
+            });
+        } else if self.has_refunds(rule) {
+            keys.extend([Tally::Fine.key(key), Tally::Coarse.key(key), loose_key(key)]);
+        }
+        keys
+    }
+
+    /// The row that takes these `hits` of a key whose usage may pass what its ordinary row holds.
+    /// It also makes room in that one.
+    pub fn tally_for(&self, rule: RuleIdx, key: Key, hits: u64, now_ns: u64) -> Tally {
+        let Some((sub, plan)) = self.window(rule) else {
+            return Tally::Ordinary;
+        };
+        self.spill(sub, plan, key, now_ns);
+        let units = hits / u64::from(unit_of(sub));
+        let coarse = Tally::Coarse.key(key);
+        let has_begun = self.has_refunds(rule) && self.read(rule, coarse, now_ns).used > 0;
+        let fits_head = sub.format != NARROW || units < NARROW_LIMIT.into();
+        let count = self.read(rule, key, now_ns).used;
+        if has_begun || !fits_head || count.saturating_add(units) > WHOLE_MAX {
+            Tally::Coarse
+        } else {
+            Tally::Ordinary
+        }
+    }
+
+    /// Prepares a further row for a charge under `limit`, which is in its units. The mark of
+    /// refunds makes every member read such rows. spec: bud-6
+    pub fn open_row(&self, rule: RuleIdx, row: Key, limit: u32, now_ns: u64) {
+        let Some((sub, plan)) = self.window(rule) else {
+            return;
+        };
+        self.expect_refunds(rule);
+        if self.history(sub, plan, Key::REFUND_MARK, now_ns)[0] == 0 {
+            self.add_units(sub, Key::REFUND_MARK, 1, now_ns);
+        }
+        if let Some(keys) = self.denied_keys() {
+            keys.note_limit(row, limit);
+        }
+    }
+
+    /// Charges the `hits` that make no coarse unit. Returns why they were not counted, if they were
+    /// not.
+    pub fn add_coarse_remainder(
+        &self,
+        rule: RuleIdx,
+        key: Key,
+        hits: u32,
+        now_ns: u64,
+    ) -> Option<FailOpen> {
+        let sub = self.sub(rule)?;
+        let units = hits / unit_of(sub);
+        let lost = if units == 0 {
+            None
+        } else if self.read(rule, key, now_ns).used < REMAINDERS_MAX {
+            self.add_units(sub, key, units, now_ns)
+        } else {
+            self.add_loose(sub, key, units, now_ns)
+        };
+        lost.or(self.add_remainder(rule, key, hits % unit_of(sub), now_ns))
+    }
+
+    /// The time until `hits` fit under `limit`, counting all rows of a key.
+    pub fn joint_wait_ns(
+        &self,
+        rule: RuleIdx,
+        key: Key,
+        hits: u64,
+        limit: u64,
+        now_ns: u64,
+    ) -> Option<u64> {
+        let (sub, plan) = self.window(rule)?;
+        let mut by_age = [0u64; CLOSED_BUCKETS_MAX + 1];
+        for tally in Tally::ALL {
+            let (_, net) = self.net_history(sub, plan, tally.key(key), now_ns);
+            let unit = u64::from(tally.unit(unit_of(sub)));
+            for (sum, units) in by_age.iter_mut().zip(net) {
+                *sum = sum.saturating_add(units.saturating_mul(unit));
+            }
+        }
+        // The plan's limit has 32 bits.
+        let divisor = (limit >> 31) + 1;
+        let by_age = by_age.map(|hits| hits.div_ceil(divisor));
+        let plan = plan.with_limit(u32::try_from(limit / divisor).ok()?);
+        let hits = u32::try_from(hits.div_ceil(divisor)).unwrap_or(u32::MAX);
+        let (_, into_ns) = plan.split(now_ns);
+        Some(plan.wait_ns(&by_age, into_ns, hits))
+    }
+
+    fn add_units(&self, sub: &Sub, row: Key, units: u32, now_ns: u64) -> Option<FailOpen> {
+        let spot = self.live_or_claimed(sub, row, now_ns).ok();
+        let op = RowOp::of(units, None, Act::Saturate);
+        let (_, fail_open) = self.charge(sub, row, op, spot, now_ns);
+        fail_open
+    }
+
+    /// Adds to the loose row, and charges the coarse unit that this may complete. The count is kept
+    /// as a remote total, which no peer writes and which is not replicated, so it can fall.
+    fn add_loose(&self, sub: &Sub, key: Key, units: u32, now_ns: u64) -> Option<FailOpen> {
+        let spot = match self.live_or_claimed(sub, loose_key(key), now_ns) {
+            Ok(spot) => spot,
+            Err(why) => return Some(why),
+        };
+        let epoch = sub.plan.epoch_of(now_ns);
+        let at = sub.row(spot.slot) + sub.offset(sub.remote_at + remote_index(sub, epoch));
+        let empty = tagged(sub.format.generation(spot.head), epoch, 0);
+        let factor = Tally::Coarse.unit(unit_of(sub)) / unit_of(sub);
+        let sum = loop {
+            let old = self.mem.load(at);
+            let sum = remainder_in(old, empty) + units;
+            // The head is checked between the load and the CAS. spec: adm-24
+            if !self.still_alive(sub, sub.format, spot) {
+                return Some(FailOpen::TableFull);
+            }
+            if self
+                .mem
+                .cas(at, old, empty | u64::from(sum % factor))
+                .is_ok()
+            {
+                break sum;
+            }
+        };
+        match sum / factor {
+            0 => None,
+            whole => self.add_units(sub, Tally::Coarse.key(key), whole, now_ns),
+        }
+    }
+}
