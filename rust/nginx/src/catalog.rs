@@ -144,7 +144,7 @@ impl Catalog {
         }
         check_names(&rules)?;
         let plain = rules.iter().map(|b| b.rule.clone()).collect();
-        let table = RuleTable::with_attributes(plain, &settings.attributes)
+        let table = RuleTable::with_attributes(plain, &settings.attributes_with_receiver()?)
             .map_err(|errors| ConfError::new(DIRECTIVE, "", joined(errors.iter())))?;
         check_costs(&rules, &table, settings, &mut notices)?;
         let sources = sources::resolve(&table, settings, &mut notices)?;

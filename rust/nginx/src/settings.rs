@@ -465,7 +465,7 @@ impl Settings {
     /// The directives contradict each other, or a required one is missing.
     pub fn finish(&mut self) -> Result<(), ConfError> {
         self.check_zones()?;
-        std::mem::take(&mut self.events).add_to(&mut self.attributes)?;
+        self.events.check()?;
         if self.state_interval_ns.is_some() && !self.seen.contains("gabion_state_file") {
             let notice = "gabion_state_interval has no effect without gabion_state_file";
             self.notices.push(notice.to_owned());

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use gabion::rule::attributes::Attributes;
 use gabion::rule::internal::receiver::Receiver;
 
+use super::Settings;
 use crate::error::ConfError;
 
 pub(super) const URL: &str = "gabion_events_url";
@@ -23,7 +24,7 @@ impl Directives {
     /// An error does not repeat the arguments, since a URL can hold a secret.
     pub(super) fn apply(&mut self, name: &str, args: &[&str]) -> Result<(), ConfError> {
         let &[text] = args else {
-            return Err(ConfError::new(name, "", "it takes one argument"));
+            return Err(ConfError::new(name, "", "exactly one value is expected"));
         };
         let was_given = match name {
             TOKEN_FILE => self.token_file.replace(text.into()).is_some(),
@@ -40,24 +41,29 @@ impl Directives {
         Ok(())
     }
 
-    pub(super) fn add_to(self, attributes: &mut Attributes) -> Result<(), ConfError> {
-        let Some(receiver) = self.receiver else {
-            if self.token_file.is_none() && self.ca_file.is_none() {
-                return Ok(());
-            }
+    pub(super) fn check(&self) -> Result<(), ConfError> {
+        if self.receiver.is_none() && (self.token_file.is_some() || self.ca_file.is_some()) {
             let why = "it is missing, although a file for it is given; add it";
             return Err(ConfError::new(URL, "", why));
+        }
+        Ok(())
+    }
+}
+
+impl Settings {
+    /// The attributes of its policy, with the receiver that the directives name.
+    pub(crate) fn attributes_with_receiver(&self) -> Result<Attributes, ConfError> {
+        let mut attributes = self.attributes.clone();
+        let Some(mut receiver) = self.events.receiver.clone() else {
+            return Ok(attributes);
         };
-        if Receiver::of(attributes).is_some() {
+        if Receiver::of(&attributes).is_some() {
             let why = "gabion_rules_file has the section events too; keep one of the two";
             return Err(ConfError::new(URL, "", why));
         }
-        let receiver = Receiver {
-            token_file: self.token_file,
-            ca_file: self.ca_file,
-            ..receiver
-        };
-        receiver.add_to(attributes);
-        Ok(())
+        receiver.token_file.clone_from(&self.events.token_file);
+        receiver.ca_file.clone_from(&self.events.ca_file);
+        receiver.add_to(&mut attributes);
+        Ok(attributes)
     }
 }

@@ -122,6 +122,9 @@ gabion_storage_max_key_bytes 5m => from 1 to
 gabion_runtime_rng_seed +5 => a whole number
 gabion_runtime_member_place 65535 => 65534
 gabion_state_file /var/lib/ => expected a file
+gabion_events_url localhost/events => must start with http://
+gabion_events_token_file a b => exactly one value
+gabion_events_ca_file a b => exactly one value
 gabion_state_interval 1ms => 100ms
 gabion_observe_values hidden => shown or hashed
 gabion_exact_timeout 50ms => write min=TIME, max=TIME

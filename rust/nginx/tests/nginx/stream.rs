@@ -76,6 +76,22 @@ impl Proxy {
 }
 
 #[test]
+fn a_session_s_bytes_reach_a_threshold_at_the_receiver_that_http_names() {
+    let webhook = gabion_testkit::internal::Webhook::start();
+    let port = tcp_port();
+    let _proxy = Proxy::start(&format!(
+        "stream {{ gabion_limit_zone zone=z:1m;
+          gabion_limit_rule bytes ip:$remote_addr rate=4r/d cost=$bytes_sent charge=response
+            notify=50%;
+          server {{ listen 127.0.0.1:{port}; gabion_limit bytes; return ok; }} }}
+        http {{ gabion_events_url {}; }}",
+        webhook.url()
+    ));
+    let _session = std::net::TcpStream::connect(("127.0.0.1", port)).unwrap();
+    assert_eq!(webhook.thresholds(1), ["ip=127.0.0.1 50% 2/4"]);
+}
+
+#[test]
 fn tcp_sessions_wait_in_order_and_only_one_that_closes_in_silence_frees_its_place() {
     for limit in ["gabion_limit_conn addr 1 queue=2;", "gabion_limit one;"] {
         let backend = Backend::new();

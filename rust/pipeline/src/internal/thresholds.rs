@@ -62,10 +62,12 @@ impl Level {
             return None;
         }
         let reading = finding.charge.verdict.reading;
+        // The denial of a queue has the reading of a share that is used up.
+        let is_on_share = reading.is_share_used_up() && !check.is_queued;
         Some(Level {
             used: reading.used,
             limit,
-            is_exhausted: finding.said() != Said::Allowed && !reading.is_share_used_up(),
+            is_exhausted: finding.said() != Said::Allowed && !is_on_share,
         })
     }
 

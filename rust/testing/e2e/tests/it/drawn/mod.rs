@@ -6,6 +6,7 @@ mod call;
 mod completeness;
 mod coverage;
 mod draw;
+mod events;
 mod fleet;
 mod ideal;
 mod known;

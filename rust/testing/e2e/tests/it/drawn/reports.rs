@@ -528,7 +528,7 @@ fn is_up(status: &Value, peer: SocketAddr) -> bool {
 }
 
 /// Whether a listed key such as `user=ann,project=p1` is a counter's.
-fn is_key_of(check: &Check, text: &Value) -> bool {
+pub(super) fn is_key_of(check: &Check, text: &Value) -> bool {
     let listed = Vec::from_iter(text.as_str().unwrap_or_default().split(','));
     let mut entries = check.rule.descriptors.iter().zip(&check.key);
     entries.all(|(entry, (name, value))| {

@@ -7,6 +7,7 @@ use gabion_testkit::raw::Response;
 use gabion_testkit::wait::poll;
 
 use super::call::{probe, Call, Seen};
+use super::events::Expected;
 use super::fleet::files::PROBE_LIMIT;
 use super::fleet::Fleet;
 use super::ideal::{Ideal, Outcome, Pacing, Verdict};
@@ -93,6 +94,7 @@ impl Run {
     fn play(&mut self, steps: &[Step]) -> Result<(), Finding> {
         self.await_members()?;
         self.await_agreement(&Scope::Everything)?;
+        let mut events = Expected::default();
         for step in steps {
             self.steps_taken += 1;
             let was_waiting = Vec::from_iter(self.ideal.waiters.iter().map(|own| own.id));
@@ -125,6 +127,8 @@ impl Run {
             }
             self.await_woken(&outcome.woken)?;
             self.await_agreement(&scope)?;
+            events.follow(&self.ideal, step, &outcome);
+            self.await_that(|reports| events.check(&reports.fleet.webhook))?;
         }
         Ok(())
     }

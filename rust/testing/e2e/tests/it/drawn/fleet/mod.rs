@@ -12,7 +12,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use gabion_envoy_e2e::doors::{wire, Answer, Programs};
-use gabion_testkit::internal::ShiftedClock;
+use gabion_testkit::internal::{ShiftedClock, Webhook};
 use gabion_testkit::process::{without_settings, Process};
 use gabion_testkit::procfs::children;
 use gabion_testkit::wait::{block_on, poll, PATIENCE};
@@ -55,6 +55,7 @@ pub(super) struct Fleet {
     pub(super) clock: ShiftedClock,
     front: Option<Process>,
     list_server: ListServer,
+    pub(super) webhook: Webhook,
     dir: Scratch,
 }
 
@@ -248,6 +249,7 @@ impl Fleet {
             clock: ShiftedClock::starting_at(scenario.setup.start, &dir.0).unwrap(),
             front: None,
             list_server: ListServer::start(),
+            webhook: Webhook::start(),
             dir,
         };
         fleet.write_list(ideal);
@@ -273,7 +275,11 @@ impl Fleet {
 
     fn write_policy(&self, node: &Node, ideal: &Ideal) {
         let policy = files::policy(ideal, node.member, &node.dir.0, self.list_server.address);
-        node.dir.replace("policy.yaml", &policy);
+        let mut policy: Value = policy.parse().unwrap();
+        if ideal.earlier.is_none() {
+            policy["events"] = json!({"url": self.webhook.url()});
+        }
+        node.dir.replace("policy.yaml", &policy.to_string());
         if node.member == Member::Nginx {
             let config = nginx::config(node, ideal, self.backend.address);
             node.dir.replace("nginx.conf", &config);
