@@ -12,6 +12,7 @@ mod post;
 mod requests;
 #[cfg(test)]
 mod tests;
+mod watches;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -36,6 +37,8 @@ pub(crate) use memory::{Count, Failure};
 use outbox::Outbox;
 use requests::Crossing;
 pub use requests::{Decided, Name};
+use watches::Watches;
+pub use watches::{Look, Reader};
 
 use crate::sync::lock;
 
@@ -74,6 +77,7 @@ struct Shared {
     /// Events that another process has logged.
     relayed: Mutex<Option<UnixDatagram>>,
     outbox: Outbox,
+    watches: Watches,
     is_closed: AtomicBool,
 }
 
@@ -106,6 +110,7 @@ impl Events {
                 unlogged: Mutex::default(),
                 relayed: Mutex::default(),
                 outbox: Outbox::default(),
+                watches: Watches::default(),
                 is_closed: AtomicBool::new(false),
             }),
             ring_len,
@@ -129,6 +134,7 @@ impl Events {
             shared
                 .crossings
                 .get_or_init(|| ArrayQueue::new(self.ring_len));
+            shared.watches.allocate(self.ring_len);
             self.start_logger();
         }
         if rules.any_bans() {
@@ -138,6 +144,16 @@ impl Events {
         let receiver = Receiver::of(rules.attributes().attributes());
         if shared.outbox.set_receiver(receiver, &shared.memory) {
             self.start_poster();
+        }
+    }
+
+    /// Has keys looked at again through `reader`, two heartbeats after their last request. It is
+    /// `None` for a member without peers.
+    pub fn look_again(&self, reader: Option<Reader>, heartbeat_ns: u64) {
+        let watches = &self.shared.watches;
+        watches.set_reader(reader, Duration::from_nanos(heartbeat_ns));
+        if self.shared.crossings.get().is_some() {
+            watches.allocate(self.ring_len);
         }
     }
 
@@ -237,7 +253,7 @@ impl Events {
     /// Logs what requests have left, and waits up to `patience` for the receiver to take it all.
     pub fn flush(&self, patience: Duration) {
         let start = Instant::now();
-        while self.shared.step() && start.elapsed() < FLUSH_MAX {}
+        while self.shared.work(true) && start.elapsed() < FLUSH_MAX {}
         let left = self.shared.outbox.flush(start + patience.min(FLUSH_MAX));
         if left > 0 {
             tracing::warn!(
@@ -254,7 +270,10 @@ impl Events {
         self.shared.is_closed.store(true, Ordering::Relaxed);
         if let Some(logger) = lock(&self.logger).take() {
             logger.thread().unpark();
-            let _ = logger.join(); // a panic ended it: there is nothing more to end
+            // That thread drops the member itself if it was looking at its counters.
+            if logger.thread().id() != thread::current().id() {
+                let _ = logger.join(); // a panic ended it: there is nothing more to end
+            }
         }
         self.shared.outbox.close(&self.shared.memory);
     }
@@ -270,13 +289,19 @@ impl Shared {
     fn run(&self) {
         loop {
             let is_closed = self.is_closed.load(Ordering::Relaxed);
-            while self.step() {}
+            while self.work(false) {}
             if is_closed {
                 return;
             }
             self.take_relayed();
             thread::park_timeout(POLL);
         }
+    }
+
+    /// Returns whether there may be more to do. `is_last` if nothing can wait until it is due.
+    fn work(&self, is_last: bool) -> bool {
+        let has_looked = self.look(is_last);
+        self.step() || has_looked
     }
 
     /// Empties the ring, and logs some events. Returns whether there were any.

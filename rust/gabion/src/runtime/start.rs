@@ -21,6 +21,7 @@ use crate::cluster::{key_secret, Cluster, Host, STANDALONE};
 use crate::control::Registry;
 use crate::exact::{holds_grants, Timeout};
 use crate::in_flight::SlotMemory;
+use crate::internal::events::Reader;
 use crate::internal::lookups::{self, Followers, Occasion};
 use crate::specs::TableSpecs;
 use crate::sync::lock;
@@ -216,6 +217,17 @@ impl<P: Policy> Runtime<P> {
         None
     }
 
+    fn counter_reader(&self) -> Reader {
+        let engine = Arc::downgrade(&self.engine);
+        Box::new(move |look| {
+            if let Some(engine) = engine.upgrade() {
+                let policy = engine.policy();
+                let ruleset = policy.ruleset();
+                look.at(&ruleset.rules, ruleset, engine.clock.now_ns());
+            }
+        })
+    }
+
     /// Returns when the state file, if any, is loaded.
     pub(super) fn start_driver(
         &self,
@@ -240,6 +252,10 @@ impl<P: Policy> Runtime<P> {
             ..Hosting::default()
         });
         driver.set_reset_listener(self.events().reset_listener());
+        if !self.is_alone {
+            let reader = Some(self.counter_reader());
+            self.events().look_again(reader, tunables.heartbeat_ns);
+        }
         if let Some(reporter) = self.reporter.load_full() {
             driver.set_reporter(reporter);
         }

@@ -182,7 +182,8 @@ mod tests {
             assert!(!known.is_empty(), "{section}: {error}");
             let is_section = |key| SECTIONS.iter().any(|(section, _)| *section == key);
             let is_structured = |key| {
-                is_section(key) || ["limits", "flags", "attributes", "headers"].contains(&key)
+                is_section(key)
+                    || ["limits", "flags", "attributes", "events", "headers"].contains(&key)
             };
             for key in known.split(", ").filter(|key| !is_structured(*key)) {
                 assert!(settings().any(|s| s == (section, key)), "{section}.{key}");

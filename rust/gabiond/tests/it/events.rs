@@ -1,8 +1,9 @@
 //! Events of running members: thresholds, commands, and receivers that fail.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
-use gabion_testkit::internal::Webhook;
+use gabion_testkit::internal::{retry_after_stall, Webhook};
 use gabion_testkit::wait::avoid_midnight;
 
 use crate::common::*;
@@ -117,6 +118,38 @@ fn members_agree_on_ids_and_a_reset_makes_a_threshold_new() {
     }
     members[0].hit_times("d exact=a*6", 2);
     assert_eq!(webhook.thresholds(7)[0], "exact=a 100% 6/10");
+}
+
+// spec: evt-10
+#[test]
+fn a_threshold_that_members_reach_together_is_reported_without_another_request() {
+    let webhook = Webhook::start();
+    let config = config(&webhook).replace("10r/d, notify: [80%", "1000r/d, notify: [80%");
+    // Only the first has `notify`, and its own request comes before the others'.
+    let silent = config.replace("notify: [80%, 100%],", "");
+    let members = [&config, &silent, &silent].map(|own| Member::start_gossiping(own));
+    introduce(&members.each_ref());
+    let mut round = 0;
+    retry_after_stall(|| {
+        round += 1;
+        let start = Instant::now();
+        for (member, [b, c]) in members.iter().zip([[400, 1], [400, 1], [0, 797]]) {
+            member.hit(&format!("d k=a{round}*300 k=b{round}*{b} k=c{round}*{c}"));
+        }
+        if start.elapsed() > Duration::from_secs(1) {
+            return Err("the requests were too far apart".to_owned());
+        }
+        Ok(())
+    });
+    let expected = [
+        format!("k=a{round} 80% 900/1000"),
+        format!("k=b{round} 80% 800/1000"),
+    ];
+    wait_for("both thresholds", || {
+        let mut found = webhook.thresholds(0);
+        found.retain(|line| line.contains(&format!("{round} 80%")));
+        found == expected
+    });
 }
 
 #[test]

@@ -4,19 +4,20 @@ use std::cell::{Cell, RefCell};
 use std::io;
 use std::os::unix::net::UnixDatagram;
 use std::ptr::{self, NonNull};
+use std::sync::Arc;
 use std::time::Duration;
 
 use gabion::driver::monotonic_ns;
-use gabion::internal::events::{Event, Events, FLUSH_MAX, MEMORY_BYTES};
+use gabion::internal::events::{Event, Events, Reader, FLUSH_MAX, MEMORY_BYTES};
 use gabion::rule::internal::receiver::Receiver;
 use gabion::rule::RuleTable;
 use gabion::table::RawMem;
 
 use super::conf::Ready;
 use super::cycle::Process;
-use super::log;
 use super::process::without_signals;
 use super::request::worker;
+use super::{log, upkeep};
 use crate::events::{self, EVENTS};
 
 /// The master kills a worker that takes much longer to obey `nginx -s stop`.
@@ -70,6 +71,10 @@ fn open(rules: &RuleTable) -> io::Result<()> {
 pub(super) fn activated(ready: Option<&Ready>) {
     let Some(ready) = ready else {
         ACTIVATED_NS.set(0);
+        // In a single process, the zones are about to be unmapped.
+        if let Some(events) = events::get() {
+            events.look_again(None, 0);
+        }
         return;
     };
     let rules = &ready.catalog.table;
@@ -119,12 +124,24 @@ pub(super) fn start(ready: &Ready) {
     log::listen_to_library();
     events.note_worker(worker(), ACTIVATED_NS.get());
     let relayed = RELAY.with_borrow(|relay| relay.as_ref()?.receiver.try_clone().ok());
+    events.look_again(counter_reader(ready), ready.settings.tunables.heartbeat_ns);
     without_signals(|| {
         events.configure(&ready.catalog.table);
         if let Some(socket) = relayed {
             events.relay_from(socket);
         }
     });
+}
+
+/// `None` without peers.
+fn counter_reader(ready: &Ready) -> Option<Reader> {
+    ready.settings.bind?;
+    let sink = upkeep::sink(ready)?;
+    let zone = Arc::clone(ready.first_zone()?);
+    Some(Box::new(move |look| {
+        let now_ns = monotonic_ns().saturating_add_signed(zone.offset_ns());
+        look.at(&sink.catalog.table, &sink, now_ns);
+    }))
 }
 
 /// Passes on what this worker has left, for a bounded time.

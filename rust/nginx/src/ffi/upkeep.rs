@@ -53,17 +53,21 @@ pub(super) fn collect(ready: &Ready) {
     }
 }
 
-/// Lets both threads of this worker [`collect`].
-pub(super) fn prepare_collection(ready: &Ready) {
-    let Some(hasher) = ready.hasher.get() else {
-        return;
-    };
-    let sink = Sink {
+/// This worker's counters, for work that has no request.
+pub(super) fn sink(ready: &Ready) -> Option<Sink> {
+    Some(Sink {
         catalog: Arc::clone(&ready.catalog),
-        hasher: hasher.clone(),
+        hasher: ready.hasher.get()?.clone(),
         zones: ready.zones.iter().map(|zone| zone.get().cloned()).collect(),
         worker: worker(),
         slots: ready.settings.exact.slots.get().cloned(),
+    })
+}
+
+/// Lets both threads of this worker [`collect`].
+pub(super) fn prepare_collection(ready: &Ready) {
+    let Some(sink) = sink(ready) else {
+        return;
     };
     let collect = Collect(Arc::new(move || sink.collect()));
     ready.settings.exact.collect.get_or_init(|| collect);

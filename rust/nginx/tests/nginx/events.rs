@@ -1,7 +1,10 @@
 //! Events in nginx: several workers, reloads, the default log level, and gabiond as a peer.
 #![allow(clippy::unwrap_used)] // a test fails by panicking
 
-use gabion_testkit::internal::Webhook;
+use std::time::{Duration, Instant};
+
+use gabion_testkit::internal::{retry_after_stall, Webhook};
+use gabion_testkit::member::peers_up;
 
 use crate::http::Connection;
 use crate::peer::Gabiond;
@@ -133,6 +136,34 @@ fn nginx_and_gabiond_give_a_threshold_the_same_id_also_after_a_reset() {
         });
         post(&nginx, "reset?limiter=quota&entry=a");
     }
+}
+
+// spec: evt-10
+#[test]
+fn a_threshold_that_a_peer_completes_is_reported_without_another_request() {
+    let webhook = Webhook::start();
+    let [own, peer] = [(); 2].map(|()| udp_port());
+    let limits = "- {name: quota, domain: edge, rate: 10r/d, descriptors: [{key: k}]}\n";
+    let gabiond = Gabiond::start(limits, peer, own);
+    let gossip = format!(
+        "gabion_gossip_bind 127.0.0.1:{own}; gabion_gossip_cluster test; \
+         gabion_peers 127.0.0.1:{peer};"
+    );
+    let nginx = start("2", &config(webhook.url(), &gossip));
+    wait_for("gossip", || peers_up(&gabiond.snapshot()) == 1);
+    let mut key = String::new();
+    retry_after_stall(|| {
+        key.push('a');
+        let start = Instant::now();
+        nginx.statuses(&format!("/?k={key}"), 4);
+        gabiond.hit(&[("k", &key)]);
+        if start.elapsed() > Duration::from_secs(1) {
+            return Err("the requests were too far apart".to_owned());
+        }
+        Ok(())
+    });
+    let expected = format!("k={key} 50% 5/10");
+    wait_for(&expected, || webhook.thresholds(0).contains(&expected));
 }
 
 #[test]

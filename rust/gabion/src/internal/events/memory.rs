@@ -31,7 +31,7 @@ const MARK_BUCKETS: usize = 1 << 17;
 const NAMES: usize = MARK_BUCKETS * WAYS;
 const NAME_BUCKETS: usize = 1 << 13;
 const TEXT_WORDS: usize = TEXT_BYTES.div_ceil(8);
-/// A bucket has the tags of its names, then their last uses, and then a header and a text for each.
+/// A bucket has the tags of its names, then their stamps, and then a header and a text for each.
 const NAME_BUCKET_WORDS: usize = WAYS * (3 + TEXT_WORDS);
 
 /// The sizes of the two blocks. Pages that are never touched cost nothing.
@@ -82,6 +82,17 @@ impl Mark {
         } else {
             0
         }
+    }
+}
+
+/// When a key was last met, in units of 2^30 ns (about a second), and then a hash of its limit.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Stamp(u64);
+
+impl Stamp {
+    pub(super) fn new(now_ns: u64, limit: u64) -> Stamp {
+        const PRIME_BELOW_2_30: u64 = (1 << 30) - 35;
+        Stamp((now_ns >> 30 << 30) + limit % PRIME_BELOW_2_30)
     }
 }
 
@@ -230,22 +241,27 @@ impl Memory {
         }
     }
 
-    /// Keeps a key's name for [`Memory::name`]. Calls `name` only if it is not kept yet, or was
-    /// kept a second ago, since a reload of nginx can change how it is shown.
-    pub(super) fn keep_name(&self, key: Key, now_ns: u64, name: &dyn Fn() -> Option<Name>) {
-        let Some(memory) = self.of_notify.get() else {
-            return;
-        };
-        let bucket = NameBucket::of(memory, key);
-        let second = now_ns >> 30;
+    /// Keeps a key's name for [`Memory::name`], and returns it, unless it is kept with this stamp.
+    pub(super) fn keep_name(
+        &self,
+        key: Key,
+        stamp: Stamp,
+        name: &dyn Fn() -> Option<Name>,
+    ) -> Option<Name> {
+        let bucket = NameBucket::of(self.of_notify.get()?, key);
         let found = bucket.find();
-        if found.is_some_and(|way| bucket.last_use(way) == second) {
-            return;
+        if found.is_some_and(|way| bucket.stamp(way) == stamp) {
+            return None;
         }
-        if let Some(name) = name() {
-            let way = found.unwrap_or_else(|| bucket.least_used());
-            bucket.write(way, &name, second);
-        }
+        let name = name()?;
+        bucket.write(found.unwrap_or_else(|| bucket.least_used()), &name, stamp);
+        Some(name)
+    }
+
+    /// The stamp with which a key's name is kept.
+    pub(super) fn stamp(&self, key: Key) -> Option<Stamp> {
+        let bucket = NameBucket::of(self.of_notify.get()?, key);
+        Some(bucket.stamp(bucket.find()?))
     }
 
     pub(super) fn name(&self, key: Key) -> Option<Name> {
@@ -271,12 +287,12 @@ impl<'m> NameBucket<'m> {
         (0..WAYS).find(|way| self.memory.load(self.first + way) == self.key.slot_id())
     }
 
-    fn last_use(&self, way: usize) -> u64 {
-        self.memory.load(self.first + WAYS + way)
+    fn stamp(&self, way: usize) -> Stamp {
+        Stamp(self.memory.load(self.first + WAYS + way))
     }
 
     fn least_used(&self) -> usize {
-        (0..WAYS).min_by_key(|way| self.last_use(*way)).unwrap_or(0)
+        (0..WAYS).min_by_key(|way| self.stamp(*way)).unwrap_or(0)
     }
 
     fn header_at(&self, way: usize) -> usize {
@@ -290,7 +306,7 @@ impl<'m> NameBucket<'m> {
     }
 
     /// The text is padded with zeros, which it cannot contain.
-    fn write(&self, way: usize, name: &Name, second: u64) {
+    fn write(&self, way: usize, name: &Name, stamp: Stamp) {
         let mut bytes = [[0; 8]; TEXT_WORDS];
         bytes.as_flattened_mut()[..name.text.len()].copy_from_slice(name.text.as_bytes());
         let words = bytes.map(u64::from_le_bytes);
@@ -298,7 +314,7 @@ impl<'m> NameBucket<'m> {
         let flags = u64::from(is_masked) << 1 | u64::from(name.is_secret);
         let at = self.header_at(way);
         self.memory.swap(self.first + way, self.key.slot_id());
-        self.memory.swap(self.first + WAYS + way, second);
+        self.memory.swap(self.first + WAYS + way, stamp.0);
         self.memory.swap(at, self.header(&words, flags));
         for (step, word) in words.into_iter().enumerate() {
             self.memory.swap(at + 1 + step, word);

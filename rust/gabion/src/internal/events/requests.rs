@@ -7,9 +7,10 @@ use gabion_rule::internal::notify::Thresholds;
 use gabion_rule::{Counted, Key, Rule, RuleIdx, RuleTable};
 
 use super::event::{digest, time_text};
-use super::{Count, Event, Events, Kind};
+use super::memory::Stamp;
+use super::{Count, Event, Events, Kind, Shared};
 use crate::internal::masking::{masked_key, Disclosure};
-use crate::pipeline::{Finding, Store};
+use crate::pipeline::{Check, Finding, Store};
 use crate::sampling::text::Text;
 
 /// How often a request tries again if others change its mark.
@@ -92,29 +93,75 @@ impl Crossing {
     }
 }
 
+/// A key that may have reached a threshold.
+#[derive(Clone, Copy)]
+pub(super) struct Sighting<'a> {
+    pub(super) rules: &'a Arc<RuleTable>,
+    pub(super) check: &'a Check,
+    pub(super) at_most: Level,
+    pub(super) now_ns: u64,
+    pub(super) name: &'a dyn Fn() -> Option<Name>,
+}
+
 impl Events {
     /// Reports the thresholds that the finding's key has reached, unless this member already has.
     #[inline(never)]
     pub fn notify(&self, decided: Decided<'_>, store: &impl Store) {
+        let shared = &*self.shared;
         let check = decided.finding.check;
-        if let (Counted::Read, Some(name)) = (check.counted, decided.name) {
-            let memory = &self.shared.memory;
-            memory.keep_name(check.key, decided.now_ns, name);
+        let kept = || shared.memory.name(check.key);
+        let name = decided.name.unwrap_or(&kept);
+        let at_most = Level::at_most(decided.finding);
+        let limit = at_most.map_or(0, |level| level.limit);
+        if check.counted == Counted::Read || shared.watches.is_on() {
+            let stamp = Stamp::new(decided.now_ns, limit);
+            if let (Some(name), 1..) = (shared.memory.keep_name(check.key, stamp, name), limit) {
+                shared.watch(decided, name, limit);
+            }
         }
+        if let Some(at_most) = at_most {
+            let sighting = Sighting {
+                rules: decided.rules,
+                check,
+                at_most,
+                now_ns: decided.now_ns,
+                name,
+            };
+            shared.report(sighting, store);
+        }
+    }
+
+    /// Leaves the start of a ban to the thread that logs.
+    pub(crate) fn report_ban(&self, event: Event) {
+        let Some(ring) = self.shared.bans.get() else {
+            return self.emit(event);
+        };
+        if ring.push(Box::new(event)).is_err() {
+            self.shared.memory.add(Count::RingFull, 1);
+        }
+    }
+}
+
+impl Shared {
+    pub(super) fn report(&self, sighting: Sighting<'_>, store: &impl Store) {
         for _ in 0..ATTEMPTS_MAX {
-            if self.try_to_report(decided, store) != Some(Attempt::Raced) {
+            if self.try_to_report(sighting, store) != Some(Attempt::Raced) {
                 return;
             }
         }
     }
 
     /// `None` if there is nothing to report.
-    fn try_to_report(&self, decided: Decided<'_>, store: &impl Store) -> Option<Attempt> {
-        let Decided { rules, now_ns, .. } = decided;
-        let memory = &self.shared.memory;
-        let check = decided.finding.check;
+    fn try_to_report(&self, sighting: Sighting<'_>, store: &impl Store) -> Option<Attempt> {
+        let Sighting {
+            rules,
+            check,
+            at_most,
+            now_ns,
+            name,
+        } = sighting;
+        let memory = &self.memory;
         let thresholds = Thresholds::of(rules.extensions(check.rule));
-        let at_most = Level::at_most(decided.finding)?;
         let candidates = thresholds.up_to(at_most.percent());
         candidates.highest()?;
         let period = Period::of(rules.rule(check.rule)?, now_ns)?;
@@ -130,11 +177,8 @@ impl Events {
         candidates.highest()?;
         let level = at_most.confirmed(check, store, was_reset, now_ns)?;
         let highest = candidates.up_to(level.percent()).highest()?;
-        let name = match decided.name {
-            Some(name) => name()?,
-            None => memory.name(check.key)?,
-        };
-        let ring = self.shared.crossings.get()?;
+        let name = name()?;
+        let ring = self.crossings.get()?;
         if !memory.raise(mark, highest) {
             return Some(Attempt::Raced);
         }
@@ -155,16 +199,6 @@ impl Events {
             memory.add(Count::RingFull, 1);
         }
         Some(Attempt::Done)
-    }
-
-    /// Leaves the start of a ban to the thread that logs.
-    pub(crate) fn report_ban(&self, event: Event) {
-        let Some(ring) = self.shared.bans.get() else {
-            return self.emit(event);
-        };
-        if ring.push(Box::new(event)).is_err() {
-            self.shared.memory.add(Count::RingFull, 1);
-        }
     }
 }
 

@@ -174,7 +174,7 @@ fn a_name_comes_back_whole_and_only_for_its_key() {
     for (number, text) in (1..).zip(["", "k=a", &long]) {
         let key = Key::new(number, 9);
         assert!(memory.name(key).is_none());
-        memory.keep_name(key, NOON_NS, &|| named(text));
+        memory.keep_name(key, memory::Stamp::new(NOON_NS, 1), &|| named(text));
         assert_eq!(&*memory.name(key).unwrap().text, text);
     }
 }

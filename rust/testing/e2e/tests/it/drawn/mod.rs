@@ -22,8 +22,8 @@ use gabion_testkit::wait::PATIENCE;
 use coverage::Coverage;
 use known::Known;
 
-/// A seed with every kind of member and with waiters, and without a rollback.
-const SAMPLE: u64 = 7;
+/// A seed with every kind of member, with waiters and `notify`, and without a rollback.
+const SAMPLE: u64 = 95;
 
 #[test]
 fn a_drawn_cluster_agrees_with_one_ideal_limiter() {
