@@ -10,8 +10,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
 use axum::body::Bytes;
-use axum::extract::rejection::BytesRejection;
-use axum::extract::{DefaultBodyLimit, State as Shared};
+use axum::extract::{DefaultBodyLimit, FromRequest as _, Request, State as Shared};
 use axum::http::{header, HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
@@ -23,7 +22,7 @@ use crate::engine::Port;
 use crate::http_port::Refusals;
 use crate::member::{Member, State};
 use crate::net::OpenCalls;
-use crate::protocol::{envoy_descriptors, Code, RateLimitResponse};
+use crate::protocol::{envoy_descriptors, Code, RateLimitRequest, RateLimitResponse};
 use crate::service::Service;
 use crate::tally::Cause;
 pub(crate) use connection::serve;
@@ -107,39 +106,54 @@ pub(crate) fn health_of(member: &Member) -> Response {
     }
 }
 
-async fn decide(
-    Shared(endpoint): Shared<Arc<Endpoint>>,
-    peer: Peer,
-    body: Result<Bytes, BytesRejection>,
-) -> Response {
-    let body = match body {
-        Ok(body) => body,
-        Err(unread) => {
-            if unread.status() == StatusCode::PAYLOAD_TOO_LARGE {
-                let why = "its body is too large; raise server.max_request_bytes";
-                endpoint.report(Cause::TooLarge, peer, why);
-            } else {
-                endpoint.report(Cause::NoDescriptors, peer, "its body is incomplete");
-            }
-            return unread.into_response();
+/// A call whose body holds no request.
+struct Unreadable {
+    cause: Cause,
+    /// For the operator. Only the caller's `response` may quote the body.
+    why: &'static str,
+    response: Response,
+}
+
+async fn read(call: Request) -> Result<RateLimitRequest, Unreadable> {
+    let body = Bytes::from_request(call, &()).await.map_err(|unread| {
+        let (cause, why) = if unread.status() == StatusCode::PAYLOAD_TOO_LARGE {
+            let why = "its body is too large; raise server.max_request_bytes";
+            (Cause::TooLarge, why)
+        } else {
+            (Cause::NoDescriptors, "its body is incomplete")
+        };
+        Unreadable {
+            cause,
+            why,
+            response: unread.into_response(),
         }
-    };
-    let request = match request::read(&body) {
+    })?;
+    request::read(&body).map_err(|error| Unreadable {
+        cause: Cause::NoDescriptors,
+        why: if error.is_data() {
+            "its body has an unknown field or a value of the wrong type; the response names it"
+        } else {
+            "its body is not JSON"
+        },
+        response: bad_request(&error.to_string()),
+    })
+}
+
+async fn decide(Shared(endpoint): Shared<Arc<Endpoint>>, peer: Peer, call: Request) -> Response {
+    let service = &endpoint.service;
+    let span = service.trace("POST /json", call.headers());
+    let request = match read(call).await {
         Ok(request) => request,
-        Err(error) => {
-            // The error's text quotes the body, so only the caller gets it.
-            let why = if error.is_data() {
-                "its body has an unknown field or a value of the wrong type; the response names it"
-            } else {
-                "its body is not JSON"
-            };
-            endpoint.report(Cause::NoDescriptors, peer, why);
-            return bad_request(&error.to_string());
+        Err(unreadable) => {
+            if let Some(span) = span {
+                span.refuse(unreadable.why);
+            }
+            endpoint.report(unreadable.cause, peer, unreadable.why);
+            return unreadable.response;
         }
     };
     let _open = peer.as_ref().map(|peer| peer.calls.open());
-    let service = &endpoint.service;
-    match service.decide_async(request).await {
+    match service.decide_async(request, span).await {
         Ok(answer) => http_response(&answer),
         Err(why) => bad_request(why), // the service has reported it
     }

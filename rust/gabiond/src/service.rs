@@ -7,6 +7,7 @@ use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::Arc;
 use std::time::Instant;
 
+use axum::http::HeaderMap;
 use futures_util::future::{BoxFuture, FutureExt as _};
 use gabion::in_flight::LeaseId;
 use tonic::metadata::MetadataMap;
@@ -24,7 +25,6 @@ use crate::{observe, reference};
 pub(crate) type Waiting = BoxFuture<'static, RateLimitResponse>;
 
 /// What measures a call until it is answered.
-#[derive(Default)]
 struct Timing {
     span: Option<observe::Call>,
     timer: Option<reference::Call>,
@@ -52,16 +52,28 @@ impl Service {
         Ok(self.answer(request, None))
     }
 
-    /// Decides one JSON request.
+    /// Starts the span of an HTTP call, if calls are traced.
+    pub(crate) fn trace(&self, name: &'static str, headers: &HeaderMap) -> Option<observe::Call> {
+        Some(self.engine.observer().traces()?.begin_named(name, headers))
+    }
+
+    /// Decides the request of an HTTP call, and ends its span.
     pub(crate) async fn decide_async(
         &self,
         request: RateLimitRequest,
+        span: Option<observe::Call>,
     ) -> Result<RateLimitResponse, &'static str> {
-        self.validate(&request)?;
+        if let Err(why) = self.validate(&request) {
+            if let Some(span) = span {
+                span.end(&request, Err(why));
+            }
+            return Err(why);
+        }
         if gives_back(&request) {
-            Ok(self.take_back(request, None, Timing::default()).await)
+            let timing = Timing { span, timer: None };
+            Ok(self.take_back(request, None, timing).await)
         } else {
-            Ok(self.answer_async(request, None).await)
+            Ok(self.answer_async(request, None, span).await)
         }
     }
 
@@ -69,14 +81,19 @@ impl Service {
         &self,
         request: RateLimitRequest,
         deadline: Option<Instant>,
+        span: Option<observe::Call>,
     ) -> RateLimitResponse {
         let mut open = Open::default();
         let answer = self.answer(&request, Some(&mut open));
         if open.flight.is_parked() {
             let abandonment = Abandonment::watch(&self.engine);
-            let answer = self.park(open, request, deadline, Timing::default()).await;
+            let timing = Timing { span, timer: None };
+            let answer = self.park(open, request, deadline, timing).await;
             abandonment.disarm();
             return answer;
+        }
+        if let Some(span) = span {
+            span.end(&request, Ok(&answer));
         }
         answer
     }
@@ -94,14 +111,10 @@ impl Service {
         let descriptors = request.descriptors.len();
         self.detach(descriptors, async move {
             let unknown = service.engine.take_back(&request, deadline).await;
-            let traced = span.map(|span| (span, request.clone()));
-            let mut answer = service.answer_async(request, deadline).await;
+            let mut answer = service.answer_async(request, deadline, span).await;
             if unknown > 0 {
                 let fields = &mut answer.dynamic_metadata.get_or_insert_default().fields;
                 fields.insert("slots_unknown".to_owned(), unknown.into());
-            }
-            if let Some((span, request)) = traced {
-                span.end(&request, Ok(&answer));
             }
             drop(timer);
             answer
@@ -240,6 +253,9 @@ impl Service {
         length: usize,
         limit: usize,
     ) -> Result<RateLimitResponse, Status> {
+        if let Some(traces) = self.engine.observer().traces() {
+            traces.begin(metadata).refuse("the message is too large");
+        }
         if Self::is_envoy(metadata) {
             return Ok(self.engine.deny_too_large(&self.engine.policy(), 0));
         }

@@ -58,9 +58,15 @@ impl Endpoint {
             let why = "the caller is not in forward_auth.trusted_proxies";
             return self.refuse(peer, StatusCode::FORBIDDEN, Cause::UntrustedForwarded, why);
         }
+        let span = self.service.trace("forward auth", headers);
         let answer = match request::translate(&settings, headers) {
-            Ok(request) => self.service.decide_async(request).await,
-            Err(why) => Err(why),
+            Ok(request) => self.service.decide_async(request, span).await,
+            Err(why) => {
+                if let Some(span) = span {
+                    span.refuse(why);
+                }
+                Err(why)
+            }
         };
         match answer {
             Ok(answer) => response(&settings, answer),

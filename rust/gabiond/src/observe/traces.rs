@@ -8,6 +8,7 @@ mod provider;
 
 use std::time::Duration;
 
+use axum::http::HeaderMap;
 use opentelemetry::propagation::{Extractor, TextMapPropagator as _};
 use opentelemetry::trace::{Span as _, SpanKind, Status, Tracer as _, TracerProvider as _};
 use opentelemetry::{Context, KeyValue};
@@ -18,8 +19,8 @@ use tonic::metadata::MetadataMap;
 use crate::config::Traces as Settings;
 use crate::protocol::{Code, RateLimitRequest, RateLimitResponse};
 
-/// The name of every span: the call's full name.
-const NAME: &str = "envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit";
+/// The name of a gRPC call's span: the method's full name.
+const GRPC_NAME: &str = "envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit";
 
 /// Sends spans to a collector.
 #[derive(Debug)]
@@ -58,13 +59,20 @@ impl Traces {
         }
     }
 
-    /// Starts a span, as a child of the trace in `metadata` if there is one.
+    /// Starts a gRPC call's span, as a child of the trace in `metadata` if there is one.
     pub fn begin(&self, metadata: &MetadataMap) -> Call {
+        let mut call = self.begin_named(GRPC_NAME, metadata.as_ref());
+        call.0.set_attribute(KeyValue::new("rpc.system", "grpc"));
+        call
+    }
+
+    /// Starts the span of any kind of call.
+    pub(crate) fn begin_named(&self, name: &'static str, headers: &HeaderMap) -> Call {
         let nothing = Context::new();
         let parent = self
             .propagator
-            .extract_with_context(&nothing, &Carrier(metadata));
-        let span = self.tracer.span_builder(NAME).with_kind(SpanKind::Server);
+            .extract_with_context(&nothing, &Carrier(headers));
+        let span = self.tracer.span_builder(name).with_kind(SpanKind::Server);
         Call(span.start_with_context(&self.tracer, &parent))
     }
 
@@ -85,7 +93,6 @@ impl Call {
         }
         let domain = String::from_utf8_lossy(&request.domain).into_owned();
         let descriptors = i64::try_from(request.descriptors.len()).unwrap_or(i64::MAX);
-        span.set_attribute(KeyValue::new("rpc.system", "grpc"));
         span.set_attribute(KeyValue::new("gabion.domain", domain));
         span.set_attribute(KeyValue::new("gabion.descriptors", descriptors));
         match answer {
@@ -98,10 +105,16 @@ impl Call {
         }
         span.end();
     }
+
+    /// Ends the span of a call whose request was not read. `why` must not quote the call.
+    pub(crate) fn refuse(mut self, why: &'static str) {
+        self.0.set_status(Status::error(why));
+        self.0.end();
+    }
 }
 
-/// gRPC metadata as propagators read it.
-struct Carrier<'m>(&'m MetadataMap);
+/// A call's headers as propagators read them.
+struct Carrier<'h>(&'h HeaderMap);
 
 impl Extractor for Carrier<'_> {
     fn get(&self, key: &str) -> Option<&str> {

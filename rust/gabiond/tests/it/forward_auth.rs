@@ -22,7 +22,7 @@ fn address(member: &Member) -> SocketAddr {
 }
 
 /// The headers for a request such as `192.0.2.1 GET /`.
-fn describing(request: &str) -> String {
+pub(crate) fn describing(request: &str) -> String {
     let [client, method, uri] = Vec::from_iter(request.split(' '))[..] else {
         panic!("{request}");
     };

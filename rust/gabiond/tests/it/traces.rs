@@ -3,6 +3,8 @@
 use std::sync::{Arc, Mutex};
 
 use crate::common::*;
+use crate::forward_auth::{describing, LISTEN};
+use gabion_testkit::raw::Connection;
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,
 };
@@ -105,6 +107,57 @@ async fn a_call_is_a_span_of_the_trace_it_belongs_to() {
     evaluate(&member, &format!("00-{trace}-{parent}-01")).await;
     member.shut_down();
     assert_eq!(spans(&collector, 3).len(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn json_and_forward_auth_calls_are_spans_too() {
+    let (collector, endpoint) = collector().await;
+    let mut member = Member::start(&format!(
+        "json_bind: 127.0.0.1:0\n{LISTEN}\
+         limits: [{{name: ip, domain: edge, match: request, rate: 2r/h, \
+         descriptors: [{{key: remote_address}}]}}]\n\
+         traces: {{endpoint: '{endpoint}', sample_every: 4000000000}}\n"
+    ));
+    let parent = "traceparent: 00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01\r\n";
+    let mut json = Connection::to(member.ports.get("json").unwrap()).unwrap();
+    let mut post = |body: &str| {
+        let head = format!("Host: a\r\n{parent}Content-Length: {}\r\n", body.len());
+        json.send_raw(&format!("POST /json HTTP/1.1\r\n{head}\r\n{body}"))
+            .unwrap();
+        json.receive().unwrap().status
+    };
+    let entries = r#"[{"entries": [{"key": "remote_address", "value": "10.1.2.3"}]}]"#;
+    let body = format!(r#"{{"domain": "edge", "descriptors": {entries}}}"#);
+    let bodies = [&body, r#"{"10.1.2.3": 1}"#, r#"{"domain": "edge"}"#];
+    assert_eq!(bodies.map(&mut post), [200, 400, 400]);
+    let mut proxy = Connection::to(member.ports.get("forward_auth").unwrap()).unwrap();
+    let described = describing("10.1.2.3 GET /") + parent;
+    let statuses = [&described, &described, parent]
+        .map(|headers| proxy.request("GET /", headers).unwrap().status);
+    assert_eq!(statuses, [200, 429, 422]);
+    member.shut_down();
+
+    let found = spans(&collector, 6);
+    let outcomes = found.iter().map(|span| {
+        assert_eq!(span.parent_span_id, 0xb7ad_6b71_6920_3331_u64.to_be_bytes());
+        assert!(!format!("{span:?}").contains("10.1.2.3"), "{span:?}");
+        let is_refused = span.status.as_ref().is_some_and(|own| own.code == 2);
+        let outcome = if is_refused {
+            "refused"
+        } else {
+            attribute(span, "gabion.decision")
+        };
+        format!("{} {outcome}", span.name)
+    });
+    let expected = [
+        "POST /json allowed",
+        "POST /json refused",
+        "POST /json refused",
+        "forward auth allowed",
+        "forward auth denied",
+        "forward auth refused",
+    ];
+    assert_eq!(Vec::from_iter(outcomes), expected);
 }
 
 #[test]
