@@ -25,10 +25,12 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} refused a new configuration"
       description: The previous configuration stays active. The log and config.reloads in /snapshot say why.
+  # A block list, whose limit is 0, works even if it applies to nobody.
   - alert: GabionNothingMatches
     expr: >-
       sum by (instance) (increase(gabion_requests_total[1h])) > 100
       unless sum by (instance) (increase(gabion_rule_allowed_total[1h]) + increase(gabion_rule_denied_total[1h]) + increase(gabion_rule_dry_run_denied_total[1h])) > 0
+      unless sum by (instance) (increase(gabion_rule_left_out_total{why=~"only_if|except_if"}[1h]) and ignoring (why) gabion_rule_limit_hits == 0) > 0
     for: 5m
     labels: {severity: warning}
     annotations:
@@ -129,12 +131,12 @@ groups:
     annotations:
       summary: "Packets of {{ $labels.instance }} do not arrive at {{ $value }} peers"
       description: Peers are heard that do not hear this member.
-  # A token bucket's allowance is its burst plus one minute of refill.
+  # The bound is for the largest limit of a key. A token bucket's allowance is its burst plus one minute of refill.
   - alert: GabionBoundHigh
     expr: >-
       max by (instance, domain, rule) (gabion_rule_over_admission_bound_hits
       / ((gabion_rule_limit_hits >= 100) + 60 * gabion_rule_refill_hits_per_second
-      or gabion_rule_limit_hits >= 100)) > 0.5
+      or (gabion_rule_largest_limit_hits or gabion_rule_limit_hits) >= 100)) > 0.5
     for: 5m
     labels: {severity: warning}
     annotations:
@@ -298,6 +300,7 @@ groups:
       sum by (domain, rule) (rate(gabion_rule_denied_total[5m]))
       / (sum by (domain, rule) (rate(gabion_rule_allowed_total[5m])) + sum by (domain, rule) (rate(gabion_rule_denied_total[5m])) > 0)
       > 0.9
+      unless on (domain, rule) gabion_rule_limit_hits == 0
     for: 30m
     labels: {severity: info}
     annotations:

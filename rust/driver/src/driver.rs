@@ -261,14 +261,6 @@ impl DriverHandle {
         self.shared.attributes.store(Arc::new(attributes));
     }
 
-    /// The lasting differences, as the status shows them.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    pub fn lookup_differences(&self) -> Arc<serde_json::Value> {
-        self.shared.lookup_differences.load_full()
-    }
-
     /// Has the driver replicate and save the keys that leave a lookup.
     ///
     /// Unstable.
@@ -278,12 +270,18 @@ impl DriverHandle {
         *shared.unwrap_or_else(std::sync::PoisonError::into_inner) = Some(keys);
     }
 
-    /// What an export of usage may lack, as the status shows it. Null until it is known.
+    /// Adds to the JSON of a [`DriverSnapshot`] what that type has no field for.
     ///
     /// Unstable.
     #[doc(hidden)]
-    pub fn exports(&self) -> Arc<serde_json::Value> {
-        self.shared.exports.load_full()
+    pub fn complete_status(&self, status: &mut serde_json::Value) {
+        for (name, part) in [
+            ("lookup_differences", &self.shared.lookup_differences),
+            ("exports", &self.shared.exports),
+            ("largest_limits", &self.shared.largest_limits),
+        ] {
+            status[name] = (**part.load()).clone();
+        }
     }
 
     /// Whether gossip is authenticated.

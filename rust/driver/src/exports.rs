@@ -35,7 +35,7 @@ pub struct KnownKeys {
 /// The adapter's side of the keys that have left its lookups.
 pub trait FormerKeys: Send {
     /// Gives the node those that it lacks, and takes the others. `None` if nothing has changed.
-    fn exchange(&mut self, node: &mut Node, now_s: u64) -> Option<Vec<KnownKeys>>;
+    fn exchange(&mut self, node: &mut Node, now_ns: u64) -> Option<Vec<KnownKeys>>;
 }
 
 /// A peer that is up or listed, or has vanished.
@@ -104,7 +104,7 @@ pub(crate) struct Exports {
 
 impl Exports {
     pub(crate) fn exchange(&mut self, keys: &mut dyn FormerKeys, node: &mut Node, now: Now) {
-        if let Some(known) = keys.exchange(node, now.cluster_ns / SECOND_NS) {
+        if let Some(known) = keys.exchange(node, now.cluster_ns) {
             self.former = known;
         }
     }

@@ -407,8 +407,7 @@ fn publish_status<M: Mem>(lead: &Zone<M>, running: &mut Running<M>) {
             if let Some(server) = &running.server {
                 state["exact"] = server.owners.json();
             }
-            state["lookup_differences"] = (*running.driver.lookup_differences()).clone();
-            state["exports"] = (*running.driver.exports()).clone();
+            running.driver.complete_status(&mut state);
             state["problem"] = running.driver.problem().into();
         }
         state["ready"] = running.ready.into();

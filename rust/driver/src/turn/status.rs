@@ -14,6 +14,7 @@ use crate::health::log_readiness;
 use crate::limits::{SNAPSHOT_EVERY_NS, SNAPSHOT_PER_RULE_NS};
 use crate::socket::Binder;
 use crate::stats::DriverSnapshot;
+use crate::view::hex;
 
 impl<T: Counters, B: Binder> Loop<'_, T, B> {
     pub(super) fn check_readiness(&mut self, mono_ns: u64) {
@@ -54,12 +55,17 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         shared.is_signed.store(node.is_signed(), Ordering::Relaxed);
     }
 
-    fn review_exports(&mut self) {
+    pub(super) fn exchange_former_keys(&mut self) {
         let now = self.now();
         let keys = self.shared.former_keys.lock();
         if let Some(keys) = &mut *keys.unwrap_or_else(PoisonError::into_inner) {
             self.exports.exchange(&mut **keys, &mut self.node, now);
         }
+    }
+
+    fn review_exports(&mut self) {
+        self.exchange_former_keys();
+        let now = self.now();
         self.exports.observe(self.node.sources(now), now);
         let is_loading = !self.pump.is_warm()
             || self.connection() != Connection::Open
@@ -81,6 +87,11 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         self.kept.exact.publish(&self.node, self.now());
         let Origin { node, incarnation } = self.node.origin();
         let bounds = self.node.bounds(self.now());
+        let largest = self.node.largest_limits();
+        let largest = largest.map(|(name, limit)| (hex(name), limit));
+        self.shared
+            .largest_limits
+            .store(Arc::new(largest.collect()));
         let snapshot = DriverSnapshot {
             bounds,
             node,

@@ -38,6 +38,7 @@ use serde_json_path::JsonPath;
 use super::events::Events;
 use feed::Feed;
 use follower::Follower;
+pub(crate) use former::set_clocks;
 use former::FormerFile;
 pub use handoff::Handoff;
 pub(crate) use log::WITHOUT_COPY;

@@ -31,7 +31,11 @@ impl Totals {
         }
     }
 
+    /// Writes nothing before the first event.
     pub(super) fn write(&self, page: &mut Page<'_, '_>) -> fmt::Result {
+        if self.emitted == 0 {
+            return Ok(());
+        }
         page.counter("gabion_events_emitted", "Events logged", self.emitted)?;
         let help = "Events that the receiver has taken";
         page.counter("gabion_events_delivered", help, self.delivered)?;

@@ -65,7 +65,7 @@ impl Scrape {
         let summary = instance.summary();
         let rows = summary.tables.iter().map(|(_, stats)| stats.rows).sum();
         let slots = instance.slots();
-        let series = rules::gather(instance, slots.as_ref(), rules_max, rows);
+        let series = rules::gather(instance, slots.as_ref(), &summary.gossip, rules_max, rows);
         let keys = Limit::all(instance).find_map(|limit| limit.denied_keys());
         let dropped = keys.map_or(0, |keys| keys.bans_dropped());
         let count = instance.rules().rules().len();

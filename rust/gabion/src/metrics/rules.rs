@@ -63,17 +63,23 @@ struct Bans {
 #[derive(Clone, Copy)]
 struct Settings {
     limit: u64,
+    /// The limit that the bound is for, if keys have their own.
+    largest_limit: Option<u64>,
     error_budget: f64,
     /// `None` unless the rule is a token bucket.
     refill_per_second: Option<f64>,
 }
 
 impl Settings {
-    fn of(rule: &Rule) -> Self {
+    /// `largest` is the largest limit of a key that gossip has seen, as the table counts it.
+    fn of(rule: &Rule, largest: Option<u64>) -> Self {
         let Rate { hits, per_ns, .. } = rule.rate;
         let is_bucket = rule.algorithm.burst().is_some();
+        // The bound of a bucket is for a key at the rule's own rate.
+        let has_larger = rule.tiers.is_some() && !is_bucket;
         Settings {
             limit: rule.full_limit(),
+            largest_limit: has_larger.then(|| rule.full_limit().max(largest.unwrap_or(0))),
             error_budget: f64::from(rule.error_budget_ppm) / 1e6,
             refill_per_second: is_bucket.then(|| hits as f64 / seconds(per_ns.max(1))),
         }
@@ -105,6 +111,7 @@ impl Series {
 pub(super) fn gather(
     instance: &impl Instance,
     slots: Option<&Usage>,
+    gossip: &Value,
     series_max: usize,
     table_rows: u64,
 ) -> Vec<Series> {
@@ -131,7 +138,8 @@ pub(super) fn gather(
         };
         let series = if has_own_series {
             all.push(Series::named(domain, name));
-            all[next].settings = limit.rule.map(Settings::of);
+            let largest = &gossip["largest_limits"][format!("{:016x}", limit.identity.short())];
+            all[next].settings = limit.rule.map(|rule| Settings::of(rule, largest.as_u64()));
             &mut all[next]
         } else {
             shared.get_or_insert_with(|| Series::named(OTHERS.to_owned(), OTHERS.to_owned()))
@@ -217,6 +225,11 @@ pub(super) fn write(all: &[Series], rules: usize, page: &mut Page<'_, '_>) -> fm
         "gabion_rule_limit_hits",
         "The rule's limit in its window, or its burst",
         settings.clone().map(|(labels, own)| (labels, own.limit)),
+    )?;
+    page.gauges(
+        "gabion_rule_largest_limit_hits",
+        "The largest limit under which a key was charged, which the bound is for",
+        (settings.clone()).filter_map(|(labels, own)| Some((labels, own.largest_limit?))),
     )?;
     page.gauges(
         "gabion_rule_error_budget_ratio",

@@ -141,8 +141,7 @@ impl<R: Deref<Target: Adapter>> Instance for View<R> {
         let gossip = self.gossip.as_ref().zip(runtime.gossip());
         let gossip = gossip.map(|(snapshot, driver)| {
             let mut json = snapshot.json(usize::MAX);
-            json["lookup_differences"] = (*driver.lookup_differences()).clone();
-            json["exports"] = (*driver.exports()).clone();
+            driver.complete_status(&mut json);
             json["problem"] = driver.problem().into();
             json
         });

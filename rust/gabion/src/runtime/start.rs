@@ -126,6 +126,7 @@ impl<P: Policy> Runtime<P> {
         }));
         let rules = &policy.ruleset().rules;
         let lookup_patience = options.lookup_patience.unwrap_or(lookups::PATIENCE);
+        lookups::set_clocks(rules, clock.now_ns());
         let events = &registry.events;
         events.configure(rules);
         let followers =

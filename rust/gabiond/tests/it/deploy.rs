@@ -28,18 +28,24 @@ type Exported = BTreeMap<String, Family>;
 
 fn exported() -> Exported {
     let rules = "limits:\n- {name: ip, domain: edge, rate: 3r/h, \
-                 burst: 3, pace: exact, ban: 1m, descriptors: [{key: ip}]}\n";
+                 burst: 3, pace: exact, ban: 1m, descriptors: [{key: ip}]}\n\
+                 - {name: slots, domain: edge, concurrency: 1, queue: 5, only_if: [{plan: pro}], \
+                 match: request, descriptors: [{key: ip}]}\n\
+                 - {name: plans, domain: edge, rate: 3r/h, tiers: {by: plan, rates: {pro: 9r/h}}, \
+                 match: request, descriptors: [{key: ip}]}\n";
     let files = directory(&[("plans", "ann pro\n")]);
     let members = cluster::<2>(&format!(
         "{rules}attributes: {{plan: {{lookup: {{from: ip, file: '{0}/plans', copy_dir: '{0}'}}}}}}",
         files.0.display()
     ));
+    members[0].post("/reset?limiter=plans");
     until("a round trip and a clock offset were measured", || {
         let page = parse(&members[0].get("/metrics").1);
         let measured = !page["gabion_peer_round_trip_seconds"].series.is_empty()
             && !page["gabion_peer_clock_offset_seconds"].series.is_empty()
             && members[0].get("/readyz").0 == 200
-            && page.contains_key("gabion_exact_decisions_total");
+            && page.contains_key("gabion_exact_decisions_total")
+            && page.contains_key("gabion_events_emitted_total");
         measured.then_some(page)
     })
 }

@@ -17,6 +17,19 @@ impl Node {
         self.cx.key_limits.set(limiter, key, limit);
     }
 
+    /// By a limiter's name, the largest limit of a key, which is the one that its bound is for.
+    /// Only limiters with a key above their own limit are listed.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn largest_limits(&self) -> impl Iterator<Item = (u64, u32)> + '_ {
+        let limiters = self.cx.limiters.iter().zip(0..=RuleIdx::MAX);
+        limiters.filter_map(|(spec, limiter)| {
+            let largest = self.cx.key_limits.largest(limiter);
+            (largest > spec.limit).then_some((spec.short, largest))
+        })
+    }
+
     /// Sets the digests that peers are told.
     ///
     /// Unstable.

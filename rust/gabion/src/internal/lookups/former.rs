@@ -1,6 +1,7 @@
 //! Notices the keys that leave a lookup, and keeps them on disk beside its entries. spec: use-7
 
 use std::io;
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
 use base64::prelude::{Engine as _, BASE64_STANDARD};
@@ -63,8 +64,14 @@ impl Tracked {
         })
     }
 
+    /// Cluster time. Relaxed: the offset publishes no other memory.
+    fn now_s(&self) -> u64 {
+        let offset_s = self.former.clock_offset_s.load(Ordering::Relaxed);
+        (unix_ms() / 1_000).saturating_add_signed(offset_s)
+    }
+
     pub(crate) fn merge(&self, departures: &Departures) {
-        let since_s = (unix_ms() / 1_000).saturating_sub(self.kept_s + SLACK_S);
+        let since_s = self.now_s().saturating_sub(self.kept_s + SLACK_S);
         self.former.merge(departures, since_s);
     }
 
@@ -73,13 +80,27 @@ impl Tracked {
         if old.digest() == new.digest() || new.is_partial() {
             return;
         }
-        let left_s = unix_ms() / 1_000;
+        let left_s = self.now_s();
         let mut departures = Departures::new();
         for (key, _) in old.keys(0).filter(|(key, _)| new.get(key).is_none()) {
             let value = old.get(key).unwrap_or_default().into();
             departures.insert(key.into(), Departure { left_s, value });
         }
         self.merge(&departures);
+    }
+}
+
+/// Has a lookup date its departures by a cluster clock that shows `now_ns`.
+pub(super) fn set_clock(former: &Former, now_ns: u64) {
+    let offset_ms = (now_ns / 1_000_000).wrapping_sub(unix_ms()).cast_signed();
+    let offset_s = (offset_ms + 500).div_euclid(1_000);
+    former.clock_offset_s.store(offset_s, Ordering::Relaxed);
+}
+
+/// The same for all lookups of a policy.
+pub(crate) fn set_clocks(rules: &RuleTable, now_ns: u64) {
+    for former in rules.attributes().attributes().iter().filter_map(former_of) {
+        set_clock(former, now_ns);
     }
 }
 
@@ -94,6 +115,8 @@ pub(super) fn inherit(rules: &RuleTable, before: &RuleTable) {
         let (Some(former), Some(old_former)) = (former_of(attribute), former_of(old)) else {
             continue;
         };
+        let offset_s = old_former.clock_offset_s.load(Ordering::Relaxed);
+        former.clock_offset_s.store(offset_s, Ordering::Relaxed);
         former.merge(&old_former.all(), 0);
         if list_of(attribute).is_some() {
             continue;

@@ -11,7 +11,7 @@ use gabion_rule::internal::secret;
 use gabion_rule::{flag_name, CounterIdentity, Key, KeyHasher, RuleTable};
 use gabion_wire::internal::FormerKey;
 
-use super::former::Tracked;
+use super::former::{set_clock, Tracked};
 use crate::denied::credential::may_be_credential;
 use crate::denied::{decrypt, encrypt};
 
@@ -52,7 +52,11 @@ pub fn former_keys(rules: &RuleTable, hasher: &KeyHasher) -> Box<dyn FormerKeys>
 }
 
 impl FormerKeys for Exchange {
-    fn exchange(&mut self, node: &mut Node, now_s: u64) -> Option<Vec<KnownKeys>> {
+    fn exchange(&mut self, node: &mut Node, now_ns: u64) -> Option<Vec<KnownKeys>> {
+        let now_s = now_ns / 1_000_000_000;
+        for lookup in &self.lookups {
+            set_clock(&lookup.tracked.former, now_ns);
+        }
         let mut lookups = self.lookups.iter();
         let has_changed =
             lookups.any(|own| !Arc::ptr_eq(&own.exchanged, &own.tracked.former.all()));

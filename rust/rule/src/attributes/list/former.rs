@@ -1,6 +1,7 @@
 //! The keys that have left a lookup lately. An export of usage still lists them. spec: use-7
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicI64;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -24,7 +25,11 @@ pub type Departures = BTreeMap<Box<[u8]>, Departure>;
 
 /// A set of departures that threads share. A key that returns stays in it.
 #[derive(Debug, Default)]
-pub struct Former(ArcSwap<Departures>);
+pub struct Former {
+    departures: ArcSwap<Departures>,
+    /// Cluster time, in which periods end and departures are dated, minus the host's.
+    pub clock_offset_s: AtomicI64,
+}
 
 /// Lookups are equal if they are declared alike, whatever has left them.
 impl PartialEq for Former {
@@ -42,7 +47,7 @@ fn is_new(known: &Departures, key: &[u8], departure: &Departure) -> bool {
 impl Former {
     /// The present set, which is replaced whenever it changes.
     pub fn all(&self) -> Arc<Departures> {
-        self.0.load_full()
+        self.departures.load_full()
     }
 
     /// Adds departures. If any is new, those from before `since_s` are dropped.
@@ -52,7 +57,7 @@ impl Former {
         if !recent.clone().any(|(key, own)| is_new(&known, key, own)) {
             return;
         }
-        self.0.rcu(|known| {
+        self.departures.rcu(|known| {
             let mut all = Departures::clone(known);
             all.retain(|_, own| own.left_s >= since_s);
             for (key, departure) in recent.clone() {

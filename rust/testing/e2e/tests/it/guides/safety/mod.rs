@@ -3,6 +3,7 @@
 //! Each must listen only where it says, and keep a client's API key out of its log and out of what
 //! it serves without a token. Addresses move to loopback, and peers and list servers are removed.
 
+mod alerts;
 mod nginx;
 mod sockets;
 mod sources;

@@ -22,13 +22,13 @@ const POLICY_KEYS: [&str; 3] = ["limits", "flags", "attributes"];
 const BINDS: [&str; 4] = ["envoy_bind", "admin_bind", "json_bind", "forward_auth_bind"];
 
 /// A mapping with rules, which may be deep inside another program's file.
-struct Settings {
-    source: Source,
-    value: Value,
+pub(super) struct Settings {
+    pub(super) source: Source,
+    pub(super) value: Value,
     is_for_module: bool,
 }
 
-fn to_json(node: &Node) -> Value {
+pub(super) fn to_json(node: &Node) -> Value {
     match &node.value {
         yaml::Value::Null => Value::Null,
         yaml::Value::Text(text) => json!(text),
@@ -74,7 +74,7 @@ fn search(source: &Source, path: &str, value: &Value, found: &mut Vec<Settings>)
     }
 }
 
-fn all(is_for_module: bool) -> Vec<(String, Settings)> {
+pub(super) fn all(is_for_module: bool) -> Vec<(String, Settings)> {
     let mut found = Vec::new();
     for source in sources::find("yaml", "yaml") {
         search_text(&source, "", &local(&source.text), &mut found);
@@ -115,7 +115,7 @@ fn needed(settings: &mut Value, key: &str, named: &mut Vec<SocketAddr>) -> Socke
 }
 
 /// Every text under one of `keys`, at any depth.
-fn texts_under(value: &Value, keys: &[&str]) -> BTreeSet<String> {
+pub(super) fn texts_under(value: &Value, keys: &[&str]) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for (key, child) in value.as_object().into_iter().flatten() {
         match child.as_str() {
