@@ -18,20 +18,11 @@ pub(super) enum Known {
     ModuleIgnoresHits,
     /// nginx does not keep the value of a flag that none of its rules names.
     NginxDropsUnusedFlag,
-    /// An export lacks the customers who have left the list.
-    ExportOmitsCustomers,
-    /// An export does not say that it lacks a member's hits.
-    ExportHidesGap,
 }
 
 impl Known {
     pub(super) fn all() -> BTreeSet<Known> {
-        BTreeSet::from([
-            Known::ModuleIgnoresHits,
-            Known::NginxDropsUnusedFlag,
-            Known::ExportOmitsCustomers,
-            Known::ExportHidesGap,
-        ])
+        BTreeSet::from([Known::ModuleIgnoresHits, Known::NginxDropsUnusedFlag])
     }
 
     /// Those that can show in this state, whatever has led to it.
@@ -46,21 +37,14 @@ impl Known {
     }
 
     /// Those that a step can show.
-    pub(super) fn in_step(before: &Ideal, step: &Step, outcome: &Outcome) -> Vec<Known> {
-        let known = match step {
-            Step::Send { request, .. } if request.at == Member::Module && request.hits > 1 => {
-                let mut rules = outcome.checks.iter().map(|check| &check.rule);
-                match rules.any(|rule| rule.charge.is_some() && !rule.reserve) {
-                    true => Known::ModuleIgnoresHits,
-                    false => return Vec::new(),
-                }
-            }
-            Step::Export { .. } if before.billed.len() > before.customers.len() => {
-                Known::ExportOmitsCustomers
-            }
-            Step::Isolate { exports: true, .. } => Known::ExportHidesGap,
-            _ => return Vec::new(),
+    pub(super) fn in_step(step: &Step, outcome: &Outcome) -> Vec<Known> {
+        let Step::Send { request, .. } = step else {
+            return Vec::new();
         };
-        vec![known]
+        let mut rules = outcome.checks.iter().map(|check| &check.rule);
+        let is_met = request.at == Member::Module
+            && request.hits > 1
+            && rules.any(|rule| rule.charge.is_some() && !rule.reserve);
+        Vec::from_iter(is_met.then_some(Known::ModuleIgnoresHits))
     }
 }

@@ -7,6 +7,7 @@ mod completeness;
 mod coverage;
 mod draw;
 mod events;
+mod exports;
 mod fleet;
 mod ideal;
 mod known;

@@ -60,7 +60,7 @@ macro_rules! ensure {
     };
 }
 
-fn items(array: &Value) -> impl Iterator<Item = &Value> {
+pub(super) fn items(array: &Value) -> impl Iterator<Item = &Value> {
     array.as_array().into_iter().flatten()
 }
 
@@ -75,7 +75,7 @@ pub(super) fn query(check: &Check) -> String {
 }
 
 impl Reports<'_> {
-    fn get(&self, member: Member, target: &str) -> Result<Value, Finding> {
+    pub(super) fn get(&self, member: Member, target: &str) -> Result<Value, Finding> {
         let page = self.fleet.nodes[&member].admin("GET", target);
         page.map_err(|error| about("admin")(format!("{member:?}: {error}")))
     }
@@ -459,29 +459,6 @@ impl Reports<'_> {
         Ok(())
     }
 
-    /// The export has a right row for everyone who has been a customer, and has used something.
-    pub(super) fn check_export(&self, member: Member, rule: &str) -> Result<(), Finding> {
-        let page = self.get(member, &format!("/usage?lookup=plan&rule={rule}"))?;
-        for user in &self.ideal.billed {
-            let client = Client {
-                user: Some(user.clone()),
-                address: "192.0.2.1".into(),
-                ..Client::default()
-            };
-            let check = self.ideal.target(member, rule, &client).unwrap();
-            let ideal = self.ideal.used(member, &check);
-            let row = items(&page["usage"]).find(|row| row["key"] == **user);
-            let used = row.map_or(Some(0), |row| row["used"].as_u64());
-            let is_right = used.is_some_and(|used| ideal.contains(used));
-            ensure!(
-                is_right,
-                "export",
-                "{member:?} exports {page}, not {ideal:?} for {user}"
-            );
-        }
-        Ok(())
-    }
-
     /// A member that is cut off reports a bound that covers the excess, and its console says why.
     pub(super) fn check_bound(&self, member: Member, admitted: u64) -> Result<(), Finding> {
         let page = self.get(member, "/rules?rule=probe")?;
@@ -514,8 +491,8 @@ impl Reports<'_> {
     /// A member's usage has the hits of both sides, or names the members that it lacks.
     pub(super) fn check_probe(&self, member: Member, user: &str, hits: u64) -> Result<(), Finding> {
         let page = self.get(member, &format!("/usage?rule=probe&entry=user={user}"))?;
-        let is_right =
-            page["usage"][0]["used"] == hits || self.names_a_peer(member, &page.to_string());
+        let is_right = page["usage"][0]["used"] == hits
+            || page["complete"] == false && self.names_a_peer(member, &page.to_string());
         ensure!(is_right, "export", "{member:?} has {page}, not {hits}");
         Ok(())
     }

@@ -295,7 +295,7 @@ impl Run {
             Step::Reload { canary, .. } => self.reload(canary)?,
             Step::Cut { between } => self.fleet.relay.cut(between),
             Step::Heal => self.fleet.relay.heal(),
-            Step::Isolate { member, exports } => self.isolate(member, exports)?,
+            Step::Isolate { member } => self.isolate(member)?,
             Step::Restart { member } | Step::Rollback { member } | Step::Upgrade { member } => {
                 self.restart(member)?;
             }
@@ -350,7 +350,7 @@ impl Run {
     }
 
     /// Both sides admit the whole limit. The isolated member must have said that it can.
-    fn isolate(&mut self, member: Member, exports: bool) -> Result<(), Finding> {
+    fn isolate(&mut self, member: Member) -> Result<(), Finding> {
         let members = self.ideal.members.clone();
         let others = Vec::from_iter(members.into_iter().filter(|own| *own != member));
         for other in &others {
@@ -366,9 +366,7 @@ impl Run {
             }
         }
         self.await_that(|reports| reports.check_bound(member, admitted))?;
-        if exports {
-            self.await_that(|reports| reports.check_probe(member, &user, admitted))?;
-        }
+        self.await_that(|reports| reports.check_probe(member, &user, admitted))?;
         self.fleet.relay.heal();
         self.await_members()?;
         self.await_that(|reports| reports.check_probe(member, &user, admitted))

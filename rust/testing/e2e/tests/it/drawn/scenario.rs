@@ -238,9 +238,6 @@ pub(super) enum Step {
     /// A gabiond loses all its links for a while, and both sides use up one limit.
     Isolate {
         member: Member,
-        /// Whether its usage is exported meanwhile.
-        #[serde(default)]
-        exports: bool,
     },
     Restart {
         member: Member,

@@ -45,7 +45,7 @@ pub(in crate::drawn) static OPERATIONS: &[Operation] = &[
     operation("change a rule", |d| reload(d.alteration()?)),
     operation("canary", |d| d.canary()),
     operation("cut a link", |d| Some(Step::Cut { between: [d.busy_member(), d.member()] })),
-    operation("isolate", |d| Some(Step::Isolate { member: d.member(), exports: d.dice.one_in(3) })),
+    operation("isolate", |d| Some(Step::Isolate { member: d.member() })),
     operation("restart", |d| Some(Step::Restart { member: d.busy_member() })),
     operation("replace", |d| Some(Step::Replace { member: d.busy_member() })),
     operation("crash", |d| Some(Step::Crash { member: d.busy_member(), then_restart: None })),

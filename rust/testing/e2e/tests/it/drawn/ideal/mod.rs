@@ -5,6 +5,7 @@
 
 pub(super) mod counter;
 mod operations;
+pub(super) mod periods;
 mod queues;
 pub(super) mod requests;
 pub(super) mod select;
@@ -16,6 +17,7 @@ use super::policy::{Customers, Policy, Rule, EDGE};
 use super::scenario::{Client, Member, Release, Request, Scenario, Setup, Site, Step};
 use super::scenario::{DAY_S, LATE_S};
 use counter::{Counter, Span};
+use periods::Departure;
 use queues::{Order, Waiter};
 use select::{Attributes, Check, Key};
 
@@ -123,6 +125,8 @@ pub(super) struct Ideal {
     pub(super) customers: Customers,
     /// Those who have ever been in the list.
     pub(super) billed: BTreeSet<String>,
+    pub(super) departures: BTreeMap<String, Departure>,
+    pub(super) has_reset_a_rule: bool,
     pub(super) is_list_broken: bool,
     pub(super) flag: Option<bool>,
     pub(super) cut: Option<[Member; 2]>,
@@ -156,6 +160,8 @@ impl Ideal {
             site: setup.site.clone(),
             customers: setup.customers.clone(),
             billed: setup.customers.keys().cloned().collect(),
+            departures: BTreeMap::new(),
+            has_reset_a_rule: false,
             is_list_broken: false,
             flag: None,
             cut: None,
@@ -194,7 +200,7 @@ impl Ideal {
         }
         next.require_patience()?;
         next.avoid(Known::in_state(&next))?;
-        next.avoid(Known::in_step(self, step, &outcome))?;
+        next.avoid(Known::in_step(step, &outcome))?;
         *self = next;
         Ok(outcome)
     }

@@ -1,6 +1,7 @@
 //! What commands, reloads, failures and restarts may do to the counts: nearly nothing.
 
 use super::counter::{Counter, Span};
+use super::periods::first_day;
 use super::select::{check_of, Check};
 use super::{require, Ideal, Lease, Skip};
 use crate::drawn::policy::{Mode, Policy, Source, Term};
@@ -40,9 +41,12 @@ impl Ideal {
             Step::List { user, row } => {
                 require(self.customers.get(user) != row.as_ref())?;
                 match row {
-                    Some(row) => self.customers.insert(user.clone(), row.clone()),
-                    None => self.customers.remove(user),
-                };
+                    Some(row) => _ = self.customers.insert(user.clone(), row.clone()),
+                    None => {
+                        self.customers.remove(user);
+                        self.note_departure(user);
+                    }
+                }
                 self.billed.extend(self.customers.keys().cloned());
                 self.is_list_broken = false;
                 require(self.follows_list() && !self.customers.is_empty())
@@ -79,7 +83,7 @@ impl Ideal {
     }
 
     /// Whether every link works, and every member runs this release.
-    fn is_whole(&self) -> bool {
+    pub(in crate::drawn) fn is_whole(&self) -> bool {
         self.cut.is_none() && self.rolled_back.is_empty()
     }
 
@@ -109,7 +113,9 @@ impl Ideal {
             give(counter, Standing::Ban, None);
             // A member forgives only the hits that it knows of.
             let unconfirmed = counter.unconfirmed();
-            counter.days.clear();
+            // A period that has ended stays as it was. spec: use-3
+            let start = first_day(&rule, today);
+            counter.days.retain(|(day, _)| Some(*day) < start);
             counter.unseen = 0;
             if unconfirmed > 0 {
                 counter.charge(Span::up_to(unconfirmed), today);
@@ -117,6 +123,7 @@ impl Ideal {
             counter.strikes = Span::default();
             return Ok(());
         }
+        self.has_reset_a_rule = true;
         for ((limiter, _), counter) in &mut self.counters {
             if limiter == rule.limiter() {
                 *counter = Counter {
@@ -166,6 +173,7 @@ impl Ideal {
         }
         self.removed
             .retain(|rule| policy.limiter(rule.limiter()).is_none());
+        self.review_departures();
         for open in self.open.values_mut() {
             if open.request.at == Member::Nginx {
                 open.lease = Lease::AtOldWorker;
