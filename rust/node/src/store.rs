@@ -88,6 +88,10 @@ pub(crate) struct Cells {
     losses: BTreeMap<u16, u64>,
     /// The (limiter, epoch) of the losses that the pump has yet to learn of.
     lost_epochs: BTreeSet<(u16, u64)>,
+    /// For each limiter, the last previous period that was dropped for lack of capacity.
+    given_up: BTreeMap<u16, u64>,
+    /// The cluster time of the last expiry.
+    expired_ns: u64,
     count: u32,
     /// How many more per-origin digests may be created.
     sums_left: u64,
@@ -118,6 +122,8 @@ impl Cells {
             retired: Retired::default(),
             losses: BTreeMap::new(),
             lost_epochs: BTreeSet::new(),
+            given_up: BTreeMap::new(),
+            expired_ns: 0,
             count: 0,
             sums_left: 0,
             max_shelves: 0,
@@ -196,6 +202,10 @@ impl Cells {
             return Ok(at);
         }
         let is_full = self.by_epoch.len() >= self.max_shelves as usize;
+        if is_full && self.is_expendable(limiter, epoch) {
+            self.give_up(limiter, epoch);
+            return Err(Refused::Shelves);
+        }
         if is_full
             && !self.drop_ended_shelf(limiter, epoch)
             && !self.drop_retained_shelf_for(limiter)

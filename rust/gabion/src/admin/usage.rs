@@ -28,7 +28,8 @@ use gaps::Gaps;
 use period::{Period, SECOND_NS};
 
 const USAGE: &str = "GET /usage?rule=NAME&entry=KEY=VALUE for one key, or ?lookup=NAME for all of \
-                     its keys, with &rule=NAME, &domain=D, &period=previous, &offset=N, &format=csv";
+                     its keys, with &rule=NAME, &domain=D, &period=previous, &offset=N, \
+                     &format=csv";
 
 /// The limit of a request with these attributes; `None` if that is not known.
 fn limit_of<A: Admin>(
@@ -290,7 +291,8 @@ pub(super) fn page(
         );
         return Err(Response::error(400, error));
     }
-    let is_export = page.lookup.is_some() || meters.period == Period::Previous;
+    let is_previous = meters.period == Period::Previous;
+    let is_export = page.lookup.is_some() || is_previous;
     if is_export && !page.complete {
         let gaps = Vec::from_iter(page.missing.iter().map(|gap| &*gap.message)).join("; ");
         let error = format!("the usage is incomplete, which CSV cannot say: {gaps}");
@@ -299,6 +301,6 @@ pub(super) fn page(
     Ok(Response {
         status: 200,
         content_type: "text/csv; charset=utf-8",
-        body: usage_csv::header() + &usage_csv::rows(&page.usage),
+        body: usage_csv::header(is_previous) + &usage_csv::rows(&page.usage, is_previous),
     })
 }

@@ -2,7 +2,7 @@
 
 use crate::admin::reply::KeyUsage;
 
-const COLUMNS: [&str; 12] = [
+const COLUMNS: [&str; 10] = [
     "key",
     "value",
     "domain",
@@ -13,24 +13,25 @@ const COLUMNS: [&str; 12] = [
     "reset_s",
     "reset_unix_s",
     "state",
-    "period_start",
-    "period_end",
 ];
+/// A period that has ended has no reset, which names the current one.
+const PREVIOUS_COLUMNS: &str = ",period_start,period_end";
 const MONTHS: [&str; 12] = [
     "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
 ];
 
 /// The first line.
-pub fn header() -> String {
-    COLUMNS.join(",") + "\r\n"
+pub fn header(is_previous: bool) -> String {
+    let more = if is_previous { PREVIOUS_COLUMNS } else { "" };
+    COLUMNS.join(",") + more + "\r\n"
 }
 
 /// The lines of one page.
-pub fn rows(usage: &[KeyUsage]) -> String {
-    usage.iter().map(line).collect()
+pub fn rows(usage: &[KeyUsage], is_previous: bool) -> String {
+    usage.iter().map(|row| line(row, is_previous)).collect()
 }
 
-fn line(row: &KeyUsage) -> String {
+fn line(row: &KeyUsage, is_previous: bool) -> String {
     let limit = match row.limit {
         None if row.unlimited => "unlimited".to_owned(),
         limit => number(limit),
@@ -46,9 +47,12 @@ fn line(row: &KeyUsage) -> String {
         number(row.reset_s),
         number(row.reset_unix_s),
         row.state.as_deref().map(cell).unwrap_or_default(),
-        time(row.period_start.as_deref()),
-        time(row.period_end.as_deref()),
     ];
+    let mut cells = Vec::from(cells);
+    if is_previous {
+        cells.push(time(row.period_start.as_deref()));
+        cells.push(time(row.period_end.as_deref()));
+    }
     cells.join(",") + "\r\n"
 }
 

@@ -102,7 +102,7 @@ impl Usage {
 
     fn render(&self, output: &Output) -> String {
         if self.csv {
-            return usage_csv::header() + &output.text;
+            return usage_csv::header(self.previous) + &output.text;
         }
         if self.json {
             return format!(
@@ -147,7 +147,7 @@ impl Usage {
             next_offset = page.next_offset.flatten();
             output.note(&page);
             if self.csv {
-                output.text += &usage_csv::rows(&page.usage);
+                output.text += &usage_csv::rows(&page.usage, self.previous);
             } else if self.json {
                 let rows = json["usage"].as_array().into_iter().flatten();
                 output.text.extend(rows.map(|row| format!("\n{row},")));

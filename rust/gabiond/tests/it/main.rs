@@ -20,6 +20,7 @@ mod docs;
 mod envoy_calls;
 mod events;
 mod exact;
+mod exports;
 mod forward_auth;
 mod framing;
 mod generated;

@@ -75,6 +75,9 @@ impl Cells {
             let Shelf { limiter, epoch, .. } = *shelf;
             if !self.dropped.is_empty() {
                 self.reclaim(1);
+            } else if self.is_expendable(limiter, epoch) {
+                self.give_up(limiter, epoch);
+                return Err(Refused::Full);
             } else if !self.drop_ended_shelf(limiter, epoch) {
                 let victim = self.choose_victim(resource, claim);
                 if let (Err(_), Some(shelf)) = (victim, self.shelf_mut(claim.shelf)) {

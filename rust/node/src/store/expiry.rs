@@ -38,7 +38,8 @@ impl Cells {
     /// The cluster time until which a decision or an export can need an epoch. spec: use-1
     pub(crate) fn needed_until_ns(&self, limiter: u16, epoch: u64) -> u64 {
         let (end_ns, drop_ns) = self.deadlines_ns(limiter, epoch);
-        if self.periods_of(limiter).is_some() {
+        let is_given_up = self.given_up.get(&limiter) == Some(&epoch);
+        if self.periods_of(limiter).is_some() && !is_given_up {
             drop_ns
         } else {
             end_ns
@@ -47,6 +48,7 @@ impl Cells {
 
     /// Drops the shelves whose grace period is over at `cluster_ns`.
     pub(crate) fn expire(&mut self, cluster_ns: u64) {
+        self.expired_ns = cluster_ns;
         while let Some(&(end_ns, at)) = self.live.first() {
             if end_ns > cluster_ns {
                 break;
@@ -94,10 +96,24 @@ impl Cells {
             return false;
         };
         if cells > 0 && self.periods_of(loser).is_some() {
-            self.note_loss(loser, period);
+            self.give_up(loser, period);
         }
         self.drop_shelf(at);
         true
+    }
+
+    /// Whether an epoch is a previous period that takes room from nothing else.
+    pub(super) fn is_expendable(&self, limiter: u16, epoch: u64) -> bool {
+        let (end_ns, _) = self.deadlines_ns(limiter, epoch);
+        end_ns <= self.expired_ns
+            && self.periods_of(limiter).is_some()
+            && !self.cell_usage.priority(limiter).is_quota()
+    }
+
+    /// Stops the repair of a previous period, which would only fill the store again.
+    pub(super) fn give_up(&mut self, limiter: u16, epoch: u64) {
+        self.note_loss(limiter, epoch);
+        self.given_up.insert(limiter, epoch);
     }
 
     /// Whether `owner` holds quotas, whose previous period `taker` must not drop whole. Within its

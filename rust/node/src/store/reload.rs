@@ -23,6 +23,7 @@ impl Cells {
         self.cell_usage = self.cell_usage.renumbered(limiters.len(), renumbering);
         self.chunk_usage = self.chunk_usage.renumbered(limiters.len(), renumbering);
         renumbering.map(&mut self.losses, |limiter| limiter);
+        renumbering.map(&mut self.given_up, |limiter| limiter);
         renumbering.set(&mut self.lost_epochs, |(limiter, _)| limiter);
         renumbering.map(&mut self.by_epoch, |(limiter, _)| limiter);
         for shelf in self.shelves.iter_mut().flatten() {

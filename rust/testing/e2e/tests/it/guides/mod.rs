@@ -5,6 +5,7 @@
 
 mod envoy;
 mod envoy_site;
+mod invoices;
 mod llm_gateway;
 mod login;
 mod nginx;
@@ -39,6 +40,7 @@ const ELSEWHERE: &[Block] = &[
 fn every_configuration_in_the_guides_has_a_test() {
     let tested = [
         envoy::BLOCKS,
+        invoices::BLOCKS,
         login::BLOCKS,
         nginx::BLOCKS,
         outbound::BLOCKS,

@@ -21,9 +21,9 @@ use crate::module::proxy::Backend;
 
 blocks! {
     POLICY: "plans", "limit_from";
-    LIST: "plans", "acme,pro";
-    TWO_PLANS: "plans", "file: plans.csv";
-    GABIOND: "plans", "json_bind";
+    LIST: "plans", "acme,pro\n";
+    TWO_PLANS: "plans", "{pro: 1000r/d}";
+    GABIOND: "plans", "9090\nrules_file";
     MODULE: "plans", "bind: {customer";
     NGINX: "plans", "gabion_attr_plan";
     BLOCK_LIST: "bans", "blocked.txt";

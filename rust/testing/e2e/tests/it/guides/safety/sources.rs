@@ -116,15 +116,17 @@ impl Source {
     }
 }
 
-/// Makes installed paths relative, and points the billing system's URL at a closed port.
+/// Makes installed paths relative, and points the URLs of billing and the mailer at closed ports.
 pub(super) fn local(text: &str) -> String {
     let mut text = text.to_owned();
     for directory in ["gabion", "gabion-keys", "gabion-nginx"] {
         text = text.replace(&format!("/etc/{directory}/"), "");
     }
-    let billing = "127.0.0.1:8000/plans";
-    if text.contains(billing) {
-        text = text.replace(billing, &format!("{}/plans", reserve().unwrap()));
+    for (address, path) in [("127.0.0.1:8000", "/plans"), ("127.0.0.1:8002", "/")] {
+        let url = format!("{address}{path}");
+        if text.contains(&url) {
+            text = text.replace(&url, &format!("{}{path}", reserve().unwrap()));
+        }
     }
     text.replace("/var/lib/gabiond/", "")
 }
