@@ -149,12 +149,9 @@ fn customers_are_warned_once_and_invoiced_after_the_month() {
         String::from_utf8(invoices.stdout).unwrap(),
         "2040-12 hooli: 5 calls, $0.10\n2040-12 acme: 8000 calls, $160.00\n"
     );
-    block_on(post(
-        shop.ports.get("admin").unwrap(),
-        "/reset?limiter=calls",
-        "",
-    ))
-    .unwrap();
+    let admin = shop.ports.get("admin").unwrap();
+    let reset = block_on(post(admin, "/reset?limiter=calls", "")).unwrap();
+    assert_eq!(reset.status, 200, "{}", reset.body);
     let refused = shop.invoice();
     assert!(!refused.status.success() && refused.stdout.is_empty());
     shop.close();

@@ -82,6 +82,7 @@ impl Source {
             ("gossip.keys", format!("1:{}\n", "ab".repeat(32))),
             ("counters.secret", token.clone()),
             ("admin.token", token.clone()),
+            ("events.token", token.clone()),
             ("billing.token", token),
             ("tls/tls.crt", tls.cert.pem()),
             ("tls/ca.crt", tls.cert.pem()),
@@ -122,7 +123,11 @@ pub(super) fn local(text: &str) -> String {
     for directory in ["gabion", "gabion-keys", "gabion-nginx"] {
         text = text.replace(&format!("/etc/{directory}/"), "");
     }
-    for (address, path) in [("127.0.0.1:8000", "/plans"), ("127.0.0.1:8002", "/")] {
+    for (address, path) in [
+        ("127.0.0.1:8000", "/plans"),
+        ("127.0.0.1:8002", "/"),
+        ("billing.example.com", "/gabion"),
+    ] {
         let url = format!("{address}{path}");
         if text.contains(&url) {
             text = text.replace(&url, &format!("{}{path}", reserve().unwrap()));

@@ -18,7 +18,7 @@ use super::*;
 use crate::guides::page::per_day;
 use crate::module::proxy::{plain_listener, Backend, Proxy};
 
-const POLICY_KEYS: [&str; 3] = ["limits", "flags", "attributes"];
+const POLICY_KEYS: [&str; 4] = ["limits", "flags", "attributes", "events"];
 const BINDS: [&str; 4] = ["envoy_bind", "admin_bind", "json_bind", "forward_auth_bind"];
 
 /// A mapping with rules, which may be deep inside another program's file.
