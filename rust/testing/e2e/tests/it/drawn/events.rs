@@ -10,7 +10,7 @@ use super::ideal::select::Check;
 use super::ideal::{Ideal, Outcome, Verdict};
 use super::reports::is_key_of;
 use super::run::{about, Finding};
-use super::scenario::{Member, Step};
+use super::scenario::{Member, Request, Step};
 
 /// The day on which a period starts or ends, numbered from 1970.
 fn day_of(time: &Value) -> u64 {
@@ -50,6 +50,8 @@ pub(super) struct Expected {
     reached: Vec<Reached>,
     /// Every check so far of a rule with `notify`.
     checks: Vec<Check>,
+    /// By id.
+    requests: BTreeMap<u64, Request>,
     /// The largest cost of a request so far.
     hits_max: u64,
     /// The steps that can have made a threshold new.
@@ -64,7 +66,19 @@ impl Expected {
         self.checks.extend(own.iter().copied().cloned());
         match step {
             Step::Reset { .. } | Step::Reload { .. } => self.renewals += 1,
-            Step::Send { request, .. } => {
+            // gabiond selects the rules that count a status anew, for the call that has it.
+            Step::End { id, .. } => {
+                let request = &self.requests[id];
+                for rule in ideal.rules_at(request.at) {
+                    if rule.charge.is_some() && !rule.notify.is_empty() {
+                        let named = [rule.limiter().to_owned()];
+                        self.checks
+                            .extend(ideal.select(request, &rule.domain, Some(&named)));
+                    }
+                }
+            }
+            Step::Send { id, request } => {
+                self.requests.insert(*id, request.clone());
                 self.hits_max = self.hits_max.max(request.hits);
                 for check in &own {
                     let least = certain_level(ideal, request.at, check, outcome);
