@@ -132,6 +132,7 @@ pub enum GapReason {
     NoState,
     FormerKeys,
     LookupDiffers,
+    LookupStale,
     /// One of a later release.
     #[serde(other)]
     Other,
@@ -140,6 +141,9 @@ pub enum GapReason {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct KeyUsage {
     pub key: String,
+    /// The key of the counter, if several keys of the lookup can share it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub counter: Option<String>,
     pub value: Option<String>,
     pub domain: String,
     pub rule: String,

@@ -190,6 +190,7 @@ impl<'a, A: Admin> Meters<'a, A> {
         let reset_ns = self.reset_ns(limit, key, scale);
         KeyUsage {
             key: self.key_text(limit, key, given),
+            counter: None,
             value: None,
             domain: limit.domain.to_owned(),
             rule: limit.name.to_string(),
@@ -233,6 +234,10 @@ impl<'a, A: Admin> Meters<'a, A> {
             let mut row = self.row(&counter.limit, counter.key, &given);
             if let Some(rule) = counter.limit.rule {
                 row.value = value_of(self.admin, rule, &given);
+                // An id does not tell the key's plan.
+                if target.has_id() && rule.tiers.is_some() {
+                    (row.limit, row.remaining, row.unlimited) = (None, None, false);
+                }
             }
             usage.push(row);
             gaps.of_rule(&counter.limit);

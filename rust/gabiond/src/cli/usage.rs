@@ -176,7 +176,10 @@ impl Usage {
             limit,
             time,
             or_dash(row.value),
-            row.key,
+            match row.counter {
+                Some(counter) if counter != row.key => format!("{} (shares {counter})", row.key),
+                _ => row.key,
+            },
         ]
     }
 }

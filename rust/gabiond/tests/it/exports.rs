@@ -250,6 +250,43 @@ fn a_credential_that_has_left_is_sent_only_under_a_counter_secret() {
     assert_eq!(gaps(&new.member, &[]).0, ["former_keys"]);
 }
 
+#[test]
+fn an_organisation_is_invoiced_once_and_a_stale_list_is_a_gap() {
+    // The organisation's last key is on the second page.
+    let others = String::from_iter((0..10_000).map(|n| format!("other{n},globex\n")));
+    let list = format!("key,org\nk1,acme\n{others}k2,acme\nk3,hooli\n");
+    let home = directory(&[("plans.csv", &list)]);
+    let config = format!(
+        "storage: {{state_file: '{}/state'}}
+attributes: {{plan: {{lookup: {{from: key, column: org, file: plans.csv, copy_dir: .}}}}}}
+limits:
+- {{name: calls, domain: d, match: request, descriptors: [{{key: plan}}], rate: 9r/d}}
+",
+        home.0.display()
+    );
+    let mut member = launch(&home, &clock_at(MARCH_S - DAY_S + 60), &config);
+    member.hit("d key=k1*4 key=k2*1 key=k3*2");
+    let current = exported(&member, &[]).unwrap();
+    assert_eq!(["k1", "k2", "k3"].map(|key| current[key]), [5, 5, 2]);
+    member.shut_down();
+
+    home.replace("plans.csv", &(list.clone() + "k4,initech\n\"broken\n"));
+    let member = launch(&home, &clock_at(MARCH_S + 60), &config);
+    assert_eq!(gaps(&member, &["--previous"]).0, ["lookup_stale"]);
+    home.replace("plans.csv", &list);
+    let output = until("the repair", || {
+        let output = export(&member, &["--previous", "--json"]);
+        output.status.success().then_some(output.stdout)
+    });
+    let page: Value = serde_json::from_slice(&output).unwrap();
+    let expected = [("acme", 5), ("globex", 0), ("hooli", 2)];
+    assert_eq!(
+        used(&page),
+        expected.map(|(key, used)| (key.to_owned(), used)).into()
+    );
+    assert_eq!(page["usage"].as_array().unwrap().len(), 3);
+}
+
 fn charge_each(member: &Member, key: &str, values: &[String], hits: u64) {
     for chunk in values.chunks(50) {
         let words = chunk.iter().map(|value| format!(" {key}={value}*{hits}"));

@@ -1,9 +1,10 @@
 //! Lists the usage of every key of a lookup, and of those that have left it. spec: use-2, use-7
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use gabion_rule::attributes::{Attribute, Derivation};
-use gabion_rule::internal::attributes::{excludes, with_given};
+use gabion_rule::attributes::{Attribute, Derivation, Resolver};
+use gabion_rule::internal::attributes::{excludes, with_given, Given};
 use gabion_rule::internal::lists::{
     entries_of, former_of, list_of, Departures, Snapshot, UNNAMED_KEYS,
 };
@@ -117,6 +118,16 @@ struct Candidate<'a, A: Admin> {
     hasher: KeyHasher,
     /// Whether it counts by any key of the page.
     is_met: bool,
+    /// The shared counters that an earlier key of the lookup has had a row for.
+    listed: BTreeSet<Key>,
+}
+
+impl<A: Admin> Candidate<'_, A> {
+    /// Whether several values of `from` can have one counter, as an organisation's API keys do.
+    fn is_shared(&self, from: &str) -> bool {
+        let mut descriptors = self.limit.rule.iter().flat_map(|rule| &rule.descriptors);
+        descriptors.all(|descriptor| descriptor.key != from.as_bytes())
+    }
 }
 
 impl<'a, A: Admin> Meters<'a, A> {
@@ -130,22 +141,30 @@ impl<'a, A: Admin> Meters<'a, A> {
         let generation = limit.state.generation;
         match (rule.matching, &rule.descriptors[..]) {
             (_, []) => None,
-            (Matching::Request, _) => {
-                let last = self.last_values(from, customer);
-                let last = last.iter().map(|(name, value)| (name.as_bytes(), &**value));
-                let entries: Vec<Entry<'_>> = last.chain([given]).collect();
-                with_given(rules, &entries, |values| {
-                    if excludes(rules, index, from.as_bytes(), values) {
-                        return None;
-                    }
-                    rules.key(hasher, index, &rules.counted_by(index, values)?, generation)
-                })
-            }
+            (Matching::Request, _) => self.with_values(from, customer, |values| {
+                if excludes(rules, index, from.as_bytes(), values) {
+                    return None;
+                }
+                rules.key(hasher, index, &rules.counted_by(index, values)?, generation)
+            }),
             (_, [only]) if only.key == from.as_bytes() && only.value.matches(customer.key) => {
                 rules.key(hasher, index, &[given], generation)
             }
             _ => None,
         }
+    }
+
+    /// Passes the attributes of a request that has only the lookup's.
+    fn with_values<T>(
+        &self,
+        from: &str,
+        customer: Customer<'_>,
+        read: impl for<'v> FnOnce(&Resolver<'v, Given<'v>>) -> T,
+    ) -> T {
+        let last = self.last_values(from, customer);
+        let last = last.iter().map(|(name, value)| (name.as_bytes(), &**value));
+        let entries: Vec<Entry<'_>> = last.chain([(from.as_bytes(), customer.key)]).collect();
+        with_given(self.admin.rules(), &entries, read)
     }
 
     /// What a key that has gone had in each lookup of `from`, since its counter can depend on that.
@@ -166,10 +185,30 @@ impl<'a, A: Admin> Meters<'a, A> {
         values
     }
 
+    /// The text of the counter that a key shares with others.
+    fn counter_of(
+        &self,
+        rule: &Candidate<'_, A>,
+        from: &str,
+        customer: Customer<'_>,
+        key: Key,
+    ) -> Option<String> {
+        let rules = self.admin.rules();
+        let index = RuleIdx::try_from(rule.limit.index).ok()?;
+        self.with_values(from, customer, |values| {
+            Some(self.key_text(&rule.limit, key, &rules.counted_by(index, values)?))
+        })
+    }
+
+    /// An invoice must not have a count twice, so the previous period has one row for each counter.
+    fn lists_once(&self, rule: &Candidate<'_, A>, from: &str) -> bool {
+        self.period == Period::Previous && rule.is_shared(from)
+    }
+
     /// A key's row under a rule. One that has gone has a row only if it has usage.
     fn row_of(
         &self,
-        rule: &Candidate<'_, A>,
+        rule: &mut Candidate<'_, A>,
         from: &str,
         customer: Customer<'_>,
     ) -> Option<KeyUsage> {
@@ -182,6 +221,15 @@ impl<'a, A: Admin> Meters<'a, A> {
                 return None;
             }
             row.state = Some(REMOVED.to_owned());
+        }
+        if rule.is_shared(from) {
+            row.counter = self.counter_of(rule, from, customer, key);
+        }
+        if self.lists_once(rule, from) {
+            if !rule.listed.insert(key) {
+                return None;
+            }
+            row.key = row.counter.clone()?;
         }
         Some(row)
     }
@@ -197,6 +245,7 @@ impl<'a, A: Admin> Meters<'a, A> {
                     limit,
                     hasher,
                     is_met: false,
+                    listed: BTreeSet::new(),
                 });
             }
         }
@@ -216,6 +265,15 @@ impl<'a, A: Admin> Meters<'a, A> {
         let since_ns = starts.min().unwrap_or(self.now_ns);
         let gone = customers.gone(since_ns);
         let present = usize::try_from(customers.entries.count()).unwrap_or(usize::MAX);
+        for rule in rules.iter_mut().filter(|rule| self.lists_once(rule, from)) {
+            let earlier = customers
+                .present(0)
+                .chain(gone.iter().copied())
+                .take(offset);
+            rule.listed = earlier
+                .filter_map(|own| self.key_of(rule, from, own))
+                .collect();
+        }
         let later = gone.iter().copied().skip(offset.saturating_sub(present));
         let mut usage = Vec::new();
         for customer in customers.present(offset).chain(later).take(PAGE_KEYS) {
@@ -235,6 +293,9 @@ impl<'a, A: Admin> Meters<'a, A> {
             if offset == 0 {
                 self.check_use(rule, &customers, &gone, &mut gaps);
             }
+        }
+        if let Some(list) = list_of(customers.attribute) {
+            gaps.of_source(name, &list.status());
         }
         let count = present + gone.len();
         let next = offset.saturating_add(PAGE_KEYS);

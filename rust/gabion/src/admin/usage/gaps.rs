@@ -1,6 +1,6 @@
 //! Says what a page of usage may lack. spec: use-5, use-6
 
-use gabion_rule::internal::lists::{Departures, UNNAMED_KEYS};
+use gabion_rule::internal::lists::{Departures, Status, UNNAMED_KEYS};
 use gabion_table::internal::Loss;
 use gabion_table::Mem;
 use serde_json::Value;
@@ -132,6 +132,17 @@ impl Gaps {
         for peer in peers {
             let message = format!("lookup {name} has other entries at {peer}");
             self.add(GapReason::LookupDiffers, Some(&peer), message);
+        }
+    }
+
+    /// Adds that of a list that may have gained keys since its source was last read. The page's
+    /// rules must have been added.
+    pub(super) fn of_source(&mut self, name: &str, status: &Status) {
+        let confirmed_ns = status.confirmed_unix_s.unwrap_or(0) * SECOND_NS;
+        let covers_period = self.end_ns.is_some_and(|end_ns| confirmed_ns >= end_ns);
+        if let (Some(error), false) = (&status.error, covers_period) {
+            let message = format!("lookup {name} is stale, and may lack new keys: {error}");
+            self.add(GapReason::LookupStale, None, message);
         }
     }
 
