@@ -40,6 +40,7 @@ pub(super) enum Word {
     Future,
     Read,
     Write,
+    Loaded,
 }
 
 /// One Prometheus metric family.
@@ -148,12 +149,12 @@ impl StateStatus {
         }
     }
 
-    /// Whether there is a state file, and it has been written.
+    /// Whether a state file was there, and has been read.
     ///
     /// Unstable.
     #[doc(hidden)]
-    pub fn has_saved(&self) -> bool {
-        self.get(Word::Saves) > 0
+    pub fn has_loaded(&self) -> bool {
+        self.get(Word::Loaded) > 0
     }
 
     /// Whether a state file was rejected or could not be read.

@@ -229,6 +229,7 @@ impl Worker {
         }
         self.merges += 1;
         if self.status.is_loading() {
+            self.status.set(Word::Loaded, 1);
             tracing::info!(
                 event = "state_loaded",
                 "state file {}: loaded {live} counts in {} ms; {} more had expired or have no rule",

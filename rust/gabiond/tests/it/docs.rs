@@ -9,7 +9,9 @@ const RULES: &str = "flags: {on: }\nlimits:\n- {name: ip, domain: edge, rate: 3r
     descriptors: [{key: ip}], \
                      metric_values: [ip]}\n\
     - {name: open, domain: edge, concurrency: 1, queue: 1, ban: 1m, \
-    descriptors: [{key: open}]}\n";
+    descriptors: [{key: open}]}\n\
+    - {name: plans, domain: edge, rate: 1r/h, tiers: {by: plan, rates: {pro: 2r/h}}, \
+    match: request, descriptors: [{key: user}]}\n";
 
 /// Collects the keys of a JSON value, at every depth.
 fn keys(value: &Value, found: &mut Vec<String>) {
@@ -26,7 +28,8 @@ fn keys(value: &Value, found: &mut Vec<String>) {
 #[test]
 fn every_name_of_the_snapshot_is_in_the_manual() {
     let members = cluster::<2>(RULES);
-    let snapshot = members[0].snapshot();
+    let mut snapshot = members[0].snapshot();
+    snapshot["gossip"]["exports"].take(); // the manual calls its fields unstable
     let manual = source("docs/reference/status.md") + &source("docs/operations/troubleshooting.md");
     for part in ["fail_open", "table", "decisions"] {
         let mut names = Vec::new();
@@ -80,8 +83,10 @@ fn the_manual_lists_the_metrics_that_there_are_and_no_others() {
     );
     let members = cluster::<2>(&(lookup + RULES));
     let documented = documented_metrics();
-    // These appear only after a frame from the peer, a discovery result, or a load.
+    members[0].post("/reset?limiter=plans");
+    // These appear only after a frame from the peer, a discovery result, a load or an event.
     let late = [
+        "gabion_events_emitted_total",
         "gabion_discovery_age_seconds",
         "gabion_lookup_age_seconds",
         "gabion_peer_clock_offset_seconds",
@@ -89,7 +94,9 @@ fn the_manual_lists_the_metrics_that_there_are_and_no_others() {
     ];
     let exported = until("all was measured", || {
         let page = parse(&members[0].get("/metrics").1);
-        let all = late.iter().all(|name| !page[*name].series.is_empty());
+        let all = late
+            .iter()
+            .all(|name| page.get(*name).is_some_and(|own| !own.series.is_empty()));
         all.then_some(page)
     });
     for (name, family) in &exported {

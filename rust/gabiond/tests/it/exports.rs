@@ -178,8 +178,11 @@ fn a_member_without_gossip_or_a_state_file_exports_the_previous_month() {
     member.post("/reset?limiter=calls");
     assert_eq!(gaps(&member, &["--previous"]).0, ["reset"]);
     drop(member);
-    let member = start(&home, &clock_at(MARCH_S + DAY_S), "");
-    assert_eq!(gaps(&member, &["--previous"]).0, ["no_state"]);
+    let lost = format!("storage: {{state_file: '{}/lost'}}\n", home.0.display());
+    for settings in ["", &lost] {
+        let member = start(&home, &clock_at(MARCH_S + DAY_S), settings);
+        assert_eq!(gaps(&member, &["--previous"]).0, ["no_state"]);
+    }
 }
 
 #[test]

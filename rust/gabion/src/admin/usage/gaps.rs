@@ -93,9 +93,9 @@ impl Gaps {
         let (Some(span), Some((table, _))) = (span, limit.state.table) else {
             return;
         };
-        if table.counting_since_ns() >= span.end && !self.summary.state_file.has_saved() {
+        if table.counting_since_ns() >= span.end && !self.summary.state_file.has_loaded() {
             let message = format!(
-                "this member started after the period, has no state file, and knows no usage of \
+                "this member started after the period, loaded no state file, and knows no usage of \
                  rule {} in it",
                 limit.name
             );
