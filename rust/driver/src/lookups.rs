@@ -1,7 +1,7 @@
 //! Compares this member's lookups with its peers', and reports the differences that last.
 //! spec: lkp-7
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use gabion_node::Node;
@@ -30,6 +30,8 @@ struct Difference {
 #[derive(Default)]
 pub(crate) struct Comparison {
     differences: BTreeMap<(u32, SocketAddr), Difference>,
+    /// The lookups in which any peer differs at present.
+    pub(crate) unsettled: BTreeSet<String>,
     quiet_until_ns: u64,
 }
 
@@ -48,6 +50,7 @@ impl Comparison {
         node.set_lookups(own.iter().map(|(digest, _)| *digest).collect());
         let before = std::mem::take(&mut self.differences);
         let mut lasting = Vec::new();
+        self.unsettled.clear();
         for (peer, LookupDigest { name, digest }) in node.lookups_of_peers() {
             let Some((own, lookup)) = own
                 .iter()
@@ -66,6 +69,7 @@ impl Comparison {
                 _ => new,
             };
             self.differences.insert((name, peer), difference);
+            self.unsettled.insert(lookup.name.to_owned());
             let for_ns = now_ns - difference.since_ns;
             if for_ns >= GRACE_NS + 2 * lookup.source.every_ns().unwrap_or(0) {
                 self.log(lookup, peer, now_ns);

@@ -71,7 +71,8 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             || self.connection() != Connection::Open
             || self.node.is_restoring()
             || self.pump.has_totals_waiting();
-        let status = self.exports.json(is_loading);
+        let mut status = self.exports.json(is_loading);
+        status["unsettled_lookups"] = self.lookups.unsettled.iter().cloned().collect();
         self.shared.exports.store(Arc::new(status));
     }
 

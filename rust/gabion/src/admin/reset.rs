@@ -55,9 +55,7 @@ async fn reset_limiter(
     let done = controller
         .reset_limiter(admin.rules(), limiter, target.domain)
         .await?;
-    if controller.driver.is_none() {
-        note_reset(admin, target);
-    }
+    note_reset(admin, target);
     let domains = Vec::from_iter(done.iter().map(|reset| &*reset.domain)).join(", ");
     let scope = reach_text(controller.reach);
     let resets = done.into_iter().map(|reset| DomainReset {
@@ -74,7 +72,7 @@ async fn reset_limiter(
     })
 }
 
-/// Without a driver, a reset generation does not tell when the previous period was dropped.
+/// Records that the previous period was dropped, which only a replicated generation would tell.
 fn note_reset(admin: &impl Admin, target: &Target<'_>) {
     let now_ns = admin.now_ns();
     for limit in Limit::all(admin) {

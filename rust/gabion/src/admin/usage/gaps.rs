@@ -140,9 +140,19 @@ impl Gaps {
     pub(super) fn of_source(&mut self, name: &str, status: &Status) {
         let confirmed_ns = status.confirmed_unix_s.unwrap_or(0) * SECOND_NS;
         let covers_period = self.end_ns.is_some_and(|end_ns| confirmed_ns >= end_ns);
-        if let (Some(error), false) = (&status.error, covers_period) {
+        if covers_period {
+            return;
+        }
+        let unsettled = &self.summary.gossip["exports"]["unsettled_lookups"];
+        if let Some(error) = &status.error {
             let message = format!("lookup {name} is stale, and may lack new keys: {error}");
             self.add(GapReason::LookupStale, None, message);
+        } else if self.end_ns.is_some() && items(unsettled).any(|own| own == name) {
+            let message = format!(
+                "a peer has another version of lookup {name}, which this member has not polled \
+                 since the period ended"
+            );
+            self.add(GapReason::CatchingUp, None, message);
         }
     }
 
