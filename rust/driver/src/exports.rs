@@ -135,6 +135,7 @@ impl Exports {
             json!({
                 "address": addr,
                 "reason": peer.reason(),
+                "release": peer.source.release,
                 "through_unix_ms": peer.through_ns / MS_NS,
             })
         });
@@ -165,6 +166,7 @@ mod tests {
             addr: ([127, 0, 0, 1], port).into(),
             node: Some(port.into()),
             standing,
+            release: 2,
             is_listed,
             is_up: standing != Standing::Unreachable,
             silent_ns: silent_s * SECOND_NS,

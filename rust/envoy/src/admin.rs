@@ -30,12 +30,15 @@ impl Admin {
             if connections.len() >= CONNECTIONS_MAX {
                 connections.join_next().await;
             }
-            let Ok((socket, _)) = listener.accept().await else {
+            let Ok((socket, peer)) = listener.accept().await else {
                 tokio::time::sleep(RETRY).await;
                 continue;
             };
             let service = self.service(&limiter);
-            let service = service_fn(move |request| service.clone().call(request));
+            let service = service_fn(move |mut request: hyper::Request<_>| {
+                request.extensions_mut().insert(peer);
+                service.clone().call(request)
+            });
             let mut server = http1::Builder::new();
             let server = server.timer(TokioTimer::new());
             connections.spawn(server.serve_connection(TokioIo::new(socket), service));

@@ -1,11 +1,14 @@
 //! Serves the runtime's admin API, with gabiond's own metrics and status.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
-use axum::extract::State;
+use axum::extract::connect_info::Connected;
+use axum::extract::{ConnectInfo, State};
 use axum::http::request::Parts;
 use axum::response::IntoResponse;
 use axum::routing::any;
+use axum::serve::IncomingStream;
 use axum::Router;
 use gabion::admin::{Descriptor, Response};
 use gabion::instance::{self, Instance};
@@ -21,6 +24,7 @@ pub use crate::guard::Guard;
 use crate::engine::explain::{explain, request_costing, to_protocol};
 use crate::limits::PEER_SERIES_MAX;
 use crate::member::Member;
+use crate::net::Gate;
 use crate::policy::Policy;
 use crate::{metrics, snapshot};
 
@@ -32,7 +36,20 @@ pub fn router(member: Arc<Member>) -> Router {
         .with_state(member)
 }
 
-async fn serve(State(member): State<Arc<Member>>, head: Parts) -> impl IntoResponse {
+/// The address that a connection comes from; `None` on a Unix socket.
+#[derive(Clone, Copy)]
+pub(crate) struct Operator(Option<SocketAddr>);
+
+impl Connected<IncomingStream<'_, Gate>> for Operator {
+    fn connect_info(stream: IncomingStream<'_, Gate>) -> Self {
+        Operator(stream.io().address())
+    }
+}
+
+async fn serve(State(member): State<Arc<Member>>, mut head: Parts) -> impl IntoResponse {
+    if let Some(&ConnectInfo(Operator(Some(address)))) = head.extensions.get() {
+        head.extensions.insert(address);
+    }
     let guard = member.guard();
     let response = guard.with_access(|access| serve_checked(Arc::clone(&member), &head, access));
     response.await

@@ -467,7 +467,8 @@ fn reflection(bounds: &config::Server) -> Option<tonic_reflection::server::Build
 }
 
 fn serve_http(gate: Gate, router: axum::Router) -> JoinHandle<io::Result<()>> {
-    tokio::spawn(async move { axum::serve(gate, router).await })
+    let service = router.into_make_service_with_connect_info::<admin::Operator>();
+    tokio::spawn(async move { axum::serve(gate, service).await })
 }
 
 /// The health and reflection services.

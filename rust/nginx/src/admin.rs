@@ -9,10 +9,12 @@ use std::task::{Context, Poll, Waker};
 use gabion::admin::commands::{Controller, Store};
 use gabion::admin::{self, Admin, Descriptor, Request, Response};
 use gabion::driver::{monotonic_ns, DriverHandle};
+use gabion::internal::admin::KeyForm;
 use gabion::internal::events::Events;
 use gabion::internal::lookups::former_keys;
 use gabion::internal::masking::has_credential_variable;
 use gabion::metrics::Scrape;
+use gabion::rule::internal::network::Network;
 use gabion::rule::{KeyHasher, Order, RuleIdx};
 use gabion::table::{Mem, RawMem};
 use serde_json::{json, Value};
@@ -23,7 +25,7 @@ use crate::report::{Member, View};
 use crate::settings::Settings;
 use crate::shared::Shared;
 use crate::zone::Zone;
-use crate::{explain, key_text, orders, prometheus, survey};
+use crate::{explain, orders, prometheus, survey};
 
 /// One configuration, for use on any thread of a worker.
 pub struct Site {
@@ -214,7 +216,15 @@ impl<M: Mem> Admin for Member<'_, M> {
     }
 
     fn decode(&self, rule: usize, key: &[u8], value: &[u8]) -> Vec<u8> {
-        key_text::decode(self.view.catalog, rule, key, value)
+        self.view.decode(rule, key, value)
+    }
+
+    fn key_form(&self, rule: usize, key: &[u8]) -> Option<KeyForm> {
+        self.view.key_form(rule, key)
+    }
+
+    fn trusted_proxies(&self) -> &[Network] {
+        &self.view.settings.addresses.trusted
     }
 
     fn has_secret_key(&self, rule: usize) -> bool {

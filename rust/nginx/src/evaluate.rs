@@ -6,10 +6,12 @@ use std::sync::{Arc, OnceLock};
 
 use gabion::internal::cost;
 use gabion::pipeline::bans::Ban;
+use gabion::pipeline::internal::clients::Client;
 use gabion::pipeline::internal::lifecycle::{self, First};
 use gabion::pipeline::{Batch, Check, Finding, Rules, Store};
 use gabion::rule::{Counted, FlagIdx, Key, KeyHasher, RuleIdx, RuleTable, Share};
 use gabion::stats::{Cause, Counter};
+use gabion::table::denied::DeniedKeys;
 use gabion::table::in_flight::Slots;
 use gabion::table::{RawMem, Table};
 
@@ -19,6 +21,7 @@ use crate::settings::Settings;
 use crate::zone::Zone;
 
 mod buckets;
+mod client;
 mod connections;
 mod host;
 mod late;
@@ -80,6 +83,8 @@ pub(crate) trait RequestContext {
     fn unix_s(&self) -> u64;
     /// The text of `$remote_addr`.
     fn peer(&self) -> &[u8];
+    /// The same as a number.
+    fn address(&self) -> Option<IpAddr>;
     /// The request target as the client sent it, whatever it has been rewritten to.
     fn target(&self) -> &[u8];
     fn slots(&self) -> Option<&dyn Slots>;
@@ -246,6 +251,10 @@ impl<R: RequestContext> Store for Evaluator<'_, R> {
 
     fn ban(&self, check: &Check) -> Option<Ban> {
         Ban::of(self, check)
+    }
+
+    fn client(&self, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
+        self.held_client(keys, now_ms)
     }
 }
 

@@ -7,13 +7,14 @@ use gabion::admit::headers::{full_headers, Families};
 use gabion::instance::Instance as _;
 use gabion::internal::explain::{self, Answer, Previewed, Skip};
 use gabion::pipeline::bans::Ban;
+use gabion::pipeline::internal::clients::{counts_by_address, Client};
 use gabion::pipeline::{Batch, Check, Descriptor, Entry, Rules, Store, Summary};
 use gabion::rule::{Context, FlagIdx, FlagStates, Key, KeyHasher, RuleIdx, RuleTable, Scan, Share};
+use gabion::table::denied::DeniedKeys;
 use gabion::table::in_flight::Slots;
 use gabion::table::{Mem, Table};
 use serde_json::Value;
 
-use crate::key_text::decode;
 use crate::report::{Member, View};
 
 struct Preview<'a, M: Mem> {
@@ -25,10 +26,9 @@ struct Preview<'a, M: Mem> {
 impl<M: Mem> Preview<'_, M> {
     /// A descriptor with its values as a rule counts them.
     fn decoded(&self, given: &admin::Descriptor, rule: RuleIdx) -> admin::Descriptor {
-        let catalog = self.view.catalog;
         let entries = given.iter();
         entries
-            .map(|(k, v)| (k.clone(), decode(catalog, rule.into(), k, v)))
+            .map(|(k, v)| (k.clone(), self.view.decode(rule.into(), k, v)))
             .collect()
     }
 }
@@ -84,6 +84,16 @@ impl<M: Mem> Store for Preview<'_, M> {
 
     fn ban(&self, check: &Check) -> Option<Ban> {
         Ban::of(self, check)
+    }
+
+    fn client(&self, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
+        let descriptors = self.descriptors.iter().map(borrowed);
+        Client::among(self.table(), descriptors, keys, now_ms)
+    }
+
+    fn counts_by_address(&self, check: &Check) -> bool {
+        let entries = self.descriptors.get(check.descriptor).map(borrowed);
+        entries.is_some_and(|own| counts_by_address(Descriptor(&own), self.table(), check.rule))
     }
 }
 

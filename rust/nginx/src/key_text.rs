@@ -4,26 +4,64 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 
 use arrayvec::{ArrayString, ArrayVec};
+use gabion::internal::admin::KeyForm;
 use gabion::pipeline::Entry;
+use gabion::rule::internal::network::Prefixes;
 use gabion::rule::limits::MAX_DESCRIPTOR_ENTRIES;
 use gabion::sampling::text::{unescape, Formatter, Text};
+use gabion::table::Mem;
 
+use crate::addresses::sole_variable;
 use crate::catalog::Catalog;
+use crate::report::View;
+
+const BINARY_ADDRESS: &str = "binary_remote_addr";
+
+/// The template from which a rule takes `key`.
+fn template_of<'c>(catalog: &'c Catalog, rule: usize, key: &[u8]) -> Option<&'c str> {
+    let bindings = catalog.rules.get(rule)?.bindings.iter();
+    let bindings = bindings.map(|b| (&b.key, &b.template));
+    let mut all = bindings.chain(catalog.sources.iter().map(|s| (&s.name, &s.template)));
+    let (_, template) = all.find(|(name, _)| name.as_bytes() == key)?;
+    Some(template)
+}
 
 /// Whether a rule takes `key` from `$binary_remote_addr`.
 fn is_binary_address(catalog: &Catalog, rule: usize, key: &[u8]) -> bool {
-    let bindings = catalog.rules[rule]
-        .bindings
-        .iter()
-        .map(|b| (&b.key, &b.template));
-    let mut all = bindings.chain(catalog.sources.iter().map(|s| (&s.name, &s.template)));
-    let template = all
-        .find(|(name, _)| name.as_bytes() == key)
-        .map(|(_, text)| &**text);
     matches!(
-        template,
+        template_of(catalog, rule, key),
         Some("$binary_remote_addr" | "${binary_remote_addr}")
     )
+}
+
+impl<M: Mem> View<'_, M> {
+    /// How requests spell the value that a rule takes `key` from.
+    pub(crate) fn key_form(&self, rule: usize, key: &[u8]) -> Option<KeyForm> {
+        let name = sole_variable(template_of(self.catalog, rule, key)?)?;
+        let sources = self.settings.addresses.sources_of(&name);
+        let mut forms = sources.iter().filter_map(|source| {
+            let prefixes = match *source {
+                BINARY_ADDRESS | "remote_addr" => Prefixes::WHOLE,
+                "gabion_client_network" => Prefixes { ipv4: 32, ipv6: 64 },
+                "host" if *source == name => return Some(KeyForm::Host),
+                "request_method" if *source == name => return Some(KeyForm::Method),
+                _ => return None,
+            };
+            Some(KeyForm::Address {
+                prefixes,
+                is_always: *source == name,
+            })
+        });
+        Some(forms.next().unwrap_or(KeyForm::Any))
+    }
+
+    /// As [`decode`], also for a binary address that a `map` or `set` passes on.
+    pub(crate) fn decode(&self, rule: usize, key: &[u8], value: &[u8]) -> Vec<u8> {
+        let name = template_of(self.catalog, rule, key).and_then(sole_variable);
+        let addresses = &self.settings.addresses;
+        let is_binary = name.is_some_and(|own| addresses.sources_of(&own).contains(BINARY_ADDRESS));
+        decode_as(is_binary, value)
+    }
 }
 
 /// The text of a key, with binary addresses in their usual notation. Does not allocate.
@@ -72,9 +110,13 @@ fn address_text(address: IpAddr) -> Option<ArrayString<45>> {
 
 /// The bytes of one value of such a text.
 pub fn decode(catalog: &Catalog, rule: usize, key: &[u8], value: &[u8]) -> Vec<u8> {
+    decode_as(is_binary_address(catalog, rule, key), value)
+}
+
+fn decode_as(is_binary_address: bool, value: &[u8]) -> Vec<u8> {
     match String::from_utf8_lossy(value).parse() {
-        Ok(IpAddr::V4(address)) if is_binary_address(catalog, rule, key) => address.octets().into(),
-        Ok(IpAddr::V6(address)) if is_binary_address(catalog, rule, key) => address.octets().into(),
+        Ok(IpAddr::V4(address)) if is_binary_address => address.octets().into(),
+        Ok(IpAddr::V6(address)) if is_binary_address => address.octets().into(),
         _ => unescape(value),
     }
 }

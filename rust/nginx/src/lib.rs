@@ -8,6 +8,7 @@
 //! the rest builds without nginx.
 #![deny(unsafe_code)]
 
+mod addresses;
 pub mod admin;
 #[cfg(feature = "ngx-module")]
 mod after_access;

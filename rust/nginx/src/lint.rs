@@ -10,6 +10,7 @@ use crate::settings::Settings;
 use crate::stock::Family;
 use crate::words::variables;
 
+mod addresses;
 pub(crate) mod bypass;
 pub(crate) mod dry_run;
 pub(crate) mod idle;

@@ -28,6 +28,7 @@ use gabion::sampling::text::Formatter;
 use gabion::settings::{Missing, Syntax, Tuning, SETTINGS};
 use gabion::wire::KeyRing;
 
+use crate::addresses::Addresses;
 use crate::error::{joined, ConfError};
 use crate::limits::{
     DESCRIPTOR_BYTES_DEFAULT, DESCRIPTOR_BYTES_MAX, KEY_BYTES_DEFAULT, RULES_FILE_BYTES_MAX,
@@ -133,6 +134,7 @@ pub struct Settings {
     pub(crate) formatter: Formatter,
     /// Whether `http` has a variable `$remote_address`.
     pub(crate) defines_remote_address: bool,
+    pub(crate) addresses: Addresses,
     state_path: Option<PathBuf>,
     state_interval_ns: Option<u64>,
     seen: BTreeSet<String>,
@@ -181,6 +183,7 @@ impl Default for Settings {
             serves_metrics: false,
             formatter: Formatter::new(true),
             defines_remote_address: false,
+            addresses: Addresses::default(),
             state_path: None,
             state_interval_ns: None,
             events: events::Directives::default(),

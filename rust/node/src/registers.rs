@@ -7,9 +7,9 @@
 
 use std::collections::BTreeMap;
 
-use gabion_rule::internal::manual::Kind;
+use gabion_rule::internal::manual::{Kind, Name as ManualName};
 use gabion_rule::{Key, Order, Share};
-use gabion_wire::internal::{write_former, write_manual, FormerKey, ManualEntry};
+use gabion_wire::internal::{write_former, FormerKey, ManualBytes, ManualEntry};
 use gabion_wire::limits::MAX_FLAG_VERSION;
 use gabion_wire::{EraEntry, FlagEntry, FrameWriter, Tombstone};
 use thiserror::Error;
@@ -22,6 +22,7 @@ use crate::denials::ban_of;
 use crate::limits::{MAX_FLAGS, REGISTERS_PER_FRAME};
 use crate::Now;
 use former::FormerKeys;
+use manual::ByHand;
 use tombstones::Expiry;
 pub(crate) use tombstones::Tombstones;
 
@@ -36,7 +37,7 @@ pub(crate) struct Changes {
     flags: Vec<FlagEntry>,
     /// Already encoded.
     tombstones: Vec<u8>,
-    manual: Vec<u8>,
+    manual: ManualBytes,
     former: Vec<u8>,
 }
 
@@ -44,7 +45,7 @@ impl Changes {
     pub(crate) const MAX_BYTES: usize = 3 * SECTION_HEAD_BYTES + FLAG_BYTES * REGISTERS_PER_FRAME;
 
     pub(crate) fn bytes(&self) -> usize {
-        let optional = [&self.manual, &self.former].into_iter();
+        let optional = [&self.manual.keys, &self.manual.later, &self.former].into_iter();
         let optional = optional.filter(|section| !section.is_empty());
         let optional_bytes: usize = optional.map(|own| SECTION_HEAD_BYTES + own.len()).sum();
         3 * SECTION_HEAD_BYTES
@@ -70,7 +71,7 @@ impl Changes {
         (self.eras.is_empty() || w.eras(&self.eras).is_ok())
             && (self.flags.is_empty() || w.flags(&self.flags).is_ok())
             && (self.tombstones.is_empty() || w.tombstones(&self.tombstones).is_ok())
-            && (self.manual.is_empty() || write_manual(w, &self.manual).is_ok())
+            && self.manual.write(w).is_ok()
             && (self.former.is_empty() || write_former(w, &self.former).is_ok())
     }
 }
@@ -129,7 +130,7 @@ enum Name {
     Era(u64),
     Flag(u64),
     Tombstone(Tombstone),
-    Manual((Kind, Key)),
+    Manual(ManualName),
     Former(Key),
 }
 
@@ -141,7 +142,7 @@ pub(crate) struct Registers {
     eras: BTreeMap<u64, (u32, u64)>,
     flags: BTreeMap<u64, (FlagValue, u64)>,
     tombstones: Tombstones,
-    manual: BTreeMap<(Kind, Key), (ManualEntry, u64)>,
+    manual: ByHand,
     former: FormerKeys,
     /// The register whose latest change is at each position.
     log: BTreeMap<u64, Name>,
@@ -157,7 +158,7 @@ impl Registers {
             eras: BTreeMap::new(),
             flags: BTreeMap::new(),
             tombstones: Tombstones::new(max),
-            manual: BTreeMap::new(),
+            manual: ByHand::default(),
             former: FormerKeys::default(),
             log: BTreeMap::new(),
             head: 0,
@@ -377,10 +378,10 @@ impl Registers {
                 Name::Flag(_) if !signed => {}
                 Name::Flag(flag) => changes.flags.extend(self.flag(*flag)),
                 Name::Tombstone(tombstone) => tombstone.encode(&mut changes.tombstones),
-                Name::Manual((Kind::Exemption, _)) if !signed => {}
+                Name::Manual((_, Kind::Exemption, _)) if !signed => {}
                 Name::Manual(name) => {
                     if let Some(entry) = self.manual(name) {
-                        entry.encode(&mut changes.manual);
+                        changes.manual.push(entry);
                     }
                 }
                 Name::Former(id) => {

@@ -6,6 +6,7 @@
 use gabion_admit::exact::Ruling;
 use gabion_admit::{Outcome, Reading, Verdict};
 use gabion_rule::denied::Scope;
+use gabion_rule::internal::manual::Kind;
 use gabion_rule::{Holds, Mode};
 use gabion_table::denied::{DeniedKeys, Struck};
 use gabion_table::Charge;
@@ -72,14 +73,20 @@ impl Check {
         matches!(self.standing, Standing::Closed | Standing::Banned { .. })
     }
 
-    /// The end of its ban by hand; `None` under a limit of 0.
+    /// The end of the ban by hand of its key or its client; `None` under a limit of 0.
     fn banned_until_ms(&self, store: &impl Store, now_ms: u64) -> Option<u64> {
         let keys = store.counters(self.zone)?.denied_keys()?;
         if self.standing == Standing::Closed {
             return None;
         }
-        let term = keys.manual(self.key, now_ms);
-        Some(term.map_or(now_ms, |(_, until_ms)| until_ms))
+        let mut of_client = None;
+        if keys.has_clients() {
+            let client = store.client(keys, now_ms);
+            of_client = client.map(|client| (client.hold.kind, client.hold.until_ms));
+        }
+        let terms = keys.manual(self.key, now_ms).into_iter().chain(of_client);
+        let bans = terms.filter(|(kind, _)| *kind == Kind::Ban);
+        Some(bans.map(|(_, until_ms)| until_ms).max().unwrap_or(now_ms))
     }
 
     fn ban_in<'s>(&self, store: &'s impl Store) -> Option<(&'s DeniedKeys, Ban)> {

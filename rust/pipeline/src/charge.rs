@@ -15,6 +15,7 @@ use gabion_table::{Charge, FailOpen, Table};
 
 use super::bans::BanState;
 use super::exact::overrule;
+use super::manual::LazyClient;
 use super::metered::{Action, Sight};
 use super::own_limit::Standing;
 use super::{scaled, Batch, Check, Finding, Store, Summary};
@@ -152,12 +153,13 @@ impl Batch {
         let mut one_call = checks.len() <= CHARGES_MAX;
         let mut upgrading = false;
         let zone = checks.first().map_or(0, |first| first.zone);
+        let mut client = LazyClient::default();
         self.charges.clear();
         for check in checks {
             let table = store.counters(check.zone);
             if let (Some(table), Some(keys)) = (table, table.and_then(Table::denied_keys)) {
-                if keys.may_be_manual(check.key) {
-                    check.follow_manual(table, now_ns);
+                if keys.has_clients() || keys.may_be_manual(check.key) {
+                    check.follow_manual(store, table, &mut client, now_ns);
                 }
                 if let Some(limit) = check.limit {
                     keys.note_limit(check.key, limit);

@@ -18,6 +18,7 @@ use gabion_rule::{
     Applies, Counted, FlagIdx, Holds, Key, KeyHasher, Meter, Mode, RuleError, RuleIdx, RuleTable,
     Share,
 };
+use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::{Slot, Slots};
 use gabion_table::{Charge, Mem, Overdraft, Table};
 use smallvec::SmallVec;
@@ -43,6 +44,7 @@ pub mod wake;
 use bans::{Ban, BanState};
 pub use descriptor::{Descriptor, Entry};
 pub use finding::{Finding, Summary};
+use internal::clients::Client;
 use own_limit::Standing;
 pub use prepared::Prepared;
 pub use reference::{InOrder, ReferenceMode, ReferenceRule};
@@ -91,6 +93,20 @@ pub trait Store {
     #[doc(hidden)]
     fn ban(&self, _check: &Check) -> Option<Ban> {
         None
+    }
+    /// The request's client, if it is banned or exempt. Called only while some network is.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    fn client(&self, _keys: &DeniedKeys, _now_ms: u64) -> Option<Client> {
+        None
+    }
+    /// Whether a check's key has an address. Only such a check is spared for a presumed client.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    fn counts_by_address(&self, _check: &Check) -> bool {
+        false
     }
 }
 

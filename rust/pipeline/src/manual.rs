@@ -1,4 +1,4 @@
-//! Applies the bans and exemptions that were given by hand. spec: ban-12
+//! Applies the bans and exemptions that were given by hand. spec: ban-12, ban-17
 
 use gabion_rule::internal::manual::Kind;
 use gabion_rule::{Holds, Mode};
@@ -6,10 +6,12 @@ use gabion_table::denied::DeniedKeys;
 use gabion_table::{Mem, Table};
 
 use super::bans::{BanState, MS_NS};
+use super::internal::clients::Client;
 use super::own_limit::Standing;
 use super::{Batch, Check, Store};
 
-/// Whether any of the checks needs [`Check::follow_manual`], which no short path calls.
+/// Whether any of the keys needs [`Check::follow_manual`], which no short path calls. The adapter
+/// looks at the client.
 #[inline(always)]
 pub(super) fn has_manual(table: &Table<impl Mem>, checks: &[Check]) -> bool {
     let keys = table.denied_keys();
@@ -24,19 +26,57 @@ fn any_may_be_manual(keys: &DeniedKeys, checks: &[Check]) -> bool {
 impl Batch {
     /// For what must be settled before the decision, which otherwise does this itself.
     pub(crate) fn follow_manual(&mut self, store: &impl Store, now_ns: u64) {
+        let mut client = LazyClient::default();
         for check in &mut self.checks {
             if let Some(table) = store.counters(check.zone) {
-                check.follow_manual(table, now_ns);
+                check.follow_manual(store, table, &mut client, now_ns);
             }
         }
     }
 }
 
+/// A request's client, which is looked up for its first check.
+#[derive(Default)]
+pub(super) struct LazyClient(Option<Option<Client>>);
+
 impl Check {
+    /// What an operator has decided about its key or its client. A ban of either comes first.
+    fn decreed(
+        &self,
+        store: &impl Store,
+        keys: &DeniedKeys,
+        client: &mut LazyClient,
+        now_ms: u64,
+    ) -> Option<Kind> {
+        let mut of_key = None;
+        if keys.may_be_manual(self.key) {
+            of_key = keys.manual(self.key, now_ms).map(|(kind, _)| kind);
+        }
+        if !keys.has_clients() {
+            return of_key;
+        }
+        match client.0.get_or_insert_with(|| store.client(keys, now_ms)) {
+            Some(client) if client.hold.kind == Kind::Ban => Some(Kind::Ban),
+            Some(client) if !client.is_presumed || store.counts_by_address(self) => {
+                of_key.or(Some(Kind::Exemption))
+            }
+            _ => of_key,
+        }
+    }
+
     /// A refund, or the cost of a request that was admitted before, is counted as ever.
     #[cold]
-    pub(super) fn follow_manual(&mut self, table: &Table<impl Mem>, now_ns: u64) {
+    pub(super) fn follow_manual(
+        &mut self,
+        store: &impl Store,
+        table: &Table<impl Mem>,
+        client: &mut LazyClient,
+        now_ns: u64,
+    ) {
         let Some(keys) = table.denied_keys() else {
+            return;
+        };
+        let Some(kind) = self.decreed(store, keys, client, now_ns / MS_NS) else {
             return;
         };
         if self.refund || self.mode == Mode::Disabled {
@@ -46,11 +86,11 @@ impl Check {
             .plan(self.index)
             .is_some_and(|plan| plan.as_window().is_some());
         let goes_on_counting = is_window && self.mode.counts() && self.meter.holds != Holds::Slot;
-        match keys.manual(self.key, now_ns / MS_NS) {
-            Some((Kind::Exemption, _)) if goes_on_counting => self.exempt(),
+        match kind {
+            Kind::Exemption if goes_on_counting => self.exempt(),
             _ if self.is_passive() => {}
-            Some((Kind::Exemption, _)) => self.waive(Standing::Exempt),
-            Some((Kind::Ban, _)) => {
+            Kind::Exemption => self.waive(Standing::Exempt),
+            Kind::Ban => {
                 let (mode, has_limit) = match (self.standing, self.mode) {
                     (Standing::Unlimited(mode), _) => (mode, false),
                     (Standing::Exempt, _) | (_, Mode::Unlimited) => (Mode::Enforce, false),
@@ -61,7 +101,6 @@ impl Check {
                 self.overdraft = None;
                 self.standing = Standing::Banned { has_limit };
             }
-            None => {}
         }
     }
 

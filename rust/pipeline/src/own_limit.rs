@@ -31,9 +31,9 @@ pub(super) enum Standing {
     Unlimited(Mode),
     /// Its limit is zero.
     Closed,
-    /// An operator has banned its key.
+    /// An operator has banned its key or its client.
     Banned { has_limit: bool },
-    /// An operator has exempted its key.
+    /// An operator has exempted its key or its client.
     Exempt,
 }
 

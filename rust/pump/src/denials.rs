@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use gabion_node::{Node, Now};
 use gabion_rule::denied::{Dated, Denials, Scope, RECENT_MS};
+use gabion_rule::internal::manual::Topic;
 use gabion_rule::internal::secret::UNSENT;
 use gabion_rule::Key;
 use gabion_table::denied::{DeniedKeys, Entry, Subject};
@@ -68,7 +69,9 @@ impl Exchange {
         keys.set_earlier_peer(node.has_earlier_peer());
         for entry in keys.take_urgent(&mut self.urgent_cursor, URGENT_PER_TURN) {
             if let Some(mut manual) = manual_of(&entry) {
-                withhold_credential(&mut manual.sealed);
+                if manual.topic == Topic::Key {
+                    withhold_credential(&mut manual.sealed);
+                }
                 node.publish_manual(manual);
                 continue;
             }
@@ -84,6 +87,7 @@ impl Exchange {
             }
         }
         let has_changed = self.merge_bans(keys, node, await_resets, now_ms);
+        keys.refresh_clients(now_ms);
         if !await_resets {
             self.lift_mistaken(keys, node, now_ms);
         }

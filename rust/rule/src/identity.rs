@@ -16,6 +16,7 @@ use crate::attributes::{Attributes, Derivation, Glob};
 use crate::condition::{Clause, Test};
 use crate::extensions::Extensions;
 use crate::internal::dependencies;
+use crate::internal::network::Prefixes;
 use crate::internal::own_limits::is_scaled;
 use crate::internal::queue::{self, Queue};
 use crate::overdraft::Overdraft;
@@ -401,6 +402,11 @@ fn derivation_digest(derivation: &Derivation) -> u64 {
             out.byte(*ipv6_prefix);
             for entry in dependencies::entries(trusted_proxies) {
                 out.text(entry.as_bytes());
+            }
+            // Without it, the digest is that of earlier releases.
+            if trusted_proxies.ipv4_prefix != Prefixes::WHOLE.ipv4 {
+                out.text(b"ipv4_prefix");
+                out.byte(trusted_proxies.ipv4_prefix);
             }
         }
         Derivation::Capture { pattern, .. } => {

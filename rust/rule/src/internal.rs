@@ -6,6 +6,7 @@ pub mod dependencies;
 pub mod in_flight;
 pub mod lists;
 pub mod manual;
+pub mod network;
 pub mod normal_form;
 pub mod notify;
 pub mod on_off;

@@ -12,9 +12,11 @@
 //! tags     16 words a set
 //! rows     way 0 of every set, then way 1, and so on, so that few keys touch few pages
 //! limits   a cache of the limits of keys, if the memory has room
+//! clients  the banned and exempt networks, sorted, if the memory has room
 //! ```
 
 mod bans;
+pub(crate) mod clients;
 mod export;
 pub(crate) mod key_limits;
 pub(crate) mod manual;
@@ -50,6 +52,8 @@ const AT_MANUAL: usize = 3;
 const AT_ANY_LIMIT: usize = 4;
 const AT_EARLIER_PEER: usize = 5;
 const AT_MANUAL_CHANGES: usize = 6;
+/// Which networks are banned or exempt; 0 while there are none.
+const AT_CLIENTS: usize = 7;
 const AT_TOTALS: usize = 8;
 const AT_CHANGED: usize = AT_TOTALS + 2 * TOTALS;
 const AT_URGENT: usize = AT_CHANGED + ROWS / 64;
@@ -136,7 +140,7 @@ impl DeniedKeys {
     /// # Errors
     /// There is no memory.
     pub fn private() -> Result<Self, TableError> {
-        RawMem::private(key_limits::BYTES_WITH_LIMITS).map(Self)
+        RawMem::private(clients::BYTES_WITH_CLIENTS).map(Self)
     }
 
     #[inline]

@@ -1,19 +1,68 @@
-//! The section of bans and exemptions that were given by hand. Older members skip it.
-//! spec: wire-97
+//! The sections of bans and exemptions that were given by hand. Older members skip them.
+//! spec: wire-97, wire-102
 
 use gabion_rule::denied::{Dated, Scope, SEALED_BYTES_MAX};
-use gabion_rule::internal::manual::{Kind, Manual};
+use gabion_rule::internal::manual::{Kind, Manual, Topic};
 
 use crate::decode::Frame;
 use crate::error::{WireError, WriteError};
 use crate::varint::{Cursor, Sink};
 use crate::writer::FrameWriter;
 
-const MANUAL_KIND: u8 = 21;
-const BAN: u8 = 1;
-const EXEMPTION: u8 = 2;
+const KEYS_KIND: u8 = 21;
+/// Release 0.3 drops a whole section that has an unknown tag, so later topics have their own.
+const LATER_KIND: u8 = 24;
+/// The tag of an entry is its position here, from 1.
+const TAGS: [(Topic, Kind); 6] = [
+    (Topic::Key, Kind::Ban),
+    (Topic::Key, Kind::Exemption),
+    (Topic::Client, Kind::Ban),
+    (Topic::Client, Kind::Exemption),
+    (Topic::Reason, Kind::Ban),
+    (Topic::Reason, Kind::Exemption),
+];
 
-/// The register of one kind and key.
+/// Encoded entries.
+#[derive(Debug, Default)]
+pub struct ManualBytes {
+    /// Those about keys, which release 0.3 reads.
+    pub keys: Vec<u8>,
+    /// The others.
+    pub later: Vec<u8>,
+}
+
+impl ManualBytes {
+    /// Appends an entry.
+    pub fn push(&mut self, entry: &ManualEntry) {
+        match entry.manual.topic {
+            Topic::Key => entry.encode(&mut self.keys),
+            Topic::Client | Topic::Reason => entry.encode(&mut self.later),
+        }
+    }
+
+    /// Whether it has none.
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty() && self.later.is_empty()
+    }
+
+    /// Writes the sections that have entries.
+    ///
+    /// # Errors
+    /// As [`FrameWriter::ack`].
+    pub fn write(&self, writer: &mut FrameWriter<'_>) -> Result<(), WriteError> {
+        for (kind, encoded) in [(KEYS_KIND, &self.keys), (LATER_KIND, &self.later)] {
+            if !encoded.is_empty() {
+                writer.section(kind, |out| {
+                    out.bytes(encoded);
+                    Ok(())
+                })?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The register of one topic, kind and key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ManualEntry {
     /// The latest that was given.
@@ -27,16 +76,15 @@ impl ManualEntry {
     pub const MAX_BYTES: usize = 1 + 12 + 8 + 2 * 10 + 1 + SEALED_BYTES_MAX;
 
     /// Appends the encoding to `bytes`.
-    pub fn encode(&self, bytes: &mut Vec<u8>) {
+    fn encode(&self, bytes: &mut Vec<u8>) {
         let manual = &self.manual;
         let mut buf = [0; Self::MAX_BYTES];
         let sealed = manual.sealed.get(..SEALED_BYTES_MAX);
         let sealed = sealed.unwrap_or(&manual.sealed);
         let mut out = Sink::new(&mut buf);
-        out.u8(match manual.kind {
-            Kind::Ban => BAN,
-            Kind::Exemption => EXEMPTION,
-        });
+        let own = (manual.topic, manual.kind);
+        let tag = (1..).zip(TAGS).find(|(_, tagged)| *tagged == own);
+        out.u8(tag.map_or(0, |(tag, _)| tag));
         out.key(manual.key);
         out.u64(manual.scope.0);
         out.varint(manual.term.0);
@@ -47,52 +95,43 @@ impl ManualEntry {
         bytes.extend_from_slice(&buf[..len]);
     }
 
-    /// Decodes consecutive entries.
+    /// Decodes consecutive entries. Skips those of a later release, and malformed networks.
     ///
     /// # Errors
-    /// One is truncated or of an unknown kind.
+    /// One is truncated.
     pub fn decode_all(bytes: &[u8]) -> Result<Vec<ManualEntry>, WireError> {
         let mut input = Cursor::new(bytes);
         let mut all = Vec::new();
         let bad = WireError::BadSection;
         while !input.is_empty() {
-            let kind = match input.u8(bad)? {
-                BAN => Kind::Ban,
-                EXEMPTION => Kind::Exemption,
-                _ => return Err(bad),
-            };
+            let tag = usize::from(input.u8(bad)?);
             let key = input.key()?;
             let scope = Scope(input.u64(bad)?);
             let term = Dated(input.varint()?);
             let until_ms = input.varint()?;
             let sealed = input.sealed()?;
+            let Some(&(topic, kind)) = TAGS.get(tag.wrapping_sub(1)) else {
+                continue;
+            };
             let manual = Manual {
+                topic,
                 kind,
                 key,
                 scope,
                 term,
                 sealed,
             };
-            all.push(ManualEntry { manual, until_ms });
+            if topic != Topic::Client || manual.network().is_some() {
+                all.push(ManualEntry { manual, until_ms });
+            }
         }
         Ok(all)
     }
 }
 
-/// The frame's entries, if it holds a readable section of them.
-pub fn read_manual(frame: &Frame<'_>) -> Option<Vec<ManualEntry>> {
-    ManualEntry::decode_all(frame.extension(MANUAL_KIND)?).ok()
-}
-
-/// Writes entries that [`ManualEntry::encode`] produced.
-///
-/// # Errors
-/// As [`FrameWriter::ack`].
-pub fn write_manual(writer: &mut FrameWriter<'_>, encoded: &[u8]) -> Result<(), WriteError> {
-    writer.section(MANUAL_KIND, |out| {
-        out.bytes(encoded);
-        Ok(())
-    })
+/// The entries of each of the two sections that the frame holds and that is readable.
+pub fn read_manual(frame: &Frame<'_>) -> [Option<Vec<ManualEntry>>; 2] {
+    [KEYS_KIND, LATER_KIND].map(|kind| ManualEntry::decode_all(frame.extension(kind)?).ok())
 }
 
 #[cfg(test)]
@@ -102,9 +141,35 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_keys_are_in_the_part_that_earlier_releases_read() {
+        let network = "2001:db8::/48".parse().unwrap();
+        let client = Manual::of_client(Kind::Exemption, network, Dated(9));
+        let all = Topic::ALL.map(|topic| ManualEntry {
+            manual: Manual {
+                topic,
+                ..client.clone()
+            },
+            until_ms: 1,
+        });
+        let mut bytes = ManualBytes::default();
+        for entry in &all {
+            bytes.push(entry);
+        }
+        let mut forged = all[1].clone();
+        forged.manual.key = Key::new(1, 2);
+        bytes.push(&forged);
+        assert_eq!(bytes.keys[0], 2);
+        assert_eq!(ManualEntry::decode_all(&bytes.keys).unwrap(), all[..1]);
+        assert_eq!(ManualEntry::decode_all(&bytes.later).unwrap(), all[1..]);
+        bytes.later[0] = 200;
+        assert_eq!(ManualEntry::decode_all(&bytes.later).unwrap(), all[2..]);
+    }
+
+    #[test]
     fn entries_round_trip_and_truncated_ones_are_refused() {
         for kind in Kind::ALL {
             let manual = Manual {
+                topic: Topic::Key,
                 kind,
                 key: Key::new(1, 2),
                 scope: Scope(u64::MAX),

@@ -48,6 +48,8 @@ pub const RELEASE_WITH_DETOURS: u8 = 2;
 pub const RELEASE_WITH_TENANTS: u8 = 2;
 /// The first that replicates a period after its end.
 pub const RELEASE_WITH_PERIODS: u8 = 2;
+/// The first that enforces bans and exemptions of clients.
+pub const RELEASE_WITH_CLIENTS: u8 = 2;
 
 /// What a member does with the leases of requests in flight. spec: slt-9
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

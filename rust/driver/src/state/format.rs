@@ -9,7 +9,7 @@ use std::io::{self, BufRead, Read, Seek, Write};
 
 use gabion_node::Count;
 use gabion_rule::{CounterIdentity, Key};
-use gabion_wire::internal::{FormerKey, ManualEntry};
+use gabion_wire::internal::{FormerKey, ManualBytes, ManualEntry};
 use gabion_wire::limits::MAX_FLAG_VERSION;
 use gabion_wire::{EraEntry, FlagEntry, Origin, Tombstone};
 use siphasher::sip::SipHasher13;
@@ -27,6 +27,8 @@ const FLAG: u8 = 3;
 const TOMBSTONES: u8 = 4;
 const MANUAL: u8 = 5;
 const FORMER: u8 = 6;
+/// The bans and exemptions of clients, and the reasons.
+const LATER_MANUAL: u8 = 7;
 const DEFAULT_SHARE: u8 = 255;
 
 /// Why a file is not used.
@@ -229,15 +231,16 @@ impl Trailer {
         input.read_to_end(&mut all)?;
         let mut trailer = Trailer::default();
         let mut records = all.split_last_chunk::<8>().map_or(&[][..], |(own, _)| own);
-        while let [tag @ (MANUAL | FORMER), rest @ ..] = records {
+        while let [tag @ (MANUAL | FORMER | LATER_MANUAL), rest @ ..] = records {
             let mut rest = rest;
             let length = usize::try_from(read_u64(&mut rest)?).ok();
             let parts = length.and_then(|length| rest.split_at_checked(length));
             let (bytes, later) = parts.ok_or(Rejection::Corrupt)?;
-            if *tag == MANUAL {
-                trailer.manual = ManualEntry::decode_all(bytes).map_err(|_| Rejection::Corrupt)?;
-            } else {
+            if *tag == FORMER {
                 trailer.former = FormerKey::decode_all(bytes).map_err(|_| Rejection::Corrupt)?;
+            } else {
+                let entries = ManualEntry::decode_all(bytes).map_err(|_| Rejection::Corrupt)?;
+                trailer.manual.extend(entries);
             }
             records = later;
         }
@@ -276,7 +279,7 @@ fn scope(count: &Count) -> [u64; 4] {
 pub(super) struct Encoder<W> {
     output: W,
     pending: Vec<u8>,
-    manual: Vec<u8>,
+    manual: ManualBytes,
     former: Vec<u8>,
     checksum: SipHasher13,
 }
@@ -295,7 +298,7 @@ impl<W: Write> Encoder<W> {
         Self {
             output,
             pending: fields.concat(),
-            manual: Vec::new(),
+            manual: ManualBytes::default(),
             former: Vec::new(),
             checksum: SipHasher13::new(),
         }
@@ -325,7 +328,7 @@ impl<W: Write> Encoder<W> {
 
     pub(super) fn manual(&mut self, entries: &[ManualEntry]) {
         for entry in entries {
-            entry.encode(&mut self.manual);
+            self.manual.push(entry);
         }
     }
 
@@ -358,10 +361,10 @@ impl<W: Write> Encoder<W> {
             self.record(FLAG, &[flag.flag, flag.version, flag.node], &[share]);
         }
         self.record(END, &[], &[]);
-        let manual = std::mem::take(&mut self.manual);
+        let ManualBytes { keys, later } = std::mem::take(&mut self.manual);
         let former = std::mem::take(&mut self.former);
         // Release 0.3 reads only the first.
-        for (tag, bytes) in [(MANUAL, manual), (FORMER, former)] {
+        for (tag, bytes) in [(MANUAL, keys), (FORMER, former), (LATER_MANUAL, later)] {
             if !bytes.is_empty() {
                 self.record(tag, &[bytes.len() as u64], &bytes);
             }

@@ -8,6 +8,7 @@ use gabion_rule::internal::own_limits;
 use gabion_rule::{
     Applies, Counted, FlagIdx, Key, KeyHasher, Matching, Rule, RuleIdx, RuleTable, Share,
 };
+use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::Slots;
 use gabion_table::{Mem, Table};
 use serde::Deserialize as _;
@@ -16,8 +17,9 @@ use super::known::{ends_in_id, find, id, id_in, Known, Listed};
 use super::query::{parse_descriptor, parse_entry, Query};
 use super::reader::Reader;
 use super::reply::{AppliedRule, Explained, ExplainedDescriptor, ExplainedRule, SkippedRule};
+use super::target::borrowed;
 use super::unmask::{is_masked, sought};
-use super::{Admin, Request, Response};
+use super::{clients, Admin, Request, Response};
 use crate::denied::credential::credential_start;
 use crate::explain::Explanation;
 use crate::in_flight::Usage;
@@ -26,6 +28,7 @@ use crate::internal::masking::{
     masked_clauses, masked_description, masked_rule, masked_text, MASK,
 };
 use crate::pipeline::bans::Ban;
+use crate::pipeline::internal::clients::Client;
 use crate::pipeline::{Batch, Check, Descriptor, Rules, Store};
 
 /// The most descriptors that one request may have explained.
@@ -177,6 +180,8 @@ pub(super) fn page(
         // An adapter of another project has a form of its own.
         return Ok(Response::reply(json));
     };
+    let client = client_of(admin, &descriptors);
+    explained.client = client.and_then(|own| clients::holding(admin, own.address, reader));
     for (descriptor, asked) in explained.descriptors.iter_mut().zip(&all) {
         if asked.is_opaque {
             mark_unknown(descriptor, asked);
@@ -188,7 +193,8 @@ pub(super) fn page(
         }
         for (limit, known) in &asked.shown {
             let is_key = limit.rule.is_some_and(|rule| asked.is_key_of(rule));
-            if add_key(&mut descriptor.rules, admin, limit, known, is_key, hits) {
+            let request = Supposed { hits, client };
+            if add_key(&mut descriptor.rules, admin, limit, known, is_key, request) {
                 explained.answer.code = OVER_LIMIT.to_owned();
             }
         }
@@ -199,6 +205,20 @@ pub(super) fn page(
     let mut json = serde_json::json!(explained);
     crate::exact::report::name_owners(&mut json, admin);
     Ok(Response::reply(json))
+}
+
+/// What a request would bring to a counter that is known only by its key.
+#[derive(Clone, Copy)]
+struct Supposed {
+    hits: u32,
+    client: Option<Client>,
+}
+
+/// The client that the descriptors name, if it is banned or exempt.
+fn client_of(admin: &impl Admin, descriptors: &[super::Descriptor]) -> Option<Client> {
+    let keys = Limit::all(admin).find_map(|limit| limit.denied_keys())?;
+    let descriptors = descriptors.iter().map(borrowed);
+    Client::among(admin.rules(), descriptors, keys, admin.now_ns() / 1_000_000)
 }
 
 /// Withdraws the verdicts that would need the key's whole text.
@@ -292,10 +312,10 @@ fn add_key<A: Admin>(
     limit: &Limit<'_, A::Mem>,
     known: &Known,
     is_key: bool,
-    hits: u32,
+    request: Supposed,
 ) -> bool {
     let Some(rule) = limit.rule else {
-        let Some(preview) = preview_override(admin, limit, known, hits) else {
+        let Some(preview) = preview_override(admin, limit, known, request.hits) else {
             return false;
         };
         rules.push(ExplainedRule::Applied(Box::new(preview.applied)));
@@ -307,7 +327,7 @@ fn add_key<A: Admin>(
     if matches!(explained, ExplainedRule::Applied(applied) if applied.key == id(known.key)) {
         return false;
     }
-    let Some(preview) = preview(admin, limit, known, hits) else {
+    let Some(preview) = preview(admin, limit, known, request) else {
         return false;
     };
     match explained {
@@ -381,7 +401,7 @@ fn preview<A: Admin>(
     admin: &A,
     limit: &Limit<'_, A::Mem>,
     known: &Known,
-    hits: u32,
+    request: Supposed,
 ) -> Option<Preview> {
     let rule = limit.rule?;
     let rules = admin.rules();
@@ -391,6 +411,7 @@ fn preview<A: Admin>(
         rules,
         hasher,
         slots: admin.slots(),
+        client: request.client,
         is_shared: known.scope.is_none_or(|scope| scope.is_shared()),
     };
     let applies = Applies {
@@ -407,7 +428,7 @@ fn preview<A: Admin>(
         &counter,
         |_, _, _| {},
         |selector| {
-            selector.cost.hits = hits.into();
+            selector.cost.hits = request.hits.into();
             selector.add(applies.rule, Ok(applies));
         },
     );
@@ -434,6 +455,7 @@ struct Counter<'a, M: Mem> {
     rules: &'a RuleTable,
     hasher: KeyHasher,
     slots: Option<Usage>,
+    client: Option<Client>,
     is_shared: bool,
 }
 
@@ -481,5 +503,9 @@ impl<M: Mem> Store for Counter<'_, M> {
 
     fn ban(&self, check: &Check) -> Option<Ban> {
         Ban::of(self, check)
+    }
+
+    fn client(&self, _: &DeniedKeys, _: u64) -> Option<Client> {
+        self.client
     }
 }

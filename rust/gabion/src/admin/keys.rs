@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use gabion_driver::internal::Gap;
 use gabion_rule::denied::{Scope, RECENT_MS};
+use gabion_rule::internal::manual::Kind;
 use gabion_rule::internal::own_limits;
 use gabion_rule::internal::own_limits::rows::{self, Tally};
 use gabion_rule::policy::yaml::nearest;
@@ -17,7 +18,7 @@ use super::reader::Reader;
 use super::reply::{Coverage, KeyList, ListedKey, RuleKeys};
 use super::target::reference;
 use super::usage::{quota_of_listed, Quota};
-use super::{Admin, Request, Response};
+use super::{clients, Admin, Request, Response};
 use crate::in_flight::Usage;
 use crate::instance::{Instance, Limit};
 use crate::internal::masking::masked_limiter;
@@ -215,6 +216,8 @@ pub(super) fn item<A: Admin>(
         banned_s: known.banned_for_ms.map(|ms| ms.div_ceil(1_000)),
         exempt_s: known.exempt_for_ms.map(|ms| ms.div_ceil(1_000)),
         by_hand: Some(known.is_manual),
+        since_unix_s: known.is_manual.then_some(known.given_ms / 1_000),
+        reason: known.reason.clone(),
         dry_run: known.scope.is_some_and(Scope::is_dry_run),
         used: used(
             limit,
@@ -296,7 +299,14 @@ pub(super) fn keys(
             rules.push(rule);
         }
     }
+    let clients = match listing {
+        _ if named || query.one("domain")?.is_some() => None,
+        Listing::Banned => Some(clients::listed(admin, Kind::Ban, reader)),
+        Listing::Exempt => Some(clients::listed(admin, Kind::Exemption, reader)),
+        Listing::Busiest | Listing::Denied => None,
+    };
     let mut page = KeyList {
+        clients,
         denied_within_s: RECENT_MS / 1_000,
         rules,
         members: (load == Load::Cluster).then(|| coverage(survey)),

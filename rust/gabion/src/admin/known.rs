@@ -5,11 +5,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_rule::denied::Scope;
-use gabion_rule::internal::manual::{Kind, Manual};
+use gabion_rule::internal::manual::{Kind, Manual, Topic};
 use gabion_rule::{Key, KeyHasher, Mode};
 use gabion_table::denied::Entry;
 use gabion_wire::internal::BusyKey;
 
+use super::decree::reason_of;
 use super::reader::Reader;
 use super::Admin;
 use crate::denied::unseal;
@@ -41,6 +42,9 @@ pub(super) struct Known {
     pub(super) exempt_for_ms: Option<u64>,
     /// Whether that ban or exemption was given by hand.
     pub(super) is_manual: bool,
+    /// When that was, and why.
+    pub(super) given_ms: u64,
+    pub(super) reason: Option<String>,
     /// The scope of its denials; that of real ones if a dry run has reported others.
     pub(super) scope: Option<Scope>,
 }
@@ -61,6 +65,8 @@ impl Known {
             banned_for_ms: None,
             exempt_for_ms: None,
             is_manual: false,
+            given_ms: 0,
+            reason: None,
             scope: None,
         }
     }
@@ -128,6 +134,7 @@ impl Known {
             }
         }
         self.is_manual = true;
+        self.given_ms = manual.term.at_ms();
     }
 }
 
@@ -153,7 +160,7 @@ impl Listed {
             let scope = entry.own.scope.base();
             listed.by_scope.entry(scope).or_default().push(entry);
         }
-        let mut all = keys.all_manual(listed.now_ms);
+        let mut all = keys.all_manual(Topic::Key, listed.now_ms);
         all.sort_by_key(|manual| manual.term);
         for manual in all {
             listed.manual.entry(manual.scope).or_default().push(manual);
@@ -249,9 +256,14 @@ impl Listed {
             }
         }
         for manual in self.manual(limit.scope()) {
-            all.entry(manual.key)
-                .or_insert_with(|| Known::unsealed(hasher, manual.key, &manual.sealed, 0))
-                .add_manual(manual, limit.is_dry_run(), self.now_ms);
+            let known = all
+                .entry(manual.key)
+                .or_insert_with(|| Known::unsealed(hasher, manual.key, &manual.sealed, 0));
+            known.add_manual(manual, limit.is_dry_run(), self.now_ms);
+            if self.reader != Reader::Foreign {
+                let source = limit.denied_keys().zip(hasher);
+                known.reason = source.and_then(|(keys, hasher)| reason_of(keys, hasher, manual));
+            }
         }
         let surveyed = self.surveyed.get(&limit.counters()).into_iter().flatten();
         for busy in surveyed.filter(|busy| busy.generation == limit.state.generation) {

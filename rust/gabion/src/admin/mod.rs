@@ -2,8 +2,11 @@
 //! to [`write()`] and every other request to [`read`].
 
 mod access;
+pub(crate) mod clients;
 pub mod commands;
 mod console;
+mod decree;
+mod effect;
 pub(crate) mod error;
 mod explain;
 mod keys;
@@ -14,11 +17,13 @@ pub(crate) mod reader;
 pub(crate) mod reply;
 mod reset;
 pub(crate) mod routes;
+pub(crate) mod spelling;
 mod target;
 mod unmask;
 mod usage;
 mod writes;
 
+use gabion_rule::internal::network::Network;
 use gabion_rule::{KeyHasher, RuleIdx};
 use serde::Serialize;
 use serde_json::Value;
@@ -38,6 +43,7 @@ use keys::Listing;
 use reader::Reader;
 
 use routes::{Method, Route};
+use spelling::KeyForm;
 
 /// Carries the token where a proxy's password takes up `Authorization`.
 pub(crate) const TOKEN_HEADER: &str = "gabion-token";
@@ -65,6 +71,18 @@ pub trait Admin: Instance {
     #[doc(hidden)]
     fn has_secret_key(&self, _rule: usize) -> bool {
         false
+    }
+
+    /// Unstable. What requests have as an entry of a rule's key, if its name does not say that.
+    #[doc(hidden)]
+    fn key_form(&self, _rule: usize, _key: &[u8]) -> Option<KeyForm> {
+        None
+    }
+
+    /// Unstable. The proxies that the adapter itself trusts to name their clients.
+    #[doc(hidden)]
+    fn trusted_proxies(&self) -> &[Network] {
+        &[]
     }
 }
 

@@ -23,6 +23,9 @@ pub struct Failure {
 pub struct KeyList {
     pub denied_within_s: u64,
     pub rules: Vec<RuleKeys>,
+    /// Only in `/bans` and `/exemptions` for all rules. Since release 0.4.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clients: Option<Vec<ListedClient>>,
     /// Only if the peers were asked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub members: Option<Coverage>,
@@ -55,9 +58,33 @@ pub struct ListedKey {
     pub exempt_s: Option<u64>,
     /// Since release 0.3.
     pub by_hand: Option<bool>,
+    /// When that was given, and why. Since release 0.4.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub since_unix_s: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
     pub dry_run: bool,
     pub used: Option<u64>,
     pub limit: u64,
+}
+
+/// A banned or exempt address or network.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ListedClient {
+    pub client: String,
+    pub left_s: u64,
+    pub since_unix_s: u64,
+    pub reason: Option<String>,
+}
+
+/// What holds for the client of an explained request.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct HeldClient {
+    pub address: String,
+    pub network: String,
+    pub state: String,
+    pub left_s: u64,
+    pub reason: Option<String>,
 }
 
 /// The number of members, and the addresses of the peers whose keys are missing.
@@ -195,6 +222,14 @@ pub struct CounterReset {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ManualChange {
     pub limiter: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client: Option<String>,
+    /// The gossip addresses of the peers that ignore it.
+    #[serde(default)]
+    pub earlier_release: Vec<String>,
+    /// Those of the peers that have yet to learn of it.
+    #[serde(default)]
+    pub unreachable: Vec<String>,
     pub for_s: u64,
     pub reach: String,
     pub counters: Vec<ChangedCounter>,
@@ -226,6 +261,8 @@ pub struct Explained {
     pub domain: String,
     pub descriptors: Vec<ExplainedDescriptor>,
     pub answer: Answer,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client: Option<HeldClient>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -1,12 +1,12 @@
 //! The `reset` route: clears the counters that a request means, and lifts their bans.
 
 use gabion_admit::internal::period::Periods;
-use gabion_rule::denied::Dated;
 use gabion_rule::internal::manual::Kind;
 use gabion_table::internal::Loss;
 use gabion_table::Forget;
 
 use super::commands::{reach_name, reach_text, CommandError, Controller};
+use super::decree::Decree;
 use super::known::Listed;
 use super::query::Query;
 use super::reply::{CounterReset, DomainReset, KeyReset, LimiterReset};
@@ -172,7 +172,7 @@ async fn reset_counters(
     for counter in lifted {
         counter.lift_automatic(counter.limit.may_ban(admin.rules()), now_ms);
         if has_manual(&counter.limit, Kind::Ban, counter.key, now_ms) {
-            counter.give(Kind::Ban, Dated::new(now_ms, 0));
+            counter.give(Decree::lifting(Kind::Ban), now_ms);
         }
         // A driver notes the time that its peers learn too.
         if let (None, Some(events)) = (controller.driver, controller.events()) {

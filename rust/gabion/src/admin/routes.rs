@@ -98,9 +98,11 @@ pub const ROUTES: &[RouteSpec] = &[
     post(Route::Reset, "/reset").help(
         "POST /reset?limiter=NAME    resets its counters; &domain=D, &entry=KEY=VALUE\n"),
     post(Route::Ban, "/ban").help(
-        "POST /ban?limiter=NAME&entry=KEY=VALUE&for=1h    bans a key; for=0 lifts that\n"),
+        "POST /ban?limiter=NAME&entry=KEY=VALUE&for=1h    bans a key; for=0 lifts that\n\
+         POST /ban?client=NETWORK&for=1h    bans an address or a network; &reason=TEXT\n"),
     post(Route::Exempt, "/exempt").help(
-        "POST /exempt?limiter=NAME&entry=KEY=VALUE&for=1h    exempts a key; for=0 lifts that\n"),
+        "POST /exempt?limiter=NAME&entry=KEY=VALUE&for=1h    exempts a key; for=0 lifts that\n\
+         POST /exempt?client=NETWORK&for=1h    exempts an address or a network; &reason=TEXT\n"),
     post(Route::Reload, "/reload").of_runtime().help(
         "POST /reload    reloads the configuration and reports the result\n"),
 ];

@@ -14,7 +14,7 @@ use super::error::ErrorCode;
 use super::known::{find, id_in, may_be_literal, Known, Listed};
 use super::query::{parse_descriptor, parse_entry, Descriptor, Query};
 use super::unmask::{identify, is_masked};
-use super::{Admin, Response};
+use super::{spelling, Admin, Response};
 use crate::instance::{override_name, Limit};
 use crate::internal::masking::masked_limiter;
 use crate::internal::overrides::Override;
@@ -327,7 +327,7 @@ impl<'a> Target<'a> {
         })
     }
 
-    /// The entries with their IPv6 addresses as the rule has counted them, or else in short form.
+    /// The entries as the rule has counted them, or else as a request would have them.
     fn counted_spelling<A: Admin>(
         &self,
         admin: &A,
@@ -335,7 +335,8 @@ impl<'a> Target<'a> {
         hasher: &KeyHasher,
         entries: Descriptor,
     ) -> Descriptor {
-        let respelt = IPV6_PREFIXES.map(|length| respelt_ipv6(&entries, length));
+        let usual = spelling::usual(admin, limit, &entries);
+        let respelt = IPV6_PREFIXES.map(|length| respelt_ipv6(&usual, length));
         for spelling in std::iter::once(&entries).chain(&respelt) {
             let keys = self.keys(admin, limit, hasher, spelling);
             if keys.is_some_and(|keys| is_counted(admin, limit, keys.key)) {

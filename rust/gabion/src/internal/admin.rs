@@ -7,9 +7,11 @@ use super::survey::{Question, Survey};
 use crate::admin::{self, Admin, Request, Response};
 use crate::instance::Instance;
 
+pub use crate::admin::clients::CONFIRM_HINT;
 pub use crate::admin::error::ErrorCode;
 pub use crate::admin::reader::{is_private_host, Reader, OWN_HOST_HEADER};
 pub use crate::admin::routes::{Method, Route, RouteSpec, ROUTES};
+pub use crate::admin::spelling::KeyForm;
 #[cfg(feature = "tower")]
 pub use crate::runtime::serve::serve_checked;
 

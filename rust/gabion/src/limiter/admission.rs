@@ -241,6 +241,7 @@ impl Running {
                 descriptors,
                 hits: 1,
                 is_sampled: false,
+                client: None,
             };
             life.respond_with(&request, status, charging);
         });

@@ -145,6 +145,7 @@ impl Inner {
                 descriptors,
                 hits,
                 is_sampled,
+                client: open.as_ref().and_then(|open| open.client),
             };
             request.decide(engine, &self.reporter, weight, open.as_deref_mut(), prices)
         });
@@ -286,6 +287,7 @@ impl Adapter for Inner {
             descriptors: &Vec::from_iter(entries.iter().map(|each| Attributes::of(each))),
             hits: hits.into(),
             is_sampled: false,
+            client: None,
         };
         let now_ns = engine.clock.now_ns();
         request.explain(domain.as_bytes(), now_ns, &self.reporter.labels, bound)

@@ -10,11 +10,13 @@ use std::sync::Arc;
 
 use gabion_driver::HitWeight;
 use gabion_rule::{RuleIdx, ValueHasher};
+use gabion_table::denied::DeniedKeys;
 use try_lock::{Locked, TryLock};
 
 use super::decision::Decision;
 use super::policy::Policy;
 use super::request::{count, Reporter};
+use crate::pipeline::internal::clients::Client;
 use crate::pipeline::{Check, Entry, Finding, Prepared, Rules as _};
 use crate::runtime::Engine;
 use crate::stats::{RuleStats, Said, Tally};
@@ -153,6 +155,24 @@ impl Lane {
         })
     }
 
+    /// Whether the client of a check is banned or exempt.
+    #[inline(never)]
+    fn has_held_client(
+        &self,
+        engine: &Engine<Policy>,
+        keys: &DeniedKeys,
+        entry: Entry<'_>,
+    ) -> bool {
+        let descriptors = std::iter::once([entry]);
+        Client::among(
+            &self.policy.ruleset.rules,
+            descriptors,
+            keys,
+            now_ms(engine),
+        )
+        .is_some()
+    }
+
     /// `values` has one for each attribute.
     #[inline(always)]
     fn decide_any<'l>(
@@ -263,6 +283,11 @@ impl Lanes {
         if !is_same(&lane.attributes[0], name) {
             return None;
         }
+        if let Some(keys) = lane.policy.keys_with_clients() {
+            if lane.has_held_client(engine, keys, (name, value)) {
+                return None;
+            }
+        }
         let decision = lane.decide_any(engine, reporter, &[value])?;
         if decision.is_allowed() {
             open.allowed += 1;
@@ -285,6 +310,12 @@ impl Lanes {
         let mut open = self.enter()?;
         let mut domains = open.domains.iter_mut();
         let (_, lane) = domains.find(|(name, _)| is_same(name, domain.as_bytes()))?;
+        if let Some(keys) = lane.policy.keys_with_clients() {
+            let address = super::proxy::client::address(&lane.policy.ruleset.rules, &value)?;
+            if keys.client(address, now_ms(engine)).is_some() {
+                return None;
+            }
+        }
         let read = |name: &str| value(name).filter(|value| !value.is_empty());
         if let [only] = &*lane.attributes {
             return lane.decide_any(engine, reporter, &[&read(only)?]);
@@ -314,6 +345,10 @@ impl Lanes {
             before.flush(tally);
         }
     }
+}
+
+fn now_ms(engine: &Engine<Policy>) -> u64 {
+    engine.clock.now_ns() / 1_000_000
 }
 
 /// Names are short, so a loop is faster than a call of `memcmp`.

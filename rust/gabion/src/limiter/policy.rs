@@ -7,6 +7,7 @@ use gabion_admit::headers::RuleText;
 use gabion_admit::Plan;
 use gabion_rule::policy::FlagSpec;
 use gabion_rule::{Denial, Rule, RuleIdx, RuleTable};
+use gabion_table::denied::DeniedKeys;
 
 use crate::internal::http::Needs;
 use crate::runtime::{self, Gate, Resources, Ruleset};
@@ -59,6 +60,13 @@ impl Policy {
             labels: labels.intern(ruleset.rules.rules()),
             ruleset,
         }
+    }
+
+    /// The denied keys, while any network is banned or exempt.
+    #[inline(always)]
+    pub(super) fn keys_with_clients(&self) -> Option<&DeniedKeys> {
+        let keys = self.ruleset.denied_keys.as_deref();
+        keys.filter(|keys| keys.has_clients())
     }
 
     /// The index of a rule's [`Label`].

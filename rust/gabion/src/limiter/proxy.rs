@@ -2,6 +2,7 @@
 //!
 //! The proxy names a domain for each request, and supplies the attributes that its rules read.
 
+pub(super) mod client;
 mod config;
 mod follows;
 
@@ -230,6 +231,7 @@ impl Member {
             });
         }
         let mut open = parked.map_or_else(Open::default, |parked| parked.0);
+        open.client = client::if_needed(&policy, &value);
         open.estimate = request.estimate.map_or(Estimate::Hits, Estimate::All);
         let decision = self.0.run(
             &descriptors,

@@ -1,10 +1,14 @@
 //! Runs a list of descriptors through the pipeline, and reports the result.
 
+use std::net::IpAddr;
+
 use gabion_admit::headers::Families;
 use gabion_driver::HitWeight;
+use gabion_pipeline::internal::clients::{counts_by_address, Client};
 use gabion_pipeline::internal::lifecycle::{Catalog, Decided, End, Estimate, Host};
 use gabion_rule::internal::queue::Tenant;
 use gabion_rule::{Dropped, Key, Matching, Pace, Rule, RuleIdx, RuleTable, Scan};
+use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::Slots;
 use gabion_table::RawMem;
 use serde_json::Value;
@@ -70,6 +74,8 @@ pub(crate) struct Open {
     pub(crate) estimate: Estimate,
     /// Set if its rules with `delay` are decided before the others.
     pub(super) delayed: Option<Box<Delayed>>,
+    /// See [`Request::client`].
+    pub(super) client: Option<IpAddr>,
 }
 
 /// Gives the hits of the rule with a name, or its estimate if it reserves. With `None` the rule
@@ -91,6 +97,8 @@ pub(super) struct Request<'r> {
     pub(super) hits: u64,
     /// Whether its keys are recorded for the admin API.
     pub(super) is_sampled: bool,
+    /// The client's address, if a proxy has given it. Otherwise the descriptors tell it.
+    pub(super) client: Option<IpAddr>,
 }
 
 impl Request<'_> {
@@ -327,6 +335,14 @@ impl Request<'_> {
         });
     }
 
+    /// The entries that may name the client.
+    fn client_descriptors(&self) -> impl Iterator<Item = &[Entry<'_>]> + Clone {
+        self.descriptors.iter().map(|each| match each.all {
+            [] => each.own.unwrap_or_default(),
+            all => all,
+        })
+    }
+
     /// The attributes that the rule of `check` was matched against.
     fn descriptor(&self, check: &Check) -> Option<Descriptor<'_>> {
         let attributes = self.descriptors.get(check.descriptor)?;
@@ -437,6 +453,19 @@ impl Store for Request<'_> {
 
     fn ban(&self, check: &Check) -> Option<Ban> {
         Ban::of(&self.policy.ruleset, check)
+    }
+
+    fn client(&self, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
+        let rules = &self.policy.ruleset.rules;
+        match self.client {
+            Some(address) => Client::at(address, keys, now_ms),
+            None => Client::among(rules, self.client_descriptors(), keys, now_ms),
+        }
+    }
+
+    fn counts_by_address(&self, check: &Check) -> bool {
+        let descriptor = self.descriptor(check);
+        descriptor.is_some_and(|own| counts_by_address(own, &self.policy.ruleset.rules, check.rule))
     }
 }
 

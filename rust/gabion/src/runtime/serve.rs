@@ -39,7 +39,10 @@ pub fn serve_checked<A: Adapter>(
     head: &http::request::Parts,
     access: &Access<'_>,
 ) -> impl Future<Output = http::Response<String>> + use<A> {
-    let request = Request::from_http(head);
+    let mut request = Request::from_http(head);
+    if let Some(address) = crate::layer::peer_ip(head) {
+        request.note_operator(address);
+    }
     // HTTP/2 has no `Host` header.
     let host = request.host.as_deref().or(head.uri.host());
     let is_own_host =

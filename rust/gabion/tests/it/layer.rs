@@ -54,6 +54,28 @@ impl<F: Fn() -> B, B> Service<Request<String>> for Answer<F> {
     }
 }
 
+// spec: ban-18
+#[tokio::test]
+async fn a_banned_network_is_denied_by_the_layer_and_by_a_check() {
+    let limiter = limiter("rate: 9r/d, burst: 9");
+    let ban = Request::post("/ban?client=203.0.113.0/24&for=1h").header("host", "localhost");
+    let mut admin = limiter.admin().loopback();
+    let answer = admin.call(ban.body(()).unwrap()).await.unwrap();
+    assert_eq!(answer.status(), 200, "{}", answer.body());
+    let layer = RateLimitLayer::new(limiter.clone(), |_| [("key", "k")]);
+    let mut app = Router::new().route("/", get("")).layer(layer);
+    for (address, expected) in [("203.0.113.1", 429), ("203.0.114.1", 200)] {
+        let mut request = request("/");
+        let peer = SocketAddr::new(address.parse().unwrap(), 1);
+        request.extensions_mut().insert(ConnectInfo(peer));
+        assert_eq!(status(&mut app, request).await, expected);
+        assert_eq!(
+            limiter.check(&[("key", address)]).is_allowed(),
+            expected == 200
+        );
+    }
+}
+
 #[tokio::test]
 async fn a_nested_router_matches_the_full_path() {
     let limiter = limiter("rate: 1r/d, burst: 1, match: request, only_if: [{path: /api/v1/*}]");

@@ -15,9 +15,22 @@ pub(super) fn table<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> 
     all.map(|row| line(row, &widths)).collect()
 }
 
+/// As [`table`], without the columns in which every cell is empty.
+pub(super) fn table_of_used_columns<const N: usize>(
+    mut header: [&str; N],
+    rows: &[[String; N]],
+) -> String {
+    for (at, name) in header.iter_mut().enumerate() {
+        if rows.iter().all(|row| row[at].is_empty()) {
+            *name = "";
+        }
+    }
+    table(header, rows)
+}
+
 fn line(row: &[String], widths: &[usize]) -> String {
     let mut line = String::new();
-    for (cell, width) in row.iter().zip(widths) {
+    for (cell, width) in row.iter().zip(widths).filter(|(_, width)| **width > 0) {
         line += &format!("{:<width$}  ", cell.replace(is_unprintable, "?"));
     }
     line.trim_end().to_owned() + "\n"

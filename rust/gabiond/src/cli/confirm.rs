@@ -24,13 +24,26 @@ pub(super) fn is_declined(effect: &str) -> bool {
     while start.elapsed() < DELAY {
         std::thread::sleep(POLL);
         if may_read && waiting_bytes() > 0 {
-            let mut answer = String::new();
-            let _ = stdin().read_line(&mut answer);
-            return !matches!(&*answer.trim().to_ascii_lowercase(), "y" | "yes");
+            return !is_answer_yes();
         }
     }
     let _ = writeln!(stderr());
     false
+}
+
+/// Asks a person at a terminal. Only a yes confirms, and without a terminal nothing does.
+pub(super) fn is_confirmed(question: &str) -> bool {
+    if !stdin().is_terminal() || is_in_background() {
+        return false;
+    }
+    let _ = write!(stderr(), "{question} [y/N] ");
+    is_answer_yes()
+}
+
+fn is_answer_yes() -> bool {
+    let mut answer = String::new();
+    let _ = stdin().read_line(&mut answer);
+    matches!(&*answer.trim().to_ascii_lowercase(), "y" | "yes")
 }
 
 fn waiting_bytes() -> u64 {

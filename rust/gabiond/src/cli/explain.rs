@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use gabion::internal::admin::reply::{
-    field, AppliedRule, Bound, Exactness, Explained, ExplainedRule, Owner,
+    field, AppliedRule, Bound, Exactness, Explained, ExplainedRule, HeldClient, Owner,
 };
 use gabion::internal::admin::Route;
 use gabion::internal::lookups::{load_once, Sources};
@@ -196,13 +196,26 @@ fn render_applied(text: &mut String, rule: &AppliedRule) -> serde_json::Result<(
     Ok(())
 }
 
+fn client_line(client: &HeldClient) -> String {
+    let reason = client.reason.as_ref().map(|text| format!(": {text}"));
+    format!(
+        "client {} is {} as {} for another {}{}\n",
+        client.address,
+        client.state,
+        client.network,
+        super::columns::duration(client.left_s),
+        reason.unwrap_or_default()
+    )
+}
+
 fn render(json: &Value) -> serde_json::Result<String> {
     let Explained {
         domain,
         descriptors,
         answer,
+        client,
     } = Explained::deserialize(json)?;
-    let mut text = String::new();
+    let mut text = client.as_ref().map(client_line).unwrap_or_default();
     let mut caveat = "";
     for descriptor in &descriptors {
         let _ = writeln!(

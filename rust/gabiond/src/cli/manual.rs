@@ -1,22 +1,26 @@
-//! `gabiond ban` and `gabiond exempt`: decide about one key by hand, or list the keys that were.
+//! `gabiond ban` and `gabiond exempt`: decide about a client or a key by hand, or list those.
 
 use std::fmt::Write as _;
 
-use gabion::internal::admin::reply::{KeyList, ListedKey, ManualChange};
-use gabion::internal::admin::Route;
+use gabion::internal::admin::reply::{KeyList, ListedClient, ListedKey, ManualChange};
+use gabion::internal::admin::{Route, CONFIRM_HINT};
+use gabion::rule::internal::network::Network;
+use jiff::Timestamp;
 
 use super::client::Query;
-use super::columns::{duration, table};
+use super::columns::{duration, or_dash, table, table_of_used_columns};
+use super::confirm::is_confirmed;
 use super::denied::all_keys;
 use super::Member;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Manual {
-    /// The rule: its `limiter`, or its name where it has none.
-    #[arg(required_unless_present = "list")]
+    /// An address or a network, such as 203.0.113.0/24. Or, before a key, the rule: its `limiter`,
+    /// or its name where it has none.
+    #[arg(value_name = "CLIENT_OR_RULE", required_unless_present = "list")]
     rule: Option<String>,
     /// The key: its value, or KEY=VALUE as `denied`, `top` or /keys shows it.
-    #[arg(conflicts_with = "entries", required_unless_present_any = ["entries", "list"])]
+    #[arg(conflicts_with = "entries")]
     key: Option<String>,
     /// For how long, such as 15m, 1h or 30d.
     #[arg(long = "for", value_name = "TIME", required_unless_present_any = ["lift", "list"])]
@@ -24,6 +28,12 @@ pub(super) struct Manual {
     /// End it now.
     #[arg(long, conflicts_with = "term")]
     lift: bool,
+    /// Why, in at most 100 bytes; it is listed and logged.
+    #[arg(long, value_name = "TEXT", conflicts_with = "list")]
+    reason: Option<String>,
+    /// Do not ask if the network is very wide, or has your own address or a trusted proxy.
+    #[arg(long, conflicts_with = "list")]
+    yes: bool,
     /// List those that are active.
     #[arg(long, conflicts_with_all = ["key", "entries", "term", "lift"])]
     list: bool,
@@ -63,19 +73,68 @@ pub(super) const EXEMPT: Kind = Kind {
 };
 
 impl Manual {
-    pub(super) fn run(self, kind: &Kind) -> Result<String, String> {
-        let query = Query::new(if self.list { kind.listing } else { kind.route })
-            .with("rule", &self.rule)
-            .with("domain", &self.domain);
-        if self.list {
-            let page = self.member.read(query.with("top", [u32::MAX]))?;
-            return Ok(listing(&page, kind));
+    fn query(&self, kind: &Kind) -> Query {
+        Query::new(kind.route)
+            .with("for", [self.term.as_deref().unwrap_or("0")])
+            .with("reason", &self.reason)
+    }
+
+    fn of_rule(&self, query: Query) -> Query {
+        query.with("rule", &self.rule).with("domain", &self.domain)
+    }
+
+    fn client_query(&self, kind: &Kind, client: Network, is_confirmed: bool) -> Query {
+        let query = self.query(kind).with("client", [client]);
+        query.with("confirm", [is_confirmed])
+    }
+
+    fn give_to_client(&self, kind: &Kind, usage: &str) -> Result<ManualChange, String> {
+        let client = self.rule.as_deref().unwrap_or_default().parse::<Network>();
+        let client = client.map_err(|error| format!("{error}; a rule needs a key\n{usage}"))?;
+        if self.domain.is_some() {
+            return Err(format!("--domain needs a rule and a key\n{usage}"));
         }
-        let query = query
-            .with("entry", self.entries.iter().chain(&self.key))
-            .with("for", [self.term.as_deref().unwrap_or("0")]);
-        let usage = format!("usage: gabiond {} RULE KEY --for TIME", kind.command);
-        let reply: ManualChange = self.member.command(query, &usage)?;
+        let error = match self
+            .member
+            .command(self.client_query(kind, client, self.yes), usage)
+        {
+            Ok(reply) => return Ok(reply),
+            Err(error) => error,
+        };
+        if error.contains("` is not known") {
+            return Err("this member runs an earlier release, which knows only keys".to_owned());
+        }
+        let Some(doubt) = error.strip_suffix(CONFIRM_HINT) else {
+            return Err(error);
+        };
+        let doubt = doubt.split_once(": 409: ").map_or(doubt, |(_, text)| text);
+        if !is_confirmed(&format!("{doubt}. Go ahead?")) {
+            return Err(format!(
+                "{doubt}, so nothing was changed; add --yes if that is meant"
+            ));
+        }
+        self.member
+            .command(self.client_query(kind, client, true), usage)
+    }
+
+    pub(super) fn run(self, kind: &Kind) -> Result<String, String> {
+        if self.list {
+            let query = self
+                .of_rule(Query::new(kind.listing))
+                .with("top", [u32::MAX]);
+            return Ok(listing(&self.member.read(query)?, kind));
+        }
+        let command = kind.command;
+        let usage = format!(
+            "usage: gabiond {command} RULE KEY --for TIME, or gabiond {command} NETWORK --for TIME"
+        );
+        let reply: ManualChange = if self.key.is_none() && self.entries.is_empty() {
+            self.give_to_client(kind, &usage)?
+        } else {
+            let entries = self.entries.iter().chain(&self.key);
+            let query = self.of_rule(self.query(kind)).with("entry", entries);
+            self.member.command(query, &usage)?
+        };
         let mut lines = String::new();
         for counter in &reply.counters {
             let note = if self.lift {
@@ -93,6 +152,9 @@ impl Manual {
                 counter.rule, counter.domain, counter.key
             );
         }
+        if let Some(client) = &reply.client {
+            let _ = writeln!(lines, "client {client}");
+        }
         lines += &reply.message;
         if reply.found {
             Ok(lines + "\n")
@@ -103,6 +165,36 @@ impl Manual {
 }
 
 fn listing(page: &KeyList, kind: &Kind) -> String {
+    let clients = client_table(page.clients.as_deref().unwrap_or_default());
+    let tables = Vec::from_iter(clients.into_iter().chain(key_table(page, kind)));
+    if tables.is_empty() {
+        return format!("no key is {} under this member's rules\n", kind.state);
+    }
+    tables.join("\n")
+}
+
+fn time(unix_s: u64) -> Option<String> {
+    Some(
+        Timestamp::from_second(unix_s.try_into().ok()?)
+            .ok()?
+            .to_string(),
+    )
+}
+
+fn client_table(clients: &[ListedClient]) -> Option<String> {
+    let rows = Vec::from_iter(clients.iter().map(|client| {
+        [
+            client.client.clone(),
+            duration(client.left_s),
+            or_dash(time(client.since_unix_s)),
+            client.reason.clone().unwrap_or_default(),
+        ]
+    }));
+    (!rows.is_empty()).then(|| table(["CLIENT", "LEFT", "SINCE", "REASON"], &rows))
+}
+
+/// A column that no key has a value for is left out.
+fn key_table(page: &KeyList, kind: &Kind) -> Option<String> {
     let mut rows = Vec::new();
     for (rule, key) in all_keys(page) {
         let by = if key.by_hand == Some(true) {
@@ -114,12 +206,12 @@ fn listing(page: &KeyList, kind: &Kind) -> String {
             rule.domain.clone(),
             rule.rule.clone(),
             duration((kind.seconds_left)(key).unwrap_or(0)),
+            key.since_unix_s.and_then(time).unwrap_or_default(),
             by.to_owned(),
             key.key.clone(),
+            key.reason.clone().unwrap_or_default(),
         ]);
     }
-    if rows.is_empty() {
-        return format!("no key is {} under this member's rules\n", kind.state);
-    }
-    table(["DOMAIN", "RULE", "LEFT", "BY", "KEY"], &rows)
+    let header = ["DOMAIN", "RULE", "LEFT", "SINCE", "BY", "KEY", "REASON"];
+    (!rows.is_empty()).then(|| table_of_used_columns(header, &rows))
 }

@@ -93,9 +93,9 @@ enum Command {
     Denied(denied::Denied),
     /// Reset one key, or all of a limiter's counters, on every member of the cluster.
     Reset(reset::Reset),
-    /// Deny one key under a rule for some time, on every member of the cluster.
+    /// Deny an address, a network or a rule's key for some time, on every member of the cluster.
     Ban(manual::Manual),
-    /// Spare one key from a rule for some time, on every member of the cluster.
+    /// Spare an address, a network or a rule's key for some time, on every member of the cluster.
     Exempt(manual::Manual),
     /// Show what one key, or every key of a lookup, has used; nothing is charged.
     Usage(usage::Usage),

@@ -4,11 +4,13 @@ use gabion::driver::ClusterClock;
 use gabion::internal::overrides::Override;
 use gabion::internal::unmatched::Unmatched;
 use gabion::pipeline::bans::Ban;
+use gabion::pipeline::internal::clients::{counts_by_address, Client};
 use gabion::pipeline::internal::lifecycle::{Catalog, Host};
 use gabion::pipeline::{Batch, Check, Cost, Descriptor, Entry, ReferenceMode, Selector, Store};
 use gabion::rule::internal::queue::Tenant;
 use gabion::rule::{Applies, Counted, Dropped, Key, RuleIdx, Scan};
 use gabion::runtime::{Ruleset, Warnings};
+use gabion::table::denied::DeniedKeys;
 use gabion::table::in_flight::Slots;
 use gabion::table::RawMem;
 use smallvec::SmallVec;
@@ -49,6 +51,18 @@ impl Store for Call<'_> {
     fn ban(&self, check: &Check) -> Option<Ban> {
         Ban::of(&self.policy.ruleset, check)
     }
+
+    fn client(&self, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
+        Client::among(self.policy.rules(), self.client_descriptors(), keys, now_ms)
+    }
+
+    fn counts_by_address(&self, check: &Check) -> bool {
+        let Some(descriptor) = self.request.descriptors.get(check.descriptor) else {
+            return false;
+        };
+        let entries = keys_and_values(descriptor);
+        counts_by_address(Descriptor(&entries), self.policy.rules(), check.rule)
+    }
 }
 
 impl Host for Call<'_> {
@@ -74,6 +88,19 @@ impl<'c> Call<'c> {
     pub(super) fn mode(self) -> (Option<&'c ReferenceMode>, usize) {
         let mode = self.policy.reference.as_ref().map(|own| &own.mode);
         (mode, self.request.descriptors.len())
+    }
+
+    /// The entries that may name the client.
+    pub(super) fn client_descriptors(
+        self,
+    ) -> impl Iterator<Item = SmallVec<[Entry<'c>; ENTRIES_MAX]>> + Clone {
+        let count = match self.port {
+            // The others are parts of the first, and may lack the forwarded header.
+            Port::ForwardAuth => 1,
+            Port::Grpc | Port::Json => usize::MAX,
+        };
+        let descriptors = self.request.descriptors.iter();
+        descriptors.take(count).map(keys_and_values)
     }
 
     /// Selects the rules of every descriptor.

@@ -35,14 +35,14 @@ fn used(member: &Member, rule: &str) -> Value {
     member.json(&format!("GET /usage?rule={rule}&entry={rule}=a"), 200)["usage"][0]["used"].clone()
 }
 
-fn signed_cluster<const N: usize>(keys: &Scratch) -> [Member; N] {
+pub(crate) fn signed_cluster_with<const N: usize>(keys: &Scratch, rules: &str) -> [Member; N] {
     stdout(&["keygen", text(&keys.0)]);
     let key_file = keys.0.join("gossip.keys");
     let members = [(); N].map(|()| {
         let scratch = directory(&[("peers", "")]);
         let config = format!(
             "{PORTS}gossip: {{bind: '127.0.0.1:0', auth_key_file: '{}'}}\n\
-             discovery: {{file: '{}'}}\n{RULES}",
+             discovery: {{file: '{}'}}\n{rules}",
             key_file.display(),
             scratch.0.join("peers").display()
         );
@@ -88,7 +88,7 @@ fn a_ban_holds_under_any_rule_at_every_member_until_it_is_lifted() {
 #[test]
 fn an_exemption_spares_a_key_and_only_a_window_counts_it() {
     let keys = Scratch::new();
-    let members = signed_cluster::<2>(&keys);
+    let members = signed_cluster_with::<2>(&keys, RULES);
     for rule in ["window", "bucket", "exact", "strict", "slots"] {
         let call = format!("d {rule}=a");
         members[0].hit(&call);

@@ -9,6 +9,7 @@ mod budgets;
 mod by_hand;
 mod capacity;
 mod cli;
+mod clients;
 mod cluster;
 mod config;
 mod console;

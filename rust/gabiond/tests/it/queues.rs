@@ -117,6 +117,22 @@ async fn assert_waiters_follow(config: &str, change: impl FnOnce(&Member)) {
 const QUEUED: &str = "domain: d, match: request, descriptors: [{key: k}], concurrency: 1, \
                       queue: {size: 9, timeout: 1h}";
 
+// spec: que-8, ban-17
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn waiters_follow_the_ban_and_the_exemption_of_their_network() {
+    for (route, code) in [("ban", OVER), ("exempt", OK)] {
+        let member = Member::start(&format!("limits:\n- {{name: few, {QUEUED}}}"));
+        assert_eq!(member.code("d k=a"), OK);
+        let mut client = member.client().await;
+        let request = call("d k=a,remote_address=192.0.2.1");
+        let waiting = tokio::spawn(async move { client.should_rate_limit(request).await });
+        member.wait_state("/rules/0/queue/waiting", 1);
+        member.post(&format!("/{route}?client=192.0.2.0/24&for=1h"));
+        let answer = waiting.await.unwrap().unwrap().into_inner();
+        assert_eq!(answer.overall_code(), code);
+    }
+}
+
 // spec: que-8
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn waiters_follow_a_flag_and_an_exemption() {

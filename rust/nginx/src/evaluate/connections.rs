@@ -2,11 +2,13 @@
 
 use std::cell::RefCell;
 
+use gabion::pipeline::internal::clients::Client;
 use gabion::pipeline::internal::lifecycle::{self, Decided, First, Present};
 use gabion::pipeline::{Batch, Check, Cost, Store};
 use gabion::rule::internal::queue::{Queue, Tenant};
 use gabion::rule::{Applies, Counted, Key, Mode, RuleIdx, ValueHasher};
 use gabion::stats::{Counter, Said};
+use gabion::table::denied::DeniedKeys;
 use gabion::table::in_flight::Slots;
 use gabion::table::{RawMem, Table};
 
@@ -82,6 +84,10 @@ impl<R: RequestContext> Store for Capped<'_, '_, R> {
 
     fn is_shared(&self, check: &Check) -> bool {
         self.evaluator.is_shared(check)
+    }
+
+    fn client(&self, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
+        self.evaluator.client(keys, now_ms)
     }
 }
 
@@ -182,6 +188,10 @@ impl<R: RequestContext> Evaluator<'_, R> {
     /// The short path: takes all slots if each has room, and returns whether it has.
     #[inline(always)]
     fn take_if_free(&self, batch: &mut Batch) -> bool {
+        let zone = batch.checks.first().and_then(|first| self.zone(first.zone));
+        if zone.is_some_and(|zone| self.has_held_client(zone)) {
+            return false;
+        }
         batch.take_if_free(self, |check: &Check, counter, n| {
             let zone = self.zone(check.zone);
             if let Some(add) = zone.and_then(|zone| zone.counters(self.worker, check.index.into()))

@@ -87,6 +87,10 @@ impl<R: RequestContext> Evaluator<'_, R> {
         begun: Begun,
     ) -> Option<Summary<'p>> {
         let (zone, totals) = self.zone_and_totals(prepared.zone())?;
+        // With a key, `admit_prepared` has looked already.
+        if begun.key.is_none() && self.has_held_client(zone) {
+            return None;
+        }
         let mut bytes_left = self.bytes_max();
         let summary = prepared.decide_by::<ONE>(
             &zone.table,
@@ -126,6 +130,9 @@ impl<R: RequestContext> Evaluator<'_, R> {
         }
         let (check, hasher) = prepared.only()?;
         let (zone, totals) = self.zone_and_totals(check.zone)?;
+        if self.has_held_client(zone) {
+            return None;
+        }
         let key = self.key_of_value(zone, check, hasher, &mut self.bytes_max())?;
         let now_ns = self.zone_time_ns(zone);
         let Some(reading) = zone.table.admit_hit(check.index, key, check.limit, now_ns) else {

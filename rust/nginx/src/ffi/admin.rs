@@ -98,7 +98,10 @@ pub(super) extern "C" fn handler(r: Request<'_>) -> ngx_int_t {
 
 fn serve(r: Request<'_>, endpoint: &Endpoint) -> Option<ngx_int_t> {
     let site = r.ready()?.site();
-    let request = translate(r);
+    let mut request = translate(r);
+    if let Some(address) = r.peer_address() {
+        request.note_operator(address);
+    }
     let access = Access {
         exposure: Exposure::Network,
         token: endpoint

@@ -14,6 +14,7 @@ use super::cycle::Cycle;
 use super::parser::Conf;
 use super::text::Text;
 use super::{lint, log, lookups, order, resolve, shm};
+use crate::addresses::Addresses;
 use crate::catalog::{Bound, Catalog, REMOTE_ADDRESS};
 use crate::error::ConfError;
 use crate::evaluate::{Scratch, Shortcuts};
@@ -111,6 +112,7 @@ impl Draft {
         let outline = self.outline.get_or_insert_with(|| lint::outline(cf));
         self.inputs.get_or_insert_with(|| Inputs::new(outline));
         self.neighbours = Neighbours::of(outline);
+        self.settings.addresses = Addresses::of(outline);
         let mut warnings = never_reached(outline);
         for family in Family::ALL {
             if self.stock[family as usize].is_mentioned() {

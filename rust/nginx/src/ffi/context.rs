@@ -1,6 +1,7 @@
 //! Connects an nginx request to the [`Evaluator`].
 
 use std::cell::{Cell, RefCell};
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use gabion::pipeline::internal::lifecycle;
@@ -78,6 +79,11 @@ impl<'r, R: Subject<'r>> RequestContext for Context<'r, R> {
 
     fn peer(&self) -> &[u8] {
         self.r.peer()
+    }
+
+    #[inline(always)]
+    fn address(&self) -> Option<IpAddr> {
+        self.r.peer_address()
     }
 
     fn target(&self) -> &[u8] {

@@ -13,7 +13,7 @@ use gabion::exact::Waited;
 use gabion::internal::masking::Disclosure;
 use gabion::rule::{CounterIdentity, Key, KeyHasher};
 use gabion::table::denied::DeniedKeys;
-use gabion::table::internal::BYTES_WITH_LIMITS;
+use gabion::table::internal::BYTES_WITH_CLIENTS;
 use gabion::table::{carry, RawMem, SubSpec, Table};
 use ngx::ffi::{
     ngx_int_t, ngx_pagesize, ngx_shared_memory_add, ngx_shm_zone_t, ngx_slab_alloc, ngx_slab_pool_t,
@@ -334,8 +334,8 @@ fn open_waits(region: &Region, ready: &Ready) -> Result<(), String> {
 }
 
 fn open_denied_keys(region: &Region, ready: &Ready) -> Result<(), String> {
-    // The cache of limits is in what the slab pool leaves of `SLAB_BYTES`.
-    let words = (BYTES_WITH_LIMITS / 8).min(region.words.max(DeniedKeys::BYTES / 8));
+    // The cache of limits and the banned networks are in what the slab pool leaves of `SLAB_BYTES`.
+    let words = (BYTES_WITH_CLIENTS / 8).min(region.words.max(DeniedKeys::BYTES / 8));
     let keys = Arc::new(DeniedKeys::open(region.slice(0, words)?));
     for zone in ready.mapped_zones() {
         zone.table.set_denied_keys(Arc::clone(&keys));

@@ -1,5 +1,7 @@
 //! What decisions need of an HTTP request or of a stream session.
 
+use std::net::IpAddr;
+
 use ngx::ffi::ngx_connection_t;
 
 use super::conf::{LocConf, Ready};
@@ -73,5 +75,25 @@ pub(super) trait Subject<'r>: Copy + 'r {
     /// The client's address as text, after realip.
     fn peer(self) -> &'r [u8] {
         self.client().get().addr_text.as_bytes()
+    }
+
+    /// The same as a number; `None` on a Unix socket.
+    #[inline(always)]
+    fn peer_address(self) -> Option<IpAddr> {
+        let address = self.client().get().sockaddr.cast::<libc::sockaddr>();
+        // SAFETY: a client's connection has a whole, aligned address of the family that it names.
+        unsafe {
+            match address.as_ref()?.sa_family.into() {
+                libc::AF_INET => {
+                    let ipv4 = (*address.cast::<libc::sockaddr_in>()).sin_addr;
+                    Some(ipv4.s_addr.to_ne_bytes().into())
+                }
+                libc::AF_INET6 => {
+                    let ipv6 = (*address.cast::<libc::sockaddr_in6>()).sin6_addr;
+                    Some(ipv6.s6_addr.into())
+                }
+                _ => None,
+            }
+        }
     }
 }

@@ -134,6 +134,7 @@ fn is_kept(directive: &Directive, content: Content, constants: &mut BTreeSet<Str
             // A list of denied addresses can be huge.
             !directive.block.is_empty()
                 || *words == ["deny", "all"]
+                || words[0] == "set_real_ip_from"
                 || words.iter().any(|word| is_marked(word))
         }
     }

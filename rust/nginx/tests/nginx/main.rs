@@ -11,6 +11,7 @@ mod bans;
 mod budgets;
 mod calendar;
 mod capacity;
+mod clients;
 mod clock;
 mod config;
 mod console;

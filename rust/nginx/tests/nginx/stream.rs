@@ -75,6 +75,31 @@ impl Proxy {
     }
 }
 
+// spec: ban-18
+#[test]
+fn a_session_from_a_banned_network_is_closed() {
+    let tokens = Folder::new();
+    let token = tokens.write("token", crate::clients::TOKEN);
+    for limit in ["gabion_limit_conn addr 9;", "gabion_limit all;"] {
+        let backend = Backend::new();
+        let [port, admin] = [(); 2].map(|()| tcp_port());
+        let _proxy = Proxy::start(&format!(
+            "stream {{ gabion_limit_conn_zone $server_port zone=addr:1m;
+              gabion_limit_zone zone=z:1m; gabion_limit_rule all $server_port rate=9r/w;
+              server {{ listen 127.0.0.1:{port}; proxy_pass {}; {limit} }} }}
+            http {{ server {{ listen 127.0.0.1:{admin};
+              location /admin/ {{ gabion_admin token_file={}; }} }} }}",
+            backend.address(),
+            token.display()
+        ));
+        for (term, is_served) in [("1h", false), ("0", true)] {
+            let command = format!("ban?client=127.0.0.0/24&for={term}&confirm=true");
+            assert_eq!(crate::clients::post(admin, &command).status, 200);
+            assert_eq!(backend.open(port, "/").is_some(), is_served, "{limit}");
+        }
+    }
+}
+
 #[test]
 fn a_session_s_bytes_reach_a_threshold_at_the_receiver_that_http_names() {
     let webhook = gabion_testkit::internal::Webhook::start();

@@ -35,12 +35,18 @@ pub struct Source {
     pub node: Option<u64>,
     /// Whether this member has its counts.
     pub standing: Standing,
+    /// As in its status; 0 without one.
+    pub release: u8,
     /// Whether discovery lists it.
     pub is_listed: bool,
     /// Whether its link is up.
     pub is_up: bool,
     /// The time since its last frame.
     pub silent_ns: u64,
+}
+
+fn release_of(link: &Link) -> u8 {
+    link.status().peer().map_or(0, |status| status.release())
 }
 
 impl Node {
@@ -72,6 +78,7 @@ impl Node {
                 addr: link.addr(),
                 node: link.origin().map(|origin| origin.node),
                 standing: self.standing_of(link, now),
+                release: release_of(link),
                 is_listed: link.is_configured(),
                 is_up: link.is_up(),
                 silent_ns: now.mono_ns.saturating_sub(link.last_in_ns()),
@@ -79,14 +86,13 @@ impl Node {
     }
 
     fn standing_of(&self, link: &Link, now: Now) -> Standing {
-        let release = link.status().peer().map_or(0, |status| status.release());
         if !link.is_up() || link.is_silent(now.mono_ns, &self.cx.t) {
             Standing::Unreachable
         } else if self.membership.has_other_secret(link) {
             Standing::OtherSecret
         } else if !link.is_caught_up() || self.replication.is_catching_up() {
             Standing::CatchingUp
-        } else if release < RELEASE_WITH_PERIODS {
+        } else if release_of(link) < RELEASE_WITH_PERIODS {
             Standing::EarlierRelease
         } else {
             Standing::Current

@@ -159,7 +159,7 @@ impl Node {
             - u64::from(segment.is_some())
             - u64::from(denials.is_some())
             - u64::from(parcels.is_some())
-            - u64::from(manual.is_some())
+            - manual.iter().flatten().count() as u64
             - u64::from(former.is_some())
             - u64::from(lookups.is_some());
         for parcel in parcels.into_iter().flatten() {
@@ -171,7 +171,7 @@ impl Node {
         if let Some(tombstones) = tombstones {
             self.on_tombstones(at, &tombstones);
         }
-        if let Some(entries) = manual {
+        for entries in manual.into_iter().flatten() {
             self.on_manual(at, entries);
         }
         if let Some(entries) = former {

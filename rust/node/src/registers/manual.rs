@@ -1,11 +1,26 @@
 //! The registers of bans and exemptions that were given by hand. spec: ban-13
 
-use gabion_rule::internal::manual::Kind;
-use gabion_rule::Key;
+use std::collections::{BTreeMap, BTreeSet};
+
+use gabion_rule::internal::manual::{self, Manual};
 use gabion_wire::internal::ManualEntry;
 
 use super::{Merged, Name, Registers};
 use crate::limits::MAX_MANUAL;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct ByHand {
+    /// Each with its log position.
+    entries: BTreeMap<manual::Name, (ManualEntry, u64)>,
+    /// The same by [`end_of`].
+    by_end: BTreeSet<(u64, manual::Name)>,
+}
+
+/// When it ends or was lifted, and its name.
+fn end_of(manual: &Manual) -> (u64, manual::Name) {
+    let end_ms = manual.term.until_ms().max(manual.term.at_ms());
+    (end_ms, manual.name())
+}
 
 impl Registers {
     /// Keeps the greater term, and the later expiry.
@@ -13,28 +28,41 @@ impl Registers {
         if new.until_ms <= now_ms {
             return Merged::Older;
         }
-        let name = (new.manual.kind, new.manual.key);
-        let pos = match self.manual.get(&name) {
-            Some((old, pos)) => {
-                let is_later = new.manual.term > old.manual.term;
-                if !is_later && new.until_ms <= old.until_ms {
-                    return Merged::Older;
-                } else if !is_later {
-                    new.manual = old.manual.clone();
-                }
-                new.until_ms = new.until_ms.max(old.until_ms);
-                Some(*pos)
+        let name = new.manual.name();
+        if let Some(old) = self.manual(&name) {
+            let is_later = new.manual.term > old.manual.term;
+            if !is_later && new.until_ms <= old.until_ms {
+                return Merged::Older;
+            } else if !is_later {
+                new.manual = old.manual.clone();
             }
-            None if self.manual.len() >= MAX_MANUAL => return Merged::Refused,
-            None => None,
-        };
-        let pos = self.move_to_head(pos, Name::Manual(name));
-        self.manual.insert(name, (new, pos));
+            new.until_ms = new.until_ms.max(old.until_ms);
+            self.remove_manual(&name);
+        } else if self.manual.entries.len() >= MAX_MANUAL {
+            // Every member prefers the same ones, so that none goes round for ever.
+            match self.manual.by_end.first().copied() {
+                Some((end_ms, _)) if end_ms > now_ms => return Merged::Refused,
+                Some(oldest @ (_, other)) if oldest < end_of(&new.manual) => {
+                    self.remove_manual(&other);
+                }
+                _ => return Merged::Older,
+            }
+        }
+        let pos = self.move_to_head(None, Name::Manual(name));
+        self.manual.by_end.insert(end_of(&new.manual));
+        self.manual.entries.insert(name, (new, pos));
         Merged::Newer
     }
 
-    pub(super) fn manual(&self, name: &(Kind, Key)) -> Option<&ManualEntry> {
-        self.manual.get(name).map(|(entry, _)| entry)
+    fn remove_manual(&mut self, name: &manual::Name) {
+        if let Some((entry, pos)) = self.manual.entries.remove(name) {
+            self.manual.by_end.remove(&end_of(&entry.manual));
+            self.log.remove(&pos);
+        }
+    }
+
+    pub(super) fn manual(&self, name: &manual::Name) -> Option<&ManualEntry> {
+        self.manual.entries.get(name).map(|(entry, _)| entry)
     }
 
     pub(crate) fn manual_after(&self, cursor: u64) -> impl Iterator<Item = &ManualEntry> {
@@ -46,11 +74,53 @@ impl Registers {
     }
 
     pub(crate) fn expire_manual(&mut self, now_ms: u64) {
-        let expired = self
-            .manual
-            .extract_if(.., |_, (entry, _)| entry.until_ms <= now_ms);
-        for (_, (_, pos)) in expired {
+        let ByHand { entries, by_end } = &mut self.manual;
+        let expired = entries.extract_if(.., |_, (entry, _)| entry.until_ms <= now_ms);
+        for (_, (entry, pos)) in expired {
+            by_end.remove(&end_of(&entry.manual));
             self.log.remove(&pos);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use gabion_rule::denied::{Dated, Scope};
+    use gabion_rule::internal::manual::{Kind, Topic};
+    use gabion_rule::Key;
+
+    use super::*;
+
+    const NOW_MS: u64 = 1_000_000;
+
+    /// One that replaced a long ban at the millisecond of its number.
+    fn entry(number: usize, seconds: u32) -> ManualEntry {
+        let manual = Manual {
+            topic: Topic::Key,
+            kind: Kind::Ban,
+            key: Key::new(number as u64, 0),
+            scope: Scope(0),
+            term: Dated::new(number as u64, seconds),
+            sealed: Vec::new(),
+        };
+        let until_ms = u64::MAX;
+        ManualEntry { manual, until_ms }
+    }
+
+    #[test]
+    fn the_oldest_lifting_makes_room_and_an_active_ban_does_not() {
+        let mut registers = Registers::new(1);
+        let mut merge = |number, seconds| registers.merge_manual(entry(number, seconds), NOW_MS);
+        for number in 0..MAX_MANUAL {
+            assert_eq!(merge(number, 0), Merged::Newer);
+        }
+        assert_eq!(merge(MAX_MANUAL, 3_600), Merged::Newer);
+        assert_eq!(merge(0, 0), Merged::Older, "it does not come back");
+        for number in MAX_MANUAL + 1..2 * MAX_MANUAL {
+            assert_eq!(merge(number, 3_600), Merged::Newer);
+        }
+        assert_eq!(merge(2 * MAX_MANUAL, 3_600), Merged::Refused);
+        let kept = registers.manual_after(0).map(|own| own.manual.key.a);
+        assert!(kept.eq(MAX_MANUAL as u64..2 * MAX_MANUAL as u64));
     }
 }

@@ -6,6 +6,8 @@
 use std::fmt::{self, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use crate::internal::network::Prefixes;
+
 /// The longest valid input: an uncompressed IPv6 address that ends in dotted IPv4.
 const MAX_ADDRESS_BYTES: usize = 45;
 /// The longest canonical output: an IPv6 address with a three-digit prefix length.
@@ -96,9 +98,9 @@ pub(crate) struct AddressText {
 }
 
 impl AddressText {
-    /// Formats an address. With `ipv6_prefix` below 128, an IPv6 address becomes `PREFIX::/len`.
+    /// Formats an address. Under a shorter prefix than its family's, it becomes `PREFIX/len`.
     // spec: attr-8
-    pub(crate) fn new(address: IpAddr, ipv6_prefix: u8) -> Self {
+    pub(crate) fn new(address: IpAddr, prefixes: Prefixes) -> Self {
         let mut text = AddressText {
             bytes: [0; MAX_TEXT_BYTES],
             len: 0,
@@ -106,16 +108,24 @@ impl AddressText {
         };
         // Writing cannot fail, because the buffer fits the longest output.
         let written = match address.to_canonical() {
-            address @ IpAddr::V6(_) if ipv6_prefix < 128 => {
-                let (first, _) = network_of(address, ipv6_prefix);
-                write!(text, "{first}/{ipv6_prefix}")
+            address @ IpAddr::V6(_) if prefixes.ipv6 < 128 => {
+                let (first, _) = network_of(address, prefixes.ipv6);
+                write!(text, "{first}/{}", prefixes.ipv6)
             }
+            IpAddr::V4(address) if prefixes.ipv4 < 32 => text.write_block(address, prefixes.ipv4),
             // The common case, where `write!` would cost about 1,000 instructions per decision.
             IpAddr::V4(address) => text.write_octets(address.octets()),
             address => write!(text, "{address}"),
         };
         debug_assert!(written.is_ok());
         text
+    }
+
+    /// Writes the network of this length, below 32, around an IPv4 address.
+    fn write_block(&mut self, address: Ipv4Addr, length: u8) -> fmt::Result {
+        let first = address.to_bits() & !(u32::MAX >> length);
+        self.write_octets(first.to_be_bytes())?;
+        write!(self, "/{length}")
     }
 
     /// Writes an IPv4 address in dotted decimal.
@@ -242,8 +252,9 @@ mod tests {
 
     #[test]
     fn a_network_is_named_by_its_first_address() {
-        let text = |address: &str, prefix| {
-            let text = AddressText::new(address.parse().unwrap(), prefix);
+        let text = |address: &str, ipv6| {
+            let prefixes = Prefixes { ipv4: 32, ipv6 };
+            let text = AddressText::new(address.parse().unwrap(), prefixes);
             String::from_utf8(text.bytes().to_vec()).unwrap()
         };
         assert_eq!(text("2001:db8:1:2:3:4:5:6", 64), "2001:db8:1:2::/64");
@@ -253,6 +264,19 @@ mod tests {
         assert_eq!(text("::ffff:203.0.113.50", 64), "203.0.113.50");
         let longest = "1111:2222:3333:4444:5555:6666:7777:8888";
         assert_eq!(text(longest, 127), format!("{longest}/127"));
+    }
+
+    #[test]
+    fn an_ipv4_prefix_cuts_only_ipv4() {
+        for (address, ipv4, expected) in [
+            ("203.0.113.50", 24, "203.0.113.0/24"),
+            ("::ffff:203.0.113.51", 31, "203.0.113.50/31"),
+            ("203.0.113.50", 1, "128.0.0.0/1"),
+            ("2001:db8::1", 24, "2001:db8::1"),
+        ] {
+            let text = AddressText::new(address.parse().unwrap(), Prefixes { ipv4, ipv6: 128 });
+            assert_eq!(text.bytes(), expected.as_bytes());
+        }
     }
 
     proptest! {
@@ -274,7 +298,7 @@ mod tests {
                 false => IpAddr::V6(Ipv6Addr::from_bits(bits)),
             }
             .to_canonical();
-            let text = AddressText::new(address, 128);
+            let text = AddressText::new(address, Prefixes::WHOLE);
             prop_assert_eq!(parse_hop(text.bytes()), Some(address));
             let shown = address.to_string();
             prop_assert_eq!(text.bytes(), shown.as_bytes());

@@ -18,6 +18,7 @@ pub use snapshot::{Bytes, Snapshot};
 pub use source::{Location, Remote, Source};
 
 use super::value::Found;
+use crate::internal::network::Network;
 
 /// One lookup's entries, and where they come from.
 #[derive(Debug)]
@@ -128,6 +129,12 @@ impl List {
             .find_address(address);
         let offset = offset.ok_or(Found::Absent)?;
         Ok(Listed { snapshot, offset })
+    }
+
+    /// Whether one of its networks has an address of `network`.
+    pub(crate) fn overlaps(&self, network: Network) -> bool {
+        let snapshot = self.snapshot.load();
+        snapshot.as_ref().is_some_and(|own| own.overlaps(network))
     }
 
     /// Whether one of its networks has the address.

@@ -6,7 +6,7 @@
 //!
 //! The clauses cited as `spec: attr-N` are in `docs/spec/attributes.md`.
 
-mod address;
+pub(crate) mod address;
 mod client;
 mod derived;
 pub(crate) mod glob;

@@ -10,6 +10,7 @@ use super::address::{network_of, parse_address};
 use super::presets::{preset, PRESETS};
 use crate::duration::shorten;
 use crate::error::RuleError;
+use crate::internal::network::{Network, Prefixes};
 use crate::limits::MAX_NETWORKS;
 use crate::scalar::nearest;
 
@@ -24,6 +25,9 @@ pub struct Networks {
     entries: Arc<[String]>,
     v4: Ranges<u32>,
     v6: Ranges<u128>,
+    /// That of the `client_address` which trusts them, since its released variant cannot gain a
+    /// field.
+    pub(crate) ipv4_prefix: u8,
 }
 
 impl Networks {
@@ -72,6 +76,7 @@ impl Networks {
             entries: entries.iter().map(|e| e.as_ref().to_owned()).collect(),
             v4: Ranges::new(v4),
             v6: Ranges::new(v6),
+            ipv4_prefix: Prefixes::WHOLE.ipv4,
         })
     }
 
@@ -116,6 +121,15 @@ impl Networks {
         self.contains_range(first, last)
     }
 
+    /// Whether any of their addresses is in `network`.
+    pub(crate) fn overlaps(&self, network: Network) -> bool {
+        match (network.first(), network.last()) {
+            (IpAddr::V4(a), IpAddr::V4(b)) => self.v4.overlaps(a.to_bits(), b.to_bits()),
+            (IpAddr::V6(a), IpAddr::V6(b)) => self.v6.overlaps(a.to_bits(), b.to_bits()),
+            _ => false,
+        }
+    }
+
     fn contains_range(&self, first: IpAddr, last: IpAddr) -> bool {
         match (first, last) {
             (IpAddr::V4(a), IpAddr::V4(b)) => self.v4.contains(a.to_bits(), b.to_bits()),
@@ -145,6 +159,11 @@ impl<T: Copy + Ord + num::Next> Ranges<T> {
         Ranges(merged.into())
     }
 
+    fn overlaps(&self, first: T, last: T) -> bool {
+        let after = self.0.partition_point(|(start, _)| *start <= last);
+        self.0[..after].last().is_some_and(|(_, end)| first <= *end)
+    }
+
     fn contains(&self, first: T, last: T) -> bool {
         let after = self.0.partition_point(|(start, _)| *start <= first);
         self.0[..after].last().is_some_and(|(_, end)| last <= *end)
@@ -171,7 +190,7 @@ mod num {
 }
 
 /// Parses an address and a prefix length. An IPv4-mapped network becomes an IPv4 network.
-fn parse_block(address: &[u8], length: &[u8]) -> Option<(IpAddr, u8)> {
+pub(crate) fn parse_block(address: &[u8], length: &[u8]) -> Option<(IpAddr, u8)> {
     let digits = (1..=3).contains(&length.len()) && length.iter().all(u8::is_ascii_digit);
     if !digits || (length.len() > 1 && length[0] == b'0') {
         return None;

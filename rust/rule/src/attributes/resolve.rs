@@ -18,6 +18,7 @@ use super::list::{List, Listed};
 use super::networks::Networks;
 use super::value::{AttributeRef, Found, Values};
 use crate::error::RuleError;
+use crate::internal::network::{Network, Prefixes};
 use crate::internal::normal_form::{Kind, Normal};
 use crate::limits::{MAX_DERIVED_ATTRIBUTES, MAX_SOURCE_ATTRIBUTES};
 
@@ -96,7 +97,7 @@ enum Step {
         peer: AttributeRef,
         forwarded: AttributeRef,
         trusted: Trusted,
-        ipv6_prefix: u8,
+        prefixes: Prefixes,
     },
     Capture(AttributeRef, Glob),
     Lookup(AttributeRef, LookupTable),
@@ -145,7 +146,10 @@ impl BoundAttributes {
                             .filter_map(|name| networks_named(attributes.iter(), name).cloned())
                             .collect(),
                     },
-                    ipv6_prefix: *ipv6_prefix,
+                    prefixes: Prefixes {
+                        ipv4: trusted_proxies.ipv4_prefix,
+                        ipv6: *ipv6_prefix,
+                    },
                 },
                 Derivation::Capture { from, pattern } => {
                     Step::Capture(bound.reference(from.as_bytes(), names)?, pattern.clone())
@@ -184,6 +188,31 @@ impl BoundAttributes {
         }
         let slot = names.slot(name)?;
         Ok(AttributeRef::Source(slot))
+    }
+
+    /// The name of the first `client_address`, which says who a request's client is. spec: ban-18
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline]
+    pub fn client_name(&self) -> Option<&str> {
+        let mut all = self.attributes.iter();
+        let first = all.find(|own| matches!(own.derivation, Derivation::ClientAddress { .. }))?;
+        Some(&first.name)
+    }
+
+    /// Whether `network` has a trusted proxy of any `client_address`.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn trusts_any_of(&self, network: Network) -> bool {
+        self.steps.iter().any(|step| match step {
+            Step::Client { trusted, .. } => {
+                let mut lists = trusted.lists.iter();
+                trusted.networks.overlaps(network) || lists.any(|list| list.overlaps(network))
+            }
+            _ => false,
+        })
     }
 
     /// The attributes that were bound.
@@ -251,6 +280,25 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         self.untrusted_peer.get()
     }
 
+    /// The whole address that the first `client_address` gives. spec: ban-18
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn client_address(&self) -> Option<IpAddr> {
+        for step in &self.bound.steps {
+            if let Step::Client {
+                peer,
+                forwarded,
+                trusted,
+                ..
+            } = step
+            {
+                return self.client(*peer, *forwarded, trusted).ok();
+            }
+        }
+        None
+    }
+
     /// Gives a derived attribute a value, unless it has been computed.
     pub(crate) fn assume(&self, index: usize, value: &'r [u8]) {
         if let Some(cell) = self.derived.get(index) {
@@ -304,9 +352,9 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
                 peer,
                 forwarded,
                 trusted,
-                ipv6_prefix,
+                prefixes,
             } => match self.client(*peer, *forwarded, trusted) {
-                Ok(address) => Derived::Address(AddressText::new(address, *ipv6_prefix)),
+                Ok(address) => Derived::Address(AddressText::new(address, *prefixes)),
                 Err(missing) => Derived::Bytes(missing.into()),
             },
             Step::Capture(from, pattern) => self.capture(*from, pattern),

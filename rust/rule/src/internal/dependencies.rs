@@ -200,10 +200,15 @@ fn outline(derivation: Option<&Derivation>) -> String {
         Some(Derivation::ClientAddress {
             peer,
             forwarded,
+            trusted_proxies,
             ipv6_prefix,
-            ..
         }) => {
-            format!("client_address of {peer} and {forwarded}, ipv6_prefix {ipv6_prefix}")
+            let text =
+                format!("client_address of {peer} and {forwarded}, ipv6_prefix {ipv6_prefix}");
+            match trusted_proxies.ipv4_prefix {
+                32 => text,
+                ipv4_prefix => format!("{text}, ipv4_prefix {ipv4_prefix}"),
+            }
         }
     }
 }

@@ -1,5 +1,6 @@
-//! Bans and exemptions that an operator has given by hand. spec: ban-12 to ban-14
+//! Bans and exemptions that an operator has given by hand. spec: ban-12 to ban-14, ban-17
 
+use super::network::Network;
 use crate::denied::{Dated, Scope};
 use crate::key::Key;
 
@@ -8,7 +9,10 @@ pub const SECONDS_MAX: u32 = 30 * 86_400;
 /// The most that can be active at one time.
 pub const ACTIVE_MAX: usize = 4_096;
 
-/// What an operator has decided about a key.
+/// The longest reason.
+pub const REASON_BYTES_MAX: usize = 100;
+
+/// What an operator has decided about a key or a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// Its rule denies it.
@@ -22,17 +26,65 @@ impl Kind {
     pub const ALL: [Kind; 2] = [Kind::Ban, Kind::Exemption];
 }
 
-/// One ban or exemption, or its lifting. Of two of one kind and key, the greater term holds.
+/// What a [`Manual`] is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Topic {
+    /// A key of one rule.
+    Key,
+    /// The clients in a network, under every rule.
+    Client,
+    /// Why the one of either topic with the same kind, key and term was given.
+    Reason,
+}
+
+impl Topic {
+    /// All topics.
+    pub const ALL: [Topic; 3] = [Topic::Key, Topic::Client, Topic::Reason];
+}
+
+/// What tells registers apart.
+pub type Name = (Topic, Kind, Key);
+
+/// One ban or exemption, or its lifting. Of two with one [`Name`], the greater term holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manual {
+    /// What it is about.
+    pub topic: Topic,
     /// Which of the two it is.
     pub kind: Kind,
-    /// The key, which is specific to its rule.
+    /// The key, which is specific to its rule, or a [`Network::key`].
     pub key: Key,
     /// Its rule, for listing.
     pub scope: Scope,
     /// When it was given, and for how many seconds. A lifting has 0.
     pub term: Dated,
-    /// As [`crate::denied::Denials::sealed`].
+    /// As [`crate::denied::Denials::sealed`], or [`Network::to_bytes`], or an encrypted reason.
     pub sealed: Vec<u8>,
+}
+
+impl Manual {
+    /// One of the clients in `network`.
+    pub fn of_client(kind: Kind, network: Network, term: Dated) -> Manual {
+        Manual {
+            topic: Topic::Client,
+            kind,
+            key: network.key(),
+            scope: Scope(0),
+            term,
+            sealed: network.to_bytes(),
+        }
+    }
+
+    /// The name of its register.
+    pub fn name(&self) -> Name {
+        (self.topic, self.kind, self.key)
+    }
+
+    /// Its network, if it is about clients and well formed.
+    pub fn network(&self) -> Option<Network> {
+        if self.topic != Topic::Client {
+            return None;
+        }
+        Network::from_bytes(&self.sealed).filter(|network| network.key() == self.key)
+    }
 }

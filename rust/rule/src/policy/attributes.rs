@@ -11,6 +11,7 @@ use super::yaml::{Node, Pos};
 use crate::attributes::{Attribute, Attributes, Derivation, Networks};
 use crate::duration::shorten;
 use crate::error::RuleError;
+use crate::internal::network::Prefixes;
 
 const KINDS: &str = "client_address, capture, lookup";
 /// The prefix length of a full IPv6 address.
@@ -96,11 +97,16 @@ fn read_client_address(mut map: MapReader<'_, '_>, problems: &Problems) -> Optio
     let trusted = read_networks(&mut map, "trusted_proxies", problems);
     let prefix = map.u64_in("ipv6_prefix", 1..=u64::from(WHOLE_IPV6));
     let prefix = prefix.and_then(|prefix| u8::try_from(prefix).ok());
+    let ipv4_prefix = map.u64_in("ipv4_prefix", 1..=u64::from(Prefixes::WHOLE.ipv4));
     map.finish();
+    let mut trusted_proxies = trusted?;
+    if let Some(ipv4_prefix) = ipv4_prefix {
+        trusted_proxies.ipv4_prefix = ipv4_prefix.try_into().ok()?;
+    }
     Some(Derivation::ClientAddress {
         peer,
         forwarded,
-        trusted_proxies: trusted?,
+        trusted_proxies,
         ipv6_prefix: prefix.unwrap_or(WHOLE_IPV6),
     })
 }
@@ -196,6 +202,9 @@ pub fn attributes_to_yaml(attributes: &Attributes) -> String {
                 let entries = trusted_proxies.entries().iter();
                 let entries: Vec<String> = entries.map(|entry| scalar(entry)).collect();
                 let _ = writeln!(out, "      trusted_proxies: [{}]", entries.join(", "));
+                if trusted_proxies.ipv4_prefix != Prefixes::WHOLE.ipv4 {
+                    let _ = writeln!(out, "      ipv4_prefix: {}", trusted_proxies.ipv4_prefix);
+                }
                 if *ipv6_prefix != WHOLE_IPV6 {
                     let _ = writeln!(out, "      ipv6_prefix: {ipv6_prefix}");
                 }
@@ -222,6 +231,7 @@ attributes:
   client_ip:
     client_address:
       trusted_proxies: [127.0.0.1, "::1", 10.0.0.0/8, "preset:cloudflare"]
+      ipv4_prefix: 24
       ipv6_prefix: 64
   peer_ip:
     client_address: {peer: other, forwarded: xff, trusted_proxies: 127.0.0.1}

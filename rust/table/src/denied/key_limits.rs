@@ -10,9 +10,7 @@ use crate::word::index;
 
 const SLOTS: usize = 16_384;
 const AT_LIMITS: usize = DeniedKeys::BYTES / 8;
-const END: usize = AT_LIMITS + SLOTS;
-/// The memory for a table that also has the cache.
-pub const BYTES_WITH_LIMITS: usize = 8 * END;
+pub(super) const END: usize = AT_LIMITS + SLOTS;
 
 /// A key's word, and the upper half of its content.
 #[inline]

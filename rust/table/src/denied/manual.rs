@@ -1,21 +1,32 @@
-//! Bans and exemptions that were given by hand. spec: ban-12
+//! Bans and exemptions that were given by hand. spec: ban-12, ban-17
 //!
 //! Each has a row under a fixed local scope, which an earlier release neither applies nor sends.
 //! The row's ban word has the term, and its settings word the scope of the rule.
 
 use gabion_rule::denied::{Dated, Scope};
-use gabion_rule::internal::manual::{Kind, Manual};
+use gabion_rule::internal::manual::{Kind, Manual, Name, Topic};
 use gabion_rule::Key;
 
-use super::{DeniedKeys, Entry, Row, AT_MANUAL, AT_MANUAL_CHANGES, BAN, LAST_MS, SETTINGS};
+use super::{
+    DeniedKeys, Entry, Row, Subject, AT_MANUAL, AT_MANUAL_CHANGES, BAN, LAST_MS, SCOPE, SETTINGS,
+    TEXT,
+};
 use crate::mem::Mem;
 
-fn scope_of(kind: Kind) -> Scope {
-    let name = match kind {
-        Kind::Ban => b"\0by hand",
-        Kind::Exemption => b"\0exempt ",
+fn scope_of(topic: Topic, kind: Kind) -> Scope {
+    let name = match (topic, kind) {
+        (Topic::Key, Kind::Ban) => b"\0by hand",
+        (Topic::Key, Kind::Exemption) => b"\0exempt ",
+        (Topic::Client, Kind::Ban) => b"\0net ban",
+        (Topic::Client, Kind::Exemption) => b"\0net exm",
+        (Topic::Reason, Kind::Ban) => b"\0why ban",
+        (Topic::Reason, Kind::Exemption) => b"\0why exm",
     };
     Scope(u64::from_le_bytes(*name)).with(false, false)
+}
+
+fn subject_of((topic, kind, key): Name) -> Subject {
+    (scope_of(topic, kind), key)
 }
 
 /// The key's bit in the filter, which spares most keys the search. Bits are never cleared.
@@ -26,10 +37,13 @@ fn bit_of(key: Key) -> u64 {
 
 /// What an entry stands for, if it was given by hand.
 pub fn manual_of(Entry { own, ban, .. }: &Entry) -> Option<Manual> {
+    let mut all = Topic::ALL
+        .into_iter()
+        .flat_map(|topic| Kind::ALL.map(|kind| (topic, kind)));
+    let (topic, kind) = all.find(|(topic, kind)| scope_of(*topic, *kind) == own.scope)?;
     Some(Manual {
-        kind: Kind::ALL
-            .into_iter()
-            .find(|kind| scope_of(*kind) == own.scope)?,
+        topic,
+        kind,
         key: own.key,
         scope: Scope(u64::from(own.ban_seconds) << 32 | u64::from(own.limit)),
         term: *ban,
@@ -42,16 +56,40 @@ impl DeniedKeys {
     fn has_manual_row(&self, key: Key) -> bool {
         Kind::ALL
             .iter()
-            .any(|kind| self.find((scope_of(*kind), key)).is_some())
+            .any(|kind| self.find((scope_of(Topic::Key, *kind), key)).is_some())
     }
 
+    /// Claims its row, and stores all but its term.
     fn manual_row(&self, manual: &Manual, now_ms: u64) -> Option<Row> {
-        let row = self.claim((scope_of(manual.kind), manual.key), false, now_ms)?;
+        let subject = subject_of(manual.name());
+        let row = match manual.topic {
+            // It leaves the few other ways to bans and exemptions, as long as it can.
+            Topic::Reason => self
+                .claim(subject, true, now_ms)
+                .or_else(|| self.claim(subject, false, now_ms))?,
+            Topic::Key | Topic::Client => self.claim(subject, false, now_ms)?,
+        };
         self.0.swap(row.word(SETTINGS), manual.scope.0);
         self.0.swap(row.word(LAST_MS), now_ms);
+        match manual.topic {
+            Topic::Key => self.raise(AT_MANUAL, bit_of(manual.key)),
+            Topic::Reason if manual.term > self.ban(subject, now_ms) => {
+                self.0.swap(row.word(TEXT), 0);
+            }
+            Topic::Reason | Topic::Client => {}
+        }
         self.store_text(row, || Some(&manual.sealed));
-        self.raise(AT_MANUAL, bit_of(manual.key));
         Some(row)
+    }
+
+    fn note_change(&self, topic: Topic) {
+        match topic {
+            Topic::Key => {
+                self.0.fetch_add(AT_MANUAL_CHANGES, 1);
+            }
+            Topic::Client => self.note_client_change(),
+            Topic::Reason => {}
+        }
     }
 
     /// Whether anything was ever given.
@@ -85,41 +123,74 @@ impl DeniedKeys {
     /// Unstable.
     #[doc(hidden)]
     pub fn manual_term(&self, kind: Kind, key: Key, now_ms: u64) -> Option<Dated> {
-        let term = self.ban((scope_of(kind), key), now_ms);
+        let term = self.ban((scope_of(Topic::Key, kind), key), now_ms);
         (term.until_ms() > now_ms).then_some(term)
     }
 
-    /// All that are active.
+    /// All about keys, or all about clients, that are active.
     ///
     /// Unstable.
     #[doc(hidden)]
-    pub fn all_manual(&self, now_ms: u64) -> Vec<Manual> {
-        let rows = self.rows().filter(|_| self.has_any_manual());
-        let entries = rows.filter_map(|row| self.read(row));
+    pub fn all_manual(&self, topic: Topic, now_ms: u64) -> Vec<Manual> {
+        if !self.has_any_manual() && !self.has_had_clients() {
+            return Vec::new();
+        }
+        let scopes = Kind::ALL.map(|kind| scope_of(topic, kind).0);
+        let rows = self.rows().map(|number| self.row_at(number));
+        let rows = rows.filter(|row| row.tag != 0 && scopes.contains(&self.load(*row, SCOPE)));
+        let entries = rows.filter_map(|row| self.read(row.number));
         let active = entries.filter(|entry| entry.banned_for_ms(now_ms).is_some());
         active.filter_map(|entry| manual_of(&entry)).collect()
     }
 
-    /// Stores one that was given here, after any that is known. Returns whether it found a row.
+    /// The encrypted reason for which one was given.
     ///
     /// Unstable.
     #[doc(hidden)]
-    pub fn give(&self, manual: &Manual) -> bool {
+    pub fn reason_of(&self, manual: &Manual) -> Option<Vec<u8>> {
+        let entry = self.get((scope_of(Topic::Reason, manual.kind), manual.key))?;
+        (entry.ban == manual.term).then_some(entry.own.sealed)
+    }
+
+    /// Stores one that was given here, after any that is known, with its encrypted `reason`.
+    /// Returns whether it found the rows. One about clients needs [`Self::refresh_clients`] too.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn give(&self, manual: &Manual, reason: Option<Vec<u8>>) -> bool {
         let now_ms = manual.term.at_ms();
-        let seconds = manual.term.value();
         let mut at_ms = now_ms;
         for kind in Kind::ALL {
-            let known = self.ban((scope_of(kind), manual.key), now_ms);
+            let known = self.ban((scope_of(manual.topic, kind), manual.key), now_ms);
             at_ms = at_ms.max(known.at_ms() + 1);
         }
-        let term = Dated::new(at_ms, seconds);
+        let manual = Manual {
+            term: Dated::new(at_ms, manual.term.value()),
+            ..manual.clone()
+        };
+        let mut why = Manual {
+            topic: Topic::Reason,
+            term: Dated::new(at_ms, 0),
+            sealed: Vec::new(),
+            ..manual
+        };
+        let had_reason = self.ban(subject_of(why.name()), now_ms).until_ms() > now_ms;
+        if let Some(sealed) = reason.filter(|_| manual.term.value() > 0) {
+            why.term = manual.term;
+            why.sealed = sealed;
+        }
+        let needs_reason = had_reason || !why.sealed.is_empty();
+        (!needs_reason || self.store_given(&why, now_ms)) && self.store_given(&manual, now_ms)
+    }
+
+    fn store_given(&self, manual: &Manual, now_ms: u64) -> bool {
         let Some(row) = self.manual_row(manual, now_ms) else {
             return false;
         };
-        let is_stored = self.update(row, BAN, &|_| Some(term)).is_some();
+        let is_stored = self.update(row, BAN, &|_| Some(manual.term)).is_some();
         if is_stored {
             self.mark_urgent(row);
-            self.0.fetch_add(AT_MANUAL_CHANGES, 1);
+            self.note_change(manual.topic);
         }
         is_stored
     }
@@ -134,11 +205,11 @@ impl DeniedKeys {
         let row = if is_active {
             self.manual_row(manual, now_ms)
         } else {
-            self.find((scope_of(manual.kind), manual.key))
+            self.find(subject_of(manual.name()))
         };
         if let Some(row) = row {
             if self.store_if_later(row, term, now_ms) {
-                self.0.fetch_add(AT_MANUAL_CHANGES, 1);
+                self.note_change(manual.topic);
             }
         } else if is_active {
             self.count_dropped();

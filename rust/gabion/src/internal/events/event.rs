@@ -96,6 +96,10 @@ pub struct Event {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) client: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) reason: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) threshold: Option<u8>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) used: Option<u64>,
@@ -130,6 +134,7 @@ macro_rules! log_at {
             event = $event.kind.logged_name(),
             rule = $event.rule.as_deref(),
             key = $event.key.as_deref(),
+            client = $event.client.as_deref(),
             seconds = $event.seconds,
             domain = $event.domain.as_deref(),
             limiter = $event.limiter.as_deref(),
@@ -144,6 +149,7 @@ macro_rules! log_at {
             period_start = $event.period_start.as_deref(),
             period_end = $event.period_end.as_deref(),
             dry_run = $event.dry_run,
+            reason = $event.reason.as_deref(),
             id = id_text($event.id).as_str(),
             "{}",
             $event.message

@@ -1,8 +1,8 @@
 //! Reads the text of a source for one lookup, and checks its entries against one policy.
 //! spec: lkp-5
 
-use gabion_rule::attributes::Derivation;
 use gabion_rule::internal::lists::{is_only_tested, Followed, Snapshot, Source};
+use gabion_rule::internal::network::Prefixes;
 use gabion_rule::internal::own_limits::Checker;
 use gabion_rule::RuleTable;
 
@@ -41,10 +41,9 @@ impl Reader {
     pub(super) fn new(rules: &RuleTable, lookup: Followed<'_>) -> Reader {
         let attributes = rules.attributes().attributes();
         let from = attributes.iter().find(|own| own.name == lookup.from());
-        let ipv6_prefix = match from.map(|own| &own.derivation) {
-            Some(Derivation::ClientAddress { ipv6_prefix, .. }) => Some(*ipv6_prefix),
-            _ if ["peer", "remote_address"].contains(&lookup.from()) => Some(128),
-            _ => None,
+        let prefixes = match from.and_then(|own| Prefixes::of(&own.derivation)) {
+            None if ["peer", "remote_address"].contains(&lookup.from()) => Some(Prefixes::WHOLE),
+            prefixes => prefixes,
         };
         let source = lookup.source.clone();
         let format = Format {
@@ -55,7 +54,7 @@ impl Reader {
             entries: source.entries.clone(),
             has_networks: lookup.list.has_networks,
             is_only_tested: is_only_tested(rules.rules(), attributes, lookup.name),
-            ipv6_prefix,
+            prefixes,
             checker: Checker::new(rules.rules(), lookup.name),
         };
         Reader { source, format }

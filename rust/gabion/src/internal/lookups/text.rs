@@ -15,6 +15,7 @@ mod table;
 use std::fmt;
 
 use gabion_rule::internal::lists::Snapshot;
+use gabion_rule::internal::network::Prefixes;
 use gabion_rule::internal::own_limits::Checker;
 
 use collect::Collector;
@@ -32,7 +33,7 @@ pub(super) struct Format {
     /// Whether rules only ask if a key is listed, so that its value means nothing.
     pub(super) is_only_tested: bool,
     /// Set if `from` is a client's address: the length to which an IPv6 one is cut.
-    pub(super) ipv6_prefix: Option<u8>,
+    pub(super) prefixes: Option<Prefixes>,
     pub(super) checker: Checker,
 }
 

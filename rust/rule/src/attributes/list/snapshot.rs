@@ -19,6 +19,7 @@ use std::ops::Range;
 use siphasher::sip::SipHasher13;
 
 use crate::attributes::address::parse_hop;
+use crate::internal::network::Network;
 
 pub(super) const MAGIC: [u8; 8] = *b"gabionlk";
 pub(super) const VERSION: u32 = 1;
@@ -233,6 +234,33 @@ impl Snapshot {
                     .is_none_or(|first| u128::from_le_bytes(*first) <= address.to_bits())
             }),
         }
+    }
+
+    /// Whether any address of `network` has a value.
+    pub(super) fn overlaps(&self, network: Network) -> bool {
+        let has_range_inside = match network.first() {
+            IpAddr::V4(_) => self.any_range::<IPV4_RECORD_BYTES>(&self.ipv4, |record| {
+                let first = record.first_chunk().map(|own| u32::from_le_bytes(*own));
+                first.is_some_and(|first| network.contains(IpAddr::V4(first.into())))
+            }),
+            IpAddr::V6(_) => self.any_range::<IPV6_RECORD_BYTES>(&self.ipv6, |record| {
+                let first = record.first_chunk().map(|own| u128::from_le_bytes(*own));
+                first.is_some_and(|first| network.contains(IpAddr::V6(first.into())))
+            }),
+        };
+        has_range_inside || self.find_address(network.first()).is_some()
+    }
+
+    /// Whether a range that has a value `is_wanted`.
+    fn any_range<const N: usize>(
+        &self,
+        section: &Range<usize>,
+        is_wanted: impl Fn(&[u8; N]) -> bool,
+    ) -> bool {
+        let bytes = self.bytes().get(section.clone()).unwrap_or_default();
+        let (ranges, _) = bytes.as_chunks::<N>();
+        let mut ranges = ranges.iter();
+        ranges.any(|record| offset_of(record).is_some() && is_wanted(record))
     }
 
     /// The value of the last range that `has_begun` at the address.

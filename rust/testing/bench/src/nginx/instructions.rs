@@ -40,6 +40,31 @@ const TWO_KEYS: Case = (
 const TIER: Case = ("a tier", "gabion_headers off; gabion_domain direct;");
 const LISTED: Case = ("a lookup", "gabion_headers off; gabion_domain listed;");
 
+const TOKEN: &str = "0123456789abcdef";
+const BANNED_NETWORKS: u32 = 1_000;
+
+/// Bans networks on both sides of the client's address.
+fn ban_networks(connection: &mut Connection) -> Result<(), BenchError> {
+    for n in 0..BANNED_NETWORKS {
+        let network = format!("{}.{}.{}.0/24", 10 + n % 2 * 190, n / 4, n % 4);
+        let line = format!("POST /admin/ban?client={network}&for=1d");
+        let headers = format!("Authorization: Bearer {TOKEN}\r\nContent-Length: 0\r\n");
+        let response = connection.request(&line, &headers)?;
+        if response.status != 200 {
+            return Err(BenchError::Void(format!("{line}: {}", response.body)));
+        }
+    }
+    Ok(())
+}
+
+/// What a member has besides its limiter.
+#[derive(Clone, Copy, PartialEq)]
+enum Extra {
+    Nothing,
+    AdminApi,
+    Bans,
+}
+
 /// Two rules that differ in whether a lookup gives their tier.
 fn with_lookup(files: &Scratch) -> String {
     let keys = (0..1_000).map(|n| format!("10.0.{}.{} pro\n", n / 256, n % 256));
@@ -57,7 +82,12 @@ fn with_lookup(files: &Scratch) -> String {
 }
 
 /// Instructions of a whole run with `count` requests.
-async fn run(options: &NginxOptions, case: Case, count: u64) -> Result<f64, BenchError> {
+async fn run(
+    options: &NginxOptions,
+    case: Case,
+    extra: Extra,
+    count: u64,
+) -> Result<f64, BenchError> {
     let mode = Launch::Under(&CALLGRIND);
     let files = Scratch::new();
     let rules = &match case.1 {
@@ -65,8 +95,16 @@ async fn run(options: &NginxOptions, case: Case, count: u64) -> Result<f64, Benc
         words if words.contains("gabion_domain") => with_lookup(&files),
         _ => RULES.to_owned(),
     };
-    let server = Server::start(options, mode, rules, &location(case.1)).await?;
+    let mut locations = location(case.1);
+    if extra != Extra::Nothing {
+        let token = files.file("token", TOKEN);
+        locations += &format!("location /admin/ {{ gabion_admin token_file={token:?}; }}");
+    }
+    let server = Server::start(options, mode, rules, &locations).await?;
     let mut connection = Connection::to(server.addr)?;
+    if extra == Extra::Bans {
+        ban_networks(&mut connection)?;
+    }
     for _ in 0..count {
         connection.get("/a")?;
     }
@@ -80,8 +118,12 @@ async fn run(options: &NginxOptions, case: Case, count: u64) -> Result<f64, Benc
 
 /// Instructions of one request to a location.
 async fn cost(options: &NginxOptions, case: Case) -> Result<f64, BenchError> {
-    let few = run(options, case, NGINX_COUNTED_REQUESTS).await?;
-    let many = run(options, case, 2 * NGINX_COUNTED_REQUESTS).await?;
+    cost_with(options, case, Extra::Nothing).await
+}
+
+async fn cost_with(options: &NginxOptions, case: Case, extra: Extra) -> Result<f64, BenchError> {
+    let few = run(options, case, extra, NGINX_COUNTED_REQUESTS).await?;
+    let many = run(options, case, extra, 2 * NGINX_COUNTED_REQUESTS).await?;
     Ok((many - few) / NGINX_COUNTED_REQUESTS as f64)
 }
 
@@ -116,6 +158,17 @@ pub(super) async fn measure(options: &NginxOptions) -> Result<Vec<Figure>, Bench
     let name = "added to a rule by a lookup";
     let target = Some(Bar::AtMost(400.0));
     figures.push(Figure::new(name, added, "instructions", target));
+    for case in [rates::PREFIXED, rates::ONE] {
+        let without = cost_with(options, case, Extra::AdminApi).await?;
+        let added = cost_with(options, case, Extra::Bans).await? - without;
+        let name = format!("added to {} by 1,000 banned networks", case.0);
+        figures.push(Figure::new(
+            name,
+            added,
+            "instructions",
+            Some(Bar::AtMost(300.0)),
+        ));
+    }
     let core = cost(options, rates::STOCK_REJECTS).await?;
     let ours = cost(options, rates::REJECTS).await? - core;
     let name = "a rejection, more than limit_req's";

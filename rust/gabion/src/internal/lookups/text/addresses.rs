@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use gabion_rule::internal::network::Prefixes;
+
 use gabion_rule::attributes::Networks;
 use smallvec::SmallVec;
 
@@ -247,12 +249,13 @@ fn is_network_with_length(key: &[u8], value: &[u8]) -> bool {
 }
 
 /// Whether a key of a lookup without `networks` is a network that no client's address is spelt
-/// like, if IPv6 clients are cut to this prefix.
-pub(super) fn is_never_a_client(key: &[u8], ipv6_prefix: u8) -> bool {
+/// like, if clients are cut to these prefixes.
+pub(super) fn is_never_a_client(key: &[u8], prefixes: Prefixes) -> bool {
     let mut parts = key.splitn(2, |byte| *byte == b'/');
     let spelt = match parts.next().and_then(address) {
-        Some(IpAddr::V6(own)) if ipv6_prefix < 128 => format!("{own}/{ipv6_prefix}"),
+        Some(IpAddr::V6(own)) if prefixes.ipv6 < 128 => format!("{own}/{}", prefixes.ipv6),
         Some(IpAddr::V6(own)) => own.to_string(),
+        Some(IpAddr::V4(own)) if prefixes.ipv4 < 32 => format!("{own}/{}", prefixes.ipv4),
         Some(IpAddr::V4(_)) => return parts.next().is_some(),
         None => return false,
     };

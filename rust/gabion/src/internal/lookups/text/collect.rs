@@ -167,8 +167,8 @@ impl<'f> Collector<'f> {
     }
 
     fn judge_key(&mut self, number: u32, key: &[u8]) {
-        let is_unmatched = match self.format.ipv6_prefix {
-            Some(prefix) => addresses::is_never_a_client(key, prefix),
+        let is_unmatched = match self.format.prefixes {
+            Some(prefixes) => addresses::is_never_a_client(key, prefixes),
             None => addresses::is_ipv4_network(key) && !addresses::has_networks(&self.format.from),
         };
         if is_unmatched {

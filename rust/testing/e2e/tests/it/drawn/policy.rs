@@ -248,6 +248,8 @@ pub(super) struct Policy {
     pub(super) nests_queues: bool,
     /// The addresses and networks of the lookup `blocked`.
     pub(super) blocked: Vec<String>,
+    /// Whether `client` has `ipv4_prefix: 24`.
+    pub(super) groups_ipv4: bool,
 }
 
 impl Policy {

@@ -156,6 +156,9 @@ impl Reports<'_> {
                 }
             }
             self.check_queues(member)?;
+            if matches!(scope, Scope::Everything) && self.ideal.earlier.is_none() {
+                self.check_networks(member)?;
+            }
         }
         Ok(())
     }
@@ -249,6 +252,21 @@ impl Reports<'_> {
         Ok(())
     }
 
+    fn check_networks(&self, member: Member) -> Result<(), Finding> {
+        let networks = &self.ideal.networks;
+        for (route, standing) in [("/bans", Standing::Ban), ("/exemptions", Standing::Exempt)] {
+            let listed = &self.get(member, route)?["clients"];
+            let ideal = networks.iter().filter(|own| own.standing == standing);
+            let is_right = items(listed).count() == ideal.count();
+            ensure!(
+                is_right,
+                "networks",
+                "{member:?} has {listed}, not {networks:?}"
+            );
+        }
+        Ok(())
+    }
+
     fn check_queues(&self, member: Member) -> Result<(), Finding> {
         if self.ideal.rules_at(member).all(|rule| rule.queue.is_none()) {
             return Ok(());
@@ -285,6 +303,7 @@ impl Reports<'_> {
         for (rule, check) in rules.iter().zip(&checks) {
             // A key that is banned or exempt is not read.
             let is_read = self.standing(check).is_none()
+                && self.ideal.by_hand(request, check).is_none()
                 && check.limit.is_some_and(|limit| limit > 0)
                 && !(check.rule.is_dry_run() && check.rule.ban.is_some());
             let ideal = self.ideal.used(member, check);

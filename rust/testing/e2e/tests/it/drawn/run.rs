@@ -11,6 +11,7 @@ use super::events::Expected;
 use super::fleet::files::PROBE_LIMIT;
 use super::fleet::Fleet;
 use super::ideal::{Ideal, Outcome, Pacing, Verdict};
+use super::policy::Term;
 use super::policy::{Rule, FLAG};
 use super::reports::{self, Reports, Scope};
 use super::scenario::{word, Member, Port, Request, Scenario, Standing, Step, DAY_S};
@@ -269,13 +270,14 @@ impl Run {
                 term,
             } => {
                 let query = reports::query(&self.ideal.target(*at, rule, client).ok()?);
-                let term = term.as_ref().map_or("0".into(), word);
-                let route = match standing {
-                    Standing::Ban => "ban",
-                    Standing::Exempt => "exempt",
-                };
-                (*at, format!("/{route}?{query}&for={term}"))
+                (*at, give(*standing, &query, *term))
             }
+            Step::GiveNetwork {
+                at,
+                standing,
+                network,
+                term,
+            } => (*at, give(*standing, &format!("client={network}"), *term)),
             Step::Flag { at, value } => {
                 let value = value.as_deref().unwrap_or("default");
                 (*at, format!("/flags/{FLAG}?value={value}"))
@@ -385,4 +387,14 @@ impl Run {
         self.fleet.sleep_until(midnight + 1);
         Ok(())
     }
+}
+
+/// The route and the query that ban or exempt a subject, or lift that.
+fn give(standing: Standing, subject: &str, term: Option<Term>) -> String {
+    let term = term.as_ref().map_or("0".into(), word);
+    let route = match standing {
+        Standing::Ban => "ban",
+        Standing::Exempt => "exempt",
+    };
+    format!("/{route}?{subject}&for={term}")
 }

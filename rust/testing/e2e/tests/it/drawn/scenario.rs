@@ -171,7 +171,7 @@ pub(super) enum Change {
     MistypeSource,
 }
 
-/// What an operator gives a key by hand.
+/// What an operator gives a key or a network by hand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Standing {
@@ -206,6 +206,13 @@ pub(super) enum Step {
         standing: Standing,
         rule: String,
         client: Client,
+        term: Option<Term>,
+    },
+    /// The same for the clients in a network.
+    GiveNetwork {
+        at: Member,
+        standing: Standing,
+        network: String,
         term: Option<Term>,
     },
     /// Without a value, restores the default.

@@ -84,7 +84,7 @@ fn values_that_a_rule_may_misread() {
 #[test]
 fn addresses_that_may_mean_more() {
     let clients = Format {
-        ipv6_prefix: Some(64),
+        prefixes: Some(Prefixes { ipv4: 32, ipv6: 64 }),
         ..plans()
     };
     for key in ["2001:db8::7", "10.0.0.0/8"] {

@@ -129,6 +129,7 @@ fn setup(dice: &mut Dice, earlier: Option<Release>) -> Setup {
         policy.blocked.retain(|own| own.contains('/'));
         policy.blocked.resize(1, "2001:db8::/32".into());
     } else {
+        policy.groups_ipv4 = dice.one_in(2);
         policy.layout = dice.pick(&[Layout::Plain, Layout::Export, Layout::JsonLines]);
     }
     if earlier == Some(Release::V0_2) {

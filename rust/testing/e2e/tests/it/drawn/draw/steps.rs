@@ -35,6 +35,8 @@ pub(in crate::drawn) static OPERATIONS: &[Operation] = &[
     operation("reset a limiter", |d| d.reset(false)),
     operation("ban by hand", |d| d.give(Standing::Ban)),
     operation("exempt", |d| d.give(Standing::Exempt)),
+    operation("ban a network", |d| d.give_network(Standing::Ban)),
+    operation("exempt a network", |d| d.give_network(Standing::Exempt)),
     operation("set a flag", |d| d.flag()),
     operation("change a list", |d| d.list()),
     operation("break a list", |_| Some(Step::BreakList)),
@@ -63,6 +65,8 @@ pub(in crate::drawn) fn operation_of(step: &Step) -> Option<&'static str> {
         Step::Reset { .. } => "reset a key",
         Step::Give { standing, .. } if *standing == Standing::Ban => "ban by hand",
         Step::Give { .. } => "exempt",
+        Step::GiveNetwork { standing, .. } if *standing == Standing::Ban => "ban a network",
+        Step::GiveNetwork { .. } => "exempt a network",
         Step::Flag { .. } => "set a flag",
         Step::List { .. } => "change a list",
         Step::BreakList => "break a list",
@@ -148,6 +152,20 @@ impl Draw<'_> {
         })
     }
 
+    fn give_network(&mut self, standing: Standing) -> Option<Step> {
+        let address = self.known_client()?.address;
+        let length = match address.contains(':') {
+            true => self.dice.pick(&[48, 64, 128]),
+            false => self.dice.pick(&[16, 24, 32]),
+        };
+        Some(Step::GiveNetwork {
+            at: self.member(),
+            standing,
+            network: format!("{address}/{length}"),
+            term: Some(self.dice.pick(&[Term::Hour, Term::Month])),
+        })
+    }
+
     fn flag(&mut self) -> Option<Step> {
         let opposite = if self.ideal.flag_is_on() { "off" } else { "on" };
         let value = self.dice.pick(&[Some(opposite), Some(opposite), None]);
@@ -211,7 +229,13 @@ impl Draw<'_> {
             2..10 => Some(USERS[0]),
             _ => Some(self.dice.pick(&USERS)),
         };
-        let addresses = ["192.0.2.1", "192.0.2.1", "198.51.100.7", "2001:db8:1::5"];
+        let addresses = [
+            "192.0.2.1",
+            "192.0.2.1",
+            "192.0.2.2",
+            "198.51.100.7",
+            "2001:db8:1::5",
+        ];
         let folders = ["/api/p1", "/api/p1", "/api/p2", "/api/q1", "/login"];
         Client {
             user: user.map(String::from),
@@ -352,7 +376,7 @@ impl Draw<'_> {
             steps.extend(reload(Change::Nothing));
         }
         for mut step in self.steps.iter().rev().take(12).cloned() {
-            if let Step::Give { term, .. } = &mut step {
+            if let Step::Give { term, .. } | Step::GiveNetwork { term, .. } = &mut step {
                 if term.take().is_some() && self.dice.one_in(2) {
                     steps.push(step);
                 }

@@ -112,6 +112,9 @@ pub(in crate::drawn) fn policy(
         "plan": lookup(ideal, policy, "plan", dir, server),
         "quota": lookup(ideal, policy, "quota", dir, server),
     });
+    if policy.groups_ipv4 {
+        attributes["client"]["client_address"]["ipv4_prefix"] = 24.into();
+    }
     if !policy.blocked.is_empty() {
         let values = Map::from_iter(policy.blocked.iter().map(|own| (own.clone(), "1".into())));
         attributes["blocked"] =

@@ -4,6 +4,7 @@
 //! then be in doubt is left out of its scenario, so every request has one right answer.
 
 pub(super) mod counter;
+mod networks;
 mod operations;
 pub(super) mod periods;
 mod queues;
@@ -137,6 +138,8 @@ pub(super) struct Ideal {
     is_late: bool,
     /// By limiter and key.
     pub(super) counters: BTreeMap<(String, Key), Counter>,
+    /// In the order of the commands.
+    pub(super) networks: Vec<networks::Given>,
     open: BTreeMap<u64, Open>,
     /// The latest request under a rule with `delay`, since the last operation.
     last_paced: Option<(u64, Request)>,
@@ -169,6 +172,7 @@ impl Ideal {
             nights: 0,
             is_late: setup.start % DAY_S >= DAY_S - LATE_S,
             counters: BTreeMap::new(),
+            networks: Vec::new(),
             open: BTreeMap::new(),
             last_paced: None,
             waiters: Vec::new(),
@@ -195,6 +199,7 @@ impl Ideal {
             | Step::Flag { .. }
             | Step::Reset { .. }
             | Step::Give { .. }
+            | Step::GiveNetwork { .. }
             | Step::List { .. } => next.recall(&mut outcome)?,
             _ => next.wake(Order::InTurn, &mut outcome)?,
         }

@@ -2,9 +2,9 @@
 
 use super::counter::{Counter, Span};
 use super::periods::first_day;
-use super::select::{check_of, Check};
+use super::select::{applies, check_of, Attributes, Check};
 use super::{require, Ideal, Lease, Skip};
-use crate::drawn::policy::{Mode, Policy, Source, Term};
+use crate::drawn::policy::{Mode, Policy, Rule, Source, Term};
 use crate::drawn::scenario::{Change, Client, Member, Release, Standing, Step};
 
 /// More nights would refill a hit of the generator's buckets.
@@ -22,17 +22,16 @@ impl Ideal {
                 rule,
                 client,
                 term,
+            } => self.give_key(*at, rule, client, *standing, *term),
+            Step::GiveNetwork {
+                at,
+                standing,
+                network,
+                term,
             } => {
-                require(self.earlier != Some(Release::V0_2))?;
-                let check = self.target(*at, rule, client)?;
-                // Members refuse a command that would reach other clients too.
-                let attributes = self.attributes(client);
-                let mut entries = check.rule.descriptors.iter().zip(&check.key);
-                require(entries.all(|(entry, (name, value))| {
-                    !entry.shared && attributes.get(name.as_str()) == Some(value)
-                }))?;
-                give(self.counter_mut(&check, client), *standing, *term);
-                Ok(())
+                self.give_network(network, *standing, *term);
+                require(self.earlier.is_none())?;
+                self.require_member(*at)
             }
             Step::Flag { at, value } => {
                 self.flag = value.as_ref().map(|value| value == "on");
@@ -76,6 +75,29 @@ impl Ideal {
             Step::Heal => require(self.cut.take().is_some()),
             _ => self.disturb(step),
         }
+    }
+
+    fn give_key(
+        &mut self,
+        at: Member,
+        rule: &str,
+        client: &Client,
+        standing: Standing,
+        term: Option<Term>,
+    ) -> Result<(), Skip> {
+        require(self.earlier != Some(Release::V0_2))?;
+        let check = self.target(at, rule, client)?;
+        // Members refuse a command that would reach other clients too.
+        let attributes = self.attributes(client);
+        let mut entries = check.rule.descriptors.iter().zip(&check.key);
+        require(entries.all(|(entry, (name, value))| {
+            !entry.shared && attributes.get(name.as_str()) == Some(value)
+        }))?;
+        if standing == Standing::Ban && term.is_some() {
+            require(can_be_stopped(&check.rule, &attributes))?;
+        }
+        give(self.counter_mut(&check, client), standing, term);
+        Ok(())
     }
 
     pub(in crate::drawn) fn follows_list(&self) -> bool {
@@ -336,6 +358,9 @@ impl Ideal {
         for counter in self.counters.values_mut() {
             counter.pass_night(self.is_late);
         }
+        if !self.is_late {
+            self.networks.retain(|own| own.term != Term::Hour);
+        }
         self.is_late = false;
         // They are retained for 24 hours.
         for rule in self.removed.clone() {
@@ -343,6 +368,12 @@ impl Ideal {
         }
         Ok(())
     }
+}
+
+/// Members refuse a ban that would change nothing.
+fn can_be_stopped(rule: &Rule, attributes: &Attributes) -> bool {
+    let applies = applies(rule, attributes, true) || applies(rule, attributes, false);
+    rule.is_dry_run() || (applies && rule.mode() != Mode::Deny)
 }
 
 /// Lifting a ban also lifts the one that the rule gave.

@@ -140,9 +140,9 @@ impl Ideal {
     ) -> Result<Ruling, Skip> {
         let rule = &check.rule;
         let counter = self.counter(check).cloned().unwrap_or_default();
-        let limit = match (counter.by_hand.last(), check.limit) {
-            (Some((Standing::Exempt, _)), _) => return Ok(Ruling::Exempt),
-            (Some((Standing::Ban, _)), _) | (_, Some(0)) => return Ok(Ruling::Closed),
+        let limit = match (self.by_hand(request, check), check.limit) {
+            (Some(Standing::Exempt), _) => return Ok(Ruling::Exempt),
+            (Some(Standing::Ban), _) | (_, Some(0)) => return Ok(Ruling::Closed),
             _ if rule.mode() == Mode::Unlimited => return Ok(Ruling::Exempt),
             (_, None) if rule.burst.is_some() => return Ok(Ruling::Exempt),
             (_, None) if counter.ban.is_some() => return Err(Skip::InDoubt),
@@ -395,9 +395,7 @@ impl Ideal {
         require(!self.open_ids().contains(&id))?;
         let verdict = self.arrive(id, request, outcome)?;
         let is_paced = self.first_checks(request).iter().any(|check| {
-            let is_given = self
-                .counter(check)
-                .is_some_and(|own| !own.by_hand.is_empty());
+            let is_given = self.by_hand(request, check).is_some();
             check.rule.delay.is_some() && check.rule.mode() == Mode::Enforce && !is_given
         });
         if is_paced && verdict == Verdict::Admitted {
@@ -452,8 +450,7 @@ impl Ideal {
             let mut price = Self::price(open, rule, ending);
             let same = anew.iter().position(|own| own.rule == *rule);
             let is_selected = same.map(|at| anew.remove(at)).is_some();
-            let counter = self.counter(check);
-            let is_given = counter.is_some_and(|counter| !counter.by_hand.is_empty());
+            let is_given = self.by_hand(request, check).is_some();
             let is_changed = self.policy_at(request.at).limiter(rule.limiter());
             let is_changed = is_changed.is_none_or(|now| now.mode != rule.mode);
             let is_other_call = request.at.is_gabiond() && is_charged_later(rule);

@@ -35,7 +35,7 @@ fn bits(address: &str) -> (u128, u32) {
     }
 }
 
-fn is_in(address: &str, network: &str) -> bool {
+pub(super) fn is_in(address: &str, network: &str) -> bool {
     let (address, width) = bits(address);
     let (first, length) = network.split_once('/').unwrap_or((network, ""));
     let (first, own_width) = bits(first);
@@ -51,6 +51,10 @@ pub(in crate::drawn) fn attributes(
     let method = if client.is_post { "POST" } else { "GET" };
     let network = match client.address.split_once("::") {
         Some((prefix, _)) => format!("{prefix}::/64"),
+        None if policy.groups_ipv4 => {
+            let (prefix, _) = client.address.rsplit_once('.').unwrap();
+            format!("{prefix}.0/24")
+        }
         None => client.address.clone(),
     };
     let mut all = Attributes::from([
@@ -77,7 +81,7 @@ pub(in crate::drawn) fn attributes(
 fn matches(pattern: &str, value: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(prefix) => value.starts_with(prefix),
-        None if pattern.contains('/') => is_in(value.trim_end_matches("/64"), pattern),
+        None if pattern.contains('/') => is_in(value.split('/').next().unwrap(), pattern),
         None => value == pattern,
     }
 }
@@ -134,7 +138,7 @@ pub(in crate::drawn) fn check_of(rule: &Rule, attributes: &Attributes) -> Option
     })
 }
 
-fn applies(rule: &Rule, attributes: &Attributes, flag_is_on: bool) -> bool {
+pub(super) fn applies(rule: &Rule, attributes: &Attributes, flag_is_on: bool) -> bool {
     let is_switched_off = match flag_is_on {
         true => rule.unless_flag.is_some(),
         false => rule.if_flag.is_some(),

@@ -1,0 +1,230 @@
+//! Bans and exemptions of clients, by their address or network. spec: ban-17, ban-21
+
+use std::cmp::Reverse;
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use gabion_rule::internal::manual::{Kind, Manual, Topic, ACTIVE_MAX};
+use gabion_rule::internal::network::{Network, Prefixes};
+use gabion_rule::KeyHasher;
+use gabion_table::denied::DeniedKeys;
+
+use super::commands::Controller;
+use super::decree::{reason_of, too_many, Decree, Noun};
+use super::error::ErrorCode;
+use super::known::id_text;
+use super::query::Query;
+use super::reader::Reader;
+use super::reply::{HeldClient, ListedClient};
+use super::{Admin, Request, Response};
+use crate::instance::Limit;
+
+const USAGE: &str = "POST /ban or /exempt?client=203.0.113.0/24&for=1h, with &reason=TEXT, and \
+                     for=0 to lift it";
+/// The widest networks that need no confirmation.
+const WIDEST: Prefixes = Prefixes { ipv4: 16, ipv6: 32 };
+/// Ends the error that asks for a confirmation.
+pub const CONFIRM_HINT: &str = "; if that is meant, repeat the request with confirm=true";
+
+impl Request {
+    /// Whether it is a command about a client.
+    pub(super) fn names_client(&self) -> bool {
+        let mut pairs = self.query.split('&');
+        pairs.any(|pair| pair.starts_with("client="))
+    }
+
+    /// Says where it came from, so that the operator is asked before banning that address.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn note_operator(&mut self, address: IpAddr) {
+        if self.is_write() && self.names_client() {
+            self.query += &format!("&operator={address}");
+        }
+    }
+}
+
+/// A member's networks at one moment.
+struct Clients<'a> {
+    keys: &'a DeniedKeys,
+    hasher: KeyHasher,
+    now_ms: u64,
+}
+
+impl<'a> Clients<'a> {
+    /// `None` without rules.
+    fn of(admin: &'a impl Admin) -> Option<Self> {
+        Limit::all(admin).find_map(|limit| {
+            let (hasher, _) = admin.locate(limit.index)?;
+            Some(Clients {
+                keys: limit.denied_keys()?,
+                hasher,
+                now_ms: admin.now_ns() / 1_000_000,
+            })
+        })
+    }
+
+    /// Those that are active, newest first.
+    fn active(&self) -> Vec<(Network, Manual)> {
+        let all = self.keys.all_manual(Topic::Client, self.now_ms).into_iter();
+        let mut all = Vec::from_iter(all.filter_map(|own| Some((own.network()?, own))));
+        all.sort_by_key(|(network, manual)| (Reverse(manual.term.at_ms()), *network));
+        all
+    }
+
+    fn item(&self, network: Network, manual: &Manual, reader: Reader) -> ListedClient {
+        let left_ms = manual.term.until_ms().saturating_sub(self.now_ms);
+        let (client, reason) = match reader {
+            Reader::Foreign => (id_text(manual.key), None),
+            _ => (
+                network.to_string(),
+                reason_of(self.keys, &self.hasher, manual),
+            ),
+        };
+        ListedClient {
+            client,
+            left_s: left_ms.div_ceil(1_000),
+            since_unix_s: manual.term.at_ms() / 1_000,
+            reason,
+        }
+    }
+
+    /// Returns when requests see the change. That waits only for another writer.
+    fn refresh(&self) {
+        let start = Instant::now();
+        let mut waited_ms = 0;
+        while !self.keys.refresh_clients(self.now_ms + waited_ms) {
+            std::thread::sleep(Duration::from_millis(1));
+            waited_ms = start.elapsed().as_millis().try_into().unwrap_or(0);
+        }
+    }
+}
+
+/// The banned or the exempt networks, newest first.
+pub(super) fn listed(admin: &impl Admin, kind: Kind, reader: Reader) -> Vec<ListedClient> {
+    let Some(clients) = Clients::of(admin) else {
+        return Vec::new();
+    };
+    let all = clients.active();
+    let of_kind = all.iter().filter(|(_, manual)| manual.kind == kind);
+    of_kind
+        .map(|(network, manual)| clients.item(*network, manual, reader))
+        .collect()
+}
+
+/// The ban or the exemption that holds for an address.
+pub(super) fn holding(admin: &impl Admin, address: IpAddr, reader: Reader) -> Option<HeldClient> {
+    let clients = Clients::of(admin)?;
+    let hold = clients.keys.client(address, clients.now_ms)?;
+    let network = Network::of(address, hold.length);
+    let mut all = clients.active().into_iter();
+    let (_, manual) = all.find(|(own, manual)| (*own, manual.kind) == (network, hold.kind))?;
+    let item = clients.item(network, &manual, reader);
+    Some(HeldClient {
+        address: address.to_canonical().to_string(),
+        network: item.client,
+        state: state_of(hold.kind).to_owned(),
+        left_s: item.left_s,
+        reason: item.reason,
+    })
+}
+
+fn state_of(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Ban => "banned",
+        Kind::Exemption => "exempt",
+    }
+}
+
+/// Why a command may be a mistake.
+fn doubts(admin: &impl Admin, query: &Query, kind: Kind, network: Network) -> Vec<String> {
+    let mut all = Vec::new();
+    let widest = WIDEST.network(network.first()).length();
+    if network.length() < widest {
+        all.push(format!("is wider than a /{widest}"));
+    }
+    if kind == Kind::Exemption {
+        return all;
+    }
+    let operators = query.all("operator");
+    let mut operators = operators.filter_map(|text| str::from_utf8(text).ok()?.parse().ok());
+    if let Some(own) = operators.find(|own| network.contains(*own)) {
+        all.push(format!("covers your own address, {own}"));
+    }
+    let mut trusted = admin.trusted_proxies().iter();
+    if admin.rules().attributes().trusts_any_of(network) || trusted.any(|p| p.overlaps(network)) {
+        all.push("covers a trusted proxy".to_owned());
+    }
+    all
+}
+
+/// Names the networks that go against a command for some or all of its addresses.
+fn exceptions(decree: Decree<'_>, network: Network, before: &[(Network, Manual)]) -> String {
+    let others = before.iter().filter(|(own, _)| *own != network);
+    let others = others.filter(|(own, _)| own.overlaps(network));
+    let mut against = others.filter(|(own, manual)| {
+        if decree.is_lift() {
+            manual.kind == decree.kind
+        } else {
+            manual.kind != decree.kind && own.length() > network.length()
+        }
+    });
+    let Some((first, manual)) = against.next() else {
+        return String::new();
+    };
+    let state = state_of(manual.kind);
+    match against.count() {
+        0 => format!("; but {first} is still {state}"),
+        more => format!("; but {first} and {more} more are still {state}"),
+    }
+}
+
+pub(super) fn give(
+    admin: &impl Admin,
+    controller: Controller<'_>,
+    kind: Kind,
+    request: &Request,
+) -> Result<Response, Response> {
+    let known = ["client", "for", "reason", "confirm", "operator"];
+    let query = Query::parse(request, &known, USAGE)?;
+    let network = query.one("client")?.unwrap_or_default().parse::<Network>();
+    let network = network.map_err(|error| query.error(&error))?;
+    let decree = Decree::parse(kind, &query)?;
+    let is_confirmed = match query.one("confirm")? {
+        None | Some("false") => false,
+        Some("true") => true,
+        Some(_) => return Err(query.error("confirm is true or false")),
+    };
+    let Some(clients) = Clients::of(admin).filter(|own| own.keys.has_room_for_clients()) else {
+        let error = "this member has no rules, or no memory for networks, so nothing was changed";
+        return Err(Response::coded(409, ErrorCode::NoEffect, error));
+    };
+    let before = clients.active();
+    let was_active = before
+        .iter()
+        .any(|(own, manual)| (*own, manual.kind) == (network, kind));
+    if !decree.is_lift() {
+        let doubts = doubts(admin, &query, kind, network);
+        if !doubts.is_empty() && !is_confirmed {
+            let error = format!("{network} {}{CONFIRM_HINT}", doubts.join(" and "));
+            return Err(Response::coded(409, ErrorCode::NeedsConfirmation, error));
+        }
+        let count = before.len() + clients.keys.all_manual(Topic::Key, clients.now_ms).len();
+        if !was_active && count >= ACTIVE_MAX {
+            return Err(too_many());
+        }
+    }
+    let manual = Manual::of_client(kind, network, decree.term(clients.now_ms));
+    let reason = decree.sealed_reason(&clients.hasher, manual.key);
+    if !clients.keys.give(&manual, reason) {
+        return Err(too_many());
+    }
+    clients.refresh();
+    let mut event = decree.event(Noun::Client, manual.key, false);
+    event.client = Some(network.to_string());
+    controller.emit(event);
+    let mut change = decree.announce(admin, controller, Noun::Client, was_active);
+    change.client = Some(network.to_string());
+    change.message += &exceptions(decree, network, &before);
+    Ok(Response::reply(change))
+}

@@ -1,0 +1,69 @@
+//! Says whether a ban of a key under a rule would stop that key's requests. spec: ban-20
+
+use gabion_rule::internal::attributes::{excludes, with_given};
+use gabion_rule::{Context, Dropped, FlagStates, Matching, Mode, RuleIdx};
+use gabion_table::Mem;
+
+use super::known::id_in;
+use super::target::{borrowed, Counter};
+use super::{Admin, Descriptor};
+use crate::instance::Limit;
+use crate::pipeline;
+
+/// Why it would not; `None` if it would. Without `entries`, only the rule is judged.
+pub(super) fn why_ban_is_idle<A: Admin>(
+    admin: &A,
+    limit: &Limit<'_, A::Mem>,
+    entries: &Descriptor,
+) -> Option<String> {
+    let why = match limit.rule?.mode {
+        Mode::Disabled => "is disabled",
+        _ if is_excluded(admin, limit, entries) == Some(true) => {
+            "has conditions under which it does not apply to this key"
+        }
+        Mode::DenyAll => "denies all that it applies to already",
+        _ if limit.is_dry_run() => "is a dry run, which denies nothing",
+        _ => return None,
+    };
+    Some(format!("rule {} {why}", limit.name))
+}
+
+/// Whether the rule's conditions leave out every request with these entries.
+fn is_excluded<A: Admin>(
+    admin: &A,
+    limit: &Limit<'_, A::Mem>,
+    entries: &Descriptor,
+) -> Option<bool> {
+    if entries.is_empty() || entries.iter().any(|(_, value)| id_in(value).is_some()) {
+        return None;
+    }
+    let rules = admin.rules();
+    let index = RuleIdx::try_from(limit.index).ok()?;
+    let entries = borrowed(entries);
+    if limit.rule?.matching == Matching::Request {
+        // Conditions can differ for the addresses of one network.
+        let mut known = entries.iter().filter(|(_, value)| !is_network(value));
+        return Some(with_given(rules, &entries, |values| {
+            known.any(|(name, _)| excludes(rules, index, name, values))
+        }));
+    }
+    let (hasher, _) = admin.locate(limit.index)?;
+    let context = Context {
+        hasher: &hasher,
+        era: &|_| 0,
+        flags: &FlagStates::new(&|_| None),
+    };
+    let applies = rules.ask_entries(index, pipeline::Descriptor(&entries).entries(), &context);
+    Some(matches!(applies, Err(Dropped::OnlyIf | Dropped::ExceptIf)))
+}
+
+fn is_network(value: &[u8]) -> bool {
+    value.contains(&b'/') && !value.starts_with(b"/")
+}
+
+impl<M: Mem> Counter<'_, M> {
+    /// See [`why_ban_is_idle`].
+    pub(super) fn why_ban_is_idle(&self, admin: &impl Admin<Mem = M>) -> Option<String> {
+        why_ban_is_idle(admin, &self.limit, &self.entries)
+    }
+}

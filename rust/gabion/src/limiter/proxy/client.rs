@@ -1,0 +1,50 @@
+//! Reads the address of a proxy's client. spec: ban-18
+
+use std::borrow::Cow;
+use std::cell::OnceCell;
+use std::net::IpAddr;
+
+use gabion_rule::attributes::{Found, Resolver};
+use gabion_rule::internal::network::address_in;
+use gabion_rule::RuleTable;
+
+use crate::limiter::policy::Policy;
+use crate::pipeline::internal::clients::ADDRESS_NAMES;
+
+/// The most raw attributes that are read for a `client_address`, which has two inputs.
+const READS_MAX: usize = 4;
+
+/// The [`address`], while any network is banned or exempt.
+#[inline(always)]
+pub(super) fn if_needed<'v>(
+    policy: &Policy,
+    value: &dyn Fn(&str) -> Option<Cow<'v, [u8]>>,
+) -> Option<IpAddr> {
+    policy.keys_with_clients()?;
+    address(&policy.ruleset.rules, value)
+}
+
+/// That of the policy's `client_address`, or else the proxy's own.
+#[inline(never)]
+pub(in crate::limiter) fn address<'v>(
+    table: &RuleTable,
+    value: &dyn Fn(&str) -> Option<Cow<'v, [u8]>>,
+) -> Option<IpAddr> {
+    let mut names = ADDRESS_NAMES.into_iter();
+    derived(table, value).or_else(|| names.find_map(|name| address_in(&value(name)?)))
+}
+
+fn derived<'v>(table: &RuleTable, value: &dyn Fn(&str) -> Option<Cow<'v, [u8]>>) -> Option<IpAddr> {
+    table.attributes().client_name()?;
+    let kept: [OnceCell<Option<Cow<'v, [u8]>>>; READS_MAX] = Default::default();
+    let source = |slot| {
+        let free = kept.iter().find(|cell| cell.get().is_none());
+        let (Some(free), Ok(name)) = (free, str::from_utf8(table.sources().name(slot))) else {
+            return Found::Failed;
+        };
+        let read = free.get_or_init(|| value(name));
+        read.as_deref().map_or(Found::Absent, Found::of)
+    };
+    let values = Resolver::new(table.attributes(), &source);
+    values.client_address()
+}

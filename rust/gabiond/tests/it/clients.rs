@@ -1,0 +1,282 @@
+//! Bans and exemptions of clients, and commands that must not be confirmed in vain.
+
+use serde_json::json;
+
+use crate::by_hand::signed_cluster_with;
+use crate::common::*;
+
+const RULES: &str = "limits:
+- {name: per_ip, domain: d, match: request, rate: 2r/h, descriptors: [{key: remote_address}]}
+- {name: per_user, domain: d, match: request, rate: 2r/h, descriptors: [{key: user}]}
+- {name: own, domain: d, match: request, rate: 2r/h, descriptors: [{key: ip}]}
+- {name: trial, domain: t, match: request, rate: 2r/h, mode: dry_run, descriptors: []}
+";
+
+const BEHIND_PROXY: &str = "attributes:
+  client: {client_address: {trusted_proxies: [10.0.0.0/24], ipv4_prefix: 24, ipv6_prefix: 64}}
+  listed: {lookup: {from: user, values: {ann: '1'}}}
+limits:
+- {name: net, domain: d, match: request, rate: 2r/h, descriptors: [{key: client}]}
+- {name: few, domain: e, match: request, rate: 2r/h, descriptors: [{key: user}],
+   only_if: [{listed: '*'}]}
+- {name: closed, domain: f, match: request, mode: deny, descriptors: [{key: user}]}
+- {name: site, domain: g, rate: 2r/h, descriptors: [{key: host}]}
+";
+
+/// Words are separated by spaces, and `~` stands for a space in one.
+fn with_cli(member: &Member, line: &str, run: fn(&[&str]) -> String) -> String {
+    let line = format!("{line} --member {}", member.admin);
+    let words = Vec::from_iter(line.split(' ').map(|word| word.replace('~', " ")));
+    run(&Vec::from_iter(words.iter().map(String::as_str)))
+}
+
+fn cli(member: &Member, line: &str) -> String {
+    with_cli(member, line, stdout)
+}
+
+fn wait_until(member: &Member, address: &str, state: Option<&str>) {
+    let line = format!("GET /explain?domain=d&descriptor=remote_address={address}");
+    wait_for(&line, || {
+        member.json(&line, 200)["client"]["state"].as_str() == state
+    });
+}
+
+// spec: ban-17
+#[test]
+fn a_network_is_banned_under_every_rule_at_every_member_until_it_is_lifted() {
+    let members = cluster::<2>(RULES);
+    for (typed, shown, inside, outside) in [
+        (
+            "203.0.113.9/24",
+            "203.0.113.0/24",
+            "203.0.113.255",
+            "203.0.114.0",
+        ),
+        (
+            "[2001:DB8:1:0::]/48",
+            "2001:db8:1::/48",
+            "2001:db8:1:f::1",
+            "2001:db8:2::",
+        ),
+        (
+            "::ffff:192.0.2.1",
+            "192.0.2.1",
+            "::ffff:192.0.2.1",
+            "192.0.2.2",
+        ),
+    ] {
+        let said = cli(
+            &members[0],
+            &format!("ban {typed} --for 2d --reason a~\"b\"~<c>"),
+        );
+        said.assert_contains_all(&[&format!("client {shown}\n"), "banned for 2d"]);
+        for member in &members {
+            wait_until(member, inside, Some("banned"));
+            let answer = member.hit(&format!("d remote_address={inside}"));
+            let wait: i64 = headers(&answer)["retry-after"].parse().unwrap();
+            assert!((2 * 86_400 - 600..=2 * 86_400).contains(&wait), "{wait}");
+            assert_eq!(member.code(&format!("d user=u peer={inside}")), OVER);
+            assert_eq!(member.code(&format!("d remote_address={outside}")), OK);
+            assert_eq!(member.code(&format!("t remote_address={inside}")), OK);
+            assert_eq!(member.code(&format!("none remote_address={inside}")), OK);
+        }
+        wait_for("the reason", || {
+            cli(&members[1], "ban --list").contains("Z  a \"b\" <c>\n")
+        });
+        let explained = cli(&members[1], &format!("explain d remote_address={inside}"));
+        explained.assert_contains_all(&[&format!("is banned as {shown}"), "banned by hand"]);
+        cli(&members[1], &format!("ban {shown} --lift"));
+        wait_until(&members[0], inside, None);
+        assert_eq!(members[0].admits(&format!("d remote_address={inside}")), 2);
+    }
+    let line = members[0].log_line("banned_by_hand");
+    line.assert_contains_all(&["203.0.113.0/24", "<c>"]);
+    with_cli(&members[0], "ban 192.0.2.1 --lift", failure).assert_contains("knows no ban");
+}
+
+// spec: ban-17
+#[test]
+fn the_narrowest_network_holds_and_a_ban_comes_before_any_other_exemption() {
+    let keys = Scratch::new();
+    let members = signed_cluster_with::<2>(&keys, RULES);
+    cli(&members[0], "exempt 192.0.2.0/28 --for 1h");
+    cli(&members[0], "ban 192.0.2.0/24 --for 1h").assert_contains("192.0.2.0/28 is still exempt");
+    cli(&members[0], "exempt per_ip 192.0.2.99 --for 1h").assert_contains("comes first");
+    cli(&members[0], "ban per_user thief --for 1h --reason stolen");
+    cli(&members[0], "ban 192.0.2.2 --for 1h");
+    let other = &members[1];
+    wait_until(other, "192.0.2.2", Some("banned"));
+    wait_until(other, "192.0.2.1", Some("exempt"));
+    wait_for("the key", || {
+        cli(other, "ban --list").contains("user=thief  stolen\n")
+    });
+    for (call, admitted) in [
+        ("remote_address=192.0.2.1,user=a", 100),
+        ("remote_address=192.0.2.1,user=thief", 0),
+        ("remote_address=192.0.2.2", 0),
+        ("remote_address=192.0.2.99", 0),
+    ] {
+        assert_eq!(other.admits(&format!("d {call}")), admitted, "{call}");
+    }
+    let usage = other.json("GET /usage?rule=per_user&entry=a", 200);
+    assert_eq!(
+        usage["usage"][0]["used"], 100,
+        "an exempt client is counted"
+    );
+    cli(other, "exempt 192.0.2.2 --for 1h");
+    assert_eq!(other.code("d remote_address=192.0.2.2"), OK);
+}
+
+// spec: ban-18
+#[test]
+fn no_value_of_its_own_choice_helps_a_client() {
+    let member = Member::start(RULES);
+    cli(&member, "ban 203.0.113.0/24 --for 1h");
+    cli(&member, "exempt 192.0.2.0/24 --for 1h");
+    for (call, admitted) in [
+        ("user=192.0.2.1,remote_address=203.0.113.1", 0),
+        ("user=192.0.2.1,ip=203.0.113.1", 0),
+        ("remote_address=192.0.2.1 remote_address=203.0.113.1", 0),
+        ("user=192.0.2.2,remote_address=198.51.100.1", 2),
+        ("user=192.0.2.3,ip=198.51.100.1", 2),
+        ("user=a,other=192.0.2.1", 2),
+        ("user=203.0.113.1,remote_address=198.51.100.2", 2),
+        ("ip=192.0.2.1", 100),
+    ] {
+        assert_eq!(member.admits(&format!("d {call}")), admitted, "{call}");
+    }
+    let member = Member::start(BEHIND_PROXY);
+    cli(&member, "ban 203.0.113.7 --for 1h");
+    for (call, code) in [
+        ("peer=10.0.0.1,forwarded=203.0.113.7", OVER),
+        (
+            "peer=203.0.113.7,forwarded=192.0.2.1,remote_address=192.0.2.1",
+            OVER,
+        ),
+        ("peer=10.0.0.1,forwarded=203.0.113.8", OK),
+        ("peer=192.0.2.1,forwarded=203.0.113.7", OK),
+    ] {
+        assert_eq!(member.code(&format!("d {call}")), code, "{call}");
+    }
+}
+
+// spec: ban-14, ban-22
+#[test]
+fn an_exemption_stays_without_authentication_and_a_peer_that_is_down_is_named() {
+    let mut members = cluster::<2>(RULES);
+    assert_eq!(
+        members[0].post("/exempt?client=192.0.2.1&for=1h")["reach"],
+        "local"
+    );
+    members[0].post("/ban?client=192.0.2.2&for=1h");
+    wait_until(&members[1], "192.0.2.2", Some("banned"));
+    assert_eq!(members[1].admits("d remote_address=192.0.2.1"), 2);
+    let peer = members[0].snapshot()["gossip"]["peers"][0]["address"].clone();
+    members[1].shut_down();
+    wait_for("the peer to be named", || {
+        members[0].post("/ban?client=192.0.2.3&for=1h")["unreachable"] == json!([peer])
+    });
+    cli(&members[0], "ban per_user a --for 1h").assert_contains(peer.as_str().unwrap());
+}
+
+#[test]
+fn they_expire_and_outlast_reloads_and_restarts() {
+    let files = Scratch::new();
+    let state = format!("storage: {{state_file: '{}/state'}}\n", files.0.display());
+    let mut member = Member::start(&format!("{state}{RULES}"));
+    for line in [
+        "ban 192.0.2.1 --for 1d --reason first",
+        "exempt 192.0.2.2 --for 1d",
+        "ban 192.0.2.3 --for 1d",
+        "ban 192.0.2.3 --lift",
+        "ban 192.0.2.4 --for 1s",
+    ] {
+        cli(&member, line);
+    }
+    wait_until(&member, "192.0.2.4", None);
+    member.reload(&member.config().replace("2r/h", "3r/d"));
+    assert_eq!(member.code("d remote_address=192.0.2.1"), OVER);
+    member.shut_down();
+    let member = Member::start(&format!("{state}{RULES}"));
+    let admitted = [1, 2, 3, 4].map(|n| member.admits(&format!("d remote_address=192.0.2.{n}")));
+    assert_eq!(admitted, [0, 100, 2, 2]);
+    let listed = &member.json("GET /bans", 200)["clients"];
+    assert_eq!(
+        (&listed[0]["reason"], &listed[1]),
+        (&json!("first"), &json!(null))
+    );
+}
+
+// spec: ban-21
+#[test]
+fn a_doubtful_network_needs_a_confirmation_and_bad_input_is_refused() {
+    let member = Member::start(BEHIND_PROXY);
+    for (command, doubt) in [
+        ("ban 127.0.0.0/24", "your own address, 127.0.0.1"),
+        ("ban 10.0.0.0/16", "a trusted proxy"),
+        ("ban 10.0.0.9", "a trusted proxy"),
+        ("ban 198.18.0.0/15", "wider than a /16"),
+        ("exempt 2001:db8::/31", "wider than a /32"),
+    ] {
+        let before = member.get("/bans").1.matches("\"client\"").count();
+        let error = with_cli(&member, &format!("{command} --for 1h"), failure);
+        error.assert_contains_all(&[doubt, "--yes"]);
+        assert_eq!(member.get("/bans").1.matches("\"client\"").count(), before);
+        cli(&member, &format!("{command} --for 1h --yes"));
+    }
+    member.post("/ban?client=198.18.0.0/16&for=1h");
+    member.post("/ban?client=198.18.0.0/15&for=0");
+    let longest = "r".repeat(100);
+    member.post(&format!("/ban?client=192.0.2.1&for=1h&reason={longest}"));
+    assert_eq!(
+        member.json("GET /bans", 200)["clients"][0]["reason"],
+        longest
+    );
+    for (query, status, error) in [
+        ("client=::/0", 409, "needs_confirmation"),
+        ("client=192.0.2.0/33", 400, "not an address or a network"),
+        (
+            "client=192.0.2.1&limiter=net",
+            400,
+            "`limiter` is not known",
+        ),
+        ("client=192.0.2.1&reason=%1b[2J", 400, "control characters"),
+        (
+            &format!("client=192.0.2.1&reason={longest}r"),
+            400,
+            "at most 100",
+        ),
+    ] {
+        let answer = member.json(&format!("POST /ban?{query}&for=1h"), status);
+        answer.to_string().assert_contains(error);
+    }
+    with_cli(&member, "ban net --for 1h", failure).assert_contains("a rule needs a key");
+}
+
+// spec: ban-20, attr-8
+#[test]
+fn a_key_is_spelt_as_requests_spell_it_or_is_refused() {
+    let member = Member::start(BEHIND_PROXY);
+    let codes = [1, 2, 3].map(|n| member.code(&format!("d peer=198.51.100.{n}")));
+    assert_eq!(codes, [OK, OK, OVER], "a /24 is one client");
+    for (key, call) in [
+        ("net 192.0.2.7", "d peer=192.0.2.8"),
+        ("net 192.0.3.7/24", "d peer=192.0.3.8"),
+        ("net ::ffff:192.0.4.7", "d peer=192.0.4.8"),
+        ("net 2001:DB8:5:0::9/64", "d peer=2001:db8:5::1"),
+        ("few ann", "e user=ann"),
+        ("site Shop.Example", "g host=shop.example"),
+    ] {
+        cli(&member, &format!("ban {key} --for 1h"));
+        assert_eq!(member.code(call), OVER, "{key}");
+    }
+    for (key, error) in [
+        ("net 2001:db8:6::/48", "a network of several keys"),
+        ("net 192.0.0.0/16", "a network of several keys"),
+        ("net ann", "not an address"),
+        ("few bob", "does not apply to this key"),
+        ("closed bob", "would change nothing"),
+    ] {
+        with_cli(&member, &format!("ban {key} --for 1h"), failure).assert_contains(error);
+    }
+}

@@ -1,0 +1,137 @@
+//! Bans and exemptions of clients, and keys that hold a client's address in another form.
+#![allow(clippy::unwrap_used)] // a test fails by panicking
+
+use crate::http::{Connection, Response};
+use crate::server::{Folder, Nginx};
+
+pub(crate) const TOKEN: &str = "0123456789abcdef";
+
+/// Each location admits two requests of a client, or nine at a time.
+const SITE: &str = "gabion_limit_zone zone=z:1m;
+    set_real_ip_from 127.0.0.1; set_real_ip_from 10.1.0.0/16; real_ip_header X-Ip;
+    geo $limited { default 1; 10.0.0.0/8 0; }
+    map $limited $key { 0 ''; 1 $binary_remote_addr; }
+    gabion_limit_req_zone $key zone=req:1m rate=1r/m;
+    gabion_limit_conn_zone $key zone=conn:1m;
+    gabion_limit_rule short $gabion_client_network rate=2r/w;
+    gabion_limit_rule pair a:$remote_addr b:$uri rate=2r/w;
+    gabion_limit_rule general c:$remote_addr rate=2r/w ban=1h ban_after=9;
+    server { listen 127.0.0.1:PORT; root DIR/html;
+      location /req { gabion_limit_req zone=req burst=1 nodelay; try_files /x.txt =404; }
+      location /conn { gabion_limit_conn conn 9; try_files /x.txt =404; }
+      location /short { gabion_limit short; try_files /x.txt =404; }
+      location /pair { gabion_limit pair; try_files /x.txt =404; }
+      location /general { gabion_limit general; try_files /x.txt =404; }
+      location /free { try_files /x.txt =404; }
+      location /admin/ { gabion_admin token_file=token; } }";
+
+fn start(http: &str, policy: &str) -> Nginx {
+    let folder = Folder::new();
+    folder.write("token", TOKEN);
+    folder.write("policy.yaml", policy);
+    Nginx::start_in(folder, "2", http)
+}
+
+pub(crate) fn post(port: u16, command: &str) -> Response {
+    let mut connection = Connection::open(port).unwrap();
+    let head = format!("Host: localhost\r\nAuthorization: Bearer {TOKEN}\r\nContent-Length: 0");
+    let request = format!("POST /admin/{command} HTTP/1.1\r\n{head}\r\n\r\n");
+    connection.send_raw(&request).unwrap();
+    connection.receive().unwrap()
+}
+
+fn give(nginx: &Nginx, command: &str) {
+    let response = post(nginx.port, command);
+    assert_eq!(response.status, 200, "{command}: {}", response.body);
+}
+
+/// How many of four requests pass.
+fn passed(nginx: &Nginx, path: &str, header: &str) -> usize {
+    let header = format!("{header}\r\n");
+    let statuses = (0..4).map(|_| nginx.get_with(path, &header).status);
+    statuses.filter(|status| *status == 200).count()
+}
+
+// spec: ban-17, ban-18
+#[test]
+fn every_kind_of_limit_follows_a_network_also_after_a_reload() {
+    for more in ["", "gabion_gossip_bind 127.0.0.1:0;"] {
+        let nginx = start(&format!("{SITE} {more}"), "");
+        give(&nginx, "ban?client=203.0.113.0/24&for=1h&reason=scraper");
+        give(&nginx, "ban?client=2001:db8:1::/48&for=1h");
+        give(&nginx, "exempt?client=203.0.113.64/26&for=1h");
+        nginx.reload(&format!("{} {more}", SITE.replace("z:1m", "z:2m")));
+        for (path, limit) in [
+            ("/req", 2),
+            ("/conn", 4),
+            ("/short", 2),
+            ("/pair", 2),
+            ("/general", 2),
+        ] {
+            for (address, expected) in [
+                ("203.0.113.1", 0),
+                ("2001:db8:1:2::3", 0),
+                ("203.0.113.65", 4),
+                ("203.0.114.1", limit),
+            ] {
+                let passed = passed(&nginx, path, &format!("X-Ip: {address}"));
+                assert_eq!(passed, expected, "{address} at {path}");
+            }
+        }
+        assert_eq!(passed(&nginx, "/free", "X-Ip: 203.0.113.1"), 4);
+        assert!(nginx
+            .get("/admin/bans")
+            .body
+            .contains(r#""reason":"scraper""#));
+        give(&nginx, "ban?client=203.0.113.0/24&for=0");
+        assert_eq!(passed(&nginx, "/req", "X-Ip: 203.0.113.1"), 2);
+        for (network, doubt) in [("127.0.0.1", "your own"), ("10.1.2.3", "trusted proxy")] {
+            let response = post(nginx.port, &format!("ban?client={network}&for=1h"));
+            assert!(
+                response.status == 409 && response.body.contains(doubt),
+                "{response:?}"
+            );
+        }
+    }
+}
+
+// spec: ban-18
+#[test]
+fn the_client_of_a_policy_cannot_hide_behind_a_long_header() {
+    let policy = "attributes: {client: {client_address: {trusted_proxies: [127.0.0.1]}}}
+limits: [{name: all, domain: d, match: request, rate: 99r/w, descriptors: []}]";
+    let http = "gabion_limit_zone zone=z:1m; gabion_rules_file policy.yaml;
+        gabion_storage_max_key_bytes 64;
+        server { listen 127.0.0.1:PORT; root DIR/html;
+          location / { gabion_domain d; try_files /x.txt =404; }
+          location /admin/ { gabion_admin token_file=token; } }";
+    let nginx = start(http, policy);
+    give(&nginx, "ban?client=203.0.113.0/24&for=1h");
+    give(&nginx, "exempt?client=192.0.2.1&for=1h");
+    let padding = "192.0.2.1, ".repeat(20);
+    for (last, expected) in [("203.0.113.1", 0), ("203.0.114.1", 4)] {
+        let header = format!("X-Forwarded-For: {padding}{last}");
+        assert_eq!(passed(&nginx, "/", &header), expected);
+    }
+}
+
+// spec: ban-20
+#[test]
+fn a_key_is_banned_in_the_form_that_its_variable_gives_it() {
+    let nginx = start(SITE, "");
+    for (rule, typed, address) in [
+        ("req", "203.0.113.1", "203.0.113.1"),
+        ("conn", "2001:DB8::1", "2001:db8::1"),
+        ("short", "2001:db8:1::7", "2001:db8:1::8"),
+    ] {
+        give(&nginx, &format!("ban?rule={rule}&entry={typed}&for=1h"));
+        assert_eq!(
+            passed(&nginx, &format!("/{rule}"), &format!("X-Ip: {address}")),
+            0
+        );
+    }
+    for entry in ["2001:db8::/48", "ann"] {
+        let response = post(nginx.port, &format!("ban?rule=short&entry={entry}&for=1h"));
+        assert_eq!(response.status, 400, "{entry}");
+    }
+}
