@@ -10,7 +10,7 @@ use super::ideal::select::Check;
 use super::ideal::{Ideal, Outcome, Verdict};
 use super::reports::is_key_of;
 use super::run::{about, Finding};
-use super::scenario::{Member, Request, Step};
+use super::scenario::{Request, Step};
 
 /// The day on which a period starts or ends, numbered from 1970.
 fn day_of(time: &Value) -> u64 {
@@ -81,7 +81,7 @@ impl Expected {
                 self.requests.insert(*id, request.clone());
                 self.hits_max = self.hits_max.max(request.hits);
                 for check in &own {
-                    let least = certain_level(ideal, request.at, check, outcome);
+                    let least = certain_level(ideal, request, check, outcome);
                     self.note(ideal, check, least, true);
                 }
             }
@@ -161,16 +161,17 @@ impl Expected {
 
 /// The hits that a new request has certainly found at its member: the limit, if that alone has
 /// denied it. What reservations add to a count is no part of them, so those rules have none.
-fn certain_level(ideal: &Ideal, member: Member, check: &Check, outcome: &Outcome) -> u64 {
+fn certain_level(ideal: &Ideal, request: &Request, check: &Check, outcome: &Outcome) -> u64 {
     let rule = &check.rule;
     let has_standing = ideal
         .counter(check)
         .is_some_and(|own| own.standing().is_some());
+    let has_standing = has_standing || ideal.by_hand(request, check).is_some();
     if rule.reserve || has_standing || ideal.cut.is_some() {
         return 0;
     }
     match &outcome.verdict {
-        Some(Verdict::Admitted) => ideal.used(member, check).least,
+        Some(Verdict::Admitted) => ideal.used(request.at, check).least,
         Some(Verdict::Denied { by }) if by[..] == [rule.clone()] => check.limit.unwrap_or(0),
         _ => 0,
     }
