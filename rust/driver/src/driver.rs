@@ -34,7 +34,7 @@ use crate::shared::Shared;
 use crate::socket::{Binder, UdpBinder};
 use crate::state::{self, Persistence};
 use crate::stats::{DriverSnapshot, DriverStats};
-use crate::survey::{Caller, Reporter, Survey};
+use crate::survey::{Caller, Reporter, Responder, Survey};
 use crate::turn::{Loop, LoopState};
 use crate::wake::HitWaker;
 
@@ -233,6 +233,14 @@ impl DriverHandle {
         self.shared.reporter.store(Some(reporter));
     }
 
+    /// Has the driver pass on the inquiries of peers. Until then its replies are empty.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn set_responder(&self, responder: Arc<Responder>) {
+        self.shared.responder.store(Some(responder));
+    }
+
     /// Has the driver name every key reset that it knows, and each later one.
     ///
     /// Unstable.
@@ -242,13 +250,17 @@ impl DriverHandle {
         self.rouse();
     }
 
-    /// Asks the peers. `None` if gossip is not running, or too many callers wait.
+    /// Asks the peers. The inquiry can be empty. `None` if gossip is not running, or too many callers wait.
     ///
     /// Unstable.
     #[doc(hidden)]
-    pub async fn survey(&self, question: Question) -> Option<Survey> {
+    pub async fn survey(&self, question: Question, inquiry: Vec<u8>) -> Option<Survey> {
         let (answer, answered) = oneshot::channel();
-        let caller = Caller { question, answer };
+        let caller = Caller {
+            question,
+            inquiry,
+            answer,
+        };
         self.submit(Command::Survey(caller)).await.ok()?;
         answered.await.ok()
     }

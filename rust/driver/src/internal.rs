@@ -4,4 +4,4 @@ pub use crate::bell::Bell;
 pub use crate::exports::{FormerKeys, KnownKeys};
 pub use crate::monitor::{Hosting, Terms};
 pub use crate::resets::ResetListener;
-pub use crate::survey::{Gap, Reporter, Survey};
+pub use crate::survey::{Gap, Reporter, Responder, Survey};

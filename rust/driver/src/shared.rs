@@ -12,7 +12,7 @@ use crate::monitor::Hosting;
 use crate::orders::Registers;
 use crate::resets::ResetListener;
 use crate::stats::DriverSnapshot;
-use crate::survey::Reporter;
+use crate::survey::{Reporter, Responder};
 use crate::wake::HitWaker;
 
 pub(crate) struct Shared {
@@ -26,6 +26,7 @@ pub(crate) struct Shared {
     pub(crate) former_keys: Mutex<Option<Box<dyn FormerKeys>>>,
     pub(crate) problem: ArcSwapOption<String>,
     pub(crate) reporter: ArcSwapOption<Reporter>,
+    pub(crate) responder: ArcSwapOption<Responder>,
     pub(crate) reset_listener: ArcSwapOption<ResetListener>,
     pub(crate) is_signed: AtomicBool,
     pub(crate) turns: AtomicU64,
@@ -50,6 +51,7 @@ impl Shared {
             former_keys: Mutex::default(),
             problem: ArcSwapOption::empty(),
             reporter: ArcSwapOption::empty(),
+            responder: ArcSwapOption::empty(),
             reset_listener: ArcSwapOption::empty(),
             is_signed: AtomicBool::new(false),
             turns: AtomicU64::new(0),

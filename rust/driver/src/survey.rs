@@ -1,13 +1,19 @@
 //! Asks the peers for their busiest keys, and answers their questions. Nothing is sent unless an
-//! operator looks. spec: srv-1 to srv-4
+//! operator looks. spec: srv-1 to srv-5
+
+mod desk;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use gabion_node::internal::{CarriesSurveys, Respondent, SurveyArrival};
 use gabion_rule::Key;
 use gabion_wire::internal::{BusyKey, Question, Surveying};
 use tokio::sync::oneshot;
+
+use desk::Desk;
+pub use desk::Responder;
 
 const MS_NS: u64 = 1_000_000;
 /// The least time between the starts of two surveys.
@@ -25,6 +31,11 @@ const KEYS_PER_PEER_MIN: u8 = 16;
 /// On average a member answers at most once in this time, with a burst of [`ANSWER_BURST`].
 const ANSWER_EVERY_NS: u64 = 25 * MS_NS;
 const ANSWER_BURST: u64 = 8;
+/// About the most bytes of the replies of all peers together, and the least of one.
+const REPLY_BYTES: usize = 30_000;
+const REPLY_BYTES_MIN: usize = 200;
+/// How often a reply that is being made is looked for.
+const REPLY_POLL_NS: u64 = 2 * MS_NS;
 
 /// Gives this member's busiest keys, busiest first. It runs on the gossip thread.
 pub type Reporter = Box<dyn Fn(&Question) -> Vec<BusyKey> + Send + Sync>;
@@ -53,11 +64,15 @@ pub struct Survey {
     pub gaps: Vec<(SocketAddr, Gap)>,
     /// Some peers that lack a limiter of this member, each with its wire name.
     pub lacking: Vec<(SocketAddr, u64)>,
+    /// Each peer's reply to the inquiry, if there was one.
+    pub replies: Vec<(SocketAddr, Result<Vec<u8>, Gap>)>,
 }
 
 /// A caller that waits for a survey.
 pub(crate) struct Caller {
     pub(crate) question: Question,
+    /// Empty for none.
+    pub(crate) inquiry: Vec<u8>,
     pub(crate) answer: oneshot::Sender<Survey>,
 }
 
@@ -69,11 +84,16 @@ struct Answer {
     parts: u64,
     /// `None` once it is complete.
     gap: Option<Gap>,
+    /// The parts of its reply that have arrived.
+    reply: BTreeMap<u8, Vec<u8>>,
+    /// `None` once that is complete, or if none is wanted.
+    reply_gap: Option<Gap>,
 }
 
 struct Running {
     token: u64,
     question: Question,
+    inquiry: Vec<u8>,
     callers: Vec<Caller>,
     answers: BTreeMap<u64, Answer>,
     unasked: Vec<(SocketAddr, Gap)>,
@@ -89,9 +109,27 @@ pub(crate) struct Surveyor {
     next_start_ns: u64,
     /// The time by which its answers so far would have been spread evenly.
     answered_until_ns: u64,
+    desk: Desk,
+    /// The time of the last turn.
+    turned_ns: u64,
 }
 
 impl Answer {
+    fn new(addr: SocketAddr, reply_gap: Option<Gap>) -> Answer {
+        Answer {
+            addr,
+            keys: BTreeMap::new(),
+            parts: 0,
+            gap: Some(Gap::NoAnswer),
+            reply: BTreeMap::new(),
+            reply_gap,
+        }
+    }
+
+    fn is_awaited(&self) -> bool {
+        [self.gap, self.reply_gap].contains(&Some(Gap::NoAnswer))
+    }
+
     fn take(&mut self, message: Surveying) {
         match message {
             Surveying::Keys { part, parts, keys } => {
@@ -106,7 +144,13 @@ impl Answer {
                 }
             }
             Surveying::Untracked => self.gap = Some(Gap::NoSamples),
-            Surveying::Question(_) => {}
+            Surveying::Reply { part, parts, body } => {
+                self.reply.insert(part, body);
+                if self.reply.len() >= parts.into() {
+                    self.reply_gap = None;
+                }
+            }
+            Surveying::Question(_) | Surveying::Inquiry { .. } => {}
         }
     }
 }
@@ -116,6 +160,7 @@ impl Running {
         let mut running = Running {
             token: now_ns,
             question: callers.first()?.question,
+            inquiry: callers.first()?.inquiry.clone(),
             callers,
             answers: BTreeMap::new(),
             unasked: Vec::new(),
@@ -125,12 +170,11 @@ impl Running {
         for (addr, respondent) in node.respondents() {
             match respondent {
                 Respondent::Member(member) => {
-                    let answer = Answer {
-                        addr,
-                        keys: BTreeMap::new(),
-                        parts: 0,
-                        gap: Some(Gap::NoAnswer),
-                    };
+                    let reply_gap = (!running.inquiry.is_empty()).then_some(Gap::NoAnswer);
+                    running.answers.insert(member, Answer::new(addr, reply_gap));
+                }
+                Respondent::WithoutInquiries(member) => {
+                    let answer = Answer::new(addr, Some(Gap::EarlierRelease));
                     running.answers.insert(member, answer);
                 }
                 Respondent::Down => running.unasked.push((addr, Gap::NoAnswer)),
@@ -141,9 +185,8 @@ impl Running {
         Some(running)
     }
 
-    fn awaited(&self) -> impl Iterator<Item = u64> + '_ {
-        let all = self.answers.iter();
-        all.filter_map(|(member, answer)| (answer.gap == Some(Gap::NoAnswer)).then_some(*member))
+    fn is_complete(&self) -> bool {
+        !self.answers.values().any(Answer::is_awaited)
     }
 
     fn ask(&self, node: &mut impl CarriesSurveys) {
@@ -152,15 +195,39 @@ impl Running {
             most: self.question.most.min(share.max(KEYS_PER_PEER_MIN)),
             ..self.question
         };
-        for member in self.awaited() {
-            node.send_survey(member, self.token, Surveying::Question(question));
+        let room = (REPLY_BYTES / self.answers.len().max(1)).max(REPLY_BYTES_MIN);
+        let inquiry = Surveying::Inquiry {
+            room: room.try_into().unwrap_or(u16::MAX),
+            body: self.inquiry.clone(),
+        };
+        for (member, answer) in &self.answers {
+            if answer.gap == Some(Gap::NoAnswer) {
+                node.send_survey(*member, self.token, Surveying::Question(question));
+            }
+            if answer.reply_gap == Some(Gap::NoAnswer) {
+                node.send_survey(*member, self.token, inquiry.clone());
+            }
         }
+    }
+
+    fn replies(&self) -> Vec<(SocketAddr, Result<Vec<u8>, Gap>)> {
+        if self.inquiry.is_empty() {
+            return Vec::new();
+        }
+        let mut all = Vec::from_iter(self.unasked.iter().map(|(addr, gap)| (*addr, Err(*gap))));
+        for answer in self.answers.values() {
+            let whole = answer.reply.values().flatten().copied().collect();
+            all.push((answer.addr, answer.reply_gap.map_or(Ok(whole), Err)));
+        }
+        all.sort_by_key(|(addr, _)| *addr);
+        all
     }
 
     fn finish(self, node: &impl CarriesSurveys) {
         let mut survey = Survey {
             keys: Vec::new(),
             peers: self.answers.len() + self.unasked.len(),
+            replies: self.replies(),
             gaps: self.unasked,
             lacking: node.lacking(),
         };
@@ -192,13 +259,20 @@ impl Running {
 impl Surveyor {
     /// Queues a caller, or drops it if too many wait.
     pub(crate) fn add(&mut self, caller: Caller) {
-        if self.waiting.len() < WAITING_MAX {
+        if self.waiting.len() < WAITING_MAX && caller.inquiry.len() <= Surveying::BODY_BYTES_MAX {
             self.waiting.push_back(caller);
         }
     }
 
+    pub(crate) fn set_responder(&mut self, responder: Option<Arc<Responder>>) {
+        self.desk.responder = responder;
+    }
+
     /// When [`Surveyor::turn`] has work, even if nothing arrives.
     pub(crate) fn deadline_ns(&self) -> Option<u64> {
+        if self.desk.is_busy() {
+            return Some(self.turned_ns + REPLY_POLL_NS);
+        }
         match &self.running {
             Some(running) => Some(running.repeat_ns.min(running.end_ns)),
             None => (!self.waiting.is_empty()).then_some(self.next_start_ns),
@@ -227,16 +301,22 @@ impl Surveyor {
                         node.send_survey(from, token, part);
                     }
                 }
+            } else if let Surveying::Inquiry { room, body } = message {
+                if self.may_answer(now_ns) {
+                    self.desk.take(node, (from, token), room, body);
+                }
             } else if let Some(answer) = running.and_then(|own| own.answers.get_mut(&from)) {
                 answer.take(message);
             }
         }
+        self.turned_ns = now_ns;
+        self.desk.turn(node);
         if self.running.is_none() && now_ns >= self.next_start_ns {
             self.start_next(node, now_ns);
         }
         if let Some(running) = self
             .running
-            .take_if(|own| now_ns >= own.end_ns || own.awaited().next().is_none())
+            .take_if(|own| now_ns >= own.end_ns || own.is_complete())
         {
             running.finish(node);
         } else if let Some(running) = self.running.as_mut().filter(|own| now_ns >= own.repeat_ns) {
@@ -256,11 +336,14 @@ impl Surveyor {
 
     /// Callers with the same question share a survey.
     fn start_next(&mut self, node: &impl CarriesSurveys, now_ns: u64) {
-        let Some(question) = self.waiting.front().map(|first| first.question) else {
+        let Some(first) = self.waiting.front() else {
             return;
         };
+        let question = first.question;
+        let inquiry = first.inquiry.clone();
         let all = std::mem::take(&mut self.waiting).into_iter();
-        let (callers, others): (Vec<_>, _) = all.partition(|caller| caller.question == question);
+        let (callers, others): (Vec<_>, _) =
+            all.partition(|caller| caller.question == question && caller.inquiry == inquiry);
         self.waiting = others.into();
         self.next_start_ns = now_ns + GAP_NS;
         self.running = Running::start(callers, node, now_ns);

@@ -227,7 +227,9 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             has_peer_set,
             now,
         );
-        self.kept.commands.surveyor.turn(
+        let surveyor = &mut self.kept.commands.surveyor;
+        surveyor.set_responder(self.shared.responder.load_full());
+        surveyor.turn(
             &mut self.node,
             |question| Some(self.shared.reporter.load_full()?(question)),
             now.mono_ns,

@@ -8,6 +8,7 @@ use gabion_rule::{Rule, RuleTable};
 use gabion_table::denied::DeniedKeys;
 
 use crate::internal::events::{self, Event, Events, Kind, Name};
+use crate::internal::history::Occasion;
 use crate::internal::masking::Disclosure;
 use crate::pipeline::bans::BanState;
 use crate::pipeline::{Finding, Rules};
@@ -75,6 +76,16 @@ impl Denial<'_> {
             self.now_ns / 1_000_000,
             || seal(rules.hasher(), check.key, &key_name()?.text),
         );
+        if let Some(events) = events {
+            let occasion = Occasion {
+                rules: table,
+                rule: check.rule,
+                key: check.key,
+                now_ns: self.now_ns,
+                name: key_name,
+            };
+            events.history().note_denial(occasion, self.finding);
+        }
         if let (BanState::Began | BanState::Dropped, Some(rule)) =
             (check.ban, table.rule(check.rule))
         {

@@ -4,6 +4,7 @@ pub mod admin;
 pub mod cost;
 pub mod events;
 pub mod explain;
+pub mod history;
 pub mod http;
 pub mod lookups;
 pub mod masking;

@@ -169,6 +169,7 @@ async fn serve(
     let gates = [&mut envoy, &mut admin, &mut json, &mut auth];
     let _files = gates.map(|gate| gate.as_mut()?.take_file());
     let member = Arc::new(Member::start_in(full, process)?);
+    member.runtime.respond_for(&member);
     let gates = [&envoy, &admin, &json, &auth].map(Option::as_ref);
     let exporters = crate::reference::Exporters::start(&member);
     announce(&member, gates, ports_file).await?;

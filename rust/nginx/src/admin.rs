@@ -28,6 +28,7 @@ use crate::zone::Zone;
 use crate::{explain, orders, prometheus, survey};
 
 /// One configuration, for use on any thread of a worker.
+#[derive(Clone)]
 pub struct Site {
     /// The settings.
     pub settings: Arc<Settings>,
@@ -154,12 +155,16 @@ impl Site {
         let mut running: Vec<(Ticket, Work<'_, String>)> = Vec::new();
         let mut known = Weak::new();
         move |driver| {
+            let new = driver.filter(|driver| known.as_ptr() != Arc::as_ptr(driver));
+            if let Some(driver) = new {
+                known = Arc::downgrade(driver);
+                self.respond_through(driver);
+            }
             let Some(mailbox) = self.mailbox() else {
                 return false;
             };
             if let Some(driver) = driver {
-                if known.as_ptr() != Arc::as_ptr(driver) {
-                    known = Arc::downgrade(driver);
+                if new.is_some() {
                     self.report_to(driver);
                     if let Some(hasher) = &self.hasher {
                         driver.set_former_keys(former_keys(&self.catalog.table, hasher));
@@ -233,6 +238,18 @@ impl<M: Mem> Admin for Member<'_, M> {
             .rules
             .get(rule)
             .is_some_and(has_secret_key)
+    }
+
+    fn records_denials(&self) -> bool {
+        true
+    }
+
+    fn counts_by_client(&self, rule: usize) -> bool {
+        let Some(bound) = self.view.catalog.rules.get(rule) else {
+            return false;
+        };
+        let mut templates = bound.bindings.iter().map(|binding| &binding.template);
+        bound.bindings.is_empty() || templates.any(|template| template.contains("remote_addr"))
     }
 
     fn explain(&self, domain: &str, descriptors: &[Descriptor], hits: u32) -> Value {

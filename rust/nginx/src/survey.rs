@@ -3,32 +3,49 @@
 use std::sync::Arc;
 
 use gabion::driver::DriverHandle;
-use gabion::internal::survey::{self, Question};
+use gabion::internal::admin;
+use gabion::internal::survey::{self, Asked, Question};
 
 use crate::admin::Site;
 use crate::mailbox::Mailbox;
 
-/// A question in the mailbox: its counters and its two caps. A write has two elements.
-type Message = (Option<u64>, u8, u8);
+/// A question in the mailbox: its counters, its two caps and the inquiry. A write has two elements.
+type Message = (Option<u64>, u8, u8, Vec<u8>);
 
-pub(crate) fn question_in(message: &str) -> Option<Question> {
-    let (counters, per_rule, most) = serde_json::from_str::<Message>(message).ok()?;
-    Some(Question {
+pub(crate) fn question_in(message: &str) -> Option<Asked> {
+    let (counters, per_rule, most, inquiry) = serde_json::from_str::<Message>(message).ok()?;
+    let question = Question {
         counters,
         per_rule,
         most,
-    })
+    };
+    Some(Asked { question, inquiry })
 }
 
 /// Takes a survey, and encodes it for the mailbox.
-pub(crate) async fn answer(driver: Arc<DriverHandle>, question: Question) -> String {
-    let taken = driver.survey(question).await;
+pub(crate) async fn answer(driver: Arc<DriverHandle>, asked: Asked) -> String {
+    let taken = driver.survey(asked.question, asked.inquiry).await;
     taken.map_or("null".into(), |taken| {
         survey::encode(taken, Mailbox::MESSAGE_BYTES)
     })
 }
 
 impl Site {
+    /// Has a driver answer the inquiries of its peers, but not about the rules that count only
+    /// here.
+    pub(crate) fn respond_through(&self, driver: &DriverHandle) {
+        let Some(hasher) = self.hasher.clone() else {
+            return;
+        };
+        let rules = self.catalog.rules.iter();
+        let local = rules.filter(|rule| self.settings.is_local(&rule.rule.name, rule.zone));
+        let local = local.map(|rule| rule.rule.name.clone()).collect();
+        let site = self.clone();
+        driver.set_responder(Arc::new(Box::new(move |inquiry, room| {
+            admin::respond(&site.member(&site.view()), &hasher, &local, inquiry, room)
+        })));
+    }
+
     /// Has a driver answer its peers, but not about the rules that count only here.
     pub(crate) fn report_to(&self, driver: &DriverHandle) -> Option<()> {
         let rules = self.catalog.rules.iter();
@@ -47,15 +64,15 @@ mod asking {
     use gabion::admin::{Request, Response};
     use gabion::driver::monotonic_ns;
     use gabion::internal::admin::{self, Reader};
-    use gabion::internal::survey::{self, Question, Survey};
+    use gabion::internal::survey::{self, Asked, Survey};
 
     use super::{Mailbox, Message, Site};
 
     /// How often the mailbox is checked for the answer.
     const POLL: Duration = Duration::from_millis(10);
 
-    fn ask(mailbox: &Mailbox, question: Question) -> Option<Survey> {
-        let message: Message = (question.counters, question.per_rule, question.most);
+    fn ask(mailbox: &Mailbox, Asked { question, inquiry }: Asked) -> Option<Survey> {
+        let message: Message = (question.counters, question.per_rule, question.most, inquiry);
         let ticket = mailbox.send_survey(&serde_json::to_string(&message).ok()?, monotonic_ns())?;
         while !ticket.has_expired(monotonic_ns()) {
             std::thread::sleep(POLL);

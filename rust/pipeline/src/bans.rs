@@ -35,6 +35,17 @@ pub enum BanState {
     Dropped,
 }
 
+impl Check {
+    /// Whether an operator has banned its key or its client.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_banned_by_hand(&self) -> bool {
+        matches!(self.standing, crate::own_limit::Standing::Banned { .. })
+    }
+}
+
 /// The ban options of a check's rule.
 #[derive(Clone, Copy, Debug)]
 pub struct Ban {

@@ -11,7 +11,7 @@ use crate::decode::Frame;
 use crate::envelope::{Envelope, ENVELOPE_TAG};
 use crate::error::{WireError, WriteError};
 use crate::limits::MAX_FRAME_BYTES;
-use crate::survey::{Surveying, QUESTION_TAG, UNTRACKED_TAG};
+use crate::survey::{Surveying, INQUIRY_TAG, QUESTION_TAG, REPLY_TAG, UNTRACKED_TAG};
 use crate::varint::{Cursor, Sink};
 use crate::writer::FrameWriter;
 
@@ -238,7 +238,7 @@ impl Parcel {
                 ENTRUST_TAG => Parcel::Entrust(Release::read(lease, &mut input)?),
                 OFFER_TAG => Parcel::Offer(read_transfer(lease, &mut input)?),
                 FIRST_ANSWER_TAG..=LAST_ANSWER_TAG => Parcel::Answer(lease, Answer::from_tag(tag)?),
-                QUESTION_TAG..=UNTRACKED_TAG => {
+                QUESTION_TAG..=UNTRACKED_TAG | INQUIRY_TAG | REPLY_TAG => {
                     Parcel::Survey(lease, Surveying::read(tag, &mut input)?)
                 }
                 ENVELOPE_TAG => Parcel::Envelope(Envelope::read(lease, &mut input)?),
@@ -327,7 +327,7 @@ mod tests {
             assert!(matches!(last, Some(Section::Unknown { kind: 20, .. })));
             assert!((1..body.len()).all(|end| Parcel::decode_all(&body[..end]).is_err()));
         }
-        assert!(Parcel::decode_all(&[14; 9]).is_err());
+        assert!(Parcel::decode_all(&[255; 9]).is_err());
     }
 
     #[test]

@@ -13,6 +13,8 @@ const PART_BYTES: usize = 880;
 pub(crate) const QUESTION_TAG: u8 = 10;
 pub(crate) const KEYS_TAG: u8 = 11;
 pub(crate) const UNTRACKED_TAG: u8 = 12;
+pub(crate) const INQUIRY_TAG: u8 = 14;
+pub(crate) const REPLY_TAG: u8 = 15;
 
 /// Which keys a survey is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +62,43 @@ pub enum Surveying {
     },
     /// The answer of a member that does not sample keys.
     Untracked,
+    /// Asks for something that only the adapters can read.
+    Inquiry {
+        /// About how many bytes the reply may have.
+        room: u16,
+        /// At most [`Surveying::BODY_BYTES_MAX`].
+        body: Vec<u8>,
+    },
+    /// One part of the reply.
+    Reply {
+        /// Its position, from 0.
+        part: u8,
+        /// The number of parts, from 1 to [`Surveying::PARTS_MAX`].
+        parts: u8,
+        /// At most [`Surveying::BODY_BYTES_MAX`].
+        body: Vec<u8>,
+    },
+}
+
+fn write_body(body: &[u8], out: &mut Sink<'_>) {
+    out.varint(body.len() as u64);
+    out.bytes(body);
+}
+
+fn read_body(input: &mut Cursor<'_>) -> Result<Vec<u8>, WireError> {
+    let length = input.varint()?;
+    if length > PART_BYTES as u64 {
+        return Err(BAD);
+    }
+    (0..length).map(|_| input.u8(BAD)).collect()
+}
+
+fn read_numbering(input: &mut Cursor<'_>) -> Result<[u8; 2], WireError> {
+    let [part, parts] = input.array(BAD)?;
+    if part >= parts || parts > Surveying::PARTS_MAX {
+        return Err(BAD);
+    }
+    Ok([part, parts])
 }
 
 impl BusyKey {
@@ -102,6 +141,22 @@ impl Surveying {
     /// Enough for 255 of the longest keys.
     pub const PARTS_MAX: u8 = 64;
 
+    /// The most bytes of an inquiry, and of one part of a reply.
+    pub const BODY_BYTES_MAX: usize = PART_BYTES;
+    /// The first release that answers inquiries. spec: srv-5
+    pub const RELEASE_WITH_INQUIRIES: u8 = 2;
+
+    /// Splits a reply into parts that each fit a frame. One that is too long becomes empty.
+    pub fn reply_parts(reply: &[u8]) -> Vec<Surveying> {
+        let mut bodies = Vec::from_iter(reply.chunks(PART_BYTES).map(<[u8]>::to_vec));
+        if bodies.is_empty() || bodies.len() > Self::PARTS_MAX.into() {
+            bodies = vec![Vec::new()];
+        }
+        let parts = u8::try_from(bodies.len()).unwrap_or(1);
+        let numbered = (0..parts).zip(bodies);
+        Vec::from_iter(numbered.map(|(part, body)| Surveying::Reply { part, parts, body }))
+    }
+
     /// Splits an answer into parts that each fit a frame.
     pub fn parts(keys: Vec<BusyKey>) -> Vec<Surveying> {
         let mut all = vec![Vec::new()];
@@ -125,6 +180,8 @@ impl Surveying {
             Surveying::Question(_) => QUESTION_TAG,
             Surveying::Keys { .. } => KEYS_TAG,
             Surveying::Untracked => UNTRACKED_TAG,
+            Surveying::Inquiry { .. } => INQUIRY_TAG,
+            Surveying::Reply { .. } => REPLY_TAG,
         });
         out.u64(token);
         match self {
@@ -140,6 +197,14 @@ impl Surveying {
                 }
             }
             Surveying::Untracked => {}
+            Surveying::Inquiry { room, body } => {
+                out.bytes(&room.to_le_bytes());
+                write_body(body, out);
+            }
+            Surveying::Reply { part, parts, body } => {
+                out.bytes(&[*part, *parts]);
+                write_body(body, out);
+            }
         }
     }
 
@@ -154,16 +219,22 @@ impl Surveying {
                 most: input.u8(BAD)?,
             })),
             KEYS_TAG => {
-                let [part, parts] = input.array(BAD)?;
-                if part >= parts || parts > Self::PARTS_MAX {
-                    return Err(BAD);
-                }
+                let [part, parts] = read_numbering(input)?;
                 let count = input.varint()?;
                 let mut keys = Vec::new();
                 for _ in 0..count {
                     keys.push(BusyKey::read(input)?);
                 }
                 Ok(Surveying::Keys { part, parts, keys })
+            }
+            INQUIRY_TAG => Ok(Surveying::Inquiry {
+                room: u16::from_le_bytes(input.array(BAD)?),
+                body: read_body(input)?,
+            }),
+            REPLY_TAG => {
+                let [part, parts] = read_numbering(input)?;
+                let body = read_body(input)?;
+                Ok(Surveying::Reply { part, parts, body })
             }
             _ => Ok(Surveying::Untracked),
         }
@@ -209,11 +280,21 @@ mod tests {
             per_rule: 20,
             most: 255,
         });
+        let inquiry = Surveying::Inquiry {
+            room: 258,
+            body: vec![7],
+        };
         let none = Surveying::parts(Vec::new()).remove(0);
         for (message, tag, rest) in [
             (question, 10, &[1, 1, 1, 1, 1, 1, 1, 1, 20, 255][..]),
             (none, 11, &[0, 1, 0]),
             (Surveying::Untracked, 12, &[]),
+            (inquiry, 14, &[2, 1, 1, 7]),
+            (
+                Surveying::reply_parts(&[8, 9]).remove(0),
+                15,
+                &[0, 1, 2, 8, 9],
+            ),
         ] {
             let parcel = Parcel::Survey(u64::MAX, message);
             let bytes = [&[tag][..], &[255; 8], rest].concat();

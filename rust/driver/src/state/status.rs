@@ -157,6 +157,14 @@ impl StateStatus {
         self.get(Word::Loaded) > 0
     }
 
+    /// Whether a rejected state file exists, or the last save failed.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn is_failing(&self) -> bool {
+        self.get(Word::Failing) > 0
+    }
+
     /// Whether a state file was rejected or could not be read.
     ///
     /// Unstable.

@@ -59,7 +59,11 @@ fn run(
     members[0].1.peers = (1..).map(addr).zip(peers.iter().copied()).collect();
     let (answer, mut answered) = oneshot::channel();
     let question = ALL;
-    members[0].0.add(Caller { question, answer });
+    members[0].0.add(Caller {
+        question,
+        inquiry: Vec::new(),
+        answer,
+    });
     for now_ns in (0..1_000).map(|ms| ms * MS_NS) {
         for (at, from) in (0..members.len()).zip(0..) {
             let (surveyor, carrier) = &mut members[at];
@@ -133,7 +137,11 @@ fn floods_of_callers_and_of_questions_cause_few_messages() {
     for now_ns in (0..1_000).map(|ms| ms * MS_NS) {
         let (answer, _) = oneshot::channel();
         let question = ALL;
-        surveyor.add(Caller { question, answer });
+        surveyor.add(Caller {
+            question,
+            inquiry: Vec::new(),
+            answer,
+        });
         let arrival = |token, message| SurveyArrival {
             from: 1,
             token,
@@ -151,4 +159,58 @@ fn floods_of_callers_and_of_questions_cause_few_messages() {
         }
     }
     assert_eq!((questions, answers), (10, 8 + 39));
+}
+
+// spec: srv-5
+#[test]
+fn a_reply_arrives_whole_despite_a_loss_and_an_earlier_release_gets_no_inquiry() {
+    let [mut asker, mut peer] = <[(Surveyor, Carrier); 2]>::default();
+    let earlier = Respondent::WithoutInquiries(2);
+    asker.1.peers = vec![(addr(1), Respondent::Member(1)), (addr(2), earlier)];
+    let calls = std::sync::atomic::AtomicU8::new(0);
+    peer.0.set_responder(Some(Arc::new(Box::new(move |body, _| {
+        let call = calls.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        [body[0], call].repeat(1_000)
+    }))));
+    let (answer, mut answered) = oneshot::channel();
+    asker.0.add(Caller {
+        question: ALL,
+        inquiry: vec![7],
+        answer,
+    });
+    for now_ns in (0..=4).map(|step| step * REPEAT_NS) {
+        asker.0.turn(&mut asker.1, |_| None, now_ns);
+        for (to, token, message) in std::mem::take(&mut asker.1.sent) {
+            if to == 2 {
+                assert!(matches!(message, Surveying::Question(_)));
+                continue;
+            }
+            let from = 0;
+            peer.1.arrivals.push_back(SurveyArrival {
+                from,
+                token,
+                message,
+            });
+        }
+        peer.0.turn(&mut peer.1, |_| None, now_ns);
+        while peer.0.desk.is_busy() {
+            std::thread::yield_now();
+            peer.0.turn(&mut peer.1, |_| None, now_ns);
+        }
+        for (_, token, message) in std::mem::take(&mut peer.1.sent) {
+            if now_ns > 0 || !matches!(message, Surveying::Reply { part: 1, .. }) {
+                let from = 1;
+                asker.1.arrivals.push_back(SurveyArrival {
+                    from,
+                    token,
+                    message,
+                });
+            }
+        }
+    }
+    let expected = [
+        (addr(1), Ok([7, 0].repeat(1_000))),
+        (addr(2), Err(Gap::EarlierRelease)),
+    ];
+    assert_eq!(answered.try_recv().unwrap().replies, expected);
 }

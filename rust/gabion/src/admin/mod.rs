@@ -9,9 +9,12 @@ mod decree;
 mod effect;
 pub(crate) mod error;
 mod explain;
+pub(crate) mod history;
+pub(crate) mod inquiry;
 mod keys;
 pub(crate) mod known;
 mod manual;
+pub(crate) mod networks;
 mod query;
 pub(crate) mod reader;
 pub(crate) mod reply;
@@ -35,10 +38,11 @@ pub use routes::INDEX;
 pub use writes::write;
 
 use crate::instance::{Instance, State};
-use crate::internal::survey::{Question, Survey};
+use crate::internal::survey::{Asked, Question, Survey};
 use crate::metrics::{Format, Scrape};
 use crate::status;
 use error::ErrorCode;
+use inquiry::Inquiry;
 use keys::Listing;
 use reader::Reader;
 
@@ -83,6 +87,18 @@ pub trait Admin: Instance {
     #[doc(hidden)]
     fn trusted_proxies(&self) -> &[Network] {
         &[]
+    }
+
+    /// Unstable. Whether it remembers the denials of all rules.
+    #[doc(hidden)]
+    fn records_denials(&self) -> bool {
+        self.samples().is_some_and(|all| all.keys.is_some())
+    }
+
+    /// Unstable. Whether an address in a rule's key is the one that bans of clients are about.
+    #[doc(hidden)]
+    fn counts_by_client(&self, _rule: usize) -> bool {
+        true
     }
 }
 
@@ -253,13 +269,26 @@ pub(crate) fn is_slow(request: &Request) -> bool {
         .is_some_and(|route| route.spec().is_slow)
 }
 
-pub(crate) fn question(admin: &impl Admin, request: &Request) -> Option<Question> {
-    let shown = match request.read_route()? {
-        Route::Keys => KEYS_SHOWN,
-        Route::ConsoleState => console::BUSIEST_SHOWN.into(),
+pub(crate) fn question(admin: &impl Admin, request: &Request) -> Option<Asked> {
+    const NO_KEYS: Question = Question {
+        counters: None,
+        per_rule: 0,
+        most: 0,
+    };
+    let (question, inquiry) = match request.read_route()? {
+        Route::Keys => (
+            keys::question(admin, request, KEYS_SHOWN)?,
+            Inquiry::Networks,
+        ),
+        Route::ConsoleState => {
+            let question = keys::question(admin, request, console::BUSIEST_SHOWN.into());
+            (question?, Inquiry::State)
+        }
+        Route::History => (NO_KEYS, history::inquiry(admin, request)?),
         _ => return None,
     };
-    keys::question(admin, request, shown)
+    let inquiry = inquiry.sealed(admin);
+    Some(Asked { question, inquiry })
 }
 
 /// Answers a request that changes nothing. The time it takes grows with the number of rules. It
@@ -293,6 +322,7 @@ pub(crate) fn read_surveyed(
         Route::Denied => keys::keys(admin, request, Listing::Denied, survey, reader),
         Route::Bans => keys::keys(admin, request, Listing::Banned, survey, reader),
         Route::Exemptions => keys::keys(admin, request, Listing::Exempt, survey, reader),
+        Route::History => history::page(admin, request, survey, reader),
         Route::Usage => usage::page(admin, request, reader),
         Route::Explain => explain::page(admin, request, reader),
         Route::Console => Ok(console::page()),

@@ -20,6 +20,7 @@ pub enum Route {
     Denied,
     Bans,
     Exemptions,
+    History,
     Usage,
     Explain,
     Flags,
@@ -83,6 +84,9 @@ pub const ROUTES: &[RouteSpec] = &[
     get(Route::Bans, "/bans").help("GET  /bans      the banned keys; the same parameters\n"),
     get(Route::Exemptions, "/exemptions").help(
         "GET  /exemptions    the keys that are exempted by hand; the same parameters\n"),
+    get(Route::History, "/history").slow().help(
+        "GET  /history   the cluster's denials, delays and events of the last day; ?key=VALUE, \
+         &rule=NAME, &domain=D, &top=N\n"),
     // It lists keys in full, and they can be credentials.
     get(Route::Usage, "/usage").with_token().help(
         "GET  /usage     used, limit and reset time; ?rule=NAME&entry=KEY=VALUE or ?lookup=NAME, \

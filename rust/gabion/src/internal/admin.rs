@@ -1,9 +1,12 @@
 //! The parts of the admin API that only Gabion's own adapters call.
 
+use std::collections::BTreeSet;
+
 use base64::prelude::{Engine as _, BASE64_STANDARD};
+use gabion_rule::KeyHasher;
 use serde_json::Value;
 
-use super::survey::{Question, Survey};
+use super::survey::{Asked, Survey};
 use crate::admin::{self, Admin, Request, Response};
 use crate::instance::Instance;
 
@@ -17,6 +20,8 @@ pub use crate::runtime::serve::serve_checked;
 
 /// The replies that the server and the commands share.
 pub mod reply {
+    pub use crate::admin::history::{Past, PastGap, Spell};
+    pub use crate::admin::networks::{BusyNetwork, NetworkList};
     pub use crate::admin::reply::*;
 }
 
@@ -29,8 +34,20 @@ pub fn basic_authorization(user_and_password: &[u8]) -> String {
 }
 
 /// What the peers must be asked before a request is answered, if anything.
-pub fn question(admin: &impl Admin, request: &Request) -> Option<Question> {
+pub fn question(admin: &impl Admin, request: &Request) -> Option<Asked> {
     admin::question(admin, request)
+}
+
+/// The reply to a peer's inquiry, in about `room` bytes. `private` has the names of the rules that
+/// peers must not learn of.
+pub fn respond(
+    admin: &impl Admin,
+    hasher: &KeyHasher,
+    private: &BTreeSet<String>,
+    inquiry: &[u8],
+    room: usize,
+) -> Vec<u8> {
+    admin::inquiry::respond(admin, hasher, private, inquiry, room)
 }
 
 /// Whether answering a request can mean a wait for the peers, or a scan of the table.

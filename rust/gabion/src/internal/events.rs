@@ -40,6 +40,7 @@ pub use requests::{Decided, Name};
 use watches::Watches;
 pub use watches::{Look, Reader};
 
+use super::history::History;
 use crate::sync::lock;
 
 /// The longest that a member which stops waits for its receiver.
@@ -69,6 +70,7 @@ pub struct Events {
 /// What its threads also use.
 struct Shared {
     memory: Memory,
+    history: History,
     crossings: OnceLock<ArrayQueue<Crossing>>,
     /// A ring of their own, so that a flood of bans takes no space from thresholds.
     bans: OnceLock<ArrayQueue<Box<Event>>>,
@@ -90,7 +92,7 @@ struct Occurrences {
 
 impl Default for Events {
     fn default() -> Self {
-        Self::new(Memory::private(), RING_OF_MEMBER)
+        Self::new(Memory::private(), History::default(), RING_OF_MEMBER)
     }
 }
 
@@ -101,10 +103,11 @@ impl fmt::Debug for Events {
 }
 
 impl Events {
-    fn new(memory: Memory, ring_len: usize) -> Self {
+    fn new(memory: Memory, history: History, ring_len: usize) -> Self {
         Events {
             shared: Arc::new(Shared {
                 memory,
+                history,
                 crossings: OnceLock::new(),
                 bans: OnceLock::new(),
                 unlogged: Mutex::default(),
@@ -121,8 +124,14 @@ impl Events {
 
     /// Those of a member whose processes share two zeroed blocks of [`MEMORY_BYTES`]. The process
     /// can fork until [`Events::configure`].
-    pub fn of_processes(blocks: [RawMem; 2]) -> Self {
-        Self::new(Memory::shared(blocks), RING_OF_WORKER)
+    pub fn of_processes(blocks: [RawMem; 2], history: History) -> Self {
+        Self::new(Memory::shared(blocks), history, RING_OF_WORKER)
+    }
+
+    /// What the member remembers, which includes its events.
+    #[inline]
+    pub fn history(&self) -> &History {
+        &self.shared.history
     }
 
     /// Prepares for the requests of a policy that is about to be active.
@@ -199,6 +208,7 @@ impl Events {
     pub fn log(&self, event: Event) -> String {
         let event = self.numbered(event);
         event.log();
+        self.shared.remember(&event);
         self.shared.memory.add(Count::Emitted, 1);
         event.to_json()
     }
@@ -335,7 +345,15 @@ impl Shared {
             self.outbox.push(texts, &self.memory);
         }
         for event in events {
+            self.remember(event);
             event.log();
+        }
+    }
+
+    fn remember(&self, event: &Event) {
+        if let Ok(serde_json::Value::Object(fields)) = serde_json::to_value(event) {
+            let time_s = event.time_ns / 1_000_000_000;
+            self.history.journal.add(fields, time_s);
         }
     }
 

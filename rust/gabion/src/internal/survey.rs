@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base64::prelude::{Engine as _, BASE64_STANDARD};
-pub use gabion_driver::internal::Survey;
 use gabion_driver::internal::{Gap, Reporter};
+pub use gabion_driver::internal::{Responder, Survey};
 use gabion_rule::internal::secret::UNSENT;
 use gabion_rule::KeyHasher;
 pub use gabion_wire::internal::Question;
@@ -23,6 +23,15 @@ pub(crate) const GAPS: [(Gap, &str); 4] = [
     (Gap::NoSamples, "no_samples"),
     (Gap::OtherSecret, "other_secret"),
 ];
+
+/// What the peers are asked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Asked {
+    /// Which of their busiest keys are wanted.
+    pub question: Question,
+    /// What else is; empty for nothing.
+    pub inquiry: Vec<u8>,
+}
 
 /// What answers the peers, if keys are sampled. `private` has the short counter identities of the
 /// rules that peers must not learn of.
@@ -59,6 +68,7 @@ pub fn unanswered(instance: &impl Instance) -> Survey {
     let gaps = Vec::from_iter(peers.map(|addr| (addr, Gap::NoAnswer)));
     Survey {
         peers: gaps.len(),
+        replies: gaps.iter().map(|(addr, gap)| (*addr, Err(*gap))).collect(),
         gaps,
         ..Survey::default()
     }
@@ -74,23 +84,38 @@ pub(crate) fn coverage(survey: &Survey) -> Value {
     coverage
 }
 
-/// A survey as text for another process. The least busy keys are left out to fit `bytes_max`.
+/// A survey as text for another process. The least busy keys are left out to fit `bytes_max`,
+/// and then the longest replies.
 pub fn encode(mut survey: Survey, bytes_max: usize) -> String {
     loop {
         let parts = Surveying::parts(survey.keys.clone()).into_iter();
         let bytes = Vec::from_iter(parts.flat_map(|part| Parcel::Survey(0, part).encode()));
         let keys = BASE64_STANDARD.encode(bytes);
-        let text = json!([coverage(&survey), survey.lacking, keys]).to_string();
-        if text.len() <= bytes_max || survey.keys.is_empty() {
+        let replies = survey.replies.iter().map(|(addr, reply)| match reply {
+            Ok(bytes) => json!([addr, BASE64_STANDARD.encode(bytes)]),
+            Err(gap) => json!([addr, GAPS.iter().position(|(own, _)| own == gap)]),
+        });
+        let replies = Vec::from_iter(replies);
+        let text = json!([coverage(&survey), survey.lacking, keys, replies]).to_string();
+        if text.len() <= bytes_max {
             return text;
         }
-        survey.keys.truncate(survey.keys.len() / 2);
+        if !survey.keys.is_empty() {
+            survey.keys.truncate(survey.keys.len() / 2);
+            continue;
+        }
+        let replies = survey.replies.iter_mut().map(|(_, reply)| reply);
+        match replies.max_by_key(|reply| reply.as_ref().ok().map(Vec::len)) {
+            Some(longest @ Ok(_)) => *longest = Err(Gap::NoAnswer),
+            _ => return text,
+        }
     }
 }
 
 /// The inverse of [`encode`].
 pub fn decode(text: &str) -> Option<Survey> {
-    let (coverage, lacking, keys): (Value, _, String) = serde_json::from_str(text).ok()?;
+    let (coverage, lacking, keys, replies): (Value, _, String, Vec<(_, Value)>) =
+        serde_json::from_str(text).ok()?;
     let mut survey = Survey {
         peers: usize::try_from(coverage["count"].as_u64()?.checked_sub(1)?).ok()?,
         lacking,
@@ -100,6 +125,15 @@ pub fn decode(text: &str) -> Option<Survey> {
         for addr in coverage[name].as_array()? {
             survey.gaps.push((addr.as_str()?.parse().ok()?, gap));
         }
+    }
+    for (addr, reply) in replies {
+        let reply = match reply.as_str() {
+            Some(text) => Ok(BASE64_STANDARD.decode(text).ok()?),
+            None => Err(GAPS
+                .get(usize::try_from(reply.as_u64()?).ok()?)
+                .map(|(gap, _)| *gap)?),
+        };
+        survey.replies.push((addr, reply));
     }
     for parcel in Parcel::decode_all(&BASE64_STANDARD.decode(keys).ok()?).ok()? {
         if let Parcel::Survey(_, Surveying::Keys { keys, .. }) = parcel {
@@ -184,6 +218,10 @@ mod tests {
             peers: 3,
             gaps: vec![("[::1]:9".parse().unwrap(), Gap::EarlierRelease)],
             lacking: vec![("[::1]:9".parse().unwrap(), u64::MAX)],
+            replies: vec![
+                ("[::1]:8".parse().unwrap(), Ok(vec![1, 2])),
+                ("[::1]:9".parse().unwrap(), Err(Gap::EarlierRelease)),
+            ],
         };
         assert_eq!(survey.keys.len(), 255);
         assert_eq!(decode(&encode(survey.clone(), 65_000)).unwrap(), survey);

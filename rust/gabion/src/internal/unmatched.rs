@@ -10,6 +10,7 @@ use gabion_rule::internal::dependencies;
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{Matching, Mode, Rule, RuleIdx, RuleTable};
 
+use super::history::History;
 use crate::pipeline::internal::activity::UNMATCHED_MIN;
 use crate::pipeline::Entry;
 use crate::runtime::Policy;
@@ -187,8 +188,14 @@ pub fn note_absent(policy: &impl Policy, index: RuleIdx) {
     let Some(stats) = policy.stats(index.into()) else {
         return;
     };
-    if stats.note_absent() {
-        if let Some(rule) = policy.ruleset().rules.rule(index) {
+    let ruleset = policy.ruleset();
+    let count = stats.note_absent();
+    if count.is_multiple_of(History::ABSENT_STEP) {
+        let history = ruleset.events.history();
+        history.note_absent(&ruleset.rules, index, stats.last_match_s());
+    }
+    if count == UNMATCHED_MIN && stats.last_match_s().is_none() {
+        if let Some(rule) = ruleset.rules.rule(index) {
             let text = never_matched(rule);
             tracing::warn!(event = "never_matched", rule = rule.name, "{text}");
         }

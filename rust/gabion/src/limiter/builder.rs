@@ -164,6 +164,7 @@ impl Builder {
             options,
             samples,
         )?);
+        inner.runtime.respond_for(&inner);
         if self.follows_file {
             if let Some(watch) = self.watch {
                 inner.follow(watch).map_err(DriverError::Thread)?;

@@ -127,6 +127,7 @@ impl Member {
         let mut inner = Inner::start(settings, loader, loaded, options, samples)?;
         inner.reporter.sender = Sender::Attributes;
         let limiter = Limiter(Arc::new(inner));
+        limiter.0.runtime.respond_for(&limiter.0);
         Ok(Member { limiter, started })
     }
 

@@ -1,15 +1,18 @@
 //! Presents a runtime to metrics, status and the admin API.
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
+use gabion_driver::internal::Responder;
 use gabion_driver::DriverSnapshot;
 use gabion_rule::{KeyHasher, OverrideUnit, Rule, RuleIdx, RuleTable};
 use gabion_table::RawMem;
 use serde_json::{json, Value};
 
 use super::{Policy, Runtime};
+use crate::admin::inquiry::respond;
 use crate::admin::{Admin, Descriptor, Response};
 use crate::in_flight::Usage;
 use crate::instance::{Instance, RuleState, State, Summary};
@@ -55,6 +58,27 @@ pub trait Adapter: Sized + Send + Sync + 'static {
 
     /// Reads the configuration again. The result is the description of the reload, or the error.
     fn reload(self: &Arc<Self>) -> impl Future<Output = Result<String, Response>> + Send;
+}
+
+impl<P: Policy> Runtime<P> {
+    /// Has this member answer the inquiries of peers about its adapter.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn respond_for(&self, adapter: &Arc<impl Adapter>) {
+        let adapter = Arc::downgrade(adapter);
+        let hasher = self.hasher.clone();
+        let responder: Arc<Responder> = Arc::new(Box::new(move |inquiry, room| {
+            let Some(adapter) = adapter.upgrade() else {
+                return Vec::new();
+            };
+            respond(&View::of(adapter), &hasher, &BTreeSet::new(), inquiry, room)
+        }));
+        self.responder.store(Some(Arc::clone(&responder)));
+        if let Some(driver) = self.driver() {
+            driver.set_responder(responder);
+        }
+    }
 }
 
 /// Runs `work` off the serving threads, if they are tokio's.

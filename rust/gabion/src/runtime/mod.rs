@@ -26,7 +26,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use gabion_driver::internal::Reporter;
+use gabion_driver::internal::{Reporter, Responder};
 use gabion_driver::{DriverHandle, Persistence, Replacer};
 use gabion_node::Tunables;
 use gabion_rule::{flag_name, KeyHasher};
@@ -68,6 +68,8 @@ pub struct Runtime<P> {
     driver: ArcSwapOption<DriverHandle>,
     /// What each driver answers surveys with.
     reporter: ArcSwapOption<Reporter>,
+    /// And inquiries.
+    responder: ArcSwapOption<Responder>,
     /// Whether there is no cluster.
     is_alone: bool,
     persistence: Option<Persistence>,

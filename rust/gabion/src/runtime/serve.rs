@@ -107,11 +107,11 @@ async fn read<A: Adapter>(
     reader: Reader,
 ) -> Result<Response, Response> {
     let mut survey = Survey::default();
-    let question = admin::question(&view, &request);
-    if let (Some(driver), Some(question)) = (adapter.runtime().gossip(), question) {
+    let asked = admin::question(&view, &request);
+    if let (Some(driver), Some(asked)) = (adapter.runtime().gossip(), asked) {
         // A view keeps the counters of its configuration in memory.
         drop(view);
-        let taken = driver.survey(question).await;
+        let taken = driver.survey(asked.question, asked.inquiry).await;
         view = View::of(adapter);
         survey = taken.unwrap_or_else(|| unanswered(&view));
     }

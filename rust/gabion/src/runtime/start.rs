@@ -139,6 +139,7 @@ impl<P: Policy> Runtime<P> {
             registry,
             driver: None.into(),
             reporter: None.into(),
+            responder: None.into(),
             is_alone,
             #[cfg(feature = "exact")]
             state_path: options.state_file.as_ref().map(|file| file.path.clone()),
@@ -259,6 +260,9 @@ impl<P: Policy> Runtime<P> {
         }
         if let Some(reporter) = self.reporter.load_full() {
             driver.set_reporter(reporter);
+        }
+        if let Some(responder) = self.responder.load_full() {
+            driver.set_responder(responder);
         }
         self.engine.waker.get_or_init(|| driver.attach_waker());
         self.driver.store(Some(Arc::new(driver)));

@@ -119,6 +119,9 @@ impl KeySketches {
     /// The memory needed. Only that of active rules is touched.
     pub const BYTES: usize = 8 * (SLOTS + KEY_RULES * KEYS_PER_RULE * SLOT_WORDS);
 
+    /// The memory needed if all samples are of one rule.
+    pub(crate) const BYTES_OF_ONE: usize = 8 * (SLOTS + KEYS_PER_RULE * SLOT_WORDS);
+
     /// Sketches in [`KeySketches::BYTES`] of zeroed memory.
     pub fn new(memory: RawMem) -> Self {
         Self(Arc::new(memory))

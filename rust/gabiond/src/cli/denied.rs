@@ -1,5 +1,7 @@
 //! `gabiond denied`: the keys that the cluster has denied lately, or banned.
 
+mod day;
+
 use std::cmp::Reverse;
 use std::fmt::Write as _;
 
@@ -20,6 +22,12 @@ pub(super) struct Denied {
     /// Only keys that are banned.
     #[arg(long)]
     bans: bool,
+    /// The denials, delays and events of the last day.
+    #[arg(long, conflicts_with = "bans")]
+    day: bool,
+    /// Only this key, value, address or network. Implies --day.
+    #[arg(long, conflicts_with = "bans")]
+    key: Option<String>,
     /// The most keys of each rule.
     #[arg(long, default_value_t = 1_000, value_name = "N")]
     top: usize,
@@ -32,14 +40,24 @@ pub(super) struct Denied {
 
 impl Denied {
     pub(super) fn run(self) -> Result<String, String> {
-        let query = Query::new(if self.bans {
-            Route::Bans
-        } else {
-            Route::Denied
-        })
-        .with("top", [self.top])
-        .with("rule", &self.rule)
-        .with("domain", &self.domain);
+        let is_of_day = self.day || self.key.is_some();
+        let route = match (is_of_day, self.bans) {
+            (true, _) => Route::History,
+            (false, true) => Route::Bans,
+            (false, false) => Route::Denied,
+        };
+        let query = Query::new(route)
+            .with("top", [self.top])
+            .with("rule", &self.rule)
+            .with("domain", &self.domain);
+        if is_of_day {
+            let (past, json) = self.member.read_with_json(query.with("key", &self.key))?;
+            return Ok(if self.json {
+                format!("{json:#}\n")
+            } else {
+                day::text(&past)
+            });
+        }
         let (page, json): (KeyList, _) = self.member.read_with_json(query)?;
         if self.json {
             return Ok(format!("{json:#}\n"));

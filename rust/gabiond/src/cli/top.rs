@@ -1,12 +1,14 @@
 //! `gabiond top`: a live view of a member, with rates computed from consecutive snapshots.
 
+mod networks;
+
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::fmt::Write as _;
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
-use gabion::internal::admin::reply::{field, KeyList, Peer, RuleStatus, Status};
+use gabion::internal::admin::reply::{field, KeyList, NetworkList, Peer, RuleStatus, Status};
 use gabion::internal::admin::Route;
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -21,6 +23,9 @@ const ROWS_MAX: usize = 20;
 const KEYS_MAX: usize = 10;
 /// The width of the name column, in characters.
 const NAME_MAX: usize = 32;
+
+/// A page of keys, with the busiest networks if it has them.
+type Keys = (KeyList, Option<NetworkList>);
 
 /// Show a running member live.
 #[derive(Debug, clap::Args)]
@@ -54,11 +59,13 @@ impl Top {
             let seconds = taken.elapsed().as_secs_f64();
             taken = Instant::now();
             let mut text = page(&before, &now, seconds);
-            if let Some(keys) = self.keys(Route::Keys, KEYS_MAX)? {
+            if let Some((keys, networks)) = self.keys(Route::Keys, KEYS_MAX)? {
                 text.push_str(&keys_part(&keys));
+                text.extend(networks.as_ref().map(networks::part));
             }
             let denied = self.keys(Route::Denied, ROWS_MAX)?;
-            if let Some(table) = denied.and_then(|page| denied::table(&page, false, ROWS_MAX)) {
+            if let Some(table) = denied.and_then(|(page, _)| denied::table(&page, false, ROWS_MAX))
+            {
                 text.push_str(&format!("\nDENIED in the cluster\n{table}"));
             }
             before = now;
@@ -80,13 +87,13 @@ impl Top {
     }
 
     /// `None` if the request fails, as it does while key sampling is off.
-    fn keys(&self, route: Route, most: usize) -> Result<Option<KeyList>, String> {
+    fn keys(&self, route: Route, most: usize) -> Result<Option<Keys>, String> {
         match self
             .member
             .read::<Value>(Query::new(route).with("top", [most]))
         {
             Ok(json) => KeyList::deserialize(&json)
-                .map(Some)
+                .map(|keys| Some((keys, NetworkList::deserialize(&json["networks"]).ok())))
                 .map_err(|error| self.member.malformed(&error)),
             Err(_) => Ok(None),
         }

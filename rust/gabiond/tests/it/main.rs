@@ -26,6 +26,7 @@ mod forward_auth;
 mod framing;
 mod generated;
 mod guide;
+mod history;
 mod image_swap;
 mod input_forms;
 mod json_calls;

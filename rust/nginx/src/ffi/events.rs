@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use gabion::driver::monotonic_ns;
 use gabion::internal::events::{Event, Events, Reader, FLUSH_MAX, MEMORY_BYTES};
+use gabion::internal::history::{History, HISTORY_BYTES};
 use gabion::rule::internal::receiver::Receiver;
 use gabion::rule::RuleTable;
 use gabion::table::RawMem;
@@ -55,7 +56,9 @@ fn open(rules: &RuleTable) -> io::Result<()> {
     RELAY.take();
     if EVENTS.get().is_none() {
         let [always, of_notify] = MEMORY_BYTES.map(map);
-        let events = Events::of_processes([always?, of_notify?]);
+        let [header, of_rules, ledger, journal, networks] = HISTORY_BYTES.map(map);
+        let history = History::new([header?, of_rules?, ledger?, journal?, networks?]);
+        let events = Events::of_processes([always?, of_notify?], history);
         EVENTS.get_or_init(|| events.into());
     }
     if Receiver::of(rules.attributes().attributes()).is_some() {

@@ -16,6 +16,8 @@ const LACKING_MAX: usize = 64;
 pub enum Respondent {
     /// It can, under this member id.
     Member(u64),
+    /// It can, but its release takes no inquiry, and would drop the parcels beside one.
+    WithoutInquiries(u64),
     /// Its link is down.
     Down,
     /// Its release has no surveys.
@@ -56,8 +58,13 @@ impl Node {
             return Respondent::OtherSecret;
         }
         match (link.origin(), link.status().peer()) {
-            (Some(origin), Some(status)) if status.release() > 0 => {
+            (Some(origin), Some(status))
+                if status.release() >= Surveying::RELEASE_WITH_INQUIRIES =>
+            {
                 Respondent::Member(origin_weight(origin))
+            }
+            (Some(origin), Some(status)) if status.release() > 0 => {
+                Respondent::WithoutInquiries(origin_weight(origin))
             }
             // Its status may be on its way, unless it is of the release that sends none.
             (_, None) if !self.has_legacy_peer() => Respondent::Down,

@@ -28,12 +28,11 @@ impl RuleStats {
         (seconds > 0).then_some(seconds)
     }
 
-    /// Counts a request that lacked the rule's key. Returns whether that is to be reported now.
+    /// Counts a request that lacked the rule's key. Returns how many have.
     ///
     /// Unstable.
     #[doc(hidden)]
-    pub fn note_absent(&self) -> bool {
-        let count = self.0[Counter::Absent as usize].fetch_add(1, Relaxed) + 1;
-        count == UNMATCHED_MIN && self.last_match_s().is_none()
+    pub fn note_absent(&self) -> u64 {
+        self.0[Counter::Absent as usize].fetch_add(1, Relaxed) + 1
     }
 }

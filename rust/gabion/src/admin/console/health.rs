@@ -1,13 +1,18 @@
 //! Answers "is it working?" with what is wrong, and what to do about it.
 
+mod silence;
+pub(super) mod totals;
+
 use std::collections::BTreeMap;
 
 use gabion_driver::internal::Gap;
 use gabion_rule::internal::receiver::Receiver;
 use gabion_rule::{Mode, OverrideUnit};
 use gabion_table::Mem;
+use serde::{Deserialize, Serialize};
 use serde_json::{json, Value};
 
+use crate::admin::inquiry::{Replies, Report};
 use crate::admin::keys::peers_with;
 use crate::exact::report::Exactness;
 use crate::instance::{Instance, Limit, State, Summary};
@@ -16,12 +21,35 @@ use crate::internal::lookups::{self, WITHOUT_COPY};
 use crate::internal::survey::Survey;
 use crate::internal::unmatched::never_matched;
 use crate::pipeline::internal::activity::UNMATCHED_MIN;
-use crate::runtime::describe_cause;
-use crate::stats::{Cause, LEFT_OUT};
+use crate::stats::LEFT_OUT;
 
 /// The most names in one sentence.
 const NAMES_SHOWN: usize = 3;
-const ENLARGE: &str = "raise storage.table_bytes, the nginx zone's size or Builder::memory";
+/// Clocks that differ by more put counts into the wrong windows.
+const CLOCK_OFFSET_MAX_NS: u64 = 1_000_000_000;
+/// A rule that had requests, and has had none for this long, is noted.
+const IDLE_S: u64 = 600;
+
+/// What a member tells its peers of itself. spec: srv-7
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::admin) struct Health {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    errors: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
+    totals: BTreeMap<String, u64>,
+}
+
+impl Health {
+    /// Drops the least finding, unless it is the only one. Returns whether it has.
+    pub(in crate::admin) fn shorten(&mut self) -> bool {
+        if self.errors.len() + self.warnings.len() < 2 {
+            return false;
+        }
+        self.warnings.pop().or_else(|| self.errors.pop()).is_some()
+    }
+}
 
 /// What is wrong: errors mean that some limit does not hold.
 #[derive(Default)]
@@ -98,7 +126,29 @@ impl Findings {
                  this and reload again: {refusal}"
             ));
         }
-        let state = match summary.state {
+        if summary.state_file.is_failing() {
+            let text = "the state file was rejected or cannot be saved, so a restart loses \
+                        counts; search the log for state_";
+            self.warnings.push(text.to_owned());
+        }
+        let mut enforced = instance.rules().rules().iter();
+        if enforced.len() > 0 && enforced.all(|rule| rule.mode == Mode::Disabled) {
+            let text = "every rule is disabled, so nothing is limited";
+            self.warnings.push(text.to_owned());
+        }
+        let peers = items(&summary.gossip["peers"]).filter(|peer| {
+            let offset_ns = peer["clock_offset_ns"].as_i64().unwrap_or(0);
+            peer["up"] == true && offset_ns.unsigned_abs() > CLOCK_OFFSET_MAX_NS
+        });
+        if let Some(peers) = listed(peers.filter_map(|peer| peer["address"].as_str())) {
+            self.warnings.push(format!(
+                "the clock differs by more than a second at {peers}; check NTP"
+            ));
+        }
+    }
+
+    fn of_state(&mut self, state: State) {
+        let state = match state {
             State::Starting => "this member is still starting, and may lack its peers' counts",
             State::Draining => "this member is stopping; open the console of another",
             State::Ready => return,
@@ -122,10 +172,51 @@ impl Findings {
         ));
     }
 
-    fn of_peers(&mut self, gossip: &Value, survey: &Survey) {
+    /// What a member's console and those of its peers all show.
+    fn of_own(&mut self, instance: &impl Instance, summary: &Summary) {
+        self.of_member(instance, summary);
+        self.of_lookups(&lookups::json(instance.rules(), &summary.gossip));
+        self.of_unmatched(instance, summary);
+        self.warnings
+            .extend(silence::warnings(instance).take(NAMES_SHOWN));
+        self.of_exact(instance);
+        self.of_events(instance);
+    }
+
+    /// Adds what the peers say of themselves, each finding once.
+    fn of_reports(&mut self, replies: &Replies<Report>) {
+        let mut errors = BTreeMap::<_, Vec<_>>::new();
+        let mut warnings = BTreeMap::<_, Vec<_>>::new();
+        for (peer, report) in &replies.all {
+            for text in &report.health.errors {
+                errors.entry(text).or_default().push(peer);
+            }
+            for text in &report.health.warnings {
+                warnings.entry(text).or_default().push(peer);
+            }
+        }
+        for (own, of_peers) in [(&mut self.errors, errors), (&mut self.warnings, warnings)] {
+            for (text, peers) in of_peers {
+                let peers = listed(peers).unwrap_or_default();
+                match own.iter_mut().find(|known| *known == text) {
+                    Some(known) => *known += &format!(" (also at {peers})"),
+                    None => own.push(format!("at {peers}, {text}")),
+                }
+            }
+        }
+        if let Some(peers) = listed(replies.lacking(Gap::EarlierRelease)) {
+            self.warnings.push(format!(
+                "the earlier release at {peers} cannot say whether its limits work, and ignores \
+                 bans of networks; look at it yourself, or finish the upgrade"
+            ));
+        }
+    }
+
+    fn of_peers(&mut self, gossip: &Value, survey: &Survey, replies: &Replies<Report>) {
+        let silent = peers_with(survey, Gap::NoAnswer).into_iter();
         if let Some(problem) = gossip["problem"].as_str() {
             self.errors.push(problem.to_owned());
-        } else if let Some(peers) = listed(peers_with(survey, Gap::NoAnswer)) {
+        } else if let Some(peers) = listed(silent.chain(replies.lacking(Gap::NoAnswer))) {
             self.warnings.push(format!(
                 "there is no answer from {peers}; unless that is a restart, check the process and \
                  that UDP passes both ways"
@@ -189,7 +280,7 @@ impl Findings {
         }
     }
 
-    fn of_lookups(&mut self, lookups: &Value, gossip: &Value) {
+    fn of_peers_lookups(&mut self, lookups: &Value, gossip: &Value) {
         let mut empty = Mismatches::default();
         for difference in items(&gossip["lookup_differences"]) {
             if difference["peer_digest"] == "0".repeat(16) {
@@ -205,6 +296,19 @@ impl Findings {
                  open that member's console"
             ));
         }
+        for lookup in items(lookups) {
+            let name = lookup["name"].as_str().unwrap_or_default();
+            let source = lookup["source"].as_str().unwrap_or_default();
+            if let Some(peers) = listed(items(&lookup["differs_at"]).filter_map(Value::as_str)) {
+                self.warnings.push(format!(
+                    "lookup {name} has other entries at {peers}; check that all members can read \
+                     {source}, and get the same"
+                ));
+            }
+        }
+    }
+
+    fn of_lookups(&mut self, lookups: &Value) {
         for lookup in items(lookups) {
             let name = lookup["name"].as_str().unwrap_or_default();
             let source = lookup["source"].as_str().unwrap_or_default();
@@ -228,12 +332,6 @@ impl Findings {
                 self.warnings.push(format!(
                     "lookup {name} is stale, and its last good copy{age} is used; check its \
                      source: {error}"
-                ));
-            }
-            if let Some(peers) = listed(items(&lookup["differs_at"]).filter_map(Value::as_str)) {
-                self.warnings.push(format!(
-                    "lookup {name} has other entries at {peers}; check that all members can read \
-                     {source}, and get the same"
                 ));
             }
         }
@@ -269,6 +367,20 @@ impl Findings {
         }
     }
 
+    /// A proxy that no longer sends a descriptor looks like one without such requests.
+    fn of_idle(&mut self, instance: &impl Instance) {
+        let now_s = instance.now_ns() / 1_000_000_000;
+        let idle = Limit::all(instance).filter(|limit| {
+            let last_match_s = instance.last_match_s(limit.index);
+            limit.rule.is_some() && last_match_s.is_some_and(|last_s| last_s + IDLE_S < now_s)
+        });
+        if let Some(rules) = listed(idle.map(|limit| limit.name)) {
+            self.notes.push(format!(
+                "no request has matched {rules} at this member for more than ten minutes"
+            ));
+        }
+    }
+
     fn of_exact(&mut self, instance: &impl Instance) {
         let inexact = Limit::all(instance).filter(|limit| {
             let reason = Exactness::of(instance, limit.index).and_then(|own| own.reason());
@@ -283,41 +395,35 @@ impl Findings {
     }
 }
 
-pub(super) fn findings(instance: &impl Instance, summary: &Summary, survey: &Survey) -> Value {
+pub(super) fn findings(
+    instance: &impl Instance,
+    summary: &Summary,
+    survey: &Survey,
+    replies: &Replies<Report>,
+) -> Value {
+    let gossip = &summary.gossip;
     let mut all = Findings::default();
-    all.of_member(instance, summary);
-    all.of_peers(&summary.gossip, survey);
-    all.of_unshared(instance, &summary.gossip, survey);
-    let lookups = lookups::json(instance.rules(), &summary.gossip);
-    all.of_lookups(&lookups, &summary.gossip);
-    all.of_unmatched(instance, summary);
-    all.of_exact(instance);
-    all.of_events(instance);
+    all.of_state(summary.state);
+    all.of_peers(gossip, survey, replies);
+    all.of_own(instance, summary);
+    all.of_reports(replies);
+    all.of_unshared(instance, gossip, survey);
+    all.of_peers_lookups(&lookups::json(instance.rules(), gossip), gossip);
+    all.of_idle(instance);
     all.notes.extend_from_slice(&summary.notices);
     json!({"errors": all.errors, "warnings": all.warnings, "notes": all.notes})
 }
 
-fn remedy(cause: Cause) -> Option<&'static str> {
-    match cause {
-        Cause::TableFull | Cause::Doorkeeper => Some(ENLARGE),
-        Cause::TooManyDescriptors => Some("raise storage.max_descriptor_count"),
-        Cause::KeyTooLong => Some("raise storage.max_key_bytes, or count by a shorter key"),
-        Cause::OverrideIgnored => Some("raise storage.override_cardinality"),
-        Cause::UntrustedForwarded => Some("add your proxy to trusted_proxies"),
-        Cause::TooLarge => Some("raise storage.max_descriptor_bytes"),
-        _ => None,
+pub(in crate::admin) fn own(instance: &impl Instance) -> Health {
+    let summary = instance.summary();
+    let mut all = Findings::default();
+    all.of_own(instance, &summary);
+    // The asker may share its counts with both ends of a broken link.
+    let problem = summary.gossip["problem"].as_str();
+    all.warnings.extend(problem.map(str::to_owned));
+    Health {
+        errors: all.errors,
+        warnings: all.warnings,
+        totals: totals::own(instance, &summary),
     }
-}
-
-/// The totals of what has not been counted, by their descriptions. The page sees which still rise.
-pub(super) fn events(summary: &Summary) -> Value {
-    let causes = Cause::ALL.into_iter().map(|cause| {
-        let remedy = remedy(cause).map_or(String::new(), |remedy| format!("; {remedy}"));
-        let text = format!("{}{remedy} ({})", describe_cause(cause), cause.name());
-        (text, summary.tally.of_cause(cause))
-    });
-    let evicted = summary.tables.iter().map(|(_, table)| table.evicted_rows);
-    let text = format!("the counter table is full, and forgets keys that still count; {ENLARGE}");
-    let all = causes.chain([(text, evicted.sum())]);
-    all.filter(|(_, total)| *total > 0).collect()
 }

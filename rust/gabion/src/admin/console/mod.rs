@@ -1,7 +1,7 @@
 //! The console: one page at `ui/`, and the JSON that it reads below that. The JSON is private to
 //! the page.
 
-mod health;
+pub(super) mod health;
 mod lists;
 pub(super) mod search;
 pub(super) mod shares;
@@ -17,13 +17,17 @@ use super::Response;
 pub(super) use lists::BUSIEST_SHOWN;
 
 /// Each comes after those that it imports.
-const MODULES: [&str; 9] = [
+const MODULES: [&str; 13] = [
     include_str!("page/dom.js"),
     include_str!("page/api.js"),
     include_str!("page/actions.js"),
+    include_str!("page/members.js"),
     include_str!("page/health.js"),
     include_str!("page/rules.js"),
+    include_str!("page/clients.js"),
+    include_str!("page/history.js"),
     include_str!("page/keys.js"),
+    include_str!("page/search.js"),
     include_str!("page/whatif.js"),
     include_str!("page/flags.js"),
     include_str!("page/main.js"),

@@ -1,20 +1,43 @@
 //! What the console asks for at each refresh.
 
-use gabion_table::Mem;
+use gabion_rule::RuleIdx;
 use serde_json::{json, Value};
 
 use super::{health, lists};
+use crate::admin::inquiry::Replies;
 use crate::admin::keys::{coverage, select};
 use crate::admin::query::Query;
 use crate::admin::reader::Reader;
 use crate::admin::reply::merged;
-use crate::admin::{Admin, Request, Response};
+use crate::admin::{networks, Admin, Request, Response};
 use crate::instance::Limit;
+use crate::internal::history::rule_id;
 use crate::internal::survey::Survey;
+use crate::queues;
 use crate::status::{self, Streamed};
 
+/// What a rule does besides denying, with its totals so far; null for nothing.
+fn extras<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>) -> Value {
+    let mut extras = Value::Null;
+    if let (Some(events), Ok(index)) = (admin.events(), RuleIdx::try_from(limit.index)) {
+        let (count, total_ms) = events.history().rules.delays(rule_id(admin.rules(), index));
+        if count > 0 {
+            extras["delayed"] = json!([count, total_ms]);
+        }
+    }
+    if let Some(queue) = queues::State::of(admin, limit) {
+        let [served, timed_out, ..] = queue.totals.outcomes;
+        extras["waited"] = json!([served + timed_out, queue.totals.waited_us / 1_000]);
+        extras["waiting"] = queue.waiting.into();
+    }
+    if limit.rule.is_some_and(|rule| rule.charge.is_some()) {
+        extras["charged"] = json!([limit.state.counts.hits, 0]);
+    }
+    extras
+}
+
 /// An array, since there can be thousands.
-fn rule(limit: &Limit<'_, impl Mem>, reader: Reader) -> Option<Value> {
+fn rule<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, reader: Reader) -> Option<Value> {
     let rule = limit.rule?;
     let counts = limit.state.counts;
     let rate = if rule.is_concurrency() {
@@ -38,6 +61,7 @@ fn rule(limit: &Limit<'_, impl Mem>, reader: Reader) -> Option<Value> {
         counts.allowed,
         counts.denied,
         counts.would_deny,
+        extras(admin, limit),
     ]))
 }
 
@@ -54,16 +78,22 @@ pub(in crate::admin) fn page(
         "samples_here": admin.samples().is_some_and(|all| all.keys.is_some()),
         "other_rules": health::peers_with_other_rules(&summary.gossip),
     });
+    let replies = Replies::of(admin, survey);
+    let started_ns = admin.events().map(|events| events.history().started_ns());
     let state = json!({
+        "run": started_ns.unwrap_or(0).to_string(),
+        "address": summary.gossip["bound"],
+        "node": summary.gossip["node"],
+        "networks": networks::of(admin, &replies, reader),
         "version": env!("CARGO_PKG_VERSION"),
         "uptime_ms": summary.uptime.as_millis(),
-        "findings": health::findings(admin, &summary, survey),
-        "events": health::events(&summary),
+        "findings": health::findings(admin, &summary, survey, &replies),
+        "events": health::totals::of_cluster(admin, &summary, &replies),
         "flags": summary.flags.iter().map(status::flag).collect::<Value>(),
         "members": merged(coverage(survey), own_fields),
         "keys": lists::of(admin, &selected, survey, reader),
         "is_foreign_host": reader == Reader::Foreign,
     });
-    let rules = Streamed(Limit::all(admin).filter_map(|limit| rule(&limit, reader)));
+    let rules = Streamed(Limit::all(admin).filter_map(|limit| rule(admin, &limit, reader)));
     Ok(Response::json(200, &(state, rules)))
 }

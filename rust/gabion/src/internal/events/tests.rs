@@ -43,7 +43,7 @@ impl Member {
             slot_memory: crate::in_flight::SlotMemory::new(1 << 20).into(),
             denied_keys: None,
         };
-        let events = Events::new(Memory::private(), ring_len);
+        let events = Events::new(Memory::private(), History::default(), ring_len);
         events.shared.memory.allocate();
         let ring = &events.shared.crossings;
         ring.get_or_init(|| ArrayQueue::new(ring_len));

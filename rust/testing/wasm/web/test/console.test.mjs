@@ -5,13 +5,15 @@
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { existsSync, mkdirSync, mkdtempSync, readFileSync } from 'node:fs';
+import { renameSync, rmSync, writeFileSync } from 'node:fs';
 import { createServer, request } from 'node:http';
 import { createRequire } from 'node:module';
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { after, before, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { gossip, startNginx, udpPort } from './console-cluster.mjs';
 import { launch } from './lib.mjs';
 
 const AXE = readFileSync(createRequire(import.meta.url).resolve('axe-core/axe.min.js'), 'utf8');
@@ -71,8 +73,8 @@ async function startMember(config) {
   children.push(child);
   await until('gabiond', () => existsSync(ports));
   const { admin, json } = JSON.parse(readFileSync(ports, 'utf8'));
-  const hit = async (value, times = 1) => {
-    const descriptors = [{ entries: [{ key: 'user', value }] }];
+  const hit = async (value, times = 1, key = 'user') => {
+    const descriptors = [value].flat().map((value) => ({ entries: [{ key, value }] }));
     const call = { method: 'POST', body: JSON.stringify({ domain: 'd', descriptors }) };
     let status;
     for (let n = 0; n < times; n++) status = (await fetch(`http://${json}/json`, call)).status;
@@ -206,11 +208,14 @@ test('a key stays text, and its commands work by keyboard, with the right token'
   await page.keyboard.press('Escape');
   await start('Exempt');
   await page.keyboard.press('Tab');
+  await page.keyboard.type(MARKUP);
+  await page.keyboard.press('Tab');
   await page.keyboard.type('wrong\n');
   await shown(page, '#confirm-error', 'Nothing was changed: the token is missing or wrong');
   assert.equal(await member.hit(MARKUP), 429);
   await page.keyboard.type(`${TOKEN}\n`);
   await shown(page, '#banned li', 'exempt for 60 min');
+  await shown(page, '#banned li', `reason: ${MARKUP}`);
   assert.equal(await member.hit(MARKUP), 200);
   for (const [verb, done, status] of [
     ['End exemption', 'exemption was lifted', 429],
@@ -224,6 +229,10 @@ test('a key stays text, and its commands work by keyboard, with the right token'
   await page.fill('#search-key', MARKUP);
   await page.keyboard.press('Enter');
   await shown(page, '#found li', /1 of 10 used.*within its limit/);
+  await shown(page, '#history li', /user=<\/code>.*denied \d times.*limit 10/);
+  await shown(page, '#history li', `reason: ${MARKUP}`);
+  await shown(page, '#history-gaps li', 'A start or restart of this member');
+  await assertAccessible(page);
   assert.equal(await page.locator('body script, img').count(), 0);
   assert.equal(await page.title(), 'Gabion');
   assert.deepEqual(
@@ -330,4 +339,152 @@ test('without rules, or without the member, it says so and shows no figures', as
   await page.route(/ui\/state/, (route) => route.fulfill(earlier));
   await shown(page, '#verdict', 'it may be of an earlier release');
   assert.ok(await page.isHidden('#figures'));
+});
+
+/** An nginx and two gabiond that share a limit for each address. */
+async function startMixed(t) {
+  const ports = [await udpPort(), await udpPort(), await udpPort()];
+  const rules = `limits:
+- {name: per_ip, domain: d, rate: 100r/h, descriptors: [{key: remote_address}]}\n`;
+  const members = [];
+  for (const own of ports.slice(1)) members.push(await startMember(gossip(own, ports) + rules));
+  const nginx = await startNginx(
+    t,
+    `gabion_limit_zone zone=z:8m; gabion_gossip_cluster test;
+    gabion_gossip_bind 127.0.0.1:${ports[0]};
+    gabion_peers 127.0.0.1:${ports[1]} 127.0.0.1:${ports[2]};
+    gabion_limit_rule per_ip remote_address:$binary_remote_addr rate=100r/h domain=d;`,
+    'gabion_limit per_ip',
+    TOKEN,
+  );
+  await until('nginx', nginx.isUp);
+  const doors = [
+    (client) => nginx.get({ 'x-real-ip': client }),
+    ...members.map((member) => (client) => member.hit(client, 1, 'remote_address')),
+  ];
+  return { nginx, members, doors };
+}
+
+for (const [network, clientOf, isAtNginx] of [
+  ['203.0.113.0/24', (n) => `203.0.113.${1 + (n % 254)}`, false],
+  ['2001:db8:7::/48', (n) => `2001:db8:7:${n.toString(16)}::1`, true],
+]) {
+  test(`a scraper spread over ${network} is found and stopped in two clicks`, async (t) => {
+    const { nginx, members, doors } = await startMixed(t);
+    const statuses = (client) => Promise.all(doors.map((door) => door(client)));
+    for (let n = 0; n < 1_200; n++) {
+      assert.equal(await doors[n % 3](clientOf(n)), 200);
+      if (n % 2) assert.equal(await doors[n % 3](`10.0.${n % 50}.1`), 200);
+    }
+    const page = await open(t, isAtNginx ? nginx.address : members[0].address);
+    await shown(page, '#verdict', /^Yes: .* 3 members share/);
+    await shown(page, '#networks li:first-child', network);
+    await assertAccessible(page);
+    await picture(page, 'networks');
+    await buttonOf(page, '#networks', `Ban ${network}`).click();
+    await page.fill('#reason', MARKUP);
+    if (isAtNginx) await page.fill('#token', TOKEN);
+    await page.click('#proceed');
+    await shown(page, '#banned li', new RegExp(`${network}.*banned by hand.*since`));
+    await shown(page, '#banned li', `reason: ${MARKUP}`);
+    await until('the ban', async () => !(await statuses(clientOf(5_000))).includes(200));
+    assert.deepEqual(await statuses('10.0.1.1'), [200, 200, 200]);
+    await page.fill('#search-key', clientOf(5_000));
+    await page.keyboard.press('Enter');
+    await shown(page, '#found li:first-child', `banned by hand as ${network}`);
+    await shown(page, '#history li', /denied while banned.*reason: <\/code>/);
+    await picture(page, 'history');
+    await buttonOf(page, '#found', `Unban ${network}`).click();
+    await page.click('#proceed');
+    await until('the lift', async () => !(await statuses(clientOf(5_000))).includes(429));
+    assert.equal(await page.locator('body script, img').count(), 0);
+    assert.deepEqual(page.problems, []);
+  });
+}
+
+test('a wide ban takes a third click, and a double click is not that', async (t) => {
+  const { members } = await startMixed(t);
+  const hit = () => members[0].hit('10.9.9.9', 1, 'remote_address');
+  const page = await open(t, members[0].address);
+  await page.fill('#search-key', '10.0.0.0/8');
+  await page.keyboard.press('Enter');
+  await buttonOf(page, '#found', 'Ban 10.0.0.0/8').click();
+  await page.dblclick('#proceed', { delay: 100 });
+  await shown(page, '#confirm-error', 'Nothing was changed yet');
+  assert.equal(await hit(), 200);
+  await buttonOf(page, '#confirm', 'Ban anyway').click();
+  await shown(page, '#banned li', '10.0.0.0/8');
+  assert.equal(await hit(), 429);
+});
+
+/** The console of a healthy member, whose peer has this configuration. */
+async function openWithPeer(t, config) {
+  const ports = [await udpPort(), await udpPort()];
+  const peer = await startMember(gossip(ports[1], ports) + config);
+  const own = await startMember(gossip(ports[0], ports) + RULES);
+  return { peer, page: await open(t, own.address), at: `at 127.0.0.1:${ports[1]}, ` };
+}
+
+test('a peer without rules, with a full table or a failing state file is named', async (t) => {
+  const empty = await openWithPeer(t, 'limits: []\n');
+  await shown(empty.page, '#verdict', `Not fully: ${empty.at}there are no rules`);
+
+  const full = await openWithPeer(t, `storage: {table_bytes: 64k}\n${RULES}`);
+  await shown(full.page, '#verdict', /^Yes: /);
+  let sent = 0;
+  await until('the full table', async () => {
+    await full.peer.hit(Array.from({ length: 50 }, () => `user ${sent++}`));
+    return (await full.page.innerText('#health')).includes(full.at);
+  });
+  await shown(full.page, '#verdict', /^Not fully: /);
+
+  const place = join(folder, 'state');
+  mkdirSync(place);
+  const storage = `storage: {state_file: ${place}/state, state_interval: 300ms}\n`;
+  const failing = await openWithPeer(t, storage + RULES);
+  await shown(failing.page, '#verdict', /^Yes: /);
+  renameSync(place, `${place}.gone`);
+  writeFileSync(place, '');
+  await failing.peer.hit('ann');
+  await shown(failing.page, '#verdict', `Yes, but ${failing.at}the state file`);
+});
+
+test('a header that stops arriving is missed, and delays are shown', async (t) => {
+  const nginx = await startNginx(
+    t,
+    'gabion_limit_req_zone $http_x_user zone=per_user:4m rate=10r/s;',
+    'gabion_limit_req zone=per_user burst=20',
+    TOKEN,
+  );
+  await until('nginx', nginx.isUp);
+  const page = await open(t, nginx.address);
+  await until('the delays', async () => {
+    await Promise.all(Array.from({ length: 10 }, () => nginx.get({ 'x-user': 'ann' })));
+    return /[1-9]\S*\/s delayed, .* on average/.test(await page.innerText('#rules'));
+  });
+  await shown(page, '#verdict', /^Yes: /);
+  await page.fill('#search-key', 'ann');
+  await page.keyboard.press('Enter');
+  await shown(page, '#found li', /delayed \d+ times, .* on average/);
+  for (let n = 0; n < 300; n++) await nginx.get({ 'x-user-id': 'ann' });
+  await shown(page, '#verdict', 'Yes, but rule per_user has stopped limiting');
+});
+
+test('behind a balancer, each member is compared only with itself', async (t) => {
+  const members = [await startMember(RULES), await startMember(RULES)];
+  await members[1].hit('ann', 50);
+  let turn = 0;
+  const balancer = await serve((from, to) => {
+    const member = members[from.url.includes('state') ? turn++ % 2 : 0];
+    const relay = (answer) => answer.pipe(to.writeHead(answer.statusCode, answer.headers));
+    from.pipe(request(`http://${member.admin}${from.url}`, { headers: from.headers }, relay));
+  });
+  const page = await open(t, `${balancer}/ui/`);
+  await shown(page, '#rules-whose', 'at one of 2 members');
+  // A refresh starts only when the one before it has been shown.
+  await until('both twice', () => turn > 4);
+  for (const next of [5, 6]) {
+    await until('a refresh', () => turn > next);
+    assert.match(await page.innerText('#rules .rates'), /^0\/s allowed\s+0\/s denied/);
+  }
 });

@@ -4,7 +4,7 @@ import { asFailure, setToken, write } from './api.js';
 import { byId, make, sentence, setText, typed } from './dom.js';
 
 /**
- * `term` asks for how long, and `value` for a flag's value.
+ * `term` asks for how long and why, and `value` for a flag's value.
  * @typedef {{verb: string, title: string, subject: string, effect: string, route: string,
  *   rule?: string, parameters: import('./api.js').Parameters, term?: boolean, value?: string}} Action
  */
@@ -14,6 +14,7 @@ const MESSAGE_MS = 10_000;
 const dialog = typed('confirm', HTMLDialogElement);
 const proceedButton = typed('proceed', HTMLButtonElement);
 const tokenInput = typed('token', HTMLInputElement);
+const reasonInput = typed('reason', HTMLInputElement);
 const valueInput = typed('value', HTMLInputElement);
 
 /** @type {Action | undefined} */
@@ -33,6 +34,8 @@ function confirmAction(action) {
   setText(byId('confirm-error'), '');
   setText(proceedButton, action.verb);
   byId('term-label').hidden = !action.term;
+  byId('reason-label').hidden = !action.term;
+  reasonInput.value = '';
   byId('value-label').hidden = action.value === undefined;
   valueInput.value = action.value ?? '';
   dialog.showModal();
@@ -55,11 +58,18 @@ export function actionButton() {
   return { element, set };
 }
 
-/** @param {import('./api.js').Failure} failure */
-function showRefusal({ status, message, code }) {
+/**
+ * @param {Action} action
+ * @param {import('./api.js').Failure} failure
+ */
+function showRefusal(action, { status, message, code }) {
   let text = `Nothing was changed: ${message.replace(/; write POST .*/, '')}.`;
   if (status === 0) {
     text = 'The member did not answer, so the change may or may not have been made.';
+  } else if (code === 'needs_confirmation' && pending === action) {
+    text = `Nothing was changed yet: ${message.replace(/[;.,] [^;.,]*confirm=true.*/, '')}.`;
+    pending = { ...action, parameters: { ...action.parameters, confirm: 'true' } };
+    setText(proceedButton, `${action.verb} anyway`);
   } else if (code === 'wrong_token') {
     text =
       'Nothing was changed: the token is missing or wrong. It is the first line of this ' +
@@ -75,6 +85,7 @@ function showRefusal({ status, message, code }) {
 async function send(action) {
   const parameters = { ...action.parameters };
   if (action.term) parameters.for = typed('term', HTMLSelectElement).value;
+  if (action.term) parameters.reason = reasonInput.value.trim() || null;
   if (action.value !== undefined) parameters.value = valueInput.value.trim();
   setToken(tokenInput.value.trim());
   try {
@@ -86,7 +97,7 @@ async function send(action) {
     messageTimer = setTimeout(() => setText(byId('done'), ''), MESSAGE_MS);
     changes.dispatchEvent(new Event('change'));
   } catch (error) {
-    showRefusal(asFailure(error));
+    showRefusal(action, asFailure(error));
   }
 }
 
@@ -96,6 +107,8 @@ byId('reveal').addEventListener('submit', (event) => {
   setToken(tokenInput.value.trim());
   changes.dispatchEvent(new Event('change'));
 });
+// The second click of a double click must not give the second confirmation.
+proceedButton.addEventListener('click', (event) => event.detail > 1 && event.preventDefault());
 byId('cancel').addEventListener('click', () => dialog.close());
 dialog.addEventListener('submit', (event) => {
   event.preventDefault();

@@ -6,17 +6,30 @@
  *   limiter: string, hits: number, hits_error: number, used: number | null, limit: number | null,
  *   over_limit: number, last_denied_s: number | null, banned_s: number | null,
  *   exempt_s: number | null, by_hand: boolean, dry_run: boolean, reset_s?: number | null,
- *   has_few_samples: boolean, is_masked: boolean, is_known?: boolean}} KeyRow
- * @typedef {{count: number, samples_here: boolean, no_answer: string[], earlier_release: string[],
- *   no_samples: string[], other_secret: string[], other_rules: string[]}} Members
+ *   has_few_samples: boolean, is_masked: boolean, is_known?: boolean, slowed?: string,
+ *   reason?: string | null, since_unix_s?: number, why_no_ban: string | null,
+ *   is_charged_late: boolean}} KeyRow
+ * @typedef {{network: string, state: string, left_s: number, reason: string | null,
+ *   since_unix_s?: number}} Held
+ * @typedef {{client: string, held?: Held | null, requests?: number, share?: number,
+ *   is_rough?: boolean}} ClientRow
+ * @typedef {{count: number, no_answer: string[], earlier_release: string[], no_samples: string[],
+ *   other_secret: string[]}} Coverage
+ * @typedef {Coverage & {samples_here: boolean, other_rules: string[]}} Members
+ * @typedef {{requests: number, members: Coverage, samples_here: boolean, is_hidden: boolean,
+ *   busiest: {network: string, requests: number, requests_error: number}[]}} Networks
  * @typedef {{name: string, value: string, default: string, set: string | null}} Flag
  * @typedef {{version: string, uptime_ms: number, is_foreign_host: boolean,
- *   events: Record<string, number>,
+ *   run: string, address: string | null, node: string | null, events: Record<string, number>,
+ *   networks: Networks, held_networks: Record<string, Held>, clients: ClientRow[],
+ *   clients_total: number,
  *   findings: {errors: string[], warnings: string[], notes: string[]}, flags: Flag[], members: Members,
  *   keys: {busiest: KeyRow[], denied: KeyRow[], banned: KeyRow[], denied_total: number,
  *   banned_total: number}}} State
+ * @typedef {{delayed?: number[], waited?: number[], charged?: number[], waiting?: number}} Extras
+ *   Each array has a count and its sum of milliseconds.
  * @typedef {{id: string, domain: string, name: string, label: string, limiter: string,
- *   rate: string, mode: string, counts: number[]}} Rule
+ *   rate: string, mode: string, counts: number[], extras: Extras}} Rule
  * @typedef {Record<string, string | null | undefined>} Parameters
  */
 
@@ -115,11 +128,13 @@ export async function write(route, parameters) {
 export async function readState(rule) {
   const answer = await read('ui/state', { rule: rule?.name, domain: rule?.domain });
   const [state, rows] =
-    /** @type {[State, [string, string, string, string, string, ...number[]][]]} */ (answer);
+    /** @type {[State, [string, string, string, string, string, number, number, number, Extras?][]]} */ (answer);
   const hasDomains = new Set(rows.map(([domain]) => domain)).size > 1;
-  const rules = rows.map(([domain, name, limiter, rate, mode, ...counts]) => {
+  const rules = rows.map(([domain, name, limiter, rate, mode, allowed, denied, would, extras]) => {
     const label = hasDomains ? `${name} (${domain})` : name;
-    return { id: JSON.stringify([domain, name]), domain, name, label, limiter, rate, mode, counts };
+    const id = JSON.stringify([domain, name]);
+    const counts = [allowed, denied, would];
+    return { id, domain, name, label, limiter, rate, mode, counts, extras: extras ?? {} };
   });
   return { state, rules };
 }

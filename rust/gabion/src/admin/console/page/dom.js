@@ -116,6 +116,16 @@ export function duration(seconds) {
   return `${Math.round(seconds / 86_400)} days`;
 }
 
+/** @param {number} ms */
+export function milliseconds(ms) {
+  return ms < 1_000 ? `${Math.round(ms)} ms` : `${(ms / 1_000).toFixed(1)} s`;
+}
+
+/** @param {number} unixS */
+export function dateAndTime(unixS) {
+  return new Date(1_000 * unixS).toLocaleString([], { dateStyle: 'medium', timeStyle: 'medium' });
+}
+
 export function timeOfDay() {
   return new Date().toLocaleTimeString();
 }

@@ -8,8 +8,7 @@ const RECENT_MS = 60_000;
 const showFindings = textList(byId('findings'));
 const showNotes = textList(/** @type {HTMLElement} */ (byId('notes').lastElementChild));
 
-/** @type {Map<string, {total: number, roseAt: number}> | undefined} */
-let seenEvents;
+/** @typedef {Map<string, {total: number, roseAt: number}>} SeenEvents */
 
 /**
  * @param {string} level
@@ -29,10 +28,13 @@ export function showVerdict(level, text, findings = [], notes = []) {
 /**
  * The member sends totals, so the page learns by watching which of them still rise.
  * @param {Record<string, number>} events
+ * @param {import('./members.js').Answerer} member
  */
-function sortEvents(events) {
-  const earlier = seenEvents;
-  seenEvents = new Map();
+function sortEvents(events, member) {
+  const earlier = member.events;
+  /** @type {SeenEvents} A peer that misses one answer keeps its totals. */
+  const seenEvents = new Map(earlier);
+  member.events = seenEvents;
   const recent = [];
   const past = [];
   for (const [text, total] of Object.entries(events)) {
@@ -41,17 +43,18 @@ function sortEvents(events) {
     const roseAt = hasRisen ? Date.now() : (last?.roseAt ?? 0);
     seenEvents.set(text, { total, roseAt });
     if (Date.now() - roseAt < RECENT_MS) recent.push(text);
-    else past.push(`${counted(total, 'time')} since this member started, ${text}`);
+    else past.push(`${counted(total, 'time')} since the start, ${text}`);
   }
   return { recent, past };
 }
 
 /**
  * @param {import('./api.js').State} state
+ * @param {import('./members.js').Answerer} member
  * @param {number} ruleCount
  */
-export function showHealth(state, ruleCount) {
-  const { recent, past } = sortEvents(state.events);
+export function showHealth(state, member, ruleCount) {
+  const { recent, past } = sortEvents(state.events, member);
   const errors = [...state.findings.errors, ...recent];
   const [first, ...others] = [...errors, ...state.findings.warnings];
   const notes = [...past, ...state.findings.notes];

@@ -1,19 +1,19 @@
-// "Who?": the cluster's busiest, denied and banned keys, and the search box.
+// "Who?": the cluster's busiest, denied and banned keys.
 
-import { actionButton, changes } from './actions.js';
-import { asFailure, hasToken, read } from './api.js';
-import { byId, counted, duration, liveList, make, sentence, setText } from './dom.js';
-import { short, timeOfDay, typed, whole } from './dom.js';
+import { actionButton } from './actions.js';
+import { hasToken } from './api.js';
+import { clientItem, gapsOf, originOf, showNetworks } from './clients.js';
+import { byId, counted, duration, liveList, make, setText, short, whole } from './dom.js';
 
 /**
  * @typedef {import('./api.js').KeyRow} KeyRow
+ * @typedef {import('./api.js').ClientRow} ClientRow
  * @typedef {import('./actions.js').Action} Action
  */
 
 /** What the table stores for a key without a limit. */
 const UNLIMITED = 2 ** 32 - 1;
 const FIRST_KEYS = 6;
-const searchInput = typed('search-key', HTMLInputElement);
 
 /**
  * What can be done about a key, in the order of its buttons.
@@ -38,7 +38,9 @@ function actionsOf(row) {
         ...give,
         verb: 'Ban',
         title: 'Ban this key?',
-        effect: `${rule} will deny all its requests, at every member that has the rule.`,
+        effect:
+          `${rule} will deny the requests that it counts under this key, at every member that ` +
+          'has the rule. Other requests of the same client still pass.',
       };
   const exempt = row.exempt_s
     ? {
@@ -56,7 +58,7 @@ function actionsOf(row) {
   const effect = `${rule} will forget its hits at every member, and lift its ban.`;
   // A dry run denies nothing, so there is nothing to gain from a ban or an exemption.
   return [
-    row.dry_run && !row.banned_s ? undefined : { ...ban, route: 'ban' },
+    (row.dry_run || row.why_no_ban) && !row.banned_s ? undefined : { ...ban, route: 'ban' },
     row.dry_run && !row.exempt_s ? undefined : { ...exempt, route: 'exempt' },
     {
       ...about,
@@ -80,6 +82,7 @@ function standingOf(row, isFull) {
     return `${row.dry_run ? 'would be banned' : 'banned'} ${by} for ${duration(row.banned_s)}`;
   }
   if (row.is_known === undefined) return '';
+  if (row.slowed) return row.slowed;
   if (!row.is_known) return 'not counted lately';
   return isFull ? 'at its limit' : 'within its limit';
 }
@@ -100,7 +103,7 @@ function factsOf(row) {
     facts.push(`${denied} ${counted(row.over_limit, 'time')}, last ${last}`);
   }
   if (row.reset_s && row.used) facts.push(`resets in ${duration(row.reset_s)}`);
-  return facts.join(' · ');
+  return [...facts, ...originOf(row)].join(' · ');
 }
 
 /** @returns {import('./dom.js').View<KeyRow>} */
@@ -127,7 +130,8 @@ function keyItem() {
     const share = limit === null ? 0 : Math.min(1, limit > 0 ? used / limit : 1);
     setText(key, row.entry === null ? '(all requests)' : row.key);
     setText(rule, row.dry_run ? `${row.rule} (dry run)` : row.rule);
-    setText(usage, `${whole(used)}${limit === null ? '' : ` of ${whole(limit)}`} used`);
+    const how = row.is_charged_late ? 'counted after the response' : 'used';
+    setText(usage, `${whole(used)}${limit === null ? '' : ` of ${whole(limit)}`} ${how}`);
     fill.style.width = `${100 * share}%`;
     fill.className = share === 1 ? 'denied' : share >= 0.8 ? 'would' : 'allowed';
     setText(standing, standingOf(row, share === 1));
@@ -139,15 +143,26 @@ function keyItem() {
   return { element, update };
 }
 
+/** @param {KeyRow | ClientRow} row */
+function idOfRow(row) {
+  if ('client' in row) return JSON.stringify([row.client, row.held?.state]);
+  return JSON.stringify([row.domain, row.rule, row.entry]);
+}
+
+/** @param {KeyRow | ClientRow} row */
+function rowItem(row) {
+  const view = 'client' in row ? clientItem() : keyItem();
+  return /** @type {import('./dom.js').View<KeyRow | ClientRow>} */ (view);
+}
+
 /**
  * A list that shows its first keys, and the others on request.
  * @param {string} id
  */
-function keyList(id) {
-  const idOf = (/** @type {KeyRow} */ row) => JSON.stringify([row.domain, row.rule, row.entry]);
-  const show = liveList(byId(id), idOf, keyItem);
+export function keyList(id) {
+  const show = liveList(byId(id), idOfRow, rowItem);
   const more = make('button', 'more');
-  /** @type {KeyRow[]} */
+  /** @type {(KeyRow | ClientRow)[]} */
   let rows = [];
   let isOpen = false;
   const draw = () => {
@@ -161,7 +176,7 @@ function keyList(id) {
   });
   byId(id).after(more);
   draw();
-  return (/** @type {KeyRow[]} */ latest) => {
+  return (/** @type {(KeyRow | ClientRow)[]} */ latest) => {
     rows = latest;
     draw();
   };
@@ -170,32 +185,16 @@ function keyList(id) {
 const showBusiest = keyList('busiest');
 const showDenied = keyList('denied');
 const showBanned = keyList('banned');
-const showFound = keyList('found');
 
 /** @param {import('./api.js').Members} members */
 function showCoverage(members) {
   const enable = 'gabion_admin in nginx, observe.keys in gabiond, sample_keys in Rust';
-  /** @type {[string[], string][]} */
-  const reasons = [
-    [members.no_answer, 'no answer'],
-    [members.earlier_release, 'an earlier release'],
-    [members.other_secret, 'another counter secret'],
-    [
-      [...(members.samples_here ? [] : ['this member']), ...members.no_samples],
-      `keys are not sampled; see ${enable}`,
-    ],
-  ];
-  const gaps = reasons
-    .filter(([peers]) => peers.length > 0)
-    .map(([peers, reason]) => {
-      const more = peers.length > 3 ? ` and ${peers.length - 3} more` : '';
-      return `${peers.slice(0, 3).join(', ')}${more} (${reason})`;
-    });
+  const gaps = gapsOf(members, members.samples_here, `keys are not sampled; see ${enable}`);
   let text =
     members.count > 1
       ? `From all ${members.count} members.`
       : 'From this member, which has no peers.';
-  if (gaps.length > 0) text = `The busiest keys leave out the clients of ${gaps.join(', ')}.`;
+  if (gaps.length > 0) text = `The busiest keys leave out the clients of ${gaps}.`;
   if (members.other_rules.length > 0) {
     text += ` For the rules that this member lacks, ask the peer at ${members.other_rules[0]}.`;
   }
@@ -204,19 +203,19 @@ function showCoverage(members) {
 }
 
 /**
- * @param {KeyRow[]} rows
+ * @param {unknown[]} rows
  * @param {number} total
  */
-function amountOf(rows, total) {
+function amountOf(rows, total, noun = 'key') {
   return total > rows.length
-    ? `The first ${rows.length} of ${counted(total, 'key')}`
-    : counted(total, 'key');
+    ? `The first ${rows.length} of ${counted(total, noun)}`
+    : counted(total, noun);
 }
 
 /** @param {import('./api.js').State} state */
-function offerReveal({ keys, is_foreign_host }) {
+function offerReveal({ keys, networks, is_foreign_host }) {
   const rows = [...keys.busiest, ...keys.denied, ...keys.banned];
-  byId('reveal').hidden = !rows.some((row) => row.is_masked);
+  byId('reveal').hidden = !networks.is_hidden && !rows.some((row) => row.is_masked);
   const reason = is_foreign_host
     ? 'Under this host name, keys are listed by id'
     : 'Keys that look like credentials are masked';
@@ -229,9 +228,10 @@ export function showKeys(state) {
   const { keys, members } = state;
   offerReveal(state);
   showCoverage(members);
+  showNetworks(state);
   showBusiest(keys.busiest);
   showDenied(keys.denied);
-  showBanned(keys.banned);
+  showBanned([...state.clients, ...keys.banned]);
   const sampled = 'Hits are estimated from samples, and halve every minute.';
   setText(
     byId('busiest-note'),
@@ -241,44 +241,7 @@ export function showKeys(state) {
     byId('denied-note'),
     `${amountOf(keys.denied, keys.denied_total)} in the last ten minutes.`,
   );
-  setText(byId('banned-note'), `${amountOf(keys.banned, keys.banned_total)}.`);
+  const clients = amountOf(state.clients, state.clients_total, 'network');
+  const also = state.clients_total > 0 ? `${clients}. ` : '';
+  setText(byId('banned-note'), `${also}${amountOf(keys.banned, keys.banned_total)}.`);
 }
-
-let searched = '';
-
-async function search() {
-  const key = searched;
-  /** @type {KeyRow[]} */
-  let rows = [];
-  let text = '';
-  try {
-    if (key) {
-      rows = /** @type {{keys: KeyRow[]}} */ (await read('ui/search', { key })).keys;
-      const known = rows.filter((row) => row.is_known);
-      if (known.length > 0) {
-        rows = known;
-        text = `At ${timeOfDay()}, with the counts of all members:`;
-      } else if (rows.length > 0) {
-        text = `At ${timeOfDay()}, no rule of this member had counted that key. These could:`;
-      } else {
-        text = 'No rule of this member counts such a key. Type it whole, as the lists show it.';
-      }
-    }
-  } catch (error) {
-    text = sentence(`the search failed: ${asFailure(error).message}`);
-  }
-  if (key !== searched) return;
-  setText(byId('search-result'), text);
-  showFound(rows);
-}
-
-byId('search').addEventListener('submit', (event) => {
-  event.preventDefault();
-  searched = searchInput.value.trim();
-  void search();
-});
-searchInput.addEventListener('input', () => {
-  searched = '';
-  void search();
-});
-changes.addEventListener('change', () => void search());

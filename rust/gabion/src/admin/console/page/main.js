@@ -6,7 +6,9 @@ import { byId, setText, timeOfDay, typed } from './dom.js';
 import { showFlags } from './flags.js';
 import { showHealth, showVerdict } from './health.js';
 import { showKeys } from './keys.js';
+import { describeAnswerer, noteAnswer } from './members.js';
 import { ruleMenu, showRules } from './rules.js';
+import './search.js';
 import { refreshWhatIf, suggestRule } from './whatif.js';
 
 const REFRESH_MS = 2_000;
@@ -38,9 +40,12 @@ function showOutage({ status, message }) {
 /** @param {Awaited<ReturnType<typeof readState>>} answer */
 function showState({ state, rules }) {
   answeredAt = timeOfDay();
-  setText(byId('member'), `${state.version} at ${location.host} · updated ${answeredAt}`);
-  showHealth(state, rules.length);
-  showRules(rules, state.uptime_ms);
+  const member = noteAnswer(state);
+  const gossip = state.address ? ` · gossip ${state.address}` : '';
+  setText(byId('member'), `${state.version} at ${location.host}${gossip} · updated ${answeredAt}`);
+  setText(byId('rules-whose'), describeAnswerer(member));
+  showHealth(state, member, rules.length);
+  showRules(rules, member, state.uptime_ms);
   whoRule();
   showKeys(state);
   showFlags(state.flags);

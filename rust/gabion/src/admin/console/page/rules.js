@@ -1,11 +1,12 @@
 // "What is being limited?": a chart for each rule, from the differences between refreshes.
 
 import { actionButton } from './actions.js';
-import { byId, counted, liveList, make, setText, short, typed } from './dom.js';
+import { byId, counted, liveList, make, milliseconds, setText, short, typed } from './dom.js';
 
 /**
  * @typedef {import('./api.js').Rule} Rule
  * @typedef {{from: number, to: number, rates: number[]}} Interval
+ * @typedef {{rule: Rule, intervals: Interval[], extras: string[]}} RuleHistory
  */
 
 const CHART_MS = 120_000;
@@ -20,9 +21,16 @@ const SERIES = [
   { label: 'would be denied', className: 'would' },
 ];
 
+/** @type {['delayed' | 'waited' | 'charged', string][]} */
+const EXTRAS = [
+  ['delayed', 'delayed'],
+  ['waited', 'waited'],
+  ['charged', 'counted after the response'],
+];
+
 const filterInput = typed('filter', HTMLInputElement);
 
-/** @type {Map<string, {counts: number[], intervals: Interval[]}>} */
+/** @type {Map<string, RuleHistory>} Those of the member that answered last. */
 let histories = new Map();
 /** @type {Rule[]} */
 let latestRules = [];
@@ -81,7 +89,8 @@ function ruleCard() {
   const scale = make('span', 'quiet');
   const heading = make('div', 'heading', make('p', '', name, ' ', rate), reset.element);
   const rates = make('p', 'rates', ...parts.map((part) => part.figure), scale);
-  const element = make('li', '', heading, chart, rates);
+  const extras = make('p', 'rates would');
+  const element = make('li', '', heading, chart, rates, extras);
   /** @param {Rule} rule */
   const update = (rule) => {
     const intervals = intervalsOf(rule);
@@ -96,6 +105,7 @@ function ruleCard() {
       path.setAttribute('d', outline(intervals, series, peak || 1));
       setText(figure, `${now ? short(now[series]) : '–'}/s ${label}`);
     });
+    setText(extras, histories.get(rule.id)?.extras.join(' · ') ?? '');
     parts[1].figure.hidden = rule.mode === 'dry_run' && rule.counts[1] === 0;
     parts[2].figure.hidden = rule.mode !== 'dry_run' && rule.counts[2] === 0;
     reset.set({
@@ -136,27 +146,49 @@ function drawRules() {
 }
 
 /**
+ * What a rule has done besides allowing and denying.
+ * @param {Rule} rule
+ * @param {Rule | undefined} earlier
+ * @param {number} elapsedMs
+ */
+function extrasOf({ extras }, earlier, elapsedMs) {
+  const texts = [];
+  for (const [name, label] of EXTRAS) {
+    const totals = extras[name];
+    if (!totals) continue;
+    const [count, ms] = totals.map((total, at) => total - (earlier?.extras[name]?.[at] ?? 0));
+    const isKnown = earlier && count >= 0;
+    const each = isKnown && count > 0 && ms > 0 ? `, ${milliseconds(ms / count)} on average` : '';
+    texts.push(`${isKnown ? short((1_000 * count) / elapsedMs) : '–'}/s ${label}${each}`);
+  }
+  return extras.waiting ? [...texts, `${short(extras.waiting)} waiting now`] : texts;
+}
+
+/**
  * @param {Rule[]} rules
+ * @param {import('./members.js').Answerer} member
  * @param {number} uptimeMs
  */
-export function showRules(rules, uptimeMs) {
-  const elapsedMs = uptimeMs - latestMs;
-  const earlier = histories;
+export function showRules(rules, member, uptimeMs) {
+  const elapsedMs = uptimeMs - member.uptimeMs;
   histories = new Map();
-  for (const { id, counts } of rules) {
-    const last = earlier.get(id);
-    /** @type {Interval[]} */
-    let intervals = [];
-    // Counts start again after a restart.
-    if (last && elapsedMs > 0 && counts.every((count, at) => count >= last.counts[at])) {
-      const rates = counts.map((count, at) => (1_000 * (count - last.counts[at])) / elapsedMs);
-      intervals = [...last.intervals, { from: latestMs, to: uptimeMs, rates }];
-    }
+  for (const rule of rules) {
+    const { id, counts } = rule;
+    let last = member.histories.get(id);
+    // Counts can start again at a reload.
+    const before = last?.rule.counts ?? [];
+    if (elapsedMs <= 0 || counts.some((count, at) => count < before[at])) last = undefined;
+    const rates = counts.map((count, at) => (1_000 * (count - before[at])) / elapsedMs);
+    const interval = { from: member.uptimeMs, to: uptimeMs, rates };
+    const intervals = last ? [...last.intervals, interval] : [];
     histories.set(id, {
-      counts,
+      rule,
       intervals: intervals.filter(({ from }) => from >= uptimeMs - CHART_MS),
+      extras: extrasOf(rule, last?.rule, elapsedMs),
     });
   }
+  member.histories = histories;
+  member.uptimeMs = uptimeMs;
   latestRules = rules;
   latestMs = uptimeMs;
   drawRules();

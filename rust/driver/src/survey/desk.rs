@@ -1,0 +1,86 @@
+//! Has the adapter answer the inquiries of peers, on a thread that exists only meanwhile.
+//! spec: srv-5
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+
+use gabion_node::internal::CarriesSurveys;
+use gabion_wire::internal::Surveying;
+
+/// The most inquiries that wait, and the most replies that are kept for a repetition.
+const HELD_MAX: usize = 16;
+
+/// Gives the reply to an inquiry, in about that many bytes at most. It may take its time.
+pub type Responder = Box<dyn Fn(&[u8], usize) -> Vec<u8> + Send + Sync>;
+
+/// The member that asks, and the token of its survey.
+pub(super) type Asker = (u64, u64);
+
+struct Inquiry {
+    asker: Asker,
+    room: u16,
+    body: Vec<u8>,
+}
+
+#[derive(Default)]
+pub(super) struct Desk {
+    pub(super) responder: Option<Arc<Responder>>,
+    waiting: VecDeque<Inquiry>,
+    working: Option<(Asker, JoinHandle<Vec<u8>>)>,
+    /// A repeated inquiry gets the same bytes, so that their parts fit those of the first.
+    replies: VecDeque<(Asker, Vec<u8>)>,
+}
+
+fn send(node: &mut impl CarriesSurveys, (member, token): Asker, reply: &[u8]) {
+    for part in Surveying::reply_parts(reply) {
+        node.send_survey(member, token, part);
+    }
+}
+
+impl Desk {
+    pub(super) fn take(
+        &mut self,
+        node: &mut impl CarriesSurveys,
+        asker: Asker,
+        room: u16,
+        body: Vec<u8>,
+    ) {
+        if let Some((_, reply)) = self.replies.iter().find(|(own, _)| *own == asker) {
+            return send(node, asker, reply);
+        }
+        let is_known = self.working.iter().any(|(own, _)| *own == asker)
+            || self.waiting.iter().any(|own| own.asker == asker);
+        if !is_known && self.waiting.len() < HELD_MAX {
+            self.waiting.push_back(Inquiry { asker, room, body });
+        }
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        self.working.is_some() || !self.waiting.is_empty()
+    }
+
+    /// Sends the reply that is ready, and starts on the next.
+    pub(super) fn turn(&mut self, node: &mut impl CarriesSurveys) {
+        if let Some((asker, thread)) = self.working.take_if(|(_, thread)| thread.is_finished()) {
+            let reply = thread.join().unwrap_or_default();
+            send(node, asker, &reply);
+            self.replies.truncate(HELD_MAX - 1);
+            self.replies.push_front((asker, reply));
+        }
+        if self.working.is_some() {
+            return;
+        }
+        let Some(Inquiry { asker, room, body }) = self.waiting.pop_front() else {
+            return;
+        };
+        let Some(responder) = self.responder.clone() else {
+            return send(node, asker, &[]);
+        };
+        let thread = thread::Builder::new().name("gabion-reply".to_owned());
+        match thread.spawn(move || responder(&body, room.into())) {
+            Ok(thread) => self.working = Some((asker, thread)),
+            Err(_) => send(node, asker, &[]),
+        }
+    }
+}

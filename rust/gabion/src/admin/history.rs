@@ -1,0 +1,337 @@
+//! The `history` route: the denials, delays and events of the last day, at all members.
+//! spec: his-4, his-5
+
+mod recall;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::admin::networks::Network;
+use gabion_driver::internal::Gap;
+use gabion_rule::{Key, KeyHasher};
+use serde::{Deserialize, Serialize};
+use serde_json::{json, Value};
+
+pub(super) use recall::{recall, Recalled, Sought};
+
+use super::inquiry::{hasher, Inquiry, Replies};
+use super::known::Listed;
+use super::query::Query;
+use super::reader::Reader;
+use super::target::Target;
+use super::{Admin, Request, Response};
+use crate::instance::Limit;
+use crate::internal::history::{Kind, Row, DAY_S, PAUSE_S};
+use crate::internal::masking::{masked_key, MASK};
+use crate::internal::survey::Survey;
+use crate::key_id::{id, id_in, id_text};
+use recall::{hash_of, overlap, text, time_s, values, Fields, ITEMS_MAX};
+
+const SHOWN: usize = 100;
+/// With these, an inquiry fits one frame.
+const IDS_MAX: usize = 12;
+const NAME_BYTES_MAX: usize = 128;
+const THIS_MEMBER: &str = "this member";
+
+/// `/history`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[allow(missing_docs)]
+pub struct Past {
+    pub within_s: u64,
+    pub members: u64,
+    pub keys: Vec<Spell>,
+    pub events: Vec<Value>,
+    pub gaps: Vec<PastGap>,
+}
+
+/// What one rule has done to one key, without a pause of more than an hour.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[allow(missing_docs)]
+pub struct Spell {
+    pub domain: String,
+    pub rule: String,
+    pub key: String,
+    pub what: String,
+    pub first_unix_s: u64,
+    pub last_unix_s: u64,
+    pub count: u64,
+    pub limit: Option<u64>,
+    /// The mean delay or wait.
+    pub mean_ms: Option<u64>,
+    /// The event that began its ban.
+    pub ban: Option<Value>,
+}
+
+/// Something that the answer lacks.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[allow(missing_docs)]
+pub struct PastGap {
+    pub member: String,
+    pub reason: String,
+    pub rule: Option<String>,
+    /// From when on nothing is missing for this reason.
+    pub whole_since_unix_s: Option<u64>,
+}
+
+/// A request to this route.
+struct Search {
+    sought: Sought,
+    /// The texts of the sought keys, by id.
+    texts: BTreeMap<String, String>,
+    top: usize,
+    hasher: KeyHasher,
+}
+
+impl Search {
+    fn parse(admin: &impl Admin, request: &Request) -> Result<Self, Response> {
+        let usage = "only key=VALUE or key=NAME=VALUE, rule=, domain= and top=";
+        let query = Query::parse(request, &["key", "rule", "domain", "top"], usage)?;
+        let rule = query.one("rule")?;
+        let domain = query.one("domain")?;
+        if [rule, domain]
+            .iter()
+            .flatten()
+            .any(|name| name.len() > NAME_BYTES_MAX)
+        {
+            return Err(query.error("that name is too long"));
+        }
+        let mut search = Search {
+            sought: Sought {
+                rule: rule.map(str::to_owned),
+                domain: domain.map(str::to_owned),
+                ..Sought::default()
+            },
+            texts: BTreeMap::new(),
+            top: query.number("top")?.unwrap_or(SHOWN).min(ITEMS_MAX),
+            hasher: hasher(admin).unwrap_or_else(|| KeyHasher::new([0; 16])),
+        };
+        match query.one("key")? {
+            Some("") => return Err(query.error("which key?")),
+            Some(key) => search.seek(admin, key),
+            None => {}
+        }
+        Ok(search)
+    }
+
+    fn seek(&mut self, admin: &impl Admin, key: &str) {
+        let bytes = key.as_bytes();
+        let listed = Listed::empty(admin);
+        for limit in Limit::all(admin) {
+            if limit.rule.is_none_or(|rule| rule.descriptors.is_empty()) {
+                continue;
+            }
+            if let Some(counter) = Target::of_text(bytes).counter(admin, &listed, limit, false) {
+                self.texts.insert(id(counter.key), counter.text);
+            }
+        }
+        let ids = id_in(bytes).map(|(_, key)| id(key)).into_iter();
+        let ids = ids.chain(self.texts.keys().cloned());
+        self.sought.ids = ids.take(IDS_MAX).collect();
+        self.sought.hash = Some(hash_of(&self.hasher, bytes));
+        let network = key.parse::<Network>().ok();
+        self.sought.network = network.map(|network| network.to_string());
+    }
+}
+
+pub(super) fn inquiry(admin: &impl Admin, request: &Request) -> Option<Inquiry> {
+    Some(Inquiry::History(Search::parse(admin, request).ok()?.sought))
+}
+
+/// Joins the spells of a key that overlap or follow closely, whichever members had them.
+fn joined(mut rows: Vec<Row>) -> Vec<Row> {
+    rows.sort_by_cached_key(|row| (row.id.clone(), row.rule.clone(), row.kind, row.first_s));
+    let mut all = Vec::<Row>::new();
+    for row in rows {
+        let earlier = all.last_mut().filter(|earlier| {
+            (&earlier.id, &earlier.rule, earlier.kind) == (&row.id, &row.rule, row.kind)
+                && row.first_s <= earlier.last_s.saturating_add(PAUSE_S)
+        });
+        let Some(earlier) = earlier else {
+            all.push(row);
+            continue;
+        };
+        if row.last_s >= earlier.last_s {
+            earlier.last_s = row.last_s;
+            earlier.limit = row.limit;
+        }
+        earlier.count = earlier.count.saturating_add(row.count);
+        earlier.total_ms = earlier.total_ms.saturating_add(row.total_ms);
+        earlier.is_secret |= row.is_secret;
+        if earlier.text.is_empty() {
+            earlier.text = row.text;
+        }
+    }
+    all
+}
+
+/// The latest event that banned a spell's key or client, if that ban lasted into the spell.
+fn ban_of<'e>(row: &Row, events: &'e [Fields]) -> Option<&'e Fields> {
+    events.iter().find(|event| {
+        let seconds = event.get("seconds").and_then(Value::as_u64).unwrap_or(0);
+        let is_same = match (text(event, "client"), text(event, "key")) {
+            (Some(client), _) => values(&row.text).any(|value| overlap(client, value)),
+            (None, Some(key)) => {
+                text(event, "rule") == Some(&row.rule)
+                    && (key == row.text || key.ends_with(&row.id))
+            }
+            (None, None) => false,
+        };
+        is_same
+            && matches!(text(event, "type"), Some("banned" | "banned_by_hand"))
+            && time_s(event) <= row.last_s.saturating_add(1)
+            && time_s(event).saturating_add(seconds) >= row.first_s
+    })
+}
+
+/// Masks the key of an event that a member which shows credentials has written.
+fn mask_key(event: &mut Fields) {
+    let Some(key) = text(event, "key").filter(|key| !key.contains(MASK)) else {
+        return;
+    };
+    let masked = masked_key(key, Key::new(0, 0), None, false);
+    if let Some((masked, _)) = masked.and_then(|masked| id_in(masked.as_bytes())) {
+        event.insert("key".to_owned(), masked.into());
+    }
+}
+
+fn shown_event(mut event: Fields, reader: Reader) -> Value {
+    match reader {
+        Reader::Trusted => {}
+        Reader::Anonymous => mask_key(&mut event),
+        Reader::Foreign => event.retain(|name, _| !matches!(&**name, "key" | "client" | "reason")),
+    }
+    event.into()
+}
+
+/// A spell's key as this reader sees it.
+fn shown_key(admin: &impl Admin, row: &Row, reader: Reader) -> String {
+    let key = id_in(format!("#{}", row.id).as_bytes()).map_or(Key::new(0, 0), |(_, key)| key);
+    let rules = admin.rules().rules();
+    let at = rules.iter().position(|rule| rule.name == row.rule);
+    let rule = at.map(|at| &rules[at]);
+    if row.text.is_empty() && rule.is_some_and(|rule| rule.descriptors.is_empty()) {
+        return String::new();
+    }
+    let is_secret = row.is_secret || at.is_some_and(|at| admin.has_secret_key(at));
+    let masked = match reader {
+        Reader::Foreign => Some(id_text(key)),
+        _ if row.text.is_empty() => Some(id_text(key)),
+        Reader::Anonymous => masked_key(&row.text, key, rule, is_secret),
+        Reader::Trusted => None,
+    };
+    masked.unwrap_or_else(|| row.text.clone())
+}
+
+fn spell(admin: &impl Admin, row: Row, events: &[Fields], reader: Reader) -> Spell {
+    let is_denial = matches!(row.kind, Kind::Denied | Kind::Banned | Kind::WouldDeny);
+    let ban = ban_of(&row, events).filter(|_| row.kind == Kind::Banned);
+    Spell {
+        key: shown_key(admin, &row, reader),
+        what: json!(row.kind).as_str().unwrap_or_default().to_owned(),
+        first_unix_s: row.first_s,
+        last_unix_s: row.last_s,
+        count: row.count,
+        limit: is_denial.then_some(row.limit),
+        mean_ms: (!is_denial).then(|| row.total_ms / row.count.max(1)),
+        ban: ban.map(|event| shown_event(event.clone(), reader)),
+        domain: row.domain,
+        rule: row.rule,
+    }
+}
+
+fn gap(member: &str, reason: &str, whole_since_unix_s: Option<u64>) -> PastGap {
+    PastGap {
+        member: member.to_owned(),
+        reason: reason.to_owned(),
+        rule: None,
+        whole_since_unix_s,
+    }
+}
+
+fn gaps_of(member: &str, recalled: &Recalled, now_s: u64) -> Vec<PastGap> {
+    let mut gaps = Vec::new();
+    if !recalled.records_denials {
+        gaps.push(gap(member, "not_recorded", None));
+    }
+    for (reason, at_s) in [
+        ("started", recalled.started_s),
+        ("events_overflowed", recalled.events_lost_s),
+    ] {
+        if at_s >= now_s.saturating_sub(DAY_S) {
+            gaps.push(gap(member, reason, Some(at_s)));
+        }
+    }
+    for (rule, at_s) in &recalled.lost {
+        gaps.push(PastGap {
+            rule: Some(rule.clone()),
+            ..gap(member, "overflowed", Some(at_s.saturating_add(1)))
+        });
+    }
+    if recalled.is_cut {
+        gaps.push(gap(member, "cut_short", None));
+    }
+    gaps
+}
+
+pub(super) fn page(
+    admin: &impl Admin,
+    request: &Request,
+    survey: &Survey,
+    reader: Reader,
+) -> Result<Response, Response> {
+    let search = Search::parse(admin, request)?;
+    let now_s = admin.now_ns() / 1_000_000_000;
+    let replies = Replies::<Recalled>::of(admin, survey);
+    let mut gaps = Vec::new();
+    for (why, reason) in [
+        (Gap::NoAnswer, "no_answer"),
+        (Gap::EarlierRelease, "earlier_release"),
+        (Gap::OtherSecret, "other_secret"),
+    ] {
+        gaps.extend(
+            replies
+                .lacking(why)
+                .iter()
+                .map(|peer| gap(peer, reason, None)),
+        );
+    }
+    let own = recall(admin, &search.hasher, &search.sought);
+    let peers = replies.all.into_iter();
+    let peers = peers.map(|(peer, recalled)| (peer.to_string(), recalled));
+    let mut rows = Vec::new();
+    let mut events = Vec::new();
+    let mut seen = BTreeSet::new();
+    for (member, recalled) in [(THIS_MEMBER.to_owned(), own)].into_iter().chain(peers) {
+        gaps.extend(gaps_of(&member, &recalled, now_s));
+        rows.extend(recalled.rows);
+        for mut event in recalled.events {
+            if seen.insert(text(&event, "id").map(str::to_owned)) {
+                event.insert("member".to_owned(), member.clone().into());
+                events.push(event);
+            }
+        }
+    }
+    events.sort_by_cached_key(|event| {
+        Reverse((time_s(event), text(event, "time").map(String::from)))
+    });
+    let mut rows = joined(rows);
+    rows.sort_by_key(|row| search.sought.rank(row));
+    if rows.len().max(events.len()) > search.top && !gaps.iter().any(|g| g.reason == "cut_short") {
+        gaps.push(gap(THIS_MEMBER, "cut_short", None));
+    }
+    let mut keys = Vec::new();
+    for mut row in rows.into_iter().take(search.top) {
+        if let Some(known) = search.texts.get(&row.id).filter(|_| row.text.is_empty()) {
+            row.text.clone_from(known);
+        }
+        keys.push(spell(admin, row, &events, reader));
+    }
+    let events = events.into_iter().take(search.top);
+    Ok(Response::reply(Past {
+        within_s: DAY_S,
+        members: survey.peers as u64 + 1,
+        keys,
+        events: events.map(|event| shown_event(event, reader)).collect(),
+        gaps,
+    }))
+}

@@ -1,0 +1,194 @@
+//! What one member remembers of a key. spec: his-4
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::admin::networks::Network;
+use gabion_rule::internal::secret;
+use gabion_rule::{CounterIdentity, KeyHasher, RuleIdx};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::admin::inquiry::json_len;
+use crate::admin::Admin;
+use crate::denied::credential::may_be_credential;
+use crate::internal::history::{rule_id, Row, DAY_S};
+use crate::key_id::{id, id_in};
+
+/// The most spells, and the most events, of one member.
+pub(super) const ITEMS_MAX: usize = 1_000;
+const LOSSES_MAX: usize = 8;
+
+pub(super) type Fields = Map<String, Value>;
+
+/// What an operator looks for. A text may be a credential, so only its hash travels.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::admin) struct Sought {
+    /// Of a key, or of one of its entries or values. `None` for all keys.
+    pub(super) hash: Option<u64>,
+    /// The keys that it stands for under the asker's rules.
+    pub(super) ids: Vec<String>,
+    /// Set if it is an address or a network.
+    pub(super) network: Option<String>,
+    pub(super) rule: Option<String>,
+    pub(super) domain: Option<String>,
+}
+
+/// One member's part of the answer.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::admin) struct Recalled {
+    pub(super) started_s: u64,
+    pub(super) records_denials: bool,
+    /// By rule, the time up to which denials were forgotten early.
+    pub(super) lost: BTreeMap<String, u64>,
+    pub(super) events_lost_s: u64,
+    /// Whether it has more than these.
+    pub(super) is_cut: bool,
+    pub(super) rows: Vec<Row>,
+    pub(super) events: Vec<Fields>,
+}
+
+pub(super) fn hash_of(hasher: &KeyHasher, text: &[u8]) -> u64 {
+    let identity = CounterIdentity(*b"history: sought ");
+    hasher.key(&identity, &[(&b"text"[..], text)], 0).a
+}
+
+pub(super) fn text<'e>(event: &'e Fields, field: &str) -> Option<&'e str> {
+    event.get(field)?.as_str()
+}
+
+pub(super) fn time_s(event: &Fields) -> u64 {
+    event.get("unix_s").and_then(Value::as_u64).unwrap_or(0)
+}
+
+/// The values of a key's text.
+pub(super) fn values(key: &str) -> impl Iterator<Item = &str> {
+    let entries = key.split(',');
+    entries.map(|entry| entry.split_once('=').map_or(entry, |(_, value)| value))
+}
+
+/// Whether two addresses or networks have an address in common.
+pub(super) fn overlap(one: &str, other: &str) -> bool {
+    holds_start(one, other) || holds_start(other, one)
+}
+
+fn holds_start(network: &str, other: &str) -> bool {
+    let start = other.split_once('/').map_or(other, |(start, _)| start);
+    match (start.parse(), network.parse::<Network>()) {
+        (Ok(start), Ok(network)) => network.contains(start),
+        _ => false,
+    }
+}
+
+impl Sought {
+    fn has_rule(&self, domain: Option<&str>, rule: Option<&str>) -> bool {
+        let mut both = [(&self.domain, domain), (&self.rule, rule)].into_iter();
+        both.all(|(sought, own)| sought.is_none() || sought.as_deref() == own)
+    }
+
+    fn has_key(&self, hasher: &KeyHasher, key: &str, own_id: Option<&str>) -> bool {
+        let Some(hash) = self.hash else {
+            return true;
+        };
+        let value = key.split_once('=').map(|(_, value)| value);
+        let parts = [key].into_iter().chain(value).chain(key.split(','));
+        let mut parts = parts.chain(values(key));
+        let network = self.network.as_deref();
+        self.ids.iter().any(|id| Some(&**id) == own_id)
+            || parts.any(|part| hash_of(hasher, part.as_bytes()) == hash)
+            || network.is_some_and(|network| values(key).any(|own| overlap(network, own)))
+    }
+
+    fn has_event(&self, hasher: &KeyHasher, event: &Fields) -> bool {
+        let Some(key) = text(event, "client").or(text(event, "key")) else {
+            return self.hash.is_none() && self.has_rule(None, text(event, "limiter"));
+        };
+        let own_id = id_in(key.as_bytes()).map(|(_, key)| id(key));
+        // The ban of a client holds under every rule.
+        let is_of_rule = event.contains_key("client")
+            || self.has_rule(text(event, "domain"), text(event, "rule"));
+        is_of_rule && self.has_key(hasher, key, own_id.as_deref())
+    }
+
+    /// Puts what matters most first: the latest of one key, or else the most frequent.
+    pub(super) fn rank(&self, row: &Row) -> impl Ord {
+        Reverse(match self.hash {
+            Some(_) => (row.last_s, row.count),
+            None => (row.count, row.last_s),
+        })
+    }
+}
+
+pub(in crate::admin) fn recall(
+    admin: &impl Admin,
+    hasher: &KeyHasher,
+    sought: &Sought,
+) -> Recalled {
+    let Some(history) = admin.events().map(|events| events.history()) else {
+        return Recalled::default();
+    };
+    let now_s = admin.now_ns() / 1_000_000_000;
+    let mut rows = Vec::from_iter(history.ledger.rows(now_s).filter(|row| {
+        sought.has_rule(Some(&row.domain), Some(&row.rule))
+            && sought.has_key(hasher, &row.text, Some(&row.id))
+    }));
+    rows.sort_by_key(|row| sought.rank(row));
+    let events = history.journal.events(now_s);
+    let mut events = Vec::from_iter(events.filter(|event| sought.has_event(hasher, event)));
+    events.sort_by_key(|event| Reverse(time_s(event)));
+    let mut lost = BTreeMap::new();
+    for (rule, index) in admin.rules().rules().iter().zip(0..=RuleIdx::MAX) {
+        let lost_s = history.rules.lost_s(rule_id(admin.rules(), index));
+        let is_sought = sought.has_rule(Some(&rule.domain), Some(&rule.name));
+        if is_sought && lost_s + DAY_S >= now_s && lost.len() < LOSSES_MAX {
+            lost.insert(rule.name.clone(), lost_s);
+        }
+    }
+    let is_cut = rows.len().max(events.len()) > ITEMS_MAX;
+    rows.truncate(ITEMS_MAX);
+    events.truncate(ITEMS_MAX);
+    Recalled {
+        started_s: history.started_ns() / 1_000_000_000,
+        records_denials: admin.records_denials(),
+        lost,
+        events_lost_s: history.journal.lost_s(),
+        is_cut,
+        rows,
+        events,
+    }
+}
+
+impl Recalled {
+    /// Leaves out what must not leave the member (spec: ban-11), and what exceeds `room` bytes.
+    pub(in crate::admin) fn prepare_for_peer(
+        &mut self,
+        hasher: &KeyHasher,
+        private: &BTreeSet<String>,
+        room: usize,
+    ) {
+        self.rows.retain(|row| !private.contains(&row.rule));
+        self.lost.retain(|rule, _| !private.contains(rule));
+        self.events
+            .retain(|event| text(event, "rule").is_none_or(|rule| !private.contains(rule)));
+        if secret::is_public(hasher) {
+            for row in &mut self.rows {
+                if row.is_secret || may_be_credential(&row.text) {
+                    row.text.clear();
+                }
+            }
+            for event in &mut self.events {
+                super::mask_key(event);
+            }
+        }
+        while json_len(self) > room && self.rows.len() + self.events.len() > 0 {
+            self.is_cut = true;
+            if self.rows.len() > self.events.len() {
+                self.rows.truncate(self.rows.len() * 3 / 4);
+            } else {
+                self.events.truncate(self.events.len() * 3 / 4);
+            }
+        }
+    }
+}

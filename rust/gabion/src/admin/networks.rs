@@ -1,0 +1,123 @@
+//! The busiest networks of the whole cluster. spec: srv-6
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use gabion_driver::internal::Gap;
+use serde::{Deserialize, Serialize};
+
+use super::inquiry::{Replies, Report};
+use super::reader::Reader;
+use super::reply::Coverage;
+use super::Admin;
+use crate::internal::history::Ranking;
+
+const SHOWN: usize = 10;
+/// A network can lead the cluster without leading any member.
+const OF_EACH_MEMBER: usize = 3 * SHOWN;
+
+/// `networks` of `/keys`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[allow(missing_docs)]
+pub struct NetworkList {
+    /// The recent requests of all clients that have an address.
+    pub requests: u64,
+    pub busiest: Vec<BusyNetwork>,
+    pub members: Coverage,
+    pub samples_here: bool,
+    /// Whether the list is empty only because its reader may see no addresses.
+    pub is_hidden: bool,
+}
+
+/// A /24 or a /48.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[allow(missing_docs)]
+pub struct BusyNetwork {
+    pub network: String,
+    /// Each counts once, however many rules apply to it.
+    pub requests: u64,
+    /// The most of those that may belong to other networks.
+    pub requests_error: u64,
+}
+
+/// `None` if this member samples none.
+pub(super) fn own(admin: &impl Admin) -> Option<Ranking> {
+    admin.samples().filter(|samples| samples.lists_networks())?;
+    let networks = &admin.events()?.history().networks;
+    Some(networks.ranking(OF_EACH_MEMBER, gabion_driver::monotonic_ns()))
+}
+
+pub(super) fn of(admin: &impl Admin, replies: &Replies<Report>, reader: Reader) -> NetworkList {
+    let own = own(admin);
+    let of_peers = replies.all.iter().flat_map(|(_, report)| &report.networks);
+    let mut requests = 0_u64;
+    let mut sums = BTreeMap::<&str, (u64, u64)>::new();
+    for ranking in own.iter().chain(of_peers) {
+        requests = requests.saturating_add(ranking.total);
+        for (network, hits, error) in &ranking.busiest {
+            let (all_hits, all_errors) = sums.entry(network).or_default();
+            *all_hits = all_hits.saturating_add(*hits);
+            *all_errors = all_errors.saturating_add(*error);
+        }
+    }
+    let mut busiest = Vec::new();
+    for (network, (requests, requests_error)) in sums {
+        // It becomes part of a command, and a peer has sent it.
+        if let Ok(network) = network.parse::<Network>() {
+            busiest.push(BusyNetwork {
+                network: network.to_string(),
+                requests,
+                requests_error,
+            });
+        }
+    }
+    busiest.sort_by_key(|busy| Reverse(busy.requests.saturating_sub(busy.requests_error)));
+    let is_hidden = reader == Reader::Foreign && !busiest.is_empty();
+    busiest.truncate(if is_hidden { 0 } else { SHOWN });
+    let unsampled = replies.all.iter().filter(|(_, own)| own.networks.is_none());
+    NetworkList {
+        requests,
+        busiest,
+        members: Coverage {
+            count: (replies.all.len() + replies.gaps.len() + 1) as u64,
+            no_answer: replies.lacking(Gap::NoAnswer),
+            earlier_release: replies.lacking(Gap::EarlierRelease),
+            no_samples: unsampled.map(|(peer, _)| peer.to_string()).collect(),
+            other_secret: replies.lacking(Gap::OtherSecret),
+        },
+        samples_here: own.is_some(),
+        is_hidden,
+    }
+}
+
+/// An address, and how many of its first bits count.
+pub(super) struct Network(std::net::IpAddr, u32);
+
+fn bits(address: std::net::IpAddr) -> u128 {
+    match address {
+        std::net::IpAddr::V4(v4) => u128::from(v4.to_bits()) << 96,
+        std::net::IpAddr::V6(v6) => v6.to_bits(),
+    }
+}
+
+impl Network {
+    pub(super) fn contains(&self, other: std::net::IpAddr) -> bool {
+        let common = (bits(self.0) ^ bits(other)).leading_zeros();
+        self.0.is_ipv4() == other.is_ipv4() && common >= self.1
+    }
+}
+
+impl std::str::FromStr for Network {
+    type Err = Box<dyn std::error::Error>;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (address, length) = text.split_once('/').unwrap_or((text, "128"));
+        Ok(Network(address.parse()?, length.parse()?))
+    }
+}
+
+impl std::fmt::Display for Network {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}/{}", self.0, self.1)
+    }
+}

@@ -1,0 +1,74 @@
+//! The busiest networks of clients, in a sketch of their own. spec: srv-6
+
+use std::fmt::Write as _;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use gabion_rule::{CounterIdentity, Key};
+use gabion_table::RawMem;
+use serde::{Deserialize, Serialize};
+
+use crate::sampling::text::{fnv1a, Text, FNV_START};
+use crate::sampling::{KeySample, KeySketches, KEYS_PER_RULE};
+
+/// What the sketch takes for its one rule.
+const IDENTITY: CounterIdentity = CounterIdentity(*b"client networks ");
+
+pub(crate) struct Networks(KeySketches);
+
+/// The recent requests of one member, estimated from samples.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Ranking {
+    /// Those of all clients that have an address.
+    pub(crate) total: u64,
+    /// A network, its requests, and the most of those that may be others'. Busiest first.
+    pub(crate) busiest: Vec<(String, u64, u64)>,
+}
+
+/// The first address of a client's /24 or /48, and that length.
+fn network_of(client: IpAddr) -> (IpAddr, u8) {
+    match client.to_canonical() {
+        IpAddr::V4(v4) => (Ipv4Addr::from_bits(v4.to_bits() >> 8 << 8).into(), 24),
+        IpAddr::V6(v6) => (Ipv6Addr::from_bits(v6.to_bits() >> 80 << 80).into(), 48),
+    }
+}
+
+impl Networks {
+    pub(super) const BYTES: usize = KeySketches::BYTES_OF_ONE;
+
+    pub(super) fn new(memory: RawMem) -> Self {
+        Self(KeySketches::new(memory))
+    }
+
+    pub(super) fn record(&self, client: IpAddr, weight: u32, now_ns: u64) {
+        let (first, length) = network_of(client);
+        let hash = match first {
+            IpAddr::V4(v4) => fnv1a(FNV_START, &v4.octets()),
+            IpAddr::V6(v6) => fnv1a(FNV_START, &v6.octets()),
+        };
+        let sample = KeySample {
+            identity: &IDENTITY,
+            // The second half chooses the set, and the low bits of this hash are poor.
+            key: Key::new(hash >> 1, hash >> 32),
+            generation: 0,
+            hits: 1,
+            limit: 0,
+            over: false,
+            weight,
+        };
+        self.0.record(&sample, now_ns, || {
+            let mut text = Text::new();
+            let _ = write!(text, "{first}/{length}"); // it fits
+            text
+        });
+    }
+
+    /// A new key inherits the count of the one that it replaces, so the counts add up to the total.
+    pub(crate) fn ranking(&self, most: usize, now_ns: u64) -> Ranking {
+        let all = self.0.top(&IDENTITY, 0, KEYS_PER_RULE, now_ns).keys;
+        let total = all.iter().map(|used| used.hits).sum();
+        let mut busiest = Vec::from_iter(all.into_iter().map(|u| (u.text, u.hits, u.hits_error)));
+        busiest.sort_by_key(|(_, hits, error)| std::cmp::Reverse(hits.saturating_sub(*error)));
+        busiest.truncate(most);
+        Ranking { total, busiest }
+    }
+}

@@ -1,0 +1,94 @@
+//! A few numbers for each rule: its delays, the requests that lacked its key, and what the history
+//! has forgotten of it.
+
+use gabion_table::{Mem as _, RawMem};
+
+use super::raise;
+
+/// One in this many requests without a key is noted.
+pub(crate) const ABSENT_STEP: u64 = 32;
+const SLOTS: usize = 8_192;
+const PROBES: usize = 32;
+
+// The words of a slot.
+const OWNER: usize = 0;
+const LOST_S: usize = 1;
+const DELAYS: usize = 2;
+const DELAYED_MS: usize = 3;
+const LAST_MATCH_S: usize = 4;
+const ABSENT_SINCE: usize = 5;
+const SLOT_WORDS: usize = 8;
+/// The latest loss of any rule that has found no slot.
+const OTHERS_LOST_S: usize = SLOTS * SLOT_WORDS;
+
+pub(crate) struct RuleNotes(pub(super) RawMem);
+
+fn probes(rule: u64) -> impl Iterator<Item = usize> {
+    let first = usize::try_from((rule >> 1) % SLOTS as u64).unwrap_or(0);
+    (first..first + PROBES).map(|slot| slot % SLOTS * SLOT_WORDS)
+}
+
+impl RuleNotes {
+    pub(super) const BYTES: usize = 8 * (OTHERS_LOST_S + 1);
+
+    fn claim(&self, rule: u64) -> Option<usize> {
+        for at in probes(rule) {
+            let mut owner = self.0.load(at + OWNER);
+            if owner == 0 {
+                owner = self.0.cas(at + OWNER, 0, rule).err().unwrap_or(rule);
+            }
+            if owner == rule {
+                return Some(at);
+            }
+        }
+        None
+    }
+
+    fn get(&self, rule: u64, word: usize) -> u64 {
+        let mut used = probes(rule).take_while(|at| self.0.load(at + OWNER) != 0);
+        let at = used.find(|at| self.0.load(at + OWNER) == rule);
+        at.map_or(0, |at| self.0.load(at + word))
+    }
+
+    pub(super) fn note_loss(&self, rule: u64, at_s: u64) {
+        let at = self.claim(rule).map_or(OTHERS_LOST_S, |at| at + LOST_S);
+        raise(&self.0, at, at_s);
+    }
+
+    /// The time of the latest denial that was forgotten early; 0 for none.
+    pub(crate) fn lost_s(&self, rule: u64) -> u64 {
+        self.get(rule, LOST_S).max(self.0.load(OTHERS_LOST_S))
+    }
+
+    pub(super) fn add_delay(&self, rule: u64, ms: u64) {
+        if let Some(at) = self.claim(rule) {
+            self.0.fetch_add(at + DELAYS, 1);
+            self.0.fetch_add(at + DELAYED_MS, ms);
+        }
+    }
+
+    /// The requests that it has delayed, and the sum of their delays in milliseconds.
+    pub(crate) fn delays(&self, rule: u64) -> (u64, u64) {
+        (self.get(rule, DELAYS), self.get(rule, DELAYED_MS))
+    }
+
+    pub(super) fn add_absent(&self, rule: u64, last_match_s: u64) {
+        let Some(at) = self.claim(rule) else {
+            return;
+        };
+        if self.0.swap(at + LAST_MATCH_S, last_match_s) == last_match_s {
+            self.0.fetch_add(at + ABSENT_SINCE, ABSENT_STEP);
+        } else {
+            self.0.swap(at + ABSENT_SINCE, 0);
+        }
+    }
+
+    /// About how many requests have lacked its key since its last match.
+    pub(crate) fn absent_since(&self, rule: u64, last_match_s: u64) -> u64 {
+        if self.get(rule, LAST_MATCH_S) == last_match_s {
+            self.get(rule, ABSENT_SINCE)
+        } else {
+            0
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! `gabiond denied --day`: the history of the cluster as tables.
+
+use std::fmt::Write as _;
+
+use gabion::internal::admin::reply::{Past, PastGap, Spell};
+use jiff::Timestamp;
+use serde_json::Value;
+
+use crate::cli::columns::{or_dash, table};
+
+fn time(unix_s: u64) -> String {
+    let time = unix_s.try_into().ok().map(Timestamp::from_second);
+    or_dash(time.and_then(Result::ok))
+}
+
+fn spell(spell: &Spell) -> [String; 8] {
+    let reason = spell.ban.as_ref().and_then(|ban| ban["reason"].as_str());
+    let what = match (spell.mean_ms, reason) {
+        (Some(ms), _) => format!("{} ({ms} ms each)", spell.what),
+        (None, Some(reason)) => format!("{} ({reason})", spell.what),
+        (None, None) => spell.what.clone(),
+    };
+    [
+        time(spell.first_unix_s),
+        time(spell.last_unix_s),
+        spell.count.to_string(),
+        or_dash(spell.limit),
+        spell.domain.clone(),
+        spell.rule.clone(),
+        what,
+        spell.key.clone(),
+    ]
+}
+
+fn event(event: &Value) -> [String; 6] {
+    let first_of = |fields: &[&str]| or_dash(fields.iter().find_map(|name| event[name].as_str()));
+    [
+        time(event["unix_s"].as_u64().unwrap_or(0)),
+        first_of(&["member"]),
+        first_of(&["type"]),
+        first_of(&["rule", "limiter", "flag", "lookup"]),
+        first_of(&["client", "key"]),
+        first_of(&["reason", "message"]),
+    ]
+}
+
+fn gap(gap: &PastGap) -> [String; 4] {
+    [
+        gap.member.clone(),
+        gap.reason.replace('_', " "),
+        or_dash(gap.rule.as_ref()),
+        or_dash(gap.whole_since_unix_s.map(time)),
+    ]
+}
+
+pub(super) fn text(past: &Past) -> String {
+    let mut text = if past.keys.is_empty() {
+        "no denial or delay of the last day is known\n".to_owned()
+    } else {
+        let header = [
+            "FIRST", "LAST", "REQUESTS", "LIMIT", "DOMAIN", "RULE", "WHAT", "KEY",
+        ];
+        table(header, &Vec::from_iter(past.keys.iter().map(spell)))
+    };
+    if !past.events.is_empty() {
+        let header = ["TIME", "MEMBER", "EVENT", "OF", "KEY", "NOTE"];
+        let rows = Vec::from_iter(past.events.iter().map(event));
+        let _ = write!(text, "\n{}", table(header, &rows));
+    }
+    if !past.gaps.is_empty() {
+        let header = ["INCOMPLETE AT", "WHY", "RULE", "WHOLE SINCE"];
+        let rows = Vec::from_iter(past.gaps.iter().map(gap));
+        let _ = write!(text, "\n{}", table(header, &rows));
+    }
+    text
+}

@@ -1,0 +1,151 @@
+//! What the console learns from peers: their health, their busiest networks and their last day.
+
+use gabion_testkit::wait::avoid_midnight;
+use serde_json::{json, Value};
+
+use crate::common::*;
+
+const RULES: &str = "observe: {sample: 1}
+limits:
+- {name: user, domain: d, rate: 1r/d, burst: 2, descriptors: [{key: user}]}
+- {name: key, domain: d, rate: 1r/d, burst: 1, descriptors: [{key: api_key}]}
+- {name: tried, domain: d, rate: 1r/d, burst: 1, mode: dry_run, descriptors: [{key: t}]}
+- {name: ip, domain: d, rate: 100r/d, match: request, descriptors: [{key: remote_address}]}
+- {name: again, domain: d, rate: 200r/d, match: request, descriptors: [{key: remote_address}]}
+";
+
+fn items(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().unwrap().iter()
+}
+
+fn fields(rows: &Value, names: &[&str]) -> Value {
+    let of_row = |row: &Value| Value::from_iter(names.iter().map(|name| row[name].clone()));
+    items(rows).map(of_row).collect()
+}
+
+/// The history, once every peer has answered in time.
+fn past(member: &Member, query: &str) -> Value {
+    until("every answer", || {
+        let past = member.json(&format!("GET /history?{query}"), 200);
+        let is_whole = items(&past["gaps"]).all(|gap| gap["reason"] != "no_answer");
+        is_whole.then_some(past)
+    })
+}
+
+fn state(member: &Member) -> Value {
+    until("every answer", || {
+        let state = member.json("GET /ui/state", 200)[0].take();
+        let is_whole = [&state["members"], &state["networks"]["members"]]
+            .iter()
+            .all(|members| members["no_answer"] == json!([]));
+        is_whole.then_some(state)
+    })
+}
+
+// spec: his-1, his-4, his-5
+#[test]
+fn any_member_tells_who_was_refused_where_through_a_reset_and_a_reload() {
+    let [asked, one, other] = &cluster(RULES);
+    one.hit_times("d*3 user=ann", 4);
+    other.hit_times("d*3 user=ann", 3);
+    other.hit("d*3 user=bob");
+    other.hit_times("d*2 t=ann", 2);
+    one.post("/reset?limiter=user");
+    other.reload(&RULES.replace("burst: 2", "burst: 9"));
+    let found = past(asked, "key=ann");
+    let mut spells = fields(&found["keys"], &["rule", "key", "what", "count", "limit"]);
+    spells.as_array_mut().unwrap().sort_by_key(Value::to_string);
+    let expected = json!([
+        ["tried", "t=ann", "would_deny", 2, 1],
+        ["user", "user=ann", "denied", 7, 2]
+    ]);
+    assert_eq!(spells, expected);
+    assert_eq!(fields(&found["gaps"], &["reason"]), json!(vec![["started"]; 3]));
+    let all = past(asked, "");
+    assert_eq!(fields(&all["keys"], &["count"]), json!([[7], [2], [1]]));
+    let events = fields(&all["events"], &["type"]);
+    assert_eq!(events, json!([["reloaded"], ["limiter_reset"]]));
+    let at = asked.admin.to_string();
+    wait_for("the table", || {
+        let text = stdout(&["denied", "--key", "bob", "--member", &at]);
+        text.contains("denied  user=bob") && !text.contains("ann")
+    });
+    asked.json("GET /history?key=", 400);
+}
+
+// spec: his-4
+#[test]
+fn a_credential_is_masked_and_a_foreign_host_gets_only_ids() {
+    const SECRET: &str = "example_0000aaaa1111bbbb2222";
+    let [asked, other] = &cluster(RULES);
+    other.hit(&format!("d*2 api_key={SECRET}"));
+    other.hit("d*3 user=ann");
+    other.post("/ban?rule=user&entry=ann&for=1h");
+    for member in [asked, other] {
+        let found = past(member, &format!("key={SECRET}"));
+        assert_eq!(
+            fields(&found["keys"], &["rule", "count"]),
+            json!([["key", 1]])
+        );
+        assert!(!(found.to_string() + &past(member, "").to_string()).contains(SECRET));
+    }
+    let (.., body) = other.send("GET", "/history", "Host: evil.example\r\n");
+    body.assert_contains("banned_by_hand");
+    assert!(!body.contains("user=ann"), "{body}");
+}
+
+// spec: his-2, his-5
+#[test]
+fn a_member_that_does_not_record_or_answer_is_named() {
+    let asked = Member::start_gossiping(RULES);
+    let mut other = Member::start_gossiping(&RULES.replace("sample: 1", "keys: false"));
+    introduce(&[&asked, &other]);
+    let has_gap = |reason: &str| {
+        let past = asked.json("GET /history", 200);
+        let mut gaps = items(&past["gaps"]);
+        gaps.any(|gap| gap["reason"] == reason && gap["member"] != "this member")
+    };
+    wait_for("the reply", || has_gap("not_recorded"));
+    other.shut_down();
+    wait_for("the silence", || has_gap("no_answer"));
+}
+
+// spec: srv-7
+#[test]
+fn the_faults_of_a_peer_are_reported_and_optional_keys_are_none() {
+    avoid_midnight(120);
+    let [asked, other] = &cluster(RULES);
+    for _ in 0..10 {
+        other.hit("d remote_address=192.0.2.1");
+        other.hit_times("d t=a", 30);
+    }
+    let healthy = state(asked);
+    for level in ["errors", "warnings"] {
+        assert_eq!(healthy["findings"][level], json!([]));
+    }
+    assert_eq!(healthy["events"], json!({}));
+    assert_ne!(healthy["run"], state(other)["run"]);
+    other.put("limits: [");
+    other.json("POST /reload", 409);
+    let warning = state(asked)["findings"]["warnings"][0].to_string();
+    assert!(warning.starts_with("\"at 127.0.0.1:"), "{warning}");
+    warning.assert_contains("the last reload was refused");
+    other.reload("limits: []\n");
+    let errors = state(asked)["findings"]["errors"].to_string();
+    errors.assert_contains(", there are no rules");
+}
+
+// spec: srv-7
+#[test]
+fn a_key_that_stops_arriving_is_missed_without_a_console_having_watched() {
+    avoid_midnight(120);
+    let [asked, other] = &cluster(RULES);
+    other.hit_times("d remote_address=192.0.2.1", 20);
+    other.hit_times("d t=a", 200);
+    let warnings = || state(asked)["findings"]["warnings"].to_string();
+    wait_for("the warning", || {
+        warnings().contains("rule ip has stopped limiting")
+    });
+    other.hit("d remote_address=192.0.2.1");
+    assert_eq!(warnings(), "[]");
+}

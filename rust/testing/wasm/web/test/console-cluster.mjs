@@ -1,0 +1,69 @@
+// Members for the console's tests: nginx and gabiond with configurations of a test's own.
+
+import { spawn } from 'node:child_process';
+import { createSocket } from 'node:dgram';
+import { once } from 'node:events';
+import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { createServer } from 'node:net';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+
+/** A UDP port that the kernel has chosen. */
+export async function udpPort() {
+  const socket = createSocket('udp4').bind(0, '127.0.0.1');
+  await once(socket, 'listening');
+  const { port } = socket.address();
+  await once(socket.close(), 'close');
+  return port;
+}
+
+async function tcpPort() {
+  const server = createServer().listen(0, '127.0.0.1');
+  await once(server, 'listening');
+  const { port } = server.address();
+  await once(server.close(), 'close');
+  return port;
+}
+
+/** The `gossip` of a gabiond. */
+export function gossip(own, peers) {
+  const others = peers.filter((port) => port !== own);
+  const list = others.map((port) => `'127.0.0.1:${port}'`).join(', ');
+  return `gossip: {bind: '127.0.0.1:${own}', cluster_id: test}\ndiscovery: {static: [${list}]}\n`;
+}
+
+/** Starts nginx with two workers. `X-Real-IP` names the client, and `limit` applies to `/`. */
+export async function startNginx(t, http, limit, token) {
+  const { GABION_MODULE, NGINX_BINARY = 'nginx' } = process.env;
+  const folder = mkdtempSync(join(tmpdir(), 'gabion-console-nginx-'));
+  chmodSync(folder, 0o755);
+  const port = await tcpPort();
+  const paths = ['client_body', 'proxy', 'fastcgi', 'uwsgi', 'scgi'];
+  writeFileSync(join(folder, 'token'), token, { mode: 0o600 });
+  writeFileSync(
+    join(folder, 'nginx.conf'),
+    `load_module ${GABION_MODULE}; daemon off; pid pid; worker_processes 2; events {}
+    http {
+      access_log off; ${paths.map((name) => `${name}_temp_path ${name};`).join(' ')}
+      set_real_ip_from 127.0.0.1; ${http}
+      server {
+        listen 127.0.0.1:${port};
+        location / { ${limit}; empty_gif; }
+        location /admin/ { gabion_admin token_file=${folder}/token; }
+      }
+    }`,
+  );
+  const words = ['-p', folder, '-c', 'nginx.conf', '-e', 'log'];
+  const child = spawn(NGINX_BINARY, words, { stdio: 'inherit' });
+  t.after(async () => {
+    if (child.kill()) await once(child, 'exit');
+    rmSync(folder, { recursive: true });
+  });
+  const get = async (headers) => {
+    const response = await fetch(`http://127.0.0.1:${port}/`, { headers });
+    await response.arrayBuffer();
+    return response.status;
+  };
+  const isUp = () => fetch(`http://127.0.0.1:${port}/admin/healthz`).then(Boolean, () => false);
+  return { get, isUp, address: `http://127.0.0.1:${port}/admin/ui/` };
+}
