@@ -250,7 +250,8 @@ impl DriverHandle {
         self.rouse();
     }
 
-    /// Asks the peers. The inquiry can be empty. `None` if gossip is not running, or too many callers wait.
+    /// Asks the peers, with an inquiry unless that is empty. `None` if gossip is not running, or
+    /// too many callers wait.
     ///
     /// Unstable.
     #[doc(hidden)]

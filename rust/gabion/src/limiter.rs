@@ -27,6 +27,7 @@ mod observe;
 mod policy;
 #[cfg(feature = "exact")]
 pub mod proxy;
+mod remembered;
 mod request;
 mod settings;
 

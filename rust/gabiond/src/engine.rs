@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use gabion::driver::{monotonic_ns, ClusterClock, HitWeight};
 use gabion::internal::unmatched::{note_absent, Sender};
+use gabion::pipeline::internal::clients::address_of;
 use gabion::pipeline::internal::lifecycle::Decided;
 use gabion::pipeline::{Batch, Check, Descriptor, Finding, Rules as _};
 use gabion::rule::{Dropped, Mode, RuleIdx, Scan};
@@ -216,7 +217,7 @@ impl Engine {
             return self.deny_too_large(policy, descriptors.len());
         }
         let mut batch = Batch::default();
-        self.select(call, warnings, is_first, &mut batch);
+        self.select(call, warnings, is_first, watch, &mut batch);
         let now_ns = self.now_ns();
         if policy.may_park {
             if let Some(open) = &mut open {
@@ -265,7 +266,14 @@ impl Engine {
 
     /// Fills `batch` with the request's rules. A resumed request has counted its skipped rules.
     #[inline]
-    fn select(&self, call: Call<'_>, warnings: &Warnings, is_first: bool, batch: &mut Batch) {
+    fn select(
+        &self,
+        call: Call<'_>,
+        warnings: &Warnings,
+        is_first: bool,
+        watch: &Watch,
+        batch: &mut Batch,
+    ) {
         let on_skipped = |at: usize, rule, why| {
             if is_first {
                 self.count_skipped(call.policy, rule, why);
@@ -282,6 +290,17 @@ impl Engine {
                 call.gather(warnings, &self.core.clock, batch, Scan::Indexed, on_skipped)
             }
         }
+        if watch.looks() && is_first {
+            self.sample_client(call, batch);
+        }
+    }
+
+    #[cold]
+    fn sample_client(&self, call: Call<'_>, batch: &Batch) {
+        let history = call.policy.ruleset.history();
+        history.note_client(self.observer.samples(), batch.checks.iter(), || {
+            address_of(call.policy.rules(), call.client_descriptors())
+        });
     }
 
     /// Denies a request that is too large to evaluate, with that many statuses.

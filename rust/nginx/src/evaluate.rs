@@ -354,6 +354,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         let (zone, index) = self.locate(delay.rule);
         if let Some(zone) = self.zone(zone) {
             zone.note_delay(index.into(), !delay.is_enforced);
+            self.remember_delay(delay, zone);
         }
     }
 
@@ -440,8 +441,8 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
             if let Some(add) = zone.counters(self.worker, index.into()) {
                 add(counter, 1);
             }
-            if counter == Counter::Absent && zone.has_never_matched(self.worker, index.into()) {
-                self.request.warn(Warning::NeverMatched(rule));
+            if counter == Counter::Absent {
+                self.note_absent(rule, zone, index.into());
             }
         }
         if let Some(cause) = counter.cause() {

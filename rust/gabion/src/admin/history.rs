@@ -6,8 +6,8 @@ mod recall;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::admin::networks::Network;
 use gabion_driver::internal::Gap;
+use gabion_rule::internal::network::Network;
 use gabion_rule::{Key, KeyHasher};
 use serde::{Deserialize, Serialize};
 use serde_json::{json, Value};

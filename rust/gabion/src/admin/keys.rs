@@ -12,7 +12,9 @@ use gabion_rule::{Key, Rule};
 use gabion_table::Mem;
 
 use super::error::ErrorCode;
+use super::inquiry::Replies;
 use super::known::{Known, Listed};
+use super::networks;
 use super::query::Query;
 use super::reader::Reader;
 use super::reply::{Coverage, KeyList, ListedKey, RuleKeys};
@@ -319,6 +321,11 @@ pub(super) fn keys(
         page.sample_every = Some(samples.every.into());
         page.half_life_s = Some(HALF_LIFE_S);
         page.values = Some(if is_shown { "shown" } else { "hashed" }.to_owned());
+    }
+    let mut page = serde_json::json!(page);
+    if load == Load::Cluster {
+        let networks = networks::of(admin, &Replies::of(admin, survey), reader);
+        page["networks"] = serde_json::json!(networks);
     }
     Ok(Response::reply(page))
 }

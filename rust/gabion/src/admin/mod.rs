@@ -27,7 +27,7 @@ mod usage;
 mod writes;
 
 use gabion_rule::internal::network::Network;
-use gabion_rule::{KeyHasher, RuleIdx};
+use gabion_rule::{KeyHasher, RuleIdx, RuleTable};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -40,6 +40,7 @@ pub use writes::write;
 use crate::instance::{Instance, State};
 use crate::internal::survey::{Asked, Question, Survey};
 use crate::metrics::{Format, Scrape};
+use crate::pipeline::internal::clients::ADDRESS_NAMES;
 use crate::status;
 use error::ErrorCode;
 use inquiry::Inquiry;
@@ -97,9 +98,23 @@ pub trait Admin: Instance {
 
     /// Unstable. Whether an address in a rule's key is the one that bans of clients are about.
     #[doc(hidden)]
-    fn counts_by_client(&self, _rule: usize) -> bool {
-        true
+    fn counts_by_client(&self, rule: usize) -> bool {
+        has_client_in_key(self.rules(), rule)
     }
+}
+
+/// Whether a rule's key has the attribute that names the client.
+fn has_client_in_key(rules: &RuleTable, rule: usize) -> bool {
+    let names = match rules.attributes().client_name() {
+        Some(name) => &[name][..],
+        None => &ADDRESS_NAMES,
+    };
+    let mut parts = rules
+        .rules()
+        .get(rule)
+        .into_iter()
+        .flat_map(|rule| &rule.descriptors);
+    parts.any(|part| names.iter().any(|name| name.as_bytes() == part.key))
 }
 
 /// A request to the API.

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use gabion_driver::internal::Gap;
+use gabion_rule::internal::network::Network;
 use serde::{Deserialize, Serialize};
 
 use super::inquiry::{Replies, Report};
@@ -87,37 +88,5 @@ pub(super) fn of(admin: &impl Admin, replies: &Replies<Report>, reader: Reader) 
         },
         samples_here: own.is_some(),
         is_hidden,
-    }
-}
-
-/// An address, and how many of its first bits count.
-pub(super) struct Network(std::net::IpAddr, u32);
-
-fn bits(address: std::net::IpAddr) -> u128 {
-    match address {
-        std::net::IpAddr::V4(v4) => u128::from(v4.to_bits()) << 96,
-        std::net::IpAddr::V6(v6) => v6.to_bits(),
-    }
-}
-
-impl Network {
-    pub(super) fn contains(&self, other: std::net::IpAddr) -> bool {
-        let common = (bits(self.0) ^ bits(other)).leading_zeros();
-        self.0.is_ipv4() == other.is_ipv4() && common >= self.1
-    }
-}
-
-impl std::str::FromStr for Network {
-    type Err = Box<dyn std::error::Error>;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (address, length) = text.split_once('/').unwrap_or((text, "128"));
-        Ok(Network(address.parse()?, length.parse()?))
-    }
-}
-
-impl std::fmt::Display for Network {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", self.0, self.1)
     }
 }

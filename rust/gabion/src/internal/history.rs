@@ -14,7 +14,7 @@ use std::alloc::{handle_alloc_error, Layout};
 use std::net::IpAddr;
 use std::time::SystemTime;
 
-use gabion_rule::{Key, RuleIdx, RuleTable};
+use gabion_rule::{Counted, Key, RuleIdx, RuleTable};
 use gabion_table::{Mem as _, RawMem};
 
 pub(crate) use journal::Journal;
@@ -24,7 +24,7 @@ pub(crate) use rules::{RuleNotes, ABSENT_STEP};
 
 use super::events::Name;
 use crate::pipeline::bans::BanState;
-use crate::pipeline::Finding;
+use crate::pipeline::{Check, Finding};
 use crate::sampling::text::{fnv1a, FNV_START};
 use crate::sampling::Samples;
 
@@ -76,6 +76,11 @@ impl Default for History {
     }
 }
 
+fn wall_ns() -> u64 {
+    let elapsed = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    elapsed.as_nanos().try_into().unwrap_or(0)
+}
+
 /// Identifies a rule across reloads.
 pub(crate) fn rule_id(rules: &RuleTable, rule: RuleIdx) -> u64 {
     rules.counter_name(rule).unwrap_or(0) | 1
@@ -118,8 +123,7 @@ fn raise(memory: &RawMem, at: usize, value: u64) {
 impl History {
     /// Opens zeroed blocks of [`HISTORY_BYTES`].
     pub fn new([header, rules, ledger, journal, networks]: [RawMem; 5]) -> Self {
-        let elapsed = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        header.swap(STARTED_NS, elapsed.as_nanos().try_into().unwrap_or(0));
+        header.swap(STARTED_NS, wall_ns());
         Self {
             header,
             rules: RuleNotes(rules),
@@ -162,7 +166,14 @@ impl History {
 
     /// Remembers that a request has waited in a queue.
     #[cold]
-    pub fn note_wait(&self, occasion: Occasion<'_>, waited_ns: u64) {
+    pub fn note_wait(&self, rules: &RuleTable, check: &Check, waited_ns: u64) {
+        let occasion = Occasion {
+            rules,
+            rule: check.rule,
+            key: check.key,
+            now_ns: wall_ns(),
+            name: &|| None,
+        };
         self.note(occasion, Kind::Waited, 0, waited_ns / 1_000_000);
     }
 
@@ -183,10 +194,20 @@ impl History {
     /// See [`History::note_absent`].
     pub const ABSENT_STEP: u64 = ABSENT_STEP;
 
-    /// Counts a sampled request for its client's network, unless values are hidden. spec: srv-6
+    /// Counts a sampled request with these checks for its client's network. spec: srv-6
     #[cold]
-    pub fn note_client(&self, samples: &Samples, client: Option<IpAddr>) {
-        if let (true, Some(client)) = (samples.lists_networks(), client) {
+    pub fn note_client<'c>(
+        &self,
+        samples: &Samples,
+        mut checks: impl Iterator<Item = &'c Check>,
+        client: impl FnOnce() -> Option<IpAddr>,
+    ) {
+        // The charge for a response is no request.
+        let is_request = checks.any(|check| check.counted != Counted::Late && !check.refund);
+        if !is_request || !samples.lists_networks() {
+            return;
+        }
+        if let Some(client) = client() {
             let now_ns = gabion_driver::monotonic_ns();
             self.networks.record(client, samples.every, now_ns);
         }

@@ -126,6 +126,11 @@ impl<'l> Decision<'l> {
         self
     }
 
+    #[inline]
+    pub(super) fn is_delayed(&self) -> bool {
+        self.delay.ns > 0
+    }
+
     /// Whether the request may proceed.
     #[inline]
     pub fn is_allowed(&self) -> bool {

@@ -232,7 +232,7 @@ impl Member {
             });
         }
         let mut open = parked.map_or_else(Open::default, |parked| parked.0);
-        open.client = client::if_needed(&policy, &value);
+        open.client = client::if_needed(&policy, is_sampled, &value);
         open.estimate = request.estimate.map_or(Estimate::Hits, Estimate::All);
         let decision = self.0.run(
             &descriptors,

@@ -116,23 +116,7 @@ impl Request<'_> {
         let policy = self.policy;
         let warnings = &engine.warnings;
         let mut batch = Batch::default();
-        // A request that resumes after a wait has been reported already.
-        self.select(
-            &mut batch,
-            policy.domain.as_bytes(),
-            Scan::Indexed,
-            |at, rule, why| {
-                if is_first {
-                    self.count_skipped(warnings, at, rule, why);
-                }
-            },
-            |domain, each, matched| {
-                if is_first {
-                    each.unmatched(reporter.sender, domain)
-                        .report(matched, policy, warnings);
-                }
-            },
-        );
+        self.gather(&mut batch, warnings, reporter, is_first);
         let mut estimate = open.as_ref().map_or(Estimate::Hits, |open| open.estimate);
         if let Some(prices) = prices {
             self.price(&mut batch, estimate, prices);
@@ -163,6 +147,9 @@ impl Request<'_> {
         }
         let mut decision =
             Decision::new(policy, &reporter.labels, &summary).with_options(policy, &summary);
+        if decision.is_delayed() {
+            self.remember_delay(&summary, &reporter.samples, now_ns);
+        }
         // A reload may have removed the rules that a resumed request has claims for.
         if let Some(open) = open {
             if may_wait || !is_first || decision.charges_response() {
@@ -171,6 +158,31 @@ impl Request<'_> {
             }
         }
         decision
+    }
+
+    /// Selects the rules. A request that resumes after a wait has been reported already.
+    #[inline(always)]
+    fn gather(&self, batch: &mut Batch, warnings: &Warnings, reporter: &Reporter, is_first: bool) {
+        let policy = self.policy;
+        self.select(
+            batch,
+            policy.domain.as_bytes(),
+            Scan::Indexed,
+            |at, rule, why| {
+                if is_first {
+                    self.count_skipped(warnings, at, rule, why);
+                }
+            },
+            |domain, each, matched| {
+                if is_first {
+                    each.unmatched(reporter.sender, domain)
+                        .report(matched, policy, warnings);
+                }
+            },
+        );
+        if self.is_sampled && is_first {
+            self.sample_client(batch, &reporter.samples);
+        }
     }
 
     /// Counts that selection skipped a rule for the descriptor at position `at`.
@@ -336,7 +348,7 @@ impl Request<'_> {
     }
 
     /// The entries that may name the client.
-    fn client_descriptors(&self) -> impl Iterator<Item = &[Entry<'_>]> + Clone {
+    pub(super) fn client_descriptors(&self) -> impl Iterator<Item = &[Entry<'_>]> + Clone {
         self.descriptors.iter().map(|each| match each.all {
             [] => each.own.unwrap_or_default(),
             all => all,
@@ -344,7 +356,7 @@ impl Request<'_> {
     }
 
     /// The attributes that the rule of `check` was matched against.
-    fn descriptor(&self, check: &Check) -> Option<Descriptor<'_>> {
+    pub(super) fn descriptor(&self, check: &Check) -> Option<Descriptor<'_>> {
         let attributes = self.descriptors.get(check.descriptor)?;
         match self.policy.ruleset.rules.rule(check.rule)?.matching {
             Matching::Request => Some(Descriptor(attributes.all)),
@@ -472,6 +484,10 @@ impl Store for Request<'_> {
 impl Host for Request<'_> {
     fn catalog(&self) -> &impl Catalog {
         &self.policy.ruleset
+    }
+
+    fn note_wait(&self, check: &Check, waited_ns: u64) {
+        self.policy.ruleset.note_wait(check, waited_ns);
     }
 
     fn tenant(&self, check: &Check) -> Tenant {

@@ -174,6 +174,10 @@ impl Store for Ruleset {
 }
 
 impl Host for Ruleset {
+    fn note_wait(&self, check: &Check, waited_ns: u64) {
+        self.history().note_wait(&self.rules, check, waited_ns);
+    }
+
     fn catalog(&self) -> &impl Catalog {
         self
     }

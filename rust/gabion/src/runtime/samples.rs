@@ -3,6 +3,7 @@
 use super::policy::Ruleset;
 use crate::denied::Denial;
 use crate::internal::events::{Decided, Name};
+use crate::internal::history::History;
 use crate::pipeline::bans::BanState;
 use crate::pipeline::{Entry, Finding};
 use crate::sampling::Samples;
@@ -46,6 +47,14 @@ impl Samples {
 }
 
 impl Ruleset {
+    /// What its member remembers.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn history(&self) -> &History {
+        self.events.history()
+    }
+
     /// Reports the thresholds that a finding of a rule with `notify` shows. See [`Decided`].
     ///
     /// Unstable.

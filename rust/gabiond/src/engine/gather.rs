@@ -74,6 +74,10 @@ impl Host for Call<'_> {
         self.policy.exact_name(check.rule)
     }
 
+    fn note_wait(&self, check: &Check, waited_ns: u64) {
+        self.policy.ruleset.note_wait(check, waited_ns);
+    }
+
     fn tenant(&self, check: &Check) -> Tenant {
         let Some(descriptor) = self.request.descriptors.get(check.descriptor) else {
             return Tenant::NONE;

@@ -60,7 +60,10 @@ fn any_member_tells_who_was_refused_where_through_a_reset_and_a_reload() {
         ["user", "user=ann", "denied", 7, 2]
     ]);
     assert_eq!(spells, expected);
-    assert_eq!(fields(&found["gaps"], &["reason"]), json!(vec![["started"]; 3]));
+    assert_eq!(
+        fields(&found["gaps"], &["reason"]),
+        json!(vec![["started"]; 3])
+    );
     let all = past(asked, "");
     assert_eq!(fields(&all["keys"], &["count"]), json!([[7], [2], [1]]));
     let events = fields(&all["events"], &["type"]);
@@ -148,4 +151,52 @@ fn a_key_that_stops_arriving_is_missed_without_a_console_having_watched() {
     });
     other.hit("d remote_address=192.0.2.1");
     assert_eq!(warnings(), "[]");
+}
+
+// spec: srv-6
+#[test]
+fn networks_lead_although_none_of_their_addresses_does() {
+    let [asked, one, other] = &cluster(RULES);
+    for n in 0..120 {
+        let member = [asked, one, other][n % 3];
+        member.hit(&format!("d remote_address=203.0.113.{n}"));
+        member.hit(&format!("d remote_address=2001:db8:7:{n}::1"));
+        member.hit(&format!("d remote_address=2001:db8:7:{n}::2"));
+        member.hit(&format!("d remote_address=10.0.{}.1", n % 30));
+    }
+    let state = state(asked);
+    let networks = fields(&state["networks"]["busiest"], &["network", "requests"]);
+    assert_eq!(networks[0], json!(["2001:db8:7::/48", 240]));
+    assert_eq!(networks[1], json!(["203.0.113.0/24", 120]));
+    assert_eq!(state["networks"]["requests"], 480);
+    assert!(!state["keys"]["busiest"].to_string().contains("203.0.113"));
+    let at = asked.admin.to_string();
+    wait_for("top", || {
+        let page = stdout(&["top", "-n", "1", "-d", "0.1", "--member", &at]);
+        page.contains("25%    gabiond ban 203.0.113.0/24 --for 1h")
+    });
+    let (.., body) = asked.send("GET", "/keys", "Host: evil.example\r\n");
+    assert!(!body.contains("203.0.113"), "{body}");
+}
+
+// spec: his-1, his-4
+#[test]
+fn a_refusal_under_the_ban_of_a_network_has_its_reason() {
+    let [asked, other] = &cluster(RULES);
+    let search = || asked.json("GET /ui/search?key=203.0.113.9", 200);
+    assert_eq!(
+        search()["client"],
+        json!({"client": "203.0.113.9", "held": null})
+    );
+    other.post("/ban?client=203.0.113.0/24&for=1h&reason=%3Cb%3Escraper");
+    assert_eq!(other.code("d remote_address=203.0.113.9"), OVER);
+    let spell = &past(asked, "key=203.0.113.9&rule=ip")["keys"][0];
+    assert_eq!(
+        [&spell["what"], &spell["ban"]["reason"]],
+        ["banned", "<b>scraper"]
+    );
+    wait_for("the ban", || {
+        search()["client"]["held"]["network"] == "203.0.113.0/24"
+    });
+    assert_eq!(state(asked)["clients"][0]["held"]["reason"], "<b>scraper");
 }

@@ -100,6 +100,10 @@ impl<R: RequestContext> lifecycle::Host for Capped<'_, '_, R> {
         self.caps.iter().find(|cap| cap.rule == check.rule)?.queue
     }
 
+    fn note_wait(&self, check: &Check, waited_ns: u64) {
+        self.evaluator.note_wait(check, waited_ns);
+    }
+
     fn tenant(&self, check: &Check) -> Tenant {
         let value = self
             .evaluator

@@ -16,6 +16,14 @@ impl<R: RequestContext> lifecycle::Host for Evaluator<'_, R> {
         self
     }
 
+    fn note_wait(&self, check: &Check, waited_ns: u64) {
+        if let Some(events) = crate::events::get() {
+            events
+                .history()
+                .note_wait(&self.catalog.table, check, waited_ns);
+        }
+    }
+
     fn tenant(&self, check: &Check) -> Tenant {
         let rule = check.rule;
         let Some(by) = queue::fair_by(self.catalog.table.extensions(rule)) else {

@@ -6,17 +6,21 @@ use std::time::Instant;
 use gabion::denied::Denial;
 use gabion::driver::monotonic_ns;
 use gabion::internal::events::{Decided, Name};
+use gabion::internal::history::{History, Occasion};
 use gabion::internal::masking::Disclosure;
 use gabion::pipeline::bans::BanState;
+use gabion::pipeline::internal::activity::UNMATCHED_MIN;
 use gabion::pipeline::{Finding, Rules as _, Summary};
 use gabion::rule::RuleIdx;
 use gabion::sampling::text::Text;
 use gabion::sampling::{is_due, KeySample};
 use gabion::stats::Said;
+use gabion::table::RawMem;
 
-use super::{Evaluator, RequestContext};
+use super::{Delay, Evaluator, RequestContext, Warning};
 use crate::admin::has_secret_key;
 use crate::key_text;
+use crate::zone::Zone;
 
 impl<R: RequestContext> Evaluator<'_, R> {
     /// The time at which this decision starts, if it is sampled.
@@ -41,6 +45,12 @@ impl<R: RequestContext> Evaluator<'_, R> {
     fn sample(&self, start: Option<Instant>, summary: Summary<'_>) {
         if let (Some(samples), Some(start)) = (self.samples, start) {
             samples.latency.record(start.elapsed());
+            if let (Some(events), true) = (crate::events::get(), self.request.is_first_evaluation())
+            {
+                let checks = summary.findings().map(|finding| finding.check);
+                let history = events.history();
+                history.note_client(samples, checks, || self.client_address());
+            }
         }
         for finding in summary.findings() {
             let over = finding.said() != Said::Allowed;
@@ -77,17 +87,55 @@ impl<R: RequestContext> Evaluator<'_, R> {
     }
 
     /// A key's text is kept only if something shows it, or a secret protects it on the wire.
+    fn keeps_texts(&self) -> bool {
+        self.settings.serves_admin || self.settings.key_secret.is_some()
+    }
+
+    #[cold]
+    pub(super) fn remember_delay(&self, delay: Delay, zone: &Zone<RawMem>) {
+        let rules = &self.catalog.table;
+        let rule = delay.rule;
+        let generation = self.generation(rule);
+        let key = self.with_key(rule, |entries| {
+            rules.key(self.hasher, rule, entries, generation)
+        });
+        let (Some(events), Some(key)) = (crate::events::get(), key.flatten()) else {
+            return;
+        };
+        let occasion = Occasion {
+            rules,
+            rule,
+            key,
+            now_ns: self.zone_time_ns(zone),
+            name: &|| self.key_name(rule).filter(|_| self.keeps_texts()),
+        };
+        let history = events.history();
+        history.note_delay(occasion, delay.is_enforced, delay.ms);
+    }
+
+    /// Follows a request that lacked a rule's key.
+    pub(super) fn note_absent(&self, rule: RuleIdx, zone: &Zone<RawMem>, index: usize) {
+        let count = zone.absent_at(self.worker, index);
+        if count == UNMATCHED_MIN && zone.last_match_s(index).is_none() {
+            self.request.warn(Warning::NeverMatched(rule));
+        }
+        if count.is_multiple_of(History::ABSENT_STEP) {
+            if let Some(events) = crate::events::get() {
+                let history = events.history();
+                history.note_absent(&self.catalog.table, rule, zone.last_match_s(index));
+            }
+        }
+    }
+
     pub(super) fn record_denial(&self, finding: Finding<'_>) {
         let check = finding.check;
-        let settings = self.settings;
         let Some(zone) = self.zone(check.zone) else {
             return;
         };
         let Some(keys) = zone.table.denied_keys() else {
             return;
         };
-        let has_text =
-            settings.serves_admin || settings.key_secret.is_some() || check.ban != BanState::Off;
+        let has_text = self.keeps_texts() || check.ban != BanState::Off;
         let denial = Denial {
             finding,
             override_name: None,

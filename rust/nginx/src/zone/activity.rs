@@ -38,14 +38,15 @@ impl<M: Mem> Zone<M> {
         self.words(rule).filter(|word| *word < PLAUSIBLE_S).sum()
     }
 
-    /// Whether the last request that lacked a rule's key is the one to report.
+    /// The requests of one worker that have lacked a rule's key.
     #[cfg(feature = "ngx-module")]
-    pub(crate) fn has_never_matched(&self, slot: usize, rule: usize) -> bool {
-        use gabion::pipeline::internal::activity::UNMATCHED_MIN;
+    pub(crate) fn absent_at(&self, slot: usize, rule: usize) -> u64 {
         use gabion::stats::Counter;
         let line = self.layout.stats(slot & (self.layout.slots - 1), rule);
-        rule < self.layout.rules
-            && self.head.load(line + Counter::Absent as usize) == UNMATCHED_MIN
-            && self.last_match_s(rule).is_none()
+        if rule < self.layout.rules {
+            self.head.load(line + Counter::Absent as usize)
+        } else {
+            0
+        }
     }
 }

@@ -76,3 +76,73 @@ fn the_page_is_served_below_a_prefix_and_cannot_be_framed() {
     state.assert_contains("there are no rules");
     assert_eq!(nginx.get("/ops/gabion/ui/other").status, 404);
 }
+
+fn history(port: u16, path: &str) -> Value {
+    serde_json::from_str(&get_with(port, path, "").body).unwrap()
+}
+
+// spec: his-1, his-4, srv-5
+#[test]
+fn a_peer_learns_of_the_denials_of_all_workers_through_a_reload_but_of_no_local_rule() {
+    let [own, other] = [(); 2].map(|()| udp_port());
+    let rule = "- {name: user, domain: edge, rate: 1r/d, burst: 1, descriptors: [{key: user}]}\n";
+    let peer = Gabiond::start(rule, other, own);
+    let http = format!(
+        "gabion_gossip_bind 127.0.0.1:{own}; gabion_peers 127.0.0.1:{other};
+        gabion_gossip_cluster test;
+        gabion_limit_rule user user:$arg_user rate=1r/d burst=1 domain=edge;
+        gabion_limit_rule private private:$arg_user rate=1r/d burst=1 domain=edge local;"
+    );
+    let locations = format!("{ADMIN} location /a {{ gabion_limit user private; empty_gif; }}");
+    let nginx = Nginx::start("2", &site(&http, &locations));
+    let mut statuses = nginx.statuses("/a?user=ann", 21);
+    nginx.reload(&site(&http, &locations));
+    statuses.extend(nginx.statuses("/a?user=ann", 20));
+    assert_eq!(statuses.iter().filter(|status| **status == 429).count(), 40);
+    let spells = |port, path| {
+        let past = history(port, path);
+        let all = past["keys"].as_array().unwrap().iter();
+        let mut all = Vec::from_iter(all.map(|own| format!("{} {}", own["key"], own["count"])));
+        all.sort();
+        all
+    };
+    let both = ["\"private=ann\" 40", "\"user=ann\" 40"];
+    assert_eq!(spells(nginx.port, "/ops/gabion/history?key=ann"), both);
+    wait_for("the reply", || spells(peer.admin, "/history") == both[1..]);
+    let events = history(nginx.port, "/ops/gabion/history")["events"].take();
+    assert_eq!(events[0]["type"], "reloaded");
+}
+
+// spec: his-1, srv-6
+#[test]
+fn delays_waits_and_the_networks_of_binary_addresses_are_shown() {
+    let http = "gabion_limit_req_zone $binary_remote_addr zone=paced:1m rate=1r/s;
+        gabion_limit_rule queued queued:$arg_user rate=1r/s burst=1 queue=5 queue_timeout=30s;
+        gabion_limit_rule wide $binary_remote_addr rate=9000r/d;";
+    let locations = format!(
+        "{ADMIN} location /a {{ gabion_limit_req zone=paced burst=9; empty_gif; }}
+        location /b {{ gabion_limit queued; empty_gif; }}
+        location /c {{ gabion_limit wide; empty_gif; }}"
+    );
+    let nginx = Nginx::start("1", &site(http, &locations));
+    for (path, key, what) in [
+        ("/a", "127.0.0.1", "delayed"),
+        ("/b?user=ann", "ann", "waited"),
+    ] {
+        wait_for(what, || {
+            assert_eq!(nginx.statuses(path, 2), [200; 2]);
+            let past = history(nginx.port, &format!("/ops/gabion/history?key={key}"));
+            let spell = &past["keys"][0];
+            spell["what"] == what && spell["key"].as_str().unwrap().ends_with(key)
+        });
+    }
+    // A thread samples at least one in 31 decisions.
+    assert_eq!(nginx.statuses("/c", 64), [200; 64]);
+    let page = history(nginx.port, "/ops/gabion/ui/state");
+    assert_eq!(page[0]["networks"]["busiest"][0]["network"], "127.0.0.0/24");
+    let rules = page[1].to_string();
+    assert!(
+        rules.contains("\"delayed\":[") && rules.contains("\"waited\":["),
+        "{rules}"
+    );
+}

@@ -8,6 +8,7 @@ use gabion_rule::{Key, Rule};
 use gabion_table::limits::OPEN_LIMIT;
 use serde_json::{json, Value};
 
+use crate::admin::effect::why_ban_is_idle;
 use crate::admin::keys::item;
 use crate::admin::known::{Known, Listed};
 use crate::admin::reader::Reader;
@@ -53,6 +54,8 @@ pub(super) fn row<A: Admin>(
     {
         row["limit"] = Value::Null;
     }
+    row["why_no_ban"] = why_ban_is_idle(admin, limit, &Vec::new()).into();
+    row["is_charged_late"] = limit.rule.is_some_and(|rule| rule.charge.is_some()).into();
     row["rule"] = (*limit.name).into();
     row["domain"] = limit.rule.map(|rule| &*rule.domain).into();
     row["entry"] = match limit.rule {

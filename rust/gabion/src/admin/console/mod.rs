@@ -1,6 +1,7 @@
 //! The console: one page at `ui/`, and the JSON that it reads below that. The JSON is private to
 //! the page.
 
+mod clients;
 pub(super) mod health;
 mod lists;
 pub(super) mod search;

@@ -1,8 +1,10 @@
 //! The console's search box: the state of a key under every rule that could count it.
 
+use gabion_rule::internal::network::Network;
 use gabion_table::Mem;
 use serde_json::{json, Value};
 
+use super::clients::Clients;
 use super::lists::row;
 use crate::admin::known::{Known, Listed};
 use crate::admin::query::Query;
@@ -82,6 +84,7 @@ impl<'a, A: Admin> Search<'a, A> {
             row["limit"] = usage.limit.into();
         }
         row["reset_s"] = usage.reset_s.into();
+        row["why_no_ban"] = found.counter.why_ban_is_idle(self.admin).into();
         row["is_known"] = found.is_known.into();
         row
     }
@@ -114,6 +117,23 @@ pub(in crate::admin) fn page(
     }
     all.sort_by_key(|found| !found.is_known);
     let rows = all.iter().take(ROWS_MAX).map(|found| search.row(found));
-    let page = json!({"keys": rows.collect::<Value>(), "total": all.len()});
+    let network = str::from_utf8(text).unwrap_or_default().parse::<Network>();
+    let client = network.ok().map(|network| {
+        let held = Clients::of(admin, reader).covering(network);
+        json!({"client": network.to_string(), "held": held})
+    });
+    // A proxy may take that value for no client's address, and then only the ban of a key works.
+    let is_other_key = all.iter().any(|Found { counter, is_known }| {
+        *is_known
+            && !admin.counts_by_client(counter.limit.index)
+            && counter.why_ban_is_idle(admin).is_none()
+    });
+    let page = json!({
+        "keys": rows.collect::<Value>(),
+        "total": all.len(),
+        "client": client,
+        "is_client_first": !is_other_key,
+        "now_unix_s": admin.now_ns() / 1_000_000_000,
+    });
     Ok(Response::json(200, &page))
 }

@@ -3,6 +3,7 @@
 use gabion_rule::RuleIdx;
 use serde_json::{json, Value};
 
+use super::clients::Clients;
 use super::{health, lists};
 use crate::admin::inquiry::Replies;
 use crate::admin::keys::{coverage, select};
@@ -80,11 +81,20 @@ pub(in crate::admin) fn page(
     });
     let replies = Replies::of(admin, survey);
     let started_ns = admin.events().map(|events| events.history().started_ns());
+    let networks = networks::of(admin, &replies, reader);
+    let clients = Clients::of(admin, reader);
+    let held = networks.busiest.iter().filter_map(|busy| {
+        let held = clients.covering(busy.network.parse().ok()?);
+        Some((busy.network.clone(), held))
+    });
     let state = json!({
+        "held_networks": held.collect::<Value>(),
+        "clients": clients.rows(),
+        "clients_total": clients.total(),
         "run": started_ns.unwrap_or(0).to_string(),
         "address": summary.gossip["bound"],
         "node": summary.gossip["node"],
-        "networks": networks::of(admin, &replies, reader),
+        "networks": networks,
         "version": env!("CARGO_PKG_VERSION"),
         "uptime_ms": summary.uptime.as_millis(),
         "findings": health::findings(admin, &summary, survey, &replies),

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::admin::networks::Network;
+use gabion_rule::internal::network::Network;
 use gabion_rule::internal::secret;
 use gabion_rule::{CounterIdentity, KeyHasher, RuleIdx};
 use serde::{Deserialize, Serialize};
@@ -71,13 +71,8 @@ pub(super) fn values(key: &str) -> impl Iterator<Item = &str> {
 
 /// Whether two addresses or networks have an address in common.
 pub(super) fn overlap(one: &str, other: &str) -> bool {
-    holds_start(one, other) || holds_start(other, one)
-}
-
-fn holds_start(network: &str, other: &str) -> bool {
-    let start = other.split_once('/').map_or(other, |(start, _)| start);
-    match (start.parse(), network.parse::<Network>()) {
-        (Ok(start), Ok(network)) => network.contains(start),
+    match (one.parse::<Network>(), other.parse()) {
+        (Ok(one), Ok(other)) => one.overlaps(other),
         _ => false,
     }
 }

@@ -1,8 +1,9 @@
 //! The busiest networks of clients, in a sketch of their own. spec: srv-6
 
 use std::fmt::Write as _;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
+use gabion_rule::internal::network::Prefixes;
 use gabion_rule::{CounterIdentity, Key};
 use gabion_table::RawMem;
 use serde::{Deserialize, Serialize};
@@ -12,6 +13,7 @@ use crate::sampling::{KeySample, KeySketches, KEYS_PER_RULE};
 
 /// What the sketch takes for its one rule.
 const IDENTITY: CounterIdentity = CounterIdentity(*b"client networks ");
+const GROUPS: Prefixes = Prefixes { ipv4: 24, ipv6: 48 };
 
 pub(crate) struct Networks(KeySketches);
 
@@ -24,14 +26,6 @@ pub(crate) struct Ranking {
     pub(crate) busiest: Vec<(String, u64, u64)>,
 }
 
-/// The first address of a client's /24 or /48, and that length.
-fn network_of(client: IpAddr) -> (IpAddr, u8) {
-    match client.to_canonical() {
-        IpAddr::V4(v4) => (Ipv4Addr::from_bits(v4.to_bits() >> 8 << 8).into(), 24),
-        IpAddr::V6(v6) => (Ipv6Addr::from_bits(v6.to_bits() >> 80 << 80).into(), 48),
-    }
-}
-
 impl Networks {
     pub(super) const BYTES: usize = KeySketches::BYTES_OF_ONE;
 
@@ -40,8 +34,8 @@ impl Networks {
     }
 
     pub(super) fn record(&self, client: IpAddr, weight: u32, now_ns: u64) {
-        let (first, length) = network_of(client);
-        let hash = match first {
+        let network = GROUPS.network(client.to_canonical());
+        let hash = match network.first() {
             IpAddr::V4(v4) => fnv1a(FNV_START, &v4.octets()),
             IpAddr::V6(v6) => fnv1a(FNV_START, &v6.octets()),
         };
@@ -57,7 +51,7 @@ impl Networks {
         };
         self.0.record(&sample, now_ns, || {
             let mut text = Text::new();
-            let _ = write!(text, "{first}/{length}"); // it fits
+            let _ = write!(text, "{network}"); // it fits
             text
         });
     }

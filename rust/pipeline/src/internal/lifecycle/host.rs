@@ -142,6 +142,9 @@ pub trait Host: Store {
         self.catalog().queue(check.rule)
     }
 
+    /// Learns that a request has waited in a check's queue.
+    fn note_wait(&self, _check: &Check, _waited_ns: u64) {}
+
     /// Who the request takes turns as in a check's queue.
     fn tenant(&self, _check: &Check) -> Tenant {
         Tenant::NONE

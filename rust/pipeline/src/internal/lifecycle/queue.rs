@@ -94,6 +94,9 @@ impl Queued {
             keys.add_to_total(total_name(name, outcome as usize), 1);
             keys.add_to_total(total_name(name, Outcome::ALL.len()), waited_ns / 1_000);
         }
+        if matches!(outcome, Outcome::Served | Outcome::TimedOut) {
+            host.note_wait(check, waited_ns);
+        }
         Queued {
             rule: check.rule,
             outcome,

@@ -67,7 +67,7 @@ function showRefusal(action, { status, message, code }) {
   if (status === 0) {
     text = 'The member did not answer, so the change may or may not have been made.';
   } else if (code === 'needs_confirmation' && pending === action) {
-    text = `Nothing was changed yet: ${message.replace(/[;.,] [^;.,]*confirm=true.*/, '')}.`;
+    text = `Nothing was changed yet: ${message.replace(/; if that is meant.*/, '')}.`;
     pending = { ...action, parameters: { ...action.parameters, confirm: 'true' } };
     setText(proceedButton, `${action.verb} anyway`);
   } else if (code === 'wrong_token') {

@@ -21,36 +21,34 @@ export function originOf({ since_unix_s, reason }) {
 
 /**
  * @param {ClientRow} row
- * @returns {Action[]}
+ * @returns {Action | undefined}
  */
-function clientActions({ client, held }) {
+function clientAction({ client, held }) {
+  // Under a foreign host name, only the token shows which network it is.
+  if (client.startsWith('id=')) return undefined;
   if (held) {
     const isBan = held.state === 'banned';
-    return [
-      {
-        verb: isBan ? 'Unban' : 'End exemption',
-        title: isBan ? 'Lift this ban?' : 'End this exemption?',
-        subject: held.network,
-        effect: 'The rules will limit it as usual, unless another ban or exemption covers it.',
-        route: isBan ? 'ban' : 'exempt',
-        parameters: { client: held.network, for: '0' },
-      },
-    ];
+    return {
+      verb: isBan ? 'Unban' : 'End exemption',
+      title: isBan ? 'Lift this ban?' : 'End this exemption?',
+      subject: held.network,
+      effect: 'The rules will limit it as usual, unless another ban or exemption covers it.',
+      route: isBan ? 'ban' : 'exempt',
+      parameters: { client: held.network, for: '0' },
+    };
   }
   const isNetwork = client.includes('/');
-  return [
-    {
-      verb: 'Ban',
-      title: isNetwork ? 'Ban this network?' : 'Ban this address?',
-      subject: client,
-      effect:
-        `Requests whose client address is ${isNetwork ? 'in it' : 'this one'} will be denied ` +
-        'wherever an enforced rule applies. Members of an earlier release ignore the ban.',
-      route: 'ban',
-      parameters: { client },
-      term: true,
-    },
-  ];
+  return {
+    verb: 'Ban',
+    title: isNetwork ? 'Ban this network?' : 'Ban this address?',
+    subject: client,
+    effect:
+      `Requests whose client address is ${isNetwork ? 'in it' : 'this one'} will be denied ` +
+      'wherever an enforced rule applies. Members of an earlier release ignore the ban.',
+    route: 'ban',
+    parameters: { client },
+    term: true,
+  };
 }
 
 /** @returns {import('./dom.js').View<ClientRow>} */
@@ -83,7 +81,7 @@ export function clientItem() {
     standing.className = held?.state === 'banned' ? 'denied' : '';
     const recent = share === undefined ? [] : [`${amount} ${short(requests)} recent requests`];
     setText(facts, [...recent, ...(held ? originOf(held) : [])].join(' · '));
-    button.set(clientActions(row)[0]);
+    button.set(clientAction(row));
   };
   return { element, update };
 }

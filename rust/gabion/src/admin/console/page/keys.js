@@ -213,9 +213,10 @@ function amountOf(rows, total, noun = 'key') {
 }
 
 /** @param {import('./api.js').State} state */
-function offerReveal({ keys, networks, is_foreign_host }) {
+function offerReveal({ keys, networks, clients, is_foreign_host }) {
   const rows = [...keys.busiest, ...keys.denied, ...keys.banned];
-  byId('reveal').hidden = !networks.is_hidden && !rows.some((row) => row.is_masked);
+  const hasHidden = networks.is_hidden || clients.some((row) => row.client.startsWith('id='));
+  byId('reveal').hidden = !hasHidden && !rows.some((row) => row.is_masked);
   const reason = is_foreign_host
     ? 'Under this host name, keys are listed by id'
     : 'Keys that look like credentials are masked';
