@@ -1,5 +1,7 @@
 //! Takes a scenario's steps in a real cluster, beside the ideal limiter.
 
+mod history;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -15,6 +17,7 @@ use super::policy::Term;
 use super::policy::{Rule, FLAG};
 use super::reports::{self, Reports, Scope};
 use super::scenario::{word, Member, Port, Request, Scenario, Standing, Step, DAY_S};
+use history::Denials;
 
 /// How much too early a delayed request may go on.
 const TIMER_SLACK: Duration = Duration::from_millis(50);
@@ -96,6 +99,7 @@ impl Run {
         self.await_members()?;
         self.await_agreement(&Scope::Everything)?;
         let mut events = Expected::default();
+        let mut denials = Denials::default();
         for step in steps {
             self.steps_taken += 1;
             let was_waiting = Vec::from_iter(self.ideal.waiters.iter().map(|own| own.id));
@@ -130,6 +134,8 @@ impl Run {
             self.await_agreement(&scope)?;
             events.follow(&self.ideal, step, &outcome);
             self.await_that(|reports| events.check(&reports.fleet.webhook))?;
+            denials.follow(step, &outcome);
+            self.await_that(|reports| denials.check(reports))?;
         }
         Ok(())
     }

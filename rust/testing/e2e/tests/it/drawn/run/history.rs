@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::ideal::{Outcome, Verdict};
-use super::reports::Reports;
-use super::run::{about, Finding};
-use super::scenario::{Member, Step};
+use crate::drawn::ideal::{Outcome, Verdict};
+use crate::drawn::reports::Reports;
+use crate::drawn::run::{about, Finding};
+use crate::drawn::scenario::{Member, Step};
 
 /// The denials since the last step that may have restarted a member.
 #[derive(Default)]
