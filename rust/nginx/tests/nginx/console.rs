@@ -140,6 +140,9 @@ fn delays_waits_and_the_networks_of_binary_addresses_are_shown() {
     assert_eq!(nginx.statuses("/c", 64), [200; 64]);
     let page = history(nginx.port, "/ops/gabion/ui/state");
     assert_eq!(page[0]["networks"]["busiest"][0]["network"], "127.0.0.0/24");
+    let foreign = nginx.get_with("/ops/gabion/keys", "Host: other.example\r\n");
+    foreign.body.assert_contains("\"is_hidden\":true");
+    assert!(!foreign.body.contains("127.0.0"), "{}", foreign.body);
     let rules = page[1].to_string();
     assert!(
         rules.contains("\"delayed\":[") && rules.contains("\"waited\":["),

@@ -117,7 +117,12 @@ fn a_foreign_host_name_gets_no_key_text() {
         ("Host: a.ops.example", true),
         ("Host: 192.0.2.1", true),
     ] {
-        for page in ["/open/keys", "/open/denied", "/open/ui/state"] {
+        for page in [
+            "/open/keys",
+            "/open/denied",
+            "/open/ui/state",
+            "/open/history",
+        ] {
             let answer = nginx.get_with(page, &format!("{headers}\r\n"));
             assert_eq!(answer.status, 200);
             assert_eq!(
