@@ -14,13 +14,16 @@ use crate::pipeline::internal::clients::ADDRESS_NAMES;
 /// The most raw attributes that are read for a `client_address`, which has two inputs.
 const READS_MAX: usize = 4;
 
-/// The [`address`], while any network is banned or exempt.
+/// The [`address`] of a sampled request, and of all while any network is banned or exempt.
 #[inline(always)]
 pub(super) fn if_needed<'v>(
     policy: &Policy,
+    is_sampled: bool,
     value: &dyn Fn(&str) -> Option<Cow<'v, [u8]>>,
 ) -> Option<IpAddr> {
-    policy.keys_with_clients()?;
+    if !is_sampled {
+        policy.keys_with_clients()?;
+    }
     address(&policy.ruleset.rules, value)
 }
 
