@@ -15,6 +15,7 @@ mod page;
 mod plans;
 mod queues;
 mod safety;
+mod scraper;
 mod service;
 mod traffic;
 
@@ -46,6 +47,7 @@ fn every_configuration_in_the_guides_has_a_test() {
         outbound::BLOCKS,
         plans::BLOCKS,
         queues::BLOCKS,
+        scraper::BLOCKS,
         service::BLOCKS,
         ELSEWHERE,
     ]
