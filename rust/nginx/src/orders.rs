@@ -2,16 +2,26 @@
 //!
 //! A reset raises a limiter's reset generation (its era), which lives as long as the counters do.
 //! Each of a rule's two flags has its own slot. The driver replicates the commands.
+//!
+//! It cannot reach a zone that a reload has replaced, in which old workers still select their
+//! waiters. So it also leaves each command in the totals that all workers share. spec: que-8
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use gabion::driver::{Registers, StandingOrders};
 use gabion::rule::{applied, concerns, flag_name, Order, Orders, Rule, Share, Switch};
+#[cfg(feature = "ngx-module")]
+use gabion::table::denied::DeniedKeys;
 use gabion::table::Mem;
 use gabion::wire::EraEntry;
 
 use crate::zone::{Zone, FLAGS_OF_RULE};
+
+/// The name of the total that counts the commands left there.
+const COMMANDS: u64 = u64::from_be_bytes(*b"commands");
+/// Set in the total of a flag, so that its default differs from no command.
+const IS_SET: u64 = 1;
 
 /// The identifiers by which control commands address one rule.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -74,6 +84,49 @@ pub fn standing<M: Mem + Send + Sync + 'static>(zones: Vec<NamedZone<M>>) -> Sta
 /// Applies a control command to one zone.
 pub(crate) fn apply<M: Mem>(named: &NamedZone<M>, order: Order) {
     let (zone, names) = named;
+    write(zone, names, order);
+    let Some(keys) = zone.table.denied_keys() else {
+        return;
+    };
+    let word = applied(Orders::default(), order).word();
+    match order {
+        Order::Era { limiter, .. } => {
+            let is_own = names.iter().any(|own| own.limiter == limiter);
+            if !is_own || word <= keys.total(limiter) {
+                return;
+            }
+            keys.set_total(limiter, word);
+        }
+        Order::Flag { flag, .. } => keys.set_total(flag, word | IS_SET),
+    }
+    keys.add_to_total(COMMANDS, 1);
+}
+
+/// A number that changes whenever [`catch_up`] may have more to apply.
+#[cfg(feature = "ngx-module")]
+pub(crate) fn revision(keys: &DeniedKeys) -> u64 {
+    keys.total(COMMANDS)
+}
+
+/// Applies the commands that a zone has missed since a reload replaced it.
+#[cfg(feature = "ngx-module")]
+pub(crate) fn catch_up<M: Mem>(zone: &Zone<M>, rules: &[Names], keys: &DeniedKeys) {
+    for (rule, names) in rules.iter().enumerate() {
+        let era = Orders::from_word(keys.total(names.limiter)).era();
+        if era > zone.era(rule) {
+            zone.change_orders(rule, 0, names.flags[0], &|before| before.with_era(era));
+        }
+        for (slot, flag) in names.flags.into_iter().enumerate() {
+            let word = flag.map_or(0, |flag| keys.total(flag));
+            if word & IS_SET != 0 {
+                let share = Orders::from_word(word).share();
+                zone.change_orders(rule, slot, flag, &|before| before.with_share(share));
+            }
+        }
+    }
+}
+
+fn write<M: Mem>(zone: &Zone<M>, names: &[Names], order: Order) {
     for (rule, names) in names.iter().enumerate() {
         for (slot, flag) in names.flags.into_iter().enumerate() {
             // The reset generation is stored in the first slot only.

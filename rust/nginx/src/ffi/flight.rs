@@ -14,7 +14,6 @@ use gabion::rule::Counted;
 use gabion::table::in_flight::{Slot, Slots};
 use ngx::ffi::ngx_event_t;
 
-use super::caught;
 use super::context::Context;
 use super::event::Event;
 use super::handle::Owned;
@@ -22,6 +21,7 @@ use super::leader::with_leader;
 use super::log::{self, LineThrottle};
 use super::request::monotonic_ns;
 use super::subject::Subject;
+use super::{caught, upkeep};
 use crate::evaluate::{RequestContext as _, Stage};
 use crate::relay;
 use crate::reported::Reported;
@@ -143,6 +143,9 @@ extern "C" fn resume<'r, R: Subject<'r>>(event: Event<'_>) {
     let suspended = wait.suspended;
     caught((), || {
         let mut ticketed = wait.ticketed.take();
+        if ticketed.life.is_queued() {
+            upkeep::follow_commands();
+        }
         let ticket = ticketed.ticket.unwrap_or_default();
         with_leader(|leader| {
             if leader.tickets.stop_waiting(ticket) {

@@ -1,6 +1,6 @@
 //! What each worker does regularly for the others: it frees the slots of those that have crashed,
 //! and counts the late charges of those whose zones a reload has replaced. It also has its own
-//! waiters follow reloads and lookups. spec: slt-10, slt-14, que-8
+//! waiters follow reloads, commands and lookups. spec: slt-10, slt-14, que-8
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -20,13 +20,15 @@ use super::request::worker;
 use super::{caught, log};
 use crate::exact::Collect;
 use crate::limits::SLOT_REAP_MS;
-use crate::newer_limits;
 use crate::relay::Sink;
+use crate::{newer_limits, orders};
 
 thread_local! {
     static TIMER: Event<'static> = Owned::<ngx_event_t>::leak();
     /// What [`recall_waiters`] has last seen.
     static FOLLOWED: Cell<[u64; 2]> = const { Cell::new([0; 2]) };
+    /// What [`follow_commands`] has last seen.
+    static COMMANDS: Cell<u64> = const { Cell::new(0) };
 }
 
 /// Releases what is recorded under this process id, at the start or the end of a worker.
@@ -98,6 +100,26 @@ fn recall_waiters(ready: &Ready) {
     let lists = lists::revision(ready.catalog.table.attributes().attributes());
     if FOLLOWED.replace([generation, lists]) != [generation, lists] {
         with_leader(Leader::recall);
+    }
+}
+
+/// Brings resets and flags into this worker's zones that a reload has replaced. Call it before a
+/// waiter is selected again. With the timer, those of newer workers would overtake it.
+pub(super) fn follow_commands() {
+    let Some(ready) = Cycle::active().and_then(Cycle::ready) else {
+        return;
+    };
+    let Some(keys) = totals(ready) else {
+        return;
+    };
+    let revision = orders::revision(keys);
+    if COMMANDS.replace(revision) == revision {
+        return;
+    }
+    for (plan, zone) in ready.catalog.zones.iter().zip(&ready.zones) {
+        if let Some(zone) = zone.get().filter(|zone| zone.is_retired()) {
+            orders::catch_up(zone, &plan.order_names, keys);
+        }
     }
 }
 
