@@ -296,10 +296,7 @@ impl Ideal {
                 if !own.has_counter_of(check) {
                     continue;
                 }
-                let weight = match own.rule.concurrency {
-                    Some(_) => 1,
-                    None => open.request.hits,
-                };
+                let weight = own.need(&open.request);
                 held += match self.sees(member, open) {
                     true => Span::exactly(weight),
                     false => Span::up_to(weight),

@@ -52,10 +52,7 @@ struct Branch {
 
 impl Waiter {
     fn cost(&self, check: &Check) -> u64 {
-        match check.rule.concurrency {
-            Some(_) => 1,
-            None => self.request.hits,
-        }
+        check.need(&self.request)
     }
 
     fn keeps(&self, queue: &Check) -> bool {
@@ -185,7 +182,7 @@ impl Ideal {
                 Ruling::Exempt | Ruling::Fits => false,
                 Ruling::Banned | Ruling::Closed => true,
                 Ruling::Overflows if rule.concurrency.is_none() => {
-                    !rule.has_queue() || !self.accrues(check, Span::exactly(request.hits))?
+                    !rule.has_queue() || !self.accrues(check, Span::exactly(check.need(request)))?
                 }
                 _ if rule.has_queue() => false,
                 _ if self.is_full_at(request.at, check) => true,
@@ -454,7 +451,7 @@ impl Ideal {
         if rule.concurrency.is_some() {
             return Ok(true);
         }
-        let mut hits = Span::exactly(waiter.request.hits);
+        let mut hits = Span::exactly(waiter.cost(line));
         let is_charged_at_end = rule.reserve || rule.charge.is_some();
         if is_charged_at_end && waiter.request.port != Some(Port::ForwardAuth) {
             return self.accrues(line, hits);
@@ -462,7 +459,7 @@ impl Ideal {
         let lane = self.lane(waiter);
         let place = lane.iter().position(|own| own.id == waiter.id);
         for other in &self.waiters {
-            let cost = other.request.hits;
+            let cost = other.cost(line);
             match lane.iter().position(|own| own.id == other.id) {
                 Some(at) if Some(at) >= place => {}
                 Some(_) if !is_charged_at_end => hits += Span::exactly(cost),

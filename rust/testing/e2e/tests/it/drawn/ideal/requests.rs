@@ -151,10 +151,7 @@ impl Ideal {
             (_, Some(limit)) => limit,
         };
         let is_charged_later = rule.charge.is_some() && !rule.reserve;
-        let need = match rule.concurrency.is_some() {
-            true => Span::exactly(1),
-            false => Span::exactly(request.hits),
-        };
+        let need = Span::exactly(check.need(request));
         let mut used = self.used(request.at, check) + Span::exactly(kept);
         if is_charged_later && rule.asks_owner() {
             // No member shows when such an attempt has come back.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use crate::drawn::policy::{Alternative, Customers, Entry, Mode, Policy, Rule};
-use crate::drawn::scenario::Client;
+use crate::drawn::scenario::{Client, Member, Request};
 
 /// A request's attributes, raw and derived.
 pub(in crate::drawn) type Attributes = BTreeMap<&'static str, String>;
@@ -24,6 +24,17 @@ pub(in crate::drawn) struct Check {
 impl Check {
     pub(super) fn has_counter_of(&self, other: &Check) -> bool {
         self.rule.limiter() == other.rule.limiter() && self.key == other.key
+    }
+
+    /// What must fit for a request to be admitted. nginx reads the cost of a rule with `charge`
+    /// only after the response. spec: pol-16
+    pub(super) fn need(&self, request: &Request) -> u64 {
+        let rule = &self.rule;
+        let is_unread = request.at == Member::Nginx && rule.charge.is_some() && !rule.reserve;
+        match rule.concurrency.is_some() || is_unread {
+            true => 1,
+            false => request.hits,
+        }
     }
 }
 
