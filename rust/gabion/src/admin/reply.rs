@@ -466,8 +466,11 @@ mod tests {
     #[test]
     fn null_and_absent_stay_apart() {
         for text in [
-            r#"{"usage":[]}"#,
-            r#"{"digest":null,"keys":0,"lookup":"a","next_offset":null,"usage":[]}"#,
+            r#"{"complete":true,"missing":[],"usage":[]}"#,
+            concat!(
+                r#"{"complete":true,"digest":null,"keys":0,"lookup":"a","missing":[],"#,
+                r#""next_offset":null,"usage":[]}"#
+            ),
         ] {
             let page = serde_json::from_str::<UsagePage>(text).unwrap();
             assert_eq!(json!(page).to_string(), text);

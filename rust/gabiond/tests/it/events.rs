@@ -48,6 +48,7 @@ fn a_key_reports_each_share_of_its_own_limit_once() {
     member.hit_times("d k=steps", 15);
     member.hit("d k=jump*10");
     member.hit_times("d k=large*7", 2);
+    assert_eq!(member.code("d k=oversized*11"), OVER);
     member.hit_times("d dry=a*6", 3);
     member.hit("d huge=a*7999999999999");
     member.hit("d huge=a");

@@ -179,9 +179,10 @@ fn a_member_without_gossip_or_a_state_file_exports_the_previous_month() {
     assert_eq!(gaps(&member, &["--previous"]).0, ["reset"]);
     drop(member);
     let lost = format!("storage: {{state_file: '{}/lost'}}\n", home.0.display());
-    for settings in ["", &lost] {
-        let member = start(&home, &clock_at(MARCH_S + DAY_S), settings);
+    for settings in ["", &lost, &lost] {
+        let mut member = start(&home, &clock_at(MARCH_S + DAY_S), settings);
         assert_eq!(gaps(&member, &["--previous"]).0, ["no_state"]);
+        member.shut_down();
     }
 }
 

@@ -64,10 +64,12 @@ impl Level {
         let reading = finding.charge.verdict.reading;
         // The denial of a queue has the reading of a share that is used up.
         let is_on_share = reading.is_share_used_up() && !check.is_queued;
+        // A cost above the whole limit is denied whatever the key has used.
+        let could_fit = check.hits <= limit;
         Some(Level {
             used: reading.used,
             limit,
-            is_exhausted: finding.said() != Said::Allowed && !is_on_share,
+            is_exhausted: finding.said() != Said::Allowed && could_fit && !is_on_share,
         })
     }
 

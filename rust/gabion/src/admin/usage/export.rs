@@ -290,16 +290,22 @@ impl<'a, A: Admin> Meters<'a, A> {
         gaps.of_lookup(name, &customers.former, since_ns);
         for rule in rules.iter().filter(|rule| rule.is_met) {
             gaps.of_rule(&rule.limit);
-            if offset == 0 {
-                self.check_use(rule, &customers, &gone, &mut gaps);
-            }
+        }
+        if offset == 0 && self.period == Period::Previous {
+            self.check_use(&rules, &customers, &gone, &mut gaps);
         }
         if let Some(list) = list_of(customers.attribute) {
             gaps.of_source(name, &list.status());
         }
         let count = present + gone.len();
         let next = offset.saturating_add(PAGE_KEYS);
-        let digest = customers.entries.digest().wrapping_add(gone.len() as u64);
+        let mut digest = customers.entries.digest().wrapping_add(gone.len() as u64);
+        if self.period == Period::Previous {
+            // Pages of different periods must not be joined either.
+            let spans = rules.iter();
+            let spans = spans.filter_map(|rule| self.period.span_ns(&rule.limit, self.now_ns));
+            digest = digest.wrapping_add(spans.map(|span| span.end).max().unwrap_or(0));
+        }
         let has_source = list_of(customers.attribute).is_some();
         Ok(UsagePage {
             lookup: Some(name.to_owned()),
@@ -313,17 +319,22 @@ impl<'a, A: Admin> Meters<'a, A> {
     /// A past period without any usage may be one that this member has never known.
     fn check_use(
         &self,
-        rule: &Candidate<'_, A>,
+        rules: &[Candidate<'_, A>],
         customers: &Customers<'_>,
         gone: &[Customer<'_>],
         gaps: &mut Gaps,
     ) {
-        if self.period != Period::Previous {
+        let met = rules.iter().filter(|rule| rule.is_met);
+        let (unused, used): (Vec<_>, Vec<_>) = met.partition(|rule| {
+            let all = customers.present(0).chain(gone.iter().copied());
+            let mut keys = all.filter_map(|own| self.key_of(rule, customers.from(), own));
+            keys.all(|key| self.used(&rule.limit, key, None) == 0)
+        });
+        // A state file proves nothing by itself, since it may have been begun after the period.
+        if !used.is_empty() && gaps.has_loaded_state() {
             return;
         }
-        let all = customers.present(0).chain(gone.iter().copied());
-        let mut keys = all.filter_map(|customer| self.key_of(rule, customers.from(), customer));
-        if keys.all(|key| self.used(&rule.limit, key, None) == 0) {
+        for rule in unused {
             gaps.of_unused_rule(&rule.limit);
         }
     }

@@ -87,16 +87,19 @@ impl Gaps {
         }
     }
 
+    pub(super) fn has_loaded_state(&self) -> bool {
+        self.summary.state_file.has_loaded()
+    }
+
     /// Adds that of a rule of which no key has any usage.
     pub(super) fn of_unused_rule(&mut self, limit: &Limit<'_, impl Mem>) {
         let span = self.period.span_ns(limit, self.now_ns);
         let (Some(span), Some((table, _))) = (span, limit.state.table) else {
             return;
         };
-        if table.counting_since_ns() >= span.end && !self.summary.state_file.has_loaded() {
+        if table.counting_since_ns() >= span.end {
             let message = format!(
-                "this member started after the period, loaded no state file, and knows no usage of \
-                 rule {} in it",
+                "this member started after the period, and knows no usage of rule {} in it",
                 limit.name
             );
             self.add(GapReason::NoState, None, message);

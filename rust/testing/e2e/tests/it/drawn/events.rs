@@ -172,7 +172,10 @@ fn certain_level(ideal: &Ideal, request: &Request, check: &Check, outcome: &Outc
     }
     match &outcome.verdict {
         Some(Verdict::Admitted) => ideal.used(request.at, check).least,
-        Some(Verdict::Denied { by }) if by[..] == [rule.clone()] => check.limit.unwrap_or(0),
+        Some(Verdict::Denied { by }) if by[..] == [rule.clone()] => {
+            let limit = check.limit.filter(|limit| request.hits <= *limit);
+            limit.unwrap_or(0)
+        }
         _ => 0,
     }
 }
