@@ -6,6 +6,9 @@
 //!
 //! Take a key that has spent 10 of 10, and buys 1,000. The new bucket begins with a debt of 10. The
 //! old one stays empty while the key is busy, and is forgotten once its marker has drained.
+//!
+//! Markers all drain alike, so their order can tell which plan a key has left for which. A request
+//! keeps its marker level with those of larger plans, and ahead of those of smaller ones.
 
 use gabion_rule::internal::own_limits::buckets::KeyPlan;
 use gabion_rule::{Holds, Key, RuleIdx};
@@ -17,6 +20,12 @@ use crate::{Check, Store};
 
 /// The most plans that a key begins at once. A further one shares the row of the nearest.
 const PLANS_MAX: usize = 8;
+/// Markers are compared in steps of this part of the burst.
+const STEPS: u64 = 128;
+/// The lead that a marker is given over those of smaller plans. Half of it still counts as one.
+const LEAD_STEPS: u64 = 4;
+/// No marker is raised beyond this for a lead, or a key that alternates would raise them for ever.
+const LEADING_STEPS_MAX: u64 = STEPS * 7 / 4;
 
 /// The buckets of one key, as a request under one plan sees them.
 pub struct Plans<'t, M: Mem> {
@@ -28,6 +37,10 @@ pub struct Plans<'t, M: Mem> {
     row: Key,
     /// The parts that the own plan's marker owes; 0 without one.
     marked: u64,
+    /// The most that the marker of any larger plan owes.
+    larger_marked: u64,
+    /// The same for smaller plans.
+    smaller_marked: u64,
     /// Those with other rows.
     others: SmallVec<[KeyPlan; 2 * PLANS_MAX]>,
     /// Set if the row is another plan's.
@@ -40,7 +53,14 @@ impl<'t, M: Mem> Plans<'t, M> {
         let mut found = None;
         let mut first: Option<(KeyPlan, u64)> = None;
         let mut others = SmallVec::<[KeyPlan; 2 * PLANS_MAX]>::new();
+        let mut larger_marked = 0;
+        let mut smaller_marked = 0;
         table.each_plan(rule, key, now_ns, &mut |plan, marked| {
+            if plan.scale < scale {
+                larger_marked = marked.max(larger_marked);
+            } else if plan.scale > scale {
+                smaller_marked = marked.max(smaller_marked);
+            }
             if plan.is_first {
                 // Members that lack each other's markers can each begin a first plan. The key's own
                 // row belongs to the one that has put more into it.
@@ -83,6 +103,8 @@ impl<'t, M: Mem> Plans<'t, M> {
             own,
             row,
             marked,
+            larger_marked,
+            smaller_marked,
             others,
             is_guest: guest_of.is_some(),
         }
@@ -104,12 +126,39 @@ impl<'t, M: Mem> Plans<'t, M> {
     }
 
     /// The key of the row that tells what is owed now. Until a new plan has begun, it is that of
-    /// the largest other one.
+    /// another one.
     pub fn source(&self) -> Key {
-        match self.others.iter().min_by_key(|other| other.scale) {
-            Some(largest) if self.is_new() => largest.row(self.key),
-            _ => self.row,
+        if !self.is_new() {
+            return self.row;
         }
+        self.most_owing().unwrap_or(self.row)
+    }
+
+    /// The row with the most hits, of the other plans that the key has not left for a larger one.
+    /// Those include its last plan and its largest.
+    #[cold]
+    fn most_owing(&self) -> Option<Key> {
+        let mut markers = SmallVec::<[(KeyPlan, u64); 2 * PLANS_MAX]>::new();
+        markers.extend(self.others.iter().map(|other| (*other, 0)));
+        let table = self.table;
+        table.each_plan(self.rule, self.key, self.now_ns, &mut |plan, marked| {
+            if let Some((_, most)) = markers.iter_mut().find(|(other, _)| *other == plan) {
+                *most = marked.max(*most);
+            }
+        });
+        let lead = LEAD_STEPS / 2 * self.step();
+        let kept = markers.iter().filter(|(plan, marked)| {
+            let mut larger = markers.iter().filter(|(other, _)| other.scale < plan.scale);
+            larger.all(|(_, other_marked)| *other_marked <= marked + lead)
+        });
+        let rows = kept.map(|(plan, _)| plan.row(self.key));
+        rows.max_by_key(|row| self.owed(*row))
+    }
+
+    /// The parts in one of [`STEPS`].
+    fn step(&self) -> u64 {
+        let burst = self.table.plan(self.rule).map_or(0, |plan| plan.limit());
+        u64::from(burst) / STEPS
     }
 
     /// The hits that the key owes, with what `held` gives for each of its rows, in parts.
@@ -207,6 +256,15 @@ impl<'t, M: Mem> Plans<'t, M> {
     fn keep(&self, owed: u64) {
         let marker = self.own.marker(self.key);
         let table = self.table;
-        table.keep_marker(self.rule, marker, self.marked, owed, self.now_ns);
+        let marked = table.keep_marker(self.rule, marker, self.marked, owed, self.now_ns);
+        if self.others.is_empty() {
+            return;
+        }
+        let step = self.step();
+        let leading = (self.smaller_marked + LEAD_STEPS * step).min(LEADING_STEPS_MAX * step);
+        let wanted = leading.max(self.larger_marked);
+        if wanted > marked + step {
+            table.raise_marker(self.rule, marker, marked, wanted, self.now_ns);
+        }
     }
 }

@@ -171,6 +171,49 @@ fn a_bucket_keeps_its_hits_up_to_the_new_burst() {
 }
 
 #[test]
+fn a_new_plan_begins_with_the_debt_of_the_last_and_not_of_a_larger_one_before() {
+    for spent in [1, 20, 1_000] {
+        let mut member = Member::bucket();
+        assert!(member.ask(1 << 20, spent).is_allowed);
+        let mut owed = spent.min(30);
+        for plan in [30, 40, 41, 42] {
+            // The first plan refills 1,048 hits in this time, and the others none.
+            assert_eq!(member.admits(plan), plan - owed, "{spent}, then {plan}");
+            member.now_ns += SECOND_NS;
+            owed = plan;
+        }
+    }
+}
+
+#[test]
+fn a_plan_that_was_left_for_a_larger_one_adds_no_debt() {
+    let mut member = Member::bucket();
+    assert_eq!(member.admits(32), 32);
+    member.now_ns += SECOND_NS;
+    assert!(member.ask(1 << 20, 1).is_allowed);
+    member.now_ns += SECOND_NS;
+    assert_eq!(member.admits(64), 64);
+}
+
+#[test]
+fn a_small_plan_between_two_large_ones_forgives_nothing() {
+    let member = Member::bucket();
+    let admitted = [1_024, 8, 2_048].map(|plan| member.admits(plan));
+    assert_eq!(admitted, [1_024, 0, 1_024]);
+}
+
+#[test]
+fn the_markers_of_alternating_plans_stay_low() {
+    let mut member = Member::bucket();
+    for plan in [512, 1_024].into_iter().cycle().take(400) {
+        assert!(member.ask(plan, 1).is_allowed);
+    }
+    member.now_ns += 2 * PERIOD_NS;
+    let table = &member.table;
+    table.each_plan(0, KEY, member.now_ns, &mut |plan, _| panic!("{plan:?}"));
+}
+
+#[test]
 fn alternating_plans_get_what_the_largest_allows_and_no_more() {
     const LARGEST: u64 = 256;
     let hit_ns = PERIOD_NS / LARGEST;

@@ -70,15 +70,29 @@ impl<M: Mem> Table<M> {
     }
 
     /// Makes a marker that owes `marked` parts outlast a debt of `owed` parts. It is raised by half
-    /// as much again and a 32nd of the burst, so that few requests do this.
-    pub fn keep_marker(&self, rule: RuleIdx, marker: Key, marked: u64, owed: u64, now_ns: u64) {
+    /// as much again and a 32nd of the burst, so that few requests do this. Returns the parts that
+    /// it then owes.
+    pub fn keep_marker(
+        &self,
+        rule: RuleIdx,
+        marker: Key,
+        marked: u64,
+        owed: u64,
+        now_ns: u64,
+    ) -> u64 {
         let Some(burst) = self.plan(rule).map(|plan| u64::from(plan.limit())) else {
-            return;
+            return marked;
         };
         if marked > owed + burst / 128 {
-            return;
+            return marked;
         }
         let parts = owed + owed / 2 + burst.div_ceil(32);
+        self.raise_marker(rule, marker, marked, parts, now_ns);
+        parts
+    }
+
+    /// Makes a marker that owes `marked` parts owe `parts`.
+    pub fn raise_marker(&self, rule: RuleIdx, marker: Key, marked: u64, parts: u64, now_ns: u64) {
         let added = u32::try_from(parts.saturating_sub(marked)).unwrap_or(u32::MAX);
         self.raise_and_record(rule, marker, parts, added, now_ns);
     }
