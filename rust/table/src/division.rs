@@ -3,6 +3,7 @@
 //!
 //! Of two rules with the same priority, the larger gives way. A rule of higher priority keeps its
 //! rows until it passes the pool's rated load, and takes slight rows from the others to get there.
+//! Up to half of the pool, it takes any row from a rule that has more than half.
 
 use gabion_admit::internal::period::Priority;
 
@@ -19,6 +20,20 @@ const PRIORITY_SHIFT: u32 = 48;
 
 fn is_hoard(lines: u64, sub: &Sub) -> bool {
     lines * 100 > sub.pool.slots() as u64 * HOARDING_PERCENT
+}
+
+fn is_over_half(lines: u64, sub: &Sub) -> bool {
+    lines * 2 > sub.pool.slots() as u64
+}
+
+/// Whether a rule that holds `owned` lines yields a row to one of higher priority, which would hold
+/// `wanted`.
+fn yields(owner: &Sub, owned: u64, wanted: u64, worth: &Worth) -> bool {
+    if worth.is_slight() {
+        owned > owner.pool.slots() as u64 / SPARED_DIVISOR && !is_hoard(wanted, owner)
+    } else {
+        is_over_half(owned, owner) && !is_over_half(wanted, owner)
+    }
 }
 
 /// The weight of a row whose rule holds `owned` lines, for a rule that would hold `wanted`.
@@ -42,10 +57,7 @@ impl<M: Mem> Table<M> {
         if owner.priority > taker.priority && !self.crowds_out(owner, taker, wanted) {
             return None;
         }
-        let gives_way = owner.priority < taker.priority
-            && worth.is_slight()
-            && owned > owner.pool.slots() as u64 / SPARED_DIVISOR
-            && !is_hoard(wanted, taker);
+        let gives_way = owner.priority < taker.priority && yields(owner, owned, wanted, worth);
         let weight = if gives_way {
             owned
         } else {
@@ -122,6 +134,54 @@ mod tests {
             assert_eq!(table.losses_at(QUOTAS, T0), []);
             assert!(table.losses_at(ADDRESSES, flood_ns).contains(&Loss::Here));
         }
+    }
+
+    #[test]
+    fn quotas_take_exhausted_rows_until_they_have_half_of_the_table() {
+        let rules = [fixed(1, 100_000, 30 * DAY), fixed(2, 2, 3_600 * S)];
+        let table = Table::private(256 << 10, &rules).unwrap();
+        let rows = table.capacity(QUOTAS);
+        flood(&table, ADDRESSES, 0..20_000, T0);
+        let customers = rows * 2 / 5;
+        for of in 0..customers {
+            one(&table, QUOTAS, of, 1, T0);
+        }
+        assert!((0..customers).all(|of| table.read(QUOTAS, key(of), T0).used == 1));
+        assert_eq!(table.losses_at(QUOTAS, T0), []);
+
+        flood(&table, QUOTAS, customers..20_000, T0);
+        let blocked = (0..20_000).filter(|of| table.read(ADDRESSES, key(*of), T0).used == 2);
+        assert_eq!(blocked.count() as u64, rows / 2);
+    }
+
+    #[test]
+    fn a_flood_under_a_weekly_rule_takes_no_row_of_smaller_daily_plans() {
+        let rules = [fixed(1, u32::MAX, DAY), fixed(2, 100, 7 * DAY)];
+        let table = Table::private(256 << 10, &rules).unwrap();
+        let customers = table.capacity(QUOTAS) * 2 / 5;
+        for of in 0..customers {
+            one(&table, QUOTAS, of, 1, T0);
+        }
+        flood(&table, ADDRESSES, 0..20_000, T0);
+        assert!((0..customers).all(|of| table.read(QUOTAS, key(of), T0).used == 1));
+        assert_eq!(table.losses_at(QUOTAS, T0), []);
+    }
+
+    #[test]
+    fn new_keys_take_the_rows_of_a_flood_before_those_of_a_short_previous_period() {
+        let rules = [fixed(1, u32::MAX, 60 * S), fixed(2, 1_000, DAY)];
+        let table = Table::private(256 << 10, &rules).unwrap();
+        let customers = table.capacity(QUOTAS) / 4;
+        let later = T0 + 60 * S;
+        flood(&table, ADDRESSES, 0..20_000, T0);
+        for of in 0..customers {
+            one(&table, QUOTAS, of, 1, T0);
+        }
+        for of in customers..2 * customers {
+            one(&table, QUOTAS, of, 1, later);
+        }
+        assert!((0..customers).all(|of| table.read_previous(QUOTAS, key(of), later) == 1));
+        assert_eq!(table.losses_at(QUOTAS, T0), []);
     }
 
     #[test]

@@ -46,6 +46,8 @@ pub(crate) enum Cost {
     Expired,
     /// A row of a larger rule: that rule's weight, and the row's rank.
     Foreign(Reverse<u64>, u64),
+    /// A row of the same rule that holds only the previous period of a quota, of less than a day.
+    Previous,
     /// A row of the same rule, by rank.
     Own(u64),
     /// May not be taken: a claim under way, or another rule's row that is protected.
@@ -299,12 +301,14 @@ impl<M: Mem> Table<M> {
     fn price<'t>(&self, sub: &Sub, row: Row<'t>, now_ns: u64) -> (Evictee<'t>, Cost) {
         let worth = self.worth(row.sub, row.sub.format, row.spot, now_ns);
         let slot = row.spot.slot;
-        let cost = if worth.dead && !keeps_previous(sub, row.sub, &worth) {
+        let cost = if worth.dead && !has_previous_quota(row.sub, &worth) {
             if worth.is_spent() && self.can_free(row.sub, row.spot, now_ns) {
                 Cost::Nothing
             } else {
                 Cost::Expired
             }
+        } else if worth.dead && row.sub.rule == sub.rule && sub.plan.epoch_ns() < DAY_NS {
+            Cost::Previous
         } else if row.sub.rule == sub.rule || self.mem.planted(Fault::EvictsAnyRule) {
             Cost::Own(self.rank(row.sub, &worth, slot, now_ns))
         } else if let Some(weight) = self.weight(sub, row.sub, &worth) {
@@ -365,12 +369,10 @@ impl<M: Mem> Table<M> {
     }
 }
 
-/// Whether an expired row of `owner` holds the previous period of a quota, which `taker` must not
-/// take for nothing. Within its rule, only one of a day or more outweighs a new key. spec: use-4
-fn keeps_previous(taker: &Sub, owner: &Sub, worth: &Worth) -> bool {
-    let is_own = taker.rule == owner.rule;
-    let is_long = owner.plan.epoch_ns() >= DAY_NS;
-    worth.previous > 0 && owner.priority.is_quota() && (is_long || !is_own)
+/// Whether a row of `owner` holds the previous period of a quota, which is not to be had for
+/// nothing. spec: use-4
+fn has_previous_quota(owner: &Sub, worth: &Worth) -> bool {
+    worth.previous > 0 && owner.priority.is_quota()
 }
 
 /// Whether a doorkeeper entry has this fingerprint, and `epoch` or the one before, modulo 256. The

@@ -78,9 +78,9 @@ pub enum Priority {
     /// One limit for all keys, over a day or less.
     #[default]
     Rate,
-    /// A window of a day or less, whose keys have limits of their own.
+    /// A window of less than a day, whose keys have limits of their own.
     Plans,
-    /// A limit over more than a day.
+    /// A limit over more than a day, or a window of a day whose keys have limits of their own.
     Long,
     /// A window of more than a day, whose keys have limits of their own.
     LongPlans,
@@ -101,6 +101,7 @@ impl Priority {
         // A bucket's time is rounded up, and that of a day must not count as longer.
         match (length_ns(plan) > DAY_NS + DAY_NS / 24, has_plans) {
             (false, false) => Priority::Rate,
+            (false, true) if length_ns(plan) >= DAY_NS => Priority::Long,
             (false, true) => Priority::Plans,
             (true, false) => Priority::Long,
             (true, true) => Priority::LongPlans,
