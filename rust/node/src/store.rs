@@ -88,6 +88,8 @@ pub(crate) struct Cells {
     losses: BTreeMap<u16, u64>,
     /// The (limiter, epoch) of the losses that the pump has yet to learn of.
     lost_epochs: BTreeSet<(u16, u64)>,
+    /// The (limiter, epoch) whose loss mark is saved, whether or not it has a cell.
+    loss_marks: BTreeSet<(u16, u64)>,
     /// For each limiter, the last previous period that was dropped for lack of capacity.
     given_up: BTreeMap<u16, u64>,
     /// The cluster time of the last expiry.
@@ -122,6 +124,7 @@ impl Cells {
             retired: Retired::default(),
             losses: BTreeMap::new(),
             lost_epochs: BTreeSet::new(),
+            loss_marks: BTreeSet::new(),
             given_up: BTreeMap::new(),
             expired_ns: 0,
             count: 0,
@@ -207,7 +210,7 @@ impl Cells {
             return Err(Refused::Shelves);
         }
         if is_full
-            && !self.drop_ended_shelf(limiter, epoch)
+            && !self.drop_ended_shelf(limiter, epoch, true)
             && !self.drop_retained_shelf_for(limiter)
         {
             self.note_loss(limiter, epoch);

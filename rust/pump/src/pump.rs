@@ -282,7 +282,7 @@ impl Pump {
         let remote_totals = remote_totals + begun;
         let found_rows = self.scrub(table, node, now);
         self.has_read |= self.scrub.has_passed();
-        self.exchange_losses(table, node, now);
+        let has_marked = self.exchange_losses(table, node, now);
         self.expire(now);
         self.buckets.turn(
             &mut Member { table, node, now },
@@ -292,7 +292,7 @@ impl Pump {
             Some(keys) => self.denials.turn(keys, node, !self.resets.is_empty(), now),
             None => false,
         };
-        let idle = dirty_rows == 0 && remote_totals == 0 && found_rows == 0 && !has_bans;
+        let idle = dirty_rows + remote_totals + found_rows == 0 && !has_bans && !has_marked;
         let full = dirty_rows >= self.tunables.dirty_rows_per_turn
             || more_effects
             || (may_rebuild && !self.resets.is_empty())

@@ -8,6 +8,7 @@ use gabion_wire::{Origin, Row, Rows, Scope, Spread};
 
 use crate::api::{Count, Input, Now};
 use crate::membership::link::Link;
+use crate::node::exports::LOSS_MARK;
 use crate::node::Node;
 use crate::slot::{hits_between, Record, Slot};
 use crate::store::origins::{OriginIdx, NO_ORIGIN};
@@ -459,6 +460,9 @@ impl Node {
             }));
         }
         let next = (cursor < self.cx.cells.id_limit()).then_some(cursor);
+        if next.is_none() {
+            counts.extend(self.saved_loss_marks());
+        }
         (counts, next)
     }
 
@@ -484,6 +488,9 @@ impl Node {
 
     fn restore_one(&mut self, limiter: RuleIdx, count: &Count) -> Result<(), Refused> {
         let cells = &mut self.cx.cells;
+        if count.key == LOSS_MARK {
+            cells.restore_loss_mark(limiter, count.epoch);
+        }
         let shelf = cells.shelf_or_new(limiter, count.epoch)?;
         if count.origin == self.cx.me {
             let id = cells.find_or_insert(shelf, count.key, None, count.value)?;

@@ -4,12 +4,19 @@
 use std::net::SocketAddr;
 
 use gabion_admit::internal::period::Priority;
-use gabion_rule::RuleIdx;
+use gabion_rule::{Key, RuleIdx};
 use gabion_wire::internal::RELEASE_WITH_PERIODS;
 
-use crate::api::Now;
+use crate::api::{Count, Input, Now};
 use crate::membership::link::Link;
 use crate::node::Node;
+
+/// The key under which a member counts that it has lost hits. The count is replicated like any
+/// other, is saved even if the store has no room for it, and expires with its epoch.
+pub const LOSS_MARK: Key = Key {
+    a: 0,
+    b: 0x6c6f_7373_6573,
+};
 
 /// Whether a member has a peer's counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +71,37 @@ impl Node {
     #[doc(hidden)]
     pub fn take_lost_epoch(&mut self) -> Option<(RuleIdx, u64)> {
         self.cx.cells.take_lost_epoch()
+    }
+
+    /// Counts the [`LOSS_MARK`] in an epoch.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn mark_loss(&mut self, limiter: RuleIdx, epoch: u64, now: Now) {
+        if usize::from(limiter) >= self.cx.limiters.len() {
+            return;
+        }
+        self.cx.cells.keep_loss_mark(limiter, epoch);
+        let mark = Input::Own {
+            limiter,
+            key: LOSS_MARK,
+            epoch,
+            count: 1,
+        };
+        self.handle(mark, now);
+    }
+
+    /// The loss marks, as counts to be saved.
+    pub(super) fn saved_loss_marks(&self) -> impl Iterator<Item = Count> + '_ {
+        self.cx.cells.loss_marks().filter_map(|(limiter, epoch)| {
+            Some(Count {
+                limiter: self.cx.limiters.wire_name(limiter, epoch)?,
+                epoch,
+                origin: self.cx.me,
+                key: LOSS_MARK,
+                value: 1,
+            })
+        })
     }
 
     /// Every link but the second addresses of members.

@@ -73,12 +73,13 @@ impl Cells {
         while self.is_full(resource) {
             let shelf = self.shelf(claim.shelf).ok_or(Refused::Shelves)?;
             let Shelf { limiter, epoch, .. } = *shelf;
+            let is_donor = self.usage(resource).donor_for(limiter) == limiter;
             if !self.dropped.is_empty() {
                 self.reclaim(1);
             } else if self.is_expendable(limiter, epoch) {
                 self.give_up(limiter, epoch);
                 return Err(Refused::Full);
-            } else if !self.drop_ended_shelf(limiter, epoch) {
+            } else if !self.drop_ended_shelf(limiter, epoch, is_donor) {
                 let victim = self.choose_victim(resource, claim);
                 if let (Err(_), Some(shelf)) = (victim, self.shelf_mut(claim.shelf)) {
                     shelf.lossy = true;

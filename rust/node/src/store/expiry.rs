@@ -83,13 +83,14 @@ impl Cells {
     }
 
     /// Cuts short the grace period of one shelf, to make room for an epoch of `limiter`. False when
-    /// there is none.
-    pub(super) fn drop_ended_shelf(&mut self, limiter: u16, epoch: u64) -> bool {
+    /// there is none. `is_donor` tells whether the room has to come from that rule itself.
+    pub(super) fn drop_ended_shelf(&mut self, limiter: u16, epoch: u64, is_donor: bool) -> bool {
         let mut ended = self.ended.iter();
         let found = ended.find_map(|&(_, at)| {
             let shelf = self.shelf(at)?;
             let is_claimant = (shelf.limiter, shelf.epoch) == (limiter, epoch);
-            let may_go = !is_claimant && !self.keeps_previous(shelf.limiter, limiter);
+            let is_own_cost = is_donor && shelf.limiter == limiter;
+            let may_go = !is_claimant && !self.keeps_previous(shelf.limiter, is_own_cost);
             may_go.then_some((at, shelf.limiter, shelf.epoch, shelf.cell_count))
         });
         let Some((at, loser, period, cells)) = found else {
@@ -116,13 +117,13 @@ impl Cells {
         self.given_up.insert(limiter, epoch);
     }
 
-    /// Whether `owner` holds quotas, whose previous period `taker` must not drop whole. Within its
-    /// rule, only one of a day or more outweighs a new count. spec: use-4
-    fn keeps_previous(&self, owner: u16, taker: u16) -> bool {
+    /// Whether `owner` holds quotas, whose previous period must not be dropped whole. One of less
+    /// than a day gives way if the rule must make room at its own cost. spec: use-4
+    fn keeps_previous(&self, owner: u16, is_own_cost: bool) -> bool {
         let is_long = self.limiters[usize::from(owner)].epoch_ns >= DAY_NS;
         self.periods_of(owner).is_some()
             && self.cell_usage.priority(owner).is_quota()
-            && (is_long || owner != taker)
+            && (is_long || !is_own_cost)
     }
 
     pub(super) fn drop_shelf(&mut self, at: u32) {

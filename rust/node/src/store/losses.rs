@@ -21,6 +21,32 @@ impl Cells {
         self.lost_epochs.pop_first()
     }
 
+    /// Keeps the loss mark of an epoch outside the pools, and forgets those that have expired.
+    pub(crate) fn keep_loss_mark(&mut self, limiter: u16, epoch: u64) {
+        let own = self.loss_marks.range((limiter, 0)..=(limiter, u64::MAX));
+        let expired = Vec::from_iter(own.copied().filter(|mark| !self.is_kept(*mark)));
+        for mark in expired {
+            self.loss_marks.remove(&mark);
+        }
+        self.loss_marks.insert((limiter, epoch));
+    }
+
+    /// The same for a saved mark, of which the pump has yet to learn.
+    pub(crate) fn restore_loss_mark(&mut self, limiter: u16, epoch: u64) {
+        self.keep_loss_mark(limiter, epoch);
+        self.lost_epochs.insert((limiter, epoch));
+    }
+
+    pub(crate) fn loss_marks(&self) -> impl Iterator<Item = (u16, u64)> + '_ {
+        let marks = self.loss_marks.iter().copied();
+        marks.filter(|mark| self.is_kept(*mark))
+    }
+
+    fn is_kept(&self, (limiter, epoch): (u16, u64)) -> bool {
+        let (_, drop_ns) = self.deadlines_ns(limiter, epoch);
+        self.expired_ns < drop_ns
+    }
+
     pub(super) fn note_loss_on(&mut self, shelf: u32) {
         if let Some(shelf) = self.shelf(shelf) {
             self.note_loss(shelf.limiter, shelf.epoch);

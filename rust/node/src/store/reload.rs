@@ -19,6 +19,9 @@ impl Cells {
                 self.drop_shelf(at);
             }
         }
+        self.loss_marks
+            .retain(|&(limiter, epoch)| stay(limiter, epoch));
+        renumbering.set(&mut self.loss_marks, |(limiter, _)| limiter);
         self.limiters = limiters.to_vec();
         self.cell_usage = self.cell_usage.renumbered(limiters.len(), renumbering);
         self.chunk_usage = self.chunk_usage.renumbered(limiters.len(), renumbering);

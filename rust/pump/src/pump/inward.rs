@@ -1,11 +1,11 @@
 //! Moves remote totals from the node into the table. spec: pmp-5, pmp-6, pmp-11
 
+use gabion_node::internal::LOSS_MARK;
 use gabion_node::{Effect, Node, Now, Slot};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::internal::Loss;
 use gabion_table::Publish;
 
-use super::losses::LOSS_MARK;
 use super::{in_runs, Pump, RulePlan};
 use crate::buckets::Member;
 use crate::counters::Counters;

@@ -1,19 +1,12 @@
 //! Tells the table of the counts that the node has lost, and the peers of the hits under a quota
 //! that no member has. spec: use-4, use-6
 
-use gabion_node::{Input, Node, Now, Slot};
-use gabion_rule::{Key, RuleIdx};
+use gabion_node::{Node, Now, Slot};
+use gabion_rule::RuleIdx;
 use gabion_table::internal::Loss;
 
 use super::Pump;
 use crate::counters::Counters;
-
-/// The key under which a member counts that it has lost hits. The count is replicated and saved
-/// like any other, and expires with its epoch.
-pub(super) const LOSS_MARK: Key = Key {
-    a: 0,
-    b: 0x6c6f_7373_6573,
-};
 
 impl Pump {
     pub(super) fn set_priorities(&self, node: &mut Node) {
@@ -22,12 +15,13 @@ impl Pump {
         }
     }
 
+    /// Returns whether it has counted a mark, which is a change to be saved.
     pub(super) fn exchange_losses<T: Counters + ?Sized>(
         &mut self,
         table: &T,
         node: &mut Node,
         now: Now,
-    ) {
+    ) -> bool {
         while let Some((rule, epoch)) = node.take_lost_epoch() {
             let Some(rule_plan) = self.rules.get(usize::from(rule)) else {
                 continue;
@@ -35,6 +29,7 @@ impl Pump {
             let epoch = Slot::of(epoch).map_or(epoch, |_| rule_plan.plan.epoch_of(now.cluster_ns));
             table.note_loss(rule, Loss::Everywhere, epoch, now.cluster_ns);
         }
+        let mut has_marked = false;
         table.each_loss(&mut |rule, loss, epoch| {
             let Some(plan) = self.rules.get(usize::from(rule)) else {
                 return;
@@ -48,14 +43,10 @@ impl Pump {
             if self.marked_losses.insert((rule, epoch)) {
                 self.marked_losses
                     .retain(|(other, epoch)| *other != rule || kept.contains(epoch));
-                let mark = Input::Own {
-                    limiter: rule,
-                    key: LOSS_MARK,
-                    epoch,
-                    count: 1,
-                };
-                node.handle(mark, now);
+                node.mark_loss(rule, epoch, now);
+                has_marked = true;
             }
         });
+        has_marked
     }
 }
