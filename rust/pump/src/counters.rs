@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use gabion_admit::internal::period::Priority;
 use gabion_admit::{Crowd, Verdict};
 use gabion_rule::{CounterIdentity, Key, RuleIdx};
 use gabion_table::denied::DeniedKeys;
@@ -120,6 +121,12 @@ pub trait Counters {
     #[doc(hidden)]
     fn has_refunds(&self, _rule: RuleIdx) -> bool {
         false
+    }
+
+    /// A rule's priority. The pump's own plan does not show whether keys have limits of their own.
+    #[doc(hidden)]
+    fn priority(&self, _rule: RuleIdx) -> Option<Priority> {
+        None
     }
 
     /// Lowers the debt of a token bucket: [`Table::lower_level`].
@@ -259,6 +266,11 @@ macro_rules! delegate_by_rule {
 
         fn has_refunds(&self, rule: RuleIdx) -> bool {
             $route(self, rule).is_some_and(|(table, rule)| Table::has_refunds(table, rule))
+        }
+
+        fn priority(&self, rule: RuleIdx) -> Option<Priority> {
+            let (table, rule) = $route(self, rule)?;
+            Table::plan(table, rule).map(Priority::of)
         }
 
         fn lower_level(&self, rule: RuleIdx, key: Key, ticks: u64, known: Announced<'_>, now: u64) {

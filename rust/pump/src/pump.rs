@@ -394,7 +394,8 @@ impl Pump {
     }
 
     fn measure_table<T: Counters + ?Sized>(&mut self, table: &T) {
-        for rule in (0..=RuleIdx::MAX).take(self.rules.len()) {
+        for (rule, plan) in (0..=RuleIdx::MAX).zip(&mut self.rules) {
+            plan.priority = table.priority(rule).unwrap_or(plan.priority);
             let (pool, slots) = table.pool(rule);
             let rows = if pool == rule { slots } else { 0 };
             self.scrub.rows_total = self.scrub.rows_total.saturating_add(rows);

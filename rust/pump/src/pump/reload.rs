@@ -97,7 +97,6 @@ impl Pump {
         self.tunables = reload.tunables;
         self.members_hint = reload.members_hint;
         let changed = self.renumber(reload.rules, &renumbering);
-        self.set_priorities(node);
         self.marked_losses.clear();
         self.buckets.reload(buckets, &renumbering, now);
         grants.renumber(&renumbering, &changed);
@@ -109,6 +108,7 @@ impl Pump {
         self.seen = RowHistory::default();
         self.scrub = Scrub::new(scrub_period_ns(reload.rules, &self.tunables));
         self.measure_table(reload.table);
+        self.set_priorities(node);
         self.rewind.resize(self.scrub.rows_total);
         self.shares = Shares::new(self.tunables.pause_idle_max_ns);
         // The table has copied these when it was made, which was before the last turns.

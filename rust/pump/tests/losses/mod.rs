@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use gabion_admit::Plan;
 use gabion_node::{Config, Node, Tunables};
+use gabion_pump::Pump;
 use gabion_rule::{CounterIdentity, Mode, RuleIdx};
 use gabion_table::internal::Loss;
 use gabion_table::{Charge, SubSpec};
@@ -22,13 +23,16 @@ fn member(incarnation: u64, at_ns: u64) -> Member {
         plan: Plan::fixed_window(limit, window_ns),
         cardinality: None,
     });
+    // As in every adapter, only the table has the open limit. The pump has that of the least plan.
+    let mut least = rules.clone();
+    least[0].plan = Plan::fixed_window(5, PERIOD);
     let config = Config {
         node: 1,
         incarnation,
         session: 1,
         cluster: 1,
         keys: None,
-        limiters: rules.iter().map(limiter).collect(),
+        limiters: least.iter().map(limiter).collect(),
         tunables: Tunables {
             max_cells: CELLS,
             ..node_tunables()
@@ -37,6 +41,7 @@ fn member(incarnation: u64, at_ns: u64) -> Member {
     let mut member = Member::new(1, &rules);
     member.at_ns = at_ns;
     member.node = Node::new(config, at_ns);
+    member.pump = Pump::new(&least, 1, gabion_pump::Tunables::default());
     member.pump.prepare(&mut member.node);
     member
 }
