@@ -74,14 +74,12 @@ struct Lines {
 
 impl<S: Subscriber> Layer<S> for Lines {
     fn on_event(&self, event: &Event<'_>, _context: Context<'_, S>) {
-        // Denials are throttled at their source, and decisions and events must be complete.
-        let exempt = [
-            DENIALS_TARGET,
-            DECISIONS_TARGET,
-            RELOAD_TARGET,
-            events::TARGET,
-        ];
-        let suppressed = if exempt.contains(&event.metadata().target()) {
+        // Denials are throttled at their source. Decisions must be complete, and so must events,
+        // apart from failures that a caller can repeat.
+        let (target, level) = (event.metadata().target(), *event.metadata().level());
+        let is_exempt = [DENIALS_TARGET, DECISIONS_TARGET, RELOAD_TARGET].contains(&target)
+            || target == events::TARGET && level != tracing::Level::ERROR;
+        let suppressed = if is_exempt {
             0
         } else {
             match self.pass(event.metadata().callsite()) {
