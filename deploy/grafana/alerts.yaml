@@ -25,12 +25,12 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} refused a new configuration"
       description: The previous configuration stays active. The log and config.reloads in /snapshot say why.
-  # A block list, whose limit is 0, works even if it applies to nobody.
+  # A rule with conditions, such as a block list, works even while it applies to nobody.
   - alert: GabionNothingMatches
     expr: >-
       sum by (instance) (increase(gabion_requests_total[1h])) > 100
       unless sum by (instance) (increase(gabion_rule_allowed_total[1h]) + increase(gabion_rule_denied_total[1h]) + increase(gabion_rule_dry_run_denied_total[1h])) > 0
-      unless sum by (instance) (increase(gabion_rule_left_out_total{why=~"only_if|except_if"}[1h]) and ignoring (why) gabion_rule_limit_hits == 0) > 0
+      unless sum by (instance) (increase(gabion_rule_left_out_total{why=~"only_if|except_if"}[1h])) > 0
     for: 5m
     labels: {severity: warning}
     annotations:

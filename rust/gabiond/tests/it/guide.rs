@@ -214,7 +214,8 @@ impl World {
             "FOLDER" => self.path("man"),
             "LEVEL" => "debug".to_owned(),
             "LIMITER" | "RULE" => "ip".to_owned(),
-            "KEY" => "1.2.3.5".to_owned(),
+            "KEY" | "VALUE" => "1.2.3.5".to_owned(),
+            "NETWORK" => "198.51.100.0/24".to_owned(),
             "DOMAIN" => "edge".to_owned(),
             "KEY=VALUE" | "key=value,key=value..." => "ip=1.2.3.4".to_owned(),
             plain => {
