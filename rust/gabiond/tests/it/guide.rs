@@ -54,6 +54,7 @@ const RULES: &str = "limits:
 - {name: per_ip, domain: edge, rate: 100r/h, descriptors: [{key: remote_address}]}
 - {name: login_account, domain: edge, rate: 5r/h, descriptors: [{key: account}]}
 - {name: clients, domain: edge, rate: 100r/h, descriptors: [{key: key}]}
+- {name: never_reset, domain: edge, rate: 100r/h, descriptors: [{key: customer}]}
 attributes: {plan: {lookup: {from: ip, values: {1.2.3.4: pro}}}}
 flags: {some: {default: on}}
 json_bind: 127.0.0.1:0
@@ -244,6 +245,7 @@ impl World {
         }
         match &*first {
             "top" if words.len() == 1 => words.extend(["-n".to_owned(), "1".to_owned()]),
+            "usage" if form.contains("--previous") => words[1] = "never_reset".to_owned(),
             "top" | "explain" | "denied" | "ban" | "exempt" | "usage" => {}
             "reset" => {
                 self.member
