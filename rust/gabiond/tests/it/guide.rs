@@ -132,7 +132,7 @@ fn commands(document: &str) -> BTreeSet<String> {
                 found.extend(lines.replace("\\\n", "").lines().map(str::to_owned))
             }
             "text" => found.extend(lines.lines().filter_map(gabiond_in_transcript)),
-            "yaml" | "nginx" | "rust" | "toml" => {}
+            "yaml" | "nginx" | "rust" | "toml" | "json" => {}
             other => panic!("a block of {other}: add a case for it here"),
         }
     }
