@@ -10,6 +10,7 @@ use gabion::internal::admin::Route;
 
 use super::client::Query;
 use super::columns::{duration, or_dash};
+use super::manual::client_table;
 use super::Member;
 
 #[derive(Debug, clap::Args)]
@@ -63,10 +64,14 @@ impl Denied {
             return Ok(format!("{json:#}\n"));
         }
         let minutes = page.denied_within_s / 60;
-        Ok(match table(&page, self.bans, usize::MAX) {
-            Some(table) => table,
-            None if self.bans => "no key is banned under this member's rules\n".to_owned(),
-            None => format!("no key was denied under this member's rules in {minutes} minutes\n"),
+        let clients = client_table(page.clients.as_deref().unwrap_or_default());
+        Ok(match (clients, table(&page, self.bans, usize::MAX)) {
+            (Some(clients), Some(keys)) => format!("{clients}\n{keys}"),
+            (Some(table), None) | (None, Some(table)) => table,
+            (None, None) if self.bans => "no key is banned under this member's rules\n".to_owned(),
+            (None, None) => {
+                format!("no key was denied under this member's rules in {minutes} minutes\n")
+            }
         })
     }
 }

@@ -181,7 +181,7 @@ fn time(unix_s: u64) -> Option<String> {
     )
 }
 
-fn client_table(clients: &[ListedClient]) -> Option<String> {
+pub(super) fn client_table(clients: &[ListedClient]) -> Option<String> {
     let rows = Vec::from_iter(clients.iter().map(|client| {
         [
             client.client.clone(),

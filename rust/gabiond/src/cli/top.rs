@@ -61,7 +61,12 @@ impl Top {
             let mut text = page(&before, &now, seconds);
             if let Some((keys, networks)) = self.keys(Route::Keys, KEYS_MAX)? {
                 text.push_str(&keys_part(&keys));
-                text.extend(networks.as_ref().map(networks::part));
+                if let Some(list) = networks.filter(|list| !list.busiest.is_empty()) {
+                    let banned = self
+                        .keys(Route::Bans, 1)?
+                        .and_then(|(page, _)| page.clients);
+                    text.push_str(&networks::part(&list, &banned.unwrap_or_default()));
+                }
             }
             let denied = self.keys(Route::Denied, ROWS_MAX)?;
             if let Some(table) = denied.and_then(|(page, _)| denied::table(&page, false, ROWS_MAX))

@@ -1,14 +1,25 @@
-//! The busiest networks, each with the command that bans it.
+//! The busiest networks, each with its ban or the command that bans it.
 
 use std::fmt::Write as _;
 
-use gabion::internal::admin::reply::NetworkList;
+use gabion::internal::admin::reply::{ListedClient, NetworkList};
+use gabion::rule::internal::network::Network;
 
-use crate::cli::columns::table;
+use crate::cli::columns::{duration, table};
 
 const SHOWN: usize = 5;
 
-pub(super) fn part(list: &NetworkList) -> String {
+/// The longest of the bans that cover a whole network.
+fn ban_of<'b>(network: &str, banned: &'b [ListedClient]) -> Option<&'b ListedClient> {
+    let network = network.parse::<Network>().ok()?;
+    let covering = banned.iter().filter(|ban| {
+        let wider = ban.client.parse::<Network>();
+        wider.is_ok_and(|wider| wider.overlaps(network) && wider.length() <= network.length())
+    });
+    covering.max_by_key(|ban| ban.left_s)
+}
+
+pub(super) fn part(list: &NetworkList, banned: &[ListedClient]) -> String {
     let mut rows = Vec::new();
     for busy in list.busiest.iter().take(SHOWN) {
         let least = busy.requests.saturating_sub(busy.requests_error);
@@ -16,7 +27,10 @@ pub(super) fn part(list: &NetworkList) -> String {
             busy.network.clone(),
             least.to_string(),
             format!("{}%", least.saturating_mul(100) / list.requests.max(1)),
-            format!("gabiond ban {} --for 1h", busy.network),
+            match ban_of(&busy.network, banned) {
+                Some(ban) => format!("banned as {} for {}", ban.client, duration(ban.left_s)),
+                None => format!("gabiond ban {} --for 1h", busy.network),
+            },
         ]);
     }
     if rows.is_empty() {
