@@ -5,18 +5,18 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use gabion_rule::internal::manual::{Kind, Manual, Topic, ACTIVE_MAX};
-use gabion_rule::internal::network::{Network, Prefixes};
-use gabion_rule::KeyHasher;
+use gabion_rule::internal::network::{address_in, Network, Prefixes};
+use gabion_rule::{KeyHasher, Mode};
 use gabion_table::denied::DeniedKeys;
 
 use super::commands::Controller;
 use super::decree::{reason_of, too_many, Decree, Noun};
 use super::error::ErrorCode;
-use super::known::id_text;
+use super::known::{id_text, Listed};
 use super::query::Query;
 use super::reader::Reader;
 use super::reply::{HeldClient, ListedClient};
-use super::{Admin, Request, Response};
+use super::{Admin, Descriptor, Request, Response};
 use crate::instance::Limit;
 
 const USAGE: &str = "POST /ban or /exempt?client=203.0.113.0/24&for=1h, with &reason=TEXT, and \
@@ -129,6 +129,60 @@ pub(super) fn holding(admin: &impl Admin, address: IpAddr, reader: Reader) -> Op
     })
 }
 
+/// The address or the network that a key's value is.
+fn network_in(value: &[u8]) -> Option<Network> {
+    match address_in(value) {
+        Some(address) => Some(Network::of(address, u8::MAX)),
+        None => str::from_utf8(value).ok()?.parse().ok(),
+    }
+}
+
+/// The banned network that has the address in a key.
+pub(super) fn ban_around(admin: &impl Admin, entries: &Descriptor) -> Option<String> {
+    let network = entries.iter().find_map(|(_, value)| network_in(value))?;
+    let held = holding(admin, network.first(), Reader::Trusted)?;
+    (held.state == state_of(Kind::Ban)).then_some(held.network)
+}
+
+/// Says that the client of a key whose own ban has ended is still denied, if it is.
+pub(super) fn remaining_ban(admin: &impl Admin, entries: &Descriptor) -> Option<String> {
+    let network = ban_around(admin, entries)?;
+    Some(format!("; but the client {network} is still banned"))
+}
+
+/// Names the keys with an address of `network` that are banned by hand.
+fn banned_keys(admin: &impl Admin, network: Network) -> Option<String> {
+    let listed = Listed::of(admin).seen_by(Reader::Anonymous.at(admin));
+    let mut all = Vec::new();
+    for limit in Limit::all(admin).filter(|limit| !limit.is_dry_run()) {
+        if listed.manual(limit.scope()).next().is_none() {
+            continue;
+        }
+        for known in listed.keys(admin, &limit) {
+            let entries = known.stored_text().split(',');
+            let mut inside = entries.filter_map(|e| network_in(e.split_once('=')?.1.as_bytes()));
+            let is_banned = known.is_manual && known.banned_for_ms.is_some();
+            if is_banned && inside.any(|own| own.overlaps(network)) {
+                all.push(format!("{} under {}", known.text, limit.name));
+            }
+        }
+    }
+    let first = all.first()?;
+    Some(match all.len() - 1 {
+        0 => format!("; but the ban of the key {first} comes first"),
+        more => format!("; but the bans of the key {first} and of {more} more come first"),
+    })
+}
+
+/// Says that the ban of a client stops nobody at this member, if its rules show that.
+fn why_idle(admin: &impl Admin) -> Option<String> {
+    let is_idle = Limit::all(admin).all(|limit| match limit.rule {
+        Some(rule) => rule.mode == Mode::Disabled || limit.is_dry_run(),
+        None => true,
+    });
+    is_idle.then(|| "; but every rule here is a dry run or disabled, and denies nothing".to_owned())
+}
+
 fn state_of(kind: Kind) -> &'static str {
     match kind {
         Kind::Ban => "banned",
@@ -200,9 +254,13 @@ pub(super) fn give(
         return Err(Response::coded(409, ErrorCode::NoEffect, error));
     };
     let before = clients.active();
-    let was_active = before
+    let earlier = before
         .iter()
-        .any(|(own, manual)| (*own, manual.kind) == (network, kind));
+        .find(|(own, manual)| (*own, manual.kind) == (network, kind));
+    let was_active = earlier.is_some();
+    let replacement = earlier.and_then(|(_, manual)| {
+        decree.replacement(manual, clients.keys, &clients.hasher, clients.now_ms)
+    });
     if !decree.is_lift() {
         let doubts = doubts(admin, &query, kind, network);
         if !doubts.is_empty() && !is_confirmed {
@@ -220,11 +278,20 @@ pub(super) fn give(
         return Err(too_many());
     }
     clients.refresh();
-    let mut event = decree.event(Noun::Client, manual.key, false);
-    event.client = Some(network.to_string());
-    controller.emit(event);
+    if was_active || !decree.is_lift() {
+        let mut event = decree.event(Noun::Client, manual.key, false);
+        event.client = Some(network.to_string());
+        controller.emit(event);
+    }
     let mut change = decree.announce(admin, controller, Noun::Client, was_active);
     change.client = Some(network.to_string());
+    change.message.extend(replacement);
     change.message += &exceptions(decree, network, &before);
+    if !decree.is_lift() {
+        change.message.extend(match kind {
+            Kind::Ban => why_idle(admin),
+            Kind::Exemption => banned_keys(admin, network),
+        });
+    }
     Ok(Response::reply(change))
 }

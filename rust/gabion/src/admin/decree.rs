@@ -109,6 +109,35 @@ impl<'q> Decree<'q> {
         Dated::new(now_ms, self.seconds)
     }
 
+    /// Says that it cuts `earlier` short, if it does. Call it before the reason is replaced.
+    pub(super) fn replacement(
+        self,
+        earlier: &Manual,
+        keys: &DeniedKeys,
+        hasher: &KeyHasher,
+        now_ms: u64,
+    ) -> Option<String> {
+        let left_s = earlier.term.until_ms().saturating_sub(now_ms) / 1_000;
+        if self.is_lift() || earlier.kind != self.kind || left_s <= u64::from(self.seconds) {
+            return None;
+        }
+        let what = match self.kind {
+            Kind::Ban => "ban",
+            Kind::Exemption => "exemption",
+        };
+        let left = match left_s {
+            0..120 => format!("{left_s}s"),
+            120..7_200 => format!("{}m", left_s / 60),
+            7_200..172_800 => format!("{}h", left_s / 3_600),
+            _ => format!("{}d", left_s / 86_400),
+        };
+        let reason = reason_of(keys, hasher, earlier).map(|text| format!(" ({text})"));
+        let reason = reason.unwrap_or_default();
+        Some(format!(
+            "; this replaces a longer {what}, which had {left} left{reason}"
+        ))
+    }
+
     /// Its reason as it is stored under `key`.
     pub(super) fn sealed_reason(self, hasher: &KeyHasher, key: Key) -> Option<Vec<u8>> {
         encrypt(hasher, key, self.reason?.as_bytes())

@@ -1,7 +1,6 @@
 //! The `ban` and `exempt` routes, for a key of a rule. spec: ban-12, ban-20
 
 use gabion_rule::internal::manual::{Kind, Manual, Topic, ACTIVE_MAX};
-use gabion_rule::internal::network::address_in;
 use gabion_table::Mem;
 
 use super::commands::Controller;
@@ -51,6 +50,14 @@ impl<M: Mem> Counter<'_, M> {
         is_banned(&self.limit, self.key, now_ms)
     }
 
+    /// See [`Decree::replacement`].
+    fn replacement(&self, decree: Decree<'_>, listed: &Listed) -> Option<String> {
+        let keys = self.limit.denied_keys()?;
+        let all = listed.manual(self.limit.scope());
+        all.filter(|earlier| earlier.key == self.key)
+            .find_map(|earlier| decree.replacement(earlier, keys, &self.hasher, listed.now_ms))
+    }
+
     /// Why a decision about this counter would affect other clients than those named, or none.
     fn mistake(&self, admin: &impl Admin<Mem = M>) -> Option<String> {
         let rules = admin.rules();
@@ -81,19 +88,24 @@ impl<M: Mem> Counter<'_, M> {
     }
 }
 
-/// Why requests may not notice a ban or an exemption.
-fn caveat<A: Admin>(admin: &A, kind: Kind, counters: &[Counter<'_, A::Mem>]) -> Option<String> {
+/// Why requests may not notice a command.
+fn caveat<A: Admin>(
+    admin: &A,
+    decree: Decree<'_>,
+    counters: &[Counter<'_, A::Mem>],
+) -> Option<String> {
+    let entries = &counters.first()?.entries;
+    if decree.is_lift() {
+        return clients::remaining_ban(admin, entries).filter(|_| decree.kind == Kind::Ban);
+    }
     if counters.iter().all(|counter| counter.limit.is_dry_run()) {
         return Some("; but its rule is a dry run, which denies nothing".to_owned());
     }
-    if kind == Kind::Ban {
+    if decree.kind == Kind::Ban {
         return None;
     }
-    let mut entries = counters.first()?.entries.iter();
-    let address = entries.find_map(|(_, value)| address_in(value))?;
-    let held = clients::holding(admin, address, Reader::Trusted)?;
-    (held.state == "banned")
-        .then(|| format!("; but the ban of the client {} comes first", held.network))
+    let network = clients::ban_around(admin, entries)?;
+    Some(format!("; but the ban of the client {network} comes first"))
 }
 
 /// Refuses a command that is mistaken, and leaves out the counters for which it is in vain.
@@ -153,16 +165,20 @@ pub(super) fn give(
         }
         check(admin, kind, &mut counters)?;
     }
+    let replacement = counters
+        .iter()
+        .find_map(|own| own.replacement(decree, &listed));
     let mut shown = Vec::new();
     let mut was_active = false;
     for counter in &counters {
         let limit = &counter.limit;
         let key = counter.key;
         let was_counted = is_counted(admin, limit, key);
-        was_active |= match kind {
+        let had_one = match kind {
             Kind::Ban => counter.is_banned(now_ms),
             Kind::Exemption => has_manual(limit, kind, key, now_ms),
         };
+        was_active |= had_one;
         if !counter.give(decree, now_ms) {
             return Err(too_many());
         }
@@ -171,8 +187,10 @@ pub(super) fn give(
         }
         let text = counter.masked_text(admin);
         let domain = target.domain.unwrap_or(limit.domain);
-        let event = decree.event(Noun::Key, key, limit.is_dry_run());
-        controller.emit(event.about(domain, &limit.name, text.clone()));
+        if had_one || !decree.is_lift() {
+            let event = decree.event(Noun::Key, key, limit.is_dry_run());
+            controller.emit(event.about(domain, &limit.name, text.clone()));
+        }
         shown.push(ChangedCounter {
             domain: domain.to_owned(),
             rule: limit.name.to_string(),
@@ -184,8 +202,7 @@ pub(super) fn give(
     let mut change = decree.announce(admin, controller, Noun::Key, was_active);
     change.limiter = target.limiter.to_owned();
     change.counters = shown;
-    if !decree.is_lift() {
-        change.message += &caveat(admin, kind, &counters).unwrap_or_default();
-    }
+    change.message.extend(replacement);
+    change.message.extend(caveat(admin, decree, &counters));
     Ok(Response::reply(change))
 }

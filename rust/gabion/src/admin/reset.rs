@@ -11,7 +11,7 @@ use super::known::Listed;
 use super::query::Query;
 use super::reply::{CounterReset, DomainReset, KeyReset, LimiterReset};
 use super::target::{has_manual, is_counted, Counter, Target};
-use super::{Admin, Request, Response};
+use super::{clients, Admin, Request, Response};
 use crate::instance::Limit;
 use crate::internal::events::{self, Event};
 use crate::internal::masking::masked_limiter;
@@ -97,7 +97,7 @@ async fn reset_key(
     let counters = reset_counters(admin, controller, target).await?;
     let scope = reach_text(controller.reach);
     let found = counters.iter().any(|counter| counter.result != ABSENT);
-    let message = if counters.iter().any(|counter| counter.result == HELD) {
+    let mut message = if counters.iter().any(|counter| counter.result == HELD) {
         format!(
             "its hits were reset {scope}, but requests in flight keep their slots and \
              reservations; reset the whole limiter to free those"
@@ -107,6 +107,7 @@ async fn reset_key(
     } else {
         format!("check the value: no count was found. The reset applies {scope}")
     };
+    message.extend(clients::remaining_ban(admin, &target.entries));
     Ok(KeyReset {
         limiter: limiter.to_owned(),
         reach: reach_name(controller.reach).to_owned(),
