@@ -13,6 +13,7 @@ use gabion_table::in_flight::Slots;
 use gabion_table::{Mem, Table};
 use serde::Deserialize as _;
 
+use super::derived::peer_of_client;
 use super::known::{ends_in_id, find, id, id_in, Known, Listed};
 use super::query::{parse_descriptor, parse_entry, Query};
 use super::reader::Reader;
@@ -44,6 +45,8 @@ struct Asked<'a, M: Mem> {
     shown: Vec<(Limit<'a, M>, Known)>,
     /// Whether its text has a mask or an id in place of what a request would have.
     is_opaque: bool,
+    /// The entry from which the client that it names is derived.
+    peer: Option<(&'a str, String)>,
 }
 
 impl<'a, M: Mem> Asked<'a, M> {
@@ -71,10 +74,28 @@ impl<'a, M: Mem> Asked<'a, M> {
         };
         let has_id = shown.iter().any(|(_, known)| ends_in_id(text, known.key));
         Ok(Self {
+            peer: peer_of_client(admin.rules(), domain, &entries),
             entries,
             shown,
             is_opaque: has_id || is_masked(text),
         })
+    }
+
+    /// The entries of a request that it describes.
+    fn of_request(&self) -> super::Descriptor {
+        let mut entries = self.entries.clone();
+        if let Some((name, address)) = &self.peer {
+            entries.push((name.as_bytes().to_vec(), address.as_bytes().to_vec()));
+        }
+        entries
+    }
+
+    /// Removes what [`Asked::of_request`] has added from the text of its entries.
+    fn hide_peer(&self, text: &mut String) {
+        let peer = self.peer.as_ref();
+        if let Some(at) = peer.and_then(|(name, _)| text.rfind(&format!(",{name}="))) {
+            text.truncate(at);
+        }
     }
 
     /// Whether a rule's verdict may differ from that on the key which this descriptor stands for.
@@ -174,7 +195,7 @@ pub(super) fn page(
     for text in texts {
         all.push(Asked::parse(admin, &listed, reader, domain, text)?);
     }
-    let descriptors = Vec::from_iter(all.iter().map(|asked| asked.entries.clone()));
+    let descriptors = Vec::from_iter(all.iter().map(Asked::of_request));
     let json = admin.explain(domain, &descriptors, hits);
     let Ok(mut explained) = Explained::deserialize(&json) else {
         // An adapter of another project has a form of its own.
@@ -183,6 +204,7 @@ pub(super) fn page(
     let client = client_of(admin, &descriptors);
     explained.client = client.and_then(|own| clients::holding(admin, own.address, reader));
     for (descriptor, asked) in explained.descriptors.iter_mut().zip(&all) {
+        asked.hide_peer(&mut descriptor.descriptor);
         if asked.is_opaque {
             mark_unknown(descriptor, asked);
             // They describe the counter of the mask itself.

@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_driver::internal::Gap;
+use gabion_rule::internal::manual;
 use gabion_rule::internal::network::Network;
 use gabion_rule::{Key, KeyHasher};
 use serde::{Deserialize, Serialize};
@@ -14,12 +15,13 @@ use serde_json::{json, Value};
 
 pub(super) use recall::{recall, Recalled, Sought};
 
+use super::derived::keys_from;
 use super::inquiry::{hasher, Inquiry, Replies};
 use super::known::Listed;
 use super::query::Query;
 use super::reader::Reader;
 use super::target::Target;
-use super::{Admin, Request, Response};
+use super::{clients, Admin, Request, Response};
 use crate::instance::Limit;
 use crate::internal::history::{Kind, Row, DAY_S, PAUSE_S};
 use crate::internal::masking::{masked_key, MASK};
@@ -30,6 +32,8 @@ use recall::{hash_of, overlap, text, time_s, values, Fields, ITEMS_MAX};
 const SHOWN: usize = 100;
 /// With these, an inquiry fits one frame.
 const IDS_MAX: usize = 12;
+/// Each of these takes the place of an id.
+const DERIVED_MAX: usize = 6;
 const NAME_BYTES_MAX: usize = 128;
 const THIS_MEMBER: &str = "this member";
 
@@ -124,12 +128,31 @@ impl Search {
                 self.texts.insert(id(counter.key), counter.text);
             }
         }
+        self.seek_derived(admin, &listed, bytes);
         let ids = id_in(bytes).map(|(_, key)| id(key)).into_iter();
         let ids = ids.chain(self.texts.keys().cloned());
-        self.sought.ids = ids.take(IDS_MAX).collect();
+        self.sought.ids = ids.take(IDS_MAX - self.sought.derived.len()).collect();
         self.sought.hash = Some(hash_of(&self.hasher, bytes));
         let network = key.parse::<Network>().ok();
         self.sought.network = network.map(|network| network.to_string());
+    }
+
+    /// Adds the keys that the policy derives from the text, such as the provider of an address.
+    fn seek_derived(&mut self, admin: &impl Admin, listed: &Listed, text: &[u8]) {
+        for index in 0..admin.rules().rules().len() {
+            for target in keys_from(admin.rules(), index, text) {
+                let limit = Limit::at(admin, index);
+                let Some(counter) = limit.and_then(|own| target.counter(admin, listed, own, false))
+                else {
+                    continue;
+                };
+                if self.sought.derived.len() < DERIVED_MAX {
+                    let hash = hash_of(&self.hasher, counter.text.as_bytes());
+                    self.sought.derived.insert(hash);
+                }
+                self.texts.insert(id(counter.key), counter.text);
+            }
+        }
     }
 }
 
@@ -181,6 +204,41 @@ fn ban_of<'e>(row: &Row, events: &'e [Fields]) -> Option<&'e Fields> {
             && time_s(event) <= row.last_s.saturating_add(1)
             && time_s(event).saturating_add(seconds) >= row.first_s
     })
+}
+
+/// The active bans by hand as events, since a member that restarts forgets those that it gave.
+fn active_bans(admin: &impl Admin, now_s: u64) -> Vec<Fields> {
+    let mut all = Vec::new();
+    for ban in clients::listed(admin, manual::Kind::Ban, Reader::Trusted) {
+        let seconds = (now_s + ban.left_s).saturating_sub(ban.since_unix_s);
+        all.push(json!({
+            "client": ban.client, "reason": ban.reason,
+            "unix_s": ban.since_unix_s, "seconds": seconds,
+        }));
+    }
+    let listed = Listed::of(admin);
+    for limit in Limit::all(admin).filter(|limit| listed.manual(limit.scope()).next().is_some()) {
+        for known in listed.keys(admin, &limit) {
+            let Some(left_ms) = known.banned_for_ms.filter(|_| known.is_manual) else {
+                continue;
+            };
+            let seconds = (listed.now_ms + left_ms).saturating_sub(known.given_ms) / 1_000;
+            // The id alone needs no mask.
+            all.push(json!({
+                "rule": limit.name, "key": id_text(known.key), "reason": known.reason,
+                "unix_s": known.given_ms / 1_000, "seconds": seconds,
+            }));
+        }
+    }
+    let mut events = Vec::new();
+    for ban in all {
+        if let Value::Object(mut event) = ban {
+            event.retain(|_, value| !value.is_null());
+            event.insert("type".to_owned(), "banned_by_hand".into());
+            events.push(event);
+        }
+    }
+    events
 }
 
 /// Masks the key of an event that a member which shows credentials has written.
@@ -319,12 +377,16 @@ pub(super) fn page(
     if rows.len().max(events.len()) > search.top && !gaps.iter().any(|g| g.reason == "cut_short") {
         gaps.push(gap(THIS_MEMBER, "cut_short", None));
     }
+    let mut causes = Vec::new();
+    if rows.iter().any(|row| row.kind == Kind::Banned) {
+        causes = [events.clone(), active_bans(admin, now_s)].concat();
+    }
     let mut keys = Vec::new();
     for mut row in rows.into_iter().take(search.top) {
         if let Some(known) = search.texts.get(&row.id).filter(|_| row.text.is_empty()) {
             row.text.clone_from(known);
         }
-        keys.push(spell(admin, row, &events, reader));
+        keys.push(spell(admin, row, &causes, reader));
     }
     let events = events.into_iter().take(search.top);
     Ok(Response::reply(Past {

@@ -6,6 +6,7 @@ pub(crate) mod clients;
 pub mod commands;
 mod console;
 mod decree;
+mod derived;
 mod effect;
 pub(crate) mod error;
 mod explain;

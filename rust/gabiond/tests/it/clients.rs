@@ -190,6 +190,7 @@ fn they_expire_and_outlast_reloads_and_restarts() {
         "ban 192.0.2.3 --for 1d",
         "ban 192.0.2.3 --lift",
         "ban 192.0.2.4 --for 1s",
+        "ban per_user thief --for 1d --reason stolen",
     ] {
         cli(&member, line);
     }
@@ -200,6 +201,8 @@ fn they_expire_and_outlast_reloads_and_restarts() {
     let member = Member::start(&format!("{state}{RULES}"));
     let admitted = [1, 2, 3, 4].map(|n| member.admits(&format!("d remote_address=192.0.2.{n}")));
     assert_eq!(admitted, [0, 100, 2, 2]);
+    assert_eq!(member.code("d user=thief"), OVER);
+    cli(&member, "denied --day").assert_contains_all(&["banned (first)", "banned (stolen)"]);
     let listed = &member.json("GET /bans", 200)["clients"];
     assert_eq!(
         (&listed[0]["reason"], &listed[1]),
@@ -279,4 +282,57 @@ fn a_key_is_spelt_as_requests_spell_it_or_is_refused() {
     ] {
         with_cli(&member, &format!("ban {key} --for 1h"), failure).assert_contains(error);
     }
+}
+
+#[test]
+fn a_client_is_explained_by_its_derived_attribute() {
+    let member = Member::start(BEHIND_PROXY);
+    cli(&member, "ban 2001:db8:77::/48 --for 1h");
+    cli(&member, "ban 203.0.113.0/24 --for 1h");
+    for client in ["2001:db8:77:5::/64", "2001:db8:77:5::1", "203.0.113.6"] {
+        cli(&member, &format!("explain d client={client}")).assert_contains_all(&[
+            &format!("descriptor client={client}\n"),
+            "is banned as",
+            "answer: OVER_LIMIT",
+        ]);
+    }
+    cli(&member, "explain d client=192.0.2.1").assert_contains_all(&["net: allows", "answer: OK"]);
+}
+
+// spec: ban-22
+#[test]
+fn an_answer_names_the_bans_that_remain_and_the_one_that_it_cuts_short() {
+    let member = Member::start(RULES);
+    cli(&member, "ban per_ip 198.51.100.5 --for 1h");
+    cli(&member, "exempt 198.51.100.0/24 --for 1h")
+        .assert_contains("the key remote_address=198.51.100.5 under per_ip comes first");
+    assert!(!cli(&member, "exempt 198.51.100.6 --for 1h").contains("but"));
+    for subject in ["203.0.113.0/24", "per_ip 203.0.113.9"] {
+        cli(&member, &format!("ban {subject} --for 30d --reason legal"));
+        let said = cli(&member, &format!("ban {subject} --for 1h"));
+        said.assert_contains_all(&["replaces a longer ban", "d left (legal)"]);
+        assert!(!cli(&member, &format!("ban {subject} --for 1h")).contains("replaces"));
+    }
+    cli(&member, "denied --bans").assert_contains_all(&["203.0.113.0/24", "=198.51.100.5"]);
+    let remaining = "the client 203.0.113.0/24 is still banned";
+    cli(&member, "ban per_ip 203.0.113.9 --lift").assert_contains(remaining);
+    let reset = member.post("/reset?limiter=per_ip&entry=203.0.113.9");
+    reset.to_string().assert_contains(remaining);
+    for line in ["ban 203.0.113.51 --lift", "ban per_ip 203.0.113.51 --lift"] {
+        with_cli(&member, line, failure).assert_contains("knows no ban");
+    }
+    cli(&member, "ban 192.0.2.1 --for 1h");
+    let history = until("the last event", || {
+        let (_, history) = member.get("/history");
+        history.contains("192.0.2.1").then_some(history)
+    });
+    assert!(!history.contains("203.0.113.51"), "{history}");
+}
+
+#[test]
+fn the_ban_of_a_network_says_that_no_rule_is_enforced() {
+    let member = Member::start(
+        "limits: [{name: a, domain: d, rate: 2r/h, mode: dry_run, descriptors: [{key: peer}]}]\n",
+    );
+    cli(&member, "ban 192.0.2.0/24 --for 1h").assert_contains("denies nothing");
 }

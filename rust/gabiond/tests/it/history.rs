@@ -170,6 +170,11 @@ fn networks_lead_although_none_of_their_addresses_does() {
         let page = stdout(&["top", "-n", "1", "-d", "0.1", "--member", &at]);
         page.contains("25%    gabiond ban 203.0.113.0/24 --for 1h")
     });
+    asked.post("/ban?client=203.0.112.0/23&for=1h");
+    wait_for("the ban in top", || {
+        let page = stdout(&["top", "-n", "1", "-d", "0.1", "--member", &at]);
+        page.contains("25%    banned as 203.0.112.0/23 for ")
+    });
 }
 
 // spec: his-1, his-4
@@ -192,4 +197,47 @@ fn a_refusal_under_the_ban_of_a_network_has_its_reason() {
         search()["client"]["held"]["network"] == "203.0.113.0/24"
     });
     assert_eq!(state(asked)["clients"][0]["held"]["reason"], "<b>scraper");
+}
+
+// spec: his-4
+#[test]
+fn a_user_who_was_refused_for_her_address_is_not_taken_for_banned_herself() {
+    let member = Member::start(&RULES.replace("burst: 2,", "burst: 2, match: request,"));
+    member.post("/ban?client=203.0.113.0/24&for=1h");
+    assert_eq!(member.code("d user=carol,remote_address=203.0.113.9"), OVER);
+    let at = member.admin.to_string();
+    stdout(&["denied", "--key", "carol", "--member", &at])
+        .assert_contains("banned (probably its client's address)  user=carol");
+}
+
+const PROVIDERS: &str = "attributes:
+  client: {client_address: {trusted_proxies: [10.0.0.1], ipv6_prefix: 64}}
+  asn: {lookup: {from: client, networks: true,
+                 values: {198.51.100.0/24: '64496', '2001:db8::/32': '64496'}}}
+limits:
+- {name: per_client, domain: d, match: request, descriptors: [{key: client}], rate: 500r/d}
+- {name: per_asn, domain: d, match: request, descriptors: [{key: asn}], rate: 1r/d, burst: 1}
+";
+
+// spec: his-4, srv-7
+#[test]
+fn a_search_follows_a_lookup_of_networks_and_unlisted_clients_are_no_fault() {
+    let [asked, other] = &cluster(PROVIDERS);
+    other.hit_times("d peer=192.0.2.1", 150);
+    assert_eq!(state(other)["findings"]["warnings"], json!([]));
+    assert_eq!(other.code("d*2 peer=198.51.100.1"), OVER);
+    for key in ["198.51.100.1", "client=198.51.100.1", "2001:db8::1"] {
+        let spells = fields(
+            &past(asked, &format!("key={key}"))["keys"],
+            &["key", "what"],
+        );
+        assert_eq!(spells, json!([["asn=64496", "denied"]]), "{key}");
+        wait_for("the provider's counter", || {
+            let found = other.json(&format!("GET /ui/search?key={key}"), 200);
+            found["keys"].to_string().contains("asn=64496")
+        });
+    }
+    assert_eq!(past(asked, "key=192.0.2.1")["keys"], json!([]));
+    let line = "GET /explain?domain=d&descriptor=client=198.51.100.1&hits=2";
+    assert_eq!(other.json(line, 200)["answer"]["code"], "OVER_LIMIT");
 }

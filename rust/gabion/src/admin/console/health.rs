@@ -12,6 +12,7 @@ use gabion_table::Mem;
 use serde::{Deserialize, Serialize};
 use serde_json::{json, Value};
 
+use crate::admin::derived::is_for_listed_networks;
 use crate::admin::inquiry::{Replies, Report};
 use crate::admin::keys::peers_with;
 use crate::exact::report::Exactness;
@@ -347,6 +348,7 @@ impl Findings {
         let (keyless, others): (Vec<_>, Vec<_>) =
             unmatched.partition(|limit| skipped(limit, "absent") >= Some(UNMATCHED_MIN));
         let keyless = keyless.iter().filter_map(|limit| limit.rule);
+        let keyless = keyless.filter(|rule| !is_for_listed_networks(instance.rules(), rule));
         self.warnings
             .extend(keyless.take(NAMES_SHOWN).map(never_matched));
         // A rule that only other members apply has their keys.

@@ -6,6 +6,7 @@ use serde_json::{json, Value};
 
 use super::clients::Clients;
 use super::lists::row;
+use crate::admin::derived::keys_from;
 use crate::admin::known::{Known, Listed};
 use crate::admin::query::Query;
 use crate::admin::reader::Reader;
@@ -66,6 +67,18 @@ impl<'a, A: Admin> Search<'a, A> {
             .collect()
     }
 
+    /// The counters in use whose keys the policy derives from `text`.
+    fn derived(&self, text: &[u8]) -> Vec<Found<'a, A::Mem>> {
+        let rules = self.admin.rules();
+        let mut all = Vec::new();
+        for rule in 0..rules.rules().len() {
+            let targets = keys_from(rules, rule, text).into_iter();
+            all.extend(targets.filter_map(|target| self.find(target, rule)));
+        }
+        all.retain(|found| found.is_known);
+        all
+    }
+
     fn row(&self, found: &Found<'_, A::Mem>) -> Value {
         let Counter { limit, key, .. } = &found.counter;
         let mut all = self.listed.keys(self.admin, limit).into_iter();
@@ -115,8 +128,6 @@ pub(in crate::admin) fn page(
     if is_masked(text) {
         all.retain(|found| found.is_known);
     }
-    all.sort_by_key(|found| !found.is_known);
-    let rows = all.iter().take(ROWS_MAX).map(|found| search.row(found));
     let network = str::from_utf8(text).unwrap_or_default().parse::<Network>();
     let client = network.ok().map(|network| {
         let held = Clients::of(admin, reader).covering(network);
@@ -128,6 +139,13 @@ pub(in crate::admin) fn page(
             && !admin.counts_by_client(counter.limit.index)
             && counter.why_ban_is_idle(admin).is_none()
     });
+    for found in search.derived(text) {
+        if all.iter().all(|own| own.counter.key != found.counter.key) {
+            all.push(found);
+        }
+    }
+    all.sort_by_key(|found| !found.is_known);
+    let rows = all.iter().take(ROWS_MAX).map(|found| search.row(found));
     let page = json!({
         "keys": rows.collect::<Value>(),
         "total": all.len(),

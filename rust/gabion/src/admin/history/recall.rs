@@ -29,6 +29,9 @@ pub(in crate::admin) struct Sought {
     pub(super) hash: Option<u64>,
     /// The keys that it stands for under the asker's rules.
     pub(super) ids: Vec<String>,
+    /// The hashes of the keys that the asker's policy derives from it.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) derived: BTreeSet<u64>,
     /// Set if it is an address or a network.
     pub(super) network: Option<String>,
     pub(super) rule: Option<String>,
@@ -92,6 +95,7 @@ impl Sought {
         let mut parts = parts.chain(values(key));
         let network = self.network.as_deref();
         self.ids.iter().any(|id| Some(&**id) == own_id)
+            || self.derived.contains(&hash_of(hasher, key.as_bytes()))
             || parts.any(|part| hash_of(hasher, part.as_bytes()) == hash)
             || network.is_some_and(|network| values(key).any(|own| overlap(network, own)))
     }

@@ -18,6 +18,9 @@ fn spell(spell: &Spell) -> [String; 8] {
     let what = match (spell.mean_ms, reason) {
         (Some(ms), _) => format!("{} ({ms} ms each)", spell.what),
         (None, Some(reason)) => format!("{} ({reason})", spell.what),
+        (None, None) if spell.what == "banned" && spell.ban.is_none() => {
+            "banned (probably its client's address)".to_owned()
+        }
         (None, None) => spell.what.clone(),
     };
     [

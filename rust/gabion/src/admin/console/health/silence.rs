@@ -3,6 +3,7 @@
 use gabion_rule::{Mode, RuleIdx};
 
 use super::skipped;
+use crate::admin::derived::is_for_listed_networks;
 use crate::instance::{Instance, Limit};
 use crate::internal::history::rule_id;
 use crate::pipeline::internal::activity::UNMATCHED_MIN;
@@ -37,6 +38,9 @@ pub(super) fn warnings(instance: &impl Instance) -> impl Iterator<Item = String>
     let now_s = instance.now_ns() / 1_000_000_000;
     Limit::all(instance).filter_map(move |limit| {
         let rule = limit.rule.filter(|rule| rule.mode != Mode::Disabled)?;
+        if is_for_listed_networks(instance.rules(), rule) {
+            return None;
+        }
         let last_match_s = instance.last_match_s(limit.index)?;
         let id = rule_id(instance.rules(), RuleIdx::try_from(limit.index).ok()?);
         let counts = limit.state.counts;

@@ -63,6 +63,8 @@ function spellItem(spell) {
     const by = ban.type === 'banned' ? 'by its rule' : 'by hand';
     const as = ban.client ? ` as ${ban.client}` : '';
     facts.push(`banned ${by}${as}`, ...originOf({ since_unix_s: ban.unix_s, reason: ban.reason }));
+  } else if (spell.what === 'banned') {
+    facts.push("no ban of this key is known, so probably its client's address was banned");
   }
   const when = dateAndTime(first_unix_s) + until;
   const key = spell.key || '(all requests)';
