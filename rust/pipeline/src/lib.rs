@@ -143,6 +143,9 @@ pub struct Check {
     #[doc(hidden)]
     pub is_trial: bool,
     /// Set if its rule has `notify`.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     #[doc(hidden)]
     pub notifies: bool,
     /// Set by [`Batch::apply`] if an owner decides, so that the shares of `paced` do not apply.

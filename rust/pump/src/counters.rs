@@ -124,6 +124,8 @@ pub trait Counters {
     }
 
     /// A rule's priority. The pump's own plan does not show whether keys have limits of their own.
+    ///
+    /// Unstable.
     #[doc(hidden)]
     fn priority(&self, _rule: RuleIdx) -> Option<Priority> {
         None

@@ -20,6 +20,9 @@ use crate::Table;
 impl<M: Mem> Table<M> {
     /// Visits the plans that a key has had lately, each with the parts that its marker owes. During
     /// a migration it can visit one twice.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     pub fn each_plan(
         &self,
         rule: RuleIdx,
@@ -64,6 +67,9 @@ impl<M: Mem> Table<M> {
     }
 
     /// Gives the row of a later plan at least this debt, and has the driver replicate that.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     pub fn seed_plan(&self, rule: RuleIdx, row: Key, parts: u64, now_ns: u64) {
         self.raise_and_record(rule, seed_of(row), parts, SEED_HITS, now_ns);
         self.raise_and_record(rule, row, parts, 0, now_ns);
@@ -72,6 +78,9 @@ impl<M: Mem> Table<M> {
     /// Makes a marker that owes `marked` parts outlast a debt of `owed` parts. It is raised by half
     /// as much again and a 32nd of the burst, so that few requests do this. Returns the parts that
     /// it then owes.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     pub fn keep_marker(
         &self,
         rule: RuleIdx,
@@ -92,6 +101,9 @@ impl<M: Mem> Table<M> {
     }
 
     /// Makes a marker that owes `marked` parts owe `parts`.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     pub fn raise_marker(&self, rule: RuleIdx, marker: Key, marked: u64, parts: u64, now_ns: u64) {
         let added = u32::try_from(parts.saturating_sub(marked)).unwrap_or(u32::MAX);
         self.raise_and_record(rule, marker, parts, added, now_ns);
@@ -99,6 +111,9 @@ impl<M: Mem> Table<M> {
 
     /// Charges the row of a plan for hits under another, until its bucket is empty. Returns the
     /// parts that it then owes.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     pub fn mirror(&self, rule: RuleIdx, row: Key, parts: u64, now_ns: u64) -> u64 {
         let Some(sub) = self.sub(rule) else { return 0 };
         let before = self.read(rule, row, now_ns);

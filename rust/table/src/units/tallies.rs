@@ -38,6 +38,9 @@ impl<M: Mem> Rows for Present<'_, M> {
 #[doc(hidden)]
 impl<M: Mem> Table<M> {
     /// Reads a rule's rows at this time.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     pub fn rows_at(&self, rule: RuleIdx, now_ns: u64) -> impl Rows + '_ {
         Present {
             table: self,
@@ -47,6 +50,9 @@ impl<M: Mem> Table<M> {
     }
 
     /// The key itself and the others under which it is counted, without those of their refunds.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     pub fn keys_of(&self, rule: RuleIdx, key: Key, now_ns: u64) -> Vec<Key> {
         let mut keys = vec![key];
         if self
@@ -66,6 +72,9 @@ impl<M: Mem> Table<M> {
 
     /// The row that takes these `hits` of a key whose usage may pass what its ordinary row holds.
     /// It also makes room in that one.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     pub fn tally_for(&self, rule: RuleIdx, key: Key, hits: u64, now_ns: u64) -> Tally {
         let Some((sub, plan)) = self.window(rule) else {
             return Tally::Ordinary;
@@ -85,6 +94,9 @@ impl<M: Mem> Table<M> {
 
     /// Prepares a further row for a charge under `limit`, which is in its units. The mark of
     /// refunds makes every member read such rows. spec: bud-6
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     pub fn open_row(&self, rule: RuleIdx, row: Key, limit: u32, now_ns: u64) {
         let Some((sub, plan)) = self.window(rule) else {
             return;
@@ -100,6 +112,9 @@ impl<M: Mem> Table<M> {
 
     /// Charges the `hits` that make no coarse unit. Returns why they were not counted, if they were
     /// not.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     pub fn add_coarse_remainder(
         &self,
         rule: RuleIdx,
@@ -120,6 +135,9 @@ impl<M: Mem> Table<M> {
     }
 
     /// The time until `hits` fit under `limit`, counting all rows of a key.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     pub fn joint_wait_ns(
         &self,
         rule: RuleIdx,
