@@ -73,6 +73,10 @@ impl<R: Rules> Catalog for R {
 
     fn late_check(&self, part: &Part, likely: RuleIdx) -> Option<Check> {
         let check = self.check_of(part, likely)?;
+        // A plan holds a rate to 7 digits, and a scale that is one part off has another row.
+        if self.plan_of(&check) == part.plan {
+            return Some(check);
+        }
         let rule = self.table().rule(check.rule);
         match part.plan.and_then(|plan| plan.kept_under(rule?)) {
             None => Some(check),
