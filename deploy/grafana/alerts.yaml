@@ -30,7 +30,7 @@ groups:
     expr: >-
       sum by (instance) (increase(gabion_requests_total[1h])) > 100
       unless sum by (instance) (increase(gabion_rule_allowed_total[1h]) + increase(gabion_rule_denied_total[1h]) + increase(gabion_rule_dry_run_denied_total[1h])) > 0
-      unless sum by (instance) (increase(gabion_rule_left_out_total{why=~"only_if|except_if"}[1h])) > 0
+      unless sum by (instance) (increase(gabion_rule_left_out_total{why=~"only_if|except_if|flag"}[1h])) > 0
     for: 5m
     labels: {severity: warning}
     annotations:

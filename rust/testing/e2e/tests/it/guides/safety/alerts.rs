@@ -93,12 +93,15 @@ fn settle(members: &[Member]) {
 
 /// One call of each of a few clients, some of which are in the examples' lists or name a tier.
 fn send_calls(member: &Member, policy: &Value) {
-    let keys = texts_under(policy, &["key", "from", "by"]);
+    let mut keys = texts_under(policy, &["key", "from", "by"]);
+    keys.insert("peer".to_owned());
     for client in ["acme", "pro", "203.0.113.7", "198.51.100.1"] {
         let entries = Vec::from_iter(keys.iter().map(|key| json!({"key": key, "value": client})));
         for domain in texts_under(policy, &["domain"]) {
             let rules = policy["limits"].as_array().unwrap().iter();
-            let own = rules.filter(|rule| rule["domain"] == *domain).map(|rule| {
+            let rules =
+                rules.filter(|rule| rule["domain"] == *domain && rule["match"] != "request");
+            let own = rules.map(|rule| {
                 let patterns = rule["descriptors"].as_array().into_iter().flatten();
                 let entries = patterns.map(|own| {
                     let value = own["value"].as_str().filter(|own| !own.contains('*'));
@@ -149,7 +152,14 @@ fn firing(scrapes: &[[BTreeMap<String, f64>; 2]], dir: &Scratch) -> Option<Strin
 fn run(settings: &Settings) -> (Vec<[BTreeMap<String, f64>; 2]>, Scratch) {
     let dir = settings.source.directory();
     dir.file("blocked.txt", "203.0.113.0/24\n");
-    let policy = policy_of(settings, &dir);
+    dir.file("plans.csv", "customer,plan,cycle\nacme,pro,2026-12-14\n");
+    let mut policy = policy_of(settings, &dir);
+    for rule in policy["limits"].as_array_mut().unwrap() {
+        // No call here releases its slot.
+        if let Some(timeout) = rule.get_mut("queue_timeout") {
+            *timeout = json!("200ms");
+        }
+    }
     let members = start_cluster(&policy, &dir);
     let before = members.each_ref().map(Member::scrape);
     for member in &members {
