@@ -98,7 +98,8 @@ async fn run(
     let mut locations = location(case.1);
     if extra != Extra::Nothing {
         let token = files.file("token", TOKEN);
-        locations += &format!("location /admin/ {{ gabion_admin token_file={token:?}; }}");
+        let token = token.display();
+        locations += &format!("location /admin/ {{ gabion_admin token_file={token}; }}");
     }
     let server = Server::start(options, mode, rules, &locations).await?;
     let mut connection = Connection::to(server.addr)?;
