@@ -211,8 +211,8 @@ impl Registers {
     pub(crate) fn next_era(&self, limiter: u64, now_s: u32) -> Result<u32, OrderError> {
         let known = self.era(limiter);
         let next = known.checked_add(1).ok_or(OrderError::Exhausted)?;
-        // Cap the clock, so that a wildly wrong one cannot exhaust the range.
-        Ok(next.max(now_s.min(u32::MAX / 2)))
+        // Cap the clock, so that a wildly wrong one cannot exhaust the range. This is in 2097.
+        Ok(next.max(now_s.min(u32::MAX - u32::MAX / 16)))
     }
 
     /// The next version of a flag, in the same way. spec: ord-5
