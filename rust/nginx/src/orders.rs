@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use gabion::driver::{Registers, StandingOrders};
 use gabion::rule::{applied, concerns, flag_name, Order, Orders, Rule, Share, Switch};
-#[cfg(feature = "ngx-module")]
 use gabion::table::denied::DeniedKeys;
 use gabion::table::Mem;
 use gabion::wire::EraEntry;
@@ -121,6 +120,28 @@ pub(crate) fn catch_up<M: Mem>(zone: &Zone<M>, rules: &[Names], keys: &DeniedKey
             if word & IS_SET != 0 {
                 let share = Orders::from_word(word).share();
                 zone.change_orders(rule, slot, flag, &|before| before.with_share(share));
+            }
+        }
+    }
+}
+
+/// What a flag was last set to, whether or not any rule named it then.
+pub(crate) fn last_share(keys: &DeniedKeys, flag: u64) -> Option<Share> {
+    Orders::from_word(keys.total(flag)).share()
+}
+
+/// Gives the rules that have gained a flag what that was set to before.
+#[cfg(feature = "ngx-module")]
+pub(crate) fn adopt_flags<M: Mem>(zone: &Zone<M>, rules: &[Names]) {
+    let Some(keys) = zone.table.denied_keys() else {
+        return;
+    };
+    for (rule, names) in rules.iter().enumerate() {
+        for (slot, flag) in names.flags.into_iter().enumerate() {
+            if let Some(share) = flag.and_then(|flag| last_share(keys, flag)) {
+                zone.change_orders(rule, slot, flag, &|before| {
+                    before.with_share(before.share().or(Some(share)))
+                });
             }
         }
     }

@@ -119,7 +119,10 @@ impl<M: Mem> View<'_, M> {
 
     fn flag_override(&self, flag: &FlagSpec) -> Option<Share> {
         let names = self.catalog.table.flags();
-        let at = names.iter().position(|named| named.name == flag.name)?;
+        let Some(at) = names.iter().position(|named| named.name == flag.name) else {
+            let keys = self.zones.iter().flatten().next()?.table.denied_keys()?;
+            return crate::orders::last_share(keys, gabion::rule::flag_name(&flag.name));
+        };
         let place = self.catalog.flags.get(at)?;
         let zone = self.zones.get(place.zone)?.as_ref()?;
         zone.orders(usize::from(place.index), place.slot, place.name)

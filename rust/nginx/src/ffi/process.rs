@@ -55,6 +55,11 @@ pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
             for (position, zone) in ready.mapped_zones().enumerate() {
                 zone.set_first(position == 0);
             }
+            for (plan, zone) in ready.catalog.zones.iter().zip(&ready.zones) {
+                if let Some(zone) = zone.get() {
+                    crate::orders::adopt_flags(zone, &plan.order_names);
+                }
+            }
         }
         open_channels(ready);
         events::activated(ready);
