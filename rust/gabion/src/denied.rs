@@ -11,6 +11,7 @@ use crate::internal::events::{self, Event, Events, Kind, Name};
 use crate::internal::history::Occasion;
 use crate::internal::masking::Disclosure;
 use crate::pipeline::bans::BanState;
+use crate::pipeline::internal::clients::Client;
 use crate::pipeline::{Finding, Rules};
 use crate::sampling::text::Text;
 use crate::throttle::Throttle;
@@ -42,7 +43,7 @@ impl Denial<'_> {
     /// Adds it to `keys`, and logs a ban that it starts. `text` gives the key's text if that may be
     /// kept, and is called only for a new key or ban. Allocates only to log.
     pub fn record(&self, keys: &DeniedKeys, rules: &impl Rules, text: &dyn Fn() -> Option<Text>) {
-        self.record_with(keys, rules, None, &|| {
+        self.record_with(keys, rules, None, None, &|| {
             Some(Name {
                 text: text()?,
                 disclosure: Disclosure::Masked,
@@ -61,6 +62,7 @@ impl Denial<'_> {
         keys: &DeniedKeys,
         rules: &impl Rules,
         events: Option<&Events>,
+        banned_client: Option<Client>,
         key_name: &dyn Fn() -> Option<Name>,
     ) {
         let check = self.finding.check;
@@ -84,7 +86,11 @@ impl Denial<'_> {
                 now_ns: self.now_ns,
                 name: key_name,
             };
-            events.history().note_denial(occasion, self.finding);
+            events.history().note_denial(
+                occasion,
+                self.finding,
+                banned_client.map(Client::network),
+            );
         }
         if let (BanState::Began | BanState::Dropped, Some(rule)) =
             (check.ban, table.rule(check.rule))

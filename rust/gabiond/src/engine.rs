@@ -425,7 +425,8 @@ impl Engine {
             if said != Said::Allowed {
                 let samples = self.observer.samples();
                 let denial = (finding, Some(identity.short()));
-                samples.record_denial(&policy.ruleset, denial, entries, now_ns);
+                let client = check.banned_client(&call, now_ns);
+                samples.record_denial_of(client, &policy.ruleset, denial, entries, now_ns);
             }
         });
     }

@@ -1,10 +1,12 @@
 //! What the configuration's text says about clients' addresses: which variables pass one on, and
-//! which proxies realip trusts. The admin API needs both. spec: ban-20, ban-21
+//! which proxies realip trusts. spec: ban-18, ban-20, ban-21
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion::rule::internal::network::Network;
 
+use crate::catalog::Catalog;
+use crate::key_text::template_of;
 use crate::words::variables;
 
 #[derive(Debug, Default)]
@@ -13,6 +15,10 @@ pub(crate) struct Addresses {
     pub(crate) values: BTreeMap<String, BTreeSet<String>>,
     /// The arguments of `set_real_ip_from`.
     pub(crate) trusted: Vec<Network>,
+    /// For each variable of a `map` whose value may be a capture, the variables that it matches.
+    pub(crate) captures: BTreeMap<String, BTreeSet<String>>,
+    /// The entries of keys that may hold an address that a proxy has forwarded, by rule name.
+    pub(crate) forwarded: BTreeMap<String, Vec<Vec<u8>>>,
 }
 
 /// The name of the variable that is the whole of a template.
@@ -24,7 +30,43 @@ pub(crate) fn sole_variable(template: &str) -> Option<String> {
     bare.eq_ignore_ascii_case(&name).then_some(name)
 }
 
+/// Whether proxies name their client in this variable, as in `$http_cf_connecting_ip`.
+fn is_forwarded(variable: &str) -> bool {
+    const ENDS: [&str; 4] = ["forwarded_for", "real_ip", "client_ip", "connecting_ip"];
+    let is_header = variable.starts_with("http_") && ENDS.iter().any(|end| variable.ends_with(end));
+    is_header
+        || [
+            "http_forwarded",
+            "proxy_add_x_forwarded_for",
+            "proxy_protocol_addr",
+        ]
+        .contains(&variable)
+}
+
 impl Addresses {
+    /// Finds the rules that count by a forwarded address, of which nginx itself knows nothing.
+    pub(crate) fn find_forwarded_keys(&mut self, catalog: &Catalog) {
+        for (at, bound) in catalog.rules.iter().enumerate() {
+            for part in &bound.rule.descriptors {
+                let name = template_of(catalog, at, &part.key).and_then(sole_variable);
+                if name.is_some_and(|name| self.may_be_forwarded(&name)) {
+                    let entries = self.forwarded.entry(bound.rule.name.clone()).or_default();
+                    entries.push(part.key.clone());
+                }
+            }
+        }
+    }
+
+    fn may_be_forwarded(&self, name: &str) -> bool {
+        self.sources_of(name).into_iter().any(|source| {
+            let matched = self.captures.get(source).into_iter().flatten();
+            is_forwarded(source)
+                || matched
+                    .flat_map(|own| self.sources_of(own))
+                    .any(is_forwarded)
+        })
+    }
+
     /// The variable `name`, and all whose value it can pass on.
     pub(crate) fn sources_of<'a>(&'a self, name: &'a str) -> BTreeSet<&'a str> {
         let mut all = BTreeSet::new();

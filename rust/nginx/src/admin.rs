@@ -167,7 +167,8 @@ impl Site {
                 if new.is_some() {
                     self.report_to(driver);
                     if let Some(hasher) = &self.hasher {
-                        driver.set_former_keys(former_keys(&self.catalog.table, hasher));
+                        let events = crate::events::EVENTS.get().cloned();
+                        driver.set_former_keys(former_keys(&self.catalog.table, hasher, events));
                     }
                 }
                 while let Some((ticket, text)) = mailbox.receive(monotonic_ns()) {
@@ -249,7 +250,10 @@ impl<M: Mem> Admin for Member<'_, M> {
             return false;
         };
         let mut templates = bound.bindings.iter().map(|binding| &binding.template);
-        bound.bindings.is_empty() || templates.any(|template| template.contains("remote_addr"))
+        let forwarded = &self.view.settings.addresses.forwarded;
+        bound.bindings.is_empty()
+            || forwarded.contains_key(&bound.rule.name)
+            || templates.any(|template| template.contains("remote_addr"))
     }
 
     fn explain(&self, domain: &str, descriptors: &[Descriptor], hits: u32) -> Value {

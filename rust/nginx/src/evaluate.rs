@@ -256,6 +256,10 @@ impl<R: RequestContext> Store for Evaluator<'_, R> {
     fn client(&self, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
         self.held_client(keys, now_ms)
     }
+
+    fn client_in_key(&self, check: &Check, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
+        self.forwarded_client(check.rule, keys, now_ms)
+    }
 }
 
 impl<'a, R: RequestContext> Evaluator<'a, R> {

@@ -18,7 +18,7 @@ use crate::report::View;
 const BINARY_ADDRESS: &str = "binary_remote_addr";
 
 /// The template from which a rule takes `key`.
-fn template_of<'c>(catalog: &'c Catalog, rule: usize, key: &[u8]) -> Option<&'c str> {
+pub(crate) fn template_of<'c>(catalog: &'c Catalog, rule: usize, key: &[u8]) -> Option<&'c str> {
     let bindings = catalog.rules.get(rule)?.bindings.iter();
     let bindings = bindings.map(|b| (&b.key, &b.template));
     let mut all = bindings.chain(catalog.sources.iter().map(|s| (&s.name, &s.template)));

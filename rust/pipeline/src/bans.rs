@@ -90,11 +90,8 @@ impl Check {
         if self.standing == Standing::Closed {
             return None;
         }
-        let mut of_client = None;
-        if keys.has_clients() {
-            let client = store.client(keys, now_ms);
-            of_client = client.map(|client| (client.hold.kind, client.hold.until_ms));
-        }
+        let client = self.banned_client(store, now_ms * MS_NS);
+        let of_client = client.map(|client| (Kind::Ban, client.hold.until_ms));
         let terms = keys.manual(self.key, now_ms).into_iter().chain(of_client);
         let bans = terms.filter(|(kind, _)| *kind == Kind::Ban);
         Some(bans.map(|(_, until_ms)| until_ms).max().unwrap_or(now_ms))

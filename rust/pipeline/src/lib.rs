@@ -101,6 +101,13 @@ pub trait Store {
     fn client(&self, _keys: &DeniedKeys, _now_ms: u64) -> Option<Client> {
         None
     }
+    /// The same for an address that a proxy has forwarded, and that only a check's key has.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    fn client_in_key(&self, _check: &Check, _keys: &DeniedKeys, _now_ms: u64) -> Option<Client> {
+        None
+    }
     /// Whether a check's key has an address. Only such a check is spared for a presumed client.
     ///
     /// Unstable.
@@ -145,7 +152,6 @@ pub struct Check {
     /// Set if its rule has `notify`.
     ///
     /// Unstable.
-    #[doc(hidden)]
     #[doc(hidden)]
     pub notifies: bool,
     /// Set by [`Batch::apply`] if an owner decides, so that the shares of `paced` do not apply.

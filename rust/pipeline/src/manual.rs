@@ -40,6 +40,37 @@ impl Batch {
 pub(super) struct LazyClient(Option<Option<Client>>);
 
 impl Check {
+    /// Its client, if that is banned or exempt. A ban of either of its addresses comes first.
+    fn client(
+        &self,
+        store: &impl Store,
+        keys: &DeniedKeys,
+        client: &mut LazyClient,
+        now_ms: u64,
+    ) -> Option<Client> {
+        match *client.0.get_or_insert_with(|| store.client(keys, now_ms)) {
+            Some(client) if client.hold.kind == Kind::Ban => Some(client),
+            other => store.client_in_key(self, keys, now_ms).or(other),
+        }
+    }
+
+    /// Its client, if the ban of that has denied it.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline]
+    pub fn banned_client(&self, store: &impl Store, now_ns: u64) -> Option<Client> {
+        if !self.is_banned_by_hand() {
+            return None;
+        }
+        let keys = store.counters(self.zone)?.denied_keys()?;
+        if !keys.has_clients() {
+            return None;
+        }
+        let client = self.client(store, keys, &mut LazyClient::default(), now_ns / MS_NS);
+        client.filter(|client| client.hold.kind == Kind::Ban)
+    }
+
     /// What an operator has decided about its key or its client. A ban of either comes first.
     fn decreed(
         &self,
@@ -55,7 +86,7 @@ impl Check {
         if !keys.has_clients() {
             return of_key;
         }
-        match client.0.get_or_insert_with(|| store.client(keys, now_ms)) {
+        match self.client(store, keys, client, now_ms) {
             Some(client) if client.hold.kind == Kind::Ban => Some(Kind::Ban),
             Some(client) if !client.is_presumed || store.counts_by_address(self) => {
                 of_key.or(Some(Kind::Exemption))

@@ -58,7 +58,7 @@ impl RawMem {
     }
 
     #[inline(always)]
-    fn words(&self) -> &[AtomicU64] {
+    pub(crate) fn words(&self) -> &[AtomicU64] {
         // SAFETY: `words` points to `len` initialised, aligned atomics that live at least as long
         // as `self` (see `Send`); all-zero and all other bit patterns are valid.
         unsafe { std::slice::from_raw_parts(self.words.as_ptr(), self.len) }

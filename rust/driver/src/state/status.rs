@@ -157,6 +157,14 @@ impl StateStatus {
         self.get(Word::Loaded) > 0
     }
 
+    /// Whether a state file has been written.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn has_saved(&self) -> bool {
+        self.get(Word::Saves) > 0
+    }
+
     /// Whether a rejected state file exists, or the last save failed.
     ///
     /// Unstable.

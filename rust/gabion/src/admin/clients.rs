@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use gabion_rule::internal::manual::{Kind, Manual, Topic, ACTIVE_MAX};
-use gabion_rule::internal::network::{address_in, Network, Prefixes};
+use gabion_rule::internal::network::{hops_in, network_in, Network, Prefixes};
 use gabion_rule::{KeyHasher, Mode};
 use gabion_table::denied::DeniedKeys;
 
@@ -18,11 +18,15 @@ use super::reader::Reader;
 use super::reply::{HeldClient, ListedClient};
 use super::{Admin, Descriptor, Request, Response};
 use crate::instance::Limit;
+use crate::internal::history::History;
 
 const USAGE: &str = "POST /ban or /exempt?client=203.0.113.0/24&for=1h, with &reason=TEXT, and \
                      for=0 to lift it";
 /// The widest networks that need no confirmation.
 const WIDEST: Prefixes = Prefixes { ipv4: 16, ipv6: 32 };
+/// The headers in which a proxy names the operator.
+const FORWARDED: [&str; 2] = ["x-forwarded-for", "x-real-ip"];
+const HOPS_MAX: usize = 4;
 /// Ends the error that asks for a confirmation.
 pub const CONFIRM_HINT: &str = "; if that is meant, repeat the request with confirm=true";
 
@@ -31,6 +35,15 @@ impl Request {
     pub(super) fn names_client(&self) -> bool {
         let mut pairs = self.query.split('&');
         pairs.any(|pair| pair.starts_with("client="))
+    }
+
+    /// Notes the addresses that proxies have forwarded. A forged one only costs a confirmation.
+    pub(super) fn note_proxies<'h>(&mut self, header: impl Fn(&str) -> Option<&'h [u8]>) {
+        for list in FORWARDED.into_iter().filter_map(header) {
+            for address in hops_in(list).take(HOPS_MAX) {
+                self.note_operator(address);
+            }
+        }
     }
 
     /// Says where it came from, so that the operator is asked before banning that address.
@@ -129,14 +142,6 @@ pub(super) fn holding(admin: &impl Admin, address: IpAddr, reader: Reader) -> Op
     })
 }
 
-/// The address or the network that a key's value is.
-fn network_in(value: &[u8]) -> Option<Network> {
-    match address_in(value) {
-        Some(address) => Some(Network::of(address, u8::MAX)),
-        None => str::from_utf8(value).ok()?.parse().ok(),
-    }
-}
-
 /// The banned network that has the address in a key.
 pub(super) fn ban_around(admin: &impl Admin, entries: &Descriptor) -> Option<String> {
     let network = entries.iter().find_map(|(_, value)| network_in(value))?;
@@ -190,12 +195,21 @@ fn state_of(kind: Kind) -> &'static str {
     }
 }
 
+fn history_of(admin: &impl Admin) -> Option<&History> {
+    Some(admin.events()?.history())
+}
+
 /// Why a command may be a mistake.
 fn doubts(admin: &impl Admin, query: &Query, kind: Kind, network: Network) -> Vec<String> {
     let mut all = Vec::new();
     let widest = WIDEST.network(network.first()).length();
     if network.length() < widest {
         all.push(format!("is wider than a /{widest}"));
+    }
+    if history_of(admin).is_some_and(History::has_no_addresses) {
+        let why = "matches nothing at this member, since no recent request has named its \
+                   client's address";
+        all.push(why.to_owned());
     }
     if kind == Kind::Exemption {
         return all;
@@ -288,6 +302,9 @@ pub(super) fn give(
     change.message.extend(replacement);
     change.message += &exceptions(decree, network, &before);
     if !decree.is_lift() {
+        if let Some(why) = history_of(admin).and_then(|own| own.why_missed(network)) {
+            change.message += &format!("; but {why}");
+        }
         change.message.extend(match kind {
             Kind::Ban => why_idle(admin),
             Kind::Exemption => banned_keys(admin, network),

@@ -27,7 +27,7 @@ use crate::internal::history::{Kind, Row, DAY_S, PAUSE_S};
 use crate::internal::masking::{masked_key, MASK};
 use crate::internal::survey::Survey;
 use crate::key_id::{id, id_in, id_text};
-use recall::{hash_of, overlap, text, time_s, values, Fields, ITEMS_MAX};
+use recall::{hash_of, text, time_s, Fields, ITEMS_MAX};
 
 const SHOWN: usize = 100;
 /// With these, an inquiry fits one frame.
@@ -64,6 +64,9 @@ pub struct Spell {
     pub mean_ms: Option<u64>,
     /// The event that began its ban.
     pub ban: Option<Value>,
+    /// The network whose ban has denied it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<String>,
 }
 
 /// Something that the answer lacks.
@@ -180,6 +183,9 @@ fn joined(mut rows: Vec<Row>) -> Vec<Row> {
         earlier.count = earlier.count.saturating_add(row.count);
         earlier.total_ms = earlier.total_ms.saturating_add(row.total_ms);
         earlier.is_secret |= row.is_secret;
+        if earlier.network.is_empty() {
+            earlier.network = row.network;
+        }
         if earlier.text.is_empty() {
             earlier.text = row.text;
         }
@@ -189,10 +195,13 @@ fn joined(mut rows: Vec<Row>) -> Vec<Row> {
 
 /// The latest event that banned a spell's key or client, if that ban lasted into the spell.
 fn ban_of<'e>(row: &Row, events: &'e [Fields]) -> Option<&'e Fields> {
+    if row.kind != Kind::Banned {
+        return None;
+    }
     events.iter().find(|event| {
         let seconds = event.get("seconds").and_then(Value::as_u64).unwrap_or(0);
         let is_same = match (text(event, "client"), text(event, "key")) {
-            (Some(client), _) => values(&row.text).any(|value| overlap(client, value)),
+            (Some(client), _) => client == row.network,
             (None, Some(key)) => {
                 text(event, "rule") == Some(&row.rule)
                     && (key == row.text || key.ends_with(&row.id))
@@ -219,7 +228,7 @@ fn active_bans(admin: &impl Admin, now_s: u64) -> Vec<Fields> {
     let listed = Listed::of(admin);
     for limit in Limit::all(admin).filter(|limit| listed.manual(limit.scope()).next().is_some()) {
         for known in listed.keys(admin, &limit) {
-            let Some(left_ms) = known.banned_for_ms.filter(|_| known.is_manual) else {
+            let (true, Some(left_ms)) = (known.is_manual, known.banned_for_ms) else {
                 continue;
             };
             let seconds = (listed.now_ms + left_ms).saturating_sub(known.given_ms) / 1_000;
@@ -282,7 +291,7 @@ fn shown_key(admin: &impl Admin, row: &Row, reader: Reader) -> String {
 
 fn spell(admin: &impl Admin, row: Row, events: &[Fields], reader: Reader) -> Spell {
     let is_denial = matches!(row.kind, Kind::Denied | Kind::Banned | Kind::WouldDeny);
-    let ban = ban_of(&row, events).filter(|_| row.kind == Kind::Banned);
+    let ban = ban_of(&row, events);
     Spell {
         key: shown_key(admin, &row, reader),
         what: json!(row.kind).as_str().unwrap_or_default().to_owned(),
@@ -292,6 +301,7 @@ fn spell(admin: &impl Admin, row: Row, events: &[Fields], reader: Reader) -> Spe
         limit: is_denial.then_some(row.limit),
         mean_ms: (!is_denial).then(|| row.total_ms / row.count.max(1)),
         ban: ban.map(|event| shown_event(event.clone(), reader)),
+        network: (!row.network.is_empty() && reader != Reader::Foreign).then_some(row.network),
         domain: row.domain,
         rule: row.rule,
     }
@@ -383,8 +393,8 @@ pub(super) fn page(
     }
     let mut keys = Vec::new();
     for mut row in rows.into_iter().take(search.top) {
-        if let Some(known) = search.texts.get(&row.id).filter(|_| row.text.is_empty()) {
-            row.text.clone_from(known);
+        if row.text.is_empty() {
+            row.text = search.texts.get(&row.id).cloned().unwrap_or_default();
         }
         keys.push(spell(admin, row, &causes, reader));
     }

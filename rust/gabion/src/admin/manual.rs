@@ -96,7 +96,10 @@ fn caveat<A: Admin>(
 ) -> Option<String> {
     let entries = &counters.first()?.entries;
     if decree.is_lift() {
-        return clients::remaining_ban(admin, entries).filter(|_| decree.kind == Kind::Ban);
+        return match decree.kind {
+            Kind::Ban => clients::remaining_ban(admin, entries),
+            Kind::Exemption => None,
+        };
     }
     if counters.iter().all(|counter| counter.limit.is_dry_run()) {
         return Some("; but its rule is a dry run, which denies nothing".to_owned());

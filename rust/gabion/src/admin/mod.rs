@@ -150,7 +150,7 @@ impl Request {
         header: impl Fn(&str) -> Option<&'h [u8]>,
     ) -> Self {
         let token = header(TOKEN_HEADER).map(|token| format!("{TOKEN_HEADER} {}", text(token)));
-        Self {
+        let mut request = Self {
             method: text(method),
             path: text(path),
             query: text(query),
@@ -158,7 +158,9 @@ impl Request {
             authorization: token.or_else(|| header("authorization").map(text)),
             host: header("host").map(text),
             origin: header("origin").map(text),
-        }
+        };
+        request.note_proxies(header);
+        request
     }
 
     /// Whether it goes to [`write()`].

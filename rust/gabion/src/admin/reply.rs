@@ -106,6 +106,9 @@ pub struct UsagePage {
     pub complete: bool,
     #[serde(default)]
     pub missing: Vec<UsageGap>,
+    /// When counting began, if that was after a period's start.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub counted_since: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lookup: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -130,6 +133,7 @@ impl UsagePage {
             usage,
             complete: missing.is_empty(),
             missing,
+            counted_since: None,
             lookup: None,
             keys: None,
             digest: None,
@@ -160,6 +164,8 @@ pub enum GapReason {
     FormerKeys,
     LookupDiffers,
     LookupStale,
+    RuleChanged,
+    UnlistedKeys,
     /// One of a later release.
     #[serde(other)]
     Other,

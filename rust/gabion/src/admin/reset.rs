@@ -72,7 +72,7 @@ async fn reset_limiter(
     })
 }
 
-/// Records that the previous period was dropped, which only a replicated generation would tell.
+/// Records that two periods have lost their counts, which only a replicated generation would tell.
 fn note_reset(admin: &impl Admin, target: &Target<'_>) {
     let now_ns = admin.now_ns();
     for limit in Limit::all(admin) {
@@ -84,6 +84,7 @@ fn note_reset(admin: &impl Admin, target: &Target<'_>) {
         if let (true, Some(periods)) = (is_reset, table.plan(at).and_then(Periods::of)) {
             let previous = periods.at(now_ns).saturating_sub(1);
             table.note_loss(at, Loss::Reset, previous, now_ns);
+            table.note_loss(at, Loss::Reset, previous + 1, now_ns);
         }
     }
 }

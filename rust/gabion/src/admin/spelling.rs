@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use gabion_rule::internal::lists::entries_of;
 use gabion_rule::internal::network::{Network, Prefixes};
 use gabion_rule::Matching;
 
@@ -128,6 +129,28 @@ pub(super) fn usual<A: Admin>(
     entries
 }
 
+/// Says that `name` is a lookup which gives no key this value, if that is so.
+fn not_in_lookup<A: Admin>(
+    admin: &A,
+    limit: &Limit<'_, A::Mem>,
+    name: &[u8],
+    value: &str,
+) -> Option<String> {
+    if limit.rule?.matching != Matching::Request {
+        return None;
+    }
+    let mut attributes = admin.rules().attributes().attributes().iter();
+    let lookup = attributes.find(|own| own.name.as_bytes() == name)?;
+    let entries = entries_of(lookup)?;
+    if entries.is_partial() || entries.values().any(|own| own == value.as_bytes()) {
+        return None;
+    }
+    Some(format!(
+        "no entry of lookup {} has that value; write it as the list does",
+        lookup.name
+    ))
+}
+
 /// Why no request can have entries that [`usual`] gave.
 pub(super) fn mistake<A: Admin>(
     admin: &A,
@@ -138,6 +161,8 @@ pub(super) fn mistake<A: Admin>(
         .iter()
         .filter(|(name, value)| !name.starts_with(b"masked") && id_in(value).is_none())
         .find_map(|(name, value)| {
-            KeyForm::of(admin, limit, name).mistake(str::from_utf8(value).ok()?)
+            let value = str::from_utf8(value).ok()?;
+            let mistake = KeyForm::of(admin, limit, name).mistake(value);
+            mistake.or_else(|| not_in_lookup(admin, limit, name, value))
         })
 }

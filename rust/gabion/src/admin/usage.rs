@@ -240,12 +240,12 @@ impl<'a, A: Admin> Meters<'a, A> {
                 }
             }
             usage.push(row);
-            gaps.of_rule(&counter.limit);
+            gaps.of_rule(self.admin, &counter.limit);
         }
         if usage.is_empty() && self.period == Period::Previous {
             return Err(period::none_before(target.limiter));
         }
-        Ok(UsagePage::new(usage, gaps.finish()))
+        Ok(gaps.finish(usage))
     }
 
     fn gaps(&self) -> Gaps {

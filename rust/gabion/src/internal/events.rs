@@ -5,6 +5,7 @@
 //! posts it. Neither thread exists until a policy needs it.
 
 mod event;
+mod handover;
 mod memory;
 mod outbox;
 #[cfg(feature = "lookup-url")]
@@ -31,6 +32,7 @@ use gabion_table::RawMem;
 
 pub(crate) use event::Kind;
 pub use event::{Event, TARGET};
+use handover::Handover;
 use memory::Memory;
 pub use memory::MEMORY_BYTES;
 pub(crate) use memory::{Count, Failure};
@@ -41,6 +43,7 @@ use watches::Watches;
 pub use watches::{Look, Reader};
 
 use super::history::History;
+use super::lookups::coverage;
 use crate::sync::lock;
 
 /// The longest that a member which stops waits for its receiver.
@@ -78,6 +81,7 @@ struct Shared {
     unlogged: Mutex<VecDeque<Crossing>>,
     /// Events that another process has logged.
     relayed: Mutex<Option<UnixDatagram>>,
+    handover: OnceLock<Handover>,
     outbox: Outbox,
     watches: Watches,
     is_closed: AtomicBool,
@@ -112,6 +116,7 @@ impl Events {
                 bans: OnceLock::new(),
                 unlogged: Mutex::default(),
                 relayed: Mutex::default(),
+                handover: OnceLock::new(),
                 outbox: Outbox::default(),
                 watches: Watches::default(),
                 is_closed: AtomicBool::new(false),
@@ -124,8 +129,14 @@ impl Events {
 
     /// Those of a member whose processes share two zeroed blocks of [`MEMORY_BYTES`]. The process
     /// can fork until [`Events::configure`].
-    pub fn of_processes(blocks: [RawMem; 2], history: History) -> Self {
-        Self::new(Memory::shared(blocks), history, RING_OF_WORKER)
+    ///
+    /// # Errors
+    /// The system has no sockets left.
+    pub fn of_processes(blocks: [RawMem; 2], history: History) -> std::io::Result<Self> {
+        let handover = Handover::new()?;
+        let events = Self::new(Memory::shared(blocks), history, RING_OF_WORKER);
+        events.shared.handover.get_or_init(|| handover);
+        Ok(events)
     }
 
     /// What the member remembers, which includes its events.
@@ -137,6 +148,7 @@ impl Events {
     /// Prepares for the requests of a policy that is about to be active.
     pub fn configure(&self, rules: &RuleTable) {
         let shared = &self.shared;
+        coverage::begin(rules, &shared.history.rules);
         let mut all = (0..=RuleIdx::MAX).take(rules.rules().len());
         if all.any(|rule| notify::is_set(rules.extensions(rule))) {
             shared.memory.allocate();
@@ -262,9 +274,35 @@ impl Events {
 
     /// Logs what requests have left, and waits up to `patience` for the receiver to take it all.
     pub fn flush(&self, patience: Duration) {
+        Self::report_undelivered(self.deliver(patience));
+    }
+
+    /// As [`Events::flush`], for a process of this configuration. If another has replaced that,
+    /// its processes get what the receiver has not taken.
+    pub fn retire(&self, configuration: u64) {
+        let shared = &self.shared;
+        let mut left = self.deliver(FLUSH_MAX);
+        if let Some(handover) = shared.handover.get() {
+            if left > 0 && shared.memory.latest_configuration() != configuration {
+                handover.offer(&shared.outbox, &shared.memory);
+                left = shared.outbox.flush(Instant::now());
+            }
+        }
+        Self::report_undelivered(left);
+    }
+
+    /// Returns how many events are left.
+    fn deliver(&self, patience: Duration) -> usize {
+        if let Some(handover) = self.shared.handover.get() {
+            handover.leave();
+        }
         let start = Instant::now();
         while self.shared.work(true) && start.elapsed() < FLUSH_MAX {}
-        let left = self.shared.outbox.flush(start + patience.min(FLUSH_MAX));
+        self.shared.take_relayed();
+        self.shared.outbox.flush(start + patience.min(FLUSH_MAX))
+    }
+
+    fn report_undelivered(left: usize) {
         if left > 0 {
             tracing::warn!(
                 event = "events_abandoned",
@@ -304,6 +342,9 @@ impl Shared {
                 return;
             }
             self.take_relayed();
+            if let Some(handover) = self.handover.get() {
+                handover.accept(&self.outbox, &self.memory);
+            }
             thread::park_timeout(POLL);
         }
     }
@@ -367,6 +408,15 @@ impl Shared {
             self.outbox.push(vec![text], &self.memory);
         }
     }
+}
+
+/// Why no event could be posted to the policy's receiver, if its files show that.
+#[cfg(feature = "lookup-url")]
+pub fn receiver_problem(rules: &RuleTable) -> Option<String> {
+    let receiver = Receiver::of(rules.attributes().attributes())?;
+    post::check(receiver)
+        .err()
+        .map(|why| format!("events: {why}"))
 }
 
 /// Emits an event, or only logs it if its cause belongs to no running member.

@@ -3,6 +3,7 @@
 //!
 //! All of it is in words that processes can share. Requests neither lock nor allocate.
 
+mod addresses;
 mod journal;
 mod ledger;
 mod networks;
@@ -11,16 +12,16 @@ mod rules;
 mod tests;
 
 use std::alloc::{handle_alloc_error, Layout};
-use std::net::IpAddr;
 use std::time::SystemTime;
 
+use gabion_rule::internal::network::Network;
 use gabion_rule::{Counted, Key, RuleIdx, RuleTable};
 use gabion_table::{Mem as _, RawMem};
 
 pub(crate) use journal::Journal;
-pub(crate) use ledger::{Kind, Ledger, Row, PAUSE_S};
+pub(crate) use ledger::{Deed, Kind, Ledger, Row, PAUSE_S};
 pub(crate) use networks::{Networks, Ranking};
-pub(crate) use rules::{RuleNotes, ABSENT_STEP};
+pub(crate) use rules::{Coverage, RuleNotes, ABSENT_STEP};
 
 use super::events::Name;
 use crate::pipeline::bans::BanState;
@@ -30,7 +31,7 @@ use crate::sampling::Samples;
 
 /// For how long something is remembered after it has ended.
 pub(crate) const DAY_S: u64 = 86_400;
-const SECOND_NS: u64 = 1_000_000_000;
+pub(crate) const SECOND_NS: u64 = 1_000_000_000;
 
 /// The sizes of the blocks. Pages that are never touched cost nothing.
 pub const HISTORY_BYTES: [usize; 5] = [
@@ -140,7 +141,12 @@ impl History {
 
     /// Remembers a denial, or one that a dry run reports. spec: his-1
     #[inline]
-    pub(crate) fn note_denial(&self, occasion: Occasion<'_>, finding: Finding<'_>) {
+    pub(crate) fn note_denial(
+        &self,
+        occasion: Occasion<'_>,
+        finding: Finding<'_>,
+        network: Option<Network>,
+    ) {
         let check = finding.check;
         let kind = if check.is_dry_run() {
             Kind::WouldDeny
@@ -149,7 +155,7 @@ impl History {
         } else {
             Kind::Denied
         };
-        self.note(occasion, kind, finding.limit(), 0);
+        self.note(occasion, Deed { kind, network }, finding.limit(), 0);
     }
 
     /// Remembers that a rule has delayed a request, or would have.
@@ -161,7 +167,7 @@ impl History {
             let rule = rule_id(occasion.rules, occasion.rule);
             self.rules.add_delay(rule, ms);
         }
-        self.note(occasion, kind, 0, ms);
+        self.note(occasion, kind.into(), 0, ms);
     }
 
     /// Remembers that a request has waited in a queue.
@@ -174,12 +180,12 @@ impl History {
             now_ns: wall_ns(),
             name: &|| None,
         };
-        self.note(occasion, Kind::Waited, 0, waited_ns / 1_000_000);
+        self.note(occasion, Kind::Waited.into(), 0, waited_ns / 1_000_000);
     }
 
     #[inline]
-    fn note(&self, occasion: Occasion<'_>, kind: Kind, limit: u64, ms: u64) {
-        if let Some((rule, lost_s)) = self.ledger.add(occasion, kind, limit, ms) {
+    fn note(&self, occasion: Occasion<'_>, deed: Deed, limit: u64, ms: u64) {
+        if let Some((rule, lost_s)) = self.ledger.add(occasion, deed, limit, ms) {
             self.rules.note_loss(rule, lost_s);
         }
     }
@@ -200,15 +206,17 @@ impl History {
         &self,
         samples: &Samples,
         mut checks: impl Iterator<Item = &'c Check>,
-        client: impl FnOnce() -> Option<IpAddr>,
+        client: impl FnOnce() -> Option<Network>,
     ) {
         // The charge for a response is no request.
         let is_request = checks.any(|check| check.counted != Counted::Late && !check.refund);
-        if !is_request || !samples.lists_networks() {
+        if !is_request {
             return;
         }
-        if let Some(client) = client() {
-            let now_ns = gabion_driver::monotonic_ns();
+        let client = client();
+        let now_ns = gabion_driver::monotonic_ns();
+        self.note_address(client, now_ns);
+        if let (Some(client), true) = (client, samples.lists_networks()) {
             self.networks.record(client, samples.every, now_ns);
         }
     }

@@ -6,6 +6,7 @@
 //! keeps that lookup's entries until it has better ones. Each source has a thread.
 
 mod copy;
+pub(super) mod coverage;
 mod directory;
 #[cfg(feature = "lookup-url")]
 pub(super) mod download;

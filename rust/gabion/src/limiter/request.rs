@@ -404,7 +404,8 @@ impl Request<'_> {
             if said == Said::Allowed {
                 return;
             }
-            samples.record_denial(ruleset, (finding, None), key, now_ns);
+            let client = check.banned_client(self, now_ns);
+            samples.record_denial_of(client, ruleset, (finding, None), key, now_ns);
             let Some(line) = &rule.log else {
                 return;
             };

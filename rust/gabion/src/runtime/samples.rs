@@ -5,6 +5,7 @@ use crate::denied::Denial;
 use crate::internal::events::{Decided, Name};
 use crate::internal::history::History;
 use crate::pipeline::bans::BanState;
+use crate::pipeline::internal::clients::Client;
 use crate::pipeline::{Entry, Finding};
 use crate::sampling::Samples;
 
@@ -12,6 +13,21 @@ impl Samples {
     /// Records a denial if keys are tracked or its rule bans them. A limit override has a name.
     pub fn record_denial(
         &self,
+        ruleset: &Ruleset,
+        (finding, override_name): (Finding<'_>, Option<u64>),
+        entries: &[Entry<'_>],
+        now_ns: u64,
+    ) {
+        self.record_denial_of(None, ruleset, (finding, override_name), entries, now_ns);
+    }
+
+    /// The same for a request whose client may be banned.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn record_denial_of(
+        &self,
+        banned_client: Option<Client>,
         ruleset: &Ruleset,
         (finding, override_name): (Finding<'_>, Option<u64>),
         entries: &[Entry<'_>],
@@ -28,7 +44,9 @@ impl Samples {
                 now_ns,
             };
             let events = Some(&*ruleset.events);
-            denial.record_with(keys, ruleset, events, &|| Some(self.name(entries)));
+            denial.record_with(keys, ruleset, events, banned_client, &|| {
+                Some(self.name(entries))
+            });
         }
     }
 

@@ -192,7 +192,12 @@ impl<P: Policy> Runtime<P> {
             return;
         };
         driver.set_attributes(policy.ruleset().rules.attributes().attributes().clone());
-        driver.set_former_keys(lookups::former_keys(&policy.ruleset().rules, &self.hasher));
+        let events = Some(Arc::clone(&policy.ruleset().events));
+        driver.set_former_keys(lookups::former_keys(
+            &policy.ruleset().rules,
+            &self.hasher,
+            events,
+        ));
         let mut names = BTreeSet::new();
         let mut in_flight = None;
         if is_needed {

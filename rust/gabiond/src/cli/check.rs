@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use gabion::internal::events::receiver_problem;
 use gabion::internal::lookups::{load_once, Loaded, Sources};
 use gabion::internal::masking::{masked_rule, Disclosure};
 use gabion::rule::policy::{policy_to_yaml, Policy};
@@ -72,6 +73,7 @@ impl Check {
         }
         let mut lines = notes(&config);
         lines.extend(lookups(&config));
+        lines.extend(receiver_problem(&config.rules).map(|why| format!("warning: {why}")));
         lines.extend(missing_directories(&config, state.forward_auth.as_deref()));
         lines.extend(descriptions(&config.rules, state.disclosure));
         lines.push(memory.to_string());

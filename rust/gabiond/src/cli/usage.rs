@@ -64,15 +64,16 @@ struct Output {
     text: String,
     rows: Vec<[String; 7]>,
     missing: Vec<UsageGap>,
+    counted_since: Option<String>,
     /// The start of the period of each domain and rule.
     periods: BTreeMap<(String, String), Option<String>>,
     has_mixed_periods: bool,
 }
 
-/// Whether waiting is likely to make a page complete.
+/// Whether waiting may make a page complete. What is on its way can close other gaps too.
 fn is_pending(page: &UsagePage) -> bool {
     let mut reasons = page.missing.iter().map(|gap| gap.reason);
-    !page.missing.is_empty() && reasons.all(|reason| reason == GapReason::CatchingUp)
+    reasons.any(|reason| reason == GapReason::CatchingUp)
 }
 
 impl Usage {
@@ -89,9 +90,18 @@ impl Usage {
         let output = last.ok_or("the lookup keeps changing while it is read; try again")?;
         let warnings = output.missing.iter();
         let warnings = warnings.map(|gap| format!("the usage is incomplete: {}", gap.message));
+        let mut warnings = Vec::from_iter(warnings);
+        if let Some(since) = &output.counted_since {
+            if self.previous && !self.json && warnings.is_empty() {
+                warnings.push(format!(
+                    "counting began at {since}; if members ran before that and lost their state \
+                     files, the earlier usage is missing"
+                ));
+            }
+        }
         Ok(Report {
             text: self.render(&output),
-            warnings: warnings.collect(),
+            warnings,
             is_incomplete: self.is_export() && !output.missing.is_empty(),
         })
     }
@@ -106,9 +116,10 @@ impl Usage {
         }
         if self.json {
             return format!(
-                "{{\"complete\":{},\"missing\":{},\"usage\":[{}\n]}}\n",
+                "{{\"complete\":{},\"missing\":{},\"counted_since\":{},\"usage\":[{}\n]}}\n",
                 output.missing.is_empty(),
                 json!(output.missing),
+                json!(output.counted_since),
                 output.text.trim_end_matches(',')
             );
         }
@@ -187,6 +198,9 @@ impl Usage {
 impl Output {
     /// Adds the gaps and the periods of a page.
     fn note(&mut self, page: &UsagePage) {
+        if page.counted_since > self.counted_since {
+            self.counted_since.clone_from(&page.counted_since);
+        }
         for gap in &page.missing {
             if !self.missing.contains(gap) {
                 self.missing.push(gap.clone());

@@ -202,7 +202,8 @@ fn they_expire_and_outlast_reloads_and_restarts() {
     let admitted = [1, 2, 3, 4].map(|n| member.admits(&format!("d remote_address=192.0.2.{n}")));
     assert_eq!(admitted, [0, 100, 2, 2]);
     assert_eq!(member.code("d user=thief"), OVER);
-    cli(&member, "denied --day").assert_contains_all(&["banned (first)", "banned (stolen)"]);
+    cli(&member, "denied --day")
+        .assert_contains_all(&["banned as 192.0.2.1 (first)", "banned (stolen)"]);
     let listed = &member.json("GET /bans", 200)["clients"];
     assert_eq!(
         (&listed[0]["reason"], &listed[1]),
@@ -335,4 +336,44 @@ fn the_ban_of_a_network_says_that_no_rule_is_enforced() {
         "limits: [{name: a, domain: d, rate: 2r/h, mode: dry_run, descriptors: [{key: peer}]}]\n",
     );
     cli(&member, "ban 192.0.2.0/24 --for 1h").assert_contains("denies nothing");
+}
+
+// spec: ban-18, ban-22, his-1
+#[test]
+fn a_ban_follows_masked_addresses_and_says_what_it_misses() {
+    let [member] = &cluster(&format!("observe: {{sample: 1}}\n{RULES}"));
+    member.hit("d user=a");
+    let command = "POST /ban?client=203.0.113.0/24&for=1h";
+    member.json(command, 409)["error"]
+        .to_string()
+        .assert_contains("matches nothing");
+    member.json(&format!("{command}&confirm=true"), 200);
+    member
+        .json("GET /ui/state", 200)
+        .to_string()
+        .assert_contains("networks have no effect");
+    assert_eq!(
+        member.code("d user=b masked_remote_address=203.0.113.0/24"),
+        OVER
+    );
+    let past = member.json("GET /history?key=b", 200);
+    assert_eq!(past["keys"][0]["network"], "203.0.113.0/24");
+    cli(member, "ban 192.0.2.0/25 --for 1h").assert_contains("only as a /24");
+    assert_eq!(
+        member.code("d user=c masked_remote_address=192.0.2.0/24"),
+        OK
+    );
+    cli(member, "ban 198.51.100.0/24 --for 1h").assert_contains("some requests");
+}
+
+// spec: ban-20
+#[test]
+fn a_value_that_its_lookup_cannot_give_is_refused() {
+    let [member] = &cluster(
+        "attributes: {asn: {lookup: {from: user, values: {ann: '64497'}}}}
+limits: [{name: r, domain: d, match: request, rate: 2r/h, descriptors: [{key: asn}]}]",
+    );
+    for (value, status) in [("AS64497", 400), ("64497", 200)] {
+        member.json(&format!("POST /ban?rule=r&entry={value}&for=1h"), status);
+    }
 }

@@ -7,6 +7,8 @@ use gabion_testkit::internal::{ShiftedClock, Webhook};
 
 use crate::common::*;
 
+mod changes;
+
 /// 2040-03-01T00:00:00Z, after a February of 29 days.
 const MARCH_S: u64 = 2_214_172_800;
 const DAY_S: u64 = 86_400;
@@ -114,6 +116,15 @@ fn complete(member: &Member, period: &str) -> Value {
     })
 }
 
+/// The period in which members without a state file began, which they cannot tell from a restart.
+fn first_period(member: &Member) -> Value {
+    until("an export without another gap", || {
+        let page = member.json("GET /usage?lookup=plan&period=previous", 200);
+        let missing = &page["missing"];
+        (missing[0]["reason"] == "no_state" && missing[1].is_null()).then_some(page)
+    })
+}
+
 /// The reasons of an export that must fail, and its standard error.
 #[track_caller]
 fn gaps(member: &Member, arguments: &[&str]) -> (Vec<String>, String) {
@@ -151,7 +162,7 @@ fn a_member_without_gossip_or_a_state_file_exports_the_previous_month() {
     let member = start(&home, &clock_at(MARCH_S - 15), "");
     let [february, march] = call_into_march(&[&member]);
     assert_eq!(used(&complete(&member, "current")), march);
-    assert_eq!(used(&complete(&member, "previous")), february);
+    assert_eq!(used(&first_period(&member)), february);
     // Neither a reset of a key nor a larger table changes an invoice.
     member.post("/reset?limiter=calls&entry=acme");
     home.replace(
@@ -161,7 +172,7 @@ fn a_member_without_gossip_or_a_state_file_exports_the_previous_month() {
     member.post("/reload");
     assert_eq!(used(&complete(&member, "current"))["acme"], 0);
     let output = export(&member, &["--previous", "--csv"]);
-    assert_eq!(ended_with(&output, 0), "");
+    ended_with(&output, 3).assert_contains("counted rule calls before 2040-02-29T23:59");
     let row = format!(
         "\"acme\",\"pro\",\"d\",\"calls\",{},1000000,{},,,,\
          2040-02-01T00:00:00Z,2040-03-01T00:00:00Z\r\n",
@@ -176,7 +187,7 @@ fn a_member_without_gossip_or_a_state_file_exports_the_previous_month() {
         .assert_contains("rule burst has no previous period");
     member.json("GET /usage?lookup=plan&period=last", 400);
     member.post("/reset?limiter=calls");
-    assert_eq!(gaps(&member, &["--previous"]).0, ["reset"]);
+    assert_eq!(gaps(&member, &["--previous"]).0, ["reset", "no_state"]);
     drop(member);
     let lost = format!("storage: {{state_file: '{}/lost'}}\n", home.0.display());
     for settings in ["", &lost, &lost] {
@@ -226,7 +237,8 @@ fn a_new_member_exports_what_it_never_saw_and_names_the_peer_that_it_lacks() {
     let new = Pod::start(&ALL[..2], clock, "");
     connect(&[&first, &second, &new]);
     for pod in [&first, &second, &new] {
-        assert_eq!(used(&complete(&pod.member, "previous")), february);
+        assert_eq!(used(&first_period(&pod.member)), february);
+        assert!(complete(&pod.member, "current")["counted_since"].is_null());
         wait_for("March", || used(&complete(&pod.member, "current")) == march);
     }
     let lost = second.member.gossip.unwrap().to_string();
@@ -238,7 +250,7 @@ fn a_new_member_exports_what_it_never_saw_and_names_the_peer_that_it_lacks() {
     errors.assert_contains(&format!("member {lost} does not answer"));
     new.member.json("GET /usage?lookup=plan&format=csv", 503);
     // February had ended while it still answered.
-    assert_eq!(ended_with(&export(&new.member, &["--previous"]), 0), "");
+    assert_eq!(gaps(&new.member, &["--previous"]).0, ["no_state"]);
 }
 
 #[test]

@@ -218,7 +218,7 @@ fn a_user_who_was_refused_for_her_address_is_not_taken_for_banned_herself() {
     assert_eq!(member.code("d user=carol,remote_address=203.0.113.9"), OVER);
     let at = member.admin.to_string();
     stdout(&["denied", "--key", "carol", "--member", &at])
-        .assert_contains("banned (probably its client's address)  user=carol");
+        .assert_contains("banned as 203.0.113.0/24  user=carol");
 }
 
 const PROVIDERS: &str = "attributes:

@@ -3,7 +3,10 @@
 use std::net::IpAddr;
 
 use gabion::pipeline::internal::clients::Client;
+use gabion::pipeline::Summary;
 use gabion::rule::attributes::{Found, Resolver};
+use gabion::rule::internal::network::{hops_in, Network};
+use gabion::rule::RuleIdx;
 use gabion::table::denied::DeniedKeys;
 use gabion::table::RawMem;
 
@@ -13,7 +16,7 @@ use crate::zone::Zone;
 impl<R: RequestContext> Evaluator<'_, R> {
     /// That of the policy's `client_address`, or else nginx's own.
     #[inline(always)]
-    pub(super) fn client_address(&self) -> Option<IpAddr> {
+    fn client_address(&self) -> Option<IpAddr> {
         if self.catalog.sources.is_empty() {
             return self.request.address();
         }
@@ -39,7 +42,47 @@ impl<R: RequestContext> Evaluator<'_, R> {
         Client::at(self.client_address()?, keys, now_ms)
     }
 
-    /// Whether the client is banned or exempt, which no short path follows.
+    /// Visits the forwarded addresses in a rule's key. Other variables stay unread, since nginx
+    /// would cache a value that is not final yet.
+    fn each_forwarded(&self, rule: RuleIdx, visit: &mut dyn FnMut(Network)) {
+        let forwarded = &self.settings.addresses.forwarded;
+        let Some(names) = forwarded.get(&self.bound(rule).rule.name) else {
+            return;
+        };
+        self.with_key(rule, |entries| {
+            for (name, value) in entries {
+                if names.iter().any(|own| own == name) {
+                    hops_in(value).map(Network::from).for_each(&mut *visit);
+                }
+            }
+        });
+    }
+
+    /// Implements [`gabion::pipeline::Store::client_in_key`].
+    pub(super) fn forwarded_client(
+        &self,
+        rule: RuleIdx,
+        keys: &DeniedKeys,
+        now_ms: u64,
+    ) -> Option<Client> {
+        Client::of_any(keys, now_ms, |visit| {
+            self.each_forwarded(rule, visit);
+            false
+        })
+    }
+
+    /// The address by which a request counts among the busiest networks.
+    pub(super) fn ranked_address(&self, summary: Summary<'_>) -> Option<Network> {
+        let mut first = None;
+        for finding in summary.findings() {
+            self.each_forwarded(finding.check.rule, &mut |address| {
+                first.get_or_insert(address);
+            });
+        }
+        first.or_else(|| self.client_address().map(Network::from))
+    }
+
+    /// Whether the client may be banned or exempt, which no short path follows.
     #[inline(always)]
     pub(super) fn has_held_client(&self, zone: &Zone<RawMem>) -> bool {
         match zone.table.denied_keys() {
@@ -50,6 +93,9 @@ impl<R: RequestContext> Evaluator<'_, R> {
 
     #[inline(never)]
     fn is_among(&self, keys: &DeniedKeys, zone: &Zone<RawMem>) -> bool {
+        if !self.settings.addresses.forwarded.is_empty() {
+            return true;
+        }
         let now_ms = self.zone_time_ns(zone) / 1_000_000;
         self.held_client(keys, now_ms).is_some()
     }

@@ -89,6 +89,10 @@ impl<R: RequestContext> Store for Capped<'_, '_, R> {
     fn client(&self, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
         self.evaluator.client(keys, now_ms)
     }
+
+    fn client_in_key(&self, check: &Check, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
+        self.evaluator.client_in_key(check, keys, now_ms)
+    }
 }
 
 impl<R: RequestContext> lifecycle::Host for Capped<'_, '_, R> {

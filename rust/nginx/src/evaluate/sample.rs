@@ -49,7 +49,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
             {
                 let checks = summary.findings().map(|finding| finding.check);
                 let history = events.history();
-                history.note_client(samples, checks, || self.client_address());
+                history.note_client(samples, checks, || self.ranked_address(summary));
             }
         }
         for finding in summary.findings() {
@@ -107,7 +107,13 @@ impl<R: RequestContext> Evaluator<'_, R> {
             rule,
             key,
             now_ns: self.zone_time_ns(zone),
-            name: &|| self.key_name(rule).filter(|_| self.keeps_texts()),
+            name: &|| {
+                if self.keeps_texts() {
+                    self.key_name(rule)
+                } else {
+                    None
+                }
+            },
         };
         let history = events.history();
         history.note_delay(occasion, delay.is_enforced, delay.ms);
@@ -142,7 +148,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
             is_shared: self.request.is_shared(check.rule),
             now_ns: self.zone_time_ns(zone),
         };
-        denial.record_with(keys, self, crate::events::get(), &|| {
+        let client = check.banned_client(self, denial.now_ns);
+        denial.record_with(keys, self, crate::events::get(), client, &|| {
             if has_text {
                 self.key_name(check.rule)
             } else {

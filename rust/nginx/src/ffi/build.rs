@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use gabion::driver::monotonic_ns;
+use gabion::internal::events::receiver_problem;
 use gabion::rule::internal::queue;
 
 use super::body::Body;
@@ -131,6 +132,9 @@ impl Draft {
         }
         let settings = &self.settings;
         let catalog = Catalog::build(settings, shared_hasher(settings).as_ref())?;
+        self.warn(receiver_problem(&catalog.table));
+        self.settings.addresses.find_forwarded_keys(&catalog);
+        let settings = &self.settings;
         let rules = catalog.rules.iter().map(|bound| &bound.rule);
         let too_large = rules.filter_map(|rule| settings.costs.get(&rule.name)?.warning(rule));
         self.warn(Vec::from_iter(too_large));

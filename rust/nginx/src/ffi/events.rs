@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gabion::driver::monotonic_ns;
-use gabion::internal::events::{Event, Events, Reader, FLUSH_MAX, MEMORY_BYTES};
+use gabion::internal::events::{Event, Events, Reader, MEMORY_BYTES};
 use gabion::internal::history::{History, HISTORY_BYTES};
 use gabion::rule::internal::receiver::Receiver;
 use gabion::rule::RuleTable;
@@ -58,7 +58,7 @@ fn open(rules: &RuleTable) -> io::Result<()> {
         let [always, of_notify] = MEMORY_BYTES.map(map);
         let [header, of_rules, ledger, journal, networks] = HISTORY_BYTES.map(map);
         let history = History::new([header?, of_rules?, ledger?, journal?, networks?]);
-        let events = Events::of_processes([always?, of_notify?], history);
+        let events = Events::of_processes([always?, of_notify?], history)?;
         EVENTS.get_or_init(|| events.into());
     }
     if Receiver::of(rules.attributes().attributes()).is_some() {
@@ -155,7 +155,7 @@ pub(super) fn finish() {
     if Process::now().is_terminating {
         events.flush(FLUSH_WHEN_TERMINATING);
     } else {
-        events.flush(FLUSH_MAX);
+        events.retire(ACTIVATED_NS.get());
     }
     events.close();
 }

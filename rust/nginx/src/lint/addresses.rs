@@ -5,6 +5,7 @@ use gabion::rule::internal::network::Network;
 use super::flatten;
 use super::outline::Directive;
 use crate::addresses::{sole_variable, Addresses};
+use crate::words::variables;
 
 impl Addresses {
     pub(crate) fn of(outline: &[Directive]) -> Addresses {
@@ -12,9 +13,16 @@ impl Addresses {
         for directive in flatten(outline) {
             match (&*directive.words[0], &directive.words[1..]) {
                 ("set", [target, value]) => found.note(target, value),
-                ("map", [_, target]) => {
+                ("map", [matched, target]) => {
                     for value in directive.block.iter().filter_map(|own| own.words.get(1)) {
                         found.note(target, value);
+                        if let (Some(name), true) = (sole_variable(target), value.contains('$')) {
+                            found
+                                .captures
+                                .entry(name)
+                                .or_default()
+                                .extend(variables(matched));
+                        }
                     }
                 }
                 ("set_real_ip_from", [network]) => found.trusted.extend(network.parse::<Network>()),

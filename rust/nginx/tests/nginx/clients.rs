@@ -135,3 +135,43 @@ fn a_key_is_banned_in_the_form_that_its_variable_gives_it() {
         assert_eq!(response.status, 400, "{entry}");
     }
 }
+
+// spec: ban-18
+#[test]
+fn a_network_is_banned_under_the_rules_that_count_by_a_forwarded_address() {
+    let http = "gabion_limit_zone zone=z:1m;
+        map $http_x_forwarded_for $client { default $remote_addr; ~^(?<first>[^,]+) $first; }
+        gabion_limit_req_zone $client zone=req:1m rate=1r/m;
+        gabion_limit_conn_zone $client zone=conn:1m;
+        gabion_limit_rule whole $http_x_forwarded_for rate=2r/w;
+        gabion_limit_rule target $arg_to rate=2r/w;
+        server { listen 127.0.0.1:PORT; root DIR/html;
+          location /req { gabion_limit_req zone=req burst=1 nodelay; try_files /x.txt =404; }
+          location /conn { gabion_limit_conn conn 9; try_files /x.txt =404; }
+          location /whole { gabion_limit whole; try_files /x.txt =404; }
+          location /target { gabion_limit target; try_files /x.txt =404; }
+          location /admin/ { gabion_admin token_file=token; } }";
+    let nginx = start(http, "");
+    give(&nginx, "ban?client=203.0.113.0/24&for=1h");
+    give(&nginx, "exempt?client=192.0.2.1&for=1h");
+    for (path, limit) in [("/req", 2), ("/conn", 4), ("/whole", 2)] {
+        for (hops, expected) in [
+            ("203.0.113.1, 10.0.0.1", 0),
+            ("192.0.2.1", 4),
+            ("203.0.114.1", limit),
+        ] {
+            let header = format!("X-Forwarded-For: {hops}");
+            assert_eq!(passed(&nginx, path, &header), expected, "{hops} at {path}");
+        }
+    }
+    assert_eq!(passed(&nginx, "/target?to=203.0.113.1", "A: b"), 2);
+    let head = format!(
+        "Host: localhost\r\nAuthorization: Bearer {TOKEN}\r\nX-Forwarded-For: 198.51.100.7\r\n"
+    );
+    let mut connection = Connection::open(nginx.port).unwrap();
+    let response = connection.request("POST /admin/ban?client=198.51.100.0/24&for=1h", &head);
+    assert!(response
+        .unwrap()
+        .body
+        .contains("your own address, 198.51.100.7"));
+}

@@ -101,12 +101,37 @@ fn what_a_worker_could_not_deliver_is_counted_and_reported_again() {
     let nginx = start("1", &config(hanging.url(), ""));
     nginx.statuses("/?k=a", 5);
     nginx.log_line("event=threshold_reached");
-    nginx.reload(&config(webhook.url(), ""));
+    let config = config(webhook.url(), "");
+    let receiver = format!(
+        "gabion_events_url {}; gabion_events_token_file token;",
+        webhook.url()
+    );
+    nginx.reload(&config.replace(&receiver, ""));
     nginx.log_line("event=events_abandoned");
+    nginx.reload(&config);
     let metrics = nginx.get("/metrics").body;
     assert!(metrics.contains("gabion_events_dropped_total{cause=\"abandoned\"} 1\n"));
     nginx.get("/?k=a");
     assert_eq!(webhook.thresholds(1), ["k=a 50% 6/10"]);
+}
+
+// spec: evt-9
+#[test]
+fn what_waits_for_a_failing_receiver_outlasts_reloads() {
+    let hanging = Webhook::start();
+    hanging.answer(None);
+    let webhook = Webhook::start();
+    let nginx = start("2", &config(hanging.url(), ""));
+    for key in 0..40 {
+        nginx.statuses(&format!("/?k={key}"), 5);
+    }
+    post(&nginx, "ban?client=192.0.2.1&for=1h");
+    nginx.reload(&config(hanging.url(), ""));
+    nginx.reload(&config(webhook.url(), ""));
+    webhook.wait_for("banned_by_hand", 1);
+    webhook.wait_for("reloaded", 2);
+    webhook.wait_for(THRESHOLD, 40);
+    assert_eq!(webhook.repeats(THRESHOLD), [1; 40]);
 }
 
 // spec: evt-3
@@ -175,6 +200,9 @@ fn a_bad_receiver_or_share_is_refused_without_showing_the_url() {
         &format!("{rule}; gabion_events_ca_file a;"),
         "it is missing",
     );
+    let files = "gabion_events_url http://127.0.0.1:1/; gabion_events_token_file absent;";
+    let (is_ok, printed) = check(&format!("{rule}; {files}"));
+    assert!(is_ok && printed.contains("events: token_file"), "{printed}");
     let (is_ok, printed) = check(&format!(
         "{rule}; gabion_events_url http://a:hunter2@[::1]/;"
     ));

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use gabion_rule::internal::manual::Kind;
-use gabion_rule::internal::network::address_in;
+use gabion_rule::internal::network::{network_in, Network};
 use gabion_rule::{RuleIdx, RuleTable};
 use gabion_table::denied::DeniedKeys;
 use gabion_table::internal::Hold;
@@ -44,33 +44,48 @@ impl Client {
         keys: &DeniedKeys,
         now_ms: u64,
     ) -> Option<Client> {
+        Client::of_any(keys, now_ms, |visit| {
+            each_address(table, descriptors, visit)
+        })
+    }
+
+    /// The network that is banned or exempt.
+    pub fn network(self) -> Network {
+        Network::of(self.address, self.hold.length)
+    }
+
+    /// As [`Client::among`]. `each` visits the addresses, and returns whether they are presumed.
+    pub fn of_any(
+        keys: &DeniedKeys,
+        now_ms: u64,
+        each: impl FnOnce(&mut dyn FnMut(Network)) -> bool,
+    ) -> Option<Client> {
         let mut banned = None;
         let mut exempt = None;
         let mut is_any_ordinary = false;
-        let is_presumed = each_address(table, descriptors, &mut |address| match Client::at(
-            address, keys, now_ms,
-        ) {
-            Some(client) if client.hold.kind == Kind::Ban => banned = Some(client),
-            Some(client) => exempt = Some(client),
+        let is_presumed = each(&mut |network| match keys.client_in(network, now_ms) {
+            Some(hold) if hold.kind == Kind::Ban => banned = Some((network.first(), hold)),
+            Some(hold) => exempt = Some((network.first(), hold)),
             None => is_any_ordinary = true,
         });
-        let client = if is_any_ordinary {
+        let (address, hold) = if is_any_ordinary {
             banned?
         } else {
             banned.or(exempt)?
         };
         Some(Client {
+            address,
+            hold,
             is_presumed,
-            ..client
         })
     }
 }
 
-/// The first address of a request's client.
+/// The first address of a request's client, or its network if that is masked.
 pub fn address_of<'e>(
     table: &RuleTable,
     descriptors: impl Iterator<Item = impl AsRef<[Entry<'e>]>> + Clone,
-) -> Option<IpAddr> {
+) -> Option<Network> {
     let mut first = None;
     each_address(table, descriptors, &mut |address| {
         first.get_or_insert(address);
@@ -82,7 +97,7 @@ pub fn address_of<'e>(
 fn each_address<'e>(
     table: &RuleTable,
     descriptors: impl Iterator<Item = impl AsRef<[Entry<'e>]>> + Clone,
-    visit: &mut dyn FnMut(IpAddr),
+    visit: &mut dyn FnMut(Network),
 ) -> bool {
     let mut has_found = false;
     if table.attributes().client_name().is_some() {
@@ -90,7 +105,7 @@ fn each_address<'e>(
             let descriptor = Descriptor(entries.as_ref());
             if let Some(address) = descriptor.with_attributes(table, |all| all.client_address()) {
                 has_found = true;
-                visit(address);
+                visit(address.into());
             }
         }
     }
@@ -104,12 +119,12 @@ fn each_address<'e>(
 fn each_named<'e>(
     descriptors: impl Iterator<Item = impl AsRef<[Entry<'e>]>>,
     is_wanted: impl Fn(&[u8]) -> bool,
-    visit: &mut dyn FnMut(IpAddr),
+    visit: &mut dyn FnMut(Network),
 ) -> bool {
     let mut has_found = false;
     for entries in descriptors {
         let wanted = entries.as_ref().iter().filter(|(name, _)| is_wanted(name));
-        for address in wanted.filter_map(|(_, value)| address_in(value)) {
+        for address in wanted.filter_map(|(_, value)| network_in(value)) {
             has_found = true;
             visit(address);
         }

@@ -85,6 +85,14 @@ impl Network {
     }
 }
 
+impl From<IpAddr> for Network {
+    fn from(address: IpAddr) -> Network {
+        let first = address.to_canonical();
+        let length = bits_of(first);
+        Network { first, length }
+    }
+}
+
 impl FromStr for Network {
     type Err = String;
 
@@ -123,6 +131,21 @@ impl fmt::Display for Network {
 /// The address that an entry's value is, with or without a port.
 pub fn address_in(value: &[u8]) -> Option<IpAddr> {
     parse_hop(value)
+}
+
+/// The same, or the network that a masked address is. Does not allocate.
+pub fn network_in(value: &[u8]) -> Option<Network> {
+    let (address, length) = match value.iter().position(|byte| *byte == b'/') {
+        Some(slash) => parse_block(&value[..slash], &value[slash + 1..])?,
+        None => (parse_hop(value)?, u8::MAX),
+    };
+    Some(Network::of(address, length))
+}
+
+/// The addresses in a list such as `X-Forwarded-For`.
+pub fn hops_in(value: &[u8]) -> impl Iterator<Item = IpAddr> + '_ {
+    let hops = value.split(|byte| *byte == b',');
+    hops.filter_map(|hop| parse_hop(hop.trim_ascii()))
 }
 
 /// The lengths of the networks that count as one client.

@@ -8,6 +8,7 @@
 //! that does. Each knows the network that encloses it, and a search walks outwards from there.
 
 use std::net::IpAddr;
+use std::sync::atomic::Ordering::Acquire;
 
 use gabion_rule::internal::manual::{Kind, Manual, Topic, ACTIVE_MAX};
 use gabion_rule::internal::network::Network;
@@ -152,6 +153,19 @@ impl DeniedKeys {
     #[doc(hidden)]
     #[inline]
     pub fn client(&self, address: IpAddr, now_ms: u64) -> Option<Hold> {
+        self.around(address.to_canonical(), u8::MAX, now_ms)
+    }
+
+    /// The same for a client of which only the network is known.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn client_in(&self, network: Network, now_ms: u64) -> Option<Hold> {
+        self.around(network.first(), network.length(), now_ms)
+    }
+
+    #[inline(always)]
+    fn around(&self, address: IpAddr, known_bits: u8, now_ms: u64) -> Option<Hold> {
         for _ in 0..ATTEMPTS {
             let published = Published(self.0.load(AT_CLIENTS));
             if published.0 == 0 {
@@ -162,7 +176,7 @@ impl DeniedKeys {
                 let _ = self.0.cas(AT_CLIENTS, published.0, 0);
                 continue;
             }
-            let found = self.search(published, address.to_canonical(), now_ms);
+            let found = self.search(published, address, known_bits, now_ms);
             // Acquire: a load that saw a word of the next writer also sees the swap before that.
             if self.0.load(AT_CLIENTS) == published.0 {
                 return found;
@@ -173,25 +187,29 @@ impl DeniedKeys {
 
     /// Ends also if the buffer is being overwritten.
     #[inline(always)]
-    fn search(&self, published: Published, address: IpAddr, now_ms: u64) -> Option<Hold> {
+    fn search(
+        &self,
+        published: Published,
+        address: IpAddr,
+        known_bits: u8,
+        now_ms: u64,
+    ) -> Option<Hold> {
         let buffer = published.buffer();
         let (high, low) = halves(address);
-        let (before, mut last) = match address {
+        let (before, last) = match address {
             IpAddr::V4(_) => (0, published.ipv4()),
             IpAddr::V6(_) => (published.ipv4(), published.all()),
         };
-        // The networks up to `number` start at or before the address, and those after `last` after.
-        let mut number = before;
-        while number < last {
-            let middle = (number + last + 1) >> 1;
-            let at = entry_at(buffer, middle);
-            let own = self.0.load(at);
-            if own < high || own == high && self.0.load(at + 1) <= low {
-                number = middle;
-            } else {
-                last = middle - 1;
-            }
-        }
+        let words = &self.0.words()[entry_at(buffer, before + 1)..entry_at(buffer, last + 1)];
+        let (entries, _) = words.as_chunks::<ENTRY_WORDS>();
+        // Acquire: as `Mem::load`.
+        let begun = match address {
+            IpAddr::V4(_) => entries.partition_point(|[first, ..]| first.load(Acquire) <= high),
+            IpAddr::V6(_) => entries.partition_point(|[upper, lower, _]| {
+                (upper.load(Acquire), lower.load(Acquire)) <= (high, low)
+            }),
+        };
+        let mut number = before + begun;
         while number > before {
             let [own_high, own_low, detail] = self.0.load3(entry_at(buffer, number));
             let shared_bits = match own_high ^ high {
@@ -199,7 +217,7 @@ impl DeniedKeys {
                 different => different.leading_zeros(),
             };
             let hold = Detail(detail).hold();
-            if shared_bits >= hold.length.into() && hold.until_ms > now_ms {
+            if shared_bits.min(known_bits.into()) >= hold.length.into() && hold.until_ms > now_ms {
                 return Some(hold);
             }
             number = Detail(detail).parent().min(number - 1);

@@ -6,6 +6,7 @@ pub(super) mod totals;
 use std::collections::BTreeMap;
 
 use gabion_driver::internal::Gap;
+use gabion_rule::internal::manual::Topic;
 use gabion_rule::internal::receiver::Receiver;
 use gabion_rule::{Mode, OverrideUnit};
 use gabion_table::Mem;
@@ -181,6 +182,7 @@ impl Findings {
         self.warnings
             .extend(silence::warnings(instance).take(NAMES_SHOWN));
         self.of_exact(instance);
+        self.of_clients(instance);
         self.of_events(instance);
     }
 
@@ -355,17 +357,37 @@ impl Findings {
         let unused = others
             .into_iter()
             .filter(|limit| limit.live_keys(now_ns, 0) == 0);
-        let Some(rules) = listed(unused.map(|limit| limit.name)) else {
-            return;
-        };
-        if summary.tally.unmatched.get() >= UNMATCHED_MIN {
+        // A rule whose conditions have left requests out has its domain right.
+        let (suspect, waiting): (Vec<_>, Vec<_>) = unused.partition(|limit| {
+            summary.tally.unmatched.get() >= UNMATCHED_MIN
+                && skipped(limit, "only_if") == Some(0)
+                && skipped(limit, "except_if") == Some(0)
+        });
+        if let Some(rules) = listed(suspect.iter().map(|limit| &limit.name)) {
             self.warnings.push(format!(
                 "some requests match no rule here, and none has matched {rules}; if they should, \
                  check the domain and the key"
             ));
-        } else {
+        }
+        if let Some(rules) = listed(waiting.iter().map(|limit| &limit.name)) {
             self.notes
                 .push(format!("no request has matched {rules} at this member"));
+        }
+    }
+
+    fn of_clients(&mut self, instance: &impl Instance) {
+        let keys = Limit::all(instance).find_map(|limit| limit.denied_keys());
+        let (Some(keys), Some(events)) = (keys, instance.events()) else {
+            return;
+        };
+        let now_ms = instance.now_ns() / 1_000_000;
+        if keys.has_clients()
+            && events.history().has_no_addresses()
+            && !keys.all_manual(Topic::Client, now_ms).is_empty()
+        {
+            let text = "bans and exemptions of networks have no effect, because no recent \
+                        request has named its client's address; send it as remote_address";
+            self.warnings.push(text.to_owned());
         }
     }
 

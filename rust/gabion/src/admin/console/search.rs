@@ -130,7 +130,12 @@ pub(in crate::admin) fn page(
     }
     let network = str::from_utf8(text).unwrap_or_default().parse::<Network>();
     let client = network.ok().map(|network| {
-        let held = Clients::of(admin, reader).covering(network);
+        let mut held = Clients::of(admin, Reader::Trusted).covering(network);
+        if reader == Reader::Foreign && !held.is_null() {
+            // As with `explain`, it learns the state of the address that it has named.
+            held["network"] = network.to_string().into();
+            held["reason"] = Value::Null;
+        }
         json!({"client": network.to_string(), "held": held})
     });
     // A proxy may take that value for no client's address, and then only the ban of a key works.

@@ -67,13 +67,13 @@ pub(super) fn time_s(event: &Fields) -> u64 {
 }
 
 /// The values of a key's text.
-pub(super) fn values(key: &str) -> impl Iterator<Item = &str> {
+fn values(key: &str) -> impl Iterator<Item = &str> {
     let entries = key.split(',');
     entries.map(|entry| entry.split_once('=').map_or(entry, |(_, value)| value))
 }
 
 /// Whether two addresses or networks have an address in common.
-pub(super) fn overlap(one: &str, other: &str) -> bool {
+fn overlap(one: &str, other: &str) -> bool {
     match (one.parse::<Network>(), other.parse()) {
         (Ok(one), Ok(other)) => one.overlaps(other),
         _ => false,

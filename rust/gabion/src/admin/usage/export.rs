@@ -1,5 +1,7 @@
 //! Lists the usage of every key of a lookup, and of those that have left it. spec: use-2, use-7
 
+mod audit;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -11,7 +13,6 @@ use gabion_rule::internal::lists::{
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{Key, KeyHasher, Matching, RuleIdx};
 
-use super::gaps::Gaps;
 use super::period::{none_before, Period, SECOND_NS};
 use super::Meters;
 use crate::admin::commands::hint;
@@ -35,6 +36,8 @@ struct Customer<'k> {
     value: &'k [u8],
     /// When it left the lookup, if it has.
     left_s: Option<u64>,
+    /// Whether it has only left this value, and is in the lookup with another.
+    has_moved: bool,
 }
 
 /// The present and former keys of a lookup at one moment.
@@ -81,19 +84,22 @@ impl<'a> Customers<'a> {
             key,
             value: self.entries.get(key).unwrap_or_default(),
             left_s: None,
+            has_moved: false,
         })
     }
 
-    /// Those that have left since a time, and have not returned.
+    /// Those that have left since a time, or have had another value.
     fn gone(&self, since_ns: u64) -> Vec<Customer<'_>> {
         let mut gone = Vec::new();
         for (key, departure) in &*self.former {
             let is_recent = departure.left_s >= since_ns / SECOND_NS;
-            if is_recent && **key != *UNNAMED_KEYS && self.entries.get(key).is_none() {
+            let value = self.entries.get(key);
+            if is_recent && **key != *UNNAMED_KEYS && value != Some(&*departure.value) {
                 gone.push(Customer {
                     key,
                     value: &departure.value,
                     left_s: Some(departure.left_s),
+                    has_moved: value.is_some(),
                 });
             }
         }
@@ -175,7 +181,7 @@ impl<'a, A: Admin> Meters<'a, A> {
         }
         for attribute in self.admin.rules().attributes().attributes().iter() {
             let is_from = attribute.derivation.inputs().next() == Some(from);
-            let Some(former) = former_of(attribute).filter(|_| is_from) else {
+            let (true, Some(former)) = (is_from, former_of(attribute)) else {
                 continue;
             };
             if let Some(departure) = former.all().get(customer.key) {
@@ -213,6 +219,15 @@ impl<'a, A: Admin> Meters<'a, A> {
         customer: Customer<'_>,
     ) -> Option<KeyUsage> {
         let key = self.key_of(rule, from, customer)?;
+        if customer.has_moved {
+            let present = Customer {
+                left_s: None,
+                ..customer
+            };
+            if !rule.is_shared(from) || self.key_of(rule, from, present) == Some(key) {
+                return None;
+            }
+        }
         let mut row = self.row(&rule.limit, key, &[(from.as_bytes(), customer.key)]);
         row.value = Some(String::from_utf8_lossy(customer.value).into());
         if let Some(left_s) = customer.left_s {
@@ -289,10 +304,10 @@ impl<'a, A: Admin> Meters<'a, A> {
         let mut gaps = self.gaps();
         gaps.of_lookup(name, &customers.former, since_ns);
         for rule in rules.iter().filter(|rule| rule.is_met) {
-            gaps.of_rule(&rule.limit);
+            gaps.of_rule(self.admin, &rule.limit);
         }
         if offset == 0 && self.period == Period::Previous {
-            self.check_use(&rules, &customers, &gone, &mut gaps);
+            self.audit(&rules, &customers, &gone, &mut gaps);
         }
         if let Some(list) = list_of(customers.attribute) {
             gaps.of_source(name, &list.status());
@@ -312,31 +327,8 @@ impl<'a, A: Admin> Meters<'a, A> {
             keys: Some(count as u64),
             digest: Some(has_source.then(|| format!("{digest:016x}"))),
             next_offset: Some((next < count).then_some(next as u64)),
-            ..UsagePage::new(usage, gaps.finish())
+            ..gaps.finish(usage)
         })
-    }
-
-    /// A past period without any usage may be one that this member has never known.
-    fn check_use(
-        &self,
-        rules: &[Candidate<'_, A>],
-        customers: &Customers<'_>,
-        gone: &[Customer<'_>],
-        gaps: &mut Gaps,
-    ) {
-        let met = rules.iter().filter(|rule| rule.is_met);
-        let (unused, used): (Vec<_>, Vec<_>) = met.partition(|rule| {
-            let all = customers.present(0).chain(gone.iter().copied());
-            let mut keys = all.filter_map(|own| self.key_of(rule, customers.from(), own));
-            keys.all(|key| self.used(&rule.limit, key, None) == 0)
-        });
-        // A state file proves nothing by itself, since it may have been begun after the period.
-        if !used.is_empty() && gaps.has_loaded_state() {
-            return;
-        }
-        for rule in unused {
-            gaps.of_unused_rule(&rule.limit);
-        }
     }
 
     fn no_rule(&self, name: &str, from: &str, query: &Query) -> Result<Response, Response> {

@@ -1,22 +1,30 @@
 //! Says what a page of usage may lack. spec: use-5, use-6
 
 use gabion_rule::internal::lists::{Departures, Status, UNNAMED_KEYS};
+use gabion_rule::RuleIdx;
 use gabion_table::internal::Loss;
 use gabion_table::Mem;
 use serde_json::Value;
 
-use super::period::{Period, SECOND_NS};
-use crate::admin::reply::{GapReason, UsageGap};
-use crate::instance::{Limit, State, Summary};
+use super::period::{text_of, Period, SECOND_NS};
+use crate::admin::reply::{GapReason, KeyUsage, UsageGap, UsagePage};
+use crate::instance::{Instance, Limit, State, Summary};
+use crate::internal::history::{rule_id, Coverage};
 
 const MS_NS: u64 = 1_000_000;
 /// By this time after a period's end, a peer has published its last hits.
 const SETTLED_NS: u64 = 750 * MS_NS;
 /// The status of nginx's gossip is renewed far more often than this.
 const STATUS_AGE_MS_MAX: u64 = 5_000;
+const LOADING: &str = "this member is still loading its counts";
 
 fn items(array: &Value) -> impl Iterator<Item = &Value> {
     array.as_array().into_iter().flatten()
+}
+
+fn coverage_of<I: Instance>(instance: &I, limit: &Limit<'_, I::Mem>) -> Option<Coverage> {
+    let rule = rule_id(instance.rules(), RuleIdx::try_from(limit.index).ok()?);
+    instance.events()?.history().rules.coverage(rule)
 }
 
 /// The gaps of one page.
@@ -26,6 +34,8 @@ pub(super) struct Gaps {
     now_ns: u64,
     /// The latest end of the page's periods, if they are over.
     end_ns: Option<u64>,
+    /// The latest start of counting that is later than that of its period.
+    counted_since_ns: Option<u64>,
     found: Vec<UsageGap>,
 }
 
@@ -36,6 +46,7 @@ impl Gaps {
             period,
             now_ns,
             end_ns: None,
+            counted_since_ns: None,
             found: Vec::new(),
         }
     }
@@ -51,8 +62,12 @@ impl Gaps {
         }
     }
 
+    fn has(&self, reason: GapReason) -> bool {
+        self.found.iter().any(|gap| gap.reason == reason)
+    }
+
     /// Adds those of a rule that has rows on the page.
-    pub(super) fn of_rule(&mut self, limit: &Limit<'_, impl Mem>) {
+    pub(super) fn of_rule<I: Instance>(&mut self, instance: &I, limit: &Limit<'_, I::Mem>) {
         let Some((table, at)) = limit.state.table else {
             return;
         };
@@ -64,9 +79,13 @@ impl Gaps {
             self.end_ns = self.end_ns.max(Some(span.end));
             losses = table.losses_at(at, span.start);
             // With a driver, a generation is at least the second of its reset. spec: ord-3
-            if u64::from(limit.state.generation) >= span.end / SECOND_NS {
+            if u64::from(limit.state.generation) > span.start / SECOND_NS {
                 losses.push(Loss::Reset);
             }
+        }
+        if self.period == Period::Current {
+            // What a key has used of its present quota starts at the reset.
+            losses.retain(|loss| *loss != Loss::Reset);
         }
         let rule = &limit.name;
         for loss in losses {
@@ -80,10 +99,75 @@ impl Gaps {
                 ),
                 Loss::Reset => (
                     GapReason::Reset,
-                    format!("rule {rule} was reset after the period, which dropped its counts"),
+                    format!(
+                        "rule {rule} was reset since the period began, which dropped its counts"
+                    ),
                 ),
             };
             self.add(reason, None, message);
+        }
+        if let Some(coverage) = coverage_of(instance, limit) {
+            self.of_coverage(limit, coverage);
+        }
+    }
+
+    /// A new state file is taken for a first start. spec: use-9
+    fn of_coverage(&mut self, limit: &Limit<'_, impl Mem>, coverage: Coverage) {
+        if coverage.has_predecessor.is_none() && self.has_loaded_state() {
+            return self.add(GapReason::CatchingUp, None, LOADING.to_owned());
+        }
+        let since_ns = coverage.since_s.saturating_mul(SECOND_NS);
+        let span = self.period.span_ns(limit, self.now_ns);
+        if span.is_none_or(|span| since_ns <= span.start) {
+            return;
+        }
+        self.counted_since_ns = self.counted_since_ns.max(Some(since_ns));
+        if self.period == Period::Current {
+            return;
+        }
+        let rule = &limit.name;
+        let since = text_of(since_ns).unwrap_or_default();
+        if coverage.has_predecessor == Some(true) {
+            let message = format!(
+                "rule {rule} has been counted only since {since}, in place of one with another \
+                 name, key or window"
+            );
+            self.add(GapReason::RuleChanged, None, message);
+        } else if !self.has_loaded_state() && !self.summary.state_file.has_saved() {
+            let message = format!(
+                "no member is known to have counted rule {rule} before {since}, and this one has \
+                 no state file"
+            );
+            self.add(GapReason::NoState, None, message);
+        }
+    }
+
+    /// This member and its peers.
+    pub(super) fn members(&self) -> u64 {
+        self.summary.gossip["members"].as_u64().unwrap_or(1)
+    }
+
+    /// Adds that of counters that must belong to keys of a lookup, but to none that is known.
+    pub(super) fn of_unlisted(&mut self, rule: &str, lookup: &str, counters: usize, hits: u64) {
+        // A reset leaves such counters behind.
+        if self.has(GapReason::Reset) {
+            return;
+        }
+        let message = format!(
+            "rule {rule} has {hits} more hits, in {counters} of its counters that no key of \
+             lookup {lookup} leads to; put the missing keys into the list, and export again"
+        );
+        self.add(GapReason::UnlistedKeys, None, message);
+    }
+
+    /// Adds that of a list whose next poll may bring keys that already have usage.
+    pub(super) fn of_pending_poll(&mut self, name: &str, status: &Status) {
+        let confirmed_ns = status.confirmed_unix_s.unwrap_or(0) * SECOND_NS;
+        if status.error.is_none() && Some(confirmed_ns) < self.end_ns {
+            let message = format!(
+                "lookup {name} has not been polled since the period ended, and may lack new keys"
+            );
+            self.add(GapReason::CatchingUp, None, message);
         }
     }
 
@@ -97,7 +181,7 @@ impl Gaps {
         let (Some(span), Some((table, _))) = (span, limit.state.table) else {
             return;
         };
-        if table.counting_since_ns() >= span.end {
+        if table.counting_since_ns() >= span.end && !self.has(GapReason::NoState) {
             let message = format!(
                 "this member started after the period, and knows no usage of rule {} in it",
                 limit.name
@@ -166,8 +250,7 @@ impl Gaps {
         let is_loading = gossip["exports"]["is_loading"] == true;
         let has_peers = items(&gossip["peers"]).any(|peer| peer["up"] == true);
         if self.summary.state == State::Starting || is_unknown || is_loading {
-            let message = "this member is still loading its counts".to_owned();
-            self.add(GapReason::CatchingUp, None, message);
+            self.add(GapReason::CatchingUp, None, LOADING.to_owned());
         }
         if self.summary.state_file.has_failed_to_load() && !has_peers {
             let message = "this member could not load its state file; see its log".to_owned();
@@ -204,12 +287,15 @@ impl Gaps {
         }
     }
 
-    /// All of them, with those of the member and its peers.
-    pub(super) fn finish(mut self) -> Vec<UsageGap> {
+    /// The page of these rows, also with the gaps of the member and its peers.
+    pub(super) fn finish(mut self, usage: Vec<KeyUsage>) -> UsagePage {
         self.of_member();
         if !self.summary.gossip.is_null() {
             self.of_peers();
         }
-        self.found
+        UsagePage {
+            counted_since: self.counted_since_ns.and_then(text_of),
+            ..UsagePage::new(usage, self.found)
+        }
     }
 }

@@ -51,6 +51,8 @@ pub(crate) enum Count {
     BacklogFull,
     /// Its process has stopped, or its receiver was removed.
     Abandoned,
+    /// Parcels that a process has handed over, and none has taken yet. Wraps to count down.
+    HandedOver,
 }
 
 /// Why a post has failed.
@@ -168,6 +170,11 @@ impl Memory {
             return None;
         }
         Some(self.always.swap(WORKERS + number, configuration))
+    }
+
+    /// The configuration under which the first worker has started last.
+    pub(super) fn latest_configuration(&self) -> u64 {
+        self.always.load(WORKERS)
     }
 
     /// The words that can hold a key's reset, and the bits that stand for the key there.

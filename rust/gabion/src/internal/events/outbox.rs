@@ -32,8 +32,8 @@ struct State {
     /// As JSON, from the oldest.
     waiting: VecDeque<Box<str>>,
     waiting_bytes: usize,
-    /// How many more are being posted.
-    in_flight: usize,
+    /// Those that are being posted.
+    in_flight: Vec<Box<str>>,
     /// How often the size of a body was halved for this receiver.
     halvings: u32,
     /// Set while posts fail.
@@ -86,7 +86,7 @@ impl State {
     }
 
     fn undelivered(&self) -> usize {
-        self.waiting.len() + self.in_flight
+        self.waiting.len() + self.in_flight.len()
     }
 
     /// The time until the next post; `None` if there is nothing to post.
@@ -114,7 +114,7 @@ impl State {
             }
             events.extend(self.pop());
         }
-        self.in_flight = events.len();
+        self.in_flight.clone_from(&events);
         Some(Batch { receiver, events })
     }
 
@@ -127,7 +127,7 @@ impl State {
         }
         self.waiting = VecDeque::new();
         self.waiting_bytes = 0;
-        self.in_flight = 0;
+        self.in_flight.clear();
         self.end_failure(memory);
     }
 
@@ -254,7 +254,7 @@ impl Outbox {
     /// Takes the result of a post. It logs under the lock, so that it cannot after a close.
     pub(super) fn finish(&self, batch: Batch, result: Result<(), Refusal>, memory: &Memory) {
         let mut state = lock(&self.state);
-        if std::mem::take(&mut state.in_flight) == 0 {
+        if std::mem::take(&mut state.in_flight).is_empty() {
             return; // they were abandoned meanwhile
         }
         match result {
@@ -276,6 +276,14 @@ impl Outbox {
         let (mut state, _) = woken.unwrap_or_else(PoisonError::into_inner);
         state.is_flushing = false;
         state.undelivered()
+    }
+
+    /// Removes all that are not delivered, from the oldest.
+    pub(super) fn take_all(&self) -> Vec<Box<str>> {
+        let mut state = lock(&self.state);
+        let mut all = std::mem::take(&mut state.in_flight);
+        all.extend(std::iter::from_fn(|| state.pop()));
+        all
     }
 
     pub(super) fn close(&self, memory: &Memory) {

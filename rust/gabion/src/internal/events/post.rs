@@ -38,6 +38,16 @@ pub(super) fn run(shared: &Shared) {
     }
 }
 
+/// Reads the files that a post needs.
+pub(super) fn check(receiver: &Receiver) -> Result<(), String> {
+    let url = Url::parse(&receiver.url).map_err(|error| describe(&error))?;
+    download::client::<Full<Bytes>>(receiver.ca_file.as_deref(), &url)?;
+    if let Some(path) = &receiver.token_file {
+        bearer(path)?;
+    }
+    Ok(())
+}
+
 fn end(session: Option<Session>) {
     if let Some(session) = session {
         // A name server that does not answer must not hold this thread.

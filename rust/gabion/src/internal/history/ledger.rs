@@ -1,6 +1,10 @@
 //! The keys that were denied or slowed down in the last day: a set-associative table with a row for
 //! each spell of a key. spec: his-1, his-2
 
+use std::fmt::Write as _;
+
+use arrayvec::ArrayString;
+use gabion_rule::internal::network::Network;
 use gabion_rule::Key;
 use gabion_table::{Mem as _, RawMem};
 use serde::{Deserialize, Serialize};
@@ -19,6 +23,7 @@ const ROWS: usize = SETS * WAYS;
 const ATTEMPTS_MAX: usize = 8;
 const NAME_BYTES: usize = 64;
 const DOMAIN_BYTES: usize = 32;
+const NETWORK_BYTES: usize = 48;
 
 // The memory: the tags of all rows, their rules, the times of their last requests, then the rest.
 const RULES: usize = ROWS;
@@ -37,7 +42,11 @@ const KEY_B: usize = 7;
 const DOMAIN: usize = 8;
 const RULE_NAME: usize = DOMAIN + DOMAIN_BYTES / 8;
 const TEXT: usize = RULE_NAME + NAME_BYTES / 8;
-const BODY_WORDS: usize = TEXT + TEXT_BYTES / 8;
+const NETWORK: usize = TEXT + TEXT_BYTES / 8;
+const BODY_WORDS: usize = NETWORK + NETWORK_BYTES / 8;
+
+/// This bit of a rule's id is cleared in the rows of banned networks.
+const NOT_OF_NETWORK: u64 = 1;
 
 // Other tags have their highest bit set, and this one is 0 in an unused row.
 const WRITING: u64 = 1;
@@ -67,6 +76,23 @@ impl Kind {
     ];
 }
 
+/// What has happened to one request.
+#[derive(Clone, Copy)]
+pub(crate) struct Deed {
+    pub(super) kind: Kind,
+    /// The network whose ban has denied it.
+    pub(super) network: Option<Network>,
+}
+
+impl From<Kind> for Deed {
+    fn from(kind: Kind) -> Deed {
+        Deed {
+            kind,
+            network: None,
+        }
+    }
+}
+
 /// One spell of a key under one rule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Row {
@@ -85,6 +111,9 @@ pub(crate) struct Row {
     pub(crate) text: String,
     /// See [`crate::internal::events::Name::is_secret`].
     pub(crate) is_secret: bool,
+    /// The network whose ban has denied its first request; empty for none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) network: String,
 }
 
 pub(crate) struct Ledger(pub(super) RawMem);
@@ -105,18 +134,18 @@ impl Ledger {
     pub(super) fn add(
         &self,
         occasion: Occasion<'_>,
-        kind: Kind,
+        deed: Deed,
         limit: u64,
         ms: u64,
     ) -> Option<Loss> {
         let key = occasion.key;
         let now_s = occasion.now_ns / SECOND_NS;
         // Rules can share a counter.
-        let tag = (key.a ^ u64::from(occasion.rule) << 8 ^ kind as u64) | 1 << 63;
+        let tag = (key.a ^ u64::from(occasion.rule) << 8 ^ deed.kind as u64) | 1 << 63;
         let first = usize::try_from(key.b % SETS as u64).unwrap_or(0) * WAYS;
         let (row, loss) = match self.find(first, tag) {
             Some(row) if self.0.load(LASTS + row) == now_s => (row, None),
-            _ => match self.claim(first, tag, occasion, kind) {
+            _ => match self.claim(first, tag, occasion, deed) {
                 Some((row, loss)) => {
                     self.0.swap(body(row) + LIMIT, limit);
                     (row, loss)
@@ -144,10 +173,13 @@ impl Ledger {
         first: usize,
         tag: u64,
         occasion: Occasion<'_>,
-        kind: Kind,
+        deed: Deed,
     ) -> Option<(usize, Option<Loss>)> {
         let now_s = occasion.now_ns / SECOND_NS;
-        let rule = rule_id(occasion.rules, occasion.rule);
+        let mut rule = rule_id(occasion.rules, occasion.rule);
+        if deed.network.is_some() {
+            rule &= !NOT_OF_NETWORK;
+        }
         for _ in 0..ATTEMPTS_MAX {
             if let Some(row) = self.find(first, tag) {
                 if self.0.load(LASTS + row).abs_diff(now_s) <= PAUSE_S {
@@ -163,16 +195,16 @@ impl Ledger {
             }
             let old_rule = self.0.swap(RULES + row, rule);
             let old_s = self.0.swap(LASTS + row, now_s);
-            self.describe(body(row), occasion, kind);
+            self.describe(body(row), occasion, deed);
             self.0.swap(row, tag);
             let is_early = old != 0 && old_s + DAY_S >= now_s;
-            return Some((row, is_early.then_some((old_rule, old_s))));
+            return Some((row, is_early.then_some((old_rule | NOT_OF_NETWORK, old_s))));
         }
         None
     }
 
-    /// A row that is unused or has expired, with its tag. Otherwise the oldest of the rule that
-    /// would have the most rows in the set, so that a flood displaces its own rule's.
+    /// A row that is unused or has expired, with its tag. Otherwise one of a banned network, or
+    /// the oldest of the rule that would have the most rows in the set. So a flood displaces its own.
     fn victim(&self, first: usize, rule: u64, now_s: u64) -> Option<(usize, u64)> {
         let rules: [u64; WAYS] = std::array::from_fn(|way| self.0.load(RULES + first + way));
         let mut best = None;
@@ -191,20 +223,24 @@ impl Ledger {
                 counted = (own, rules.iter().filter(|other| **other == own).count());
             }
             let (_, held) = counted;
-            let rank = (held + usize::from(own == rule), u64::MAX - last_s);
+            let rank = (
+                own & NOT_OF_NETWORK == 0,
+                held + usize::from(own == rule),
+                u64::MAX - last_s,
+            );
             best = best.max(Some((rank, row, tag)));
         }
         best.map(|(_, row, tag)| (row, tag))
     }
 
-    fn describe(&self, at: usize, occasion: Occasion<'_>, kind: Kind) {
+    fn describe(&self, at: usize, occasion: Occasion<'_>, deed: Deed) {
         let key = occasion.key;
         let named = (occasion.name)();
         for (word, value) in [
             (COUNT, 0),
             (TOTAL_MS, 0),
             (FIRST_S, occasion.now_ns / SECOND_NS),
-            (KIND, kind as u64),
+            (KIND, deed.kind as u64),
             (IS_SECRET, named.is_some_and(|own| own.is_secret).into()),
             (KEY_A, key.a),
             (KEY_B, key.b),
@@ -218,6 +254,11 @@ impl Ledger {
         store_bytes(&self.0, at + DOMAIN, DOMAIN_BYTES / 8, domain.as_bytes());
         store_bytes(&self.0, at + RULE_NAME, NAME_BYTES / 8, rule.as_bytes());
         store_bytes(&self.0, at + TEXT, TEXT_BYTES / 8, text.as_bytes());
+        let mut network = ArrayString::<NETWORK_BYTES>::new();
+        if let Some(banned) = deed.network {
+            let _ = write!(network, "{banned}"); // it fits
+        }
+        store_bytes(&self.0, at + NETWORK, NETWORK_BYTES / 8, network.as_bytes());
     }
 
     /// The spells that have lasted into the last day.
@@ -247,6 +288,7 @@ impl Ledger {
             limit: words[LIMIT],
             total_ms: words[TOTAL_MS],
             text: load_text(&self.0, at + TEXT, TEXT_BYTES / 8),
+            network: load_text(&self.0, at + NETWORK, NETWORK_BYTES / 8),
             is_secret: words[IS_SECRET] != 0,
         };
         (read.count > 0 && self.0.load(row) == tag).then_some(read)

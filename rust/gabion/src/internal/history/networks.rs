@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::net::IpAddr;
 
-use gabion_rule::internal::network::Prefixes;
+use gabion_rule::internal::network::{Network, Prefixes};
 use gabion_rule::{CounterIdentity, Key};
 use gabion_table::RawMem;
 use serde::{Deserialize, Serialize};
@@ -33,8 +33,9 @@ impl Networks {
         Self(KeySketches::new(memory))
     }
 
-    pub(super) fn record(&self, client: IpAddr, weight: u32, now_ns: u64) {
-        let network = GROUPS.network(client.to_canonical());
+    pub(super) fn record(&self, client: Network, weight: u32, now_ns: u64) {
+        let network = GROUPS.network(client.first());
+        let network = Network::of(client.first(), client.length().min(network.length()));
         let hash = match network.first() {
             IpAddr::V4(v4) => fnv1a(FNV_START, &v4.octets()),
             IpAddr::V6(v6) => fnv1a(FNV_START, &v6.octets()),

@@ -1,5 +1,5 @@
-//! A few numbers for each rule: its delays, the requests that lacked its key, and what the history
-//! has forgotten of it.
+//! A few numbers for each rule: its delays, the requests that lacked its key, since when it is
+//! counted, and what the history has forgotten of it.
 
 use gabion_table::{Mem as _, RawMem};
 
@@ -17,9 +17,22 @@ const DELAYS: usize = 2;
 const DELAYED_MS: usize = 3;
 const LAST_MATCH_S: usize = 4;
 const ABSENT_SINCE: usize = 5;
+/// Inverted, so that the earliest time is the greatest.
+const COUNTED_SINCE_S: usize = 6;
+/// 1 for no and 2 for yes.
+const HAS_PREDECESSOR: usize = 7;
 const SLOT_WORDS: usize = 8;
 /// The latest loss of any rule that has found no slot.
 const OTHERS_LOST_S: usize = SLOTS * SLOT_WORDS;
+
+/// How far back the cluster's counts of a rule reach. spec: use-9
+#[derive(Clone, Copy)]
+pub(crate) struct Coverage {
+    pub(crate) since_s: u64,
+    /// Whether a rule that has gone counted by the same attribute before that. `None` until a
+    /// driver has looked.
+    pub(crate) has_predecessor: Option<bool>,
+}
 
 pub(crate) struct RuleNotes(pub(super) RawMem);
 
@@ -58,6 +71,34 @@ impl RuleNotes {
     /// The time of the latest denial that was forgotten early; 0 for none.
     pub(crate) fn lost_s(&self, rule: u64) -> u64 {
         self.get(rule, LOST_S).max(self.0.load(OTHERS_LOST_S))
+    }
+
+    /// Keeps the earliest time that it is given.
+    pub(crate) fn extend_coverage(&self, rule: u64, since_s: u64) {
+        if let Some(at) = self.claim(rule) {
+            raise(&self.0, at + COUNTED_SINCE_S, !since_s);
+        }
+    }
+
+    pub(crate) fn set_has_predecessor(&self, rule: u64, has_predecessor: bool) {
+        if let Some(at) = self.claim(rule) {
+            self.0
+                .swap(at + HAS_PREDECESSOR, 1 + u64::from(has_predecessor));
+        }
+    }
+
+    /// `None` unless the rule counts what may be billed.
+    pub(crate) fn coverage(&self, rule: u64) -> Option<Coverage> {
+        match self.get(rule, COUNTED_SINCE_S) {
+            0 => None,
+            inverted => Some(Coverage {
+                since_s: !inverted,
+                has_predecessor: self
+                    .get(rule, HAS_PREDECESSOR)
+                    .checked_sub(1)
+                    .map(|n| n == 1),
+            }),
+        }
     }
 
     pub(super) fn add_delay(&self, rule: u64, ms: u64) {

@@ -16,6 +16,10 @@ fn table() -> RuleTable {
 }
 
 fn deny(history: &History, rules: &RuleTable, rule: RuleIdx, key: u64, at_s: u64) {
+    note(history, rules, Kind::Denied.into(), rule, key, at_s);
+}
+
+fn note(history: &History, rules: &RuleTable, deed: Deed, rule: RuleIdx, key: u64, at_s: u64) {
     let hash = fnv1a(FNV_START, &key.to_le_bytes());
     let occasion = Occasion {
         rules,
@@ -24,7 +28,7 @@ fn deny(history: &History, rules: &RuleTable, rule: RuleIdx, key: u64, at_s: u64
         now_ns: (START_S + at_s) * SECOND_NS,
         name: &|| None,
     };
-    history.note(occasion, Kind::Denied, 5, 0);
+    history.note(occasion, deed, 5, 0);
 }
 
 fn spells(history: &History, rule: &str, at_s: u64) -> Vec<(u64, u64, u64)> {
@@ -69,6 +73,25 @@ fn a_flood_displaces_only_its_own_rule_and_that_is_known() {
         lost_s > 0 && later == (100 - lost_s) * 1_000,
         "{lost_s} {later}"
     );
+}
+
+// spec: his-2
+#[test]
+fn a_banned_network_displaces_no_other_key_of_its_rule() {
+    let history = History::default();
+    let rules = table();
+    for key in 0..2_000 {
+        deny(&history, &rules, 1, key, 0);
+    }
+    let deed = Deed {
+        kind: Kind::Banned,
+        network: "2001:db8::/48".parse().ok(),
+    };
+    for key in 0..50_000 {
+        note(&history, &rules, deed, 1, 10_000 + key, 1);
+    }
+    let rows = history.ledger.rows(START_S + 2);
+    assert_eq!(rows.filter(|row| row.network.is_empty()).count(), 2_000);
 }
 
 // spec: his-3

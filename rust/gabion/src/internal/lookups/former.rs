@@ -1,5 +1,6 @@
 //! Notices the keys that leave a lookup, and keeps them on disk beside its entries. spec: use-7
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -11,13 +12,13 @@ use gabion_rule::internal::attributes::follows;
 use gabion_rule::internal::lists::{
     entries_of, former_of, list_of, Departure, Departures, Followed, Former, Snapshot,
 };
-use gabion_rule::{Rule, RuleTable};
+use gabion_rule::{Rule, RuleIdx, RuleTable};
 
 use super::copy::name_of;
 use super::directory::{Directory, Lock, Watched};
 use super::unix_ms;
+use crate::internal::history::{rule_id, SECOND_NS};
 
-const SECOND_NS: u64 = 1_000_000_000;
 const HOUR_NS: u64 = DAY_NS / 24;
 /// A process keeps a key this much longer than it is needed, so that all that share a lookup have
 /// those that are.
@@ -35,6 +36,10 @@ pub(crate) struct Tracked {
     pub(crate) former: Arc<Former>,
     /// For how long an export can need a key that has left.
     pub(crate) kept_s: u64,
+    /// The [`rule_id`] of each of those rules.
+    pub(super) rules: Vec<u64>,
+    /// Whether one counts by its values alone, as by the organisations of API keys.
+    is_billed_by_value: bool,
 }
 
 fn is_billed_by(rules: &RuleTable, rule: &Rule, from: &str) -> bool {
@@ -46,16 +51,31 @@ fn is_billed_by(rules: &RuleTable, rule: &Rule, from: &str) -> bool {
 }
 
 impl Tracked {
+    pub(super) fn all(rules: &RuleTable) -> impl Iterator<Item = Tracked> + '_ {
+        let attributes = rules.attributes().attributes().iter();
+        attributes.filter_map(|attribute| Tracked::of(rules, attribute))
+    }
+
     pub(crate) fn of(rules: &RuleTable, attribute: &Attribute) -> Option<Tracked> {
         let former = former_of(attribute)?;
         if list_of(attribute).is_some_and(|list| list.has_networks) {
             return None;
         }
         let from = attribute.derivation.inputs().next()?;
-        let billed = rules.rules().iter();
-        let billed = billed.filter(|rule| is_billed_by(rules, rule, from));
-        let period_s = billed.map(|rule| rule.algorithm.period_ns()).max()? / SECOND_NS;
+        let mut billed = Vec::new();
+        let mut period_s = None;
+        let mut is_billed_by_value = false;
+        for (rule, index) in rules.rules().iter().zip(0..=RuleIdx::MAX) {
+            if is_billed_by(rules, rule, from) {
+                billed.push(rule_id(rules, index));
+                period_s = period_s.max(Some(rule.algorithm.period_ns() / SECOND_NS));
+                is_billed_by_value |= is_billed_by(rules, rule, &attribute.name);
+            }
+        }
+        let period_s = period_s?;
         Some(Tracked {
+            rules: billed,
+            is_billed_by_value,
             name: attribute.name.clone(),
             from: from.to_owned(),
             former: Arc::clone(former),
@@ -75,16 +95,23 @@ impl Tracked {
         self.former.merge(departures, since_s);
     }
 
-    /// Records the keys that `new` lacks.
+    /// Records the keys that `new` lacks, and those whose counter no key leads to any more.
     pub(super) fn compare(&self, old: &Snapshot, new: &Snapshot) {
         if old.digest() == new.digest() || new.is_partial() {
             return;
         }
         let left_s = self.now_s();
         let mut departures = Departures::new();
-        for (key, _) in old.keys(0).filter(|(key, _)| new.get(key).is_none()) {
-            let value = old.get(key).unwrap_or_default().into();
-            departures.insert(key.into(), Departure { left_s, value });
+        let mut values = BTreeSet::new();
+        if self.is_billed_by_value {
+            values.extend(new.values());
+        }
+        for (key, _) in old.keys(0) {
+            let value = old.get(key).unwrap_or_default();
+            if new.get(key).is_none() || self.is_billed_by_value && !values.contains(value) {
+                let value = value.into();
+                departures.insert(key.into(), Departure { left_s, value });
+            }
         }
         self.merge(&departures);
     }
@@ -104,12 +131,29 @@ pub(crate) fn set_clocks(rules: &RuleTable, now_ns: u64) {
     }
 }
 
-/// Gives each lookup the former keys of the one with its name. Entries that are written in the
+/// The lookup of `before` with the same name, or else one of the same keys whose name has gone.
+fn predecessor<'b>(
+    attribute: &Attribute,
+    rules: &RuleTable,
+    before: &'b RuleTable,
+) -> Option<&'b Attribute> {
+    let earlier = before.attributes().attributes();
+    let present = rules.attributes().attributes();
+    if let Some(same) = earlier.iter().find(|old| old.name == attribute.name) {
+        return Some(same);
+    }
+    earlier.iter().find(|old| {
+        former_of(old).is_some()
+            && old.derivation.inputs().eq(attribute.derivation.inputs())
+            && present.iter().all(|own| own.name != old.name)
+    })
+}
+
+/// Gives each lookup the former keys of its predecessor. Entries that are written in the
 /// policy change with it, so those that have gone are recorded here.
 pub(super) fn inherit(rules: &RuleTable, before: &RuleTable) {
     for attribute in rules.attributes().attributes().iter() {
-        let mut earlier = before.attributes().attributes().iter();
-        let Some(old) = earlier.find(|old| old.name == attribute.name) else {
+        let Some(old) = predecessor(attribute, rules, before) else {
             continue;
         };
         let (Some(former), Some(old_former)) = (former_of(attribute), former_of(old)) else {

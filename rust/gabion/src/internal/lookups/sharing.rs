@@ -11,9 +11,11 @@ use gabion_rule::internal::secret;
 use gabion_rule::{flag_name, CounterIdentity, Key, KeyHasher, RuleTable};
 use gabion_wire::internal::FormerKey;
 
+use super::coverage;
 use super::former::{set_clock, Tracked};
 use crate::denied::credential::may_be_credential;
 use crate::denied::{decrypt, encrypt};
+use crate::internal::events::Events;
 
 const IDENTITY: CounterIdentity = CounterIdentity(*b"left its lookup ");
 /// Members notice one departure at slightly different times, and one report of it is enough.
@@ -30,22 +32,26 @@ struct Lookup {
 struct Exchange {
     hasher: KeyHasher,
     lookups: Vec<Lookup>,
+    events: Option<Arc<Events>>,
     /// The node's revision after the last exchange.
     revision: u64,
     due_s: u64,
 }
 
 /// What a driver calls to share the former keys of these rules' lookups.
-pub fn former_keys(rules: &RuleTable, hasher: &KeyHasher) -> Box<dyn FormerKeys> {
-    let attributes = rules.attributes().attributes().iter();
-    let tracked = attributes.filter_map(|attribute| Tracked::of(rules, attribute));
-    let lookups = tracked.map(|tracked| Lookup {
+pub fn former_keys(
+    rules: &RuleTable,
+    hasher: &KeyHasher,
+    events: Option<Arc<Events>>,
+) -> Box<dyn FormerKeys> {
+    let lookups = Tracked::all(rules).map(|tracked| Lookup {
         tracked,
         exchanged: Arc::default(),
     });
     Box::new(Exchange {
         hasher: hasher.clone(),
         lookups: lookups.collect(),
+        events,
         revision: 0,
         due_s: 0,
     })
@@ -64,8 +70,12 @@ impl FormerKeys for Exchange {
             return None;
         }
         let mut known = Vec::new();
+        let names = Vec::from_iter(self.lookups.iter().map(|own| flag_name(&own.tracked.name)));
         for lookup in &mut self.lookups {
-            known.push(lookup.exchange(&self.hasher, node, now_s));
+            known.push(lookup.exchange(&self.hasher, &names, node, now_s));
+            if let Some(events) = &self.events {
+                coverage::exchange(&lookup.tracked, &events.history().rules, node, now_s);
+            }
         }
         self.revision = node.former_keys_revision();
         self.due_s = now_s + RECOUNT_S;
@@ -74,7 +84,14 @@ impl FormerKeys for Exchange {
 }
 
 impl Lookup {
-    fn exchange(&mut self, hasher: &KeyHasher, node: &mut Node, now_s: u64) -> KnownKeys {
+    /// `names` has those of all lookups. Any other may be this one's former name.
+    fn exchange(
+        &mut self,
+        hasher: &KeyHasher,
+        names: &[u64],
+        node: &mut Node,
+        now_s: u64,
+    ) -> KnownKeys {
         let tracked = &self.tracked;
         let since_s = now_s.saturating_sub(tracked.kept_s);
         self.exchanged = tracked.former.all();
@@ -95,14 +112,19 @@ impl Lookup {
         let mut unnamed_s = node.former_key_refused_s();
         let mut learnt = Departures::new();
         for shared in node.former_keys() {
-            if shared.lookup != name || current.contains(&shared.id) {
+            let is_own = shared.lookup == name;
+            if current.contains(&shared.id) || !is_own && names.contains(&shared.lookup) {
                 continue;
             }
             match open(hasher, shared) {
-                Some((key, departure)) => {
+                Some((key, departure)) if is_own => {
                     learnt.insert(key, departure);
                 }
-                None => unnamed_s = unnamed_s.max(shared.left_s),
+                Some((key, departure)) if !self.exchanged.contains_key(&key) => {
+                    learnt.entry(key).or_insert(departure);
+                }
+                None if is_own => unnamed_s = unnamed_s.max(shared.left_s),
+                _ => {}
             }
         }
         tracked.merge(&learnt);

@@ -15,14 +15,15 @@ fn time(unix_s: u64) -> String {
 
 fn spell(spell: &Spell) -> [String; 8] {
     let reason = spell.ban.as_ref().and_then(|ban| ban["reason"].as_str());
-    let what = match (spell.mean_ms, reason) {
-        (Some(ms), _) => format!("{} ({ms} ms each)", spell.what),
-        (None, Some(reason)) => format!("{} ({reason})", spell.what),
-        (None, None) if spell.what == "banned" && spell.ban.is_none() => {
-            "banned (probably its client's address)".to_owned()
-        }
-        (None, None) => spell.what.clone(),
-    };
+    let mut what = spell.what.clone();
+    if let Some(network) = &spell.network {
+        what += &format!(" as {network}");
+    }
+    if let Some(ms) = spell.mean_ms {
+        what += &format!(" ({ms} ms each)");
+    } else if let Some(reason) = reason {
+        what += &format!(" ({reason})");
+    }
     [
         time(spell.first_unix_s),
         time(spell.last_unix_s),

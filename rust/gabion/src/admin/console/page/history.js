@@ -10,7 +10,7 @@ import { whole } from './dom.js';
  *   reason?: string, seconds?: number}} PastEvent
  * @typedef {{domain: string, rule: string, key: string, what: string, first_unix_s: number,
  *   last_unix_s: number, count: number, limit: number | null, mean_ms: number | null,
- *   ban: PastEvent | null}} Spell
+ *   ban: PastEvent | null, network?: string}} Spell
  * @typedef {{member: string, reason: string, rule: string | null,
  *   whole_since_unix_s: number | null}} PastGap
  * @typedef {{members: number, keys: Spell[], events: PastEvent[], gaps: PastGap[]}} Past
@@ -63,8 +63,8 @@ function spellItem(spell) {
     const by = ban.type === 'banned' ? 'by its rule' : 'by hand';
     const as = ban.client ? ` as ${ban.client}` : '';
     facts.push(`banned ${by}${as}`, ...originOf({ since_unix_s: ban.unix_s, reason: ban.reason }));
-  } else if (spell.what === 'banned') {
-    facts.push("no ban of this key is known, so probably its client's address was banned");
+  } else if (spell.network) {
+    facts.push(`banned by hand as ${spell.network}`);
   }
   const when = dateAndTime(first_unix_s) + until;
   const key = spell.key || '(all requests)';

@@ -24,11 +24,28 @@ impl Reports<'_> {
         users.collect()
     }
 
+    /// Whether the rule of a page has counted more keys than the page shows in use.
+    fn has_unlisted_usage(&self, page: &Value) -> bool {
+        let mut rules = self.ideal.policy.rules.iter();
+        let rule = rules.find(|rule| page["usage"][0]["rule"] == *rule.name);
+        let counters = self.ideal.counters.keys();
+        let counters = counters.filter(|(name, _)| rule.is_some_and(|own| own.limiter() == name));
+        counters.count() > items(&page["usage"]).filter(|row| row["used"] != 0).count()
+    }
+
     /// Whether the state of the cluster explains a gap.
     fn may_lack(&self, page: &Value, gap: &Value) -> bool {
         match gap["reason"].as_str().unwrap_or_default() {
             "reset" => self.ideal.has_reset_a_rule,
-            "no_state" => items(&page["usage"]).all(|row| row["used"] == 0),
+            // A run starts within a period, so only a state file vouches for the previous one.
+            "no_state" | "rule_changed" => {
+                let mut rows = items(&page["usage"]);
+                rows.all(|row| {
+                    row["reset_s"].is_null() && page["counted_since"].is_string()
+                        || row["used"] == 0
+                })
+            }
+            "unlisted_keys" => self.has_unlisted_usage(page),
             "former_keys" => self.ideal.departures.contains_key(CREDENTIAL),
             _ => !self.ideal.is_whole(),
         }

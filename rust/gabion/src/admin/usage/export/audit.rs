@@ -1,0 +1,143 @@
+//! Compares the export of a past period with all that the table has of it. spec: use-10
+
+use std::collections::BTreeSet;
+
+use gabion_rule::internal::attributes::follows;
+use gabion_rule::internal::lists::{list_of, Location};
+use gabion_rule::internal::own_limits::limit_from;
+use gabion_rule::{Key, Mode, Overdraft};
+
+use super::{Candidate, Customer, Customers};
+use crate::admin::usage::gaps::Gaps;
+use crate::admin::usage::{limit_of, Meters, Quota};
+use crate::admin::Admin;
+use crate::instance::Limit;
+
+/// A key that no list has.
+const STRANGER: Customer<'static> = Customer {
+    key: b"\0",
+    value: b"",
+    left_s: None,
+    has_moved: false,
+};
+
+impl<A: Admin> Meters<'_, A> {
+    pub(super) fn audit(
+        &self,
+        rules: &[Candidate<'_, A>],
+        customers: &Customers<'_>,
+        gone: &[Customer<'_>],
+        gaps: &mut Gaps,
+    ) {
+        let mut unused = Vec::new();
+        let mut is_any_used = false;
+        for rule in rules.iter().filter(|rule| rule.is_met) {
+            let all = customers.present(0).chain(gone.iter().copied());
+            let keys = all.filter_map(|own| self.key_of(rule, customers.from(), own));
+            let used = Vec::from_iter(keys.filter(|key| self.used(&rule.limit, *key, None) > 0));
+            if used.is_empty() {
+                unused.push(rule);
+            } else {
+                is_any_used = true;
+            }
+            self.audit_unlisted(rule, customers, used, gaps);
+        }
+        // A period without usage may be one that this member has never known. A state file proves
+        // nothing by itself, since it may have been begun after the period.
+        if !is_any_used || !gaps.has_loaded_state() {
+            for rule in unused {
+                gaps.of_unused_rule(&rule.limit);
+            }
+        }
+    }
+
+    fn audit_unlisted(
+        &self,
+        rule: &Candidate<'_, A>,
+        customers: &Customers<'_>,
+        mut known: Vec<Key>,
+        gaps: &mut Gaps,
+    ) {
+        let name = &customers.attribute.name;
+        let from = customers.from();
+        let stranger = self.key_of(rule, from, STRANGER);
+        known.extend(stranger);
+        let mut unlisted = self.usage_except(&rule.limit, &known);
+        if unlisted.is_empty() {
+            return;
+        }
+        if let Some(list) = list_of(customers.attribute) {
+            if let Some(Location::Url(_)) = list.source.as_ref().map(|own| &own.location) {
+                gaps.of_pending_poll(name, &list.status());
+            }
+        }
+        let most = match stranger {
+            Some(_) => self.limit_without_entry(&rule.limit, from),
+            None => Some(0),
+        };
+        let Some(most) = most else {
+            return;
+        };
+        if !self.depends_only_on(&rule.limit, name) {
+            return;
+        }
+        // In a partition each member admits a whole limit, and one may have left since.
+        unlisted.retain(|hits| *hits > most.saturating_mul(gaps.members() + 1));
+        if !unlisted.is_empty() {
+            let hits = unlisted.iter().copied().fold(0, u64::saturating_add);
+            gaps.of_unlisted(&rule.limit.name, name, unlisted.len(), hits);
+        }
+    }
+
+    /// Whether nothing but a lookup can give a key its counter, or a higher limit.
+    fn depends_only_on(&self, limit: &Limit<'_, A::Mem>, lookup: &str) -> bool {
+        let Some(rule) = limit.rule else {
+            return false;
+        };
+        let is_from_lookup = |name: &[u8]| follows(self.admin.rules(), name, lookup.as_bytes());
+        if rule
+            .descriptors
+            .iter()
+            .all(|part| is_from_lookup(&part.key))
+        {
+            return true;
+        }
+        rule.descriptors.len() == 1
+            && rule
+                .tiers
+                .as_ref()
+                .is_some_and(|own| is_from_lookup(own.by()))
+            && limit_from(rule).is_none_or(is_from_lookup)
+    }
+
+    /// The most that a member admits of a key that is in no list; `None` if there is no such bound.
+    fn limit_without_entry(&self, limit: &Limit<'_, A::Mem>, from: &str) -> Option<u64> {
+        let rule = limit.rule?;
+        let index = limit.index.try_into().ok()?;
+        let is_late = rule.charge.is_some() || self.admin.rules().holds(index);
+        let overdraws = self.admin.rules().extensions(index).overdraft != Overdraft::Off;
+        if rule.mode != Mode::Enforce || is_late || overdraws {
+            return None;
+        }
+        let own = limit_of(self.admin, limit, &[(from.as_bytes(), STRANGER.key)])?;
+        Some(Quota::of(own)?.most)
+    }
+
+    /// The usage of each of a rule's counters but the `known` ones.
+    fn usage_except(&self, limit: &Limit<'_, A::Mem>, known: &[Key]) -> Vec<u64> {
+        let Some((table, at)) = limit.state.table else {
+            return Vec::new();
+        };
+        // All rows of a counter have the first half of its key.
+        let mut seen = BTreeSet::from_iter(known.iter().map(|key| key.a));
+        let mut all = Vec::new();
+        table.each_key(at, u64::MAX, |key| {
+            let is_refund = table.read_previous(at, key.refunded(), self.now_ns) > 0;
+            if !is_refund && seen.insert(key.a) {
+                all.push(self.used(limit, key, None));
+            }
+        });
+        all.retain(|hits| *hits > 0);
+        all
+    }
+}

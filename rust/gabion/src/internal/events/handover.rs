@@ -1,0 +1,91 @@
+//! Passes undelivered events from a process that stops to one that goes on. spec: evt-9
+
+use std::io;
+use std::os::unix::net::UnixDatagram;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use super::memory::{Count, Memory};
+use super::outbox::Outbox;
+use super::FLUSH_MAX;
+
+/// A parcel is one datagram, with an event on each line.
+const PARCEL_EVENTS: usize = 16;
+const PARCEL_BYTES_MAX: usize = 64 << 10;
+const PAUSE: Duration = Duration::from_millis(2);
+
+/// A channel of which all processes of a member have both ends.
+pub(super) struct Handover {
+    sender: UnixDatagram,
+    receiver: UnixDatagram,
+    /// Relaxed: it publishes no other memory.
+    is_leaving: AtomicBool,
+}
+
+impl Handover {
+    pub(super) fn new() -> io::Result<Handover> {
+        let (sender, receiver) = UnixDatagram::pair()?;
+        sender.set_nonblocking(true)?;
+        receiver.set_nonblocking(true)?;
+        Ok(Handover {
+            sender,
+            receiver,
+            is_leaving: AtomicBool::new(false),
+        })
+    }
+
+    /// This process takes no more.
+    pub(super) fn leave(&self) {
+        self.is_leaving.store(true, Ordering::Relaxed);
+    }
+
+    /// Takes what others have handed over.
+    pub(super) fn accept(&self, outbox: &Outbox, memory: &Memory) {
+        if !self.is_leaving.load(Ordering::Relaxed) && outbox.has_receiver() {
+            self.receive(outbox, memory);
+        }
+    }
+
+    fn receive(&self, outbox: &Outbox, memory: &Memory) {
+        if memory.count(Count::HandedOver) == 0 {
+            return;
+        }
+        let mut parcel = vec![0; PARCEL_BYTES_MAX];
+        while let Ok(length) = self.receiver.recv(&mut parcel) {
+            memory.add(Count::HandedOver, u64::MAX);
+            let text = String::from_utf8_lossy(&parcel[..length]);
+            outbox.push(text.lines().map(str::to_owned).collect(), memory);
+        }
+    }
+
+    /// Hands over the whole outbox. What nobody takes is put back.
+    pub(super) fn offer(&self, outbox: &Outbox, memory: &Memory) {
+        let events = outbox.take_all();
+        let mut sent = 0;
+        for parcel in events.chunks(PARCEL_EVENTS) {
+            let text = parcel.join("\n");
+            let fits = text.len() <= PARCEL_BYTES_MAX;
+            if !fits || !comes_true(|| self.sender.send(text.as_bytes()).is_ok()) {
+                break;
+            }
+            memory.add(Count::HandedOver, 1);
+            sent += parcel.len();
+        }
+        if !comes_true(|| memory.count(Count::HandedOver) == 0) {
+            self.receive(outbox, memory);
+        }
+        let unsent = events.into_iter().skip(sent);
+        outbox.push(unsent.map(String::from).collect(), memory);
+    }
+}
+
+fn comes_true(mut attempt: impl FnMut() -> bool) -> bool {
+    let start = Instant::now();
+    while !attempt() {
+        if start.elapsed() >= FLUSH_MAX {
+            return false;
+        }
+        std::thread::sleep(PAUSE);
+    }
+    true
+}

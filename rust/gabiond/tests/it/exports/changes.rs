@@ -1,0 +1,92 @@
+//! Exports of a period in which the policy, the list or the disk has changed.
+
+use super::*;
+
+/// Runs a member with a state file on a day of February, or of March from the 30th.
+fn on_day(home: &Scratch, day: u64, policy: &str, act: impl FnOnce(&Member)) {
+    let state = format!("storage: {{state_file: '{}/state'}}\n", home.0.display());
+    let clock = clock_at(MARCH_S - 30 * DAY_S + day * DAY_S + 60);
+    let mut member = launch(home, &clock, &(state + policy));
+    act(&member);
+    member.shut_down();
+}
+
+fn usage<const N: usize>(rows: [(&str, u64); N]) -> Usage {
+    rows.map(|(key, used)| (key.to_owned(), used)).into()
+}
+
+// spec: use-3, use-9
+#[test]
+fn a_month_whose_count_began_again_says_so_and_the_next_is_whole() {
+    let renamed = POLICY.replace("name: calls", "name: monthly");
+    for (policy, reason) in [(POLICY, "reset"), (&*renamed, "rule_changed"), (POLICY, "")] {
+        let home = directory(&[("plans.csv", &list(&["acme"]))]);
+        on_day(&home, 2, POLICY, |member| drop(member.hit("d user=acme*7")));
+        if reason.is_empty() {
+            std::fs::remove_file(home.0.join("state")).unwrap();
+        }
+        on_day(&home, 10, policy, |member| {
+            if reason == "reset" {
+                member.post("/reset?limiter=calls");
+            }
+            member.hit("d user=acme*2");
+        });
+        on_day(&home, 31, policy, |member| {
+            member.hit("d user=acme*1");
+            if reason.is_empty() {
+                let said = ended_with(&export(member, &["--previous"]), 0);
+                said.assert_contains("counting began at 2040-02-10T00:0");
+            } else {
+                assert_eq!(gaps(member, &["--previous"]).0, [reason]);
+            }
+        });
+        on_day(&home, 62, policy, |member| {
+            let page = complete(member, "previous");
+            assert_eq!(used(&page), usage([("acme", 1)]));
+            assert!(page["counted_since"].is_null(), "{page}");
+        });
+    }
+}
+
+// spec: use-7, use-10
+#[test]
+fn a_customer_who_has_left_outlasts_a_rename_and_is_missed_if_nobody_saw_it_leave() {
+    let home = directory(&[("plans.csv", &list(&ALL))]);
+    let before = POLICY
+        .replace("plan:", "tier:")
+        .replace("by: plan", "by: tier");
+    let before = before.replace("from: user", "from: user, column: plan");
+    on_day(&home, 2, &before, |member| {
+        member.hit("d user=acme*7 user=globex*80 user=hooli*9 user=stranger*3");
+        change_list(&home, member, &["acme", "globex"]);
+    });
+    home.replace("plans.csv", &list(&["acme"]));
+    let after = POLICY.replace("copy_dir: .", "copy_dir: new");
+    on_day(&home, 31, &after, |member| {
+        let (reasons, errors) = gaps(member, &["--previous"]);
+        assert_eq!(reasons, ["unlisted_keys"]);
+        errors.assert_contains("80 more hits, in 1 of");
+        change_list(&home, member, &["acme", "globex"]);
+        let expected = usage([("acme", 7), ("globex", 80), ("hooli", 9)]);
+        assert_eq!(used(&complete(member, "previous")), expected);
+    });
+}
+
+// spec: use-7
+#[test]
+fn an_organisation_whose_last_key_has_moved_is_invoiced() {
+    let policy =
+        "attributes: {plan: {lookup: {from: key, column: org, file: orgs.csv, copy_dir: .}}}
+limits: [{name: calls, domain: d, match: request, descriptors: [{key: plan}], rate: 9r/d}]";
+    let home = directory(&[("orgs.csv", "key,org\nk1,acme\nk2,hooli\n")]);
+    on_day(&home, 2, policy, |member| {
+        member.hit("d key=k1*4 key=k2*2");
+        home.replace("orgs.csv", "key,org\nk1,acme\nk2,acme\nk3,acme\n");
+        member.wait_state("/lookups/0/keys", 3);
+        member.hit("d key=k2*1");
+    });
+    on_day(&home, 3, policy, |member| {
+        let page = complete(member, "previous");
+        assert_eq!(used(&page), usage([("acme", 5), ("hooli", 2)]));
+    });
+}
