@@ -210,6 +210,15 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} has dropped events ({{ $labels.cause }})"
       description: The receiver has missed them. Unless the cause is ring_full, they are in the log.
+  - alert: GabionChargesEstimated
+    expr: >-
+      sum by (domain, rule) (increase(gabion_rule_settled_total{by="estimate"}[15m])) > 10
+      and sum by (domain, rule) (increase(gabion_rule_settled_total{by="estimate"}[15m])) > sum by (domain, rule) (increase(gabion_rule_settled_total{by="cost"}[15m]))
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: "Most charges of rule {{ $labels.rule }} are estimates"
+      description: Their real cost is not reported, or cannot be read. Search the log for cost_invalid.
   - alert: GabionLookupMissing
     expr: gabion_lookup_loaded == 0
     for: 1m

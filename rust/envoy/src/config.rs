@@ -34,6 +34,9 @@ const NO_PEER: &str = "before Envoy 1.40, peer is the same as remote_address; se
 /// The keys that make up a policy.
 const POLICY_KEYS: [&str; 4] = ["limits", "flags", "attributes", "rules_file"];
 
+/// Where each attribute is found.
+pub(crate) type Bindings = BTreeMap<String, Source>;
+
 /// How requests are described and answered. A route's settings replace those of its filter.
 #[derive(Default)]
 pub(crate) struct Route {
@@ -41,7 +44,7 @@ pub(crate) struct Route {
     pub(crate) domain: Option<Option<String>>,
     /// The domain was not written: it was the policy's only one, or empty without rules.
     pub(crate) is_implied: bool,
-    pub(crate) bind: BTreeMap<String, Source>,
+    pub(crate) bind: Arc<Bindings>,
     pub(crate) prices: Prices,
     pub(crate) costs: Option<Arc<Costs>>,
     pub(crate) reject_status: Option<u16>,
@@ -99,7 +102,7 @@ impl Route {
             }
         }
         Route {
-            bind,
+            bind: Arc::new(bind),
             is_implied: false,
             prices: Prices::read(map, problems),
             costs: Costs::read(map, problems).map(Arc::new),

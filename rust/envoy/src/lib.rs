@@ -17,6 +17,7 @@ mod members;
 mod source;
 mod stats;
 mod stream;
+mod token_usage;
 
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex

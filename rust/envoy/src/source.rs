@@ -8,6 +8,7 @@ use gabion::rule::policy::yaml::Node;
 use gabion::rule::policy::{MapReader, Problems};
 
 use crate::ffi::{Headers, HostStream, LastType, Metadata};
+use crate::token_usage;
 
 type Value<'s> = Option<Cow<'s, [u8]>>;
 
@@ -19,6 +20,8 @@ pub(crate) enum Source {
         space: String,
         key: String,
         last_type: LastType,
+        /// Whether the key is one of [`token_usage::KEYS`].
+        may_be_usage: bool,
     },
     FilterState(String),
     /// A header or, failing that, a trailer.
@@ -62,7 +65,12 @@ impl Source {
         ] {
             if let Some(space) = map.text(key) {
                 let key = map.required_text("key").unwrap_or_default();
+                let may_be_usage = token_usage::KEYS.contains(&key);
+                if space == token_usage::NAMESPACE && !may_be_usage {
+                    gabion::config::unknown(&map, "key", key, &[&token_usage::KEYS]);
+                }
                 found.push(Self::Metadata {
+                    may_be_usage,
                     of,
                     space: space.into(),
                     key: key.into(),
@@ -70,14 +78,11 @@ impl Source {
                 });
             }
         }
-        match purpose {
-            Purpose::Attribute => {
-                found.extend(map.text("value").map(|text| Self::Value(text.into())))
-            }
-            Purpose::FinalCost => {
-                found.extend(header(&mut map, "response_header").map(Self::ResponseHeader))
-            }
-            Purpose::Hits => {}
+        if purpose == Purpose::Attribute {
+            found.extend(map.text("value").map(|text| Self::Value(text.into())));
+        }
+        if purpose != Purpose::Hits {
+            found.extend(header(&mut map, "response_header").map(Self::ResponseHeader));
         }
         map.finish();
         if found.len() == 1 {
@@ -93,9 +98,11 @@ impl Source {
     /// The short forms, which are text rather than a map.
     fn from_text(text: &str, purpose: Purpose) -> Result<Self, &'static str> {
         match purpose {
+            Purpose::Attribute | Purpose::FinalCost if text == "response_bytes" => {
+                Ok(Self::ResponseBytes)
+            }
             Purpose::Attribute if is_off(text) => Ok(Self::Value(String::new())),
             Purpose::Attribute => Err("write {header: NAME}, or {value: TEXT} for a constant"),
-            Purpose::FinalCost if text == "response_bytes" => Ok(Self::ResponseBytes),
             _ if text.parse::<u64>().is_ok() => Ok(Self::Value(text.into())),
             _ => Err("write a whole number, or a source such as {filter_state: KEY}"),
         }
@@ -110,7 +117,14 @@ impl Source {
                 space,
                 key,
                 last_type,
-            } => host.metadata(*of, space, key, last_type)?,
+                may_be_usage,
+            } => match host.metadata(*of, space, key, last_type) {
+                None if *may_be_usage => {
+                    let (type_url, message) = host.typed_metadata(*of, space)?;
+                    token_usage::read(type_url, message, key)?.into()
+                }
+                value => value?,
+            },
             Self::FilterState(key) => host.filter_state(key)?.into(),
             Self::ResponseHeader(name) => host
                 .header(Headers::Response, name)

@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 
 use crate::background::{self, Task};
 use crate::body_room::BodyRoom;
-use crate::config::Route;
+use crate::config::{Bindings, Route};
 use crate::costs::{self, number, Costs};
 use crate::ffi::{Headers, HostStream, Scheduler};
 use crate::members::{Filter, Gate};
@@ -72,6 +72,8 @@ struct Admitted {
     status: Option<u16>,
     cost: Option<Arc<Source>>,
     costs: Option<Arc<Costs>>,
+    /// Those of its route and its filter, if a rule has a `cost`.
+    bindings: Vec<Arc<Bindings>>,
     headers: Vec<(&'static str, Vec<u8>)>,
 }
 
@@ -86,6 +88,15 @@ impl<'s> Settings<'s> {
         self.route
             .and_then(&mut setting)
             .or_else(|| setting(self.filter))
+    }
+
+    /// What the end of a request reads its attributes by.
+    fn bindings_for(&self, admission: &Admission<'_>) -> Vec<Arc<Bindings>> {
+        if !admission.has_costs() {
+            return Vec::new();
+        }
+        let all = self.route.into_iter().chain([self.filter]);
+        all.map(|own| Arc::clone(&own.bind)).collect()
     }
 
     /// Describes the request to its member.
@@ -205,6 +216,7 @@ impl Stream {
         let status = settings.get(|s| s.reject_status).unwrap_or(429);
         let cost = settings.get(|s| s.prices.cost.clone());
         let costs = settings.get(|s| s.costs.clone());
+        let bindings = settings.bindings_for(&admission);
         annotate(host, &admission);
         if let Some((outcome, waited)) = admission.queued() {
             host.set_metadata(METADATA, "queue", outcome.name());
@@ -221,6 +233,7 @@ impl Stream {
                 status: None,
                 cost,
                 costs,
+                bindings,
                 headers,
             })));
         }
@@ -291,16 +304,24 @@ impl Stream {
             return;
         }
         let is_unserved = status >= UNSERVED_STATUS_MIN && !host.has_reached_upstream();
-        admitted.guard.end(status, is_unserved, |rule| {
+        let late = |name: &str| {
+            let source = admitted.bindings.iter().find_map(|all| all.get(name))?;
+            Some(source.read(host)?.into_owned())
+        };
+        let costs = |rule: &str, has_cost: bool| {
             let own = admitted.costs.as_ref().and_then(|costs| costs.cost(rule));
-            let source = own.or(admitted.cost.as_deref())?;
+            let source = match own {
+                None if !has_cost => admitted.cost.as_deref()?,
+                own => own?,
+            };
             if is_unserved {
                 // Nobody has sent the cost of such a request, which is no error.
                 costs::parse(&source.read(host)?)
             } else {
                 number(source, host, "cost")
             }
-        });
+        };
+        admitted.guard.end(status, is_unserved, &costs, &late);
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use gabion_driver::StateStatus;
 use gabion_node::RuleBound;
+use gabion_pipeline::internal::prices::Settlements;
 use gabion_rule::denied::Scope;
 use gabion_rule::internal::own_limits;
 use gabion_rule::policy::FlagSpec;
@@ -308,4 +309,19 @@ impl<'a, M: Mem> Limit<'a, M> {
         let table = self.state.table;
         table.map_or(0, |(table, at)| table.live_keys(at, now_ns, rows_max))
     }
+}
+
+/// How a rule's reservations were charged at this member; `None` unless it reserves.
+pub(crate) fn settlements<I: Instance>(
+    instance: &I,
+    limit: &Limit<'_, I::Mem>,
+) -> Option<Settlements> {
+    if !instance
+        .rules()
+        .extensions(limit.index.try_into().ok()?)
+        .reserve
+    {
+        return None;
+    }
+    Some(Settlements::read(limit.denied_keys()?, limit.counter_name))
 }

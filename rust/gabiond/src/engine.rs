@@ -30,6 +30,7 @@ mod forwarded;
 mod gather;
 mod open;
 mod overdraft;
+mod report;
 mod returns;
 
 use gather::{bytes_of, counted_by, keys_and_values, Call};

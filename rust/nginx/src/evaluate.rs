@@ -223,6 +223,10 @@ impl<R: RequestContext> Rules for Evaluator<'_, R> {
     fn report_invalid_limit(&self, rule: RuleIdx, error: &gabion::rule::RuleError) {
         gabion::internal::lookups::report_invalid_limit(self.table(), rule, error);
     }
+
+    fn report_invalid_price(&self, rule: RuleIdx, attribute: &str) {
+        cost::report_invalid_price(self.table(), rule, attribute);
+    }
 }
 
 impl<R: RequestContext> Store for Evaluator<'_, R> {

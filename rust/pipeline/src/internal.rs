@@ -5,6 +5,7 @@ pub mod clients;
 pub mod idle;
 pub mod leases;
 pub mod lifecycle;
+pub mod prices;
 pub mod thresholds;
 
 pub use crate::own_limit::standing_of;

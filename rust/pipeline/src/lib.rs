@@ -45,6 +45,7 @@ use bans::{Ban, BanState};
 pub use descriptor::{Descriptor, Entry};
 pub use finding::{Finding, Summary};
 use internal::clients::Client;
+use internal::prices::PricedBy;
 use own_limit::Standing;
 pub use prepared::Prepared;
 pub use reference::{InOrder, ReferenceMode, ReferenceRule};
@@ -69,6 +70,11 @@ pub trait Rules {
     /// Reports that a request's `limit_from` is no limit, so that the rule's own applies.
     #[doc(hidden)]
     fn report_invalid_limit(&self, _rule: RuleIdx, _error: &RuleError) {}
+    /// Reports that a request has no number for an attribute of a rule's price.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    fn report_invalid_price(&self, _rule: RuleIdx, _attribute: &str) {}
 }
 
 /// The counters that one request is charged to.
@@ -169,6 +175,7 @@ pub struct Check {
     /// The parts that a hit takes of a token bucket with tiers; 0 in any other rule.
     scale: u32,
     standing: Standing,
+    priced: PricedBy,
 }
 
 impl Check {
@@ -198,6 +205,7 @@ impl Check {
             full_limit: 0,
             scale: 0,
             standing: Standing::Counted,
+            priced: PricedBy::Adapter,
         }
     }
 

@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 
 use gabion_admit::{Outcome, Reading};
-use gabion_rule::internal::notify;
+use gabion_rule::internal::{notify, price};
 use gabion_rule::{Applies, Counted, Key, Meter, Mode, Overdraft, RuleIdx, RuleTable, ValueHasher};
 use gabion_table::limits::CHARGES_MAX;
 use gabion_table::{Charge, Mem, Table};
@@ -57,8 +57,9 @@ impl Prepared {
         let overdraws = table.extensions(rule).overdraft != Overdraft::Off;
         let is_local = table.exact_name(rule).is_none() && table.meter(rule).is_none();
         let is_plain = enforced && !overdraws && table.extensions(rule).ban_seconds.is_none();
-        let notifies = notify::is_set(table.extensions(rule));
-        if !fits || !is_plain || !is_local || notifies || self.checks.len() == CHARGES_MAX {
+        let extensions = table.extensions(rule);
+        let has_extras = notify::is_set(extensions) || price::is_set(extensions);
+        if !fits || !is_plain || !is_local || has_extras || self.checks.len() == CHARGES_MAX {
             return None;
         }
         let applies = Applies {

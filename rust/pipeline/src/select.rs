@@ -4,8 +4,8 @@ use std::net::IpAddr;
 
 use gabion_rule::internal::lists::is_awaited_by;
 use gabion_rule::internal::normal_form::displaces;
-use gabion_rule::internal::notify;
 use gabion_rule::internal::own_limits::{self, is_deferred, OwnLimit};
+use gabion_rule::internal::{notify, price};
 use gabion_rule::{
     Applies, Aside, Context, Dropped, Entries, FlagStates, Meter, RuleIdx, RuleTable, Scan, Values,
 };
@@ -239,6 +239,11 @@ impl Batch {
         values: &impl Values,
     ) {
         self.checks.push(Check::under(rules, applies, cost));
+        if price::any(rules.table()) {
+            if let Some(check) = self.checks.last_mut() {
+                check.price(rules, values);
+            }
+        }
         if is_deferred(rules.table(), applies.rule) {
             self.limit_last(rules, values);
         }

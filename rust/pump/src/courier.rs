@@ -31,9 +31,9 @@ const LINGER_NS: u64 = 500 * MS;
 /// The leases of an adapter.
 pub trait Lessor {
     /// Ends a lease, and returns whether this member had it.
-    fn release(&mut self, lease: u64, report: Report) -> bool;
+    fn release(&mut self, lease: u64, report: &Report) -> bool;
     /// Notes a release for which no member had a lease.
-    fn miss(&mut self, report: Report);
+    fn miss(&mut self, report: &Report);
     /// Takes over a lease, and returns whether there was room for it.
     fn adopt(&mut self, transfer: &Transfer) -> bool;
     /// Frees the slots of the leases that it has taken over, since their releases may never come.
@@ -189,6 +189,7 @@ impl Courier {
             Parcel::Survey(..) | Parcel::Envelope(_) => return,
             Parcel::Release(release) => (release.lease, self.end_here(&release, round)),
             Parcel::Entrust(release) => {
+                let lease = release.lease;
                 let answer = if self.handover.is_some() {
                     Answer::Leaving
                 } else if self.releases.add(release, None) {
@@ -196,7 +197,7 @@ impl Courier {
                 } else {
                     Answer::Leaving
                 };
-                (release.lease, answer)
+                (lease, answer)
             }
             Parcel::Offer(transfer) => (transfer.lease, self.consider(from, &transfer, round)),
             Parcel::Answer(lease, answer @ (Answer::Accepted | Answer::Refused)) => {
@@ -219,7 +220,7 @@ impl Courier {
         if self.handover.as_ref().is_some_and(Handover::is_packed) {
             return Answer::Leaving;
         }
-        if !round.lessor.release(release.lease, release.report) {
+        if !round.lessor.release(release.lease, &release.report) {
             return Answer::Unknown;
         }
         self.ended.insert(release.lease, release.token);

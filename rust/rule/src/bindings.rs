@@ -5,6 +5,9 @@ use crate::attributes::{AttributeRef, BoundAttributes, SourceNames};
 use crate::condition::{Alternative, ClauseRefs};
 use crate::control::Switch;
 use crate::error::RuleError;
+use crate::extensions::Extensions;
+use crate::internal::price::{Kind, Price};
+use crate::internal::queue;
 use crate::rule::{Matching, Rule};
 use crate::tier::Tiers;
 
@@ -25,6 +28,9 @@ pub(crate) struct Bindings {
     pub(crate) flag_by: AttributeRef,
     pub(crate) charge_flag_by: AttributeRef,
     pub(crate) fair_by: AttributeRef,
+    /// In the order of [`Price::names`], as is the next.
+    pub(crate) estimate: Box<[AttributeRef]>,
+    pub(crate) cost: Box<[AttributeRef]>,
     /// In the order of the log's fields.
     pub(crate) log: Box<[AttributeRef]>,
 }
@@ -39,7 +45,7 @@ impl Bindings {
     /// The configuration refers to too many attributes.
     pub(crate) fn of(
         rule: &Rule,
-        fair_by: Option<&str>,
+        extensions: &Extensions,
         bound: &mut BoundAttributes,
         names: &mut SourceNames,
     ) -> Result<Self, RuleError> {
@@ -63,7 +69,9 @@ impl Bindings {
             flag_by: binder.bind(by(rule.switch.as_ref()))?,
             charge_flag_by: binder.bind(by(charge_switch))?,
             log: binder.bind_all(log_fields.map(|name| name.as_bytes()))?,
-            fair_by: binder.bind(fair_by.map(str::as_bytes))?,
+            fair_by: binder.bind(queue::fair_by(extensions).map(String::as_bytes))?,
+            estimate: binder.price(Price::of(extensions, Kind::Estimate))?,
+            cost: binder.price(Price::of(extensions, Kind::Cost))?,
         })
     }
 }
@@ -91,6 +99,10 @@ impl Binder<'_> {
         names: impl Iterator<Item = &'n [u8]>,
     ) -> Result<Box<[AttributeRef]>, RuleError> {
         names.map(|name| self.bind(Some(name))).collect()
+    }
+
+    fn price(&mut self, price: Option<&Price>) -> Result<Box<[AttributeRef]>, RuleError> {
+        self.bind_all(price.into_iter().flat_map(Price::names).map(str::as_bytes))
     }
 
     fn refs(&mut self, list: &[Alternative]) -> Result<ClauseRefs, RuleError> {

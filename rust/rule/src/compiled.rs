@@ -12,7 +12,7 @@ use crate::extensions::Extensions;
 use crate::internal::dependencies;
 use crate::internal::lists::{followed, List};
 use crate::internal::own_limits::is_scaled;
-use crate::internal::queue;
+use crate::internal::price;
 use crate::rule::{Matching, Mode, Rule};
 
 /// An index into [`crate::RuleTable::flags`].
@@ -46,6 +46,7 @@ pub(crate) struct CompiledRules {
     /// Whether any rule has `replaces` or `last`.
     pub(crate) any_displaces: bool,
     pub(crate) any_deferred_limits: bool,
+    pub(crate) any_prices: bool,
 }
 
 impl CompiledRules {
@@ -63,6 +64,7 @@ impl CompiledRules {
             any_displaces: rules
                 .iter()
                 .any(|rule| rule.last || !rule.replaces.is_empty()),
+            any_prices: extensions.iter().any(price::is_set),
             ..CompiledRules::default()
         };
         let mut known = BTreeMap::new();
@@ -76,9 +78,8 @@ impl CompiledRules {
             let is_request = rule.matching == Matching::Request && rule.mode != Mode::Disabled;
             let mut bindings = None;
             if is_request || !rule.is_plain() {
-                let fair_by = queue::fair_by(extensions).map(String::as_str);
                 let attributes = &mut compiled.attributes;
-                let found = Bindings::of(rule, fair_by, attributes, &mut compiled.sources);
+                let found = Bindings::of(rule, extensions, attributes, &mut compiled.sources);
                 bindings = Some(Box::new(found.map_err(|error| vec![error])?));
             }
             let defers_limit = defers_limit(rule);

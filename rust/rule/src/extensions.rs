@@ -6,6 +6,7 @@
 
 use crate::error::RuleError;
 use crate::internal::notify::{self, Thresholds};
+use crate::internal::price::{self, Prices};
 use crate::internal::queue;
 use crate::overdraft::Overdraft;
 use crate::pace::Pace;
@@ -42,6 +43,8 @@ pub struct Extensions {
     pub(crate) queue_fair_by: Option<String>,
     /// Boxed, so that a rule without it pays for one comparison.
     pub(crate) notify: Option<Box<Thresholds>>,
+    /// Likewise.
+    pub(crate) prices: Option<Box<Prices>>,
 }
 
 impl Extensions {
@@ -61,6 +64,7 @@ impl Extensions {
         queue_timeout_ns: None,
         queue_fair_by: None,
         notify: None,
+        prices: None,
     };
 
     /// Checks that these options fit `rule`.
@@ -92,6 +96,7 @@ impl Extensions {
         if self.delay.is_some() {
             check_delay(rule)?;
         }
+        price::check(rule, self)?;
         queue::check(rule, self)?;
         notify::check(rule, self)?;
         self.check_holds(rule)

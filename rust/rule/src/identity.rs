@@ -18,6 +18,7 @@ use crate::extensions::Extensions;
 use crate::internal::dependencies;
 use crate::internal::network::Prefixes;
 use crate::internal::own_limits::is_scaled;
+use crate::internal::price;
 use crate::internal::queue::{self, Queue};
 use crate::overdraft::Overdraft;
 use crate::rule::{DescriptorPattern, Matching, Rule, ValuePattern};
@@ -343,6 +344,25 @@ fn with_queue(digest: LimitDigest, extensions: &Extensions) -> LimitDigest {
     LimitDigest(out.finish())
 }
 
+fn with_prices(
+    digest: LimitDigest,
+    extensions: &Extensions,
+    by_name: &BTreeMap<&str, u64>,
+) -> LimitDigest {
+    if !price::is_set(extensions) {
+        return digest;
+    }
+    let mut out = Encoder::new(DIGEST_KEY);
+    out.number(digest.0);
+    for (kind, price) in price::all(extensions) {
+        out.text(format!("{} {price}", kind.key()).as_bytes());
+        for derivation in price.names().filter_map(|name| by_name.get(name)) {
+            out.number(*derivation);
+        }
+    }
+    LimitDigest(out.finish())
+}
+
 /// The digests that members compare. They also cover a rule's queue, its ban, its flags and the
 /// derived attributes that it reads. A rule without those keeps its digest from earlier releases.
 // spec: rule-13
@@ -361,6 +381,7 @@ pub(crate) fn digests_of(rules: &[Rule], attributes: &Attributes) -> Vec<LimitDi
 fn full_digest(rule: &Rule, attributes: &Attributes, by_name: &BTreeMap<&str, u64>) -> LimitDigest {
     let extensions = attributes.extensions(rule);
     let own = with_queue(extended_digest(rule, extensions), extensions);
+    let own = with_prices(own, extensions, by_name);
     let derived = dependencies::derived(rule, attributes);
     let has_flags = dependencies::flags(rule).next().is_some();
     if derived.is_empty() && !has_flags && extensions.ban_seconds.is_none() {

@@ -2,6 +2,7 @@
 
 pub mod amounts;
 pub mod attributes;
+pub mod cost;
 pub mod dependencies;
 pub mod in_flight;
 pub mod lists;
@@ -12,6 +13,7 @@ pub mod notify;
 pub mod on_off;
 pub mod overrides;
 pub mod own_limits;
+pub mod price;
 pub mod queue;
 pub mod receiver;
 pub mod secret;

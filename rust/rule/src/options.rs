@@ -8,6 +8,7 @@ use crate::duration::{parse_duration_ns, shorten, DurationText, IN_FLIGHT};
 use crate::error::{Notice, RuleError};
 use crate::extensions::Extensions;
 use crate::internal::notify::Thresholds;
+use crate::internal::price::{self, Kind, Price};
 use crate::internal::queue::{self, Queue};
 use crate::limits::DEFAULT_ERROR_BUDGET_PPM;
 use crate::overdraft::Overdraft;
@@ -96,6 +97,12 @@ pub static OPTIONS: &[RuleOption] = &[
         Some(ext.reserve.to_string())
     })
     .with_default(FALSE),
+    structured("estimate", |_, ext| {
+        Some(Price::of(ext, Kind::Estimate)?.to_string())
+    }),
+    structured("cost", |_, ext| {
+        Some(Price::of(ext, Kind::Cost)?.to_string())
+    }),
     extension("expiry", set_expiry, |_, ext| {
         yaml(DurationText(ext.expiry_ns?))
     })
@@ -256,6 +263,9 @@ impl Extensions {
                 Some("true") => line += &format!(" {}", option.key),
                 Some(value) => line += &format!(" {}={value}", option.key),
             }
+        }
+        for (kind, price) in price::all(self) {
+            line += &format!(" {}={price}", kind.key());
         }
         line
     }

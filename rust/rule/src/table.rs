@@ -359,6 +359,11 @@ impl RuleTable {
     }
 
     #[inline]
+    pub(crate) fn any_prices(&self) -> bool {
+        self.compiled.any_prices
+    }
+
+    #[inline]
     pub(crate) fn any_deferred_limits(&self) -> bool {
         self.compiled.any_deferred_limits
     }

@@ -5,6 +5,7 @@
 
 use gabion_rule::internal::in_flight::{Part, Report, Transfer};
 use gabion_rule::internal::own_limits::Plan;
+use gabion_rule::internal::price::Amount;
 use gabion_rule::Key;
 
 use crate::decode::Frame;
@@ -22,13 +23,16 @@ const OFFER_TAG: u8 = 3;
 /// An answer's tag is the first of these plus its discriminant, so [`Answer::Leaving`] has 6.
 const FIRST_ANSWER_TAG: u8 = 4;
 const LAST_ANSWER_TAG: u8 = 9;
+/// Follows a release, and has the cost of one rule.
+const COST_TAG: u8 = 16;
+const RELEASE_WITH_COSTS: u8 = 2;
 const BAD: WireError = WireError::BadSection;
 /// In an offer, an entry with this name has the plan of the rule before it in place of hits.
 /// Release 0.3 takes it for a rule that it lacks, and so can read offers and saved leases.
 const PLAN_NAME: u64 = 0;
 
 /// A caller's request to end a lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Release {
     /// The member that gave the lease out.
     pub issuer: u64,
@@ -111,6 +115,25 @@ impl Release {
         write_option(self.report.cost, out);
         write_option(self.report.status.map(u64::from), out);
         out.u8(self.report.is_unserved.into());
+        for (name, amount) in &self.report.costs {
+            let (Amount::Exactly(hits) | Amount::AtLeast(hits)) = *amount;
+            out.u8(COST_TAG);
+            out.u64(*name);
+            out.varint(hits);
+            out.u8(matches!(amount, Amount::AtLeast(_)).into());
+        }
+    }
+
+    fn read_cost(&mut self, name: u64, input: &mut Cursor<'_>) -> Result<(), WireError> {
+        let hits = input.varint()?;
+        let amount = match input.u8(BAD)? {
+            _ if self.report.costs.len() == Transfer::PARTS_MAX => return Err(BAD),
+            0 => Amount::Exactly(hits),
+            1 => Amount::AtLeast(hits),
+            _ => return Err(BAD),
+        };
+        self.report.costs.push((name, amount));
+        Ok(())
     }
 
     fn read(lease: u64, input: &mut Cursor<'_>) -> Result<Release, WireError> {
@@ -122,6 +145,7 @@ impl Release {
                 cost: read_option(input)?,
                 status: read_option(input)?,
                 is_unserved: input.u8(BAD)? == 1,
+                costs: Vec::new(),
             },
         })
     }
@@ -223,6 +247,19 @@ impl Parcel {
         buffer[..length].to_vec()
     }
 
+    /// The form for a member of this release, if that differs. Release 0.3 knows one cost.
+    pub fn for_release(&self, release: u8) -> Option<Parcel> {
+        if release >= RELEASE_WITH_COSTS {
+            return None;
+        }
+        let mut parcel = self.clone();
+        let (Parcel::Release(own) | Parcel::Entrust(own)) = &mut parcel else {
+            return None;
+        };
+        own.report.costs.clear();
+        Some(parcel)
+    }
+
     /// Decodes a section's body.
     ///
     /// # Errors
@@ -233,6 +270,12 @@ impl Parcel {
         while !input.is_empty() {
             let tag = input.u8(BAD)?;
             let lease = input.u64(BAD)?;
+            if let (COST_TAG, Some(Parcel::Release(last) | Parcel::Entrust(last))) =
+                (tag, all.last_mut())
+            {
+                last.read_cost(lease, &mut input)?;
+                continue;
+            }
             all.push(match tag {
                 RELEASE_TAG => Parcel::Release(Release::read(lease, &mut input)?),
                 ENTRUST_TAG => Parcel::Entrust(Release::read(lease, &mut input)?),
@@ -278,6 +321,7 @@ mod tests {
             lease: u64::MAX,
             token: 3,
             report: Report {
+                costs: Vec::new(),
                 cost: Some(u64::MAX),
                 status: Some(u16::MAX),
                 is_unserved: true,
@@ -295,7 +339,7 @@ mod tests {
             ..part
         };
         let all = [
-            Parcel::Release(release),
+            Parcel::Release(release.clone()),
             Parcel::Entrust(Release {
                 report: Report::default(),
                 ..release

@@ -82,10 +82,11 @@ callbacks! {
     optional {
         http_get_buffer_limit(Object) -> u64;
         http_set_buffer_limit(Object, u64);
-        // Envoy 1.40 has added the last two, and deprecated the first.
+        // Envoy 1.40 has added the last three, and deprecated the first.
         log(u32, Buffer);
         log_v2(u32, Buffer, Buffer, u32);
         http_get_downstream_direct_remote_address(Object, *mut Buffer) -> bool;
+        http_get_typed_metadata(Object, u32, Buffer, *mut Buffer, *mut Buffer) -> bool;
     }
     is_validation_mode() -> bool;
     get_most_specific_route_config(Object) -> Object;

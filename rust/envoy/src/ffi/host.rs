@@ -163,6 +163,19 @@ impl HostStream<'_> {
         }
     }
 
+    /// The type URL and the bytes of a namespace's message, if this Envoy tells.
+    pub(crate) fn typed_metadata(&self, of: Metadata, space: &str) -> Option<(&[u8], &[u8])> {
+        let read = envoy().http_get_typed_metadata?;
+        let mut message = None;
+        let type_url = self.get(|type_url| {
+            // SAFETY: as in `call`.
+            message =
+                self.get(|to| unsafe { read(self.0, of as u32, Buffer::of(space), type_url, to) });
+            message.is_some()
+        });
+        type_url.zip(message)
+    }
+
     /// A copy, because the next call reuses Envoy's buffer.
     pub(crate) fn filter_state(&self, key: &str) -> Option<Vec<u8>> {
         let key = Buffer::of(key);

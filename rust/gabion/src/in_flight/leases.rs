@@ -105,7 +105,7 @@ impl Leases {
     }
 
     /// Counts and logs a release that found no lease.
-    pub(crate) fn miss(&self, report: Report) {
+    pub(crate) fn miss(&self, report: &Report) {
         let cost = report.cost.unwrap_or(0);
         let _ = self
             .missed_cost

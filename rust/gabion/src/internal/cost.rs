@@ -1,47 +1,24 @@
-//! Reads a cost from the text of a header or variable.
+//! Reads costs, and reports those that a request lacks.
 
-/// A number of hits. A fraction is rounded up, and lists like nginx's `$upstream_*` are summed.
-pub fn parse(text: &[u8]) -> Option<u64> {
-    let parts = std::str::from_utf8(text).ok()?.split(", ");
-    let mut sum = 0u64;
-    for part in parts.flat_map(|part| part.split(" : ")) {
-        sum = sum.saturating_add(parse_number(part.trim())?);
-    }
-    Some(sum)
-}
+use gabion_driver::monotonic_ns;
+pub use gabion_rule::internal::cost::parse;
+use gabion_rule::{RuleIdx, RuleTable};
 
-fn parse_number(text: &str) -> Option<u64> {
-    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-    if whole.is_empty() || !is_digits(whole) || !is_digits(fraction) {
-        return None;
-    }
-    let round_up = u64::from(fraction.bytes().any(|digit| digit != b'0'));
-    Some(whole.parse().unwrap_or(u64::MAX).saturating_add(round_up))
-}
+use crate::throttle::Throttle;
 
-fn is_digits(text: &str) -> bool {
-    text.bytes().all(|byte| byte.is_ascii_digit())
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn ordinary_spellings_are_numbers_and_nothing_else_is() {
-        let parse = |text: &str| super::parse(text.as_bytes());
-        let numbers = [
-            ("0", 0),
-            (" 12 ", 12),
-            ("007", 7),
-            ("3.0", 3),
-            ("0.004", 1),
-            ("1, 20 : 300", 321),
-        ];
-        for (text, hits) in numbers {
-            assert_eq!(parse(text), Some(hits), "{text}");
-        }
-        assert_eq!(parse("99999999999999999999999"), Some(u64::MAX));
-        for text in ["", "-", "-5", "1e3", "1,000", "12abc", ".5", "1.2.3", "NaN"] {
-            assert_eq!(parse(text), None, "{text}");
-        }
+/// Implements [`gabion_pipeline::Rules::report_invalid_price`].
+#[cold]
+pub fn report_invalid_price(rules: &RuleTable, rule: RuleIdx, attribute: &str) {
+    static THROTTLE: Throttle = Throttle::new();
+    let Some(rule) = rules.rule(rule) else {
+        return;
+    };
+    if THROTTLE.pass(monotonic_ns()) {
+        tracing::error!(
+            event = "cost_invalid",
+            "rule {}: {attribute} is missing or not a number, so a request paid the rest of its \
+             price, and at least its estimate or 1",
+            rule.name
+        );
     }
 }

@@ -1,4 +1,6 @@
-//! Checks that can wait for other members, and what their requests hold until they end.
+//! Checks that can wait for other members.
+
+mod guard;
 
 use std::ops::Deref;
 use std::time::Duration;
@@ -7,28 +9,11 @@ use gabion_pipeline::internal::lifecycle::{Estimate, QueueOutcome, Queued};
 use smallvec::SmallVec;
 
 use super::amounts::{self, Amounts};
-use super::request::{Attributes, Open, Prices, Request};
+use super::request::{Attributes, Open, Prices};
 use super::{entries, Decision, Limiter};
-use crate::internal::http::CLIENT_CLOSED;
-use crate::internal::Flight;
-use crate::pipeline::{Check, Entry};
-
-/// Names and values that outlive the caller's.
-type OwnedDescriptor = Vec<(Vec<u8>, Vec<u8>)>;
-
-/// A copy of a request, for rules with a condition on its status.
-#[derive(Default)]
-pub(crate) struct OwnedRequest {
-    pub(crate) domain: Option<Vec<u8>>,
-    pub(crate) descriptors: Vec<OwnedDescriptor>,
-}
-
-pub(super) fn owned_descriptor(entries: &[Entry<'_>]) -> OwnedDescriptor {
-    entries
-        .iter()
-        .map(|(key, value)| (key.to_vec(), value.to_vec()))
-        .collect()
-}
+pub(super) use guard::owned_descriptor;
+pub use guard::Guard;
+pub(crate) use guard::OwnedRequest;
 
 /// The result of [`Limiter::check_async`]. It dereferences to its [`Decision`].
 ///
@@ -59,6 +44,11 @@ impl Admission<'_> {
         self.guard.settle_each(costs);
     }
 
+    /// See [`Guard::settle_with`].
+    pub fn settle_with(self, attributes: &[(&str, u64)]) {
+        self.guard.settle_with(attributes);
+    }
+
     /// How long the request waited in a rule's `queue`, whether or not it was then admitted. `None`
     /// if it did not have to, and zero if it would have under a dry run.
     pub fn queue_time(&self) -> Option<Duration> {
@@ -84,6 +74,15 @@ impl Admission<'_> {
         self.delayed_by.or(self.decision.delayed_by())
     }
 
+    /// Whether [`Guard::end`] will ask for attributes.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline]
+    pub fn has_costs(&self) -> bool {
+        self.guard.has_costs()
+    }
+
     /// What the request holds, as a value that can move to another task.
     pub fn into_guard(self) -> Guard {
         self.guard
@@ -101,184 +100,6 @@ impl<'l> Deref for Admission<'l> {
 impl std::fmt::Debug for Admission<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.decision.fmt(f)
-    }
-}
-
-/// What an admitted request holds. Dropping it frees the slots, charges each reservation its
-/// estimate, and charges `charge: {after: response}` rules for status 499, a client that hung up.
-#[must_use = "dropping a guard ends its request"]
-pub struct Guard(Option<Running>);
-
-struct Running {
-    limiter: Limiter,
-    flight: Flight,
-    /// `None` unless a rule may have a condition on the status.
-    request: Option<Box<OwnedRequest>>,
-    is_unserved: bool,
-}
-
-impl Guard {
-    /// That of a request which holds nothing.
-    pub(super) const EMPTY: Guard = Guard(None);
-
-    /// `copy_request` is called only if a rule needs the copy.
-    #[inline]
-    pub(crate) fn new(
-        limiter: &Limiter,
-        flight: Flight,
-        copy_request: impl FnOnce() -> OwnedRequest,
-    ) -> Self {
-        if flight.is_over() {
-            return Guard(None);
-        }
-        let needs_request =
-            flight.life.awaits_status() && limiter.0.runtime.engine().policy().tests_status;
-        Guard(Some(Running {
-            limiter: limiter.clone(),
-            flight,
-            request: needs_request.then(|| Box::new(copy_request())),
-            is_unserved: false,
-        }))
-    }
-
-    /// Ends the request, and charges the rules with `charge: {after: response}` for this status.
-    pub fn finish(mut self, status: u16) {
-        self.respond(status);
-    }
-
-    /// Ends a request that succeeded, and charges its reservations the real cost, even if that
-    /// exceeds the limit. Rules with `charge: {after: response}` see status 200.
-    pub fn settle(self, cost: u64) {
-        self.end(200, false, |_| Some(cost));
-    }
-
-    /// As [`Guard::settle`], with a cost for each rule by its name. A reservation without one is
-    /// charged its estimate.
-    pub fn settle_each(self, costs: &[(&str, u64)]) {
-        if let Some(running) = &self.0 {
-            running.limiter.warn_of_unknown(costs);
-        }
-        self.end(200, false, |rule| amounts::of_rule(costs, rule));
-    }
-
-    /// Charges for the response, and returns whether the request still holds anything.
-    #[doc(hidden)]
-    #[inline]
-    pub fn respond(&mut self, status: u16) -> bool {
-        let Some(running) = &mut self.0 else {
-            return false;
-        };
-        running.respond(status);
-        !running.flight.is_over()
-    }
-
-    /// Says whether the request is still held back, so that a hang-up costs no estimate.
-    #[cfg(feature = "tower")]
-    pub(crate) fn set_unserved(&mut self, is_unserved: bool) {
-        if let Some(running) = &mut self.0 {
-            running.is_unserved = is_unserved;
-        }
-    }
-
-    /// Whether the request holds anything, or has yet to be charged.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    #[inline]
-    pub fn is_running(&self) -> bool {
-        self.0.is_some()
-    }
-
-    /// Whether a rule has yet to learn the status of the request.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    #[inline]
-    pub fn awaits_status(&self) -> bool {
-        self.0
-            .as_ref()
-            .is_some_and(|running| running.flight.life.awaits_status())
-    }
-
-    /// Ends the request. `cost` gives that of each reservation, by the name of its rule.
-    /// `is_unserved` if no upstream received the request.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    pub fn end(mut self, status: u16, is_unserved: bool, cost: impl Fn(&str) -> Option<u64>) {
-        if let Some(mut running) = self.0.take() {
-            running.end(status, is_unserved, cost);
-        }
-    }
-}
-
-impl Running {
-    fn respond(&mut self, status: u16) {
-        if !self.flight.life.awaits_status() {
-            return;
-        }
-        let request = self.request.take().map(|boxed| *boxed).unwrap_or_default();
-        let text = if request.descriptors.is_empty() {
-            String::new()
-        } else {
-            status.to_string()
-        };
-        let all = Vec::from_iter(
-            request
-                .descriptors
-                .iter()
-                .map(|own| with_status(own, &text)),
-        );
-        let descriptors = &Vec::from_iter(all.iter().map(|all| Attributes {
-            domain: request.domain.as_deref(),
-            all,
-            own: None,
-        }));
-        let engine = self.limiter.0.runtime.engine();
-        engine.step(&mut self.flight, |life, policy, charging| {
-            let request = Request {
-                policy,
-                descriptors,
-                hits: 1,
-                is_sampled: false,
-                client: None,
-            };
-            life.respond_with(&request, status, charging);
-        });
-    }
-
-    fn end(&mut self, status: u16, is_unserved: bool, cost: impl Fn(&str) -> Option<u64>) {
-        self.respond(status);
-        if self.flight.is_over() {
-            return;
-        }
-        let engine = self.limiter.0.runtime.engine();
-        engine.step(&mut self.flight, |life, policy, charging| {
-            let ruleset = &policy.ruleset;
-            let cost = |check: &Check| cost(&ruleset.rules.rule(check.rule)?.name);
-            life.finish(ruleset, cost, is_unserved, charging);
-        });
-    }
-}
-
-fn with_status<'e>(own: &'e OwnedDescriptor, status: &'e str) -> Vec<Entry<'e>> {
-    let status = (&b"status"[..], status.as_bytes());
-    let own = own.iter().map(|(key, value)| (&**key, &**value));
-    [status].into_iter().chain(own).collect()
-}
-
-impl Drop for Guard {
-    #[inline]
-    fn drop(&mut self) {
-        if let Some(running) = &mut self.0 {
-            running.end(CLIENT_CLOSED, running.is_unserved, |_| None);
-        }
-    }
-}
-
-impl std::fmt::Debug for Guard {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Guard").finish_non_exhaustive()
     }
 }
 

@@ -215,7 +215,7 @@ impl Request<'_> {
             let own = prices(&rules[usize::from(check.rule)].name, check.reserves());
             match (own, of_all) {
                 (Some(hits), _) => check.hits = hits,
-                (None, Some(estimate)) if check.reserves() => check.hits = estimate,
+                (None, Some(estimate)) if check.reserves() => check.assume(estimate),
                 (None, _) => {}
             }
         }

@@ -81,6 +81,7 @@ impl Scrape {
             if let Some(slots) = &slots {
                 rules::write_slots(&series, slots, page)?;
             }
+            rules::write_settlements(&series, page)?;
             queues::write(&rules::queues(&series), page)?;
             rules::write_bans(&series, dropped, page)?;
             rules::write_exact(&series, &exact, page)?;

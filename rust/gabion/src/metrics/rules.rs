@@ -4,6 +4,7 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::fmt;
 
+use gabion_pipeline::internal::prices::Settlements;
 use gabion_rule::{Rate, Rule};
 use gabion_table::Mem;
 use serde_json::Value;
@@ -46,6 +47,8 @@ pub(super) struct Series {
     in_flight: Option<u64>,
     /// Set if any of its rules has a queue.
     queues: Option<Queues>,
+    /// Set if any of its rules reserves.
+    settlements: Option<Settlements>,
     /// Set if any of its rules has `ban`.
     bans: Option<Bans>,
     /// Set only for a rule with its own series.
@@ -151,6 +154,11 @@ pub(super) fn gather(
         }
         if let Some(held) = slots.and_then(|slots| slots.of_rule(rules, index)) {
             *series.in_flight.get_or_insert(0) += held;
+        }
+        if let Some(own) = crate::instance::settlements(instance, &limit) {
+            let sum = series.settlements.get_or_insert_default();
+            sum.by_cost += own.by_cost;
+            sum.by_estimate += own.by_estimate;
         }
         if let Some(queue) = crate::queues::State::of(instance, &limit) {
             series.queues.get_or_insert_default().add(&queue);
@@ -261,6 +269,23 @@ pub(super) fn write_slots(all: &[Series], slots: &Usage, page: &mut Page<'_, '_>
         .zip(ended);
     let help = "Slot ids that were released or expired, and releases of an unknown id";
     page.counters("gabion_slot_ends", help, results)
+}
+
+/// Writes nothing unless a rule reserves.
+pub(super) fn write_settlements(all: &[Series], page: &mut Page<'_, '_>) -> fmt::Result {
+    let mut values = Vec::new();
+    for series in all {
+        if let Some(own) = series.settlements {
+            let [domain, rule] = series.labels();
+            values.push(([domain, rule, ("by", "cost")], own.by_cost));
+            values.push(([domain, rule, ("by", "estimate")], own.by_estimate));
+        }
+    }
+    if values.is_empty() {
+        return Ok(());
+    }
+    let help = "Reservations that were charged, by their real cost or by their estimate";
+    page.counters("gabion_rule_settled", help, values)
 }
 
 /// The series that have a queue, with their labels.

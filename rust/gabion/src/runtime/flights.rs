@@ -12,7 +12,7 @@ use crate::pipeline::{Finding, Store as _};
 impl<P: Policy> Engine<P> {
     /// Ends a request: charges each reservation `cost`, or else its estimate, and frees the slots.
     pub fn release(&self, mut held: Held, cost: Option<u64>) {
-        self.settle(&mut held.0, Report::costing(cost));
+        self.settle(&mut held.0, &Report::costing(cost));
     }
 
     /// Runs a step of a life cycle under the active policy, and counts what it charges.
@@ -46,7 +46,7 @@ impl<P: Policy> Engine<P> {
     }
 
     /// Ends a request. See [`Lifecycle::settle`].
-    pub(crate) fn settle(&self, flight: &mut Flight, report: Report) {
+    pub(crate) fn settle(&self, flight: &mut Flight, report: &Report) {
         self.step(flight, |life, policy, charging| {
             life.settle(policy.ruleset(), report, charging);
         });

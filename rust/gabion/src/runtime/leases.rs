@@ -23,7 +23,7 @@ impl<P: Policy> Engine<P> {
         if !shard.has_room(lease) {
             drop(shard);
             self.warnings.fail_open(Cause::TableFull, 1);
-            self.settle(&mut flight, Report::default());
+            self.settle(&mut flight, &Report::default());
             return None;
         }
         let entry = Lease {
@@ -39,7 +39,7 @@ impl<P: Policy> Engine<P> {
 
     /// Ends a lease of this member as [`Engine::release`] does, and returns whether it had it.
     pub fn end_own_lease(&self, id: LeaseId, cost: Option<u64>) -> bool {
-        self.end_here(id.lease, Report::costing(cost))
+        self.end_here(id.lease, &Report::costing(cost))
     }
 
     /// Ends a lease at whichever member has it, and returns whether one has confirmed that in time.
@@ -60,7 +60,7 @@ impl<P: Policy> Engine<P> {
         patience: Option<Duration>,
     ) -> Option<bool> {
         if let Some(id) = id {
-            if self.end_here(id.lease, report) {
+            if self.end_here(id.lease, &report) {
                 return Some(true);
             }
             if P::HAS_LEASES {
@@ -68,18 +68,18 @@ impl<P: Policy> Engine<P> {
                     issuer: id.member,
                     lease: id.lease,
                     token: self.leases.next_number(),
-                    report,
+                    report: report.clone(),
                 };
                 if let Some(result) = self.owners.deliver(release, patience).await {
                     return result;
                 }
             }
         }
-        self.leases.miss(report);
+        self.leases.miss(&report);
         Some(false)
     }
 
-    pub(super) fn end_here(&self, lease: u64, report: Report) -> bool {
+    pub(super) fn end_here(&self, lease: u64, report: &Report) -> bool {
         let Some(entry) = self.leases.shard(lease).remove(lease) else {
             return false;
         };
@@ -95,7 +95,7 @@ impl<P: Policy> Engine<P> {
             shard.expire(mono_ns, |_, entry| {
                 let mut flight = entry.request.into_flight();
                 if entry.custody == Custody::Unreachable {
-                    self.settle(&mut flight, Report::default());
+                    self.settle(&mut flight, &Report::default());
                     return None;
                 }
                 flight.life.expire(slots);

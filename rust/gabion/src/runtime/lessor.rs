@@ -92,7 +92,7 @@ impl<P: Policy> Lessor<P> {
 }
 
 impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
-    fn release(&mut self, lease: u64, report: Report) -> bool {
+    fn release(&mut self, lease: u64, report: &Report) -> bool {
         let Some(engine) = self.engine.upgrade() else {
             return false;
         };
@@ -105,7 +105,7 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
         engine.end_here(lease, report)
     }
 
-    fn miss(&mut self, report: Report) {
+    fn miss(&mut self, report: &Report) {
         if let Some(engine) = self.engine.upgrade() {
             engine.leases.miss(report);
         }
@@ -196,7 +196,7 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
                         charge_unmoved(life, &transfer.parts, policy.ruleset(), charging);
                     });
                 } else if !is_kept && fate != Fate::Uncertain {
-                    engine.settle(&mut flight, Report::default());
+                    engine.settle(&mut flight, &Report::default());
                 }
             }
             flight.life.abandon(slots);
@@ -219,7 +219,7 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
 
     fn save_releases(&mut self, releases: &[Release]) {
         if !releases.is_empty() {
-            self.save(releases.iter().copied().map(Parcel::Entrust));
+            self.save(releases.iter().cloned().map(Parcel::Entrust));
         }
     }
 
@@ -233,7 +233,7 @@ impl<P: Policy> gabion_pump::Leases for Lessor<P> {
         let Some(engine) = self.engine.upgrade() else {
             return false;
         };
-        engine.end_here(lease, Report::costing(cost))
+        engine.end_here(lease, &Report::costing(cost))
     }
 
     fn expire(&self, mono_ns: u64) {

@@ -154,6 +154,10 @@ impl Rules for Ruleset {
     fn report_invalid_limit(&self, rule: RuleIdx, error: &RuleError) {
         report_invalid_limit(&self.rules, rule, error);
     }
+
+    fn report_invalid_price(&self, rule: RuleIdx, attribute: &str) {
+        crate::internal::cost::report_invalid_price(&self.rules, rule, attribute);
+    }
 }
 
 impl Store for Ruleset {

@@ -6,18 +6,16 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use gabion::in_flight::{Held, LeaseId};
-use gabion::internal::http::UNSERVED_STATUS_MIN;
 use gabion::pipeline::{Batch, Finding};
-use gabion::rule::internal::in_flight::Report;
 use prost_types::value::Kind;
 
-use super::{Engine, Port};
+use super::{report, Engine, Port};
 use crate::limits::{DESCRIPTORS_MAX, REFUND_WAITS_MS, SLOT_EXPIRY_NS};
 use crate::policy::Policy;
 use crate::protocol::{RateLimitDescriptor, RateLimitRequest, RateLimitResponse};
 
 /// The key of a descriptor that releases a slot.
-const RELEASE_KEY: &[u8] = b"gabion_slot";
+pub(super) const RELEASE_KEY: &[u8] = b"gabion_slot";
 /// The field of the dynamic metadata with a slot's id.
 const SLOT_FIELD: &str = "slot";
 
@@ -26,26 +24,6 @@ const SLOT_FIELD: &str = "slot";
 pub(super) fn released_by(descriptor: &RateLimitDescriptor) -> Option<&[u8]> {
     let mut entries = descriptor.entries.iter();
     Some(&entries.find(|entry| entry.key == RELEASE_KEY)?.value)
-}
-
-/// The value of a descriptor's first entry with `key`, without surrounding white space.
-fn value_of<'d>(descriptor: &'d RateLimitDescriptor, key: &str) -> Option<&'d [u8]> {
-    let entry = descriptor.entries.iter().find(|entry| entry.key == key)?;
-    Some(entry.value.trim_ascii())
-}
-
-/// Adds what a descriptor that releases a slot says about the request's end. spec: slt-13
-fn describe(descriptor: &RateLimitDescriptor, report: &mut Report) {
-    let status = value_of(descriptor, "status")
-        .and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
-    // Envoy writes `-` for a value that it does not have, and status 0 if there was no response.
-    let has_no_upstream = matches!(value_of(descriptor, "upstream"), Some(b"" | b"-"));
-    if !descriptor.is_negative_hits {
-        report.cost = descriptor.hits_addend.max(report.cost);
-    }
-    report.status = status.or(report.status);
-    let is_refused = status.is_none_or(|code| code == 0 || code >= UNSERVED_STATUS_MIN);
-    report.is_unserved |= has_no_upstream && is_refused;
 }
 
 /// Whether a request has a release or a refund, and so needs [`Engine::take_back`].
@@ -109,18 +87,20 @@ impl Engine {
         deadline: Option<Instant>,
     ) -> u32 {
         // Envoy names a slot twice, since it omits a descriptor whose cost is missing.
-        let mut reports = BTreeMap::<_, Report>::new();
+        let mut by_slot = BTreeMap::<_, Vec<_>>::new();
         for descriptor in request.descriptors.iter().take(DESCRIPTORS_MAX as usize) {
             if let Some(id) = released_by(descriptor) {
-                describe(descriptor, reports.entry(LeaseId::parse(id)).or_default());
+                by_slot
+                    .entry(LeaseId::parse(id))
+                    .or_default()
+                    .push(descriptor);
             }
         }
-        // Envoy's calls have a `hits_addend` of 1 by default.
-        let call_cost = (request.hits_addend > 1).then_some(request.hits_addend.into());
-        let releases = reports.into_iter().map(|(id, mut report)| {
-            report.cost = report.cost.or(call_cost);
-            self.core.release_lease(id, report, time_until(deadline))
-        });
+        let mut releases = Vec::new();
+        for (id, descriptors) in by_slot {
+            let report = report::of(&self.policy().ruleset, request, &descriptors);
+            releases.push(self.core.release_lease(id, report, time_until(deadline)));
+        }
         let mut unknown = 0;
         for was_known in join_all(releases).await {
             if was_known == Some(false) {

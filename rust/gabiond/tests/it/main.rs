@@ -43,6 +43,7 @@ mod oracle;
 mod pacing;
 mod plans;
 mod policy;
+mod prices;
 mod protocol;
 mod queues;
 mod real_proxies;

@@ -2,7 +2,9 @@
 
 use gabion::internal::cost;
 use gabion::pipeline::internal::lifecycle::{Charging, Lifecycle};
+use gabion::pipeline::internal::prices;
 use gabion::pipeline::{Check, Finding};
+use gabion::rule::internal::price;
 use gabion::rule::RuleIdx;
 use gabion::stats::Counter;
 
@@ -44,7 +46,13 @@ impl<R: RequestContext> Evaluator<'_, R> {
             // Nobody has sent the cost of such a request, which is no fault of the configuration.
             return cost::parse(self.request.value(variable)?);
         }
-        self.cost(check.rule, variable)
+        let is_priced = price::is_set(self.catalog.table.extensions(check.rule));
+        match self.cost(check.rule, variable) {
+            None if is_priced => {
+                self.with_attributes(|values| prices::late_cost(self, check, values))
+            }
+            own => own,
+        }
     }
 
     fn charging(&self, step: impl FnOnce(&mut Charging<'_>)) {

@@ -14,7 +14,7 @@ use crate::limits::BINDS_MAX;
 use crate::truth::is_true;
 
 /// The request's attributes by slot, each read at most once.
-struct Attributes<'a, R> {
+pub(super) struct Attributes<'a, R> {
     evaluator: &'a Evaluator<'a, R>,
     known: ArrayVec<Cell<Option<Found<'a>>>, BINDS_MAX>,
 }
@@ -186,7 +186,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
     }
 
     #[inline(never)]
-    fn with_attributes<'s, T>(
+    pub(super) fn with_attributes<'s, T>(
         &'s self,
         f: impl FnOnce(&Resolver<'_, Attributes<'s, R>>) -> T,
     ) -> T {

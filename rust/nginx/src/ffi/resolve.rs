@@ -1,6 +1,7 @@
 //! Gives each level what it inherits, and turns the names in it into rules.
 
 use gabion::rule::internal::dependencies;
+use gabion::rule::internal::price::Price;
 use gabion::rule::internal::queue::Queue;
 
 use super::conf::{Draft, Limits, LocConf, Plan};
@@ -353,6 +354,15 @@ fn read_at_decision<'d>(draft: &'d Draft, plan: &'d Plan, at: u16) -> Vec<&'d St
         let names = dependencies::raw(rule, catalog.table.attributes().attributes());
         let sources = catalog.sources.iter().filter(|source| !source.is_status);
         let read = sources.filter(|source| names.contains(source.name.as_bytes()));
+        all.extend(read.map(|source| &source.template));
+    }
+    if let Some((_, price)) = Price::on_arrival(rule, catalog.table.extensions(at)) {
+        let derived = catalog.table.attributes().attributes();
+        let names = Vec::from_iter(price.names().flat_map(|name| derived.sources_of(name)));
+        let read = catalog
+            .sources
+            .iter()
+            .filter(|source| names.contains(&source.name));
         all.extend(read.map(|source| &source.template));
     }
     all

@@ -143,7 +143,9 @@ impl Node {
         let Some(at) = link.map(Link::id) else {
             return;
         };
-        self.parcels.push(at, parcel);
+        let status = link.and_then(|link| link.status().peer());
+        let earlier = status.and_then(|status| parcel.for_release(status.release()));
+        self.parcels.push(at, earlier.as_ref().unwrap_or(parcel));
         self.touch(at);
     }
 

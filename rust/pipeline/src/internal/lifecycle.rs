@@ -114,7 +114,7 @@ impl Estimate {
     pub fn apply(self, batch: &mut Batch) {
         if let Estimate::All(hits) = self {
             for check in batch.checks.iter_mut().filter(|check| check.reserves()) {
-                check.hits = hits;
+                check.assume(hits);
             }
         }
     }
@@ -322,6 +322,11 @@ impl Lifecycle {
         !self.has_responded && self.pending.iter().any(|each| each.holds != Holds::Slot)
     }
 
+    /// The rules that have yet to see its end, by their index when it began.
+    pub fn pending_rules(&self) -> impl Iterator<Item = RuleIdx> + '_ {
+        self.pending.iter().map(|each| each.rule)
+    }
+
     /// Whether [`Lifecycle::finish`] needs a cost.
     pub fn awaits_cost(&self) -> bool {
         self.pending
@@ -343,7 +348,7 @@ impl Pending {
             part: Part {
                 name,
                 key: check.key,
-                hits: if check.holds() { check.hits } else { 1 },
+                hits: check.hits,
                 limit: check.kept_limit(),
                 plan: None,
             },

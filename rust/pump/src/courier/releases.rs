@@ -60,7 +60,8 @@ pub(crate) struct Releases {
 impl Releases {
     /// Queues a release, and returns whether it will be delivered.
     pub(crate) fn add(&mut self, release: Release, ticket: Option<u64>) -> bool {
-        let known = self.pending.get(&release.lease);
+        let lease = release.lease;
+        let known = self.pending.get(&lease);
         if known.is_some_and(|known| known.release == release) {
             return true;
         }
@@ -81,8 +82,8 @@ impl Releases {
             is_missed: false,
             entrusted: 0,
         };
-        self.pending.insert(release.lease, pending);
-        self.due.insert((0, release.lease))
+        self.pending.insert(lease, pending);
+        self.due.insert((0, lease))
     }
 
     /// Takes an earlier release's answer. Returns whether it is for a pending release.
@@ -97,7 +98,7 @@ impl Releases {
     /// Ends the releases that are over, and returns the next one to send.
     pub(super) fn next_due(&mut self, round: &mut Round<'_>) -> Option<Release> {
         for release in self.refused.drain(..) {
-            round.lessor.miss(release.report);
+            round.lessor.miss(&release.report);
         }
         while let Some((lease, was_known)) = self.from_channels.pop() {
             if was_known {
@@ -118,7 +119,7 @@ impl Releases {
             let is_cut_short = !is_first && self.last_ns.is_some_and(|ns| now_ns >= ns);
             if age_ns >= PATIENCE_NS || is_cut_short {
                 if is_cut_short {
-                    self.cut_short.push(pending.release);
+                    self.cut_short.push(pending.release.clone());
                 }
                 self.give_up(lease, round);
                 continue;
@@ -133,7 +134,7 @@ impl Releases {
             } else {
                 RETRY_MAX_NS
             };
-            let release = pending.release;
+            let release = pending.release.clone();
             self.postpone(lease, now_ns + (age_ns / 4).clamp(least_ns, most_ns));
             return Some(release);
         }
@@ -165,7 +166,7 @@ impl Releases {
         let issuer = round.peers().iter().find(|p| p.member == release.issuer);
         let receivers = match issuer.and_then(|peer| peer.role) {
             Some(LeaseRole::Earlier) => {
-                self.for_channels.push(*release);
+                self.for_channels.push(release.clone());
                 BTreeSet::new()
             }
             Some(LeaseRole::Lessor) if !pending.has_moved => BTreeSet::from([release.issuer]),
@@ -177,7 +178,9 @@ impl Releases {
             }
         };
         for member in receivers {
-            round.node.send_parcel(member, &Parcel::Release(*release));
+            round
+                .node
+                .send_parcel(member, &Parcel::Release(release.clone()));
         }
         if is_leaving && !pending.is_missed {
             let staying = round.lessors().filter(|peer| !peer.is_leaving);
@@ -186,7 +189,7 @@ impl Releases {
             if let Some(at) = pending.entrusted.checked_rem(heirs.len()) {
                 round
                     .node
-                    .send_parcel(heirs[at], &Parcel::Entrust(*release));
+                    .send_parcel(heirs[at], &Parcel::Entrust(release.clone()));
                 pending.entrusted += 1;
             }
         }
@@ -235,7 +238,7 @@ impl Releases {
         }
         self.missed += 1;
         pending.is_missed = true;
-        round.lessor.miss(pending.release.report);
+        round.lessor.miss(&pending.release.report);
         if let Some(ticket) = pending.ticket.take() {
             self.results.push((ticket, false));
         }
@@ -244,7 +247,7 @@ impl Releases {
     fn give_up(&mut self, lease: u64, round: &mut Round<'_>) {
         if let Some(pending) = self.pending.get(&lease) {
             if !pending.is_missed {
-                round.lessor.miss(pending.release.report);
+                round.lessor.miss(&pending.release.report);
             }
         }
         self.close(lease, false);
@@ -270,7 +273,7 @@ impl Releases {
 
     /// Removes the releases that no member has taken.
     pub(super) fn take_undelivered(&mut self) -> Vec<Release> {
-        let pending = Vec::from_iter(self.pending.values().map(|pending| pending.release));
+        let pending = Vec::from_iter(self.pending.values().map(|pending| pending.release.clone()));
         for release in &pending {
             self.close(release.lease, false);
         }

@@ -21,11 +21,11 @@ struct Book {
 }
 
 impl Lessor for Book {
-    fn release(&mut self, lease: u64, _: Report) -> bool {
+    fn release(&mut self, lease: u64, _: &Report) -> bool {
         self.leases.remove(&lease).is_some()
     }
 
-    fn miss(&mut self, _: Report) {}
+    fn miss(&mut self, _: &Report) {}
 
     fn adopt(&mut self, transfer: &Transfer) -> bool {
         self.leases.insert(transfer.lease, transfer.clone());

@@ -2,6 +2,7 @@
 //! another member. See `docs/spec/slots.md`.
 
 use super::own_limits::Plan;
+use super::price::Amount;
 use crate::key::Key;
 
 /// What one rule does when a request ends.
@@ -20,7 +21,7 @@ pub struct Part {
 }
 
 /// How a request ended.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// Its real cost, if that is known.
     pub cost: Option<u64>,
@@ -28,9 +29,19 @@ pub struct Report {
     pub status: Option<u16>,
     /// Whether the proxy refused or failed it before any upstream received it.
     pub is_unserved: bool,
+    /// The rules that have another cost, by [`Part::name`]. At most [`Transfer::PARTS_MAX`].
+    pub costs: Vec<(u64, Amount)>,
 }
 
 impl Report {
+    /// The cost under the rule with this name; `None` if that charges its estimate.
+    pub fn cost_of(&self, name: u64, estimate: u64) -> Option<u64> {
+        match self.costs.iter().find(|(own, _)| *own == name) {
+            Some((_, amount)) => amount.over(estimate),
+            None => self.cost,
+        }
+    }
+
     /// A request with this cost, or else its estimate.
     pub fn costing(cost: Option<u64>) -> Self {
         Report {

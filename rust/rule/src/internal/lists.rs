@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{dependencies, queue};
+use super::{dependencies, price, queue};
 pub use crate::attributes::list::{BadLine, Builder, Bytes, List, Snapshot, Status, BARE_VALUE};
 pub use crate::attributes::list::{Departure, Departures, Former, FORMER_KEYS_MAX, UNNAMED_KEYS};
 pub use crate::attributes::list::{Location, Remote, Source};
@@ -75,7 +75,10 @@ pub fn is_only_tested(rules: &[Rule], attributes: &Attributes, name: &str) -> bo
     let mut inputs = attributes.iter().flat_map(|own| own.derivation.inputs());
     let reads = |rule: &Rule| {
         let fair_by = queue::fair_by(attributes.extensions(rule));
-        fair_by.is_some_and(|by| by == name) || dependencies::reads_value(rule, name.as_bytes())
+        let mut priced = price::all(attributes.extensions(rule)).flat_map(|(_, own)| own.names());
+        priced.any(|own| own == name)
+            || fair_by.is_some_and(|by| by == name)
+            || dependencies::reads_value(rule, name.as_bytes())
     };
     let mut trusted = attributes
         .iter()

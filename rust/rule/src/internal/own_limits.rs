@@ -13,6 +13,7 @@ use nearest::Nearest;
 pub use plan::Plan;
 
 use super::lists;
+use super::price::Weight;
 use crate::attributes::list::BARE_VALUE;
 use crate::attributes::{Attributes, Derivation, Found};
 use crate::duration::shorten;
@@ -318,6 +319,7 @@ pub fn of_request(
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     readers: Vec<Reader>,
+    has_weights: bool,
 }
 
 /// A rule that takes its limit or tier from the attribute.
@@ -418,7 +420,18 @@ impl Checker {
             .iter()
             .filter_map(|rule| Reader::new(rule, name.as_bytes()))
             .collect();
-        Checker { readers }
+        Checker {
+            readers,
+            has_weights: false,
+        }
+    }
+
+    /// The same for a whole policy, whose prices may take their weights from it.
+    pub fn of_table(table: &RuleTable, name: &str) -> Checker {
+        Checker {
+            has_weights: super::price::has_weights(table, name),
+            ..Checker::new(table.rules(), name)
+        }
     }
 
     /// Whether the values are limits.
@@ -437,6 +450,9 @@ impl Checker {
     /// # Errors
     /// The first rule that cannot use the value, and why.
     pub fn check(&self, value: &[u8]) -> Result<(), String> {
+        if self.has_weights && Weight::parse(value).is_none() {
+            return Err(Weight::HINT.to_owned());
+        }
         self.readers
             .iter()
             .try_for_each(|reader| reader.check(value))

@@ -6,6 +6,7 @@
 
 use crate::error::{Notice, NoticeKind, RuleError};
 use crate::extensions::Extensions;
+use crate::internal::price;
 use crate::internal::queue;
 use crate::internal::receiver::Receiver;
 use crate::internal::shared_ban;
@@ -102,6 +103,7 @@ pub fn read_limits(map: &mut MapReader<'_, '_>, problems: &Problems) -> Policy {
     for (index, item) in items.iter().enumerate() {
         let path = format!("{path}[{index}]");
         if let Some((rule, extensions, rule_notices)) = read_rule(item, &path, &flags, problems) {
+            price::check_weights(item, &path, &extensions, &attributes, problems);
             attributes.set_extensions(&rule.domain, &rule.name, extensions);
             rules.push(rule);
             notices.extend(rule_notices);
@@ -135,6 +137,15 @@ fn build(draft: &Draft, node: &Node) -> Result<(Rule, Vec<Notice>), Vec<RuleErro
         None => "queue",
     };
     queue::check_fair_by(&rule, &draft.extensions, setting).map_err(|error| vec![error])?;
+    if let Some((kind, price::Price::Fixed(hits))) =
+        price::Price::on_arrival(&rule, &draft.extensions)
+    {
+        if let Some(why) = crate::internal::amounts::warning(&rule, kind.key(), *hits) {
+            let setting = kind.key();
+            let text = hits.to_string();
+            return Err(vec![RuleError::OutOfRange { setting, text, why }]);
+        }
+    }
     Ok((rule, notices))
 }
 
@@ -162,6 +173,7 @@ fn read_rule(
             draft.set(option, text);
         }
     }
+    price::read(&mut map, &mut draft.extensions);
     draft.spec = RuleSpec {
         place: Some(problems.place(node.pos)),
         descriptors: read_descriptors(&mut map, problems),

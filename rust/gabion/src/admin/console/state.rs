@@ -34,6 +34,10 @@ fn extras<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>) -> Value {
     if limit.rule.is_some_and(|rule| rule.charge.is_some()) {
         extras["charged"] = json!([limit.state.counts.hits, 0]);
     }
+    if let Some(own) = crate::instance::settlements(admin, limit) {
+        extras["settled"] = json!([own.by_cost, 0]);
+        extras["estimated"] = json!([own.by_estimate, 0]);
+    }
     extras
 }
 

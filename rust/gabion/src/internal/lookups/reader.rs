@@ -55,7 +55,7 @@ impl Reader {
             has_networks: lookup.list.has_networks,
             is_only_tested: is_only_tested(rules.rules(), attributes, lookup.name),
             prefixes,
-            checker: Checker::new(rules.rules(), lookup.name),
+            checker: Checker::of_table(rules, lookup.name),
         };
         Reader { source, format }
     }

@@ -10,6 +10,7 @@ use gabion_table::in_flight::{Slots, Want};
 use gabion_table::Table;
 
 use super::{Catalog as _, End, Host, Lifecycle, Pending};
+use crate::internal::prices::Settlements;
 use crate::{Batch, Check, Finding, Store};
 
 /// The statuses of a request whose client hung up, in nginx and in Envoy.
@@ -24,8 +25,8 @@ pub struct Charging<'c> {
 }
 
 impl Lifecycle {
-    /// Charges the rules that count this status, each its `cost` or else 1, and ends their claims.
-    /// Only the first call counts.
+    /// Charges the rules that count this status, each its `cost` or else its hits, and ends their
+    /// claims. Only the first call counts.
     pub fn respond(
         &mut self,
         host: &impl Host,
@@ -55,29 +56,42 @@ impl Lifecycle {
         is_unserved: bool,
         charging: &mut Charging<'_>,
     ) {
-        let hits = |check: &Check| match cost(check) {
-            Some(cost) => cost,
-            None if is_unserved => 0,
-            None => check.hits,
+        let hits = |check: &Check| {
+            let cost = cost(check);
+            if is_unserved {
+                return cost.unwrap_or(0);
+            }
+            if let Some(keys) = host.counters(check.zone).and_then(Table::denied_keys) {
+                Settlements::count(keys, check.meter.name, cost.is_some());
+            }
+            cost.unwrap_or(check.hits)
         };
         self.charge(host, Holds::Reservation, hits, charging);
         self.abandon(host.slots());
     }
 
     /// Responds if the report has a status, and finishes.
-    pub fn settle(&mut self, host: &impl Host, report: Report, charging: &mut Charging<'_>) {
+    pub fn settle(&mut self, host: &impl Host, report: &Report, charging: &mut Charging<'_>) {
         if let Some(status) = report.status {
-            self.respond_with(host, status, charging);
+            self.respond_with(host, status, |_| None, charging);
         }
-        self.finish(host, |_| report.cost, report.is_unserved, charging);
+        let cost =
+            |check: &Check| report.cost_of(host.catalog().counter_name(check.rule)?, check.hits);
+        self.finish(host, cost, report.is_unserved, charging);
     }
 
-    /// As [`Lifecycle::respond`], for an adapter whose responses cost 1.
-    pub fn respond_with(&mut self, host: &impl Host, status: u16, charging: &mut Charging<'_>) {
+    /// As [`Lifecycle::respond`], for a status that is a number.
+    pub fn respond_with(
+        &mut self,
+        host: &impl Host,
+        status: u16,
+        cost: impl Fn(&Check) -> Option<u64>,
+        charging: &mut Charging<'_>,
+    ) {
         let mut digits = [0; 5];
         let mut rest = &mut digits[..];
         let length = write!(rest, "{status}").map_or(0, |()| 5 - rest.len());
-        self.respond(host, &digits[..length], |_| None, charging);
+        self.respond(host, &digits[..length], cost, charging);
     }
 
     /// Charges the pending checks of one kind, and then ends their claims.

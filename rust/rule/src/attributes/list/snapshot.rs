@@ -15,11 +15,13 @@
 use std::fmt;
 use std::net::IpAddr;
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use siphasher::sip::SipHasher13;
 
 use crate::attributes::address::parse_hop;
 use crate::internal::network::Network;
+use crate::internal::price::Weight;
 
 pub(super) const MAGIC: [u8; 8] = *b"gabionlk";
 pub(super) const VERSION: u32 = 1;
@@ -55,6 +57,8 @@ pub struct Snapshot {
     ipv6: Range<usize>,
     values: Range<usize>,
     keys: Range<usize>,
+    /// One more than the highest weight, once that is known.
+    highest: AtomicU64,
 }
 
 /// Keys can be credentials, so they are left out.
@@ -139,6 +143,7 @@ impl Snapshot {
             ipv6,
             values,
             keys,
+            highest: AtomicU64::new(0),
             bytes,
         })
     }
@@ -170,6 +175,18 @@ impl Snapshot {
         let all = &self.bytes()[self.values.clone()];
         let values = std::iter::successors(key_at(all, 0), move |(_, next)| key_at(all, *next));
         values.map(|(value, _)| value)
+    }
+
+    /// The highest of its values, if they are weights.
+    pub(crate) fn highest_weight(&self) -> Option<Weight> {
+        // Relaxed: every thread would find the same number.
+        if let Some(known) = self.highest.load(Ordering::Relaxed).checked_sub(1) {
+            return Some(Weight(known));
+        }
+        let highest = self.values().filter_map(Weight::parse).max()?;
+        self.highest
+            .store(highest.0.wrapping_add(1), Ordering::Relaxed);
+        Some(highest)
     }
 
     /// The number of distinct keys.

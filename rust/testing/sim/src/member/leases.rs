@@ -95,7 +95,7 @@ impl Desk<'_> {
 }
 
 impl Lessor for Desk<'_> {
-    fn release(&mut self, lease: u64, report: Report) -> bool {
+    fn release(&mut self, lease: u64, report: &Report) -> bool {
         let Some(mut entry) = self.leases.book.remove(lease) else {
             return false;
         };
@@ -109,7 +109,7 @@ impl Lessor for Desk<'_> {
         true
     }
 
-    fn miss(&mut self, _report: Report) {
+    fn miss(&mut self, _report: &Report) {
         self.leases.misses += 1;
     }
 
@@ -152,7 +152,7 @@ impl Lessor for Desk<'_> {
     }
 
     fn save_releases(&mut self, releases: &[Release]) {
-        self.leases.saved_releases.extend(releases);
+        self.leases.saved_releases.extend_from_slice(releases);
     }
 
     fn take_saved_releases(&mut self) -> Vec<Release> {

@@ -26,7 +26,8 @@
  *   findings: {errors: string[], warnings: string[], notes: string[]}, flags: Flag[], members: Members,
  *   keys: {busiest: KeyRow[], denied: KeyRow[], banned: KeyRow[], denied_total: number,
  *   banned_total: number}}} State
- * @typedef {{delayed?: number[], waited?: number[], charged?: number[], waiting?: number}} Extras
+ * @typedef {{delayed?: number[], waited?: number[], charged?: number[], settled?: number[],
+ *   estimated?: number[], waiting?: number}} Extras
  *   Each array has a count and its sum of milliseconds.
  * @typedef {{id: string, domain: string, name: string, label: string, limiter: string,
  *   rate: string, mode: string, counts: number[], extras: Extras}} Rule

@@ -21,11 +21,13 @@ const SERIES = [
   { label: 'would be denied', className: 'would' },
 ];
 
-/** @type {['delayed' | 'waited' | 'charged', string][]} */
+/** @type {['delayed' | 'waited' | 'charged' | 'settled' | 'estimated', string][]} */
 const EXTRAS = [
   ['delayed', 'delayed'],
   ['waited', 'waited'],
   ['charged', 'counted after the response'],
+  ['settled', 'charged their cost'],
+  ['estimated', 'charged an estimate'],
 ];
 
 const filterInput = typed('filter', HTMLInputElement);

@@ -166,7 +166,9 @@ impl Call {
         let status = ("status", status.to_string());
         let mut descriptors = Vec::new();
         if let Some(slot) = &self.slot {
-            let entries = [("gabion_slot", slot.clone()), status.clone()];
+            let mut entries = vec![("gabion_slot", slot.clone()), status.clone()];
+            entries.push(("method", method(&self.request).into()));
+            entries.extend(cost.map(|cost| ("used", cost.to_string())));
             descriptors.push(descriptor(&entries, None));
             // Release 0.2.0 takes a slot only from a descriptor without other entries.
             descriptors.push(descriptor(&entries[..1], cost));

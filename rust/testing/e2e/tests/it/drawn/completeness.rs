@@ -7,13 +7,12 @@ use gabion::rule::options::OPTIONS;
 use gabion_testkit::process::without_settings;
 use gabion_testkit::{source_root, Scratch};
 
+use super::draw;
 use super::draw::rules::FEATURES;
 use super::draw::steps::{operation_of, OPERATIONS};
 use super::fleet::files;
 use super::ideal::{Ideal, Verdict};
-use super::known::Known;
 use super::scenario::{word, Member, Scenario, Step};
-use super::{draw, suite};
 
 /// Options that the generator leaves out, and why.
 const NOT_DRAWN: [(&str, &str); 5] = [
@@ -42,7 +41,7 @@ const WRITES: [(Route, &str); 4] = [
 ];
 
 fn drawn() -> Vec<Scenario> {
-    Vec::from_iter((1..=24).map(|seed| draw::scenario(seed, &Known::all())))
+    Vec::from_iter((1..=24).map(draw::scenario))
 }
 
 fn is_feature(name: &str) -> bool {
@@ -96,7 +95,7 @@ fn every_admin_write_is_drawn() {
 
 /// What the waiters of a scenario go through.
 fn waits(scenario: &Scenario) -> BTreeSet<&'static str> {
-    let mut ideal = Ideal::new(&scenario.setup, &BTreeSet::new()).unwrap();
+    let mut ideal = Ideal::new(&scenario.setup).unwrap();
     let mut met = BTreeSet::new();
     for step in &scenario.steps {
         let outcome = ideal.apply(step).unwrap();
@@ -128,7 +127,7 @@ fn waits(scenario: &Scenario) -> BTreeSet<&'static str> {
 fn every_kind_of_wait_is_drawn() {
     let mut seeds = BTreeMap::<_, Vec<u64>>::new();
     for seed in 1..=120 {
-        for wait in waits(&draw::scenario(seed, &Known::all())) {
+        for wait in waits(&draw::scenario(seed)) {
             seeds.entry(wait).or_default().push(seed);
         }
     }
@@ -187,7 +186,7 @@ fn every_drawn_policy_is_valid_and_a_scenario_reads_back() {
     let dir = Scratch::new();
     for scenario in drawn() {
         assert_eq!(scenario.to_string().parse(), Ok(scenario.clone()));
-        let ideal = Ideal::new(&scenario.setup, &Known::all()).unwrap();
+        let ideal = Ideal::new(&scenario.setup).unwrap();
         dir.file(files::LIST, &files::list(&ideal));
         let server = "127.0.0.1:1".parse().unwrap();
         let policy = files::policy(&ideal, Member::Gabiond1, &dir.0, server);
@@ -196,22 +195,5 @@ fn every_drawn_policy_is_valid_and_a_scenario_reads_back() {
         let output = output.output().unwrap();
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{scenario}{errors}");
-    }
-}
-
-#[test]
-fn every_known_fault_has_a_scenario_that_meets_it_alone() {
-    let cases = suite::cases("known");
-    let names = BTreeSet::from_iter(cases.iter().map(|(name, _)| name.clone()));
-    assert_eq!(names, Known::all().iter().map(word).collect());
-    for (name, scenario) in cases {
-        let mut avoided = Known::all();
-        assert_ne!(
-            Ideal::sift(&scenario, &avoided),
-            Ok(scenario.clone()),
-            "{name}"
-        );
-        avoided.retain(|known| word(known) != name);
-        assert_eq!(Ideal::sift(&scenario, &avoided), Ok(scenario), "{name}");
     }
 }

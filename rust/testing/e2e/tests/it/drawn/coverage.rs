@@ -68,7 +68,7 @@ impl Coverage {
     }
 
     pub(super) fn of(scenario: &Scenario) -> Self {
-        let mut ideal = Ideal::new(&scenario.setup, &BTreeSet::new()).unwrap();
+        let mut ideal = Ideal::new(&scenario.setup).unwrap();
         let mut covered = Coverage::default();
         let mut across_rules = BTreeSet::new();
         let mut used = BTreeSet::new();

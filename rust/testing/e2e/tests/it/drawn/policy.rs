@@ -34,6 +34,8 @@ pub(super) struct Rule {
     pub(super) queue_timeout: Option<String>,
     pub(super) queue_fair_by: Option<String>,
     pub(super) reserve: bool,
+    pub(super) estimate: Option<Price>,
+    pub(super) cost: Option<Price>,
     pub(super) expiry: Option<String>,
     pub(super) ban: Option<Term>,
     pub(super) ban_after: Option<u64>,
@@ -57,6 +59,15 @@ pub(super) struct Rule {
     pub(super) raw_body: Option<String>,
     pub(super) raw_body_type: Option<String>,
     pub(super) raw_headers: Option<BTreeMap<String, String>>,
+}
+
+/// A number, or attributes with their weights. `size` follows from the user, `weight` from the
+/// method, and `used` is what the backend reports.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(super) enum Price {
+    Fixed(u64),
+    Sum(BTreeMap<String, String>),
 }
 
 /// A pattern for each attribute. All must match.

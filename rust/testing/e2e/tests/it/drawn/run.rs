@@ -2,7 +2,7 @@
 
 mod history;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use gabion_testkit::raw::Response;
@@ -57,7 +57,7 @@ struct Run {
 }
 
 pub(super) fn run(scenario: &Scenario, patience: Duration) -> Result<(), Finding> {
-    let ideal = Ideal::new(&scenario.setup, &BTreeSet::new()).unwrap();
+    let ideal = Ideal::new(&scenario.setup).unwrap();
     let mut run = Run {
         calls: BTreeMap::new(),
         sent: BTreeMap::new(),

@@ -1,11 +1,8 @@
 //! Shortens a failing scenario, by leaving things out for as long as it fails in the same way.
 
-use std::collections::BTreeSet;
-
 use serde_json::Value;
 
 use super::ideal::Ideal;
-use super::known::Known;
 use super::policy::{compact, Entry, Rule};
 use super::run::Finding;
 use super::scenario::{Scenario, Setup};
@@ -24,11 +21,10 @@ const ESSENTIAL: [&str; 10] = [
     "delay",
 ];
 
-pub(super) struct Shrinker<'a, R> {
+pub(super) struct Shrinker<R> {
     /// The shortest so far, and how it fails.
     pub(super) scenario: Scenario,
     pub(super) finding: Finding,
-    pub(super) avoided: &'a BTreeSet<Known>,
     pub(super) run: R,
 }
 
@@ -39,12 +35,12 @@ fn without<T: serde::de::DeserializeOwned>(mut value: Value, pointer: &str) -> O
     serde_json::from_value(value).ok()
 }
 
-impl<R: FnMut(&Scenario) -> Result<(), Finding>> Shrinker<'_, R> {
+impl<R: FnMut(&Scenario) -> Result<(), Finding>> Shrinker<R> {
     /// Keeps a change if the scenario then still fails.
     fn attempt(&mut self, change: impl FnOnce(&mut Scenario)) -> bool {
         let mut changed = self.scenario.clone();
         change(&mut changed);
-        let Ok(mut changed) = Ideal::sift(&changed, self.avoided) else {
+        let Ok(mut changed) = Ideal::sift(&changed) else {
             return false;
         };
         if changed == self.scenario {

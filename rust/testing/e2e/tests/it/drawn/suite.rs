@@ -11,9 +11,8 @@ use gabion_testkit::wait::PATIENCE;
 use super::coverage::Coverage;
 use super::draw;
 use super::ideal::Ideal;
-use super::known::Known;
 use super::run::{run, Finding};
-use super::scenario::{word, Scenario};
+use super::scenario::Scenario;
 use super::shrink::Shrinker;
 
 /// Scenarios mostly wait, so several run at once.
@@ -49,7 +48,7 @@ fn check_each<T: Send>(items: Vec<T>, check: impl Fn(T) -> Result<(), String> + 
 }
 
 /// Runs a scenario. If it fails, prints it with the logs, and then shrinks it.
-fn check(name: &str, scenario: &Scenario, avoided: &BTreeSet<Known>) -> Result<(), String> {
+fn check(name: &str, scenario: &Scenario) -> Result<(), String> {
     let is_hasty = std::env::var_os("ORACLE_HASTY").is_some();
     let Err(finding) = run(scenario, if is_hasty { SHORT_PATIENCE } else { PATIENCE }) else {
         println!("{name} passes");
@@ -63,7 +62,6 @@ fn check(name: &str, scenario: &Scenario, avoided: &BTreeSet<Known>) -> Result<(
     let mut shrinker = Shrinker {
         scenario: scenario.clone(),
         finding,
-        avoided,
         run: |scenario: &Scenario| run(scenario, SHORT_PATIENCE),
     };
     if !is_hasty {
@@ -79,11 +77,9 @@ fn read(path: &Path) -> Scenario {
     scenario.unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// The scenarios in a folder of `cases`, by name.
-pub(super) fn cases(folder: &str) -> Vec<(String, Scenario)> {
-    let folder = source_root()
-        .join("rust/testing/e2e/tests/it/drawn/cases")
-        .join(folder);
+/// The scenarios of faults that were fixed, by name.
+fn cases() -> Vec<(String, Scenario)> {
+    let folder = source_root().join("rust/testing/e2e/tests/it/drawn/cases/fixed");
     let paths = std::fs::read_dir(folder).unwrap();
     let paths = BTreeSet::from_iter(paths.map(|entry| entry.unwrap().path()));
     let name = |path: &PathBuf| path.file_stem().unwrap().to_string_lossy().into_owned();
@@ -97,7 +93,7 @@ fn covering() -> (Vec<(u64, Scenario)>, Coverage) {
     let mut chosen = Vec::new();
     for first in (1..SEEDS_MAX).step_by(usize::try_from(CANDIDATES).unwrap()) {
         let candidates = (first..first + CANDIDATES).map(|seed| {
-            let scenario = draw::scenario(seed, &Known::all());
+            let scenario = draw::scenario(seed);
             (Coverage::of(&scenario), seed, scenario)
         });
         let best = candidates.max_by_key(|(own, ..)| own.beyond(&covered).len());
@@ -122,7 +118,7 @@ fn every_pair_agrees_with_the_ideal_limiter() {
         Vec::from_iter(scenarios.iter().map(|own| own.0))
     );
     check_each(scenarios, |(seed, scenario)| {
-        check(&format!("seed {seed}"), &scenario, &Known::all())
+        check(&format!("seed {seed}"), &scenario)
     });
     println!("{covered}");
 }
@@ -139,7 +135,7 @@ fn fixed_faults_stay_fixed_beside_earlier_releases() {
 }
 
 fn check_fixed(is_wanted: fn(&Scenario) -> bool) {
-    let mut cases = cases("fixed");
+    let mut cases = cases();
     cases.retain(|(_, scenario)| is_wanted(scenario));
     check_each(cases, |(name, scenario)| {
         let result = run(&scenario, PATIENCE);
@@ -147,43 +143,19 @@ fn check_fixed(is_wanted: fn(&Scenario) -> bool) {
     });
 }
 
-#[test]
-#[ignore = "run by tools/oracle"]
-fn known_faults_are_still_there() {
-    check_each(cases("known"), |(name, scenario)| {
-        match run(&scenario, SHORT_PATIENCE) {
-            Ok(()) => Err(format!("{name} passes: take it off the list in known.rs")),
-            Err(finding) if finding.steps_taken < scenario.steps.len() => Err(format!(
-                "# {name} fails early\n{}",
-                describe(&scenario, &finding)
-            )),
-            Err(finding) => {
-                println!("{name}: {}", finding.text);
-                Ok(())
-            }
-        }
-    });
-}
-
-/// Runs the seeds and the files in `ORACLE_RUN`. `ORACLE_MEET` names known faults not to avoid.
+/// Runs the seeds and the files in `ORACLE_RUN`.
 #[test]
 #[ignore = "run by tools/oracle"]
 fn the_given_scenarios_agree_with_the_ideal_limiter() {
     let given = std::env::var("ORACLE_RUN").expect("ORACLE_RUN: run ./tools/oracle");
-    let met = std::env::var("ORACLE_MEET").unwrap_or_default();
-    let mut avoided = Known::all();
-    avoided.retain(|known| met != "all" && !met.split(',').any(|name| name == word(known)));
     let covered = Mutex::new(Coverage::default());
     check_each(given.lines().collect(), |name| {
-        let (scenario, avoided) = match name.parse() {
-            Ok(seed) => (draw::scenario(seed, &avoided), avoided.clone()),
-            Err(_) => {
-                let scenario = Ideal::sift(&read(Path::new(name)), &BTreeSet::new());
-                (scenario.expect("a valid setup"), BTreeSet::new())
-            }
+        let scenario = match name.parse() {
+            Ok(seed) => draw::scenario(seed),
+            Err(_) => Ideal::sift(&read(Path::new(name))).expect("a valid setup"),
         };
         covered.lock().unwrap().add(&Coverage::of(&scenario));
-        check(name, &scenario, &avoided)
+        check(name, &scenario)
     });
     println!("{}", covered.lock().unwrap());
 }

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 
 use super::ideal::counter::day_of_month;
 use super::ideal::Ideal;
-use super::known::Known;
 use super::policy::{Customer, Layout, Policy, Source, SITE};
 use super::scenario::{Member, Release, Scenario, Setup, Site, Stock, DAY_S, LATE_S};
 use crate::operations::plan::Random;
@@ -152,12 +151,12 @@ fn setup(dice: &mut Dice, earlier: Option<Release>) -> Setup {
     }
 }
 
-/// The same seed gives the same scenario, as long as the same faults are avoided.
-pub(super) fn scenario(seed: u64, avoided: &BTreeSet<Known>) -> Scenario {
+/// The same seed gives the same scenario.
+pub(super) fn scenario(seed: u64) -> Scenario {
     let dice = &mut Dice(Random(seed));
     loop {
         let setup = setup(dice, earlier(seed));
-        if let Ok(ideal) = Ideal::new(&setup, avoided) {
+        if let Ok(ideal) = Ideal::new(&setup) {
             let steps = steps::draw(dice, ideal);
             return Scenario { setup, steps };
         }

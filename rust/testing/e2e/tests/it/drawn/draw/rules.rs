@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::json;
 
 use super::Dice;
-use crate::drawn::policy::{Alternative, Charge, Entry, Mode, Policy, Rule, Term, Tiers};
+use crate::drawn::policy::{Alternative, Charge, Entry, Mode, Policy, Price, Rule, Term, Tiers};
 use crate::drawn::policy::{EDGE, FLAG, SITE};
 use crate::drawn::scenario::Release;
 
@@ -47,6 +47,8 @@ pub(in crate::drawn) static FEATURES: &[Feature] = &[
     feature("queue", &["concurrency", "rate"], |r, d| r.queue = Some(d.dice.pick(&[1, 2, 3]))),
     feature("queue_timeout", &["queue"], |r, _| r.queue_timeout = Some("1h".into())),
     feature("reserve", &["rate"], reserve),
+    feature("estimate", &["reserve"], |r, d| r.estimate = Some(price_on_arrival(d))),
+    feature("cost", &["rate"], cost),
     feature("expiry", &["concurrency", "reserve"], |r, _| r.expiry = Some("1h".into())),
     feature("overdraft", &["rate"], |r, _| r.overdraft = true),
     feature("charge", &["rate"], charge),
@@ -90,6 +92,8 @@ const EXCLUSIONS: &[(&str, &[&str])] = &[
     ("overdraft", &["reserve", "charge"]),
     ("queue", &["delay", "overdraft"]),
     ("queue_fair_by", &["match"]),
+    ("estimate", &["match"]),
+    ("cost", &["match", "delay"]),
     ("if_flag", &["unless_flag"]),
     ("value", &["fallback"]),
     ("match", &["charge", "lookup", "client_address", "capture"]),
@@ -98,7 +102,7 @@ const EXCLUSIONS: &[(&str, &[&str])] = &[
 /// What release 0.2.0 lacks, or has only in part.
 const SINCE_0_3: [&str; 4] = ["queue", "lookup", "tiers", "charge"];
 /// No release reads these options, so they never meet a rollback.
-pub(in crate::drawn) const UNRELEASED: [&str; 2] = ["queue_fair_by", "notify"];
+pub(in crate::drawn) const UNRELEASED: [&str; 4] = ["queue_fair_by", "notify", "estimate", "cost"];
 
 /// Whether a release can load a rule with these features.
 fn is_known_to(release: Release, set: &BTreeSet<&str>) -> bool {
@@ -149,6 +153,26 @@ fn reserve(rule: &mut Rule, _: &mut Draw<'_>) {
     if rule.queue.is_none() {
         rule.set_number(3 * rule.number());
     }
+}
+
+fn weighted(attribute: &str, draw: &mut Draw<'_>) -> Price {
+    let weight = draw.dice.pick(&["1", "weight", "weight"]);
+    Price::Sum([(attribute.into(), weight.into())].into())
+}
+
+fn price_on_arrival(draw: &mut Draw<'_>) -> Price {
+    if draw.dice.one_in(4) {
+        return Price::Fixed(1);
+    }
+    weighted("size", draw)
+}
+
+fn cost(rule: &mut Rule, draw: &mut Draw<'_>) {
+    rule.cost = Some(if rule.reserve {
+        weighted("used", draw)
+    } else {
+        price_on_arrival(draw)
+    });
 }
 
 fn charge(rule: &mut Rule, draw: &mut Draw<'_>) {

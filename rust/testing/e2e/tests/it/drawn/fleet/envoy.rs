@@ -16,7 +16,7 @@ fn behind_a_proxy() -> Value {
 pub(super) fn with_module(node: &Node, backend: SocketAddr) -> Value {
     let mut settings = node.settings();
     settings["domain"] = "edge".into();
-    settings["bind"] = json!({"user": {"header": "x-user"}});
+    settings["bind"] = json!({"user": {"header": "x-user"}, "used": {"response_header": "x-cost"}});
     settings["hits"] = json!({"header": "x-hits"});
     settings["cost"] = json!({"response_header": "x-cost"});
     let mut for_site = route("/", "domain: site");
@@ -54,12 +54,14 @@ fn rate_limits() -> Value {
     let key = json!({"key": "envoy.filters.http.ratelimit", "path": [{"key": "slot"}]});
     let slot = json!({"metadata": {"descriptor_key": "gabion_slot", "metadata_key": key}});
     let upstream = text("upstream", "%UPSTREAM_LOCAL_ADDRESS%");
+    let method = header(":method", "method");
+    let used = text("used", "%RESP(x-cost)%");
     let hits = json!({"format": "%REQ(x-hits)%"});
     let cost = json!({"format": "%RESP(x-cost)%"});
     json!([
         {"actions": request, "hits_addend": hits},
         {"actions": response, "hits_addend": hits, "apply_on_stream_done": true},
-        {"actions": [status, upstream, slot], "apply_on_stream_done": true},
+        {"actions": [status, upstream, slot, method, used], "apply_on_stream_done": true},
         {"actions": [slot], "hits_addend": cost, "apply_on_stream_done": true},
     ])
 }

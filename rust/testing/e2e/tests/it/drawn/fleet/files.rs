@@ -109,6 +109,8 @@ pub(in crate::drawn) fn policy(
     let mut attributes = json!({
         "client": {"client_address": {"trusted_proxies": ["127.0.0.1"], "ipv6_prefix": 64}},
         "project": {"capture": {"from": "path", "pattern": "/api/{}/*"}},
+        "size": {"lookup": {"from": "user", "values": {"ann": "2", "bob": "1"}}},
+        "weight": {"lookup": {"from": "method", "values": {"GET": "0.5", "PUT": "1.5"}}},
         "plan": lookup(ideal, policy, "plan", dir, server),
         "quota": lookup(ideal, policy, "quota", dir, server),
     });

@@ -21,16 +21,24 @@ fn bindings(ideal: &Ideal) -> String {
             SITE => " user:$http_x_user",
             _ => "",
         };
-        let cost = if rule.reserve {
-            " reserve=$http_x_hits cost=$upstream_http_x_cost"
-        } else if rule.counts() && rule.concurrency.is_none() {
-            " cost=$http_x_hits"
-        } else {
-            ""
-        };
+        let mut cost = String::new();
+        if rule.reserve && rule.estimate.is_none() {
+            cost += " reserve=$http_x_hits";
+        }
+        if rule.cost.is_none() && rule.reserve {
+            cost += " cost=$upstream_http_x_cost";
+        } else if rule.cost.is_none() && rule.counts() && rule.concurrency.is_none() {
+            cost += " cost=$http_x_hits";
+        }
         if !key.is_empty() || !cost.is_empty() {
             writeln!(text, "gabion_limit_rule {}{key}{cost};", rule.name).unwrap();
         }
+    }
+    if ideal
+        .rules_at(Member::Nginx)
+        .any(|rule| rule.reserve && rule.cost.is_some())
+    {
+        text += "gabion_bind used $upstream_http_x_cost;\n";
     }
     if ideal.site.limit_conn.is_some() {
         text += "gabion_limit_conn_zone $http_x_user zone=conn:1m;\n";

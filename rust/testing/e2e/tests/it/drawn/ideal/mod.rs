@@ -7,13 +7,13 @@ pub(super) mod counter;
 mod networks;
 mod operations;
 pub(super) mod periods;
+mod prices;
 mod queues;
 pub(super) mod requests;
 pub(super) mod select;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::known::Known;
 use super::policy::{Customers, Policy, Rule, EDGE};
 use super::scenario::{Client, Member, Release, Request, Scenario, Setup, Site, Step};
 use super::scenario::{DAY_S, LATE_S};
@@ -29,8 +29,6 @@ pub(super) enum Skip {
     Impossible,
     /// It has more than one right result.
     InDoubt,
-    /// It is known to go wrong.
-    Known(Known),
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -113,8 +111,6 @@ enum Lease {
 
 #[derive(Clone, Debug)]
 pub(super) struct Ideal {
-    /// The faults that steps must stay clear of.
-    avoided: BTreeSet<Known>,
     pub(super) members: Vec<Member>,
     pub(super) earlier: Option<Release>,
     pub(super) rolled_back: BTreeSet<Member>,
@@ -150,10 +146,9 @@ pub(super) struct Ideal {
 }
 
 impl Ideal {
-    pub(super) fn new(setup: &Setup, avoided: &BTreeSet<Known>) -> Result<Self, Skip> {
+    pub(super) fn new(setup: &Setup) -> Result<Self, Skip> {
         require(setup.policy.is_valid() && !setup.members.is_empty())?;
         let ideal = Ideal {
-            avoided: avoided.clone(),
             members: setup.members.clone(),
             earlier: setup.earlier,
             rolled_back: BTreeSet::new(),
@@ -179,7 +174,6 @@ impl Ideal {
             old_worker: None,
         };
         ideal.require_countable_buckets()?;
-        ideal.avoid(Known::in_state(&ideal))?;
         Ok(ideal)
     }
 
@@ -204,25 +198,16 @@ impl Ideal {
             _ => next.wake(Order::InTurn, &mut outcome)?,
         }
         next.require_patience()?;
-        next.avoid(Known::in_state(&next))?;
-        next.avoid(Known::in_step(step, &outcome))?;
         *self = next;
         Ok(outcome)
     }
 
     /// The scenario without the steps that must be left out.
-    pub(super) fn sift(scenario: &Scenario, avoided: &BTreeSet<Known>) -> Result<Scenario, Skip> {
-        let mut ideal = Ideal::new(&scenario.setup, avoided)?;
+    pub(super) fn sift(scenario: &Scenario) -> Result<Scenario, Skip> {
+        let mut ideal = Ideal::new(&scenario.setup)?;
         let mut sifted = scenario.clone();
         sifted.steps.retain(|step| ideal.apply(step).is_ok());
         Ok(sifted)
-    }
-
-    fn avoid(&self, met: Vec<Known>) -> Result<(), Skip> {
-        match met.into_iter().find(|known| self.avoided.contains(known)) {
-            Some(known) => Err(Skip::Known(known)),
-            None => Ok(()),
-        }
     }
 
     fn require_member(&self, member: Member) -> Result<(), Skip> {

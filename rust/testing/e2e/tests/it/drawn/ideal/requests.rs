@@ -1,6 +1,7 @@
 //! The life of a request: its verdict, and what it pays at its end.
 
 use super::counter::Span;
+use super::prices;
 use super::select::{select, Check};
 use super::{require, Hold, Ideal, Lease, Open, Outcome, Pacing, Skip, Verdict};
 use crate::drawn::policy::{Entry, Mode, Rule, EDGE, SITE};
@@ -224,9 +225,9 @@ impl Ideal {
             open.holds.push(Hold { check, is_stale });
         } else if rule.burst.is_some() && ruling != Ruling::Fits {
             // The bucket of a dry run is no more than empty.
-            self.charge(request, check, Span::up_to(request.hits));
+            self.charge(request, check, Span::up_to(prices::hits(rule, request)));
         } else {
-            self.charge(request, check, Span::exactly(request.hits));
+            self.charge(request, check, Span::exactly(prices::hits(rule, request)));
         }
     }
 
@@ -417,18 +418,21 @@ impl Ideal {
             let charge = rule.charge.as_ref();
             charge.is_none_or(|charge| charge.status.contains(&status))
         };
+        let hits = prices::hits(rule, request);
         let price = match ending {
             _ if rule.concurrency.is_some() => 0,
-            Ending::HungUp if rule.reserve => request.hits,
+            Ending::HungUp if rule.reserve => hits,
             Ending::Answered { status, cost } if is_listed(status) => match cost {
-                Some(cost) if rule.reserve && request.at != Member::Layer => cost,
-                _ => request.hits,
+                used if rule.reserve && request.at != Member::Layer => {
+                    prices::settled(rule, request, used)
+                }
+                _ => hits,
             },
             _ => 0,
         };
         match open.lease {
             Lease::Lost if rule.reserve => Span::default(),
-            Lease::MayHaveEnded if rule.reserve => Span::up_to(price.max(request.hits)),
+            Lease::MayHaveEnded if rule.reserve => Span::up_to(price.max(hits)),
             _ => Span::exactly(price),
         }
     }
@@ -457,8 +461,9 @@ impl Ideal {
             if is_other_call && (matches!(ending, Ending::HungUp) || !is_selected) {
                 self.counter_mut(check, &request.client).lingering += request.hits;
             }
-            if rule.reserve && price.contains(request.hits) {
-                self.counter_mut(check, &request.client).unseen += request.hits;
+            let estimate = prices::hits(rule, request);
+            if rule.reserve && price.contains(estimate) {
+                self.counter_mut(check, &request.client).unseen += estimate;
             }
             if price.most > 0 {
                 self.charge(request, check, price);

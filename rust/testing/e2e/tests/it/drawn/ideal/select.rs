@@ -30,10 +30,13 @@ impl Check {
     /// only after the response. spec: pol-16
     pub(super) fn need(&self, request: &Request) -> u64 {
         let rule = &self.rule;
-        let is_unread = request.at == Member::Nginx && rule.charge.is_some() && !rule.reserve;
-        match rule.concurrency.is_some() || is_unread {
-            true => 1,
-            false => request.hits,
+        let is_charged_later = rule.charge.is_some() && !rule.reserve;
+        if rule.concurrency.is_some() || is_charged_later && request.at == Member::Nginx {
+            1
+        } else if is_charged_later {
+            request.hits
+        } else {
+            super::prices::hits(rule, request)
         }
     }
 }

@@ -1,0 +1,96 @@
+//! Reads the usage that Envoy's `ai_protocol_manager` publishes as typed metadata.
+
+use prost::Message;
+
+const TYPE_NAME: &[u8] = b"/envoy.data.ai.v3.TokenUsage";
+/// Any other extraction status can come with counts that are too low.
+const COMPLETE: i32 = 1;
+
+/// The namespace that the filter has by default.
+pub(crate) const NAMESPACE: &str = "envoy.ai.token_usage";
+pub(crate) const KEYS: [&str; 10] = [
+    "model",
+    "input_tokens",
+    "uncached_tokens",
+    "cached_tokens",
+    "cache_creation_tokens",
+    "tool_use_tokens",
+    "output_tokens",
+    "reasoning_tokens",
+    "total_tokens",
+    "provider_total_tokens",
+];
+
+#[derive(Message)]
+struct Usage {
+    #[prost(string, tag = "2")]
+    model: String,
+    #[prost(message, optional, tag = "3")]
+    input: Option<u64>,
+    #[prost(message, optional, tag = "4")]
+    output: Option<u64>,
+    #[prost(message, optional, tag = "6")]
+    of_input: Option<OfInput>,
+    #[prost(message, optional, tag = "7")]
+    of_output: Option<OfOutput>,
+    #[prost(message, optional, tag = "8")]
+    provider_total: Option<u64>,
+    #[prost(int32, tag = "9")]
+    status: i32,
+}
+
+#[derive(Clone, Copy, Message)]
+struct OfInput {
+    #[prost(message, optional, tag = "1")]
+    cached: Option<u64>,
+    #[prost(message, optional, tag = "2")]
+    cache_creation: Option<u64>,
+    #[prost(message, optional, tag = "3")]
+    tool_use: Option<u64>,
+}
+
+#[derive(Clone, Copy, Message)]
+struct OfOutput {
+    #[prost(message, optional, tag = "1")]
+    reasoning: Option<u64>,
+}
+
+impl Usage {
+    /// Embeddings report only their input and a total.
+    fn output(&self) -> Option<u64> {
+        self.output
+            .or_else(|| self.provider_total?.checked_sub(self.input?))
+    }
+
+    /// A part that the provider does not report is 0.
+    fn count(&self, key: &str) -> Option<u64> {
+        let of_input = self.of_input.unwrap_or_default();
+        let cached = of_input.cached.unwrap_or(0);
+        let cache_creation = of_input.cache_creation.unwrap_or(0);
+        match key {
+            "input_tokens" => self.input,
+            "uncached_tokens" => self.input?.checked_sub(cached)?.checked_sub(cache_creation),
+            "cached_tokens" => Some(cached),
+            "cache_creation_tokens" => Some(cache_creation),
+            "tool_use_tokens" => Some(of_input.tool_use.unwrap_or(0)),
+            "output_tokens" => self.output(),
+            "reasoning_tokens" => Some(self.of_output.unwrap_or_default().reasoning.unwrap_or(0)),
+            "total_tokens" => Some(self.input?.saturating_add(self.output()?)),
+            "provider_total_tokens" => self.provider_total,
+            _ => None,
+        }
+    }
+}
+
+/// One of the [`KEYS`] of a message with this type URL, as text.
+pub(crate) fn read(type_url: &[u8], message: &[u8], key: &str) -> Option<Vec<u8>> {
+    if !type_url.ends_with(TYPE_NAME) {
+        return None;
+    }
+    let usage = Usage::decode(message).ok()?;
+    match key {
+        "model" => Some(usage.model.into_bytes()),
+        _ if usage.status == COMPLETE => Some(usage.count(key)?.to_string().into_bytes()),
+        _ => None,
+    }
+}

@@ -1,0 +1,299 @@
+//! What an admitted request holds, and how it is charged when it ends.
+
+use gabion_pipeline::internal::prices::late_cost;
+use gabion_rule::internal::price::{Kind, Price};
+
+use crate::internal::http::CLIENT_CLOSED;
+use crate::internal::Flight;
+use crate::limiter::policy::Policy;
+use crate::limiter::request::{Attributes, Request};
+use crate::limiter::{amounts, Limiter};
+use crate::pipeline::{Check, Descriptor, Entry};
+
+/// Names and values that outlive the caller's.
+type OwnedDescriptor = Vec<(Vec<u8>, Vec<u8>)>;
+
+/// A copy of a request, for rules with a `cost`, or a condition on its status.
+#[derive(Default)]
+pub(crate) struct OwnedRequest {
+    pub(crate) domain: Option<Vec<u8>>,
+    pub(crate) descriptors: Vec<OwnedDescriptor>,
+}
+
+const NO_REQUEST: &OwnedRequest = &OwnedRequest {
+    domain: None,
+    descriptors: Vec::new(),
+};
+
+impl OwnedRequest {
+    /// Its cost by the price of a check's rule. See [`late_cost`].
+    fn cost(&self, policy: &Policy, check: &Check, late: Late<'_>) -> Option<u64> {
+        let table = &*policy.ruleset.rules;
+        let price = Price::of(table.extensions(check.rule), Kind::Cost)?;
+        let derived = table.attributes().attributes();
+        let mut newer = OwnedDescriptor::new();
+        for name in price.names().flat_map(|name| derived.sources_of(name)) {
+            if let Some(value) = late(&name) {
+                newer.push((name.into_bytes(), value));
+            }
+        }
+        let all = newer.iter().chain(self.descriptors.iter().flatten());
+        let all = Vec::from_iter(all.map(|(name, value)| (&**name, &**value)));
+        Descriptor(&all).with_attributes(table, |values| late_cost(&policy.ruleset, check, values))
+    }
+}
+
+pub(in crate::limiter) fn owned_descriptor(entries: &[Entry<'_>]) -> OwnedDescriptor {
+    entries
+        .iter()
+        .map(|(key, value)| (key.to_vec(), value.to_vec()))
+        .collect()
+}
+
+/// What an admitted request holds. Dropping it frees the slots, charges each reservation its
+/// estimate, and charges `charge: {after: response}` rules for status 499, a client that hung up.
+#[must_use = "dropping a guard ends its request"]
+pub struct Guard(Option<Running>);
+
+struct Running {
+    limiter: Limiter,
+    flight: Flight,
+    /// `None` unless a rule needs it.
+    request: Option<Box<OwnedRequest>>,
+    is_unserved: bool,
+    /// Whether a rule has a `cost`. The status then waits for the end, when that is known.
+    has_costs: bool,
+    status: Option<u16>,
+}
+
+/// Gives the cost under a rule, by its name and whether it has a `cost`. With `None` that applies.
+type Costs<'c> = &'c dyn Fn(&str, bool) -> Option<u64>;
+/// Gives an attribute at the request's end. With `None` it has the value of the request's arrival.
+type Late<'l> = &'l dyn Fn(&str) -> Option<Vec<u8>>;
+
+fn has_cost(policy: &Policy, rule: gabion_rule::RuleIdx) -> bool {
+    Price::of(policy.ruleset.rules.extensions(rule), Kind::Cost).is_some()
+}
+
+impl Guard {
+    /// That of a request which holds nothing.
+    pub(in crate::limiter) const EMPTY: Guard = Guard(None);
+
+    /// `copy_request` is called only if a rule needs the copy.
+    #[inline]
+    pub(crate) fn new(
+        limiter: &Limiter,
+        flight: Flight,
+        copy_request: impl FnOnce() -> OwnedRequest,
+    ) -> Self {
+        if flight.is_over() {
+            return Guard(None);
+        }
+        let mut has_costs = false;
+        let mut needs_request = false;
+        if flight.life.awaits_status() {
+            let policy = limiter.0.runtime.engine().policy();
+            has_costs = flight
+                .life
+                .pending_rules()
+                .any(|rule| has_cost(&policy, rule));
+            needs_request = has_costs || policy.tests_status;
+        }
+        Guard(Some(Running {
+            limiter: limiter.clone(),
+            flight,
+            request: needs_request.then(|| Box::new(copy_request())),
+            is_unserved: false,
+            has_costs,
+            status: None,
+        }))
+    }
+
+    /// Ends the request, and charges the rules with `charge: {after: response}` for this status.
+    pub fn finish(mut self, status: u16) {
+        self.respond(status);
+    }
+
+    /// Ends a request that succeeded, and charges its reservations the real cost, even if that
+    /// exceeds the limit. Rules with `charge: {after: response}` see status 200.
+    pub fn settle(self, cost: u64) {
+        self.end(200, false, &|_, _| Some(cost), &|_| None);
+    }
+
+    /// As [`Guard::settle`], with a cost for each rule by its name. A reservation without one is
+    /// charged its estimate.
+    pub fn settle_each(self, costs: &[(&str, u64)]) {
+        if let Some(running) = &self.0 {
+            running.limiter.warn_of_unknown(costs);
+        }
+        self.end(
+            200,
+            false,
+            &|rule, _| amounts::of_rule(costs, rule),
+            &|_| None,
+        );
+    }
+
+    /// As [`Guard::settle`]. Each rule works out its own `cost` from these attributes, and those of
+    /// the request.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().enable_time().build()?.block_on(async {
+    /// let limiter = gabion::Limiter::builder("limits:
+    /// - {name: cents, domain: llm, match: request, descriptors: [{key: user}], rate: 1r/h,
+    ///    burst: 1000, estimate: 100, cost: {input: 3, output: 15}}")
+    /// .build()?;
+    /// let call = limiter.check_async(&[("user", "ann")]).await;
+    /// call.settle_with(&[("input", 50), ("output", 10)]);
+    /// assert_eq!(limiter.check_async(&[("user", "ann")]).await.remaining(), Some(600));
+    /// # Ok::<(), gabion::Error>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn settle_with(self, attributes: &[(&str, u64)]) {
+        self.end(200, false, &|_, _| None, &|name| {
+            let (_, value) = attributes.iter().find(|(own, _)| *own == name)?;
+            Some(value.to_string().into_bytes())
+        });
+    }
+
+    #[inline]
+    pub(super) fn has_costs(&self) -> bool {
+        self.0.as_ref().is_some_and(|running| running.has_costs)
+    }
+
+    /// Charges for the response, and returns whether the request still holds anything.
+    #[doc(hidden)]
+    #[inline]
+    pub fn respond(&mut self, status: u16) -> bool {
+        let Some(running) = &mut self.0 else {
+            return false;
+        };
+        if running.has_costs {
+            running.status.get_or_insert(status);
+        } else {
+            running.respond(status, &|_| None);
+        }
+        !running.flight.is_over()
+    }
+
+    /// Says whether the request is still held back, so that a hang-up costs no estimate.
+    #[cfg(feature = "tower")]
+    pub(crate) fn set_unserved(&mut self, is_unserved: bool) {
+        if let Some(running) = &mut self.0 {
+            running.is_unserved = is_unserved;
+        }
+    }
+
+    /// Whether the request holds anything, or has yet to be charged.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_running(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Whether a rule has yet to learn the status of the request.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline]
+    pub fn awaits_status(&self) -> bool {
+        self.0
+            .as_ref()
+            .is_some_and(|running| running.flight.life.awaits_status())
+    }
+
+    /// Ends the request. `is_unserved` if no upstream received the request.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn end(mut self, status: u16, is_unserved: bool, costs: Costs<'_>, late: Late<'_>) {
+        if let Some(mut running) = self.0.take() {
+            running.end(status, is_unserved, costs, late);
+        }
+    }
+}
+
+impl Running {
+    fn respond(&mut self, status: u16, late: Late<'_>) {
+        if !self.flight.life.awaits_status() {
+            return;
+        }
+        let request = self.request.as_deref().unwrap_or(NO_REQUEST);
+        let text = if request.descriptors.is_empty() {
+            String::new()
+        } else {
+            status.to_string()
+        };
+        let all = Vec::from_iter(
+            request
+                .descriptors
+                .iter()
+                .map(|own| with_status(own, &text)),
+        );
+        let descriptors = &Vec::from_iter(all.iter().map(|all| Attributes {
+            domain: request.domain.as_deref(),
+            all,
+            own: None,
+        }));
+        let engine = self.limiter.0.runtime.engine();
+        engine.step(&mut self.flight, |life, policy, charging| {
+            let cost = |check: &Check| request.cost(policy, check, late);
+            let request = Request {
+                policy,
+                descriptors: if policy.tests_status {
+                    descriptors
+                } else {
+                    &[]
+                },
+                hits: 1,
+                is_sampled: false,
+                client: None,
+            };
+            life.respond_with(&request, status, cost, charging);
+        });
+    }
+
+    fn end(&mut self, status: u16, is_unserved: bool, costs: Costs<'_>, late: Late<'_>) {
+        self.respond(self.status.unwrap_or(status), late);
+        if self.flight.is_over() {
+            return;
+        }
+        let engine = self.limiter.0.runtime.engine();
+        engine.step(&mut self.flight, |life, policy, charging| {
+            let ruleset = &policy.ruleset;
+            let request = self.request.as_deref().unwrap_or(NO_REQUEST);
+            let cost = |check: &Check| {
+                let name = &ruleset.rules.rule(check.rule)?.name;
+                match costs(name, has_cost(policy, check.rule)) {
+                    None if !is_unserved => request.cost(policy, check, late),
+                    given => given,
+                }
+            };
+            life.finish(ruleset, cost, is_unserved, charging);
+        });
+    }
+}
+
+fn with_status<'e>(own: &'e OwnedDescriptor, status: &'e str) -> Vec<Entry<'e>> {
+    let status = (&b"status"[..], status.as_bytes());
+    let own = own.iter().map(|(key, value)| (&**key, &**value));
+    [status].into_iter().chain(own).collect()
+}
+
+impl Drop for Guard {
+    #[inline]
+    fn drop(&mut self) {
+        if let Some(running) = &mut self.0 {
+            running.end(CLIENT_CLOSED, running.is_unserved, &|_, _| None, &|_| None);
+        }
+    }
+}
+
+impl std::fmt::Debug for Guard {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Guard").finish_non_exhaustive()
+    }
+}

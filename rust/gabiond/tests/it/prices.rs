@@ -1,0 +1,53 @@
+//! Prices in the policy, and releases with a cost for each rule.
+
+use crate::common::*;
+use crate::protocol::metadata;
+
+const RULES: &str = "exact_timeout_max: 2m
+attributes: {each: {lookup: {from: model, values: {small: 0.5, large: 10}}}}
+limits:
+- {name: spend, domain: d, match: request, descriptors: [{key: user}], rate: 1r/y, burst: 9000,
+   estimate: 100, cost: {input: 3, output: each}}
+- {name: rows, domain: d, match: request, descriptors: [{key: user}], rate: 1r/y, burst: 9000,
+   cost: rows}
+- {name: a, domain: e, descriptors: [{key: a}], rate: 1r/y, burst: 9000, reserve: true}
+- {name: b, domain: e, descriptors: [{key: b}], rate: 1r/y, burst: 9000, reserve: true}
+";
+
+fn wait_used(member: &Member, rule: &str, key: &str, expected: u64) {
+    let line = format!("GET /usage?rule={rule}&entry={key}");
+    wait_for(&format!("{expected} at {line}"), || {
+        member.json(&line, 200)["usage"][0]["used"] == expected
+    });
+}
+
+// spec: prc-1, prc-3
+#[test]
+fn a_release_at_another_member_charges_each_rule_its_own_cost() {
+    let [first, second] = &cluster(RULES);
+    for (user, usage, cost) in [
+        ("ann", "input=10,output=7,model=small", 34),
+        ("bob", "input=10,output=8,model=new", 110),
+        ("cy", "input=10,output=-7", 100),
+        ("di", "input=50", 150),
+    ] {
+        let slot = &metadata(&first.hit(&format!("d user={user},rows=12")))["slot"];
+        wait_used(first, "spend", user, 100);
+        wait_used(first, "rows", user, 12);
+        second.hit(&format!("d gabion_slot={slot},{usage}"));
+        wait_used(first, "spend", user, cost);
+    }
+    for (by, count) in [("cost", 3.0), ("estimate", 1.0)] {
+        let series = format!("gabion_rule_settled_total domain=d,rule=spend,by={by}");
+        wait_for(&series, || first.metric(&series) == count);
+    }
+    second.log_line("output is missing or not a number");
+    assert_eq!(first.code("d user=ann,rows=99999999999999999999999"), OVER);
+
+    let slot = &metadata(&first.hit("e a=x*500 b=x*500"))["slot"];
+    second.hit(&format!(
+        "e gabion_slot={slot},a=x*900 gabion_slot={slot},b=x*70"
+    ));
+    wait_used(first, "a", "x", 900);
+    wait_used(first, "b", "x", 70);
+}

@@ -1,0 +1,252 @@
+//! A rule's `cost` and `estimate`: a number, or a weighted sum of attributes. spec: prc-1
+
+mod read;
+#[cfg(test)]
+mod tests;
+mod weight;
+
+use std::fmt;
+
+pub(crate) use read::{check_weights, read};
+pub use weight::Weight;
+
+use super::cost;
+use crate::attributes::{AttributeRef, Derivation};
+use crate::error::RuleError;
+use crate::extensions::Extensions;
+use crate::policy::print::scalar;
+use crate::request::Values;
+use crate::rule::{Matching, Rule};
+use crate::table::{RuleIdx, RuleTable};
+
+/// One of a rule's two prices.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// What a request holds while it runs.
+    Estimate,
+    /// What it is charged.
+    Cost,
+}
+
+impl Kind {
+    /// The name of its option.
+    pub fn key(self) -> &'static str {
+        match self {
+            Kind::Estimate => "estimate",
+            Kind::Cost => "cost",
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Prices {
+    estimate: Option<Price>,
+    cost: Option<Price>,
+}
+
+/// How the hits of a request are found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Price {
+    /// They are the same for all.
+    Fixed(u64),
+    /// In the order of the attributes' names.
+    Sum(Vec<Term>),
+}
+
+/// An attribute, and what each unit of its value costs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Term {
+    attribute: String,
+    factor: Factor,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Factor {
+    Fixed(Weight),
+    Lookup(String),
+}
+
+/// What a price comes to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Amount {
+    /// Every attribute had a number.
+    Exactly(u64),
+    /// The sum of those that had one.
+    AtLeast(u64),
+}
+
+impl Amount {
+    /// The cost of a request; `None` if it pays this estimate.
+    pub fn over(self, estimate: u64) -> Option<u64> {
+        match self {
+            Amount::AtLeast(hits) if hits <= estimate => None,
+            Amount::Exactly(hits) | Amount::AtLeast(hits) => Some(hits),
+        }
+    }
+}
+
+/// Whether a rule has either price.
+#[inline]
+pub fn is_set(extensions: &Extensions) -> bool {
+    extensions.prices.is_some()
+}
+
+/// Whether any rule has one.
+#[inline]
+pub fn any(table: &RuleTable) -> bool {
+    table.any_prices()
+}
+
+impl Price {
+    /// That of a rule.
+    pub fn of(extensions: &Extensions, kind: Kind) -> Option<&Price> {
+        let prices = extensions.prices.as_ref()?;
+        match kind {
+            Kind::Estimate => prices.estimate.as_ref(),
+            Kind::Cost => prices.cost.as_ref(),
+        }
+    }
+
+    /// The one that a rule reads before it admits a request.
+    pub fn on_arrival<'e>(rule: &Rule, extensions: &'e Extensions) -> Option<(Kind, &'e Price)> {
+        let kind = match (extensions.reserve, &rule.charge) {
+            (true, _) => Kind::Estimate,
+            (false, None) => Kind::Cost,
+            (false, Some(_)) => return None,
+        };
+        Some((kind, Price::of(extensions, kind)?))
+    }
+
+    fn terms(&self) -> &[Term] {
+        match self {
+            Price::Fixed(_) => &[],
+            Price::Sum(terms) => terms,
+        }
+    }
+
+    /// The attributes that it reads: each term's own, and then any lookup of its weight.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        let terms = self.terms().iter();
+        terms.flat_map(|term| std::iter::once(&*term.attribute).chain(term.lookup()))
+    }
+}
+
+impl Term {
+    fn lookup(&self) -> Option<&str> {
+        match &self.factor {
+            Factor::Fixed(_) => None,
+            Factor::Lookup(name) => Some(name),
+        }
+    }
+}
+
+/// As YAML.
+impl fmt::Display for Price {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Price::Fixed(hits) = self {
+            return write!(f, "{hits}");
+        }
+        let terms = self.terms().iter().map(|term| match &term.factor {
+            Factor::Fixed(weight) => format!("{}: {weight}", scalar(&term.attribute)),
+            Factor::Lookup(name) => format!("{}: {}", scalar(&term.attribute), scalar(name)),
+        });
+        write!(f, "{{{}}}", Vec::from_iter(terms).join(", "))
+    }
+}
+
+/// The prices that a rule has.
+pub(crate) fn all(extensions: &Extensions) -> impl Iterator<Item = (Kind, &Price)> {
+    let kinds = [Kind::Estimate, Kind::Cost].into_iter();
+    kinds.filter_map(|kind| Some((kind, Price::of(extensions, kind)?)))
+}
+
+/// Whether any rule takes a weight from the lookup `name`.
+pub fn has_weights(table: &RuleTable, name: &str) -> bool {
+    let rules = (0..=RuleIdx::MAX).take(table.rules().len());
+    let prices = rules.flat_map(|rule| all(table.extensions(rule)));
+    let mut terms = prices.flat_map(|(_, price)| price.terms());
+    terms.any(|term| term.lookup() == Some(name))
+}
+
+pub(crate) fn check(rule: &Rule, extensions: &Extensions) -> Result<(), RuleError> {
+    for (kind, price) in all(extensions) {
+        let second = kind.key();
+        let (first, why) = if rule.is_concurrency() {
+            ("concurrency", "a request takes one slot, whatever it costs")
+        } else if rule.matching != Matching::Request && !price.terms().is_empty() {
+            (
+                "match",
+                "only a rule with match: request reads attributes; add that",
+            )
+        } else {
+            continue;
+        };
+        return Err(RuleError::Conflict { first, second, why });
+    }
+    Ok(())
+}
+
+/// The highest weight in a lookup; `None` if it has no entries.
+fn highest(table: &RuleTable, name: &str) -> Option<Weight> {
+    let mut attributes = table.attributes().attributes().iter();
+    let attribute = attributes.find(|own| own.name == name)?;
+    let Derivation::Lookup { values, .. } = &attribute.derivation else {
+        return None;
+    };
+    match values.list() {
+        Some(list) => list.snapshot()?.highest_weight(),
+        None => values
+            .pairs()
+            .filter_map(|(_, text)| Weight::parse(text.as_bytes()))
+            .max(),
+    }
+}
+
+/// What a request comes to under a rule; `None` if the rule has no such price. `invalid` gets each
+/// attribute without a number. Does not allocate.
+pub fn of_request(
+    table: &RuleTable,
+    rule: RuleIdx,
+    kind: Kind,
+    values: &impl Values,
+    mut invalid: impl FnMut(&str),
+) -> Option<Amount> {
+    let terms = match Price::of(table.extensions(rule), kind)? {
+        Price::Fixed(hits) => return Some(Amount::Exactly(*hits)),
+        Price::Sum(terms) => terms,
+    };
+    let bindings = table.compiled(rule)?.bindings.as_ref()?;
+    let references: &[AttributeRef] = match kind {
+        Kind::Estimate => &bindings.estimate,
+        Kind::Cost => &bindings.cost,
+    };
+    let mut references = references.iter().copied();
+    let mut millionths = 0_u128;
+    let mut is_whole = true;
+    for term in terms {
+        let text = values.value(term.attribute.as_bytes(), references.next()?);
+        let units = text.value().and_then(cost::parse);
+        let weight = match &term.factor {
+            Factor::Fixed(weight) => Some(*weight),
+            Factor::Lookup(name) => {
+                let text = values.value(name.as_bytes(), references.next()?).value();
+                text.and_then(Weight::parse)
+                    .or_else(|| highest(table, name))
+            }
+        };
+        match (units, weight, term.lookup()) {
+            (None, ..) => invalid(&term.attribute),
+            (_, None, Some(lookup)) => invalid(lookup),
+            _ => {}
+        }
+        is_whole &= units.is_some() && weight.is_some();
+        let product = weight.unwrap_or(Weight::ONE).times(units.unwrap_or(0));
+        millionths = millionths.saturating_add(product);
+    }
+    let hits = weight::hits_of(millionths);
+    Some(if is_whole {
+        Amount::Exactly(hits)
+    } else {
+        Amount::AtLeast(hits)
+    })
+}

@@ -1,0 +1,54 @@
+//! What one unit of an attribute costs, to six decimal places.
+
+use std::fmt;
+
+use crate::internal::cost::is_digits;
+
+const PLACES: usize = 6;
+const MILLION: u64 = 1_000_000;
+
+/// In millionths of a hit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Weight(pub(crate) u64);
+
+impl Weight {
+    pub(super) const ONE: Weight = Weight(MILLION);
+    /// Says what a weight is.
+    pub(crate) const HINT: &str = "a weight is a number such as 3 or 0.15, with at most six \
+                                   decimal places and without a sign or a unit";
+
+    /// Reads `3`, `0.15` or `.5`.
+    pub fn parse(text: &[u8]) -> Option<Weight> {
+        let text = str::from_utf8(text).ok()?.trim();
+        let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+        if whole.len() + fraction.len() == 0 || !is_digits(whole) || !is_digits(fraction) {
+            return None;
+        }
+        let fraction = fraction.trim_end_matches('0');
+        let zeros = std::iter::repeat_n(b'0', PLACES.checked_sub(fraction.len())?);
+        let mut millionths = 0_u64;
+        for digit in whole.bytes().chain(fraction.bytes()).chain(zeros) {
+            millionths = millionths
+                .checked_mul(10)?
+                .checked_add((digit - b'0').into())?;
+        }
+        Some(Weight(millionths))
+    }
+
+    /// In millionths of a hit.
+    pub(super) fn times(self, units: u64) -> u128 {
+        u128::from(self.0) * u128::from(units)
+    }
+}
+
+/// Rounds up, and saturates.
+pub(super) fn hits_of(millionths: u128) -> u64 {
+    u64::try_from(millionths.div_ceil(MILLION.into())).unwrap_or(u64::MAX)
+}
+
+impl fmt::Display for Weight {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = format!("{}.{:0PLACES$}", self.0 / MILLION, self.0 % MILLION);
+        f.write_str(text.trim_end_matches('0').trim_end_matches('.'))
+    }
+}
