@@ -12,6 +12,14 @@ static_resources:
               typed_config:
                 "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
                 stat_prefix: llm
+                # Keeps clients from setting timeouts and retries with x-envoy headers.
+                use_remote_address: true
+                stream_idle_timeout: 600s
+                # Tells the gateway's own timeout from the provider's 504.
+                local_reply_config:
+                  mappers:
+                    - filter: { response_flag_filter: { flags: [SI] } }
+                      status_code: 524
                 # With room for every stream twice, waiters cannot block the others' uploads.
                 http2_protocol_options:
                   max_concurrent_streams: 32
@@ -25,34 +33,14 @@ static_resources:
                         text_format_source:
                           inline_string: "%RESPONSE_CODE% user=%REQ(x-user)% rule=%DYNAMIC_METADATA(gabion:rule)% queue_ms=%DYNAMIC_METADATA(gabion:queue_ms)%\n"
                 http_filters:
-                  # Copies max_tokens from the request, and the usage from a JSON response.
-                  - name: envoy.filters.http.json_to_metadata
+                  - name: envoy.filters.http.lua
                     typed_config:
-                      "@type": type.googleapis.com/envoy.extensions.filters.http.json_to_metadata.v3.JsonToMetadata
-                      request_rules:
-                        rules:
-                          - selectors: [{ key: max_tokens }]
-                            on_present: { metadata_namespace: llm, key: max_tokens, type: NUMBER }
-                            on_missing: { metadata_namespace: llm, key: max_tokens, value: 1000 }
-                            on_error: { metadata_namespace: llm, key: max_tokens, value: 1000 }
-                      response_rules:
-                        rules:
-                          - &input
-                            selectors: [{ key: usage }, { key: prompt_tokens }]
-                            on_present: { metadata_namespace: llm, key: input, type: NUMBER }
-                          - &output
-                            selectors: [{ key: usage }, { key: completion_tokens }]
-                            on_present: { metadata_namespace: llm, key: output, type: NUMBER }
-                  # Copies the usage from a streamed response, without holding it back.
-                  - name: envoy.filters.http.sse_to_metadata
-                    typed_config:
-                      "@type": type.googleapis.com/envoy.extensions.filters.http.sse_to_metadata.v3.SseToMetadata
-                      response_rules:
-                        content_parser:
-                          name: envoy.content_parsers.json
-                          typed_config:
-                            "@type": type.googleapis.com/envoy.extensions.content_parsers.json.v3.JsonContentParser
-                            rules: [{ rule: *input }, { rule: *output }]
+                      "@type": type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua
+                      default_source_code: { filename: envoy.lua }
+                      # Where Debian's lua-cjson is.
+                      package_cpaths:
+                        - /usr/lib/x86_64-linux-gnu/lua/5.1/?.so
+                        - /usr/lib/aarch64-linux-gnu/lua/5.1/?.so
                   - name: gabion
                     typed_config:
                       "@type": type.googleapis.com/envoy.extensions.filters.http.dynamic_modules.v3.DynamicModuleFilter
@@ -63,15 +51,14 @@ static_resources:
                         value: |
                           rules_file: policy.yaml
                           admin_bind: 127.0.0.1:9090 # port: gabion-admin
-                          # Whatever authenticates the client must set this header.
-                          bind: {user: {header: x-user}}
-                          costs:
-                            input_tokens:
-                              estimate: 500
-                              cost: {metadata: llm, key: input}
-                            output_tokens:
-                              estimate: {metadata: llm, key: max_tokens}
-                              cost: {metadata: llm, key: output}
+                          bind:
+                            # Whatever authenticates the client must set this header.
+                            user: {header: x-user}
+                            provider: {value: main}
+                            max_input: {metadata: llm, key: max_input}
+                            max_output: {metadata: llm, key: max_output}
+                            input: {metadata: llm, key: input}
+                            output: {metadata: llm, key: output}
                   - name: envoy.filters.http.router
                     typed_config:
                       "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
@@ -81,7 +68,8 @@ static_resources:
                       domains: ["*"]
                       routes:
                         - match: { prefix: /v1/ }
-                          route: { cluster: provider, timeout: 600s }
+                          route: { cluster: provider, timeout: 0s }
+                          request_body_buffer_limit: 67108864
   clusters:
     - name: provider
       connect_timeout: 5s

@@ -1,4 +1,4 @@
-//! `examples/llm-gateway`, in Envoy and in nginx.
+//! `examples/llm-gateway`, in Envoy and in nginx. The suite `llm` checks its prices in depth.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -31,12 +31,15 @@ fn folder() -> Scratch {
     let policy = replaced(read("policy.yaml"), &[("timeout: 30s", "timeout: 1h")]);
     dir.file("policy.yaml", &policy);
     dir.file("plans.txt", &read("plans.txt"));
+    for name in ["estimate.lua", "usage.lua", "envoy.lua", "nginx.lua"] {
+        dir.file(name, &read(name));
+    }
     dir
 }
 
 fn provider(dir: &Scratch) -> (Process, SocketAddr) {
     let mut command = Command::new("python3");
-    command.arg(path("provider.py")).arg("0");
+    command.arg(path("provider.py")).args(["0", "0"]);
     let process = Process::start("provider", command, &dir.0, "install python3").unwrap();
     let line = process.log_line("listening on port");
     let port = line.trim().rsplit(' ').next().unwrap();
@@ -52,7 +55,9 @@ struct Gateway<'g> {
 impl Gateway<'_> {
     fn send(&self, user: &str, max_tokens: u32, is_streamed: bool) -> Connection {
         let messages = [json!({"content": "Say hello"})];
-        let body = json!({"messages": messages, "max_tokens": max_tokens, "stream": is_streamed});
+        let body = json!({
+            "model": "small", "messages": messages, "max_tokens": max_tokens, "stream": is_streamed,
+        });
         let body = body.to_string();
         let request = format!(
             "POST /v1/chat/completions HTTP/1.1\r\nhost: llm\r\nx-user: {user}\r\n\
@@ -93,24 +98,24 @@ impl Gateway<'_> {
         self.wait_for_tokens(user, [12, 600]);
     }
 
-    /// Follows the README. `streamed` is what its streamed answer costs.
-    fn follow(&self, streamed: [u64; 2]) {
+    /// Follows the README.
+    fn follow(&self) {
         wait_for("the plans", || self.usage("parallel", "acme")["limit"] == 8);
         self.send_six("ann", 2);
         self.send_six("acme", 6);
         assert_eq!(
-            self.send("ann", 4_000, false).receive().unwrap().status,
+            self.send("ann", 19_000, false).receive().unwrap().status,
             200
         );
-        self.wait_for_tokens("ann", [14, 4_600]);
+        self.wait_for_tokens("ann", [14, 19_600]);
         assert_eq!(
             self.send("ann", 1_000, false).receive().unwrap().status,
             429
         );
-        self.wait_for_tokens("ann", [14, 4_600]);
+        self.wait_for_tokens("ann", [14, 19_600]);
         let stream = self.send("bob", 300, true).receive().unwrap();
         assert!(stream.body.ends_with("data: [DONE]\n\n"), "{stream:?}");
-        self.wait_for_tokens("bob", streamed);
+        self.wait_for_tokens("bob", [2, 300]);
     }
 }
 
@@ -125,29 +130,46 @@ fn in_envoy() {
         ("provider", upstream.port()),
     ];
     let text = envoy::render(&envoy::patient(&read("envoy.yaml")), &ports).unwrap();
-    let policy = dir.0.join("policy.yaml");
-    let text = replaced(text, &[("policy.yaml", policy.to_str().unwrap())]);
-    let proxy = Proxy::start_with(&text, |command| _ = command.arg("--disable-hot-restart"));
+    let proxy = Proxy::start_with(&text, |command| {
+        command.arg("--disable-hot-restart").current_dir(&dir.0);
+    });
     let gateway = Gateway {
         listener: proxy.envoy.listener,
         provider,
         admin: &|path| proxy.json(path),
     };
-    gateway.follow([2, 300]);
+    gateway.follow();
 }
 
-#[test]
-fn in_nginx() {
-    let dir = folder();
-    let (provider, upstream) = provider(&dir);
-    let text = read("nginx.conf");
-    let lines = text.lines().filter(|line| !line.contains("gabion_admin"));
-    let nginx = Nginx::start_in(dir, &Vec::from_iter(lines).join("\n"), upstream);
-    let admin = |path: &str| block_on(get_json(nginx.admin, &format!("{NGINX_ADMIN}{path}")));
-    let gateway = Gateway {
-        listener: nginx.address,
-        provider,
-        admin: &|path| admin(path).unwrap(),
-    };
-    gateway.follow([500, 1_000]);
+/// `tools/nginx-module test` skips modules of this name, and says so, where nginx has no Lua.
+mod lua {
+    use super::*;
+
+    /// The example with Lua from `GABION_LUA`, and without the lines that `Nginx` supplies.
+    fn configuration() -> String {
+        let lua = std::env::var("GABION_LUA").expect("GABION_LUA: run tools/nginx-module test");
+        let mut text = read("nginx.conf");
+        for module in ["modules/ndk_http", "modules/ngx_http_lua"] {
+            text = text.replace(module, &format!("{lua}/usr/lib/nginx/{module}"));
+        }
+        text = text.replace(";;", &format!(";{lua}/usr/share/lua/5.1/?.lua;;"));
+        let lines = text
+            .lines()
+            .filter(|line| !line.contains("gabion_admin") && !line.contains("proxy_pass"));
+        Vec::from_iter(lines).join("\n")
+    }
+
+    #[test]
+    fn in_nginx() {
+        let dir = folder();
+        let (provider, upstream) = provider(&dir);
+        let nginx = Nginx::start_in(dir, &configuration(), upstream);
+        let admin = |path: &str| block_on(get_json(nginx.admin, &format!("{NGINX_ADMIN}{path}")));
+        let gateway = Gateway {
+            listener: nginx.address,
+            provider,
+            admin: &|path| admin(path).unwrap(),
+        };
+        gateway.follow();
+    }
 }

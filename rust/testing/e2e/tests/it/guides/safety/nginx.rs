@@ -50,6 +50,8 @@ fn replace_directive(text: &str, name: &str, new: &str) -> String {
 fn on_loopback(source: &Source, gossip: SocketAddr) -> String {
     let text = local(&source.text).replace("/usr/lib/nginx/", "");
     let lines = text.lines().filter_map(|line| line.split('#').next());
+    // Not every system has the Lua module. `llm_gateway::lua` runs those lines.
+    let lines = lines.filter(|line| !line.contains("lua_") && !line.contains("ndk_http_module"));
     let mut text = Vec::from_iter(lines).join("\n").trim().to_owned();
     for name in REMOVED {
         text = replace_directive(&text, name, "");
