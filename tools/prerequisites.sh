@@ -29,7 +29,15 @@ note_nginx() {
     fi
 }
 
+note_cjson() {
+    if have apt-get && ! any_exists /usr/lib/*/lua/5.1/cjson.so; then
+        MISSING+=(lua-cjson)
+        say "missing: lua-cjson (reads JSON in the LLM gateway example)"
+    fi
+}
+
 note_nginx_tests() {
+    note_cjson
     need curl curl "a client with HTTP/2"
     need strace strace "proves that a decision makes no system call"
     if [ -z "${NGINX_BUILD_DIR:-}" ] && [ -f "$NGINX_SOURCES/configure" ] &&
