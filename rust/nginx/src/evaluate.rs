@@ -141,6 +141,9 @@ pub(crate) enum Pass {
         /// Whether a `gabion_limit_conn` has a queue.
         has_queued_caps: bool,
     },
+    /// Only those with `overdraft`, which count a request that a zone is about to refuse.
+    /// spec: adm-38
+    Overdrafts,
 }
 
 /// Why an evaluation has decided nothing.
@@ -294,6 +297,12 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         let now_ns = self.now_ns(batch);
         if let Pass::BeforeDelays { has_queued_caps } = scope.pass {
             if lifecycle::delay_first(batch, self, has_queued_caps, now_ns) == First::Rest {
+                return Err(Undecided::Postponed);
+            }
+        }
+        if scope.pass == Pass::Overdrafts {
+            batch.checks.retain(|check| check.overdraft.is_some());
+            if batch.checks.is_empty() {
                 return Err(Undecided::Postponed);
             }
         }

@@ -239,7 +239,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             domain: limits.domain.as_deref(),
             is_plain: limits.is_plain,
             has_costs: limits.has_costs,
-            flight: limits.has_flight.then_some(stage),
+            flight: (limits.has_flight && pass != Pass::Overdrafts).then_some(stage),
             pass,
         };
         let unreplaced;

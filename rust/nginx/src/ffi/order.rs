@@ -16,7 +16,7 @@ use super::conf::{Draft, Limits, LocConf};
 use super::flight::resumed_stage;
 use super::phase::guarded;
 use super::subject::Subject;
-use crate::evaluate::Stage;
+use crate::evaluate::{Pass, Stage};
 use crate::limit_req::Bucket;
 use crate::newer_limits::{Enforced, LevelCap};
 use crate::stock::Family;
@@ -91,21 +91,27 @@ pub(super) fn note_enforced(loc: &LocConf, table: &RuleTable, enforced: &mut Enf
 pub(super) fn queue_and_take<'r, R: Subject<'r>>(
     r: R,
     limits: &'r Limits,
-    apply_rules: impl FnOnce() -> ngx_int_t,
+    apply_rules: impl Fn(Pass) -> ngx_int_t,
     apply_caps: impl Fn() -> ngx_int_t,
 ) -> ngx_int_t {
     let is_resuming_caps = resumed_stage(r) == Some(Stage::LimitConn);
-    let are_caps_first = limits.has_queued_caps || (!is_resuming_caps && caps_refuse(r, limits));
-    if are_caps_first {
+    let is_refused = !limits.has_queued_caps && !is_resuming_caps && caps_refuse(r, limits);
+    if is_refused {
+        let result = apply_rules(Pass::Overdrafts);
+        if result != code::DECLINED {
+            return result;
+        }
+    }
+    if limits.has_queued_caps || is_refused {
         return match apply_caps() {
-            code::DECLINED => apply_rules(),
+            code::DECLINED => apply_rules(Pass::Whole),
             result => result,
         };
     }
     let result = if is_resuming_caps {
         code::DECLINED
     } else {
-        apply_rules()
+        apply_rules(Pass::Whole)
     };
     match result {
         code::DECLINED => apply_caps(),

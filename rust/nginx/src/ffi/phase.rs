@@ -163,7 +163,7 @@ fn apply_rules<'r>(r: Request<'r>, limits: &'r Limits, stage: Stage) -> ngx_int_
 #[inline(never)]
 fn preview_rules<'r>(r: Request<'r>, limits: &'r Limits, stage: Stage) -> ngx_int_t {
     if order::buckets_refuse(r, limits) {
-        return code::DECLINED;
+        return select_rules(r, limits, stage, Pass::Overdrafts);
     }
     let pass = Pass::BeforeDelays {
         has_queued_caps: limits.has_queued_caps,
@@ -174,7 +174,7 @@ fn preview_rules<'r>(r: Request<'r>, limits: &'r Limits, stage: Stage) -> ngx_in
 #[cold]
 #[inline(never)]
 fn apply_postponed<'r>(r: Request<'r>, limits: &'r Limits, stage: Stage) -> ngx_int_t {
-    let apply_rules = || select_rules(r, limits, stage, Pass::Whole);
+    let apply_rules = |pass| select_rules(r, limits, stage, pass);
     order::queue_and_take(r, limits, apply_rules, || apply_caps(r, limits))
 }
 

@@ -317,9 +317,9 @@ fn apply_postponed<'s>(s: Session<'s>, limits: &'s Limits) -> ngx_int_t {
         }
     }
     let has_caps_decided = limits.has_queued_caps && resumed == Some(Stage::Rules);
-    let apply_rules = || apply_rules(s, limits, Pass::Whole);
+    let apply_rules = |pass| apply_rules(s, limits, pass);
     if has_caps_decided {
-        return apply_rules();
+        return apply_rules(Pass::Whole);
     }
     order::queue_and_take(s, limits, apply_rules, || apply_caps(s, limits))
 }
