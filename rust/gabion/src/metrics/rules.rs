@@ -109,6 +109,18 @@ impl Series {
     fn labels(&self) -> [(&'static str, &str); 2] {
         [("domain", &self.domain), ("rule", &self.rule)]
     }
+
+    /// Adds a rule's reservations and its queue.
+    fn add_flights<I: Instance>(&mut self, instance: &I, limit: &Limit<'_, I::Mem>) {
+        if let Some(own) = crate::instance::settlements(instance, limit) {
+            let sum = self.settlements.get_or_insert_default();
+            sum.by_cost += own.by_cost;
+            sum.by_estimate += own.by_estimate;
+        }
+        if let Some(queue) = crate::queues::State::of(instance, limit) {
+            self.queues.get_or_insert_default().add(&queue);
+        }
+    }
 }
 
 pub(super) fn gather(
@@ -155,14 +167,7 @@ pub(super) fn gather(
         if let Some(held) = slots.and_then(|slots| slots.of_rule(rules, index)) {
             *series.in_flight.get_or_insert(0) += held;
         }
-        if let Some(own) = crate::instance::settlements(instance, &limit) {
-            let sum = series.settlements.get_or_insert_default();
-            sum.by_cost += own.by_cost;
-            sum.by_estimate += own.by_estimate;
-        }
-        if let Some(queue) = crate::queues::State::of(instance, &limit) {
-            series.queues.get_or_insert_default().add(&queue);
-        }
+        series.add_flights(instance, &limit);
         if limit.may_ban(rules) {
             if let Some(keys) = limit.denied_keys() {
                 let bans = series.bans.get_or_insert_default();

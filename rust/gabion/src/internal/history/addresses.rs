@@ -6,7 +6,7 @@ use gabion_table::Mem as _;
 
 use super::{History, SECOND_NS};
 
-// Words of the header. Each has the second until which it holds, and then a prefix length in 8 bits.
+// Words of the header. Each has the second until which it holds, then a prefix length in 8 bits.
 const NO_ADDRESS: usize = 1;
 const ANY_ADDRESS: usize = 2;
 const MASKED_IPV4: usize = 3;

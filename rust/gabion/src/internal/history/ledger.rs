@@ -204,7 +204,8 @@ impl Ledger {
     }
 
     /// A row that is unused or has expired, with its tag. Otherwise one of a banned network, or
-    /// the oldest of the rule that would have the most rows in the set. So a flood displaces its own.
+    /// the oldest of the rule that would have the most rows in the set, so that a flood displaces
+    /// its own.
     fn victim(&self, first: usize, rule: u64, now_s: u64) -> Option<(usize, u64)> {
         let rules: [u64; WAYS] = std::array::from_fn(|way| self.0.load(RULES + first + way));
         let mut best = None;
