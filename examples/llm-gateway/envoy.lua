@@ -6,6 +6,13 @@ local function bytes_of(buffer)
   return buffer:getBytes(0, buffer:length())
 end
 
+-- As strings, since Envoy logs an error when the module reads a number.
+local function publish(handle, counts)
+  for name, tokens in pairs(counts) do
+    handle:streamInfo():dynamicMetadata():set("llm", name, tostring(tokens))
+  end
+end
+
 function envoy_on_request(handle)
   local body = handle:body(true)
   local headers = handle:headers()
@@ -24,16 +31,8 @@ function envoy_on_request(handle)
   headers:replace("content-type", "application/json")
   headers:replace("accept-encoding", "identity")
   headers:remove("content-encoding")
-  local metadata = handle:streamInfo():dynamicMetadata()
-  metadata:set("llm", "max_input", request.input)
-  metadata:set("llm", "max_output", request.output)
-  metadata:set("llm", "hides_usage", request.hides_usage)
-end
-
-local function publish(handle, response)
-  for name, tokens in pairs(response.total) do
-    handle:streamInfo():dynamicMetadata():set("llm", name, tokens)
-  end
+  publish(handle, request.estimates)
+  handle:streamInfo():dynamicMetadata():set("llm", "hides_usage", request.hides_usage)
 end
 
 function envoy_on_response(handle)
@@ -44,8 +43,8 @@ function envoy_on_response(handle)
   handle:headers():remove("content-length")
   for chunk in handle:bodyChunks() do
     chunk:setBytes(usage.read(response, bytes_of(chunk)))
-    publish(handle, response)
+    publish(handle, response.total)
   end
   usage.finish(response)
-  publish(handle, response)
+  publish(handle, response.total)
 end

@@ -57,6 +57,7 @@ static_resources:
                             provider: {value: main}
                             max_input: {metadata: llm, key: max_input}
                             max_output: {metadata: llm, key: max_output}
+                            likely_total: {metadata: llm, key: likely_total}
                             input: {metadata: llm, key: input}
                             output: {metadata: llm, key: output}
                   - name: envoy.filters.http.router

@@ -14,6 +14,10 @@ local function request_body()
   return body
 end
 
+local function publish(counts)
+  for name, tokens in pairs(counts) do ngx.var["llm_" .. name] = tokens end
+end
+
 function hooks.request()
   local user = ngx.req.get_headers(0)["x-user"]
   local request = estimate(ngx.req.get_method(), ngx.var.request_uri, user, request_body())
@@ -24,8 +28,7 @@ function hooks.request()
     return ngx.exit(ngx.HTTP_OK)
   end
   ngx.req.set_body_data(request.body)
-  ngx.var.llm_max_input = request.input
-  ngx.var.llm_max_output = request.output
+  publish(request.estimates)
   ngx.ctx.hides_usage = request.hides_usage
 end
 
@@ -40,7 +43,7 @@ function hooks.response_body()
   local is_last = ngx.arg[2]
   ngx.arg[1] = usage.read(response, ngx.arg[1])
   if is_last then usage.finish(response) end
-  for name, tokens in pairs(response.total) do ngx.var["llm_" .. name] = tokens end
+  publish(response.total)
 end
 
 return hooks

@@ -10,6 +10,9 @@ limits:
   tiers: {by: plan, rates: {pro: 8}}
   queue: {size: 20, timeout: 30s}
   pace: exact
+  raw_body_type: application/json
+  raw_body: '{"type": "error", "error": {"type": "rate_limit_error", "message":
+    "Too many of your requests are running or waiting. Send fewer at a time."}}'
 # A request reserves the most that it can cost, and pays that unless the provider reports its usage.
 # Errors are free, except 524: the gateway stopped waiting for an answer that may still be billed.
 - name: input_tokens
@@ -22,6 +25,10 @@ limits:
   cost: input
   charge: {after: response, status: [2xx, 524]}
   pace: exact
+  raw_body_type: application/json
+  raw_body: '{"type": "error", "error": {"type": "rate_limit_error", "message":
+    "This request could exceed your daily input tokens. Shorten it: it needs room for a token per
+    byte, and for a whole context if it has a file, a reasoning item or an earlier response."}}'
 - name: output_tokens
   domain: llm
   match: request
@@ -32,14 +39,21 @@ limits:
   cost: output
   charge: {after: response, status: [2xx, 524]}
   pace: exact
-# The provider's own quota. While it is short, the users who wait get equal shares of it.
+  raw_body_type: application/json
+  raw_body: '{"type": "error", "error": {"type": "rate_limit_error", "message":
+    "This request could exceed your daily output tokens. Set a lower limit, such as max_tokens."}}'
+# The provider's own quota. While it is short, the users who wait take turns, by their estimates.
+# Those are likely costs, since a few worst cases would fill the quota and hold up everyone.
 - name: provider_tokens
   domain: llm
   match: request
   descriptors: [{key: provider}]
   rate: 2000000r/m
   burst: 2000000
-  estimate: {max_input: 1, max_output: 1}
+  estimate: likely_total
   cost: {input: 1, output: 1}
   charge: {after: response, status: [2xx, 524]}
   queue: {size: 200, timeout: 30s, fair_by: user}
+  raw_body_type: application/json
+  raw_body: '{"type": "error", "error": {"type": "rate_limit_error", "message":
+    "The tokens per minute that all users share have run out. Try again shortly."}}'

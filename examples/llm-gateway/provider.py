@@ -6,6 +6,8 @@ output limit. GET /bill lists each request's `x-user`, input tokens and output t
 
 The header `x-fault` makes it fail. A status such as `503` is not billed. These are billed in full:
 `stall` never answers, and `stall N`, `error N`, `end N` and `drop N` stop a stream after N events.
+Only `error 0` is free. `fail N` ends a responses stream with `response.failed` and its usage.
+A chat stream with the option `continuous_usage_stats` has a running count beside each choice.
 """
 
 import base64
@@ -25,6 +27,7 @@ UNLIMITED_OUTPUT_TOKENS = 16_000
 IMAGE_TOKENS = 1_500
 STORED_TOKENS = 150_000  # a file or an earlier response
 TOOL_PROMPT_TOKENS = 350
+PREDEFINED_TOOL_TOKENS = 1_200
 ERROR = {"type": "error", "error": {"type": "overloaded_error", "message": "Overloaded"}}
 BILL: list[tuple[str, int, int]] = []
 
@@ -43,9 +46,12 @@ def tokens(content: object) -> int:
     if not isinstance(content, dict):
         return 0 if content is None else 1
     kind = content.get("type")
+    keys = [key for key, value in content.items() if value is not None]
     if kind in ("image", "image_url", "input_image"):
         return IMAGE_TOKENS
-    if kind in ("document", "file", "input_file", "item_reference") or list(content) == ["id"]:
+    if kind == "document" and content["source"]["type"] in ("text", "content"):
+        return tokens(content["source"].get("data")) + tokens(content["source"].get("content"))
+    if kind in ("document", "file", "input_file", "item_reference") or keys == ["id"]:
         return STORED_TOKENS
     if kind == "tool_use":
         return tokens(json.dumps(content["input"], ensure_ascii=False))
@@ -56,6 +62,8 @@ def input_tokens(request: Json) -> int:
     count = sum(tokens(request.get(key)) for key in ("system", "instructions", "messages", "input"))
     if request.get("tools"):
         count += TOOL_PROMPT_TOKENS + tokens(json.dumps(request["tools"], ensure_ascii=False))
+        kinds = [tool.get("type") or "custom" for tool in request["tools"]]
+        count += PREDEFINED_TOOL_TOKENS * sum(kind not in ("function", "custom") for kind in kinds)
     if request.get("previous_response_id") or request.get("conversation"):
         count += STORED_TOKENS
     return count
@@ -83,14 +91,18 @@ def chat(request: Json, prompt: int) -> Answer:
     }
     head = {"id": "chatcmpl-1", "created": 1, "model": request["model"]}
     chunk = {**head, "object": "chat.completion.chunk"}
-    reports_usage = (request.get("stream_options") or {}).get("include_usage")
+    options = request.get("stream_options") or {}
+    reports_usage = options.get("include_usage")
     if reports_usage:
         chunk["usage"] = None
-    events: list[Json | str] = []
+    events: list[Json] = []
     for delta in [{"role": "assistant"}, *({"content": text} for text in pieces(length)), {}]:
         choice = {"delta": delta, "finish_reason": None if delta else "stop"}
         events += [{**chunk, "choices": [{"index": index, **choice}]} for index in indexes]
-    if reports_usage:
+    if options.get("continuous_usage_stats"):
+        for sent, event in enumerate(events, 1):
+            event["usage"] = {**usage, "completion_tokens": output * sent // len(events)}
+    elif reports_usage:
         events.append({**chunk, "choices": [], "usage": usage})
     message = {"role": "assistant", "content": "word " * length}
     choices = [{"index": index, "message": message, "finish_reason": "stop"} for index in indexes]
@@ -198,10 +210,15 @@ class Provider(BaseHTTPRequestHandler):
         except (AttributeError, KeyError, TypeError, ValueError) as error:
             self.send_json(400, {"error": {"message": f"The provider got {error!r}."}})
             return
-        BILL.append((self.headers.get("x-user", ""), prompt, answer.output_tokens))
+        if (fault, position) != ("error", "0"):
+            BILL.append((self.headers.get("x-user", ""), prompt, answer.output_tokens))
         time.sleep(SECONDS_PER_ANSWER)
         if request.get("stream"):
-            self.send_events(answer.events[: int(position) if position else None], fault)
+            events = answer.events[: int(position) if position else None]
+            if fault == "fail":
+                failed = {**answer.body, "status": "failed", "error": ERROR["error"]}
+                events.append({"type": "response.failed", "response": failed})
+            self.send_events(events, fault)
         elif fault == "stall":
             self.rfile.read()
         else:

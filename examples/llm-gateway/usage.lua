@@ -6,6 +6,12 @@ local COUNTS = {
   "prompt_tokens", "completion_tokens", "input_tokens", "output_tokens",
   "cache_creation_input_tokens", "cache_read_input_tokens",
 }
+local FINAL_EVENTS = {
+  ["message_delta"] = true,
+  ["response.completed"] = true,
+  ["response.incomplete"] = true,
+  ["response.failed"] = true,
+}
 
 local function as_table(value)
   return type(value) == "table" and value or {}
@@ -27,17 +33,30 @@ local function totals(counts)
   }
 end
 
+-- An error before any other event is free, as it would be with an error status.
+local function read_opening(stream, event)
+  stream.has_begun = event.type ~= "ping"
+  if event.type == "error" or type(as_table(event.response or event).error) == "table" then
+    stream.total = { input = 0, output = 0 }
+  end
+end
+
 -- Returns whether the client should get the line.
 local function read_line(stream, line)
-  if not line:find('^data:.*"usage"%s*:%s*{') then return true end
-  local event = as_table(json.decode(line:sub(#"data:" + 1)))
-  local response = as_table(event.message or event.response or event)
-  merge(stream.counts, response.usage)
+  local data = line:match("^data:%s*(.*)")
+  if not data then return true end
+  if not stream.has_begun then read_opening(stream, as_table(json.decode(data))) end
+  -- Usage beside a choice can be a running count, so it is final only in the last event.
+  if stream.follows_usage and data:find("^%[DONE%]") then stream.total = totals(stream.counts) end
+  stream.follows_usage = false
+  if not data:find('"usage"%s*:%s*{') then return true end
+  local event = as_table(json.decode(data))
+  local report = as_table(event.message or event.response or event).usage
+  if type(report) ~= "table" then return true end
+  merge(stream.counts, report)
+  stream.follows_usage = true
   local ends_chat = event.choices and #as_table(event.choices) == 0
-  if ends_chat or event.type == "message_delta"
-      or event.type == "response.completed" or event.type == "response.incomplete" then
-    stream.total = totals(stream.counts)
-  end
+  if ends_chat or FINAL_EVENTS[event.type] then stream.total = totals(stream.counts) end
   -- A client that did not ask for the usage expects a choice in every event.
   return not (ends_chat and stream.hides_usage)
 end
@@ -62,6 +81,8 @@ function usage.start(content_type, hides_usage)
   return {
     is_stream = (content_type or ""):find("^text/event%-stream") ~= nil,
     hides_usage = hides_usage,
+    has_begun = false,
+    follows_usage = false,
     pending = {},
     bytes = 0,
     counts = {},

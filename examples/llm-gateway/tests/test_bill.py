@@ -39,6 +39,10 @@ def image(url: str) -> Json:
     return {"type": "image_url", "image_url": {"url": url}}
 
 
+def document(**source: object) -> Json:
+    return {"type": "document", "source": source}
+
+
 class InEnvoy(unittest.TestCase):
     proxy = "envoy"
     gateway: Gateway
@@ -53,7 +57,7 @@ class InEnvoy(unittest.TestCase):
         self.user = f"free-{next(USERS)}"
 
     def tearDown(self) -> None:
-        self.assertNotRegex(self.gateway.log(), r"\.lua:\d+|\[lua\]|_by_lua")
+        self.assertNotRegex(self.gateway.log(), r"\.lua:\d+|\[lua\]|_by_lua|is not a string")
 
     def use_edited_gateway(self, edits: Mapping[str, str]) -> None:
         self.gateway = Gateway(self.enterContext(contextlib.ExitStack()), self.proxy, edits)
@@ -237,7 +241,11 @@ class InEnvoy(unittest.TestCase):
             (CHAT, saying({"type": "file", "file": {"file_id": "f"}})),
             (MESSAGES, saying({"type": "tool_result", "content": [picture] * 20})),
             (MESSAGES, saying({"type": "tool_use", "input": image(dense)})),
-            (MESSAGES, saying({"type": "document", "source": picture["source"]})),
+            (MESSAGES, saying(document(type="url", url=link))),
+            (MESSAGES, saying(document(type="text", data=dense))),
+            (MESSAGES, saying(document(type="content", content=[picture] * 20))),
+            (MESSAGES, {**saying(), "tools": [{"type": "bash_20250124"}] * 3}),
+            (RESPONSES, {"model": "m", "input": [{"id": "m", "role": None}]}),
             (RESPONSES, {"model": "m", "input": dense, "max_tokens": 1}),
             (RESPONSES, {"model": "m", "input": "a", "tools": [{"type": "function"}]}),
             (RESPONSES, {"model": "m", "input": "a", "previous_response_id": "r"}),
@@ -250,11 +258,67 @@ class InEnvoy(unittest.TestCase):
                 self.leave_before_the_answer(path, body)
                 self.assert_covers_the_bill()
 
-    def test_a_stream_that_declines_its_usage_covers_the_bill(self) -> None:
-        for options in (None, {}, {"include_usage": False}):
+    def test_a_stream_that_declines_its_usage_pays_the_bill(self) -> None:
+        for options in (None, {}, {"include_usage": False}, {"include_usage": None, "a": ["},"]}):
             with self.case(options):
-                self.post(CHAT, {**ASK, "stream": True, "stream_options": options})
-                self.assert_covers_the_bill()
+                chats = self.openai().chat.completions
+                stream = chats.create(**ASK, stream=True, stream_options=options)
+                self.assertTrue(all(chunk.choices for chunk in stream))
+                self.assert_pays_the_bill()
+
+    def test_a_null_limit_becomes_the_default(self) -> None:
+        names = {CHAT: "max_completion_tokens", RESPONSES: "max_output_tokens"}
+        for path, name in names.items():
+            decoys = {"metadata": {name: None}, "user": name, "input": f'}}], "{name}": null\\'}
+            others = json.dumps({**saying(), **decoys})[1:-1]
+            escaped = name.replace("_", "\\u005f")
+            for body in (f'{{"{name}":null,{others}}}', f'{{{others}, "{escaped}"\n: null }}'):
+                with self.case(body):
+                    self.assertEqual(self.post(path, body.encode()), 200)
+                    self.assertEqual(self.gateway.billed(self.user).output, 4096)
+
+    def test_ordinary_options_fit_the_free_plan(self) -> None:
+        requests: list[tuple[str, Json]] = [
+            (CHAT, {"service_tier": "auto", "modalities": ["text"], "audio": None}),
+            (RESPONSES, {"prompt_cache_retention": "24h", "tools": [{"type": "apply_patch"}]}),
+            (RESPONSES, {"input": [{"role": "user", "type": None, "content": "a"}]}),
+            (MESSAGES, {"tools": [{"type": "bash_20250124", "name": "bash"}]}),
+            (MESSAGES, saying(document(type="text", data="a"))),
+        ]
+        for path, options in requests:
+            with self.case(options):
+                self.assertEqual(self.post(path, {**BODIES[path], **options}), 200)
+                self.assert_pays_the_bill()
+
+    def test_the_sdks_show_why_a_request_is_denied(self) -> None:
+        with self.assertRaises(openai.RateLimitError) as denial:
+            self.openai().chat.completions.create(**ASK, max_tokens=32_000)
+        self.assertEqual(denial.exception.type, "rate_limit_error")
+        self.assertIn("daily output tokens", denial.exception.message)
+        messages = self.anthropic().with_options(max_retries=0).messages
+        with self.assertRaisesRegex(anthropic.RateLimitError, "^429 This .*daily input tokens"):
+            messages.create(**BODIES[MESSAGES], system="word " * 24_000)
+        self.assert_is_free()
+
+    def test_a_stream_that_opens_with_an_error_is_free(self) -> None:
+        for path, body in BODIES.items():
+            self.assertEqual(self.post(path, {**body, "stream": True}, x_fault="error 0"), 200)
+        options = {**BODIES[MESSAGES], "extra_headers": {"x-fault": "error 0"}}
+        with self.assertRaises(anthropic.APIStatusError):
+            list(self.anthropic().messages.create(**options, stream=True))
+        self.assert_is_free()
+
+    def test_a_failed_response_pays_the_usage_that_it_reports(self) -> None:
+        for events in (0, 4):
+            self.post(RESPONSES, {**BODIES[RESPONSES], "stream": True}, x_fault=f"fail {events}")
+            self.assert_pays_the_bill()
+
+    def test_a_running_count_is_final_only_in_the_last_event(self) -> None:
+        body = {**BODIES[CHAT], "stream": True, "stream_options": {"continuous_usage_stats": True}}
+        list(self.openai().chat.completions.create(**body))
+        self.assert_pays_the_bill()
+        self.post(CHAT, {**body, "n": 2}, x_fault="end -2")
+        self.assert_covers_the_bill()
 
     def test_the_gateway_s_timeout_covers_the_bill(self) -> None:
         self.use_edited_gateway({"600s": "2s"})
@@ -276,7 +340,9 @@ class InEnvoy(unittest.TestCase):
         fields = [
             *(f'"max_tokens": {odd}' for odd in ("-1", "0", "1.5", '"9"', "1e999", "NaN", "true")),
             *(f'"n": {odd}' for odd in ("-1", "0", '"8"', "[8]")),
-            '"max_completion_tokens": null',
+            '"max_tokens": 9000, "max_tokens": null',
+            '"modalities": ["text", "audio"]',
+            '"tools": [{"type": "code_execution_20250825"}]',
             '"max_tokens": 9000, "max_tokens": 1',
             '"n": 8, "\\u006e": 1',
             '"N": 8',
@@ -331,9 +397,20 @@ class InEnvoy(unittest.TestCase):
 
         wait_for(f"{count} waiters", lambda: waiting() == count)
 
+    def test_requests_that_reserve_a_whole_context_run_together(self) -> None:
+        self.use_edited_gateway({})
+        requests: list[Json] = [
+            {"previous_response_id": "r"},
+            {"input": [{"type": "reasoning", "id": "r"}]},
+            {"input": [{"type": "input_file", "file_data": "A" * 5_000_000}]},
+        ]
+        for options in requests * 2:
+            self.send(RESPONSES, {"model": "m", **options}, x_user="pro-1", x_fault="stall")
+        wait_for("all to reach the provider", lambda: len(self.gateway.bill()) == 6)
+
     def test_users_take_turns_at_the_provider_s_quota(self) -> None:
         # One reservation fills the bucket, so a stalled request holds up all the others.
-        self.use_edited_gateway({"burst: 2000000": "burst: 50000"})
+        self.use_edited_gateway({"burst: 2000000": "burst: 15000"})
         stalled = self.send(CHAT, BODIES[CHAT], x_fault="stall")
         wait_for("the first request", self.gateway.bill)
         waiters = []
@@ -346,7 +423,7 @@ class InEnvoy(unittest.TestCase):
         self.assertEqual(order[-3:], ["pro-1"] * 3, order)
 
     def test_a_user_s_own_waiters_leave_the_provider_s_quota_to_others(self) -> None:
-        self.use_edited_gateway({"burst: 2000000": "burst: 200000"})
+        self.use_edited_gateway({"burst: 2000000": "burst: 12500"})
         body = {**saying(), "max_tokens": 15_000}
         for _ in range(8 + 10):
             self.send(CHAT, body, x_user="pro-1", x_fault="stall")
