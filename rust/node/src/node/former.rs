@@ -12,14 +12,14 @@ use crate::node::Node;
 const KEPT_MAX_S: u64 = 3 * (MAX_WINDOW_NS / SECOND);
 
 impl Node {
-    /// Merges those that this member has found or saved.
+    /// Merges those that this member has found or saved. The node may not know the time yet.
     ///
     /// Unstable.
     #[doc(hidden)]
     pub fn merge_former_keys(&mut self, entries: Vec<FormerKey>) {
         let now_s = self.cx.now.cluster_ns / SECOND;
         for entry in entries {
-            if entry.left_s <= entry.until_s && entry.until_s <= now_s + KEPT_MAX_S {
+            if entry.left_s <= entry.until_s {
                 let merged = self.registers.merge_former(entry, now_s);
                 self.merged(merged);
             }
@@ -58,7 +58,9 @@ impl Node {
         self.registers.former().refused_s
     }
 
-    pub(super) fn on_former(&mut self, at: usize, entries: Vec<FormerKey>) {
+    pub(super) fn on_former(&mut self, at: usize, mut entries: Vec<FormerKey>) {
+        let latest_s = self.cx.now.cluster_ns / SECOND + KEPT_MAX_S;
+        entries.retain(|entry| entry.until_s <= latest_s);
         let up_to_date = self.replication.has_sent_registers(at, &self.registers);
         self.merge_former_keys(entries);
         self.replication
