@@ -35,7 +35,12 @@ pub struct KnownKeys {
 /// The adapter's side of the keys that have left its lookups.
 pub trait FormerKeys: Send {
     /// Gives the node those that it lacks, and takes the others. `None` if nothing has changed.
-    fn exchange(&mut self, node: &mut Node, now_ns: u64) -> Option<Vec<KnownKeys>>;
+    fn exchange(
+        &mut self,
+        node: &mut Node,
+        now_ns: u64,
+        has_lost_state: bool,
+    ) -> Option<Vec<KnownKeys>>;
 }
 
 /// A peer that is up or listed, or has vanished.
@@ -103,8 +108,14 @@ pub(crate) struct Exports {
 }
 
 impl Exports {
-    pub(crate) fn exchange(&mut self, keys: &mut dyn FormerKeys, node: &mut Node, now: Now) {
-        if let Some(known) = keys.exchange(node, now.cluster_ns) {
+    pub(crate) fn exchange(
+        &mut self,
+        keys: &mut dyn FormerKeys,
+        node: &mut Node,
+        now: Now,
+        has_lost_state: bool,
+    ) {
+        if let Some(known) = keys.exchange(node, now.cluster_ns, has_lost_state) {
             self.former = known;
         }
     }

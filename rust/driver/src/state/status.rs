@@ -182,7 +182,7 @@ impl StateStatus {
         causes.into_iter().any(|cause| self.get(cause) > 0)
     }
 
-    pub(super) fn is_loading(&self) -> bool {
+    pub(crate) fn is_loading(&self) -> bool {
         self.get(Word::Loading) != 0
     }
 

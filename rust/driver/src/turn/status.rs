@@ -56,10 +56,21 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
     }
 
     pub(super) fn exchange_former_keys(&mut self) {
+        let status = self
+            .kept
+            .state
+            .as_ref()
+            .map(|state| &state.persistence.status);
+        // Without the saved registers, this would pass for a first start.
+        if status.is_some_and(|status| status.is_loading()) {
+            return;
+        }
+        let has_lost_state = status.is_some_and(|status| status.has_failed_to_load());
         let now = self.now();
         let keys = self.shared.former_keys.lock();
         if let Some(keys) = &mut *keys.unwrap_or_else(PoisonError::into_inner) {
-            self.exports.exchange(&mut **keys, &mut self.node, now);
+            self.exports
+                .exchange(&mut **keys, &mut self.node, now, has_lost_state);
         }
     }
 

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::period::{text_of, Period, SECOND_NS};
 use crate::admin::reply::{GapReason, KeyUsage, UsageGap, UsagePage};
 use crate::instance::{Instance, Limit, State, Summary};
-use crate::internal::history::{rule_id, Coverage};
+use crate::internal::history::{rule_id, Coverage, Origin};
 
 const MS_NS: u64 = 1_000_000;
 /// By this time after a period's end, a peer has published its last hits.
@@ -113,26 +113,41 @@ impl Gaps {
 
     /// A new state file is taken for a first start. spec: use-9
     fn of_coverage(&mut self, limit: &Limit<'_, impl Mem>, coverage: Coverage) {
-        if coverage.has_predecessor.is_none() && self.has_loaded_state() {
+        if coverage.origin.is_none() && self.has_loaded_state() {
             return self.add(GapReason::CatchingUp, None, LOADING.to_owned());
         }
         let since_ns = coverage.since_s.saturating_mul(SECOND_NS);
-        let span = self.period.span_ns(limit, self.now_ns);
-        if span.is_none_or(|span| since_ns <= span.start) {
+        let Some(span) = self.period.span_ns(limit, self.now_ns) else {
+            return;
+        };
+        let rule = &limit.name;
+        let replaced_ns = coverage.replaced_s.saturating_mul(SECOND_NS);
+        let is_interrupted =
+            (1..span.end).contains(&replaced_ns) && coverage.resumed_s >= span.start / SECOND_NS;
+        if is_interrupted && self.period == Period::Previous {
+            let message = format!(
+                "from {} on, some member counted under another rule in place of {rule}",
+                text_of(replaced_ns).unwrap_or_default()
+            );
+            self.add(GapReason::RuleChanged, None, message);
+        }
+        if since_ns <= span.start {
             return;
         }
         self.counted_since_ns = self.counted_since_ns.max(Some(since_ns));
         if self.period == Period::Current {
             return;
         }
-        let rule = &limit.name;
         let since = text_of(since_ns).unwrap_or_default();
-        if coverage.has_predecessor == Some(true) {
+        if coverage.origin == Some(Origin::RuleChanged) {
             let message = format!(
                 "rule {rule} has been counted only since {since}, in place of one with another \
                  name, key or window"
             );
             self.add(GapReason::RuleChanged, None, message);
+        } else if coverage.origin == Some(Origin::StateLost) {
+            let message = format!("rule {rule} lost its counts with a state file at {since}");
+            self.add(GapReason::NoState, None, message);
         } else if !self.has_loaded_state() && !self.summary.state_file.has_saved() {
             let message = format!(
                 "no member is known to have counted rule {rule} before {since}, and this one has \
@@ -252,7 +267,10 @@ impl Gaps {
         if self.summary.state == State::Starting || is_unknown || is_loading {
             self.add(GapReason::CatchingUp, None, LOADING.to_owned());
         }
-        if self.summary.state_file.has_failed_to_load() && !has_peers {
+        if self.summary.state_file.has_failed_to_load()
+            && !has_peers
+            && !self.has(GapReason::NoState)
+        {
             let message = "this member could not load its state file; see its log".to_owned();
             self.add(GapReason::NoState, None, message);
         }

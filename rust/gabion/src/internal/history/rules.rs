@@ -19,9 +19,10 @@ const LAST_MATCH_S: usize = 4;
 const ABSENT_SINCE: usize = 5;
 /// Inverted, so that the earliest time is the greatest.
 const COUNTED_SINCE_S: usize = 6;
-/// 1 for no and 2 for yes.
-const HAS_PREDECESSOR: usize = 7;
-const SLOT_WORDS: usize = 8;
+const ORIGIN: usize = 7;
+const REPLACED_S: usize = 8;
+const RESUMED_S: usize = 9;
+const SLOT_WORDS: usize = 10;
 /// The latest loss of any rule that has found no slot.
 const OTHERS_LOST_S: usize = SLOTS * SLOT_WORDS;
 
@@ -29,9 +30,22 @@ const OTHERS_LOST_S: usize = SLOTS * SLOT_WORDS;
 #[derive(Clone, Copy)]
 pub(crate) struct Coverage {
     pub(crate) since_s: u64,
-    /// Whether a rule that has gone counted by the same attribute before that. `None` until a
-    /// driver has looked.
-    pub(crate) has_predecessor: Option<bool>,
+    /// `None` until a driver has looked.
+    pub(crate) origin: Option<Origin>,
+    /// When another rule last took its place at some member; 0 for never.
+    pub(crate) replaced_s: u64,
+    /// When a member with the rule learnt of that.
+    pub(crate) resumed_s: u64,
+}
+
+/// Why counting began.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    FirstStart = 1,
+    /// A rule that has gone counted before.
+    RuleChanged,
+    /// A state file could not be loaded.
+    StateLost,
 }
 
 pub(crate) struct RuleNotes(pub(super) RawMem);
@@ -80,23 +94,31 @@ impl RuleNotes {
         }
     }
 
-    pub(crate) fn set_has_predecessor(&self, rule: u64, has_predecessor: bool) {
+    pub(crate) fn set_origin(&self, rule: u64, origin: Origin) {
         if let Some(at) = self.claim(rule) {
-            self.0
-                .swap(at + HAS_PREDECESSOR, 1 + u64::from(has_predecessor));
+            self.0.swap(at + ORIGIN, origin as u64);
+        }
+    }
+
+    pub(crate) fn set_interruption(&self, rule: u64, replaced_s: u64, resumed_s: u64) {
+        if let Some(at) = self.claim(rule) {
+            self.0.swap(at + REPLACED_S, replaced_s);
+            self.0.swap(at + RESUMED_S, resumed_s);
         }
     }
 
     /// `None` unless the rule counts what may be billed.
     pub(crate) fn coverage(&self, rule: u64) -> Option<Coverage> {
+        // Read first, since it is written last.
+        let origin = self.get(rule, ORIGIN);
+        let origins = [Origin::FirstStart, Origin::RuleChanged, Origin::StateLost];
         match self.get(rule, COUNTED_SINCE_S) {
             0 => None,
             inverted => Some(Coverage {
                 since_s: !inverted,
-                has_predecessor: self
-                    .get(rule, HAS_PREDECESSOR)
-                    .checked_sub(1)
-                    .map(|n| n == 1),
+                origin: origins.into_iter().find(|own| *own as u64 == origin),
+                replaced_s: self.get(rule, REPLACED_S),
+                resumed_s: self.get(rule, RESUMED_S),
             }),
         }
     }

@@ -9,7 +9,7 @@ use gabion_wire::internal::FormerKey;
 
 use super::former::Tracked;
 use super::unix_ms;
-use crate::internal::history::RuleNotes;
+use crate::internal::history::{Origin, RuleNotes};
 
 /// Notes that the billed rules of a policy are counted from now on, unless they were before.
 pub(crate) fn begin(rules: &RuleTable, notes: &RuleNotes) {
@@ -18,34 +18,110 @@ pub(crate) fn begin(rules: &RuleTable, notes: &RuleNotes) {
     }
 }
 
-/// The time is inverted, since the greater text wins.
-fn since_of(register: &FormerKey) -> Option<u64> {
-    Some(!u64::from_be_bytes(*register.sealed.first_chunk()?))
+/// Stands for the lookup in the registers of interruptions.
+const INTERRUPTED: u64 = u64::from_be_bytes(*b"replaced");
+
+/// The two numbers of a register. The greater pair wins, so a time that must fall is inverted.
+fn pair_of(register: &FormerKey) -> Option<(u64, u64)> {
+    let (first, rest) = register.sealed.split_first_chunk()?;
+    Some((
+        u64::from_be_bytes(*first),
+        u64::from_be_bytes(*rest.first_chunk()?),
+    ))
 }
 
-pub(super) fn exchange(tracked: &Tracked, notes: &RuleNotes, node: &mut Node, now_s: u64) {
-    let name = flag_name(&format!("counted by {}", tracked.from));
-    let id_of = |rule: u64| Key::new(rule >> 32, rule);
-    let present = BTreeSet::from_iter(tracked.rules.iter().copied().map(id_of));
-    let gone = node
-        .former_keys()
-        .filter(|own| own.lookup == name && !present.contains(&own.id));
-    let gone_since_s = gone.filter_map(since_of).min().unwrap_or(u64::MAX);
-    for &rule in &tracked.rules {
-        let shared = node.former_key(id_of(rule));
-        let shared_s = shared.and_then(since_of);
-        let is_expiring = shared.is_none_or(|own| own.until_s < now_s + tracked.kept_s);
-        notes.extend_coverage(rule, shared_s.unwrap_or(now_s));
-        let since_s = notes.coverage(rule).map_or(now_s, |own| own.since_s);
-        notes.set_has_predecessor(rule, gone_since_s < since_s);
-        if is_expiring || shared_s > Some(since_s) {
-            node.merge_former_keys(vec![FormerKey {
-                lookup: name,
-                id: id_of(rule),
+fn name_of(tracked: &Tracked) -> u64 {
+    flag_name(&format!("counted by {}", tracked.from))
+}
+
+fn start_id(rule: u64) -> Key {
+    Key::new(rule >> 32, rule)
+}
+
+fn interruption_id(start: Key) -> Key {
+    Key::new(!start.a, start.b)
+}
+
+/// One exchange of the registers of a policy's rules.
+pub(super) struct Round<'a> {
+    pub(super) lookups: &'a [&'a Tracked],
+    pub(super) notes: &'a RuleNotes,
+    pub(super) node: &'a mut Node,
+    pub(super) now_s: u64,
+    pub(super) has_lost_state: bool,
+}
+
+impl Round<'_> {
+    pub(super) fn run(mut self) {
+        for tracked in self.lookups {
+            let gone = self.gone(tracked);
+            for &rule in &tracked.rules {
+                self.exchange_interruption(tracked, rule);
+                let (since_s, mut origin) = self.exchange_start(tracked, rule);
+                for (id, _) in gone.iter().filter(|(_, began_s)| *began_s < since_s) {
+                    origin = Origin::RuleChanged;
+                    self.raise(tracked, INTERRUPTED, interruption_id(*id), (since_s, 0));
+                }
+                self.notes.set_origin(rule, origin);
+            }
+        }
+    }
+
+    /// The rules that have gone, and when each began. One whose attribute has gone too may have
+    /// counted the keys of any lookup.
+    fn gone(&self, tracked: &Tracked) -> Vec<(Key, u64)> {
+        let rules = self.lookups.iter().flat_map(|own| &own.rules);
+        let present = BTreeSet::from_iter(rules.copied().map(start_id));
+        let others = self.lookups.iter().filter(|own| own.from != tracked.from);
+        let unrelated = Vec::from_iter(others.map(|own| name_of(own)).chain([INTERRUPTED]));
+        self.node
+            .former_keys()
+            .filter(|own| {
+                own.left_s == 0 && !unrelated.contains(&own.lookup) && !present.contains(&own.id)
+            })
+            .filter_map(|own| Some((own.id, !pair_of(own)?.0)))
+            .collect()
+    }
+
+    fn exchange_start(&mut self, tracked: &Tracked, rule: u64) -> (u64, Origin) {
+        let noted_s = self
+            .notes
+            .coverage(rule)
+            .map_or(self.now_s, |own| own.since_s);
+        let own = (!noted_s.min(self.now_s), self.has_lost_state.into());
+        let (inverted_s, lost) = self.raise(tracked, name_of(tracked), start_id(rule), own);
+        self.notes.extend_coverage(rule, !inverted_s);
+        let origin = if lost == 0 {
+            Origin::FirstStart
+        } else {
+            Origin::StateLost
+        };
+        (!inverted_s, origin)
+    }
+
+    fn exchange_interruption(&mut self, tracked: &Tracked, rule: u64) {
+        let id = interruption_id(start_id(rule));
+        if let Some((replaced_s, _)) = self.node.former_key(id).and_then(pair_of) {
+            let (_, inverted_s) = self.raise(tracked, INTERRUPTED, id, (replaced_s, !self.now_s));
+            self.notes.set_interruption(rule, replaced_s, !inverted_s);
+        }
+    }
+
+    /// Merges a pair into a register, keeps that from expiring, and returns the winner.
+    fn raise(&mut self, tracked: &Tracked, lookup: u64, id: Key, own: (u64, u64)) -> (u64, u64) {
+        let register = self.node.former_key(id);
+        let needed_s = self.now_s + tracked.kept_s;
+        let shared = register.and_then(pair_of).unwrap_or_default();
+        let winner = shared.max(own);
+        if winner != shared || register.is_none_or(|own| own.until_s < needed_s) {
+            self.node.merge_former_keys(vec![FormerKey {
+                lookup,
+                id,
                 left_s: 0,
-                until_s: now_s + tracked.kept_s + tracked.kept_s / 4,
-                sealed: (!since_s).to_be_bytes().into(),
+                until_s: needed_s + tracked.kept_s / 4,
+                sealed: [winner.0.to_be_bytes(), winner.1.to_be_bytes()].concat(),
             }]);
         }
+        winner
     }
 }

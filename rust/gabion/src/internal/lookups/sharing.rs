@@ -58,7 +58,12 @@ pub fn former_keys(
 }
 
 impl FormerKeys for Exchange {
-    fn exchange(&mut self, node: &mut Node, now_ns: u64) -> Option<Vec<KnownKeys>> {
+    fn exchange(
+        &mut self,
+        node: &mut Node,
+        now_ns: u64,
+        has_lost_state: bool,
+    ) -> Option<Vec<KnownKeys>> {
         let now_s = now_ns / 1_000_000_000;
         for lookup in &self.lookups {
             set_clock(&lookup.tracked.former, now_ns);
@@ -73,9 +78,16 @@ impl FormerKeys for Exchange {
         let names = Vec::from_iter(self.lookups.iter().map(|own| flag_name(&own.tracked.name)));
         for lookup in &mut self.lookups {
             known.push(lookup.exchange(&self.hasher, &names, node, now_s));
-            if let Some(events) = &self.events {
-                coverage::exchange(&lookup.tracked, &events.history().rules, node, now_s);
-            }
+        }
+        if let Some(events) = &self.events {
+            let round = coverage::Round {
+                lookups: &Vec::from_iter(self.lookups.iter().map(|own| &own.tracked)),
+                notes: &events.history().rules,
+                node,
+                now_s,
+                has_lost_state,
+            };
+            round.run();
         }
         self.revision = node.former_keys_revision();
         self.due_s = now_s + RECOUNT_S;

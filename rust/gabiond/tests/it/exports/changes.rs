@@ -90,3 +90,49 @@ limits: [{name: calls, domain: d, match: request, descriptors: [{key: plan}], ra
         assert_eq!(used(&page), usage([("acme", 5), ("hooli", 2)]));
     });
 }
+
+// spec: use-9
+#[test]
+fn a_gap_outlasts_a_rollback_and_a_restart() {
+    let renamed = &*POLICY.replace("name: calls", "name: monthly");
+    let rekeyed = &*POLICY.replace("user", "customer");
+    for (between, last, reason) in [
+        (renamed, POLICY, "rule_changed"),
+        (rekeyed, rekeyed, "rule_changed"),
+        (POLICY, POLICY, "no_state"),
+    ] {
+        let home = directory(&[("plans.csv", "acme pro\n")]);
+        let call = |member: &Member| drop(member.hit("d user=acme,customer=acme"));
+        on_day(&home, 2, POLICY, call);
+        if reason == "no_state" {
+            home.replace("state", "damaged");
+        }
+        on_day(&home, 10, between, call);
+        if reason == "no_state" {
+            std::fs::remove_file(home.0.join("state")).unwrap();
+        }
+        on_day(&home, 12, last, call);
+        on_day(&home, 31, last, |member| {
+            call(member);
+            assert_eq!(gaps(member, &["--previous"]).0, [reason]);
+        });
+        on_day(&home, 62, last, |member| {
+            assert_eq!(used(&complete(member, "previous")), usage([("acme", 1)]));
+        });
+    }
+}
+
+// spec: use-10
+#[test]
+fn refunds_are_not_taken_for_the_usage_of_an_unlisted_key() {
+    let home = directory(&[("plans.csv", &list(&["acme"]))]);
+    on_day(&home, 2, POLICY, |member| {
+        for _ in 0..20 {
+            member.hit("d user=acme*2");
+            member.hit("d -user=acme*1");
+        }
+    });
+    on_day(&home, 31, POLICY, |member| {
+        assert_eq!(used(&complete(member, "previous")), usage([("acme", 20)]));
+    });
+}

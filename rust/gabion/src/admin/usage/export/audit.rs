@@ -132,7 +132,8 @@ impl<A: Admin> Meters<'_, A> {
         let mut seen = BTreeSet::from_iter(known.iter().map(|key| key.a));
         let mut all = Vec::new();
         table.each_key(at, u64::MAX, |key| {
-            let is_refund = table.read_previous(at, key.refunded(), self.now_ns) > 0;
+            let is_refund =
+                key == Key::REFUND_MARK || table.read_previous(at, key.refunded(), self.now_ns) > 0;
             if !is_refund && seen.insert(key.a) {
                 all.push(self.used(limit, key, None));
             }
