@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use gabion::pipeline::internal::clients;
 use gabion::rule::internal::network::Network;
 
 use crate::catalog::Catalog;
@@ -19,6 +20,8 @@ pub(crate) struct Addresses {
     pub(crate) captures: BTreeMap<String, BTreeSet<String>>,
     /// The entries of keys that may hold an address that a proxy has forwarded, by rule name.
     pub(crate) forwarded: BTreeMap<String, Vec<Vec<u8>>>,
+    /// A rule that takes a proxy for its client, in a configuration that reads forwarded addresses.
+    pub(crate) blind_rule: Option<String>,
 }
 
 /// The name of the variable that is the whole of a template.
@@ -32,8 +35,7 @@ pub(crate) fn sole_variable(template: &str) -> Option<String> {
 
 /// Whether proxies name their client in this variable, as in `$http_cf_connecting_ip`.
 fn is_forwarded(variable: &str) -> bool {
-    const ENDS: [&str; 4] = ["forwarded_for", "real_ip", "client_ip", "connecting_ip"];
-    let is_header = variable.starts_with("http_") && ENDS.iter().any(|end| variable.ends_with(end));
+    let is_header = variable.starts_with("http_") && clients::is_forwarded(variable.as_bytes());
     is_header
         || [
             "http_forwarded",
@@ -46,14 +48,33 @@ fn is_forwarded(variable: &str) -> bool {
 impl Addresses {
     /// Finds the rules that count by a forwarded address, of which nginx itself knows nothing.
     pub(crate) fn find_forwarded_keys(&mut self, catalog: &Catalog) {
+        let mut is_proxied = self
+            .values
+            .keys()
+            .chain(self.captures.keys())
+            .any(|name| self.may_be_forwarded(name));
         for (at, bound) in catalog.rules.iter().enumerate() {
             for part in &bound.rule.descriptors {
-                let name = template_of(catalog, at, &part.key).and_then(sole_variable);
+                let template = template_of(catalog, at, &part.key);
+                is_proxied |= template
+                    .into_iter()
+                    .flat_map(variables)
+                    .any(|name| is_forwarded(&name));
+                let name = template.and_then(sole_variable);
                 if name.is_some_and(|name| self.may_be_forwarded(&name)) {
                     let entries = self.forwarded.entry(bound.rule.name.clone()).or_default();
                     entries.push(part.key.clone());
                 }
             }
+        }
+        if is_proxied
+            && self.trusted.is_empty()
+            && catalog.table.attributes().client_name().is_none()
+        {
+            let mut names = catalog.rules.iter().map(|bound| &bound.rule.name);
+            self.blind_rule = names
+                .find(|name| !self.forwarded.contains_key(*name))
+                .cloned();
         }
     }
 

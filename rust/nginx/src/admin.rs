@@ -229,6 +229,14 @@ impl<M: Mem> Admin for Member<'_, M> {
         self.view.key_form(rule, key)
     }
 
+    fn why_clients_are_missed(&self) -> Option<String> {
+        let rule = self.view.settings.addresses.blind_rule.as_ref()?;
+        Some(format!(
+            "rule {rule} takes the connection's address for its client; behind a proxy, add \
+             set_real_ip_from"
+        ))
+    }
+
     fn trusted_proxies(&self) -> &[Network] {
         &self.view.settings.addresses.trusted
     }

@@ -302,7 +302,8 @@ pub(super) fn give(
     change.message.extend(replacement);
     change.message += &exceptions(decree, network, &before);
     if !decree.is_lift() {
-        if let Some(why) = history_of(admin).and_then(|own| own.why_missed(network)) {
+        let observed = history_of(admin).and_then(|own| own.why_missed(network));
+        if let Some(why) = observed.or_else(|| admin.why_clients_are_missed()) {
             change.message += &format!("; but {why}");
         }
         change.message.extend(match kind {

@@ -91,6 +91,14 @@ pub trait Admin: Instance {
         &[]
     }
 
+    /// Why its configuration keeps a command about a network from some requests, if it does.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    fn why_clients_are_missed(&self) -> Option<String> {
+        None
+    }
+
     /// Unstable. Whether it remembers the denials of all rules.
     #[doc(hidden)]
     fn records_denials(&self) -> bool {

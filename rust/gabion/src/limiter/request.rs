@@ -4,7 +4,9 @@ use std::net::IpAddr;
 
 use gabion_admit::headers::Families;
 use gabion_driver::HitWeight;
-use gabion_pipeline::internal::clients::{counts_by_address, Client};
+use gabion_pipeline::internal::clients::{
+    banned_forwarded, counts_by_address, counts_by_forwarded, Client,
+};
 use gabion_pipeline::internal::lifecycle::{Catalog, Decided, End, Estimate, Host};
 use gabion_rule::internal::queue::Tenant;
 use gabion_rule::{Dropped, Key, Matching, Pace, Rule, RuleIdx, RuleTable, Scan};
@@ -474,6 +476,13 @@ impl Store for Request<'_> {
             Some(address) => Client::at(address, keys, now_ms),
             None => Client::among(rules, self.client_descriptors(), keys, now_ms),
         }
+    }
+
+    fn client_in_key(&self, check: &Check, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
+        if !counts_by_forwarded(&self.policy.ruleset.rules, check.rule) {
+            return None;
+        }
+        banned_forwarded(self.descriptor(check)?, keys, now_ms)
     }
 
     fn counts_by_address(&self, check: &Check) -> bool {

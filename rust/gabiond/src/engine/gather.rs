@@ -4,7 +4,9 @@ use gabion::driver::ClusterClock;
 use gabion::internal::overrides::Override;
 use gabion::internal::unmatched::Unmatched;
 use gabion::pipeline::bans::Ban;
-use gabion::pipeline::internal::clients::{counts_by_address, Client};
+use gabion::pipeline::internal::clients::{
+    banned_forwarded, counts_by_address, counts_by_forwarded, Client,
+};
 use gabion::pipeline::internal::lifecycle::{Catalog, Host};
 use gabion::pipeline::{Batch, Check, Cost, Descriptor, Entry, ReferenceMode, Selector, Store};
 use gabion::rule::internal::queue::Tenant;
@@ -54,6 +56,14 @@ impl Store for Call<'_> {
 
     fn client(&self, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
         Client::among(self.policy.rules(), self.client_descriptors(), keys, now_ms)
+    }
+
+    fn client_in_key(&self, check: &Check, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
+        if !counts_by_forwarded(self.policy.rules(), check.rule) {
+            return None;
+        }
+        let entries = keys_and_values(self.request.descriptors.get(check.descriptor)?);
+        banned_forwarded(Descriptor(&entries), keys, now_ms)
     }
 
     fn counts_by_address(&self, check: &Check) -> bool {

@@ -377,3 +377,17 @@ limits: [{name: r, domain: d, match: request, rate: 2r/h, descriptors: [{key: as
         member.json(&format!("POST /ban?rule=r&entry={value}&for=1h"), status);
     }
 }
+
+// spec: ban-18
+#[test]
+fn a_rule_by_a_forwarded_address_follows_its_ban_beside_the_address_of_a_balancer() {
+    let member = Member::start(
+        "limits: [{name: r, domain: d, rate: 2r/d, descriptors: [{key: X-Real-IP}]}]",
+    );
+    cli(&member, "ban 203.0.113.0/24 --for 1h");
+    cli(&member, "exempt 192.0.2.0/24 --for 1h");
+    for (client, admitted) in [("203.0.113.1", 0), ("192.0.2.1", 2)] {
+        let call = format!("d X-Real-IP={client} remote_address=10.0.0.1");
+        assert_eq!(member.admits(&call), admitted, "{call}");
+    }
+}

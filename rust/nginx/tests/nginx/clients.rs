@@ -165,6 +165,11 @@ fn a_network_is_banned_under_the_rules_that_count_by_a_forwarded_address() {
         }
     }
     assert_eq!(passed(&nginx, "/target?to=203.0.113.1", "A: b"), 2);
+    let said = post(nginx.port, "ban?client=203.0.115.0/24&for=1h").body;
+    assert!(
+        said.contains("but rule target takes the connection"),
+        "{said}"
+    );
     let head = format!(
         "Host: localhost\r\nAuthorization: Bearer {TOKEN}\r\nX-Forwarded-For: 198.51.100.7\r\n"
     );

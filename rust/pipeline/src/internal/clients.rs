@@ -137,6 +137,44 @@ fn may_name_client(name: &[u8]) -> bool {
     name != b"host"
 }
 
+/// Whether proxies name their client in a header or entry of this name.
+pub fn is_forwarded(name: &[u8]) -> bool {
+    const ENDS: [&[u8]; 4] = [b"forwarded_for", b"real_ip", b"client_ip", b"connecting_ip"];
+    let plain = |byte: &u8| {
+        if *byte == b'-' {
+            b'_'
+        } else {
+            byte.to_ascii_lowercase()
+        }
+    };
+    ENDS.iter().any(|end| {
+        let tail = &name[name.len().saturating_sub(end.len())..];
+        tail.iter().map(plain).eq(end.iter().copied())
+    })
+}
+
+/// Whether a rule counts by a forwarded address that the policy does not derive.
+pub fn counts_by_forwarded(table: &RuleTable, rule: RuleIdx) -> bool {
+    let mut parts = table
+        .rule(rule)
+        .into_iter()
+        .flat_map(|own| &own.descriptors);
+    table.attributes().client_name().is_none() && parts.any(|part| is_forwarded(&part.key))
+}
+
+/// Implements [`crate::Store::client_in_key`] for such a rule. A client may have chosen the
+/// address, so only a ban holds.
+pub fn banned_forwarded(
+    descriptor: Descriptor<'_>,
+    keys: &DeniedKeys,
+    now_ms: u64,
+) -> Option<Client> {
+    let client = Client::of_any(keys, now_ms, |visit| {
+        each_named(std::iter::once(descriptor.0), is_forwarded, visit)
+    });
+    client.filter(|client| client.hold.kind == Kind::Ban)
+}
+
 /// Implements [`crate::Store::counts_by_address`].
 pub fn counts_by_address(descriptor: Descriptor<'_>, table: &RuleTable, rule: RuleIdx) -> bool {
     descriptor.with_key(table, rule, |key| {
