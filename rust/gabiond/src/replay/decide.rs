@@ -5,6 +5,7 @@
 
 use gabion::admit::{GcraPlan, Plan};
 use gabion::pipeline::bans::{Ban, BanState};
+use gabion::pipeline::internal::prices::late_cost;
 use gabion::pipeline::{Batch, Check, Descriptor, Entry, Store};
 use gabion::rule::{Counted, Dropped, Key, Mode, Rate, Rule, RuleIdx};
 use gabion::specs::TableSpecs;
@@ -71,6 +72,12 @@ fn select(
             }
         }
     });
+    // A logged request has ended, so it pays its cost at once.
+    for check in batch.checks.iter_mut().filter(|check| check.reserves()) {
+        let cost =
+            Descriptor(request).with_attributes(&policy.table, |all| late_cost(policy, check, all));
+        check.hits = cost.unwrap_or(check.hits);
+    }
 }
 
 /// The key of the first rule that applies to a request.
@@ -215,14 +222,16 @@ impl<'p> Decider<'p> {
             let rule = &mut self.report.rules[usize::from(check.rule)];
             let mut client = Client::default();
             if check.mode.counts() && check.counted != Counted::Read {
-                let mut charges = [Charge::new(check.index, check.key, 1, Mode::Enforce, 0)];
+                let hits = u32::try_from(check.hits).unwrap_or(u32::MAX);
+                let mut charges = [Charge::new(check.index, check.key, hits, Mode::Enforce, 0)];
                 self.demand.counters.decide(&mut charges, now_ns);
                 client.peak = charges[0].verdict.reading.used;
                 client.limit = finding.limit();
             }
             if check.counted != Counted::Late {
                 rule.count(now, is_denied, self.report.interval_s);
-                rule.uncounted += u64::from(finding.charge.fail_open.is_some());
+                rule.uncounted +=
+                    u64::from(finding.charge.fail_open.is_some() && !check.reserves());
                 client.requests = 1;
             }
             if is_denied {

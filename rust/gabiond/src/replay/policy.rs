@@ -7,6 +7,7 @@ use gabion::internal::lookups::{load_once, Sources};
 use gabion::pipeline::Rules;
 use gabion::rule::attributes::{Attributes, Derivation};
 use gabion::rule::internal::own_limits;
+use gabion::rule::internal::price::{Kind, Price};
 use gabion::rule::internal::queue;
 use gabion::rule::policy::parse_limits;
 use gabion::rule::{FlagIdx, KeyHasher, Matching, Mode, Pace, Rule, RuleIdx, RuleTable, Share};
@@ -256,7 +257,11 @@ impl Policy {
             .chain(own_limits::limit_from(rule))
             .chain(rule.switch.iter().filter_map(|s| s.flag.by.as_deref()))
             .chain(rule.charge.iter().map(|_| &b"status"[..]));
-        let mut open = Vec::from_iter(names.map(|name| String::from_utf8_lossy(name).into_owned()));
+        let names = names.map(|name| String::from_utf8_lossy(name).into_owned());
+        self.raw_inputs(rule, names.collect())
+    }
+
+    fn raw_inputs(&self, rule: &Rule, mut open: Vec<String>) -> BTreeSet<String> {
         let mut visited = BTreeSet::new();
         let mut raw = BTreeSet::new();
         while let Some(name) = open.pop() {
@@ -289,6 +294,10 @@ impl Policy {
             return vec!["it limits requests in flight, which a replay does not follow".into()];
         }
         let mut inputs = self.inputs(rule);
+        let price = Price::of(options, Kind::Cost).or(Price::of(options, Kind::Estimate));
+        if let Some(price) = price {
+            inputs.extend(self.raw_inputs(rule, price.names().map(str::to_owned).collect()));
+        }
         for (name, is_present) in self.attributes.iter().zip(is_present) {
             if *is_present {
                 inputs.remove(name);
@@ -310,7 +319,7 @@ impl Policy {
                 "a dry run: these requests would still be served",
             ),
             (
-                is_metered,
+                is_metered && price.is_none(),
                 "every request costs one hit, whatever its real cost",
             ),
             (
