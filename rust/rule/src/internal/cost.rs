@@ -2,21 +2,45 @@
 
 /// A number of hits. A fraction is rounded up, and lists like nginx's `$upstream_*` are summed.
 pub fn parse(text: &[u8]) -> Option<u64> {
-    let parts = std::str::from_utf8(text).ok()?.split(", ");
     let mut sum = 0u64;
-    for part in parts.flat_map(|part| part.split(" : ")) {
-        sum = sum.saturating_add(parse_number(part.trim())?);
+    for part in parts(text)? {
+        let (whole, fraction) = split_number(part)?;
+        sum = sum.saturating_add(whole.saturating_add(is_positive(fraction).into()));
     }
     Some(sum)
 }
 
-fn parse_number(text: &str) -> Option<u64> {
+/// The same in units of the decimal place `places`.
+pub(super) fn parse_scaled(text: &[u8], places: usize) -> Option<u128> {
+    let mut sum = 0u128;
+    for part in parts(text)? {
+        let (whole, fraction) = split_number(part)?;
+        let mut scaled = u128::from(whole);
+        for digit in fraction.bytes().chain(std::iter::repeat(b'0')).take(places) {
+            scaled = 10 * scaled + u128::from(digit - b'0');
+        }
+        let round_up = fraction.get(places..).is_some_and(is_positive);
+        sum = sum.saturating_add(scaled + u128::from(round_up));
+    }
+    Some(sum)
+}
+
+fn parts(text: &[u8]) -> Option<impl Iterator<Item = &str>> {
+    let parts = std::str::from_utf8(text).ok()?.split(", ");
+    Some(parts.flat_map(|part| part.split(" : ")).map(str::trim))
+}
+
+/// The whole part, and the digits of the fraction.
+fn split_number(text: &str) -> Option<(u64, &str)> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     if whole.is_empty() || !is_digits(whole) || !is_digits(fraction) {
         return None;
     }
-    let round_up = u64::from(fraction.bytes().any(|digit| digit != b'0'));
-    Some(whole.parse().unwrap_or(u64::MAX).saturating_add(round_up))
+    Some((whole.parse().unwrap_or(u64::MAX), fraction))
+}
+
+fn is_positive(digits: &str) -> bool {
+    digits.bytes().any(|digit| digit != b'0')
 }
 
 pub(super) fn is_digits(text: &str) -> bool {

@@ -434,6 +434,11 @@ impl Checker {
         }
     }
 
+    /// Whether the values are part of a price.
+    pub fn has_weights(&self) -> bool {
+        self.has_weights
+    }
+
     /// Whether the values are limits.
     pub fn has_limits(&self) -> bool {
         self.readers.iter().any(|reader| reader.basis.is_some())
@@ -469,6 +474,9 @@ impl Checker {
     /// # Errors
     /// The first rule that needs a value.
     pub fn check_bare(&self) -> Result<(), String> {
+        if self.has_weights {
+            return Err("it has no value, and a price needs one".to_owned());
+        }
         for reader in &self.readers {
             if !reader.has_tier(BARE_VALUE.as_bytes()) {
                 let rule = &reader.rule;

@@ -160,12 +160,12 @@ pub(crate) fn all(extensions: &Extensions) -> impl Iterator<Item = (Kind, &Price
     kinds.filter_map(|kind| Some((kind, Price::of(extensions, kind)?)))
 }
 
-/// Whether any rule takes a weight from the lookup `name`.
+/// Whether any rule takes a weight or a value from the lookup `name`.
 pub fn has_weights(table: &RuleTable, name: &str) -> bool {
     let rules = (0..=RuleIdx::MAX).take(table.rules().len());
     let prices = rules.flat_map(|rule| all(table.extensions(rule)));
     let mut terms = prices.flat_map(|(_, price)| price.terms());
-    terms.any(|term| term.lookup() == Some(name))
+    terms.any(|term| term.attribute == name || term.lookup() == Some(name))
 }
 
 pub(crate) fn check(rule: &Rule, extensions: &Extensions) -> Result<(), RuleError> {
@@ -221,11 +221,14 @@ pub fn of_request(
         Kind::Cost => &bindings.cost,
     };
     let mut references = references.iter().copied();
-    let mut millionths = 0_u128;
+    let mut trillionths = 0_u128;
     let mut is_whole = true;
     for term in terms {
         let text = values.value(term.attribute.as_bytes(), references.next()?);
-        let units = text.value().and_then(cost::parse);
+        let units = match text.value() {
+            Some(text) => cost::parse_scaled(text, weight::PLACES),
+            None => highest(table, &term.attribute).map(|most| most.0.into()),
+        };
         let weight = match &term.factor {
             Factor::Fixed(weight) => Some(*weight),
             Factor::Lookup(name) => {
@@ -241,9 +244,9 @@ pub fn of_request(
         }
         is_whole &= units.is_some() && weight.is_some();
         let product = weight.unwrap_or(Weight::ONE).times(units.unwrap_or(0));
-        millionths = millionths.saturating_add(product);
+        trillionths = trillionths.saturating_add(product);
     }
-    let hits = weight::hits_of(millionths);
+    let hits = weight::hits_of(trillionths);
     Some(if is_whole {
         Amount::Exactly(hits)
     } else {

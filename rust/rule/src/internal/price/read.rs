@@ -39,8 +39,9 @@ fn parse_term(attribute: &str, weight: &str) -> Result<Term, String> {
 
 fn parse(node: &Node) -> Result<Price, String> {
     if let Some(text) = node.as_text().map(str::trim) {
-        return Ok(match text.parse() {
+        return Ok(match text.replace('_', "").parse() {
             Ok(hits) => Price::Fixed(hits),
+            Err(_) if ["true", "false"].contains(&text) => return Err(FORMS.to_owned()),
             Err(_) => Price::Sum(vec![parse_term(text, "1")?]),
         });
     }

@@ -20,6 +20,11 @@ fn a_price_is_rounded_up_once_and_saturates_also_after_it_is_printed() {
     let sum = "{a: 3, b: dollars}";
     for (price, entries, expected) in [
         ("7", "", Exactly(7)),
+        ("1_000", "", Exactly(1_000)),
+        ("{a: 1000000}", "a=0.002", Exactly(2_000)),
+        ("{a: 1000000}", "a=0.00000101", Exactly(2)),
+        ("dollars", "model=small", Exactly(1)),
+        ("dollars", "model=new", Exactly(15)),
         ("a", "a=12", Exactly(12)),
         ("{a: 0.25, b: .25}", "a=1 b=2", Exactly(1)),
         (sum, "a=10 b=101 model=small", Exactly(46)),
@@ -62,6 +67,7 @@ fn a_bad_price_is_refused_with_its_line() {
             "mean dollars?",
         ),
         ("match: request, rate: 9r/d, cost: {a: plan}", "has \"pro\""),
+        ("rate: 9r/d, cost: true", "a whole number"),
         ("rate: 9r/d, cost: a", "match: request"),
         ("rate: 9r/d, reserve: false, estimate: 1", "is reserved"),
         ("concurrency: 1, estimate: 2", "one slot"),

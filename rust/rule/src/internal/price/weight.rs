@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::internal::cost::is_digits;
 
-const PLACES: usize = 6;
+pub(super) const PLACES: usize = 6;
 const MILLION: u64 = 1_000_000;
 
 /// In millionths of a hit.
@@ -35,15 +35,15 @@ impl Weight {
         Some(Weight(millionths))
     }
 
-    /// In millionths of a hit.
-    pub(super) fn times(self, units: u64) -> u128 {
-        u128::from(self.0) * u128::from(units)
+    /// In trillionths of a hit.
+    pub(super) fn times(self, millionths: u128) -> u128 {
+        millionths.saturating_mul(self.0.into())
     }
 }
 
 /// Rounds up, and saturates.
-pub(super) fn hits_of(millionths: u128) -> u64 {
-    u64::try_from(millionths.div_ceil(MILLION.into())).unwrap_or(u64::MAX)
+pub(super) fn hits_of(trillionths: u128) -> u64 {
+    u64::try_from(trillionths.div_ceil(MILLION.pow(2).into())).unwrap_or(u64::MAX)
 }
 
 impl fmt::Display for Weight {

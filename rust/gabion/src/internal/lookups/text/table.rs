@@ -208,6 +208,11 @@ impl Table<'_> {
         row: &Row,
         collector: &mut Collector<'_>,
     ) -> Result<(), String> {
+        if self.format.checker.has_weights() && !header.is_value_named && row.filled() > 2 {
+            return Err(
+                "several columns could be its price; set column to the right one".to_owned(),
+            );
+        }
         let value = header.value.map(|at| row.get(at));
         let value = match value {
             Some([]) if header.is_value_optional => None,
@@ -254,6 +259,12 @@ impl Table<'_> {
             return Err(format!(
                 "it has {count} fields; write `key value`, with quotes around one that has spaces"
             ));
+        }
+        let is_split_key = row.get(0).contains(&b' ') && !line.text.contains(&b'"');
+        if self.format.checker.has_weights() && (row.filled() > 2 || is_split_key) {
+            return Err(
+                "write one key and one price, as in `small,0.6`, or add a header".to_owned(),
+            );
         }
         let value = (count > 1).then(|| row.get(1));
         if row.filled() > 2 {

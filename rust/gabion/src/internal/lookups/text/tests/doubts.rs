@@ -112,3 +112,25 @@ fn addresses_that_may_mean_more() {
         "an address or",
     );
 }
+
+// spec: prc-2
+#[test]
+fn a_price_is_never_guessed() {
+    let policy = "attributes: {plan: {lookup: {from: model, values: {a: 1}}}}
+limits: [{name: r, domain: d, match: request, descriptors: [{key: u}], rate: 9r/d, cost: plan}]";
+    let policy = gabion_rule::policy::parse_limits("test", policy).unwrap();
+    let table = gabion_rule::RuleTable::with_attributes(policy.rules, &policy.attributes).unwrap();
+    let format = Format {
+        checker: Checker::of_table(&table, "plan"),
+        ..plans()
+    };
+    for (text, why) in [
+        ("key,input,output\ns,3,15\n", "several columns"),
+        ("s,0,6\n", "one price"),
+        ("s 0,6\n", "one price"),
+        ("s\n", "a price needs one"),
+    ] {
+        let fault = parsed(text, &format).fault.expect(text).to_string();
+        assert!(fault.contains(why), "{fault}");
+    }
+}

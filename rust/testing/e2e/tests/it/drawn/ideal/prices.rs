@@ -14,9 +14,8 @@ fn sum(price: &Price, request: &Request, used: Option<u64>, least: u64) -> u64 {
     for (attribute, weight) in terms {
         let units = match (&**attribute, request.client.user.as_deref()) {
             ("used", _) => used,
-            (_, Some("ann")) => Some(2),
             (_, Some("bob")) => Some(1),
-            _ => None,
+            _ => Some(2),
         };
         // POST is not in the lookup, whose highest weight is 1.5.
         let halves_each = match &**weight {
