@@ -152,6 +152,23 @@ impl Config {
         let own = rules
             .iter()
             .filter(|(rule, _)| Some(&rule.domain) == domain);
+        for (rule, _) in own.clone() {
+            for name in self.member.priced_on_arrival(rule) {
+                if self
+                    .route
+                    .bind
+                    .get(&name)
+                    .is_some_and(Source::is_of_response)
+                {
+                    let text = format!(
+                        "rule {} reads {name} before there is a response; use it in a cost, \
+                         beside an estimate that does not need it",
+                        rule.name
+                    );
+                    map.problem("bind", text);
+                }
+            }
+        }
         let prices = &self.route.prices;
         let warnings = own.filter_map(|(rule, holds)| costs::warning(rule, *holds, costs, prices));
         let warnings = Vec::from_iter(warnings);

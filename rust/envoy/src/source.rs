@@ -38,6 +38,14 @@ pub(crate) enum Purpose {
 }
 
 impl Source {
+    pub(crate) fn is_of_response(&self) -> bool {
+        match self {
+            Source::Metadata { space, .. } => space == token_usage::NAMESPACE,
+            Source::ResponseHeader(_) | Source::ResponseBytes => true,
+            Source::Value(_) | Source::Header(_) | Source::FilterState(_) => false,
+        }
+    }
+
     pub(crate) fn parse(
         node: &Node,
         path: &str,

@@ -9,6 +9,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use gabion::pipeline::Check;
+use gabion::rule::internal::price;
 use gabion::rule::{Mode, Overdraft as Setting};
 use gabion::table::Overdraft;
 
@@ -57,6 +58,10 @@ fn warn(policy: &Policy, tally: &RuleTally, check: &Check) {
     let Some(rule) = rule.filter(|rule| rule.mode == Mode::Enforce) else {
         return;
     };
+    // A price can come to 0 without being a check.
+    if price::is_set(policy.rules().extensions(check.rule)) {
+        return;
+    }
     if tally.overdraft_warning.pass(gabion::driver::monotonic_ns()) {
         tracing::warn!(
             event = "overdraft_needed",

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use gabion::driver::monotonic_ns;
 use gabion::internal::http::UNSERVED_STATUS_MIN;
 use gabion::pipeline::{Batch, Descriptor, Entry, Rules};
 use gabion::rule::internal::in_flight::{Report, Transfer};
 use gabion::rule::internal::price::{self, Amount, Kind};
-use gabion::rule::RuleIdx;
+use gabion::rule::{RuleIdx, RuleTable};
+use gabion::runtime::Throttle;
 
 use super::returns::RELEASE_KEY;
 use crate::protocol::{RateLimitDescriptor, RateLimitRequest};
@@ -60,15 +62,62 @@ pub(super) fn of(
     if price::any(rules.table()) && !report.is_unserved {
         add_prices(rules, &call.domain, descriptors, report.cost, &mut costs);
     }
-    let common = report.cost.map_or(Amount::AtLeast(0), Amount::Exactly);
+    if costs.len() > Transfer::PARTS_MAX {
+        share_commonest(rules, &call.domain, &mut report, &mut costs);
+    }
+    let common = common_of(&report);
     for (rule, amount) in costs.into_iter().filter(|(_, own)| *own != common) {
         if report.costs.len() == Transfer::PARTS_MAX {
-            rules.report_invalid_price(rule, "its place among the 24 costs of a release");
+            warn_of_too_many();
         } else if let Some(name) = rules.table().counter_name(rule) {
             report.costs.push((name, amount));
         }
     }
     report
+}
+
+/// What a report charges the rules that it does not list.
+fn common_of(report: &Report) -> Amount {
+    report.cost.map_or(Amount::AtLeast(0), Amount::Exactly)
+}
+
+fn reserving<'t>(table: &'t RuleTable, domain: &'t [u8]) -> impl Iterator<Item = RuleIdx> + 't {
+    let all = table.rules().iter().zip(0..=RuleIdx::MAX);
+    all.filter(move |(rule, at)| rule.domain.as_bytes() == domain && table.extensions(*at).reserve)
+        .map(|(_, at)| at)
+}
+
+/// Makes the most frequent cost the common one, if the other rules can then be listed.
+fn share_commonest(
+    rules: &impl Rules,
+    domain: &[u8],
+    report: &mut Report,
+    costs: &mut BTreeMap<RuleIdx, Amount>,
+) {
+    let mut frequencies = BTreeMap::<u64, usize>::new();
+    for rule in reserving(rules.table(), domain) {
+        if let Amount::Exactly(hits) = costs.entry(rule).or_insert(common_of(report)) {
+            *frequencies.entry(*hits).or_default() += 1;
+        }
+    }
+    if let Some((hits, count)) = frequencies.into_iter().max_by_key(|(_, count)| *count) {
+        if costs.len() - count <= Transfer::PARTS_MAX {
+            report.cost = Some(hits);
+        }
+    }
+}
+
+#[cold]
+fn warn_of_too_many() {
+    static THROTTLE: Throttle = Throttle::new();
+    if THROTTLE.pass(monotonic_ns()) {
+        tracing::error!(
+            event = "cost_invalid",
+            "more than {} rules of a domain differ in their costs, so some were charged their \
+             estimate; split the domain",
+            Transfer::PARTS_MAX
+        );
+    }
 }
 
 /// The hits of the descriptors that have a rule's key.
@@ -112,14 +161,16 @@ fn add_prices(
 ) {
     let table = rules.table();
     let entries = Vec::from_iter(descriptors.iter().flat_map(|own| attributes_of(own)));
+    // Callers release a request that never began like this.
+    if entries.is_empty() && common == Some(0) {
+        return;
+    }
+    let mut lacking = Vec::new();
     Descriptor(&entries).with_attributes(table, |values| {
-        for (rule, index) in table.rules().iter().zip(0..=RuleIdx::MAX) {
-            if rule.domain.as_bytes() != domain || !table.holds(index) {
-                continue;
-            }
+        for index in reserving(table, domain) {
             let amount = price::of_request(table, index, Kind::Cost, values, |name| {
                 if !entries.is_empty() && !costs.contains_key(&index) {
-                    rules.report_invalid_price(index, name);
+                    lacking.push((index, name.to_owned()));
                 }
             });
             match amount {
@@ -134,4 +185,11 @@ fn add_prices(
             }
         }
     });
+    // If the attributes fit one rule, those that lack theirs may not apply to the request.
+    let fits_any = costs.values().any(|own| matches!(own, Amount::Exactly(_)));
+    for (rule, name) in lacking {
+        if !fits_any || entries.iter().any(|(key, _)| *key == name.as_bytes()) {
+            rules.report_invalid_price(rule, &name);
+        }
+    }
 }

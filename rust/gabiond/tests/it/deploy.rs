@@ -31,6 +31,8 @@ fn exported() -> Exported {
                  burst: 3, pace: exact, ban: 1m, descriptors: [{key: ip}]}\n\
                  - {name: slots, domain: edge, concurrency: 1, queue: 5, only_if: [{plan: pro}], \
                  match: request, descriptors: [{key: ip}]}\n\
+                 - {name: tokens, domain: edge, rate: 9r/h, estimate: 1, \
+                 descriptors: [{key: t}]}\n\
                  - {name: plans, domain: edge, rate: 3r/h, tiers: {by: plan, rates: {pro: 9r/h}}, \
                  match: request, descriptors: [{key: ip}]}\n";
     let files = directory(&[("plans", "ann pro\n")]);

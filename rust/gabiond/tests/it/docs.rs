@@ -10,6 +10,7 @@ const RULES: &str = "flags: {on: }\nlimits:\n- {name: ip, domain: edge, rate: 3r
                      metric_values: [ip]}\n\
     - {name: open, domain: edge, concurrency: 1, queue: 1, ban: 1m, \
     descriptors: [{key: open}]}\n\
+    - {name: tokens, domain: edge, rate: 9r/h, estimate: 1, descriptors: [{key: t}]}\n\
     - {name: plans, domain: edge, rate: 1r/h, tiers: {by: plan, rates: {pro: 2r/h}}, \
     match: request, descriptors: [{key: user}]}\n";
 

@@ -6,12 +6,12 @@ use crate::protocol::metadata;
 const RULES: &str = "exact_timeout_max: 2m
 attributes: {each: {lookup: {from: model, values: {small: 0.5, large: 10}}}}
 limits:
-- {name: spend, domain: d, match: request, descriptors: [{key: user}], rate: 1r/y, burst: 9000,
+- {name: spend, domain: d, match: request, descriptors: [{key: user}], rate: 9000r/y,
    estimate: 100, cost: {input: 3, output: each}}
-- {name: rows, domain: d, match: request, descriptors: [{key: user}], rate: 1r/y, burst: 9000,
+- {name: rows, domain: d, match: request, descriptors: [{key: user}], rate: 9000r/y,
    cost: rows}
-- {name: a, domain: e, descriptors: [{key: a}], rate: 1r/y, burst: 9000, reserve: true}
-- {name: b, domain: e, descriptors: [{key: b}], rate: 1r/y, burst: 9000, reserve: true}
+- {name: a, domain: e, descriptors: [{key: a}], rate: 9000r/y, reserve: true}
+- {name: b, domain: e, descriptors: [{key: b}], rate: 9000r/y, reserve: true}
 ";
 
 fn wait_used(member: &Member, rule: &str, key: &str, expected: u64) {
@@ -38,7 +38,7 @@ fn a_release_at_another_member_charges_each_rule_its_own_cost() {
         wait_used(first, "spend", user, cost);
     }
     for (by, count) in [("cost", 3.0), ("estimate", 1.0)] {
-        let series = format!("gabion_rule_settled_total domain=d,rule=spend,by={by}");
+        let series = format!("gabion_rule_settled_total by={by},domain=d,rule=spend");
         wait_for(&series, || first.metric(&series) == count);
     }
     second.log_line("output is missing or not a number");
@@ -50,4 +50,36 @@ fn a_release_at_another_member_charges_each_rule_its_own_cost() {
     ));
     wait_used(first, "a", "x", 900);
     wait_used(first, "b", "x", 70);
+}
+
+#[test]
+fn many_rules_with_one_price_are_all_charged_and_a_bare_zero_is_free() {
+    let rules = (0..40).map(|team| {
+        format!(
+            "- {{name: t{team}, domain: d, match: request, descriptors: [{{key: u{team}}}], \
+             rate: 9000r/y, estimate: 100, cost: out}}\n"
+        )
+    });
+    let member = Member::start(&format!("limits:\n{}", String::from_iter(rules)));
+    for (user, end, cost) in [("ann", ",out=500", 500), ("bob", "*0", 0)] {
+        let slot = &metadata(&member.hit(&format!("d u39={user}")))["slot"];
+        wait_used(&member, "t39", user, 100);
+        member.hit(&format!("d gabion_slot={slot}{end}"));
+        wait_used(&member, "t39", user, cost);
+    }
+}
+
+#[test]
+fn a_replay_charges_the_cost() {
+    let line = "1.2.3.4 - - [10/Oct/2026:13:55:36 +0000] \"GET / HTTP/1.1\" 200 20 \"-\" \"x\"\n";
+    let policy = "limits: [{name: r, domain: d, match: request, descriptors: [{key: client_ip}],
+  rate: 100r/d, estimate: 1, cost: body_bytes_sent}]";
+    let home = directory(&[("log", &line.repeat(8)), ("p.yaml", policy)]);
+    let mut command = gabiond();
+    command
+        .current_dir(&home.0)
+        .args(["replay", "log", "--config", "p.yaml"]);
+    let report = String::from_utf8(command.output().unwrap().stdout).unwrap();
+    report.assert_contains("Denied 3");
+    report.assert_contains(" 160 ");
 }

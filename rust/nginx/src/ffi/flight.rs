@@ -10,6 +10,7 @@ use std::iter;
 use gabion::exact::{self, Claim, Ending, Lapse, Ruling, Waited};
 use gabion::pipeline::internal::lifecycle::{Decided, Ended, Estimate, Host, Lifecycle, Terms};
 use gabion::pipeline::{Batch, Check};
+use gabion::rule::internal::price;
 use gabion::rule::Counted;
 use gabion::table::in_flight::{Slot, Slots};
 use ngx::ffi::ngx_event_t;
@@ -318,7 +319,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
 
     fn has_late_cost(&self, check: &Check) -> bool {
         let compiled = &self.ready.compiled[usize::from(check.rule)];
-        check.counted == Counted::Read && !check.holds() && compiled.cost.is_some()
+        let has_price = || price::is_set(self.ready.catalog.table.extensions(check.rule));
+        check.counted == Counted::Read && !check.holds() && (compiled.cost.is_some() || has_price())
     }
 
     /// Keeps the slots of the short path until the request's pool is destroyed.

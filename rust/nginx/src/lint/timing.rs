@@ -80,7 +80,9 @@ impl Inputs {
 fn awaited_event(variable: &str, at: Moment<'_>) -> Option<&'static str> {
     let is_of_response = is_among(variable, &MEASURES) || is_among(variable, &OF_RESPONSE);
     if is_of_response || (is_among(variable, &OF_UPSTREAM) && !at.is_internal) {
-        Some("there is a response; use what the request has, or for a cost add reserve=")
+        Some(
+            "there is a response; use what the request has, or for a cost add reserve= or estimate",
+        )
     } else if is_among(variable, &OF_BODY) {
         Some("nginx reads the body; use a header, or $content_length for a cost")
     } else if is_among(variable, &WITH_BODY) {

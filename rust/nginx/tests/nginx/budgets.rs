@@ -80,6 +80,26 @@ fn bytes_are_charged_after_the_response_until_the_budget_is_spent() {
     assert!(backend.open(nginx.port, "/sent?k=a").is_none());
 }
 
+// spec: prc-1
+#[test]
+fn the_price_of_a_rule_with_charge_is_read_when_the_body_has_been_sent() {
+    let folder = Folder::new();
+    let policy = "limits: [{name: r, domain: d, match: request, descriptors: [], rate: 100r/d,
+        cost: bytes, charge: {after: response, status: [2xx]}}]";
+    folder.write("policy.yaml", policy);
+    let http = "gabion_rules_file policy.yaml; gabion_bind bytes $body_bytes_sent;";
+    let nginx = Nginx::start_in(
+        folder,
+        "1",
+        &site(http, "location / { gabion_domain d; empty_gif; }"),
+    );
+    // The image has 43 bytes.
+    assert_eq!(
+        [(); 4].map(|()| nginx.get("/").status),
+        [200, 200, 200, 429]
+    );
+}
+
 // spec: bud-1
 #[test]
 fn five_terabytes_a_day_hold() {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use gabion_driver::StateFile;
+use gabion_rule::internal::price::Price;
 use gabion_rule::policy::{MapReader, Policy, Problems};
 use gabion_rule::{Rule, RuleTable};
 
@@ -187,6 +188,19 @@ impl Config {
         let rules = self.policy.rules.iter();
         rules
             .map(|rule| (rule, self.policy.attributes.extensions(rule).reserve))
+            .collect()
+    }
+
+    /// The attributes that a rule's price needs before a request is admitted.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn priced_on_arrival(&self, rule: &Rule) -> Vec<String> {
+        let extensions = self.policy.attributes.extensions(rule);
+        let price = Price::on_arrival(rule, extensions).into_iter();
+        price
+            .flat_map(|(_, own)| own.names())
+            .map(str::to_owned)
             .collect()
     }
 

@@ -163,6 +163,11 @@ function extrasOf({ extras }, earlier, elapsedMs) {
     const each = isKnown && count > 0 && ms > 0 ? `, ${milliseconds(ms / count)} on average` : '';
     texts.push(`${isKnown ? short((1_000 * count) / elapsedMs) : '–'}/s ${label}${each}`);
   }
+  const estimated = extras.estimated?.[0] ?? 0;
+  if (estimated > 0) {
+    const all = estimated + (extras.settled?.[0] ?? 0);
+    texts.push(`${short(estimated)} of ${short(all)} charges so far were estimates`);
+  }
   return extras.waiting ? [...texts, `${short(extras.waiting)} waiting now`] : texts;
 }
 

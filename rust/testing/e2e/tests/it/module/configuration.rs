@@ -172,6 +172,12 @@ fn a_wrong_configuration_is_rejected_with_its_place_and_reason() {
         ("header:", "heder:", "did you mean header?"),
         ("x-user}", "x-user, value: a}", "exactly one source"),
         ("x-user", "'x user'", "not a header's name"),
+        (
+            "}}\nresponse_headers: [always, all]\nlimits:",
+            "}, out: {response_header: x-out}}\nlimits:\n\
+             - {name: p, domain: edge, match: request, descriptors: [], rate: 9r/s, cost: out}",
+            "before there is a response",
+        ),
         ("{user", "{usr", "read user, which is not bound"),
         ("limits:", "domain: egde\nlimits:", "did you mean edge?"),
         ("limits:", second, "write off, or one of: edge, other"),
