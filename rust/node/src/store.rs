@@ -30,6 +30,7 @@ mod whole;
 
 use crate::api::LimiterSpec;
 use crate::limits::Tunables;
+use crate::node::exports::LOSS_MARK;
 use crate::slot::Slot;
 use crate::store::origins::{OriginIdx, Origins, NO_ORIGIN};
 use archive::{Retired, Role};
@@ -263,6 +264,11 @@ impl Cells {
         if let Some(id) = self.find(shelf, key) {
             return Ok(id);
         }
+        let count = if key == LOSS_MARK {
+            evict::MARK_WORTH
+        } else {
+            count
+        };
         self.ensure_capacity(
             Resource::Cell,
             Claim {

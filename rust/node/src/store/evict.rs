@@ -8,12 +8,15 @@ use gabion_admit::internal::period::Priority;
 
 use super::usage::Usage;
 use super::{Cells, Refused, Shelf, CHAIN_END, CHAIN_MASK};
+use crate::node::exports::LOSS_MARK;
 use crate::store::origins::OriginIdx;
 
 /// Cells compared to choose one victim.
 const SAMPLE_CELLS: usize = 16;
 /// Cells visited at most to fill that sample.
 const SEARCH_CELLS: usize = 2_048;
+/// The total that a loss mark ranks as. Only a member that holds the mark passes it on.
+pub(super) const MARK_WORTH: u32 = u32::MAX;
 
 /// One of the two pools that rules share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,7 +115,7 @@ impl Cells {
         let donor = self.usage(resource).donor_for(shelf.limiter);
         let victim = self.lowest_of(donor, resource, claim.cell);
         let victim = victim.ok_or(Refused::Full)?;
-        let total = u64::from(claim.count) + claim.cell.map_or(0, |id| self.total(id));
+        let total = u64::from(claim.count) + claim.cell.map_or(0, |id| self.worth(id));
         let limit = self.limiters[usize::from(shelf.limiter)].limit;
         let hits = crate::slot::hits_between(shelf.epoch, 0, total.try_into().unwrap_or(u32::MAX));
         if donor != shelf.limiter || 2 * u64::from(hits) >= u64::from(limit) {
@@ -120,10 +123,18 @@ impl Cells {
         }
         let held = claim.origin.and_then(|origin| shelf.origin(origin));
         let floods = held.is_some_and(|sum| sum.rows >= self.share);
-        match total.cmp(&self.total(victim)) {
+        match total.cmp(&self.worth(victim)) {
             std::cmp::Ordering::Less => Err(Refused::Full),
             std::cmp::Ordering::Equal if floods => Err(Refused::OriginShare),
             _ => Ok(victim),
+        }
+    }
+
+    fn worth(&self, id: u32) -> u64 {
+        if self.cell(id).key() == LOSS_MARK {
+            MARK_WORTH.into()
+        } else {
+            self.total(id)
         }
     }
 
@@ -155,7 +166,7 @@ impl Cells {
         // only offer again.
         sample.take(SAMPLE_CELLS).min_by_key(|id| {
             let cell = self.cell(*id);
-            (self.total(*id), cell.has(!CHAIN_MASK), cell.own > 0)
+            (self.worth(*id), cell.has(!CHAIN_MASK), cell.own > 0)
         })
     }
 

@@ -39,7 +39,6 @@ impl Pump {
             if loss != Loss::Everywhere || !is_billed || !kept.contains(&epoch) {
                 return;
             }
-            // Only once, since a full store may refuse it. Its peers' stores are then full too.
             if self.marked_losses.insert((rule, epoch)) {
                 self.marked_losses
                     .retain(|(other, epoch)| *other != rule || kept.contains(epoch));

@@ -112,3 +112,13 @@ fn a_period_that_is_given_up_is_reported_until_it_expires() {
         assert_eq!(member.node.export(0, 1 << 16), (Vec::new(), None));
     }
 }
+
+#[test]
+fn a_full_store_holds_the_mark_of_its_loss_for_its_peers() {
+    let mut member = member(1, START);
+    for keys in [0..1_200, 1_200..4_000] {
+        call(&mut member, PLANS, keys);
+        let mark = gabion_node::internal::LOSS_MARK;
+        assert_eq!(member.node.own_count(PLANS, mark, START / PERIOD), 1);
+    }
+}
