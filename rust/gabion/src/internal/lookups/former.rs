@@ -102,6 +102,7 @@ impl Tracked {
         }
         let left_s = self.now_s();
         let mut departures = Departures::new();
+        let known = self.former.all();
         let mut values = BTreeSet::new();
         if self.is_billed_by_value {
             values.extend(new.values());
@@ -109,6 +110,12 @@ impl Tracked {
         for (key, _) in old.keys(0) {
             let value = old.get(key).unwrap_or_default();
             if new.get(key).is_none() || self.is_billed_by_value && !values.contains(value) {
+                // A key has one departure, so its earlier value is kept under a key of its own.
+                let earlier = known.get(key).filter(|own| *own.value != *value);
+                if let (Some(earlier), true) = (earlier, self.is_billed_by_value) {
+                    let label = [b"(former key of ", &*earlier.value, b")"].concat();
+                    departures.insert(label.into(), earlier.clone());
+                }
                 let value = value.into();
                 departures.insert(key.into(), Departure { left_s, value });
             }

@@ -84,6 +84,8 @@ limits: [{name: calls, domain: d, match: request, descriptors: [{key: plan}], ra
         home.replace("orgs.csv", "key,org\nk1,acme\nk2,acme\nk3,acme\n");
         member.wait_state("/lookups/0/keys", 3);
         member.hit("d key=k2*1");
+        home.replace("orgs.csv", "key,org\nk1,acme\n");
+        member.wait_state("/lookups/0/keys", 1);
     });
     on_day(&home, 3, policy, |member| {
         let page = complete(member, "previous");
