@@ -14,7 +14,7 @@ limits:
   raw_body: '{"type": "error", "error": {"type": "rate_limit_error", "message":
     "Too many of your requests are running or waiting. Send fewer at a time."}}'
 # A request reserves the most that it can cost, and pays that unless the provider reports its usage.
-# Errors are free, except 524: the gateway stopped waiting for an answer that may still be billed.
+# Error statuses are free, but for 524: the gateway gave up on an answer that may still be billed.
 - name: input_tokens
   domain: llm
   match: request

@@ -326,6 +326,10 @@ impl Policy {
                 rule.charge.is_some(),
                 "requests are charged at once, by their logged status",
             ),
+            (
+                options.reserve && Price::of(options, Kind::Cost).is_some(),
+                "a request passes if its cost fits; a live one passes if its estimate does",
+            ),
             (options.delay.is_some(), "delayed requests count as allowed"),
             (
                 queue::is_for_rate(rule, options),

@@ -5,22 +5,29 @@ pub fn parse(text: &[u8]) -> Option<u64> {
     let mut sum = 0u64;
     for part in parts(text)? {
         let (whole, fraction) = split_number(part)?;
-        sum = sum.saturating_add(whole.saturating_add(is_positive(fraction).into()));
+        let round_up = fraction.bytes().any(|digit| digit != b'0');
+        let whole = whole.parse().unwrap_or(u64::MAX);
+        sum = sum.saturating_add(whole).saturating_add(round_up.into());
     }
     Some(sum)
 }
 
-/// The same in units of the decimal place `places`.
+/// The same in units of the decimal place `places`. JSON writes small numbers as in `9e-05`.
 pub(super) fn parse_scaled(text: &[u8], places: usize) -> Option<u128> {
     let mut sum = 0u128;
     for part in parts(text)? {
-        let (whole, fraction) = split_number(part)?;
-        let mut scaled = u128::from(whole);
-        for digit in fraction.bytes().chain(std::iter::repeat(b'0')).take(places) {
-            scaled = 10 * scaled + u128::from(digit - b'0');
+        let (number, exponent) = part.split_once(['e', 'E']).unwrap_or((part, "0"));
+        let (whole, fraction) = split_number(number)?;
+        let exponent: i8 = exponent.parse().ok()?;
+        let length = (whole.len() + places).saturating_add_signed(exponent.into());
+        let mut digits = whole.bytes().chain(fraction.bytes());
+        let mut scaled = 0u128;
+        for _ in 0..length {
+            let digit = digits.next().map_or(0, |digit| digit - b'0');
+            scaled = scaled.saturating_mul(10).saturating_add(digit.into());
         }
-        let round_up = fraction.get(places..).is_some_and(is_positive);
-        sum = sum.saturating_add(scaled + u128::from(round_up));
+        let round_up = digits.any(|digit| digit != b'0');
+        sum = sum.saturating_add(scaled).saturating_add(round_up.into());
     }
     Some(sum)
 }
@@ -30,17 +37,13 @@ fn parts(text: &[u8]) -> Option<impl Iterator<Item = &str>> {
     Some(parts.flat_map(|part| part.split(" : ")).map(str::trim))
 }
 
-/// The whole part, and the digits of the fraction.
-fn split_number(text: &str) -> Option<(u64, &str)> {
+/// The digits before and after the point.
+fn split_number(text: &str) -> Option<(&str, &str)> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     if whole.is_empty() || !is_digits(whole) || !is_digits(fraction) {
         return None;
     }
-    Some((whole.parse().unwrap_or(u64::MAX), fraction))
-}
-
-fn is_positive(digits: &str) -> bool {
-    digits.bytes().any(|digit| digit != b'0')
+    Some((whole, fraction))
 }
 
 pub(super) fn is_digits(text: &str) -> bool {

@@ -208,7 +208,15 @@ impl Table<'_> {
         row: &Row,
         collector: &mut Collector<'_>,
     ) -> Result<(), String> {
-        if self.format.checker.has_weights() && !header.is_value_named && row.filled() > 2 {
+        let is_rival = |at: usize| {
+            at != header.key
+                && Some(at) != header.value
+                && row.get(at).iter().any(u8::is_ascii_digit)
+        };
+        if self.format.checker.has_weights()
+            && !header.is_value_named
+            && (0..row.len()).any(is_rival)
+        {
             return Err(
                 "several columns could be its price; set column to the right one".to_owned(),
             );
