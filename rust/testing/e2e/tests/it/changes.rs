@@ -35,12 +35,12 @@ struct Site {
     _backend: Backend,
 }
 
-fn start_nginx(dir: &Scratch, gossip: &[SocketAddr]) -> (Process, SocketAddr) {
+fn start_nginx(dir: &Scratch, gossip: &[SocketAddr], workers: usize) -> (Process, SocketAddr) {
     let programs = Programs::find().unwrap();
     let address = port::reserve().unwrap();
     let peers = Vec::from_iter(gossip.iter().map(ToString::to_string)).join(" ");
     let config = format!(
-        "load_module {}; daemon off; worker_processes 2; pid nginx.pid; events {{}}
+        "load_module {}; daemon off; worker_processes {workers}; pid nginx.pid; events {{}}
 http {{
     access_log off; {TEMP_PATHS}
     gabion_limit_zone zone=all:4m; gabion_rules_file policy.yaml;
@@ -62,12 +62,17 @@ http {{
         gossip[0]
     );
     dir.file("nginx.conf", &config);
-    let process = block_on(launch(Command::new(programs.nginx), &dir.0, 2));
+    let process = block_on(launch(Command::new(programs.nginx), &dir.0, workers));
     (process.unwrap(), address)
 }
 
 impl Site {
     fn start() -> Site {
+        Site::with_workers(2)
+    }
+
+    /// Each worker takes up a new list by itself, so only with one does an answer speak for all.
+    fn with_workers(workers: usize) -> Site {
         avoid_midnight(120);
         let dir = Scratch::new();
         let backend = Backend::start();
@@ -101,7 +106,7 @@ impl Site {
             .domain("plain")
             .cluster(cluster);
         let site = Site {
-            nginx: start_nginx(&dir, &gossip),
+            nginx: start_nginx(&dir, &gossip, workers),
             envoy,
             library: library.build().unwrap(),
             dir,
@@ -138,7 +143,7 @@ impl Site {
 
 #[test]
 fn a_changed_plan_holds_in_nginx_and_envoy_on_one_count() {
-    let site = Site::start();
+    let site = Site::with_workers(1);
     let usage = |of: Value| [&of["usage"][0]["used"], &of["usage"][0]["limit"]].map(Value::as_u64);
     let wait_for_usage = |used, limit| {
         wait_for("both to agree", || {
@@ -167,7 +172,7 @@ fn a_changed_plan_holds_in_nginx_and_envoy_on_one_count() {
 
 #[test]
 fn a_plan_beyond_32_bits_holds_in_nginx_and_envoy() {
-    let site = Site::start();
+    let site = Site::with_workers(1);
     assert!(site.nginx_admits("bytes", "ann"));
     site.dir.replace("plans", "ann 5GB/d\n");
     wait_for("the plan", || {
