@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use gabion_admit::headers::Families;
 use gabion_driver::HitWeight;
 use gabion_pipeline::internal::clients::{
-    banned_forwarded, counts_by_address, counts_by_forwarded, Client,
+    counts_by_address, counts_by_forwarded, forwarded_in_key, Client,
 };
 use gabion_pipeline::internal::lifecycle::{Catalog, Decided, End, Estimate, Host};
 use gabion_rule::internal::queue::Tenant;
@@ -482,7 +482,13 @@ impl Store for Request<'_> {
         if !counts_by_forwarded(&self.policy.ruleset.rules, check.rule) {
             return None;
         }
-        banned_forwarded(self.descriptor(check)?, keys, now_ms)
+        forwarded_in_key(
+            self.descriptor(check)?,
+            &self.policy.ruleset.rules,
+            check.rule,
+            keys,
+            now_ms,
+        )
     }
 
     fn counts_by_address(&self, check: &Check) -> bool {

@@ -5,7 +5,7 @@ use gabion::internal::overrides::Override;
 use gabion::internal::unmatched::Unmatched;
 use gabion::pipeline::bans::Ban;
 use gabion::pipeline::internal::clients::{
-    banned_forwarded, counts_by_address, counts_by_forwarded, Client,
+    counts_by_address, counts_by_forwarded, forwarded_in_key, Client,
 };
 use gabion::pipeline::internal::lifecycle::{Catalog, Host};
 use gabion::pipeline::{Batch, Check, Cost, Descriptor, Entry, ReferenceMode, Selector, Store};
@@ -63,7 +63,13 @@ impl Store for Call<'_> {
             return None;
         }
         let entries = keys_and_values(self.request.descriptors.get(check.descriptor)?);
-        banned_forwarded(Descriptor(&entries), keys, now_ms)
+        forwarded_in_key(
+            Descriptor(&entries),
+            self.policy.rules(),
+            check.rule,
+            keys,
+            now_ms,
+        )
     }
 
     fn counts_by_address(&self, check: &Check) -> bool {

@@ -162,17 +162,19 @@ pub fn counts_by_forwarded(table: &RuleTable, rule: RuleIdx) -> bool {
     table.attributes().client_name().is_none() && parts.any(|part| is_forwarded(&part.key))
 }
 
-/// Implements [`crate::Store::client_in_key`] for such a rule. A client may have chosen the
-/// address, so only a ban holds.
-pub fn banned_forwarded(
+/// Implements [`crate::Store::client_in_key`] for such a rule.
+pub fn forwarded_in_key(
     descriptor: Descriptor<'_>,
+    table: &RuleTable,
+    rule: RuleIdx,
     keys: &DeniedKeys,
     now_ms: u64,
 ) -> Option<Client> {
-    let client = Client::of_any(keys, now_ms, |visit| {
-        each_named(std::iter::once(descriptor.0), is_forwarded, visit)
-    });
-    client.filter(|client| client.hold.kind == Kind::Ban)
+    descriptor.with_key(table, rule, |key| {
+        Client::of_any(keys, now_ms, |visit| {
+            each_named(std::iter::once(key), is_forwarded, visit)
+        })
+    })
 }
 
 /// Implements [`crate::Store::counts_by_address`].
