@@ -122,7 +122,7 @@ const QUEUED: &str = "domain: d, match: request, descriptors: [{key: k}], concur
 async fn waiters_follow_the_ban_and_the_exemption_of_their_network() {
     for (route, code) in [("ban", OVER), ("exempt", OK)] {
         let member = Member::start(&format!("limits:\n- {{name: few, {QUEUED}}}"));
-        assert_eq!(member.code("d k=a"), OK);
+        assert_eq!(member.code("d k=a,remote_address=198.51.100.1"), OK);
         let mut client = member.client().await;
         let request = call("d k=a,remote_address=192.0.2.1");
         let waiting = tokio::spawn(async move { client.should_rate_limit(request).await });
