@@ -42,8 +42,8 @@ limits:
   raw_body_type: application/json
   raw_body: '{"type": "error", "error": {"type": "rate_limit_error", "message":
     "This request could exceed your daily output tokens. Set a lower limit, such as max_tokens."}}'
-# The provider's own quota. While it is short, the users who wait take turns, by their estimates.
-# Those are likely costs, since a few worst cases would fill the quota and hold up everyone.
+# The provider's own quota. While it is short, the users who wait take turns, by their costs.
+# The estimates are likely costs, since a few worst cases would fill the quota and hold up everyone.
 - name: provider_tokens
   domain: llm
   match: request

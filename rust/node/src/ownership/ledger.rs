@@ -108,9 +108,11 @@ impl Ledger {
                     counts,
                 };
                 step.books.settle(counter, settled);
-                if let Some(id) = id {
-                    self.remove(counter, id, step.books);
+                let Some(id) = id else { return };
+                if let (Some(account), 1..) = (self.accounts.get_mut(&counter), cost) {
+                    account.correct_turn(id, cost);
                 }
+                self.remove(counter, id, step.books);
             }
             Message::Confirm {
                 counter,

@@ -161,6 +161,17 @@ impl Account {
         self.grants.insert(id, record);
     }
 
+    /// Has the turn of a granted reservation count its real cost, while others wait. spec: que-12
+    pub(super) fn correct_turn(&mut self, ask: AskId, cost: u32) {
+        let (_, id) = ask;
+        let (Some(tag), Some(grant)) = (Tag::of(id), self.grants.get(&ask)) else {
+            return;
+        };
+        if let Some(schedule) = self.schedules.get_mut(&grant.claim.limit) {
+            schedule.correct(tag.tenant, i64::from(cost) - i64::from(grant.claim.hits));
+        }
+    }
+
     /// Ends an ask or a grant, and returns whether there was one.
     pub(super) fn remove(&mut self, id: AskId, books: &mut dyn Books) -> bool {
         let Some(grant) = self.grants.remove(&id) else {

@@ -2,23 +2,30 @@
 //!
 //! A party's next request is due when the clock has advanced by its cost, and serving it moves the
 //! clock there. So one whose requests cost 3 is served once while another of cost 1 is served three
-//! times. A party that has nothing waiting is forgotten, and saves up nothing.
+//! times. A party that has nothing waiting saves up nothing.
+//!
+//! A cost may be an estimate. If a turn of 10 really costs 4, the party's next one is due 6 sooner.
 
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The most balances of parties that have nothing waiting. One more, and all are forgotten.
+const ABSENT_MAX: usize = 1_024;
 
 #[derive(Clone, Copy, Debug, Hash)]
 struct Party {
     /// The clock when it joined, or was last served.
-    start: u64,
+    start: i64,
     /// Orders parties that are due together: the one that has waited longest goes first.
     number: u64,
     /// That of its next request.
-    cost: u64,
+    cost: u32,
+    /// By how much its earlier turns have cost more than their estimates.
+    balance: i64,
 }
 
 impl Party {
-    fn due(&self) -> u64 {
-        self.start + self.cost
+    fn due(&self) -> i64 {
+        self.start + i64::from(self.cost) + self.balance
     }
 }
 
@@ -26,41 +33,64 @@ impl Party {
 pub(super) struct Rotation<K> {
     parties: BTreeMap<K, Party>,
     /// By [`Party::due`] and [`Party::number`].
-    order: BTreeSet<(u64, u64, K)>,
-    clock: u64,
+    order: BTreeSet<(i64, u64, K)>,
+    /// The balances of the parties that have nothing waiting.
+    absent: BTreeMap<K, i64>,
+    clock: i64,
     numbers: u64,
 }
 
 impl<K: Copy + Ord> Rotation<K> {
     /// The party whose turn it is, with the cost of its next request.
-    pub(super) fn first(&self) -> Option<(K, u64)> {
+    pub(super) fn first(&self) -> Option<(K, u32)> {
         let (_, _, key) = self.order.first()?;
         Some((*key, self.parties[key].cost))
     }
 
     /// Sets the cost of a party's next request, or removes one that has none. It keeps its place.
-    pub(super) fn set(&mut self, key: K, cost: Option<u64>) {
-        let known = self.remove(key);
-        if let Some(cost) = cost {
-            let party = known.unwrap_or_else(|| self.newcomer());
-            self.insert(key, Party { cost, ..party });
+    pub(super) fn set(&mut self, key: K, cost: Option<u32>) {
+        match (self.remove(key), cost) {
+            (Some(party), Some(cost)) => self.insert(key, Party { cost, ..party }),
+            (Some(party), None) => self.correct(key, party.balance),
+            (None, Some(cost)) => self.join(key, cost),
+            (None, None) => {}
         }
     }
 
     /// Ends a party's turn. [`Rotation::set`] puts it at the back.
     pub(super) fn serve(&mut self, key: K) {
-        if let Some(party) = self.remove(key) {
-            self.clock = self.clock.max(party.due());
-        }
+        let Some(party) = self.remove(key) else {
+            return;
+        };
+        self.clock = self.clock.max(party.due());
+        let unused_credit = party.balance.min(0).max(party.due() - self.clock);
+        self.correct(key, unused_credit);
     }
 
-    fn newcomer(&mut self) -> Party {
+    /// Notes that a party's turn has cost `excess` more than its estimate, or less.
+    pub(super) fn correct(&mut self, key: K, excess: i64) {
+        if excess == 0 {
+            return;
+        }
+        if let Some(mut party) = self.remove(key) {
+            party.balance += excess;
+            return self.insert(key, party);
+        }
+        if self.absent.len() >= ABSENT_MAX {
+            self.absent.clear();
+        }
+        *self.absent.entry(key).or_default() += excess;
+    }
+
+    fn join(&mut self, key: K, cost: u32) {
         self.numbers += 1;
-        Party {
+        let party = Party {
             start: self.clock,
             number: self.numbers,
-            cost: 0,
-        }
+            cost,
+            balance: self.absent.remove(&key).unwrap_or(0),
+        };
+        self.insert(key, party);
     }
 
     fn insert(&mut self, key: K, party: Party) {
@@ -83,7 +113,7 @@ mod tests {
     fn parties_get_equal_cost_even_beside_a_stream_of_newcomers() {
         let mut rotation = Rotation::default();
         let cost_of = |key: u32| if key == 0 { 3 } else { 1 };
-        let mut served = BTreeMap::<u32, u64>::new();
+        let mut served = BTreeMap::<u32, u32>::new();
         for key in 0..3 {
             rotation.set(key, Some(cost_of(key)));
         }
@@ -95,5 +125,14 @@ mod tests {
             rotation.set(next, Some(cost_of(next)));
         }
         assert_eq!(Vec::from_iter(served.into_values()), [300; 3]);
+    }
+
+    #[test]
+    fn invented_parties_leave_a_bounded_number_of_balances() {
+        let mut rotation = Rotation::default();
+        for key in 0..3 * ABSENT_MAX {
+            rotation.correct(key, 1);
+            assert!(rotation.absent.len() <= ABSENT_MAX);
+        }
     }
 }

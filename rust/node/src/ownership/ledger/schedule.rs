@@ -85,6 +85,11 @@ impl Schedule {
         }
     }
 
+    /// Notes that a tenant's turn has cost `excess` more than its estimate, or less.
+    pub(super) fn correct(&mut self, tenant: Tenant, excess: i64) {
+        self.tenants.correct(tenant, excess);
+    }
+
     pub(super) fn remove(&mut self, entry: Entry) {
         let Some(backlog) = self.backlogs.get_mut(&entry.tenant) else {
             return;
@@ -106,7 +111,7 @@ impl Schedule {
         };
         let lane = backlog.lanes.get(&member);
         let next = lane.and_then(|lane| lane.asks.values().next());
-        let of_lane = next.map(|(_, cost)| u64::from(*cost));
+        let of_lane = next.map(|(_, cost)| *cost);
         backlog.members.set(member, of_lane);
         if of_lane.is_none() {
             backlog.lanes.remove(&member);

@@ -20,7 +20,7 @@ struct Request {
     member: usize,
     keys: Vec<u32>,
     tenant: u32,
-    /// Its hits, or its estimate and then its cost.
+    /// Its hits, or the cost of its reservation.
     hits: u64,
     work_ns: u64,
     arrived_ns: u64,

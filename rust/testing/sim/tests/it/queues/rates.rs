@@ -153,6 +153,38 @@ fn turns_go_by_cost_also_for_reservations() {
     }
 }
 
+// spec: que-12
+#[test]
+fn reservations_share_a_rate_by_their_real_costs() {
+    const ESTIMATE: u64 = 40;
+    const COSTS: [u64; 3] = [10, 40, 120];
+    let rule = (
+        bucket(1_000, SECOND, 600).exact(),
+        Holds::Reservation,
+        queue(20, 10 * SECOND),
+    );
+    let mut site = Site::with(3, &[rule], |_| {});
+    let from_ns = site.now_ns() + 2 * SECOND;
+    // Each tenant has a few clients, which send their next request when the last has ended.
+    let mut clients = Vec::from_iter((0..12).map(|client| (client % 3, None)));
+    let mut rng = Rng::new(1);
+    while site.now_ns() < from_ns + 12 * SECOND {
+        for (tenant, last) in &mut clients {
+            if last.is_none_or(|at: usize| site.requests[at].has_ended) {
+                let at = site.send_as(*tenant + 1, ESTIMATE, any_member(&mut rng), &[1], 20 * MS);
+                site.requests[at].hits = COSTS[*tenant as usize];
+                *last = Some(at);
+            }
+        }
+        site.step();
+    }
+    let served = [1, 2, 3].map(|tenant| site.hits_since(Some(tenant), from_ns));
+    assert!(
+        served.iter().all(|hits| (3_600..=4_400).contains(hits)),
+        "{served:?}"
+    );
+}
+
 // spec: que-11
 #[test]
 fn what_cannot_be_served_in_time_is_refused_at_once_and_the_rest_is_served_in_order() {

@@ -2,6 +2,8 @@
 //!
 //! The specification leaves some orders open. All of those are tried, and must end alike.
 
+mod turns;
+
 use std::collections::BTreeSet;
 
 use super::counter::Span;
@@ -10,14 +12,10 @@ use super::select::{limit_of, Check};
 use super::{require, Ideal, Lease, Open, Outcome, Skip, Verdict};
 use crate::drawn::policy::{Mode, Policy, Rule};
 use crate::drawn::scenario::{Member, Port, Request};
+pub(super) use turns::Corrections;
 
 /// Bounds the orders that are tried.
 const WAITERS_MAX: usize = 5;
-/// More than any request costs.
-const ANY_CREDIT: Span = Span {
-    least: 0,
-    most: 100,
-};
 
 #[derive(Clone, Debug)]
 pub(in crate::drawn) struct Waiter {
@@ -238,47 +236,6 @@ impl Ideal {
         Vec::from_iter(line.filter(|own| self.lane(own)[0].id == own.id))
     }
 
-    fn count_tenants(&self, waiters: &[&Waiter]) -> usize {
-        BTreeSet::from_iter(waiters.iter().map(|own| self.tenant(own))).len()
-    }
-
-    /// By how much the owner's clock must still advance before a front is due. spec: que-12
-    fn until_due(front: &Waiter) -> Span {
-        let cost = front.cost(&front.line);
-        Span {
-            least: cost.saturating_sub(front.credit.most),
-            most: cost.saturating_sub(front.credit.least),
-        }
-    }
-
-    /// Those of a line's fronts that the owner may serve next. A tie is open.
-    fn next_up<'w>(&self, mut fronts: Vec<&'w Waiter>, order: Order) -> Vec<&'w Waiter> {
-        let tenants = self.count_tenants(&fronts);
-        if order == Order::InTurn && (tenants == 1 || tenants == fronts.len()) {
-            let soonest = fronts.iter().map(|own| Self::until_due(own).most).min();
-            fronts.retain(|own| Some(Self::until_due(own).least) <= soonest);
-        }
-        fronts
-    }
-
-    /// Advances the owner's clock for the other lanes. Only that of the tenants is kept exactly.
-    fn credit_others(&mut self, served: &Waiter, order: Order) {
-        let fronts = self.fronts(served);
-        let advance = match self.count_tenants(&fronts) {
-            _ if order == Order::Any => ANY_CREDIT,
-            tenants if tenants == fronts.len() => Self::until_due(served),
-            1 => Span::up_to(served.cost(&served.line)),
-            _ => ANY_CREDIT,
-        };
-        let mut ids = Vec::from_iter(fronts.iter().map(|own| own.id));
-        if order == Order::Any {
-            ids.extend(self.waiters.iter().map(|own| own.id));
-        }
-        for waiter in self.waiters.iter_mut().filter(|own| ids.contains(&own.id)) {
-            waiter.credit += advance;
-        }
-    }
-
     /// Whether its line has room for a waiter, beside the turns that others keep.
     fn fits(&self, waiter: &Waiter) -> Result<bool, Skip> {
         let line = &waiter.line;
@@ -410,6 +367,7 @@ impl Ideal {
     /// Decides the waiters whose turns have come.
     pub(super) fn wake(&mut self, order: Order, outcome: &mut Outcome) -> Result<(), Skip> {
         if self.waiters.is_empty() {
+            self.corrections.clear();
             return Ok(());
         }
         let start = Branch {

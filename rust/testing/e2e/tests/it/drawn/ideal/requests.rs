@@ -465,6 +465,9 @@ impl Ideal {
             if rule.reserve && price.contains(estimate) {
                 self.counter_mut(check, &request.client).unseen += estimate;
             }
+            if rule.reserve {
+                self.correct_turn(request, check, price);
+            }
             if price.most > 0 {
                 self.charge(request, check, price);
             }
