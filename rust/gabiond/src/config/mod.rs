@@ -25,6 +25,7 @@ mod observe;
 mod read;
 mod reference;
 mod schema;
+mod shortfalls;
 mod startup;
 mod state;
 

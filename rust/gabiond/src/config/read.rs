@@ -20,7 +20,8 @@ use super::answers::answers;
 use super::binds::Binds;
 use super::state::{self, FullConfig, StateSettings};
 use super::{
-    forward_auth, listen, observe, reference, Bind, Config, Gossip, Runtime, Storage, WARNING,
+    forward_auth, listen, observe, reference, shortfalls, Bind, Config, Gossip, Runtime, Storage,
+    WARNING,
 };
 use crate::options::{source_variable, Files};
 use crate::{limits, overrides};
@@ -61,7 +62,7 @@ pub(super) fn config(
     state.exact_timeout = gabion::config::exact_timeout(&mut map, state::EXACT_TIMEOUT_MIN_NS);
     check_ordinal(&policy.rules, runtime.member_place, &map);
     let rules = rule_table(&map, policy.rules, &policy.attributes, problems);
-    notices.extend(rules.iter().flat_map(ignored_delays));
+    notices.extend(rules.iter().flat_map(shortfalls::warnings));
     let auth = forward_auth::read(
         &mut map,
         binds.forward_auth,
@@ -124,24 +125,6 @@ fn rule_table(
             None
         }
     }
-}
-
-/// Warnings about `delay`. It is no error, since the modules may share the policy. spec: que-14
-fn ignored_delays(table: &RuleTable) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for (index, rule) in (0..).zip(table.rules()) {
-        if rule.mode == Mode::Disabled || table.extensions(index).delay.is_none() {
-            continue;
-        }
-        let place = rule.place.as_ref().map(|place| format!("{place}: "));
-        warnings.push(format!(
-            "{WARNING}{}{}: gabiond ignores delay, so it admits the whole burst at once; to make \
-             calls wait for their turn, lower burst and replace delay with queue",
-            place.unwrap_or_default(),
-            rule.name
-        ));
-    }
-    warnings
 }
 
 /// The rules, flags and attributes from all sources, and the files to watch for changes.

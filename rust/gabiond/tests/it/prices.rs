@@ -70,6 +70,30 @@ fn many_rules_with_one_price_are_all_charged_and_a_bare_zero_is_free() {
 }
 
 #[test]
+fn check_warns_if_and_only_if_a_release_cannot_carry_every_cost() {
+    for (count, is_too_many) in [(25, false), (26, true)] {
+        let rules = (1..=count).map(|weight| {
+            format!(
+                "- {{name: t{weight}, domain: d, match: request, descriptors: [{{key: u}}], \
+                 rate: 9000r/y, estimate: 100, cost: {{out: {weight}}}}}\n"
+            )
+        });
+        let config = format!("limits:\n{}", String::from_iter(rules));
+        let report = check(&config).unwrap();
+        assert_eq!(report.contains("split the domain"), is_too_many, "{report}");
+        let member = Member::start(&config);
+        let slot = &metadata(&member.hit("d u=ann"))["slot"];
+        member.hit(&format!("d gabion_slot={slot},out=1"));
+        let is_exact = |weight: u64| {
+            let page = member.json(&format!("GET /usage?rule=t{weight}&entry=ann"), 200);
+            page["usage"][0]["used"] == weight
+        };
+        wait_used(&member, "t1", "ann", 1);
+        assert_eq!((1..=count).all(is_exact), !is_too_many);
+    }
+}
+
+#[test]
 fn a_replay_charges_the_cost() {
     let line = "1.2.3.4 - - [10/Oct/2026:13:55:36 +0000] \"GET / HTTP/1.1\" 200 20 \"-\" \"x\"\n";
     let policy = "limits: [{name: r, domain: d, match: request, descriptors: [{key: client_ip}],

@@ -1,0 +1,61 @@
+//! Warns where gabiond does less than a policy says. Those are no errors, since the modules may
+//! share the policy.
+
+use std::collections::BTreeMap;
+
+use gabion::rule::internal::in_flight::Transfer;
+use gabion::rule::internal::price::{Kind, Price};
+use gabion::rule::{Mode, Rule, RuleTable};
+
+use super::WARNING;
+
+pub(super) fn warnings(table: &RuleTable) -> Vec<String> {
+    [ignored_delays(table), unreported_costs(table)].concat()
+}
+
+fn warning(rule: &Rule, text: &str) -> String {
+    let place = rule.place.as_ref().map(|place| format!("{place}: "));
+    let place = place.unwrap_or_default();
+    format!("{WARNING}{place}{}: {text}", rule.name)
+}
+
+/// spec: que-14
+fn ignored_delays(table: &RuleTable) -> Vec<String> {
+    let text = "gabiond ignores delay, so it admits the whole burst at once; to make calls wait \
+                for their turn, lower burst and replace delay with queue";
+    let mut warnings = Vec::new();
+    for (index, rule) in (0..).zip(table.rules()) {
+        if rule.mode != Mode::Disabled && table.extensions(index).delay.is_some() {
+            warnings.push(warning(rule, text));
+        }
+    }
+    warnings
+}
+
+/// A release carries one cost for all rules of its domain, and a bounded number of others.
+fn unreported_costs(table: &RuleTable) -> Vec<String> {
+    let mut domains = BTreeMap::<&str, BTreeMap<Option<String>, Vec<&Rule>>>::new();
+    for (index, rule) in (0..).zip(table.rules()) {
+        let extensions = table.extensions(index);
+        if extensions.reserve {
+            let price = Price::of(extensions, Kind::Cost).map(Price::to_string);
+            let by_price = domains.entry(&rule.domain).or_default();
+            by_price.entry(price).or_default().push(rule);
+        }
+    }
+    let mut warnings = Vec::new();
+    for (domain, by_price) in domains {
+        let mut groups = Vec::from_iter(by_price.into_values());
+        groups.sort_by_key(Vec::len);
+        groups.pop();
+        if let Some(rule) = groups.concat().get(Transfer::PARTS_MAX) {
+            let text = format!(
+                "more than {} rules of the domain {domain} differ from its most frequent cost, so \
+                 gabiond can charge some only their estimate; split the domain",
+                Transfer::PARTS_MAX
+            );
+            warnings.push(warning(rule, &text));
+        }
+    }
+    warnings
+}
