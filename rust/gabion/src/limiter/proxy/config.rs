@@ -191,7 +191,7 @@ impl Config {
             .collect()
     }
 
-    /// The attributes that a rule's price needs before a request is admitted.
+    /// The raw attributes that a rule's price needs before a request is admitted.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -200,7 +200,7 @@ impl Config {
         let price = Price::on_arrival(rule, extensions).into_iter();
         price
             .flat_map(|(_, own)| own.names())
-            .map(str::to_owned)
+            .flat_map(|name| self.policy.attributes.sources_of(name))
             .collect()
     }
 

@@ -178,6 +178,13 @@ fn a_wrong_configuration_is_rejected_with_its_place_and_reason() {
              - {name: p, domain: edge, match: request, descriptors: [], rate: 9r/s, cost: out}",
             "before there is a response",
         ),
+        (
+            "}}\nresponse_headers: [always, all]\nlimits:",
+            "}, out: {response_header: x-out}}\n\
+             attributes: {size: {lookup: {from: out, values: {large: 2}}}}\nlimits:\n\
+             - {name: p, domain: edge, match: request, descriptors: [], rate: 9r/s, cost: size}",
+            "reads out before there is a response",
+        ),
         ("{user", "{usr", "read user, which is not bound"),
         ("limits:", "domain: egde\nlimits:", "did you mean edge?"),
         ("limits:", second, "write off, or one of: edge, other"),
