@@ -21,10 +21,12 @@ use crate::limits::{
 use crate::report::{Bar, Figure};
 use crate::BenchError;
 
-const CALLGRIND: [&str; 3] = [
+/// Keeps the profile's lines independent of each other.
+const CALLGRIND: [&str; 4] = [
     "valgrind",
     "--tool=callgrind",
-    "--callgrind-out-file=/dev/null",
+    "--compress-strings=no",
+    "--compress-pos=no",
 ];
 
 const CONNECTION_ZONES: &str = "limit_conn_zone $binary_remote_addr zone=open:10m;
@@ -93,15 +95,55 @@ fn with_lookup(files: &Scratch) -> String {
     format!("{RULES} gabion_rules_file {};", file.display())
 }
 
+/// A number of instructions.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct Counted {
+    all: f64,
+    /// Those in the module's own functions, which the heap's layout does not move.
+    in_module: f64,
+}
+
+impl Counted {
+    /// Sums a profile of callgrind. The line after `calls=` repeats what the callee has counted.
+    fn of(profile: &str, module: &str) -> Counted {
+        let mut sum = Counted::default();
+        let mut is_module = false;
+        let mut lines = profile.lines();
+        while let Some(line) = lines.next() {
+            if let Some(object) = line.strip_prefix("ob=") {
+                is_module = object.ends_with(module);
+            } else if line.starts_with("calls=") {
+                lines.next();
+            } else if let Some(count) = own_cost(line) {
+                sum.all += count;
+                if is_module {
+                    sum.in_module += count;
+                }
+            }
+        }
+        sum
+    }
+}
+
+/// The count in a line of the form `POSITION COUNT`.
+fn own_cost(line: &str) -> Option<f64> {
+    let (position, count) = line.split_once(' ')?;
+    position.parse::<u64>().ok()?;
+    count.parse().ok()
+}
+
 /// Instructions of a whole run with `count` requests.
 async fn run(
     options: &NginxOptions,
     case: Case,
     extra: Extra,
     count: u64,
-) -> Result<f64, BenchError> {
-    let mode = Launch::Under(&CALLGRIND);
+) -> Result<Counted, BenchError> {
     let files = Scratch::new();
+    let profile = files.file("profile", "");
+    let output = format!("--callgrind-out-file={}", profile.display());
+    let command = [&CALLGRIND[..], &[&output]].concat();
+    let mode = Launch::Under(&command);
     let rules = &match case.1 {
         words if words.contains("limit_conn") => CONNECTION_ZONES.to_owned(),
         words if words.contains("gabion_domain") => with_lookup(&files),
@@ -125,22 +167,32 @@ async fn run(
         connection.get("/a")?;
     }
     drop(connection);
-    let out = server.dir.path().join("nginx.log");
-    let text = server.stop_and_read(&out).await?;
-    let collected = text.rsplit_once("Collected :").map(|(_, rest)| rest);
-    let number = collected.and_then(|rest| rest.split_whitespace().next()?.parse().ok());
-    number.ok_or_else(|| BenchError::Void(format!("callgrind's answer is not understood: {text}")))
+    let text = server.stop_and_read(&profile).await?;
+    let module = options.module.file_name().unwrap_or_default();
+    let counted = Counted::of(&text, &module.to_string_lossy());
+    if counted.in_module == 0.0 {
+        let why = "callgrind's profile has nothing of the module";
+        return Err(BenchError::Void(why.to_owned()));
+    }
+    Ok(counted)
 }
 
 /// Instructions of one request to a location.
 async fn cost(options: &NginxOptions, case: Case) -> Result<f64, BenchError> {
-    cost_with(options, case, Extra::Nothing).await
+    Ok(cost_with(options, case, Extra::Nothing).await?.all)
 }
 
-async fn cost_with(options: &NginxOptions, case: Case, extra: Extra) -> Result<f64, BenchError> {
+async fn cost_with(
+    options: &NginxOptions,
+    case: Case,
+    extra: Extra,
+) -> Result<Counted, BenchError> {
     let few = run(options, case, extra, NGINX_COUNTED_REQUESTS).await?;
     let many = run(options, case, extra, 2 * NGINX_COUNTED_REQUESTS).await?;
-    Ok((many - few) / NGINX_COUNTED_REQUESTS as f64)
+    Ok(Counted {
+        all: (many.all - few.all) / NGINX_COUNTED_REQUESTS as f64,
+        in_module: (many.in_module - few.in_module) / NGINX_COUNTED_REQUESTS as f64,
+    })
 }
 
 /// Counts the instructions of each case.
@@ -167,8 +219,15 @@ pub(super) async fn measure(options: &NginxOptions) -> Result<Vec<Figure>, Bench
         (rates::HEADERS, Some(2_500.0)),
     ] {
         let (name, target) = (format!("added by {}", case.0), most.map(Bar::AtMost));
-        let added = cost(options, case).await? - none;
-        figures.push(Figure::new(name, added, "instructions", target));
+        let counted = cost_with(options, case, Extra::Nothing).await?;
+        figures.push(Figure::new(
+            name,
+            counted.all - none,
+            "instructions",
+            target,
+        ));
+        let name = format!("in the module with {}", case.0);
+        figures.push(Figure::stated(name, counted.in_module, "instructions"));
     }
     let added = cost(options, LISTED).await? - cost(options, TIER).await?;
     let name = "added to a rule by a lookup";
@@ -176,14 +235,32 @@ pub(super) async fn measure(options: &NginxOptions) -> Result<Vec<Figure>, Bench
     figures.push(Figure::new(name, added, "instructions", target));
     for case in [rates::PREFIXED, rates::ONE] {
         let without = cost_with(options, case, Extra::AdminApi).await?;
-        let added = cost_with(options, case, Extra::Bans).await? - without;
+        let with = cost_with(options, case, Extra::Bans).await?;
         let name = format!("added to {} by 1,000 banned networks", case.0);
-        // The commands change the heap's layout, so this cannot decide a target of 300.
-        figures.push(Figure::stated(name, added, "instructions"));
+        let added = with.in_module - without.in_module;
+        let target = Some(Bar::AtMost(300.0));
+        figures.push(Figure::new(name, added, "instructions", target));
     }
     let core = cost(options, rates::STOCK_REJECTS).await?;
     let ours = cost(options, rates::REJECTS).await? - core;
     let name = "a rejection, more than limit_req's";
     figures.push(Figure::stated(name, ours, "instructions"));
     Ok(figures)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_profile_counts_each_instruction_once() {
+        let profile = "summary: 111\nob=/usr/sbin/nginx\nfn=main\n0 100\n\
+                       cob=/a/gabion.so\ncfn=decide\ncalls=2 0\n0 11\n\n\
+                       ob=/a/gabion.so\nfn=decide\n7 10\n8 1\ntotals: 111\n";
+        let expected = Counted {
+            all: 111.0,
+            in_module: 11.0,
+        };
+        assert_eq!(Counted::of(profile, "gabion.so"), expected);
+    }
 }
