@@ -175,7 +175,7 @@ impl DeniedKeys {
             ..manual
         };
         let had_reason = self.ban(subject_of(why.name()), now_ms).until_ms() > now_ms;
-        if let Some(sealed) = reason.filter(|_| manual.term.value() > 0) {
+        if let (Some(sealed), 1..) = (reason, manual.term.value()) {
             why.term = manual.term;
             why.sealed = sealed;
         }

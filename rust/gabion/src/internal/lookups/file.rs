@@ -60,9 +60,9 @@ impl Opened {
     }
 
     fn read(&self, max_bytes: u64) -> Result<Vec<u8>, String> {
-        let length = usize::try_from(self.metadata.len()).ok();
-        let Some(length) = length.filter(|_| self.metadata.len() <= max_bytes) else {
-            return Err(too_large(max_bytes));
+        let length = match usize::try_from(self.metadata.len()) {
+            Ok(length) if self.metadata.len() <= max_bytes => length,
+            _ => return Err(too_large(max_bytes)),
         };
         let mut bytes = vec![0; length];
         let read = self.file.read_exact_at(&mut bytes, 0);
