@@ -300,7 +300,7 @@ impl Engine {
     fn sample_client(&self, call: Call<'_>, batch: &Batch) {
         let history = call.policy.ruleset.history();
         history.note_client(self.observer.samples(), batch.checks.iter(), || {
-            address_of(call.policy.rules(), call.client_descriptors())
+            address_of(call.policy.rules(), call.client_descriptors()).into()
         });
     }
 

@@ -18,8 +18,8 @@ pub(crate) struct Addresses {
     pub(crate) trusted: Vec<Network>,
     /// For each variable of a `map` whose value may be a capture, the variables that it matches.
     pub(crate) captures: BTreeMap<String, BTreeSet<String>>,
-    /// The entries of keys that may hold an address that a proxy has forwarded, by rule name.
-    pub(crate) forwarded: BTreeMap<String, Vec<Vec<u8>>>,
+    /// By rule, the entries of its key that may hold an address that a proxy has forwarded.
+    forwarded: Vec<Vec<Vec<u8>>>,
     /// A rule that takes a proxy for its client, in a configuration that reads forwarded addresses.
     pub(crate) blind_rule: Option<String>,
 }
@@ -36,13 +36,7 @@ pub(crate) fn sole_variable(template: &str) -> Option<String> {
 /// Whether proxies name their client in this variable, as in `$http_cf_connecting_ip`.
 fn is_forwarded(variable: &str) -> bool {
     let is_header = variable.starts_with("http_") && clients::is_forwarded(variable.as_bytes());
-    is_header
-        || [
-            "http_forwarded",
-            "proxy_add_x_forwarded_for",
-            "proxy_protocol_addr",
-        ]
-        .contains(&variable)
+    is_header || ["proxy_add_x_forwarded_for", "proxy_protocol_addr"].contains(&variable)
 }
 
 impl Addresses {
@@ -62,8 +56,8 @@ impl Addresses {
                     .any(|name| is_forwarded(&name));
                 let name = template.and_then(sole_variable);
                 if name.is_some_and(|name| self.may_be_forwarded(&name)) {
-                    let entries = self.forwarded.entry(bound.rule.name.clone()).or_default();
-                    entries.push(part.key.clone());
+                    self.forwarded.resize(at + 1, Vec::new());
+                    self.forwarded[at].push(part.key.clone());
                 }
             }
         }
@@ -71,11 +65,21 @@ impl Addresses {
             && self.trusted.is_empty()
             && catalog.table.attributes().client_name().is_none()
         {
-            let mut names = catalog.rules.iter().map(|bound| &bound.rule.name);
-            self.blind_rule = names
-                .find(|name| !self.forwarded.contains_key(*name))
-                .cloned();
+            let blind = (0..catalog.rules.len()).find(|at| self.forwarded_entries(*at).is_empty());
+            self.blind_rule = blind.map(|at| catalog.rules[at].rule.name.clone());
         }
+    }
+
+    /// Whether any rule counts by a forwarded address.
+    #[inline]
+    pub(crate) fn has_forwarded_keys(&self) -> bool {
+        !self.forwarded.is_empty()
+    }
+
+    /// The names of the entries in a rule's key that may hold a forwarded address.
+    #[inline]
+    pub(crate) fn forwarded_entries(&self, rule: usize) -> &[Vec<u8>] {
+        self.forwarded.get(rule).map_or(&[], Vec::as_slice)
     }
 
     fn may_be_forwarded(&self, name: &str) -> bool {

@@ -258,9 +258,9 @@ impl<M: Mem> Admin for Member<'_, M> {
             return false;
         };
         let mut templates = bound.bindings.iter().map(|binding| &binding.template);
-        let forwarded = &self.view.settings.addresses.forwarded;
+        let forwarded = self.view.settings.addresses.forwarded_entries(rule);
         bound.bindings.is_empty()
-            || forwarded.contains_key(&bound.rule.name)
+            || !forwarded.is_empty()
             || templates.any(|template| template.contains("remote_addr"))
     }
 

@@ -173,6 +173,15 @@ impl Prepared {
         Some(summary)
     }
 
+    /// The checks, with the keys of an earlier request.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn checks(&self) -> &[Check] {
+        &self.checks
+    }
+
     /// The check and the hasher, if there is one rule with one value.
     #[doc(hidden)]
     #[inline(always)]

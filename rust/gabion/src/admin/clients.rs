@@ -25,7 +25,13 @@ const USAGE: &str = "POST /ban or /exempt?client=203.0.113.0/24&for=1h, with &re
 /// The widest networks that need no confirmation.
 const WIDEST: Prefixes = Prefixes { ipv4: 16, ipv6: 32 };
 /// The headers in which a proxy names the operator.
-const FORWARDED: [&str; 2] = ["x-forwarded-for", "x-real-ip"];
+const FORWARDED: [&str; 5] = [
+    "x-forwarded-for",
+    "x-real-ip",
+    "forwarded",
+    "cf-connecting-ip",
+    "true-client-ip",
+];
 const HOPS_MAX: usize = 4;
 /// Ends the error that asks for a confirmation.
 pub const CONFIRM_HINT: &str = "; if that is meant, repeat the request with confirm=true";
@@ -40,8 +46,8 @@ impl Request {
     /// Notes the addresses that proxies have forwarded. A forged one only costs a confirmation.
     pub(super) fn note_proxies<'h>(&mut self, header: impl Fn(&str) -> Option<&'h [u8]>) {
         for list in FORWARDED.into_iter().filter_map(header) {
-            for address in hops_in(list).take(HOPS_MAX) {
-                self.note_operator(address);
+            for hop in hops_in(list).take(HOPS_MAX) {
+                self.note_operator(hop.first());
             }
         }
     }
@@ -206,10 +212,8 @@ fn doubts(admin: &impl Admin, query: &Query, kind: Kind, network: Network) -> Ve
     if network.length() < widest {
         all.push(format!("is wider than a /{widest}"));
     }
-    if history_of(admin).is_some_and(History::has_no_addresses) {
-        let why = "matches nothing at this member, since no recent request has named its \
-                   client's address";
-        all.push(why.to_owned());
+    if let Some(why) = history_of(admin).and_then(History::why_all_are_missed) {
+        all.push(format!("matches nothing at this member, since {why}"));
     }
     if kind == Kind::Exemption {
         return all;

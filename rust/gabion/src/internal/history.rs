@@ -18,6 +18,7 @@ use gabion_rule::internal::network::Network;
 use gabion_rule::{Counted, Key, RuleIdx, RuleTable};
 use gabion_table::{Mem as _, RawMem};
 
+pub use addresses::Sender;
 pub(crate) use journal::Journal;
 pub(crate) use ledger::{Deed, Kind, Ledger, Row, PAUSE_S};
 pub(crate) use networks::{Networks, Ranking};
@@ -206,18 +207,21 @@ impl History {
         &self,
         samples: &Samples,
         mut checks: impl Iterator<Item = &'c Check>,
-        client: impl FnOnce() -> Option<Network>,
+        sender: impl FnOnce() -> Sender,
     ) {
         // The charge for a response is no request.
         let is_request = checks.any(|check| check.counted != Counted::Late && !check.refund);
         if !is_request {
             return;
         }
-        let client = client();
+        let sender = sender();
         let now_ns = gabion_driver::monotonic_ns();
-        self.note_address(client, now_ns);
-        if let (Some(client), true) = (client, samples.lists_networks()) {
-            self.networks.record(client, samples.every, now_ns);
+        self.note_address(sender, now_ns);
+        let (Sender::Client(address) | Sender::Proxy(address)) = sender else {
+            return;
+        };
+        if samples.lists_networks() {
+            self.networks.record(address, samples.every, now_ns);
         }
     }
 }

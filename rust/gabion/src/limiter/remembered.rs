@@ -16,7 +16,7 @@ impl Request<'_> {
             .history()
             .note_client(samples, batch.checks.iter(), || {
                 let among_entries = || address_of(&ruleset.rules, self.client_descriptors());
-                self.client.map(Into::into).or_else(among_entries)
+                self.client.map(Into::into).or_else(among_entries).into()
             });
     }
 

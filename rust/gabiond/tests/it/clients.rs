@@ -386,7 +386,13 @@ fn a_rule_by_a_forwarded_address_follows_its_ban_beside_the_address_of_a_balance
     );
     cli(&member, "ban 203.0.113.0/24 --for 1h");
     cli(&member, "exempt 192.0.2.0/24 --for 1h");
-    for (client, admitted) in [("203.0.113.1", 0), ("192.0.2.1", 100), ("192.0.3.1", 2)] {
+    for (client, admitted) in [
+        ("203.0.113.1", 0),
+        ("203.0.113.0/28", 0),
+        ("192.0.2.1;203.0.113.1", 0),
+        ("192.0.2.1", 100),
+        ("192.0.3.1", 2),
+    ] {
         let call = format!("d X-Real-IP={client} remote_address=10.0.0.1");
         assert_eq!(member.admits(&call), admitted, "{call}");
     }

@@ -2,8 +2,9 @@
 
 use std::net::IpAddr;
 
-use gabion::pipeline::internal::clients::Client;
-use gabion::pipeline::Summary;
+use gabion::internal::history::Sender;
+use gabion::pipeline::internal::clients::{forwarded_in, Client};
+use gabion::pipeline::{Check, Summary};
 use gabion::rule::attributes::{Found, Resolver};
 use gabion::rule::internal::network::{hops_in, Network};
 use gabion::rule::RuleIdx;
@@ -42,20 +43,22 @@ impl<R: RequestContext> Evaluator<'_, R> {
         Client::at(self.client_address()?, keys, now_ms)
     }
 
-    /// Visits the forwarded addresses in a rule's key. Other variables stay unread, since nginx
-    /// would cache a value that is not final yet.
-    fn each_forwarded(&self, rule: RuleIdx, visit: &mut dyn FnMut(Network)) {
-        let forwarded = &self.settings.addresses.forwarded;
-        let Some(names) = forwarded.get(&self.bound(rule).rule.name) else {
-            return;
-        };
-        self.with_key(rule, |entries| {
-            for (name, value) in entries {
-                if names.iter().any(|own| own == name) {
-                    hops_in(value).map(Network::from).for_each(&mut *visit);
-                }
-            }
-        });
+    /// Passes the forwarded addresses in a rule's key to `read`. Other variables stay unread, since
+    /// nginx would cache a value that is not final yet.
+    fn with_forwarded<T>(
+        &self,
+        rule: RuleIdx,
+        read: impl FnOnce(&mut dyn Iterator<Item = Network>) -> Option<T>,
+    ) -> Option<T> {
+        let names = self.settings.addresses.forwarded_entries(rule.into());
+        if names.is_empty() {
+            return None;
+        }
+        self.with_key(rule, |key| {
+            read(&mut forwarded_in(key, |name| {
+                names.iter().any(|own| own == name)
+            }))
+        })?
     }
 
     /// Implements [`gabion::pipeline::Store::client_in_key`].
@@ -65,38 +68,52 @@ impl<R: RequestContext> Evaluator<'_, R> {
         keys: &DeniedKeys,
         now_ms: u64,
     ) -> Option<Client> {
-        Client::of_any(keys, now_ms, |visit| {
-            self.each_forwarded(rule, visit);
-            false
-        })
+        self.with_forwarded(rule, |hops| Client::forwarded(hops, keys, now_ms))
     }
 
-    /// The address by which a request counts among the busiest networks.
-    pub(super) fn ranked_address(&self, summary: Summary<'_>) -> Option<Network> {
-        let mut first = None;
+    /// The address by which a request counts among the busiest networks. spec: ban-22
+    pub(super) fn sender(&self, summary: Summary<'_>) -> Sender {
         for finding in summary.findings() {
-            self.each_forwarded(finding.check.rule, &mut |address| {
-                first.get_or_insert(address);
-            });
+            if let Some(first) = self.with_forwarded(finding.check.rule, |hops| hops.next()) {
+                return Sender::Client(first);
+            }
         }
-        first.or_else(|| self.client_address().map(Network::from))
+        let Some(address) = self.client_address() else {
+            return Sender::Unknown;
+        };
+        let mut has_hops = false;
+        let mut is_forwarded = false;
+        self.request.each_forwarded_header(&mut |value| {
+            for hop in hops_in(value) {
+                has_hops = true;
+                is_forwarded |= hop.contains(address);
+            }
+        });
+        if has_hops && !is_forwarded && self.derived_address().is_none() {
+            Sender::Proxy(address.into())
+        } else {
+            Sender::Client(address.into())
+        }
     }
 
-    /// Whether the client may be banned or exempt, which no short path follows.
+    /// Whether the client is banned or exempt under any of the rules, which no short path follows.
     #[inline(always)]
-    pub(super) fn has_held_client(&self, zone: &Zone<RawMem>) -> bool {
+    pub(super) fn has_held_client(&self, zone: &Zone<RawMem>, checks: &[Check]) -> bool {
         match zone.table.denied_keys() {
-            Some(keys) if keys.has_clients() => self.is_among(keys, zone),
+            Some(keys) if keys.has_clients() => self.is_among(keys, zone, checks),
             _ => false,
         }
     }
 
     #[inline(never)]
-    fn is_among(&self, keys: &DeniedKeys, zone: &Zone<RawMem>) -> bool {
-        if !self.settings.addresses.forwarded.is_empty() {
+    fn is_among(&self, keys: &DeniedKeys, zone: &Zone<RawMem>, checks: &[Check]) -> bool {
+        let now_ms = self.zone_time_ns(zone) / 1_000_000;
+        if self.held_client(keys, now_ms).is_some() {
             return true;
         }
-        let now_ms = self.zone_time_ns(zone) / 1_000_000;
-        self.held_client(keys, now_ms).is_some()
+        self.settings.addresses.has_forwarded_keys()
+            && checks
+                .iter()
+                .any(|check| self.forwarded_client(check.rule, keys, now_ms).is_some())
     }
 }

@@ -197,7 +197,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
     #[inline(always)]
     fn take_if_free(&self, batch: &mut Batch) -> bool {
         let zone = batch.checks.first().and_then(|first| self.zone(first.zone));
-        if zone.is_some_and(|zone| self.has_held_client(zone)) {
+        if zone.is_some_and(|zone| self.has_held_client(zone, &batch.checks)) {
             return false;
         }
         batch.take_if_free(self, |check: &Check, counter, n| {

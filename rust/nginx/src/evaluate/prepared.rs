@@ -88,7 +88,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
     ) -> Option<Summary<'p>> {
         let (zone, totals) = self.zone_and_totals(prepared.zone())?;
         // With a key, `admit_prepared` has looked already.
-        if begun.key.is_none() && self.has_held_client(zone) {
+        if begun.key.is_none() && self.has_held_client(zone, prepared.checks()) {
             return None;
         }
         let mut bytes_left = self.bytes_max();
@@ -130,7 +130,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         }
         let (check, hasher) = prepared.only()?;
         let (zone, totals) = self.zone_and_totals(check.zone)?;
-        if self.has_held_client(zone) {
+        if self.has_held_client(zone, std::slice::from_ref(check)) {
             return None;
         }
         let key = self.key_of_value(zone, check, hasher, &mut self.bytes_max())?;

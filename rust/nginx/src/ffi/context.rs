@@ -86,6 +86,10 @@ impl<'r, R: Subject<'r>> RequestContext for Context<'r, R> {
         self.r.peer_address()
     }
 
+    fn each_forwarded_header(&self, visit: &mut dyn FnMut(&[u8])) {
+        self.r.each_forwarded_header(visit);
+    }
+
     fn target(&self) -> &[u8] {
         self.r.target()
     }

@@ -4,6 +4,7 @@ use std::{mem, ptr};
 
 use gabion::internal::http::UNSERVED_STATUS_MIN;
 use gabion::internal::masking::masked_value;
+use gabion::pipeline::internal::clients::is_forwarded;
 use ngx::ffi::{
     ngx_connection_t, ngx_hash_key, ngx_http_complex_value_t, ngx_http_core_run_phases,
     ngx_http_get_variable, ngx_http_post_request, ngx_http_posted_request_t, ngx_http_request_t,
@@ -143,6 +144,14 @@ impl<'r> Subject<'r> for Request<'r> {
 
     fn target(self) -> &'r [u8] {
         self.get().unparsed_uri.as_bytes()
+    }
+
+    fn each_forwarded_header(self, visit: &mut dyn FnMut(&[u8])) {
+        for (name, value) in self.inner().headers_in_iterator() {
+            if is_forwarded(name.as_bytes()) {
+                visit(value.as_bytes());
+            }
+        }
     }
 
     /// nginx does not cache `$request_method`.

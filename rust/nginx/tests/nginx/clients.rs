@@ -1,6 +1,8 @@
 //! Bans and exemptions of clients, and keys that hold a client's address in another form.
 #![allow(clippy::unwrap_used)] // a test fails by panicking
 
+use gabion::sampling::EVERY_DEFAULT;
+
 use crate::http::{Connection, Response};
 use crate::server::{Folder, Nginx};
 
@@ -157,6 +159,8 @@ fn a_network_is_banned_under_the_rules_that_count_by_a_forwarded_address() {
     for (path, limit) in [("/req", 2), ("/conn", 4), ("/whole", 2)] {
         for (hops, expected) in [
             ("203.0.113.1, 10.0.0.1", 0),
+            ("203.0.113.0/28", 0),
+            ("for=203.0.113.1;proto=https", 0),
             ("192.0.2.1", 4),
             ("203.0.114.1", limit),
         ] {
@@ -170,13 +174,57 @@ fn a_network_is_banned_under_the_rules_that_count_by_a_forwarded_address() {
         said.contains("but rule target takes the connection"),
         "{said}"
     );
-    let head = format!(
-        "Host: localhost\r\nAuthorization: Bearer {TOKEN}\r\nX-Forwarded-For: 198.51.100.7\r\n"
-    );
-    let mut connection = Connection::open(nginx.port).unwrap();
-    let response = connection.request("POST /admin/ban?client=198.51.100.0/24&for=1h", &head);
-    assert!(response
-        .unwrap()
-        .body
-        .contains("your own address, 198.51.100.7"));
+    for header in [
+        "X-Forwarded-For: 198.51.100.7",
+        "Forwarded: for=\"198.51.100.7:4711\";proto=https",
+        "CF-Connecting-IP: 198.51.100.7",
+    ] {
+        let head = format!("Host: localhost\r\nAuthorization: Bearer {TOKEN}\r\n{header}\r\n");
+        let mut connection = Connection::open(nginx.port).unwrap();
+        let response = connection.request("POST /admin/ban?client=198.51.100.0/24&for=1h", &head);
+        let said = response.unwrap().body;
+        assert!(said.contains("your own address, 198.51.100.7"), "{said}");
+    }
+}
+
+// spec: ban-21, ban-22
+#[test]
+fn a_ban_that_stops_nobody_behind_a_proxy_says_so() {
+    for (realip, is_effective) in [
+        ("", false),
+        ("set_real_ip_from 127.0.0.1;", false), // it reads X-Real-IP
+        (
+            "set_real_ip_from 10.0.0.1; real_ip_header X-Forwarded-For;",
+            false,
+        ),
+        (
+            "set_real_ip_from 127.0.0.1; real_ip_header X-Forwarded-For;",
+            true,
+        ),
+    ] {
+        let http = format!(
+            "gabion_limit_zone zone=z:1m; {realip}
+            gabion_limit_rule all $remote_addr rate=99r/w;
+            server {{ listen 127.0.0.1:PORT; root DIR/html;
+              location / {{ gabion_limit all; try_files /x.txt =404; }}
+              location /admin/ {{ gabion_admin token_file=token; }} }}"
+        );
+        let nginx = start(&http, "");
+        let scraper = "X-Forwarded-For: 203.0.113.1";
+        assert_eq!(passed(&nginx, "/", scraper), 4);
+        let command = "ban?client=203.0.113.0/24&for=1h";
+        let response = post(nginx.port, command);
+        assert_eq!(response.status == 200, is_effective, "{realip}");
+        assert_eq!(response.body.contains("set_real_ip_from"), !is_effective);
+        give(&nginx, &format!("{command}&confirm=true"));
+        assert_eq!(passed(&nginx, "/", scraper) == 0, is_effective, "{realip}");
+        // A worker samples its first request, and then at least one of so many.
+        let mut direct = Connection::open(nginx.port).unwrap();
+        for _ in 0..2 * EVERY_DEFAULT {
+            direct.get("/").unwrap();
+        }
+        let response = post(nginx.port, command);
+        assert_eq!(response.status, 200, "{realip}");
+        assert_eq!(response.body.contains("some requests"), !is_effective);
+    }
 }

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use gabion_rule::internal::manual::Kind;
-use gabion_rule::internal::network::{network_in, Network};
+use gabion_rule::internal::network::{hops_in, network_in, Network};
 use gabion_rule::{RuleIdx, RuleTable};
 use gabion_table::denied::DeniedKeys;
 use gabion_table::internal::Hold;
@@ -49,13 +49,25 @@ impl Client {
         })
     }
 
+    /// As [`Client::among`], for the addresses that proxies have forwarded.
+    pub fn forwarded(
+        hops: impl Iterator<Item = Network>,
+        keys: &DeniedKeys,
+        now_ms: u64,
+    ) -> Option<Client> {
+        Client::of_any(keys, now_ms, |visit| {
+            hops.for_each(visit);
+            false
+        })
+    }
+
     /// The network that is banned or exempt.
     pub fn network(self) -> Network {
         Network::of(self.address, self.hold.length)
     }
 
     /// As [`Client::among`]. `each` visits the addresses, and returns whether they are presumed.
-    pub fn of_any(
+    fn of_any(
         keys: &DeniedKeys,
         now_ms: u64,
         each: impl FnOnce(&mut dyn FnMut(Network)) -> bool,
@@ -139,7 +151,13 @@ fn may_name_client(name: &[u8]) -> bool {
 
 /// Whether proxies name their client in a header or entry of this name.
 pub fn is_forwarded(name: &[u8]) -> bool {
-    const ENDS: [&[u8]; 4] = [b"forwarded_for", b"real_ip", b"client_ip", b"connecting_ip"];
+    const ENDS: [&[u8]; 5] = [
+        b"forwarded",
+        b"forwarded_for",
+        b"real_ip",
+        b"client_ip",
+        b"connecting_ip",
+    ];
     let plain = |byte: &u8| {
         if *byte == b'-' {
             b'_'
@@ -171,10 +189,17 @@ pub fn forwarded_in_key(
     now_ms: u64,
 ) -> Option<Client> {
     descriptor.with_key(table, rule, |key| {
-        Client::of_any(keys, now_ms, |visit| {
-            each_named(std::iter::once(key), is_forwarded, visit)
-        })
+        Client::forwarded(forwarded_in(key, is_forwarded), keys, now_ms)
     })
+}
+
+/// The addresses in those entries of a key whose name `is_forwarded`.
+pub fn forwarded_in<'k>(
+    key: &'k [Entry<'_>],
+    is_forwarded: impl Fn(&[u8]) -> bool + 'k,
+) -> impl Iterator<Item = Network> + 'k {
+    let entries = key.iter().filter(move |(name, _)| is_forwarded(name));
+    entries.flat_map(|(_, value)| hops_in(value))
 }
 
 /// Implements [`crate::Store::counts_by_address`].

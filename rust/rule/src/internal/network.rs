@@ -142,10 +142,21 @@ pub fn network_in(value: &[u8]) -> Option<Network> {
     Some(Network::of(address, length))
 }
 
-/// The addresses in a list such as `X-Forwarded-For`.
-pub fn hops_in(value: &[u8]) -> impl Iterator<Item = IpAddr> + '_ {
-    let hops = value.split(|byte| *byte == b',');
-    hops.filter_map(|hop| parse_hop(hop.trim_ascii()))
+/// The addresses, whole or masked, in a list such as `X-Forwarded-For` or `Forwarded`.
+pub fn hops_in(value: &[u8]) -> impl Iterator<Item = Network> + '_ {
+    let parts = value.split(|byte| matches!(byte, b',' | b';'));
+    parts.filter_map(|part| network_in(node_of(part.trim_ascii())))
+}
+
+/// The value of RFC 7239's parameter `for`, or else the whole text.
+fn node_of(part: &[u8]) -> &[u8] {
+    match part.split_at_checked(4) {
+        Some((name, value)) if name.eq_ignore_ascii_case(b"for=") => match value {
+            [b'"', quoted @ .., b'"'] => quoted,
+            token => token,
+        },
+        _ => part,
+    }
 }
 
 /// The lengths of the networks that count as one client.
@@ -231,6 +242,22 @@ mod tests {
         }
         for bytes in [&[][..], &[24, 10, 0, 0, 1], &[33, 10, 0, 0, 1], &[8, 10]] {
             assert_eq!(Network::from_bytes(bytes), None);
+        }
+    }
+
+    #[test]
+    fn hops_are_read_from_every_form_of_a_forwarded_header() {
+        for (header, hops) in [
+            ("203.0.113.7", "203.0.113.7"),
+            ("203.0.113.7:80 ,unknown,\t::1", "203.0.113.7 ::1"),
+            ("203.0.113.0/24, 10.0.0.1", "203.0.113.0/24 10.0.0.1"),
+            ("for=192.0.2.60;proto=http;by=203.0.113.43", "192.0.2.60"),
+            ("For=\"[2001:db8:cafe::17]:4711\"", "2001:db8:cafe::17"),
+            ("for=_hidden, by=10.0.0.1; for=192.0.2.43", "192.0.2.43"),
+            ("for=, for=\", host=192.0.2.1", ""),
+        ] {
+            let found = hops_in(header.as_bytes()).map(|hop| hop.to_string());
+            assert_eq!(Vec::from_iter(found).join(" "), hops, "{header}");
         }
     }
 

@@ -381,13 +381,12 @@ impl Findings {
             return;
         };
         let now_ms = instance.now_ns() / 1_000_000;
-        if keys.has_clients()
-            && events.history().has_no_addresses()
-            && !keys.all_manual(Topic::Client, now_ms).is_empty()
-        {
-            let text = "bans and exemptions of networks have no effect, because no recent \
-                        request has named its client's address; send it as remote_address";
-            self.warnings.push(text.to_owned());
+        let Some(why) = events.history().why_all_are_missed() else {
+            return;
+        };
+        if keys.has_clients() && !keys.all_manual(Topic::Client, now_ms).is_empty() {
+            let text = format!("bans and exemptions of networks have no effect, because {why}");
+            self.warnings.push(text);
         }
     }
 
