@@ -19,7 +19,7 @@ use super::scenario::{Client, Member, Release, Request, Scenario, Setup, Site, S
 use super::scenario::{DAY_S, LATE_S};
 use counter::{Counter, Span};
 use periods::Departure;
-use queues::{Corrections, Order, Waiter};
+use queues::{Balances, Order, Waiter};
 use select::{Attributes, Check, Key};
 
 /// Why a step is left out.
@@ -141,7 +141,7 @@ pub(super) struct Ideal {
     last_paced: Option<(u64, Request)>,
     /// In order of arrival.
     pub(super) waiters: Vec<Waiter>,
-    corrections: Corrections,
+    balances: Balances,
     /// nginx's rules, while the waiter of a worker that a reload has replaced is decided.
     old_worker: Option<Policy>,
 }
@@ -172,7 +172,7 @@ impl Ideal {
             open: BTreeMap::new(),
             last_paced: None,
             waiters: Vec::new(),
-            corrections: Corrections::new(),
+            balances: Balances::new(),
             old_worker: None,
         };
         ideal.require_countable_buckets()?;
@@ -186,7 +186,10 @@ impl Ideal {
         match step {
             Step::Send { id, request } => next.send(*id, request, &mut outcome)?,
             Step::End { .. } => next.end(step, &mut outcome)?,
-            _ => next.operate(step)?,
+            _ => {
+                next.operate(step)?;
+                next.doubt_balances();
+            }
         }
         next.resize_buckets();
         next.require_countable_buckets()?;

@@ -12,7 +12,7 @@ use super::select::{limit_of, Check};
 use super::{require, Ideal, Lease, Open, Outcome, Skip, Verdict};
 use crate::drawn::policy::{Mode, Policy, Rule};
 use crate::drawn::scenario::{Member, Port, Request};
-pub(super) use turns::Corrections;
+pub(super) use turns::Balances;
 
 /// Bounds the orders that are tried.
 const WAITERS_MAX: usize = 5;
@@ -366,8 +366,8 @@ impl Ideal {
 
     /// Decides the waiters whose turns have come.
     pub(super) fn wake(&mut self, order: Order, outcome: &mut Outcome) -> Result<(), Skip> {
+        self.forget_idle_balances();
         if self.waiters.is_empty() {
-            self.corrections.clear();
             return Ok(());
         }
         let start = Branch {
@@ -387,6 +387,7 @@ impl Ideal {
                 own.credit.least = own.credit.least.min(other.credit.least);
                 own.credit.most = own.credit.most.max(other.credit.most);
             }
+            first.ideal.allow_balances(&other.ideal.balances);
         }
         // Waiters that get their turns together race for their other rules.
         let woken = &first.outcome.woken[..];
@@ -398,6 +399,7 @@ impl Ideal {
             return Err(Skip::InDoubt);
         }
         *self = first.ideal;
+        self.forget_idle_balances();
         *outcome = first.outcome;
         Ok(())
     }
