@@ -14,8 +14,11 @@ use super::{Batch, Check, Store};
 /// looks at the client.
 #[inline(always)]
 pub(super) fn has_manual(table: &Table<impl Mem>, checks: &[Check]) -> bool {
-    let keys = table.denied_keys();
-    keys.is_some_and(|keys| keys.has_any_manual() && any_may_be_manual(keys, checks))
+    // Built for size, `is_some_and` is a call.
+    match table.denied_keys() {
+        Some(keys) => keys.has_any_manual() && any_may_be_manual(keys, checks),
+        None => false,
+    }
 }
 
 #[cold]

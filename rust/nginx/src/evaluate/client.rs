@@ -15,16 +15,8 @@ use super::{Evaluator, RequestContext, Variable};
 use crate::zone::Zone;
 
 impl<R: RequestContext> Evaluator<'_, R> {
-    /// That of the policy's `client_address`, or else nginx's own.
-    #[inline(always)]
-    fn client_address(&self) -> Option<IpAddr> {
-        if self.catalog.sources.is_empty() {
-            return self.request.address();
-        }
-        self.derived_address().or_else(|| self.request.address())
-    }
-
-    /// No bound on sizes applies, or a client could hide behind a long header.
+    /// That of the policy's `client_address`. No bound on sizes applies, or a client could hide
+    /// behind a long header.
     #[inline(never)]
     fn derived_address(&self) -> Option<IpAddr> {
         let attributes = self.catalog.table.attributes();
@@ -40,7 +32,17 @@ impl<R: RequestContext> Evaluator<'_, R> {
     /// Implements [`gabion::pipeline::Store::client`].
     #[inline(always)]
     pub(super) fn held_client(&self, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
-        Client::at(self.client_address()?, keys, now_ms)
+        if !self.catalog.sources.is_empty() {
+            return self.held_client_of_policy(keys, now_ms);
+        }
+        Client::at(self.request.address()?, keys, now_ms)
+    }
+
+    /// Out of line, so that nginx's own address goes straight into the search of its family.
+    #[inline(never)]
+    fn held_client_of_policy(&self, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
+        let address = self.derived_address().or_else(|| self.request.address())?;
+        Client::at(address, keys, now_ms)
     }
 
     /// Passes the forwarded addresses in a rule's key to `read`. Other variables stay unread, since
@@ -78,7 +80,10 @@ impl<R: RequestContext> Evaluator<'_, R> {
                 return Sender::Client(first);
             }
         }
-        let Some(address) = self.client_address() else {
+        if let Some(address) = self.derived_address() {
+            return Sender::Client(address.into());
+        }
+        let Some(address) = self.request.address() else {
             return Sender::Unknown;
         };
         let mut has_hops = false;
@@ -89,7 +94,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
                 is_forwarded |= hop.contains(address);
             }
         });
-        if has_hops && !is_forwarded && self.derived_address().is_none() {
+        if has_hops && !is_forwarded {
             Sender::Proxy(address.into())
         } else {
             Sender::Client(address.into())

@@ -27,7 +27,7 @@ pub struct Client {
 
 impl Client {
     /// The client with an address that the adapter is sure of.
-    #[inline]
+    #[inline(always)]
     pub fn at(address: IpAddr, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
         Some(Client {
             address,
@@ -150,6 +150,7 @@ fn may_name_client(name: &[u8]) -> bool {
 }
 
 /// Whether proxies name their client in a header or entry of this name.
+#[inline]
 pub fn is_forwarded(name: &[u8]) -> bool {
     const ENDS: [&[u8]; 5] = [
         b"forwarded",
@@ -167,7 +168,9 @@ pub fn is_forwarded(name: &[u8]) -> bool {
     };
     ENDS.iter().any(|end| {
         let tail = &name[name.len().saturating_sub(end.len())..];
-        tail.iter().map(plain).eq(end.iter().copied())
+        // Most names differ in their last letter.
+        tail.last().map(plain).as_ref() == end.last()
+            && tail.iter().map(plain).eq(end.iter().copied())
     })
 }
 

@@ -16,9 +16,15 @@ impl Check {
     /// Whether its limit is too small for its rule's unit.
     #[inline]
     pub(super) fn is_fine(&self) -> bool {
+        self.meter.unit > 1 && self.has_few_units()
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn has_few_units(&self) -> bool {
         let unit = u64::from(self.meter.unit);
         let units = self.limit.unwrap_or(OPEN_LIMIT);
-        let is_small = unit > 1 && units < UNITS_MIN && u64::from(units) * unit <= WHOLE_MAX;
+        let is_small = units < UNITS_MIN && u64::from(units) * unit <= WHOLE_MAX;
         is_small && self.standing != Standing::Exempt
     }
 

@@ -151,9 +151,13 @@ impl DeniedKeys {
     ///
     /// Unstable.
     #[doc(hidden)]
-    #[inline]
+    #[inline(always)]
     pub fn client(&self, address: IpAddr, now_ms: u64) -> Option<Hold> {
-        self.around(address.to_canonical(), u8::MAX, now_ms)
+        match address {
+            // The search is compiled again for the common family.
+            IpAddr::V4(_) => self.around(address, u8::MAX, now_ms),
+            IpAddr::V6(_) => self.client_in(address.into(), now_ms),
+        }
     }
 
     /// The same for a client of which only the network is known.
