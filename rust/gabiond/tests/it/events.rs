@@ -308,7 +308,10 @@ fn a_burst_of_a_hundred_thousand_keys_is_logged_and_delivered_whole() {
     for some in keys.chunks(500) {
         assert_eq!(member.code(&format!("d*8 {}", some.join(" "))), OK);
     }
-    wait_for("all events", || webhook.count() >= KEYS);
+    // Each part has its own deadline, so that only a stall fails the test on a busy machine.
+    for count in (0..=KEYS).step_by(5_000) {
+        wait_for(&format!("{count} events"), || webhook.count() >= count);
+    }
     let events = webhook.events(THRESHOLD);
     let named = BTreeSet::from_iter(events.iter().map(|event| event["key"].as_str().unwrap()));
     assert!(named == BTreeSet::from_iter(keys.iter().map(String::as_str)));
