@@ -17,7 +17,7 @@ pub fn report_invalid_price(rules: &RuleTable, rule: RuleIdx, attribute: &str) {
         tracing::error!(
             event = "cost_invalid",
             "rule {}: {attribute} is missing or not a number, so a request paid the rest of its \
-             price, and at least its estimate or 1",
+             price, and at least its estimate or 1; a cost from the response needs an estimate",
             rule.name
         );
     }

@@ -1,5 +1,7 @@
 //! Reads a cost from the text of a header or variable.
 
+use std::num::IntErrorKind;
+
 /// A number of hits. A fraction is rounded up, and lists like nginx's `$upstream_*` are summed.
 pub fn parse(text: &[u8]) -> Option<u64> {
     let mut sum = 0u64;
@@ -16,20 +18,46 @@ pub fn parse(text: &[u8]) -> Option<u64> {
 pub(super) fn parse_scaled(text: &[u8], places: usize) -> Option<u128> {
     let mut sum = 0u128;
     for part in parts(text)? {
-        let (number, exponent) = part.split_once(['e', 'E']).unwrap_or((part, "0"));
-        let (whole, fraction) = split_number(number)?;
-        let exponent: i8 = exponent.parse().ok()?;
-        let length = (whole.len() + places).saturating_add_signed(exponent.into());
-        let mut digits = whole.bytes().chain(fraction.bytes());
-        let mut scaled = 0u128;
-        for _ in 0..length {
-            let digit = digits.next().map_or(0, |digit| digit - b'0');
-            scaled = scaled.saturating_mul(10).saturating_add(digit.into());
-        }
-        let round_up = digits.any(|digit| digit != b'0');
-        sum = sum.saturating_add(scaled).saturating_add(round_up.into());
+        let scaled = Scaled::parse(part.strip_prefix('+').unwrap_or(part), places)?;
+        sum = sum.saturating_add(scaled.units);
+        sum = sum.saturating_add(scaled.has_rest.into());
     }
     Some(sum)
+}
+
+/// A number in units of some decimal place.
+pub(super) struct Scaled {
+    /// Rounded down. It saturates.
+    pub(super) units: u128,
+    pub(super) has_rest: bool,
+}
+
+impl Scaled {
+    /// Reads `3`, `0.15`, `.5` or `9e-05`.
+    pub(super) fn parse(text: &str, places: usize) -> Option<Scaled> {
+        /// So many zeros saturate any other digit.
+        const ZEROS_MAX: usize = 39;
+        let (number, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+        let count = whole.len() + fraction.len();
+        if count == 0 || !is_digits(whole) || !is_digits(fraction) {
+            return None;
+        }
+        let exponent = match exponent.parse::<isize>() {
+            Ok(exponent) => exponent,
+            Err(error) if *error.kind() == IntErrorKind::PosOverflow => isize::MAX,
+            Err(_) => return None,
+        };
+        let length = (whole.len() + places).saturating_add_signed(exponent);
+        let mut digits = whole.bytes().chain(fraction.bytes());
+        let mut units = 0u128;
+        for _ in 0..length.min(count + ZEROS_MAX) {
+            let digit = digits.next().map_or(0, |digit| digit - b'0');
+            units = units.saturating_mul(10).saturating_add(digit.into());
+        }
+        let has_rest = digits.any(|digit| digit != b'0');
+        Some(Scaled { units, has_rest })
+    }
 }
 
 fn parts(text: &[u8]) -> Option<impl Iterator<Item = &str>> {
@@ -46,7 +74,7 @@ fn split_number(text: &str) -> Option<(&str, &str)> {
     Some((whole, fraction))
 }
 
-pub(super) fn is_digits(text: &str) -> bool {
+fn is_digits(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_digit())
 }
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::internal::cost::is_digits;
+use crate::internal::cost::Scaled;
 
 pub(super) const PLACES: usize = 6;
 const MILLION: u64 = 1_000_000;
@@ -17,22 +17,14 @@ impl Weight {
     pub(crate) const HINT: &str = "a weight is a number such as 3 or 0.15, with at most six \
                                    decimal places and without a sign or a unit";
 
-    /// Reads `3`, `0.15` or `.5`.
+    /// Reads `3`, `0.15`, `.5` or `1.5e-3`.
     pub fn parse(text: &[u8]) -> Option<Weight> {
         let text = str::from_utf8(text).ok()?.trim();
-        let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-        if whole.len() + fraction.len() == 0 || !is_digits(whole) || !is_digits(fraction) {
+        let scaled = Scaled::parse(text, PLACES)?;
+        if scaled.has_rest {
             return None;
         }
-        let fraction = fraction.trim_end_matches('0');
-        let zeros = std::iter::repeat_n(b'0', PLACES.checked_sub(fraction.len())?);
-        let mut millionths = 0_u64;
-        for digit in whole.bytes().chain(fraction.bytes()).chain(zeros) {
-            millionths = millionths
-                .checked_mul(10)?
-                .checked_add((digit - b'0').into())?;
-        }
-        Some(Weight(millionths))
+        Some(Weight(scaled.units.try_into().ok()?))
     }
 
     /// In trillionths of a hit.
