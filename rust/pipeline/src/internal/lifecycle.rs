@@ -87,13 +87,13 @@ impl Terms {
     }
 }
 
-/// Whether a check of the claim's key has hits.
+/// Whether a check of the claim's key does more than read. One whose price is 0 does.
 fn has_hits(batch: &Batch, claim: &Claim) -> bool {
     let (_, key) = claim.counter;
     batch
         .checks
         .iter()
-        .any(|check| is_kin(check.key, key) && check.hits > 0)
+        .any(|check| is_kin(check.key, key) && (check.hits > 0 || check.is_priced()))
 }
 
 /// What the reservations of a request hold.

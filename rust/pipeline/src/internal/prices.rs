@@ -50,6 +50,11 @@ impl Check {
         }
     }
 
+    /// Whether its rule's price has given it its hits.
+    pub(crate) fn is_priced(&self) -> bool {
+        self.priced != PricedBy::Adapter
+    }
+
     /// Gives it the estimate that its adapter has for all rules.
     ///
     /// Unstable.

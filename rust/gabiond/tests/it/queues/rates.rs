@@ -206,6 +206,16 @@ async fn a_waiter_gets_what_a_reservation_did_not_use() {
     }
 }
 
+// spec: prc-1
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_call_whose_estimate_is_0_waits_for_its_turn() {
+    let member = Member::start(&config("burst: 3, estimate: tenant"));
+    let running = member.hit("d api=v,tenant=3");
+    let waiter = Port::Json.waiter(&member, "0", 1, 1).await;
+    member.hit(&format!("d gabion_slot={}*1", metadata(&running)["slot"]));
+    waiter.assert_admitted().await;
+}
+
 // spec: que-12
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn tenants_take_turns_across_members() {
