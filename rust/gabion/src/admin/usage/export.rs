@@ -2,13 +2,13 @@
 
 mod audit;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use gabion_rule::attributes::{Attribute, Derivation, Resolver};
 use gabion_rule::internal::attributes::{excludes, with_given, Given};
 use gabion_rule::internal::lists::{
-    entries_of, former_of, list_of, Departures, Snapshot, UNNAMED_KEYS,
+    entries_of, former_of, list_of, Departure, Departures, Snapshot, UNNAMED_KEYS,
 };
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{Key, KeyHasher, Matching, RuleIdx};
@@ -45,6 +45,8 @@ struct Customers<'a> {
     attribute: &'a Attribute,
     entries: Arc<Snapshot>,
     former: Arc<Departures>,
+    /// Those of the other lookups of the same keys, by whose values a rule may count.
+    former_of_others: Vec<Arc<Departures>>,
 }
 
 impl<'a> Customers<'a> {
@@ -62,7 +64,11 @@ impl<'a> Customers<'a> {
             let error = format!("lookup {name} has only the good rows of a faulty list");
             return Err(Response::error(503, error));
         }
+        let from = attribute.derivation.inputs().next();
+        let all = admin.rules().attributes().attributes().iter();
+        let others = all.filter(|own| own.name != name && own.derivation.inputs().next() == from);
         Ok(Customers {
+            former_of_others: others.filter_map(former_of).map(|own| own.all()).collect(),
             attribute,
             entries,
             former: former_of(attribute)
@@ -88,23 +94,39 @@ impl<'a> Customers<'a> {
         })
     }
 
-    /// Those that have left since a time, or have had another value.
+    /// Those that have left since a time, or have had another value in any lookup.
     fn gone(&self, since_ns: u64) -> Vec<Customer<'_>> {
-        let mut gone = Vec::new();
-        for (key, departure) in &*self.former {
-            let is_recent = departure.left_s >= since_ns / SECOND_NS;
+        let mut gone = BTreeMap::new();
+        for (key, departure) in since(&self.former, since_ns) {
             let value = self.entries.get(key);
-            if is_recent && **key != *UNNAMED_KEYS && value != Some(&*departure.value) {
-                gone.push(Customer {
+            if value != Some(&*departure.value) {
+                let customer = Customer {
                     key,
                     value: &departure.value,
                     left_s: Some(departure.left_s),
                     has_moved: value.is_some(),
+                };
+                gone.insert(key, customer);
+            }
+        }
+        for former in &self.former_of_others {
+            for (key, departure) in since(former, since_ns) {
+                gone.entry(key).or_insert(Customer {
+                    key,
+                    value: self.entries.get(key).unwrap_or_default(),
+                    left_s: Some(departure.left_s),
+                    has_moved: true,
                 });
             }
         }
-        gone
+        gone.into_values().collect()
     }
+}
+
+/// The keys that have left a lookup, or their value in it, since a time.
+fn since(former: &Departures, since_ns: u64) -> impl Iterator<Item = (&[u8], &Departure)> {
+    let all = former.iter().map(|(key, departure)| (&**key, departure));
+    all.filter(move |(key, own)| own.left_s >= since_ns / SECOND_NS && *key != UNNAMED_KEYS)
 }
 
 fn find_lookup<'a>(admin: &'a impl Admin, name: &str) -> Result<&'a Attribute, Response> {

@@ -93,6 +93,33 @@ limits: [{name: calls, domain: d, match: request, descriptors: [{key: plan}], ra
     });
 }
 
+// spec: use-7
+#[test]
+fn so_is_one_that_another_lookup_of_the_same_keys_names() {
+    let policy = "attributes:
+  plan: {lookup: {from: key, column: plan, file: keys.csv, copy_dir: .}}
+  org: {lookup: {from: key, column: org, file: keys.csv, copy_dir: .}}
+limits: [{name: calls, domain: d, match: request, descriptors: [{key: org, fallback: none}],
+          rate: 1r/d, tiers: {by: plan, rates: {pro: 9r/d}}}]";
+    let home = directory(&[("keys.csv", "key,org,plan\nk1,acme,pro\n")]);
+    on_day(&home, 2, policy, |member| {
+        member.hit("d key=k1*3");
+        for (keys, rows, hits) in [
+            (2, "k1,beta,pro\nk2,zeta,pro\n", 5),
+            (1, "k1,gamma,pro\n", 7),
+        ] {
+            home.replace("keys.csv", &format!("key,org,plan\n{rows}"));
+            member.wait_state("/lookups/0/keys", keys);
+            member.wait_state("/lookups/1/keys", keys);
+            member.hit(&format!("d key=k1*{hits}"));
+        }
+    });
+    on_day(&home, 3, policy, |member| {
+        let expected = usage([("acme", 3), ("beta", 5), ("gamma", 7)]);
+        assert_eq!(used(&complete(member, "previous")), expected);
+    });
+}
+
 // spec: use-9
 #[test]
 fn a_gap_outlasts_a_rollback_and_a_restart() {
