@@ -25,12 +25,13 @@ const USAGE: &str = "POST /ban or /exempt?client=203.0.113.0/24&for=1h, with &re
 /// The widest networks that need no confirmation.
 const WIDEST: Prefixes = Prefixes { ipv4: 16, ipv6: 32 };
 /// The headers in which a proxy names the operator.
-const FORWARDED: [&str; 5] = [
+const FORWARDED: [&str; 6] = [
     "x-forwarded-for",
     "x-real-ip",
     "forwarded",
     "cf-connecting-ip",
     "true-client-ip",
+    "x-envoy-external-address",
 ];
 const HOPS_MAX: usize = 4;
 /// Ends the error that asks for a confirmation.
@@ -212,9 +213,7 @@ fn doubts(admin: &impl Admin, query: &Query, kind: Kind, network: Network) -> Ve
     if network.length() < widest {
         all.push(format!("is wider than a /{widest}"));
     }
-    if let Some(why) = history_of(admin).and_then(History::why_all_are_missed) {
-        all.push(format!("matches nothing at this member, since {why}"));
-    }
+    all.extend(history_of(admin).and_then(|own| own.doubt(network)));
     if kind == Kind::Exemption {
         return all;
     }
@@ -306,8 +305,8 @@ pub(super) fn give(
     change.message.extend(replacement);
     change.message += &exceptions(decree, network, &before);
     if !decree.is_lift() {
-        let observed = history_of(admin).and_then(|own| own.why_missed(network));
-        if let Some(why) = observed.or_else(|| admin.why_clients_are_missed()) {
+        let observed = history_of(admin).and_then(|own| own.caveat(kind, network));
+        for why in [observed, admin.why_clients_are_missed()].iter().flatten() {
             change.message += &format!("; but {why}");
         }
         change.message.extend(match kind {

@@ -18,7 +18,6 @@ use gabion_rule::internal::network::Network;
 use gabion_rule::{Counted, Key, RuleIdx, RuleTable};
 use gabion_table::{Mem as _, RawMem};
 
-pub use addresses::Sender;
 pub(crate) use journal::Journal;
 pub(crate) use ledger::{Deed, Kind, Ledger, Row, PAUSE_S};
 pub(crate) use networks::{Networks, Ranking};
@@ -26,6 +25,7 @@ pub(crate) use rules::{Coverage, Origin, RuleNotes, ABSENT_STEP};
 
 use super::events::Name;
 use crate::pipeline::bans::BanState;
+use crate::pipeline::internal::clients::Caller;
 use crate::pipeline::{Check, Finding};
 use crate::sampling::text::{fnv1a, FNV_START};
 use crate::sampling::Samples;
@@ -36,7 +36,7 @@ pub(crate) const SECOND_NS: u64 = 1_000_000_000;
 
 /// The sizes of the blocks. Pages that are never touched cost nothing.
 pub const HISTORY_BYTES: [usize; 5] = [
-    64,
+    128,
     RuleNotes::BYTES,
     Ledger::BYTES,
     Journal::BYTES,
@@ -207,20 +207,17 @@ impl History {
         &self,
         samples: &Samples,
         mut checks: impl Iterator<Item = &'c Check>,
-        sender: impl FnOnce() -> Sender,
+        caller: impl FnOnce() -> Caller,
     ) {
         // The charge for a response is no request.
         let is_request = checks.any(|check| check.counted != Counted::Late && !check.refund);
         if !is_request {
             return;
         }
-        let sender = sender();
+        let caller = caller();
         let now_ns = gabion_driver::monotonic_ns();
-        self.note_address(sender, now_ns);
-        let (Sender::Client(address) | Sender::Proxy(address)) = sender else {
-            return;
-        };
-        if samples.lists_networks() {
+        self.note_address(caller, now_ns);
+        if let (Some(address), true) = (caller.address(), samples.lists_networks()) {
             self.networks.record(address, samples.every, now_ns);
         }
     }

@@ -1,6 +1,6 @@
 //! Tells the history of a request's client and of its delay.
 
-use gabion_pipeline::internal::clients::address_of;
+use gabion_pipeline::internal::clients::Caller;
 use gabion_rule::Mode;
 
 use super::request::Request;
@@ -14,9 +14,9 @@ impl Request<'_> {
         let ruleset = &self.policy.ruleset;
         ruleset
             .history()
-            .note_client(samples, batch.checks.iter(), || {
-                let among_entries = || address_of(&ruleset.rules, self.client_descriptors());
-                self.client.map(Into::into).or_else(among_entries).into()
+            .note_client(samples, batch.checks.iter(), || match self.client {
+                Some(address) => Caller::Client(address.into()),
+                None => Caller::of(&ruleset.rules, self.client_descriptors()),
             });
     }
 

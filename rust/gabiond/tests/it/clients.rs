@@ -366,6 +366,34 @@ fn a_ban_follows_masked_addresses_and_says_what_it_misses() {
     cli(member, "ban 198.51.100.0/24 --for 1h").assert_contains("some requests");
 }
 
+// spec: ban-22
+#[test]
+fn a_command_names_what_the_sampled_addresses_put_in_doubt() {
+    const PROXY: &str = "such as 10.0.0.5";
+    const LIST: &str = "several addresses";
+    let policy = "observe: {sample: 1}
+limits: [{name: r, domain: d, match: request, rate: 99r/d, descriptors: []}]";
+    for (entry, command, expected) in [
+        ("peer=10.0.0.5", "ban 203.0.113.0/24", Some(PROXY)),
+        ("peer=10.0.0.5", "ban 10.0.0.0/24", Some(PROXY)),
+        ("peer=10.0.0.5", "ban 10.0.1.0/24", None),
+        ("peer=192.0.2.1", "ban 203.0.113.0/24", None),
+        ("forwarded=for=192.0.2.1", "ban 192.0.2.1", None),
+        ("forwarded=192.0.2.1;10.0.0.5", "ban 192.0.2.1", None),
+        (
+            "forwarded=192.0.2.1;10.0.0.5",
+            "exempt 192.0.2.1",
+            Some(LIST),
+        ),
+    ] {
+        let member = Member::start(policy);
+        member.hit(&format!("d {entry}"));
+        let said = cli(&member, &format!("{command} --for 1h"));
+        let found = [PROXY, LIST].into_iter().find(|own| said.contains(own));
+        assert_eq!(found, expected, "{entry}: {said}");
+    }
+}
+
 // spec: ban-20
 #[test]
 fn a_value_that_its_lookup_cannot_give_is_refused() {

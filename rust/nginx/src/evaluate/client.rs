@@ -2,8 +2,7 @@
 
 use std::net::IpAddr;
 
-use gabion::internal::history::Sender;
-use gabion::pipeline::internal::clients::{forwarded_in, Client};
+use gabion::pipeline::internal::clients::{forwarded_in, Caller, Client};
 use gabion::pipeline::{Check, Summary};
 use gabion::rule::attributes::{Found, Resolver};
 use gabion::rule::internal::network::{hops_in, Network};
@@ -74,17 +73,21 @@ impl<R: RequestContext> Evaluator<'_, R> {
     }
 
     /// The address by which a request counts among the busiest networks. spec: ban-22
-    pub(super) fn sender(&self, summary: Summary<'_>) -> Sender {
+    pub(super) fn caller(&self, summary: Summary<'_>) -> Caller {
         for finding in summary.findings() {
-            if let Some(first) = self.with_forwarded(finding.check.rule, |hops| hops.next()) {
-                return Sender::Client(first);
+            let caller = self.with_forwarded(finding.check.rule, |hops| {
+                let first = Caller::Client(hops.next()?);
+                Some(hops.fold(first, Caller::and))
+            });
+            if let Some(caller) = caller {
+                return caller;
             }
         }
         if let Some(address) = self.derived_address() {
-            return Sender::Client(address.into());
+            return Caller::Client(address.into());
         }
         let Some(address) = self.request.address() else {
-            return Sender::Unknown;
+            return Caller::Unknown;
         };
         let mut has_hops = false;
         let mut is_forwarded = false;
@@ -95,9 +98,9 @@ impl<R: RequestContext> Evaluator<'_, R> {
             }
         });
         if has_hops && !is_forwarded {
-            Sender::Proxy(address.into())
+            Caller::Proxy(address.into())
         } else {
-            Sender::Client(address.into())
+            Caller::Client(address.into())
         }
     }
 

@@ -90,6 +90,9 @@ pub(super) fn activated(ready: Option<&Ready>) {
         let count = rules.rules().len();
         let message = format!("the configuration was reloaded: {count} rules active");
         announce(Event::reloaded(&message, rules));
+        if let Some(events) = events::get() {
+            events.history().forget_addresses();
+        }
     }
     // A single process gets no new worker.
     if IS_STARTED.get() {

@@ -216,6 +216,9 @@ fn a_ban_that_stops_nobody_behind_a_proxy_says_so() {
         let response = post(nginx.port, command);
         assert_eq!(response.status == 200, is_effective, "{realip}");
         assert_eq!(response.body.contains("set_real_ip_from"), !is_effective);
+        let said = post(nginx.port, "ban?client=127.0.0.0/24&for=1h").body;
+        assert_eq!(said.contains("all clients behind it"), !is_effective);
+        assert!(!said.contains("matches nothing"), "{said}");
         give(&nginx, &format!("{command}&confirm=true"));
         assert_eq!(passed(&nginx, "/", scraper) == 0, is_effective, "{realip}");
         // A worker samples its first request, and then at least one of so many.

@@ -93,16 +93,49 @@ impl Client {
     }
 }
 
-/// The first address of a request's client, or its network if that is masked.
-pub fn address_of<'e>(
-    table: &RuleTable,
-    descriptors: impl Iterator<Item = impl AsRef<[Entry<'e>]>> + Clone,
-) -> Option<Network> {
-    let mut first = None;
-    each_address(table, descriptors, &mut |address| {
-        first.get_or_insert(address);
-    });
-    first
+/// What a request says about its client. A masked address is a network.
+#[derive(Clone, Copy, Debug)]
+pub enum Caller {
+    /// It has no address.
+    Unknown,
+    /// The client's address.
+    Client(Network),
+    /// The first of several addresses, each of which may be the client's.
+    Several(Network),
+    /// The address that bans go by, although a header forwards others.
+    Proxy(Network),
+}
+
+impl Caller {
+    /// That of a request with these entries.
+    pub fn of<'e>(
+        table: &RuleTable,
+        descriptors: impl Iterator<Item = impl AsRef<[Entry<'e>]>> + Clone,
+    ) -> Caller {
+        let mut caller = Caller::Unknown;
+        each_address(table, descriptors, &mut |address| {
+            caller = caller.and(address);
+        });
+        caller
+    }
+
+    /// With a further address.
+    #[must_use]
+    pub fn and(self, address: Network) -> Caller {
+        match self {
+            Caller::Unknown => Caller::Client(address),
+            Caller::Client(first) if first != address => Caller::Several(first),
+            known => known,
+        }
+    }
+
+    /// Its address, or the first of them.
+    pub fn address(self) -> Option<Network> {
+        match self {
+            Caller::Unknown => None,
+            Caller::Client(own) | Caller::Several(own) | Caller::Proxy(own) => Some(own),
+        }
+    }
 }
 
 /// Visits the addresses of the best source that has any. Returns whether they are only presumed.
@@ -136,9 +169,16 @@ fn each_named<'e>(
     let mut has_found = false;
     for entries in descriptors {
         let wanted = entries.as_ref().iter().filter(|(name, _)| is_wanted(name));
-        for address in wanted.filter_map(|(_, value)| network_in(value)) {
-            has_found = true;
-            visit(address);
+        for (name, value) in wanted {
+            if let Some(address) = network_in(value) {
+                has_found = true;
+                visit(address);
+            } else if is_forwarded(name) {
+                for hop in hops_in(value) {
+                    has_found = true;
+                    visit(hop);
+                }
+            }
         }
     }
     has_found

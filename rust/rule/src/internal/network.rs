@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use crate::attributes::address::{network_of, parse_address, parse_hop};
+use crate::attributes::address::{is_private, network_of, parse_address, parse_hop};
 use crate::attributes::networks::parse_block;
 use crate::attributes::Derivation;
 use crate::key::{Key, KeyHasher};
@@ -52,6 +52,11 @@ impl Network {
     /// Whether it has an address.
     pub fn contains(self, address: IpAddr) -> bool {
         Network::of(address, self.length) == self
+    }
+
+    /// Whether it is RFC 1918, loopback, unique local or link-local, as a balancer's usually is.
+    pub fn is_private(self) -> bool {
+        is_private(self.first)
     }
 
     /// Whether the two have an address in common.

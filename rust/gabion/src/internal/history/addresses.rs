@@ -1,6 +1,10 @@
-//! Notes how much of their client's address recent requests have had, since the ban of a network
-//! misses those that lack it. spec: ban-22
+//! Notes what sampled requests have said about their clients, since a command about a network can
+//! miss those, or hit their proxy instead. spec: ban-21, ban-22
 
+use std::net::{IpAddr, Ipv6Addr};
+
+use gabion_pipeline::internal::clients::Caller;
+use gabion_rule::internal::manual::Kind;
 use gabion_rule::internal::network::Network;
 use gabion_table::Mem as _;
 
@@ -8,31 +12,20 @@ use super::{History, SECOND_NS};
 
 // Words of the header. Each has the second until which it holds, then a prefix length in 8 bits.
 const NO_ADDRESS: usize = 1;
-const ANY_ADDRESS: usize = 2;
+const OWN_ADDRESS: usize = 2;
 const MASKED_IPV4: usize = 3;
 const MASKED_IPV6: usize = 4;
 const PROXY_ADDRESS: usize = 5;
+const PRIVATE_ADDRESS: usize = 6;
+const PUBLIC_ADDRESS: usize = 7;
+const SEVERAL_ADDRESSES: usize = 8;
+// Pairs of words with the address that last raised one of those. They only serve messages.
+const LATEST_PROXY: usize = 9;
+const LATEST_PRIVATE: usize = 11;
 
 const RECENT_S: u64 = 600;
 
 const ADD_REALIP: &str = "behind a proxy, set set_real_ip_from and real_ip_header";
-
-/// What a sampled request says about its client.
-#[derive(Clone, Copy, Debug)]
-pub enum Sender {
-    /// It has no address.
-    Unknown,
-    /// The client's address, or its network if that is masked.
-    Client(Network),
-    /// The address that bans go by, although a header forwards others.
-    Proxy(Network),
-}
-
-impl From<Option<Network>> for Sender {
-    fn from(client: Option<Network>) -> Sender {
-        client.map_or(Sender::Unknown, Sender::Client)
-    }
-}
 
 fn masked_at(network: Network) -> usize {
     if network.first().is_ipv4() {
@@ -43,17 +36,55 @@ fn masked_at(network: Network) -> usize {
 }
 
 impl History {
-    pub(super) fn note_address(&self, sender: Sender, mono_ns: u64) {
+    pub(super) fn note_address(&self, caller: Caller, mono_ns: u64) {
         let until = (mono_ns / SECOND_NS + RECENT_S) << 8;
-        let client = match sender {
-            Sender::Unknown => return super::raise(&self.header, NO_ADDRESS, until),
-            Sender::Proxy(_) => return super::raise(&self.header, PROXY_ADDRESS, until),
-            Sender::Client(client) => client,
+        let client = match caller {
+            Caller::Unknown => return super::raise(&self.header, NO_ADDRESS, until),
+            Caller::Proxy(proxy) => {
+                return self.note_latest(PROXY_ADDRESS, LATEST_PROXY, proxy, until);
+            }
+            Caller::Several(first) => {
+                super::raise(&self.header, SEVERAL_ADDRESSES, until);
+                first
+            }
+            Caller::Client(client) => client,
         };
-        super::raise(&self.header, ANY_ADDRESS, until);
+        super::raise(&self.header, OWN_ADDRESS, until);
+        if client.is_private() {
+            self.note_latest(PRIVATE_ADDRESS, LATEST_PRIVATE, client, until);
+        } else {
+            super::raise(&self.header, PUBLIC_ADDRESS, until);
+        }
         if client != client.first().into() {
             let word = until | u64::from(client.length());
             super::raise(&self.header, masked_at(client), word);
+        }
+    }
+
+    /// Raises the word `at`, and keeps the first address of each second from `address_at` on.
+    fn note_latest(&self, at: usize, address_at: usize, address: Network, until: u64) {
+        if self.header.load(at) >= until {
+            return;
+        }
+        let address = match address.first() {
+            IpAddr::V4(v4) => v4.to_ipv6_mapped(),
+            IpAddr::V6(v6) => v6,
+        };
+        super::store_bytes(&self.header, address_at, 2, &address.octets());
+        super::raise(&self.header, at, until);
+    }
+
+    fn latest(&self, at: usize, address_at: usize) -> Option<Network> {
+        self.recent(at)?;
+        let halves = [address_at, address_at + 1].map(|at| self.header.load(at).to_le_bytes());
+        let octets: [u8; 16] = halves.concat().try_into().ok()?;
+        Some(IpAddr::from(Ipv6Addr::from(octets)).into())
+    }
+
+    /// Starts over, since a new configuration may find its clients otherwise.
+    pub fn forget_addresses(&self) {
+        for at in NO_ADDRESS..=SEVERAL_ADDRESSES {
+            self.header.swap(at, 0);
         }
     }
 
@@ -64,40 +95,69 @@ impl History {
         (word >> 8 > gabion_driver::monotonic_ns() / SECOND_NS).then_some(length)
     }
 
-    /// Why commands about networks miss all of the sampled requests, if they do.
+    /// Why commands about clients miss all of the sampled requests, if they do.
     pub(crate) fn why_all_are_missed(&self) -> Option<String> {
-        if self.recent(ANY_ADDRESS).is_some() {
+        if self.recent(OWN_ADDRESS).is_some() {
             return None;
         }
-        if self.recent(PROXY_ADDRESS).is_some() {
+        if let Some(proxy) = self.latest(PROXY_ADDRESS, LATEST_PROXY) {
             return Some(format!(
-                "the requests sampled lately forward an address that nginx ignores ({ADD_REALIP})"
+                "the requests sampled lately forward an address that nginx ignores, and count as \
+                 those of {proxy} or the like ({ADD_REALIP})"
             ));
         }
         self.recent(NO_ADDRESS)?;
-        let why =
-            "the requests sampled lately name no client's address (send it as remote_address)";
+        let why = "the requests sampled lately name no client's address (use remote_address)";
         Some(why.to_owned())
     }
 
-    /// Why a command about a network misses some of the sampled requests, if it does.
-    pub(crate) fn why_missed(&self, network: Network) -> Option<String> {
+    /// Why a command about a network may be a mistake, as a phrase that follows its name.
+    pub(crate) fn doubt(&self, network: Network) -> Option<String> {
+        match self.latest(PROXY_ADDRESS, LATEST_PROXY) {
+            Some(proxy) if proxy.overlaps(network) => Some(format!(
+                "covers {proxy}, which forwards other addresses, and so all clients behind it"
+            )),
+            _ => {
+                let why = self.why_all_are_missed()?;
+                Some(format!("matches nothing at this member, since {why}"))
+            }
+        }
+    }
+
+    /// Why a command about a network may not do what it is meant to for the sampled requests.
+    pub(crate) fn caveat(&self, kind: Kind, network: Network) -> Option<String> {
         let masked_length = self.recent(masked_at(network));
         if let Some(length) = masked_length.filter(|length| *length < network.length()) {
             return Some(format!(
                 "requests at this member name their client only as a /{length}, so name that"
             ));
         }
-        if let Some(why) = self.why_all_are_missed() {
-            return Some(why);
+        if let Some(doubt) = self.doubt(network) {
+            return Some(format!("it {doubt}"));
         }
-        if self.recent(PROXY_ADDRESS).is_some() {
+        if let Some(proxy) = self.latest(PROXY_ADDRESS, LATEST_PROXY) {
             return Some(format!(
-                "some requests at this member forward an address that nginx ignores ({ADD_REALIP})"
+                "some requests at this member, as those of {proxy}, forward an address that nginx \
+                 ignores ({ADD_REALIP})"
             ));
         }
-        self.recent(NO_ADDRESS)?;
-        let why = "some requests at this member name no client's address, and are not affected";
-        Some(why.to_owned())
+        if self.recent(NO_ADDRESS).is_some() {
+            let why = "some requests at this member name no client's address, and are not affected";
+            return Some(why.to_owned());
+        }
+        if kind == Kind::Exemption && self.recent(SEVERAL_ADDRESSES).is_some() {
+            let why = "some requests at this member name several addresses, and are exempt only \
+                       if all of those are";
+            return Some(why.to_owned());
+        }
+        let private = self.latest(PRIVATE_ADDRESS, LATEST_PRIVATE)?;
+        let may_be_proxy = self.recent(PUBLIC_ADDRESS).is_none();
+        if !may_be_proxy || (network.is_private() && !network.overlaps(private)) {
+            return None;
+        }
+        Some(format!(
+            "all requests sampled lately have a private address, such as {private}; if that is a \
+             proxy's, this member takes it for the client of all its requests"
+        ))
     }
 }
