@@ -1,11 +1,20 @@
-//! Finds the [`Addresses`] in an outline.
+//! Finds the [`Addresses`] in an outline and its rules.
 
+use gabion::pipeline::internal::clients;
 use gabion::rule::internal::network::Network;
 
 use super::flatten;
 use super::outline::Directive;
 use crate::addresses::{sole_variable, Addresses};
+use crate::catalog::Catalog;
+use crate::key_text::template_of;
 use crate::words::variables;
+
+/// Whether proxies name their client in this variable, as in `$http_cf_connecting_ip`.
+fn is_forwarded(variable: &str) -> bool {
+    let is_header = variable.starts_with("http_") && clients::is_forwarded(variable.as_bytes());
+    is_header || ["proxy_add_x_forwarded_for", "proxy_protocol_addr"].contains(&variable)
+}
 
 impl Addresses {
     pub(crate) fn of(outline: &[Directive]) -> Addresses {
@@ -30,6 +39,46 @@ impl Addresses {
             }
         }
         found
+    }
+
+    /// Finds the rules that count by a forwarded address, of which nginx itself knows nothing.
+    pub(crate) fn find_forwarded_keys(&mut self, catalog: &Catalog) {
+        let mut is_proxied = self
+            .values
+            .keys()
+            .chain(self.captures.keys())
+            .any(|name| self.may_be_forwarded(name));
+        for (at, bound) in catalog.rules.iter().enumerate() {
+            for part in &bound.rule.descriptors {
+                let template = template_of(catalog, at, &part.key);
+                is_proxied |= template
+                    .into_iter()
+                    .flat_map(variables)
+                    .any(|name| is_forwarded(&name));
+                let name = template.and_then(sole_variable);
+                if name.is_some_and(|name| self.may_be_forwarded(&name)) {
+                    self.forwarded.resize(at + 1, Vec::new());
+                    self.forwarded[at].push(part.key.clone());
+                }
+            }
+        }
+        if is_proxied
+            && self.trusted.is_empty()
+            && catalog.table.attributes().client_name().is_none()
+        {
+            let blind = (0..catalog.rules.len()).find(|at| self.forwarded_entries(*at).is_empty());
+            self.blind_rule = blind.map(|at| catalog.rules[at].rule.name.clone());
+        }
+    }
+
+    fn may_be_forwarded(&self, name: &str) -> bool {
+        self.sources_of(name).into_iter().any(|source| {
+            let matched = self.captures.get(source).into_iter().flatten();
+            is_forwarded(source)
+                || matched
+                    .flat_map(|own| self.sources_of(own))
+                    .any(is_forwarded)
+        })
     }
 
     fn note(&mut self, target: &str, value: &str) {
