@@ -283,7 +283,11 @@ impl Run {
                 standing,
                 network,
                 term,
-            } => (*at, give(*standing, &format!("client={network}"), *term)),
+            } => {
+                // Whether a member asks first depends on the requests that it has sampled.
+                let subject = format!("client={network}&confirm=true");
+                (*at, give(*standing, &subject, *term))
+            }
             Step::Flag { at, value } => {
                 let value = value.as_deref().unwrap_or("default");
                 (*at, format!("/flags/{FLAG}?value={value}"))

@@ -55,7 +55,7 @@ fn rate_limits() -> Value {
     let slot = json!({"metadata": {"descriptor_key": "gabion_slot", "metadata_key": key}});
     let upstream = text("upstream", "%UPSTREAM_LOCAL_ADDRESS%");
     let method = header(":method", "method");
-    let used = text("used", "%RESP(x-cost)%");
+    let used = text("used", "%DYNAMIC_METADATA(usage:used)%");
     let hits = json!({"format": "%REQ(x-hits)%"});
     let cost = json!({"format": "%RESP(x-cost)%"});
     json!([
@@ -64,6 +64,14 @@ fn rate_limits() -> Value {
         {"actions": [status, upstream, slot, method, used], "apply_on_stream_done": true},
         {"actions": [slot], "hits_addend": cost, "apply_on_stream_done": true},
     ])
+}
+
+/// A descriptor's value cannot be a header of the response, so this copies the cost to metadata.
+fn cost_to_metadata() -> Value {
+    let target = json!({"metadata_namespace": "usage", "key": "used"});
+    let rules = json!({"response_rules": [{"header": "x-cost", "on_header_present": target}]});
+    let name = "envoy.filters.http.header_to_metadata";
+    filter(name, "header_to_metadata.v3.Config", rules)
 }
 
 /// A listener for each gabiond, which calls only that one.
@@ -84,7 +92,10 @@ pub(super) fn with_service(gabionds: &[&Node], backend: SocketAddr) -> Value {
             "rate_limit_service": {"transport_api_version": "V3", "grpc_service": grpc},
         });
         let kind = "ratelimit.v3.RateLimit";
-        let filters = [filter("envoy.filters.http.ratelimit", kind, limit)];
+        let filters = [
+            filter("envoy.filters.http.ratelimit", kind, limit),
+            cost_to_metadata(),
+        ];
         let routes = std::slice::from_ref(&route);
         let mut listener = listener(node.web, &filters, routes, behind_a_proxy());
         listener["name"] = name.as_str().into();
