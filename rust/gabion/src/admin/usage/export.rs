@@ -113,7 +113,8 @@ impl<'a> Customers<'a> {
             for (key, departure) in since(former, since_ns) {
                 gone.entry(key).or_insert(Customer {
                     key,
-                    value: self.entries.get(key).unwrap_or_default(),
+                    // What it has in this lookup now belongs to its new counter.
+                    value: b"",
                     left_s: Some(departure.left_s),
                     has_moved: true,
                 });
