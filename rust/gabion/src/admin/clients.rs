@@ -213,7 +213,7 @@ fn doubts(admin: &impl Admin, query: &Query, kind: Kind, network: Network) -> Ve
     if network.length() < widest {
         all.push(format!("is wider than a /{widest}"));
     }
-    all.extend(history_of(admin).and_then(|own| own.doubt(network)));
+    all.extend(history_of(admin).and_then(|own| own.doubt(kind, network)));
     if kind == Kind::Exemption {
         return all;
     }

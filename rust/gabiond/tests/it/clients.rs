@@ -392,6 +392,10 @@ limits: [{name: r, domain: d, match: request, rate: 99r/d, descriptors: []}]";
         let found = [PROXY, LIST].into_iter().find(|own| said.contains(own));
         assert_eq!(found, expected, "{entry}: {said}");
     }
+    let member = Member::start(policy);
+    member.hit("d forwarded=192.0.2.1;10.0.0.5");
+    let refusal = member.json("POST /ban?client=10.0.0.0/24&for=1h", 409);
+    refusal.to_string().assert_contains("all clients behind it");
 }
 
 // spec: ban-20

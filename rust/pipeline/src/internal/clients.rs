@@ -100,8 +100,13 @@ pub enum Caller {
     Unknown,
     /// The client's address.
     Client(Network),
-    /// The first of several addresses, each of which may be the client's.
-    Several(Network),
+    /// Several addresses, each of which may be the client's.
+    Several {
+        /// The first of them.
+        first: Network,
+        /// The last, which in a list of hops is a proxy's.
+        last: Network,
+    },
     /// The address that bans go by, although a header forwards others.
     Proxy(Network),
 }
@@ -124,7 +129,12 @@ impl Caller {
     pub fn and(self, address: Network) -> Caller {
         match self {
             Caller::Unknown => Caller::Client(address),
-            Caller::Client(first) if first != address => Caller::Several(first),
+            Caller::Client(first) | Caller::Several { first, .. } if first != address => {
+                Caller::Several {
+                    first,
+                    last: address,
+                }
+            }
             known => known,
         }
     }
@@ -133,7 +143,9 @@ impl Caller {
     pub fn address(self) -> Option<Network> {
         match self {
             Caller::Unknown => None,
-            Caller::Client(own) | Caller::Several(own) | Caller::Proxy(own) => Some(own),
+            Caller::Client(own) | Caller::Several { first: own, .. } | Caller::Proxy(own) => {
+                Some(own)
+            }
         }
     }
 }

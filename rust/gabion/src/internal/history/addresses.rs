@@ -22,6 +22,7 @@ const SEVERAL_ADDRESSES: usize = 8;
 // Pairs of words with the address that last raised one of those. They only serve messages.
 const LATEST_PROXY: usize = 9;
 const LATEST_PRIVATE: usize = 11;
+const LATEST_HOP: usize = 13;
 
 const RECENT_S: u64 = 600;
 
@@ -43,8 +44,8 @@ impl History {
             Caller::Proxy(proxy) => {
                 return self.note_latest(PROXY_ADDRESS, LATEST_PROXY, proxy, until);
             }
-            Caller::Several(first) => {
-                super::raise(&self.header, SEVERAL_ADDRESSES, until);
+            Caller::Several { first, last } => {
+                self.note_latest(SEVERAL_ADDRESSES, LATEST_HOP, last, until);
                 first
             }
             Caller::Client(client) => client,
@@ -112,16 +113,22 @@ impl History {
     }
 
     /// Why a command about a network may be a mistake, as a phrase that follows its name.
-    pub(crate) fn doubt(&self, network: Network) -> Option<String> {
-        match self.latest(PROXY_ADDRESS, LATEST_PROXY) {
-            Some(proxy) if proxy.overlaps(network) => Some(format!(
-                "covers {proxy}, which forwards other addresses, and so all clients behind it"
-            )),
-            _ => {
-                let why = self.why_all_are_missed()?;
-                Some(format!("matches nothing at this member, since {why}"))
-            }
+    pub(crate) fn doubt(&self, kind: Kind, network: Network) -> Option<String> {
+        let proxy = self.latest(PROXY_ADDRESS, LATEST_PROXY);
+        // The exemption of a hop frees none of the clients before it.
+        let hop = match kind {
+            Kind::Ban => self.latest(SEVERAL_ADDRESSES, LATEST_HOP),
+            Kind::Exemption => None,
+        };
+        let mut forwarders = proxy.into_iter().chain(hop);
+        if let Some(own) = forwarders.find(|own| own.overlaps(network)) {
+            return Some(format!(
+                "covers {own}, which forwards other addresses (if that is a proxy, this affects \
+                 all clients behind it)"
+            ));
         }
+        let why = self.why_all_are_missed()?;
+        Some(format!("matches nothing at this member, since {why}"))
     }
 
     /// Why a command about a network may not do what it is meant to for the sampled requests.
@@ -132,7 +139,7 @@ impl History {
                 "requests at this member name their client only as a /{length}, so name that"
             ));
         }
-        if let Some(doubt) = self.doubt(network) {
+        if let Some(doubt) = self.doubt(kind, network) {
             return Some(format!("it {doubt}"));
         }
         if let Some(proxy) = self.latest(PROXY_ADDRESS, LATEST_PROXY) {
@@ -151,13 +158,18 @@ impl History {
             return Some(why.to_owned());
         }
         let private = self.latest(PRIVATE_ADDRESS, LATEST_PRIVATE)?;
-        let may_be_proxy = self.recent(PUBLIC_ADDRESS).is_none();
-        if !may_be_proxy || (network.is_private() && !network.overlaps(private)) {
+        let is_covered = network.overlaps(private);
+        if self.recent(PUBLIC_ADDRESS).is_some() || (network.is_private() && !is_covered) {
             return None;
         }
+        let effect = if is_covered {
+            "this affects all clients behind it"
+        } else {
+            "this holds only under rules that count by a forwarded address"
+        };
         Some(format!(
             "all requests sampled lately have a private address, such as {private}; if that is a \
-             proxy's, this member takes it for the client of all its requests"
+             proxy, {effect}"
         ))
     }
 }
