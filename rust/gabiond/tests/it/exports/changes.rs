@@ -68,12 +68,7 @@ fn a_customer_who_has_left_outlasts_a_rename_and_is_missed_if_nobody_saw_it_leav
         errors.assert_contains("80 more hits, in 1 of");
         change_list(&home, member, &["acme", "globex"]);
         let expected = usage([("acme", 7), ("globex", 80), ("hooli", 9)]);
-        let page = complete(member, "previous");
-        assert_eq!(used(&page), expected);
-        for row in page["usage"].as_array().unwrap() {
-            let plan = if row["state"] == "removed" { "" } else { "pro" };
-            assert_eq!(row["value"], plan, "{row}");
-        }
+        assert_eq!(used(&complete(member, "previous")), expected);
     });
 }
 
@@ -121,7 +116,12 @@ limits: [{name: calls, domain: d, match: request, descriptors: [{key: org, fallb
     });
     on_day(&home, 3, policy, |member| {
         let expected = usage([("acme", 3), ("beta", 5), ("gamma", 7)]);
-        assert_eq!(used(&complete(member, "previous")), expected);
+        let page = complete(member, "previous");
+        assert_eq!(used(&page), expected);
+        for row in page["usage"].as_array().unwrap() {
+            let plan = if row["state"] == "removed" { "" } else { "pro" };
+            assert_eq!(row["value"], plan, "{row}");
+        }
     });
 }
 
