@@ -6,13 +6,14 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
 use base64::prelude::{Engine as _, BASE64_STANDARD};
-use gabion_admit::internal::period::DAY_NS;
+use gabion_admit::internal::period::{Periods, DAY_NS};
 use gabion_rule::attributes::Attribute;
 use gabion_rule::internal::attributes::follows;
 use gabion_rule::internal::lists::{
     entries_of, former_of, list_of, Departure, Departures, Followed, Former, Snapshot,
 };
 use gabion_rule::{Rule, RuleIdx, RuleTable};
+use gabion_table::SubSpec;
 
 use super::copy::name_of;
 use super::directory::{Directory, Lock, Watched};
@@ -44,9 +45,10 @@ pub(crate) struct Tracked {
 
 fn is_billed_by(rules: &RuleTable, rule: &Rule, from: &str) -> bool {
     let mut keys = rule.descriptors.iter().map(|descriptor| &descriptor.key);
+    let has_periods = Periods::of(&SubSpec::of(rule).plan).is_some();
     !rule.descriptors.is_empty()
         && !rule.is_concurrency()
-        && (rule.tiers.is_some() || rule.algorithm.period_ns() >= HOUR_NS)
+        && (has_periods || rule.tiers.is_some() || rule.algorithm.period_ns() >= HOUR_NS)
         && keys.all(|key| follows(rules, key, from.as_bytes()))
 }
 

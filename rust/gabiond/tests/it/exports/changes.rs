@@ -170,3 +170,18 @@ fn refunds_are_not_taken_for_the_usage_of_an_unlisted_key() {
         assert_eq!(used(&complete(member, "previous")), usage([("acme", 20)]));
     });
 }
+
+// spec: use-7
+#[test]
+fn a_short_window_without_tiers_lists_a_customer_who_has_left() {
+    let policy = "attributes: {plan: {lookup: {from: user, file: plans.csv, copy_dir: .}}}
+limits:
+- {name: calls, domain: d, match: request, descriptors: [{key: user}], rate: 100r/30m,
+   only_if: [{plan: pro}]}";
+    let home = directory(&[("plans.csv", &list(&ALL))]);
+    let member = launch(&home, &clock_at(MARCH_S), policy);
+    member.hit("d user=acme*7 user=globex*8");
+    change_list(&home, &member, &["acme"]);
+    let expected = usage([("acme", 7), ("globex", 8)]);
+    assert_eq!(used(&complete(&member, "current")), expected);
+}
