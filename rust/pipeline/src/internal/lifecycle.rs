@@ -81,14 +81,14 @@ impl Terms {
         let names = &|check: &Check| host.exact_name(check);
         let mut claims = batch.claims(names, self.hold(), host, now_ns);
         if self.estimate == Estimate::Hits {
-            claims.retain(|claim| !claim.hold.outlasts_decision() || has_hits(batch, claim));
+            claims.retain(|claim| !claim.hold.outlasts_decision() || is_charged(batch, claim));
         }
         claims
     }
 }
 
 /// Whether a check of the claim's key does more than read. One whose price is 0 does.
-fn has_hits(batch: &Batch, claim: &Claim) -> bool {
+fn is_charged(batch: &Batch, claim: &Claim) -> bool {
     let (_, key) = claim.counter;
     batch
         .checks

@@ -12,17 +12,16 @@ use super::{History, SECOND_NS};
 
 // Words of the header. Each has the second until which it holds, then a prefix length in 8 bits.
 const NO_ADDRESS: usize = 1;
-const OWN_ADDRESS: usize = 2;
-const MASKED_IPV4: usize = 3;
-const MASKED_IPV6: usize = 4;
-const PROXY_ADDRESS: usize = 5;
-const PRIVATE_ADDRESS: usize = 6;
-const PUBLIC_ADDRESS: usize = 7;
-const SEVERAL_ADDRESSES: usize = 8;
+const MASKED_IPV4: usize = 2;
+const MASKED_IPV6: usize = 3;
+const PROXY_ADDRESS: usize = 4;
+const PRIVATE_ADDRESS: usize = 5;
+const PUBLIC_ADDRESS: usize = 6;
+const SEVERAL_ADDRESSES: usize = 7;
 // Pairs of words with the address that last raised one of those. They only serve messages.
-const LATEST_PROXY: usize = 9;
-const LATEST_PRIVATE: usize = 11;
-const LATEST_HOP: usize = 13;
+const LATEST_PROXY: usize = 8;
+const LATEST_PRIVATE: usize = 10;
+const LATEST_HOP: usize = 12;
 
 const RECENT_S: u64 = 600;
 
@@ -50,7 +49,6 @@ impl History {
             }
             Caller::Client(client) => client,
         };
-        super::raise(&self.header, OWN_ADDRESS, until);
         if client.is_private() {
             self.note_latest(PRIVATE_ADDRESS, LATEST_PRIVATE, client, until);
         } else {
@@ -98,7 +96,7 @@ impl History {
 
     /// Why commands about clients miss all of the sampled requests, if they do.
     pub(crate) fn why_all_are_missed(&self) -> Option<String> {
-        if self.recent(OWN_ADDRESS).is_some() {
+        if self.recent(PRIVATE_ADDRESS).is_some() || self.recent(PUBLIC_ADDRESS).is_some() {
             return None;
         }
         if let Some(proxy) = self.latest(PROXY_ADDRESS, LATEST_PROXY) {
