@@ -177,14 +177,22 @@ fn declarations(ready: &Ready) -> Vec<Declaration<'_>> {
     zones
 }
 
+/// The size that leaves a zone as much room as it has with pages of 4 KiB. The slab pool's header
+/// takes a page, its last page stays free, and up to one is lost to rounding.
+fn mapped_bytes(declared: u64) -> Option<usize> {
+    // SAFETY: nginx sets it once, before it reads a configuration.
+    let page_bytes = unsafe { ngx_pagesize };
+    let extra = 3 * page_bytes.saturating_sub(4 << 10);
+    usize::try_from(declared).ok()?.checked_add(extra)
+}
+
 /// Asks nginx for the memory of every zone that holds a rule.
 pub(super) fn add_zones(cf: &Conf<'_>) -> Result<(), ConfError> {
     let Some(ready) = cf.ready() else {
         return Ok(());
     };
     for declared in declarations(ready) {
-        let size =
-            usize::try_from(declared.bytes).map_err(|_| declared.error("it is too large"))?;
+        let size = mapped_bytes(declared.bytes).ok_or_else(|| declared.error("it is too large"))?;
         let name = cf.pool().copy(declared.name.as_bytes());
         let data = cf.pool().store(ZoneData {
             ready,

@@ -154,3 +154,24 @@ fn a_reload_that_loses_counts_is_an_error() {
     nginx.reload(&of("z:64k; gabion_gossip_bind 127.0.0.1:0;"));
     assert!(nginx.errors().contains("the counter secret has changed"));
 }
+
+/// Some kernels for Arm have such pages.
+#[test]
+fn the_smallest_zones_work_with_pages_of_16_and_64_kib() {
+    let http = "gabion_limit_zone zone=z:64k; gabion_limit_rule r0 $arg_k rate=2r/w;
+        gabion_limit_conn_zone $arg_k zone=c:32k; gabion_limit_conn c 9;
+        gabion_limit_req_zone $arg_k zone=q:32k rate=1r/m;
+        gabion_limit_req zone=q burst=9 nodelay;";
+    for bytes in [16 << 10, 64 << 10] {
+        let folder = Folder::new();
+        let source = format!("int getpagesize(void) {{ return {bytes}; }}");
+        let environment = Environment {
+            more: "",
+            env: &[("LD_PRELOAD", library(&folder, "pages", &source))],
+        };
+        let nginx = Nginx::start_with(folder, "1", &environment, &config(http));
+        assert_eq!(nginx.get("/?k=a").status, 200);
+        nginx.reload(&config(http));
+        assert_eq!(nginx.statuses("/?k=a", 2), [200, 429], "{bytes}");
+    }
+}
