@@ -417,7 +417,12 @@ def gateway_envoy(m):
                                gateway["spec"]["listeners"][0]["name"]))
             if patch["name"] != wanted:
                 m.bad(policy, f"{patch['name']} is not {wanted}")
-            add(roots[kind], operation)
+            if kind != "RouteConfiguration":
+                add(roots[kind], operation)
+            elif operation.get("jsonPath") == "$.virtual_hosts[*]":
+                add(roots[kind]["virtual_hosts"][0], operation)
+            else:
+                m.bad(policy, "its patch does not reach every host")
     return envoy
 
 

@@ -44,6 +44,7 @@ PLANTED = [
     ("example-istio", "exhausted: true", "exhausted: maybe", "Envoy refuses it"),
     ("example-istio", "outbound|8081", "outbound|8080", "it is not about"),
     ("example-envoy-gateway", "remote_address: {}", "remote_adress: {}", "Envoy refuses it"),
+    ("example-envoy-gateway", "virtual_hosts[*]", "virtual_hosts[0]", "every host"),
     ("example-envoy-gateway", "gabion/edge/http", "gabion/http", "is not gabion/edge/http"),
     ("example-envoy", "LEAST_REQUEST", "LEAST", "Envoy refuses it"),
 ]

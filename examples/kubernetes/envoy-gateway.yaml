@@ -53,7 +53,9 @@ spec:
       name: gabion/edge/http
       operation:
         op: add
-        path: /virtual_hosts/0/rate_limits
+        # Each host name has a virtual host of its own.
+        jsonPath: $.virtual_hosts[*]
+        path: /rate_limits
         value:
           - actions: [{remote_address: {}}]
     - type: type.googleapis.com/envoy.config.cluster.v3.Cluster

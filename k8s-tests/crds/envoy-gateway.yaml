@@ -131,5 +131,6 @@ spec:
                         required: [op]
                         properties:
                           op: {type: string, enum: [add, remove, replace, move, copy, test]}
+                          jsonPath: {type: string}
                           path: {type: string}
                           value: {x-kubernetes-preserve-unknown-fields: true}
