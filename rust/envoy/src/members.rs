@@ -23,7 +23,7 @@ use crate::ffi::{self, HostFilter, Scheduler};
 use crate::lock;
 use crate::stats::{Reported, Stats};
 pub(crate) use gate::Gate;
-use versions::Version;
+use versions::{Selection, Version};
 
 /// How long a hot restart is held back for the counts. The old process serves meanwhile, and must
 /// not exit before it has handed them over.
@@ -49,12 +49,22 @@ struct Hosted {
     /// Oldest first.
     filters: BTreeMap<u64, Entry>,
     last_id: u64,
-    /// The fingerprints of the active versions, newest first.
-    applied: Vec<u64>,
+    applied: Selection,
     admin: Option<(Admin, Task)>,
     reported: Reported,
     /// When a filter last came or went. The keeper leaves the member alone while this is `None`.
     changed_at: Option<Instant>,
+}
+
+impl Hosted {
+    /// The filters that a version must be checked against, newest first. An update makes all
+    /// filters of a listener again, and most are unchanged.
+    fn rivals_of(&self, version: &Version) -> Vec<Entry> {
+        if self.applied.has(version) {
+            return Vec::new();
+        }
+        self.filters.values().rev().cloned().collect()
+    }
 }
 
 #[derive(Clone)]
@@ -79,8 +89,7 @@ impl Filter {
         let version = Arc::new(Version::new(name, text, &config));
         let (others, mut member) = with_hosted(name, |hosted| {
             hosted.changed_at = None;
-            let others = Vec::from_iter(hosted.filters.values().rev().cloned());
-            (others, hosted.member.clone())
+            (hosted.rivals_of(&version), hosted.member.clone())
         });
         let is_running = !ffi::is_validating();
         let is_new = is_running && member.is_none();
@@ -105,7 +114,7 @@ impl Filter {
         };
         let id = with_hosted(name, |hosted| {
             if is_new {
-                hosted.applied = vec![entry.version.fingerprint];
+                hosted.applied = Selection::of([&entry.version]);
                 hosted.member.clone_from(&member);
             }
             hosted.last_id += 1;
@@ -129,10 +138,14 @@ impl Filter {
     pub(crate) fn on_main_thread(&self, host: &HostFilter<'_>) {
         let (was_accepted, reported) = with_hosted(&self.name, |hosted| {
             let is_newest = hosted.filters.keys().next_back() == Some(&self.id);
-            let was_accepted = match hosted.filters.get_mut(&self.id) {
-                Some(entry) => std::mem::replace(&mut entry.is_accepted, true),
-                None => true,
-            };
+            let own = hosted.filters.get(&self.id);
+            let was_accepted = own.is_none_or(|entry| entry.is_accepted);
+            if !was_accepted {
+                // All at once, so that the keeper never applies half of an update.
+                for entry in hosted.filters.values_mut() {
+                    entry.is_accepted = true;
+                }
+            }
             let reported = if is_newest {
                 Some(std::mem::take(&mut hosted.reported))
             } else {
@@ -177,7 +190,7 @@ fn start(config: gabion::proxy::Config, version: &Arc<Version>) -> Result<Member
                     storage.state_file";
         tracing::warn!(event = "counts_not_handed_over", "{text}");
     }
-    let source = versions::source(vec![Arc::clone(version)]);
+    let source = Selection::of([version]).into_source();
     let member = Member::start(config, source, has_predecessor).map_err(|why| why.to_string())?;
     member.follow(watch).map_err(no_thread)?;
     let since = Instant::now();

@@ -19,4 +19,6 @@ pub mod zero_hits;
 #[cfg(feature = "exact")]
 pub use crate::exact::parked::{acquire, with_margin};
 pub use crate::in_flight::flight::Flight;
+#[cfg(feature = "exact")]
+pub use crate::limiter::proxy::footprint::Footprint;
 pub use crate::queues::names as queue_names;

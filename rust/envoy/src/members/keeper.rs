@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use gabion::proxy::Member;
 
-use super::{versions, with_hosted, Entry, HOSTED};
+use super::versions::{self, Selection};
+use super::{with_hosted, Entry, HOSTED};
 use crate::admin::Admin;
 use crate::{background, ffi, lock};
 
@@ -86,29 +87,28 @@ fn run() {
 
 /// Reloads the member if its filters call for another configuration.
 fn follow(name: &str, member: &Member, filters: &[Entry], reached: usize) {
-    let versions = versions::active(filters.iter().map(|entry| &entry.version));
-    let wanted = Vec::from_iter(versions.iter().map(|version| version.fingerprint));
+    let wanted = Selection::of(filters.iter().map(|entry| &entry.version));
     let applied = with_hosted(name, |hosted| {
         std::mem::replace(&mut hosted.applied, wanted.clone())
     });
-    if applied == wanted {
+    if applied.is_like(&wanted) {
         return;
     }
     if filters[..reached]
         .iter()
-        .any(|entry| !wanted.contains(&entry.version.fingerprint))
+        .any(|entry| !wanted.has_rules_of(&entry.version))
     {
         let text = "older filters now follow the newest rules for their domains. That is normal \
                     while they drain; give filters an owner to keep listeners apart";
         tracing::info!(event = "filters_superseded", name, "{text}");
     }
-    if versions::have_different_settings(&versions) {
+    if wanted.has_different_settings() {
         let text = "filters of this name have different member settings, and only one's apply. \
                     Make them the same, or Envoy will reject a listener at its next start";
         tracing::warn!(event = "filters_disagree", name, "{text}");
     }
     // The member logs a refusal, and keeps its configuration.
-    member.switch_to(versions::source(versions));
+    member.switch_to(wanted.into_source());
 }
 
 fn serve_admin(name: &str, member: &Member, wanted: Option<&Admin>) {

@@ -1,9 +1,10 @@
 //! Combines the configurations of a member's filters. Each domain has the rules of the first filter
 //! in order of precedence that brings it, and the first of all gives the member's settings.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use gabion::internal::Footprint;
 use gabion::proxy::{self, Source};
 
 use super::Entry;
@@ -17,9 +18,10 @@ pub(super) struct Version {
     owners: BTreeSet<String>,
     domains: BTreeSet<String>,
     /// Equal for texts that configure the member alike.
-    pub(super) fingerprint: u64,
+    fingerprint: u64,
     /// The same without the policy.
     of_settings: u64,
+    footprint: Arc<Footprint>,
     pub(super) admin: Option<Admin>,
 }
 
@@ -33,6 +35,7 @@ impl Version {
             domains: domains.collect(),
             fingerprint: config.fingerprint,
             of_settings: config.settings_fingerprint,
+            footprint: config.member.footprint(),
             admin: config.admin.clone(),
         }
     }
@@ -77,55 +80,104 @@ pub(super) fn by_precedence(accepted: &[Entry]) -> (Vec<Entry>, usize) {
     ([reached, others].concat(), count)
 }
 
-/// Whether these versions could not be in one configuration, for their member settings.
-pub(super) fn have_different_settings(versions: &[Arc<Version>]) -> bool {
-    let mut pairs = versions.windows(2);
-    pairs.any(|pair| pair[0].of_settings != pair[1].of_settings)
+/// The versions that make up a member's configuration.
+#[derive(Clone, Default)]
+pub(super) struct Selection {
+    /// In order of precedence.
+    versions: Vec<Arc<Version>>,
+    /// How many domains each gives its rules, by fingerprint.
+    shares: BTreeMap<u64, usize>,
 }
 
-/// The first of these versions, and the later ones that bring another domain.
-pub(super) fn active<'v>(all: impl Iterator<Item = &'v Arc<Version>>) -> Vec<Arc<Version>> {
-    let mut domains = BTreeSet::new();
-    let mut kept = Vec::new();
-    for version in all {
-        let known = domains.len();
-        domains.extend(&version.domains);
-        if kept.is_empty() || domains.len() > known {
-            kept.push(Arc::clone(version));
+impl Selection {
+    /// The first of these versions, and the later ones that bring another domain.
+    pub(super) fn of<'v>(all: impl IntoIterator<Item = &'v Arc<Version>>) -> Self {
+        let mut domains = BTreeSet::new();
+        let mut selection = Selection::default();
+        for version in all {
+            let known = domains.len();
+            domains.extend(&version.domains);
+            let share = domains.len() - known;
+            if selection.versions.is_empty() || share > 0 {
+                selection.versions.push(Arc::clone(version));
+                selection.shares.insert(version.fingerprint, share);
+            }
         }
+        selection
     }
-    kept
-}
 
-/// Reads the versions, in order of precedence, as one configuration.
-pub(super) fn source(versions: Vec<Arc<Version>>) -> Source {
-    Arc::new(move || {
-        let mut all = versions.iter().map(|version| version.read());
-        let newest = all.next().ok_or("the member has no filter")?;
-        all.try_fold(newest?, |config, older| config.with_domains_of(older?))
-    })
+    /// Whether it has the same rules and settings, in whatever order.
+    pub(super) fn is_like(&self, other: &Selection) -> bool {
+        self.shares == other.shares && self.settings() == other.settings()
+    }
+
+    fn settings(&self) -> Option<u64> {
+        Some(self.versions.first()?.of_settings)
+    }
+
+    pub(super) fn has_rules_of(&self, version: &Version) -> bool {
+        self.shares.contains_key(&version.fingerprint)
+    }
+
+    /// Whether a version would change nothing, and so needs no [`check`].
+    pub(super) fn has(&self, version: &Version) -> bool {
+        self.versions.iter().any(|own| {
+            own.fingerprint == version.fingerprint
+                && own.owners == version.owners
+                && own.domains == version.domains
+        })
+    }
+
+    /// Whether its versions could not be in one configuration, for their member settings.
+    pub(super) fn has_different_settings(&self) -> bool {
+        let mut pairs = self.versions.windows(2);
+        pairs.any(|pair| pair[0].of_settings != pair[1].of_settings)
+    }
+
+    fn read(&self) -> Result<proxy::Config, String> {
+        let mut all = self.versions.iter().map(|version| version.read());
+        let first = all.next().ok_or("the member has no filter")??;
+        first.with_domains_of(all.collect::<Result<_, _>>()?)
+    }
+
+    /// Reads the versions as one configuration, at each reload.
+    pub(super) fn into_source(self) -> Source {
+        Arc::new(move || self.read())
+    }
 }
 
 /// Rejects a version that cannot share a member with the `others`, which are newest first.
 pub(super) fn check(new: &Arc<Version>, others: &[Entry]) -> Result<(), String> {
     let name = &new.name;
-    check_owner(new, others)?;
-    // Filters of an earlier update may be those that this one replaces.
-    for other in others.iter().filter(|other| !other.is_accepted) {
-        if let Some(what) = new.difference(&other.version) {
+    // Envoy can apply several updates before it runs any event. So only at a start is it certain
+    // that filters which came together are meant to run together.
+    let is_starting = others.iter().all(|other| !other.is_accepted);
+    check_owner(new, others, is_starting)?;
+    let mut recent = others.iter().filter(|other| !other.is_accepted);
+    if let Some(what) = recent.find_map(|other| new.difference(&other.version)) {
+        if is_starting {
             return Err(conflict(name, &what));
         }
+        tracing::warn!(
+            event = "filters_disagree",
+            name,
+            "two filters with different {what} came together, and the later one applies. Unless \
+             it replaces the other, make them the same, or Envoy will reject a listener at its \
+             next start"
+        );
     }
-    let all = [new].into_iter().chain(others.iter().map(|o| &o.version));
-    let together = active(all);
-    if together.len() > 1 {
-        if let Err(why) = source(together)() {
-            return Err(format!(
-                "the filters named {name} cannot share a member: {why}"
-            ));
-        }
+    let together = Selection::of([new].into_iter().chain(others.iter().map(|o| &o.version)));
+    let older = together.versions[1..].iter().map(|own| &*own.footprint);
+    if new.footprint.fits_with(older) {
+        return Ok(());
     }
-    Ok(())
+    // Reading them all finds the reason, or that a rules_file has changed since.
+    match together.read() {
+        Ok(_) => Ok(()),
+        Err(why) => Err(format!(
+            "the filters named {name} cannot share a member: {why}"
+        )),
+    }
 }
 
 fn conflict(name: &str, what: &str) -> String {
@@ -136,18 +188,21 @@ fn conflict(name: &str, what: &str) -> String {
 }
 
 /// Whether the filter of `entry` has another owner than `new`.
-fn is_foreign(entry: &Entry, new: &Version) -> bool {
+fn is_foreign(entry: &Entry, new: &Version, is_starting: bool) -> bool {
     if entry.version.owners.is_empty() {
         // An update may give a listener its first owner.
-        !entry.is_accepted && !new.owners.is_empty()
+        is_starting && !new.owners.is_empty()
     } else {
         entry.version.owners.is_disjoint(&new.owners)
     }
 }
 
 /// Filters of different owners never replace each other, so they conflict whenever they come.
-fn check_owner(new: &Version, others: &[Entry]) -> Result<(), String> {
-    for other in others.iter().filter(|other| is_foreign(other, new)) {
+fn check_owner(new: &Version, others: &[Entry], is_starting: bool) -> Result<(), String> {
+    for other in others
+        .iter()
+        .filter(|other| is_foreign(other, new, is_starting))
+    {
         if let Some(domain) = new.shared_domain(&other.version) {
             return Err(format!(
                 "{} brings rules for the domain {domain} of the member {}, which {} has; one of \
@@ -158,7 +213,10 @@ fn check_owner(new: &Version, others: &[Entry]) -> Result<(), String> {
             ));
         }
     }
-    let is_newcomer = !new.owners.is_empty() && others.iter().all(|other| is_foreign(other, new));
+    let is_newcomer = !new.owners.is_empty()
+        && others
+            .iter()
+            .all(|other| is_foreign(other, new, is_starting));
     let differs = others
         .first()
         .is_some_and(|newest| newest.version.of_settings != new.of_settings);

@@ -5,6 +5,7 @@
 pub(super) mod client;
 mod config;
 mod follows;
+pub(crate) mod footprint;
 
 use std::borrow::Cow;
 use std::ops::Deref;

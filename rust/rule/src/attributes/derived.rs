@@ -278,6 +278,18 @@ impl Attributes {
         Arc::make_mut(&mut self.extensions).extend(BTreeMap::clone(&other.extensions));
     }
 
+    /// A copy that holds no rule options.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_extensions(&self) -> Attributes {
+        Attributes {
+            extensions: Arc::default(),
+            ..self.clone()
+        }
+    }
+
     /// Combines the attributes of two files. Identical declarations are merged.
     ///
     /// # Errors

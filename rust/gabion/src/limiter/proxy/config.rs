@@ -1,6 +1,6 @@
 //! A proxy's settings, in the keys of gabiond's configuration file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -9,6 +9,7 @@ use gabion_rule::internal::price::Price;
 use gabion_rule::policy::{MapReader, Policy, Problems};
 use gabion_rule::{Rule, RuleTable};
 
+use super::footprint::{declarations_of, Footprint};
 use crate::cluster::{Cluster, STANDALONE};
 use crate::config::{self, Discovery, Gossip};
 use crate::exact::Timeout;
@@ -23,6 +24,7 @@ use crate::settings::Tuning;
 pub struct Config {
     policy: Policy,
     needs: Arc<BTreeMap<String, Needs>>,
+    footprint: Arc<Footprint>,
     pub(super) gossip: Option<Gossip>,
     pub(super) state_file: Option<StateFile>,
     pub(super) disclosure: Disclosure,
@@ -85,7 +87,8 @@ impl Config {
             }
         }
         let timeout = Timeout::default();
-        let config = Config {
+        let mut config = Config {
+            footprint: Arc::default(),
             needs: needs(&policy).into(),
             policy,
             gossip,
@@ -100,7 +103,7 @@ impl Config {
         };
         if problems.is_empty() {
             match config.check() {
-                Ok(()) => {}
+                Ok(footprint) => config.footprint = footprint,
                 Err(Error::Table(why)) => map.problem("storage", format!("table_bytes: {why}")),
                 Err(why) => map.problem("limits", why.to_string()),
             }
@@ -129,14 +132,14 @@ impl Config {
         }
     }
 
-    fn check(&self) -> Result<(), Error> {
-        let (_, setup) = self
+    fn check(&self) -> Result<Arc<Footprint>, Error> {
+        let (rules, setup) = self
             .settings()
             .prepare(self.policy.clone(), String::new())?;
-        match &*setup.specs.table {
-            [] => Ok(()),
-            specs => Ok(Counters::validate(setup.table_bytes, specs)?),
+        if !setup.specs.table.is_empty() {
+            Counters::validate(setup.table_bytes, &setup.specs.table)?;
         }
+        Ok(Footprint::new(&self.policy, &rules.table, &setup))
     }
 
     pub(super) fn started(&self) -> Started {
@@ -204,36 +207,63 @@ impl Config {
             .collect()
     }
 
-    /// Adds the domains of `older` that it lacks.
-    ///
-    /// # Errors
-    /// The two declare a flag or an attribute differently, or their rules do not fit in the table.
+    /// What it takes of a member.
     ///
     /// Unstable.
     #[doc(hidden)]
-    pub fn with_domains_of(mut self, mut older: Self) -> Result<Self, String> {
-        older
-            .policy
-            .rules
-            .retain(|rule| !self.needs.contains_key(&rule.domain));
-        // The options of the newer rules must prevail over those that `older` has for their names.
-        let newer = self.policy.attributes.clone();
-        let conflicts = config::join(&mut self.policy, older.policy);
-        if !conflicts.is_empty() {
-            return Err(conflicts.join("; "));
+    pub fn footprint(&self) -> Arc<Footprint> {
+        Arc::clone(&self.footprint)
+    }
+
+    /// Adds each domain that it lacks, from the first of `older` that has it.
+    ///
+    /// # Errors
+    /// Two declare a flag or an attribute differently, or the rules do not fit in the table.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn with_domains_of(mut self, older: Vec<Self>) -> Result<Self, String> {
+        if older.is_empty() {
+            return Ok(self);
         }
-        for rule in &self.policy.rules {
-            if self.needs.contains_key(&rule.domain) {
-                let own = newer.extensions(rule).clone();
-                self.policy
-                    .attributes
-                    .set_extensions(&rule.domain, &rule.name, own);
+        // The rules' options come last, since each join would copy them.
+        let mut all = declarations_of(&self.policy);
+        for config in &older {
+            let conflicts = config::join(&mut all, declarations_of(&config.policy));
+            if !conflicts.is_empty() {
+                return Err(conflicts.join("; "));
             }
         }
-        self.needs = needs(&self.policy).into();
-        self.watched.append(&mut older.watched);
-        self.check().map_err(|why| why.to_string())?;
+        let mut domains = BTreeSet::new();
+        add_new_domains(&mut all, &mut domains, self.policy);
+        let mut noticed = BTreeSet::from_iter(self.notices.clone());
+        for config in older {
+            add_new_domains(&mut all, &mut domains, config.policy);
+            self.watched.extend(config.watched);
+            for notice in config.notices {
+                if noticed.insert(notice.clone()) {
+                    self.notices.push(notice);
+                }
+            }
+        }
+        self.watched.sort();
+        self.watched.dedup();
+        self.needs = needs(&all).into();
+        self.policy = all;
+        self.footprint = self.check().map_err(|why| why.to_string())?;
         Ok(self)
+    }
+}
+
+/// Moves the rules of `more` to `all`, but not those of the `known` domains.
+fn add_new_domains(all: &mut Policy, known: &mut BTreeSet<String>, mut more: Policy) {
+    more.rules.retain(|rule| !known.contains(&rule.domain));
+    for rule in more.rules {
+        let options = more.attributes.extensions(&rule).clone();
+        all.attributes
+            .set_extensions(&rule.domain, &rule.name, options);
+        known.insert(rule.domain.clone());
+        all.rules.push(rule);
     }
 }
 

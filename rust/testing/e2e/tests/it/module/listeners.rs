@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use gabion_envoy_e2e::doors::wire;
-use gabion_testkit::envoy_config::typed;
+use gabion_testkit::envoy_config::{listener, module_filter, route, typed};
 use gabion_testkit::wait::until;
 use gabion_testkit::{port, Scratch};
 use serde_json::{json, Value};
@@ -132,4 +132,84 @@ fn a_warming_listener_changes_nothing_until_it_serves() {
     publish(&dir, &[first, ready]);
     assert_eq!([late, public].map(remaining), [86, 85]);
     proxy.envoy.process.log_line("filters_superseded");
+}
+
+/// To the module, two updates that Envoy applies in a row look like this one.
+#[test]
+fn of_two_policies_that_come_together_the_later_applies_with_a_warning() {
+    let backend = Backend::start();
+    let dir = Scratch::new();
+    let [public, internal] = [(); 2].map(|()| port::reserve().unwrap());
+    publish(&dir, &[plain_listener(public, &allowing(5))]);
+    let proxy = following(&backend, &dir);
+    assert_eq!(remaining(public), 4);
+    let later = named("later", plain_listener(internal, &allowing(90)));
+    publish(&dir, &[plain_listener(public, &allowing(20)), later]);
+    assert_eq!([internal, public].map(remaining), [88, 87]);
+    proxy.envoy.process.log_line("filters_disagree");
+    proxy.wait_for_stat("lds.update_rejected", 0);
+}
+
+/// A listener as Envoy Gateway makes it, with a filter for each team that only its route enables.
+fn gateway(address: SocketAddr, bursts: &[u32]) -> Value {
+    let mut filters = Vec::new();
+    let mut routes = Vec::new();
+    for (team, burst) in bursts.iter().enumerate() {
+        let name = format!("team{team}");
+        let mut filter = named(
+            &name,
+            module_filter(&allowing(*burst).replace("edge", &name)),
+        );
+        filter["disabled"] = true.into();
+        filters.push(filter);
+        let mut own = route(&format!("/{team}/"), "");
+        own["typed_per_filter_config"][&name] =
+            typed("config.route.v3.FilterConfig", json!({"config": {}}));
+        routes.push(own);
+    }
+    listener(address, &filters, &routes, json!({}))
+}
+
+#[test]
+fn a_gateway_reloads_once_for_its_teams_and_once_for_a_change() {
+    let backend = Backend::start();
+    let dir = Scratch::new();
+    let public = port::reserve().unwrap();
+    let mut bursts = Vec::from_iter(10..40);
+    publish(&dir, &[gateway(public, &bursts)]);
+    let proxy = following(&backend, &dir);
+    let assert_round = |round: u32, bursts: &[u32]| {
+        for (team, burst) in bursts.iter().enumerate() {
+            let line = format!("GET /{team}/");
+            let ask = || wire::ask(public, &line, &[("x-user", "ann")]).ok();
+            let left = until("the listener", ask).number("x-ratelimit-remaining");
+            assert_eq!(left, u64::from(burst - round), "team {team}");
+        }
+    };
+    let reloads = || proxy.envoy.process.log().matches("\"reloaded\"").count();
+    assert_round(1, &bursts);
+    bursts[7] = 100;
+    publish(&dir, &[gateway(public, &bursts)]);
+    until("the change", || (reloads() >= 2).then_some(()));
+    assert_round(2, &bursts);
+    assert_eq!(reloads(), 2);
+}
+
+#[test]
+fn domains_whose_counters_do_not_fit_together_are_rejected() {
+    let backend = Backend::start();
+    let teams = ["a", "b", "c"].map(|domain| {
+        let mut yaml = "storage: {table_bytes: 64k}\nlimits:\n".to_owned();
+        for n in 0..400 {
+            yaml += &format!(
+                "- {{name: r{n}, domain: {domain}, rate: 1r/m, \
+                 descriptors: [{{key: path, value: /{n}}}]}}\n"
+            );
+        }
+        named(domain, plain_listener(port::reserve().unwrap(), &yaml))
+    });
+    let (accepted, log) = validate(&backend, &teams[..1]);
+    assert!(accepted, "{log}");
+    let (accepted, log) = validate(&backend, &teams);
+    assert!(!accepted && log.contains("cannot share a member"), "{log}");
 }

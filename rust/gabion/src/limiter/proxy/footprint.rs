@@ -1,0 +1,74 @@
+//! Tells whether many configurations can share a member, without reading them again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use gabion_rule::limits::MAX_SOURCE_ATTRIBUTES;
+use gabion_rule::policy::Policy;
+use gabion_rule::RuleTable;
+use gabion_table::SubSpec;
+
+use crate::config;
+use crate::runtime::{Counters, Setup};
+
+/// What a configuration takes of the things that all domains of a member share.
+#[derive(Default)]
+pub struct Footprint {
+    /// Its flags and derived attributes.
+    declarations: Policy,
+    /// The counters of each domain.
+    counters: BTreeMap<String, Vec<SubSpec>>,
+    /// The names of its raw attributes.
+    sources: Vec<Vec<u8>>,
+    table_bytes: usize,
+}
+
+impl Footprint {
+    pub(super) fn new(policy: &Policy, table: &RuleTable, setup: &Setup) -> Arc<Self> {
+        let mut counters = BTreeMap::<_, Vec<_>>::new();
+        for (rule, spec) in table.rules().iter().zip(&setup.specs.table) {
+            counters
+                .entry(rule.domain.clone())
+                .or_default()
+                .push(spec.clone());
+        }
+        Arc::new(Footprint {
+            declarations: declarations_of(policy),
+            counters,
+            sources: table.sources().iter().map(<[u8]>::to_vec).collect(),
+            table_bytes: setup.table_bytes,
+        })
+    }
+
+    /// Whether it leaves room for the domains of `older` that it lacks.
+    pub fn fits_with<'f>(&'f self, older: impl Iterator<Item = &'f Footprint>) -> bool {
+        let mut declarations = Policy::default();
+        let mut domains = BTreeSet::new();
+        let mut counters = Vec::new();
+        let mut sources = BTreeSet::new();
+        for part in std::iter::once(self).chain(older) {
+            let own = &part.declarations;
+            let declares = !own.flags.is_empty() || !own.attributes.is_empty();
+            if declares && !config::join(&mut declarations, own.clone()).is_empty() {
+                return false;
+            }
+            for (domain, specs) in &part.counters {
+                if domains.insert(domain) {
+                    counters.extend_from_slice(specs);
+                }
+            }
+            sources.extend(&part.sources);
+        }
+        sources.len() <= MAX_SOURCE_ATTRIBUTES
+            && (counters.is_empty() || Counters::validate(self.table_bytes, &counters).is_ok())
+    }
+}
+
+/// A policy without its rules and their options.
+pub(super) fn declarations_of(policy: &Policy) -> Policy {
+    Policy {
+        attributes: policy.attributes.without_extensions(),
+        flags: policy.flags.clone(),
+        ..Policy::default()
+    }
+}
