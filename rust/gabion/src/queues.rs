@@ -26,8 +26,17 @@ pub(crate) struct State {
 /// Whom a queue serves in turn.
 struct Fairness {
     by: String,
-    /// Whether every member does so.
-    is_active: bool,
+    /// Why it may not, by its name in the status.
+    obstacle: Option<&'static str>,
+}
+
+fn obstacle(instance: &impl Instance, rule: RuleIdx) -> Option<&'static str> {
+    if instance.exact()["has_unfair_peer"] == true {
+        return Some("peer_of_earlier_release");
+    }
+    let history = instance.events()?.history();
+    history.missing_tenants(instance.rules(), rule)?;
+    Some("no_values")
 }
 
 impl State {
@@ -38,7 +47,7 @@ impl State {
         let queue = Queue::of(extensions)?;
         let fairness = queue::fair_by(extensions).map(|by| Fairness {
             by: by.clone(),
-            is_active: instance.exact()["has_unfair_peer"] != true,
+            obstacle: obstacle(instance, rule),
         });
         let name = limit.counter_name;
         let waiting = &instance.exact()["waiters"][format!("{name:016x}")];
@@ -61,9 +70,8 @@ impl State {
             "waiting": self.waiting,
             "waited_ms": self.totals.waited_us / 1_000,
         });
-        if let Some(Fairness { by, is_active }) = &self.fairness {
-            let reason = (!is_active).then_some("peer_of_earlier_release");
-            state["fair"] = json!({"by": by, "active": is_active, "reason": reason});
+        if let Some(Fairness { by, obstacle }) = &self.fairness {
+            state["fair"] = json!({"by": by, "active": obstacle.is_none(), "reason": obstacle});
         }
         for ((_, name), count) in QueueOutcome::ALL.into_iter().zip(self.totals.outcomes) {
             state[name] = count.into();

@@ -8,6 +8,7 @@ mod journal;
 mod ledger;
 mod networks;
 mod rules;
+mod tenants;
 #[cfg(test)]
 mod tests;
 
@@ -15,6 +16,7 @@ use std::alloc::{handle_alloc_error, Layout};
 use std::time::SystemTime;
 
 use gabion_rule::internal::network::Network;
+use gabion_rule::internal::queue::Tenant;
 use gabion_rule::{Counted, Key, RuleIdx, RuleTable};
 use gabion_table::{Mem as _, RawMem};
 
@@ -173,7 +175,8 @@ impl History {
 
     /// Remembers that a request has waited in a queue.
     #[cold]
-    pub fn note_wait(&self, rules: &RuleTable, check: &Check, waited_ns: u64) {
+    pub fn note_wait(&self, rules: &RuleTable, check: &Check, tenant: Tenant, waited_ns: u64) {
+        self.note_tenant(rules, check.rule, tenant);
         let occasion = Occasion {
             rules,
             rule: check.rule,

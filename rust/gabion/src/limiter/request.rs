@@ -502,8 +502,8 @@ impl Host for Request<'_> {
         &self.policy.ruleset
     }
 
-    fn note_wait(&self, check: &Check, waited_ns: u64) {
-        self.policy.ruleset.note_wait(check, waited_ns);
+    fn note_wait(&self, check: &Check, tenant: Tenant, waited_ns: u64) {
+        self.policy.ruleset.note_wait(check, tenant, waited_ns);
     }
 
     fn tenant(&self, check: &Check) -> Tenant {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use gabion_pipeline::internal::lifecycle::{Catalog, Host};
+use gabion_rule::internal::queue::Tenant;
 use gabion_rule::policy::FlagSpec;
 use gabion_rule::{FlagIdx, Key, KeyHasher, OverrideUnit, RuleError, RuleIdx, RuleTable, Share};
 use gabion_table::denied::DeniedKeys;
@@ -178,8 +179,9 @@ impl Store for Ruleset {
 }
 
 impl Host for Ruleset {
-    fn note_wait(&self, check: &Check, waited_ns: u64) {
-        self.history().note_wait(&self.rules, check, waited_ns);
+    fn note_wait(&self, check: &Check, tenant: Tenant, waited_ns: u64) {
+        self.history()
+            .note_wait(&self.rules, check, tenant, waited_ns);
     }
 
     fn catalog(&self) -> &impl Catalog {

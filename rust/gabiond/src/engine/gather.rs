@@ -90,8 +90,8 @@ impl Host for Call<'_> {
         self.policy.exact_name(check.rule)
     }
 
-    fn note_wait(&self, check: &Check, waited_ns: u64) {
-        self.policy.ruleset.note_wait(check, waited_ns);
+    fn note_wait(&self, check: &Check, tenant: Tenant, waited_ns: u64) {
+        self.policy.ruleset.note_wait(check, tenant, waited_ns);
     }
 
     fn tenant(&self, check: &Check) -> Tenant {

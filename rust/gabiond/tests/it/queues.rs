@@ -184,3 +184,25 @@ fn a_fair_by_that_cannot_work_is_refused_with_its_file_line_and_key() {
         error.assert_contains_all(&["g.yaml:6:", key]);
     }
 }
+
+// spec: que-15
+#[test]
+fn a_fair_by_that_no_waiter_has_is_reported_until_one_does() {
+    let member = Member::start(
+        "limits:
+- {name: few, domain: d, match: request, descriptors: [{key: k}], concurrency: 1,
+   queue: {size: 5, timeout: 20ms, fair_by: tenant}}",
+    );
+    assert_eq!(member.code("d k=a"), OK);
+    for _ in 0..10 {
+        member.wait_state("/rules/0/queue/fair/active", true);
+        assert_eq!(member.code("d k=a,tennant=x"), OVER);
+    }
+    let warning = "rule few is not fair, because no waiter has had a value for tenant";
+    member.log_line("queue_not_fair").assert_contains(warning);
+    member.wait_state("/rules/0/queue/fair/reason", "no_values");
+    let console = member.json("GET /ui/state", 200).to_string();
+    console.assert_contains(warning);
+    assert_eq!(member.code("d k=a,tenant=x"), OVER);
+    member.wait_state("/rules/0/queue/fair/active", true);
+}

@@ -104,8 +104,8 @@ impl<R: RequestContext> lifecycle::Host for Capped<'_, '_, R> {
         self.caps.iter().find(|cap| cap.rule == check.rule)?.queue
     }
 
-    fn note_wait(&self, check: &Check, waited_ns: u64) {
-        self.evaluator.note_wait(check, waited_ns);
+    fn note_wait(&self, check: &Check, tenant: Tenant, waited_ns: u64) {
+        self.evaluator.note_wait(check, tenant, waited_ns);
     }
 
     fn tenant(&self, check: &Check) -> Tenant {

@@ -16,11 +16,11 @@ impl<R: RequestContext> lifecycle::Host for Evaluator<'_, R> {
         self
     }
 
-    fn note_wait(&self, check: &Check, waited_ns: u64) {
+    fn note_wait(&self, check: &Check, tenant: Tenant, waited_ns: u64) {
         if let Some(events) = crate::events::get() {
             events
                 .history()
-                .note_wait(&self.catalog.table, check, waited_ns);
+                .note_wait(&self.catalog.table, check, tenant, waited_ns);
         }
     }
 

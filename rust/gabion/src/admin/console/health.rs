@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use gabion_driver::internal::Gap;
 use gabion_rule::internal::manual::Topic;
+use gabion_rule::internal::queue;
 use gabion_rule::internal::receiver::Receiver;
 use gabion_rule::{Mode, OverrideUnit};
 use gabion_table::Mem;
@@ -182,6 +183,7 @@ impl Findings {
         self.warnings
             .extend(silence::warnings(instance).take(NAMES_SHOWN));
         self.of_exact(instance);
+        self.of_queues(instance);
         self.of_clients(instance);
         self.of_events(instance);
     }
@@ -373,6 +375,16 @@ impl Findings {
             self.notes
                 .push(format!("no request has matched {rules} at this member"));
         }
+    }
+
+    fn of_queues(&mut self, instance: &impl Instance) {
+        let Some(events) = instance.events() else {
+            return;
+        };
+        let rules = instance.rules();
+        let unfair = queue::rules(rules)
+            .filter_map(|(rule, _)| events.history().missing_tenants(rules, rule));
+        self.warnings.extend(unfair.take(NAMES_SHOWN));
     }
 
     fn of_clients(&mut self, instance: &impl Instance) {

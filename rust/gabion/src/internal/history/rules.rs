@@ -22,7 +22,9 @@ const COUNTED_SINCE_S: usize = 6;
 const ORIGIN: usize = 7;
 const REPLACED_S: usize = 8;
 const RESUMED_S: usize = 9;
-const SLOT_WORDS: usize = 10;
+const WITH_TENANT: usize = 10;
+const WITHOUT_TENANT: usize = 11;
+const SLOT_WORDS: usize = 12;
 /// The latest loss of any rule that has found no slot.
 const OTHERS_LOST_S: usize = SLOTS * SLOT_WORDS;
 
@@ -133,6 +135,24 @@ impl RuleNotes {
     /// The requests that it has delayed, and the sum of their delays in milliseconds.
     pub(crate) fn delays(&self, rule: u64) -> (u64, u64) {
         (self.get(rule, DELAYS), self.get(rule, DELAYED_MS))
+    }
+
+    /// Returns how many such waiters there now are.
+    pub(super) fn add_waiter(&self, queue: u64, has_tenant: bool) -> u64 {
+        let word = if has_tenant {
+            WITH_TENANT
+        } else {
+            WITHOUT_TENANT
+        };
+        match self.claim(queue) {
+            Some(at) => self.0.fetch_add(at + word, 1) + 1,
+            None => 0,
+        }
+    }
+
+    /// Whether at least so many requests have waited, and none of them had a tenant.
+    pub(super) fn lacks_tenants(&self, queue: u64, waiters_min: u64) -> bool {
+        self.get(queue, WITH_TENANT) == 0 && self.get(queue, WITHOUT_TENANT) >= waiters_min
     }
 
     pub(super) fn add_absent(&self, rule: u64, last_match_s: u64) {

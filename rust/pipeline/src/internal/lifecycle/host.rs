@@ -147,7 +147,7 @@ pub trait Host: Store {
     }
 
     /// Learns that a request has waited in a check's queue.
-    fn note_wait(&self, _check: &Check, _waited_ns: u64) {}
+    fn note_wait(&self, _check: &Check, _tenant: Tenant, _waited_ns: u64) {}
 
     /// Who the request takes turns as in a check's queue.
     fn tenant(&self, _check: &Check) -> Tenant {

@@ -95,7 +95,7 @@ impl Queued {
             keys.add_to_total(total_name(name, Outcome::ALL.len()), waited_ns / 1_000);
         }
         if matches!(outcome, Outcome::Served | Outcome::TimedOut) {
-            host.note_wait(check, waited_ns);
+            host.note_wait(check, host.tenant(check), waited_ns);
         }
         Queued {
             rule: check.rule,

@@ -1,0 +1,44 @@
+//! Notices a `fair_by` for which no request has a value, as when it is misspelt. spec: que-15
+
+use gabion_rule::internal::queue::{fair_by, Tenant};
+use gabion_rule::{RuleIdx, RuleTable};
+
+use super::{rule_id, History};
+use crate::sampling::text::fnv1a;
+
+/// Fewer waiters may all be anonymous by chance.
+const WAITERS_MIN: u64 = 10;
+
+/// Differs for each attribute, so that a reload with another one starts over.
+fn queue_id(rules: &RuleTable, rule: RuleIdx, attribute: &str) -> u64 {
+    fnv1a(rule_id(rules, rule), attribute.as_bytes()) | 1
+}
+
+impl History {
+    pub(super) fn note_tenant(&self, rules: &RuleTable, rule: RuleIdx, tenant: Tenant) {
+        let Some(attribute) = fair_by(rules.extensions(rule)) else {
+            return;
+        };
+        let queue = queue_id(rules, rule, attribute);
+        if self.rules.add_waiter(queue, tenant != Tenant::NONE) != WAITERS_MIN {
+            return;
+        }
+        if let Some(text) = self.missing_tenants(rules, rule) {
+            tracing::warn!(event = "queue_not_fair", "{text}");
+        }
+    }
+
+    /// The warning for a rule whose waiters all share one turn, if they do.
+    pub(crate) fn missing_tenants(&self, rules: &RuleTable, rule: RuleIdx) -> Option<String> {
+        let attribute = fair_by(rules.extensions(rule))?;
+        let queue = queue_id(rules, rule, attribute);
+        if !self.rules.lacks_tenants(queue, WAITERS_MIN) {
+            return None;
+        }
+        Some(format!(
+            "the queue of rule {} is not fair, because no waiter has had a value for {attribute}; \
+             check that name, and where its value comes from",
+            rules.rule(rule)?.name
+        ))
+    }
+}
