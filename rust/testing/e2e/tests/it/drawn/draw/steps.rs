@@ -266,6 +266,7 @@ impl Draw<'_> {
         let client = self.client();
         let has_no_cost = at == Member::Layer || port == Some(Port::ForwardAuth);
         let is_json = port == Some(Port::Json);
+        let takes_numbers = !self.ideal.rolled_back.contains(&at);
         let has_number = is_json && client.user.as_deref() == Some(USERS[2]);
         Request {
             at,
@@ -276,7 +277,7 @@ impl Draw<'_> {
                 false => self.dice.pick(&[1, 1, 2, 3]),
             },
             is_for_site: (is_json || at == Member::Module) && self.dice.one_in(4),
-            has_numeric_user: has_number && self.dice.one_in(2),
+            has_numeric_user: has_number && self.dice.one_in(2) && takes_numbers,
             client,
         }
     }

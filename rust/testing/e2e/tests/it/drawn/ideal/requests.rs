@@ -253,7 +253,9 @@ impl Ideal {
                 Ruling::Closed => rule.is_dry_run() && check.limit != Some(0),
                 _ => true,
             };
-            let is_limited = check.limit.is_some() && ruling != Ruling::Exempt;
+            // A ban by hand charges no overdraft, also in a dry run. spec: ban-12
+            let is_limited =
+                check.limit.is_some() && !matches!(ruling, Ruling::Exempt | Ruling::Closed);
             if is_counted && denying.is_empty() {
                 open.seen.insert(rule.limiter().to_owned());
                 let charges_now =
