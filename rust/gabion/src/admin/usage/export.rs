@@ -171,10 +171,11 @@ impl<'a, A: Admin> Meters<'a, A> {
         match (rule.matching, &rule.descriptors[..]) {
             (_, []) => None,
             (Matching::Request, _) => self.with_values(from, customer, |values| {
-                if excludes(rules, index, from.as_bytes(), values) {
-                    return None;
-                }
-                rules.key(hasher, index, &rules.counted_by(index, values)?, generation)
+                let key =
+                    rules.key(hasher, index, &rules.counted_by(index, values)?, generation)?;
+                // The conditions may have applied under the key's earlier plan.
+                let applies = !excludes(rules, index, from.as_bytes(), values);
+                (applies || self.used(limit, key, None) > 0).then_some(key)
             }),
             (_, [only]) if only.key == from.as_bytes() && only.value.matches(customer.key) => {
                 rules.key(hasher, index, &[given], generation)

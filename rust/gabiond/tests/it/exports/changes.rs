@@ -185,3 +185,40 @@ limits:
     let expected = usage([("acme", 7), ("globex", 8)]);
     assert_eq!(used(&complete(&member, "current")), expected);
 }
+
+// spec: use-2, use-10
+#[test]
+fn a_changed_entry_never_takes_usage_out_of_an_export_in_silence() {
+    for (rule, is_listed) in [
+        ("descriptors: [{key: user}], only_if: [{plan: pro}]", true),
+        (
+            "descriptors: [{key: user}], except_if: [{plan: free}]",
+            true,
+        ),
+        ("descriptors: [{key: org}], only_if: [{plan: pro}]", true),
+        ("descriptors: [{key: org}, {key: user}]", false),
+    ] {
+        let policy = format!(
+            "attributes:
+  plan: {{lookup: {{from: user, file: plans.csv, column: plan, copy_dir: .}}}}
+  org: {{lookup: {{from: user, file: plans.csv, column: org, copy_dir: .}}}}
+limits:
+- {{name: calls, domain: d, match: request, rate: 99r/mo, window: calendar_month, {rule}}}"
+        );
+        let home = directory(&[("plans.csv", "user,org,plan\na,A,pro\nb,B,pro\n")]);
+        on_day(&home, 2, &policy, |member| {
+            member.hit("d user=a*3 user=b*5");
+            home.replace("plans.csv", "user,org,plan\na,C,free\nb,B,pro\nc,C,free\n");
+            member.wait_state("/lookups/0/keys", 3);
+            member.wait_state("/lookups/1/keys", 3);
+        });
+        on_day(&home, 31, &policy, |member| {
+            if is_listed {
+                let rows = used(&complete(member, "previous"));
+                assert_eq!(Vec::from_iter(rows.into_values()), [3, 5], "{rule}");
+            } else {
+                assert_eq!(gaps(member, &["--previous"]).0, ["unlisted_keys"]);
+            }
+        });
+    }
+}

@@ -79,7 +79,11 @@ impl<A: Admin> Meters<'_, A> {
             return;
         };
         if !self.depends_only_on(&rule.limit, name) {
-            return;
+            let Some(of_source) = self.counters_of_source(rule, from) else {
+                return;
+            };
+            known.extend(of_source);
+            unlisted = self.usage_except(&rule.limit, &known);
         }
         // In a partition each member admits a whole limit, and one may have left since.
         unlisted.retain(|hits| *hits > most.saturating_mul(gaps.members() + 1));
@@ -87,6 +91,28 @@ impl<A: Admin> Meters<'_, A> {
             let hits = unlisted.iter().copied().fold(0, u64::saturating_add);
             gaps.of_unlisted(&rule.limit.name, name, unlisted.len(), hits);
         }
+    }
+
+    /// If a part of a rule's key needs an entry in some lookup of `from`, the counters that the
+    /// keys of that lookup lead to.
+    fn counters_of_source(&self, rule: &Candidate<'_, A>, from: &str) -> Option<Vec<Key>> {
+        let rules = self.admin.rules();
+        let parts = &rule.limit.rule?.descriptors;
+        let source = rules.attributes().attributes().iter().find(|own| {
+            own.derivation.inputs().next() == Some(from)
+                && parts.iter().any(|part| {
+                    part.fallback.is_none() && follows(rules, &part.key, own.name.as_bytes())
+                })
+        })?;
+        if !parts
+            .iter()
+            .all(|part| follows(rules, &part.key, from.as_bytes()))
+        {
+            return None;
+        }
+        let customers = Customers::of(self.admin, &source.name).ok()?;
+        let all = customers.present(0).chain(customers.gone(0));
+        Some(all.filter_map(|own| self.key_of(rule, from, own)).collect())
     }
 
     /// Whether nothing but a lookup can give a key its counter, or a higher limit.
