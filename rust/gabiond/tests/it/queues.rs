@@ -198,11 +198,15 @@ fn a_fair_by_that_no_waiter_has_is_reported_until_one_does() {
         member.wait_state("/rules/0/queue/fair/active", true);
         assert_eq!(member.code("d k=a,tennant=x"), OVER);
     }
-    let warning = "rule few is not fair, because no waiter has had a value for tenant";
+    let warning = "rule few is not fair, because its waiters have no value for fair_by";
     member.log_line("queue_not_fair").assert_contains(warning);
     member.wait_state("/rules/0/queue/fair/reason", "no_values");
     let console = member.json("GET /ui/state", 200).to_string();
     console.assert_contains(warning);
     assert_eq!(member.code("d k=a,tenant=x"), OVER);
     member.wait_state("/rules/0/queue/fair/active", true);
+    for _ in 0..100 {
+        assert_eq!(member.code("d k=a"), OVER);
+    }
+    member.wait_state("/rules/0/queue/fair/reason", "no_values");
 }

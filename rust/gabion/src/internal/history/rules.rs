@@ -22,7 +22,7 @@ const COUNTED_SINCE_S: usize = 6;
 const ORIGIN: usize = 7;
 const REPLACED_S: usize = 8;
 const RESUMED_S: usize = 9;
-const WITH_TENANT: usize = 10;
+const HAS_HAD_TENANT: usize = 10;
 const WITHOUT_TENANT: usize = 11;
 const SLOT_WORDS: usize = 12;
 /// The latest loss of any rule that has found no slot.
@@ -137,22 +137,26 @@ impl RuleNotes {
         (self.get(rule, DELAYS), self.get(rule, DELAYED_MS))
     }
 
-    /// Returns how many such waiters there now are.
+    /// Returns the new [`RuleNotes::without_tenant`].
     pub(super) fn add_waiter(&self, queue: u64, has_tenant: bool) -> u64 {
-        let word = if has_tenant {
-            WITH_TENANT
-        } else {
-            WITHOUT_TENANT
+        let Some(at) = self.claim(queue) else {
+            return 0;
         };
-        match self.claim(queue) {
-            Some(at) => self.0.fetch_add(at + word, 1) + 1,
-            None => 0,
+        if !has_tenant {
+            return self.0.fetch_add(at + WITHOUT_TENANT, 1) + 1;
         }
+        self.0.swap(at + HAS_HAD_TENANT, 1);
+        self.0.swap(at + WITHOUT_TENANT, 0);
+        0
     }
 
-    /// Whether at least so many requests have waited, and none of them had a tenant.
-    pub(super) fn lacks_tenants(&self, queue: u64, waiters_min: u64) -> bool {
-        self.get(queue, WITH_TENANT) == 0 && self.get(queue, WITHOUT_TENANT) >= waiters_min
+    /// How many requests have waited since the last that had a tenant.
+    pub(super) fn without_tenant(&self, queue: u64) -> u64 {
+        self.get(queue, WITHOUT_TENANT)
+    }
+
+    pub(super) fn has_had_tenant(&self, queue: u64) -> bool {
+        self.get(queue, HAS_HAD_TENANT) != 0
     }
 
     pub(super) fn add_absent(&self, rule: u64, last_match_s: u64) {

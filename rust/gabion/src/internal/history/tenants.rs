@@ -8,6 +8,8 @@ use crate::sampling::text::fnv1a;
 
 /// Fewer waiters may all be anonymous by chance.
 const WAITERS_MIN: u64 = 10;
+/// The same for a queue whose waiters used to have values.
+const WAITERS_MIN_AFTER_TENANTS: u64 = 100;
 
 /// Differs for each attribute, so that a reload with another one starts over.
 fn queue_id(rules: &RuleTable, rule: RuleIdx, attribute: &str) -> u64 {
@@ -15,12 +17,20 @@ fn queue_id(rules: &RuleTable, rule: RuleIdx, attribute: &str) -> u64 {
 }
 
 impl History {
+    fn waiters_min(&self, queue: u64) -> u64 {
+        if self.rules.has_had_tenant(queue) {
+            WAITERS_MIN_AFTER_TENANTS
+        } else {
+            WAITERS_MIN
+        }
+    }
+
     pub(super) fn note_tenant(&self, rules: &RuleTable, rule: RuleIdx, tenant: Tenant) {
         let Some(attribute) = fair_by(rules.extensions(rule)) else {
             return;
         };
         let queue = queue_id(rules, rule, attribute);
-        if self.rules.add_waiter(queue, tenant != Tenant::NONE) != WAITERS_MIN {
+        if self.rules.add_waiter(queue, tenant != Tenant::NONE) != self.waiters_min(queue) {
             return;
         }
         if let Some(text) = self.missing_tenants(rules, rule) {
@@ -32,11 +42,11 @@ impl History {
     pub(crate) fn missing_tenants(&self, rules: &RuleTable, rule: RuleIdx) -> Option<String> {
         let attribute = fair_by(rules.extensions(rule))?;
         let queue = queue_id(rules, rule, attribute);
-        if !self.rules.lacks_tenants(queue, WAITERS_MIN) {
+        if self.rules.without_tenant(queue) < self.waiters_min(queue) {
             return None;
         }
         Some(format!(
-            "the queue of rule {} is not fair, because no waiter has had a value for {attribute}; \
+            "the queue of rule {} is not fair, because its waiters have no value for fair_by; \
              check that name, and where its value comes from",
             rules.rule(rule)?.name
         ))
