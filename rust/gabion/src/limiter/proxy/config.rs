@@ -215,6 +215,23 @@ impl Config {
         Arc::clone(&self.footprint)
     }
 
+    /// A warning for each raw attribute of its rules that `all` derives.
+    fn shadowed_by(&self, all: &Policy) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (domain, names) in self.domains() {
+            for name in names {
+                if all.attributes.is_derived(name) && !self.policy.attributes.is_derived(name) {
+                    warnings.push(format!(
+                        "another policy of this member derives the attribute {name}, so the rules \
+                         of {domain} with match: request get that, and not what is bound; unless \
+                         that is meant, rename one of the two"
+                    ));
+                }
+            }
+        }
+        warnings
+    }
+
     /// Adds each domain that it lacks, from the first of `older` that has it.
     ///
     /// # Errors
@@ -234,6 +251,9 @@ impl Config {
                 return Err(conflicts.join("; "));
             }
         }
+        let parts = std::iter::once(&self).chain(&older);
+        let shadowed = Vec::from_iter(parts.flat_map(|own| own.shadowed_by(&all)));
+        self.notices.extend(shadowed);
         let mut domains = BTreeSet::new();
         add_new_domains(&mut all, &mut domains, self.policy);
         let mut noticed = BTreeSet::from_iter(self.notices.clone());

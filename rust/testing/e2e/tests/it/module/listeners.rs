@@ -213,3 +213,14 @@ fn domains_whose_counters_do_not_fit_together_are_rejected() {
     let (accepted, log) = validate(&backend, &teams);
     assert!(!accepted && log.contains("cannot share a member"), "{log}");
 }
+
+#[test]
+fn an_attribute_that_one_team_binds_and_another_derives_gets_a_warning() {
+    let derived = "attributes: {user: {lookup: {from: host, values: {a: b}}}}\n";
+    let other = derived.to_owned() + &allowing(5).replace("edge", "other");
+    let listeners = [("edge", allowing(5)), ("other", other)]
+        .map(|(name, yaml)| named(name, plain_listener(port::reserve().unwrap(), &yaml)));
+    let proxy = Proxy::start(&Backend::start().behind(&listeners));
+    let warning = proxy.envoy.process.log_line("derives the attribute user");
+    assert!(warning.contains("the rules of edge"), "{warning}");
+}
