@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use gabion::driver::{monotonic_ns, ClusterClock, HitWeight};
 use gabion::internal::unmatched::{note_absent, Sender};
-use gabion::pipeline::internal::clients::Caller;
 use gabion::pipeline::internal::lifecycle::Decided;
 use gabion::pipeline::{Batch, Check, Descriptor, Finding, Rules as _};
 use gabion::rule::{Dropped, Mode, RuleIdx, Scan};
@@ -300,7 +299,7 @@ impl Engine {
     fn sample_client(&self, call: Call<'_>, batch: &Batch) {
         let history = call.policy.ruleset.history();
         history.note_client(self.observer.samples(), batch.checks.iter(), || {
-            Caller::of(call.policy.rules(), call.client_descriptors())
+            call.caller(batch)
         });
     }
 

@@ -4,9 +4,10 @@ use std::cmp::Reverse;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use gabion_rule::internal::attributes::rival_client_addresses;
 use gabion_rule::internal::manual::{Kind, Manual, Topic, ACTIVE_MAX};
 use gabion_rule::internal::network::{hops_in, network_in, Network, Prefixes};
-use gabion_rule::{KeyHasher, Mode};
+use gabion_rule::{KeyHasher, Mode, RuleTable};
 use gabion_table::denied::DeniedKeys;
 
 use super::commands::Controller;
@@ -195,6 +196,15 @@ fn why_idle(admin: &impl Admin) -> Option<String> {
     is_idle.then(|| "; but every rule here is a dry run or disabled, and denies nothing".to_owned())
 }
 
+/// Names a `client_address` that can find another client than the first, which commands go by.
+pub(super) fn ignored_client_address(rules: &RuleTable) -> Option<String> {
+    let (first, other) = rival_client_addresses(rules)?;
+    Some(format!(
+        "bans and exemptions of networks go by the client_address {first}, and miss the clients \
+         that only {other} finds; give both the same proxies"
+    ))
+}
+
 fn state_of(kind: Kind) -> &'static str {
     match kind {
         Kind::Ban => "banned",
@@ -306,7 +316,11 @@ pub(super) fn give(
     change.message += &exceptions(decree, network, &before);
     if !decree.is_lift() {
         let observed = history_of(admin).and_then(|own| own.caveat(kind, network));
-        for why in [observed, admin.why_clients_are_missed()].iter().flatten() {
+        let ignored = ignored_client_address(admin.rules());
+        for why in [observed, ignored, admin.why_clients_are_missed()]
+            .iter()
+            .flatten()
+        {
             change.message += &format!("; but {why}");
         }
         change.message.extend(match kind {

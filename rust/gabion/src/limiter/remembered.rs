@@ -11,13 +11,19 @@ use crate::sampling::Samples;
 impl Request<'_> {
     #[cold]
     pub(super) fn sample_client(&self, batch: &Batch, samples: &Samples) {
-        let ruleset = &self.policy.ruleset;
-        ruleset
-            .history()
-            .note_client(samples, batch.checks.iter(), || match self.client {
-                Some(address) => Caller::Client(address.into()),
-                None => Caller::of(&ruleset.rules, self.client_descriptors()),
-            });
+        let history = self.policy.ruleset.history();
+        history.note_client(samples, batch.checks.iter(), || self.caller(batch));
+    }
+
+    fn caller(&self, batch: &Batch) -> Caller {
+        let rules = &self.policy.ruleset.rules;
+        let mut checks = batch.checks.iter();
+        let in_key = checks.find_map(|own| Caller::in_key(self.descriptor(own)?, rules, own.rule));
+        match (in_key, self.client) {
+            (Some(caller), _) => caller,
+            (None, Some(address)) => Caller::Client(address.into()),
+            (None, None) => Caller::of(rules, self.client_descriptors()),
+        }
     }
 
     /// Only the longest delay counts, since the request waits for that one.

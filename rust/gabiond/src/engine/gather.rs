@@ -5,7 +5,7 @@ use gabion::internal::overrides::Override;
 use gabion::internal::unmatched::Unmatched;
 use gabion::pipeline::bans::Ban;
 use gabion::pipeline::internal::clients::{
-    counts_by_address, counts_by_forwarded, forwarded_in_key, Client,
+    counts_by_address, counts_by_forwarded, forwarded_in_key, Caller, Client,
 };
 use gabion::pipeline::internal::lifecycle::{Catalog, Host};
 use gabion::pipeline::{Batch, Check, Cost, Descriptor, Entry, ReferenceMode, Selector, Store};
@@ -110,8 +110,18 @@ impl<'c> Call<'c> {
         (mode, self.request.descriptors.len())
     }
 
+    /// What it says about its client.
+    pub(super) fn caller(self, batch: &Batch) -> Caller {
+        let rules = self.policy.rules();
+        let in_key = batch.checks.iter().find_map(|check| {
+            let entries = keys_and_values(self.request.descriptors.get(check.descriptor)?);
+            Caller::in_key(Descriptor(&entries), rules, check.rule)
+        });
+        in_key.unwrap_or_else(|| Caller::of(rules, self.client_descriptors()))
+    }
+
     /// The entries that may name the client.
-    pub(super) fn client_descriptors(
+    fn client_descriptors(
         self,
     ) -> impl Iterator<Item = SmallVec<[Entry<'c>; ENTRIES_MAX]>> + Clone {
         let count = match self.port {

@@ -429,3 +429,29 @@ fn a_rule_by_a_forwarded_address_follows_its_ban_beside_the_address_of_a_balance
         assert_eq!(member.admits(&call), admitted, "{call}");
     }
 }
+
+// spec: ban-21
+#[test]
+fn the_ban_of_a_later_hop_is_confirmed_beside_the_address_of_a_balancer() {
+    let member = Member::start(
+        "limits: [{name: r, domain: d, rate: 2r/d, descriptors: [{key: forwarded}]}]",
+    );
+    member.hit("d forwarded=192.0.2.1;198.51.100.7 remote_address=10.0.0.1");
+    member.json("POST /ban?client=198.51.100.0/24&for=1h", 409);
+    member.json("POST /ban?client=192.0.2.0/24&for=1h", 200);
+}
+
+// spec: ban-22
+#[test]
+fn a_ban_names_a_client_address_whose_clients_it_misses() {
+    for (proxies, is_named) in [("10.0.0.0/24", false), ("10.9.0.0/24", true)] {
+        let second =
+            format!("  other: {{client_address: {{trusted_proxies: [{proxies}]}}}}\nlimits:");
+        let member = Member::start(&BEHIND_PROXY.replace("limits:", &second));
+        let answer = cli(&member, "ban 203.0.113.0/24 --for 1h");
+        let console = member.json("GET /ui/state", 200).to_string();
+        for text in [answer, console] {
+            assert_eq!(text.contains("only other finds"), is_named, "{text}");
+        }
+    }
+}

@@ -75,10 +75,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
     /// The address by which a request counts among the busiest networks. spec: ban-22
     pub(super) fn caller(&self, summary: Summary<'_>) -> Caller {
         for finding in summary.findings() {
-            let caller = self.with_forwarded(finding.check.rule, |hops| {
-                let first = Caller::Client(hops.next()?);
-                Some(hops.fold(first, Caller::and))
-            });
+            let caller = self.with_forwarded(finding.check.rule, |hops| Caller::forwarded(hops));
             if let Some(caller) = caller {
                 return caller;
             }

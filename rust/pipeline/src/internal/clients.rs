@@ -124,9 +124,24 @@ impl Caller {
         caller
     }
 
+    /// That of a request for which proxies have forwarded these addresses, if there are any.
+    pub fn forwarded(mut hops: impl Iterator<Item = Network>) -> Option<Caller> {
+        let first = Caller::Client(hops.next()?);
+        Some(hops.fold(first, Caller::and))
+    }
+
+    /// That of a request under a rule that [`counts_by_forwarded`].
+    pub fn in_key(descriptor: Descriptor<'_>, table: &RuleTable, rule: RuleIdx) -> Option<Caller> {
+        if !counts_by_forwarded(table, rule) {
+            return None;
+        }
+        descriptor.with_key(table, rule, |key| {
+            Caller::forwarded(forwarded_in(key, is_forwarded))
+        })
+    }
+
     /// With a further address.
-    #[must_use]
-    pub fn and(self, address: Network) -> Caller {
+    fn and(self, address: Network) -> Caller {
         match self {
             Caller::Unknown => Caller::Client(address),
             Caller::Client(first) | Caller::Several { first, .. } if first != address => {

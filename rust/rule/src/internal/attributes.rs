@@ -1,6 +1,6 @@
 //! Evaluates attributes for the admin API, which may be given derived ones too.
 
-use crate::attributes::{Found, Resolver, Source};
+use crate::attributes::{Derivation, Found, Resolver, Source};
 use crate::condition::{any_holds, Alternative, Forms};
 use crate::request::Values;
 use crate::table::{RuleIdx, RuleTable};
@@ -49,6 +49,28 @@ pub fn follows(table: &RuleTable, name: &[u8], known: &[u8]) -> bool {
         derived.derivation.inputs().next().map(str::as_bytes)
     });
     chain.any(|name| name == known)
+}
+
+/// The name of the first `client_address`, and of one that can give a request another client.
+pub fn rival_client_addresses(table: &RuleTable) -> Option<(&str, &str)> {
+    let mut all = table.attributes().attributes().iter().filter_map(|own| {
+        let Derivation::ClientAddress {
+            peer,
+            forwarded,
+            trusted_proxies,
+            ..
+        } = &own.derivation
+        else {
+            return None;
+        };
+        // Prefixes only group the address that was found.
+        let mut proxies = trusted_proxies.clone();
+        proxies.ipv4_prefix = 0;
+        Some((&*own.name, (peer, forwarded, proxies)))
+    });
+    let (first, inputs) = all.next()?;
+    let (other, _) = all.find(|(_, own)| *own != inputs)?;
+    Some((first, other))
 }
 
 /// Whether a rule's conditions exclude every request whose attribute `known` has its value here.

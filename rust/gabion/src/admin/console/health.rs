@@ -14,6 +14,7 @@ use gabion_table::Mem;
 use serde::{Deserialize, Serialize};
 use serde_json::{json, Value};
 
+use crate::admin::clients::ignored_client_address;
 use crate::admin::derived::is_for_listed_networks;
 use crate::admin::inquiry::{Replies, Report};
 use crate::admin::keys::peers_with;
@@ -393,10 +394,15 @@ impl Findings {
             return;
         };
         let now_ms = instance.now_ns() / 1_000_000;
-        let Some(why) = events.history().why_all_are_missed() else {
+        let missed = events.history().why_all_are_missed();
+        let ignored = ignored_client_address(instance.rules());
+        let is_in_doubt = missed.is_some() || ignored.is_some();
+        if !is_in_doubt || !keys.has_clients() || keys.all_manual(Topic::Client, now_ms).is_empty()
+        {
             return;
-        };
-        if keys.has_clients() && !keys.all_manual(Topic::Client, now_ms).is_empty() {
+        }
+        self.warnings.extend(ignored);
+        if let Some(why) = missed {
             let text = format!("bans and exemptions of networks have no effect, because {why}");
             self.warnings.push(text);
         }

@@ -47,3 +47,14 @@ fn without_a_client_address_envoys_own_is_the_client() {
     );
     assert_eq!(proxy.as_user("a").status, 429);
 }
+
+// spec: ban-21
+#[test]
+fn the_ban_of_a_later_hop_in_a_key_needs_a_confirmation() {
+    let backend = Backend::start();
+    let rule = allowing(9).replace("user", "client_ip");
+    let proxy = backend.plain(&format!("admin_bind: 127.0.0.1:0\n{rule}"));
+    proxy.get("/", &[("x-client_ip", "192.0.2.1, 198.51.100.7")]);
+    assert_eq!(post(&proxy, "ban?client=198.51.100.0/24&for=1h"), 409);
+    assert_eq!(post(&proxy, "ban?client=192.0.2.0/24&for=1h"), 200);
+}
