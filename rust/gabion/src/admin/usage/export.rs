@@ -248,7 +248,7 @@ impl<'a, A: Admin> Meters<'a, A> {
                 left_s: None,
                 ..customer
             };
-            if !rule.is_shared(from) || self.key_of(rule, from, present) == Some(key) {
+            if self.key_of(rule, from, present) == Some(key) {
                 return None;
             }
         }

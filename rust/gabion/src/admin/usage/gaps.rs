@@ -170,7 +170,8 @@ impl Gaps {
         }
         let message = format!(
             "rule {rule} has {hits} more hits, in {counters} of its counters that no key of \
-             lookup {lookup} leads to; put the missing keys into the list, and export again"
+             lookup {lookup} leads to; they are of keys that are missing from the list, or whose \
+             entry has changed. Put those back, and export again"
         );
         self.add(GapReason::UnlistedKeys, None, message);
     }

@@ -188,16 +188,15 @@ limits:
 
 // spec: use-2, use-10
 #[test]
-fn a_changed_entry_never_takes_usage_out_of_an_export_in_silence() {
-    for (rule, is_listed) in [
-        ("descriptors: [{key: user}], only_if: [{plan: pro}]", true),
-        (
-            "descriptors: [{key: user}], except_if: [{plan: free}]",
-            true,
-        ),
-        ("descriptors: [{key: org}], only_if: [{plan: pro}]", true),
-        ("descriptors: [{key: org}, {key: user}]", false),
+fn the_usage_under_an_earlier_entry_is_listed_or_named_as_a_gap() {
+    for (descriptors, new_org, is_listed) in [
+        ("[{key: user}], only_if: [{plan: pro}]", "C", true),
+        ("[{key: user}], except_if: [{plan: free}]", "C", true),
+        ("[{key: org}], only_if: [{plan: pro}]", "C", true),
+        ("[{key: org}, {key: user}]", "", true),
+        ("[{key: org}, {key: user}]", "C", false),
     ] {
+        let rule = format!("descriptors: {descriptors}");
         let policy = format!(
             "attributes:
   plan: {{lookup: {{from: user, file: plans.csv, column: plan, copy_dir: .}}}}
@@ -208,13 +207,17 @@ limits:
         let home = directory(&[("plans.csv", "user,org,plan\na,A,pro\nb,B,pro\n")]);
         on_day(&home, 2, &policy, |member| {
             member.hit("d user=a*3 user=b*5");
-            home.replace("plans.csv", "user,org,plan\na,C,free\nb,B,pro\nc,C,free\n");
-            member.wait_state("/lookups/0/keys", 3);
-            member.wait_state("/lookups/1/keys", 3);
+            home.replace(
+                "plans.csv",
+                &format!("user,org,plan\na,{new_org},free\nb,B,pro\nc,C,free\nd,C,free\n"),
+            );
+            member.wait_state("/lookups/0/keys", 4);
+            member.wait_state("/lookups/1/keys", if new_org.is_empty() { 3 } else { 4 });
         });
         on_day(&home, 31, &policy, |member| {
             if is_listed {
-                let rows = used(&complete(member, "previous"));
+                let mut rows = used(&complete(member, "previous"));
+                rows.retain(|_, hits| *hits > 0);
                 assert_eq!(Vec::from_iter(rows.into_values()), [3, 5], "{rule}");
             } else {
                 assert_eq!(gaps(member, &["--previous"]).0, ["unlisted_keys"]);
