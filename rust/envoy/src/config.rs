@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use gabion::config::{address, file_of, response_headers, unknown, When};
 use gabion::internal::http::Field;
+use gabion::internal::RuleFiles;
 use gabion::rule::internal::on_off::is_off;
 use gabion::rule::policy::yaml::{self, Node, Value};
 use gabion::rule::policy::{MapReader, PolicyError, Problems};
@@ -116,18 +117,27 @@ impl Route {
 }
 
 impl Config {
-    pub(crate) fn parse(name: &str, text: &[u8]) -> Result<Self, String> {
+    pub(crate) fn parse(name: &str, text: &[u8], files: &mut RuleFiles) -> Result<Self, String> {
         if text.trim_ascii().is_empty() {
             return Err(format!(
                 "filter_config of {name} is missing or empty; it needs limits or a rules_file"
             ));
         }
-        parse(&format!("filter_config of {name}"), text, Self::read)
+        parse(
+            &format!("filter_config of {name}"),
+            text,
+            |root, map, problems| Self::read(root, map, problems, files),
+        )
     }
 
-    fn read(root: &Node, map: &mut MapReader<'_, '_>, problems: &Problems) -> Self {
+    fn read(
+        root: &Node,
+        map: &mut MapReader<'_, '_>,
+        problems: &Problems,
+        files: &mut RuleFiles,
+    ) -> Self {
         let mut config = Config {
-            member: proxy::Config::read(map, problems),
+            member: proxy::Config::read_with(map, problems, files),
             admin: admin(map),
             owners: owners(map),
             route: Route::read(map, problems),

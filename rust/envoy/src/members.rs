@@ -6,6 +6,7 @@
 
 mod gate;
 mod keeper;
+mod last_good;
 mod versions;
 
 use std::collections::BTreeMap;
@@ -13,6 +14,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use gabion::internal::watch::Watch;
+use gabion::internal::RuleFiles;
 use gabion::proxy::Member;
 use gabion::stats::Cause;
 
@@ -23,6 +25,7 @@ use crate::ffi::{self, HostFilter, Scheduler};
 use crate::lock;
 use crate::stats::{Reported, Stats};
 pub(crate) use gate::Gate;
+use last_good::LastGood;
 use versions::{Selection, Version};
 
 /// How long a hot restart is held back for the counts. The old process serves meanwhile, and must
@@ -50,6 +53,7 @@ struct Hosted {
     filters: BTreeMap<u64, Entry>,
     last_id: u64,
     applied: Selection,
+    last_good: LastGood,
     admin: Option<(Admin, Task)>,
     reported: Reported,
     /// When a filter last came or went. The keeper leaves the member alone while this is `None`.
@@ -85,7 +89,9 @@ impl Filter {
     /// finished the update, since that can still fail.
     pub(crate) fn new(host: &HostFilter<'_>, name: &str, text: &[u8]) -> Result<Self, String> {
         let name = if name.is_empty() { "gabion" } else { name };
-        let config = Config::parse(name, text)?;
+        let mut files = RuleFiles::new();
+        let config = Config::parse(name, text, &mut files)?;
+        let last_good = LastGood::new(files);
         let version = Arc::new(Version::new(name, text, &config));
         let (others, mut member) = with_hosted(name, |hosted| {
             hosted.changed_at = None;
@@ -95,7 +101,7 @@ impl Filter {
         let is_new = is_running && member.is_none();
         let mut started = versions::check(&version, &others);
         if started.is_ok() && is_new {
-            match start(config.member, &version) {
+            match start(config.member, &version, last_good.clone()) {
                 Ok(new) => member = Some(new),
                 Err(error) => started = Err(error),
             }
@@ -115,6 +121,7 @@ impl Filter {
         let id = with_hosted(name, |hosted| {
             if is_new {
                 hosted.applied = Selection::of([&entry.version]);
+                hosted.last_good = last_good;
                 hosted.member.clone_from(&member);
             }
             hosted.last_id += 1;
@@ -181,7 +188,11 @@ impl Drop for Filter {
     }
 }
 
-fn start(config: gabion::proxy::Config, version: &Arc<Version>) -> Result<Member, String> {
+fn start(
+    config: gabion::proxy::Config,
+    version: &Arc<Version>,
+    last_good: LastGood,
+) -> Result<Member, String> {
     let watch = Watch::new(config.watched.clone());
     keeper::start().map_err(no_thread)?;
     let has_predecessor = is_hot_restart();
@@ -190,7 +201,7 @@ fn start(config: gabion::proxy::Config, version: &Arc<Version>) -> Result<Member
                     storage.state_file";
         tracing::warn!(event = "counts_not_handed_over", "{text}");
     }
-    let source = Selection::of([version]).into_source();
+    let source = last_good.source(Selection::of([version]), false);
     let member = Member::start(config, source, has_predecessor).map_err(|why| why.to_string())?;
     member.follow(watch).map_err(no_thread)?;
     let since = Instant::now();

@@ -22,3 +22,6 @@ pub use crate::in_flight::flight::Flight;
 #[cfg(feature = "exact")]
 pub use crate::limiter::proxy::footprint::Footprint;
 pub use crate::queues::names as queue_names;
+
+/// The text of each `rules_file`, by path.
+pub type RuleFiles = std::collections::BTreeMap<std::path::PathBuf, Vec<u8>>;

@@ -107,8 +107,9 @@ fn follow(name: &str, member: &Member, filters: &[Entry], reached: usize) {
                     Make them the same, or Envoy will reject a listener at its next start";
         tracing::warn!(event = "filters_disagree", name, "{text}");
     }
+    let last_good = with_hosted(name, |hosted| hosted.last_good.clone());
     // The member logs a refusal, and keeps its configuration.
-    member.switch_to(wanted.into_source());
+    member.switch_to(last_good.source(wanted, true));
 }
 
 fn serve_admin(name: &str, member: &Member, wanted: Option<&Admin>) {

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use gabion::internal::Footprint;
-use gabion::proxy::{self, Source};
+use gabion::internal::{Footprint, RuleFiles};
+use gabion::proxy;
 
 use super::Entry;
 use crate::admin::Admin;
@@ -63,8 +63,8 @@ impl Version {
         Some(format!("policies for the domain {domain}"))
     }
 
-    fn read(&self) -> Result<proxy::Config, String> {
-        Ok(Config::parse(&self.name, &self.text)?.member)
+    fn read(&self, files: &mut RuleFiles) -> Result<proxy::Config, String> {
+        Ok(Config::parse(&self.name, &self.text, files)?.member)
     }
 }
 
@@ -134,20 +134,31 @@ impl Selection {
         pairs.any(|pair| pair[0].of_settings != pair[1].of_settings)
     }
 
-    fn read(&self) -> Result<proxy::Config, String> {
-        let mut all = self.versions.iter().map(|version| version.read());
+    /// Reads the versions as one configuration. Only the rule files that `files` lacks are opened.
+    pub(super) fn read(&self, files: &mut RuleFiles) -> Result<proxy::Config, String> {
+        let mut all = self.versions.iter().map(|version| version.read(files));
         let first = all.next().ok_or("the member has no filter")??;
         first.with_domains_of(all.collect::<Result<_, _>>()?)
     }
 
-    /// Reads the versions as one configuration, at each reload.
-    pub(super) fn into_source(self) -> Source {
-        Arc::new(move || self.read())
+    /// The rule files of the versions that are valid by themselves.
+    pub(super) fn valid_files(&self) -> RuleFiles {
+        let mut all = RuleFiles::new();
+        for version in &self.versions {
+            let mut own = RuleFiles::new();
+            if version.read(&mut own).is_ok() {
+                all.extend(own);
+            }
+        }
+        all
     }
 }
 
 /// Rejects a version that cannot share a member with the `others`, which are newest first.
 pub(super) fn check(new: &Arc<Version>, others: &[Entry]) -> Result<(), String> {
+    if others.is_empty() {
+        return Ok(());
+    }
     let name = &new.name;
     // Envoy can apply several updates before it runs any event. So only at a start is it certain
     // that filters which came together are meant to run together.
@@ -172,7 +183,7 @@ pub(super) fn check(new: &Arc<Version>, others: &[Entry]) -> Result<(), String> 
         return Ok(());
     }
     // Reading them all finds the reason, or that a rules_file has changed since.
-    match together.read() {
+    match together.read(&mut RuleFiles::new()) {
         Ok(_) => Ok(()),
         Err(why) => Err(format!(
             "the filters named {name} cannot share a member: {why}"

@@ -17,9 +17,9 @@ use gabion_rule::policy::MapReader;
 use gabion_rule::Rule;
 pub use gossip::{gossip, tuning, Gossip};
 pub use headers::{response_headers, unknown, When, FAMILIES};
-#[cfg(feature = "exact")]
-pub(crate) use rules_file::join;
 pub use rules_file::policy;
+#[cfg(feature = "exact")]
+pub(crate) use rules_file::{join, policy_with};
 
 use crate::exact::Timeout;
 use crate::settings::parse_address;

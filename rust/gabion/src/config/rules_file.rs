@@ -13,6 +13,7 @@ use gabion_rule::Place;
 
 use crate::files::{self, FileError};
 use crate::internal::lookups::check_paths;
+use crate::internal::RuleFiles;
 
 /// Reads the inline rules and `rules_file`, which is one path or a list. Relative paths start at
 /// `base`. Also returns every listed file, whether readable or not.
@@ -21,12 +22,22 @@ pub fn policy(
     base: &Path,
     problems: &Problems,
 ) -> (Policy, Vec<PathBuf>) {
+    policy_with(map, base, problems, &mut RuleFiles::new())
+}
+
+/// As [`policy`], but reads only the files that `texts` lacks, and adds them to it.
+pub(crate) fn policy_with(
+    map: &mut MapReader<'_, '_>,
+    base: &Path,
+    problems: &Problems,
+    texts: &mut RuleFiles,
+) -> (Policy, Vec<PathBuf>) {
     let mut all = read_limits(map, problems);
     let mut from_files = Policy::default();
     let paths = map.texts("rules_file").unwrap_or_default();
     let paths = Vec::from_iter(paths.into_iter().map(|text| base.join(text)));
     for path in &paths {
-        match read(path) {
+        match read(path, texts) {
             Ok(policy) => {
                 check_receivers(map, &from_files, &policy);
                 for message in join(&mut from_files, policy) {
@@ -66,10 +77,13 @@ enum ReadError {
     Invalid(Vec<PolicyError>),
 }
 
-fn read(path: &Path) -> Result<Policy, ReadError> {
-    let bytes = files::read(path, MAX_DOCUMENT_BYTES as u64).map_err(ReadError::Unreadable)?;
+fn read(path: &Path, texts: &mut RuleFiles) -> Result<Policy, ReadError> {
+    if !texts.contains_key(path) {
+        let bytes = files::read(path, MAX_DOCUMENT_BYTES as u64).map_err(ReadError::Unreadable)?;
+        texts.insert(path.to_owned(), bytes);
+    }
     let name = path.display().to_string();
-    let text = std::str::from_utf8(&bytes).map_err(|error| {
+    let text = std::str::from_utf8(&texts[path]).map_err(|error| {
         ReadError::Invalid(vec![PolicyError {
             place: Place::new(name.clone(), 0, 0),
             key: String::new(),

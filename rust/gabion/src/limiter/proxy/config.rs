@@ -16,6 +16,7 @@ use crate::exact::Timeout;
 use crate::internal::http::Needs;
 use crate::internal::masking::Disclosure;
 use crate::internal::member::{is_of_gossip, StartupSettings, Storage};
+use crate::internal::RuleFiles;
 use crate::limiter::settings::{Loaded, Settings};
 use crate::runtime::{Counters, Error};
 use crate::settings::Tuning;
@@ -47,13 +48,25 @@ pub(crate) struct Started {
 impl Config {
     /// Reads its keys from a larger document. The result means nothing if there are `problems`.
     pub fn read(map: &mut MapReader<'_, '_>, problems: &Problems) -> Self {
+        Self::read_with(map, problems, &mut RuleFiles::new())
+    }
+
+    /// As [`Config::read`], but reads only the rule files that `texts` lacks, and adds them to it.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn read_with(
+        map: &mut MapReader<'_, '_>,
+        problems: &Problems,
+        texts: &mut RuleFiles,
+    ) -> Self {
         if map.node("limits").or(map.node("rules_file")).is_none() {
             map.problem(
                 "limits",
                 "this key is required, unless there is a rules_file",
             );
         }
-        let (mut policy, mut watched) = config::policy(map, Path::new(""), problems);
+        let (mut policy, mut watched) = config::policy_with(map, Path::new(""), problems, texts);
         let mut notices = Vec::from_iter(policy.notices.drain(..).map(|each| each.to_string()));
         if policy.rules.is_empty() {
             notices.push("there are no rules, so every request is admitted".into());
@@ -103,7 +116,9 @@ impl Config {
         };
         if problems.is_empty() {
             match config.check() {
-                Ok(footprint) => config.footprint = footprint,
+                Ok((rules, setup)) => {
+                    config.footprint = Footprint::new(&config.policy, &rules.table, &setup);
+                }
                 Err(Error::Table(why)) => map.problem("storage", format!("table_bytes: {why}")),
                 Err(why) => map.problem("limits", why.to_string()),
             }
@@ -132,14 +147,14 @@ impl Config {
         }
     }
 
-    fn check(&self) -> Result<Arc<Footprint>, Error> {
+    fn check(&self) -> Result<Loaded, Error> {
         let (rules, setup) = self
             .settings()
             .prepare(self.policy.clone(), String::new())?;
         if !setup.specs.table.is_empty() {
             Counters::validate(setup.table_bytes, &setup.specs.table)?;
         }
-        Ok(Footprint::new(&self.policy, &rules.table, &setup))
+        Ok((rules, setup))
     }
 
     pub(super) fn started(&self) -> Started {
@@ -207,7 +222,7 @@ impl Config {
             .collect()
     }
 
-    /// What it takes of a member.
+    /// What it took of a member when it was read.
     ///
     /// Unstable.
     #[doc(hidden)]
@@ -270,7 +285,7 @@ impl Config {
         self.watched.dedup();
         self.needs = needs(&all).into();
         self.policy = all;
-        self.footprint = self.check().map_err(|why| why.to_string())?;
+        self.check().map_err(|why| why.to_string())?;
         Ok(self)
     }
 }

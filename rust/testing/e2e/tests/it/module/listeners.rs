@@ -224,3 +224,52 @@ fn an_attribute_that_one_team_binds_and_another_derives_gets_a_warning() {
     let warning = proxy.envoy.process.log_line("derives the attribute user");
     assert!(warning.contains("the rules of edge"), "{warning}");
 }
+
+#[test]
+fn a_bad_rules_file_holds_back_only_its_own_filter() {
+    let rules = |domain: &str, burst: u32| {
+        format!(
+            "flags: {{f: {{default: on}}}}\nlimits: [{{name: r, domain: {domain}, rate: 1r/d, \
+             burst: {burst}, descriptors: [{{key: path}}]}}]"
+        )
+    };
+    let conflicting = rules("a", 70).replace("default: on", "default: off");
+    for fault in [Some("limits: [oops"), None, Some(&conflicting)] {
+        let backend = Backend::start();
+        let dir = Scratch::new();
+        let [a, b, c] = [(); 3].map(|()| port::reserve().unwrap());
+        let team = |name: &str, at| {
+            dir.replace(name, &rules(name, 10));
+            let yaml = format!(
+                "response_headers: [always, all]\nrules_file: '{}'",
+                dir.0.join(name).display()
+            );
+            named(name, plain_listener(at, &yaml))
+        };
+        let mut teams = vec![team("a", a), team("b", b)];
+        publish(&dir, &teams);
+        let proxy = following(&backend, &dir);
+        let log = &proxy.envoy.process;
+        let change = |name, burst| {
+            let reloads = || log.log().matches("\"reloaded\"").count();
+            let before = reloads();
+            dir.replace(name, &rules(name, burst));
+            until("the change", || (reloads() > before).then_some(()));
+        };
+        assert_eq!([a, b].map(remaining), [9, 9]);
+        change("a", 20);
+        match fault {
+            Some(text) => dir.replace("a", text),
+            None => std::fs::remove_file(dir.0.join("a")).unwrap(),
+        }
+        log.log_line("reload_refused");
+        teams.push(team("c", c));
+        publish(&dir, &teams);
+        assert_eq!([c, a].map(remaining), [9, 18]);
+        log.log_line("keeps its last good rules");
+        if fault != Some(&conflicting) {
+            change("b", 30);
+            assert_eq!([b, a].map(remaining), [28, 17]);
+        }
+    }
+}
