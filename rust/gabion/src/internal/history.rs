@@ -38,7 +38,7 @@ pub(crate) const SECOND_NS: u64 = 1_000_000_000;
 
 /// The sizes of the blocks. Pages that are never touched cost nothing.
 pub const HISTORY_BYTES: [usize; 5] = [
-    128,
+    addresses::HEADER_WORDS * 8,
     RuleNotes::BYTES,
     Ledger::BYTES,
     Journal::BYTES,

@@ -113,7 +113,9 @@ impl<'c> Call<'c> {
     /// What it says about its client.
     pub(super) fn caller(self, batch: &Batch) -> Caller {
         let rules = self.policy.rules();
-        let in_key = batch.checks.iter().find_map(|check| {
+        let checks = batch.checks.iter();
+        let mut checks = checks.filter(|check| counts_by_forwarded(rules, check.rule));
+        let in_key = checks.find_map(|check| {
             let entries = keys_and_values(self.request.descriptors.get(check.descriptor)?);
             Caller::in_key(Descriptor(&entries), rules, check.rule)
         });

@@ -104,8 +104,8 @@ pub enum Caller {
     Several {
         /// The first of them.
         first: Network,
-        /// The last, which in a list of hops is a proxy's.
-        last: Network,
+        /// The last of the others, which in a list of hops are proxies'. Some may be equal.
+        hops: [Network; 3],
     },
     /// The address that bans go by, although a header forwards others.
     Proxy(Network),
@@ -144,12 +144,17 @@ impl Caller {
     fn and(self, address: Network) -> Caller {
         match self {
             Caller::Unknown => Caller::Client(address),
-            Caller::Client(first) | Caller::Several { first, .. } if first != address => {
-                Caller::Several {
-                    first,
-                    last: address,
-                }
-            }
+            Caller::Client(first) if first != address => Caller::Several {
+                first,
+                hops: [address; 3],
+            },
+            Caller::Several {
+                first,
+                hops: [_, earlier, later],
+            } if first != address => Caller::Several {
+                first,
+                hops: [earlier, later, address],
+            },
             known => known,
         }
     }

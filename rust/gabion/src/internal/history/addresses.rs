@@ -9,6 +9,7 @@ use gabion_rule::internal::network::Network;
 use gabion_table::Mem as _;
 
 use super::{History, SECOND_NS};
+use crate::sampling::text::{fnv1a, FNV_START};
 
 // Words of the header. Each has the second until which it holds, then a prefix length in 8 bits.
 const NO_ADDRESS: usize = 1;
@@ -21,7 +22,13 @@ const SEVERAL_ADDRESSES: usize = 7;
 // Pairs of words with the address that last raised one of those. They only serve messages.
 const LATEST_PROXY: usize = 8;
 const LATEST_PRIVATE: usize = 10;
-const LATEST_HOP: usize = 12;
+// Hash tables of such a word and pair. An address replaces the one in its slot.
+const PROXIES: usize = 16;
+const HOPS: usize = PROXIES + SLOTS * SLOT_WORDS;
+pub(super) const HEADER_WORDS: usize = HOPS + SLOTS * SLOT_WORDS;
+
+const SLOTS: usize = 64;
+const SLOT_WORDS: usize = 3;
 
 const RECENT_S: u64 = 600;
 
@@ -35,16 +42,27 @@ fn masked_at(network: Network) -> usize {
     }
 }
 
+fn octets_of(address: Network) -> [u8; 16] {
+    match address.first() {
+        IpAddr::V4(v4) => v4.to_ipv6_mapped().octets(),
+        IpAddr::V6(v6) => v6.octets(),
+    }
+}
+
 impl History {
     pub(super) fn note_address(&self, caller: Caller, mono_ns: u64) {
         let until = (mono_ns / SECOND_NS + RECENT_S) << 8;
         let client = match caller {
             Caller::Unknown => return super::raise(&self.header, NO_ADDRESS, until),
             Caller::Proxy(proxy) => {
+                self.note_forwarder(PROXIES, proxy, until);
                 return self.note_latest(PROXY_ADDRESS, LATEST_PROXY, proxy, until);
             }
-            Caller::Several { first, last } => {
-                self.note_latest(SEVERAL_ADDRESSES, LATEST_HOP, last, until);
+            Caller::Several { first, hops } => {
+                super::raise(&self.header, SEVERAL_ADDRESSES, until);
+                for hop in hops {
+                    self.note_forwarder(HOPS, hop, until);
+                }
                 first
             }
             Caller::Client(client) => client,
@@ -60,16 +78,18 @@ impl History {
         }
     }
 
+    fn note_forwarder(&self, table: usize, address: Network, until: u64) {
+        let [hash, ..] = fnv1a(FNV_START, &octets_of(address)).to_le_bytes();
+        let at = table + usize::from(hash) % SLOTS * SLOT_WORDS;
+        self.note_latest(at, at + 1, address, until);
+    }
+
     /// Raises the word `at`, and keeps the first address of each second from `address_at` on.
     fn note_latest(&self, at: usize, address_at: usize, address: Network, until: u64) {
         if self.header.load(at) >= until {
             return;
         }
-        let address = match address.first() {
-            IpAddr::V4(v4) => v4.to_ipv6_mapped(),
-            IpAddr::V6(v6) => v6,
-        };
-        super::store_bytes(&self.header, address_at, 2, &address.octets());
+        super::store_bytes(&self.header, address_at, 2, &octets_of(address));
         super::raise(&self.header, at, until);
     }
 
@@ -82,7 +102,7 @@ impl History {
 
     /// Starts over, since a new configuration may find its clients otherwise.
     pub fn forget_addresses(&self) {
-        for at in NO_ADDRESS..=SEVERAL_ADDRESSES {
+        for at in NO_ADDRESS..HEADER_WORDS {
             self.header.swap(at, 0);
         }
     }
@@ -112,13 +132,13 @@ impl History {
 
     /// Why a command about a network may be a mistake, as a phrase that follows its name.
     pub(crate) fn doubt(&self, kind: Kind, network: Network) -> Option<String> {
-        let proxy = self.latest(PROXY_ADDRESS, LATEST_PROXY);
         // The exemption of a hop frees none of the clients before it.
-        let hop = match kind {
-            Kind::Ban => self.latest(SEVERAL_ADDRESSES, LATEST_HOP),
-            Kind::Exemption => None,
+        let tables = match kind {
+            Kind::Ban => PROXIES..HEADER_WORDS,
+            Kind::Exemption => PROXIES..HOPS,
         };
-        let mut forwarders = proxy.into_iter().chain(hop);
+        let slots = tables.step_by(SLOT_WORDS);
+        let mut forwarders = slots.filter_map(|at| self.latest(at, at + 1));
         if let Some(own) = forwarders.find(|own| own.overlaps(network)) {
             return Some(format!(
                 "covers {own}, which forwards other addresses (if that is a proxy, this affects \

@@ -137,3 +137,31 @@ fn a_network_of_many_addresses_leads_among_many_networks() {
     let expected = expected.map(|(network, hits)| (network.to_owned(), hits, 0));
     assert_eq!((ranking.total, ranking.busiest), (120_000, expected.into()));
 }
+
+// spec: ban-21
+#[test]
+fn a_ban_of_any_sampled_proxy_or_hop_is_doubted() {
+    use gabion_rule::internal::manual::Kind::{Ban, Exemption};
+    use gabion_rule::internal::network::{hops_in, network_in};
+
+    let history = History::default();
+    let now_ns = gabion_driver::monotonic_ns();
+    let network = |text: &str| network_in(text.as_bytes()).unwrap();
+    for list in [
+        "203.0.113.5, 198.51.100.7, 10.1.1.1",
+        "203.0.113.6, 2001:db8::9",
+    ] {
+        history.note_address(Caller::forwarded(hops_in(list.as_bytes())).unwrap(), now_ns);
+    }
+    for proxy in ["192.0.2.1", "192.0.2.2"] {
+        history.note_address(Caller::Proxy(network(proxy)), now_ns);
+    }
+    let doubts = |text| [Ban, Exemption].map(|kind| history.doubt(kind, network(text)).is_some());
+    for hop in ["198.51.100.0/24", "10.1.1.1", "2001:db8::/48"] {
+        assert_eq!(doubts(hop), [true, false], "{hop}");
+    }
+    assert_eq!(["192.0.2.1", "192.0.2.2"].map(doubts), [[true; 2]; 2]);
+    assert_eq!(doubts("203.0.113.0/24"), [false; 2]);
+    history.forget_addresses();
+    assert_eq!(["192.0.2.1", "10.1.1.1"].map(doubts), [[false; 2]; 2]);
+}
