@@ -1,6 +1,6 @@
 //! Says what a page of usage may lack. spec: use-5, use-6
 
-use gabion_rule::internal::lists::{Departures, Status, UNNAMED_KEYS};
+use gabion_rule::internal::lists::{Departure, Departures, Status};
 use gabion_rule::RuleIdx;
 use gabion_table::internal::Loss;
 use gabion_table::Mem;
@@ -176,6 +176,13 @@ impl Gaps {
         self.add(GapReason::UnlistedKeys, None, message);
     }
 
+    /// Adds that of a key whose earlier counters were not all searched.
+    pub(super) fn of_many_changes(&mut self, rule: &str) {
+        let message =
+            format!("a key has changed too often to find all its counters of rule {rule}");
+        self.add(GapReason::FormerKeys, None, message);
+    }
+
     /// Adds that of a list whose next poll may bring keys that already have usage.
     pub(super) fn of_pending_poll(&mut self, name: &str, status: &Status) {
         let confirmed_ns = status.confirmed_unix_s.unwrap_or(0) * SECOND_NS;
@@ -214,10 +221,10 @@ impl Gaps {
         let peers = Vec::from_iter(peers);
         let shared = items(&gossip["exports"]["former_keys"]).find(|own| own["lookup"] == name);
         let shared = shared.unwrap_or(&Value::Null);
-        let unnamed_s = former.get(UNNAMED_KEYS).map(|own| own.left_s);
+        let unnamed_s = former.get(&Departure::unnamed()).copied();
         let unnamed_s = unnamed_s.max(shared["unnamed_unix_s"].as_u64());
         let counted_s = shared["since_unix_s"].as_u64().unwrap_or(0);
-        let here = former.values().filter(|own| own.left_s >= counted_s);
+        let here = former.values().filter(|left_s| **left_s >= counted_s);
         let is_behind = Some(here.count() as u64) < shared["count"].as_u64();
         if unnamed_s.is_some_and(|left_s| left_s > 0 && left_s >= since_ns / SECOND_NS) {
             let message = format!(

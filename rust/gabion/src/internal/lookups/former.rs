@@ -41,14 +41,25 @@ pub(crate) struct Tracked {
     pub(super) rules: Vec<u64>,
     /// Whether one counts by its values alone, as by the organisations of API keys.
     is_billed_by_value: bool,
+    /// Whether one has periods, and counts by its values together with something else.
+    is_part_of_key: bool,
+}
+
+fn has_periods(rule: &Rule) -> bool {
+    Periods::of(&SubSpec::of(rule).plan).is_some()
+}
+
+/// Whether a rule's key depends on an attribute.
+pub(crate) fn counts_by(rules: &RuleTable, rule: &Rule, name: &str) -> bool {
+    let mut parts = rule.descriptors.iter();
+    parts.any(|part| follows(rules, &part.key, name.as_bytes()))
 }
 
 fn is_billed_by(rules: &RuleTable, rule: &Rule, from: &str) -> bool {
     let mut keys = rule.descriptors.iter().map(|descriptor| &descriptor.key);
-    let has_periods = Periods::of(&SubSpec::of(rule).plan).is_some();
     !rule.descriptors.is_empty()
         && !rule.is_concurrency()
-        && (has_periods || rule.tiers.is_some() || rule.algorithm.period_ns() >= HOUR_NS)
+        && (has_periods(rule) || rule.tiers.is_some() || rule.algorithm.period_ns() >= HOUR_NS)
         && keys.all(|key| follows(rules, key, from.as_bytes()))
 }
 
@@ -67,17 +78,23 @@ impl Tracked {
         let mut billed = Vec::new();
         let mut period_s = None;
         let mut is_billed_by_value = false;
+        let mut is_part_of_key = false;
         for (rule, index) in rules.rules().iter().zip(0..=RuleIdx::MAX) {
             if is_billed_by(rules, rule, from) {
                 billed.push(rule_id(rules, index));
                 period_s = period_s.max(Some(rule.algorithm.period_ns() / SECOND_NS));
-                is_billed_by_value |= is_billed_by(rules, rule, &attribute.name);
+                if is_billed_by(rules, rule, &attribute.name) {
+                    is_billed_by_value = true;
+                } else if has_periods(rule) && counts_by(rules, rule, &attribute.name) {
+                    is_part_of_key = true;
+                }
             }
         }
         let period_s = period_s?;
         Some(Tracked {
             rules: billed,
             is_billed_by_value,
+            is_part_of_key,
             name: attribute.name.clone(),
             from: from.to_owned(),
             former: Arc::clone(former),
@@ -97,29 +114,26 @@ impl Tracked {
         self.former.merge(departures, since_s);
     }
 
-    /// Records the keys that `new` lacks, and those whose counter no key leads to any more.
+    /// Records the keys that `new` lacks, and those that may have left a counter behind.
     pub(super) fn compare(&self, old: &Snapshot, new: &Snapshot) {
         if old.digest() == new.digest() || new.is_partial() {
             return;
         }
         let left_s = self.now_s();
         let mut departures = Departures::new();
-        let known = self.former.all();
         let mut values = BTreeSet::new();
         if self.is_billed_by_value {
             values.extend(new.values());
         }
         for (key, _) in old.keys(0) {
             let value = old.get(key).unwrap_or_default();
-            if new.get(key).is_none() || self.is_billed_by_value && !values.contains(value) {
-                // A key has one departure, so its earlier value is kept under a key of its own.
-                let earlier = known.get(key).filter(|own| *own.value != *value);
-                if let (Some(earlier), true) = (earlier, self.is_billed_by_value) {
-                    let label = [b"(former key of ", &*earlier.value, b")"].concat();
-                    departures.insert(label.into(), earlier.clone());
-                }
-                let value = value.into();
-                departures.insert(key.into(), Departure { left_s, value });
+            let has_left = match new.get(key) {
+                None => true,
+                Some(present) if self.is_part_of_key => present != value,
+                Some(_) => self.is_billed_by_value && !values.contains(value),
+            };
+            if has_left {
+                departures.insert(Departure::new(key, value), left_s);
             }
         }
         self.merge(&departures);
@@ -193,10 +207,10 @@ pub(super) struct FormerFile {
     settled: Arc<Departures>,
 }
 
-fn decode((key, value, left_s): Line) -> Option<(Box<[u8]>, Departure)> {
+fn decode((key, value, left_s): Line) -> Option<(Departure, u64)> {
     let value = BASE64_STANDARD.decode(value).ok()?.into();
     let key = BASE64_STANDARD.decode(key).ok()?.into();
-    Some((key, Departure { left_s, value }))
+    Some((Departure { key, value }, left_s))
 }
 
 impl FormerFile {
@@ -254,7 +268,9 @@ impl FormerFile {
         let saved: Departures = lines.into_iter().filter_map(decode).collect();
         self.tracked.merge(&saved);
         let all = self.tracked.former.all();
-        let is_saved = all.iter().all(|(key, own)| saved.get(key) >= Some(own));
+        let is_saved = all
+            .iter()
+            .all(|(own, left_s)| saved.get(own) >= Some(left_s));
         // Full sets can differ for good, and their processes must not overwrite each other in turn.
         let is_full = saved.len() >= gabion_rule::internal::lists::FORMER_KEYS_MAX;
         self.settled = if is_saved || is_full {
@@ -265,9 +281,9 @@ impl FormerFile {
     }
 
     fn save(&self) -> io::Result<()> {
-        let lines = self.settled.iter().map(|(key, departure)| -> Line {
+        let lines = self.settled.iter().map(|(departure, left_s)| -> Line {
             let value = BASE64_STANDARD.encode(&departure.value);
-            (BASE64_STANDARD.encode(key), value, departure.left_s)
+            (BASE64_STANDARD.encode(&departure.key), value, *left_s)
         });
         self.file.save(&serde_json::to_vec(&Vec::from_iter(lines))?)
     }

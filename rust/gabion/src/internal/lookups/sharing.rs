@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use gabion_driver::internal::{FormerKeys, KnownKeys};
 use gabion_node::Node;
-use gabion_rule::internal::lists::{Departure, Departures, UNNAMED_KEYS};
+use gabion_rule::internal::lists::{Departure, Departures};
 use gabion_rule::internal::secret;
 use gabion_rule::{flag_name, CounterIdentity, Key, KeyHasher, RuleTable};
 use gabion_wire::internal::FormerKey;
@@ -109,13 +109,17 @@ impl Lookup {
         self.exchanged = tracked.former.all();
         let mut current = BTreeSet::new();
         let mut own = Vec::new();
-        for (key, departure) in &*self.exchanged {
-            let id = hasher.key(&IDENTITY, &[(tracked.name.as_bytes(), key)], 0);
+        for (departure, &left_s) in &*self.exchanged {
+            let parts = [
+                (tracked.name.as_bytes(), &*departure.key),
+                (b"value", &departure.value),
+            ];
+            let id = hasher.key(&IDENTITY, &parts, 0);
             let shared_s = node.former_key(id).map_or(0, |shared| shared.left_s);
-            if departure.left_s > shared_s + SAME_DEPARTURE_S && departure.left_s >= since_s {
-                own.push(self.register(hasher, id, key, departure));
+            if left_s > shared_s + SAME_DEPARTURE_S && left_s >= since_s {
+                own.push(self.register(hasher, id, departure, left_s));
             }
-            if departure.left_s + SAME_DEPARTURE_S >= shared_s {
+            if left_s + SAME_DEPARTURE_S >= shared_s {
                 current.insert(id);
             }
         }
@@ -129,11 +133,11 @@ impl Lookup {
                 continue;
             }
             match open(hasher, shared) {
-                Some((key, departure)) if is_own => {
-                    learnt.insert(key, departure);
+                Some(departure) if is_own => {
+                    learnt.insert(departure, shared.left_s);
                 }
-                Some((key, departure)) if !self.exchanged.contains_key(&key) => {
-                    learnt.entry(key).or_insert(departure);
+                Some(departure) if !self.exchanged.contains_key(&departure) => {
+                    learnt.entry(departure).or_insert(shared.left_s);
                 }
                 None if is_own => unnamed_s = unnamed_s.max(shared.left_s),
                 _ => {}
@@ -144,26 +148,26 @@ impl Lookup {
         KnownKeys {
             lookup: tracked.name.clone(),
             since_s,
-            count: all.values().filter(|own| own.left_s >= since_s).count(),
+            count: all.values().filter(|left_s| **left_s >= since_s).count(),
             unnamed_s,
         }
     }
 
-    fn register(&self, hasher: &KeyHasher, id: Key, key: &[u8], own: &Departure) -> FormerKey {
+    fn register(&self, hasher: &KeyHasher, id: Key, own: &Departure, left_s: u64) -> FormerKey {
         let tracked = &self.tracked;
-        let text = format!("{}={}", tracked.from, String::from_utf8_lossy(key));
+        let text = format!("{}={}", tracked.from, String::from_utf8_lossy(&own.key));
         // spec: ban-11
         let is_withheld = secret::is_public(hasher) && may_be_credential(&text);
-        let sealed = if is_withheld || key == UNNAMED_KEYS {
+        let sealed = if is_withheld || *own == Departure::unnamed() {
             None
         } else {
-            seal(hasher, id, key, &own.value)
+            seal(hasher, id, &own.key, &own.value)
         };
         FormerKey {
             lookup: flag_name(&tracked.name),
             id,
-            left_s: own.left_s,
-            until_s: own.left_s + tracked.kept_s,
+            left_s,
+            until_s: left_s + tracked.kept_s,
             sealed: sealed.unwrap_or_default(),
         }
     }
@@ -176,13 +180,9 @@ fn seal(hasher: &KeyHasher, id: Key, key: &[u8], value: &[u8]) -> Option<Vec<u8>
     (sealed.len() <= FormerKey::SEALED_BYTES_MAX).then_some(sealed)
 }
 
-fn open(hasher: &KeyHasher, shared: &FormerKey) -> Option<(Box<[u8]>, Departure)> {
+fn open(hasher: &KeyHasher, shared: &FormerKey) -> Option<Departure> {
     let text = decrypt(hasher, shared.id, &shared.sealed)?;
     let (length, rest) = text.split_first()?;
     let (key, value) = rest.split_at_checked((*length).into())?;
-    let departure = Departure {
-        left_s: shared.left_s,
-        value: value.into(),
-    };
-    Some((key.into(), departure))
+    Some(Departure::new(key, value))
 }

@@ -1,5 +1,8 @@
 //! Exports of a period in which the policy, the list or the disk has changed.
 
+use proptest::strategy::{Strategy as _, ValueTree as _};
+use proptest::test_runner::TestRunner;
+
 use super::*;
 
 /// Runs a member with a state file on a day of February, or of March from the 30th.
@@ -186,42 +189,112 @@ limits:
     assert_eq!(used(&complete(&member, "current")), expected);
 }
 
-// spec: use-2, use-10
+/// A user's organisation, region and plan, of which the first may be empty.
+type Row = [&'static str; 3];
+
+// spec: use-2, use-7, use-10
 #[test]
-fn the_usage_under_an_earlier_entry_is_listed_or_named_as_a_gap() {
-    for (descriptors, new_org, is_listed) in [
-        ("[{key: user}], only_if: [{plan: pro}]", "C", true),
-        ("[{key: user}], except_if: [{plan: free}]", "C", true),
-        ("[{key: org}], only_if: [{plan: pro}]", "C", true),
-        ("[{key: org}, {key: user}]", "", true),
-        ("[{key: org}, {key: user}]", "C", false),
-    ] {
-        let rule = format!("descriptors: {descriptors}");
-        let policy = format!(
-            "attributes:
-  plan: {{lookup: {{from: user, file: plans.csv, column: plan, copy_dir: .}}}}
-  org: {{lookup: {{from: user, file: plans.csv, column: org, copy_dir: .}}}}
-limits:
-- {{name: calls, domain: d, match: request, rate: 99r/mo, window: calendar_month, {rule}}}"
+fn every_counter_that_a_changing_list_has_led_to_is_exported_once() {
+    const RULES: [&str; 9] = [
+        "[{key: user}], only_if: [{plan: pro}]",
+        "[{key: user}], except_if: [{plan: free}]",
+        "[{key: user}, {key: plan, value: pro}]",
+        "[{key: org}], only_if: [{plan: pro}]",
+        "[{key: org}, {key: user}]",
+        "[{key: org, fallback: none}, {key: user}]",
+        "[{key: org}, {key: region}]",
+        "[{key: org}, {key: region}, {key: user}]",
+        "[{key: group}]",
+    ];
+    // The counter of a call under each of those.
+    let counters_of = |user: &str, [org, region, plan]: Row| {
+        let (is_pro, has_org) = (plan == "pro", !org.is_empty());
+        [
+            (is_pro, user.to_owned()),
+            (is_pro, user.to_owned()),
+            (is_pro, user.to_owned()),
+            (is_pro && has_org, org.to_owned()),
+            (has_org, format!("{org} {user}")),
+            (true, format!("{org} {user}")),
+            (has_org, format!("{org} {region}")),
+            (has_org, format!("{org} {region} {user}")),
+            (has_org, (org == "A").to_string()),
+        ]
+    };
+    let mut policy = "attributes:\n".to_owned();
+    for name in ["plan", "region", "org"] {
+        policy += &format!(
+            "  {name}: {{lookup: {{from: user, file: plans.csv, column: {name}, copy_dir: .}}}}\n"
         );
-        let home = directory(&[("plans.csv", "user,org,plan\na,A,pro\nb,B,pro\n")]);
-        on_day(&home, 2, &policy, |member| {
-            member.hit("d user=a*3 user=b*5");
-            home.replace(
-                "plans.csv",
-                &format!("user,org,plan\na,{new_org},free\nb,B,pro\nc,C,free\nd,C,free\n"),
-            );
-            member.wait_state("/lookups/0/keys", 4);
-            member.wait_state("/lookups/1/keys", if new_org.is_empty() { 3 } else { 4 });
-        });
-        on_day(&home, 31, &policy, |member| {
-            if is_listed {
-                let mut rows = used(&complete(member, "previous"));
-                rows.retain(|_, hits| *hits > 0);
-                assert_eq!(Vec::from_iter(rows.into_values()), [3, 5], "{rule}");
-            } else {
-                assert_eq!(gaps(member, &["--previous"]).0, ["unlisted_keys"]);
-            }
-        });
     }
+    policy += "  group: {lookup: {from: org, values: {A: x, B: y, C: y, Z: y}}}\nlimits:\n";
+    for (n, rule) in RULES.iter().enumerate() {
+        policy += &format!(
+            "- {{name: r{n}, domain: d, match: request, rate: 9999r/d, descriptors: {rule}}}\n"
+        );
+    }
+    let mut runner = TestRunner::deterministic();
+    let mut below = |end: usize| (0..end).new_tree(&mut runner).unwrap().current();
+    let mut expected = RULES.map(|_| Usage::new());
+    let assert_exported = |member: &Member, period: &str, expected: &[Usage]| {
+        let page = complete(member, period);
+        for (n, ideal) in expected.iter().enumerate() {
+            let mut rows = page["usage"].as_array().unwrap().clone();
+            rows.retain(|row| row["rule"] == format!("r{n}") && row["used"] != 0);
+            if period == "current" {
+                let mut seen = std::collections::BTreeSet::new();
+                rows.retain(|row| {
+                    row["counter"].is_null() || seen.insert(row["counter"].to_string())
+                });
+            }
+            let mut found = Vec::from_iter(rows.iter().map(|row| row["used"].as_u64().unwrap()));
+            let mut ideal = Vec::from_iter(ideal.values().copied());
+            found.sort_unstable();
+            ideal.sort_unstable();
+            assert_eq!(found, ideal, "{period} {}", RULES[n]);
+        }
+    };
+    let header = "user,org,region,plan\n";
+    let home = directory(&[("plans.csv", &format!("{header}idle,Z,eu,pro\n"))]);
+    on_day(&home, 2, &policy, |member| {
+        for round in 1..=5 {
+            let mut rows = Vec::new();
+            for user in ["a", "b", "c", "d", "e", "f", "g", "h"] {
+                let choices: [&[&str]; 3] = [&["", "A", "B", "C"], &["eu", "us"], &["free", "pro"]];
+                if below(4) > 0 {
+                    rows.push((user, choices.map(|all| all[below(all.len())])));
+                }
+            }
+            let mut text = header.to_owned();
+            for (user, row) in &rows {
+                text += &format!("{user},{}\n", row.join(","));
+            }
+            // The number of keys tells the versions apart.
+            let idle = round * 10;
+            text.extend((0..idle).map(|n| format!("idle{n},Z,eu,pro\n")));
+            home.replace("plans.csv", &text);
+            for (lookup, column) in [2, 1, 0].into_iter().enumerate() {
+                let keys = rows
+                    .iter()
+                    .filter(|(_, row)| !row[column].is_empty())
+                    .count();
+                member.wait_state(&format!("/lookups/{lookup}/keys"), keys + idle);
+            }
+            for (user, row) in rows {
+                let hits = 1 + below(50) as u64;
+                member.hit(&format!("d user={user}*{hits}"));
+                for (usage, (applies, counter)) in expected.iter_mut().zip(counters_of(user, row)) {
+                    if applies {
+                        *usage.entry(counter).or_default() += hits;
+                    }
+                }
+            }
+            assert_exported(member, "current", &expected);
+        }
+    });
+    // Only the state file knows the earlier entries now.
+    let policy = policy.replace("copy_dir: .", "copy_dir: new");
+    on_day(&home, 3, &policy, |member| {
+        assert_exported(member, "previous", &expected)
+    });
 }

@@ -8,20 +8,33 @@ use arc_swap::ArcSwap;
 
 /// The most that one lookup remembers, and the most that a member replicates.
 pub const FORMER_KEYS_MAX: usize = 65_536;
-/// Stands for the keys that found no room. No lookup has an empty key.
-pub const UNNAMED_KEYS: &[u8] = b"";
 
-/// A key's leaving. Of two, the later holds.
+/// An entry that has left a lookup, because its key has, or has taken another value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Departure {
-    /// When it was noticed, in seconds since 1970.
-    pub left_s: u64,
-    /// The key's last value.
+    /// The key.
+    pub key: Box<[u8]>,
+    /// The value that it had.
     pub value: Box<[u8]>,
 }
 
-/// The departures of one lookup, by key.
-pub type Departures = BTreeMap<Box<[u8]>, Departure>;
+impl Departure {
+    /// That of a key with a value.
+    pub fn new(key: &[u8], value: &[u8]) -> Self {
+        Departure {
+            key: key.into(),
+            value: value.into(),
+        }
+    }
+
+    /// Stands for the entries that found no room. No lookup has an empty key.
+    pub fn unnamed() -> Self {
+        Departure::new(b"", b"")
+    }
+}
+
+/// The departures of one lookup, each with when it was last noticed, in seconds since 1970.
+pub type Departures = BTreeMap<Departure, u64>;
 
 /// A set of departures that threads share. A key that returns stays in it.
 #[derive(Debug, Default)]
@@ -40,10 +53,6 @@ impl PartialEq for Former {
 
 impl Eq for Former {}
 
-fn is_new(known: &Departures, key: &[u8], departure: &Departure) -> bool {
-    known.get(key).is_none_or(|old| old < departure)
-}
-
 impl Former {
     /// The present set, which is replaced whenever it changes.
     pub fn all(&self) -> Arc<Departures> {
@@ -52,20 +61,26 @@ impl Former {
 
     /// Adds departures. If any is new, those from before `since_s` are dropped.
     pub fn merge(&self, more: &Departures, since_s: u64) {
-        let recent = more.iter().filter(|(_, own)| own.left_s >= since_s);
+        let recent = more.iter().filter(|(_, left_s)| **left_s >= since_s);
         let known = self.all();
-        if !recent.clone().any(|(key, own)| is_new(&known, key, own)) {
+        if recent
+            .clone()
+            .all(|(own, left_s)| known.get(own) >= Some(left_s))
+        {
             return;
         }
         self.departures.rcu(|known| {
             let mut all = Departures::clone(known);
-            all.retain(|_, own| own.left_s >= since_s);
-            for (key, departure) in recent.clone() {
-                let has_room = all.len() < FORMER_KEYS_MAX - 1 || all.contains_key(key);
-                let key = if has_room { key } else { UNNAMED_KEYS };
-                if is_new(&all, key, departure) {
-                    all.insert(key.into(), departure.clone());
-                }
+            all.retain(|_, left_s| *left_s >= since_s);
+            for (own, &left_s) in recent.clone() {
+                let has_room = all.len() < FORMER_KEYS_MAX - 1 || all.contains_key(own);
+                let departure = if has_room {
+                    own.clone()
+                } else {
+                    Departure::unnamed()
+                };
+                let latest_s = all.entry(departure).or_default();
+                *latest_s = left_s.max(*latest_s);
             }
             if all == **known {
                 Arc::clone(known)
@@ -81,10 +96,8 @@ mod tests {
     use super::*;
 
     fn departures(keys: std::ops::Range<usize>, left_s: u64) -> Departures {
-        let value = Box::from(*b"pro");
-        let departure = Departure { left_s, value };
-        let keys = keys.map(|n| n.to_string().into_bytes().into());
-        keys.map(|key| (key, departure.clone())).collect()
+        keys.map(|n| (Departure::new(&n.to_le_bytes(), b"pro"), left_s))
+            .collect()
     }
 
     #[test]
@@ -98,6 +111,6 @@ mod tests {
         assert_eq!(*former.all(), departures(1..3, 30));
         former.merge(&departures(0..FORMER_KEYS_MAX + 5, 40), 0);
         assert_eq!(former.all().len(), FORMER_KEYS_MAX);
-        assert_eq!(former.all()[UNNAMED_KEYS].left_s, 40);
+        assert_eq!(former.all()[&Departure::unnamed()], 40);
     }
 }

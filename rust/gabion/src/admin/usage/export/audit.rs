@@ -7,34 +7,27 @@ use gabion_rule::internal::lists::{list_of, Location};
 use gabion_rule::internal::own_limits::limit_from;
 use gabion_rule::{Key, Mode, Overdraft};
 
-use super::{Candidate, Customer, Customers};
+use super::{Candidate, Customers};
 use crate::admin::usage::gaps::Gaps;
 use crate::admin::usage::{limit_of, Meters, Quota};
 use crate::admin::Admin;
 use crate::instance::Limit;
 
 /// A key that no list has.
-const STRANGER: Customer<'static> = Customer {
-    key: b"\0",
-    value: b"",
-    left_s: None,
-    has_moved: false,
-};
+const STRANGER: &[u8] = b"\0";
 
 impl<A: Admin> Meters<'_, A> {
     pub(super) fn audit(
         &self,
-        rules: &[Candidate<'_, A>],
+        rules: &[&Candidate<'_, A>],
         customers: &Customers<'_>,
-        gone: &[Customer<'_>],
         gaps: &mut Gaps,
     ) {
         let mut unused = Vec::new();
         let mut is_any_used = false;
-        for rule in rules.iter().filter(|rule| rule.is_met) {
-            let all = customers.present(0).chain(gone.iter().copied());
-            let keys = all.filter_map(|own| self.key_of(rule, customers.from(), own));
-            let used = Vec::from_iter(keys.filter(|key| self.used(&rule.limit, *key, None) > 0));
+        for rule in rules {
+            let mut used = self.all_keys_of(rule, customers);
+            used.retain(|key| self.used(&rule.limit, *key, None) > 0);
             if used.is_empty() {
                 unused.push(rule);
             } else {
@@ -51,6 +44,11 @@ impl<A: Admin> Meters<'_, A> {
         }
     }
 
+    fn all_keys_of(&self, rule: &Candidate<'_, A>, customers: &Customers<'_>) -> Vec<Key> {
+        let all = customers.present().chain(customers.changed(rule.since_s));
+        self.keys_of(rule, customers, all)
+    }
+
     fn audit_unlisted(
         &self,
         rule: &Candidate<'_, A>,
@@ -59,8 +57,8 @@ impl<A: Admin> Meters<'_, A> {
         gaps: &mut Gaps,
     ) {
         let name = &customers.attribute.name;
-        let from = customers.from();
-        let stranger = self.key_of(rule, from, STRANGER);
+        let from = customers.from;
+        let stranger = self.key_of(rule, &[(from.as_bytes(), STRANGER)]);
         known.extend(stranger);
         let mut unlisted = self.usage_except(&rule.limit, &known);
         if unlisted.is_empty() {
@@ -111,8 +109,7 @@ impl<A: Admin> Meters<'_, A> {
             return None;
         }
         let customers = Customers::of(self.admin, &source.name).ok()?;
-        let all = customers.present(0).chain(customers.gone(0));
-        Some(all.filter_map(|own| self.key_of(rule, from, own)).collect())
+        Some(self.all_keys_of(rule, &customers))
     }
 
     /// Whether nothing but a lookup can give a key its counter, or a higher limit.
@@ -145,7 +142,7 @@ impl<A: Admin> Meters<'_, A> {
         if rule.mode != Mode::Enforce || is_late || overdraws {
             return None;
         }
-        let own = limit_of(self.admin, limit, &[(from.as_bytes(), STRANGER.key)])?;
+        let own = limit_of(self.admin, limit, &[(from.as_bytes(), STRANGER)])?;
         Some(Quota::of(own)?.most)
     }
 

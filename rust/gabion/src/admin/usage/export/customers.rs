@@ -1,0 +1,138 @@
+//! The keys of a lookup, and the values that they have had. spec: use-7
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use gabion_rule::attributes::{Attribute, Derivation};
+use gabion_rule::internal::lists::{
+    entries_of, former_of, list_of, Departure, Departures, Snapshot,
+};
+use gabion_rule::policy::yaml::nearest;
+
+use crate::admin::commands::hint;
+use crate::admin::error::ErrorCode;
+use crate::admin::{Admin, Response};
+
+/// The present and former entries of a lookup at one moment.
+pub(super) struct Column<'a> {
+    pub(super) name: &'a str,
+    entries: Option<Arc<Snapshot>>,
+    pub(super) former: Arc<Departures>,
+}
+
+impl<'a> Column<'a> {
+    fn of(attribute: &'a Attribute) -> Self {
+        Column {
+            name: &attribute.name,
+            entries: entries_of(attribute),
+            former: former_of(attribute)
+                .map(|own| own.all())
+                .unwrap_or_default(),
+        }
+    }
+
+    /// The values that a key has had since a time, the latest first.
+    pub(super) fn values_of(&self, key: &[u8], since_s: u64) -> Vec<&[u8]> {
+        let present = self.entries.as_ref().and_then(|entries| entries.get(key));
+        let earlier = self.former.range(Departure::new(key, b"")..);
+        let mut earlier = Vec::from_iter(earlier.take_while(|(own, _)| *own.key == *key));
+        earlier.retain(|(own, left_s)| **left_s >= since_s && Some(&*own.value) != present);
+        earlier.sort_by_key(|(_, left_s)| Reverse(**left_s));
+        let earlier = earlier.into_iter().map(|(own, _)| &*own.value);
+        present.into_iter().chain(earlier).collect()
+    }
+}
+
+/// A key of a lookup.
+#[derive(Clone, Copy)]
+pub(super) enum Customer<'k> {
+    Present(&'k [u8]),
+    /// One that has left the lookup, or has had another value in any.
+    Changed(&'k [u8]),
+}
+
+/// The lookup that is exported.
+pub(super) struct Customers<'a> {
+    pub(super) attribute: &'a Attribute,
+    /// The attribute whose values are its keys.
+    pub(super) from: &'a str,
+    pub(super) entries: Arc<Snapshot>,
+    pub(super) own: Column<'a>,
+    /// The other lookups of the same keys, by whose values a rule may count.
+    others: Vec<Column<'a>>,
+}
+
+impl<'a> Customers<'a> {
+    pub(super) fn of(admin: &'a impl Admin, name: &str) -> Result<Self, Response> {
+        let attribute = find_lookup(admin, name)?;
+        if list_of(attribute).is_some_and(|list| list.has_networks) {
+            let error = format!("the keys of lookup {name} are networks, which have no usage");
+            return Err(Response::error(400, error));
+        }
+        let Some(entries) = entries_of(attribute) else {
+            let error = format!("lookup {name} has not been loaded");
+            return Err(Response::error(503, error));
+        };
+        if entries.is_partial() {
+            let error = format!("lookup {name} has only the good rows of a faulty list");
+            return Err(Response::error(503, error));
+        }
+        let from = attribute.derivation.inputs().next();
+        let others = admin
+            .rules()
+            .attributes()
+            .attributes()
+            .iter()
+            .filter(|own| {
+                own.name != name
+                    && own.derivation.inputs().next() == from
+                    && former_of(own).is_some()
+                    && list_of(own).is_none_or(|list| !list.has_networks)
+            });
+        Ok(Customers {
+            attribute,
+            from: from.unwrap_or_default(),
+            entries,
+            own: Column::of(attribute),
+            others: others.map(Column::of).collect(),
+        })
+    }
+
+    pub(super) fn columns(&self) -> impl Iterator<Item = &Column<'a>> {
+        std::iter::once(&self.own).chain(&self.others)
+    }
+
+    pub(super) fn present(&self) -> impl Iterator<Item = Customer<'_>> {
+        self.entries.keys(0).map(|(key, _)| Customer::Present(key))
+    }
+
+    pub(super) fn changed(&self, since_s: u64) -> Vec<Customer<'_>> {
+        let mut keys = BTreeSet::new();
+        for column in self.columns() {
+            for (departure, left_s) in &*column.former {
+                let present = column
+                    .entries
+                    .as_ref()
+                    .and_then(|all| all.get(&departure.key));
+                let has_returned = present == Some(&departure.value);
+                if *left_s >= since_s && !has_returned && *departure != Departure::unnamed() {
+                    keys.insert(&*departure.key);
+                }
+            }
+        }
+        keys.retain(|key| !self.own.values_of(key, since_s).is_empty());
+        keys.into_iter().map(Customer::Changed).collect()
+    }
+}
+
+fn find_lookup<'a>(admin: &'a impl Admin, name: &str) -> Result<&'a Attribute, Response> {
+    let all = admin.rules().attributes().attributes().iter();
+    let all = Vec::from_iter(all.filter(|a| matches!(a.derivation, Derivation::Lookup { .. })));
+    if let Some(found) = all.iter().find(|attribute| attribute.name == name) {
+        return Ok(found);
+    }
+    let near = nearest(name, all.iter().map(|attribute| &*attribute.name));
+    let error = format!("there is no lookup {name}{}", hint(near));
+    Err(Response::coded(404, ErrorCode::UnknownLookup, error))
+}
