@@ -43,8 +43,9 @@ impl LastGood {
                 break;
             }
             if let Ok(mut config) = selection.read(&mut files) {
-                let notice = format!("a rules_file keeps its last good rules: {fault}");
-                config.notices.push(notice);
+                config.refuse_part(format!(
+                    "{fault}; that file keeps its last good rules, and the other changes apply"
+                ));
                 *good = files;
                 return Ok(config);
             }

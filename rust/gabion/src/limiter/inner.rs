@@ -208,7 +208,12 @@ impl Inner {
         if applied.is_ok() {
             config.loader = loader;
         }
-        let refusal = applied.as_ref().err().map(ToString::to_string);
+        let refused_part = config.settings.refused_part.take();
+        let refusal = applied
+            .as_ref()
+            .err()
+            .map(ToString::to_string)
+            .or(refused_part);
         if let Some(error) = &refusal {
             let error = error.replace('\n', "; ");
             let message = format!("the new configuration was refused: {error}");

@@ -92,6 +92,7 @@ fn loader(source: Source, started: &Arc<Mutex<Started>>) -> Loader {
     Arc::new(move |settings| {
         let config = source().map_err(Error::Policy)?;
         settings.watched.clone_from(&config.watched);
+        settings.refused_part.clone_from(&config.refused_part);
         config.load(&mut lock(&started))
     })
 }

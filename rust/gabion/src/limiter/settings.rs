@@ -70,6 +70,8 @@ pub(super) struct Settings {
     pub(super) cluster: Option<Cluster>,
     /// The files of the last valid policy.
     pub(super) watched: Vec<PathBuf>,
+    /// Why the policy that is being loaded has an earlier text in place of a file.
+    pub(super) refused_part: Option<String>,
 }
 
 fn invalid(errors: impl IntoIterator<Item: Display>) -> Error {

@@ -29,6 +29,7 @@ pub struct Config {
     pub(super) gossip: Option<Gossip>,
     pub(super) state_file: Option<StateFile>,
     pub(super) disclosure: Disclosure,
+    pub(super) refused_part: Option<String>,
     table_bytes: u64,
     tuning: Tuning,
     exact_timeout: Timeout,
@@ -81,13 +82,7 @@ impl Config {
             ordinal = config::ordinal(&mut runtime);
             runtime.finish();
         }
-        let mut disclosure = None;
-        if let Some(mut observe) = map.map("observe") {
-            disclosure = observe
-                .word("values", &Disclosure::WORDS)
-                .and_then(Disclosure::from_word);
-            observe.finish();
-        }
+        let disclosure = disclosure(map);
         config::check_ordinal(&policy.rules, ordinal, map);
         let discovery = config::discovery(map, tuning.peers_max);
         let gossip = config::gossip(map, discovery, &mut notices, &mut watched);
@@ -102,6 +97,7 @@ impl Config {
         let timeout = Timeout::default();
         let mut config = Config {
             footprint: Arc::default(),
+            refused_part: None,
             needs: needs(&policy).into(),
             policy,
             gossip,
@@ -222,6 +218,14 @@ impl Config {
             .collect()
     }
 
+    /// Has its reload reported as refused, although the rest of it applies.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn refuse_part(&mut self, why: String) {
+        self.refused_part = Some(why);
+    }
+
     /// What it took of a member when it was read.
     ///
     /// Unstable.
@@ -288,6 +292,15 @@ impl Config {
         self.check().map_err(|why| why.to_string())?;
         Ok(self)
     }
+}
+
+fn disclosure(map: &mut MapReader<'_, '_>) -> Option<Disclosure> {
+    let mut observe = map.map("observe")?;
+    let disclosure = observe
+        .word("values", &Disclosure::WORDS)
+        .and_then(Disclosure::from_word);
+    observe.finish();
+    disclosure
 }
 
 /// Moves the rules of `more` to `all`, but not those of the `known` domains.

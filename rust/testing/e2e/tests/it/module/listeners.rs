@@ -266,7 +266,9 @@ fn a_bad_rules_file_holds_back_only_its_own_filter() {
         teams.push(team("c", c));
         publish(&dir, &teams);
         assert_eq!([c, a].map(remaining), [9, 18]);
-        log.log_line("keeps its last good rules");
+        assert!(log
+            .log_line("keeps its last good rules")
+            .contains("reload_refused"));
         if fault != Some(&conflicting) {
             change("b", 30);
             assert_eq!([b, a].map(remaining), [28, 17]);
