@@ -15,7 +15,7 @@ const COLUMNS: [&str; 10] = [
     "state",
 ];
 /// A period that has ended has no reset, which names the current one.
-const PREVIOUS_COLUMNS: &str = ",period_start,period_end";
+const PREVIOUS_COLUMNS: &str = ",counter,period_start,period_end";
 const MONTHS: [&str; 12] = [
     "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
 ];
@@ -50,6 +50,7 @@ fn line(row: &KeyUsage, is_previous: bool) -> String {
     ];
     let mut cells = Vec::from(cells);
     if is_previous {
+        cells.push(row.counter.as_deref().map(cell).unwrap_or_default());
         cells.push(time(row.period_start.as_deref()));
         cells.push(time(row.period_end.as_deref()));
     }
@@ -80,7 +81,7 @@ fn is_converted(text: &str) -> bool {
 /// Puts an apostrophe before what could become a formula, a number or a date.
 fn cell(text: &str) -> String {
     let is_text = text.starts_with(char::is_alphabetic) && !is_converted(text);
-    let mark = if is_text { "" } else { "'" };
+    let mark = if is_text || text.is_empty() { "" } else { "'" };
     format!("\"{mark}{}\"", text.replace('"', "\"\""))
 }
 
@@ -95,7 +96,7 @@ mod tests {
         ] {
             assert_eq!(cell(text), format!("\"'{text}\""));
         }
-        for text in ["ann", "cus_1", "mary", "trueman", "a,=b", "éa"] {
+        for text in ["", "ann", "cus_1", "mary", "trueman", "a,=b", "éa"] {
             assert_eq!(cell(text), format!("\"{text}\""));
         }
         assert_eq!(cell("a\",=b"), "\"a\"\",=b\"");

@@ -171,6 +171,8 @@ impl Usage {
     }
 
     fn cells(&self, row: KeyUsage) -> [String; 7] {
+        let is_past = self.previous || row.state.as_deref() == Some("removed");
+        let verb = if is_past { "counted as" } else { "shares" };
         let limit = match (row.state, row.limit) {
             (Some(state), _) => state,
             (None, None) if row.unlimited => "unlimited".to_owned(),
@@ -188,7 +190,7 @@ impl Usage {
             time,
             or_dash(row.value),
             match row.counter {
-                Some(counter) if counter != row.key => format!("{} (shares {counter})", row.key),
+                Some(counter) if counter != row.key => format!("{} ({verb} {counter})", row.key),
                 _ => row.key,
             },
         ]

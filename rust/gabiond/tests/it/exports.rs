@@ -174,7 +174,7 @@ fn a_member_without_gossip_or_a_state_file_exports_the_previous_month() {
     let output = export(&member, &["--previous", "--csv"]);
     ended_with(&output, 3).assert_contains("counted rule calls before 2040-02-29T23:59");
     let row = format!(
-        "\"acme\",\"pro\",\"d\",\"calls\",{},1000000,{},,,,\
+        "\"acme\",\"pro\",\"d\",\"calls\",{},1000000,{},,,,,\
          2040-02-01T00:00:00Z,2040-03-01T00:00:00Z\r\n",
         february["acme"],
         1_000_000 - february["acme"]

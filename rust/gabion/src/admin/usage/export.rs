@@ -10,6 +10,7 @@ use gabion_rule::internal::attributes::with_given;
 use gabion_rule::internal::lists::list_of;
 use gabion_rule::{Key, RuleIdx};
 
+use super::gaps::Gaps;
 use super::period::{none_before, Period, SECOND_NS};
 use super::Meters;
 use crate::admin::error::ErrorCode;
@@ -89,7 +90,7 @@ impl<'a, A: Admin> Meters<'a, A> {
         if is_earlier {
             row.state = Some(REMOVED.to_owned());
         }
-        if rule.is_shared || is_earlier && !rule.columns.is_empty() {
+        if rule.is_shared || (is_earlier || is_invoice) && !rule.columns.is_empty() {
             row.counter = self.text_of(&rule.limit, counter);
         }
         if rule.is_shared && is_invoice {
@@ -131,6 +132,30 @@ impl<'a, A: Admin> Meters<'a, A> {
         }
     }
 
+    fn gaps_of(
+        &self,
+        rules: &[&Candidate<'_, A>],
+        customers: &Customers<'_>,
+        since_s: u64,
+    ) -> Gaps {
+        let mut gaps = self.gaps();
+        gaps.of_lookup(
+            customers.own.name,
+            &customers.own.former,
+            since_s * SECOND_NS,
+        );
+        for rule in rules {
+            gaps.of_rule(self.admin, &rule.limit);
+            for column in &rule.columns {
+                gaps.of_lookup(column.name, &column.former, rule.since_s * SECOND_NS);
+            }
+            if rule.is_cut_short.get() {
+                gaps.of_many_changes(&rule.limit.name);
+            }
+        }
+        gaps
+    }
+
     pub(super) fn of_lookup(&self, name: &str, query: &'a Query) -> Result<UsagePage, Response> {
         let offset: usize = query.number("offset")?.unwrap_or(0);
         let next = offset.saturating_add(PAGE_KEYS);
@@ -169,17 +194,7 @@ impl<'a, A: Admin> Meters<'a, A> {
                 .filter(|own| own.has_rows)
                 .map(|own| &own.rule),
         );
-        let mut gaps = self.gaps();
-        gaps.of_lookup(name, &customers.own.former, since_s * SECOND_NS);
-        for rule in &listed {
-            gaps.of_rule(self.admin, &rule.limit);
-            for column in &rule.columns {
-                gaps.of_lookup(column.name, &column.former, rule.since_s * SECOND_NS);
-            }
-            if rule.is_cut_short.get() {
-                gaps.of_many_changes(&rule.limit.name);
-            }
-        }
+        let mut gaps = self.gaps_of(&listed, &customers, since_s);
         if offset == 0 && self.period == Period::Previous {
             self.audit(&listed, &customers, &mut gaps);
         }

@@ -192,35 +192,54 @@ limits:
 /// A user's organisation, region and plan, of which the first may be empty.
 type Row = [&'static str; 3];
 
+const RULES: [&str; 9] = [
+    "[{key: user}], only_if: [{plan: pro}]",
+    "[{key: user}], except_if: [{plan: free}]",
+    "[{key: user}, {key: plan, value: pro}]",
+    "[{key: org}], only_if: [{plan: pro}]",
+    "[{key: org}, {key: user}]",
+    "[{key: org, fallback: none}, {key: user}]",
+    "[{key: org}, {key: region}]",
+    "[{key: org}, {key: region}, {key: user}]",
+    "[{key: group}]",
+];
+
+/// The counter of a call under each of those.
+fn counters_of(user: &str, [org, region, plan]: Row) -> [(bool, String); 9] {
+    let (is_pro, has_org) = (plan == "pro", !org.is_empty());
+    [
+        (is_pro, user.to_owned()),
+        (is_pro, user.to_owned()),
+        (is_pro, user.to_owned()),
+        (is_pro && has_org, org.to_owned()),
+        (has_org, format!("{org} {user}")),
+        (true, format!("{org} {user}")),
+        (has_org, format!("{org} {region}")),
+        (has_org, format!("{org} {region} {user}")),
+        (has_org, (org == "A").to_string()),
+    ]
+}
+
+fn assert_exported(member: &Member, period: &str, expected: &[Usage]) {
+    let page = complete(member, period);
+    for (n, ideal) in expected.iter().enumerate() {
+        let mut rows = page["usage"].as_array().unwrap().clone();
+        rows.retain(|row| row["rule"] == format!("r{n}") && row["used"] != 0);
+        if period == "current" {
+            let mut seen = std::collections::BTreeSet::new();
+            rows.retain(|row| row["counter"].is_null() || seen.insert(row["counter"].to_string()));
+        }
+        let mut found = Vec::from_iter(rows.iter().map(|row| row["used"].as_u64().unwrap()));
+        let mut ideal = Vec::from_iter(ideal.values().copied());
+        found.sort_unstable();
+        ideal.sort_unstable();
+        assert_eq!(found, ideal, "{period} {}", RULES[n]);
+    }
+}
+
 // spec: use-2, use-7, use-10
 #[test]
 fn every_counter_that_a_changing_list_has_led_to_is_exported_once() {
-    const RULES: [&str; 9] = [
-        "[{key: user}], only_if: [{plan: pro}]",
-        "[{key: user}], except_if: [{plan: free}]",
-        "[{key: user}, {key: plan, value: pro}]",
-        "[{key: org}], only_if: [{plan: pro}]",
-        "[{key: org}, {key: user}]",
-        "[{key: org, fallback: none}, {key: user}]",
-        "[{key: org}, {key: region}]",
-        "[{key: org}, {key: region}, {key: user}]",
-        "[{key: group}]",
-    ];
-    // The counter of a call under each of those.
-    let counters_of = |user: &str, [org, region, plan]: Row| {
-        let (is_pro, has_org) = (plan == "pro", !org.is_empty());
-        [
-            (is_pro, user.to_owned()),
-            (is_pro, user.to_owned()),
-            (is_pro, user.to_owned()),
-            (is_pro && has_org, org.to_owned()),
-            (has_org, format!("{org} {user}")),
-            (true, format!("{org} {user}")),
-            (has_org, format!("{org} {region}")),
-            (has_org, format!("{org} {region} {user}")),
-            (has_org, (org == "A").to_string()),
-        ]
-    };
     let mut policy = "attributes:\n".to_owned();
     for name in ["plan", "region", "org"] {
         policy += &format!(
@@ -236,24 +255,6 @@ fn every_counter_that_a_changing_list_has_led_to_is_exported_once() {
     let mut runner = TestRunner::deterministic();
     let mut below = |end: usize| (0..end).new_tree(&mut runner).unwrap().current();
     let mut expected = RULES.map(|_| Usage::new());
-    let assert_exported = |member: &Member, period: &str, expected: &[Usage]| {
-        let page = complete(member, period);
-        for (n, ideal) in expected.iter().enumerate() {
-            let mut rows = page["usage"].as_array().unwrap().clone();
-            rows.retain(|row| row["rule"] == format!("r{n}") && row["used"] != 0);
-            if period == "current" {
-                let mut seen = std::collections::BTreeSet::new();
-                rows.retain(|row| {
-                    row["counter"].is_null() || seen.insert(row["counter"].to_string())
-                });
-            }
-            let mut found = Vec::from_iter(rows.iter().map(|row| row["used"].as_u64().unwrap()));
-            let mut ideal = Vec::from_iter(ideal.values().copied());
-            found.sort_unstable();
-            ideal.sort_unstable();
-            assert_eq!(found, ideal, "{period} {}", RULES[n]);
-        }
-    };
     let header = "user,org,region,plan\n";
     let home = directory(&[("plans.csv", &format!("{header}idle,Z,eu,pro\n"))]);
     on_day(&home, 2, &policy, |member| {
@@ -297,4 +298,34 @@ fn every_counter_that_a_changing_list_has_led_to_is_exported_once() {
     on_day(&home, 3, &policy, |member| {
         assert_exported(member, "previous", &expected)
     });
+}
+
+// spec: use-7
+#[test]
+fn a_new_lookup_lists_those_who_have_left_one_with_the_same_keys() {
+    let policy = |more: &str| {
+        format!(
+            "attributes:
+  {{tier: {{lookup: {{from: user, file: plans.csv, column: plan, copy_dir: .}}}}{more}}}
+limits: [{{name: calls, domain: d, match: request, descriptors: [{{key: user}}], rate: 99r/d,
+           tiers: {{by: tier, rates: {{pro: 999r/d}}}}}}]"
+        )
+    };
+    let home = directory(&[("plans.csv", &list(&ALL))]);
+    on_day(&home, 2, &policy(""), |member| {
+        member.hit("d user=acme*7 user=globex*8 user=hooli*9");
+        change_list(&home, member, &["acme", "hooli"]);
+    });
+    for (values, expected) in [
+        (
+            "acme: a, hooli: h",
+            usage([("acme", 7), ("globex", 8), ("hooli", 9)]),
+        ),
+        ("acme: a", usage([("acme", 7)])),
+    ] {
+        let more = format!(", plan: {{lookup: {{from: user, values: {{{values}}}}}}}");
+        on_day(&home, 3, &policy(&more), |member| {
+            assert_eq!(used(&complete(member, "previous")), expected);
+        });
+    }
 }

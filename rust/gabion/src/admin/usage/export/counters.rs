@@ -160,10 +160,7 @@ impl<A: Admin> Meters<'_, A> {
                 !rule.is_shared && !rule.columns.is_empty(),
             ),
             Customer::Changed(_) if customers.entries.get(text).is_some() => (None, rule.is_shared),
-            Customer::Changed(_) => (
-                None,
-                !customers.own.values_of(text, rule.since_s).is_empty(),
-            ),
+            Customer::Changed(_) => (None, customers.has_had(text, rule.since_s)),
         };
         let earlier = if has_earlier {
             self.earlier_counters(rule, entry, present)

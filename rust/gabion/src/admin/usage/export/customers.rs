@@ -1,5 +1,6 @@
 //! The keys of a lookup, and the values that they have had. spec: use-7
 
+use std::cell::OnceCell;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,12 +20,15 @@ pub(super) struct Column<'a> {
     pub(super) name: &'a str,
     entries: Option<Arc<Snapshot>>,
     pub(super) former: Arc<Departures>,
+    /// Whether it has just the keys of the exported lookup.
+    has_same_keys: OnceCell<bool>,
 }
 
 impl<'a> Column<'a> {
     fn of(attribute: &'a Attribute) -> Self {
         Column {
             name: &attribute.name,
+            has_same_keys: OnceCell::new(),
             entries: entries_of(attribute),
             former: former_of(attribute)
                 .map(|own| own.all())
@@ -107,6 +111,29 @@ impl<'a> Customers<'a> {
         self.entries.keys(0).map(|(key, _)| Customer::Present(key))
     }
 
+    /// Whether a key has been a customer since a time. A lookup that was added later has not seen
+    /// it leave, but another one with the same keys has.
+    pub(super) fn has_had(&self, key: &[u8], since_s: u64) -> bool {
+        let mut witnesses = self
+            .columns()
+            .filter(|own| !own.values_of(key, since_s).is_empty());
+        witnesses.any(|column| {
+            column.name == self.own.name
+                || *column
+                    .has_same_keys
+                    .get_or_init(|| self.has_keys_of(column))
+        })
+    }
+
+    fn has_keys_of(&self, column: &Column<'_>) -> bool {
+        column.entries.as_ref().is_some_and(|other| {
+            other.count() == self.entries.count()
+                && other
+                    .keys(0)
+                    .all(|(key, _)| self.entries.get(key).is_some())
+        })
+    }
+
     pub(super) fn changed(&self, since_s: u64) -> Vec<Customer<'_>> {
         let mut keys = BTreeSet::new();
         for column in self.columns() {
@@ -121,7 +148,7 @@ impl<'a> Customers<'a> {
                 }
             }
         }
-        keys.retain(|key| !self.own.values_of(key, since_s).is_empty());
+        keys.retain(|key| self.has_had(key, since_s));
         keys.into_iter().map(Customer::Changed).collect()
     }
 }
