@@ -5,6 +5,7 @@ use std::ops::Range;
 use gabion_admit::exact::{Hold, Timeout};
 use gabion_oracle::exact::{Attempt, Demand, ExactHistory, Reply};
 use gabion_oracle::{Charge, Finding, History, Kind as Wrong, Request, Rule};
+use gabion_rule::Algorithm;
 
 use super::{Incident, Kind, Run, Tally, NOTICED_NS, REPORT_NS};
 use crate::clock::WORLD_UNIX_NS;
@@ -206,6 +207,17 @@ impl Run {
         lapse.or(own.filter_map(fault).next())
     }
 
+    /// Whether a slower clock dated the response in a window that had ended before the answer.
+    fn is_backdated(&self, passage: &Passage) -> bool {
+        let (rule, ..) = passage.call.charges[0];
+        let rule = &self.world.config.rules[usize::from(rule)];
+        let Algorithm::Window { bucket_ns, .. } = rule.algorithm else {
+            return false;
+        };
+        let [answered, responded] = passage.dated_ns.map(|at_ns| at_ns / bucket_ns);
+        passage.responded_ns.is_some() && responded < answered
+    }
+
     fn attempt(&self, passage: &Passage) -> Attempt {
         let (wait, response) = (passage.wait(), passage.call.response);
         let demand = |(at, &(rule, key, hits)): (usize, &(u16, u32, u32))| {
@@ -262,7 +274,7 @@ impl Run {
                 .enumerate()
                 .map(demand)
                 .collect(),
-            excuse,
+            excuse: excuse.or(self.is_backdated(passage).then_some("clocks differ")),
         }
     }
 

@@ -11,7 +11,8 @@ const HOUR: u64 = 3_600 * SECOND;
 #[test]
 fn a_cluster_answers_as_one_limiter() {
     let mut sum = Tally::default();
-    for seed in 0..200 {
+    // In the last, a slower clock dates a response in the window before its grant.
+    for seed in (0..200).chain([9_721]) {
         match run(seed, None) {
             Ok(tally) => sum.add(&tally),
             Err(found) => panic!("{found}\n  replay: ./tools/sim --exact --replay {seed}"),
