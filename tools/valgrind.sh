@@ -26,8 +26,8 @@ END
 # exact_tests_alone COMMAND...: runs the nginx tests of COMMAND, those of exact limits one at a
 # time. A member that waits 250 ms for a core loses its keys, and memcheck needs a core for each.
 exact_tests_alone() {
-    local status=0
-    "$@" --skip exact:: --skip of_an_exact_zone || status=$?
-    "$@" --test-threads 1 exact:: of_an_exact_zone || status=$?
+    local status=0 exact=(exact:: of_an_exact_zone instances_take_turns)
+    "$@" "${exact[@]/#/--skip=}" || status=$?
+    "$@" --test-threads 1 "${exact[@]}" || status=$?
     return "$status"
 }

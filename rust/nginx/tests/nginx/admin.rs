@@ -34,10 +34,14 @@ fn config(more: &str) -> String {
 }
 
 fn start(more: &str) -> Nginx {
+    start_workers("2", more)
+}
+
+fn start_workers(workers: &'static str, more: &str) -> Nginx {
     let folder = Folder::new();
     folder.write("token", TOKEN);
     folder.write("policy.yaml", POLICY);
-    Nginx::start_in(folder, "2", &config(more))
+    Nginx::start_in(folder, workers, &config(more))
 }
 
 /// Sends a request with a body, which the API ignores.
@@ -111,9 +115,11 @@ fn a_key_reset_in_either_adapter_unblocks_it_in_both() {
     let limits = "- {name: window, domain: edge, rate: 1r/w, descriptors: [{key: w}]}\n\
                   - {name: bucket, domain: edge, rate: 1r/w, burst: 1, descriptors: [{key: b}]}\n";
     let gabiond = Gabiond::start(limits, b, a);
-    let nginx = start(&format!(
+    let gossip = format!(
         "gabion_gossip_bind 127.0.0.1:{a}; gabion_gossip_cluster test; gabion_peers 127.0.0.1:{b};"
-    ));
+    );
+    // A second worker would take over from a leader that stalls, which fails its commands with 503.
+    let nginx = start_workers("1", &gossip);
     let apis = [(nginx.port, "/admin"), (gabiond.admin, "")];
     for (rule, key) in [("window", "w"), ("bucket", "b")] {
         let both_answer = |value: &str, code: &str| {
