@@ -17,6 +17,7 @@ mod former;
 mod handoff;
 mod log;
 mod once;
+mod pairs;
 mod poller;
 mod reader;
 mod report;
@@ -24,6 +25,7 @@ mod sharing;
 mod text;
 #[cfg(feature = "lookup-url")]
 mod trust;
+mod versions;
 
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::Arc;
@@ -119,10 +121,38 @@ impl Followers {
                 ),
             }
         }
+        if handoff.is_some() {
+            stops.extend(share_former_values(rules));
+        }
         drop(settled);
         let _ = all_settled.recv_timeout(patience);
         Followers { _stops: stops }
     }
+}
+
+/// Of a member's processes, only the one that runs gossip learns from the state file and the peers
+/// which entries have left a policy's `values`. This thread passes them on to the others.
+fn share_former_values(rules: &RuleTable) -> Option<mpsc::Sender<()>> {
+    let attributes = rules.attributes().attributes().iter();
+    let mut files = Vec::from_iter(attributes.filter_map(|own| FormerFile::of_values(rules, own)));
+    if files.is_empty() {
+        return None;
+    }
+    let (stop, stopped) = mpsc::channel();
+    let thread = std::thread::Builder::new().name("gabion-lookup".to_owned());
+    files.iter_mut().for_each(FormerFile::sync);
+    let started = thread.spawn(move || {
+        while stopped.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
+            files.iter_mut().for_each(FormerFile::sync);
+        }
+    });
+    if let Err(error) = started {
+        tracing::error!(
+            event = "lookup_failed",
+            "exports may lack former keys, because a thread did not start: {error}",
+        );
+    }
+    Some(stop)
 }
 
 /// A source, with the lookups that read it.

@@ -118,3 +118,44 @@ fn a_policy_that_is_rolled_back_keeps_the_latest_entries() {
         [100, 200]
     );
 }
+
+// spec: use-7
+#[test]
+fn every_worker_exports_a_key_that_left_the_policy_before_a_restart() {
+    let files = files();
+    let backend = Backend::new();
+    let admin = tcp_port();
+    files.file("token", "0123456789abcdef");
+    let with = |values: &str| {
+        format!(
+            "{} gabion_state_file {dir}/state; gabion_admin_token_file {dir}/token;
+            server {{ listen 127.0.0.1:{admin} reuseport; location / {{ gabion_admin; }} }}",
+            config(&files, values, "pro: 200r/d", &backend),
+            dir = files.0.display()
+        )
+    };
+    let nginx = Nginx::start("1", &with("values: {ann: pro, bob: pro}"));
+    assert_eq!(nginx.statuses("/gif?k=bob", 3), [200; 3]);
+    let without_bob = with("values: {ann: pro}");
+    nginx.reload(&without_bob);
+    let export = || {
+        gabion_testkit::wait::until("a complete export", || {
+            let mut connection = crate::http::Connection::open(admin).unwrap();
+            let request = "GET /usage?lookup=plan HTTP/1.1\r\nHost: localhost\r\n\
+                           Authorization: Bearer 0123456789abcdef\r\n\r\n";
+            connection.send_raw(request).unwrap();
+            let page: serde_json::Value = connection.receive().unwrap().body.parse().unwrap();
+            page["complete"].as_bool().unwrap().then_some(page)
+        })
+    };
+    assert_eq!(export()["usage"][1]["used"], 3);
+    signal_to(nginx.master_pid(), "QUIT");
+    wait_for("the master's exit", || {
+        !nginx.folder.0.join("nginx.pid").exists()
+    });
+    let _nginx = Nginx::start("3", &without_bob);
+    for _ in 0..20 {
+        let page = export();
+        assert_eq!(page["usage"][1]["used"], 3, "{page}");
+    }
+}

@@ -121,6 +121,23 @@ impl<'a, A: Admin> Meters<'a, A> {
         rows
     }
 
+    /// A customer may have used a shared `fallback` before it had an entry.
+    fn fallback_row(
+        &self,
+        listing: &mut Listing<'_, A>,
+        customers: &Customers<'_>,
+    ) -> Option<KeyUsage> {
+        let rule = &listing.rule;
+        if !rule.is_shared || rule.columns.is_empty() {
+            return None;
+        }
+        let counter = self.stranger_of(rule, customers.from)?;
+        if self.used(&rule.limit, counter.key, None) == 0 {
+            return None;
+        }
+        self.row_of(listing, customers, &counter, true)
+    }
+
     /// The selected rules that have the period.
     fn limits(&self, query: &'a Query) -> Result<Vec<Limit<'a, A::Mem>>, Response> {
         let all = select(self.admin, query, false)?;
@@ -156,6 +173,23 @@ impl<'a, A: Admin> Meters<'a, A> {
         gaps
     }
 
+    /// Equal for pages that may be joined: those of one list and one period.
+    fn digest_of(
+        &self,
+        customers: &Customers<'_>,
+        changed: usize,
+        listings: &[Listing<'_, A>],
+    ) -> u64 {
+        let digest = customers.entries.digest().wrapping_add(changed as u64);
+        if self.period == Period::Current {
+            return digest;
+        }
+        let spans = listings
+            .iter()
+            .filter_map(|own| self.period.span_ns(&own.rule.limit, self.now_ns));
+        digest.wrapping_add(spans.map(|span| span.end).max().unwrap_or(0))
+    }
+
     pub(super) fn of_lookup(&self, name: &str, query: &'a Query) -> Result<UsagePage, Response> {
         let offset: usize = query.number("offset")?.unwrap_or(0);
         let next = offset.saturating_add(PAGE_KEYS);
@@ -180,11 +214,14 @@ impl<'a, A: Admin> Meters<'a, A> {
                 shared,
             });
         }
-        let usage = self.rows_of(
-            &mut listings,
-            &customers,
-            all().skip(offset).take(PAGE_KEYS),
-        );
+        let page = all().skip(offset).take(PAGE_KEYS);
+        let mut usage = self.rows_of(&mut listings, &customers, page);
+        let count = present + changed.len();
+        if self.period == Period::Previous && next >= count {
+            for listing in &mut listings {
+                usage.extend(self.fallback_row(listing, &customers));
+            }
+        }
         if usage.is_empty() && offset == 0 && (1..=PAGE_KEYS).contains(&present) {
             return Err(self.no_rule(name, customers.from, query)?);
         }
@@ -195,23 +232,13 @@ impl<'a, A: Admin> Meters<'a, A> {
                 .map(|own| &own.rule),
         );
         let mut gaps = self.gaps_of(&listed, &customers, since_s);
-        if offset == 0 && self.period == Period::Previous {
+        if offset == 0 {
             self.audit(&listed, &customers, &mut gaps);
         }
         if let Some(list) = list_of(customers.attribute) {
             gaps.of_source(name, &list.status());
         }
-        let count = present + changed.len();
-        let mut digest = customers
-            .entries
-            .digest()
-            .wrapping_add(changed.len() as u64);
-        if self.period == Period::Previous {
-            // Pages of different periods must not be joined either.
-            let spans = listings.iter().map(|own| &own.rule);
-            let spans = spans.filter_map(|rule| self.period.span_ns(&rule.limit, self.now_ns));
-            digest = digest.wrapping_add(spans.map(|span| span.end).max().unwrap_or(0));
-        }
+        let digest = self.digest_of(&customers, changed.len(), &listings);
         let has_source = list_of(customers.attribute).is_some();
         Ok(UsagePage {
             lookup: Some(name.to_owned()),

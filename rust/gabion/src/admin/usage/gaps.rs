@@ -176,6 +176,30 @@ impl Gaps {
         self.add(GapReason::UnlistedKeys, None, message);
     }
 
+    /// Adds that of usage without a row, under a lookup that has changed unseen. Without a time,
+    /// that is not known yet. spec: use-11
+    pub(super) fn of_unseen_change(
+        &mut self,
+        rule: &str,
+        hits: u64,
+        lookup: &str,
+        unseen_s: Option<u64>,
+    ) {
+        if self.has(GapReason::Reset) || self.has(GapReason::UnlistedKeys) {
+            return;
+        }
+        let Some(unseen_s) = unseen_s else {
+            return self.add(GapReason::CatchingUp, None, LOADING.to_owned());
+        };
+        let message = format!(
+            "lookup {lookup} changed with a restart at {}, and no member knows which entries left \
+             it. Rule {rule} has {hits} more hits that may be theirs. Load the earlier list once \
+             without a restart, and export again",
+            text_of(unseen_s.saturating_mul(SECOND_NS)).unwrap_or_default()
+        );
+        self.add(GapReason::UnlistedKeys, None, message);
+    }
+
     /// Adds that of a key whose earlier counters were not all searched.
     pub(super) fn of_many_changes(&mut self, rule: &str) {
         let message =

@@ -1,6 +1,7 @@
 //! A few numbers for each rule: its delays, the requests that lacked its key, since when it is
-//! counted, and what the history has forgotten of it.
+//! counted, and what the history has forgotten of it. Billed lookups have a slot too.
 
+use gabion_rule::flag_name;
 use gabion_table::{Mem as _, RawMem};
 
 use super::raise;
@@ -24,7 +25,9 @@ const REPLACED_S: usize = 8;
 const RESUMED_S: usize = 9;
 const HAS_HAD_TENANT: usize = 10;
 const WITHOUT_TENANT: usize = 11;
-const SLOT_WORDS: usize = 12;
+/// All ones while it is unknown.
+const UNSEEN_S: usize = 12;
+const SLOT_WORDS: usize = 13;
 /// The latest loss of any rule that has found no slot.
 const OTHERS_LOST_S: usize = SLOTS * SLOT_WORDS;
 
@@ -123,6 +126,19 @@ impl RuleNotes {
                 resumed_s: self.get(rule, RESUMED_S),
             }),
         }
+    }
+
+    pub(crate) fn set_unseen_s(&self, lookup: &str, unseen_s: Option<u64>) {
+        if let Some(at) = self.claim(flag_name(lookup)) {
+            self.0.swap(at + UNSEEN_S, unseen_s.unwrap_or(u64::MAX));
+        }
+    }
+
+    /// When a lookup was last found to have changed unseen: 0 for never, and `None` while the
+    /// driver waits for its entries. spec: use-11
+    pub(crate) fn unseen_s(&self, lookup: &str) -> Option<u64> {
+        let unseen_s = self.get(flag_name(lookup), UNSEEN_S);
+        (unseen_s != u64::MAX).then_some(unseen_s)
     }
 
     pub(super) fn add_delay(&self, rule: u64, ms: u64) {

@@ -9,7 +9,8 @@ use std::io::{self, Read as _};
 use std::path::Path;
 use std::time::Duration;
 
-use gabion_rule::internal::lists::{Followed, Location, Snapshot};
+use gabion_rule::attributes::Attribute;
+use gabion_rule::internal::lists::{list_of, Followed, Location, Snapshot};
 use gabion_table::internal::map_file;
 use serde::{Deserialize, Serialize};
 
@@ -90,16 +91,21 @@ pub(super) fn reading_of(lookup: Followed<'_>) -> u64 {
 /// The same for a lookup of one policy file, whatever its source. A policy that is no file could
 /// be anybody's, so only its source identifies it.
 pub(super) fn name_of(lookup: Followed<'_>) -> u64 {
-    let place = lookup.attribute.place.as_ref();
+    name_in_policy(lookup.attribute).unwrap_or_else(|| reading_of(lookup))
+}
+
+pub(super) fn name_in_policy(attribute: &Attribute) -> Option<u64> {
+    let place = attribute.place.as_ref();
     let policy = place.map(|place| Path::new(&*place.file));
     if !policy.is_some_and(Path::is_file) {
-        return reading_of(lookup);
+        return None;
     }
-    hash([
+    let has_networks = list_of(attribute).is_some_and(|list| list.has_networks);
+    Some(hash([
         &absolute(policy),
-        lookup.name.as_bytes(),
-        &[lookup.list.has_networks.into()],
-    ])
+        attribute.name.as_bytes(),
+        &[has_networks.into()],
+    ]))
 }
 
 fn open_entries(mut file: File) -> Option<Snapshot> {

@@ -3,11 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use gabion_node::Node;
 use gabion_rule::{flag_name, Key, RuleTable};
-use gabion_wire::internal::FormerKey;
 
 use super::former::Tracked;
+use super::pairs::{pair_of, Pairs, INTERRUPTED, VERSIONS};
 use super::unix_ms;
 use crate::internal::history::{Origin, RuleNotes};
 
@@ -16,18 +15,6 @@ pub(crate) fn begin(rules: &RuleTable, notes: &RuleNotes) {
     for rule in Tracked::all(rules).flat_map(|tracked| tracked.rules) {
         notes.extend_coverage(rule, unix_ms() / 1_000);
     }
-}
-
-/// Stands for the lookup in the registers of interruptions.
-const INTERRUPTED: u64 = u64::from_be_bytes(*b"replaced");
-
-/// The two numbers of a register. The greater pair wins, so a time that must fall is inverted.
-fn pair_of(register: &FormerKey) -> Option<(u64, u64)> {
-    let (first, rest) = register.sealed.split_first_chunk()?;
-    Some((
-        u64::from_be_bytes(*first),
-        u64::from_be_bytes(*rest.first_chunk()?),
-    ))
 }
 
 fn name_of(tracked: &Tracked) -> u64 {
@@ -46,8 +33,7 @@ fn interruption_id(start: Key) -> Key {
 pub(super) struct Round<'a> {
     pub(super) lookups: &'a [&'a Tracked],
     pub(super) notes: &'a RuleNotes,
-    pub(super) node: &'a mut Node,
-    pub(super) now_s: u64,
+    pub(super) pairs: Pairs<'a>,
     pub(super) has_lost_state: bool,
 }
 
@@ -60,7 +46,12 @@ impl Round<'_> {
                 let (since_s, mut origin) = self.exchange_start(tracked, rule);
                 for (id, _) in gone.iter().filter(|(_, began_s)| *began_s < since_s) {
                     origin = Origin::RuleChanged;
-                    self.raise(tracked, INTERRUPTED, interruption_id(*id), (since_s, 0));
+                    self.pairs.raise(
+                        tracked.kept_s,
+                        INTERRUPTED,
+                        interruption_id(*id),
+                        (since_s, 0),
+                    );
                 }
                 self.notes.set_origin(rule, origin);
             }
@@ -73,8 +64,13 @@ impl Round<'_> {
         let rules = self.lookups.iter().flat_map(|own| &own.rules);
         let present = BTreeSet::from_iter(rules.copied().map(start_id));
         let others = self.lookups.iter().filter(|own| own.from != tracked.from);
-        let unrelated = Vec::from_iter(others.map(|own| name_of(own)).chain([INTERRUPTED]));
-        self.node
+        let unrelated = Vec::from_iter(
+            others
+                .map(|own| name_of(own))
+                .chain([INTERRUPTED, VERSIONS]),
+        );
+        self.pairs
+            .node
             .former_keys()
             .filter(|own| {
                 own.left_s == 0 && !unrelated.contains(&own.lookup) && !present.contains(&own.id)
@@ -87,9 +83,11 @@ impl Round<'_> {
         let noted_s = self
             .notes
             .coverage(rule)
-            .map_or(self.now_s, |own| own.since_s);
-        let own = (!noted_s.min(self.now_s), self.has_lost_state.into());
-        let (inverted_s, lost) = self.raise(tracked, name_of(tracked), start_id(rule), own);
+            .map_or(self.pairs.now_s, |own| own.since_s);
+        let own = (!noted_s.min(self.pairs.now_s), self.has_lost_state.into());
+        let (inverted_s, lost) =
+            self.pairs
+                .raise(tracked.kept_s, name_of(tracked), start_id(rule), own);
         self.notes.extend_coverage(rule, !inverted_s);
         let origin = if lost == 0 {
             Origin::FirstStart
@@ -101,27 +99,14 @@ impl Round<'_> {
 
     fn exchange_interruption(&mut self, tracked: &Tracked, rule: u64) {
         let id = interruption_id(start_id(rule));
-        if let Some((replaced_s, _)) = self.node.former_key(id).and_then(pair_of) {
-            let (_, inverted_s) = self.raise(tracked, INTERRUPTED, id, (replaced_s, !self.now_s));
+        if let Some((replaced_s, _)) = self.pairs.get(id) {
+            let (_, inverted_s) = self.pairs.raise(
+                tracked.kept_s,
+                INTERRUPTED,
+                id,
+                (replaced_s, !self.pairs.now_s),
+            );
             self.notes.set_interruption(rule, replaced_s, !inverted_s);
         }
-    }
-
-    /// Merges a pair into a register, keeps that from expiring, and returns the winner.
-    fn raise(&mut self, tracked: &Tracked, lookup: u64, id: Key, own: (u64, u64)) -> (u64, u64) {
-        let register = self.node.former_key(id);
-        let needed_s = self.now_s + tracked.kept_s;
-        let shared = register.and_then(pair_of).unwrap_or_default();
-        let winner = shared.max(own);
-        if winner != shared || register.is_none_or(|own| own.until_s < needed_s) {
-            self.node.merge_former_keys(vec![FormerKey {
-                lookup,
-                id,
-                left_s: 0,
-                until_s: needed_s + tracked.kept_s / 4,
-                sealed: [winner.0.to_be_bytes(), winner.1.to_be_bytes()].concat(),
-            }]);
-        }
-        winner
     }
 }

@@ -15,7 +15,7 @@ use gabion_rule::internal::lists::{
 use gabion_rule::{Rule, RuleIdx, RuleTable};
 use gabion_table::SubSpec;
 
-use super::copy::name_of;
+use super::copy::{name_in_policy, name_of};
 use super::directory::{Directory, Lock, Watched};
 use super::unix_ms;
 use crate::internal::history::{rule_id, SECOND_NS};
@@ -63,6 +63,17 @@ fn is_billed_by(rules: &RuleTable, rule: &Rule, from: &str) -> bool {
         && keys.all(|key| follows(rules, key, from.as_bytes()))
 }
 
+/// Whether a rule is billed by the keys of a lookup from whose values `name` follows.
+fn is_billed_above(rules: &RuleTable, rule: &Rule, name: &str) -> bool {
+    let attributes = rules.attributes().attributes().iter();
+    attributes
+        .filter(|own| {
+            former_of(own).is_some() && follows(rules, name.as_bytes(), own.name.as_bytes())
+        })
+        .flat_map(|own| own.derivation.inputs())
+        .any(|from| is_billed_by(rules, rule, from))
+}
+
 impl Tracked {
     pub(super) fn all(rules: &RuleTable) -> impl Iterator<Item = Tracked> + '_ {
         let attributes = rules.attributes().attributes().iter();
@@ -88,6 +99,10 @@ impl Tracked {
                 } else if has_periods(rule) && counts_by(rules, rule, &attribute.name) {
                     is_part_of_key = true;
                 }
+            } else if counts_by(rules, rule, &attribute.name) && is_billed_above(rules, rule, from)
+            {
+                period_s = period_s.max(Some(rule.algorithm.period_ns() / SECOND_NS));
+                is_part_of_key = true;
             }
         }
         let period_s = period_s?;
@@ -137,6 +152,7 @@ impl Tracked {
             }
         }
         self.merge(&departures);
+        self.former.add_compared(&[old.digest()]);
     }
 }
 
@@ -185,6 +201,7 @@ pub(super) fn inherit(rules: &RuleTable, before: &RuleTable) {
         let offset_s = old_former.clock_offset_s.load(Ordering::Relaxed);
         former.clock_offset_s.store(offset_s, Ordering::Relaxed);
         former.merge(&old_former.all(), 0);
+        former.add_compared(&old_former.compared());
         if list_of(attribute).is_some() {
             continue;
         }
@@ -216,14 +233,35 @@ fn decode((key, value, left_s): Line) -> Option<(Departure, u64)> {
 impl FormerFile {
     pub(super) fn new(rules: &RuleTable, lookup: Followed<'_>) -> Option<FormerFile> {
         let directory = Directory::new(lookup.source.copy_dir.as_deref());
-        let stem = format!("{:016x}", name_of(lookup));
-        Some(FormerFile {
-            tracked: Tracked::of(rules, lookup.attribute)?,
+        Some(FormerFile::named(
+            Tracked::of(rules, lookup.attribute)?,
+            directory,
+            name_of(lookup),
+        ))
+    }
+
+    /// That of a lookup whose entries are written in the policy.
+    pub(super) fn of_values(rules: &RuleTable, attribute: &Attribute) -> Option<FormerFile> {
+        if list_of(attribute).is_some() {
+            return None;
+        }
+        let tracked = Tracked::of(rules, attribute)?;
+        Some(FormerFile::named(
+            tracked,
+            Directory::new(None),
+            name_in_policy(attribute)?,
+        ))
+    }
+
+    fn named(tracked: Tracked, directory: Directory, name: u64) -> FormerFile {
+        let stem = format!("{name:016x}");
+        FormerFile {
+            tracked,
             file: directory.file(&stem, "former"),
             directory,
             stem,
             settled: Arc::default(),
-        })
+        }
     }
 
     /// Takes what other processes have saved, and saves what they lack. A directory that cannot be

@@ -13,6 +13,8 @@ use gabion_wire::internal::FormerKey;
 
 use super::coverage;
 use super::former::{set_clock, Tracked};
+use super::pairs::Pairs;
+use super::versions::Versions;
 use crate::denied::credential::may_be_credential;
 use crate::denied::{decrypt, encrypt};
 use crate::internal::events::Events;
@@ -25,6 +27,7 @@ const RECOUNT_S: u64 = 60;
 
 struct Lookup {
     tracked: Tracked,
+    versions: Versions,
     /// The set after the last exchange.
     exchanged: Arc<Departures>,
 }
@@ -44,9 +47,13 @@ pub fn former_keys(
     hasher: &KeyHasher,
     events: Option<Arc<Events>>,
 ) -> Box<dyn FormerKeys> {
-    let lookups = Tracked::all(rules).map(|tracked| Lookup {
-        tracked,
-        exchanged: Arc::default(),
+    let attributes = rules.attributes().attributes().iter();
+    let lookups = attributes.filter_map(|attribute| {
+        Some(Lookup {
+            tracked: Tracked::of(rules, attribute)?,
+            versions: Versions::of(attribute),
+            exchanged: Arc::default(),
+        })
     });
     Box::new(Exchange {
         hasher: hasher.clone(),
@@ -68,9 +75,7 @@ impl FormerKeys for Exchange {
         for lookup in &self.lookups {
             set_clock(&lookup.tracked.former, now_ns);
         }
-        let mut lookups = self.lookups.iter();
-        let has_changed =
-            lookups.any(|own| !Arc::ptr_eq(&own.exchanged, &own.tracked.former.all()));
+        let has_changed = self.lookups.iter().any(Lookup::has_changed);
         if !has_changed && self.revision == node.former_keys_revision() && now_s < self.due_s {
             return None;
         }
@@ -78,13 +83,19 @@ impl FormerKeys for Exchange {
         let names = Vec::from_iter(self.lookups.iter().map(|own| flag_name(&own.tracked.name)));
         for lookup in &mut self.lookups {
             known.push(lookup.exchange(&self.hasher, &names, node, now_s));
+            let Lookup {
+                tracked, versions, ..
+            } = lookup;
+            let unseen_s = versions.exchange(&mut Pairs { node, now_s }, tracked.kept_s);
+            if let Some(events) = &self.events {
+                events.history().rules.set_unseen_s(&tracked.name, unseen_s);
+            }
         }
         if let Some(events) = &self.events {
             let round = coverage::Round {
                 lookups: &Vec::from_iter(self.lookups.iter().map(|own| &own.tracked)),
                 notes: &events.history().rules,
-                node,
-                now_s,
+                pairs: Pairs { node, now_s },
                 has_lost_state,
             };
             round.run();
@@ -96,6 +107,10 @@ impl FormerKeys for Exchange {
 }
 
 impl Lookup {
+    fn has_changed(&self) -> bool {
+        !Arc::ptr_eq(&self.exchanged, &self.tracked.former.all()) || self.versions.has_changed()
+    }
+
     /// `names` has those of all lookups. Any other may be this one's former name.
     fn exchange(
         &mut self,

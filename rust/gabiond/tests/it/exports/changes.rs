@@ -192,7 +192,7 @@ limits:
 /// A user's organisation, region and plan, of which the first may be empty.
 type Row = [&'static str; 3];
 
-const RULES: [&str; 9] = [
+const RULES: [&str; 11] = [
     "[{key: user}], only_if: [{plan: pro}]",
     "[{key: user}], except_if: [{plan: free}]",
     "[{key: user}, {key: plan, value: pro}]",
@@ -202,10 +202,12 @@ const RULES: [&str; 9] = [
     "[{key: org}, {key: region}]",
     "[{key: org}, {key: region}, {key: user}]",
     "[{key: group}]",
+    "[{key: group, fallback: none}, {key: user}]",
+    "[{key: group}, {key: region}]",
 ];
 
 /// The counter of a call under each of those.
-fn counters_of(user: &str, [org, region, plan]: Row) -> [(bool, String); 9] {
+fn counters_of(user: &str, [org, region, plan]: Row, group: &str) -> [(bool, String); 11] {
     let (is_pro, has_org) = (plan == "pro", !org.is_empty());
     [
         (is_pro, user.to_owned()),
@@ -216,7 +218,9 @@ fn counters_of(user: &str, [org, region, plan]: Row) -> [(bool, String); 9] {
         (true, format!("{org} {user}")),
         (has_org, format!("{org} {region}")),
         (has_org, format!("{org} {region} {user}")),
-        (has_org, (org == "A").to_string()),
+        (has_org, group.to_owned()),
+        (true, format!("{group} {user}")),
+        (has_org, format!("{group} {region}")),
     ]
 }
 
@@ -237,6 +241,21 @@ fn assert_exported(member: &Member, period: &str, expected: &[Usage]) {
     }
 }
 
+/// Gives each organisation a group, and waits until the member has them.
+fn change_groups(
+    home: &Scratch,
+    member: &Member,
+    round: usize,
+    below: &mut impl FnMut(usize) -> usize,
+) -> BTreeMap<&'static str, &'static str> {
+    let groups = ["A", "B", "C"].map(|org| (org, ["u", "v", "w", "x", "y"][below(5)]));
+    let mut text = String::from_iter(groups.map(|(org, group)| format!("{org} {group}\n")));
+    text.extend((0..round).map(|n| format!("idle{n} z\n")));
+    home.replace("groups.txt", &(text + "Z z\n"));
+    member.wait_state("/lookups/3/keys", 4 + round);
+    groups.into()
+}
+
 // spec: use-2, use-7, use-10
 #[test]
 fn every_counter_that_a_changing_list_has_led_to_is_exported_once() {
@@ -246,7 +265,7 @@ fn every_counter_that_a_changing_list_has_led_to_is_exported_once() {
             "  {name}: {{lookup: {{from: user, file: plans.csv, column: {name}, copy_dir: .}}}}\n"
         );
     }
-    policy += "  group: {lookup: {from: org, values: {A: x, B: y, C: y, Z: y}}}\nlimits:\n";
+    policy += "  group: {lookup: {from: org, file: groups.txt, copy_dir: .}}\nlimits:\n";
     for (n, rule) in RULES.iter().enumerate() {
         policy += &format!(
             "- {{name: r{n}, domain: d, match: request, rate: 9999r/d, descriptors: {rule}}}\n"
@@ -257,6 +276,7 @@ fn every_counter_that_a_changing_list_has_led_to_is_exported_once() {
     let mut expected = RULES.map(|_| Usage::new());
     let header = "user,org,region,plan\n";
     let home = directory(&[("plans.csv", &format!("{header}idle,Z,eu,pro\n"))]);
+    home.replace("groups.txt", "Z z\n");
     on_day(&home, 2, &policy, |member| {
         for round in 1..=5 {
             let mut rows = Vec::new();
@@ -281,10 +301,12 @@ fn every_counter_that_a_changing_list_has_led_to_is_exported_once() {
                     .count();
                 member.wait_state(&format!("/lookups/{lookup}/keys"), keys + idle);
             }
+            let groups = change_groups(&home, member, round, &mut below);
             for (user, row) in rows {
+                let counters = counters_of(user, row, groups.get(row[0]).unwrap_or(&""));
                 let hits = 1 + below(50) as u64;
                 member.hit(&format!("d user={user}*{hits}"));
-                for (usage, (applies, counter)) in expected.iter_mut().zip(counters_of(user, row)) {
+                for (usage, (applies, counter)) in expected.iter_mut().zip(counters) {
                     if applies {
                         *usage.entry(counter).or_default() += hits;
                     }
@@ -311,11 +333,6 @@ limits: [{{name: calls, domain: d, match: request, descriptors: [{{key: user}}],
            tiers: {{by: tier, rates: {{pro: 999r/d}}}}}}]"
         )
     };
-    let home = directory(&[("plans.csv", &list(&ALL))]);
-    on_day(&home, 2, &policy(""), |member| {
-        member.hit("d user=acme*7 user=globex*8 user=hooli*9");
-        change_list(&home, member, &["acme", "hooli"]);
-    });
     for (values, expected) in [
         (
             "acme: a, hooli: h",
@@ -323,9 +340,93 @@ limits: [{{name: calls, domain: d, match: request, descriptors: [{{key: user}}],
         ),
         ("acme: a", usage([("acme", 7)])),
     ] {
+        let home = directory(&[("plans.csv", &list(&ALL))]);
+        on_day(&home, 2, &policy(""), |member| {
+            member.hit("d user=acme*7 user=globex*8 user=hooli*9");
+            change_list(&home, member, &["acme", "hooli"]);
+        });
         let more = format!(", plan: {{lookup: {{from: user, values: {{{values}}}}}}}");
         on_day(&home, 3, &policy(&more), |member| {
             assert_eq!(used(&complete(member, "previous")), expected);
         });
     }
+}
+
+// spec: use-7
+#[test]
+fn an_invoice_has_the_fallback_that_a_customer_used_before_its_entry() {
+    let policy = "attributes: {plan: {lookup: {from: user, file: plans.csv, copy_dir: .}}}
+limits:
+- {name: calls, domain: d, match: request, descriptors: [{key: plan, fallback: none}], rate: 9r/d}";
+    let home = directory(&[("plans.csv", &list(&["acme"]))]);
+    on_day(&home, 2, policy, |member| {
+        member.hit("d user=acme*2 user=globex*3");
+        change_list(&home, member, &["acme", "globex"]);
+    });
+    on_day(&home, 3, policy, |member| {
+        assert_eq!(
+            used(&complete(member, "previous")),
+            usage([("none", 3), ("pro", 2)])
+        );
+    });
+}
+
+fn wait_for_unseen_change(member: &Member) {
+    until("a report of the change", || {
+        let page = member.json("GET /usage?lookup=plan", 200);
+        (page["missing"][0]["reason"] == "unlisted_keys").then_some(())
+    });
+}
+
+// spec: use-11
+#[test]
+fn a_change_that_comes_with_a_restart_is_a_gap_in_its_period_alone() {
+    let inline = |values: &str| POLICY.replace("file: plans.csv, copy_dir: .", values);
+    for (before, after) in [
+        (
+            inline("values: {acme: pro, globex: pro}"),
+            inline("values: {acme: pro}"),
+        ),
+        (
+            POLICY.to_owned(),
+            POLICY.replace("copy_dir: .", "copy_dir: new"),
+        ),
+    ] {
+        let home = directory(&[("plans.csv", &list(&["acme", "globex"]))]);
+        // No more than a key without an entry may use.
+        on_day(&home, 2, &before, |member| {
+            drop(member.hit("d user=acme*7 user=globex*2"))
+        });
+        home.replace("plans.csv", &list(&["acme"]));
+        on_day(&home, 10, &after, wait_for_unseen_change);
+        on_day(&home, 31, &after, |member| {
+            member.hit("d user=acme*1 user=stranger*1");
+            assert_eq!(used(&complete(member, "current")), usage([("acme", 1)]));
+            let (reasons, errors) = gaps(member, &["--previous"]);
+            assert_eq!(reasons, ["unlisted_keys"]);
+            errors.assert_contains("restart at 2040-02-10T00:0");
+            errors.assert_contains("2 more hits");
+        });
+    }
+}
+
+// spec: use-11
+#[test]
+fn so_is_one_that_comes_with_a_replacement_until_the_earlier_list_has_been_loaded() {
+    let clock = clock_at(MARCH_S + DAY_S);
+    let mut old = Pod::start(&["acme", "globex"], &clock, "");
+    old.member
+        .hit("d user=acme*7 user=globex*2 user=stranger*1");
+    complete(&old.member, "current");
+    let new = Pod::start(&["acme"], &clock, "");
+    connect(&[&old, &new]);
+    old.member.shut_down();
+    connect(&[&new]);
+    wait_for_unseen_change(&new.member);
+    change_list(&new.home, &new.member, &["acme", "globex"]);
+    change_list(&new.home, &new.member, &["acme"]);
+    assert_eq!(
+        used(&complete(&new.member, "current")),
+        usage([("acme", 7), ("globex", 2)])
+    );
 }

@@ -8,6 +8,8 @@ use arc_swap::ArcSwap;
 
 /// The most that one lookup remembers, and the most that a member replicates.
 pub const FORMER_KEYS_MAX: usize = 65_536;
+/// Enough for a member that has started with a recent version to be answered.
+const COMPARED_MAX: usize = 32;
 
 /// An entry that has left a lookup, because its key has, or has taken another value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,6 +42,7 @@ pub type Departures = BTreeMap<Departure, u64>;
 #[derive(Debug, Default)]
 pub struct Former {
     departures: ArcSwap<Departures>,
+    compared: ArcSwap<Vec<u64>>,
     /// Cluster time, in which periods end and departures are dated, minus the host's.
     pub clock_offset_s: AtomicI64,
 }
@@ -57,6 +60,18 @@ impl Former {
     /// The present set, which is replaced whenever it changes.
     pub fn all(&self) -> Arc<Departures> {
         self.departures.load_full()
+    }
+
+    /// The digests of the latest versions whose departures this process has recorded.
+    pub fn compared(&self) -> Vec<u64> {
+        self.compared.load().to_vec()
+    }
+
+    /// Adds to those.
+    pub fn add_compared(&self, digests: &[u64]) {
+        self.compared.rcu(|known| {
+            Vec::from_iter(digests.iter().chain(&**known).copied().take(COMPARED_MAX))
+        });
     }
 
     /// Adds departures. If any is new, those from before `since_s` are dropped.

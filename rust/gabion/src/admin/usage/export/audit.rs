@@ -1,4 +1,4 @@
-//! Compares the export of a past period with all that the table has of it. spec: use-10
+//! Compares an export with all that the table has of its period. spec: use-10, use-11
 
 use std::collections::BTreeSet;
 
@@ -7,17 +7,51 @@ use gabion_rule::internal::lists::{list_of, Location};
 use gabion_rule::internal::own_limits::limit_from;
 use gabion_rule::{Key, Mode, Overdraft};
 
+use super::counters::STRANGER;
 use super::{Candidate, Customers};
 use crate::admin::usage::gaps::Gaps;
+use crate::admin::usage::period::Period;
 use crate::admin::usage::{limit_of, Meters, Quota};
 use crate::admin::Admin;
 use crate::instance::Limit;
 
-/// A key that no list has.
-const STRANGER: &[u8] = b"\0";
-
 impl<A: Admin> Meters<'_, A> {
     pub(super) fn audit(
+        &self,
+        rules: &[&Candidate<'_, A>],
+        customers: &Customers<'_>,
+        gaps: &mut Gaps,
+    ) {
+        if self.period == Period::Previous {
+            self.audit_invoice(rules, customers, gaps);
+        }
+        for rule in rules {
+            self.audit_unseen(rule, customers, gaps);
+        }
+    }
+
+    /// After a change that nobody saw, any counter without a row may be a former customer's.
+    fn audit_unseen(&self, rule: &Candidate<'_, A>, customers: &Customers<'_>, gaps: &mut Gaps) {
+        let Some(events) = self.admin.events() else {
+            return;
+        };
+        let changed = std::iter::once(&customers.own)
+            .chain(rule.columns.iter().copied())
+            .map(|column| (column.name, events.history().rules.unseen_s(column.name)))
+            .find(|(_, unseen_s)| unseen_s.is_none_or(|at_s| at_s >= rule.since_s.max(1)));
+        let Some((lookup, unseen_s)) = changed else {
+            return;
+        };
+        let mut known = self.all_keys_of(rule, customers);
+        known.extend(self.stranger_of(rule, customers.from).map(|own| own.key));
+        let unlisted = self.usage_except(&rule.limit, &known);
+        if !unlisted.is_empty() {
+            let hits = unlisted.into_iter().fold(0, u64::saturating_add);
+            gaps.of_unseen_change(&rule.limit.name, hits, lookup, unseen_s);
+        }
+    }
+
+    fn audit_invoice(
         &self,
         rules: &[&Candidate<'_, A>],
         customers: &Customers<'_>,
@@ -58,7 +92,7 @@ impl<A: Admin> Meters<'_, A> {
     ) {
         let name = &customers.attribute.name;
         let from = customers.from;
-        let stranger = self.key_of(rule, &[(from.as_bytes(), STRANGER)]);
+        let stranger = self.stranger_of(rule, from).map(|own| own.key);
         known.extend(stranger);
         let mut unlisted = self.usage_except(&rule.limit, &known);
         if unlisted.is_empty() {
@@ -152,7 +186,7 @@ impl<A: Admin> Meters<'_, A> {
             return Vec::new();
         };
         // All rows of a counter have the first half of its key.
-        let mut seen = BTreeSet::from_iter(known.iter().map(|key| key.a));
+        let mut seen = BTreeSet::from_iter(known.iter().flat_map(|key| [key.a, key.refunds().a]));
         let mut all = Vec::new();
         table.each_key(at, u64::MAX, |key| {
             let is_refund =

@@ -15,6 +15,8 @@ use crate::pipeline::Entry;
 
 /// Bounds the search for a key that has changed often in several lookups.
 const COMBINATIONS_MAX: usize = 4_096;
+/// A key that no list has.
+pub(super) const STRANGER: &[u8] = b"\0";
 
 /// A counter, with the attributes of a request that it counts.
 pub(super) struct Counter<'c> {
@@ -28,7 +30,7 @@ pub(super) struct Counter<'c> {
 pub(super) struct Candidate<'a, A: Admin> {
     pub(super) limit: Limit<'a, A::Mem>,
     hasher: KeyHasher,
-    /// The lookups of the same keys on which its key depends.
+    /// The lookups on which its key depends.
     pub(super) columns: Vec<&'a Column<'a>>,
     /// The start of its period.
     pub(super) since_s: u64,
@@ -43,19 +45,22 @@ impl<'a, A: Admin> Candidate<'a, A> {
     /// Each combination of the values that a key has had, the latest first. Lookups change
     /// independently, so any of them may have been counted.
     fn combinations(&self, key: Entry<'a>) -> Vec<Vec<Entry<'a>>> {
-        let (_, text) = key;
         let mut all = vec![vec![key]];
         for column in &self.columns {
-            let mut values = column.values_of(text, self.since_s);
-            // Before it had a value, a descriptor's fallback may have applied.
-            values.push(b"");
             let mut longer = Vec::new();
             for earlier in &all {
                 if longer.len() > COMBINATIONS_MAX {
                     self.is_cut_short.set(true);
                     break;
                 }
-                for &value in &values {
+                let input = earlier
+                    .iter()
+                    .find(|(name, _)| *name == column.from.as_bytes());
+                let text = input.map(|(_, text)| *text).unwrap_or_default();
+                let mut values = column.values_of(text, self.since_s);
+                // Before it had a value, a descriptor's fallback may have applied.
+                values.push(b"");
+                for value in values {
                     longer.push([&earlier[..], &[(column.name.as_bytes(), value)]].concat());
                 }
             }
@@ -120,6 +125,20 @@ impl<A: Admin> Meters<'_, A> {
         }
     }
 
+    /// The counter of a key without an entry, such as that of a `fallback`.
+    pub(super) fn stranger_of<'c>(
+        &self,
+        rule: &Candidate<'_, A>,
+        from: &'c str,
+    ) -> Option<Counter<'c>> {
+        let given = vec![(from.as_bytes(), STRANGER)];
+        Some(Counter {
+            key: self.key_of(rule, &given)?,
+            given,
+            is_latest: false,
+        })
+    }
+
     /// The counters with usage that a key's values have led to, other than `present`.
     fn earlier_counters<'c>(
         &self,
@@ -137,7 +156,7 @@ impl<A: Admin> Meters<'_, A> {
                 all.push(Counter {
                     key,
                     given,
-                    is_latest: rank == 0 && present.is_none(),
+                    is_latest: rank == 0,
                 });
             }
         }

@@ -2,7 +2,7 @@
 
 use std::cell::OnceCell;
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use gabion_rule::attributes::{Attribute, Derivation};
@@ -18,6 +18,8 @@ use crate::admin::{Admin, Response};
 /// The present and former entries of a lookup at one moment.
 pub(super) struct Column<'a> {
     pub(super) name: &'a str,
+    /// The attribute whose values are its keys.
+    pub(super) from: &'a str,
     entries: Option<Arc<Snapshot>>,
     pub(super) former: Arc<Departures>,
     /// Whether it has just the keys of the exported lookup.
@@ -28,6 +30,7 @@ impl<'a> Column<'a> {
     fn of(attribute: &'a Attribute) -> Self {
         Column {
             name: &attribute.name,
+            from: attribute.derivation.inputs().next().unwrap_or_default(),
             has_same_keys: OnceCell::new(),
             entries: entries_of(attribute),
             former: former_of(attribute)
@@ -46,6 +49,29 @@ impl<'a> Column<'a> {
         let earlier = earlier.into_iter().map(|(own, _)| &*own.value);
         present.into_iter().chain(earlier).collect()
     }
+
+    /// The keys that have left or changed since a time, and those that have one of these values.
+    fn changed(&self, since_s: u64, values: &BTreeSet<&[u8]>) -> Vec<&[u8]> {
+        let mut keys = Vec::new();
+        for (departure, left_s) in &*self.former {
+            let present = self
+                .entries
+                .as_ref()
+                .and_then(|all| all.get(&departure.key));
+            let has_returned = present == Some(&departure.value);
+            if *left_s >= since_s && !has_returned && *departure != Departure::unnamed() {
+                keys.push(&*departure.key);
+            }
+        }
+        if values.is_empty() {
+            return keys;
+        }
+        if let Some(entries) = &self.entries {
+            let all = entries.keys(0).map(|(key, _)| key);
+            keys.extend(all.filter(|key| entries.get(key).is_some_and(|own| values.contains(own))));
+        }
+        keys
+    }
 }
 
 /// A key of a lookup.
@@ -63,7 +89,8 @@ pub(super) struct Customers<'a> {
     pub(super) from: &'a str,
     pub(super) entries: Arc<Snapshot>,
     pub(super) own: Column<'a>,
-    /// The other lookups of the same keys, by whose values a rule may count.
+    /// The other lookups by whose values a rule may count: those of the same keys, and those of
+    /// an earlier one's values.
     others: Vec<Column<'a>>,
 }
 
@@ -74,7 +101,8 @@ impl<'a> Customers<'a> {
             let error = format!("the keys of lookup {name} are networks, which have no usage");
             return Err(Response::error(400, error));
         }
-        let Some(entries) = entries_of(attribute) else {
+        let own = Column::of(attribute);
+        let Some(entries) = own.entries.clone() else {
             let error = format!("lookup {name} has not been loaded");
             return Err(Response::error(503, error));
         };
@@ -82,28 +110,29 @@ impl<'a> Customers<'a> {
             let error = format!("lookup {name} has only the good rows of a faulty list");
             return Err(Response::error(503, error));
         }
-        let from = attribute.derivation.inputs().next();
-        let others = admin
-            .rules()
-            .attributes()
-            .attributes()
-            .iter()
-            .filter(|own| {
-                own.name != name
-                    && own.derivation.inputs().next() == from
-                    && former_of(own).is_some()
-                    && list_of(own).is_none_or(|list| !list.has_networks)
-            });
+        let mut others = Vec::new();
+        let mut inputs = vec![own.from, own.name];
+        while let Some(from) = inputs.pop() {
+            for other in admin.rules().attributes().attributes().iter() {
+                let is_column = other.derivation.inputs().next() == Some(from)
+                    && former_of(other).is_some()
+                    && list_of(other).is_none_or(|list| !list.has_networks);
+                if is_column && other.name != name {
+                    inputs.push(&other.name);
+                    others.push(Column::of(other));
+                }
+            }
+        }
         Ok(Customers {
             attribute,
-            from: from.unwrap_or_default(),
+            from: own.from,
             entries,
-            own: Column::of(attribute),
-            others: others.map(Column::of).collect(),
+            own,
+            others,
         })
     }
 
-    pub(super) fn columns(&self) -> impl Iterator<Item = &Column<'a>> {
+    pub(super) fn columns(&self) -> impl DoubleEndedIterator<Item = &Column<'a>> {
         std::iter::once(&self.own).chain(&self.others)
     }
 
@@ -116,7 +145,7 @@ impl<'a> Customers<'a> {
     pub(super) fn has_had(&self, key: &[u8], since_s: u64) -> bool {
         let mut witnesses = self
             .columns()
-            .filter(|own| !own.values_of(key, since_s).is_empty());
+            .filter(|own| own.from == self.from && !own.values_of(key, since_s).is_empty());
         witnesses.any(|column| {
             column.name == self.own.name
                 || *column
@@ -135,19 +164,13 @@ impl<'a> Customers<'a> {
     }
 
     pub(super) fn changed(&self, since_s: u64) -> Vec<Customer<'_>> {
-        let mut keys = BTreeSet::new();
-        for column in self.columns() {
-            for (departure, left_s) in &*column.former {
-                let present = column
-                    .entries
-                    .as_ref()
-                    .and_then(|all| all.get(&departure.key));
-                let has_returned = present == Some(&departure.value);
-                if *left_s >= since_s && !has_returned && *departure != Departure::unnamed() {
-                    keys.insert(&*departure.key);
-                }
-            }
+        let mut by_attribute = BTreeMap::<&str, BTreeSet<&[u8]>>::new();
+        for column in self.columns().rev() {
+            let values = by_attribute.remove(column.name).unwrap_or_default();
+            let keys = by_attribute.entry(column.from).or_default();
+            keys.extend(column.changed(since_s, &values));
         }
+        let mut keys = by_attribute.remove(self.from).unwrap_or_default();
         keys.retain(|key| self.has_had(key, since_s));
         keys.into_iter().map(Customer::Changed).collect()
     }
