@@ -345,6 +345,19 @@ impl Table<'_> {
                 "its keys are taken from column {key}, not {rival}; set key_column to the right one"
             ));
         }
+        let Format {
+            from,
+            key_column,
+            is_only_tested,
+            ..
+        } = self.format;
+        let is_named = key_column.is_some() || key.eq_ignore_ascii_case(from);
+        if header.value == Some(header.key) && !is_named && !is_only_tested {
+            collector.warn(format!(
+                "it has no column {from}, so column {key} gives both keys and values; if that is \
+                 right, name it in key_column"
+            ));
+        }
         let values = match header.value {
             Some(at) => format!("values in column {}", header.name(at)),
             None => "no values".to_owned(),

@@ -134,3 +134,13 @@ limits: [{name: r, domain: d, match: request, descriptors: [{key: u}], rate: 9r/
         assert!(fault.contains(why), "{fault}");
     }
 }
+
+#[test]
+fn a_table_without_its_keys() {
+    assert_doubt(
+        &with_column(),
+        "plan\npro\n",
+        "pro=pro",
+        "it has no column user",
+    );
+}
