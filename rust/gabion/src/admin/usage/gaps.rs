@@ -192,9 +192,9 @@ impl Gaps {
             return self.add(GapReason::CatchingUp, None, LOADING.to_owned());
         };
         let message = format!(
-            "lookup {lookup} changed with a restart at {}, and no member knows which entries left \
-             it. Rule {rule} has {hits} more hits that may be theirs. Load the earlier list once \
-             without a restart, and export again",
+            "until about {}, lookup {lookup} had a version that no member has compared with a \
+             later one. Rule {rule} has {hits} more hits, which may be of its keys. At a member \
+             that serves no requests, load that version and then the present one by reloads",
             text_of(unseen_s.saturating_mul(SECOND_NS)).unwrap_or_default()
         );
         self.add(GapReason::UnlistedKeys, None, message);

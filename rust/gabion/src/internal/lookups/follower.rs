@@ -261,6 +261,13 @@ impl Follower {
             self.saved = Some(entries.digest());
             if !entries.is_partial() || !self.has_whole_list() {
                 entries.prefault();
+                // A process that found no copy had nothing to compare these with.
+                if record
+                    .as_ref()
+                    .is_none_or(|own| !self.is_among(&own.earlier))
+                {
+                    self.note_departures(&entries);
+                }
                 self.sync_former();
                 self.activate(entries);
             }
@@ -268,6 +275,20 @@ impl Follower {
         if let Some(record) = record {
             self.has_read |= record.attempted_ms >= self.started_ms;
             self.record = record;
+        }
+    }
+
+    /// Whether the active entries have one of these digests.
+    fn is_among(&self, digests: &[u64]) -> bool {
+        self.list
+            .snapshot()
+            .is_some_and(|own| digests.contains(&own.digest()))
+    }
+
+    /// Call it before the entries change, so that no export and no restart finds a key in neither.
+    fn note_departures(&self, entries: &Snapshot) {
+        if let (Some(former), Some(old)) = (&self.former, self.list.snapshot()) {
+            former.tracked.compare(&old, entries);
         }
     }
 
@@ -324,11 +345,8 @@ impl Follower {
         if let Some(before) = before {
             self.note_change(&before, &entries);
         }
-        // Before the entries change, so that no export and no restart finds a key in neither.
-        if let (Some(former), Some(old)) = (&mut self.former, self.list.snapshot()) {
-            former.tracked.compare(&old, &entries);
-            former.sync();
-        }
+        self.note_departures(&entries);
+        self.sync_former();
         self.saved = None;
         self.activate(entries);
     }

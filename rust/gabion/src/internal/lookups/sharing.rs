@@ -21,7 +21,7 @@ use crate::internal::events::Events;
 
 const IDENTITY: CounterIdentity = CounterIdentity(*b"left its lookup ");
 /// Members notice one departure at slightly different times, and one report of it is enough.
-const SAME_DEPARTURE_S: u64 = 5;
+pub(super) const SAME_DEPARTURE_S: u64 = 5;
 /// How often the count of the keys that are still needed is renewed.
 const RECOUNT_S: u64 = 60;
 
@@ -75,8 +75,8 @@ impl FormerKeys for Exchange {
         for lookup in &self.lookups {
             set_clock(&lookup.tracked.former, now_ns);
         }
-        let has_changed = self.lookups.iter().any(Lookup::has_changed);
-        if !has_changed && self.revision == node.former_keys_revision() && now_s < self.due_s {
+        let is_due = self.lookups.iter().any(|own| own.is_due(now_s));
+        if !is_due && self.revision == node.former_keys_revision() && now_s < self.due_s {
             return None;
         }
         let mut known = Vec::new();
@@ -86,7 +86,7 @@ impl FormerKeys for Exchange {
             let Lookup {
                 tracked, versions, ..
             } = lookup;
-            let unseen_s = versions.exchange(&mut Pairs { node, now_s }, tracked.kept_s);
+            let unseen_s = versions.exchange(&mut Pairs { node, now_s }, tracked);
             if let Some(events) = &self.events {
                 events.history().rules.set_unseen_s(&tracked.name, unseen_s);
             }
@@ -107,8 +107,8 @@ impl FormerKeys for Exchange {
 }
 
 impl Lookup {
-    fn has_changed(&self) -> bool {
-        !Arc::ptr_eq(&self.exchanged, &self.tracked.former.all()) || self.versions.has_changed()
+    fn is_due(&self, now_s: u64) -> bool {
+        !Arc::ptr_eq(&self.exchanged, &self.tracked.former.all()) || self.versions.is_due(now_s)
     }
 
     /// `names` has those of all lookups. Any other may be this one's former name.

@@ -2,10 +2,12 @@
 //! knows which keys have left it. spec: use-11
 
 use gabion_rule::attributes::Attribute;
-use gabion_rule::internal::lists::{entries_of, former_of, list_of};
+use gabion_rule::internal::lists::{entries_of, former_of, list_of, Departures};
 use gabion_rule::{flag_name, Key};
 
+use super::former::Tracked;
 use super::pairs::{pair_of, Pairs, VERSIONS};
+use super::sharing::SAME_DEPARTURE_S;
 use super::unix_ms;
 
 /// The second number in the register of a version that a starting member did not have.
@@ -13,6 +15,7 @@ const UNSEEN: u64 = 0;
 const COMPARED: u64 = 1;
 /// Below these bits, a sequence number counts changes. Above them is its inverted start.
 const CHANGE_BITS: u32 = 20;
+const REMINDER_S: u64 = SAME_DEPARTURE_S + 1;
 
 /// The digests of the versions that this member has had.
 #[derive(PartialEq, Eq)]
@@ -30,6 +33,8 @@ pub(super) struct Versions {
     exchanged: Option<Digests>,
     /// The start of the sequence that it took part in then.
     sequence: Option<u64>,
+    /// While the latest version is another, when it next says that its own is still in use.
+    reminder_s: Option<u64>,
 }
 
 impl Versions {
@@ -42,6 +47,7 @@ impl Versions {
             },
             exchanged: None,
             sequence: None,
+            reminder_s: None,
         }
     }
 
@@ -59,12 +65,32 @@ impl Versions {
         Some(Digests { present, compared })
     }
 
-    pub(super) fn has_changed(&self) -> bool {
-        self.digests() != self.exchanged
+    fn must_remind(&self, now_s: u64) -> bool {
+        self.reminder_s.is_some_and(|due_s| due_s <= now_s)
+    }
+
+    pub(super) fn is_due(&self, now_s: u64) -> bool {
+        self.must_remind(now_s) || self.digests() != self.exchanged
+    }
+
+    /// An entry that other members have dropped is counted here until this one drops it too, which
+    /// may be by a restart. So its departure moves to the present.
+    fn postpone_departures(&self, tracked: &Tracked, now_s: u64) {
+        let Some(entries) = entries_of(&self.attribute) else {
+            return;
+        };
+        let mut kept = Departures::new();
+        for departure in tracked.former.all().keys() {
+            if entries.get(&departure.key) == Some(&departure.value) {
+                kept.insert(departure.clone(), now_s);
+            }
+        }
+        tracked.merge(&kept);
     }
 
     /// Returns when an unseen change was last noticed: 0 for never, `None` without a whole list.
-    pub(super) fn exchange(&mut self, pairs: &mut Pairs<'_>, kept_s: u64) -> Option<u64> {
+    pub(super) fn exchange(&mut self, pairs: &mut Pairs<'_>, tracked: &Tracked) -> Option<u64> {
+        let (kept_s, now_s) = (tracked.kept_s, pairs.now_s);
         let own = self.digests()?;
         let name = flag_name(&self.attribute.name);
         let latest_id = Key::new(!name, name);
@@ -73,14 +99,10 @@ impl Versions {
         let (mut number, mut latest) = pairs.get(latest_id).unwrap_or(first);
         let is_joining = self.sequence != Some(number >> CHANGE_BITS);
         let had = self.exchanged.as_ref().map(|before| before.present);
-        if latest != own.present && (is_joining || had != Some(own.present)) {
+        let is_ahead = self.must_remind(now_s) && own.compared.contains(&latest);
+        if latest != own.present && (is_joining || is_ahead || had != Some(own.present)) {
             if is_joining && !own.compared.contains(&latest) {
-                pairs.raise(
-                    kept_s,
-                    VERSIONS,
-                    Key::new(name, latest),
-                    (pairs.now_s, UNSEEN),
-                );
+                pairs.raise(kept_s, VERSIONS, Key::new(name, latest), (now_s, UNSEEN));
             }
             (number, latest) = (number.saturating_add(1), own.present);
         }
@@ -92,6 +114,17 @@ impl Versions {
             }
         }
         let present_id = Key::new(name, own.present);
+        if latest == own.present {
+            self.reminder_s = None;
+        } else if self.must_remind(now_s) {
+            self.postpone_departures(tracked, now_s);
+            if let Some((_, UNSEEN)) = pairs.get(present_id) {
+                pairs.raise(kept_s, VERSIONS, present_id, (now_s, UNSEEN));
+            }
+            self.reminder_s = Some(now_s + REMINDER_S);
+        } else {
+            self.reminder_s.get_or_insert(now_s + REMINDER_S);
+        }
         self.sequence = Some(number >> CHANGE_BITS);
         self.exchanged = Some(own);
         let mut unseen_s = 0;

@@ -404,7 +404,7 @@ fn a_change_that_comes_with_a_restart_is_a_gap_in_its_period_alone() {
             assert_eq!(used(&complete(member, "current")), usage([("acme", 1)]));
             let (reasons, errors) = gaps(member, &["--previous"]);
             assert_eq!(reasons, ["unlisted_keys"]);
-            errors.assert_contains("restart at 2040-02-10T00:0");
+            errors.assert_contains("until about 2040-02-10T00:0");
             errors.assert_contains("2 more hits");
         });
     }
@@ -429,4 +429,28 @@ fn so_is_one_that_comes_with_a_replacement_until_the_earlier_list_has_been_loade
         used(&complete(&new.member, "current")),
         usage([("acme", 7), ("globex", 2)])
     );
+}
+
+// spec: use-11
+#[test]
+fn a_customer_whom_a_peer_still_lists_has_not_left_yet() {
+    let home = directory(&[("plans.csv", &list(&["acme", "globex"]))]);
+    on_day(&home, 2, POLICY, |member| {
+        change_list(&home, member, &["acme"])
+    });
+    let clock = clock_at(MARCH_S + DAY_S);
+    let late = Pod::start(&["acme", "globex"], &clock, "");
+    late.member.hit("d user=acme*7 user=globex*2");
+    let peers = home.file("peers", "").display().to_string();
+    let settings = format!(
+        "{GOSSIP}discovery: {{file: '{peers}'}}\nstorage: {{state_file: '{}/state'}}\n",
+        home.0.display()
+    );
+    let member = start(&home, &clock, &settings);
+    let early = Pod { member, home };
+    connect(&[&early, &late]);
+    until("a row in the month after the first departure", || {
+        let page = early.member.json("GET /usage?lookup=plan", 200);
+        (used(&page) == usage([("acme", 7), ("globex", 2)])).then_some(())
+    });
 }
