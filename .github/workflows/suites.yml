@@ -44,7 +44,7 @@ jobs:
     runs-on: ubuntu-24.04
     # These suites unpack Debian's packages, and so need a Debian host.
     container:
-      image: ${{ contains(fromJSON('["alerts", "browser", "llm", "matrix", "packages", "proxies"]'), matrix.suite) && 'buildpack-deps:bookworm' || '' }}
+      image: ${{ contains(fromJSON('["alerts", "bazel", "bazel-all", "browser", "llm", "matrix", "packages", "proxies"]'), matrix.suite) && 'buildpack-deps:bookworm' || '' }}
       options: --privileged
     env:
       FUZZ_SECONDS: ${{ inputs.fuzz-seconds }}
@@ -56,18 +56,20 @@ jobs:
         uses: ./.github/setup
       - if: job.container.id != ''
         uses: dtolnay/rust-toolchain@stable
+        with: {components: "clippy,rustfmt"}
       # The checkout belongs to the runner's user, and the image has no package lists.
       - if: job.container.id != ''
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE" && apt-get update
       - if: startsWith(matrix.suite, 'bazel')
         uses: bazel-contrib/setup-bazel@0.14.0
         with:
+          bazelisk-version: 1.x # the runner's own is not in the container
           bazelisk-cache: true
           disk-cache: ${{ matrix.suite }}
           repository-cache: true
       - if: matrix.suite == 'nix'
         uses: DeterminateSystems/nix-installer-action@v16
-      - if: matrix.suite == 'proxies'
+      - if: matrix.suite == 'proxies' || matrix.suite == 'kubernetes'
         uses: mamba-org/setup-micromamba@v2
       - if: matrix.suite != 'netlab'
         run: ./tools/suite ${{ matrix.suite }}

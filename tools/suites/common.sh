@@ -16,7 +16,10 @@ need_root() {
 # Puts a command that runs Bazel into BAZEL: the machine's own, or that of the offline environment.
 need_bazel() {
     BAZEL=(bazel)
-    ! have bazel || return 0
+    if have bazel; then
+        ./tools/nginx-module need-matrix
+        return
+    fi
     need_root "for the offline environment, since there is no bazel in PATH"
     ./tools/bazel-offline
     BAZEL=(./tools/shell "${BAZEL[@]}")
