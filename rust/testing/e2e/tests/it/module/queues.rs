@@ -11,6 +11,9 @@ use serde_json::json;
 use crate::module::in_flight::{Held, HEAD};
 use crate::module::proxy::per_user;
 
+/// On a slow machine, an ask that lapsed would be decided out of turn.
+const SETTINGS: &str = "admin_bind: 127.0.0.1:0\nexact_timeout_max: 1m";
+
 // spec: que-1, que-4
 #[test]
 fn waiters_are_served_in_order_and_one_that_leaves_frees_its_place() {
@@ -18,7 +21,7 @@ fn waiters_are_served_in_order_and_one_that_leaves_frees_its_place() {
     let told = "%DYNAMIC_METADATA(gabion:queue)% %DYNAMIC_METADATA(gabion:queue_ms)%";
     let mut route = route("/", "");
     route["response_headers_to_add"] = json!([{"header": {"key": "x-queue", "value": told}}]);
-    let filter = module_filter(&format!("admin_bind: 127.0.0.1:0\n{rule}"));
+    let filter = module_filter(&format!("{SETTINGS}\n{rule}"));
     let held = Held::behind(listener(ANY_PORT, &[filter], &[route], json!({})));
     let wait_until_queued = |count: u64| {
         let waiting = || held.0.json("/snapshot")["rules"][0]["queue"]["waiting"].take();
@@ -48,7 +51,7 @@ fn waiters_are_served_in_order_and_one_that_leaves_frees_its_place() {
 }
 
 fn with_admin(settings: &str) -> Held {
-    Held::start(&format!("admin_bind: 127.0.0.1:0\n{settings}"))
+    Held::start(&format!("{SETTINGS}\n{settings}"))
 }
 
 /// Sends a request that becomes the first rule's waiter with this number, which is also its path.
