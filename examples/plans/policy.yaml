@@ -2,6 +2,7 @@ attributes:
   plan:
     lookup:
       from: customer
+      key_column: customer
       column: plan
       url: http://127.0.0.1:8000/plans
       every: 2s
