@@ -176,6 +176,11 @@ impl Group {
             // A poll can take long, so what is at hand is read first.
             self.feed.look();
             self.read(&mut settled);
+            for follower in &mut self.followers {
+                if follower.notices_other_version() {
+                    self.feed.hurry();
+                }
+            }
             let need = self.followers.iter().map(Follower::need).max();
             if self.feed.poll(need.unwrap_or_default()) {
                 self.read(&mut settled);

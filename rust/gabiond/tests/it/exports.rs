@@ -67,9 +67,13 @@ struct Pod {
 impl Pod {
     fn start(customers: &[impl AsRef<str>], clock: &Clock, settings: &str) -> Pod {
         let home = directory(&[("plans.csv", &list(customers))]);
+        Pod::launch(home, clock, &format!("{settings}{POLICY}"))
+    }
+
+    fn launch(home: Scratch, clock: &Clock, config: &str) -> Pod {
         let peers = home.file("peers", "").display().to_string();
-        let settings = format!("{GOSSIP}discovery: {{file: '{peers}'}}\n{settings}");
-        let member = start(&home, clock, &settings);
+        let config = format!("{GOSSIP}discovery: {{file: '{peers}'}}\n{config}");
+        let member = launch(&home, clock, &config);
         Pod { member, home }
     }
 }

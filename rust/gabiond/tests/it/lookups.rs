@@ -2,7 +2,7 @@
 
 mod fetching;
 mod keeping;
-mod server;
+pub(crate) mod server;
 
 use crate::common::*;
 use server::Server;

@@ -134,8 +134,8 @@ impl RuleNotes {
         }
     }
 
-    /// When a lookup was last found to have changed unseen: 0 for never, and `None` while the
-    /// driver waits for its entries. spec: use-11
+    /// When another version of a lookup, which nobody has compared, was last in use: 0 for never,
+    /// and `None` while the driver waits for its entries. spec: use-11
     pub(crate) fn unseen_s(&self, lookup: &str) -> Option<u64> {
         let unseen_s = self.get(flag_name(lookup), UNSEEN_S);
         (unseen_s != u64::MAX).then_some(unseen_s)

@@ -89,6 +89,13 @@ impl Feed {
         }
     }
 
+    /// Has a URL polled ahead of its time.
+    pub(super) fn hurry(&mut self) {
+        if let Origin::Url(poller) = &mut self.origin {
+            poller.hurry();
+        }
+    }
+
     /// Asks the server if that is due, and returns whether it was.
     pub(super) fn poll(&mut self, need: Need) -> bool {
         match &mut self.origin {

@@ -61,6 +61,9 @@ pub(super) struct Follower {
     /// Replaced entries, which are freed here so that no request has to.
     retired: Vec<Arc<Snapshot>>,
     log: Log,
+    events: Option<Arc<Events>>,
+    /// When another version was last known to be in use.
+    unseen_s: u64,
 }
 
 impl Follower {
@@ -74,7 +77,9 @@ impl Follower {
         events: Option<Arc<Events>>,
     ) -> Follower {
         let mut follower = Follower {
-            log: Log::new(lookup, events),
+            log: Log::new(lookup, events.clone()),
+            events,
+            unseen_s: 0,
             store: Store::new(lookup, reader.fingerprint()),
             reader,
             list: Arc::clone(lookup.list),
@@ -155,6 +160,16 @@ impl Follower {
         } else {
             Need::Nothing
         }
+    }
+
+    /// Whether it has just learnt of a version that nobody has compared with its own. In a rolling
+    /// replacement only the old members can do that, and they are about to stop. spec: use-11
+    pub(super) fn notices_other_version(&mut self) -> bool {
+        let Some(events) = &self.events else {
+            return false;
+        };
+        let unseen_s = events.history().rules.unseen_s(self.name()).unwrap_or(0);
+        std::mem::replace(&mut self.unseen_s, unseen_s) < unseen_s
     }
 
     /// Whether a start or a reload has nothing more to wait for.

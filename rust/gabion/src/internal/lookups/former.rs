@@ -24,6 +24,8 @@ const HOUR_NS: u64 = DAY_NS / 24;
 /// A process keeps a key this much longer than it is needed, so that all that share a lookup have
 /// those that are.
 const SLACK_S: u64 = 3_600;
+/// Members notice one thing at slightly different times, and one report of it is enough.
+const SAME_TIME_S: u64 = 5;
 
 /// A key in Base64, its value likewise, and when it left.
 type Line = (String, String, u64);
@@ -37,6 +39,8 @@ pub(crate) struct Tracked {
     pub(crate) former: Arc<Former>,
     /// For how long an export can need a key that has left.
     pub(crate) kept_s: u64,
+    /// The periods that an export of it can be about.
+    periods: Vec<Periods>,
     /// The [`rule_id`] of each of those rules.
     pub(super) rules: Vec<u64>,
     /// Whether one counts by its values alone, as by the organisations of API keys.
@@ -45,8 +49,12 @@ pub(crate) struct Tracked {
     is_part_of_key: bool,
 }
 
+fn periods_of(rule: &Rule) -> Option<Periods> {
+    Periods::of(&SubSpec::of(rule).plan)
+}
+
 fn has_periods(rule: &Rule) -> bool {
-    Periods::of(&SubSpec::of(rule).plan).is_some()
+    periods_of(rule).is_some()
 }
 
 /// Whether a rule's key depends on an attribute.
@@ -88,12 +96,12 @@ impl Tracked {
         let from = attribute.derivation.inputs().next()?;
         let mut billed = Vec::new();
         let mut period_s = None;
+        let mut periods = Vec::new();
         let mut is_billed_by_value = false;
         let mut is_part_of_key = false;
         for (rule, index) in rules.rules().iter().zip(0..=RuleIdx::MAX) {
             if is_billed_by(rules, rule, from) {
                 billed.push(rule_id(rules, index));
-                period_s = period_s.max(Some(rule.algorithm.period_ns() / SECOND_NS));
                 if is_billed_by(rules, rule, &attribute.name) {
                     is_billed_by_value = true;
                 } else if has_periods(rule) && counts_by(rules, rule, &attribute.name) {
@@ -101,12 +109,17 @@ impl Tracked {
                 }
             } else if counts_by(rules, rule, &attribute.name) && is_billed_above(rules, rule, from)
             {
-                period_s = period_s.max(Some(rule.algorithm.period_ns() / SECOND_NS));
                 is_part_of_key = true;
+            } else {
+                continue;
             }
+            period_s = period_s.max(Some(rule.algorithm.period_ns() / SECOND_NS));
+            periods.extend(periods_of(rule));
         }
         let period_s = period_s?;
+        periods.dedup();
         Some(Tracked {
+            periods,
             rules: billed,
             is_billed_by_value,
             is_part_of_key,
@@ -116,6 +129,21 @@ impl Tracked {
             // Two periods, which may be months of more than their mean length.
             kept_s: 2 * period_s + period_s / 8 + 60,
         })
+    }
+
+    /// The first second after `time_s` with which a period starts.
+    pub(super) fn next_period_s(&self, time_s: u64) -> u64 {
+        let time_ns = time_s.saturating_mul(SECOND_NS);
+        let ends = self.periods.iter().map(|own| own.span_ns(own.at(time_ns)));
+        ends.map(|span| span.end.div_ceil(SECOND_NS))
+            .min()
+            .unwrap_or(u64::MAX)
+    }
+
+    /// Whether `time_s` is so much later than `known_s` that it can change an export.
+    pub(super) fn is_later(&self, time_s: u64, known_s: u64) -> bool {
+        time_s > known_s
+            && (time_s - known_s > SAME_TIME_S || time_s >= self.next_period_s(known_s))
     }
 
     /// Cluster time. Relaxed: the offset publishes no other memory.
@@ -324,5 +352,34 @@ impl FormerFile {
             (BASE64_STANDARD.encode(&departure.key), value, *left_s)
         });
         self.file.save(&serde_json::to_vec(&Vec::from_iter(lines))?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn close_times_differ_only_across_the_start_of_a_period() {
+        let minutes = Periods::of_epochs(60 * SECOND_NS, 1);
+        let tracked = Tracked {
+            name: String::new(),
+            from: String::new(),
+            former: Arc::default(),
+            kept_s: 0,
+            periods: Vec::from_iter(minutes),
+            rules: Vec::new(),
+            is_billed_by_value: false,
+            is_part_of_key: false,
+        };
+        for (time_s, known_s, is_later) in [
+            (119, 114, false),
+            (119, 113, true),
+            (120, 119, true),
+            (121, 120, false),
+            (119, 120, false),
+        ] {
+            assert_eq!(tracked.is_later(time_s, known_s), is_later, "{time_s}");
+        }
     }
 }

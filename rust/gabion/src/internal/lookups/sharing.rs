@@ -20,8 +20,6 @@ use crate::denied::{decrypt, encrypt};
 use crate::internal::events::Events;
 
 const IDENTITY: CounterIdentity = CounterIdentity(*b"left its lookup ");
-/// Members notice one departure at slightly different times, and one report of it is enough.
-pub(super) const SAME_DEPARTURE_S: u64 = 5;
 /// How often the count of the keys that are still needed is renewed.
 const RECOUNT_S: u64 = 60;
 
@@ -131,10 +129,10 @@ impl Lookup {
             ];
             let id = hasher.key(&IDENTITY, &parts, 0);
             let shared_s = node.former_key(id).map_or(0, |shared| shared.left_s);
-            if left_s > shared_s + SAME_DEPARTURE_S && left_s >= since_s {
+            if tracked.is_later(left_s, shared_s) && left_s >= since_s {
                 own.push(self.register(hasher, id, departure, left_s));
             }
-            if left_s + SAME_DEPARTURE_S >= shared_s {
+            if !tracked.is_later(shared_s, left_s) {
                 current.insert(id);
             }
         }

@@ -7,15 +7,15 @@ use gabion_rule::{flag_name, Key};
 
 use super::former::Tracked;
 use super::pairs::{pair_of, Pairs, VERSIONS};
-use super::sharing::SAME_DEPARTURE_S;
 use super::unix_ms;
 
-/// The second number in the register of a version that a starting member did not have.
+/// The second number in the register of a version. The first is when it was last in use.
 const UNSEEN: u64 = 0;
 const COMPARED: u64 = 1;
 /// Below these bits, a sequence number counts changes. Above them is its inverted start.
 const CHANGE_BITS: u32 = 20;
-const REMINDER_S: u64 = SAME_DEPARTURE_S + 1;
+/// How often, besides at the start of a period, a member that differs says so again.
+const REMINDER_S: u64 = 60;
 
 /// The digests of the versions that this member has had.
 #[derive(PartialEq, Eq)]
@@ -33,8 +33,10 @@ pub(super) struct Versions {
     exchanged: Option<Digests>,
     /// The start of the sequence that it took part in then.
     sequence: Option<u64>,
-    /// While the latest version is another, when it next says that its own is still in use.
+    /// While it may differ from a peer, when it next says that its version is in use.
     reminder_s: Option<u64>,
+    /// Before this time it does not insist on its version, or two members would never stop.
+    silent_until_s: u64,
 }
 
 impl Versions {
@@ -48,6 +50,7 @@ impl Versions {
             exchanged: None,
             sequence: None,
             reminder_s: None,
+            silent_until_s: 0,
         }
     }
 
@@ -65,12 +68,8 @@ impl Versions {
         Some(Digests { present, compared })
     }
 
-    fn must_remind(&self, now_s: u64) -> bool {
-        self.reminder_s.is_some_and(|due_s| due_s <= now_s)
-    }
-
     pub(super) fn is_due(&self, now_s: u64) -> bool {
-        self.must_remind(now_s) || self.digests() != self.exchanged
+        self.reminder_s.is_some_and(|due_s| due_s <= now_s) || self.digests() != self.exchanged
     }
 
     /// An entry that other members have dropped is counted here until this one drops it too, which
@@ -80,61 +79,126 @@ impl Versions {
             return;
         };
         let mut kept = Departures::new();
-        for departure in tracked.former.all().keys() {
-            if entries.get(&departure.key) == Some(&departure.value) {
+        for (departure, &left_s) in &*tracked.former.all() {
+            let is_present = entries.get(&departure.key) == Some(&departure.value);
+            if is_present && tracked.is_later(now_s, left_s) {
                 kept.insert(departure.clone(), now_s);
             }
         }
         tracked.merge(&kept);
     }
 
-    /// Returns when an unseen change was last noticed: 0 for never, `None` without a whole list.
+    /// Returns when a version that nobody has compared was last in use, other than this member's:
+    /// 0 for never, `None` without a whole list.
     pub(super) fn exchange(&mut self, pairs: &mut Pairs<'_>, tracked: &Tracked) -> Option<u64> {
-        let (kept_s, now_s) = (tracked.kept_s, pairs.now_s);
+        let now_s = pairs.now_s;
         let own = self.digests()?;
-        let name = flag_name(&self.attribute.name);
-        let latest_id = Key::new(!name, name);
+        let mut registers = Registers {
+            pairs,
+            name: flag_name(&self.attribute.name),
+            kept_s: tracked.kept_s,
+        };
+        for &digest in &own.compared {
+            if let Some(used_s) = registers.unseen_s(digest) {
+                registers.record(digest, used_s, COMPARED);
+            }
+        }
+        let own_unseen_s = registers.unseen_s(own.present);
+        if own_unseen_s.is_some_and(|used_s| tracked.is_later(now_s, used_s)) {
+            registers.record(own.present, now_s, UNSEEN);
+        }
+        let reminder_s = tracked.next_period_s(now_s).min(now_s + REMINDER_S);
+        let differs = self.exchange_latest(&mut registers, &own, reminder_s);
+        if differs {
+            self.postpone_departures(tracked, now_s);
+        }
+        self.reminder_s = (differs || own_unseen_s.is_some()).then_some(reminder_s);
+        let unseen_s = registers.last_unseen_s_except(own.present);
+        self.exchanged = Some(own);
+        Some(unseen_s)
+    }
+
+    /// Makes this member's version the latest, unless it only lags. Returns whether another was.
+    fn exchange_latest(
+        &mut self,
+        registers: &mut Registers<'_, '_>,
+        own: &Digests,
+        reminder_s: u64,
+    ) -> bool {
+        let now_s = registers.pairs.now_s;
         // The oldest sequence wins, so a member that has yet to hear its peers overwrites nothing.
         let first = (!unix_ms() << CHANGE_BITS, own.present);
-        let (mut number, mut latest) = pairs.get(latest_id).unwrap_or(first);
-        let is_joining = self.sequence != Some(number >> CHANGE_BITS);
-        let had = self.exchanged.as_ref().map(|before| before.present);
-        let is_ahead = self.must_remind(now_s) && own.compared.contains(&latest);
-        if latest != own.present && (is_joining || is_ahead || had != Some(own.present)) {
-            if is_joining && !own.compared.contains(&latest) {
-                pairs.raise(kept_s, VERSIONS, Key::new(name, latest), (now_s, UNSEEN));
-            }
-            (number, latest) = (number.saturating_add(1), own.present);
-        }
-        pairs.raise(kept_s, VERSIONS, latest_id, (number, latest));
-        for &digest in &own.compared {
-            let id = Key::new(name, digest);
-            if let Some((noticed_s, UNSEEN)) = pairs.get(id) {
-                pairs.raise(kept_s, VERSIONS, id, (noticed_s, COMPARED));
-            }
-        }
-        let present_id = Key::new(name, own.present);
+        let (number, latest) = registers.latest().unwrap_or(first);
+        let sequence = Some(number >> CHANGE_BITS);
+        let is_joining = std::mem::replace(&mut self.sequence, sequence) != sequence;
         if latest == own.present {
-            self.reminder_s = None;
-        } else if self.must_remind(now_s) {
-            self.postpone_departures(tracked, now_s);
-            if let Some((_, UNSEEN)) = pairs.get(present_id) {
-                pairs.raise(kept_s, VERSIONS, present_id, (now_s, UNSEEN));
-            }
-            self.reminder_s = Some(now_s + REMINDER_S);
-        } else {
-            self.reminder_s.get_or_insert(now_s + REMINDER_S);
+            registers.set_latest(number, latest);
+            return false;
         }
-        self.sequence = Some(number >> CHANGE_BITS);
-        self.exchanged = Some(own);
-        let mut unseen_s = 0;
-        for register in pairs.node.former_keys() {
-            if register.id.a == present_id.a && register.id != present_id {
-                if let Some((noticed_s, UNSEEN)) = pair_of(register) {
-                    unseen_s = unseen_s.max(noticed_s);
+        let is_accounted = own.compared.contains(&latest) || registers.unseen_s(latest).is_some();
+        // Either this member is new, or one that is has not had this member's version.
+        let is_unseen = !is_accounted && (is_joining || registers.unseen_s(own.present).is_some());
+        if is_unseen {
+            registers.record(latest, now_s, UNSEEN);
+        }
+        let had = self.exchanged.as_ref().map(|before| before.present);
+        if is_joining || is_unseen || had != Some(own.present) {
+            registers.set_latest(number.saturating_add(1), own.present);
+        } else if is_accounted && now_s >= self.silent_until_s {
+            // The member with the latest version may have gone.
+            self.silent_until_s = reminder_s;
+            registers.set_latest(number.saturating_add(1), own.present);
+        }
+        true
+    }
+}
+
+/// The registers of one lookup.
+struct Registers<'a, 'n> {
+    pairs: &'a mut Pairs<'n>,
+    name: u64,
+    kept_s: u64,
+}
+
+impl Registers<'_, '_> {
+    fn latest_id(&self) -> Key {
+        Key::new(!self.name, self.name)
+    }
+
+    /// A sequence number, and the digest of the latest version.
+    fn latest(&self) -> Option<(u64, u64)> {
+        self.pairs.get(self.latest_id())
+    }
+
+    fn set_latest(&mut self, number: u64, digest: u64) {
+        let id = self.latest_id();
+        self.pairs
+            .raise(self.kept_s, VERSIONS, id, (number, digest));
+    }
+
+    fn record(&mut self, digest: u64, used_s: u64, state: u64) {
+        let id = Key::new(self.name, digest);
+        self.pairs.raise(self.kept_s, VERSIONS, id, (used_s, state));
+    }
+
+    /// When a version was last in use, if it awaits a comparison.
+    fn unseen_s(&self, digest: u64) -> Option<u64> {
+        match self.pairs.get(Key::new(self.name, digest)) {
+            Some((used_s, UNSEEN)) => Some(used_s),
+            _ => None,
+        }
+    }
+
+    fn last_unseen_s_except(&self, digest: u64) -> u64 {
+        let except = Key::new(self.name, digest);
+        let mut last_s = 0;
+        for register in self.pairs.node.former_keys() {
+            if register.id.a == except.a && register.id != except {
+                if let Some((used_s, UNSEEN)) = pair_of(register) {
+                    last_s = last_s.max(used_s);
                 }
             }
         }
-        Some(unseen_s)
+        last_s
     }
 }

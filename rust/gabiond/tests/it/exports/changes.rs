@@ -4,6 +4,7 @@ use proptest::strategy::{Strategy as _, ValueTree as _};
 use proptest::test_runner::TestRunner;
 
 use super::*;
+use crate::lookups::server::Server;
 
 /// Runs a member with a state file on a day of February, or of March from the 30th.
 fn on_day(home: &Scratch, day: u64, policy: &str, act: impl FnOnce(&Member)) {
@@ -441,16 +442,64 @@ fn a_customer_whom_a_peer_still_lists_has_not_left_yet() {
     let clock = clock_at(MARCH_S + DAY_S);
     let late = Pod::start(&["acme", "globex"], &clock, "");
     late.member.hit("d user=acme*7 user=globex*2");
-    let peers = home.file("peers", "").display().to_string();
-    let settings = format!(
-        "{GOSSIP}discovery: {{file: '{peers}'}}\nstorage: {{state_file: '{}/state'}}\n",
-        home.0.display()
-    );
-    let member = start(&home, &clock, &settings);
-    let early = Pod { member, home };
+    let state = format!("storage: {{state_file: '{}/state'}}\n", home.0.display());
+    let early = Pod::launch(home, &clock, &(state + POLICY));
     connect(&[&early, &late]);
     until("a row in the month after the first departure", || {
         let page = early.member.json("GET /usage?lookup=plan", 200);
         (used(&page) == usage([("acme", 7), ("globex", 2)])).then_some(())
+    });
+}
+
+// spec: use-11
+#[test]
+fn a_canary_with_another_list_is_a_gap_in_its_period_alone() {
+    let disk = Scratch::new();
+    let state = format!("storage: {{state_file: '{}/state'}}\n", disk.0.display());
+    let clock = clock_at(MARCH_S - 20 * DAY_S);
+    let mut old = Pod::start(&["acme"], &clock, &state);
+    old.member.hit("d user=acme*7");
+    complete(&old.member, "current");
+    let mut canary = Pod::start(&["acme", "globex"], &clock, "");
+    canary.member.hit("d user=globex*2");
+    connect(&[&old, &canary]);
+    wait_for_unseen_change(&old.member);
+    canary.member.shut_down();
+    old.member.shut_down();
+
+    let next = Pod::start(&["acme"], &clock_at(MARCH_S + DAY_S), &state);
+    next.member.hit("d user=acme*1 user=stranger*1");
+    assert_eq!(
+        used(&complete(&next.member, "current")),
+        usage([("acme", 1)])
+    );
+    assert_eq!(gaps(&next.member, &["--previous"]).0, ["unlisted_keys"]);
+}
+
+// spec: use-11
+#[test]
+fn an_old_member_polls_early_to_compare_its_list_with_that_of_a_new_one() {
+    let server = Server::start();
+    let serve = |customers: &[&str]| {
+        let body = list(customers);
+        let length = body.len();
+        server.answer(format!(
+            "HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n{body}"
+        ));
+    };
+    let source = format!("url: '{}', every: 1d", server.url());
+    let policy = POLICY.replace("file: plans.csv", &source);
+    let clock = clock_at(MARCH_S + DAY_S);
+    serve(&["acme", "globex"]);
+    let old = Pod::launch(Scratch::new(), &clock, &policy);
+    old.member
+        .hit("d user=acme*7 user=globex*2 user=stranger*1");
+    complete(&old.member, "current");
+    serve(&["acme", "hooli"]);
+    let new = Pod::launch(Scratch::new(), &clock, &policy);
+    connect(&[&old, &new]);
+    let expected = usage([("acme", 7), ("globex", 2), ("hooli", 0)]);
+    wait_for("the customer who has left", || {
+        used(&complete(&new.member, "current")) == expected
     });
 }

@@ -15,7 +15,7 @@ struct Shared {
     requests: Vec<String>,
 }
 
-pub(super) struct Server {
+pub(crate) struct Server {
     url: String,
     shared: Arc<Mutex<Shared>>,
     /// In PEM; empty without TLS.
@@ -39,7 +39,7 @@ fn serve(stream: impl Read + Write, shared: &Mutex<Shared>) -> std::io::Result<(
 }
 
 impl Server {
-    pub(super) fn start() -> Server {
+    pub(crate) fn start() -> Server {
         Self::listen(None, String::new())
     }
 
@@ -81,12 +81,12 @@ impl Server {
         server
     }
 
-    pub(super) fn url(&self) -> &str {
+    pub(crate) fn url(&self) -> &str {
         &self.url
     }
 
     /// With an empty answer it hangs until the client leaves.
-    pub(super) fn answer(&self, answer: impl AsRef<[u8]>) {
+    pub(crate) fn answer(&self, answer: impl AsRef<[u8]>) {
         self.shared.lock().unwrap().answer = answer.as_ref().to_vec();
     }
 
