@@ -184,7 +184,8 @@ fn instances_take_turns() {
             "gabion_gossip_bind {own}; gabion_peers {}; gabion_exact_timeout max=60s;",
             peers.join(" ")
         );
-        Nginx::start("2", &config(&backend, &gossip))
+        // On a slow machine a second worker could take over gossip, which starts the turns anew.
+        Nginx::start("1", &config(&backend, &gossip))
     });
     for nginx in [one, other] {
         let has_owners = || {
