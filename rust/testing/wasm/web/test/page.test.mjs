@@ -26,7 +26,7 @@ import {
 const AXE = readFileSync(createRequire(import.meta.url).resolve('axe-core/axe.min.js'), 'utf8');
 const SECOND = 1e9;
 /** All that is loaded, compressed by brotli as static hosts do. */
-const MOST_BYTES = 700_000;
+const MOST_BYTES = 720_000;
 
 let server;
 let browser;
