@@ -27,7 +27,8 @@ const HAS_HAD_TENANT: usize = 10;
 const WITHOUT_TENANT: usize = 11;
 /// All ones while it is unknown.
 const UNSEEN_S: usize = 12;
-const SLOT_WORDS: usize = 13;
+const CAN_COMPARE: usize = 13;
+const SLOT_WORDS: usize = 14;
 /// The latest loss of any rule that has found no slot.
 const OTHERS_LOST_S: usize = SLOTS * SLOT_WORDS;
 
@@ -51,6 +52,15 @@ pub(crate) enum Origin {
     RuleChanged,
     /// A state file could not be loaded.
     StateLost,
+}
+
+/// The versions of a lookup that no member has compared with a later one. spec: use-11
+#[derive(Clone, Copy)]
+pub(crate) struct Unseen {
+    /// Whether this member would account for one of them by loading a later version.
+    pub(crate) can_compare: bool,
+    /// When any other was last in use; 0 for never.
+    pub(crate) other_s: u64,
 }
 
 pub(crate) struct RuleNotes(pub(super) RawMem);
@@ -128,10 +138,17 @@ impl RuleNotes {
         }
     }
 
-    pub(crate) fn set_unseen_s(&self, lookup: &str, unseen_s: Option<u64>) {
+    pub(crate) fn set_unseen(&self, lookup: &str, unseen: Option<Unseen>) {
         if let Some(at) = self.claim(flag_name(lookup)) {
-            self.0.swap(at + UNSEEN_S, unseen_s.unwrap_or(u64::MAX));
+            let other_s = unseen.map_or(u64::MAX, |unseen| unseen.other_s);
+            let can_compare = unseen.is_some_and(|unseen| unseen.can_compare);
+            self.0.swap(at + UNSEEN_S, other_s);
+            self.0.swap(at + CAN_COMPARE, can_compare.into());
         }
+    }
+
+    pub(crate) fn can_compare(&self, lookup: &str) -> bool {
+        self.get(flag_name(lookup), CAN_COMPARE) != 0
     }
 
     /// When another version of a lookup, which nobody has compared, was last in use: 0 for never,

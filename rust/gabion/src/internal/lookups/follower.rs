@@ -62,8 +62,8 @@ pub(super) struct Follower {
     retired: Vec<Arc<Snapshot>>,
     log: Log,
     events: Option<Arc<Events>>,
-    /// When another version was last known to be in use.
-    unseen_s: u64,
+    /// Whether a later version was awaited at the last look.
+    could_compare: bool,
 }
 
 impl Follower {
@@ -79,7 +79,7 @@ impl Follower {
         let mut follower = Follower {
             log: Log::new(lookup, events.clone()),
             events,
-            unseen_s: 0,
+            could_compare: false,
             store: Store::new(lookup, reader.fingerprint()),
             reader,
             list: Arc::clone(lookup.list),
@@ -162,14 +162,15 @@ impl Follower {
         }
     }
 
-    /// Whether it has just learnt of a version that nobody has compared with its own. In a rolling
-    /// replacement only the old members can do that, and they are about to stop. spec: use-11
+    /// Whether it has just learnt that a peer has a version that nobody has compared with its own.
+    /// In a rolling replacement only old members can, and they are about to stop. spec: use-11
     pub(super) fn notices_other_version(&mut self) -> bool {
         let Some(events) = &self.events else {
             return false;
         };
-        let unseen_s = events.history().rules.unseen_s(self.name()).unwrap_or(0);
-        std::mem::replace(&mut self.unseen_s, unseen_s) < unseen_s
+        let can_compare = events.history().rules.can_compare(self.name());
+        let could_compare = std::mem::replace(&mut self.could_compare, can_compare);
+        can_compare && !could_compare
     }
 
     /// Whether a start or a reload has nothing more to wait for.

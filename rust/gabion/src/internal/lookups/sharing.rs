@@ -84,9 +84,9 @@ impl FormerKeys for Exchange {
             let Lookup {
                 tracked, versions, ..
             } = lookup;
-            let unseen_s = versions.exchange(&mut Pairs { node, now_s }, tracked);
+            let unseen = versions.exchange(&mut Pairs { node, now_s }, tracked);
             if let Some(events) = &self.events {
-                events.history().rules.set_unseen_s(&tracked.name, unseen_s);
+                events.history().rules.set_unseen(&tracked.name, unseen);
             }
         }
         if let Some(events) = &self.events {

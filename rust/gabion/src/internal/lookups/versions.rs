@@ -8,6 +8,7 @@ use gabion_rule::{flag_name, Key};
 use super::former::Tracked;
 use super::pairs::{pair_of, Pairs, VERSIONS};
 use super::unix_ms;
+use crate::internal::history::{Unseen, SECOND_NS};
 
 /// The second number in the register of a version. The first is when it was last in use.
 const UNSEEN: u64 = 0;
@@ -16,6 +17,9 @@ const COMPARED: u64 = 1;
 const CHANGE_BITS: u32 = 20;
 /// How often, besides at the start of a period, a member that differs says so again.
 const REMINDER_S: u64 = 60;
+/// Members that follow one source can differ for this long, and for two polls. spec: lkp-7
+const GRACE_S: u64 = 10;
+const MISSED_MAX: usize = 32;
 
 /// The digests of the versions that this member has had.
 #[derive(PartialEq, Eq)]
@@ -37,6 +41,11 @@ pub(super) struct Versions {
     reminder_s: Option<u64>,
     /// Before this time it does not insist on its version, or two members would never stop.
     silent_until_s: u64,
+    /// While the latest version is one that it has not had, when it stops expecting to get that.
+    diverges_s: Option<u64>,
+    /// The versions that peers have polled from a URL since this member last did. It will compare
+    /// one from before them with one from after, which finds all but the briefest entries.
+    missed: Vec<u64>,
 }
 
 impl Versions {
@@ -51,6 +60,8 @@ impl Versions {
             sequence: None,
             reminder_s: None,
             silent_until_s: 0,
+            diverges_s: None,
+            missed: Vec::new(),
         }
     }
 
@@ -69,7 +80,25 @@ impl Versions {
     }
 
     pub(super) fn is_due(&self, now_s: u64) -> bool {
-        self.reminder_s.is_some_and(|due_s| due_s <= now_s) || self.digests() != self.exchanged
+        let mut times = self.reminder_s.into_iter().chain(self.diverges_s);
+        times.any(|due_s| due_s <= now_s) || self.digests() != self.exchanged
+    }
+
+    /// `None` unless the lookup polls a URL.
+    fn every_s(&self) -> Option<u64> {
+        let every_ns = list_of(&self.attribute)?.source.as_ref()?.every_ns()?;
+        Some(every_ns.div_ceil(SECOND_NS))
+    }
+
+    fn has_changed_to(&self, own: &Digests) -> bool {
+        self.exchanged.as_ref().map(|before| before.present) != Some(own.present)
+    }
+
+    fn note_missed(&mut self, digest: u64) {
+        let has_room = self.missed.len() < MISSED_MAX;
+        if self.every_s().is_some() && has_room && !self.missed.contains(&digest) {
+            self.missed.push(digest);
+        }
     }
 
     /// An entry that other members have dropped is counted here until this one drops it too, which
@@ -88,17 +117,24 @@ impl Versions {
         tracked.merge(&kept);
     }
 
-    /// Returns when a version that nobody has compared was last in use, other than this member's:
-    /// 0 for never, `None` without a whole list.
-    pub(super) fn exchange(&mut self, pairs: &mut Pairs<'_>, tracked: &Tracked) -> Option<u64> {
+    /// Returns `None` without a whole list.
+    pub(super) fn exchange(&mut self, pairs: &mut Pairs<'_>, tracked: &Tracked) -> Option<Unseen> {
         let now_s = pairs.now_s;
-        let own = self.digests()?;
+        let diverges_s = self.diverges_s.take();
+        let Some(own) = self.digests() else {
+            self.reminder_s = None;
+            return None;
+        };
         let mut registers = Registers {
             pairs,
             name: flag_name(&self.attribute.name),
             kept_s: tracked.kept_s,
         };
-        for &digest in &own.compared {
+        let mut compared = own.compared.clone();
+        if self.has_changed_to(&own) {
+            compared.append(&mut self.missed);
+        }
+        for digest in compared {
             if let Some(used_s) = registers.unseen_s(digest) {
                 registers.record(digest, used_s, COMPARED);
             }
@@ -108,14 +144,18 @@ impl Versions {
             registers.record(own.present, now_s, UNSEEN);
         }
         let reminder_s = tracked.next_period_s(now_s).min(now_s + REMINDER_S);
-        let differs = self.exchange_latest(&mut registers, &own, reminder_s);
+        let differs = self.exchange_latest(&mut registers, &own, reminder_s, diverges_s);
         if differs {
             self.postpone_departures(tracked, now_s);
         }
         self.reminder_s = (differs || own_unseen_s.is_some()).then_some(reminder_s);
-        let unseen_s = registers.last_unseen_s_except(own.present);
+        let mut comparable = self.missed.iter().copied().chain([own.present]);
+        let unseen = Unseen {
+            can_compare: comparable.any(|digest| registers.unseen_s(digest).is_some()),
+            other_s: registers.last_unseen_s_except(own.present),
+        };
         self.exchanged = Some(own);
-        Some(unseen_s)
+        Some(unseen)
     }
 
     /// Makes this member's version the latest, unless it only lags. Returns whether another was.
@@ -124,6 +164,7 @@ impl Versions {
         registers: &mut Registers<'_, '_>,
         own: &Digests,
         reminder_s: u64,
+        diverges_s: Option<u64>,
     ) -> bool {
         let now_s = registers.pairs.now_s;
         // The oldest sequence wins, so a member that has yet to hear its peers overwrites nothing.
@@ -136,19 +177,30 @@ impl Versions {
             return false;
         }
         let is_accounted = own.compared.contains(&latest) || registers.unseen_s(latest).is_some();
-        // Either this member is new, or one that is has not had this member's version.
-        let is_unseen = !is_accounted && (is_joining || registers.unseen_s(own.present).is_some());
-        if is_unseen {
-            registers.record(latest, now_s, UNSEEN);
-        }
-        let had = self.exchanged.as_ref().map(|before| before.present);
-        if is_joining || is_unseen || had != Some(own.present) {
-            registers.set_latest(number.saturating_add(1), own.present);
-        } else if is_accounted && now_s >= self.silent_until_s {
+        if is_joining || self.has_changed_to(own) {
+            if is_joining && !is_accounted {
+                registers.record(latest, now_s, UNSEEN);
+            }
+        } else if is_accounted {
             // The member with the latest version may have gone.
+            if now_s < self.silent_until_s {
+                return true;
+            }
             self.silent_until_s = reminder_s;
-            registers.set_latest(number.saturating_add(1), own.present);
+        } else {
+            let diverges_s =
+                diverges_s.unwrap_or(now_s + GRACE_S + 2 * self.every_s().unwrap_or(0));
+            if now_s < diverges_s {
+                self.diverges_s = Some(diverges_s);
+                self.note_missed(latest);
+                return true;
+            }
+            // One of the two members may be a canary, which can go with its version.
+            registers.record(latest, now_s, UNSEEN);
+            registers.record(own.present, now_s, UNSEEN);
+            self.missed.clear();
         }
+        registers.set_latest(number.saturating_add(1), own.present);
         true
     }
 }

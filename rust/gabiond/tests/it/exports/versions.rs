@@ -1,0 +1,189 @@
+//! Exports after members have had different versions of a list.
+
+use super::changes::{on_day, usage};
+use super::*;
+use crate::lookups::server::Server;
+
+fn wait_until_lists_differ(pods: &[&Pod]) {
+    for pod in pods {
+        pod.member
+            .wait_state("/gossip/exports/unsettled_lookups", json!(["plan"]));
+    }
+}
+
+fn wait_for_unseen_change(member: &Member) {
+    until("a report of the change", || {
+        let page = member.json("GET /usage?lookup=plan", 200);
+        (page["missing"][0]["reason"] == "unlisted_keys").then_some(())
+    });
+}
+
+// spec: use-11
+#[test]
+fn a_change_that_comes_with_a_restart_is_a_gap_in_its_period_alone() {
+    let inline = |values: &str| POLICY.replace("file: plans.csv, copy_dir: .", values);
+    for (before, after) in [
+        (
+            inline("values: {acme: pro, globex: pro}"),
+            inline("values: {acme: pro}"),
+        ),
+        (
+            POLICY.to_owned(),
+            POLICY.replace("copy_dir: .", "copy_dir: new"),
+        ),
+    ] {
+        let home = directory(&[("plans.csv", &list(&["acme", "globex"]))]);
+        // No more than a key without an entry may use.
+        on_day(&home, 2, &before, |member| {
+            drop(member.hit("d user=acme*7 user=globex*2"))
+        });
+        home.replace("plans.csv", &list(&["acme"]));
+        on_day(&home, 10, &after, wait_for_unseen_change);
+        on_day(&home, 31, &after, |member| {
+            member.hit("d user=acme*1 user=stranger*1");
+            assert_eq!(used(&complete(member, "current")), usage([("acme", 1)]));
+            let (reasons, errors) = gaps(member, &["--previous"]);
+            assert_eq!(reasons, ["unlisted_keys"]);
+            errors.assert_contains("until about 2040-02-10T00:0");
+            errors.assert_contains("2 more hits");
+        });
+    }
+}
+
+// spec: use-11
+#[test]
+fn so_is_one_that_comes_with_a_replacement_until_the_earlier_list_has_been_loaded() {
+    let clock = clock_at(MARCH_S + DAY_S);
+    let mut old = Pod::start(&["acme", "globex"], &clock, "");
+    old.member
+        .hit("d user=acme*7 user=globex*2 user=stranger*1");
+    complete(&old.member, "current");
+    let new = Pod::start(&["acme"], &clock, "");
+    connect(&[&old, &new]);
+    old.member.shut_down();
+    connect(&[&new]);
+    wait_for_unseen_change(&new.member);
+    change_list(&new.home, &new.member, &["acme", "globex"]);
+    change_list(&new.home, &new.member, &["acme"]);
+    assert_eq!(
+        used(&complete(&new.member, "current")),
+        usage([("acme", 7), ("globex", 2)])
+    );
+}
+
+// spec: use-11
+#[test]
+fn a_customer_whom_a_peer_still_lists_has_not_left_yet() {
+    let home = directory(&[("plans.csv", &list(&["acme", "globex"]))]);
+    on_day(&home, 2, POLICY, |member| {
+        change_list(&home, member, &["acme"])
+    });
+    let clock = clock_at(MARCH_S + DAY_S);
+    let late = Pod::start(&["acme", "globex"], &clock, "");
+    late.member.hit("d user=acme*7 user=globex*2");
+    let state = format!("storage: {{state_file: '{}/state'}}\n", home.0.display());
+    let early = Pod::launch(home, &clock, &(state + POLICY));
+    connect(&[&early, &late]);
+    until("a row in the month after the first departure", || {
+        let page = early.member.json("GET /usage?lookup=plan", 200);
+        (used(&page) == usage([("acme", 7), ("globex", 2)])).then_some(())
+    });
+}
+
+// spec: use-11
+#[test]
+fn a_canary_with_another_list_is_a_gap_in_its_period_alone() {
+    let disk = Scratch::new();
+    let state = format!("storage: {{state_file: '{}/state'}}\n", disk.0.display());
+    let clock = clock_at(MARCH_S - 20 * DAY_S);
+    let mut old = Pod::start(&["acme"], &clock, &state);
+    old.member.hit("d user=acme*7");
+    complete(&old.member, "current");
+    let mut canary = Pod::start(&["acme", "globex"], &clock, "");
+    canary.member.hit("d user=globex*2");
+    connect(&[&old, &canary]);
+    wait_for_unseen_change(&old.member);
+    canary.member.shut_down();
+    old.member.shut_down();
+
+    let next = Pod::start(&["acme"], &clock_at(MARCH_S + DAY_S), &state);
+    next.member.hit("d user=acme*1 user=stranger*1");
+    assert_eq!(
+        used(&complete(&next.member, "current")),
+        usage([("acme", 1)])
+    );
+    assert_eq!(gaps(&next.member, &["--previous"]).0, ["unlisted_keys"]);
+}
+
+/// A policy that asks the server only when it has a reason to.
+fn polling(server: &Server) -> String {
+    let source = format!("url: '{}', every: 1d", server.url());
+    POLICY.replace("file: plans.csv", &source)
+}
+
+fn serve(server: &Server, customers: &[&str]) {
+    let body = list(customers);
+    let length = body.len();
+    server.answer(format!(
+        "HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n{body}"
+    ));
+}
+
+// spec: use-11
+#[test]
+fn a_member_that_lagged_accounts_for_the_version_of_one_that_has_gone() {
+    let server = Server::start();
+    let policy = polling(&server);
+    let clock = clock_at(MARCH_S + DAY_S);
+    serve(&server, &["acme", "globex"]);
+    let [stays, mut goes] = [(); 2].map(|()| Pod::launch(Scratch::new(), &clock, &policy));
+    connect(&[&stays, &goes]);
+    stays
+        .member
+        .hit("d user=acme*7 user=globex*2 user=stranger*1");
+    serve(&server, &ALL);
+    goes.member.post("/reload");
+    wait_until_lists_differ(&[&stays, &goes]);
+    goes.member.shut_down();
+    serve(&server, &["acme", "hooli"]);
+    let new = Pod::launch(Scratch::new(), &clock, &policy);
+    connect(&[&stays, &new]);
+    let expected = usage([("acme", 7), ("globex", 2), ("hooli", 0)]);
+    wait_for("the customer who has left", || {
+        used(&complete(&new.member, "current")) == expected
+    });
+}
+
+// spec: use-11
+#[test]
+fn an_old_member_polls_early_to_compare_its_list_with_that_of_a_new_one() {
+    let server = Server::start();
+    let policy = polling(&server);
+    let clock = clock_at(MARCH_S + DAY_S);
+    serve(&server, &["acme", "globex"]);
+    let old = Pod::launch(Scratch::new(), &clock, &policy);
+    old.member
+        .hit("d user=acme*7 user=globex*2 user=stranger*1");
+    complete(&old.member, "current");
+    serve(&server, &["acme", "hooli"]);
+    let new = Pod::launch(Scratch::new(), &clock, &policy);
+    connect(&[&old, &new]);
+    let expected = usage([("acme", 7), ("globex", 2), ("hooli", 0)]);
+    wait_for("the customer who has left", || {
+        used(&complete(&new.member, "current")) == expected
+    });
+}
+
+// spec: use-11
+#[test]
+fn a_list_that_only_one_member_has_loaded_is_a_gap_when_that_has_gone() {
+    let clock = clock_at(MARCH_S + DAY_S);
+    let [stays, mut goes] = [(); 2].map(|()| Pod::start(&["acme"], &clock, ""));
+    connect(&[&stays, &goes]);
+    change_list(&goes.home, &goes.member, &["acme", "globex"]);
+    goes.member.hit("d user=acme*7 user=globex*2");
+    wait_until_lists_differ(&[&stays, &goes]);
+    goes.member.shut_down();
+    connect(&[&stays]);
+    wait_for_unseen_change(&stays.member);
+}
