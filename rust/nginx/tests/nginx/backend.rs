@@ -70,6 +70,18 @@ impl Backend {
         }
     }
 
+    /// Waits for the next request, which must name one of the clients, and removes that one.
+    pub(crate) fn serve_any(&self, clients: &mut Vec<(&str, TcpStream)>) -> Running {
+        let (upstream, line) = gabion_testkit::wait::until("a request", || self.accept());
+        let at = clients.iter().position(|(name, _)| line.contains(name));
+        let (_, client) = clients.remove(at.unwrap_or_else(|| panic!("out of turn: {line}")));
+        Running {
+            client,
+            upstream,
+            line,
+        }
+    }
+
     /// Sends a request, and waits until it reaches the backend or nginx ends it.
     pub(crate) fn open(&self, port: u16, path: &str) -> Option<Running> {
         let client = connect(port, &format!("GET {path} HTTP/1.0\r\n\r\n"));

@@ -59,11 +59,17 @@ fn waiter(nginx: &Nginx, rule: &str, name: &str, number: u64) -> TcpStream {
 
 /// Expects this request next, and answers it.
 fn serve(backend: &Backend, client: TcpStream, name: &str) {
-    let running = backend.serve(client);
-    running.line.assert_contains(name);
-    let told = running.finish("", "").header("x-queue").unwrap().to_owned();
-    let seconds = told.strip_prefix("DELAYED ").unwrap();
-    assert!(seconds.parse::<f64>().unwrap() > 0.0, "{told}");
+    serve_all(backend, vec![(name, client)]);
+}
+
+/// The same for several requests, in any order.
+fn serve_all(backend: &Backend, mut clients: Vec<(&str, TcpStream)>) {
+    while !clients.is_empty() {
+        let running = backend.serve_any(&mut clients);
+        let told = running.finish("", "").header("x-queue").unwrap().to_owned();
+        let seconds = told.strip_prefix("DELAYED ").unwrap();
+        assert!(seconds.parse::<f64>().unwrap() > 0.0, "{told}");
+    }
 }
 
 // spec: que-1, que-4
@@ -202,8 +208,8 @@ fn instances_take_turns() {
         let third = waiter(one, rule, "third", 2);
         let second = waiter(other, rule, "second", 1);
         running.finish("", "");
-        serve(&backend, first, "first");
-        serve(&backend, second, "second");
+        // The instance whose ask has reached the owner first begins, and no status shows which.
+        serve_all(&backend, vec![("first", first), ("second", second)]);
         serve(&backend, third, "third");
     }
     let _running = backend.open(one.port, "/own?k=a").unwrap();
