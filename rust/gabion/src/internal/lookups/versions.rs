@@ -1,6 +1,8 @@
 //! Notices that a lookup has changed without any member having had both versions, so that nobody
 //! knows which keys have left it. spec: use-11
 
+use std::collections::BTreeMap;
+
 use gabion_rule::attributes::Attribute;
 use gabion_rule::internal::lists::{entries_of, former_of, list_of, Departures};
 use gabion_rule::{flag_name, Key};
@@ -45,7 +47,8 @@ pub(super) struct Versions {
     diverges_s: Option<u64>,
     /// The versions that peers have polled from a URL since this member last did. It will compare
     /// one from before them with one from after, which finds all but the briefest entries.
-    missed: Vec<u64>,
+    /// Each has the time by which that is due. One that outlasts it may be of another URL.
+    missed: BTreeMap<u64, u64>,
 }
 
 impl Versions {
@@ -61,7 +64,7 @@ impl Versions {
             reminder_s: None,
             silent_until_s: 0,
             diverges_s: None,
-            missed: Vec::new(),
+            missed: BTreeMap::new(),
         }
     }
 
@@ -94,10 +97,14 @@ impl Versions {
         self.exchanged.as_ref().map(|before| before.present) != Some(own.present)
     }
 
-    fn note_missed(&mut self, digest: u64) {
-        let has_room = self.missed.len() < MISSED_MAX;
-        if self.every_s().is_some() && has_room && !self.missed.contains(&digest) {
-            self.missed.push(digest);
+    fn note_missed(&mut self, digest: u64, diverges_s: u64) {
+        let Some(every_s) = self.every_s() else {
+            return;
+        };
+        if self.missed.len() < MISSED_MAX {
+            // Well before any member can find that the difference lasts.
+            let due_s = diverges_s - every_s - GRACE_S / 2;
+            self.missed.entry(digest).or_insert(due_s);
         }
     }
 
@@ -131,8 +138,9 @@ impl Versions {
             kept_s: tracked.kept_s,
         };
         let mut compared = own.compared.clone();
+        self.missed.retain(|_, due_s| now_s <= *due_s);
         if self.has_changed_to(&own) {
-            compared.append(&mut self.missed);
+            compared.extend(std::mem::take(&mut self.missed).into_keys());
         }
         for digest in compared {
             if let Some(used_s) = registers.unseen_s(digest) {
@@ -149,7 +157,7 @@ impl Versions {
             self.postpone_departures(tracked, now_s);
         }
         self.reminder_s = (differs || own_unseen_s.is_some()).then_some(reminder_s);
-        let mut comparable = self.missed.iter().copied().chain([own.present]);
+        let mut comparable = self.missed.keys().copied().chain([own.present]);
         let unseen = Unseen {
             can_compare: comparable.any(|digest| registers.unseen_s(digest).is_some()),
             other_s: registers.last_unseen_s_except(own.present),
@@ -192,13 +200,12 @@ impl Versions {
                 diverges_s.unwrap_or(now_s + GRACE_S + 2 * self.every_s().unwrap_or(0));
             if now_s < diverges_s {
                 self.diverges_s = Some(diverges_s);
-                self.note_missed(latest);
+                self.note_missed(latest, diverges_s);
                 return true;
             }
             // One of the two members may be a canary, which can go with its version.
             registers.record(latest, now_s, UNSEEN);
             registers.record(own.present, now_s, UNSEEN);
-            self.missed.clear();
         }
         registers.set_latest(number.saturating_add(1), own.present);
         true

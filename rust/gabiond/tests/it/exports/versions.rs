@@ -14,7 +14,9 @@ fn wait_until_lists_differ(pods: &[&Pod]) {
 fn wait_for_unseen_change(member: &Member) {
     until("a report of the change", || {
         let page = member.json("GET /usage?lookup=plan", 200);
-        (page["missing"][0]["reason"] == "unlisted_keys").then_some(())
+        let mut gaps = page["missing"].as_array()?.iter();
+        gaps.any(|gap| gap["reason"] == "unlisted_keys")
+            .then_some(())
     });
 }
 
@@ -186,4 +188,31 @@ fn a_list_that_only_one_member_has_loaded_is_a_gap_when_that_has_gone() {
     goes.member.shut_down();
     connect(&[&stays]);
     wait_for_unseen_change(&stays.member);
+}
+
+// spec: use-11
+#[test]
+fn a_later_poll_does_not_account_for_the_list_of_another_url() {
+    let clock = clock_at(MARCH_S + DAY_S);
+    let [usual, other] = [(); 2].map(|()| Server::start());
+    serve(&usual, &["acme"]);
+    serve(&other, &["acme", "globex"]);
+    let pod = |server| {
+        let policy = polling(server).replace("every: 1d", "every: 1s");
+        Pod::launch(Scratch::new(), &clock, &policy)
+    };
+    let [first, second, mut canary] = [&usual, &usual, &other].map(pod);
+    canary.member.hit("d user=globex*2");
+    connect(&[&first, &second, &canary]);
+    wait_for_unseen_change(&first.member);
+    wait_for_unseen_change(&second.member);
+    canary.member.shut_down();
+    connect(&[&first, &second]);
+    serve(&usual, &["acme", "hooli"]);
+    for pod in [&first, &second] {
+        pod.member.wait_state("/lookups/0/keys", 2);
+        pod.member
+            .wait_state("/gossip/exports/unsettled_lookups", json!([]));
+    }
+    assert!(gaps(&first.member, &[]).0.contains(&"unlisted_keys".into()));
 }
