@@ -61,6 +61,13 @@ pub enum Refused {
     Shelves,
 }
 
+/// Room for one origin's count in a cell's chain.
+#[derive(Clone, Copy)]
+struct Gap {
+    chunk: u32,
+    slot: usize,
+}
+
 #[derive(Debug)]
 pub(crate) struct Cells {
     shelves: Vec<Option<Box<Shelf>>>,
@@ -373,7 +380,7 @@ impl Cells {
                     return Ok(count - old);
                 }
                 if chunk.origin[slot] == NO_ORIGIN && gap.is_none() {
-                    gap = Some((at, slot));
+                    gap = Some(Gap { chunk: at, slot });
                 }
             }
             at = chunk.next;
@@ -388,7 +395,7 @@ impl Cells {
         &mut self,
         shelf: u32,
         id: u32,
-        gap: Option<(u32, usize)>,
+        gap: Option<Gap>,
         origin: OriginIdx,
         count: u32,
     ) -> Result<(), Refused> {
@@ -396,7 +403,7 @@ impl Cells {
             self.note_loss_on(shelf);
             return Err(Refused::Origins);
         }
-        let (at, slot) = match gap {
+        let Gap { chunk, slot } = match gap {
             Some(free_slot) => free_slot,
             None => {
                 let claim = Claim {
@@ -418,10 +425,13 @@ impl Cells {
                 cell.chain = (cell.chain & !CHAIN_MASK) | new;
                 s.chunk_count += 1;
                 self.chunk_usage.add(s.limiter);
-                (new, 0)
+                Gap {
+                    chunk: new,
+                    slot: 0,
+                }
             }
         };
-        if let Some(chunk) = self.chunks.get_mut(at) {
+        if let Some(chunk) = self.chunks.get_mut(chunk) {
             chunk.origin[slot] = origin;
             chunk.count[slot] = count;
         }

@@ -6,7 +6,7 @@
 
 use gabion_wire::{origin_weight, partition_of, row_digest, Origin};
 
-use super::{Cells, Refused, CHAIN_END, CHAIN_MASK};
+use super::{Cells, Gap, Refused, CHAIN_END, CHAIN_MASK};
 use crate::store::origins::{OriginIdx, NO_ORIGIN};
 
 /// One origin's count before and after a merge.
@@ -55,7 +55,7 @@ impl Cells {
             for slot in 0..2 {
                 let origin = chunk.origin[slot];
                 if origin == NO_ORIGIN {
-                    gap.get_or_insert((at, slot));
+                    gap.get_or_insert(Gap { chunk: at, slot });
                 } else if let Ok(i) = changes.binary_search_by_key(&origin, |change| change.origin)
                 {
                     found += 1;
@@ -78,7 +78,9 @@ impl Cells {
                     continue;
                 }
                 if free_slot.is_none() {
-                    gap = Some((self.cell(id).chain & CHAIN_MASK, 1));
+                    // The new chunk heads the chain, and is half empty.
+                    let chunk = self.cell(id).chain & CHAIN_MASK;
+                    gap = Some(Gap { chunk, slot: 1 });
                 }
             }
             self.account(shelf, origin, cell.key(), old, new);
