@@ -7,15 +7,14 @@ use std::net::SocketAddr;
 use gabion_node::Node;
 use gabion_rule::attributes::Attributes;
 use gabion_rule::flag_name;
-use gabion_rule::internal::lists::{followed, Followed};
+use gabion_rule::internal::lists::{followed, Followed, Source};
 use gabion_wire::internal::LookupDigest;
 use serde_json::{json, Value};
 
 use crate::view::hex;
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// Members may differ for this long, and for two polls of a URL.
-const GRACE_NS: u64 = 10 * SECOND_NS;
+const GRACE_NS: u64 = Source::GRACE_S * SECOND_NS;
 const REPEAT_NS: u64 = 60 * SECOND_NS;
 const SHOWN_MAX: usize = 64;
 

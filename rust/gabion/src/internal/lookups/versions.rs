@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use gabion_rule::attributes::Attribute;
-use gabion_rule::internal::lists::{entries_of, former_of, list_of, Departures};
+use gabion_rule::internal::lists::{entries_of, former_of, list_of, Departures, Source};
 use gabion_rule::{flag_name, Key};
 
 use super::former::Tracked;
@@ -19,8 +19,6 @@ const COMPARED: u64 = 1;
 const CHANGE_BITS: u32 = 20;
 /// How often, besides at the start of a period, a member that differs says so again.
 const REMINDER_S: u64 = 60;
-/// Members that follow one source can differ for this long, and for two polls. spec: lkp-7
-const GRACE_S: u64 = 10;
 const MISSED_MAX: usize = 32;
 
 /// The digests of the versions that this member has had.
@@ -103,7 +101,7 @@ impl Versions {
         };
         if self.missed.len() < MISSED_MAX {
             // Well before any member can find that the difference lasts.
-            let due_s = diverges_s - every_s - GRACE_S / 2;
+            let due_s = diverges_s - every_s - Source::GRACE_S / 2;
             self.missed.entry(digest).or_insert(due_s);
         }
     }
@@ -197,7 +195,7 @@ impl Versions {
             self.silent_until_s = reminder_s;
         } else {
             let diverges_s =
-                diverges_s.unwrap_or(now_s + GRACE_S + 2 * self.every_s().unwrap_or(0));
+                diverges_s.unwrap_or(now_s + Source::GRACE_S + 2 * self.every_s().unwrap_or(0));
             if now_s < diverges_s {
                 self.diverges_s = Some(diverges_s);
                 self.note_missed(latest, diverges_s);

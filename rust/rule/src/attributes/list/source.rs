@@ -46,6 +46,9 @@ pub struct Remote {
 }
 
 impl Source {
+    /// Members that follow one source can differ for this long, and for two polls. spec: lkp-7
+    pub const GRACE_S: u64 = 10;
+
     /// Its path, or its URL without the query, which can hold a signature.
     pub fn shown(&self) -> String {
         match &self.location {
