@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 
 use crate::charge::{Act, RowOp};
 use crate::evict::Claimant;
+use crate::fast::FEW;
 use crate::layout::{Sub, LINE, TAG_LINE};
 use crate::limits::{CHARGES_MAX, CLAIM_ATTEMPTS_MAX, NOW_MAX_NS};
 use crate::mem::{Fault, Mem};
@@ -244,12 +245,13 @@ impl<M: Mem> Table<M> {
 
     /// The second phase of a decision: charges each counter, after none denied on reading.
     fn reserve_all(&self, charges: &mut [Charge], now_ns: u64) -> Decision {
-        let mut ranks = [0u64; CHARGES_MAX];
-        let ranks = tightest_first(
-            charges,
-            &mut ranks,
-            self.mem.planted(Fault::FixedOrderReserve),
-        );
+        // Clearing the room for all takes longer than deciding a few.
+        let ranks: &mut [u64] = if charges.len() <= FEW {
+            &mut [0; FEW]
+        } else {
+            &mut [0; CHARGES_MAX]
+        };
+        let ranks = tightest_first(charges, ranks, self.mem.planted(Fault::FixedOrderReserve));
         let mut phantom_hits = 0u64;
         let mut denied = None;
         for rank in ranks {
@@ -479,11 +481,7 @@ fn allowed(charges: &[Charge]) -> Decision {
 /// The order in which to reserve the charges. Enforcing ones come first, by least remaining quota,
 /// so that a race is most likely lost before anything is charged. It sorts ranks because charges
 /// are large. `is_fixed` skips the sort. spec: adm-19
-fn tightest_first<'r>(
-    charges: &[Charge],
-    ranks: &'r mut [u64; CHARGES_MAX],
-    is_fixed: bool,
-) -> &'r [u64] {
+fn tightest_first<'r>(charges: &[Charge], ranks: &'r mut [u64], is_fixed: bool) -> &'r [u64] {
     let ranks = &mut ranks[..charges.len().min(CHARGES_MAX)];
     for ((i, charge), rank) in (0u64..).zip(charges).zip(ranks.iter_mut()) {
         let is_late = u64::from(charge.mode == Mode::DryRun);

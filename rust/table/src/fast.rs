@@ -14,11 +14,11 @@ use crate::word::{
     NARROW, TAT_MASK, WIDE,
 };
 use crate::Table;
-use gabion_admit::{Outcome, Reading, Verdict, WindowPlan};
+use gabion_admit::{GcraPlan, Outcome, Reading, Verdict, WindowPlan};
 use gabion_rule::{Key, Mode, RuleIdx};
 
 /// The most charges that [`Table::decide_few`] takes.
-const FEW: usize = 8;
+pub(crate) const FEW: usize = 8;
 
 /// The row of a fixed window in the current epoch.
 struct Probe {
@@ -27,6 +27,15 @@ struct Probe {
     into_ns: u64,
     /// Local and remote hits before this charge.
     before: u64,
+}
+
+/// A row that has room for a charge.
+#[derive(Clone, Copy)]
+struct Fit<'t> {
+    sub: &'t Sub,
+    spot: Spot,
+    /// Its head once it is charged.
+    head: u64,
 }
 
 /// Whether adding `hits` to the head would overflow the low part of its count.
@@ -100,7 +109,7 @@ impl<M: Mem> Table<M> {
         Some(Outcome::Allowed)
     }
 
-    /// Decides a few enforced fixed windows of different rules if the hits fit in all. Otherwise it
+    /// Decides a few enforced charges of different rules if the hits fit in all. Otherwise it
     /// charges nothing and returns `None`. `Err` is a denial by a lost race. spec: adm-19
     #[inline(never)]
     pub(crate) fn decide_few(
@@ -116,27 +125,19 @@ impl<M: Mem> Table<M> {
         for (i, charge) in charges.iter_mut().enumerate() {
             let sub = self.sub(charge.rule)?;
             let bit = 1 << (charge.rule % 64);
-            let plain = charge.limit.is_none() && charge.overdraft.is_none() && charge.peek == 0;
+            let plain = charge.overdraft.is_none() && charge.peek == 0;
             if !plain || charge.mode != Mode::Enforce || rules & bit != 0 {
                 return None;
             }
             rules |= bit;
-            let plan = sub.fast.as_ref()?;
-            let hits = u64::from(charge.hits);
-            let probe = if plan.limit < NARROW_LIMIT {
-                self.probe_fixed(sub, plan, NARROW, charge, now_ns)?
-            } else {
-                self.probe_fixed(sub, plan, WIDE, charge, now_ns)
-                    .filter(|probe| !carries(WIDE, probe.spot.head, hits))?
-            };
-            let left = u64::from(plan.limit).checked_sub(probe.before + hits)?;
-            charge.verdict =
-                Verdict::allowed(plan.reading_within(probe.before + hits, probe.into_ns));
-            charge.fail_open = None;
+            rows[i] = Some(match &sub.fast {
+                Some(plan) => self.fit_window(sub, plan, charge, now_ns)?,
+                None => self.fit_bucket(sub, sub.gcra()?, charge, now_ns)?,
+            });
             charge.merged = Some(charge.hits);
-            rows[i] = Some((sub, probe.spot, hits));
             // Least remaining quota first: charge 2 with 5 remaining has the rank 0x0502.
-            ranks[i] = (left + hits) << 8 | i as u64;
+            let remaining = u64::from(charge.verdict.reading.remaining) + u64::from(charge.hits);
+            ranks[i] = remaining << 8 | i as u64;
         }
         if !ranks.is_sorted() && !self.mem.planted(Fault::FixedOrderReserve) {
             ranks.sort_unstable();
@@ -144,20 +145,65 @@ impl<M: Mem> Table<M> {
         let mut reserved = 0;
         for rank in ranks {
             let at = position(*rank) % FEW;
-            let Some((sub, Spot { slot, head }, hits)) = rows[at] else {
+            let (Some(fit), Some(charge)) = (rows[at], charges.get_mut(at)) else {
                 continue;
             };
-            let head_at = sub.pool.rows + slot * LINE + HEAD;
-            if self.mem.cas(head_at, head, head + hits).is_ok() {
-                self.mark_reserved(sub, slot);
-            } else if self.retry(sub, &mut charges[at], now_ns) == Outcome::Denied {
-                return Some(Err(self.lost_race(charges[at].tag, reserved)));
-            } else if charges[at].fail_open.is_some() {
-                continue;
+            let charged = match fit.sub.gcra() {
+                Some(plan) => self.commit_bucket(fit, plan, charge.hits, now_ns),
+                None => self.commit_window(fit),
+            };
+            if charged.is_none() {
+                if self.retry(fit.sub, charge, now_ns) == Outcome::Denied {
+                    return Some(Err(self.lost_race(charge.tag, reserved)));
+                }
+                if charge.fail_open.is_some() {
+                    continue;
+                }
             }
-            reserved += hits;
+            reserved += u64::from(charge.hits);
         }
         Some(Ok(()))
+    }
+
+    /// Gives a charge on a fixed window its verdict if it fits, without charging it.
+    #[inline(always)]
+    fn fit_window<'t>(
+        &self,
+        sub: &'t Sub,
+        plan: &WindowPlan,
+        charge: &mut Charge,
+        now_ns: u64,
+    ) -> Option<Fit<'t>> {
+        let hits = u64::from(charge.hits);
+        let probe = if plan.limit < NARROW_LIMIT {
+            self.probe_fixed(sub, plan, NARROW, charge, now_ns)?
+        } else {
+            self.probe_fixed(sub, plan, WIDE, charge, now_ns)
+                .filter(|probe| !carries(WIDE, probe.spot.head, hits))?
+        };
+        let limit = charge.limit.unwrap_or(plan.limit);
+        let used = probe.before + hits;
+        // The head's format may not hold more than the plan's limit.
+        if used > u64::from(limit.min(plan.limit)) {
+            return None;
+        }
+        let reading = plan.with_limit(limit).reading_within(used, probe.into_ns);
+        charge.verdict = Verdict::allowed(reading);
+        charge.fail_open = None;
+        Some(Fit {
+            sub,
+            spot: probe.spot,
+            head: probe.spot.head + hits,
+        })
+    }
+
+    /// `None` if another worker has changed the head.
+    #[inline(always)]
+    fn commit_window(&self, Fit { sub, spot, head }: Fit<'_>) -> Option<()> {
+        let base = sub.pool.rows + spot.slot * LINE;
+        self.mem.cas(base + HEAD, spot.head, head).ok()?;
+        self.mark_reserved(sub, spot.slot);
+        Some(())
     }
 
     /// Charges by the general path, after another worker changed the head first.
@@ -206,8 +252,21 @@ impl<M: Mem> Table<M> {
 
     #[inline(always)]
     fn admit_in(&self, sub: &Sub, charge: &mut Charge, now_ns: u64) -> Option<()> {
-        let is_layout_2 = sub.pool.owner.is_none();
         let plan = sub.gcra()?;
+        let fit = self.fit_bucket(sub, plan, charge, now_ns)?;
+        self.commit_bucket(fit, plan, charge.hits, now_ns)
+    }
+
+    /// As [`Table::fit_window`], for a replayed token bucket.
+    #[inline(always)]
+    fn fit_bucket<'t>(
+        &self,
+        sub: &'t Sub,
+        plan: &GcraPlan,
+        charge: &mut Charge,
+        now_ns: u64,
+    ) -> Option<Fit<'t>> {
+        let is_layout_2 = sub.pool.owner.is_none();
         if !is_layout_2 || !sub.is_replayed() {
             return None;
         }
@@ -216,12 +275,20 @@ impl<M: Mem> Table<M> {
             return None;
         }
         let now = plan.ticks(now_ns);
-        let (slot, _) = plan.split(now_ns);
         let view = plan.with_burst(charge.limit.unwrap_or(u32::MAX));
         let debt = tat_ahead(spot.head & TAT_MASK, now).max(0).unsigned_abs();
         let after = view.admit(debt, charge.hits).ok()?;
         charge.verdict = Verdict::allowed(view.reading(after));
         charge.fail_open = None;
+        let head = with_tat(spot.head, now.wrapping_add(after));
+        Some(Fit { sub, spot, head })
+    }
+
+    /// As [`Table::commit_window`]. It also adds the hits to the count that is replicated.
+    #[inline(always)]
+    fn commit_bucket(&self, fit: Fit<'_>, plan: &GcraPlan, hits: u32, now_ns: u64) -> Option<()> {
+        let Fit { sub, spot, head } = fit;
+        let (slot, _) = plan.split(now_ns);
         if self.mem.planted(Fault::MarkBeforeReserve) {
             self.mark_dirty(sub, spot.slot);
         }
@@ -231,17 +298,16 @@ impl<M: Mem> Table<M> {
         // overflows the low half.
         let current = tagged(NARROW.generation(spot.head), slot, 0) >> 32;
         let own = self.mem.load(base + RING + parity);
-        let added = own.wrapping_add(charge.hits.into());
+        let added = own.wrapping_add(hits.into());
         // If this time slot already has hits, the time of its first one is recorded too.
         let continues = own >> 32 == current && added >> 32 == current && tagged_count(own) > 0;
         if !continues {
             self.note_first_hit(sub, plan, spot, now_ns);
         }
-        let head = with_tat(spot.head, now.wrapping_add(after));
         self.mem.cas(base + HEAD, spot.head, head).ok()?;
         // The successful CAS of the head shows that `own` is of this generation. spec: adm-24
         if !continues || self.mem.cas(base + RING + parity, own, added).is_err() {
-            self.add_local(sub, plan, NARROW, spot, charge.hits, now_ns);
+            self.add_local(sub, plan, NARROW, spot, hits, now_ns);
         }
         self.mark_reserved(sub, spot.slot);
         Some(())

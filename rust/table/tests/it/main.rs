@@ -18,6 +18,7 @@ mod explored_slots;
 mod explorer;
 mod in_flight;
 mod layout_1;
+mod mixed_charges;
 mod oracle;
 mod oracle_rules;
 mod own_limits;
