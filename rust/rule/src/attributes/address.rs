@@ -16,18 +16,59 @@ const MAX_TEXT_BYTES: usize = 43;
 /// Parses dotted IPv4, or IPv6 without brackets. IPv4-mapped IPv6 becomes IPv4.
 // spec: attr-2
 pub(crate) fn parse_address(text: &[u8]) -> Option<IpAddr> {
+    if let Some(address) = parse_ipv4(text) {
+        return Some(address.into());
+    }
     if text.len() > MAX_ADDRESS_BYTES {
         return None;
     }
-    let address: IpAddr = std::str::from_utf8(text).ok()?.parse().ok()?;
+    let address: Ipv6Addr = std::str::from_utf8(text).ok()?.parse().ok()?;
     Some(address.to_canonical())
+}
+
+/// Accepts what the standard library does, which needs a pass for UTF-8 first.
+#[inline(never)]
+fn parse_ipv4(mut text: &[u8]) -> Option<Ipv4Addr> {
+    let mut bits = 0;
+    for at in 0..4 {
+        if at > 0 {
+            text = text.strip_prefix(b".")?;
+        }
+        let mut octet = take_digit(&mut text)?;
+        // No digit may follow a leading zero.
+        while (1..100).contains(&octet) {
+            match take_digit(&mut text) {
+                Some(digit) => octet = octet * 10 + digit,
+                None => break,
+            }
+        }
+        bits = bits * 256 + u32::from(u8::try_from(octet).ok()?);
+    }
+    text.is_empty().then_some(Ipv4Addr::from_bits(bits))
+}
+
+#[inline(always)]
+fn take_digit(text: &mut &[u8]) -> Option<u32> {
+    let [digit @ b'0'..=b'9', rest @ ..] = *text else {
+        return None;
+    };
+    *text = rest;
+    Some(u32::from(digit - b'0'))
 }
 
 /// Parses a peer or an element of a forwarded header: an address, `IPV4:PORT`, `[IPV6]` or
 /// `[IPV6]:PORT`, optionally surrounded by spaces and tabs.
 // spec: attr-2
+#[inline]
 pub(crate) fn parse_hop(text: &[u8]) -> Option<IpAddr> {
-    let text = trim(text);
+    match parse_ipv4(text) {
+        Some(address) => Some(address.into()),
+        None => parse_any_hop(trim(text)),
+    }
+}
+
+#[inline(never)]
+fn parse_any_hop(text: &[u8]) -> Option<IpAddr> {
     if let Some(rest) = text.strip_prefix(b"[") {
         let end = rest.iter().position(|b| *b == b']')?;
         let inner = &rest[..end];
@@ -114,7 +155,10 @@ impl AddressText {
             }
             IpAddr::V4(address) if prefixes.ipv4 < 32 => text.write_block(address, prefixes.ipv4),
             // The common case, where `write!` would cost about 1,000 instructions per decision.
-            IpAddr::V4(address) => text.write_octets(address.octets()),
+            IpAddr::V4(address) => {
+                text.set_octets(address.octets());
+                Ok(())
+            }
             address => write!(text, "{address}"),
         };
         debug_assert!(written.is_ok());
@@ -124,23 +168,29 @@ impl AddressText {
     /// Writes the network of this length, below 32, around an IPv4 address.
     fn write_block(&mut self, address: Ipv4Addr, length: u8) -> fmt::Result {
         let first = address.to_bits() & !(u32::MAX >> length);
-        self.write_octets(first.to_be_bytes())?;
+        self.set_octets(first.to_be_bytes());
         write!(self, "/{length}")
     }
 
-    /// Writes an IPv4 address in dotted decimal.
-    fn write_octets(&mut self, octets: [u8; 4]) -> fmt::Result {
-        for (at, octet) in octets.into_iter().enumerate() {
-            let digits = [octet / 100, octet / 10 % 10, octet % 10].map(|digit| b'0' + digit);
-            // The leading zeros to skip: two of `007`, one of `042`.
-            let zeros = usize::from(octet < 100) + usize::from(octet < 10);
-            if at > 0 {
-                self.write_str(".")?;
-            }
-            let digits = std::str::from_utf8(&digits[zeros..]).map_err(|_| fmt::Error)?;
-            self.write_str(digits)?;
+    /// Starts the text with an IPv4 address in dotted decimal.
+    fn set_octets(&mut self, octets: [u8; 4]) {
+        let mut end = 0u8;
+        for octet in octets {
+            let (text, len) = match octet {
+                0..10 => ([b'0' + octet, b'.', 0, 0], 2),
+                10..100 => ([b'0' + octet / 10, b'0' + octet % 10, b'.', 0], 3),
+                _ => {
+                    let tens = octet / 10;
+                    (
+                        [b'0' + tens / 10, b'0' + tens % 10, b'0' + octet % 10, b'.'],
+                        4,
+                    )
+                }
+            };
+            self.bytes[usize::from(end)..][..4].copy_from_slice(&text);
+            end += len;
         }
-        Ok(())
+        self.len = end - 1; // without the last dot
     }
 
     pub(crate) fn bytes(&self) -> &[u8] {
@@ -276,6 +326,29 @@ mod tests {
         ] {
             let text = AddressText::new(address.parse().unwrap(), Prefixes { ipv4, ipv6: 128 });
             assert_eq!(text.bytes(), expected.as_bytes());
+        }
+    }
+
+    #[test]
+    fn ipv4_is_read_as_the_standard_library_reads_it() {
+        let numbers = (0..1_100).flat_map(|n| [format!("{n}"), format!("0{n}")]);
+        let others = [
+            "",
+            " 1",
+            "1 ",
+            "+1",
+            "1.",
+            "1.1",
+            "0x1",
+            "1/",
+            "1:",
+            "4294967297",
+        ];
+        for octet in numbers.chain(others.map(String::from)) {
+            for pattern in ["#.2.3.4", "255.#.3.4", "1.2.#.4", "255.2.3.#", "1.2.#", "#"] {
+                let text = pattern.replace('#', &octet);
+                assert_eq!(parse_ipv4(text.as_bytes()), text.parse().ok(), "{text}");
+            }
         }
     }
 

@@ -45,9 +45,9 @@ pub(crate) fn client<'f, E>(
 /// the header first, returns the last valid address seen.
 fn walk(peer: IpAddr, is_trusted: impl Fn(IpAddr) -> bool, forwarded: &[u8]) -> IpAddr {
     let mut client = peer;
-    for element in forwarded.rsplit(|b| *b == b',') {
+    for element in forwarded.rsplit(|b| *b == b',').map(trim) {
         // Empty list elements are ignored (RFC 9110, 5.6.1).
-        if trim(element).is_empty() {
+        if element.is_empty() {
             continue;
         }
         let Some(hop) = parse_hop(element) else {
