@@ -151,12 +151,16 @@ impl Batch {
     fn prepare(&mut self, store: &impl Store, now_ns: u64) -> Route {
         let checks = &mut *self.checks;
         let mut one_call = checks.len() <= CHARGES_MAX;
+        let has_several = checks.len() > 1;
         let mut upgrading = false;
         let zone = checks.first().map_or(0, |first| first.zone);
         let mut client = LazyClient::default();
         self.charges.clear();
         for check in checks {
             let table = store.counters(check.zone);
+            if let (Some(table), true) = (table, has_several) {
+                table.prefetch_key(check.index, check.key); // so that their cache misses overlap
+            }
             if let (Some(table), Some(keys)) = (table, table.and_then(Table::denied_keys)) {
                 if keys.has_clients() || keys.may_be_manual(check.key) {
                     check.follow_manual(store, table, &mut client, now_ns);

@@ -47,7 +47,7 @@ impl<'e> Descriptor<'e> {
         table: &RuleTable,
         f: impl for<'v> FnOnce(&Resolver<'v, Lookup<'v>>) -> T,
     ) -> T {
-        f(&Resolver::new(table.attributes(), &Lookup(table, self)))
+        Resolver::with(table.attributes(), &Lookup(table, self), f)
     }
 
     /// Calls `f` with the entries that make up the key of `rule`.

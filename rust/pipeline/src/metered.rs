@@ -143,17 +143,15 @@ impl Batch {
         let Some(table) = store.slots() else {
             return false;
         };
+        let checks = &*self.checks;
         // All tables of a member share its denied keys.
-        let counters = self
-            .checks
-            .first()
-            .and_then(|first| store.counters(first.zone));
-        if counters.is_some_and(|counters| has_manual(counters, &self.checks)) {
+        let counters = checks.first().and_then(|first| store.counters(first.zone));
+        if counters.is_some_and(|counters| has_manual(counters, checks)) {
             return false;
         }
         let mut near = SmallVec::<[bool; 16]>::new();
         let mut is_free = true;
-        for check in &self.checks {
+        for check in checks {
             let Ok((slot, in_use)) = table.take(&check.want(store, check.full_limit)) else {
                 is_free = false;
                 break;
@@ -167,7 +165,7 @@ impl Batch {
             }
         }
         if is_free {
-            for (check, near) in self.checks.iter().zip(&near) {
+            for (check, near) in checks.iter().zip(&near) {
                 count_outcome(Counter::Allowed, *near, &|counter, n| {
                     add(check, counter, n)
                 });

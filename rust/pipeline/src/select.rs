@@ -6,6 +6,7 @@ use gabion_rule::internal::lists::is_awaited_by;
 use gabion_rule::internal::normal_form::displaces;
 use gabion_rule::internal::own_limits::{self, is_deferred, OwnLimit};
 use gabion_rule::internal::{notify, price};
+use gabion_rule::limits::MAX_DESCRIPTOR_ENTRIES;
 use gabion_rule::{
     Applies, Aside, Context, Dropped, Entries, FlagStates, Meter, RuleIdx, RuleTable, Scan, Values,
 };
@@ -112,7 +113,12 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         attributes: Descriptor<'_>,
     ) -> Matched {
         let table = self.rules.table();
-        let matched = descriptor.map_or_else(Matched::default, |own| self.whole(domain, own));
+        let matched = match descriptor {
+            Some(own) if !table.has_only_requests() || own.0.len() > MAX_DESCRIPTOR_ENTRIES => {
+                self.whole(domain, own)
+            }
+            _ => Matched::default(),
+        };
         let mut any = matched.any;
         let mut untrusted_peer = None;
         if table.any_requests() {
@@ -154,7 +160,7 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         let mut any = false;
         let visit = |rule, result: Result<Applies, Dropped>| {
             any |= matches!(result, Ok(_) | Err(Dropped::Phase | Dropped::Status));
-            if except.contains(&rule) {
+            if !except.is_empty() && except.contains(&rule) {
                 return;
             }
             match result {

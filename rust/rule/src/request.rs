@@ -20,7 +20,7 @@ use crate::key::{Key, KeyHasher};
 use crate::limits::{MAX_DESCRIPTOR_ENTRIES, MAX_FLAGS, MAX_MATCHED_RULES, MAX_STANDING};
 use crate::request_index::Scan;
 use crate::table::{RuleIdx, RuleTable};
-use evaluation::{key_entries, Evaluation, Terms};
+use evaluation::{read_key, Evaluation, Terms};
 
 pub use crate::attributes::value::Values;
 pub use crate::compiled::FlagIdx;
@@ -224,6 +224,15 @@ impl Aside {
 }
 
 impl RuleTable {
+    /// Whether all rules have `match: request`, so that none matches a whole descriptor.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline]
+    pub fn has_only_requests(&self) -> bool {
+        self.requests.has_all_rules
+    }
+
     /// Overwrites `out` with the first [`MAX_MATCHED_RULES`] rules with `match: request` that apply
     /// and passes the domain's other enabled ones to `dropped`. Decisions should use
     /// [`RuleTable::for_each_request_rule`], which has no cap.
@@ -274,8 +283,13 @@ impl RuleTable {
                 self.note_if_displacing(index, values, context, aside);
             });
         }
+        let aside = self.any_aside().then_some(&*aside);
+        let mut status = None;
         rules.for_each(scan, values, |index| {
-            visit(index, self.evaluate(index, values, context, aside));
+            visit(
+                index,
+                self.evaluate(index, values, context, aside, &mut status),
+            );
         });
     }
 
@@ -301,30 +315,35 @@ impl RuleTable {
     }
 
     /// Checks a rule on its own, without computing its key.
-    #[inline]
+    #[inline(never)]
     fn check(
         &self,
         index: RuleIdx,
         values: &impl Values,
         context: &Context<'_>,
     ) -> Result<Terms, Dropped> {
-        Evaluation::new(self, index, values, context)?.check()
+        let evaluation = Evaluation::new(self, index, values, context)?;
+        evaluation.check(evaluation.status(), &mut KeyEntries::new())
     }
 
-    /// As [`RuleTable::ask`], but a rule in `aside` can displace this one.
-    #[inline]
-    fn evaluate(
-        &self,
+    /// As [`RuleTable::ask`], but a rule in `aside` can displace this one. `status` keeps that
+    /// attribute for the request's next rule.
+    #[inline(always)]
+    fn evaluate<'a>(
+        &'a self,
         index: RuleIdx,
-        values: &impl Values,
-        context: &Context<'_>,
-        aside: &Aside,
+        values: &'a impl Values,
+        context: &'a Context<'_>,
+        aside: Option<&Aside>,
+        status: &mut Option<Found<'a>>,
     ) -> Result<Applies, Dropped> {
         let evaluation = Evaluation::new(self, index, values, context)?;
-        let terms = evaluation.check()?;
-        match self.stands_aside(aside, index) {
+        let status = *status.get_or_insert_with(|| evaluation.status());
+        let mut entries = KeyEntries::new();
+        let terms = evaluation.check(status, &mut entries)?;
+        match aside.and_then(|aside| self.stands_aside(aside, index)) {
             Some(why) => Err(why),
-            None => evaluation.apply(terms),
+            None => evaluation.apply(terms, &entries),
         }
     }
 
@@ -339,9 +358,7 @@ impl RuleTable {
         values: &impl Values,
         context: &Context<'_>,
     ) -> Result<Applies, Dropped> {
-        let evaluation = Evaluation::new(self, index, values, context)?;
-        let terms = evaluation.check()?;
-        evaluation.apply(terms)
+        self.evaluate(index, values, context, None, &mut None)
     }
 
     /// Evaluates the flag, conditions and key of a rule that matched this descriptor. Ignores other
@@ -396,7 +413,9 @@ impl RuleTable {
         values: &'v impl Values,
     ) -> Option<KeyEntries<'v>> {
         let bindings = self.compiled(index)?.bindings.as_ref()?;
-        key_entries(self.rule(index)?, bindings, values).ok()
+        let mut entries = KeyEntries::new();
+        read_key(self.rule(index)?, bindings, values, &mut entries).ok()?;
+        Some(entries)
     }
 
     /// Whether another rule's `replaces` or `last` displaces this one, and which.

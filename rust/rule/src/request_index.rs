@@ -32,6 +32,8 @@ pub enum Scan {
 #[derive(Debug)]
 pub(crate) struct RequestIndex {
     domains: BTreeMap<Box<[u8]>, DomainIndex>,
+    /// Whether the configuration has no other kind of rule.
+    pub(crate) has_all_rules: bool,
 }
 
 impl RequestIndex {
@@ -54,7 +56,10 @@ impl RequestIndex {
             .iter()
             .map(|(name, rules)| (name.as_bytes().into(), DomainIndex::new(rules)))
             .collect();
-        Self { domains }
+        Self {
+            domains,
+            has_all_rules: rules.iter().all(|rule| rule.matching == Matching::Request),
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -75,7 +75,7 @@ impl Field {
                 let dots = text.iter().rev().take_while(|byte| **byte == b'.').count();
                 text[..text.len() - dots].to_ascii_lowercase().into()
             }
-            (Field::Host, _) => normal_form::host(text).to_vec().into(),
+            (Field::Host, _) => normal_form::host(text).into(),
             (Field::Method, Router::Unknown) => text.to_ascii_uppercase().into(),
             (Field::Path, Router::Library) => path::decoded(text).into(),
             (Field::Path, Router::Unknown) => path::normalized(text),

@@ -8,6 +8,7 @@ mod follows;
 pub(crate) mod footprint;
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex};
 
@@ -51,6 +52,17 @@ pub struct Request<'r> {
     pub hits: u64,
     /// What rules with `reserve` hold instead.
     pub estimate: Option<u64>,
+}
+
+impl Request<'_> {
+    #[inline]
+    fn domain_in<'p>(&self, all: &'p BTreeMap<String, Needs>) -> Option<(&'p String, &'p Needs)> {
+        if self.is_implied && all.len() == 1 {
+            all.first_key_value()
+        } else {
+            all.get_key_value(self.domain)
+        }
+    }
 }
 
 /// A request that needs an answer from other members.
@@ -198,24 +210,23 @@ impl Member {
         prices: Option<Prices<'_>>,
     ) -> Attempt<'_> {
         let policy = self.0.runtime.engine().policy();
-        let mut found = policy.needs.get_key_value(request.domain);
-        if found.is_none() && request.is_implied && policy.needs.len() == 1 {
-            found = policy.needs.first_key_value();
-        }
-        let Some((domain, needs)) = found else {
+        let Some((domain, needs)) = request.domain_in(&policy.needs) else {
             return Attempt::UnknownDomain;
         };
-        let values = needs.attributes.iter().map(|name| value(name));
-        let values: SmallVec<[_; 16]> = values.collect();
-        let all: SmallVec<[Entry<'_>; 16]> = (0..values.len())
-            .filter_map(|at| entry(needs, &values, at))
-            .collect();
+        // These are filled in place, since `collect` would copy their whole capacity.
+        let mut values = SmallVec::<[_; 16]>::new();
+        for name in &needs.attributes {
+            values.push(value(name));
+        }
+        let mut all = SmallVec::<[Entry<'_>; 16]>::new();
+        all.extend((0..values.len()).filter_map(|at| entry(needs, &values, at)));
         // The descriptors whose keys all have a value.
-        let whole: SmallVec<[SmallVec<[Entry<'_>; 4]>; 8]> = needs
-            .descriptors
-            .iter()
-            .filter_map(|keys| keys.iter().map(|at| entry(needs, &values, *at)).collect())
-            .collect();
+        let mut whole = SmallVec::<[SmallVec<[Entry<'_>; 4]>; 8]>::new();
+        for keys in &needs.descriptors {
+            if let Some(own) = keys.iter().map(|at| entry(needs, &values, *at)).collect() {
+                whole.push(own);
+            }
+        }
         let domain = Some(domain.as_bytes());
         let mut descriptors: SmallVec<[Attributes<'_>; 9]> = SmallVec::new();
         // Without descriptors, it is the request as a whole that matches nothing.

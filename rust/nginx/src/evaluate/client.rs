@@ -24,8 +24,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
             let value = self.request.value(Variable::Attribute(slot.into()));
             value.map_or(Found::Failed, Found::of)
         };
-        let values = Resolver::new(attributes, &source);
-        values.client_address()
+        Resolver::with(attributes, &source, Resolver::client_address)
     }
 
     /// Implements [`gabion::pipeline::Store::client`].

@@ -196,8 +196,9 @@ impl<R: RequestContext> Evaluator<'_, R> {
     /// The short path: takes all slots if each has room, and returns whether it has.
     #[inline(always)]
     fn take_if_free(&self, batch: &mut Batch) -> bool {
-        let zone = batch.checks.first().and_then(|first| self.zone(first.zone));
-        if zone.is_some_and(|zone| self.has_held_client(zone, &batch.checks)) {
+        let checks = &*batch.checks;
+        let zone = checks.first().and_then(|first| self.zone(first.zone));
+        if zone.is_some_and(|zone| self.has_held_client(zone, checks)) {
             return false;
         }
         batch.take_if_free(self, |check: &Check, counter, n| {

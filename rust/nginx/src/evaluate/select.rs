@@ -26,14 +26,14 @@ impl<'x, 'a: 'x, R: RequestContext> Source<'x> for Attributes<'a, R> {
         let Some(known) = self.known.get(slot) else {
             return Found::Failed;
         };
-        let found = known.get().unwrap_or_else(|| {
-            if evaluator.catalog.sources[slot].is_status {
-                return Found::Absent; // until the response is known
-            }
-            evaluator
-                .read(Variable::Attribute(slot))
-                .map_or(Found::Failed, Found::of)
-        });
+        if let Some(found) = known.get() {
+            return found;
+        }
+        if evaluator.catalog.sources[slot].is_status {
+            return Found::Absent; // until the response is known
+        }
+        let value = evaluator.read(Variable::Attribute(slot));
+        let found = value.map_or(Found::Failed, Found::of);
         known.set(Some(found));
         found
     }
@@ -196,8 +196,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         };
         let slots = self.catalog.sources.iter().take(BINDS_MAX);
         source.known.extend(slots.map(|_| Cell::new(None)));
-        let values = Resolver::new(self.table().attributes(), &source);
-        f(&values)
+        Resolver::with(self.table().attributes(), &source, f)
     }
 
     /// Calls `f` with the entries that make up the request's key under `rule`.

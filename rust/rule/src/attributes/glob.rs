@@ -160,7 +160,12 @@ impl Glob {
     /// Whether a value matches. An empty value means an absent attribute, and matches only the
     /// empty pattern.
     pub fn matches(&self, value: &[u8]) -> bool {
-        self.find(value).is_some()
+        // Most patterns are a prefix or a whole value.
+        match &*self.pieces {
+            [Piece::Text(prefix), Piece::Rest] => value.starts_with(prefix),
+            [Piece::Text(text)] => *value == **text,
+            _ => self.find(value).is_some(),
+        }
     }
 
     /// The text with which every matching value starts, if there is any.
@@ -188,6 +193,7 @@ impl Glob {
     /// Wildcards are non-greedy, and a mismatch extends only the most recent one. Extending an
     /// earlier one cannot help: that would move the text between them, which is possible only if it
     /// has no `/`, and then the later wildcard can absorb the difference.
+    #[inline(never)]
     fn find(&self, value: &[u8]) -> Option<Range<usize>> {
         let mut captured = 0..0;
         if value.is_empty() {

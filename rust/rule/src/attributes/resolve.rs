@@ -238,38 +238,89 @@ pub struct Resolver<'r, S> {
     source: &'r S,
     derived: ArrayVec<OnceCell<Derived<'r>>, MAX_DERIVED_ATTRIBUTES>,
     untrusted_peer: Cell<Option<IpAddr>>,
-    /// The normal forms; `None` inside if the value is in that form already.
-    normal_path: OnceCell<Option<Normal<'r>>>,
-    normal_host: OnceCell<Option<Normal<'r>>>,
+    normal_path: NormalForm<'r>,
+    normal_host: NormalForm<'r>,
+}
+
+/// The normal form of one attribute, once it is known.
+#[derive(Debug, Default)]
+struct NormalForm<'r> {
+    /// Set if the value is in that form already.
+    is_value: Cell<bool>,
+    other: OnceCell<Normal<'r>>,
+}
+
+impl<'r> NormalForm<'r> {
+    /// Out of line, since a [`Normal`] is large.
+    #[cold]
+    #[inline(never)]
+    fn compute(&self, kind: Kind, sent: &'r [u8], value: &[u8]) {
+        let normal = kind.normalize(sent);
+        if *normal == *value {
+            self.is_value.set(true);
+        } else {
+            let _ = self.other.set(normal);
+        }
+    }
 }
 
 impl<'r, S: Source<'r>> Resolver<'r, S> {
     /// Creates a resolver with an empty cache.
     #[inline]
     pub fn new(bound: &'r BoundAttributes, source: &'r S) -> Self {
-        let steps = bound.steps.iter().take(MAX_DERIVED_ATTRIBUTES);
+        let mut resolver = Self::without_cells(bound, source);
+        resolver.add_cells();
+        resolver
+    }
+
+    /// Calls `f` with a new resolver. It takes some kilobytes, which [`Resolver::new`] copies.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn with<T>(bound: &'r BoundAttributes, source: &'r S, f: impl FnOnce(&Self) -> T) -> T {
+        let mut resolver = Self::without_cells(bound, source);
+        resolver.add_cells();
+        f(&resolver)
+    }
+
+    #[inline(always)]
+    fn without_cells(bound: &'r BoundAttributes, source: &'r S) -> Self {
         Resolver {
             bound,
             source,
-            derived: steps.map(|_| OnceCell::new()).collect(),
+            derived: ArrayVec::new(),
             untrusted_peer: Cell::new(None),
-            normal_path: OnceCell::new(),
-            normal_host: OnceCell::new(),
+            normal_path: NormalForm::default(),
+            normal_host: NormalForm::default(),
+        }
+    }
+
+    #[inline(always)]
+    fn add_cells(&mut self) {
+        for _ in 0..self.bound.steps.len().min(MAX_DERIVED_ATTRIBUTES) {
+            self.derived.push(OnceCell::new());
         }
     }
 
     /// The value of an attribute.
     // spec: attr-1
+    #[inline(always)]
     pub fn value(&self, attribute: AttributeRef) -> Found<'_> {
         match attribute {
             AttributeRef::Source(slot) => self.raw(slot),
-            AttributeRef::Derived(index) => match self.derived(index) {
-                Some(Derived::Bytes(found)) => *found,
-                Some(Derived::Address(text)) => Found::of(text.bytes()),
-                Some(Derived::Listed(listed)) => Found::of(listed.bytes()),
-                Some(Derived::Part(whole, range)) => self.part(*whole, range.clone()),
-                None => Found::Failed,
-            },
+            AttributeRef::Derived(index) => self.derived_value(index),
+        }
+    }
+
+    #[inline(never)]
+    fn derived_value(&self, index: u8) -> Found<'_> {
+        match self.derived(index) {
+            Some(Derived::Bytes(found)) => *found,
+            Some(Derived::Address(text)) => Found::of(text.bytes()),
+            Some(Derived::Listed(listed)) => Found::of(listed.bytes()),
+            Some(Derived::Part(whole, range)) => self.part(*whole, range.clone()),
+            None => Found::Failed,
         }
     }
 
@@ -312,15 +363,7 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         part.map_or(Found::Absent, Found::of)
     }
 
-    /// As [`Resolver::value`], without a call of its own for a raw attribute.
-    #[inline(always)]
-    fn input(&self, attribute: AttributeRef) -> Found<'_> {
-        match attribute {
-            AttributeRef::Source(slot) => self.raw(slot),
-            derived => self.value(derived),
-        }
-    }
-
+    #[inline(never)]
     fn raw(&self, slot: u16) -> Found<'r> {
         match self.source.raw(slot) {
             Found::Value(value) => Found::of(value),
@@ -373,7 +416,7 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
 
     #[inline(always)]
     fn listed(&self, from: AttributeRef, list: &List) -> Derived<'r> {
-        match self.input(from) {
+        match self.value(from) {
             Found::Value(key) => list.get(key).map_or_else(Derived::Bytes, Derived::Listed),
             Found::Absent => Derived::Bytes(Found::Absent),
             Found::Failed => Derived::Bytes(Found::Failed),
@@ -392,6 +435,7 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         }
     }
 
+    #[inline(never)]
     fn capture(&self, from: AttributeRef, pattern: &Glob) -> Derived<'r> {
         let found = match from {
             AttributeRef::Source(slot) => self.raw(slot),
@@ -451,7 +495,7 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
 }
 
 impl<'r, S: Source<'r>> Values for Resolver<'r, S> {
-    #[inline]
+    #[inline(always)]
     fn value(&self, _name: &[u8], at: AttributeRef) -> Found<'_> {
         Resolver::value(self, at)
     }
@@ -461,16 +505,20 @@ impl<'r, S: Source<'r>> Values for Resolver<'r, S> {
         let AttributeRef::Source(slot) = at else {
             return None;
         };
-        let cell = match kind {
+        let form = match kind {
             Kind::Path => &self.normal_path,
             Kind::Host => &self.normal_host,
         };
-        let normal = cell.get_or_init(|| {
+        if !form.is_value.get() && form.other.get().is_none() {
             let value = self.raw(slot).value()?;
-            let normal = kind.normalize(self.source.as_sent(slot).unwrap_or(value));
-            (*normal != *value).then_some(normal)
-        });
-        normal.as_deref()
+            let sent = self.source.as_sent(slot).unwrap_or(value);
+            if kind.normal_part(sent) == Some(value) {
+                form.is_value.set(true);
+            } else {
+                form.compute(kind, sent, value);
+            }
+        }
+        Some(form.other.get()?)
     }
 }
 

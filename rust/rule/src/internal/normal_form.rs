@@ -1,6 +1,7 @@
 //! The one spelling of a path and of a host, so that respelling either evades no `only_if`.
 //! spec: pol-23
 
+use std::borrow::Cow;
 use std::ops::Deref;
 
 use smallvec::SmallVec;
@@ -35,6 +36,16 @@ impl Deref for Normal<'_> {
     }
 }
 
+impl<'t> From<Normal<'t>> for Cow<'t, [u8]> {
+    #[inline]
+    fn from(normal: Normal<'t>) -> Self {
+        match normal {
+            Normal::Borrowed(text) => text.into(),
+            Normal::Rewritten(text) => text.into_vec().into(),
+        }
+    }
+}
+
 /// The attributes that have a normal form.
 #[derive(Clone, Copy)]
 pub(crate) enum Kind {
@@ -53,6 +64,17 @@ impl Kind {
         }
     }
 
+    /// The normal form, if that is a part of `text`. It spares the caller a [`Normal`].
+    pub(crate) fn normal_part(self, text: &[u8]) -> Option<&[u8]> {
+        match self {
+            Kind::Path => unchanged_path(text),
+            Kind::Host => match host(text) {
+                Normal::Borrowed(name) => Some(name),
+                Normal::Rewritten(_) => None,
+            },
+        }
+    }
+
     pub(crate) fn normalize(self, text: &[u8]) -> Normal<'_> {
         match self {
             Kind::Path => path(text),
@@ -64,14 +86,10 @@ impl Kind {
 /// A request target's path as nginx normalizes it: decoded, without dot segments or repeated
 /// slashes. `?` and `#` stay encoded, or rules would stop there.
 pub fn path(target: &[u8]) -> Normal<'_> {
-    let target = without_query(target);
-    if target.starts_with(b"/")
-        && !target
-            .windows(2)
-            .any(|two| matches!(two, b"//" | b"/." | [_, b'%']))
-    {
-        return Normal::Borrowed(target);
+    if let Some(path) = unchanged_path(target) {
+        return Normal::Borrowed(path);
     }
+    let target = without_query(target);
     let has_scheme = !target.starts_with(b"/") && target.windows(3).any(|part| part == b"://");
     let mut rest = if has_scheme {
         // The path follows the third slash of `http://host/path`.
@@ -98,6 +116,23 @@ pub fn path(target: &[u8]) -> Normal<'_> {
     }
     drop_dot_segment(&mut path);
     Normal::Rewritten(path)
+}
+
+/// A request target's path, if it has nothing to decode or resolve.
+fn unchanged_path(target: &[u8]) -> Option<&[u8]> {
+    let mut previous = b'/';
+    for (at, &byte) in target.strip_prefix(b"/")?.iter().enumerate() {
+        // Letters come after all of these.
+        if byte <= b'?' {
+            match (previous, byte) {
+                (_, b'?' | b'#') => return Some(&target[..=at]),
+                (_, b'%') | (b'/', b'/' | b'.') => return None,
+                _ => {}
+            }
+        }
+        previous = byte;
+    }
+    Some(target)
 }
 
 /// Takes the next byte of a path, or the next percent-escape, which it decodes.

@@ -176,6 +176,7 @@ impl Forest {
 
 /// The counter key of entries that led to `rule`. Their keys can differ from the rule's, because
 /// the search joins keys and values: the entry `a=b_c` finds the descriptor `a_b=c`.
+#[inline(never)]
 pub(crate) fn counter_key<'e>(
     rule: &'e Rule,
     identity: &CounterIdentity,

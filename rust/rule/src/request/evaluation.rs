@@ -31,6 +31,7 @@ pub(super) struct Evaluation<'a, V> {
 }
 
 impl<'a, V: Values> Evaluation<'a, V> {
+    #[inline(always)]
     pub(super) fn new(
         table: &'a RuleTable,
         index: RuleIdx,
@@ -51,25 +52,40 @@ impl<'a, V: Values> Evaluation<'a, V> {
         })
     }
 
-    /// Checks phase, flag, conditions, key and tier. A rule that passes is charged unless another
-    /// displaces it.
-    pub(super) fn check(&self) -> Result<Terms, Dropped> {
-        let counted = self.counted()?;
+    /// The request's status, which is the same for all its rules.
+    pub(super) fn status(&self) -> Found<'a> {
+        self.values.value(STATUS.as_bytes(), self.bindings.status)
+    }
+
+    /// Checks phase, flag, conditions, key and tier, and adds the key to `entries`. A rule that
+    /// passes is charged unless another displaces it.
+    #[inline(always)]
+    pub(super) fn check(
+        &self,
+        status: Found<'_>,
+        entries: &mut KeyEntries<'a>,
+    ) -> Result<Terms, Dropped> {
+        let counted = match (status, &self.rule.charge) {
+            (Found::Absent, None) => Counted::Now,
+            _ => self.counted(status)?,
+        };
         self.check_flag(|| self.flag_key())?;
         self.check_conditions()?;
-        for (part, at) in self.rule.descriptors.iter().zip(&self.bindings.keys) {
-            key_value(part, *at, self.values)?;
-        }
+        read_key(self.rule, self.bindings, self.values, entries)?;
         let limit = self.tier()?;
         Ok(Terms { counted, limit })
     }
 
-    /// Computes the key of a rule that applies.
-    pub(super) fn apply(&self, terms: Terms) -> Result<Applies, Dropped> {
+    /// Hashes the key of a rule that applies.
+    #[inline(always)]
+    pub(super) fn apply(&self, terms: Terms, entries: &KeyEntries<'_>) -> Result<Applies, Dropped> {
         let generation = (self.context.era)(self.index);
+        let key = self
+            .table
+            .key(self.context.hasher, self.index, entries, generation);
         Ok(Applies {
             rule: self.index,
-            key: self.key(generation)?,
+            key: key.ok_or(Dropped::Unreadable)?,
             limit: terms.limit,
             counted: terms.counted,
         })
@@ -89,6 +105,7 @@ impl<'a, V: Values> Evaluation<'a, V> {
     /// Tests a flag, failing with [`Dropped::Flag`]. `key` computes the rule's key in reset
     /// generation 0, and is called only for a partial rollout without `by`.
     // spec: ord-7, ord-9, pol-12
+    #[inline(never)]
     fn test_flag(
         &self,
         switch: &Switch,
@@ -118,8 +135,9 @@ impl<'a, V: Values> Evaluation<'a, V> {
 
     /// When to charge, given whether the request has a response status.
     // spec: pol-16, pol-17
-    fn counted(&self) -> Result<Counted, Dropped> {
-        let status = match self.values.value(STATUS.as_bytes(), self.bindings.status) {
+    #[inline(never)]
+    fn counted(&self, status: Found<'_>) -> Result<Counted, Dropped> {
+        let status = match status {
             Found::Value(status) => Some(status),
             Found::Absent => None,
             Found::Failed => return Err(Dropped::Unreadable),
@@ -155,12 +173,14 @@ impl<'a, V: Values> Evaluation<'a, V> {
     }
 
     // spec: pol-7, pol-9
+    #[inline(always)]
     pub(super) fn check_conditions(&self) -> Result<(), Dropped> {
         let only_if = &self.rule.only_if;
         if !only_if.is_empty() && !self.holds(only_if, &self.bindings.only_if, Forms::Any)? {
             return Err(Dropped::OnlyIf);
         }
-        if self.holds(&self.rule.except_if, &self.bindings.except_if, Forms::Given)? {
+        let except_if = &self.rule.except_if;
+        if !except_if.is_empty() && self.holds(except_if, &self.bindings.except_if, Forms::Given)? {
             return Err(Dropped::ExceptIf);
         }
         Ok(())
@@ -178,6 +198,7 @@ impl<'a, V: Values> Evaluation<'a, V> {
 
     /// The limit of the request's tier, or else the rule's own. `None` if the rule has no tiers.
     // spec: pol-14
+    #[inline(always)]
     pub(super) fn tier(&self) -> Result<Option<u32>, Dropped> {
         let Some(tiers) = &self.rule.tiers else {
             return Ok(None);
@@ -214,37 +235,33 @@ impl<'a, V: Values> Evaluation<'a, V> {
 
     /// The key that selects this request in a partial rollout.
     fn flag_key(&self) -> Result<Key, Dropped> {
-        let entries = key_entries(self.rule, self.bindings, self.values)?;
+        let mut entries = KeyEntries::new();
+        read_key(self.rule, self.bindings, self.values, &mut entries)?;
         self.table
             .legacy_key(self.context.hasher, self.index, &entries, 0)
             .ok_or(Dropped::Unreadable)
     }
-
-    /// The rule's key in a reset generation.
-    fn key(&self, generation: u32) -> Result<Key, Dropped> {
-        let entries = key_entries(self.rule, self.bindings, self.values)?;
-        self.table
-            .key(self.context.hasher, self.index, &entries, generation)
-            .ok_or(Dropped::Unreadable)
-    }
 }
 
-pub(super) fn key_entries<'v>(
+/// Adds the entries of a rule's key. They are too large to be returned for free.
+#[inline(always)]
+pub(super) fn read_key<'v>(
     rule: &'v Rule,
     bindings: &Bindings,
     values: &'v impl Values,
-) -> Result<KeyEntries<'v>, Dropped> {
-    let mut entries = KeyEntries::new();
+    entries: &mut KeyEntries<'v>,
+) -> Result<(), Dropped> {
     for (part, at) in rule.descriptors.iter().zip(&bindings.keys) {
         let entry = (part.key.as_slice(), key_value(part, *at, values)?);
         // Cannot fail: a rule has at most `MAX_DESCRIPTOR_ENTRIES` entries.
         let _ = entries.try_push(entry);
     }
-    Ok(entries)
+    Ok(())
 }
 
 /// The value of one entry of a rule's key, after applying its fallback.
 // spec: pol-3, pol-6
+#[inline(always)]
 fn key_value<'v>(
     part: &'v DescriptorPattern,
     at: AttributeRef,

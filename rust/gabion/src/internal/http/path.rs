@@ -2,14 +2,11 @@
 
 use std::borrow::Cow;
 
-use gabion_rule::internal::normal_form::{self, Normal};
+use gabion_rule::internal::normal_form;
 
 /// See [`normal_form::path`].
 pub fn normalized(target: &[u8]) -> Cow<'_, [u8]> {
-    match normal_form::path(target) {
-        Normal::Borrowed(path) => path.into(),
-        Normal::Rewritten(path) => path.into_vec().into(),
-    }
+    normal_form::path(target).into()
 }
 
 /// Decodes percent-escapes. Delimiters stay encoded, because routers do not split on them.

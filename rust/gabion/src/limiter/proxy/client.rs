@@ -48,6 +48,5 @@ fn derived<'v>(table: &RuleTable, value: &dyn Fn(&str) -> Option<Cow<'v, [u8]>>)
         let read = free.get_or_init(|| value(name));
         read.as_deref().map_or(Found::Absent, Found::of)
     };
-    let values = Resolver::new(table.attributes(), &source);
-    values.client_address()
+    Resolver::with(table.attributes(), &source, Resolver::client_address)
 }
