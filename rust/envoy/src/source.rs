@@ -119,7 +119,7 @@ impl Source {
     pub(crate) fn read<'s>(&'s self, host: &'s HostStream<'_>) -> Value<'s> {
         Some(match self {
             Self::Value(text) => text.as_bytes().into(),
-            Self::Header(name) => host.header(Headers::Request, name)?.into(),
+            Self::Header(name) => host.custom_header(name)?.into(),
             Self::Metadata {
                 of,
                 space,

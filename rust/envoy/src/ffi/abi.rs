@@ -91,6 +91,8 @@ callbacks! {
     is_validation_mode() -> bool;
     get_most_specific_route_config(Object) -> Object;
     http_get_header(Object, u32, Buffer, *mut Buffer, usize, *mut usize) -> bool;
+    http_get_headers_size(Object, u32) -> usize;
+    http_get_headers(Object, u32, *mut [Buffer; 2]) -> bool;
     http_set_header(Object, u32, Buffer, Buffer) -> bool;
     http_send_response(Object, u32, *const [Buffer; 2], usize, Buffer, Buffer);
     http_get_metadata_string(Object, u32, Buffer, Buffer, *mut Buffer) -> bool;

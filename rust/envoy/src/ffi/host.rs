@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::marker::PhantomData;
+use std::mem::MaybeUninit;
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 
@@ -23,6 +24,9 @@ const ATTRIBUTE_REQUEST_PROTOCOL: u32 = 10;
 const ATTRIBUTE_RESPONSE_SIZE: u32 = 21;
 const ATTRIBUTE_SOURCE_ADDRESS: u32 = 24;
 const ATTRIBUTE_UPSTREAM_LOCAL_ADDRESS: u32 = 51;
+
+/// As many as Envoy accepts by default, and those that it adds.
+const LISTED_HEADERS_MAX: usize = 112;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Headers {
@@ -102,6 +106,32 @@ impl HostStream<'_> {
         let of = of as u32;
         let name = Buffer::of(name);
         self.get(|to| call!(http_get_header(self.0, of, name, to, 0, null_mut())))
+    }
+
+    /// The same for a request's header, with its name in lower case. It searches their list, since
+    /// Envoy would first build a hash table of them all for a name that it does not know.
+    #[inline(never)]
+    pub(crate) fn custom_header(&self, name: &str) -> Option<&[u8]> {
+        // Envoy lists `host` as `:authority`.
+        if name.starts_with(':') || name == "host" {
+            return self.header(Headers::Request, name);
+        }
+        let of = Headers::Request as u32;
+        let mut room = [MaybeUninit::<[Buffer; 2]>::uninit(); LISTED_HEADERS_MAX];
+        let Some(listed) = room.get_mut(..call!(http_get_headers_size(self.0, of))) else {
+            return self.header(Headers::Request, name);
+        };
+        if !call!(http_get_headers(self.0, of, listed.as_mut_ptr().cast())) {
+            return None;
+        }
+        for header in listed {
+            // SAFETY: Envoy has written as many as it counted. Their bytes last as in `get`.
+            let [key, value] = unsafe { header.assume_init().map(|part| part.bytes()) };
+            if key == name.as_bytes() {
+                return Some(value);
+            }
+        }
+        None
     }
 
     /// A string, number or boolean, as text.

@@ -59,6 +59,25 @@ fn the_shipped_example_limits_and_reports() {
     );
 }
 
+#[test]
+fn a_header_is_found_among_any_number_of_others() {
+    avoid_midnight(120);
+    let yaml = "bind: {user: {header: X-User}, site: {header: Host}}\nlimits:\n\
+                - {name: a, domain: edge, descriptors: [{key: user}, {key: site}], rate: 1r/d}";
+    let options = json!({"common_http_protocol_options": {"max_headers_count": 200}});
+    let listener = listener(ANY_PORT, &[module_filter(yaml)], &[route("/", "")], options);
+    let backend = Backend::start();
+    let proxy = Proxy::start(&backend.behind(&[listener]));
+    let mut connection = Connection::to(proxy.envoy.listener).unwrap();
+    for count in 0..150 {
+        let others = String::from_iter((0..count).map(|n| format!("x-user{n}: {n}\r\n")));
+        let alone = format!("x-user: {count}\r\n");
+        let padded = format!("{others}X-USER: {count}\r\nx-user: second\r\n");
+        let statuses = [alone, padded].map(|all| connection.request("GET /", &all).unwrap().status);
+        assert_eq!(statuses, [200, 429], "after {count} others");
+    }
+}
+
 fn copying_filter() -> Value {
     let copy = |header, key, kind| {
         let to = json!({"metadata_namespace": "copied", "key": key, "type": kind});
