@@ -1,7 +1,10 @@
 //! Times `Limiter::check_key` beside governor's keyed `check_key`, over 10,000 string keys.
 //!
 //! Prints one line per case: its threads, its algorithm, and both medians in nanoseconds per check.
+//! Given a policy file, it times the tower layer instead.
 #![forbid(unsafe_code)]
+
+mod layer;
 
 use std::hint::black_box;
 use std::num::NonZeroU32;
@@ -32,6 +35,9 @@ fn median(mut times: Vec<f64>) -> f64 {
 }
 
 fn main() -> Result<(), gabion::Error> {
+    if let Some(policy) = std::env::args().nth(1) {
+        return layer::run(&policy);
+    }
     let keys = Vec::from_iter((0..KEYS).map(|key| format!("user-{key}")));
     let rule = "name: a, domain: d, descriptors: [{key: key}], rate: 100000r/s, burst: 100000";
     for threads in [1, 2] {

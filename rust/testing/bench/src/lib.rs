@@ -7,6 +7,7 @@
 // The last bits of a double do not matter in a benchmark figure.
 #![allow(clippy::cast_precision_loss)]
 
+mod callgrind;
 pub mod core;
 mod error;
 pub mod gossip;
@@ -16,6 +17,7 @@ pub mod replay;
 pub mod report;
 mod rig;
 pub mod served;
+mod site;
 mod system;
 
 pub use error::BenchError;

@@ -46,7 +46,8 @@ enum Suite {
     },
     /// Running `gabiond` processes: exactness, CPU per decision, a cluster.
     Gabiond {
-        /// Only groups with this in their name: exact, ratio, matched, rules, reload, cluster.
+        /// Only groups with this in their name: exact, ratio, site, matched, rules, reload,
+        /// cluster.
         #[arg(long, value_name = "GROUP")]
         only: Option<String>,
         /// Only compare it with this other build of gabiond; the targets assume release 0.1.0.
@@ -109,7 +110,7 @@ enum Suite {
 
 #[derive(Args)]
 struct NginxArguments {
-    /// Only groups with this in their name: instructions, rates, hot, keys, fleet,
+    /// Only groups with this in their name: site, instructions, rates, hot, keys, fleet,
     /// fleet-receiver, connections, pacing, memory, idle-zones, exact.
     #[arg(long, value_name = "GROUP")]
     only: Option<String>,

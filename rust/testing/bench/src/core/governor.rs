@@ -8,9 +8,11 @@
 use std::path::Path;
 use std::process::Command;
 
+use gabion_testkit::Scratch;
+
 use crate::report::{Bar, Figure};
 use crate::system::output;
-use crate::BenchError;
+use crate::{site, BenchError};
 
 /// The most time that a check may take, as a multiple of governor's.
 const RATIO_MAX: f64 = 1.3;
@@ -35,5 +37,27 @@ pub fn measure(program: &Path) -> Result<Vec<Figure>, BenchError> {
     };
     let cases: Option<Vec<_>> = text.lines().map(case).collect();
     let cases = cases.ok_or_else(|| BenchError::Void(format!("unexpected output: {text}")))?;
-    Ok(cases.into_iter().flatten().collect())
+    let mut figures = Vec::from_iter(cases.into_iter().flatten());
+    figures.extend(layer(program)?);
+    Ok(figures)
+}
+
+/// What the tower layer adds to a request under an ordinary site's policy.
+fn layer(program: &Path) -> Result<Vec<Figure>, BenchError> {
+    let files = Scratch::new();
+    let policy = files.file("policy.yaml", &site::policy(&files));
+    let text = output(Command::new(program).arg(policy))?;
+    let mut figures = Vec::new();
+    for line in text.lines() {
+        let Some((name, Ok(ns))) = line.split_once(": ").map(|(name, ns)| (name, ns.parse()))
+        else {
+            return Err(BenchError::Void(format!("unexpected output: {text}")));
+        };
+        figures.push(Figure::stated(
+            format!("added by the layer: {name}"),
+            ns,
+            "ns",
+        ));
+    }
+    Ok(figures)
 }

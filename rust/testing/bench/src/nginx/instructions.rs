@@ -7,14 +7,13 @@
 //! The heap's layout moves the counts by about 200 instructions. The rules of these locations are
 //! selected at configuration time, which is the fast path; a rule with `ban` is not.
 
-use std::process::Command;
-
 use gabion_testkit::raw::Connection;
 use gabion_testkit::Scratch;
 
 use super::rates::{self, location, Case, RULES};
 use super::server::{Launch, Server};
 use super::NginxOptions;
+use crate::callgrind::instrument;
 use crate::limits::{
     NGINX_COUNTED_REQUESTS, NGINX_PREFIXED_INSTRUCTIONS_MAX, NGINX_REQUEST_INSTRUCTIONS_MAX,
 };
@@ -59,16 +58,6 @@ fn ban_networks(connection: &mut Connection) -> Result<(), BenchError> {
         }
     }
     Ok(())
-}
-
-/// Switches callgrind's counting `on` or `off`.
-fn instrument(server: &Server, state: &str) -> Result<(), BenchError> {
-    let mut command = Command::new("callgrind_control");
-    command.args(["-i", state, &server.master().to_string()]);
-    match command.output() {
-        Ok(output) if output.status.success() => Ok(()),
-        failure => Err(BenchError::Void(format!("callgrind_control: {failure:?}"))),
-    }
 }
 
 /// What a member has besides its limiter.
@@ -159,9 +148,9 @@ async fn run(
     let mut connection = Connection::to(server.addr)?;
     if extra == Extra::Bans {
         // What the commands cost varies by more than all the requests do.
-        instrument(&server, "off")?;
+        instrument(server.master(), "off")?;
         ban_networks(&mut connection)?;
-        instrument(&server, "on")?;
+        instrument(server.master(), "on")?;
     }
     for _ in 0..count {
         connection.get("/a")?;

@@ -10,6 +10,7 @@ mod fleet;
 mod idle;
 mod instructions;
 mod keys;
+mod policies;
 mod queue;
 mod rates;
 mod server;
@@ -40,6 +41,12 @@ pub async fn run(options: &NginxOptions, report: &mut Report) {
 pub async fn run_against(options: &NginxOptions, baseline: Option<&Path>, report: &mut Report) {
     let only = options.only.as_deref();
     let wanted = |group: &str| only.is_none_or(|only| group.contains(only));
+    if wanted("site-cpu") {
+        report.take("site-cpu", policies::cpu(options).await);
+    }
+    if wanted("site-instructions") {
+        report.take("site-instructions", policies::instructions(options).await);
+    }
     if wanted("instructions") {
         report.take("instructions", instructions::measure(options).await);
     }

@@ -1,53 +1,44 @@
 //! What each way of limiting adds to a request that Envoy proxies, in every process involved.
 //!
-//! Each variant is an Envoy with one worker, on the same core as its service or peers. They take
+//! Each variant has the limits of an ordinary site, as far as it can express them.
+//! It is an Envoy with one worker, on the same core as its service or peers. The variants take
 //! turns under 32 connections, and a variant's cost is the median of its differences from the plain
 //! Envoy in the same round.
 
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+mod limiter;
+
+use std::path::PathBuf;
 use std::process::Command;
 
-use gabion_sim::rng::mix;
 use gabion_testkit::envoy::{self, Envoy};
-use gabion_testkit::envoy_config::{self as config, filter, module_filter, ANY_PORT};
-use gabion_testkit::member::{config_text, free_udp_ports, module_text, Member};
+use gabion_testkit::envoy_config::{self as config, ANY_PORT};
 use gabion_testkit::process::Process;
 use gabion_testkit::procfs;
 use gabion_testkit::raw::Connection;
 use gabion_testkit::upstream::Upstream;
 use gabion_testkit::wait::retry;
-use gabion_testkit::{http, RunDir};
-use serde_json::{json, Value};
+use gabion_testkit::{http, RunDir, Scratch};
+use serde_json::json;
 
 use super::ratio::one_rule;
-use super::{churn, single, versus, ServedOptions};
+use super::{churn, versus, ServedOptions};
+use crate::callgrind::{self, Work};
 use crate::report::{median, Bar, Figure, Report};
 use crate::system::{cpu_seconds, Core};
-use crate::BenchError;
+use crate::{site, BenchError};
+use limiter::Limiter;
 
 const CONNECTIONS: u64 = 32;
-const KEYS: u64 = 10_000;
 const ROUNDS: u64 = 40;
 const REQUESTS_PER_TURN: u64 = 150 * CONNECTIONS;
-const COUNTED_REQUESTS: u64 = 300 * CONNECTIONS;
-const MODULE_INSTRUCTIONS_MAX: f64 = 8_000.0;
+const COUNTED_REQUESTS: u64 = 60 * CONNECTIONS;
+const ONE_RULE_INSTRUCTIONS_MAX: f64 = 8_000.0;
 const MODULE_MB_MAX: f64 = 15.0;
 
 const LOCAL: &str = "local_ratelimit";
 const MODULE: &str = "the module";
-const WITH_MODULE: &str = "added by the module";
+const WITH_ONE_RULE: &str = "added by the module with one rule";
 const REFERENCE: &str = "ratelimit + Redis";
-
-/// The parts of a variant that depend on its limiter.
-#[derive(Default)]
-struct Limiter {
-    filter: Option<Value>,
-    service: Option<SocketAddr>,
-    /// The end of the name of the statistic that counts its verdicts.
-    verdicts: Option<&'static str>,
-    others: Vec<Process>,
-}
 
 struct Variant {
     name: &'static str,
@@ -57,74 +48,6 @@ struct Variant {
     /// Microseconds per request in each round: of Envoy, and of the other processes.
     costs: Vec<[f64; 2]>,
     _dir: RunDir,
-}
-
-fn rate_limits() -> Value {
-    json!([{"actions": [{"request_headers": {"header_name": ":path", "descriptor_key": "key"}}]}])
-}
-
-/// A bucket for each key.
-fn local() -> Limiter {
-    let always = json!({"default_value": {"numerator": 100}});
-    let bucket = json!({"max_tokens": 4_000_000_000u32, "fill_interval": "3600s"});
-    let settings = json!({
-        "stat_prefix": "local", "filter_enabled": always, "filter_enforced": always,
-        "token_bucket": bucket, "always_consume_default_token_bucket": false,
-        "descriptors": [{"entries": [{"key": "key"}], "token_bucket": bucket}],
-        "max_dynamic_descriptors": KEYS, "rate_limits": rate_limits(),
-    });
-    Limiter {
-        filter: Some(filter(
-            "local",
-            "local_ratelimit.v3.LocalRateLimit",
-            settings,
-        )),
-        verdicts: Some("http_local_rate_limit.ok"),
-        ..Limiter::default()
-    }
-}
-
-fn remote(service: SocketAddr, others: Vec<Process>) -> Limiter {
-    let grpc = json!({"envoy_grpc": {"cluster_name": "service"}});
-    let settings = json!({
-        "domain": "bench", "timeout": "120s", "rate_limits": rate_limits(),
-        "rate_limit_service": {"transport_api_version": "V3", "grpc_service": grpc},
-    });
-    Limiter {
-        filter: Some(filter("remote", "ratelimit.v3.RateLimit", settings)),
-        service: Some(service),
-        verdicts: Some("ratelimit.ok"),
-        others,
-    }
-}
-
-fn module(settings: &str) -> Limiter {
-    let yaml = format!(
-        "{settings}\nbind: {{key: {{header: ':path'}}}}\n{}",
-        one_rule()
-    );
-    Limiter {
-        filter: Some(module_filter(&yaml)),
-        verdicts: (settings != "domain: off").then_some("gabion_requests.decision.allowed"),
-        ..Limiter::default()
-    }
-}
-
-/// The module in a cluster with two gabiond.
-async fn module_with_peers(gabiond: &Path, dir: &RunDir) -> Result<Limiter, BenchError> {
-    let gossip = free_udp_ports(3)?;
-    let text = |at| config_text(&one_rule(), "peer", at, &gossip);
-    let mut limiter = module(&module_text("", ANY_PORT, 2, &gossip));
-    for at in 0..2 {
-        let (name, mut command) = (format!("peer-{at}"), Core::Server.command(gabiond)?);
-        let file = dir.path().join(format!("{name}.yaml"));
-        std::fs::write(&file, text(at))?;
-        command.arg(file);
-        limiter
-            .others
-            .push(Member::launch(&name, command, dir.path()).await?.process);
-    }
-    Ok(limiter)
 }
 
 impl Variant {
@@ -175,7 +98,7 @@ impl Variant {
             let mut connection = Connection::to(to)?;
             for n in (client..requests).step_by(CONNECTIONS.try_into().unwrap_or(1)) {
                 let status = connection
-                    .get(&format!("/{}", mix(first + n) % KEYS))?
+                    .request(&format!("GET {}", site::PATH), &site::headers(first + n))?
                     .status;
                 if status != 200 {
                     return Err(std::io::Error::other(format!("Envoy answered {status}")));
@@ -251,18 +174,22 @@ async fn measure(
     reference: Option<&versus::Programs>,
 ) -> Result<Vec<Figure>, BenchError> {
     let (dir, upstream) = (RunDir::new("gabion-envoy")?, Upstream::start().await?);
-    let command = Core::Server.command(&options.gabiond)?;
-    let gabiond = single(command, &dir, "gabiond", &one_rule()).await?;
+    let files = Scratch::new();
+    let policy = site::policy(&files);
+    let gabiond = &options.gabiond;
     let mut limiters = vec![
         ("Envoy alone", Limiter::default()),
-        ("the module, turned off", module("domain: off")),
-        (LOCAL, local()),
-        (MODULE, module_with_peers(&options.gabiond, &dir).await?),
-        ("gabiond", remote(gabiond.envoy, vec![gabiond.process])),
+        ("the module, turned off", Limiter::module_off()),
+        (LOCAL, Limiter::local()),
+        ("the module, without peers", Limiter::module(&policy)),
+        (
+            MODULE,
+            Limiter::module_with_peers(gabiond, &dir, &policy).await?,
+        ),
+        ("gabiond", Limiter::gabiond(gabiond, &dir, &policy).await?),
     ];
     if let Some(programs) = reference {
-        let (processes, service) = versus::start(programs, &dir, &[]).await?;
-        limiters.push((REFERENCE, remote(service, processes.into())));
+        limiters.push((REFERENCE, Limiter::reference(programs, &dir).await?));
     }
     let mut variants = Vec::new();
     for limiter in limiters {
@@ -270,7 +197,7 @@ async fn measure(
         if variant.name == MODULE {
             variant.wait_for_stat("gabion_members", 3).await?;
         }
-        variant.send(4 * KEYS)?;
+        variant.send(2 * site::USERS)?;
         variants.push(variant);
     }
     for _ in 0..ROUNDS {
@@ -333,7 +260,7 @@ fn figures(variants: &[Variant]) -> Vec<Figure> {
             .map(added)
     };
     for (at, scope) in ["in Envoy", "with its peers"].into_iter().enumerate() {
-        for (other, most) in [(LOCAL, 1.2), (REFERENCE, 1.0 / 15.0)] {
+        for (other, most) in [(LOCAL, 1.25), (REFERENCE, 1.0 / 15.0)] {
             let name = format!("{MODULE} {scope}, against {other}");
             let ratio = of(MODULE)
                 .zip(of(other))
@@ -344,39 +271,38 @@ fn figures(variants: &[Variant]) -> Vec<Figure> {
     figures
 }
 
-/// Counts instructions with callgrind, as the difference between a longer and a shorter run. The
-/// module has no peers here, because gossip follows the clock and not the slowed requests.
+/// Counts with callgrind, once every key exists. The module has no peers here, because gossip
+/// follows the clock and not the slowed requests.
 async fn instructions() -> Result<Vec<Figure>, BenchError> {
     let upstream = Upstream::start().await?;
-    let (mut figures, mut alone) = (Vec::new(), None);
-    let limiters: [(_, fn() -> Limiter); 4] = [
-        ("Envoy alone", Limiter::default),
-        ("added by the module, turned off", || module("domain: off")),
-        ("added by local_ratelimit", local),
-        (WITH_MODULE, || module("")),
-    ];
-    for (name, limiter) in limiters {
-        let mut totals = Vec::new();
-        for requests in [COUNTED_REQUESTS, 2 * COUNTED_REQUESTS] {
-            let mut valgrind = Command::new("valgrind");
-            valgrind.args(["--tool=callgrind", "--callgrind-out-file=/dev/null"]);
-            let mut variant = Variant::start((name, limiter()), valgrind, &upstream).await?;
-            variant.send(requests)?;
-            variant.check_verdicts().await?;
-            let process = &mut variant.envoy.process;
-            process.stop(gabion_testkit::wait::PATIENCE).await?;
-            let line = process.log_line("Collected :");
-            let total = line
-                .rsplit(' ')
-                .next()
-                .and_then(|number| number.parse().ok());
-            totals.push(total.unwrap_or(f64::NAN));
-        }
-        let each = (totals[1] - totals[0]) / COUNTED_REQUESTS as f64;
-        let target = (name == WITH_MODULE).then_some(Bar::AtMost(MODULE_INSTRUCTIONS_MAX));
-        let added = each - alone.unwrap_or(0.0);
-        figures.push(Figure::new(name, added, "instructions", target));
-        alone.get_or_insert(each);
+    let files = Scratch::new();
+    let mut figures = Vec::new();
+    let mut alone = None;
+    for (name, limiter) in [
+        ("Envoy alone", Limiter::default()),
+        ("added by the module, turned off", Limiter::module_off()),
+        ("added by local_ratelimit", Limiter::local()),
+        (
+            "added by the module",
+            Limiter::module(&site::policy(&files)),
+        ),
+        (WITH_ONE_RULE, Limiter::module(&one_rule())),
+    ] {
+        let mut valgrind = Command::new("valgrind");
+        valgrind.args(callgrind::arguments(&files.file("profile", "")));
+        let mut variant = Variant::start((name, limiter), valgrind, &upstream).await?;
+        let pid = variant.envoy.process.id();
+        variant.send(site::USERS)?;
+        callgrind::instrument(pid, "on")?;
+        variant.send(COUNTED_REQUESTS)?;
+        callgrind::instrument(pid, "off")?;
+        variant.check_verdicts().await?;
+        let process = &mut variant.envoy.process;
+        process.stop(gabion_testkit::wait::PATIENCE).await?;
+        let work = Work::of(&files.read("profile"), COUNTED_REQUESTS)?;
+        let target = (name == WITH_ONE_RULE).then_some(Bar::AtMost(ONE_RULE_INSTRUCTIONS_MAX));
+        figures.extend(work.beyond(alone.unwrap_or_default(), name, target));
+        alone.get_or_insert(work);
     }
     Ok(figures)
 }

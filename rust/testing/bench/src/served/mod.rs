@@ -46,6 +46,9 @@ pub async fn run(options: &ServedOptions, report: &mut Report) {
     if wanted("ratio") {
         report.take("ratio", ratio::one(options).await);
     }
+    if wanted("site") {
+        report.take("site", ratio::site(options).await);
+    }
     if wanted("matched") {
         report.take("matched", ratio::matched(options).await);
     }

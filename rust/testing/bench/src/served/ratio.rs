@@ -3,16 +3,17 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use gabion_testkit::RunDir;
+use gabion_server::protocol::{descriptor, request, RateLimitRequest};
+use gabion_testkit::{RunDir, Scratch};
 
-use super::side::{compare, Side, Targets};
+use super::side::{compare, Side, Targets, KEY};
 use super::{load, single, ServedOptions};
 use crate::limits::{
     BASELINE_CPU_RATIO_MAX, MANY_RULES, MANY_RULES_COST_MAX, RATIO_ROUNDS, RESIDENT_MB_MAX,
 };
 use crate::report::{Bar, Figure};
 use crate::system::Core;
-use crate::BenchError;
+use crate::{site, BenchError};
 
 /// A rule that admits all.
 fn rule(name: &str, key: &str) -> String {
@@ -47,20 +48,24 @@ fn many_rules() -> String {
     text
 }
 
+fn one_hit() -> RateLimitRequest {
+    load::hits(KEY, 1)
+}
+
 /// Compares the build under test, running `config`, with `baseline` running one rule.
 async fn against(
     options: &ServedOptions,
     baseline: &Path,
     name: &str,
     config: &str,
-    descriptors: usize,
+    call: RateLimitRequest,
     targets: Targets,
 ) -> Result<Vec<Figure>, BenchError> {
     let dir = RunDir::new("gabion-bench")?;
     let pinned = |program| Core::Server.command(program);
     let baseline = single(pinned(baseline)?, &dir, "baseline", &one_rule()).await?;
     let subject = single(pinned(&options.gabiond)?, &dir, "subject", config).await?;
-    let sides = [Side::of(&subject, descriptors), Side::of(&baseline, 1)];
+    let sides = [Side::of(&subject, call), Side::of(&baseline, one_hit())];
     compare([name, "baseline"], sides, RATIO_ROUNDS, targets).await
 }
 
@@ -71,13 +76,51 @@ pub async fn builds(options: &ServedOptions, baseline: &Path) -> Result<Vec<Figu
         p99_ratio: Some(Bar::AtMost(1.0)),
         resident_mb: Some(Bar::AtMost(RESIDENT_MB_MAX)),
     };
-    against(options, baseline, "gabiond", &one_rule(), 1, targets).await
+    against(
+        options,
+        baseline,
+        "gabiond",
+        &one_rule(),
+        one_hit(),
+        targets,
+    )
+    .await
 }
 
 /// One rule against itself. The ratios show the machine's noise.
 pub async fn one(options: &ServedOptions) -> Result<Vec<Figure>, BenchError> {
     let targets = Targets::default();
-    against(options, &options.gabiond, "1 rule", &one_rule(), 1, targets).await
+    against(
+        options,
+        &options.gabiond,
+        "1 rule",
+        &one_rule(),
+        one_hit(),
+        targets,
+    )
+    .await
+}
+
+/// An ordinary site's policy against one rule.
+pub(super) async fn site(options: &ServedOptions) -> Result<Vec<Figure>, BenchError> {
+    let files = Scratch::new();
+    let config = format!("response_headers: off\n{}", site::policy(&files));
+    let attributes = [
+        ("key", KEY),
+        ("path", site::PATH),
+        ("peer", "127.0.0.1"),
+        ("forwarded", "198.51.100.17"),
+    ];
+    let call = request("bench", vec![descriptor(&attributes)]);
+    against(
+        options,
+        &options.gabiond,
+        "the site",
+        &config,
+        call,
+        Targets::default(),
+    )
+    .await
 }
 
 /// Ten matching rules with headers, on ten descriptors and on one, against one rule.
@@ -85,7 +128,17 @@ pub async fn matched(options: &ServedOptions) -> Result<Vec<Figure>, BenchError>
     let mut all = Vec::new();
     for (name, n) in [("10 descriptors", 10), ("10 rules, 1 descriptor", 1)] {
         let (rules, targets) = (matched_rules(n), Targets::default());
-        all.extend(against(options, &options.gabiond, name, &rules, n, targets).await?);
+        all.extend(
+            against(
+                options,
+                &options.gabiond,
+                name,
+                &rules,
+                load::hits(KEY, n),
+                targets,
+            )
+            .await?,
+        );
     }
     Ok(all)
 }
@@ -97,5 +150,13 @@ pub async fn many(options: &ServedOptions) -> Result<Vec<Figure>, BenchError> {
         cpu_ratio: Some(Bar::AtMost(MANY_RULES_COST_MAX)),
         ..Targets::default()
     };
-    against(options, &options.gabiond, &name, &many_rules(), 1, targets).await
+    against(
+        options,
+        &options.gabiond,
+        &name,
+        &many_rules(),
+        one_hit(),
+        targets,
+    )
+    .await
 }

@@ -6,6 +6,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use gabion_server::protocol::RateLimitRequest;
 use gabion_testkit::member::Member;
 use gabion_testkit::{procfs, RunDir};
 use prost::Message as _;
@@ -19,7 +20,8 @@ use crate::system::{cpu_seconds, output, Core};
 use crate::BenchError;
 
 const METHOD: &str = "envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit";
-const KEY: &str = "h2load";
+/// One of the site's paying users.
+pub(super) const KEY: &str = "1000";
 const WARM_UP_CALLS: f64 = 10_000.0;
 
 /// One of the services.
@@ -27,8 +29,8 @@ pub(super) struct Side {
     pub(super) addr: SocketAddr,
     /// The processes whose CPU time and memory count.
     pub(super) pids: Vec<u32>,
-    /// Descriptors per request.
-    pub(super) descriptors: usize,
+    /// It must charge one hit to [`KEY`].
+    pub(super) call: RateLimitRequest,
 }
 
 struct Round {
@@ -38,18 +40,18 @@ struct Round {
 }
 
 impl Side {
-    pub(super) fn of(member: &Member, descriptors: usize) -> Side {
+    pub(super) fn of(member: &Member, call: RateLimitRequest) -> Side {
         Side {
             addr: member.envoy,
             pids: vec![member.process.id()],
-            descriptors,
+            call,
         }
     }
 
     /// Sends `calls` requests at the given rate, or as fast as they are answered.
     async fn round(&self, calls: f64, per_s: Option<f64>) -> Result<Round, BenchError> {
         let dir = RunDir::new("gabion-h2load")?;
-        let message = load::hits(KEY, self.descriptors).encode_to_vec();
+        let message = self.call.encode_to_vec();
         // gRPC's prefix is a zero byte and a 32-bit length.
         let prefix = &(message.len() as u64).to_be_bytes()[3..];
         std::fs::write(dir.path().join("body"), [prefix, &message].concat())?;

@@ -12,7 +12,7 @@ use gabion_testkit::wait::{retry, PATIENCE};
 use gabion_testkit::{port, RunDir};
 
 use super::ratio::one_rule;
-use super::side::{compare, Side, Targets};
+use super::side::{compare, Side, Targets, KEY};
 use super::{load, single, ServedOptions};
 use crate::limits::{REFERENCE_P99_MAX, REFERENCE_RATIO_MIN, REFERENCE_ROUNDS};
 use crate::report::{Bar, Figure};
@@ -121,7 +121,7 @@ pub async fn measure(
         let theirs = Side {
             addr,
             pids: processes.iter().map(Process::id).collect(),
-            descriptors: 1,
+            call: load::hits(KEY, 1),
         };
         let targets = Targets {
             cpu_ratio: Some(Bar::AtMost(1.0 / REFERENCE_RATIO_MIN)),
@@ -129,7 +129,7 @@ pub async fn measure(
             resident_mb: None,
         };
         let names = ["gabiond", &format!("ratelimit + Redis ({variant})")];
-        let sides = [Side::of(&gabiond, 1), theirs];
+        let sides = [Side::of(&gabiond, theirs.call.clone()), theirs];
         figures.extend(compare(names, sides, REFERENCE_ROUNDS, targets).await?);
     }
     Ok(figures)

@@ -1,0 +1,197 @@
+//! What whole policies add to a request: an ordinary site's, beside the same limits in nginx's own
+//! directives, and those of the two registry examples.
+
+use gabion_testkit::raw::Connection;
+use gabion_testkit::Scratch;
+
+use super::server::{Launch, Server};
+use super::NginxOptions;
+use crate::callgrind::{self, Work};
+use crate::report::{median, Bar, Figure};
+use crate::{site, BenchError};
+
+const COUNTED_REQUESTS: u64 = 4_000;
+/// A difference of times is noisier than their ratio, so it takes this many times the turns.
+const TURNS_FACTOR: usize = 2;
+const PACKAGE: &str = "/api/v4/virtual_registries/packages/maven/42/com/example/a.pom";
+
+struct Variant {
+    name: &'static str,
+    http: String,
+    path: &'static str,
+    /// For its added CPU time, as a multiple of what nginx's own directives add.
+    target: Option<Bar>,
+}
+
+impl Variant {
+    fn new(name: &'static str, http: String) -> Variant {
+        Variant {
+            name,
+            http,
+            path: site::PATH,
+            target: None,
+        }
+    }
+
+    /// Starts nginx, and sends a request of each user.
+    async fn start(&self, options: &NginxOptions, mode: Launch<'_>) -> Result<Server, BenchError> {
+        let server = Server::start(options, mode, &self.http, "location / { empty_gif; }").await?;
+        let script = server.dir.path().join("site.lua");
+        std::fs::write(script, site::wrk_script(self.path))?;
+        self.send(&server, 0..site::USERS)?;
+        Ok(server)
+    }
+
+    fn send(&self, server: &Server, requests: std::ops::Range<u64>) -> Result<(), BenchError> {
+        let mut connection = Connection::to(server.addr)?;
+        let line = format!("GET {}", self.path);
+        for n in requests {
+            let status = connection.request(&line, &site::headers(n))?.status;
+            if status != 200 {
+                return Err(BenchError::Void(format!("{}: status {status}", self.name)));
+            }
+        }
+        Ok(())
+    }
+
+    async fn work(&self, options: &NginxOptions) -> Result<Work, BenchError> {
+        let files = Scratch::new();
+        let profile = files.file("profile", "");
+        let arguments = callgrind::arguments(&profile);
+        let mut command = vec!["valgrind"];
+        command.extend(arguments.iter().map(String::as_str));
+        let server = self.start(options, Launch::Under(&command)).await?;
+        callgrind::instrument(server.master(), "on")?;
+        self.send(&server, site::USERS..site::USERS + COUNTED_REQUESTS)?;
+        callgrind::instrument(server.master(), "off")?;
+        Work::of(&server.stop_and_read(&profile).await?, COUNTED_REQUESTS)
+    }
+}
+
+/// The site's limits with `limit_req`, `map` and realip.
+fn stock() -> String {
+    let paying = String::from_iter(site::paying_users().map(|user| format!("{user} {user};\n")));
+    let zones = ["address", "pro", "free", "login"];
+    let limits = zones.map(|zone| format!("limit_req zone={zone} burst=100000 nodelay;"));
+    format!(
+        "set_real_ip_from 127.0.0.1; real_ip_header X-Forwarded-For; map_hash_max_size 65536;
+        map $http_x_user $pro {{ default ''; {paying} }}
+        map $pro $free {{ '' $http_x_user; default ''; }}
+        map $uri $login {{ default ''; ~^/login $binary_remote_addr; }}
+        limit_req_zone $binary_remote_addr zone=address:10m rate=100000r/s;
+        limit_req_zone $pro zone=pro:10m rate=10000r/s;
+        limit_req_zone $free zone=free:10m rate=1000r/s;
+        limit_req_zone $login zone=login:10m rate=10r/m; {}",
+        limits.concat()
+    )
+}
+
+fn with_policy(files: &Scratch, name: &str, policy: &str, more: &str) -> String {
+    let file = files.file(name, policy);
+    let file = file.display();
+    format!("gabion_limit_zone zone=z:32m; gabion_rules_file {file}; {more}")
+}
+
+/// The examples' own files, with the limits raised that the load would reach.
+fn examples(files: &Scratch) -> Result<[Variant; 2], BenchError> {
+    let registry = std::fs::read_to_string("examples/registry/rate-limit.toml")?
+        .replace("_rps = ", "_rps = 1000")
+        .replace("burst = ", "burst = 1000");
+    let registry = with_policy(files, "registry.toml", &registry, "gabion_domain registry;");
+    let groups = std::fs::read_to_string("examples/virtual-registries/groups.txt")?;
+    files.file("groups.txt", &groups);
+    let packages = std::fs::read_to_string("examples/virtual-registries/policy.yaml")?;
+    let binds = "gabion_bind user $http_x_user; gabion_bind plan $http_x_plan; gabion_domain edge;";
+    let packages = with_policy(files, "packages.yaml", &packages, binds);
+    Ok([
+        Variant {
+            path: "/v2/app/manifests/latest",
+            ..Variant::new("the registry example", registry)
+        },
+        Variant {
+            path: PACKAGE,
+            ..Variant::new("the package-registry example", packages)
+        },
+    ])
+}
+
+/// nginx alone, then with its own directives, and then with the module.
+fn variants(files: &Scratch) -> Result<Vec<Variant>, BenchError> {
+    let binds = "gabion_bind key $http_x_user; gabion_domain bench;";
+    let site = with_policy(files, "site.yaml", &site::policy(files), binds);
+    let mut all = vec![
+        Variant::new("nginx alone", String::new()),
+        Variant::new("limit_req, map and realip", stock()),
+        Variant {
+            target: Some(Bar::AtMost(1.2)),
+            ..Variant::new(
+                "the site, no headers",
+                format!("{site} gabion_headers off;"),
+            )
+        },
+        Variant {
+            target: Some(Bar::AtMost(2.0)),
+            ..Variant::new("the site", site)
+        },
+    ];
+    all.extend(examples(files)?);
+    Ok(all)
+}
+
+/// Microseconds of CPU per request, during a second of load.
+fn turn(server: &Server) -> Result<f64, BenchError> {
+    let before = server.cpu_seconds()?;
+    let counted = server.wrk(&["--script=site.lua"])?;
+    if counted.denied > 0 {
+        return Err(BenchError::Void(format!("{counted:?}")));
+    }
+    Ok((server.cpu_seconds()? - before) * 1e6 / counted.requests as f64)
+}
+
+/// The median of each variant's differences from nginx alone in the same round.
+pub(super) async fn cpu(options: &NginxOptions) -> Result<Vec<Figure>, BenchError> {
+    let files = Scratch::new();
+    let variants = variants(&files)?;
+    let mut servers = Vec::new();
+    for variant in &variants {
+        servers.push(variant.start(options, Launch::Workers(1)).await?);
+    }
+    let mut rounds: Vec<Vec<f64>> = Vec::new();
+    for _ in 0..TURNS_FACTOR * options.turns {
+        rounds.push(servers.iter().map(turn).collect::<Result<_, _>>()?);
+    }
+    let alone_us = median(rounds.iter().map(|round| round[0]));
+    let mut figures = vec![Figure::stated("nginx alone: CPU", alone_us, "us")];
+    let mut stock_us = None;
+    for (at, variant) in variants.iter().enumerate().skip(1) {
+        let added_us = median(rounds.iter().map(|round| round[at] - round[0]));
+        let ratio = added_us / *stock_us.get_or_insert(added_us);
+        let name = format!("CPU added by {}", variant.name);
+        figures.push(Figure::stated(&name, added_us, "us"));
+        if let Some(target) = variant.target {
+            figures.push(Figure::barred(
+                name + ", against nginx's own",
+                ratio,
+                "x",
+                target,
+            ));
+        }
+    }
+    Ok(figures)
+}
+
+/// The same in instructions and cache misses.
+pub(super) async fn instructions(options: &NginxOptions) -> Result<Vec<Figure>, BenchError> {
+    let files = Scratch::new();
+    let mut figures = Vec::new();
+    let mut alone = None;
+    for variant in variants(&files)? {
+        let work = variant.work(options).await?;
+        figures.extend(match alone {
+            None => work.beyond(Work::default(), variant.name, None),
+            Some(alone) => work.beyond(alone, &format!("added by {}", variant.name), None),
+        });
+        alone.get_or_insert(work);
+    }
+    Ok(figures)
+}
