@@ -86,6 +86,14 @@ pub trait Books {
         0
     }
 
+    /// Whether a counter is a token bucket, whose quota is not lost by waiting.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    fn is_bucket(&self, _counter: Counter) -> bool {
+        false
+    }
+
     /// Whether this member has a slot table. The defaults below are for one that has none.
     fn has_slots(&self) -> bool {
         false

@@ -4,6 +4,7 @@
 //! brings them sooner, they count twice for a while, which can delay an ask but never denies one.
 
 mod account;
+mod debts;
 mod rotation;
 mod schedule;
 
@@ -16,6 +17,7 @@ use gabion_wire::Message;
 use super::{send, Books, Settled, Step};
 use crate::limits::MS;
 use account::{Account, Next, Record};
+use debts::IdleDebts;
 
 /// The most asks and grants that a ledger holds. Further asks get no answer.
 const RECORDS_MAX: usize = 1 << 19;
@@ -43,6 +45,7 @@ fn slot_id(counter: Counter) -> u64 {
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Ledger {
     accounts: BTreeMap<Counter, Account>,
+    debts: IdleDebts,
     /// The counters that may have waiting asks.
     asked: BTreeSet<Counter>,
     /// The counters whose asks wait for a slot or in a queue, by their slots' id. They are not in
@@ -176,7 +179,10 @@ impl Ledger {
         self.records += 1;
         self.arrivals += 1;
         let record = Record::new(claim, self.arrivals);
-        let account = self.accounts.entry(claim.counter).or_default();
+        let account = self
+            .accounts
+            .entry(claim.counter)
+            .or_insert_with(|| Account::with_debts(self.debts.take(claim.counter)));
         if is_inherited {
             return account.inherit(id, record, step.books);
         }
@@ -202,7 +208,13 @@ impl Ledger {
             self.records -= 1;
         }
         if account.is_empty() {
-            self.accounts.remove(&counter);
+            self.close(counter);
+        }
+    }
+
+    fn close(&mut self, counter: Counter) {
+        if let Some(account) = self.accounts.remove(&counter) {
+            self.debts.keep(counter, account.debts);
         }
     }
 
@@ -304,7 +316,7 @@ impl Ledger {
         self.records -= records - account.len();
         if account.asks.is_empty() {
             if account.is_empty() {
-                self.accounts.remove(&counter);
+                self.close(counter);
             }
             return false;
         }

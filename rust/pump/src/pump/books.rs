@@ -296,6 +296,16 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
         }
     }
 
+    fn is_bucket(&self, counter: Counter) -> bool {
+        let Some((rule, _)) = self.locate(counter) else {
+            return false;
+        };
+        self.pump.rules[usize::from(rule)]
+            .plan
+            .as_bucket()
+            .is_some()
+    }
+
     fn accrual_ns(&mut self, claim: &Claim, hits: u64) -> u64 {
         let Some((rule, key)) = self.locate(claim.counter) else {
             return 0;

@@ -6,10 +6,15 @@ use gabion_admit::exact::{Claim, Hold};
 use gabion_admit::{Outcome, Reading, Verdict};
 use gabion_wire::Message;
 
+use super::debts::Debts;
 use super::schedule::{Entry, Schedule};
 use super::{slot_id, AskId};
+use crate::limits::SECOND;
 use crate::ownership::ask_id::{self, Tag};
 use crate::ownership::{send, Books, Step};
+
+/// An ask does not wait for room for its tenant's debt if that would take longer.
+const DEBT_WAIT_MAX_NS: u64 = 60 * SECOND;
 
 /// An ask or a grant.
 #[derive(Clone, Copy, Debug, Hash)]
@@ -48,6 +53,7 @@ pub(super) struct Account {
     unscheduled: BTreeSet<(u64, AskId)>,
     /// By limit. Tiers that share a counter have a schedule each, so none blocks another.
     schedules: BTreeMap<u32, Schedule>,
+    pub(super) debts: Debts,
     /// The asks in schedules that have had no reply, by limit and number.
     untold: BTreeSet<(u32, u64, AskId)>,
     /// By the member that holds slots.
@@ -119,6 +125,13 @@ fn peek(claim: &Claim, books: &mut dyn Books) -> Option<Verdict> {
 }
 
 impl Account {
+    pub(super) fn with_debts(debts: Debts) -> Account {
+        Account {
+            debts,
+            ..Account::default()
+        }
+    }
+
     /// The number of its asks and grants.
     pub(super) fn len(&self) -> usize {
         self.asks.len() + self.grants.len()
@@ -136,6 +149,7 @@ impl Account {
         match Tag::of(id).or(joins_waiters.then(Tag::default)) {
             Some(tag) => {
                 let schedule = self.schedules.entry(limit).or_default();
+                schedule.correct(tag.tenant, self.debts.take(tag.tenant));
                 record.entry = Some(schedule.add(ask, tag, hits));
                 self.untold.insert((limit, record.number, ask));
             }
@@ -161,15 +175,33 @@ impl Account {
         self.grants.insert(id, record);
     }
 
-    /// Has the turn of a granted reservation count its real cost, while others wait. spec: que-12
+    /// Has the turn of a granted reservation count its real cost. spec: que-12
     pub(super) fn correct_turn(&mut self, ask: AskId, cost: u32) {
         let (_, id) = ask;
         let (Some(tag), Some(grant)) = (Tag::of(id), self.grants.get(&ask)) else {
             return;
         };
-        if let Some(schedule) = self.schedules.get_mut(&grant.claim.limit) {
-            schedule.correct(tag.tenant, i64::from(cost) - i64::from(grant.claim.hits));
+        let balance = self.debts.take(tag.tenant) + i64::from(cost) - i64::from(grant.claim.hits);
+        match self.schedules.get_mut(&grant.claim.limit) {
+            Some(schedule) => schedule.correct(tag.tenant, balance),
+            None => self.debts.keep(tag.tenant, balance),
         }
+    }
+
+    /// For how long the first ask of a schedule waits for room for its tenant's debt. Tenants that
+    /// are between two asks wait for no turn, so a low estimate would take their share.
+    /// spec: que-16
+    fn debt_wait_ns(&self, claim: &Claim, step: &mut Step<'_>) -> Option<u64> {
+        let (tenant, debt) = self.schedules.get(&claim.limit)?.first_debt()?;
+        if !self.debts.has_rival(tenant, step.times.mono_ns) || !step.books.is_bucket(claim.counter)
+        {
+            return None;
+        }
+        // A bucket that had to fill up would lose what accrues meanwhile.
+        let limit = u64::from(claim.limit);
+        let wanted = self.granted_hits + u64::from(claim.hits) + debt.min(limit / 2);
+        let wait_ns = step.books.accrual_ns(claim, wanted.min(limit));
+        (1..=DEBT_WAIT_MAX_NS).contains(&wait_ns).then_some(wait_ns)
     }
 
     /// Ends an ask or a grant, and returns whether there was one.
@@ -194,6 +226,9 @@ impl Account {
         if let (Some(entry), Some(schedule)) = (record.entry, self.schedules.get_mut(&limit)) {
             schedule.remove(entry);
             if schedule.is_empty() {
+                for (tenant, balance) in schedule.balances() {
+                    self.debts.keep(*tenant, *balance);
+                }
                 self.schedules.remove(&limit);
             }
         }
@@ -345,9 +380,16 @@ impl Account {
             let is_for_slot = claim.hold.is_for_slot();
             match self.fit(&record, &verdict, step) {
                 Fit::Granted => {
+                    if let Some(wait_ns) = self.debt_wait_ns(&claim, step) {
+                        self.send_estimates(limit, step);
+                        return Next::After(wait_ns);
+                    }
                     if let (Some(entry), Some(own)) = (record.entry, self.schedules.get_mut(&limit))
                     {
                         own.serve(entry);
+                        if claim.hold.outlasts_decision() && !is_for_slot {
+                            self.debts.note_turn(entry.tenant, step.times.mono_ns);
+                        }
                     }
                 }
                 Fit::Denied if is_for_slot || claim.hits > limit => {}

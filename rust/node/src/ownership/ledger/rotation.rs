@@ -47,6 +47,18 @@ impl<K: Copy + Ord> Rotation<K> {
         Some((*key, self.parties[key].cost))
     }
 
+    /// The party whose turn it is, if its earlier turns have cost more than their estimates.
+    pub(super) fn first_debt(&self) -> Option<(K, u64)> {
+        let (_, _, key) = self.order.first()?;
+        let balance = self.parties[key].balance;
+        (balance > 0).then_some((*key, balance.unsigned_abs()))
+    }
+
+    /// The balances of the parties that have nothing waiting.
+    pub(super) fn balances(&self) -> &BTreeMap<K, i64> {
+        &self.absent
+    }
+
     /// Sets the cost of a party's next request, or removes one that has none. It keeps its place.
     pub(super) fn set(&mut self, key: K, cost: Option<u32>) {
         match (self.remove(key), cost) {
@@ -54,6 +66,15 @@ impl<K: Copy + Ord> Rotation<K> {
             (Some(party), None) => self.correct(key, party.balance),
             (None, Some(cost)) => self.join(key, cost),
             (None, None) => {}
+        }
+    }
+
+    /// Credits a party that is about to leave unserved with its wait. Otherwise a turn that is
+    /// further off than a request's timeout would never come.
+    pub(super) fn credit_wait(&mut self, key: K) {
+        if let Some(party) = self.parties.get(&key) {
+            let waited = self.clock.min(party.due()) - party.start;
+            self.correct(key, -waited.max(0));
         }
     }
 
@@ -125,6 +146,24 @@ mod tests {
             rotation.set(next, Some(cost_of(next)));
         }
         assert_eq!(Vec::from_iter(served.into_values()), [300; 3]);
+    }
+
+    #[test]
+    fn a_party_whose_requests_time_out_before_its_turn_still_gets_its_share() {
+        let mut rotation = Rotation::default();
+        let mut served = [0; 2];
+        for step in 0..1_010 {
+            if step % 7 == 0 {
+                rotation.credit_wait(0);
+                rotation.set(0, None);
+            }
+            rotation.set(0, Some(100));
+            rotation.set(1, Some(1));
+            let (key, cost) = rotation.first().unwrap();
+            rotation.serve(key);
+            served[key] += cost;
+        }
+        assert_eq!(served, [1_000; 2]);
     }
 
     #[test]

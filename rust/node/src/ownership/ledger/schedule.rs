@@ -31,7 +31,7 @@ struct Backlog {
 /// Where an ask is in a schedule.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(super) struct Entry {
-    tenant: Tenant,
+    pub(super) tenant: Tenant,
     member: u64,
     position: i64,
 }
@@ -54,6 +54,16 @@ impl Schedule {
         let (member, _) = backlog.members.first()?;
         let (id, _) = backlog.lanes.get(&member)?.asks.values().next()?;
         Some((member, *id))
+    }
+
+    /// The tenant whose turn it is, if it has a debt.
+    pub(super) fn first_debt(&self) -> Option<(Tenant, u64)> {
+        self.tenants.first_debt()
+    }
+
+    /// By how much the turns of tenants without asks have cost more than their estimates.
+    pub(super) fn balances(&self) -> &BTreeMap<Tenant, i64> {
+        self.tenants.balances()
     }
 
     pub(super) fn add(&mut self, (member, id): AskId, tag: Tag, cost: u32) -> Entry {
@@ -117,10 +127,11 @@ impl Schedule {
             backlog.lanes.remove(&member);
         }
         let of_tenant = backlog.members.first().map(|(_, cost)| cost);
-        self.tenants.set(tenant, of_tenant);
         if of_tenant.is_none() {
+            self.tenants.credit_wait(tenant);
             self.backlogs.remove(&tenant);
         }
+        self.tenants.set(tenant, of_tenant);
     }
 
     /// For each of these new asks, the least cost that is served up to its end, if no ask leaves.

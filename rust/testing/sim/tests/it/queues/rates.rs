@@ -153,36 +153,57 @@ fn turns_go_by_cost_also_for_reservations() {
     }
 }
 
-// spec: que-12
-#[test]
-fn reservations_share_a_rate_by_their_real_costs() {
-    const ESTIMATE: u64 = 40;
-    const COSTS: [u64; 3] = [10, 40, 120];
-    let rule = (
-        bucket(1_000, SECOND, 600).exact(),
-        Holds::Reservation,
-        queue(20, 10 * SECOND),
-    );
+/// The hits of each tenant in 12 s, if all estimate 40. Each has a few clients, whose requests take
+/// 20 ms. A client sends its next one `cycle_ns` after the last was decided.
+fn shares_by_real_cost(rule: SimRule, costs: &[u64], clients: usize, cycle_ns: u64) -> Vec<u64> {
+    let rule = (rule.exact(), Holds::Reservation, queue(20, 10 * SECOND));
     let mut site = Site::with(3, &[rule], |_| {});
     let from_ns = site.now_ns() + 2 * SECOND;
-    // Each tenant has a few clients, which send their next request when the last has ended.
-    let mut clients = Vec::from_iter((0..12).map(|client| (client % 3, None)));
+    let tenants = (1..).zip(costs);
+    let all = tenants.clone().cycle().take(clients * costs.len());
+    let mut clients = Vec::from_iter(all.map(|(tenant, cost)| (tenant, *cost, None)));
     let mut rng = Rng::new(1);
     while site.now_ns() < from_ns + 12 * SECOND {
-        for (tenant, last) in &mut clients {
-            if last.is_none_or(|at: usize| site.requests[at].has_ended) {
-                let at = site.send_as(*tenant + 1, ESTIMATE, any_member(&mut rng), &[1], 20 * MS);
-                site.requests[at].hits = COSTS[*tenant as usize];
+        for (tenant, cost, last) in &mut clients {
+            let decided = last.map_or(Some((0, true)), |at: usize| site.requests[at].decided);
+            if decided.is_some_and(|(at_ns, _)| site.now_ns() >= at_ns + cycle_ns) {
+                let at = site.send_as(*tenant, 40, any_member(&mut rng), &[1], 20 * MS);
+                site.requests[at].hits = *cost;
                 *last = Some(at);
             }
         }
         site.step();
     }
-    let served = [1, 2, 3].map(|tenant| site.hits_since(Some(tenant), from_ns));
+    Vec::from_iter(tenants.map(|(tenant, _)| site.hits_since(Some(tenant), from_ns)))
+}
+
+// spec: que-12
+#[test]
+fn reservations_share_a_rate_by_their_real_costs() {
+    let served = shares_by_real_cost(bucket(1_000, SECOND, 600), &[10, 40, 120], 4, 20 * MS);
     assert!(
         served.iter().all(|hits| (3_600..=4_400).contains(hits)),
         "{served:?}"
     );
+}
+
+// spec: que-16
+#[test]
+fn a_low_estimate_gains_little_while_the_other_tenant_is_between_requests() {
+    for (clients, cycle_ns) in [(1, 50 * MS), (2, 100 * MS), (2, 130 * MS), (4, 250 * MS)] {
+        let served = shares_by_real_cost(bucket(1_000, SECOND, 600), &[40, 280], clients, cycle_ns);
+        let is_fair = served.iter().all(|hits| (4_500..=6_600).contains(hits));
+        assert!(is_fair, "{clients} clients, {cycle_ns} ns: {served:?}");
+    }
+    let alone = shares_by_real_cost(bucket(1_000, SECOND, 600), &[280], 2, 100 * MS);
+    assert!(alone[0] >= 11_400, "{alone:?}");
+}
+
+// spec: que-16
+#[test]
+fn a_debt_leaves_no_part_of_a_window_unused() {
+    let served = shares_by_real_cost(fixed(1_000, SECOND), &[1, 500], 1, 100 * MS);
+    assert!(served[1] >= 11_500, "{served:?}");
 }
 
 // spec: que-11

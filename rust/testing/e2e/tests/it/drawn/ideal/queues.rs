@@ -262,6 +262,7 @@ impl Ideal {
             _ => None,
         };
         let waiter = self.waiters.remove(at);
+        self.credit_wait(&waiter);
         if let Some(heir) = self.waiters.iter_mut().find(|own| Some(own.id) == heir) {
             heir.credit = Span::up_to(waiter.credit.most);
         }
@@ -509,6 +510,7 @@ impl Ideal {
                 return Err(Skip::InDoubt);
             }
             waiter.turns.clear();
+            self.credit_wait(&waiter);
             waiter.credit.least = 0;
             match queues.first() {
                 Some(first) if !self.refuses(&waiter.request, &checks)? => {

@@ -58,7 +58,7 @@ impl Range {
 /// A limiter and a key.
 type Line = (String, Key);
 
-/// By how much each tenant's reservations have cost more than their estimates, while others waited.
+/// By how much each tenant's reservations have cost more than their estimates.
 pub(in crate::drawn::ideal) type Balances = BTreeMap<(Line, Option<String>), Range>;
 
 fn line_of(check: &Check) -> Line {
@@ -86,10 +86,22 @@ impl Ideal {
         *balance = balance.plus(excess);
     }
 
-    /// An owner keeps balances only while some request waits for their key.
+    /// A tenant whose last waiter leaves unserved is credited with its wait.
+    pub(super) fn credit_wait(&mut self, waiter: &Waiter) {
+        let name = (line_of(&waiter.line), self.tenant(waiter));
+        let balance = self.balances.entry(name).or_default();
+        *balance = balance.minus(Range::of(Span::up_to(waiter.credit.most)));
+    }
+
+    /// An owner keeps credits only while some request waits for their key. Any request that has not
+    /// waited may have paid off a debt. spec: que-16
     pub(super) fn forget_idle_balances(&mut self) {
         let lines = Vec::from_iter(self.waiters.iter().map(|own| line_of(&own.line)));
-        self.balances.retain(|(line, _), _| lines.contains(line));
+        for ((line, _), balance) in &mut self.balances {
+            if !lines.contains(line) {
+                *balance = Range::of(Span::up_to(balance.not_negative().most));
+            }
+        }
     }
 
     /// After an operation, the owner may be another, or may have been without asks.

@@ -1,0 +1,104 @@
+//! What tenants' reservations have cost beyond their estimates while no ask waited. Each debt
+//! counts against its tenant's next turn. spec: que-16
+
+use std::collections::BTreeMap;
+
+use gabion_admit::exact::Counter;
+use gabion_rule::internal::queue::Tenant;
+
+use crate::limits::SECOND;
+
+/// The most tenants in debt for one counter. One more, and all are forgotten.
+const TENANTS_MAX: usize = 1_024;
+/// The same for idle counters.
+const COUNTERS_MAX: usize = 256;
+/// For how long after its turn a tenant is expected back.
+const RIVAL_NS: u64 = 60 * SECOND;
+
+#[derive(Clone, Copy, Debug, Hash)]
+struct Turn {
+    tenant: Tenant,
+    at_ns: u64,
+}
+
+/// Those of one counter.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Debts {
+    by_tenant: BTreeMap<Tenant, i64>,
+    latest: Option<Turn>,
+    /// The latest turn of any other tenant.
+    earlier: Option<Turn>,
+}
+
+impl Debts {
+    pub(super) fn note_turn(&mut self, tenant: Tenant, at_ns: u64) {
+        if self.latest.is_some_and(|turn| turn.tenant != tenant) {
+            self.earlier = self.latest;
+        }
+        self.latest = Some(Turn { tenant, at_ns });
+    }
+
+    /// Whether another tenant has had a turn lately.
+    pub(super) fn has_rival(&self, tenant: Tenant, now_ns: u64) -> bool {
+        let mut turns = self.latest.iter().chain(&self.earlier);
+        turns.any(|turn| turn.tenant != tenant && now_ns < turn.at_ns + RIVAL_NS)
+    }
+
+    pub(super) fn take(&mut self, tenant: Tenant) -> i64 {
+        self.by_tenant.remove(&tenant).unwrap_or(0)
+    }
+
+    /// A credit is dropped, or a tenant could save up turns while quota is plentiful.
+    pub(super) fn keep(&mut self, tenant: Tenant, balance: i64) {
+        if balance <= 0 {
+            return;
+        }
+        if self.by_tenant.len() >= TENANTS_MAX {
+            self.by_tenant.clear();
+        }
+        *self.by_tenant.entry(tenant).or_default() += balance;
+    }
+}
+
+/// Those of the counters without asks and grants.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct IdleDebts(BTreeMap<Counter, Debts>);
+
+impl IdleDebts {
+    pub(super) fn take(&mut self, counter: Counter) -> Debts {
+        self.0.remove(&counter).unwrap_or_default()
+    }
+
+    pub(super) fn keep(&mut self, counter: Counter, debts: Debts) {
+        // A rule without `fair_by` has no tenants.
+        let mut turns = debts.latest.iter().chain(&debts.earlier);
+        if turns.all(|turn| turn.tenant == Tenant::NONE) {
+            return;
+        }
+        if self.0.len() >= COUNTERS_MAX {
+            self.0.clear();
+        }
+        self.0.insert(counter, debts);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use gabion_rule::{Key, KeyHasher};
+
+    use super::*;
+
+    #[test]
+    fn invented_tenants_and_keys_leave_a_bounded_number_of_debts() {
+        let mut debts = Debts::default();
+        let mut idle = IdleDebts::default();
+        for n in 1..1_100_u64 {
+            let tenant = Tenant::of(&KeyHasher::new([0; 16]), &n.to_le_bytes());
+            debts.note_turn(tenant, n);
+            debts.keep(tenant, 1);
+            idle.keep((0, Key::new(n, n)), debts.clone());
+            assert!((1..=TENANTS_MAX).contains(&debts.by_tenant.len()));
+            assert!((1..=COUNTERS_MAX).contains(&idle.0.len()));
+        }
+    }
+}
