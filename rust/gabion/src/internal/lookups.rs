@@ -5,6 +5,7 @@
 //! turns them into the entries of one lookup, and checks those against one policy. A [`Follower`]
 //! keeps that lookup's entries until it has better ones. Each source has a thread.
 
+mod arrivals;
 mod copy;
 pub(super) mod coverage;
 mod directory;

@@ -107,3 +107,31 @@ fn a_replay_charges_the_cost() {
     report.assert_contains("Denied 3");
     report.assert_contains(" 160 ");
 }
+
+// spec: prc-2
+#[test]
+fn a_model_that_a_faulty_list_lacks_pays_at_least_its_estimate() {
+    let home = directory(&[("prices.csv", "small,0.5\nmedium,1\nlarge,ten\n")]);
+    let source = format!("file: '{0}/prices.csv', copy_dir: '{0}'", home.0.display());
+    let member = Member::start(&RULES.replace("values: {small: 0.5, large: 10}", &source));
+    member.wait_state("/lookups/0/partial", true);
+    for (model, cost) in [("small", 4), ("large", 100)] {
+        let slot = &metadata(&member.hit(&format!("d user={model},rows=1")))["slot"];
+        member.hit(&format!(
+            "d gabion_slot={slot},input=0,output=8,model={model}"
+        ));
+        wait_used(&member, "spend", model, cost);
+    }
+    member.log_line("each is missing or not a number");
+    let series = "gabion_rule_settled_total by=estimate,domain=d,rule=spend";
+    wait_for(series, || member.metric(series) == 1.0);
+}
+
+#[test]
+fn a_blank_price_gets_a_warning() {
+    let home = directory(&[("prices.csv", "model,each\nsmall,0.5\nlarge,\n")]);
+    let source = format!("file: '{0}/prices.csv', copy_dir: '{0}'", home.0.display());
+    let member = Member::start(&RULES.replace("values: {small: 0.5, large: 10}", &source));
+    let warning = "line 3 has no price, and gets the highest of the others";
+    member.wait_state("/lookups/0/warnings/0", warning);
+}

@@ -11,7 +11,7 @@ pub(crate) use read::{check_weights, read};
 pub use weight::Weight;
 
 use super::cost;
-use crate::attributes::{AttributeRef, Derivation};
+use crate::attributes::{AttributeRef, Derivation, LookupTable};
 use crate::error::RuleError;
 use crate::extensions::Extensions;
 use crate::policy::print::scalar;
@@ -186,13 +186,23 @@ pub(crate) fn check(rule: &Rule, extensions: &Extensions) -> Result<(), RuleErro
     Ok(())
 }
 
+fn lookup<'t>(table: &'t RuleTable, name: &str) -> Option<&'t LookupTable> {
+    let mut attributes = table.attributes().attributes().iter();
+    match &attributes.find(|own| own.name == name)?.derivation {
+        Derivation::Lookup { values, .. } => Some(values),
+        _ => None,
+    }
+}
+
+/// Whether a lookup has only the good rows of a faulty list, and so may lack its highest weight.
+fn is_partial(table: &RuleTable, name: &str) -> bool {
+    let entries = lookup(table, name).and_then(|values| values.list()?.snapshot());
+    entries.is_some_and(|entries| entries.is_partial())
+}
+
 /// The highest weight in a lookup; `None` if it has no entries.
 fn highest(table: &RuleTable, name: &str) -> Option<Weight> {
-    let mut attributes = table.attributes().attributes().iter();
-    let attribute = attributes.find(|own| own.name == name)?;
-    let Derivation::Lookup { values, .. } = &attribute.derivation else {
-        return None;
-    };
+    let values = lookup(table, name)?;
     match values.list() {
         Some(list) => list.snapshot()?.highest_weight(),
         None => values
@@ -225,24 +235,36 @@ pub fn of_request(
     let mut is_whole = true;
     for term in terms {
         let text = values.value(term.attribute.as_bytes(), references.next()?);
+        let mut unlisted = None;
         let units = match text.value() {
             Some(text) => cost::parse_scaled(text, weight::PLACES),
-            None => highest(table, &term.attribute).map(|most| most.0.into()),
+            None => {
+                unlisted = Some(&term.attribute);
+                highest(table, &term.attribute).map(|most| most.0.into())
+            }
         };
         let weight = match &term.factor {
             Factor::Fixed(weight) => Some(*weight),
             Factor::Lookup(name) => {
                 let text = values.value(name.as_bytes(), references.next()?).value();
+                if text.is_none() {
+                    unlisted = Some(name);
+                }
                 text.and_then(Weight::parse)
                     .or_else(|| highest(table, name))
             }
         };
-        match (units, weight, term.lookup()) {
-            (None, ..) => invalid(&term.attribute),
-            (_, None, Some(lookup)) => invalid(lookup),
-            _ => {}
+        let unknown = match (units, weight) {
+            (None, _) => Some(&*term.attribute),
+            (_, None) => term.lookup(),
+            _ => unlisted
+                .map(String::as_str)
+                .filter(|name| is_partial(table, name)),
+        };
+        if let Some(name) = unknown {
+            invalid(name);
+            is_whole = false;
         }
-        is_whole &= units.is_some() && weight.is_some();
         let product = weight.unwrap_or(Weight::ONE).times(units.unwrap_or(0));
         trillionths = trillionths.saturating_add(product);
     }

@@ -28,7 +28,9 @@ const WITHOUT_TENANT: usize = 11;
 /// All ones while it is unknown.
 const UNSEEN_S: usize = 12;
 const CAN_COMPARE: usize = 13;
-const SLOT_WORDS: usize = 14;
+const SEQUENCE: usize = 14;
+const DIGEST: usize = 15;
+const SLOT_WORDS: usize = 16;
 /// The latest loss of any rule that has found no slot.
 const OTHERS_LOST_S: usize = SLOTS * SLOT_WORDS;
 
@@ -61,6 +63,15 @@ pub(crate) struct Unseen {
     pub(crate) can_compare: bool,
     /// When any other was last in use; 0 for never.
     pub(crate) other_s: u64,
+}
+
+/// A member's part in the cluster's sequence of a lookup's versions. spec: use-11
+#[derive(Clone, Copy)]
+pub(crate) struct Joined {
+    /// The inverted start of that sequence.
+    pub(crate) sequence: u64,
+    /// That of its own version.
+    pub(crate) digest: u64,
 }
 
 pub(crate) struct RuleNotes(pub(super) RawMem);
@@ -145,6 +156,19 @@ impl RuleNotes {
             self.0.swap(at + UNSEEN_S, other_s);
             self.0.swap(at + CAN_COMPARE, can_compare.into());
         }
+    }
+
+    pub(crate) fn set_joined(&self, lookup: &str, joined: Option<Joined>) {
+        if let (Some(at), Some(joined)) = (self.claim(flag_name(lookup)), joined) {
+            self.0.swap(at + SEQUENCE, joined.sequence);
+            self.0.swap(at + DIGEST, joined.digest);
+        }
+    }
+
+    pub(crate) fn joined(&self, lookup: &str) -> Option<Joined> {
+        let sequence = self.get(flag_name(lookup), SEQUENCE);
+        let digest = self.get(flag_name(lookup), DIGEST);
+        (sequence != 0).then_some(Joined { sequence, digest })
     }
 
     pub(crate) fn can_compare(&self, lookup: &str) -> bool {

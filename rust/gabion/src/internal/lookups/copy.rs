@@ -46,6 +46,8 @@ pub(super) struct Record {
     pub(super) is_unread: bool,
     /// The doubts about the entries.
     pub(super) warnings: Vec<String>,
+    /// The columns of their table that did not have the keys.
+    pub(super) other_columns: Vec<String>,
     /// A warning about their last change, and its time.
     pub(super) change: Option<(String, u64)>,
     /// The digests of earlier entries, oldest first.

@@ -15,6 +15,7 @@ use super::handoff::Spare;
 use super::log::Log;
 use super::poller::Need;
 use super::reader::{Reader, Reading, Refusal};
+use super::text::Account;
 use super::{unix_ms, Occasion};
 use crate::internal::events::Events;
 
@@ -309,6 +310,14 @@ impl Follower {
     }
 
     fn activate(&mut self, entries: Snapshot) {
+        let is_polled = self
+            .list
+            .source
+            .as_ref()
+            .is_some_and(|own| own.every_ns().is_some());
+        if let (Some(former), Some(old), true) = (&self.former, self.list.snapshot(), is_polled) {
+            former.tracked.note_arrivals(&old, &entries);
+        }
         self.retired.extend(self.list.snapshot());
         self.list.replace(Arc::new(entries));
     }
@@ -327,7 +336,7 @@ impl Follower {
         };
         self.record.is_unread = text.is_err();
         let result = match text {
-            Ok(text) => self.reader.read(text),
+            Ok(text) => self.reader.read(text).and_then(|new| self.check_keys(new)),
             Err(why) => Err(self.reader.about_source(why).into()),
         };
         self.has_read = true;
@@ -343,6 +352,26 @@ impl Follower {
         true
     }
 
+    /// Refuses a table that has lost the column of its keys, so that another would give them.
+    fn check_keys(&self, new: Reading) -> Result<Reading, Refusal> {
+        let others = &self.record.other_columns;
+        let Account {
+            columns,
+            key_column: Some(key_column),
+            ..
+        } = &new.account
+        else {
+            return Ok(new);
+        };
+        if !others.contains(key_column) || columns.len() > others.len() {
+            return Ok(new);
+        }
+        let why = format!(
+            "it has lost the column of its keys; if they are in {key_column} now, set key_column"
+        );
+        Err(self.reader.about_source(&why).into())
+    }
+
     fn accept(&mut self, reading: Reading, started: Instant) {
         let Reading { entries, account } = reading;
         let before = self.list.snapshot().filter(|old| !old.is_partial());
@@ -355,6 +384,10 @@ impl Follower {
         }
         self.record.digest = entries.digest();
         self.record.warnings = account.warnings;
+        self.record.other_columns = account.columns;
+        self.record
+            .other_columns
+            .retain(|name| Some(name) != account.key_column.as_ref());
         if !is_new {
             return;
         }

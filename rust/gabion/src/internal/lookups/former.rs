@@ -10,7 +10,7 @@ use gabion_admit::internal::period::{Periods, DAY_NS};
 use gabion_rule::attributes::Attribute;
 use gabion_rule::internal::attributes::follows;
 use gabion_rule::internal::lists::{
-    entries_of, former_of, list_of, Departure, Departures, Followed, Former, Snapshot,
+    entries_of, former_of, list_of, Departure, Departures, Followed, Former, Snapshot, ARRIVALS_MAX,
 };
 use gabion_rule::{Rule, RuleIdx, RuleTable};
 use gabion_table::SubSpec;
@@ -146,10 +146,14 @@ impl Tracked {
             && (time_s - known_s > SAME_TIME_S || time_s >= self.next_period_s(known_s))
     }
 
-    /// Cluster time. Relaxed: the offset publishes no other memory.
     fn now_s(&self) -> u64 {
+        self.cluster_s(unix_ms() / 1_000)
+    }
+
+    /// The cluster's time for one of the host. Relaxed: the offset publishes no other memory.
+    pub(super) fn cluster_s(&self, unix_s: u64) -> u64 {
         let offset_s = self.former.clock_offset_s.load(Ordering::Relaxed);
-        (unix_ms() / 1_000).saturating_add_signed(offset_s)
+        unix_s.saturating_add_signed(offset_s)
     }
 
     pub(crate) fn merge(&self, departures: &Departures) {
@@ -157,11 +161,25 @@ impl Tracked {
         self.former.merge(departures, since_s);
     }
 
-    /// Records the keys that `new` lacks, and those that may have left a counter behind.
+    /// Records the entries that have left.
     pub(super) fn compare(&self, old: &Snapshot, new: &Snapshot) {
         if old.digest() == new.digest() || new.is_partial() {
             return;
         }
+        self.merge(&self.difference(old, new, usize::MAX));
+        self.former.add_compared(&[old.digest()]);
+    }
+
+    /// Records those that have come. spec: use-12
+    pub(super) fn note_arrivals(&self, old: &Snapshot, new: &Snapshot) {
+        if old.digest() != new.digest() && !old.is_partial() {
+            self.former
+                .set_arrivals(self.difference(new, old, ARRIVALS_MAX));
+        }
+    }
+
+    /// The keys that `new` lacks, and those that may have left a counter behind.
+    fn difference(&self, old: &Snapshot, new: &Snapshot, most: usize) -> Departures {
         let left_s = self.now_s();
         let mut departures = Departures::new();
         let mut values = BTreeSet::new();
@@ -175,12 +193,11 @@ impl Tracked {
                 Some(present) if self.is_part_of_key => present != value,
                 Some(_) => self.is_billed_by_value && !values.contains(value),
             };
-            if has_left {
+            if has_left && departures.len() < most {
                 departures.insert(Departure::new(key, value), left_s);
             }
         }
-        self.merge(&departures);
-        self.former.add_compared(&[old.digest()]);
+        departures
     }
 }
 

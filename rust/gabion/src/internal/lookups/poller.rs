@@ -11,6 +11,8 @@ use super::unix_ms;
 
 /// The first pause after a failure, unless `every` is shorter.
 const RETRY_MS: u64 = 30_000;
+/// The least time between two early polls. A rolling replacement needs one for each new member.
+const HURRY_MS: u64 = 2_000;
 /// The same while a lookup has no entries, and the longest one then.
 const RETRY_MISSING_MS: u64 = 2_000;
 const RETRY_MISSING_MAX_MS: u64 = 300_000;
@@ -208,7 +210,7 @@ impl Poller {
     /// Makes the next poll due now, unless the server fails or this has just been done.
     pub(super) fn hurry(&mut self) {
         let now_ms = unix_ms();
-        if now_ms.abs_diff(self.hurried_ms) >= RETRY_MS {
+        if now_ms.abs_diff(self.hurried_ms) >= HURRY_MS {
             self.hurried_ms = now_ms;
         }
     }

@@ -11,9 +11,10 @@ use gabion_rule::internal::secret;
 use gabion_rule::{flag_name, CounterIdentity, Key, KeyHasher, RuleTable};
 use gabion_wire::internal::FormerKey;
 
+use super::arrivals::Arrivals;
 use super::coverage;
 use super::former::{set_clock, Tracked};
-use super::pairs::Pairs;
+use super::pairs::{Pairs, ARRIVALS};
 use super::versions::Versions;
 use crate::denied::credential::may_be_credential;
 use crate::denied::{decrypt, encrypt};
@@ -26,6 +27,7 @@ const RECOUNT_S: u64 = 60;
 struct Lookup {
     tracked: Tracked,
     versions: Versions,
+    arrivals: Arrivals,
     /// The set after the last exchange.
     exchanged: Arc<Departures>,
 }
@@ -46,10 +48,12 @@ pub fn former_keys(
     events: Option<Arc<Events>>,
 ) -> Box<dyn FormerKeys> {
     let attributes = rules.attributes().attributes().iter();
+    let notes = events.as_ref().map(|own| &own.history().rules);
     let lookups = attributes.filter_map(|attribute| {
         Some(Lookup {
             tracked: Tracked::of(rules, attribute)?,
-            versions: Versions::of(attribute),
+            versions: Versions::of(attribute, notes.and_then(|own| own.joined(&attribute.name))),
+            arrivals: Arrivals::of(attribute),
             exchanged: Arc::default(),
         })
     });
@@ -86,7 +90,9 @@ impl FormerKeys for Exchange {
             } = lookup;
             let unseen = versions.exchange(&mut Pairs { node, now_s }, tracked);
             if let Some(events) = &self.events {
-                events.history().rules.set_unseen(&tracked.name, unseen);
+                let notes = &events.history().rules;
+                notes.set_unseen(&tracked.name, unseen);
+                notes.set_joined(&tracked.name, versions.joined());
             }
         }
         if let Some(events) = &self.events {
@@ -106,7 +112,9 @@ impl FormerKeys for Exchange {
 
 impl Lookup {
     fn is_due(&self, now_s: u64) -> bool {
-        !Arc::ptr_eq(&self.exchanged, &self.tracked.former.all()) || self.versions.is_due(now_s)
+        !Arc::ptr_eq(&self.exchanged, &self.tracked.former.all())
+            || self.versions.is_due(now_s)
+            || self.arrivals.is_due()
     }
 
     /// `names` has those of all lookups. Any other may be this one's former name.
@@ -118,19 +126,17 @@ impl Lookup {
         now_s: u64,
     ) -> KnownKeys {
         let tracked = &self.tracked;
+        self.arrivals.review(tracked, hasher, node);
+        self.arrivals.publish(tracked, hasher, node);
         let since_s = now_s.saturating_sub(tracked.kept_s);
         self.exchanged = tracked.former.all();
         let mut current = BTreeSet::new();
         let mut own = Vec::new();
         for (departure, &left_s) in &*self.exchanged {
-            let parts = [
-                (tracked.name.as_bytes(), &*departure.key),
-                (b"value", &departure.value),
-            ];
-            let id = hasher.key(&IDENTITY, &parts, 0);
+            let id = id_of(tracked, hasher, departure);
             let shared_s = node.former_key(id).map_or(0, |shared| shared.left_s);
             if tracked.is_later(left_s, shared_s) && left_s >= since_s {
-                own.push(self.register(hasher, id, departure, left_s));
+                own.push(register(tracked, hasher, id, departure, left_s));
             }
             if !tracked.is_later(shared_s, left_s) {
                 current.insert(id);
@@ -140,7 +146,7 @@ impl Lookup {
         let name = flag_name(&tracked.name);
         let mut unnamed_s = node.former_key_refused_s();
         let mut learnt = Departures::new();
-        for shared in node.former_keys() {
+        for shared in node.former_keys().filter(|own| own.lookup != ARRIVALS) {
             let is_own = shared.lookup == name;
             if current.contains(&shared.id) || !is_own && names.contains(&shared.lookup) {
                 continue;
@@ -165,24 +171,37 @@ impl Lookup {
             unnamed_s,
         }
     }
+}
 
-    fn register(&self, hasher: &KeyHasher, id: Key, own: &Departure, left_s: u64) -> FormerKey {
-        let tracked = &self.tracked;
-        let text = format!("{}={}", tracked.from, String::from_utf8_lossy(&own.key));
-        // spec: ban-11
-        let is_withheld = secret::is_public(hasher) && may_be_credential(&text);
-        let sealed = if is_withheld || *own == Departure::unnamed() {
-            None
-        } else {
-            seal(hasher, id, &own.key, &own.value)
-        };
-        FormerKey {
-            lookup: flag_name(&tracked.name),
-            id,
-            left_s,
-            until_s: left_s + tracked.kept_s,
-            sealed: sealed.unwrap_or_default(),
-        }
+pub(super) fn id_of(tracked: &Tracked, hasher: &KeyHasher, entry: &Departure) -> Key {
+    let parts = [
+        (tracked.name.as_bytes(), &*entry.key),
+        (b"value", &entry.value),
+    ];
+    hasher.key(&IDENTITY, &parts, 0)
+}
+
+pub(super) fn register(
+    tracked: &Tracked,
+    hasher: &KeyHasher,
+    id: Key,
+    own: &Departure,
+    left_s: u64,
+) -> FormerKey {
+    let text = format!("{}={}", tracked.from, String::from_utf8_lossy(&own.key));
+    // spec: ban-11
+    let is_withheld = secret::is_public(hasher) && may_be_credential(&text);
+    let sealed = if is_withheld || *own == Departure::unnamed() {
+        None
+    } else {
+        seal(hasher, id, &own.key, &own.value)
+    };
+    FormerKey {
+        lookup: flag_name(&tracked.name),
+        id,
+        left_s,
+        until_s: left_s + tracked.kept_s,
+        sealed: sealed.unwrap_or_default(),
     }
 }
 
@@ -193,7 +212,7 @@ fn seal(hasher: &KeyHasher, id: Key, key: &[u8], value: &[u8]) -> Option<Vec<u8>
     (sealed.len() <= FormerKey::SEALED_BYTES_MAX).then_some(sealed)
 }
 
-fn open(hasher: &KeyHasher, shared: &FormerKey) -> Option<Departure> {
+pub(super) fn open(hasher: &KeyHasher, shared: &FormerKey) -> Option<Departure> {
     let text = decrypt(hasher, shared.id, &shared.sealed)?;
     let (length, rest) = text.split_first()?;
     let (key, value) = rest.split_at_checked((*length).into())?;

@@ -91,6 +91,10 @@ pub(super) struct Account {
     pub(super) notes: Vec<String>,
     /// What may have been misread.
     pub(super) warnings: Vec<String>,
+    /// The names in a table's header, unless `key_column` is set.
+    pub(super) columns: Vec<String>,
+    /// The one that has the keys.
+    pub(super) key_column: Option<String>,
 }
 
 pub(super) struct Parsed {

@@ -10,7 +10,7 @@ use gabion_rule::{flag_name, Key};
 use super::former::Tracked;
 use super::pairs::{pair_of, Pairs, VERSIONS};
 use super::unix_ms;
-use crate::internal::history::{Unseen, SECOND_NS};
+use crate::internal::history::{Joined, Unseen, SECOND_NS};
 
 /// The second number in the register of a version. The first is when it was last in use.
 const UNSEEN: u64 = 0;
@@ -35,8 +35,10 @@ pub(super) struct Versions {
     inline: Option<u64>,
     /// What it had at the last exchange.
     exchanged: Option<Digests>,
-    /// The start of the sequence that it took part in then.
-    sequence: Option<u64>,
+    /// Where it stood then.
+    joined: Option<Joined>,
+    /// The same before the last reload. Its node may lack the registers for a moment after that.
+    before_reload: Option<Joined>,
     /// While it may differ from a peer, when it next says that its version is in use.
     reminder_s: Option<u64>,
     /// Before this time it does not insist on its version, or two members would never stop.
@@ -50,7 +52,7 @@ pub(super) struct Versions {
 }
 
 impl Versions {
-    pub(super) fn of(attribute: &Attribute) -> Self {
+    pub(super) fn of(attribute: &Attribute, before_reload: Option<Joined>) -> Self {
         Versions {
             attribute: attribute.clone(),
             inline: match list_of(attribute) {
@@ -58,7 +60,8 @@ impl Versions {
                 None => entries_of(attribute).map(|entries| entries.digest()),
             },
             exchanged: None,
-            sequence: None,
+            joined: before_reload,
+            before_reload,
             reminder_s: None,
             silent_until_s: 0,
             diverges_s: None,
@@ -85,6 +88,10 @@ impl Versions {
         times.any(|due_s| due_s <= now_s) || self.digests() != self.exchanged
     }
 
+    pub(super) fn joined(&self) -> Option<Joined> {
+        self.joined
+    }
+
     /// `None` unless the lookup polls a URL.
     fn every_s(&self) -> Option<u64> {
         let every_ns = list_of(&self.attribute)?.source.as_ref()?.every_ns()?;
@@ -92,7 +99,7 @@ impl Versions {
     }
 
     fn has_changed_to(&self, own: &Digests) -> bool {
-        self.exchanged.as_ref().map(|before| before.present) != Some(own.present)
+        self.joined.map(|before| before.digest) != Some(own.present)
     }
 
     fn note_missed(&mut self, digest: u64, diverges_s: u64) {
@@ -176,14 +183,20 @@ impl Versions {
         // The oldest sequence wins, so a member that has yet to hear its peers overwrites nothing.
         let first = (!unix_ms() << CHANGE_BITS, own.present);
         let (number, latest) = registers.latest().unwrap_or(first);
-        let sequence = Some(number >> CHANGE_BITS);
-        let is_joining = std::mem::replace(&mut self.sequence, sequence) != sequence;
+        let sequence = number >> CHANGE_BITS;
+        let mut earlier = self.joined.iter().chain(&self.before_reload);
+        let is_joining = earlier.all(|own| own.sequence != sequence);
+        let has_changed = self.has_changed_to(own);
+        self.joined = Some(Joined {
+            sequence,
+            digest: own.present,
+        });
         if latest == own.present {
             registers.set_latest(number, latest);
             return false;
         }
         let is_accounted = own.compared.contains(&latest) || registers.unseen_s(latest).is_some();
-        if is_joining || self.has_changed_to(own) {
+        if is_joining || has_changed {
             if is_joining && !is_accounted {
                 registers.record(latest, now_s, UNSEEN);
             }

@@ -216,3 +216,42 @@ fn a_later_poll_does_not_account_for_the_list_of_another_url() {
     }
     assert!(gaps(&first.member, &[]).0.contains(&"unlisted_keys".into()));
 }
+
+// spec: use-12
+#[test]
+fn a_customer_whom_only_a_member_that_has_gone_has_polled_is_exported() {
+    let server = Server::start();
+    let policy = polling(&server);
+    let clock = clock_at(MARCH_S + DAY_S);
+    serve(&server, &["acme"]);
+    let [stays, mut goes] = [(); 2].map(|()| Pod::launch(Scratch::new(), &clock, &policy));
+    connect(&[&stays, &goes]);
+    serve(&server, &["acme", "globex"]);
+    goes.member.post("/reload");
+    wait_until_lists_differ(&[&stays, &goes]);
+    goes.member
+        .hit("d user=acme*7 user=globex*2 user=stranger*1");
+    goes.member.shut_down();
+    connect(&[&stays]);
+    serve(&server, &["acme", "hooli"]);
+    let expected = usage([("acme", 7), ("globex", 2), ("hooli", 0)]);
+    wait_for("a poll in a later second", || {
+        stays.member.post("/reload");
+        used(&complete(&stays.member, "current")) == expected
+    });
+}
+
+// spec: lkp-5
+#[test]
+fn a_table_that_has_lost_its_keys_replaces_no_list() {
+    let policy = POLICY.replace("copy_dir: .", "copy_dir: ., column: plan");
+    let home = directory(&[("plans.csv", "user,plan,since\na,pro,2038\nb,pro,2039\n")]);
+    on_day(&home, 2, &policy, |member| {
+        home.replace("plans.csv", "plan,since\npro,2039\n");
+        wait_for("the refusal", || {
+            let error = member.snapshot()["lookups"][0]["error"].to_string();
+            error.contains("lost the column")
+        });
+        assert_eq!(member.snapshot()["lookups"][0]["keys"], 2);
+    });
+}

@@ -8,6 +8,8 @@ use arc_swap::ArcSwap;
 
 /// The most that one lookup remembers, and the most that a member replicates.
 pub const FORMER_KEYS_MAX: usize = 65_536;
+/// The most new entries that members are telling each other of. spec: use-12
+pub const ARRIVALS_MAX: usize = 1_024;
 /// Enough for a member that has started with a recent version to be answered.
 const COMPARED_MAX: usize = 32;
 
@@ -43,6 +45,7 @@ pub type Departures = BTreeMap<Departure, u64>;
 pub struct Former {
     departures: ArcSwap<Departures>,
     compared: ArcSwap<Vec<u64>>,
+    arrivals: ArcSwap<Departures>,
     /// Cluster time, in which periods end and departures are dated, minus the host's.
     pub clock_offset_s: AtomicI64,
 }
@@ -72,6 +75,16 @@ impl Former {
         self.compared.rcu(|known| {
             Vec::from_iter(digests.iter().chain(&**known).copied().take(COMPARED_MAX))
         });
+    }
+
+    /// Notes the entries that the latest version has brought, each with its time.
+    pub fn set_arrivals(&self, arrivals: Departures) {
+        self.arrivals.store(Arc::new(arrivals));
+    }
+
+    /// Gives those once.
+    pub fn take_arrivals(&self) -> Arc<Departures> {
+        self.arrivals.swap(Arc::default())
     }
 
     /// Adds departures. If any is new, those from before `since_s` are dropped.

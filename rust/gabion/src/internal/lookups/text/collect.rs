@@ -62,6 +62,13 @@ impl<'f> Collector<'f> {
         self.account.layout = layout;
     }
 
+    pub(super) fn name_columns(&mut self, all: Vec<String>, of_keys: String) {
+        if self.format.key_column.is_none() {
+            self.account.columns = all;
+            self.account.key_column = Some(of_keys);
+        }
+    }
+
     pub(super) fn warn(&mut self, warning: String) {
         self.account.warnings.push(warning);
     }
@@ -108,7 +115,15 @@ impl<'f> Collector<'f> {
         }
         let value = match value {
             Some(value) if value.is_empty() || is_null(value) && !format.is_only_tested => {
-                self.remark(Remark::NoValue, number);
+                let is_price = format.checker.has_weights();
+                self.remark(
+                    if is_price {
+                        Remark::NoPrice
+                    } else {
+                        Remark::NoValue
+                    },
+                    number,
+                );
                 return Ok(());
             }
             Some(value) => value,

@@ -14,6 +14,7 @@ pub(super) enum Remark {
     Repeat,
     Unselected,
     BeforeHeader,
+    NoPrice,
     RowAsComment,
     NotListed,
     Thousands,
@@ -43,6 +44,7 @@ impl Remark {
             Remark::Repeat => "repeats a key with another value, which no rule reads",
             Remark::Unselected => "has nothing that entries selects",
             Remark::BeforeHeader => "comes before the header, and is left out",
+            Remark::NoPrice => "has no price, and gets the highest of the others",
             Remark::RowAsComment => {
                 "is taken as a comment; quote its first field if it is a row, or else put a space \
                  after its sign"
