@@ -298,8 +298,8 @@ impl Engine {
     #[cold]
     fn sample_client(&self, call: Call<'_>, batch: &Batch) {
         let history = call.policy.ruleset.history();
-        history.note_client(self.observer.samples(), batch.checks.iter(), || {
-            call.caller(batch)
+        history.note_client(self.observer.samples(), batch.checks.iter(), |caller| {
+            call.describe(batch, caller);
         });
     }
 

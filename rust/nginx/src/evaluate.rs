@@ -85,8 +85,8 @@ pub(crate) trait RequestContext {
     fn peer(&self) -> &[u8];
     /// The same as a number.
     fn address(&self) -> Option<IpAddr>;
-    /// Visits the values of the headers in which proxies name their client.
-    fn each_forwarded_header(&self, visit: &mut dyn FnMut(&[u8]));
+    /// Visits the names and values of the headers in which proxies name their client.
+    fn each_forwarded_header(&self, visit: &mut dyn FnMut(&[u8], &[u8]));
     /// The request target as the client sent it, whatever it has been rewritten to.
     fn target(&self) -> &[u8];
     fn slots(&self) -> Option<&dyn Slots>;

@@ -1,6 +1,7 @@
 //! Items that only Gabion's own crates use. They are unstable: any release may change them.
 
 pub mod activity;
+pub mod caller;
 pub mod clients;
 pub mod idle;
 pub mod leases;

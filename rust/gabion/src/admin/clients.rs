@@ -4,22 +4,22 @@ use std::cmp::Reverse;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use gabion_rule::internal::attributes::rival_client_addresses;
 use gabion_rule::internal::manual::{Kind, Manual, Topic, ACTIVE_MAX};
 use gabion_rule::internal::network::{hops_in, network_in, Network, Prefixes};
-use gabion_rule::{KeyHasher, Mode, RuleTable};
+use gabion_rule::KeyHasher;
 use gabion_table::denied::DeniedKeys;
 
 use super::commands::Controller;
+use super::concerns::Concerns;
+use super::console::health;
 use super::decree::{reason_of, too_many, Decree, Noun};
 use super::error::ErrorCode;
 use super::known::{id_text, Listed};
 use super::query::Query;
 use super::reader::Reader;
-use super::reply::{HeldClient, ListedClient};
+use super::reply::{HeldClient, ListedClient, ManualChange};
 use super::{Admin, Descriptor, Request, Response};
 use crate::instance::Limit;
-use crate::internal::history::History;
 
 const USAGE: &str = "POST /ban or /exempt?client=203.0.113.0/24&for=1h, with &reason=TEXT, and \
                      for=0 to lift it";
@@ -187,24 +187,6 @@ fn banned_keys(admin: &impl Admin, network: Network) -> Option<String> {
     })
 }
 
-/// Says that the ban of a client stops nobody at this member, if its rules show that.
-fn why_idle(admin: &impl Admin) -> Option<String> {
-    let is_idle = Limit::all(admin).all(|limit| match limit.rule {
-        Some(rule) => rule.mode == Mode::Disabled || limit.is_dry_run(),
-        None => true,
-    });
-    is_idle.then(|| "; but every rule here is a dry run or disabled, and denies nothing".to_owned())
-}
-
-/// Names a `client_address` that can find another client than the first, which commands go by.
-pub(super) fn ignored_client_address(rules: &RuleTable) -> Option<String> {
-    let (first, other) = rival_client_addresses(rules)?;
-    Some(format!(
-        "bans and exemptions of networks go by the client_address {first}, and miss the clients \
-         that only {other} finds; give both the same proxies"
-    ))
-}
-
 fn state_of(kind: Kind) -> &'static str {
     match kind {
         Kind::Ban => "banned",
@@ -212,29 +194,17 @@ fn state_of(kind: Kind) -> &'static str {
     }
 }
 
-fn history_of(admin: &impl Admin) -> Option<&History> {
-    Some(admin.events()?.history())
-}
-
-/// Why a command may be a mistake.
-fn doubts(admin: &impl Admin, query: &Query, kind: Kind, network: Network) -> Vec<String> {
+/// Why the network that was typed may be a mistake, whatever the members have seen.
+fn doubts(query: &Query, kind: Kind, network: Network) -> Vec<String> {
     let mut all = Vec::new();
     let widest = WIDEST.network(network.first()).length();
     if network.length() < widest {
         all.push(format!("is wider than a /{widest}"));
     }
-    all.extend(history_of(admin).and_then(|own| own.doubt(kind, network)));
-    if kind == Kind::Exemption {
-        return all;
-    }
     let operators = query.all("operator");
     let mut operators = operators.filter_map(|text| str::from_utf8(text).ok()?.parse().ok());
-    if let Some(own) = operators.find(|own| network.contains(*own)) {
+    if let (Some(own), Kind::Ban) = (operators.find(|own| network.contains(*own)), kind) {
         all.push(format!("covers your own address, {own}"));
-    }
-    let mut trusted = admin.trusted_proxies().iter();
-    if admin.rules().attributes().trusts_any_of(network) || trusted.any(|p| p.overlaps(network)) {
-        all.push("covers a trusted proxy".to_owned());
     }
     all
 }
@@ -260,7 +230,7 @@ fn exceptions(decree: Decree<'_>, network: Network, before: &[(Network, Manual)]
     }
 }
 
-pub(super) fn give(
+pub(super) async fn give(
     admin: &impl Admin,
     controller: Controller<'_>,
     kind: Kind,
@@ -276,6 +246,42 @@ pub(super) fn give(
         Some("true") => true,
         Some(_) => return Err(query.error("confirm is true or false")),
     };
+    if decree.is_lift() {
+        return Ok(Response::reply(carry_out(
+            admin, controller, decree, network,
+        )?));
+    }
+    let mut concerns = Concerns::own(admin, kind, network);
+    if let (Some(events), true) = (admin.events(), concerns.doubts.is_empty()) {
+        concerns.doubts.extend(events.history().futility());
+    }
+    let mut silent = concerns.ask_peers(admin, controller, kind, network).await;
+    let doubts = [doubts(&query, kind, network), concerns.doubts].concat();
+    if !doubts.is_empty() && !is_confirmed {
+        let error = format!("{network} {}{CONFIRM_HINT}", doubts.join(" and "));
+        return Err(Response::coded(409, ErrorCode::NeedsConfirmation, error));
+    }
+    let mut change = carry_out(admin, controller, decree, network)?;
+    for caveat in concerns.caveats {
+        change.message += &format!("; but {caveat}");
+    }
+    silent.retain(|peer| !change.unreachable.contains(peer));
+    if let Some(peers) = health::listed(silent) {
+        change.message += &format!("; there is no word from {peers} on whether it works there");
+    }
+    if kind == Kind::Exemption {
+        change.message.extend(banned_keys(admin, network));
+    }
+    Ok(Response::reply(change))
+}
+
+fn carry_out(
+    admin: &impl Admin,
+    controller: Controller<'_>,
+    decree: Decree<'_>,
+    network: Network,
+) -> Result<ManualChange, Response> {
+    let kind = decree.kind;
     let Some(clients) = Clients::of(admin).filter(|own| own.keys.has_room_for_clients()) else {
         let error = "this member has no rules, or no memory for networks, so nothing was changed";
         return Err(Response::coded(409, ErrorCode::NoEffect, error));
@@ -289,11 +295,6 @@ pub(super) fn give(
         decree.replacement(manual, clients.keys, &clients.hasher, clients.now_ms)
     });
     if !decree.is_lift() {
-        let doubts = doubts(admin, &query, kind, network);
-        if !doubts.is_empty() && !is_confirmed {
-            let error = format!("{network} {}{CONFIRM_HINT}", doubts.join(" and "));
-            return Err(Response::coded(409, ErrorCode::NeedsConfirmation, error));
-        }
         let count = before.len() + clients.keys.all_manual(Topic::Key, clients.now_ms).len();
         if !was_active && count >= ACTIVE_MAX {
             return Err(too_many());
@@ -314,19 +315,5 @@ pub(super) fn give(
     change.client = Some(network.to_string());
     change.message.extend(replacement);
     change.message += &exceptions(decree, network, &before);
-    if !decree.is_lift() {
-        let observed = history_of(admin).and_then(|own| own.caveat(kind, network));
-        let ignored = ignored_client_address(admin.rules());
-        for why in [observed, ignored, admin.why_clients_are_missed()]
-            .iter()
-            .flatten()
-        {
-            change.message += &format!("; but {why}");
-        }
-        change.message.extend(match kind {
-            Kind::Ban => why_idle(admin),
-            Kind::Exemption => banned_keys(admin, network),
-        });
-    }
-    Ok(Response::reply(change))
+    Ok(change)
 }

@@ -9,14 +9,21 @@ use gabion_rule::{Key, KeyHasher};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::concerns::{Concerns, Proposal};
 use super::console::health::{self, Health};
 use super::history::{recall, Sought};
 use super::{networks, Admin};
 use crate::denied::{decrypt, encrypt};
 use crate::instance::Limit;
 use crate::internal::history::Ranking;
-use crate::internal::survey::Survey;
+use crate::internal::survey::{Question, Survey};
 
+/// The question of a survey that is taken for its inquiry.
+pub(super) const NO_KEYS: Question = Question {
+    counters: None,
+    per_rule: 0,
+    most: 0,
+};
 /// The cipher tolerates one nonce for many texts.
 const NONCE: Key = Key { a: 0, b: 0 };
 
@@ -29,6 +36,8 @@ pub(super) enum Inquiry {
     Networks,
     /// For a [`super::history::Recalled`].
     History(Sought),
+    /// For [`Concerns`].
+    Concerns(Proposal),
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -113,6 +122,7 @@ pub(crate) fn respond(
             recalled.prepare_for_peer(hasher, private, room);
             seal(hasher, &recalled)
         }
+        Some(Inquiry::Concerns(proposal)) => seal(hasher, &Concerns::reply(admin, &proposal, room)),
         None => None,
     };
     reply.unwrap_or_default()

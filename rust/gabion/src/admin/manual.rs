@@ -146,9 +146,6 @@ pub(super) fn give(
     kind: Kind,
     request: &Request,
 ) -> Result<Response, Response> {
-    if request.names_client() {
-        return clients::give(admin, controller, kind, request);
-    }
     let known = [
         "limiter", "rule", "domain", "entry", "requests", "for", "reason",
     ];

@@ -4,6 +4,7 @@
 mod access;
 pub(crate) mod clients;
 pub mod commands;
+mod concerns;
 mod console;
 mod decree;
 mod derived;
@@ -39,12 +40,12 @@ pub use routes::INDEX;
 pub use writes::write;
 
 use crate::instance::{Instance, State};
-use crate::internal::survey::{Asked, Question, Survey};
+use crate::internal::survey::{Asked, Survey};
 use crate::metrics::{Format, Scrape};
 use crate::pipeline::internal::clients::ADDRESS_NAMES;
 use crate::status;
 use error::ErrorCode;
-use inquiry::Inquiry;
+use inquiry::{Inquiry, NO_KEYS};
 use keys::Listing;
 use reader::Reader;
 
@@ -296,11 +297,6 @@ pub(crate) fn is_slow(request: &Request) -> bool {
 }
 
 pub(crate) fn question(admin: &impl Admin, request: &Request) -> Option<Asked> {
-    const NO_KEYS: Question = Question {
-        counters: None,
-        per_rule: 0,
-        most: 0,
-    };
     let (question, inquiry) = match request.read_route()? {
         Route::Keys => (
             keys::question(admin, request, KEYS_SHOWN)?,

@@ -11,7 +11,7 @@ use super::error::ErrorCode;
 use super::query::Query;
 use super::reply::FlagChange;
 use super::routes::{Method, Route};
-use super::{manual, reset, Admin, Request, Response};
+use super::{clients, manual, reset, Admin, Request, Response};
 
 const FLAG: &str = "POST /flags/NAME?value=on, off, 25% or default";
 
@@ -31,12 +31,25 @@ impl From<CommandError> for Response {
 pub async fn write(admin: &impl Admin, controller: Controller<'_>, request: &Request) -> Response {
     let done = match request.route(Method::Post) {
         Some(Route::Reset) => reset::reset(admin, controller, request).await,
-        Some(Route::Ban) => manual::give(admin, controller, Kind::Ban, request),
-        Some(Route::Exempt) => manual::give(admin, controller, Kind::Exemption, request),
+        Some(Route::Ban) => give(admin, controller, Kind::Ban, request).await,
+        Some(Route::Exempt) => give(admin, controller, Kind::Exemption, request).await,
         Some(Route::SetFlag) => set_flag(admin, controller, request).await,
         _ => Err(request.unrouted()),
     };
     done.unwrap_or_else(|error| error)
+}
+
+async fn give(
+    admin: &impl Admin,
+    controller: Controller<'_>,
+    kind: Kind,
+    request: &Request,
+) -> Result<Response, Response> {
+    if request.names_client() {
+        clients::give(admin, controller, kind, request).await
+    } else {
+        manual::give(admin, controller, kind, request)
+    }
 }
 
 async fn set_flag(

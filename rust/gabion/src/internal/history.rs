@@ -27,7 +27,7 @@ pub(crate) use rules::{Coverage, Joined, Origin, RuleNotes, Unseen, ABSENT_STEP}
 
 use super::events::Name;
 use crate::pipeline::bans::BanState;
-use crate::pipeline::internal::clients::Caller;
+use crate::pipeline::internal::caller::Caller;
 use crate::pipeline::{Check, Finding};
 use crate::sampling::text::{fnv1a, FNV_START};
 use crate::sampling::Samples;
@@ -209,18 +209,32 @@ impl History {
     pub fn note_client<'c>(
         &self,
         samples: &Samples,
-        mut checks: impl Iterator<Item = &'c Check>,
-        caller: impl FnOnce() -> Caller,
+        checks: impl Iterator<Item = &'c Check>,
+        describe: impl FnOnce(&mut Caller),
     ) {
-        // The charge for a response is no request.
-        let is_request = checks.any(|check| check.counted != Counted::Late && !check.refund);
-        if !is_request {
+        let mut has_checks = false;
+        let mut is_request = false;
+        let mut is_enforced = false;
+        for check in checks {
+            has_checks = true;
+            // The charge for a response is no request.
+            is_request |= check.counted != Counted::Late && !check.refund;
+            is_enforced |= !check.is_dry_run();
+        }
+        if has_checks && !is_request {
             return;
         }
-        let caller = caller();
+        let mut caller = Caller::default();
+        describe(&mut caller);
         let now_ns = gabion_driver::monotonic_ns();
-        self.note_address(caller, now_ns);
-        if let (Some(address), true) = (caller.address(), samples.lists_networks()) {
+        if !is_enforced {
+            self.note_unenforced(&caller, now_ns);
+        }
+        if !has_checks {
+            return;
+        }
+        self.note_address(&caller, now_ns);
+        if let (Some(address), true) = (caller.client(), samples.lists_networks()) {
             self.networks.record(address, samples.every, now_ns);
         }
     }

@@ -103,7 +103,7 @@ impl Inner {
                 return decision;
             }
         }
-        self.run(&[Attributes::of(&[entry])], 1, is_sampled, None, None)
+        self.run(&[Attributes::of(&[entry])], 1, is_sampled, &[], None, None)
     }
 
     /// Without [`Attributes::own`], it charges for a response and counts no request.
@@ -113,7 +113,7 @@ impl Inner {
         hits: u64,
         open: Option<&mut Open>,
     ) -> Decision<'_> {
-        self.run(descriptors, hits, self.is_sampled(), open, None)
+        self.run(descriptors, hits, self.is_sampled(), &[], open, None)
     }
 
     /// Waits for the rulings on a check's claims.
@@ -134,6 +134,7 @@ impl Inner {
         descriptors: &[Attributes<'_>],
         hits: u64,
         is_sampled: bool,
+        forwarded: &[u8],
         mut open: Option<&mut Open>,
         prices: Option<Prices<'_>>,
     ) -> Decision<'_> {
@@ -146,6 +147,7 @@ impl Inner {
                 hits,
                 is_sampled,
                 client: open.as_ref().and_then(|open| open.client),
+                forwarded,
             };
             request.decide(engine, &self.reporter, weight, open.as_deref_mut(), prices)
         });
@@ -154,7 +156,7 @@ impl Inner {
                 return decision;
             }
             if open.is_halfway() {
-                return self.run(descriptors, hits, is_sampled, Some(open), prices);
+                return self.run(descriptors, hits, is_sampled, forwarded, Some(open), prices);
             }
         }
         if descriptors.iter().all(|each| each.own.is_some()) {
@@ -293,6 +295,7 @@ impl Adapter for Inner {
             hits: hits.into(),
             is_sampled: false,
             client: None,
+            forwarded: &[],
         };
         let now_ns = engine.clock.now_ns();
         request.explain(domain.as_bytes(), now_ns, &self.reporter.labels, bound)

@@ -247,27 +247,26 @@ impl Member {
         let mut open = parked.map_or_else(Open::default, |parked| parked.0);
         open.client = client::if_needed(&policy, is_sampled, &value);
         open.estimate = request.estimate.map_or(Estimate::Hits, Estimate::All);
+        let forwarded = client::forwarded(&policy, is_sampled, &value);
         let decision = self.0.run(
             &descriptors,
             request.hits,
             is_sampled,
+            &forwarded,
             Some(&mut open),
             prices,
         );
         if open.flight.is_parked() {
             return Attempt::Parked(Parked(open));
         }
-        let queued = open.flight.queued();
-        let delayed_by = open.delayed_by(&decision);
-        let guard = Guard::new(self, open.flight, || OwnedRequest {
-            domain: domain.map(Vec::from),
-            descriptors: vec![owned_descriptor(&all)],
-        });
         Attempt::Decided(Admission {
+            queued: open.flight.queued(),
+            delayed_by: open.delayed_by(&decision),
+            guard: Guard::new(self, open.flight, || OwnedRequest {
+                domain: domain.map(Vec::from),
+                descriptors: vec![owned_descriptor(&all)],
+            }),
             decision,
-            guard,
-            queued,
-            delayed_by,
         })
     }
 

@@ -1,6 +1,6 @@
 //! Tells the history of a request's client and of its delay.
 
-use gabion_pipeline::internal::clients::Caller;
+use gabion_pipeline::internal::caller::Caller;
 use gabion_rule::Mode;
 
 use super::request::Request;
@@ -12,18 +12,23 @@ impl Request<'_> {
     #[cold]
     pub(super) fn sample_client(&self, batch: &Batch, samples: &Samples) {
         let history = self.policy.ruleset.history();
-        history.note_client(samples, batch.checks.iter(), || self.caller(batch));
+        history.note_client(samples, batch.checks.iter(), |caller| {
+            self.describe(batch, caller)
+        });
     }
 
-    fn caller(&self, batch: &Batch) -> Caller {
+    fn describe(&self, batch: &Batch, caller: &mut Caller) {
         let rules = &self.policy.ruleset.rules;
-        let mut checks = batch.checks.iter();
-        let in_key = checks.find_map(|own| Caller::in_key(self.descriptor(own)?, rules, own.rule));
-        match (in_key, self.client) {
-            (Some(caller), _) => caller,
-            (None, Some(address)) => Caller::Client(address.into()),
-            (None, None) => Caller::of(rules, self.client_descriptors()),
+        for check in &batch.checks {
+            if let Some(descriptor) = self.descriptor(check) {
+                caller.follow_key(descriptor, rules, check.rule);
+            }
         }
+        if let (Some(address), true) = (self.client, caller.is_unknown()) {
+            caller.follow(address.into());
+        }
+        caller.read(rules, self.client_descriptors());
+        caller.compare(self.forwarded);
     }
 
     /// Only the longest delay counts, since the request waits for that one.

@@ -101,6 +101,8 @@ pub(super) struct Request<'r> {
     pub(super) is_sampled: bool,
     /// The client's address, if a proxy has given it. Otherwise the descriptors tell it.
     pub(super) client: Option<IpAddr>,
+    /// The `X-Forwarded-For` of a proxy's sampled request, which no rule may have asked for.
+    pub(super) forwarded: &'r [u8],
 }
 
 impl Request<'_> {

@@ -4,8 +4,9 @@ use gabion::driver::ClusterClock;
 use gabion::internal::overrides::Override;
 use gabion::internal::unmatched::Unmatched;
 use gabion::pipeline::bans::Ban;
+use gabion::pipeline::internal::caller::Caller;
 use gabion::pipeline::internal::clients::{
-    counts_by_address, counts_by_forwarded, forwarded_in_key, Caller, Client,
+    counts_by_address, counts_by_forwarded, forwarded_in_key, Client,
 };
 use gabion::pipeline::internal::lifecycle::{Catalog, Host};
 use gabion::pipeline::{Batch, Check, Cost, Descriptor, Entry, ReferenceMode, Selector, Store};
@@ -111,15 +112,14 @@ impl<'c> Call<'c> {
     }
 
     /// What it says about its client.
-    pub(super) fn caller(self, batch: &Batch) -> Caller {
+    pub(super) fn describe(self, batch: &Batch, caller: &mut Caller) {
         let rules = self.policy.rules();
-        let checks = batch.checks.iter();
-        let mut checks = checks.filter(|check| counts_by_forwarded(rules, check.rule));
-        let in_key = checks.find_map(|check| {
-            let entries = keys_and_values(self.request.descriptors.get(check.descriptor)?);
-            Caller::in_key(Descriptor(&entries), rules, check.rule)
-        });
-        in_key.unwrap_or_else(|| Caller::of(rules, self.client_descriptors()))
+        for check in &batch.checks {
+            if let Some(descriptor) = self.request.descriptors.get(check.descriptor) {
+                caller.follow_key(Descriptor(&keys_and_values(descriptor)), rules, check.rule);
+            }
+        }
+        caller.read(rules, self.client_descriptors());
     }
 
     /// The entries that may name the client.

@@ -455,3 +455,24 @@ fn a_ban_names_a_client_address_whose_clients_it_misses() {
         }
     }
 }
+
+// spec: ban-21, ban-22
+#[test]
+fn a_command_names_the_proxies_that_only_a_peer_has_seen() {
+    let [taker, peer] = &cluster(&format!("observe: {{sample: 1}}\n{BEHIND_PROXY}"));
+    for member in [taker, peer] {
+        member.hit("d peer=10.0.0.1,forwarded=192.0.2.1");
+    }
+    peer.hit("d peer=198.51.100.7,forwarded=203.0.113.9");
+    let address = taker.snapshot()["gossip"]["peers"][0]["address"].clone();
+    let address = address.as_str().unwrap();
+    let answer = |network: &str| {
+        until("the peer's word", || {
+            let (_, _, said) = taker.send("POST", &format!("/ban?client={network}&for=1h"), "");
+            (!said.contains("no word") && !said.contains("is down")).then_some(said)
+        })
+    };
+    answer("203.0.113.0/24").assert_contains_all(&["is banned", address, "that is ignored"]);
+    assert_eq!(peer.code("d peer=198.51.100.7,forwarded=203.0.113.9"), OK);
+    answer("198.51.100.0/24").assert_contains_all(&["confirm=true", address, "behind it"]);
+}

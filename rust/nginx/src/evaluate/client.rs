@@ -2,10 +2,11 @@
 
 use std::net::IpAddr;
 
-use gabion::pipeline::internal::clients::{forwarded_in, Caller, Client};
+use gabion::pipeline::internal::caller::Caller;
+use gabion::pipeline::internal::clients::Client;
 use gabion::pipeline::{Check, Summary};
 use gabion::rule::attributes::{Found, Resolver};
-use gabion::rule::internal::network::{hops_in, Network};
+use gabion::rule::internal::network::hops_in;
 use gabion::rule::RuleIdx;
 use gabion::table::denied::DeniedKeys;
 use gabion::table::RawMem;
@@ -43,22 +44,23 @@ impl<R: RequestContext> Evaluator<'_, R> {
         Client::at(address, keys, now_ms)
     }
 
-    /// Passes the forwarded addresses in a rule's key to `read`. Other variables stay unread, since
+    /// Passes the forwarded lists in a rule's key to `read`. Other variables stay unread, since
     /// nginx would cache a value that is not final yet.
     fn with_forwarded<T>(
         &self,
         rule: RuleIdx,
-        read: impl FnOnce(&mut dyn Iterator<Item = Network>) -> Option<T>,
+        read: impl FnOnce(&mut dyn Iterator<Item = &[u8]>) -> T,
     ) -> Option<T> {
         let names = self.settings.addresses.forwarded_entries(rule.into());
         if names.is_empty() {
             return None;
         }
         self.with_key(rule, |key| {
-            read(&mut forwarded_in(key, |name| {
-                names.iter().any(|own| own == name)
-            }))
-        })?
+            let entries = key
+                .iter()
+                .filter(|(name, _)| names.iter().any(|own| own == name));
+            read(&mut entries.map(|(_, list)| *list))
+        })
     }
 
     /// Implements [`gabion::pipeline::Store::client_in_key`].
@@ -68,36 +70,29 @@ impl<R: RequestContext> Evaluator<'_, R> {
         keys: &DeniedKeys,
         now_ms: u64,
     ) -> Option<Client> {
-        self.with_forwarded(rule, |hops| Client::forwarded(hops, keys, now_ms))
+        self.with_forwarded(rule, |lists| {
+            Client::forwarded(lists.flat_map(hops_in), keys, now_ms)
+        })?
     }
 
-    /// The address by which a request counts among the busiest networks. spec: ban-22
-    pub(super) fn caller(&self, summary: Summary<'_>) -> Caller {
+    /// What a sampled request says about its client. spec: ban-21
+    pub(super) fn describe(&self, summary: Summary<'_>, caller: &mut Caller) {
         for finding in summary.findings() {
-            let caller = self.with_forwarded(finding.check.rule, |hops| Caller::forwarded(hops));
-            if let Some(caller) = caller {
-                return caller;
+            if caller.is_unknown() {
+                self.with_forwarded(finding.check.rule, |lists| {
+                    for list in lists {
+                        caller.follow_list(list);
+                    }
+                });
             }
         }
-        if let Some(address) = self.derived_address() {
-            return Caller::Client(address.into());
-        }
-        let Some(address) = self.request.address() else {
-            return Caller::Unknown;
-        };
-        let mut has_hops = false;
-        let mut is_forwarded = false;
-        self.request.each_forwarded_header(&mut |value| {
-            for hop in hops_in(value) {
-                has_hops = true;
-                is_forwarded |= hop.contains(address);
+        if caller.is_unknown() {
+            if let Some(address) = self.derived_address().or_else(|| self.request.address()) {
+                caller.follow(address.into());
             }
-        });
-        if has_hops && !is_forwarded {
-            Caller::Proxy(address.into())
-        } else {
-            Caller::Client(address.into())
         }
+        self.request
+            .each_forwarded_header(&mut |name, list| caller.compare_header(name, list));
     }
 
     /// Whether the client is banned or exempt under any of the rules, which no short path follows.

@@ -49,7 +49,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
             {
                 let checks = summary.findings().map(|finding| finding.check);
                 let history = events.history();
-                history.note_client(samples, checks, || self.caller(summary));
+                history.note_client(samples, checks, |caller| self.describe(summary, caller));
             }
         }
         for finding in summary.findings() {

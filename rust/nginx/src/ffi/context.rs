@@ -86,7 +86,7 @@ impl<'r, R: Subject<'r>> RequestContext for Context<'r, R> {
         self.r.peer_address()
     }
 
-    fn each_forwarded_header(&self, visit: &mut dyn FnMut(&[u8])) {
+    fn each_forwarded_header(&self, visit: &mut dyn FnMut(&[u8], &[u8])) {
         self.r.each_forwarded_header(visit);
     }
 

@@ -146,10 +146,10 @@ impl<'r> Subject<'r> for Request<'r> {
         self.get().unparsed_uri.as_bytes()
     }
 
-    fn each_forwarded_header(self, visit: &mut dyn FnMut(&[u8])) {
+    fn each_forwarded_header(self, visit: &mut dyn FnMut(&[u8], &[u8])) {
         for (name, value) in self.inner().headers_in_iterator() {
             if is_forwarded(name.as_bytes()) {
-                visit(value.as_bytes());
+                visit(name.as_bytes(), value.as_bytes());
             }
         }
     }

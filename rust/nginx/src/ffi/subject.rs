@@ -59,7 +59,7 @@ pub(super) trait Subject<'r>: Copy + 'r {
     }
 
     /// Visits the values of the headers in which proxies name their client. A session has none.
-    fn each_forwarded_header(self, _visit: &mut dyn FnMut(&[u8])) {}
+    fn each_forwarded_header(self, _visit: &mut dyn FnMut(&[u8], &[u8])) {}
 
     /// As [`Subject::evaluate`], with the method that the client sent.
     fn evaluate_as_sent(self, text: &'r Text) -> Option<&'r [u8]> {

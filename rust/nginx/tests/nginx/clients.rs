@@ -231,3 +231,40 @@ fn a_ban_that_stops_nobody_behind_a_proxy_says_so() {
         assert_eq!(response.body.contains("some requests"), !is_effective);
     }
 }
+
+// spec: ban-22
+#[test]
+fn a_ban_has_a_caveat_exactly_if_its_client_still_passes() {
+    const REALIP: &str = "set_real_ip_from 127.0.0.1;";
+    const LIST: &str = "set_real_ip_from 127.0.0.1; real_ip_header X-Forwarded-For;";
+    const BOTH: &str = "set_real_ip_from 127.0.0.1; set_real_ip_from 198.51.100.0/24;
+        real_ip_header X-Forwarded-For; real_ip_recursive on;";
+    const CDN: &str = "X-Real-IP: 198.51.100.7\r\nX-Forwarded-For: 203.0.113.9, 198.51.100.7";
+    const NAMED: &str = "X-Real-IP: 198.51.100.7\r\nCF-Connecting-IP: 203.0.113.9";
+    for (realip, key, headers, network, is_effective) in [
+        (REALIP, "remote_addr", CDN, "203.0.113.0/24", false),
+        (REALIP, "remote_addr", NAMED, "203.0.113.0/24", false),
+        (LIST, "remote_addr", CDN, "203.0.113.0/24", false),
+        (BOTH, "remote_addr", CDN, "203.0.113.0/24", true),
+        ("", "masked", CDN, "203.0.113.9", false),
+        ("", "masked", CDN, "203.0.113.0/24", true),
+        (BOTH, "http_x_api_key", CDN, "203.0.113.0/24", false),
+        ("", "last", CDN, "203.0.113.0/24", false),
+    ] {
+        let http = format!(
+            r"gabion_limit_zone zone=z:1m; {realip}
+            map $http_x_forwarded_for $masked {{ ~^(?<net>\d+\.\d+\.\d+)\. $net.0; }}
+            map $http_x_forwarded_for $last {{ ~(?<hop>[\d.]+)$ $hop; }}
+            gabion_limit_rule all ${key} rate=99r/w;
+            server {{ listen 127.0.0.1:PORT; root DIR/html;
+              location / {{ gabion_limit all; try_files /x.txt =404; }}
+              location /admin/ {{ gabion_admin token_file=token; }} }}"
+        );
+        let nginx = start(&http, "");
+        assert_eq!(passed(&nginx, "/", headers), 4);
+        let command = format!("ban?client={network}&for=1h&confirm=true");
+        let said = post(nginx.port, &command).body;
+        let found = (passed(&nginx, "/", headers) == 0, !said.contains("; but"));
+        assert_eq!(found, (is_effective, is_effective), "{http}: {said}");
+    }
+}

@@ -93,85 +93,8 @@ impl Client {
     }
 }
 
-/// What a request says about its client. A masked address is a network.
-#[derive(Clone, Copy, Debug)]
-pub enum Caller {
-    /// It has no address.
-    Unknown,
-    /// The client's address.
-    Client(Network),
-    /// Several addresses, each of which may be the client's.
-    Several {
-        /// The first of them.
-        first: Network,
-        /// The last of the others, which in a list of hops are proxies'. Some may be equal.
-        hops: [Network; 3],
-    },
-    /// The address that bans go by, although a header forwards others.
-    Proxy(Network),
-}
-
-impl Caller {
-    /// That of a request with these entries.
-    pub fn of<'e>(
-        table: &RuleTable,
-        descriptors: impl Iterator<Item = impl AsRef<[Entry<'e>]>> + Clone,
-    ) -> Caller {
-        let mut caller = Caller::Unknown;
-        each_address(table, descriptors, &mut |address| {
-            caller = caller.and(address);
-        });
-        caller
-    }
-
-    /// That of a request for which proxies have forwarded these addresses, if there are any.
-    pub fn forwarded(mut hops: impl Iterator<Item = Network>) -> Option<Caller> {
-        let first = Caller::Client(hops.next()?);
-        Some(hops.fold(first, Caller::and))
-    }
-
-    /// That of a request under a rule that [`counts_by_forwarded`].
-    pub fn in_key(descriptor: Descriptor<'_>, table: &RuleTable, rule: RuleIdx) -> Option<Caller> {
-        if !counts_by_forwarded(table, rule) {
-            return None;
-        }
-        descriptor.with_key(table, rule, |key| {
-            Caller::forwarded(forwarded_in(key, is_forwarded))
-        })
-    }
-
-    /// With a further address.
-    fn and(self, address: Network) -> Caller {
-        match self {
-            Caller::Unknown => Caller::Client(address),
-            Caller::Client(first) if first != address => Caller::Several {
-                first,
-                hops: [address; 3],
-            },
-            Caller::Several {
-                first,
-                hops: [_, earlier, later],
-            } if first != address => Caller::Several {
-                first,
-                hops: [earlier, later, address],
-            },
-            known => known,
-        }
-    }
-
-    /// Its address, or the first of them.
-    pub fn address(self) -> Option<Network> {
-        match self {
-            Caller::Unknown => None,
-            Caller::Client(own) | Caller::Several { first: own, .. } | Caller::Proxy(own) => {
-                Some(own)
-            }
-        }
-    }
-}
-
 /// Visits the addresses of the best source that has any. Returns whether they are only presumed.
-fn each_address<'e>(
+pub(super) fn each_address<'e>(
     table: &RuleTable,
     descriptors: impl Iterator<Item = impl AsRef<[Entry<'e>]>> + Clone,
     visit: &mut dyn FnMut(Network),
@@ -224,13 +147,18 @@ fn may_name_client(name: &[u8]) -> bool {
 /// Whether proxies name their client in a header or entry of this name.
 #[inline]
 pub fn is_forwarded(name: &[u8]) -> bool {
-    const ENDS: [&[u8]; 5] = [
-        b"forwarded",
-        b"forwarded_for",
-        b"real_ip",
-        b"client_ip",
-        b"connecting_ip",
-    ];
+    ends_in(name, &[b"forwarded", b"forwarded_for", b"real_ip"]) || is_from_edge(name)
+}
+
+/// Whether that is a header which a CDN sets, and which later proxies leave alone.
+#[inline]
+pub(super) fn is_from_edge(name: &[u8]) -> bool {
+    ends_in(name, &[b"client_ip", b"connecting_ip"])
+}
+
+/// Ignores case, and takes `-` for `_`.
+#[inline]
+fn ends_in(name: &[u8], ends: &[&[u8]]) -> bool {
     let plain = |byte: &u8| {
         if *byte == b'-' {
             b'_'
@@ -238,7 +166,7 @@ pub fn is_forwarded(name: &[u8]) -> bool {
             byte.to_ascii_lowercase()
         }
     };
-    ENDS.iter().any(|end| {
+    ends.iter().any(|end| {
         let tail = &name[name.len().saturating_sub(end.len())..];
         // Most names differ in their last letter.
         tail.last().map(plain).as_ref() == end.last()
@@ -264,17 +192,9 @@ pub fn forwarded_in_key(
     now_ms: u64,
 ) -> Option<Client> {
     descriptor.with_key(table, rule, |key| {
-        Client::forwarded(forwarded_in(key, is_forwarded), keys, now_ms)
+        let lists = key.iter().filter(|(name, _)| is_forwarded(name));
+        Client::forwarded(lists.flat_map(|(_, list)| hops_in(list)), keys, now_ms)
     })
-}
-
-/// The addresses in those entries of a key whose name `is_forwarded`.
-pub fn forwarded_in<'k>(
-    key: &'k [Entry<'_>],
-    is_forwarded: impl Fn(&[u8]) -> bool + 'k,
-) -> impl Iterator<Item = Network> + 'k {
-    let entries = key.iter().filter(move |(name, _)| is_forwarded(name));
-    entries.flat_map(|(_, value)| hops_in(value))
 }
 
 /// Implements [`crate::Store::counts_by_address`].

@@ -201,6 +201,19 @@ impl BoundAttributes {
         Some(&first.name)
     }
 
+    /// The attribute from which that one reads its forwarded addresses.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn forwarded_name(&self) -> Option<&str> {
+        self.attributes
+            .iter()
+            .find_map(|own| match &own.derivation {
+                Derivation::ClientAddress { forwarded, .. } => Some(forwarded.as_str()),
+                _ => None,
+            })
+    }
+
     /// Whether `network` has a trusted proxy of any `client_address`.
     ///
     /// Unstable.

@@ -153,6 +153,12 @@ pub fn hops_in(value: &[u8]) -> impl Iterator<Item = Network> + '_ {
     parts.filter_map(|part| network_in(node_of(part.trim_ascii())))
 }
 
+/// Whether the first element of such a list has an address, rather than a word such as `unknown`.
+pub fn starts_with_address(list: &[u8]) -> bool {
+    let first = list.split(|byte| *byte == b',').next();
+    hops_in(first.unwrap_or_default()).next().is_some()
+}
+
 /// The value of RFC 7239's parameter `for`, or else the whole text.
 fn node_of(part: &[u8]) -> &[u8] {
     match part.split_at_checked(4) {

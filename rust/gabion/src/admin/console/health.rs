@@ -14,7 +14,7 @@ use gabion_table::Mem;
 use serde::{Deserialize, Serialize};
 use serde_json::{json, Value};
 
-use crate::admin::clients::ignored_client_address;
+use crate::admin::concerns::ignored_client_address;
 use crate::admin::derived::is_for_listed_networks;
 use crate::admin::inquiry::{Replies, Report};
 use crate::admin::keys::peers_with;
@@ -65,7 +65,7 @@ struct Findings {
 }
 
 /// `a, b, c and 4 more`; `None` for no names.
-fn listed(names: impl IntoIterator<Item = impl ToString>) -> Option<String> {
+pub(in crate::admin) fn listed(names: impl IntoIterator<Item = impl ToString>) -> Option<String> {
     let mut all = Vec::from_iter(names.into_iter().map(|name| name.to_string()));
     all.sort();
     all.dedup();

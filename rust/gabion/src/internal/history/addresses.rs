@@ -2,8 +2,9 @@
 //! miss those, or hit their proxy instead. spec: ban-21, ban-22
 
 use std::net::{IpAddr, Ipv6Addr};
+use std::ops::Range;
 
-use gabion_pipeline::internal::clients::Caller;
+use gabion_pipeline::internal::caller::Caller;
 use gabion_rule::internal::manual::Kind;
 use gabion_rule::internal::network::Network;
 use gabion_table::Mem as _;
@@ -22,17 +23,23 @@ const SEVERAL_ADDRESSES: usize = 7;
 // Pairs of words with the address that last raised one of those. They only serve messages.
 const LATEST_PROXY: usize = 8;
 const LATEST_PRIVATE: usize = 10;
+/// Set from a reload until the next sample.
+const IS_OUTDATED: usize = 12;
 // Hash tables of such a word and pair. An address replaces the one in its slot.
-const PROXIES: usize = 16;
+const UNENFORCED: usize = 16;
+const IGNORED: usize = UNENFORCED + SLOTS * SLOT_WORDS;
+const PROXIES: usize = IGNORED + SLOTS * SLOT_WORDS;
 const HOPS: usize = PROXIES + SLOTS * SLOT_WORDS;
 pub(super) const HEADER_WORDS: usize = HOPS + SLOTS * SLOT_WORDS;
 
-const SLOTS: usize = 64;
+const SLOTS: usize = 1_024;
 const SLOT_WORDS: usize = 3;
 
 const RECENT_S: u64 = 600;
 
-const ADD_REALIP: &str = "behind a proxy, set set_real_ip_from and real_ip_header";
+const TRUST_PROXIES: &str = "if that is your proxy, put it in the trusted_proxies of a \
+                             client_address, or in nginx check set_real_ip_from, real_ip_header \
+                             and real_ip_recursive";
 
 fn masked_at(network: Network) -> usize {
     if network.first().is_ipv4() {
@@ -50,23 +57,43 @@ fn octets_of(address: Network) -> [u8; 16] {
 }
 
 impl History {
-    pub(super) fn note_address(&self, caller: Caller, mono_ns: u64) {
-        let until = (mono_ns / SECOND_NS + RECENT_S) << 8;
-        let client = match caller {
-            Caller::Unknown => return super::raise(&self.header, NO_ADDRESS, until),
-            Caller::Proxy(proxy) => {
-                self.note_forwarder(PROXIES, proxy, until);
-                return self.note_latest(PROXY_ADDRESS, LATEST_PROXY, proxy, until);
+    /// Returns the word for what a sample shows. Proxies stay proxies after a reload.
+    fn begin_sample(&self, mono_ns: u64) -> u64 {
+        if self.is_outdated() {
+            for at in (NO_ADDRESS..PROXIES).filter(|at| self.header.load(*at) != 0) {
+                self.header.swap(at, 0);
             }
-            Caller::Several { first, hops } => {
-                super::raise(&self.header, SEVERAL_ADDRESSES, until);
-                for hop in hops {
-                    self.note_forwarder(HOPS, hop, until);
-                }
-                first
-            }
-            Caller::Client(client) => client,
+        }
+        (mono_ns / SECOND_NS + RECENT_S) << 8
+    }
+
+    fn is_outdated(&self) -> bool {
+        self.header.load(IS_OUTDATED) != 0
+    }
+
+    /// Notes a request that has met no rule, or only dry runs.
+    pub(super) fn note_unenforced(&self, caller: &Caller, mono_ns: u64) {
+        if let Some(client) = caller.client() {
+            self.note_in(UNENFORCED, client, self.begin_sample(mono_ns));
+        }
+    }
+
+    pub(super) fn note_address(&self, caller: &Caller, mono_ns: u64) {
+        let until = self.begin_sample(mono_ns);
+        for hop in caller.hops() {
+            super::raise(&self.header, SEVERAL_ADDRESSES, until);
+            self.note_in(HOPS, *hop, until);
+        }
+        for address in caller.ignored() {
+            self.note_in(IGNORED, *address, until);
+        }
+        let Some(client) = caller.client() else {
+            return super::raise(&self.header, NO_ADDRESS, until);
         };
+        if caller.is_proxy() {
+            self.note_in(PROXIES, client, until);
+            return self.note_latest(PROXY_ADDRESS, LATEST_PROXY, client, until);
+        }
         if client.is_private() {
             self.note_latest(PRIVATE_ADDRESS, LATEST_PRIVATE, client, until);
         } else {
@@ -78,9 +105,9 @@ impl History {
         }
     }
 
-    fn note_forwarder(&self, table: usize, address: Network, until: u64) {
-        let [hash, ..] = fnv1a(FNV_START, &octets_of(address)).to_le_bytes();
-        let at = table + usize::from(hash) % SLOTS * SLOT_WORDS;
+    fn note_in(&self, table: usize, address: Network, until: u64) {
+        let [low, high, ..] = fnv1a(FNV_START, &octets_of(address)).to_le_bytes();
+        let at = table + usize::from(u16::from_le_bytes([low, high])) % SLOTS * SLOT_WORDS;
         self.note_latest(at, at + 1, address, until);
     }
 
@@ -100,11 +127,16 @@ impl History {
         Some(IpAddr::from(Ipv6Addr::from(octets)).into())
     }
 
-    /// Starts over, since a new configuration may find its clients otherwise.
+    /// An address of `network` in some hash tables.
+    fn find_in(&self, tables: Range<usize>, network: Network) -> Option<Network> {
+        let slots = tables.step_by(SLOT_WORDS);
+        let mut all = slots.filter_map(|at| self.latest(at, at + 1));
+        all.find(|own| own.overlaps(network))
+    }
+
+    /// Starts over with the next sample, since a new configuration may find its clients otherwise.
     pub fn forget_addresses(&self) {
-        for at in NO_ADDRESS..HEADER_WORDS {
-            self.header.swap(at, 0);
-        }
+        self.header.swap(IS_OUTDATED, 1);
     }
 
     /// The prefix length in a word that still holds.
@@ -116,13 +148,14 @@ impl History {
 
     /// Why commands about clients miss all of the sampled requests, if they do.
     pub(crate) fn why_all_are_missed(&self) -> Option<String> {
-        if self.recent(PRIVATE_ADDRESS).is_some() || self.recent(PUBLIC_ADDRESS).is_some() {
+        let client = self.recent(PRIVATE_ADDRESS).or(self.recent(PUBLIC_ADDRESS));
+        if client.is_some() || self.is_outdated() {
             return None;
         }
         if let Some(proxy) = self.latest(PROXY_ADDRESS, LATEST_PROXY) {
             return Some(format!(
-                "the requests sampled lately forward an address that nginx ignores, and count as \
-                 those of {proxy} or the like ({ADD_REALIP})"
+                "the requests sampled lately forward an address that is ignored, and count as \
+                 those of {proxy} or the like ({TRUST_PROXIES})"
             ));
         }
         self.recent(NO_ADDRESS)?;
@@ -130,40 +163,63 @@ impl History {
         Some(why.to_owned())
     }
 
-    /// Why a command about a network may be a mistake, as a phrase that follows its name.
+    /// Says that a network has a proxy, as a phrase that follows its name.
     pub(crate) fn doubt(&self, kind: Kind, network: Network) -> Option<String> {
         // The exemption of a hop frees none of the clients before it.
         let tables = match kind {
             Kind::Ban => PROXIES..HEADER_WORDS,
             Kind::Exemption => PROXIES..HOPS,
         };
-        let slots = tables.step_by(SLOT_WORDS);
-        let mut forwarders = slots.filter_map(|at| self.latest(at, at + 1));
-        if let Some(own) = forwarders.find(|own| own.overlaps(network)) {
-            return Some(format!(
-                "covers {own}, which forwards other addresses (if that is a proxy, this affects \
-                 all clients behind it)"
-            ));
-        }
+        let own = self.find_in(tables, network)?;
+        Some(format!(
+            "covers {own}, which forwards other addresses (if that is a proxy, this affects all \
+             clients behind it)"
+        ))
+    }
+
+    /// Says that no network matches a sampled request, in the same form.
+    pub(crate) fn futility(&self) -> Option<String> {
         let why = self.why_all_are_missed()?;
-        Some(format!("matches nothing at this member, since {why}"))
+        Some(format!(
+            "matches nothing at this member, or only a proxy, since {why}"
+        ))
     }
 
     /// Why a command about a network may not do what it is meant to for the sampled requests.
     pub(crate) fn caveat(&self, kind: Kind, network: Network) -> Option<String> {
+        let caveat = self.sampled_caveat(kind, network)?;
+        if self.is_outdated() {
+            return Some(format!("unless the last reload has changed that, {caveat}"));
+        }
+        Some(caveat)
+    }
+
+    fn sampled_caveat(&self, kind: Kind, network: Network) -> Option<String> {
         let masked_length = self.recent(masked_at(network));
         if let Some(length) = masked_length.filter(|length| *length < network.length()) {
             return Some(format!(
                 "requests at this member name their client only as a /{length}, so name that"
             ));
         }
-        if let Some(doubt) = self.doubt(kind, network) {
+        if let Some(doubt) = self.doubt(kind, network).or_else(|| self.futility()) {
             return Some(format!("it {doubt}"));
+        }
+        if let (Some(client), Kind::Ban) = (self.find_in(UNENFORCED..IGNORED, network), kind) {
+            return Some(format!(
+                "some requests of {client} at this member may meet no enforced rule, as in a dry \
+                 run or without a key, and those still pass"
+            ));
         }
         if let Some(proxy) = self.latest(PROXY_ADDRESS, LATEST_PROXY) {
             return Some(format!(
-                "some requests at this member, as those of {proxy}, forward an address that nginx \
-                 ignores ({ADD_REALIP})"
+                "some requests at this member, as those of {proxy}, forward an address that is \
+                 ignored ({TRUST_PROXIES})"
+            ));
+        }
+        if let Some(ignored) = self.find_in(IGNORED..PROXIES, network) {
+            return Some(format!(
+                "some requests at this member have {ignored} only in a forwarded header, and count \
+                 as those of another address"
             ));
         }
         if self.recent(NO_ADDRESS).is_some() {

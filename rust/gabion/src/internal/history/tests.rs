@@ -142,19 +142,24 @@ fn a_network_of_many_addresses_leads_among_many_networks() {
 #[test]
 fn a_ban_of_any_sampled_proxy_or_hop_is_doubted() {
     use gabion_rule::internal::manual::Kind::{Ban, Exemption};
-    use gabion_rule::internal::network::{hops_in, network_in};
+    use gabion_rule::internal::network::network_in;
 
     let history = History::default();
     let now_ns = gabion_driver::monotonic_ns();
     let network = |text: &str| network_in(text.as_bytes()).unwrap();
     for list in [
-        "203.0.113.5, 198.51.100.7, 10.1.1.1",
-        "203.0.113.6, 2001:db8::9",
+        "203.0.113.5, 198.51.100.7, 10.1.1.3, 10.1.1.2, 10.1.1.1",
+        "unknown, 2001:db8::9",
     ] {
-        history.note_address(Caller::forwarded(hops_in(list.as_bytes())).unwrap(), now_ns);
+        let mut caller = Caller::default();
+        caller.follow_list(list.as_bytes());
+        history.note_address(&caller, now_ns);
     }
     for proxy in ["192.0.2.1", "192.0.2.2"] {
-        history.note_address(Caller::Proxy(network(proxy)), now_ns);
+        let mut caller = Caller::default();
+        caller.follow(network(proxy));
+        caller.compare(b"203.0.113.7");
+        history.note_address(&caller, now_ns);
     }
     let doubts = |text| [Ban, Exemption].map(|kind| history.doubt(kind, network(text)).is_some());
     for hop in ["198.51.100.0/24", "10.1.1.1", "2001:db8::/48"] {
@@ -163,5 +168,17 @@ fn a_ban_of_any_sampled_proxy_or_hop_is_doubted() {
     assert_eq!(["192.0.2.1", "192.0.2.2"].map(doubts), [[true; 2]; 2]);
     assert_eq!(doubts("203.0.113.0/24"), [false; 2]);
     history.forget_addresses();
-    assert_eq!(["192.0.2.1", "10.1.1.1"].map(doubts), [[false; 2]; 2]);
+    assert_eq!(
+        ["192.0.2.1", "10.1.1.1"].map(doubts),
+        [[true; 2], [true, false]]
+    );
+    let scraper = network("203.0.113.0/24");
+    assert!(history
+        .caveat(Ban, scraper)
+        .unwrap()
+        .contains("last reload"));
+    let mut caller = Caller::default();
+    caller.follow(network("203.0.113.7"));
+    history.note_address(&caller, now_ns);
+    assert_eq!(history.caveat(Ban, scraper), None);
 }

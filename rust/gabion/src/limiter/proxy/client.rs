@@ -27,6 +27,20 @@ pub(super) fn if_needed<'v>(
     address(&policy.ruleset.rules, value)
 }
 
+/// The addresses that proxies have forwarded for a sampled request.
+#[inline(always)]
+pub(super) fn forwarded<'v>(
+    policy: &Policy,
+    is_sampled: bool,
+    value: &dyn Fn(&str) -> Option<Cow<'v, [u8]>>,
+) -> Cow<'v, [u8]> {
+    if !is_sampled {
+        return Cow::Borrowed(&[]);
+    }
+    let name = policy.ruleset.rules.attributes().forwarded_name();
+    value(name.unwrap_or("forwarded")).unwrap_or_default()
+}
+
 /// That of the policy's `client_address`, or else the proxy's own.
 #[inline(never)]
 pub(in crate::limiter) fn address<'v>(

@@ -58,3 +58,22 @@ fn the_ban_of_a_later_hop_in_a_key_needs_a_confirmation() {
     assert_eq!(post(&proxy, "ban?client=198.51.100.0/24&for=1h"), 409);
     assert_eq!(post(&proxy, "ban?client=192.0.2.0/24&for=1h"), 200);
 }
+
+// spec: ban-21
+#[test]
+fn a_ban_behind_a_proxy_that_is_not_trusted_needs_a_confirmation() {
+    let backend = Backend::start();
+    for (trusted, status, passes) in [("127.0.0.1", 409, 4), ("127.0.0.1, 198.51.100.7", 200, 0)] {
+        let client = format!("{{client: {{client_address: {{trusted_proxies: [{trusted}]}}}}}}");
+        let rule = allowing(9);
+        let proxy = backend.plain(&format!(
+            "admin_bind: 127.0.0.1:0\nattributes: {client}\n{rule}"
+        ));
+        let hops = "203.0.113.9, 198.51.100.7";
+        assert_eq!(passed(&proxy, "a", hops), 4);
+        let command = "ban?client=203.0.113.0/24&for=1h";
+        assert_eq!(post(&proxy, command), status);
+        assert_eq!(post(&proxy, &format!("{command}&confirm=true")), 200);
+        assert_eq!(passed(&proxy, "a", hops), passes);
+    }
+}
