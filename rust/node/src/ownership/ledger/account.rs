@@ -384,13 +384,7 @@ impl Account {
                         self.send_estimates(limit, step);
                         return Next::After(wait_ns);
                     }
-                    if let (Some(entry), Some(own)) = (record.entry, self.schedules.get_mut(&limit))
-                    {
-                        own.serve(entry);
-                        if claim.hold.outlasts_decision() && !is_for_slot {
-                            self.debts.note_turn(entry.tenant, step.times.mono_ns);
-                        }
-                    }
+                    self.end_turn(ask, &record, step.times.mono_ns);
                 }
                 Fit::Denied if is_for_slot || claim.hits > limit => {}
                 Fit::InDoubt => {
@@ -422,6 +416,22 @@ impl Account {
             self.rule(ask, record, &verdict, step);
         }
         Next::Slot
+    }
+
+    /// Call it before the first ask of a schedule is granted.
+    fn end_turn(&mut self, ask: AskId, record: &Record, now_ns: u64) {
+        let Claim { limit, hold, .. } = record.claim;
+        let (Some(entry), Some(schedule)) = (record.entry, self.schedules.get_mut(&limit)) else {
+            return;
+        };
+        if schedule.first_debt().is_some() {
+            self.debts.note_payment();
+        }
+        let has_waited = !self.untold.contains(&(limit, record.number, ask));
+        if has_waited && hold.outlasts_decision() && !hold.is_for_slot() {
+            self.debts.note_awaited_turn(entry.tenant, now_ns);
+        }
+        schedule.serve(entry);
     }
 
     fn untold_of(&self, limit: u32) -> impl DoubleEndedIterator<Item = AskId> + '_ {

@@ -25,23 +25,23 @@ struct Turn {
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Debts {
     by_tenant: BTreeMap<Tenant, i64>,
-    latest: Option<Turn>,
-    /// The latest turn of any other tenant.
-    earlier: Option<Turn>,
+    /// The latest turn that was waited for, unless a debt has been paid since.
+    awaited: Option<Turn>,
 }
 
 impl Debts {
-    pub(super) fn note_turn(&mut self, tenant: Tenant, at_ns: u64) {
-        if self.latest.is_some_and(|turn| turn.tenant != tenant) {
-            self.earlier = self.latest;
-        }
-        self.latest = Some(Turn { tenant, at_ns });
+    pub(super) fn note_awaited_turn(&mut self, tenant: Tenant, at_ns: u64) {
+        self.awaited = Some(Turn { tenant, at_ns });
     }
 
-    /// Whether another tenant has had a turn lately.
+    pub(super) fn note_payment(&mut self) {
+        self.awaited = None;
+    }
+
+    /// Whether another tenant has had to wait lately.
     pub(super) fn has_rival(&self, tenant: Tenant, now_ns: u64) -> bool {
-        let mut turns = self.latest.iter().chain(&self.earlier);
-        turns.any(|turn| turn.tenant != tenant && now_ns < turn.at_ns + RIVAL_NS)
+        self.awaited
+            .is_some_and(|turn| turn.tenant != tenant && now_ns < turn.at_ns + RIVAL_NS)
     }
 
     pub(super) fn take(&mut self, tenant: Tenant) -> i64 {
@@ -71,8 +71,13 @@ impl IdleDebts {
 
     pub(super) fn keep(&mut self, counter: Counter, debts: Debts) {
         // A rule without `fair_by` has no tenants.
-        let mut turns = debts.latest.iter().chain(&debts.earlier);
-        if turns.all(|turn| turn.tenant == Tenant::NONE) {
+        let rival = debts.awaited.map(|turn| turn.tenant);
+        if debts
+            .by_tenant
+            .keys()
+            .chain(&rival)
+            .all(|own| *own == Tenant::NONE)
+        {
             return;
         }
         if self.0.len() >= COUNTERS_MAX {
@@ -94,7 +99,6 @@ mod tests {
         let mut idle = IdleDebts::default();
         for n in 1..1_100_u64 {
             let tenant = Tenant::of(&KeyHasher::new([0; 16]), &n.to_le_bytes());
-            debts.note_turn(tenant, n);
             debts.keep(tenant, 1);
             idle.keep((0, Key::new(n, n)), debts.clone());
             assert!((1..=TENANTS_MAX).contains(&debts.by_tenant.len()));

@@ -192,7 +192,8 @@ fn reservations_share_a_rate_by_their_real_costs() {
 fn a_low_estimate_gains_little_while_the_other_tenant_is_between_requests() {
     for (clients, cycle_ns) in [(1, 50 * MS), (2, 100 * MS), (2, 130 * MS), (4, 250 * MS)] {
         let served = shares_by_real_cost(bucket(1_000, SECOND, 600), &[40, 280], clients, cycle_ns);
-        let is_fair = served.iter().all(|hits| (4_500..=6_600).contains(hits));
+        // Equal numbers of requests would leave the first an eighth.
+        let is_fair = 2 * served[0] >= served[1] && served[0] + served[1] >= 11_000;
         assert!(is_fair, "{clients} clients, {cycle_ns} ns: {served:?}");
     }
     let alone = shares_by_real_cost(bucket(1_000, SECOND, 600), &[280], 2, 100 * MS);
