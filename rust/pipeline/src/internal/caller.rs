@@ -104,7 +104,8 @@ impl Caller {
     pub fn compare_header(&mut self, name: &[u8], list: &[u8]) {
         self.compare(list);
         if is_from_edge(name) {
-            self.is_preceded |= hops_in(list).any(|hop| self.ignored().contains(&hop));
+            self.is_preceded |=
+                hops_in(list).any(|hop| self.ignored().contains(&hop) && !hop.is_private());
         }
     }
 
