@@ -10,13 +10,15 @@ use gabion_wire::internal::FormerKey;
 use super::former::Tracked;
 use super::pairs::ARRIVALS;
 use super::sharing::{id_of, open, register};
-use crate::internal::history::SECOND_NS;
+use super::versions::every_s;
 
 /// A register outlasts two polls by this much, in case they fail.
 const SLACK_S: u64 = 600;
 
 pub(super) struct Arrivals {
     attribute: Attribute,
+    /// When this member started. It cannot know when an entry that arrived earlier has left.
+    started_s: u64,
     /// Whether a peer has an entry that the next poll here is expected to bring.
     is_expecting: bool,
     /// The time of the last poll before the last exchange.
@@ -24,9 +26,10 @@ pub(super) struct Arrivals {
 }
 
 impl Arrivals {
-    pub(super) fn of(attribute: &Attribute) -> Self {
+    pub(super) fn of(attribute: &Attribute, started_s: u64) -> Self {
         Arrivals {
             attribute: attribute.clone(),
+            started_s,
             is_expecting: false,
             polled_s: None,
         }
@@ -40,26 +43,34 @@ impl Arrivals {
         self.is_expecting && self.last_poll_s() != self.polled_s
     }
 
-    /// Gives the node the entries that have arrived since the last call.
-    pub(super) fn publish(&self, tracked: &Tracked, hasher: &KeyHasher, node: &mut Node) {
+    fn every_s(&self) -> u64 {
+        every_s(&self.attribute).unwrap_or(0)
+    }
+
+    /// Gives the node the entries that have arrived since the last call. Returns whether the peers
+    /// can learn all of them.
+    pub(super) fn publish(&self, tracked: &Tracked, hasher: &KeyHasher, node: &mut Node) -> bool {
         let arrivals = tracked.former.take_arrivals();
-        let source = list_of(&self.attribute).and_then(|list| list.source.as_ref());
-        let (Some(every_ns), false) = (source.and_then(|own| own.every_ns()), arrivals.is_empty())
-        else {
-            return;
-        };
+        if arrivals.is_empty() {
+            return true;
+        }
         let known = node.former_keys().filter(|own| own.lookup == ARRIVALS);
-        let room = ARRIVALS_MAX.saturating_sub(known.count());
+        if known.count() + arrivals.len() >= ARRIVALS_MAX {
+            return false;
+        }
         let mut registers = Vec::new();
-        for (entry, &arrived_s) in arrivals.iter().take(room) {
+        for (entry, &arrived_s) in &*arrivals {
             let id = Key::new(name_of(tracked), id_of(tracked, hasher, entry).b);
             registers.push(FormerKey {
                 lookup: ARRIVALS,
-                until_s: arrived_s + 2 * every_ns.div_ceil(SECOND_NS) + SLACK_S,
+                until_s: arrived_s + 2 * self.every_s() + SLACK_S,
                 ..register(tracked, hasher, id, entry, arrived_s)
             });
         }
+        registers.retain(|own| !own.sealed.is_empty());
+        let is_whole = registers.len() == arrivals.len();
         node.merge_former_keys(registers);
+        is_whole
     }
 
     /// Records the departure of each entry that a later poll has not brought.
@@ -72,6 +83,7 @@ impl Arrivals {
             return;
         };
         let known = tracked.former.all();
+        let started_s = tracked.cluster_s(self.started_s);
         let name = name_of(tracked);
         let mut departures = Departures::new();
         for arrival in node.former_keys().filter(|own| own.id.a == name) {
@@ -79,13 +91,14 @@ impl Arrivals {
                 continue;
             };
             let arrived_s = arrival.left_s;
-            if entries.get(&entry.key) == Some(&entry.value)
-                || known.get(&entry) >= Some(&arrived_s)
-            {
+            let shared = node.former_key(id_of(tracked, hasher, &entry));
+            let left_s = known.get(&entry).max(shared.map(|own| &own.left_s));
+            let is_present = entries.get(&entry.key) == Some(&entry.value);
+            if is_present || left_s >= Some(&arrived_s) || arrived_s < started_s {
                 continue;
             }
             if polled_s > arrived_s {
-                departures.insert(entry, polled_s);
+                departures.insert(entry, polled_s.min(arrived_s + self.every_s()));
             } else {
                 self.is_expecting = true;
             }

@@ -46,7 +46,7 @@ pub(super) struct Record {
     pub(super) is_unread: bool,
     /// The doubts about the entries.
     pub(super) warnings: Vec<String>,
-    /// The columns of their table that did not have the keys.
+    /// The other columns of their table, if that of the keys is named like `from`.
     pub(super) other_columns: Vec<String>,
     /// A warning about their last change, and its time.
     pub(super) change: Option<(String, u64)>,

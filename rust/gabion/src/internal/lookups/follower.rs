@@ -15,7 +15,6 @@ use super::handoff::Spare;
 use super::log::Log;
 use super::poller::Need;
 use super::reader::{Reader, Reading, Refusal};
-use super::text::Account;
 use super::{unix_ms, Occasion};
 use crate::internal::events::Events;
 
@@ -354,18 +353,10 @@ impl Follower {
 
     /// Refuses a table that has lost the column of its keys, so that another would give them.
     fn check_keys(&self, new: Reading) -> Result<Reading, Refusal> {
-        let others = &self.record.other_columns;
-        let Account {
-            columns,
-            key_column: Some(key_column),
-            ..
-        } = &new.account
-        else {
-            return Ok(new);
+        let key_column = match &new.account.guessed_key_column {
+            Some(name) if self.record.other_columns.contains(name) => name,
+            _ => return Ok(new),
         };
-        if !others.contains(key_column) || columns.len() > others.len() {
-            return Ok(new);
-        }
         let why = format!(
             "it has lost the column of its keys; if they are in {key_column} now, set key_column"
         );
@@ -384,10 +375,7 @@ impl Follower {
         }
         self.record.digest = entries.digest();
         self.record.warnings = account.warnings;
-        self.record.other_columns = account.columns;
-        self.record
-            .other_columns
-            .retain(|name| Some(name) != account.key_column.as_ref());
+        self.record.other_columns = account.other_columns;
         if !is_new {
             return;
         }

@@ -19,6 +19,7 @@ use super::versions::Versions;
 use crate::denied::credential::may_be_credential;
 use crate::denied::{decrypt, encrypt};
 use crate::internal::events::Events;
+use crate::internal::history::SECOND_NS;
 
 const IDENTITY: CounterIdentity = CounterIdentity(*b"left its lookup ");
 /// How often the count of the keys that are still needed is renewed.
@@ -49,11 +50,12 @@ pub fn former_keys(
 ) -> Box<dyn FormerKeys> {
     let attributes = rules.attributes().attributes().iter();
     let notes = events.as_ref().map(|own| &own.history().rules);
+    let started_ns = events.as_ref().map_or(0, |own| own.history().started_ns());
     let lookups = attributes.filter_map(|attribute| {
         Some(Lookup {
             tracked: Tracked::of(rules, attribute)?,
             versions: Versions::of(attribute, notes.and_then(|own| own.joined(&attribute.name))),
-            arrivals: Arrivals::of(attribute),
+            arrivals: Arrivals::of(attribute, started_ns / SECOND_NS),
             exchanged: Arc::default(),
         })
     });
@@ -127,7 +129,7 @@ impl Lookup {
     ) -> KnownKeys {
         let tracked = &self.tracked;
         self.arrivals.review(tracked, hasher, node);
-        self.arrivals.publish(tracked, hasher, node);
+        self.versions.has_untold_entries |= !self.arrivals.publish(tracked, hasher, node);
         let since_s = now_s.saturating_sub(tracked.kept_s);
         self.exchanged = tracked.former.all();
         let mut current = BTreeSet::new();

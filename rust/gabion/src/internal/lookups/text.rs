@@ -91,10 +91,10 @@ pub(super) struct Account {
     pub(super) notes: Vec<String>,
     /// What may have been misread.
     pub(super) warnings: Vec<String>,
-    /// The names in a table's header, unless `key_column` is set.
-    pub(super) columns: Vec<String>,
-    /// The one that has the keys.
-    pub(super) key_column: Option<String>,
+    /// The other columns of a table, if that of the keys is named like `from`.
+    pub(super) other_columns: Vec<String>,
+    /// The column that gives the keys for lack of such a one, and of `key_column`.
+    pub(super) guessed_key_column: Option<String>,
 }
 
 pub(super) struct Parsed {

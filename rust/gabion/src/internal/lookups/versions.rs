@@ -35,7 +35,9 @@ pub(super) struct Versions {
     inline: Option<u64>,
     /// What it had at the last exchange.
     exchanged: Option<Digests>,
-    /// Where it stood then.
+    /// Whether its version may have entries that the peers never learn.
+    pub(super) has_untold_entries: bool,
+    /// Where it stood at the last exchange.
     joined: Option<Joined>,
     /// The same before the last reload. Its node may lack the registers for a moment after that.
     before_reload: Option<Joined>,
@@ -51,6 +53,18 @@ pub(super) struct Versions {
     missed: BTreeMap<u64, u64>,
 }
 
+/// `None` unless the lookup polls a URL.
+pub(super) fn every_s(attribute: &Attribute) -> Option<u64> {
+    let every_ns = list_of(attribute)?.source.as_ref()?.every_ns()?;
+    Some(every_ns.div_ceil(SECOND_NS))
+}
+
+/// Stands for the entries of a version that no peer has been told of. Only a member that has had
+/// the version accounts for those. spec: use-12
+fn untold(digest: u64) -> u64 {
+    !digest
+}
+
 impl Versions {
     pub(super) fn of(attribute: &Attribute, before_reload: Option<Joined>) -> Self {
         Versions {
@@ -60,6 +74,7 @@ impl Versions {
                 None => entries_of(attribute).map(|entries| entries.digest()),
             },
             exchanged: None,
+            has_untold_entries: false,
             joined: before_reload,
             before_reload,
             reminder_s: None,
@@ -92,18 +107,12 @@ impl Versions {
         self.joined
     }
 
-    /// `None` unless the lookup polls a URL.
-    fn every_s(&self) -> Option<u64> {
-        let every_ns = list_of(&self.attribute)?.source.as_ref()?.every_ns()?;
-        Some(every_ns.div_ceil(SECOND_NS))
-    }
-
     fn has_changed_to(&self, own: &Digests) -> bool {
         self.joined.map(|before| before.digest) != Some(own.present)
     }
 
     fn note_missed(&mut self, digest: u64, diverges_s: u64) {
-        let Some(every_s) = self.every_s() else {
+        let Some(every_s) = every_s(&self.attribute) else {
             return;
         };
         if self.missed.len() < MISSED_MAX {
@@ -143,6 +152,7 @@ impl Versions {
             kept_s: tracked.kept_s,
         };
         let mut compared = own.compared.clone();
+        compared.extend(own.compared.iter().copied().map(untold));
         self.missed.retain(|_, due_s| now_s <= *due_s);
         if self.has_changed_to(&own) {
             compared.extend(std::mem::take(&mut self.missed).into_keys());
@@ -158,6 +168,9 @@ impl Versions {
         }
         let reminder_s = tracked.next_period_s(now_s).min(now_s + REMINDER_S);
         let differs = self.exchange_latest(&mut registers, &own, reminder_s, diverges_s);
+        if std::mem::take(&mut self.has_untold_entries) {
+            registers.record(untold(own.present), now_s, UNSEEN);
+        }
         if differs {
             self.postpone_departures(tracked, now_s);
         }
@@ -197,6 +210,7 @@ impl Versions {
         }
         let is_accounted = own.compared.contains(&latest) || registers.unseen_s(latest).is_some();
         if is_joining || has_changed {
+            self.has_untold_entries |= is_joining && every_s(&self.attribute).is_some();
             if is_joining && !is_accounted {
                 registers.record(latest, now_s, UNSEEN);
             }
@@ -207,8 +221,8 @@ impl Versions {
             }
             self.silent_until_s = reminder_s;
         } else {
-            let diverges_s =
-                diverges_s.unwrap_or(now_s + Source::GRACE_S + 2 * self.every_s().unwrap_or(0));
+            let diverges_s = diverges_s
+                .unwrap_or(now_s + Source::GRACE_S + 2 * every_s(&self.attribute).unwrap_or(0));
             if now_s < diverges_s {
                 self.diverges_s = Some(diverges_s);
                 self.note_missed(latest, diverges_s);
@@ -260,10 +274,10 @@ impl Registers<'_, '_> {
     }
 
     fn last_unseen_s_except(&self, digest: u64) -> u64 {
-        let except = Key::new(self.name, digest);
+        let except = [digest, untold(digest)].map(|own| Key::new(self.name, own));
         let mut last_s = 0;
         for register in self.pairs.node.former_keys() {
-            if register.id.a == except.a && register.id != except {
+            if register.id.a == except[0].a && !except.contains(&register.id) {
                 if let Some((used_s, UNSEEN)) = pair_of(register) {
                     last_s = last_s.max(used_s);
                 }

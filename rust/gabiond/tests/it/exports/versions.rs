@@ -241,6 +241,50 @@ fn a_customer_whom_only_a_member_that_has_gone_has_polled_is_exported() {
     });
 }
 
+// spec: use-12
+#[test]
+fn a_customer_who_was_only_in_the_first_list_of_a_member_that_has_gone_is_a_gap() {
+    let server = Server::start();
+    let clock = clock_at(MARCH_S + DAY_S);
+    serve(&server, &["acme"]);
+    let stays = Pod::launch(Scratch::new(), &clock, &polling(&server));
+    complete(&stays.member, "current");
+    serve(&server, &["acme", "globex"]);
+    let mut goes = Pod::launch(Scratch::new(), &clock, &polling(&server));
+    goes.member.hit("d user=globex*2");
+    serve(&server, &["acme", "hooli", "initech"]);
+    connect(&[&stays, &goes]);
+    stays.member.wait_state("/lookups/0/keys", 3);
+    goes.member.shut_down();
+    connect(&[&stays]);
+    wait_for_unseen_change(&stays.member);
+}
+
+// spec: use-12
+#[test]
+fn a_new_member_does_not_move_a_departure_into_its_own_period() {
+    let server = Server::start();
+    let disk = Scratch::new();
+    let state = format!("storage: {{state_file: '{}/state'}}\n", disk.0.display());
+    let policy = state + &polling(&server);
+    serve(&server, &["acme"]);
+    let [february, march] = [MARCH_S - 3_600, MARCH_S + 3_600].map(clock_at);
+    let mut old = Pod::launch(Scratch::new(), &february, &policy);
+    for customers in [&["acme", "globex"][..], &["acme"]] {
+        serve(&server, customers);
+        old.member.post("/reload");
+        old.member.wait_state("/lookups/0/keys", customers.len());
+        complete(&old.member, "current");
+    }
+    old.member.shut_down();
+    let new = Pod::launch(Scratch::new(), &march, &policy);
+    new.member.hit("d user=acme*1 user=globex*2");
+    assert_eq!(
+        used(&complete(&new.member, "current")),
+        usage([("acme", 1)])
+    );
+}
+
 // spec: lkp-5
 #[test]
 fn a_table_that_has_lost_its_keys_replaces_no_list() {
@@ -253,5 +297,9 @@ fn a_table_that_has_lost_its_keys_replaces_no_list() {
             error.contains("lost the column")
         });
         assert_eq!(member.snapshot()["lookups"][0]["keys"], 2);
+        // A column that was added by mistake can be taken back.
+        home.replace("plans.csv", "id,user,plan\n1,a,pro\n");
+        member.wait_state("/lookups/0/keys", 1);
+        change_list(&home, member, &ALL);
     });
 }

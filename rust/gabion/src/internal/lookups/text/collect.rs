@@ -2,6 +2,7 @@
 
 use gabion_rule::internal::lists::{BadLine, Builder, BARE_VALUE};
 
+use super::header::{position, Header};
 use super::remarks::{Remark, Remarks};
 use super::{addresses, Account, Fault, Format, Parsed, Unit};
 use crate::denied::credential::credential_start;
@@ -62,10 +63,17 @@ impl<'f> Collector<'f> {
         self.account.layout = layout;
     }
 
-    pub(super) fn name_columns(&mut self, all: Vec<String>, of_keys: String) {
-        if self.format.key_column.is_none() {
-            self.account.columns = all;
-            self.account.key_column = Some(of_keys);
+    pub(super) fn note_columns(&mut self, header: &Header) {
+        let names = header.names.iter().map(Vec::as_slice);
+        match position(names, &self.format.from) {
+            Some(key) if key == header.key => {
+                let others = (0..header.names.len()).filter(|at| *at != key);
+                self.account.other_columns = others.map(|at| header.name(at)).collect();
+            }
+            None if self.format.key_column.is_none() => {
+                self.account.guessed_key_column = Some(header.name(header.key));
+            }
+            _ => {}
         }
     }
 

@@ -339,8 +339,7 @@ impl Table<'_> {
             collector.reject(1, "it is one line of words, like an error message");
         }
         let key = header.name(header.key);
-        let names = (0..header.names.len()).map(|at| header.name(at));
-        collector.name_columns(names.collect(), key.clone());
+        collector.note_columns(header);
         if let Some(rival) = header.rival {
             let rival = header.name(rival);
             collector.warn(format!(
