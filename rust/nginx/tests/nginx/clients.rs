@@ -255,13 +255,18 @@ fn a_ban_has_a_caveat_exactly_if_its_client_still_passes() {
             r"gabion_limit_zone zone=z:1m; {realip}
             map $http_x_forwarded_for $masked {{ ~^(?<net>\d+\.\d+\.\d+)\. $net.0; }}
             map $http_x_forwarded_for $last {{ ~(?<hop>[\d.]+)$ $hop; }}
-            gabion_limit_rule all ${key} rate=99r/w;
+            gabion_limit_rule all ${key} rate=9999r/w;
             server {{ listen 127.0.0.1:PORT; root DIR/html;
               location / {{ gabion_limit all; try_files /x.txt =404; }}
               location /admin/ {{ gabion_admin token_file=token; }} }}"
         );
         let nginx = start(&http, "");
-        assert_eq!(passed(&nginx, "/", headers), 4);
+        // A request without a key loses every other sample, when it leaves the short path.
+        let mut client = Connection::open(nginx.port).unwrap();
+        let head = format!("Host: localhost\r\n{headers}\r\n");
+        for _ in 0..20 * EVERY_DEFAULT {
+            assert_eq!(client.request("GET /", &head).unwrap().status, 200);
+        }
         let command = format!("ban?client={network}&for=1h&confirm=true");
         let said = post(nginx.port, &command).body;
         let found = (passed(&nginx, "/", headers) == 0, !said.contains("; but"));
