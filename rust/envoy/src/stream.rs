@@ -123,13 +123,11 @@ impl<'s> Settings<'s> {
             Some(source) => source.read(host),
             None => standard(name, host),
         };
-        match self.get(|s| s.costs.as_deref()) {
-            None => member.attempt(request, parked, value),
-            Some(costs) => {
-                let prices = |rule: &str, reserves| costs.on_arrival(rule, reserves, host);
-                member.attempt_priced(request, parked, value, &prices)
-            }
-        }
+        let costs = self.get(|s| s.costs.as_deref());
+        let prices = |rule: &str, reserves| costs?.on_arrival(rule, reserves, host);
+        member.attempt_with(request, parked, value, costs.and(Some(&prices)), &|visit| {
+            host.each_header(visit);
+        })
     }
 }
 

@@ -116,22 +116,37 @@ impl HostStream<'_> {
         if name.starts_with(':') || name == "host" {
             return self.header(Headers::Request, name);
         }
-        let of = Headers::Request as u32;
-        let mut room = [MaybeUninit::<[Buffer; 2]>::uninit(); LISTED_HEADERS_MAX];
-        let Some(listed) = room.get_mut(..call!(http_get_headers_size(self.0, of))) else {
+        let mut room = [MaybeUninit::uninit(); LISTED_HEADERS_MAX];
+        let Some(mut headers) = self.list_headers(&mut room) else {
             return self.header(Headers::Request, name);
         };
+        let [_, value] = headers.find(|[key, _]| *key == name.as_bytes())?;
+        Some(value)
+    }
+
+    /// Visits none if the request has more headers than Envoy accepts by default.
+    pub(crate) fn each_header(&self, visit: &mut dyn FnMut(&[u8], &[u8])) {
+        let mut room = [MaybeUninit::uninit(); LISTED_HEADERS_MAX];
+        for [name, value] in self.list_headers(&mut room).into_iter().flatten() {
+            visit(name, value);
+        }
+    }
+
+    /// The name and the value of each of the request's headers, if they fit into `room`.
+    #[inline]
+    fn list_headers<'s, 'r>(
+        &'s self,
+        room: &'r mut [MaybeUninit<[Buffer; 2]>],
+    ) -> Option<impl Iterator<Item = [&'s [u8]; 2]> + use<'s, 'r>> {
+        let of = Headers::Request as u32;
+        let listed = room.get_mut(..call!(http_get_headers_size(self.0, of)))?;
         if !call!(http_get_headers(self.0, of, listed.as_mut_ptr().cast())) {
             return None;
         }
-        for header in listed {
+        Some(listed.iter().map(|header| {
             // SAFETY: Envoy has written as many as it counted. Their bytes last as in `get`.
-            let [key, value] = unsafe { header.assume_init().map(|part| part.bytes()) };
-            if key == name.as_bytes() {
-                return Some(value);
-            }
-        }
-        None
+            unsafe { header.assume_init().map(|part| part.bytes()) }
+        }))
     }
 
     /// A string, number or boolean, as text.

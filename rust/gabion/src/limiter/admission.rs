@@ -248,6 +248,6 @@ impl Limiter {
             Some(prices)
         };
         self.0
-            .run(&all, hits, self.0.is_sampled(), &[], Some(open), prices)
+            .run(&all, hits, self.0.is_sampled(), None, Some(open), prices)
     }
 }

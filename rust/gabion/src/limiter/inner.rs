@@ -10,6 +10,7 @@ use serde_json::Value;
 use super::decision::Decision;
 use super::lanes::Lanes;
 use super::policy::{Labels, Policy};
+use super::remembered::Forwarded;
 use super::request::{Attributes, Open, Prices, Reporter, Request};
 use super::settings::{Loaded, Loader, Settings, Source};
 use crate::admin::{Descriptor, Response};
@@ -103,7 +104,7 @@ impl Inner {
                 return decision;
             }
         }
-        self.run(&[Attributes::of(&[entry])], 1, is_sampled, &[], None, None)
+        self.run(&[Attributes::of(&[entry])], 1, is_sampled, None, None, None)
     }
 
     /// Without [`Attributes::own`], it charges for a response and counts no request.
@@ -113,7 +114,7 @@ impl Inner {
         hits: u64,
         open: Option<&mut Open>,
     ) -> Decision<'_> {
-        self.run(descriptors, hits, self.is_sampled(), &[], open, None)
+        self.run(descriptors, hits, self.is_sampled(), None, open, None)
     }
 
     /// Waits for the rulings on a check's claims.
@@ -134,7 +135,7 @@ impl Inner {
         descriptors: &[Attributes<'_>],
         hits: u64,
         is_sampled: bool,
-        forwarded: &[u8],
+        forwarded: Option<Forwarded<'_>>,
         mut open: Option<&mut Open>,
         prices: Option<Prices<'_>>,
     ) -> Decision<'_> {
@@ -295,7 +296,7 @@ impl Adapter for Inner {
             hits: hits.into(),
             is_sampled: false,
             client: None,
-            forwarded: &[],
+            forwarded: None,
         };
         let now_ns = engine.clock.now_ns();
         request.explain(domain.as_bytes(), now_ns, &self.reporter.labels, bound)

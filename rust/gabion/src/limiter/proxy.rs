@@ -164,9 +164,26 @@ impl Member {
         parked: Option<Parked>,
         value: impl Fn(&str) -> Option<Cow<'v, [u8]>>,
     ) -> Attempt<'_> {
+        self.attempt_with(request, parked, value, None, &|_| {})
+    }
+
+    /// As [`Member::attempt`]. `prices` gives the hits of the rule with a name, or its estimate if
+    /// it reserves. With `None` the rule has those of the request.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline]
+    pub fn attempt_with<'v>(
+        &self,
+        request: Request<'_>,
+        parked: Option<Parked>,
+        value: impl Fn(&str) -> Option<Cow<'v, [u8]>>,
+        prices: Option<Prices<'_>>,
+        headers: client::EachHeader<'_>,
+    ) -> Attempt<'_> {
         let inner = &*self.0;
         let is_sampled = inner.is_sampled();
-        if request.hits == 1 && parked.is_none() && !is_sampled {
+        if request.hits == 1 && parked.is_none() && prices.is_none() && !is_sampled {
             let engine = inner.runtime.engine();
             let decided = inner
                 .lanes
@@ -182,22 +199,7 @@ impl Member {
                 });
             }
         }
-        self.select_and_decide(request, parked, is_sampled, value, None)
-    }
-
-    /// As [`Member::attempt`]. `prices` gives the hits of the rule with a name, or its estimate if
-    /// it reserves. With `None` the rule has those of the request.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    pub fn attempt_priced<'v>(
-        &self,
-        request: Request<'_>,
-        parked: Option<Parked>,
-        value: impl Fn(&str) -> Option<Cow<'v, [u8]>>,
-        prices: &dyn Fn(&str, bool) -> Option<u64>,
-    ) -> Attempt<'_> {
-        self.select_and_decide(request, parked, self.0.is_sampled(), value, Some(prices))
+        self.select_and_decide(request, parked, is_sampled, value, prices, headers)
     }
 
     #[inline(never)]
@@ -208,6 +210,7 @@ impl Member {
         is_sampled: bool,
         value: impl Fn(&str) -> Option<Cow<'v, [u8]>>,
         prices: Option<Prices<'_>>,
+        headers: client::EachHeader<'_>,
     ) -> Attempt<'_> {
         let policy = self.0.runtime.engine().policy();
         let Some((domain, needs)) = request.domain_in(&policy.needs) else {
@@ -247,12 +250,11 @@ impl Member {
         let mut open = parked.map_or_else(Open::default, |parked| parked.0);
         open.client = client::if_needed(&policy, is_sampled, &value);
         open.estimate = request.estimate.map_or(Estimate::Hits, Estimate::All);
-        let forwarded = client::forwarded(&policy, is_sampled, &value);
         let decision = self.0.run(
             &descriptors,
             request.hits,
             is_sampled,
-            &forwarded,
+            Some(&|caller| client::compare_forwarded(caller, &policy, &value, headers)),
             Some(&mut open),
             prices,
         );

@@ -8,6 +8,9 @@ use crate::internal::history::Occasion;
 use crate::pipeline::{Batch, Summary};
 use crate::sampling::Samples;
 
+/// Compares a client with a proxy's forwarded headers, which no rule may have asked for.
+pub(super) type Forwarded<'f> = &'f dyn Fn(&mut Caller);
+
 impl Request<'_> {
     #[cold]
     pub(super) fn sample_client(&self, batch: &Batch, samples: &Samples) {
@@ -28,7 +31,9 @@ impl Request<'_> {
             caller.follow(address.into());
         }
         caller.read(rules, self.client_descriptors());
-        caller.compare(self.forwarded);
+        if let Some(compare) = self.forwarded {
+            compare(caller);
+        }
     }
 
     /// Only the longest delay counts, since the request waits for that one.

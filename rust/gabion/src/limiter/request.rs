@@ -18,6 +18,7 @@ use serde_json::Value;
 use super::decision::Decision;
 use super::delayed::Delayed;
 use super::policy::{Labels, Policy};
+use super::remembered::Forwarded;
 use crate::internal::explain::{explain, Answer, Previewed, Skip};
 use crate::internal::unmatched::{note_absent, Sender, Unmatched};
 use crate::internal::zero_hits::warn_if_slot_is_skipped;
@@ -101,8 +102,7 @@ pub(super) struct Request<'r> {
     pub(super) is_sampled: bool,
     /// The client's address, if a proxy has given it. Otherwise the descriptors tell it.
     pub(super) client: Option<IpAddr>,
-    /// The `X-Forwarded-For` of a proxy's sampled request, which no rule may have asked for.
-    pub(super) forwarded: &'r [u8],
+    pub(super) forwarded: Option<Forwarded<'r>>,
 }
 
 impl Request<'_> {

@@ -114,7 +114,8 @@ impl<'c> Call<'c> {
     /// What it says about its client.
     pub(super) fn describe(self, batch: &Batch, caller: &mut Caller) {
         let rules = self.policy.rules();
-        for check in &batch.checks {
+        let checks = batch.checks.iter();
+        for check in checks.filter(|check| counts_by_forwarded(rules, check.rule)) {
             if let Some(descriptor) = self.request.descriptors.get(check.descriptor) {
                 caller.follow_key(Descriptor(&keys_and_values(descriptor)), rules, check.rule);
             }

@@ -251,7 +251,7 @@ impl Running {
                 hits: 1,
                 is_sampled: false,
                 client: None,
-                forwarded: &[],
+                forwarded: None,
             };
             life.respond_with(&request, status, cost, charging);
         });

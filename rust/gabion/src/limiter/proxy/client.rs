@@ -9,7 +9,11 @@ use gabion_rule::internal::network::address_in;
 use gabion_rule::RuleTable;
 
 use crate::limiter::policy::Policy;
-use crate::pipeline::internal::clients::ADDRESS_NAMES;
+use crate::pipeline::internal::caller::Caller;
+use crate::pipeline::internal::clients::{is_forwarded, ADDRESS_NAMES};
+
+/// Calls its argument with the name and the value of each header of a request.
+pub(super) type EachHeader<'h> = &'h dyn Fn(&mut dyn FnMut(&[u8], &[u8]));
 
 /// The most raw attributes that are read for a `client_address`, which has two inputs.
 const READS_MAX: usize = 4;
@@ -27,18 +31,23 @@ pub(super) fn if_needed<'v>(
     address(&policy.ruleset.rules, value)
 }
 
-/// The addresses that proxies have forwarded for a sampled request.
-#[inline(always)]
-pub(super) fn forwarded<'v>(
+/// Compares a sampled client with the addresses that proxies have forwarded. spec: ban-21
+pub(super) fn compare_forwarded<'v>(
+    caller: &mut Caller,
     policy: &Policy,
-    is_sampled: bool,
     value: &dyn Fn(&str) -> Option<Cow<'v, [u8]>>,
-) -> Cow<'v, [u8]> {
-    if !is_sampled {
-        return Cow::Borrowed(&[]);
-    }
+    headers: EachHeader<'_>,
+) {
+    // This one may be bound to a header of any name.
     let name = policy.ruleset.rules.attributes().forwarded_name();
-    value(name.unwrap_or("forwarded")).unwrap_or_default()
+    if let Some(list) = value(name.unwrap_or("forwarded")) {
+        caller.compare(&list);
+    }
+    headers(&mut |name, list| {
+        if is_forwarded(name) {
+            caller.compare_header(name, list);
+        }
+    });
 }
 
 /// That of the policy's `client_address`, or else the proxy's own.

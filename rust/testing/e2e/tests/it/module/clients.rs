@@ -77,3 +77,23 @@ fn a_ban_behind_a_proxy_that_is_not_trusted_needs_a_confirmation() {
         assert_eq!(passed(&proxy, "a", hops), passes);
     }
 }
+
+// spec: ban-21
+#[test]
+fn so_does_one_behind_a_cdn_that_names_the_client_in_its_own_header() {
+    let backend = Backend::start();
+    let client = "attributes: {client: {client_address: {trusted_proxies: [127.0.0.1]}}}";
+    for (forwarded, status) in [("198.51.100.7", 409), ("203.0.113.9", 200)] {
+        let rule = allowing(9);
+        let proxy = backend.plain(&format!("admin_bind: 127.0.0.1:0\n{client}\n{rule}"));
+        let headers = [
+            ("x-user", "a"),
+            ("x-forwarded-for", forwarded),
+            ("cf-connecting-ip", "203.0.113.9"),
+        ];
+        for _ in 0..4 {
+            assert_eq!(proxy.get("/", &headers).status, 200);
+        }
+        assert_eq!(post(&proxy, "ban?client=203.0.113.0/24&for=1h"), status);
+    }
+}
