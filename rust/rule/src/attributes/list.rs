@@ -13,7 +13,7 @@ use std::sync::Arc;
 use arc_swap::{ArcSwap, ArcSwapOption, Guard};
 
 pub use builder::{BadLine, Builder, BARE_VALUE};
-pub use former::{Departure, Departures, Former, ARRIVALS_MAX, FORMER_KEYS_MAX};
+pub use former::{Dating, Departure, Departures, Former, ARRIVALS_MAX, FORMER_KEYS_MAX};
 pub use snapshot::{Bytes, Snapshot};
 pub use source::{Location, Remote, Source};
 

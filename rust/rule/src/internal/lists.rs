@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use super::{dependencies, price, queue};
 pub use crate::attributes::list::{BadLine, Builder, Bytes, List, Snapshot, Status, BARE_VALUE};
-pub use crate::attributes::list::{Departure, Departures, Former, ARRIVALS_MAX, FORMER_KEYS_MAX};
+pub use crate::attributes::list::{
+    Dating, Departure, Departures, Former, ARRIVALS_MAX, FORMER_KEYS_MAX,
+};
 pub use crate::attributes::list::{Location, Remote, Source};
 use crate::attributes::{Attribute, Attributes, Derivation};
 use crate::rate::Rate;

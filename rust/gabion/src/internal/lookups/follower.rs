@@ -93,8 +93,9 @@ impl Follower {
             awaits: occasion == Occasion::Start,
             retired: Vec::new(),
         };
-        follower.take_from_disk();
         follower.sync_former();
+        follower.set_has_old_copy(occasion == Occasion::Start);
+        follower.take_from_disk();
         if follower.list.is_missing() {
             follower.log.awaited(occasion);
         }
@@ -132,6 +133,16 @@ impl Follower {
     fn sync_former(&mut self) {
         if let Some(former) = &mut self.former {
             former.sync();
+        }
+    }
+
+    /// spec: use-13
+    fn set_has_old_copy(&self, has_old_copy: bool) {
+        if let Some(file) = &self.former {
+            let former = &file.tracked.former;
+            former
+                .known_to_copy
+                .store(has_old_copy.then(|| former.all()));
         }
     }
 
@@ -223,6 +234,9 @@ impl Follower {
         } else {
             self.record.confirmed_ms
         };
+        if confirmed_ms >= self.started_ms || !is_early {
+            self.set_has_old_copy(false);
+        }
         self.publish(confirmed_ms, failure);
         if self.list.is_missing() && is_settled && !self.awaits {
             self.log.missing(self.list.status().error.as_deref());

@@ -10,10 +10,12 @@ use gabion_admit::internal::period::{Periods, DAY_NS};
 use gabion_rule::attributes::Attribute;
 use gabion_rule::internal::attributes::follows;
 use gabion_rule::internal::lists::{
-    entries_of, former_of, list_of, Departure, Departures, Followed, Former, Snapshot, ARRIVALS_MAX,
+    entries_of, former_of, list_of, Dating, Departure, Departures, Followed, Former, Snapshot,
+    ARRIVALS_MAX,
 };
 use gabion_rule::{Rule, RuleIdx, RuleTable};
 use gabion_table::SubSpec;
+use serde::{Deserialize, Serialize};
 
 use super::copy::{name_in_policy, name_of};
 use super::directory::{Directory, Lock, Watched};
@@ -27,8 +29,25 @@ const SLACK_S: u64 = 3_600;
 /// Members notice one thing at slightly different times, and one report of it is enough.
 const SAME_TIME_S: u64 = 5;
 
-/// A key in Base64, its value likewise, and when it left.
-type Line = (String, String, u64);
+/// A key in Base64, its value likewise, when it left, and the [`tag_of`] its dating.
+#[derive(Deserialize, Serialize)]
+struct Line(String, String, u64, #[serde(default)] Option<u8>);
+
+/// Marks a departure that nobody saw. No key in a register has such a length.
+pub(super) fn tag_of(dating: Dating) -> Option<u8> {
+    match dating {
+        Dating::Seen => None,
+        Dating::UnlessEntrySeen => Some(254),
+        Dating::UnlessKeySeen => Some(255),
+    }
+}
+
+pub(super) fn dating_of(tag: Option<u8>) -> Dating {
+    let mut tagged = [Dating::UnlessEntrySeen, Dating::UnlessKeySeen].into_iter();
+    tagged
+        .find(|own| tag_of(*own) == tag)
+        .unwrap_or(Dating::Seen)
+}
 
 /// A lookup under whose keys some rule counts what may be billed.
 #[derive(Clone)]
@@ -166,15 +185,37 @@ impl Tracked {
         if old.digest() == new.digest() || new.is_partial() {
             return;
         }
-        self.merge(&self.difference(old, new, usize::MAX));
+        let mut departures = self.difference(old, new, usize::MAX);
+        if let Some(known) = self.former.known_to_copy.load_full() {
+            departures = self.mark_unseen(departures, &known);
+        }
+        self.merge(&departures);
         self.former.add_compared(&[old.digest()]);
+    }
+
+    /// Lets other members tell when the entries of an old copy have left. spec: use-13
+    fn mark_unseen(&self, departures: Departures, known_to_copy: &Departures) -> Departures {
+        let mut marked = Departures::new();
+        for (mut departure, left_s) in departures {
+            departure.dating = if self.is_billed_by_value || self.is_part_of_key {
+                Dating::UnlessEntrySeen
+            } else {
+                Dating::UnlessKeySeen
+            };
+            // The copy has an entry that left once, so that time says nothing about this one.
+            if departure.witness(u64::MAX, known_to_copy).is_some() {
+                departure.dating = Dating::Seen;
+            }
+            marked.insert(departure, left_s);
+        }
+        marked
     }
 
     /// Records those that have come. spec: use-12
     pub(super) fn note_arrivals(&self, old: &Snapshot, new: &Snapshot) {
         if old.digest() != new.digest() && !old.is_partial() {
             self.former
-                .set_arrivals(self.difference(new, old, ARRIVALS_MAX));
+                .add_arrivals(&self.difference(new, old, ARRIVALS_MAX));
         }
     }
 
@@ -193,8 +234,11 @@ impl Tracked {
                 Some(present) if self.is_part_of_key => present != value,
                 Some(_) => self.is_billed_by_value && !values.contains(value),
             };
-            if has_left && departures.len() < most {
+            if has_left {
                 departures.insert(Departure::new(key, value), left_s);
+            }
+            if departures.len() == most {
+                break;
             }
         }
         departures
@@ -269,10 +313,11 @@ pub(super) struct FormerFile {
     settled: Arc<Departures>,
 }
 
-fn decode((key, value, left_s): Line) -> Option<(Departure, u64)> {
+fn decode(Line(key, value, left_s, tag): Line) -> Option<(Departure, u64)> {
     let value = BASE64_STANDARD.decode(value).ok()?.into();
     let key = BASE64_STANDARD.decode(key).ok()?.into();
-    Some((Departure { key, value }, left_s))
+    let dating = dating_of(tag);
+    Some((Departure { key, value, dating }, left_s))
 }
 
 impl FormerFile {
@@ -364,9 +409,10 @@ impl FormerFile {
     }
 
     fn save(&self) -> io::Result<()> {
-        let lines = self.settled.iter().map(|(departure, left_s)| -> Line {
+        let lines = self.settled.iter().map(|(departure, left_s)| {
+            let key = BASE64_STANDARD.encode(&departure.key);
             let value = BASE64_STANDARD.encode(&departure.value);
-            (BASE64_STANDARD.encode(&departure.key), value, *left_s)
+            Line(key, value, *left_s, tag_of(departure.dating))
         });
         self.file.save(&serde_json::to_vec(&Vec::from_iter(lines))?)
     }

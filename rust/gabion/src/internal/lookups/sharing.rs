@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use gabion_driver::internal::{FormerKeys, KnownKeys};
 use gabion_node::Node;
-use gabion_rule::internal::lists::{Departure, Departures};
+use gabion_rule::internal::lists::{Dating, Departure, Departures};
 use gabion_rule::internal::secret;
 use gabion_rule::{flag_name, CounterIdentity, Key, KeyHasher, RuleTable};
 use gabion_wire::internal::FormerKey;
 
 use super::arrivals::Arrivals;
 use super::coverage;
-use super::former::{set_clock, Tracked};
+use super::former::{dating_of, set_clock, tag_of, Tracked};
 use super::pairs::{Pairs, ARRIVALS};
 use super::versions::Versions;
 use crate::denied::credential::may_be_credential;
@@ -143,6 +143,10 @@ impl Lookup {
             if !tracked.is_later(shared_s, left_s) {
                 current.insert(id);
             }
+            if let Some(witness) = departure.witness(left_s, &self.exchanged) {
+                let shared = node.former_key(id_of(tracked, hasher, witness));
+                own.extend(prolonged(shared, left_s.max(shared_s) + tracked.kept_s));
+            }
         }
         node.merge_former_keys(own);
         let name = flag_name(&tracked.name);
@@ -175,10 +179,22 @@ impl Lookup {
     }
 }
 
+/// A witness must last as long as the departure that it corrects. spec: use-13
+fn prolonged(witness: Option<&FormerKey>, until_s: u64) -> Option<FormerKey> {
+    let witness = witness.filter(|own| own.until_s < until_s)?;
+    Some(FormerKey {
+        until_s,
+        ..witness.clone()
+    })
+}
+
 pub(super) fn id_of(tracked: &Tracked, hasher: &KeyHasher, entry: &Departure) -> Key {
-    let parts = [
-        (tracked.name.as_bytes(), &*entry.key),
+    let tag = tag_of(entry.dating);
+    let parts: [(&[u8], &[u8]); 4] = [
+        (b"lookup", tracked.name.as_bytes()),
+        (b"key", &entry.key),
         (b"value", &entry.value),
+        (b"dating", tag.as_slice()),
     ];
     hasher.key(&IDENTITY, &parts, 0)
 }
@@ -196,7 +212,7 @@ pub(super) fn register(
     let sealed = if is_withheld || *own == Departure::unnamed() {
         None
     } else {
-        seal(hasher, id, &own.key, &own.value)
+        seal(hasher, id, own)
     };
     FormerKey {
         lookup: flag_name(&tracked.name),
@@ -207,16 +223,29 @@ pub(super) fn register(
     }
 }
 
-/// Encrypts the length of the key, the key and the value, if they fit a register.
-fn seal(hasher: &KeyHasher, id: Key, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
-    let length = u8::try_from(key.len()).ok()?;
-    let sealed = encrypt(hasher, id, &[&[length], key, value].concat())?;
+/// Encrypts any tag, the length of the key, the key and the value, if they fit a register.
+fn seal(hasher: &KeyHasher, id: Key, own: &Departure) -> Option<Vec<u8>> {
+    let length = u8::try_from(own.key.len()).ok()?;
+    let text = [
+        tag_of(own.dating).as_slice(),
+        &[length],
+        &own.key,
+        &own.value,
+    ]
+    .concat();
+    let sealed = encrypt(hasher, id, &text)?;
     (sealed.len() <= FormerKey::SEALED_BYTES_MAX).then_some(sealed)
 }
 
 pub(super) fn open(hasher: &KeyHasher, shared: &FormerKey) -> Option<Departure> {
     let text = decrypt(hasher, shared.id, &shared.sealed)?;
-    let (length, rest) = text.split_first()?;
+    let dating = dating_of(text.first().copied());
+    let (length, rest) = text
+        .strip_prefix(tag_of(dating).as_slice())?
+        .split_first()?;
     let (key, value) = rest.split_at_checked((*length).into())?;
-    Some(Departure::new(key, value))
+    Some(Departure {
+        dating,
+        ..Departure::new(key, value)
+    })
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use gabion_rule::attributes::Attribute;
-use gabion_rule::internal::lists::{entries_of, former_of, list_of, Departures, Source};
+use gabion_rule::internal::lists::{entries_of, former_of, list_of, Departure, Departures, Source};
 use gabion_rule::{flag_name, Key};
 
 use super::former::Tracked;
@@ -125,6 +125,9 @@ impl Versions {
     /// An entry that other members have dropped is counted here until this one drops it too, which
     /// may be by a restart. So its departure moves to the present.
     fn postpone_departures(&self, tracked: &Tracked, now_s: u64) {
+        if tracked.former.known_to_copy.load().is_some() {
+            return;
+        }
         let Some(entries) = entries_of(&self.attribute) else {
             return;
         };
@@ -132,7 +135,7 @@ impl Versions {
         for (departure, &left_s) in &*tracked.former.all() {
             let is_present = entries.get(&departure.key) == Some(&departure.value);
             if is_present && tracked.is_later(now_s, left_s) {
-                kept.insert(departure.clone(), now_s);
+                kept.insert(Departure::new(&departure.key, &departure.value), now_s);
             }
         }
         tracked.merge(&kept);

@@ -285,6 +285,36 @@ fn a_new_member_does_not_move_a_departure_into_its_own_period() {
     );
 }
 
+// spec: use-13
+#[test]
+fn a_member_with_an_old_copy_dates_only_the_departures_that_nobody_saw() {
+    let [absent, witness] = [(); 2]
+        .map(|()| directory(&[("plans.csv", &list(&["acme", "globex", "hooli", "initech"]))]));
+    on_day(&absent, 1, POLICY, |member| {
+        change_list(&absent, member, &["acme", "globex", "hooli"]);
+        change_list(&absent, member, &["acme", "globex", "hooli", "initech"]);
+    });
+    on_day(&witness, 2, POLICY, |member| {
+        change_list(&witness, member, &["acme", "hooli", "initech"]);
+    });
+    let clock = clock_at(MARCH_S + 3 * DAY_S);
+    let [absent, witness] = [absent, witness].map(|home| {
+        home.replace("plans.csv", &list(&["acme"]));
+        Pod::launch(home, &clock, POLICY)
+    });
+    witness
+        .member
+        .hit("d user=acme*7 user=globex*2 user=hooli*3 user=initech*1");
+    connect(&[&absent, &witness]);
+    let expected = usage([("acme", 7), ("hooli", 3), ("initech", 1)]);
+    for pod in [&absent, &witness] {
+        // Two departures each of globex and initech, and one of hooli.
+        pod.member
+            .wait_state("/gossip/exports/former_keys/0/count", 5);
+        assert_eq!(used(&complete(&pod.member, "current")), expected);
+    }
+}
+
 // spec: lkp-5
 #[test]
 fn a_table_that_has_lost_its_keys_replaces_no_list() {

@@ -1,10 +1,10 @@
 //! The keys that have left a lookup lately. An export of usage still lists them. spec: use-7
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicI64;
 use std::sync::Arc;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 
 /// The most that one lookup remembers, and the most that a member replicates.
 pub const FORMER_KEYS_MAX: usize = 65_536;
@@ -13,6 +13,17 @@ pub const ARRIVALS_MAX: usize = 1_024;
 /// Enough for a member that has started with a recent version to be answered.
 const COMPARED_MAX: usize = 32;
 
+/// What the time of a departure means. spec: use-13
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Dating {
+    /// A running member saw the entry leave then.
+    Seen,
+    /// A member found it gone when it started. That holds unless another saw it leave before.
+    UnlessEntrySeen,
+    /// The same, unless another saw its key leave with any value.
+    UnlessKeySeen,
+}
+
 /// An entry that has left a lookup, because its key has, or has taken another value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Departure {
@@ -20,6 +31,8 @@ pub struct Departure {
     pub key: Box<[u8]>,
     /// The value that it had.
     pub value: Box<[u8]>,
+    /// What its time means.
+    pub dating: Dating,
 }
 
 impl Departure {
@@ -28,7 +41,22 @@ impl Departure {
         Departure {
             key: key.into(),
             value: value.into(),
+            dating: Dating::Seen,
         }
+    }
+
+    /// The departure among `all` that tells better than `left_s` when this entry has left.
+    pub fn witness<'a>(&self, left_s: u64, all: &'a Departures) -> Option<&'a Departure> {
+        if self.dating == Dating::Seen {
+            return None;
+        }
+        let later = all.range(Departure::new(&self.key, b"")..);
+        let mut of_key = later.take_while(|(own, _)| own.key == self.key);
+        let (witness, _) = of_key.find(|(own, seen_s)| {
+            let is_same = self.dating == Dating::UnlessKeySeen || own.value == self.value;
+            own.dating == Dating::Seen && is_same && **seen_s <= left_s
+        })?;
+        Some(witness)
     }
 
     /// Stands for the entries that found no room. No lookup has an empty key.
@@ -46,6 +74,8 @@ pub struct Former {
     departures: ArcSwap<Departures>,
     compared: ArcSwap<Vec<u64>>,
     arrivals: ArcSwap<Departures>,
+    /// While the entries are a copy from before this process started, the departures known then.
+    pub known_to_copy: ArcSwapOption<Departures>,
     /// Cluster time, in which periods end and departures are dated, minus the host's.
     pub clock_offset_s: AtomicI64,
 }
@@ -77,9 +107,12 @@ impl Former {
         });
     }
 
-    /// Notes the entries that the latest version has brought, each with its time.
-    pub fn set_arrivals(&self, arrivals: Departures) {
-        self.arrivals.store(Arc::new(arrivals));
+    /// Notes the entries that a version has brought, each with its time.
+    pub fn add_arrivals(&self, arrivals: &Departures) {
+        self.arrivals.rcu(|known| {
+            let all = known.iter().chain(arrivals).take(2 * ARRIVALS_MAX);
+            Departures::from_iter(all.map(|(entry, arrived_s)| (entry.clone(), *arrived_s)))
+        });
     }
 
     /// Gives those once.
@@ -87,10 +120,22 @@ impl Former {
         self.arrivals.swap(Arc::default())
     }
 
-    /// Adds departures. If any is new, those from before `since_s` are dropped.
+    /// Adds departures. If any is new, those from before `since_s` are dropped, except for the
+    /// witnesses of later ones.
     pub fn merge(&self, more: &Departures, since_s: u64) {
-        let recent = more.iter().filter(|(_, left_s)| **left_s >= since_s);
+        if more.is_empty() {
+            return;
+        }
         let known = self.all();
+        let mut witnesses = BTreeSet::new();
+        for (own, &left_s) in known.iter().chain(more) {
+            if left_s >= since_s {
+                witnesses.extend(own.witness(left_s, &known).or(own.witness(left_s, more)));
+            }
+        }
+        let recent = more
+            .iter()
+            .filter(|(own, left_s)| **left_s >= since_s || witnesses.contains(own));
         if recent
             .clone()
             .all(|(own, left_s)| known.get(own) >= Some(left_s))
@@ -99,7 +144,7 @@ impl Former {
         }
         self.departures.rcu(|known| {
             let mut all = Departures::clone(known);
-            all.retain(|_, left_s| *left_s >= since_s);
+            all.retain(|own, left_s| *left_s >= since_s || witnesses.contains(own));
             for (own, &left_s) in recent.clone() {
                 let has_room = all.len() < FORMER_KEYS_MAX - 1 || all.contains_key(own);
                 let departure = if has_room {
@@ -126,6 +171,22 @@ mod tests {
     fn departures(keys: std::ops::Range<usize>, left_s: u64) -> Departures {
         keys.map(|n| (Departure::new(&n.to_le_bytes(), b"pro"), left_s))
             .collect()
+    }
+
+    #[test]
+    fn a_witness_lasts_as_long_as_the_departure_that_it_corrects() {
+        let former = Former::default();
+        let assumed = Departure {
+            dating: Dating::UnlessKeySeen,
+            ..Departure::new(&0_usize.to_le_bytes(), b"free")
+        };
+        former.merge(&departures(0..2, 10), 0);
+        former.merge(&[(assumed.clone(), 30)].into(), 20);
+        assert_eq!(former.all().len(), 2);
+        assert!(assumed.witness(30, &former.all()).is_some());
+        assert!(assumed.witness(9, &former.all()).is_none());
+        former.merge(&departures(5..6, 50), 40);
+        assert_eq!(*former.all(), departures(5..6, 50));
     }
 
     #[test]

@@ -39,15 +39,24 @@ impl<'a> Column<'a> {
         }
     }
 
+    fn is_since(&self, departure: &Departure, left_s: u64, since_s: u64) -> bool {
+        left_s >= since_s && departure.witness(left_s, &self.former).is_none()
+    }
+
     /// The values that a key has had since a time, the latest first.
     pub(super) fn values_of(&self, key: &[u8], since_s: u64) -> Vec<&[u8]> {
         let present = self.entries.as_ref().and_then(|entries| entries.get(key));
         let earlier = self.former.range(Departure::new(key, b"")..);
         let mut earlier = Vec::from_iter(earlier.take_while(|(own, _)| *own.key == *key));
-        earlier.retain(|(own, left_s)| **left_s >= since_s && Some(&*own.value) != present);
+        earlier.retain(|(own, left_s)| self.is_since(own, **left_s, since_s));
         earlier.sort_by_key(|(_, left_s)| Reverse(**left_s));
-        let earlier = earlier.into_iter().map(|(own, _)| &*own.value);
-        present.into_iter().chain(earlier).collect()
+        let mut values = Vec::from_iter(present);
+        for (own, _) in earlier {
+            if !values.contains(&&*own.value) {
+                values.push(&own.value);
+            }
+        }
+        values
     }
 
     /// The keys that have left or changed since a time, and those that have one of these values.
@@ -59,7 +68,8 @@ impl<'a> Column<'a> {
                 .as_ref()
                 .and_then(|all| all.get(&departure.key));
             let has_returned = present == Some(&departure.value);
-            if *left_s >= since_s && !has_returned && *departure != Departure::unnamed() {
+            let is_recent = self.is_since(departure, *left_s, since_s);
+            if is_recent && !has_returned && *departure != Departure::unnamed() {
                 keys.push(&*departure.key);
             }
         }
