@@ -86,12 +86,12 @@ pub trait Books {
         0
     }
 
-    /// The length of a counter's window, unless it is a token bucket.
+    /// Whether a counter is a token bucket, whose quota is not lost by waiting.
     ///
     /// Unstable.
     #[doc(hidden)]
-    fn window_ns(&self, _counter: Counter) -> Option<u64> {
-        None
+    fn is_bucket(&self, _counter: Counter) -> bool {
+        false
     }
 
     /// Whether this member has a slot table. The defaults below are for one that has none.

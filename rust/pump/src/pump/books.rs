@@ -296,10 +296,14 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
         }
     }
 
-    fn window_ns(&self, counter: Counter) -> Option<u64> {
-        let (rule, _) = self.locate(counter)?;
-        let plan = &self.pump.rules[usize::from(rule)].plan;
-        Some(plan.as_window()?.window_ns)
+    fn is_bucket(&self, counter: Counter) -> bool {
+        let Some((rule, _)) = self.locate(counter) else {
+            return false;
+        };
+        self.pump.rules[usize::from(rule)]
+            .plan
+            .as_bucket()
+            .is_some()
     }
 
     fn accrual_ns(&mut self, claim: &Claim, hits: u64) -> u64 {

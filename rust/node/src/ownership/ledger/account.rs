@@ -9,8 +9,12 @@ use gabion_wire::Message;
 use super::debts::Debts;
 use super::schedule::{Entry, Schedule};
 use super::{slot_id, AskId};
+use crate::limits::SECOND;
 use crate::ownership::ask_id::{self, Tag};
 use crate::ownership::{send, Books, Step};
+
+/// An ask does not wait for room for its tenant's debt if that would take longer.
+const DEBT_WAIT_MAX_NS: u64 = 60 * SECOND;
 
 /// An ask or a grant.
 #[derive(Clone, Copy, Debug, Hash)]
@@ -184,10 +188,20 @@ impl Account {
         }
     }
 
-    /// For how long the first ask of a schedule waits for its tenant's debt. spec: que-16
+    /// For how long the first ask of a schedule waits for room for its tenant's debt. Tenants that
+    /// are between two asks wait for no turn, so a low estimate would take their share.
+    /// spec: que-16
     fn debt_wait_ns(&self, claim: &Claim, step: &mut Step<'_>) -> Option<u64> {
-        let debt = self.schedules.get(&claim.limit)?.first_debt()?;
-        self.debts.wait_ns(debt, claim, self.granted_hits, step)
+        let (tenant, debt) = self.schedules.get(&claim.limit)?.first_debt()?;
+        if !self.debts.has_rival(tenant, step.times.mono_ns) || !step.books.is_bucket(claim.counter)
+        {
+            return None;
+        }
+        // A bucket that had to fill up would lose what accrues meanwhile.
+        let limit = u64::from(claim.limit);
+        let wanted = self.granted_hits + u64::from(claim.hits) + debt.min(limit / 2);
+        let wait_ns = step.books.accrual_ns(claim, wanted.min(limit));
+        (1..=DEBT_WAIT_MAX_NS).contains(&wait_ns).then_some(wait_ns)
     }
 
     /// Ends an ask or a grant, and returns whether there was one.

@@ -3,12 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use gabion_admit::exact::{Claim, Counter};
+use gabion_admit::exact::Counter;
 use gabion_rule::internal::queue::Tenant;
 
-use super::rotation::Debt;
 use crate::limits::SECOND;
-use crate::ownership::Step;
 
 /// The most tenants in debt for one counter. One more, and all are forgotten.
 const TENANTS_MAX: usize = 1_024;
@@ -16,8 +14,6 @@ const TENANTS_MAX: usize = 1_024;
 const COUNTERS_MAX: usize = 256;
 /// For how long after its turn a tenant is expected back.
 const RIVAL_NS: u64 = 60 * SECOND;
-/// An ask does not wait for its tenant's debt if that would take longer.
-const WAIT_MAX_NS: u64 = 60 * SECOND;
 
 #[derive(Clone, Copy, Debug, Hash)]
 struct Turn {
@@ -29,61 +25,23 @@ struct Turn {
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Debts {
     by_tenant: BTreeMap<Tenant, i64>,
-    /// The latest turn that was waited for.
+    /// The latest turn that was waited for, unless a debt has been paid since.
     awaited: Option<Turn>,
-    /// The latest such turn of any other tenant.
-    awaited_before: Option<Turn>,
-    /// Whether a debt has been paid since `awaited`.
-    is_paid: bool,
 }
 
 impl Debts {
     pub(super) fn note_awaited_turn(&mut self, tenant: Tenant, at_ns: u64) {
-        if self.awaited.is_some_and(|turn| turn.tenant != tenant) {
-            self.awaited_before = self.awaited;
-        }
         self.awaited = Some(Turn { tenant, at_ns });
-        self.is_paid = false;
     }
 
     pub(super) fn note_payment(&mut self) {
-        self.is_paid = true;
+        self.awaited = None;
     }
 
-    /// For how long the ask of a tenant in debt waits although it fits beside `granted_hits`.
-    /// Tenants between two asks wait for no turn, so a low estimate would take their share.
-    pub(super) fn wait_ns(
-        &self,
-        debt: Debt<Tenant>,
-        claim: &Claim,
-        granted_hits: u64,
-        step: &mut Step<'_>,
-    ) -> Option<u64> {
-        let now_ns = step.times.mono_ns;
-        let latest = self.awaited?;
-        let mut turns = std::iter::once(latest).chain(self.awaited_before);
-        let rival = turns.find(|turn| turn.tenant != debt.party)?;
-        let quiet_ns = now_ns.saturating_sub(rival.at_ns);
-        if quiet_ns >= RIVAL_NS {
-            return None;
-        }
-        // A longer wait would lose quota, as a bucket fills up or a window ends.
-        let limit = u64::from(claim.limit);
-        let hits = debt.hits.min(limit / 2);
-        let wait_ns = match step.books.window_ns(claim.counter) {
-            Some(window_ns) if debt.is_matched || quiet_ns >= window_ns => 0,
-            // All of a window's quota is there at its start, so the debt is paid in time.
-            Some(window_ns) => {
-                let share_ns = window_ns / limit.max(1) * hits;
-                latest.at_ns.saturating_add(share_ns).saturating_sub(now_ns)
-            }
-            None if self.is_paid || latest.tenant == debt.party => 0,
-            None => {
-                let wanted = granted_hits + u64::from(claim.hits) + hits;
-                step.books.accrual_ns(claim, wanted.min(limit))
-            }
-        };
-        (1..=WAIT_MAX_NS).contains(&wait_ns).then_some(wait_ns)
+    /// Whether another tenant has had to wait lately.
+    pub(super) fn has_rival(&self, tenant: Tenant, now_ns: u64) -> bool {
+        self.awaited
+            .is_some_and(|turn| turn.tenant != tenant && now_ns < turn.at_ns + RIVAL_NS)
     }
 
     pub(super) fn take(&mut self, tenant: Tenant) -> i64 {

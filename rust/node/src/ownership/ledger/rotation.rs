@@ -29,15 +29,6 @@ impl Party {
     }
 }
 
-/// By how much a party's earlier turns have cost more than their estimates.
-#[derive(Clone, Copy)]
-pub(super) struct Debt<K> {
-    pub(super) party: K,
-    pub(super) hits: u64,
-    /// Whether the others have been served as much while it waited.
-    pub(super) is_matched: bool,
-}
-
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Rotation<K> {
     parties: BTreeMap<K, Party>,
@@ -56,15 +47,11 @@ impl<K: Copy + Ord> Rotation<K> {
         Some((*key, self.parties[key].cost))
     }
 
-    /// That of the party whose turn it is.
-    pub(super) fn first_debt(&self) -> Option<Debt<K>> {
+    /// The party whose turn it is, if its earlier turns have cost more than their estimates.
+    pub(super) fn first_debt(&self) -> Option<(K, u64)> {
         let (_, _, key) = self.order.first()?;
-        let Party { start, balance, .. } = self.parties[key];
-        (balance > 0).then_some(Debt {
-            party: *key,
-            hits: balance.unsigned_abs(),
-            is_matched: self.clock - start >= balance,
-        })
+        let balance = self.parties[key].balance;
+        (balance > 0).then_some((*key, balance.unsigned_abs()))
     }
 
     /// The balances of the parties that have nothing waiting.

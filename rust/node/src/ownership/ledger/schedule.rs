@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use gabion_rule::internal::queue::Tenant;
 
-use super::rotation::{Debt, Rotation};
+use super::rotation::Rotation;
 use super::AskId;
 use crate::ownership::ask_id::Tag;
 
@@ -57,7 +57,7 @@ impl Schedule {
     }
 
     /// The tenant whose turn it is, if it has a debt.
-    pub(super) fn first_debt(&self) -> Option<Debt<Tenant>> {
+    pub(super) fn first_debt(&self) -> Option<(Tenant, u64)> {
         self.tenants.first_debt()
     }
 

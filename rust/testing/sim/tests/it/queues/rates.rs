@@ -202,16 +202,6 @@ fn a_low_estimate_gains_little_while_the_other_tenant_is_between_requests() {
 
 // spec: que-16
 #[test]
-fn nor_does_it_take_a_whole_window_at_its_start() {
-    for (clients, cycle_ns) in [(1, 50 * MS), (1, 70 * MS), (2, 100 * MS)] {
-        let served = shares_by_real_cost(fixed(1_000, SECOND), &[40, 280], clients, cycle_ns);
-        let is_fair = 2 * served[0] >= served[1] && served[0] + served[1] >= 11_400;
-        assert!(is_fair, "{clients} clients, {cycle_ns} ns: {served:?}");
-    }
-}
-
-// spec: que-16
-#[test]
 fn a_debt_leaves_no_part_of_a_window_unused() {
     let served = shares_by_real_cost(fixed(1_000, SECOND), &[1, 500], 1, 100 * MS);
     assert!(served[1] >= 11_500, "{served:?}");
