@@ -33,17 +33,23 @@ const SAME_TIME_S: u64 = 5;
 #[derive(Deserialize, Serialize)]
 struct Line(String, String, u64, #[serde(default)] Option<u8>);
 
-/// Marks a departure that nobody saw. No key in a register has such a length.
+/// Marks any but the usual dating. No key in a register has such a length.
 pub(super) fn tag_of(dating: Dating) -> Option<u8> {
     match dating {
         Dating::Seen => None,
+        Dating::Returned => Some(253),
         Dating::UnlessEntrySeen => Some(254),
         Dating::UnlessKeySeen => Some(255),
     }
 }
 
 pub(super) fn dating_of(tag: Option<u8>) -> Dating {
-    let mut tagged = [Dating::UnlessEntrySeen, Dating::UnlessKeySeen].into_iter();
+    let mut tagged = [
+        Dating::Returned,
+        Dating::UnlessEntrySeen,
+        Dating::UnlessKeySeen,
+    ]
+    .into_iter();
     tagged
         .find(|own| tag_of(*own) == tag)
         .unwrap_or(Dating::Seen)
@@ -189,8 +195,28 @@ impl Tracked {
         if let Some(known) = self.former.known_to_copy.load_full() {
             departures = self.mark_unseen(departures, &known);
         }
+        departures.extend(self.returns(old, new));
         self.merge(&departures);
         self.former.add_compared(&[old.digest()]);
+    }
+
+    /// The keys and entries that had left, and are back in `new`. spec: use-13
+    fn returns(&self, old: &Snapshot, new: &Snapshot) -> Departures {
+        let mut returns = Departures::new();
+        for left in self.former.all().keys() {
+            let Some(value) = new.get(&left.key) else {
+                continue;
+            };
+            let before = old.get(&left.key);
+            if before.is_none() || (before != Some(value) && *left.value == *value) {
+                let entry = Departure {
+                    dating: Dating::Returned,
+                    ..Departure::new(&left.key, value)
+                };
+                returns.insert(entry, self.now_s());
+            }
+        }
+        returns
     }
 
     /// Lets other members tell when the entries of an old copy have left. spec: use-13

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use gabion_driver::internal::{FormerKeys, KnownKeys};
 use gabion_node::Node;
-use gabion_rule::internal::lists::{Dating, Departure, Departures};
+use gabion_rule::internal::lists::{Departure, Departures};
 use gabion_rule::internal::secret;
 use gabion_rule::{flag_name, CounterIdentity, Key, KeyHasher, RuleTable};
 use gabion_wire::internal::FormerKey;

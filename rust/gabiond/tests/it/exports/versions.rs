@@ -308,9 +308,9 @@ fn a_member_with_an_old_copy_dates_only_the_departures_that_nobody_saw() {
     connect(&[&absent, &witness]);
     let expected = usage([("acme", 7), ("hooli", 3), ("initech", 1)]);
     for pod in [&absent, &witness] {
-        // Two departures each of globex and initech, and one of hooli.
+        // Three assumed departures, two that were seen, and one return.
         pod.member
-            .wait_state("/gossip/exports/former_keys/0/count", 5);
+            .wait_state("/gossip/exports/former_keys/0/count", 6);
         assert_eq!(used(&complete(&pod.member, "current")), expected);
     }
 }

@@ -22,6 +22,8 @@ pub enum Dating {
     UnlessEntrySeen,
     /// The same, unless another saw its key leave with any value.
     UnlessKeySeen,
+    /// The entry came back then, so it leaves later, if at all.
+    Returned,
 }
 
 /// An entry that has left a lookup, because its key has, or has taken another value.
@@ -47,15 +49,20 @@ impl Departure {
 
     /// The departure among `all` that tells better than `left_s` when this entry has left.
     pub fn witness<'a>(&self, left_s: u64, all: &'a Departures) -> Option<&'a Departure> {
-        if self.dating == Dating::Seen {
+        if matches!(self.dating, Dating::Seen | Dating::Returned) {
             return None;
         }
-        let later = all.range(Departure::new(&self.key, b"")..);
-        let mut of_key = later.take_while(|(own, _)| own.key == self.key);
-        let (witness, _) = of_key.find(|(own, seen_s)| {
-            let is_same = self.dating == Dating::UnlessKeySeen || own.value == self.value;
-            own.dating == Dating::Seen && is_same && **seen_s <= left_s
-        })?;
+        let same = all
+            .range(Departure::new(&self.key, b"")..)
+            .take_while(|(own, _)| own.key == self.key)
+            .filter(|(own, _)| self.dating == Dating::UnlessKeySeen || own.value == self.value);
+        let returns = same
+            .clone()
+            .filter(|(own, _)| own.dating == Dating::Returned);
+        let returned_s = returns.map(|(_, time_s)| *time_s).max();
+        let mut seen = same.filter(|(own, _)| own.dating == Dating::Seen);
+        let (witness, _) =
+            seen.find(|(_, &seen_s)| returned_s < Some(seen_s) && seen_s <= left_s)?;
         Some(witness)
     }
 
@@ -185,6 +192,15 @@ mod tests {
         assert_eq!(former.all().len(), 2);
         assert!(assumed.witness(30, &former.all()).is_some());
         assert!(assumed.witness(9, &former.all()).is_none());
+        for (returned_s, has_witness) in [(9, true), (10, false)] {
+            let mut all = departures(0..1, 10);
+            let returned = Departure {
+                dating: Dating::Returned,
+                ..assumed.clone()
+            };
+            all.insert(returned, returned_s);
+            assert_eq!(assumed.witness(30, &all).is_some(), has_witness);
+        }
         former.merge(&departures(5..6, 50), 40);
         assert_eq!(*former.all(), departures(5..6, 50));
     }
