@@ -22,6 +22,7 @@ mod pairs;
 mod poller;
 mod reader;
 mod report;
+mod returns;
 mod sharing;
 mod text;
 #[cfg(feature = "lookup-url")]

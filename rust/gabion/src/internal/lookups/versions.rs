@@ -4,12 +4,14 @@
 use std::collections::BTreeMap;
 
 use gabion_rule::attributes::Attribute;
-use gabion_rule::internal::lists::{entries_of, former_of, list_of, Departure, Departures, Source};
+use gabion_rule::internal::lists::{
+    entries_of, former_of, list_of, Departure, Departures, Snapshot, Source,
+};
 use gabion_rule::{flag_name, Key};
 
 use super::former::Tracked;
 use super::pairs::{pair_of, Pairs, VERSIONS};
-use super::unix_ms;
+use super::{returns, unix_ms};
 use crate::internal::history::{Joined, Unseen, SECOND_NS};
 
 /// The second number in the register of a version. The first is when it was last in use.
@@ -27,6 +29,8 @@ struct Digests {
     present: u64,
     /// Those whose departures it has recorded.
     compared: Vec<u64>,
+    /// Whether the present one is a copy from before its start.
+    is_old_copy: bool,
 }
 
 pub(super) struct Versions {
@@ -86,7 +90,9 @@ impl Versions {
 
     /// `None` without a whole list.
     fn digests(&self) -> Option<Digests> {
-        let mut compared = former_of(&self.attribute)?.compared();
+        let former = former_of(&self.attribute)?;
+        let is_old_copy = former.known_to_copy.load().is_some();
+        let mut compared = former.compared();
         let present = match list_of(&self.attribute) {
             Some(list) => {
                 compared.extend(&list.status().earlier);
@@ -95,7 +101,11 @@ impl Versions {
             None => self.inline?,
         };
         compared.retain(|digest| *digest != present);
-        Some(Digests { present, compared })
+        Some(Digests {
+            present,
+            compared,
+            is_old_copy,
+        })
     }
 
     pub(super) fn is_due(&self, now_s: u64) -> bool {
@@ -122,15 +132,18 @@ impl Versions {
         }
     }
 
+    /// Brings the departures into line with this member's entries.
+    fn review_departures(&self, tracked: &Tracked, differs: bool, now_s: u64) {
+        match entries_of(&self.attribute) {
+            Some(entries) if differs => Self::postpone_departures(tracked, &entries, now_s),
+            Some(entries) => returns::reconcile(tracked, &entries, now_s),
+            None => {}
+        }
+    }
+
     /// An entry that other members have dropped is counted here until this one drops it too, which
     /// may be by a restart. So its departure moves to the present.
-    fn postpone_departures(&self, tracked: &Tracked, now_s: u64) {
-        if tracked.former.known_to_copy.load().is_some() {
-            return;
-        }
-        let Some(entries) = entries_of(&self.attribute) else {
-            return;
-        };
+    fn postpone_departures(tracked: &Tracked, entries: &Snapshot, now_s: u64) {
         let mut kept = Departures::new();
         for (departure, &left_s) in &*tracked.former.all() {
             let is_present = entries.get(&departure.key) == Some(&departure.value);
@@ -174,8 +187,8 @@ impl Versions {
         if std::mem::take(&mut self.has_untold_entries) {
             registers.record(untold(own.present), now_s, UNSEEN);
         }
-        if differs {
-            self.postpone_departures(tracked, now_s);
+        if !own.is_old_copy {
+            self.review_departures(tracked, differs, now_s);
         }
         self.reminder_s = (differs || own_unseen_s.is_some()).then_some(reminder_s);
         let mut comparable = self.missed.keys().copied().chain([own.present]);

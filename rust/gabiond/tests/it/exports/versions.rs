@@ -315,6 +315,32 @@ fn a_member_with_an_old_copy_dates_only_the_departures_that_nobody_saw() {
     }
 }
 
+// spec: use-13
+#[test]
+fn a_customer_who_returns_and_leaves_while_copies_are_lost_is_exported() {
+    let disk = Scratch::new();
+    let state = format!("storage: {{state_file: '{}/state'}}\n", disk.0.display());
+    let records = "/gossip/exports/former_keys/0/count";
+    let [first, second, third, fourth] =
+        [2, 10, 31, 33].map(|day| clock_at(MARCH_S - 30 * DAY_S + day * DAY_S + 60));
+    let mut pod = Pod::start(&["acme", "globex"], &first, &state);
+    change_list(&pod.home, &pod.member, &["acme"]);
+    pod.member.wait_state(records, 1);
+    pod.member.shut_down();
+
+    let mut pod = Pod::start(&["acme", "globex"], &second, &state);
+    pod.member.wait_state(records, 2);
+    pod.member.shut_down();
+    let mut pod = Pod::start(&["acme", "globex"], &third, &state);
+    pod.member.hit("d user=acme*7 user=globex*2");
+    pod.member.shut_down();
+
+    let pod = Pod::start(&["acme"], &fourth, &state);
+    pod.member.wait_state(records, 3);
+    let expected = usage([("acme", 7), ("globex", 2)]);
+    assert_eq!(used(&complete(&pod.member, "current")), expected);
+}
+
 // spec: lkp-5
 #[test]
 fn a_table_that_has_lost_its_keys_replaces_no_list() {
