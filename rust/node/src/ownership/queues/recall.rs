@@ -19,12 +19,17 @@ pub(super) struct Recall {
     /// The tickets that have yet to be ended.
     absent: BTreeSet<u64>,
     marks: Vec<MarkId>,
+    /// Whether something has changed again, perhaps after an absent waiter was selected.
+    is_outdated: bool,
     /// When the lines ask again.
     pub(super) until_ns: u64,
 }
 
 impl Queuer<'_, '_> {
     pub(in crate::ownership) fn recall(&mut self) {
+        if let Some(recall) = &mut self.queues.recall {
+            recall.is_outdated = true;
+        }
         if self.queues.waiters.is_empty() {
             return;
         }
@@ -42,6 +47,18 @@ impl Queuer<'_, '_> {
             }
         }
     }
+
+    pub(super) fn end_recall_if_due(&mut self, now_ns: u64) {
+        let Some(recall) = self.queues.recall.take_if(|own| own.until_ns <= now_ns) else {
+            return;
+        };
+        if recall.is_outdated {
+            self.recall();
+        }
+        for mark in recall.marks {
+            self.queues.marks.release(mark);
+        }
+    }
 }
 
 impl Queues {
@@ -52,15 +69,6 @@ impl Queues {
         };
         if recall.absent.remove(&ticket) && recall.absent.is_empty() {
             recall.until_ns = now_ns + LAG_NS;
-        }
-    }
-
-    pub(super) fn end_recall_if_due(&mut self, now_ns: u64) {
-        let Some(recall) = self.recall.take_if(|recall| recall.until_ns <= now_ns) else {
-            return;
-        };
-        for mark in recall.marks {
-            self.marks.release(mark);
         }
     }
 }

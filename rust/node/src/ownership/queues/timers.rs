@@ -47,7 +47,7 @@ impl Queuer<'_, '_> {
     /// Handles the timers that are due.
     pub(in crate::ownership) fn expire(&mut self) {
         let now_ns = self.step.times.mono_ns;
-        self.queues.end_recall_if_due(now_ns);
+        self.end_recall_if_due(now_ns);
         while let Some(&(due_ns, id)) = self.queues.pauses.first() {
             if due_ns > now_ns {
                 break;
