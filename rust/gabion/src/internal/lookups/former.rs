@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::copy::{name_in_policy, name_of};
 use super::directory::{Directory, Lock, Watched};
-use super::unix_ms;
+use super::{returns, unix_ms};
 use crate::internal::history::{rule_id, SECOND_NS};
 
 const HOUR_NS: u64 = DAY_NS / 24;
@@ -195,39 +195,25 @@ impl Tracked {
         if let Some(known) = self.former.known_to_copy.load_full() {
             departures = self.mark_unseen(departures, &known);
         }
-        departures.extend(self.returns(old, new));
+        departures.extend(returns::between(old, new, &self.former.all(), self.now_s()));
         self.merge(&departures);
         self.former.add_compared(&[old.digest()]);
     }
 
-    /// The keys and entries that had left, and are back in `new`. spec: use-13
-    fn returns(&self, old: &Snapshot, new: &Snapshot) -> Departures {
-        let mut returns = Departures::new();
-        for left in self.former.all().keys() {
-            let Some(value) = new.get(&left.key) else {
-                continue;
-            };
-            let before = old.get(&left.key);
-            if before.is_none() || (before != Some(value) && *left.value == *value) {
-                let entry = Departure {
-                    dating: Dating::Returned,
-                    ..Departure::new(&left.key, value)
-                };
-                returns.insert(entry, self.now_s());
-            }
+    /// The dating of a departure that nobody saw.
+    pub(super) fn assumed(&self) -> Dating {
+        if self.is_billed_by_value || self.is_part_of_key {
+            Dating::UnlessEntrySeen
+        } else {
+            Dating::UnlessKeySeen
         }
-        returns
     }
 
     /// Lets other members tell when the entries of an old copy have left. spec: use-13
     fn mark_unseen(&self, departures: Departures, known_to_copy: &Departures) -> Departures {
         let mut marked = Departures::new();
         for (mut departure, left_s) in departures {
-            departure.dating = if self.is_billed_by_value || self.is_part_of_key {
-                Dating::UnlessEntrySeen
-            } else {
-                Dating::UnlessKeySeen
-            };
+            departure.dating = self.assumed();
             // The copy has an entry that left once, so that time says nothing about this one.
             if departure.witness(u64::MAX, known_to_copy).is_some() {
                 departure.dating = Dating::Seen;

@@ -341,6 +341,38 @@ fn a_customer_who_returns_and_leaves_while_copies_are_lost_is_exported() {
     assert_eq!(used(&complete(&pod.member, "current")), expected);
 }
 
+// spec: use-13
+#[test]
+fn so_is_an_organisation_whose_returned_key_moves_while_copies_are_lost() {
+    let disk = Scratch::new();
+    let policy = format!("storage: {{state_file: '{}/state'}}\n", disk.0.display())
+        + "attributes: {plan: {lookup: {from: key, file: orgs.csv, copy_dir: .}}}
+limits: [{name: calls, domain: d, match: request, descriptors: [{key: plan}], rate: 9r/d}]";
+    let records = "/gossip/exports/former_keys/0/count";
+    let clocks = [60, 600, DAY_S + 60, 2 * DAY_S + 60].map(|after_s| clock_at(MARCH_S + after_s));
+    let [merged, apart] = ["k1 acme\nk2 acme\n", "k1 acme\nk2 hooli\n"];
+    let start =
+        |rows, at: usize| Pod::launch(directory(&[("orgs.csv", rows)]), &clocks[at], &policy);
+    let mut pod = start(apart, 0);
+    pod.home.replace("orgs.csv", merged);
+    pod.member.wait_state(records, 1);
+    pod.member.shut_down();
+
+    let mut pod = start(apart, 1);
+    pod.member.wait_state(records, 2);
+    pod.member.shut_down();
+    let mut pod = start(apart, 2);
+    pod.member.hit("d key=k1*4 key=k2*2");
+    pod.member.shut_down();
+
+    let pod = start(merged, 3);
+    pod.member.wait_state(records, 3);
+    let page = pod
+        .member
+        .json("GET /usage?lookup=plan&period=previous", 200);
+    assert_eq!(used(&page), usage([("acme", 4), ("hooli", 2)]));
+}
+
 // spec: lkp-5
 #[test]
 fn a_table_that_has_lost_its_keys_replaces_no_list() {
