@@ -241,9 +241,13 @@ fn a_ban_has_a_caveat_exactly_if_its_client_still_passes() {
         real_ip_header X-Forwarded-For; real_ip_recursive on;";
     const CDN: &str = "X-Real-IP: 198.51.100.7\r\nX-Forwarded-For: 203.0.113.9, 198.51.100.7";
     const NAMED: &str = "X-Real-IP: 198.51.100.7\r\nCF-Connecting-IP: 203.0.113.9";
+    const AZURE: &str = "X-Real-IP: 198.51.100.7\r\nX-Azure-ClientIP: 203.0.113.9";
+    const AWS: &str = "X-Real-IP: 198.51.100.7\r\nCloudFront-Viewer-Address: 203.0.113.9:46532";
     for (realip, key, headers, network, is_effective) in [
         (REALIP, "remote_addr", CDN, "203.0.113.0/24", false),
         (REALIP, "remote_addr", NAMED, "203.0.113.0/24", false),
+        (REALIP, "remote_addr", AZURE, "203.0.113.0/24", false),
+        (REALIP, "remote_addr", AWS, "203.0.113.0/24", false),
         (LIST, "remote_addr", CDN, "203.0.113.0/24", false),
         (BOTH, "remote_addr", CDN, "203.0.113.0/24", true),
         ("", "masked", CDN, "203.0.113.9", false),

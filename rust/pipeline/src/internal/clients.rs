@@ -153,7 +153,15 @@ pub fn is_forwarded(name: &[u8]) -> bool {
 /// Whether that is a header which a CDN sets, and which later proxies leave alone.
 #[inline]
 pub(super) fn is_from_edge(name: &[u8]) -> bool {
-    ends_in(name, &[b"client_ip", b"connecting_ip"])
+    ends_in(
+        name,
+        &[
+            b"client_ip",
+            b"clientip",
+            b"connecting_ip",
+            b"viewer_address",
+        ],
+    )
 }
 
 /// Ignores case, and takes `-` for `_`.
