@@ -294,3 +294,25 @@ fn recalled_waiters_keep_their_places() {
         assert!(site.is_in_order_at_each_member());
     }
 }
+
+// spec: que-8
+#[test]
+fn a_waiter_that_is_absent_during_a_change_is_selected_once_more() {
+    for (recalls, answer) in [(1, None), (2, Some(false))] {
+        let mut site = Site::new(12, true, 0, &[(1, queue(5, 60 * SECOND))]);
+        let [_, waiter] = [(); 2].map(|()| {
+            let at = site.send(0, &[1], 30 * SECOND);
+            site.run_for(50 * MS);
+            site.requests[at].ticket
+        });
+        for _ in 0..recalls {
+            site.cluster.recall(0);
+            site.cluster.world.run_for(STEP_NS);
+        }
+        // It comes back under the rule that it read before the queue was removed.
+        site.step();
+        site.cluster.set_rules(&[Holds::Slot], &[None]);
+        site.run_for(100 * MS);
+        assert_eq!(site.cluster.is_admitted(waiter), answer, "{recalls}");
+    }
+}
