@@ -17,6 +17,7 @@ use crate::stats::RuleCounts;
 pub(crate) mod admission;
 #[cfg(feature = "exact")]
 mod amounts;
+mod attributes;
 mod builder;
 mod decision;
 mod delayed;
@@ -33,10 +34,10 @@ mod settings;
 
 #[cfg(feature = "exact")]
 pub use admission::{Admission, Guard};
+pub(crate) use attributes::{All, Attributes};
 pub use builder::Builder;
 pub use decision::Decision;
 pub(crate) use inner::Inner;
-pub(crate) use request::Attributes;
 #[cfg(feature = "exact")]
 pub(crate) use request::Open;
 use settings::Source;
@@ -122,7 +123,7 @@ impl Limiter {
         .concat();
         let attributes = Attributes {
             domain: None,
-            all,
+            all: All::Listed(all),
             own: None,
         };
         let _ = self.0.decide_in(&[attributes], 1, None);

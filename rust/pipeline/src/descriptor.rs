@@ -13,20 +13,35 @@ pub type Entry<'e> = (&'e [u8], &'e [u8]);
 #[derive(Clone, Copy, Debug)]
 pub struct Descriptor<'e>(pub &'e [Entry<'e>]);
 
+/// Attributes that cost something to read, and so are read once, when they are first needed.
+pub trait OnDemand {
+    /// The value of one.
+    fn value(&self, name: &[u8]) -> Option<&[u8]>;
+
+    /// All that have a value.
+    fn entries(&self) -> &[Entry<'_>];
+}
+
 /// Looks attributes up in a descriptor.
 #[derive(Debug)]
 pub struct Lookup<'e>(&'e RuleTable, Descriptor<'e>);
 
 impl<'e> Source<'e> for Lookup<'e> {
-    // spec: pol-1, pol-10
     fn raw(&self, slot: u16) -> Found<'e> {
         let Lookup(table, Descriptor(entries)) = *self;
         let name = table.sources().name(slot);
-        match entries.iter().find(|(key, _)| *key == name) {
-            Some((_, value)) if name == b"path" => Found::of(without_query(value)),
-            Some((_, value)) => Found::of(value),
-            None => Found::Absent,
-        }
+        let entry = entries.iter().find(|(key, _)| *key == name);
+        found(name, entry.map(|(_, value)| *value))
+    }
+}
+
+/// What rules see of an entry. spec: pol-1, pol-10
+#[inline(always)]
+pub(crate) fn found<'e>(name: &[u8], value: Option<&'e [u8]>) -> Found<'e> {
+    match value {
+        Some(value) if name == b"path" => Found::of(without_query(value)),
+        Some(value) => Found::of(value),
+        None => Found::Absent,
     }
 }
 

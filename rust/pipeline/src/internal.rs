@@ -10,3 +10,5 @@ pub mod prices;
 pub mod thresholds;
 
 pub use crate::own_limit::standing_of;
+
+pub use crate::descriptor::OnDemand;

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use gabion_rule::attributes::Resolver;
 use gabion_rule::internal::lists::is_awaited_by;
 use gabion_rule::internal::normal_form::displaces;
 use gabion_rule::internal::own_limits::{self, is_deferred, OwnLimit};
@@ -13,6 +14,7 @@ use gabion_rule::{
 use gabion_table::Overdraft;
 
 use super::bans::BanState;
+use super::descriptor::{found, OnDemand};
 use super::{Batch, Check, Descriptor, Rules};
 
 /// What one descriptor of a request costs.
@@ -132,6 +134,28 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
             too_many_entries: matched.too_many_entries && !any,
             untrusted_peer,
         }
+    }
+
+    /// As [`Selector::request`] with an empty descriptor, for attributes that are read on demand.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn on_demand(&mut self, domain: &[u8], attributes: &dyn OnDemand) -> Matched {
+        let table = self.rules.table();
+        let mut matched = Matched::default();
+        if !table.has_only_requests() {
+            matched = self.whole(domain, Descriptor(&[]));
+        }
+        let source = |slot| {
+            let name = table.sources().name(slot);
+            found(name, attributes.value(name))
+        };
+        Resolver::with(table.attributes(), &source, |values| {
+            matched.any |= self.domain(domain, values, &[]);
+            matched.untrusted_peer = values.untrusted_peer();
+        });
+        matched
     }
 
     /// Selects the rules of `domain` that match a whole descriptor.

@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue, Response};
 use super::{insert, Attributes, Handler, ResponseBody};
 use crate::internal::http::outcome;
 use crate::limiter::admission::OwnedRequest;
-use crate::limiter::{entries, Attributes as Descriptor, Decision, Guard, Limiter, Open};
+use crate::limiter::{entries, All, Attributes as Descriptor, Decision, Guard, Limiter, Open};
 
 /// The settings of a layer that do not depend on its types.
 #[derive(Clone)]
@@ -87,7 +87,7 @@ impl Settings {
         let all = &*entries(&request.attributes);
         let descriptor = Descriptor {
             domain: None,
-            all,
+            all: All::Listed(all),
             own: Some(&all[..request.own]),
         };
         self.limiter.0.decide_in(&[descriptor], 1, Some(open))

@@ -9,7 +9,8 @@ use gabion_pipeline::internal::lifecycle::{Estimate, QueueOutcome, Queued};
 use smallvec::SmallVec;
 
 use super::amounts::{self, Amounts};
-use super::request::{Attributes, Open, Prices};
+use super::attributes::Attributes;
+use super::request::{Open, Prices};
 use super::{entries, Decision, Limiter};
 pub(super) use guard::owned_descriptor;
 pub use guard::Guard;

@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 use gabion_rule::Rule;
 use serde_json::Value;
 
+use super::attributes::Attributes;
 use super::decision::Decision;
 use super::lanes::Lanes;
 use super::policy::{Labels, Policy};
 use super::remembered::Forwarded;
-use super::request::{Attributes, Open, Prices, Reporter, Request};
+use super::request::{Open, Prices, Reporter, Request};
 use super::settings::{Loaded, Loader, Settings, Source};
 use crate::admin::{Descriptor, Response};
 use crate::instance::Instance;

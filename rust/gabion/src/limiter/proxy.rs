@@ -6,6 +6,7 @@ pub(super) mod client;
 mod config;
 mod follows;
 pub(crate) mod footprint;
+mod reads;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -15,16 +16,18 @@ use std::sync::{Arc, Mutex};
 pub use config::Config;
 use config::Started;
 use gabion_pipeline::internal::lifecycle::Estimate;
+use reads::{Kept, Reads};
 use smallvec::SmallVec;
 
 use super::admission::{owned_descriptor, OwnedRequest};
 use super::inner::Inner;
 use super::request::Prices;
 use super::settings::{Loader, Settings};
-use super::{Admission, Attributes, Guard, Limiter, Open};
+use super::{Admission, All, Attributes, Guard, Limiter, Open};
 use crate::internal::http::Needs;
 use crate::internal::lookups::PROXY_PATIENCE;
 use crate::internal::unmatched::Sender;
+use crate::pipeline::internal::OnDemand as _;
 use crate::pipeline::Entry;
 use crate::runtime::{Error, Options, Policy as _, Warnings};
 use crate::sampling::{Samples, EVERY_DEFAULT};
@@ -86,17 +89,6 @@ fn remedy(cause: Cause) -> Option<&'static str> {
         }
         _ => None,
     }
-}
-
-/// The attribute with this index in `needs`, unless its value is missing or empty.
-#[inline]
-fn entry<'e>(
-    needs: &'e Needs,
-    values: &'e [Option<Cow<'_, [u8]>>],
-    at: usize,
-) -> Option<Entry<'e>> {
-    let value = values[at].as_deref().filter(|value| !value.is_empty())?;
-    Some((needs.attributes[at].as_bytes(), value))
 }
 
 fn loader(source: Source, started: &Arc<Mutex<Started>>) -> Loader {
@@ -217,16 +209,14 @@ impl Member {
             return Attempt::UnknownDomain;
         };
         // These are filled in place, since `collect` would copy their whole capacity.
-        let mut values = SmallVec::<[_; 16]>::new();
-        for name in &needs.attributes {
-            values.push(value(name));
-        }
-        let mut all = SmallVec::<[Entry<'_>; 16]>::new();
-        all.extend((0..values.len()).filter_map(|at| entry(needs, &values, at)));
+        let mut kept = SmallVec::<[Kept<'_>; 16]>::new();
+        kept.resize_with(needs.attributes.len(), Kept::new);
+        let reads = Reads::new(&needs.attributes, &kept, &value);
+        let value = |name: &str| reads.any(name);
         // The descriptors whose keys all have a value.
         let mut whole = SmallVec::<[SmallVec<[Entry<'_>; 4]>; 8]>::new();
         for keys in &needs.descriptors {
-            if let Some(own) = keys.iter().map(|at| entry(needs, &values, *at)).collect() {
+            if let Some(own) = keys.iter().map(|at| reads.entry(*at)).collect() {
                 whole.push(own);
             }
         }
@@ -236,14 +226,14 @@ impl Member {
         if needs.has_request_rules || whole.is_empty() {
             descriptors.push(Attributes {
                 domain,
-                all: &all,
+                all: All::OnDemand(&reads),
                 own: Some(&[]),
             });
         }
         for own in &whole {
             descriptors.push(Attributes {
                 domain,
-                all: &[],
+                all: All::Listed(&[]),
                 own: Some(own),
             });
         }
@@ -266,7 +256,7 @@ impl Member {
             delayed_by: open.delayed_by(&decision),
             guard: Guard::new(self, open.flight, || OwnedRequest {
                 domain: domain.map(Vec::from),
-                descriptors: vec![owned_descriptor(&all)],
+                descriptors: vec![owned_descriptor(reads.entries())],
             }),
             decision,
         })

@@ -15,12 +15,13 @@ use gabion_table::in_flight::Slots;
 use gabion_table::RawMem;
 use serde_json::Value;
 
+use super::attributes::{All, Attributes};
 use super::decision::Decision;
 use super::delayed::Delayed;
 use super::policy::{Labels, Policy};
 use super::remembered::Forwarded;
 use crate::internal::explain::{explain, Answer, Previewed, Skip};
-use crate::internal::unmatched::{note_absent, Sender, Unmatched};
+use crate::internal::unmatched::{note_absent, Sender};
 use crate::internal::zero_hits::warn_if_slot_is_skipped;
 use crate::internal::Flight;
 use crate::pipeline::bans::Ban;
@@ -33,42 +34,6 @@ use crate::stats::{Counter, Said};
 
 /// The most lines per second that a rule with `log` writes.
 const DENIALS_PER_SECOND: u16 = 10;
-
-/// One descriptor of a request.
-#[derive(Clone, Copy)]
-pub(crate) struct Attributes<'r> {
-    /// `None` is the policy's own.
-    pub(crate) domain: Option<&'r [u8]>,
-    /// What `match: request` rules see. They skip a descriptor that has only `own` entries.
-    pub(crate) all: &'r [Entry<'r>],
-    /// What other rules see; they are not evaluated after the response.
-    pub(crate) own: Option<&'r [Entry<'r>]>,
-}
-
-impl<'r> Attributes<'r> {
-    pub(super) fn of(all: &'r [Entry<'r>]) -> Self {
-        Self {
-            domain: None,
-            all,
-            own: Some(all),
-        }
-    }
-
-    /// The entries by which it is reported if it matches no rule.
-    #[inline]
-    fn unmatched<'u>(&'u self, sender: Sender, domain: &'u [u8]) -> Unmatched<'u> {
-        let is_whole_request = sender == Sender::Attributes && !self.all.is_empty();
-        let entries = match self.own {
-            Some(own) if !is_whole_request => own,
-            _ => self.all,
-        };
-        Unmatched {
-            sender,
-            domain,
-            entries,
-        }
-    }
-}
 
 /// A request that can wait, and that its caller will end.
 #[derive(Default)]
@@ -178,7 +143,7 @@ impl Request<'_> {
                 }
             },
             |domain, each, matched| {
-                if is_first {
+                if is_first && (!matched.any || matched.untrusted_peer.is_some()) {
                     each.unmatched(reporter.sender, domain)
                         .report(matched, policy, warnings);
                 }
@@ -319,7 +284,7 @@ impl Request<'_> {
         explain(
             &preview,
             domain,
-            self.descriptors.iter().map(|d| d.all),
+            self.descriptors.iter().map(|d| d.all.entries()),
             bound,
         )
     }
@@ -341,8 +306,13 @@ impl Request<'_> {
                 let own = each.own;
                 selector.cost.descriptor = at;
                 let found = match (each.all, own) {
-                    ([], Some(own @ [_, ..])) => selector.whole(domain, Descriptor(own)),
-                    (all, _) => selector.request(domain, own.map(Descriptor), Descriptor(all)),
+                    (All::Listed([]), Some(own @ [_, ..])) => {
+                        selector.whole(domain, Descriptor(own))
+                    }
+                    (All::Listed(all), _) => {
+                        selector.request(domain, own.map(Descriptor), Descriptor(all))
+                    }
+                    (All::OnDemand(all), _) => selector.on_demand(domain, all),
                 };
                 if own.is_some() {
                     matched(domain, each, found);
@@ -353,17 +323,19 @@ impl Request<'_> {
 
     /// The entries that may name the client.
     pub(super) fn client_descriptors(&self) -> impl Iterator<Item = &[Entry<'_>]> + Clone {
-        self.descriptors.iter().map(|each| match each.all {
-            [] => each.own.unwrap_or_default(),
-            all => all,
-        })
+        self.descriptors
+            .iter()
+            .map(|each| match each.all.entries() {
+                [] => each.own.unwrap_or_default(),
+                all => all,
+            })
     }
 
     /// The attributes that the rule of `check` was matched against.
     pub(super) fn descriptor(&self, check: &Check) -> Option<Descriptor<'_>> {
         let attributes = self.descriptors.get(check.descriptor)?;
         match self.policy.ruleset.rules.rule(check.rule)?.matching {
-            Matching::Request => Some(Descriptor(attributes.all)),
+            Matching::Request => Some(Descriptor(attributes.all.entries())),
             _ => attributes.own.map(Descriptor),
         }
     }

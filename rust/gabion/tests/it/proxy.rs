@@ -76,3 +76,34 @@ fn plain_rules_answer_and_count_as_rules_with_options_do() {
     assert_eq!(plain, general);
     assert!(plain.1 > 50 && plain.2 > 50, "{plain:?}");
 }
+
+#[test]
+fn an_attribute_is_read_once_and_only_for_a_rule_that_needs_it() {
+    let member = member(
+        "limits:
+- {name: a, domain: d, match: request, descriptors: [{key: user}], rate: 9999r/y}
+- {name: b, domain: d, match: request, descriptors: [{key: user}, {key: team}], rate: 9999r/y,
+   only_if: [{method: POST}]}",
+    );
+    let request = Request {
+        domain: "d",
+        is_implied: false,
+        hits: 1,
+        estimate: None,
+    };
+    for (method, expected) in [("GET", "method user"), ("POST", "method team user")] {
+        let mut all = Vec::from_iter((0..99).map(|_| {
+            let names = std::cell::RefCell::new(Vec::new());
+            member.attempt(request, None, |name| {
+                names.borrow_mut().push(name.to_owned());
+                Some(method.as_bytes().into())
+            });
+            let mut names = names.into_inner();
+            names.sort();
+            names.join(" ")
+        }));
+        // The few requests that are sampled read more.
+        all.sort();
+        assert_eq!(all[49], expected);
+    }
+}

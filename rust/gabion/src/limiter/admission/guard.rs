@@ -5,8 +5,9 @@ use gabion_rule::internal::price::{Kind, Price};
 
 use crate::internal::http::CLIENT_CLOSED;
 use crate::internal::Flight;
+use crate::limiter::attributes::{All, Attributes};
 use crate::limiter::policy::Policy;
-use crate::limiter::request::{Attributes, Request};
+use crate::limiter::request::Request;
 use crate::limiter::{amounts, Limiter};
 use crate::pipeline::{Check, Descriptor, Entry};
 
@@ -235,7 +236,7 @@ impl Running {
         );
         let descriptors = &Vec::from_iter(all.iter().map(|all| Attributes {
             domain: request.domain.as_deref(),
-            all,
+            all: All::Listed(all),
             own: None,
         }));
         let engine = self.limiter.0.runtime.engine();

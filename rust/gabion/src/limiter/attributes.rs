@@ -1,0 +1,59 @@
+//! One descriptor of a request, whose values are listed or read on demand.
+
+use crate::internal::unmatched::{Sender, Unmatched};
+use crate::pipeline::internal::OnDemand;
+use crate::pipeline::Entry;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Attributes<'r> {
+    /// `None` is the policy's own.
+    pub(crate) domain: Option<&'r [u8]>,
+    /// What `match: request` rules see. They skip a descriptor that has only `own` entries.
+    pub(crate) all: All<'r>,
+    /// What other rules see; they are not evaluated after the response.
+    pub(crate) own: Option<&'r [Entry<'r>]>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum All<'r> {
+    Listed(&'r [Entry<'r>]),
+    #[cfg_attr(not(feature = "exact"), allow(dead_code))] // only a proxy has these
+    OnDemand(&'r dyn OnDemand),
+}
+
+impl<'r> All<'r> {
+    /// Reads those that no rule has asked for, too.
+    #[inline]
+    pub(super) fn entries(self) -> &'r [Entry<'r>] {
+        match self {
+            All::Listed(entries) => entries,
+            All::OnDemand(source) => source.entries(),
+        }
+    }
+}
+
+impl<'r> Attributes<'r> {
+    pub(super) fn of(all: &'r [Entry<'r>]) -> Self {
+        Self {
+            domain: None,
+            all: All::Listed(all),
+            own: Some(all),
+        }
+    }
+
+    /// The entries by which it is reported if it matches no rule.
+    #[inline]
+    pub(super) fn unmatched<'u>(&'u self, sender: Sender, domain: &'u [u8]) -> Unmatched<'u> {
+        let all = self.all.entries();
+        let is_whole_request = sender == Sender::Attributes && !all.is_empty();
+        let entries = match self.own {
+            Some(own) if !is_whole_request => own,
+            _ => all,
+        };
+        Unmatched {
+            sender,
+            domain,
+            entries,
+        }
+    }
+}
