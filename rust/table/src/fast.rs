@@ -6,8 +6,10 @@
 use crate::charge::Act;
 use crate::decide::{is_plausible, position};
 use crate::layout::{Sub, HEAD, LINE, NARROW_LIMIT, RING, TAG_LINE};
+use crate::limits::LARGE_FROM_ROWS;
 use crate::mem::{Fault, Mem};
 use crate::probe::Mix;
+use crate::stats::Stat;
 use crate::types::{Charge, Decision};
 use crate::word::{
     tagged, tagged_count, tagged_epoch, tat_ahead, with_tat, HeadFormat, Spot, COMMON_GEN_MASK,
@@ -318,8 +320,9 @@ impl<M: Mem> Table<M> {
     fn probe_first(&self, sub: &Sub, key: Key) -> Option<Spot> {
         let [key_a, key_b] = sub.key_words(0, key);
         let mix = Mix::of(sub, key);
-        if sub.large {
-            // Prefetch the second set's tags, which are needed if the first set misses.
+        if sub.large && self.stat(Stat::Live) >= LARGE_FROM_ROWS as u64 {
+            // Prefetch the second set's tags, which are needed if the first set misses. With few
+            // rows they would only push those out of the caches.
             self.mem
                 .prefetch(sub.pool.tags + mix.likely_second(sub) * TAG_LINE);
         }

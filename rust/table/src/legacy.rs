@@ -36,8 +36,10 @@ impl<M: Mem> Table<M> {
     /// Whether a decision on `rule` needs [`Table::import_legacy`] and [`Table::export_legacy`].
     #[inline(always)]
     pub fn needs_legacy_key(&self, rule: RuleIdx) -> bool {
-        let twin = self.sub(rule).and_then(|sub| self.twin(sub));
-        twin.is_some_and(|twin| self.has_legacy_peers() || self.held(twin) > 0)
+        match self.sub(rule).and_then(|sub| self.twin(sub)) {
+            Some(twin) => self.has_legacy_peers() || self.held(twin) > 0,
+            None => false,
+        }
     }
 
     /// Before a decision: raises the debt of `key` to what is owed under `legacy_key`, less its

@@ -50,6 +50,7 @@ impl Stat {
 
 impl<M: Mem> Table<M> {
     /// Reads one statistic.
+    #[inline(always)]
     pub(crate) fn stat(&self, stat: Stat) -> u64 {
         self.mem.load(AT_STATS + stat as usize)
     }

@@ -27,10 +27,15 @@ const LANES: usize = 64;
 const PROXY_RULES_MAX: usize = 32;
 
 thread_local! {
-    static LANE: usize = {
-        static THREADS: AtomicUsize = AtomicUsize::new(0);
-        THREADS.fetch_add(1, Ordering::Relaxed)
-    };
+    /// 0 until the thread's first check. A constant start makes it a plain load.
+    static LANE: Cell<usize> = const { Cell::new(0) };
+}
+
+#[cold]
+fn choose_lane() -> usize {
+    static THREADS: AtomicUsize = AtomicUsize::new(1);
+    LANE.set(THREADS.fetch_add(1, Ordering::Relaxed));
+    LANE.get()
 }
 
 pub(super) struct Lanes(Box<[Slot; LANES]>);
@@ -266,8 +271,11 @@ impl Lanes {
 
     #[inline(always)]
     fn enter(&self) -> Option<Locked<'_, Open>> {
-        let slot = &self.0[LANE.try_with(|lane| *lane).ok()? % LANES];
-        slot.0.try_lock()
+        let lane = match LANE.get() {
+            0 => choose_lane(),
+            lane => lane,
+        };
+        self.0[lane % LANES].0.try_lock()
     }
 
     /// Charges one hit; `None` if the check must take the general path.

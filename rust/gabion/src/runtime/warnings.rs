@@ -120,7 +120,7 @@ impl Warnings {
     }
 
     /// Logs the live keys that `table` has evicted since the last report, if any.
-    #[inline]
+    #[inline(always)]
     pub fn report_evictions(&self, table: &Counters) {
         if table.evicted_rows() != self.reported_rows.load(Ordering::Relaxed) {
             self.log_evictions(table);
