@@ -2,6 +2,7 @@
 //!
 //! A panic in the loop does not reach the caller: the loop restarts with a higher session number.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::atomic::Ordering;
@@ -272,6 +273,14 @@ impl DriverHandle {
     #[doc(hidden)]
     pub fn set_attributes(&self, attributes: Attributes) {
         self.shared.attributes.store(Arc::new(attributes));
+    }
+
+    /// Lets the updates of the rules with these digests wait longer under heavy load.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn set_deferrable(&self, digests: BTreeSet<u64>) {
+        self.shared.deferrable.store(Arc::new(digests));
     }
 
     /// Has the driver replicate and save the keys that leave a lookup.

@@ -1,5 +1,6 @@
 //! What the driver's loop and its handle share.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex};
 
@@ -20,6 +21,7 @@ pub(crate) struct Shared {
     pub(crate) registers: ArcSwap<Registers>,
     pub(crate) hosting: ArcSwap<Hosting>,
     pub(crate) attributes: ArcSwap<Attributes>,
+    pub(crate) deferrable: ArcSwap<BTreeSet<u64>>,
     pub(crate) lookup_differences: ArcSwap<Value>,
     pub(crate) exports: ArcSwap<Value>,
     pub(crate) largest_limits: ArcSwap<Value>,
@@ -45,6 +47,7 @@ impl Shared {
             registers: ArcSwap::from_pointee(registers),
             hosting: ArcSwap::default(),
             attributes: ArcSwap::default(),
+            deferrable: ArcSwap::default(),
             lookup_differences: ArcSwap::from_pointee(Value::Array(Vec::new())),
             exports: ArcSwap::default(),
             largest_limits: ArcSwap::default(),

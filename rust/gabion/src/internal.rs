@@ -2,6 +2,7 @@
 
 pub mod admin;
 pub mod cost;
+pub mod deferrable;
 pub mod events;
 pub mod explain;
 pub mod history;

@@ -10,6 +10,7 @@ use gabion::admin::commands::{Controller, Store};
 use gabion::admin::{self, Admin, Descriptor, Request, Response};
 use gabion::driver::{monotonic_ns, DriverHandle};
 use gabion::internal::admin::KeyForm;
+use gabion::internal::deferrable::deferrable;
 use gabion::internal::events::Events;
 use gabion::internal::lookups::former_keys;
 use gabion::internal::masking::has_credential_variable;
@@ -159,6 +160,7 @@ impl Site {
             if let Some(driver) = new {
                 known = Arc::downgrade(driver);
                 self.respond_through(driver);
+                driver.set_deferrable(deferrable(&self.catalog.table));
             }
             let Some(mailbox) = self.mailbox() else {
                 return false;

@@ -18,6 +18,7 @@ use crate::forwarding::Forwarding;
 use crate::limits::{MS, SECOND};
 use crate::membership::link::Link;
 use crate::membership::Membership;
+use crate::replication::deferred::DEFERRAL_NS;
 use crate::replication::emit::{is_far_from_limit, share_hits};
 use crate::replication::Replication;
 use crate::slot::Slot;
@@ -251,7 +252,7 @@ impl Estimate<'_> {
         let mut sum = 0u64;
         let mut busy = 0u64;
         let mut least = u64::MAX;
-        let mut staleness_ns = reach.inward_ns;
+        let mut staleness_ns = reach.inward_ns.max(self.deferred_ns(spec, reach, now_ns));
         for (origin, flow) in self.flows.of(limiter, now_ns) {
             let Some(lag) = reach.lag_of(origin) else {
                 continue;
@@ -356,6 +357,16 @@ impl Estimate<'_> {
             0
         } else {
             reach.unacknowledged_ns + held_ns
+        }
+    }
+
+    /// The same for the hits of deferred rows.
+    fn deferred_ns(&self, spec: &LimiterSpec, reach: &Reach, now_ns: u64) -> u64 {
+        let lately_ns = now_ns.saturating_sub(self.cx.t.heartbeat_ns + reach.unacknowledged_ns);
+        if self.replication.deferred.has_held(spec, lately_ns) {
+            DEFERRAL_NS + reach.unacknowledged_ns
+        } else {
+            0
         }
     }
 

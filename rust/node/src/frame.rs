@@ -12,6 +12,7 @@ use gabion_wire::{
 use crate::context::Context;
 use crate::registers::Changes;
 use crate::stats::NodeStats;
+use crate::store::origins::NO_ORIGIN;
 
 /// Maximum sizes of the header and the signature trailer.
 const HEADER_BYTES: usize = 42;
@@ -105,6 +106,7 @@ impl SpreadPlan {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Row {
     shelf: u32,
+    /// `None` is this member. So is [`NO_ORIGIN`], but its section then names it.
     origin: Option<u16>,
     order: u32,
     id: u32,
@@ -230,7 +232,10 @@ impl Plan {
             let Some(limiter) = cx.limiters.wire_name(s.limiter, s.epoch) else {
                 continue;
             };
-            let origin = run[0].origin.and_then(|o| cx.cells.origins().name(o));
+            let (origin, remote) = match run[0].origin {
+                Some(NO_ORIGIN) => (Some(cx.me), None),
+                remote => (remote.and_then(|o| cx.cells.origins().name(o)), remote),
+            };
             let scope = Scope {
                 limiter,
                 epoch: s.epoch,
@@ -240,7 +245,7 @@ impl Plan {
                 return false;
             };
             let pushed = run.iter().try_for_each(|row| {
-                let count = cx.cells.announced(row.id, row.origin);
+                let count = cx.cells.announced(row.id, remote);
                 section.push(cx.cells.cell(row.id).key(), count)
             });
             let finished = section.finish();

@@ -6,3 +6,4 @@ pub use crate::node::reload::Settings;
 pub use crate::node::surveys::{CarriesSurveys, Respondent, SurveyArrival};
 pub use crate::ownership::waiting::{has_unfair_peer, waiters, Waiter};
 pub use crate::renumbering::Renumbering;
+pub use crate::replication::deferred::DEFERRAL_NS;

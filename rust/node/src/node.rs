@@ -16,6 +16,7 @@ mod former;
 pub(crate) mod lookups;
 pub(crate) mod manual;
 pub(crate) mod parcels;
+mod publication;
 mod receive;
 pub(crate) mod reload;
 pub(crate) mod rests;

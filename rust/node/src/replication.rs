@@ -6,6 +6,7 @@
 //! leaving one hands its counts over.
 
 pub(crate) mod catch_up;
+pub(crate) mod deferred;
 pub(crate) mod emit;
 mod emitter;
 mod log;
@@ -19,6 +20,7 @@ mod transfer;
 use crate::limits::Tunables;
 use crate::membership::{set_for_link, LinkEvent, Membership};
 use crate::replication::catch_up::CatchUp;
+use crate::replication::deferred::Deferred;
 use crate::replication::emitter::Emitter;
 use crate::replication::log::DirtyLog;
 use crate::replication::stream::Stream;
@@ -26,6 +28,7 @@ use crate::replication::stream::Stream;
 pub(crate) struct Replication {
     log: DirtyLog,
     emit: Emitter,
+    pub(crate) deferred: Deferred,
     catch_up: CatchUp,
     /// Indexed by link.
     streams: Vec<Stream>,
@@ -36,6 +39,7 @@ impl Replication {
         Replication {
             log: DirtyLog::new(t.dirty_log_entries),
             emit: Emitter::new(),
+            deferred: Deferred::default(),
             catch_up: CatchUp::default(),
             streams: Vec::new(),
         }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_node::internal::Renumbering;
 use gabion_rule::{Key, RuleIdx};
+use gabion_table::DirtyRow;
 
 /// The bounds of a range over all keys.
 const KEY_MIN: Key = Key { a: 0, b: 0 };
@@ -183,6 +184,15 @@ struct RuleRows {
     tags: Vec<u32>,
 }
 
+/// Includes 15 bits of the key, to detect a generation that wrapped while the driver was stalled.
+/// Never 0, which means "never seen". Generation 5 of a key whose halves end in 0xab and 0xcc has
+/// the tag 0x0005_abcd.
+fn tag_of(generation: u16, key: Key) -> u32 {
+    let [a, ..] = key.a.to_le_bytes();
+    let [b, ..] = key.b.to_le_bytes();
+    u32::from(generation) << 16 | u32::from(a) << 8 | u32::from(b) | 1
+}
+
 impl RowHistory {
     /// Adds the next rule, with capacity for `rows` rows.
     pub(crate) fn push_rule(&mut self, pool: RuleIdx, rows: usize) {
@@ -197,6 +207,14 @@ impl RowHistory {
         !self.rules.is_empty()
     }
 
+    /// Whether this row was in its slot at the last visit.
+    pub(crate) fn has_visited(&self, row: &DirtyRow) -> bool {
+        let rule = self.rules.get(usize::from(row.rule));
+        let pool = rule.and_then(|rule| self.rules.get(usize::from(rule.pool)));
+        let tag = pool.and_then(|pool| pool.tags.get(row.row as usize));
+        tag == Some(&tag_of(row.generation, row.key))
+    }
+
     /// Records what `row` holds now, and returns how that changed.
     pub(crate) fn visit(
         &mut self,
@@ -205,12 +223,7 @@ impl RowHistory {
         generation: u16,
         key: Key,
     ) -> RowChange {
-        // Includes 15 bits of the key, to detect a generation that wrapped while the driver was
-        // stalled. Never 0, which means "never seen". Generation 5 of a key whose halves end in
-        // 0xab and 0xcc has the tag 0x0005_abcd.
-        let [a, ..] = key.a.to_le_bytes();
-        let [b, ..] = key.b.to_le_bytes();
-        let tag = u32::from(generation) << 16 | u32::from(a) << 8 | u32::from(b) | 1;
+        let tag = tag_of(generation, key);
         let pool = self.rules.get(usize::from(rule)).map(|rule| rule.pool);
         let Some(pool) = pool.and_then(|pool| self.rules.get_mut(usize::from(pool))) else {
             return RowChange::Same;

@@ -8,6 +8,7 @@ mod carried;
 mod catch_up;
 mod debt;
 mod history;
+mod lone;
 mod refunded;
 mod seeds;
 
@@ -27,6 +28,7 @@ use crate::replay::Entry;
 use carried::Carried;
 use catch_up::CatchUp;
 use debt::Bucket;
+use lone::Raised;
 
 /// The table, node and time that one step works on.
 pub(crate) struct Member<'m, T: ?Sized> {
@@ -52,6 +54,7 @@ pub(crate) struct Buckets {
     /// Its refunds, which `history` allows for.
     refunds: Vec<Entry>,
     carried: Carried,
+    raised: Raised,
     /// The rules, of any algorithm, that have refunds.
     refunded: BTreeSet<RuleIdx>,
     /// Whether rows may differ from their history until all are replayed.
@@ -76,6 +79,7 @@ impl Buckets {
             history: Vec::new(),
             refunds: Vec::new(),
             carried: Carried::new(tunables.early_max),
+            raised: Raised::NONE,
             refunded: BTreeSet::new(),
             needs_rescan: false,
             owes_checkpoints: false,
@@ -327,6 +331,7 @@ impl Buckets {
         let announced = |key, at_ns| self.announced(m, rule, key, at_ns);
         m.table
             .lower_level(rule, key, ticks, &announced, m.now.cluster_ns);
+        self.raised.insert(key);
         self.replay(m, rule, key, false);
     }
 

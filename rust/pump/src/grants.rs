@@ -156,7 +156,7 @@ impl Grants {
         }
         if messages.iter().any(|out| out.after_counts) {
             books.checkpoint_all();
-            books.m.node.publish_all();
+            books.m.node.publish_undeferred();
             self.prompt_ns = Some(now.mono_ns);
         }
         let node = &mut *books.m.node;

@@ -404,17 +404,6 @@ impl Pump {
         }
     }
 
-    fn drain<T: Counters + ?Sized>(&mut self, table: &T, node: &mut Node, now: Now) -> usize {
-        let mut rows = std::mem::take(&mut self.rows);
-        rows.clear();
-        let budget = self.tunables.dirty_rows_per_turn;
-        table.drain_dirty(budget, now.cluster_ns, &mut |row| rows.push(row));
-        self.absorb_all(&mut Member { table, node, now }, &rows);
-        let count = rows.len();
-        self.rows = rows;
-        count
-    }
-
     /// Gives rows the hits that an earlier pump announced, but that were counted in a table which a
     /// reload had replaced. spec: pmp-12
     fn revisit_returned<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) {

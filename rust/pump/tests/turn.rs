@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)] // helpers of tests
 
 mod in_place;
+mod lone;
 mod losses;
 mod operations;
 mod refunds;

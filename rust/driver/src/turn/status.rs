@@ -96,6 +96,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         self.check_health(mono_ns);
         self.compare_with_peers(mono_ns);
         self.review_exports();
+        self.node.set_deferrable(&self.shared.deferrable.load());
         self.kept.exact.publish(&self.node, self.now());
         let Origin { node, incarnation } = self.node.origin();
         let bounds = self.node.bounds(self.now());

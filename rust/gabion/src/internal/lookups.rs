@@ -44,7 +44,7 @@ use super::events::Events;
 use feed::Feed;
 use follower::Follower;
 use former::FormerFile;
-pub(crate) use former::{counts_by, set_clocks};
+pub(crate) use former::{billed_rules, counts_by, set_clocks};
 pub use handoff::Handoff;
 pub(crate) use log::WITHOUT_COPY;
 pub use once::{load_once, Loaded, Sources};

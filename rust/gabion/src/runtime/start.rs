@@ -21,6 +21,7 @@ use crate::cluster::{key_secret, Cluster, Host, STANDALONE};
 use crate::control::Registry;
 use crate::exact::{holds_grants, Timeout};
 use crate::in_flight::SlotMemory;
+use crate::internal::deferrable::deferrable;
 use crate::internal::events::Reader;
 use crate::internal::lookups::{self, Followers, Occasion};
 use crate::specs::TableSpecs;
@@ -191,6 +192,7 @@ impl<P: Policy> Runtime<P> {
         let Some(driver) = self.driver() else {
             return;
         };
+        driver.set_deferrable(deferrable(&policy.ruleset().rules));
         driver.set_attributes(policy.ruleset().rules.attributes().attributes().clone());
         let events = Some(Arc::clone(&policy.ruleset().events));
         driver.set_former_keys(lookups::former_keys(

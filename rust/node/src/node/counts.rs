@@ -32,26 +32,6 @@ impl Batch {
 }
 
 impl Node {
-    /// During a burst, the time until the next send round may run, so that the caller can collect
-    /// new hits by then. `None` unless a round has just run and saved rounds remain.
-    /// spec: rep-3, pmp-8
-    pub fn hurries_ns(&self) -> Option<u64> {
-        self.replication
-            .burst_round_in_ns(&self.forwarding, &self.cx)
-    }
-
-    /// Whether any row waits for the next send round.
-    #[doc(hidden)]
-    pub fn has_urgent_rows(&self) -> bool {
-        self.replication.has_urgent_rows()
-    }
-
-    /// Publishes the hits that wait for a flush or a round, before this node is replaced.
-    pub fn publish_all(&mut self) {
-        self.replication
-            .publish_all(&mut self.forwarding, &mut self.cx);
-    }
-
     /// Handles [`Input::Own`].
     pub(super) fn on_own(&mut self, limiter: RuleIdx, key: Key, epoch: u64, count: u32) {
         let accepted = self
@@ -76,8 +56,11 @@ impl Node {
         let cell = self.cx.cells.cell(id);
         if self.cx.cells.raise_own(id, count) {
             let hits = u64::from(hits_between(epoch, cell.own, count));
-            let jump = hits_between(epoch, cell.emitted, count);
+            let has_gathered = self.replication.deferred.has_gathered(shelf, id, &self.cx);
+            let before = if has_gathered { cell.own } else { cell.emitted };
+            let jump = hits_between(epoch, before, count);
             self.note_flow(limiter, NO_ORIGIN, hits, jump);
+            self.replication.deferred.note_hit(&self.cx);
             self.replication
                 .queue(shelf, id, &mut self.forwarding, &mut self.cx);
         }
@@ -141,11 +124,9 @@ impl Node {
         let Some(idx) = self.cx.cells.intern_on(shelf, origin) else {
             return self.cx.refused(Refused::Origins, Some(origin));
         };
-        let caught_up = self
-            .membership
-            .links()
-            .get(at)
-            .is_some_and(Link::is_caught_up);
+        let link = self.membership.links().get(at);
+        let caught_up = link.is_some_and(Link::is_caught_up);
+        let was_deferred = scope.origin == link.and_then(Link::origin);
         let is_recent = caught_up
             && scope.origin.is_none()
             && !self.repair.awaits(at, (limiter, scope.epoch, origin));
@@ -181,8 +162,8 @@ impl Node {
                 Err(why) => self.cx.refused(why, Some(origin)),
             }
         }
-        // Catch-up traffic does not reflect the current hit rate. spec: bnd-5
-        if hits > 0 && caught_up {
+        // Neither catch-up nor deferred rows reflect the current hit rate. spec: bnd-5
+        if hits > 0 && caught_up && !was_deferred {
             self.note_flow(limiter, idx, hits, jump);
         }
     }
@@ -543,8 +524,16 @@ impl Node {
     /// A hint that the recent counts of these keys are about to be read.
     #[doc(hidden)]
     pub fn prefetch(&self, limiter: RuleIdx, keys: &[Key]) {
+        self.prefetch_newest(limiter, keys, Slot::LIVE as usize);
+    }
+
+    /// The same for so many of the newest epochs.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn prefetch_newest(&self, limiter: RuleIdx, keys: &[Key], epochs: usize) {
         let newest = self.cx.cells.shelves_of(limiter).rev();
-        for (_, shelf) in newest.take(Slot::LIVE as usize) {
+        for (_, shelf) in newest.take(epochs) {
             self.cx.cells.prefetch(shelf, keys);
         }
     }

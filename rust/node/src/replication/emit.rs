@@ -4,7 +4,7 @@
 //! goes out in the next send round. All others are cold: they wait for one shared flush, at most a
 //! heartbeat after the oldest of them changed, so that they fill frames together. As an exception,
 //! a busy member treats a single hit on a key far from its limit as cold, even if that hit is its
-//! whole share.
+//! whole share. If cold rows pile up before their flush, some are deferred beyond it.
 
 use crate::api::LimiterSpec;
 use crate::context::Context;
@@ -164,12 +164,17 @@ impl Replication {
             // The margin covers an idle turn of both drivers and the network delay. spec: rep-3
             let early_ns = COLD_EARLY_NS.min(cx.t.heartbeat_ns / 4);
             if self.emit.cold.is_empty() {
+                self.emit.cold_since_ns = now;
                 self.emit.flush_ns = now + cx.t.heartbeat_ns - early_ns;
             }
             self.emit.cold.push(id);
             if self.emit.cold.len() > cx.t.cold_queue_rows.min(FLUSH_ROWS) {
                 if self.emit.cold.len() > cx.t.cold_queue_rows {
                     cx.stats.cold_overflow += self.emit.cold.len() as u64;
+                }
+                if !forwarding.is_active() {
+                    self.deferred
+                        .take_from(&mut self.emit.cold, self.emit.cold_since_ns, cx);
                 }
                 self.flush_cold(forwarding, cx);
             }
@@ -268,6 +273,10 @@ impl Replication {
         if now >= self.emit.flush_ns {
             self.flush_cold(forwarding, cx);
         }
+        while let Some(ids) = self.deferred.pop_due(now) {
+            self.publish_cold(&ids, forwarding, cx);
+            self.deferred.forget(&ids);
+        }
         if self.emit.urgent.is_empty() || now < self.next_round_ns(forwarding, cx) {
             return;
         }
@@ -304,8 +313,12 @@ impl Replication {
 
     fn flush_cold(&mut self, forwarding: &mut Forwarding, cx: &mut Context) {
         let ids = std::mem::take(&mut self.emit.cold);
-        cx.cells.prefetch_cells(&ids);
-        for id in ids {
+        self.publish_cold(&ids, forwarding, cx);
+    }
+
+    fn publish_cold(&mut self, ids: &[u32], forwarding: &mut Forwarding, cx: &mut Context) {
+        cx.cells.prefetch_cells(ids);
+        for &id in ids {
             // The id may have been reused, so publish only cells that are still flagged.
             if cx.cells.cell(id).has(COLD) {
                 cx.cells.clear_flag(id, COLD);
@@ -321,6 +334,7 @@ impl Replication {
     fn publish(&mut self, shelf: u32, id: u32, forwarding: &mut Forwarding, cx: &mut Context) {
         let cell = cx.cells.cell(id);
         if cell.own > cell.emitted {
+            self.deferred.note_update(shelf, id, cx);
             cx.cells.publish(shelf, id, self.log.head());
             if forwarding.is_active() {
                 forwarding.queue_update(shelf, id, crate::store::origins::NO_ORIGIN, cx);
@@ -333,6 +347,11 @@ impl Replication {
     }
 
     pub(crate) fn publish_all(&mut self, forwarding: &mut Forwarding, cx: &mut Context) {
+        self.deferred.make_due();
+        self.publish_undeferred(forwarding, cx);
+    }
+
+    pub(crate) fn publish_undeferred(&mut self, forwarding: &mut Forwarding, cx: &mut Context) {
         self.flush_cold(forwarding, cx);
         self.emit.last_ns = None;
         self.emit_due(forwarding, cx);
@@ -342,7 +361,10 @@ impl Replication {
     pub(crate) fn emit_deadline_ns(&self, forwarding: &Forwarding, cx: &Context) -> Option<u64> {
         let round = (!self.emit.urgent.is_empty()).then(|| self.next_round_ns(forwarding, cx));
         let cold = (!self.emit.cold.is_empty()).then_some(self.emit.flush_ns);
-        round.into_iter().chain(cold).min()
+        [round, cold, self.deferred.deadline_ns()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 }
 

@@ -15,6 +15,8 @@ pub(crate) struct Emitter {
     pub(super) urgent: Vec<u32>,
     /// Ids of the cells that wait for the next flush.
     pub(super) cold: Vec<u32>,
+    /// When the first of them changed.
+    pub(super) cold_since_ns: u64,
     /// When the cold rows are flushed, if there are any.
     pub(super) flush_ns: u64,
     /// When the allowance for eager frames is full again.
@@ -33,6 +35,7 @@ impl Emitter {
         Emitter {
             urgent: Vec::new(),
             cold: Vec::new(),
+            cold_since_ns: 0,
             flush_ns: 0,
             eager_ns: 0,
             held_ns: None,

@@ -9,6 +9,7 @@ use crate::membership::acks::Sent;
 use crate::membership::link::Link;
 use crate::membership::Membership;
 use crate::registers::{Changes, Registers};
+use crate::replication::deferred::Deferred;
 use crate::replication::log::DirtyLog;
 use crate::replication::Replication;
 use crate::store::origins::OriginIdx;
@@ -140,7 +141,7 @@ impl Replication {
         let stream = &mut self.streams[at];
         while let Some((from, to)) = stream.resend.pop_front() {
             let from = plan.clamp_to_tail(from, self.log.tail());
-            let end = Self::plan_range(&self.log, from, to, plan, cx);
+            let end = Self::plan_range(&self.log, &self.deferred, from, to, plan, cx);
             if end < to {
                 stream.resend.push_front((end.max(from), to));
             }
@@ -160,7 +161,7 @@ impl Replication {
             stream.cursor = self.log.tail();
         }
         if stream.cursor < head {
-            let end = Self::plan_range(&self.log, stream.cursor, head, plan, cx);
+            let end = Self::plan_range(&self.log, &self.deferred, stream.cursor, head, plan, cx);
             if !plan.rows.is_empty() {
                 plan.range = Some((stream.cursor, end));
             }
@@ -170,7 +171,14 @@ impl Replication {
     }
 
     /// Adds the rows of a log range until the frame is full, and returns where it stopped.
-    fn plan_range(log: &DirtyLog, from: u64, to: u64, plan: &mut Plan, cx: &Context) -> u64 {
+    fn plan_range(
+        log: &DirtyLog,
+        deferred: &Deferred,
+        from: u64,
+        to: u64,
+        plan: &mut Plan,
+        cx: &Context,
+    ) -> u64 {
         for pos in from..to.min(from.saturating_add(LOG_ENTRIES_PER_FRAME)) {
             let Some(id) = log.get(pos) else {
                 continue;
@@ -184,7 +192,7 @@ impl Replication {
             let Some(shelf) = cx.cells.shelf_of(id) else {
                 continue;
             };
-            if !plan.row(shelf, None, id, cell.emitted) {
+            if !plan.row(shelf, deferred.origin_of(id), id, cell.emitted) {
                 return pos;
             }
         }

@@ -59,6 +59,9 @@ impl Buckets {
             m.table.lower_level(rule, key, debt, &announced, now_ns);
         }
         let level = m.table.merge_net_level(rule, key, debt, &announced, now_ns);
+        if debt > 0 {
+            self.raised.insert(key);
+        }
         self.carry_debt(m, rule, key, &replay, debt, replayed.anchor);
         // spec: bkt-6
         if let Some(level) = level.filter(|level| own_row && level.debt_ticks > debt + tolerance) {

@@ -18,6 +18,55 @@ impl Pump {
         self.buckets.expect_refunds(rule);
     }
 
+    /// Absorbs dirty rows, and returns their number.
+    pub(super) fn drain<T: Counters + ?Sized>(
+        &mut self,
+        table: &T,
+        node: &mut Node,
+        now: Now,
+    ) -> usize {
+        let m = &mut Member { table, node, now };
+        let mut rows = std::mem::take(&mut self.rows);
+        rows.clear();
+        let budget = self.tunables.dirty_rows_per_turn;
+        let marks = table.drain_dirty(budget, now.cluster_ns, &mut |row| rows.push(row));
+        let count = rows.len();
+        if self.may_rebuild() && self.resets.is_empty() && !self.rewind.is_running() {
+            self.absorb_lone(m, &mut rows);
+        }
+        if marks < budget {
+            self.buckets.forget_raised();
+        }
+        self.absorb_all(m, &rows);
+        self.rows = rows;
+        count
+    }
+
+    /// Absorbs and removes the token buckets that need no replay. spec: bkt-18
+    fn absorb_lone<T: Counters + ?Sized>(
+        &mut self,
+        m: &mut Member<'_, T>,
+        rows: &mut Vec<DirtyRow>,
+    ) {
+        let mut lone = Vec::new();
+        rows.retain(|row| {
+            if !row.is_replayed() || !self.seen.has_visited(row) {
+                return true;
+            }
+            let used = self.buckets.lone_debt(m, row);
+            lone.extend(used.map(|used| (*row, used)));
+            used.is_none()
+        });
+        for batch in lone.chunks(limits::PREFETCH_ROWS) {
+            let counters = batch.iter().map(|(row, _)| (row.rule, row.key));
+            // A row holds the hits of two slots.
+            in_runs(counters, |rule, keys| m.node.prefetch_newest(rule, keys, 2));
+            for (row, used) in batch {
+                self.buckets.absorb_lone(m, row, *used);
+            }
+        }
+    }
+
     /// Absorbs each row, and returns how many had counts that were new to the node.
     pub(super) fn absorb_all<T: Counters + ?Sized>(
         &mut self,

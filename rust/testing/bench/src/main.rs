@@ -111,7 +111,7 @@ enum Suite {
 #[derive(Args)]
 struct NginxArguments {
     /// Only groups with this in their name: site, instructions, rates, hot, keys, fleet,
-    /// fleet-receiver, connections, pacing, memory, idle-zones, exact.
+    /// fleet-recurring, fleet-receiver, connections, pacing, memory, idle-zones, exact.
     #[arg(long, value_name = "GROUP")]
     only: Option<String>,
     /// nginx's binary.

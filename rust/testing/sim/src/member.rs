@@ -232,6 +232,7 @@ fn node_with(
     limiters: Vec<LimiterSpec>,
     now: Now,
 ) -> Node {
+    let digests = limiters.iter().map(|limiter| limiter.digest).collect();
     let node_config = NodeConfig {
         node: identity.node,
         incarnation: identity.incarnation,
@@ -242,6 +243,9 @@ fn node_with(
         tunables: node_tunables(config),
     };
     let mut node = Node::new(node_config, now.mono_ns);
+    if config.defers() {
+        node.set_deferrable(&digests);
+    }
     let specs = sub_specs(config, index);
     node.set_place(specs.iter().find_map(|sub| sub.plan.pacing().place()));
     node

@@ -288,6 +288,7 @@ pub fn world(seed: u64, plant: Plant) -> WorldConfig {
     config.calm = calm(&mut rng);
     config.clocks = clocks(&mut rng, members);
     config.node.heartbeat_ns = rng.pick(&[200 * MS, 500 * MS, 500 * MS, 1_000 * MS]);
+    config.draw_deferral();
     if rng.chance(200_000) {
         config.no_peers = vec![rng.index(members)];
     }

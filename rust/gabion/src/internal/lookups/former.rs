@@ -257,6 +257,11 @@ impl Tracked {
     }
 }
 
+/// The [`rule_id`] of each rule that an export of some lookup lists.
+pub(crate) fn billed_rules(rules: &RuleTable) -> BTreeSet<u64> {
+    Tracked::all(rules).flat_map(|own| own.rules).collect()
+}
+
 /// Has a lookup date its departures by a cluster clock that shows `now_ns`.
 pub(super) fn set_clock(former: &Former, now_ns: u64) {
     let offset_ms = (now_ns / 1_000_000).wrapping_sub(unix_ms()).cast_signed();

@@ -1,7 +1,7 @@
 //! What sharing costs: the CPU of a fleet against its size, and a receiver's CPU per update.
 //!
-//! Every fleet gets the same requests at the same rate, on a million live keys that are far from
-//! their limit. Requests arrive in equal bursts, so that a worker is woken equally often for them.
+//! Every fleet gets the same requests at the same rate, on live keys that are far from their limit.
+//! Requests arrive in equal bursts, so that a worker is woken equally often for them.
 //!
 //! Each figure is a median over the turns. A receiver's cost is chiefly cache misses: five or more
 //! per update, which overlap within a frame.
@@ -28,14 +28,33 @@ const RULES: [(&str, &str); 2] = [
     ("a token bucket", "rate=1r/m burst=1000"),
 ];
 const LIMIT: &str = "gabion_headers off; gabion_limit a;";
-/// Long enough for several flushes.
-const TURN: Duration = Duration::from_secs(TURN_SECONDS as u64);
-const TURN_SECONDS: usize = 3;
-const REQUESTS: usize = FLEET_REQUESTS_PER_SECOND * TURN_SECONDS;
+/// Long enough for several flushes. A key hardly ever returns to an instance.
+const SCATTERED: Traffic = Traffic {
+    keys: KEYS,
+    seconds: 3,
+};
+/// Long enough for a key's update to be deferred several times.
+const RECURRING: Traffic = Traffic {
+    keys: 50_000,
+    seconds: 12,
+};
 /// How long idle instances are measured after each turn.
 const IDLE: Duration = Duration::from_secs(1);
 /// Bursts that may await their responses, each on connections of its own.
 const LANES: usize = FLEET_SIZES[0];
+
+/// The requests of one turn.
+#[derive(Clone, Copy)]
+struct Traffic {
+    keys: u64,
+    seconds: usize,
+}
+
+impl Traffic {
+    fn requests(self) -> usize {
+        FLEET_REQUESTS_PER_SECOND * self.seconds
+    }
+}
 
 fn http(rate: &str) -> String {
     format!("gabion_limit_zone zone=z:96m; gabion_limit_rule a $args {rate};")
@@ -70,7 +89,7 @@ fn cpu_seconds(servers: &[Server]) -> Result<f64, BenchError> {
 }
 
 /// Sends a turn's requests for random keys to `targets` in rotation, and waits for the last flush.
-async fn load(targets: &[Server], seed: usize) -> Result<(), BenchError> {
+async fn load(targets: &[Server], traffic: Traffic, seed: usize) -> Result<(), BenchError> {
     let connect = |server: &Server| -> Result<Vec<_>, _> {
         let connections = (0..NGINX_CONNECTIONS).map(|_| Connection::to(server.addr));
         connections.collect()
@@ -78,9 +97,9 @@ async fn load(targets: &[Server], seed: usize) -> Result<(), BenchError> {
     let lanes = targets.iter().cycle().take(LANES).map(connect);
     let mut lanes: Vec<_> = lanes.collect::<Result<_, _>>()?;
     let (start, mut random) = (Instant::now(), seed as u64);
-    let bursts = REQUESTS / NGINX_CONNECTIONS;
+    let bursts = traffic.requests() / NGINX_CONNECTIONS;
     for burst in 0..bursts + LANES {
-        let due = TURN.mul_f64(burst as f64 / bursts as f64);
+        let due = Duration::from_secs_f64((traffic.seconds * burst) as f64 / bursts as f64);
         std::thread::sleep(due.saturating_sub(start.elapsed()));
         let lane = &mut lanes[burst % LANES];
         for connection in lane.iter_mut().filter(|_| burst >= LANES) {
@@ -93,7 +112,7 @@ async fn load(targets: &[Server], seed: usize) -> Result<(), BenchError> {
             random = random
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1);
-            let key = 1 + (random >> 32) % KEYS;
+            let key = 1 + (random >> 32) % traffic.keys;
             connection.send_raw(&format!("GET /a?{key} HTTP/1.1\r\nHost: x\r\n\r\n"))?;
         }
     }
@@ -110,13 +129,18 @@ struct Cost {
 }
 
 /// Loads `targets`, and returns the cost to `measured`.
-async fn turn(targets: &[Server], measured: &[Server], seed: usize) -> Result<Cost, BenchError> {
+async fn turn(
+    targets: &[Server],
+    measured: &[Server],
+    traffic: Traffic,
+    seed: usize,
+) -> Result<Cost, BenchError> {
     let (before, start) = (cpu_seconds(measured)?, Instant::now());
-    load(targets, seed).await?;
+    load(targets, traffic, seed).await?;
     let (loaded, took) = (cpu_seconds(measured)?, start.elapsed());
     tokio::time::sleep(IDLE).await;
     let idle = (cpu_seconds(measured)? - loaded) * took.div_duration_f64(IDLE);
-    let per_request = |seconds: f64| seconds * 1e6 / REQUESTS as f64;
+    let per_request = |seconds: f64| seconds * 1e6 / traffic.requests() as f64;
     Ok(Cost {
         total: per_request(loaded - before),
         above_idle: per_request(loaded - before - idle),
@@ -161,14 +185,38 @@ pub(super) async fn measure(options: &NginxOptions) -> Result<Vec<Figure>, Bench
         let mut turns = Vec::new();
         for seed in 1..=options.turns {
             turns.push([
-                turn(&large, &large, seed).await?,
-                turn(&small, &small, seed).await?,
+                turn(&large, &large, SCATTERED, seed).await?,
+                turn(&small, &small, SCATTERED, seed).await?,
             ]);
         }
         let names = FLEET_SIZES.map(|count| format!("{count} instances"));
         all.extend(figures(how, [&names[0], &names[1]], &turns, target));
     }
     Ok(all)
+}
+
+/// The same with keys that return, all at one instance.
+pub(super) async fn measure_recurring(options: &NginxOptions) -> Result<Vec<Figure>, BenchError> {
+    let http = http("rate=100r/m burst=100000");
+    let [many, few] = FLEET_SIZES;
+    let large = Server::cluster(options, many, &http, &location(LIMIT)).await?;
+    let small = Server::cluster(options, few, &http, &location(LIMIT)).await?;
+    let mut turns = Vec::new();
+    for seed in 0..=options.turns {
+        turns.push([
+            turn(&large[..1], &large, RECURRING, seed).await?,
+            turn(&small[..1], &small, RECURRING, seed).await?,
+        ]);
+    }
+    let names = FLEET_SIZES.map(|count| format!("{count} instances"));
+    let target = Some(Bar::AtMost(FLEET_CPU_RATIO_MAX));
+    // The first turn has created the keys.
+    Ok(figures(
+        "recurring keys",
+        [&names[0], &names[1]],
+        &turns[1..],
+        target,
+    ))
 }
 
 /// The CPU of an instance that only receives, against the same with the `baseline` module. Each
@@ -189,8 +237,8 @@ pub(super) async fn measure_receiver(
         let mut turns = Vec::new();
         for seed in 1..=options.turns {
             turns.push([
-                turn(&new[..1], &new[1..], seed).await?,
-                turn(&old[..1], &old[1..], seed).await?,
+                turn(&new[..1], &new[1..], SCATTERED, seed).await?,
+                turn(&old[..1], &old[1..], SCATTERED, seed).await?,
             ]);
         }
         let (what, names) = (

@@ -62,6 +62,9 @@ pub async fn run_against(options: &NginxOptions, baseline: Option<&Path>, report
     if wanted("fleet") {
         report.take("fleet", fleet::measure(options).await);
     }
+    if wanted("fleet-recurring") {
+        report.take("recurring", fleet::measure_recurring(options).await);
+    }
     if let Some(baseline) = baseline.filter(|_| wanted("fleet-receiver")) {
         report.take("receiver", fleet::measure_receiver(options, baseline).await);
     }

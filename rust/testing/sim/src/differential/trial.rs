@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use gabion_node::internal::DEFERRAL_NS;
 use gabion_node::{Fanout, Progress};
 use gabion_oracle::{BoundReport, History, Policy, Request, Rule, Summary};
 use gabion_rule::limits::MIN_TOKEN_EPOCH_NS;
@@ -124,7 +125,12 @@ impl Trial {
     /// The longest that a hit takes to reach every member of a connected cluster.
     fn replication_ns(&self) -> u64 {
         let config = &self.world.config;
-        let direct_ns = config.node.heartbeat_ns + config.calm.delay_max_ns + PROCESSING_NS;
+        let held_ns = if config.defers() {
+            DEFERRAL_NS
+        } else {
+            config.node.heartbeat_ns
+        };
+        let direct_ns = held_ns + config.calm.delay_max_ns + PROCESSING_NS;
         match config.node.fanout {
             Fanout::Members(_) => direct_ns + REPAIR_NS,
             _ => direct_ns,

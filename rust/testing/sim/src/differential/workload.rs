@@ -113,6 +113,7 @@ impl Workload {
         config.calm.delay_min_ns = self.delay_ns * 3 / 4;
         config.calm.delay_max_ns = self.delay_ns;
         config.node.fanout = self.fanout;
+        config.draw_deferral();
         if rng.chance(500_000) {
             let under_ntp = |_| ClockFault {
                 wall_error_ns: rng.signed(5_000_000),

@@ -1,0 +1,168 @@
+//! The cold rows that a member under heavy load keeps beyond the flush, so that more hits share one
+//! update. spec: rep-27
+
+use std::collections::{BTreeSet, VecDeque};
+
+use crate::api::LimiterSpec;
+use crate::context::Context;
+use crate::limits::{Tunables, COLD_EARLY_NS, MS};
+use crate::replication::emit::share_hits;
+use crate::slot::{hits_between, Slot};
+use crate::store::origins::{OriginIdx, NO_ORIGIN};
+use crate::store::COLD;
+
+/// The time within which a deferred row reaches every member. Alerts fire at a staleness of 2 s.
+pub const DEFERRAL_NS: u64 = 1_750 * MS;
+/// No further batch is deferred while this many rows are.
+const ROWS_MAX: usize = 1 << 17;
+
+/// The rows of one flush. They leave together, so they load a link no more than it would have.
+#[derive(Debug)]
+struct Batch {
+    due_ns: u64,
+    ids: Vec<u32>,
+}
+
+/// A bit for each cell id. A cell has no room for more flags.
+#[derive(Debug, Default)]
+struct CellSet(Vec<u64>);
+
+impl CellSet {
+    fn contains(&self, id: u32) -> bool {
+        self.0
+            .get(id as usize / 64)
+            .is_some_and(|word| word >> (id % 64) & 1 == 1)
+    }
+
+    fn set(&mut self, id: u32, is_member: bool) {
+        if self.contains(id) != is_member {
+            let at = id as usize / 64;
+            self.0.resize(self.0.len().max(at + 1), 0);
+            self.0[at] ^= 1 << (id % 64);
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Deferred {
+    /// The digests of the limiters whose rows may wait.
+    limiters: BTreeSet<u64>,
+    batches: VecDeque<Batch>,
+    rows: usize,
+    /// The rows of the batches that have not been published since.
+    waiting: CellSet,
+    /// The rows whose latest update is late.
+    late: CellSet,
+    /// When all are due, unless this member counts another hit first.
+    idle_ns: u64,
+    /// When the last batch left.
+    released_ns: Option<u64>,
+}
+
+impl Deferred {
+    pub(crate) fn allow(&mut self, limiters: &BTreeSet<u64>) {
+        if self.limiters != *limiters {
+            self.limiters.clone_from(limiters);
+            self.make_due();
+        }
+    }
+
+    pub(super) fn make_due(&mut self) {
+        for batch in &mut self.batches {
+            batch.due_ns = 0;
+        }
+    }
+
+    pub(crate) fn note_hit(&mut self, cx: &Context) {
+        self.idle_ns = cx.now.mono_ns + cx.t.heartbeat_ns.saturating_sub(COLD_EARLY_NS);
+    }
+
+    /// Takes the rows that may wait out of `cold`, whose first has waited since `since_ns`.
+    pub(super) fn take_from(&mut self, cold: &mut Vec<u32>, since_ns: u64, cx: &Context) {
+        // An operator who has chosen a heartbeat has chosen the longest wait.
+        let is_wanted = cx.t.heartbeat_ns == Tunables::default().heartbeat_ns;
+        if !is_wanted || self.limiters.is_empty() || self.rows >= ROWS_MAX {
+            return;
+        }
+        cx.cells.prefetch_cells(cold);
+        let ids = Vec::from_iter(cold.extract_if(.., |id| self.may_wait(*id, cx)));
+        if !ids.is_empty() {
+            self.rows += ids.len();
+            for id in &ids {
+                self.waiting.set(*id, true);
+            }
+            let due_ns = since_ns + DEFERRAL_NS - COLD_EARLY_NS;
+            self.batches.push_back(Batch { due_ns, ids });
+        }
+    }
+
+    /// A row never waits beyond its epoch. The key's next row would hold back a second share.
+    fn may_wait(&self, id: u32, cx: &Context) -> bool {
+        let Some(shelf) = cx.cells.shelf_of(id).and_then(|at| cx.cells.shelf(at)) else {
+            return false;
+        };
+        let spec = &cx.limiters[usize::from(shelf.limiter)];
+        let end_ns = match Slot::of(shelf.epoch) {
+            Some(slot) => slot.after_ns(1),
+            // Release 0.1 dates a token bucket's hits by their arrival.
+            None if cx.limiters.series(shelf.limiter).is_some() => return false,
+            None => (shelf.epoch + 1).saturating_mul(spec.epoch_ns),
+        };
+        end_ns.saturating_sub(DEFERRAL_NS) > cx.now.cluster_ns
+            && self.limiters.contains(&spec.digest)
+    }
+
+    /// Whether a row's unpublished hits have gathered here, and are within what the bound lets a
+    /// member hold back. Their number then says nothing about how fast a key grows. spec: bnd-5
+    pub(crate) fn has_gathered(&self, shelf: u32, id: u32, cx: &Context) -> bool {
+        self.waiting.contains(id)
+            && cx.cells.shelf(shelf).is_some_and(|shelf| {
+                let spec = &cx.limiters[usize::from(shelf.limiter)];
+                let cell = cx.cells.cell(id);
+                let hits = hits_between(shelf.epoch, cell.emitted, cell.own);
+                u64::from(hits) <= share_hits(spec.limit.into(), spec.error_budget_ppm, cx.members)
+            })
+    }
+
+    /// Call it before any row is published.
+    pub(super) fn note_update(&mut self, shelf: u32, id: u32, cx: &mut Context) {
+        self.late.set(id, self.has_gathered(shelf, id, cx));
+        if self.waiting.contains(id) {
+            // Its next hit waits for the ordinary flush.
+            cx.cells.clear_flag(id, COLD);
+            self.waiting.set(id, false);
+        }
+    }
+
+    /// Call it for the rows of a batch that has left, since some may have been dropped.
+    pub(super) fn forget(&mut self, ids: &[u32]) {
+        for id in ids {
+            self.waiting.set(*id, false);
+        }
+    }
+
+    /// The origin under which a published row is sent. A late one names this member.
+    pub(super) fn origin_of(&self, id: u32) -> Option<OriginIdx> {
+        self.late.contains(id).then_some(NO_ORIGIN)
+    }
+
+    pub(super) fn deadline_ns(&self) -> Option<u64> {
+        Some(self.batches.front()?.due_ns.min(self.idle_ns))
+    }
+
+    pub(super) fn pop_due(&mut self, now_ns: u64) -> Option<Vec<u32>> {
+        if self.deadline_ns()? > now_ns {
+            return None;
+        }
+        let ids = self.batches.pop_front()?.ids;
+        self.rows -= ids.len();
+        self.released_ns = Some(now_ns);
+        Some(ids)
+    }
+
+    /// Whether a row of a limiter may have been waiting here at `since_ns` or later.
+    pub(crate) fn has_held(&self, spec: &LimiterSpec, since_ns: u64) -> bool {
+        (self.rows > 0 || self.released_ns >= Some(since_ns))
+            && self.limiters.contains(&spec.digest)
+    }
+}
