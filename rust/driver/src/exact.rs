@@ -188,6 +188,11 @@ impl Exact {
         }
     }
 
+    /// Whether the next turn has any to take.
+    pub(crate) fn has_commands(&self) -> bool {
+        self.common.queued.load(Ordering::Relaxed) > 0
+    }
+
     /// Whether the adapter gives out leases.
     pub(crate) fn has_leases(&self) -> bool {
         self.lessor.is_some()

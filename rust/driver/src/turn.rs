@@ -249,7 +249,8 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
     }
 
     fn recall_waiters_if_changed(&mut self, mono_ns: u64) {
-        if !self.changes.is_due(mono_ns) {
+        // A new request may have a limit that the waiters lack, and must not overtake them.
+        if !self.changes.is_due(mono_ns) && !self.kept.exact.has_commands() {
             return;
         }
         let attributes = self.shared.attributes.load();

@@ -68,6 +68,7 @@ pub(crate) fn start(
         None
     };
     let collect = exact.collect.get().cloned();
+    tokio::spawn(recall_after(pause, Arc::clone(&owners)));
     let shared = Arc::clone(&owners);
     let gate = Arc::new(Gate::default());
     let server = Server {
@@ -85,6 +86,8 @@ pub(crate) fn start(
             }
             // An abstract name has no permissions.
             if stream.peer_cred().is_ok_and(|peer| peer.uid() == own_user) {
+                // It may be from a reload that the waiters have yet to notice. spec: que-8
+                shared.recall();
                 let mut worker = Worker {
                     owners: Arc::clone(&shared),
                     gate: Arc::clone(&gate),
@@ -99,6 +102,14 @@ pub(crate) fn start(
         }
     });
     Ok(Some(server))
+}
+
+/// During a new leader's pause, waiters are in no line and so miss every change. spec: que-8
+async fn recall_after(pause: Duration, owners: Arc<Owners>) {
+    tokio::time::sleep(pause).await;
+    // After a stall, the waiters' own timers have only just fired.
+    tokio::time::sleep(RETRY).await;
+    owners.recall();
 }
 
 /// The id of this process's user, as the peer of a socket sees it.

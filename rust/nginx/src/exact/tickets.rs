@@ -13,6 +13,8 @@ use crate::limits::EXACT_UNSENT_BYTES_MAX;
 pub(crate) struct Tickets<W> {
     open: BTreeMap<u64, Request<W>>,
     last: u64,
+    /// Whether a change was noticed without a waiter. The next one then asks for the recall.
+    owes_recall: bool,
     input: Vec<u8>,
     /// What has yet to be sent to the leader.
     pub(crate) output: Vec<u8>,
@@ -61,6 +63,7 @@ impl<W> Tickets<W> {
         Tickets {
             open: BTreeMap::new(),
             last: 0,
+            owes_recall: false,
             input: Vec::new(),
             output: Vec::new(),
         }
@@ -87,6 +90,11 @@ impl<W> Tickets<W> {
             waiter: Some(waiter),
         };
         self.last += 1;
+        if let (Some(_), Some((claim, _))) = (&request.queueing, request.rulings.first()) {
+            if std::mem::take(&mut self.owes_recall) {
+                record::put_step(self.last, claim, Step::Recall, &mut self.output);
+            }
+        }
         request.ask(self.last, &mut self.output);
         self.open.insert(self.last, request);
         self.last
@@ -134,13 +142,15 @@ impl<W> Tickets<W> {
         }
     }
 
-    /// Has the leader recall all waiters, if any is this worker's.
+    /// Has the leader recall all waiters, as soon as any is this worker's.
     pub(crate) fn ask_for_recall(&mut self) {
         let is_queued = |own: &Request<W>| own.queueing.is_some() && own.waiter.is_some();
         if let Some((ticket, request)) = self.open.iter().find(|(_, own)| is_queued(own)) {
             if let Some((claim, _)) = request.rulings.first() {
                 record::put_step(*ticket, claim, Step::Recall, &mut self.output);
             }
+        } else {
+            self.owes_recall = true;
         }
     }
 

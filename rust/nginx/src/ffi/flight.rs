@@ -249,6 +249,10 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         let timeout = self.ready.settings.exact.timeout;
         let mono_ns = monotonic_ns();
         let queueing = ticketed.life.queueing(mono_ns);
+        if queueing.is_some() {
+            // It may have a limit that the waiters lack, and must not overtake them. spec: que-8
+            super::upkeep::recall_waiters(self.ready);
+        }
         // The driver keeps the deadline. spec: exa-9
         let backstop_ns = timeout.backstop_ns(&claims, u64::MAX);
         let (first_ns, watched_ns) = match &queueing {

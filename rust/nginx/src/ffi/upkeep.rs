@@ -95,7 +95,7 @@ pub(super) fn publish_limits(old: Option<&Ready>, new: Option<&Ready>) {
 }
 
 /// Has this worker's waiters selected again after a reload, or a change of its own copy of a list.
-fn recall_waiters(ready: &Ready) {
+pub(super) fn recall_waiters(ready: &Ready) {
     let generation = totals(ready).map_or(0, newer_limits::generation);
     let lists = lists::revision(ready.catalog.table.attributes().attributes());
     if FOLLOWED.replace([generation, lists]) != [generation, lists] {

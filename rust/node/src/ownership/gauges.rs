@@ -15,6 +15,8 @@ use crate::limits::MS;
 const GAUGES_MAX: usize = 1 << 22;
 /// How long gauges outlast their channel, which covers a reload of their member.
 const STALE_NS: u64 = 500 * MS;
+/// The id that has a weight while this member has marks, which tells that to its next driver.
+const HAS_MARKS: u64 = u64::from_be_bytes(*b"anymarks");
 
 #[derive(Clone, Copy, Debug, Hash)]
 struct Gauge {
@@ -39,6 +41,8 @@ pub(super) struct Gauges {
     /// This member's marks of keys with waiters, each with whether peers are told. A mark is a
     /// gauge of weight 1, which its own member stores as it does a peer's. spec: que-3
     marks: BTreeMap<u64, bool>,
+    /// When to drop the weights that an earlier driver left.
+    sweep_ns: Option<u64>,
 }
 
 /// Sends every peer this member's weight of an id, if that has changed.
@@ -73,6 +77,7 @@ impl Gauges {
             self.marks.remove(&id);
         }
         self.store(id, books);
+        self.store(HAS_MARKS, books);
         if !mark.is_shared {
             return;
         }
@@ -90,7 +95,8 @@ impl Gauges {
 
     fn store(&mut self, id: u64, books: &mut dyn Books) {
         let of_peers: u64 = self.holders(id).map(|(_, weight)| weight).sum();
-        let total = of_peers + u64::from(self.marks.contains_key(&id));
+        let is_marked = self.marks.contains_key(&id) || id == HAS_MARKS && !self.marks.is_empty();
+        let total = of_peers + u64::from(is_marked);
         if !books.set_remote(id, total) {
             self.dropped += 1;
         }
@@ -193,6 +199,11 @@ impl Gauges {
         }
         if !self.is_complete && roster.is_owner() && books.has_slots() && roster.is_answered() {
             self.is_complete = true;
+            // That driver's marks keep the places of its waiters until they are back. spec: que-8
+            let awaits_waiters = books.remote_ids().contains(&HAS_MARKS);
+            self.sweep_ns = Some(now_ns + if awaits_waiters { STALE_NS } else { 0 });
+        }
+        if self.sweep_ns.take_if(|due_ns| *due_ns <= now_ns).is_some() {
             for id in books.remote_ids() {
                 self.store(id, books);
             }
