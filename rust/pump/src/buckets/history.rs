@@ -77,12 +77,11 @@ impl Buckets {
             }
         }
         let debt = level.map_or(debt, |level| level.debt_ticks);
-        if let Some(long) = long {
-            if own_row && debt > plan.ticks(series.after_ns(RENEW_SLOTS)) {
-                let slot = long.at(now_ns);
-                m.node
-                    .record(rule, key, slot, replay.coarse_checkpoint(slot, debt), m.now);
-            }
+        let lasts_long = || debt > plan.ticks(series.after_ns(RENEW_SLOTS));
+        if let Some(long) = long.filter(|_| own_row && lasts_long()) {
+            let slot = long.at(now_ns);
+            m.node
+                .record(rule, key, slot, replay.coarse_checkpoint(slot, debt), m.now);
         }
         let used = debt.div_ceil(1 << plan.tick_shift());
         self.saw_half_used |= used >= u64::from(plan.burst() / 2);
