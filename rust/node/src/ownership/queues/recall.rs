@@ -8,22 +8,17 @@ use std::collections::BTreeSet;
 use gabion_admit::exact::Ruling;
 
 use super::marks::MarkId;
-use super::waiter::LineId;
 use super::{Queuer, Queues};
 use crate::limits::MS;
 
 /// An adapter ends a waiter's old claims when it makes the new ones, which may arrive just after.
 const LAG_NS: u64 = 2 * MS;
-/// The time within which all of an adapter's processes have a change, and ask for a recall.
-const SKEW_NS: u64 = 1_000 * MS;
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Recall {
     /// The tickets that have yet to be ended.
     absent: BTreeSet<u64>,
     marks: Vec<MarkId>,
-    /// The lines that there were when it began, other than paused ones.
-    lines: BTreeSet<LineId>,
     /// Whether something has changed again, perhaps after an absent waiter was selected.
     is_outdated: bool,
     /// When the lines ask again.
@@ -42,12 +37,7 @@ impl Queuer<'_, '_> {
         let waiters = self.queues.waiters.values();
         let mut all = Vec::from_iter(waiters.map(|own| (own.position().arrived_ns, own.ticket)));
         all.sort_unstable();
-        let lines = self.queues.lines.iter();
-        let asking = lines.filter(|(_, line)| line.paused_until_ns <= times.mono_ns);
-        let recall = self.queues.recall.get_or_insert_with(|| Recall {
-            lines: asking.map(|(id, _)| *id).collect(),
-            ..Recall::default()
-        });
+        let recall = self.queues.recall.get_or_insert_default();
         recall.absent.extend(self.queues.waiters.keys());
         recall.marks.extend(self.queues.marks.hold_all());
         recall.until_ns = times.mono_ns + times.timeout.max_ns;
@@ -62,9 +52,6 @@ impl Queuer<'_, '_> {
         let Some(recall) = self.queues.recall.take_if(|own| own.until_ns <= now_ns) else {
             return;
         };
-        for id in self.queues.early_lines(&recall.lines) {
-            self.pause(id, SKEW_NS);
-        }
         if recall.is_outdated {
             self.recall();
         }
@@ -75,23 +62,6 @@ impl Queuer<'_, '_> {
 }
 
 impl Queues {
-    /// The lines of waiters that have a higher limit now, while others of their key still have one
-    /// from `before`. Those may only be in a process that has yet to load the change.
-    fn early_lines(&self, before: &BTreeSet<LineId>) -> Vec<LineId> {
-        let mut early = Vec::new();
-        for (&id, line) in &self.lines {
-            let (counter, _) = id;
-            let mut lower = self.lines.range((counter, 0)..id);
-            if line.is_contended
-                && !before.contains(&id)
-                && lower.any(|(own, _)| before.contains(own))
-            {
-                early.push(id);
-            }
-        }
-        early
-    }
-
     /// Notes that the adapter has ended a ticket.
     pub(super) fn note_return(&mut self, ticket: u64, now_ns: u64) {
         let Some(recall) = &mut self.recall else {
