@@ -88,6 +88,9 @@ impl Node {
         let Some(peer) = self.membership.links().get(at).and_then(|l| l.origin()) else {
             return;
         };
+        if scope.origin == Some(peer) {
+            self.replication.deferred.note_arrival(self.cx.now.mono_ns);
+        }
         let origin = scope.origin.unwrap_or(peer);
         let before = self.cx.stats.rows_raised;
         self.take_rows(at, limiter, origin, scope, batch);

@@ -11,7 +11,7 @@ use crate::slot::{hits_between, Slot};
 use crate::store::origins::{OriginIdx, NO_ORIGIN};
 use crate::store::COLD;
 
-/// The time within which a deferred row reaches every member. Alerts fire at a staleness of 2 s.
+/// The time within which a deferred row reaches every member. An export allows a link 2 s.
 pub const DEFERRAL_NS: u64 = 1_750 * MS;
 /// No further batch is deferred while this many rows are.
 const ROWS_MAX: usize = 1 << 17;
@@ -55,7 +55,7 @@ pub(crate) struct Deferred {
     late: CellSet,
     /// When all are due, unless this member counts another hit first.
     idle_ns: u64,
-    /// When the last batch left.
+    /// When the last batch left, or by when a peer's next one will have.
     released_ns: Option<u64>,
 }
 
@@ -156,11 +156,16 @@ impl Deferred {
         }
         let ids = self.batches.pop_front()?.ids;
         self.rows -= ids.len();
-        self.released_ns = Some(now_ns);
+        self.released_ns = self.released_ns.max(Some(now_ns));
         Some(ids)
     }
 
-    /// Whether a row of a limiter may have been waiting here at `since_ns` or later.
+    /// Notes a peer's deferred rows. It may be holding more.
+    pub(crate) fn note_arrival(&mut self, now_ns: u64) {
+        self.released_ns = Some(now_ns + DEFERRAL_NS);
+    }
+
+    /// Whether a row of a limiter may have been waiting, here or at a peer, at `since_ns` or later.
     pub(crate) fn has_held(&self, spec: &LimiterSpec, since_ns: u64) -> bool {
         (self.rows > 0 || self.released_ns >= Some(since_ns))
             && self.limiters.contains(&spec.digest)

@@ -31,7 +31,9 @@ fn offer(epoch_ns: u64, heartbeat_ns: u64, may_defer: bool) -> Outcome {
     net.introduce();
     net.run(2 * SECOND);
     if may_defer {
-        net.members[0].node.set_deferrable(&[spec.digest].into());
+        for member in &mut net.members {
+            member.node.set_deferrable(&[spec.digest].into());
+        }
     }
     let mut unseen = std::collections::VecDeque::new();
     let mut oldest_ns = 0;
@@ -58,6 +60,8 @@ fn offer(epoch_ns: u64, heartbeat_ns: u64, may_defer: bool) -> Outcome {
             unseen.pop_front();
         }
     }
+    let at_peer = net.members[1].node.bounds(net.clock(1));
+    assert_eq!(at_peer.rules[0].staleness_ns > SECOND, oldest_ns > SECOND);
     net.run(heartbeat_ns);
     for (_, key, epoch, count) in unseen {
         assert!(
