@@ -5,11 +5,15 @@ use std::net::{IpAddr, SocketAddr};
 use axum::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
 use gabion::internal::http::{Field, Router};
+use gabion::pipeline::internal::clients::is_forwarded;
 
 use crate::config::ForwardAuth;
 use crate::protocol::{Entry, RateLimitDescriptor, RateLimitRequest};
 
 pub(super) const FORWARDED_FOR: &str = "x-forwarded-for";
+/// How many other headers that name a client are passed on, and the most bytes in each.
+const HINTS_MAX: usize = 4;
+const HINT_BYTES_MAX: usize = 96;
 
 /// The first descriptor has every attribute, for rules with `match: request`. The others are for
 /// the rules that match whole descriptors.
@@ -23,7 +27,10 @@ pub(super) fn translate(
         let value = headers.get(name)?;
         Some((key.clone(), Bytes::copy_from_slice(value.as_bytes())))
     });
-    let present = standard.chain(named).filter(|(_, value)| !value.is_empty());
+    let present = standard
+        .chain(named)
+        .chain(hints(headers))
+        .filter(|(_, value)| !value.is_empty());
     let all = Vec::from_iter(present.map(|(key, value)| Entry { key, value }));
     let whole = settings
         .descriptors
@@ -40,6 +47,23 @@ pub(super) fn translate(
         domain: settings.domain.clone(),
         descriptors: descriptors.collect(),
         ..RateLimitRequest::default()
+    })
+}
+
+/// The other headers in which a proxy names its client, which show that a ban misses it. A colon
+/// keeps their names apart from those of attributes. spec: ban-21
+fn hints(headers: &HeaderMap) -> impl Iterator<Item = (Bytes, Bytes)> + '_ {
+    let all = headers.iter().filter(|(name, value)| {
+        let name = name.as_str();
+        name != FORWARDED_FOR
+            && is_forwarded(name.as_bytes())
+            && name.len() + value.len() <= HINT_BYTES_MAX
+    });
+    all.take(HINTS_MAX).map(|(name, value)| {
+        (
+            format!(":{name}").into(),
+            Bytes::copy_from_slice(value.as_bytes()),
+        )
     })
 }
 

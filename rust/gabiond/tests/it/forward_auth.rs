@@ -339,3 +339,16 @@ fn the_example_for_ingress_nginx_does_what_its_annotations_did() {
         "both are exempt"
     );
 }
+
+// spec: ban-22
+#[test]
+fn a_ban_says_that_only_a_cdn_has_named_its_client() {
+    for (peer, status) in [("198.51.100.7", 200), ("203.0.113.9", 429)] {
+        let member = Member::start(&format!("observe: {{sample: 1}}\n{LISTEN}{PER_IP}"));
+        let request = format!("{peer} GET /");
+        ask_with(&member, &request, "X-Azure-ClientIP: 203.0.113.9\r\n");
+        let said = member.post("/ban?client=203.0.113.0/24&for=1h&confirm=true");
+        assert_eq!(ask(&member, &request), status);
+        assert_eq!(said.to_string().contains("; but"), status == 200, "{said}");
+    }
+}
