@@ -75,7 +75,8 @@ fn a_key_reports_each_share_of_its_own_limit_once() {
     ];
     assert_thresholds(&member, &webhook, &expected);
     assert_eq!(webhook.repeats(THRESHOLD), [1; 11]);
-    let today = jiff::Timestamp::now().as_second() / 86_400 * 86_400;
+    let ahead_s: i64 = clock_shift().1.trim_end_matches('s').parse().unwrap();
+    let today = (jiff::Timestamp::now().as_second() + ahead_s) / 86_400 * 86_400;
     let midnight = |second| jiff::Timestamp::from_second(second).unwrap().to_string();
     for event in webhook.events(THRESHOLD) {
         assert_eq!(event["dry_run"], event["rule"] == "dry");
