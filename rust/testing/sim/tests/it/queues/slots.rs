@@ -303,7 +303,7 @@ fn a_waiter_that_is_absent_during_a_change_is_selected_once_more() {
         let [_, waiter] = [(); 2].map(|()| {
             let at = site.send(0, &[1], 30 * SECOND);
             site.run_for(50 * MS);
-            site.requests[at].ticket
+            at
         });
         for _ in 0..recalls {
             site.cluster.recall(0);
@@ -313,6 +313,7 @@ fn a_waiter_that_is_absent_during_a_change_is_selected_once_more() {
         site.step();
         site.cluster.set_rules(&[Holds::Slot], &[None]);
         site.run_for(100 * MS);
-        assert_eq!(site.cluster.is_admitted(waiter), answer, "{recalls}");
+        let decided = site.requests[waiter].decided;
+        assert_eq!(decided.map(|(_, ran)| ran), answer, "{recalls}");
     }
 }
