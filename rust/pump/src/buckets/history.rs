@@ -77,8 +77,8 @@ impl Buckets {
             }
         }
         let debt = level.map_or(debt, |level| level.debt_ticks);
-        let lasts_long = || debt > plan.ticks(series.after_ns(RENEW_SLOTS));
-        if let Some(long) = long.filter(|_| own_row && lasts_long()) {
+        let lasts_long = own_row && debt > plan.ticks(series.after_ns(RENEW_SLOTS));
+        if let (Some(long), true) = (long, lasts_long) {
             let slot = long.at(now_ns);
             m.node
                 .record(rule, key, slot, replay.coarse_checkpoint(slot, debt), m.now);
