@@ -83,11 +83,7 @@ async fn respond<A: Adapter>(adapter: Arc<A>, request: Request, reader: Reader) 
             }
         }
         (_, path) if path == reload.path => Response::error(405, "this page allows POST"),
-        ("POST", _) => {
-            let runtime = adapter.runtime();
-            let driver = runtime.driver();
-            admin::write(&view, runtime.controller(driver.as_deref()), &request).await
-        }
+        ("POST", _) => write(adapter, view, request).await,
         ("GET", path) if path == Route::Index.spec().path => Response::text(
             200,
             format!("{}\n\n{}{}", A::NAME, admin::INDEX, reload.help),
@@ -98,6 +94,20 @@ async fn respond<A: Adapter>(adapter: Arc<A>, request: Request, reader: Reader) 
             .await
             .unwrap_or_else(|error| error),
     }
+}
+
+/// A command scans the denied keys, which would hold up the requests of a serving thread.
+async fn write<A: Adapter>(adapter: Arc<A>, view: View<Arc<A>>, request: Request) -> Response {
+    let command = async move {
+        let runtime = adapter.runtime();
+        let driver = runtime.driver();
+        admin::write(&view, runtime.controller(driver.as_deref()), &request).await
+    };
+    let Ok(tokio) = tokio::runtime::Handle::try_current() else {
+        return command.await;
+    };
+    let done = blocking(move || tokio.block_on(command)).await;
+    done.unwrap_or_else(|error| error)
 }
 
 async fn read<A: Adapter>(

@@ -250,6 +250,33 @@ async fn the_admin_api_hides_credentials_and_gives_foreign_hosts_no_keys() {
     }
 }
 
+#[test]
+fn a_command_does_its_work_off_the_serving_thread() {
+    let (disk, token) = (Scratch::new(), "0123456789abcdef0123456789abcdef");
+    let file = disk.file("policy.yaml", &policy(&["name: a, burst: 9"]));
+    let limiter = Builder::from_file(&file).unwrap().build().unwrap();
+    let admin = &mut limiter
+        .admin()
+        .token_file(disk.file("token", token))
+        .unwrap();
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let tokio = builder
+        .enable_all()
+        .max_blocking_threads(1)
+        .build()
+        .unwrap();
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    tokio.spawn_blocking(move || released.recv());
+    let ban = call(admin, "POST /ban?limiter=a&entry=key=k&for=1h", token);
+    let request = async {
+        assert!(limiter.check_key("k").is_allowed());
+        drop(release);
+    };
+    let ((status, _), ()) = tokio.block_on(async { tokio::join!(ban, request) });
+    assert_eq!(status, 200);
+    assert!(!limiter.check_key("k").is_allowed());
+}
+
 #[tokio::test]
 async fn the_admin_api_explains_resets_and_reloads() {
     let (disk, token) = (Scratch::new(), "0123456789abcdef0123456789abcdef");
