@@ -57,7 +57,7 @@ pub const RULE_SERIES_MAX: usize = 512;
 pub const PEER_SERIES_MAX: usize = 256;
 /// Minimum interval between log lines of one kind about uncounted requests.
 pub const LOG_EVERY_S: u64 = 10;
-/// Pause before a worker reconnects to the leader, or a new leader asks an owner again.
+/// Pause before a worker reconnects to the leader or looks for a list, or a new leader asks again.
 pub(crate) const EXACT_RETRY_MS: u64 = 5;
 /// How long a new leader waits for workers to register their grants. The previous leader may take
 /// [`LEASE_LOOK_MS`] to notice a reload, and keeps their connections until then.

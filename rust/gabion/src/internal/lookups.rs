@@ -79,7 +79,9 @@ pub enum Occasion {
 /// The threads that follow the lookups of one policy. They end soon after this is dropped.
 #[derive(Debug, Default)]
 pub struct Followers {
-    _stops: Vec<mpsc::Sender<()>>,
+    /// One for each source. A message has its thread take the copies on disk.
+    wakers: Vec<mpsc::SyncSender<()>>,
+    _sharing: Option<mpsc::Sender<()>>,
 }
 
 impl Followers {
@@ -109,26 +111,34 @@ impl Followers {
             groups[at].followers.push(follower);
         }
         let (settled, all_settled) = mpsc::channel::<()>();
-        let mut stops = Vec::new();
+        let mut wakers = Vec::new();
         for group in groups {
             let name = group.followers[0].name().to_owned();
-            let (stop, stopped) = mpsc::channel();
+            let (waker, woken) = mpsc::sync_channel(1);
             let settled = settled.clone();
             let thread = std::thread::Builder::new().name("gabion-lookup".to_owned());
-            match thread.spawn(move || group.run(settled, &stopped)) {
-                Ok(_) => stops.push(stop),
+            match thread.spawn(move || group.run(settled, &woken)) {
+                Ok(_) => wakers.push(waker),
                 Err(error) => tracing::error!(
                     event = "lookup_failed",
                     "lookup {name} is not followed, because its thread did not start: {error}",
                 ),
             }
         }
-        if handoff.is_some() {
-            stops.extend(share_former_values(rules));
-        }
+        let sharing = handoff.and_then(|_| share_former_values(rules));
         drop(settled);
         let _ = all_settled.recv_timeout(patience);
-        Followers { _stops: stops }
+        Followers {
+            wakers,
+            _sharing: sharing,
+        }
+    }
+
+    /// Has the threads take what another process has saved, without waiting for their next look.
+    pub fn take_copies(&self) {
+        for waker in &self.wakers {
+            let _ = waker.try_send(()); // one message is enough
+        }
     }
 }
 
@@ -172,7 +182,7 @@ impl Group {
     }
 
     /// Drops `settled` once there is nothing to wait for.
-    fn run(mut self, settled: mpsc::Sender<()>, stopped: &mpsc::Receiver<()>) {
+    fn run(mut self, settled: mpsc::Sender<()>, woken: &mpsc::Receiver<()>) {
         let mut settled = Some(settled);
         loop {
             // A poll can take long, so what is at hand is read first.
@@ -192,10 +202,23 @@ impl Group {
             } else {
                 TICK
             };
-            if stopped.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
+            if !self.rest(pause, woken) {
                 return;
             }
         }
+    }
+
+    /// Returns whether to go on. The pause is never cut short, since it shows that a file is whole.
+    fn rest(&mut self, pause: Duration, woken: &mpsc::Receiver<()>) -> bool {
+        let start = Instant::now();
+        while let Some(left) = pause.checked_sub(start.elapsed()) {
+            match woken.recv_timeout(left) {
+                Ok(()) => self.followers.iter_mut().for_each(Follower::take_copy),
+                Err(RecvTimeoutError::Timeout) => break,
+                Err(RecvTimeoutError::Disconnected) => return false,
+            }
+        }
+        true
     }
 
     fn read(&mut self, settled: &mut Option<mpsc::Sender<()>>) {

@@ -30,6 +30,11 @@ struct Request<W> {
 }
 
 impl<W> Request<W> {
+    fn is_recalled(&self) -> bool {
+        let mut rulings = self.rulings.iter();
+        self.waiter.is_none() && rulings.all(|(_, ruling)| *ruling == Ruling::Unasked)
+    }
+
     fn ask(&self, ticket: u64, out: &mut Vec<u8>) {
         let step = match self.waiter {
             Some(_) => Step::Ask(self.rulings.len()),
@@ -107,7 +112,9 @@ impl<W> Tickets<W> {
         self.output.clear();
         for (ticket, request) in &mut self.open {
             request.answered = 0;
-            request.ask(*ticket, &mut self.output);
+            if !request.is_recalled() {
+                request.ask(*ticket, &mut self.output);
+            }
         }
     }
 
@@ -152,6 +159,11 @@ impl<W> Tickets<W> {
         } else {
             self.owes_recall = true;
         }
+    }
+
+    /// Whether a request has been woken only to be selected again.
+    pub(crate) fn is_recalled(&self, ticket: u64) -> bool {
+        self.open.get(&ticket).is_some_and(Request::is_recalled)
     }
 
     /// Ignores further answers to a request. Returns whether it still lacked any.

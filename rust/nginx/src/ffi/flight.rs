@@ -24,6 +24,7 @@ use super::request::monotonic_ns;
 use super::subject::Subject;
 use super::{caught, upkeep};
 use crate::evaluate::{RequestContext as _, Stage};
+use crate::limits::EXACT_RETRY_MS;
 use crate::relay;
 use crate::reported::Reported;
 use crate::slots::SlotZone;
@@ -116,6 +117,15 @@ struct Wait<'r, R: Subject<'r>> {
     ticketed: Cell<TicketedLifecycle>,
 }
 
+impl<'r, R: Subject<'r>> Wait<'r, R> {
+    fn is_recalled(&self) -> bool {
+        let ticketed = self.ticketed.take();
+        let ticket = ticketed.ticket;
+        self.ticketed.set(ticketed);
+        ticket.is_some_and(|ticket| with_leader(|leader| leader.tickets.is_recalled(ticket)))
+    }
+}
+
 impl<'r, R: Subject<'r>> Drop for Wait<'r, R> {
     fn drop(&mut self) {
         self.event.handle().disarm();
@@ -140,6 +150,10 @@ extern "C" fn resume<'r, R: Subject<'r>>(event: Event<'_>) {
         return wait.subject.watch();
     }
     event.disarm();
+    if caught(false, || wait.is_recalled() && upkeep::awaits_lists()) {
+        wait.watched_ms.set(0);
+        return event.arm(EXACT_RETRY_MS);
+    }
     let subject = wait.subject;
     let suspended = wait.suspended;
     caught((), || {

@@ -71,6 +71,13 @@ pub(super) fn follow(ready: &Ready) {
     *lock(&FOLLOWERS) = Some(followers);
 }
 
+/// See [`Followers::take_copies`].
+pub(super) fn take_copies() {
+    if let Some(followers) = &*lock(&FOLLOWERS) {
+        followers.take_copies();
+    }
+}
+
 /// Whether this process follows a configuration's lookups.
 pub(super) fn is_following() -> bool {
     lock(&FOLLOWERS).is_some()

@@ -23,6 +23,7 @@ mod leader;
 mod limit_conn;
 mod limit_req;
 mod lint;
+mod list_lag;
 mod log;
 mod lookups;
 mod order;

@@ -17,7 +17,7 @@ use super::event::Event;
 use super::handle::Owned;
 use super::leader::{with_leader, Leader};
 use super::request::worker;
-use super::{caught, log};
+use super::{caught, list_lag, log};
 use crate::exact::Collect;
 use crate::limits::SLOT_REAP_MS;
 use crate::relay::Sink;
@@ -97,10 +97,28 @@ pub(super) fn publish_limits(old: Option<&Ready>, new: Option<&Ready>) {
 /// Has this worker's waiters selected again after a reload, or a change of its own copy of a list.
 pub(super) fn recall_waiters(ready: &Ready) {
     let generation = totals(ready).map_or(0, newer_limits::generation);
-    let lists = lists::revision(ready.catalog.table.attributes().attributes());
+    let lists = lists_revision(ready);
+    catch_up_lists(ready, lists);
     if FOLLOWED.replace([generation, lists]) != [generation, lists] {
         with_leader(Leader::recall);
     }
+}
+
+fn lists_revision(ready: &Ready) -> u64 {
+    lists::revision(ready.catalog.table.attributes().attributes())
+}
+
+/// See [`list_lag::catch_up`].
+fn catch_up_lists(ready: &Ready, revision: u64) -> bool {
+    // The leader keeps the places of recalled waiters for twice as long.
+    let patience_ns = ready.settings.exact.timeout.max_ns / 2;
+    totals(ready).is_some_and(|totals| list_lag::catch_up(revision, totals, patience_ns))
+}
+
+/// Whether this worker is about to get a list that another has.
+pub(super) fn awaits_lists() -> bool {
+    let ready = Cycle::active().and_then(Cycle::ready);
+    ready.is_some_and(|ready| catch_up_lists(ready, lists_revision(ready)))
 }
 
 /// Brings resets and flags into this worker's zones that a reload has replaced. Call it before a

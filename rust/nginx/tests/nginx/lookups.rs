@@ -8,7 +8,7 @@ use crate::backend::Backend;
 use crate::server::*;
 
 /// A directory with the list `plans`, in which the workers' user can keep copies.
-fn files() -> Scratch {
+pub(crate) fn files() -> Scratch {
     let files = Scratch::new();
     let for_all = std::fs::Permissions::from_mode(0o777);
     std::fs::set_permissions(&files.0, for_all).expect("the directory is this test's");

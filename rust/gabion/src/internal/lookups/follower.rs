@@ -243,6 +243,18 @@ impl Follower {
         }
     }
 
+    /// Takes what another process has finished saving, between two steps.
+    pub(super) fn take_copy(&mut self) {
+        if matches!(self.store.lock(), Lock::Busy) {
+            return;
+        }
+        let before = self.saved;
+        self.adopt();
+        if self.saved != before {
+            self.publish(self.record.confirmed_ms, None);
+        }
+    }
+
     fn is_due(&self, feed: &Feed) -> bool {
         let record = &self.record;
         let Some(version) = feed.version() else {

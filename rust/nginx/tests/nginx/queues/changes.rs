@@ -1,4 +1,4 @@
-//! The waiters of workers that a reload has replaced. spec: que-8
+//! Waiters follow reloads and lists. spec: que-8
 
 use super::*;
 
@@ -189,4 +189,40 @@ fn the_waiters_of_a_cap_keep_its_number_if_another_block_takes_its_name() {
     served.line.assert_contains("/other");
     wait_until_queued(&nginx, "zone", 1);
     assert!(backend.accept().is_none());
+}
+
+#[test]
+fn the_waiters_of_all_workers_keep_their_order_when_a_list_raises_their_limit() {
+    let backend = Backend::new();
+    let files = crate::lookups::files();
+    files.replace("plans", "a 1\n");
+    let policy = "attributes: {plan: {lookup: {from: arg_k, file: plans, copy_dir: .}}}
+limits:
+- {name: slots, domain: d, match: request, descriptors: [{key: arg_k}], concurrency: 1,
+   limit_from: plan, queue: {size: 20, timeout: 1h}}";
+    let http = site(
+        &format!(
+            "gabion_rules_file {}; gabion_exact_timeout max=60s;",
+            files.file("policy.yaml", policy).display()
+        ),
+        &format!(
+            "location /slots {{ gabion_domain d; proxy_pass http://{}; }}",
+            backend.address()
+        ),
+    );
+    let nginx = Nginx::start("4", &http.replace("PORT;", "PORT reuseport;"));
+    let mut running = vec![backend.open(nginx.port, "/slots?k=a").unwrap()];
+    let names = Vec::from_iter((0..12).map(|at| format!("waiter{at:02}")));
+    let mut waiters = Vec::new();
+    for (name, number) in names.iter().zip(1..) {
+        waiters.push((name.as_str(), waiter(&nginx, "slots", name, number)));
+    }
+    for limit in [4, 7, 10] {
+        files.replace("plans", &format!("a {limit}\n"));
+        let mut first = Vec::from_iter(waiters.drain(..3));
+        while !first.is_empty() {
+            running.push(backend.serve_any(&mut first));
+        }
+    }
+    wait_until_queued(&nginx, "slots", 3);
 }
