@@ -11,17 +11,24 @@ use crate::buckets::Member;
 use crate::counters::Counters;
 use crate::limits;
 
+/// What has made a total rise.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rise {
+    Remote,
+    /// This member's earlier hits, which a token bucket may have refilled long ago. spec: bkt-9
+    Base,
+}
+
 impl Pump {
     /// Raises a remote total in the table, less what a reset has forgiven. If its epoch is too far
     /// ahead for the table, it is published again when that begins. spec: pmp-11
     pub(super) fn raise<T: Counters + ?Sized>(
         &mut self,
-        table: &T,
-        node: &mut Node,
-        now: Now,
+        Member { table, node, now }: Member<'_, T>,
         (rule, key): (RuleIdx, Key),
         epoch: u64,
         total: u64,
+        rise: Rise,
     ) -> Publish {
         let RulePlan {
             plan, shared_from, ..
@@ -30,7 +37,7 @@ impl Pump {
             return Publish::Unchanged;
         }
         let total = total.saturating_sub(node.forgiven(rule, key, epoch));
-        let answer = if node.take_undated(rule, key, epoch) {
+        let answer = if node.take_undated(rule, key, epoch) || rise == Rise::Base {
             table.publish_undated(rule, key, epoch, total, now.cluster_ns)
         } else {
             table.publish_remote(rule, key, epoch, total, now.cluster_ns)
@@ -148,7 +155,8 @@ impl Pump {
         self.buckets.saw_half_used |= total.saturating_mul(plan.live_epochs) >= plan.limit / 2;
         let base = u64::from(self.bases.get(rule, epoch, key));
         let total = total.saturating_add(base);
-        if self.raise(table, node, now, (rule, key), epoch, total) == Publish::Absent {
+        let member = Member { table, node, now };
+        if self.raise(member, (rule, key), epoch, total, Rise::Remote) == Publish::Absent {
             self.claim(table, node, now, rule, key);
         }
     }

@@ -4,6 +4,7 @@ use gabion_node::{Input, Node, Now};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::DirtyRow;
 
+use super::inward::Rise;
 use super::{in_runs, Pump};
 use crate::bases::RowChange;
 use crate::buckets::Member;
@@ -131,7 +132,8 @@ impl Pump {
                 base = self.rebase(node, row, epoch, known - count);
                 let remote = node.remote_total(row.rule, row.key, epoch);
                 let total = remote.saturating_add(u64::from(base));
-                self.raise(table, node, now, (row.rule, row.key), epoch, total);
+                let member = Member { table, node, now };
+                self.raise(member, (row.rule, row.key), epoch, total, Rise::Base);
             }
             let own = base.saturating_add(count);
             if own > known {
@@ -165,15 +167,16 @@ impl Pump {
         self.stats.rows_adopted += 1;
         for epoch in self.rules[usize::from(row.rule)].kept(now.cluster_ns) {
             let known = node.own_count(row.rule, row.key, epoch);
-            let base = if claimed && known > 0 {
-                self.rebase(node, row, epoch, known)
+            let (base, rise) = if claimed && known > 0 {
+                (self.rebase(node, row, epoch, known), Rise::Base)
             } else {
-                self.bases.get(row.rule, epoch, row.key)
+                (self.bases.get(row.rule, epoch, row.key), Rise::Remote)
             };
             let remote = node.remote_total(row.rule, row.key, epoch);
             let total = remote.saturating_add(u64::from(base));
             if total > 0 {
-                self.raise(table, node, now, (row.rule, row.key), epoch, total);
+                let member = Member { table, node, now };
+                self.raise(member, (row.rule, row.key), epoch, total, rise);
             }
         }
     }

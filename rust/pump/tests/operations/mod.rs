@@ -139,6 +139,25 @@ fn the_first_local_hit_in_a_reclaimed_row_does_not_fold_old_remote_hits() {
     assert_eq!(pair.members[0].used(1), 9);
 }
 
+// spec: bkt-9
+#[test]
+fn a_members_own_old_hits_are_not_folded_as_new_when_they_return() {
+    let mut rules = rules(64, HOUR, HOUR, 100);
+    rules[0].plan = Plan::Gcra(GcraPlan::new(2, SECOND, 64, HOUR));
+    let mut pair = Pair::new(&rules);
+    assert!(pair.members[0].hit(1, 10) && pair.members[1].hit(1, 2));
+    pair.run(10 * SECOND);
+    pair.members[0].table = Table::private(1 << 20, &rules).unwrap();
+    pair.members[0].new_leader(2);
+    assert!(pair.members[0].hit(1, 1));
+    pair.introduce();
+    for _ in 0..3_000 {
+        pair.step();
+        assert!(pair.members[0].used(1) <= 1);
+    }
+    assert_eq!(pair.members[0].own(1), 10);
+}
+
 /// Resets key 1 after 30 hits, and then gives it 14.
 fn reset_and_hit_again(pair: &mut Pair) {
     assert!(pair.members[1].hit(1, 30));
