@@ -6,14 +6,15 @@
 
 use std::cell::Cell;
 
+use gabion::rule::attributes::Attributes;
+use gabion::rule::flag_name;
+use gabion::rule::internal::lists::{followed, revision};
 use gabion::table::denied::DeniedKeys;
 
 use super::lookups;
 use super::request::monotonic_ns;
 
-/// The name of the total that has the announced revision.
-const ANNOUNCED: u64 = u64::from_be_bytes(*b"lookups!");
-/// A worker of another configuration may never get that revision.
+/// A worker may never get the announced revision, as when its policy refuses that list.
 const PATIENCE_MAX_NS: u64 = 1_000_000_000;
 
 #[derive(Clone, Copy)]
@@ -28,19 +29,29 @@ thread_local! {
     static SEEN: Cell<Option<Seen>> = const { Cell::new(None) };
 }
 
+/// The name of the total that has the announced revision, unless no lookup follows a source.
+/// Configurations with other lookups have other revisions, so they do not share it.
+fn total_name(attributes: &Attributes) -> Option<u64> {
+    let names = followed(attributes).map(|lookup| flag_name(lookup.name));
+    let all = names.reduce(|all, name| all.rotate_left(1) ^ name)?;
+    Some(all ^ u64::from_be_bytes(*b"lookups!"))
+}
+
 /// Announces this worker's revision if it is new, or else starts to get that of another worker.
 /// Returns whether that is still worth waiting for.
-pub(super) fn catch_up(own: u64, totals: &DeniedKeys, patience_ns: u64) -> bool {
+pub(super) fn catch_up(attributes: &Attributes, totals: &DeniedKeys, patience_ns: u64) -> bool {
+    let Some(name) = total_name(attributes) else {
+        return false;
+    };
+    let own = revision(attributes);
     let before = SEEN.get();
-    if before.is_some_and(|seen| seen.own != own) {
-        totals.set_total(ANNOUNCED, own);
+    if before.is_none_or(|seen| seen.own != own) {
+        totals.set_total(name, own);
     }
-    let announced = totals.total(ANNOUNCED);
+    let announced = totals.total(name);
     let until_ns = match before {
-        // It is from before this worker started.
-        None => 0,
         Some(seen) if seen.announced == announced => seen.until_ns,
-        Some(_) => monotonic_ns() + patience_ns.min(PATIENCE_MAX_NS),
+        _ => monotonic_ns() + patience_ns.min(PATIENCE_MAX_NS),
     };
     SEEN.set(Some(Seen {
         own,

@@ -114,6 +114,7 @@ pub(super) extern "C" fn init_process(cycle: Cycle<'_>) -> ngx_int_t {
                 events::start(ready);
                 start(ready);
                 without_signals(|| lookups::follow(ready));
+                upkeep::catch_up_lists(ready);
             }
         }
         code::OK

@@ -97,28 +97,25 @@ pub(super) fn publish_limits(old: Option<&Ready>, new: Option<&Ready>) {
 /// Has this worker's waiters selected again after a reload, or a change of its own copy of a list.
 pub(super) fn recall_waiters(ready: &Ready) {
     let generation = totals(ready).map_or(0, newer_limits::generation);
-    let lists = lists_revision(ready);
-    catch_up_lists(ready, lists);
+    let lists = lists::revision(ready.catalog.table.attributes().attributes());
+    catch_up_lists(ready);
     if FOLLOWED.replace([generation, lists]) != [generation, lists] {
         with_leader(Leader::recall);
     }
 }
 
-fn lists_revision(ready: &Ready) -> u64 {
-    lists::revision(ready.catalog.table.attributes().attributes())
-}
-
 /// See [`list_lag::catch_up`].
-fn catch_up_lists(ready: &Ready, revision: u64) -> bool {
+pub(super) fn catch_up_lists(ready: &Ready) -> bool {
+    let attributes = ready.catalog.table.attributes().attributes();
     // The leader keeps the places of recalled waiters for twice as long.
     let patience_ns = ready.settings.exact.timeout.max_ns / 2;
-    totals(ready).is_some_and(|totals| list_lag::catch_up(revision, totals, patience_ns))
+    totals(ready).is_some_and(|totals| list_lag::catch_up(attributes, totals, patience_ns))
 }
 
 /// Whether this worker is about to get a list that another has.
 pub(super) fn awaits_lists() -> bool {
     let ready = Cycle::active().and_then(Cycle::ready);
-    ready.is_some_and(|ready| catch_up_lists(ready, lists_revision(ready)))
+    ready.is_some_and(catch_up_lists)
 }
 
 /// Brings resets and flags into this worker's zones that a reload has replaced. Call it before a
