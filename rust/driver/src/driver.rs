@@ -314,6 +314,14 @@ impl DriverHandle {
         self.shared.is_signed.load(Ordering::Relaxed)
     }
 
+    /// Whether it has been told to stop, and so may not read the table again.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn is_stopping(&self) -> bool {
+        *self.stop.borrow()
+    }
+
     /// Has the driver read the table now.
     ///
     /// Unstable.

@@ -1,7 +1,7 @@
 //! The POST routes: resets, bans, exemptions and flags. Each response says whether the change
 //! is cluster-wide.
 
-use gabion_driver::OrderError;
+use gabion_driver::{DriverHandle, OrderError};
 use gabion_node::Reach;
 use gabion_rule::internal::manual::Kind;
 use gabion_rule::Share;
@@ -45,11 +45,18 @@ async fn give(
     kind: Kind,
     request: &Request,
 ) -> Result<Response, Response> {
-    if request.names_client() {
-        clients::give(admin, controller, kind, request).await
+    let response = if request.names_client() {
+        clients::give(admin, controller, kind, request).await?
     } else {
-        manual::give(admin, controller, kind, request)
+        manual::give(admin, controller, kind, request)?
+    };
+    // Checked after the write, since a driver that stops later still reads it. spec: ban-22
+    if controller.driver.is_some_and(DriverHandle::is_stopping) {
+        let error =
+            "this member is stopping, so the command may be lost; repeat it at one that runs";
+        return Err(Response::coded(503, ErrorCode::Unavailable, error));
     }
+    Ok(response)
 }
 
 async fn set_flag(

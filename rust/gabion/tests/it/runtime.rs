@@ -277,6 +277,22 @@ fn a_command_does_its_work_off_the_serving_thread() {
     assert!(!limiter.check_key("k").is_allowed());
 }
 
+// spec: ban-22
+#[tokio::test]
+async fn a_member_that_has_left_confirms_no_ban() {
+    let (disk, token) = (Scratch::new(), "0123456789abcdef0123456789abcdef");
+    let builder = Limiter::builder(policy(&["name: a, burst: 9"]));
+    let limiter = builder.state_file(disk.0.join("state")).build().unwrap();
+    let admin = &mut limiter
+        .admin()
+        .token_file(disk.file("token", token))
+        .unwrap();
+    let ban = |key| format!("POST /ban?limiter=a&entry=key={key}&for=1h");
+    assert_eq!(call(admin, &ban("early"), token).await.0, 200);
+    assert!(limiter.shutdown(std::time::Duration::from_secs(60)));
+    assert_eq!(call(admin, &ban("late"), token).await.0, 503);
+}
+
 #[tokio::test]
 async fn the_admin_api_explains_resets_and_reloads() {
     let (disk, token) = (Scratch::new(), "0123456789abcdef0123456789abcdef");
