@@ -52,8 +52,7 @@ async fn give(
     };
     // Checked after the write, since a driver that stops later still reads it. spec: ban-22
     if controller.driver.is_some_and(DriverHandle::is_stopping) {
-        let error =
-            "this member is stopping, so the command may be lost; repeat it at one that runs";
+        let error = "this member is stopping or reloading, so the command may be lost; try again";
         return Err(Response::coded(503, ErrorCode::Unavailable, error));
     }
     Ok(response)
