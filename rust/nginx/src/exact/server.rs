@@ -1,8 +1,9 @@
 //! The leader's side: serves the workers' connections on the driver's event loop.
 
 use std::collections::HashMap;
-use std::future::poll_fn;
+use std::future::{poll_fn, Future};
 use std::io::{self, ErrorKind};
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -68,7 +69,6 @@ pub(crate) fn start(
         None
     };
     let collect = exact.collect.get().cloned();
-    tokio::spawn(recall_after(pause, Arc::clone(&owners)));
     let shared = Arc::clone(&owners);
     let gate = Arc::new(Gate::default());
     let server = Server {
@@ -104,12 +104,17 @@ pub(crate) fn start(
     Ok(Some(server))
 }
 
-/// During a new leader's pause, waiters are in no line and so miss every change. spec: que-8
-async fn recall_after(pause: Duration, owners: Arc<Owners>) {
-    tokio::time::sleep(pause).await;
-    // After a stall, the waiters' own timers have only just fired.
-    tokio::time::sleep(RETRY).await;
-    owners.recall();
+/// Has a waiter join its line, and recalls it before that can ask. During a new leader's pause it
+/// was in no line, and so has missed every change. spec: que-8
+async fn recalled(joining: impl Future<Output = Permit>, owners: &Owners) -> Permit {
+    let mut joining = pin!(joining);
+    match poll_fn(|cx| Poll::Ready(joining.as_mut().poll(cx))).await {
+        Poll::Ready(permit) => permit,
+        Poll::Pending => {
+            owners.recall();
+            joining.await
+        }
+    }
 }
 
 /// The id of this process's user, as the peer of a socket sees it.
@@ -268,15 +273,20 @@ impl Worker {
             self.waiting.insert(ticket, self.tasks.spawn(permit));
             return;
         }
+        let paused_until = asks_from.filter(|from| *from > Instant::now());
         let task = self.tasks.spawn(async move {
             // With one deadline, all waiters join their lines before any line asks.
-            if let Some(from) = asks_from.filter(|from| *from > Instant::now()) {
-                tokio::time::sleep_until(from).await;
+            if let Some(until) = paused_until {
+                tokio::time::sleep_until(until).await;
             }
             // Asking again keeps a reload from causing lapses.
             loop {
                 let is_starting = monotonic_ns() < starting_until_ns;
-                let permit = acquire(&owners, claims.clone(), queueing.clone(), None, None).await;
+                let asking = acquire(&owners, claims.clone(), queueing.clone(), None, None);
+                let permit = match (paused_until, &queueing) {
+                    (Some(_), Some(_)) => recalled(asking, &owners).await,
+                    _ => asking.await,
+                };
                 match Waited::of(permit.rulings()) {
                     Waited::Local(Lapse::NoOwner | Lapse::Timeout) if is_starting => drop(permit),
                     _ => return (ticket, permit),
