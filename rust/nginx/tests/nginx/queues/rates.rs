@@ -46,10 +46,8 @@ fn waiters_of_old_workers_follow_a_raised_rate_and_are_counted_by_the_new_ones()
     let [first, second, _third] =
         [1, 2, 3].map(|number| waiter(&nginx, "api", &format!("number{number}"), number));
     nginx.reload_while_busy(&limits(&backend, &rule.replace("burst=1", "burst=3")));
-    let mut served = [first, second].map(|client| backend.serve(client).line);
-    served.sort();
-    served[0].assert_contains("number1");
-    served[1].assert_contains("number2");
+    let mut clients = vec![("number1", first), ("number2", second)];
+    let _served = [(); 2].map(|()| backend.serve_any(&mut clients));
     let _late = waiter(&nginx, "api", "late", 2);
     assert!(backend.accept().is_none());
 }
