@@ -13,6 +13,8 @@ use crate::limits::EXACT_UNSENT_BYTES_MAX;
 pub(crate) struct Tickets<W> {
     open: BTreeMap<u64, Request<W>>,
     last: u64,
+    /// What `last` was at the latest recall without a leader.
+    last_leaderless: u64,
     /// Whether a change was noticed without a waiter. The next one then asks for the recall.
     owes_recall: bool,
     input: Vec<u8>,
@@ -68,6 +70,7 @@ impl<W> Tickets<W> {
         Tickets {
             open: BTreeMap::new(),
             last: 0,
+            last_leaderless: 0,
             owes_recall: false,
             input: Vec::new(),
             output: Vec::new(),
@@ -137,8 +140,9 @@ impl<W> Tickets<W> {
         }
     }
 
-    /// Wakes the requests in queues, to be selected again.
+    /// Without a leader, wakes the requests in queues to be selected again.
     pub(crate) fn recall(&mut self, mut wake: impl FnMut(W)) {
+        self.last_leaderless = self.last;
         for request in self.open.values_mut().filter(|own| own.queueing.is_some()) {
             if let Some(waiter) = request.waiter.take() {
                 for (_, ruling) in &mut request.rulings {
@@ -161,9 +165,10 @@ impl<W> Tickets<W> {
         }
     }
 
-    /// Whether a request has been woken only to be selected again.
+    /// Whether a request has been woken only to be selected again, by a leader that keeps its place
+    /// meanwhile. The next leader does not know of it, so after a change it must return at once.
     pub(crate) fn is_recalled(&self, ticket: u64) -> bool {
-        self.open.get(&ticket).is_some_and(Request::is_recalled)
+        ticket > self.last_leaderless && self.open.get(&ticket).is_some_and(Request::is_recalled)
     }
 
     /// Ignores further answers to a request. Returns whether it still lacked any.
