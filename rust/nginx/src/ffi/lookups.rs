@@ -4,7 +4,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use gabion::internal::lookups::{
-    inherit, load_once, Followers, Handoff, Occasion, Sources, PATIENCE, PROXY_PATIENCE,
+    inherit, load_once, Followers, Handback, Handoff, Occasion, Sources, PATIENCE, PROXY_PATIENCE,
 };
 use gabion::rule::RuleTable;
 
@@ -15,6 +15,7 @@ use super::log;
 /// What the master has prepared for the workers of the active configuration.
 struct Prepared {
     handoff: Handoff,
+    handback: Handback,
     activated: Instant,
 }
 
@@ -32,10 +33,17 @@ pub(super) fn prepare(old: Option<&Ready>, new: Option<&Ready>) {
     let Some(rules) = new.map(|new| &*new.catalog.table) else {
         return;
     };
+    let mut handback = Handback::default();
     if let (Some(old), Some(before)) = (old, before) {
         before.handoff.restore(&old.catalog.table);
         inherit(rules, &old.catalog.table);
+        handback = before.handback;
     }
+    let handback = handback.succeed(rules).unwrap_or_else(|error| {
+        let text = format!("waiters will not follow lookups that a reload edits: {error}");
+        log::say(log::ERROR, &text, "handoff_unavailable");
+        Handback::default()
+    });
     let handoff = Handoff::new(rules).unwrap_or_else(|error| {
         let text =
             format!("without a copy on disk, reloads will drop the entries of lookups: {error}");
@@ -44,6 +52,7 @@ pub(super) fn prepare(old: Option<&Ready>, new: Option<&Ready>) {
     });
     *lock(&PREPARED) = Some(Prepared {
         handoff,
+        handback,
         activated: Instant::now(),
     });
 }
@@ -69,6 +78,21 @@ pub(super) fn follow(ready: &Ready) {
         _ => Followers::start(rules, Occasion::Reload, PROXY_PATIENCE, handoff, events),
     };
     *lock(&FOLLOWERS) = Some(followers);
+}
+
+/// Does this worker's part of the [`Handback`].
+pub(super) fn hand_back(rules: &RuleTable, is_replaced: bool) {
+    match &mut *lock(&PREPARED) {
+        Some(own) if is_replaced => own.handback.take(rules),
+        Some(own) => own.handback.offer(rules),
+        None => {}
+    }
+}
+
+/// See [`Handback::revision`].
+pub(super) fn handed_back() -> u64 {
+    let prepared = lock(&PREPARED);
+    prepared.as_ref().map_or(0, |own| own.handback.revision())
 }
 
 /// See [`Followers::take_copies`].

@@ -44,6 +44,7 @@ pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
             let path = path.trim_end_matches('\0').into();
             ready.settings.old_pid_file.get_or_init(|| path);
         }
+        lookups::prepare(old, ready);
         reloads::activated(ready.and_then(|ready| ready.shared.get()));
         if let Some(old) = old {
             for zone in reloads::replaced_zones(old, ready) {
@@ -63,7 +64,6 @@ pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
         }
         open_channels(ready);
         events::activated(ready);
-        lookups::prepare(old, ready);
         // A single process has no worker that ends with the old configuration, whose memory is
         // about to be unmapped: its thread must not outlive it.
         if let Some(ready) = ready {

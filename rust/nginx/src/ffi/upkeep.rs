@@ -17,7 +17,7 @@ use super::event::Event;
 use super::handle::Owned;
 use super::leader::{with_leader, Leader};
 use super::request::worker;
-use super::{caught, list_lag, log};
+use super::{caught, list_lag, log, lookups};
 use crate::exact::Collect;
 use crate::limits::SLOT_REAP_MS;
 use crate::relay::Sink;
@@ -26,7 +26,7 @@ use crate::{newer_limits, orders};
 thread_local! {
     static TIMER: Event<'static> = Owned::<ngx_event_t>::leak();
     /// What [`recall_waiters`] has last seen.
-    static FOLLOWED: Cell<[u64; 2]> = const { Cell::new([0; 2]) };
+    static FOLLOWED: Cell<[u64; 3]> = const { Cell::new([0; 3]) };
     /// What [`follow_commands`] has last seen.
     static COMMANDS: Cell<u64> = const { Cell::new(0) };
 }
@@ -99,17 +99,23 @@ pub(super) fn recall_waiters(ready: &Ready) {
     let generation = totals(ready).map_or(0, newer_limits::generation);
     let lists = lists::revision(ready.catalog.table.attributes().attributes());
     catch_up_lists(ready);
-    if FOLLOWED.replace([generation, lists]) != [generation, lists] {
+    let present = [generation, lists, lookups::handed_back()];
+    if FOLLOWED.replace(present) != present {
         with_leader(Leader::recall);
     }
 }
 
-/// See [`list_lag::catch_up`].
+/// Exchanges lists with the other workers. Returns as [`list_lag::catch_up`].
 pub(super) fn catch_up_lists(ready: &Ready) -> bool {
+    let Some(totals) = totals(ready) else {
+        return false;
+    };
+    let is_replaced = newer_limits::generation(totals) != ready.generation.get();
+    lookups::hand_back(&ready.catalog.table, is_replaced);
     let attributes = ready.catalog.table.attributes().attributes();
     // The leader keeps the places of recalled waiters for twice as long.
     let patience_ns = ready.settings.exact.timeout.max_ns / 2;
-    totals(ready).is_some_and(|totals| list_lag::catch_up(attributes, totals, patience_ns))
+    list_lag::catch_up(attributes, totals, patience_ns)
 }
 
 /// Whether this worker is about to get a list that another has.

@@ -6,7 +6,7 @@
 use std::cell::{Cell, OnceCell};
 use std::net::IpAddr;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arrayvec::ArrayVec;
 
@@ -14,7 +14,7 @@ use super::address::AddressText;
 use super::client::{client, Client};
 use super::derived::{networks_named, Attributes, Derivation, LookupTable};
 use super::glob::Glob;
-use super::list::{List, Listed};
+use super::list::{List, Listed, Snapshot};
 use super::networks::Networks;
 use super::value::{AttributeRef, Found, Values};
 use crate::error::RuleError;
@@ -87,7 +87,8 @@ impl SourceNames {
 #[derive(Clone, Debug, Default)]
 pub struct BoundAttributes {
     attributes: Attributes,
-    steps: Vec<Step>,
+    /// Each with what [`BoundAttributes::supersede`] has put in its place.
+    steps: Vec<(Step, OnceLock<Step>)>,
 }
 
 /// A [`Derivation`] with its input names resolved.
@@ -104,6 +105,15 @@ enum Step {
     List(AttributeRef, Arc<List>),
     /// A list of networks, and the derived attribute to look up in it.
     Networks(u8, Arc<List>),
+}
+
+impl Step {
+    fn of_list(from: AttributeRef, list: Arc<List>) -> Step {
+        match from {
+            AttributeRef::Derived(index) if list.has_networks => Step::Networks(index, list),
+            _ => Step::List(from, list),
+        }
+    }
 }
 
 /// The trusted proxies: those that are written, and those of lookups.
@@ -156,16 +166,13 @@ impl BoundAttributes {
                 }
                 Derivation::Lookup { from, values } => {
                     let from = bound.reference(from.as_bytes(), names)?;
-                    match (values.list(), from) {
-                        (Some(list), AttributeRef::Derived(index)) if list.has_networks => {
-                            Step::Networks(index, Arc::clone(list))
-                        }
-                        (Some(list), _) => Step::List(from, Arc::clone(list)),
-                        (None, _) => Step::Lookup(from, values.clone()),
+                    match values.list() {
+                        Some(list) => Step::of_list(from, Arc::clone(list)),
+                        None => Step::Lookup(from, values.clone()),
                     }
                 }
             };
-            bound.steps.push(step);
+            bound.steps.push((step, OnceLock::new()));
         }
         Ok(bound)
     }
@@ -219,13 +226,31 @@ impl BoundAttributes {
     /// Unstable.
     #[doc(hidden)]
     pub fn trusts_any_of(&self, network: Network) -> bool {
-        self.steps.iter().any(|step| match step {
+        self.steps.iter().any(|(step, _)| match step {
             Step::Client { trusted, .. } => {
                 let mut lists = trusted.lists.iter();
                 trusted.networks.overlaps(network) || lists.any(|list| list.overlaps(network))
             }
             _ => false,
         })
+    }
+
+    /// Has requests read these entries in place of those of the lookup at `index`. spec: que-8
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn supersede(&self, index: usize, entries: Arc<Snapshot>) {
+        let (declared, newer) = &self.steps[index];
+        let (from, has_networks) = match declared {
+            Step::Lookup(from, _) => (*from, false),
+            Step::List(from, list) => (*from, list.has_networks),
+            Step::Networks(from, _) => (AttributeRef::Derived(*from), true),
+            Step::Client { .. } | Step::Capture(..) => return,
+        };
+        let newer = newer.get_or_init(|| Step::of_list(from, List::new(None, has_networks).into()));
+        if let Step::List(_, list) | Step::Networks(_, list) = newer {
+            list.replace(entries);
+        }
     }
 
     /// The attributes that were bound.
@@ -349,7 +374,7 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
     /// Unstable.
     #[doc(hidden)]
     pub fn client_address(&self) -> Option<IpAddr> {
-        for step in &self.bound.steps {
+        for (step, _) in &self.bound.steps {
             if let Step::Client {
                 peer,
                 forwarded,
@@ -397,8 +422,8 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
     #[inline(never)]
     fn fill<'c>(&self, cell: &'c OnceCell<Derived<'r>>, index: u8) -> Option<&'c Derived<'r>> {
         // Cannot fail: there are no cycles, so `derive` does not set this cell.
-        let step = self.bound.steps.get(usize::from(index))?;
-        let _ = cell.set(self.derive(step));
+        let (declared, newer) = self.bound.steps.get(usize::from(index))?;
+        let _ = cell.set(self.derive(newer.get().unwrap_or(declared)));
         cell.get()
     }
 

@@ -17,7 +17,9 @@ use crate::table::{RuleIdx, RuleTable};
 /// The largest `size`. It leaves room for other keys among all the waiters of a member.
 pub const SIZE_MAX: u32 = 10_000;
 const TIMEOUT_DEFAULT_NS: u64 = 60_000_000_000;
-const TIMEOUT_RANGE_NS: std::ops::RangeInclusive<u64> = 1_000_000..=3_600_000_000_000;
+/// The longest `timeout`.
+pub const TIMEOUT_MAX_NS: u64 = 3_600_000_000_000;
+const TIMEOUT_RANGE_NS: std::ops::RangeInclusive<u64> = 1_000_000..=TIMEOUT_MAX_NS;
 
 /// How requests wait for a slot or for quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

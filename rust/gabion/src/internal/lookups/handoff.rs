@@ -1,17 +1,18 @@
-//! Passes entries from forked workers to those of the next configuration, without a disk.
-//! spec: lkp-8
+//! Passes entries between the forked workers of successive configurations, without a disk.
 //!
-//! The parent makes a file in memory for each lookup. A worker writes there only what it cannot
-//! save on disk: the entries' digest, the time at which they were last current, and the entries.
+//! The parent makes a file in memory for each lookup. It has the entries' digest, the time at which
+//! they were last current, and the entries.
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use gabion_rule::internal::lists::{followed, Snapshot, Status};
+use gabion_rule::attributes::Derivation;
+use gabion_rule::internal::lists::{entries_of, followed, list_of, Snapshot, Status};
+use gabion_rule::internal::queue::TIMEOUT_MAX_NS;
 use gabion_rule::RuleTable;
 use rustix::fs::{fcntl_lock, memfd_create, FlockOperation, MemfdFlags};
 
@@ -21,7 +22,7 @@ const ENTRIES_AT: u64 = 16;
 const LOCK_ATTEMPTS: u32 = 50;
 const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
-/// The files of one configuration.
+/// Passes what workers cannot save on disk to those of the next configuration. spec: lkp-8
 #[derive(Debug, Default)]
 pub struct Handoff(BTreeMap<String, Spare>);
 
@@ -31,8 +32,7 @@ impl Handoff {
     pub fn new(rules: &RuleTable) -> io::Result<Handoff> {
         let mut all = BTreeMap::new();
         for lookup in followed(rules.attributes().attributes()) {
-            let file = memfd_create("gabion-lookup", MemfdFlags::CLOEXEC)?;
-            all.insert(lookup.name.to_owned(), Spare(Arc::new(file.into())));
+            all.insert(lookup.name.to_owned(), Spare::new()?);
         }
         Ok(Handoff(all))
     }
@@ -56,11 +56,125 @@ impl Handoff {
     }
 }
 
+/// Passes the entries of lookups that a reload has edited back to the workers that it has replaced,
+/// for their waiters. spec: que-8
+#[derive(Debug, Default)]
+pub struct Handback(BTreeMap<Identity, Channel>);
+
+/// What a lookup has in common with its successor.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Identity {
+    name: String,
+    from: String,
+    has_networks: bool,
+}
+
+#[derive(Debug)]
+struct Channel {
+    file: Spare,
+    /// The lookup's position among the attributes.
+    index: usize,
+    declared: Derivation,
+    /// When the waiters that need the entries have all timed out.
+    needed_until: Option<Instant>,
+    /// The digests of what this process has last written and read.
+    offered: Option<u64>,
+    taken: Option<u64>,
+}
+
+impl Channel {
+    fn is_needed(&self) -> bool {
+        self.needed_until.is_some_and(|end| Instant::now() < end)
+    }
+}
+
+impl Handback {
+    /// That of the next configuration. The parent calls it before any worker counts as replaced.
+    ///
+    /// # Errors
+    /// The system refuses a file.
+    pub fn succeed(mut self, rules: &RuleTable) -> io::Result<Handback> {
+        let mut next = Handback::default();
+        if !rules.any_queues() {
+            return Ok(next);
+        }
+        let end = Instant::now() + Duration::from_nanos(TIMEOUT_MAX_NS);
+        for (index, attribute) in rules.attributes().attributes().iter().enumerate() {
+            let declared @ Derivation::Lookup { from, .. } = &attribute.derivation else {
+                continue;
+            };
+            let identity = Identity {
+                name: attribute.name.clone(),
+                from: from.clone(),
+                has_networks: list_of(attribute).is_some_and(|list| list.has_networks),
+            };
+            let (file, is_needed) = match self.0.remove(&identity) {
+                Some(old) if old.is_needed() => (old.file, true),
+                Some(old) => {
+                    old.file.0.set_len(0)?;
+                    (old.file, old.declared != *declared)
+                }
+                None => (Spare::new()?, false),
+            };
+            let channel = Channel {
+                file,
+                index,
+                declared: declared.clone(),
+                needed_until: is_needed.then_some(end),
+                offered: None,
+                taken: None,
+            };
+            next.0.insert(identity, channel);
+        }
+        Ok(next)
+    }
+
+    /// In a worker of the active configuration, writes the entries that have changed.
+    pub fn offer(&mut self, rules: &RuleTable) {
+        for channel in self.0.values_mut().filter(|own| own.is_needed()) {
+            let attribute = rules.attributes().attributes().iter().nth(channel.index);
+            // Written `values` never change, and their entries take time to build.
+            let due = attribute.filter(|own| channel.offered.is_none() || list_of(own).is_some());
+            let Some(entries) = due.and_then(entries_of) else {
+                continue;
+            };
+            if channel.offered.replace(entries.digest()) != Some(entries.digest()) {
+                channel.file.keep(&entries, 0);
+            }
+        }
+    }
+
+    /// A number that changes with what this worker has taken.
+    pub fn revision(&self) -> u64 {
+        let digests = self.0.values().filter_map(|own| own.taken);
+        digests.fold(0, |all, digest| all.rotate_left(1) ^ digest)
+    }
+
+    /// In a replaced worker, has requests read what has been offered.
+    pub fn take(&mut self, rules: &RuleTable) {
+        for channel in self.0.values_mut() {
+            let digest = channel.file.number_at(0).ok();
+            if digest.is_none() || digest == channel.taken {
+                continue;
+            }
+            if let Some((entries, _)) = channel.file.read() {
+                rules.attributes().supersede(channel.index, entries.into());
+                channel.taken = digest;
+            }
+        }
+    }
+}
+
 /// The file of one lookup.
 #[derive(Clone, Debug)]
 pub(super) struct Spare(Arc<File>);
 
 impl Spare {
+    fn new() -> io::Result<Spare> {
+        let file = memfd_create("gabion-lookup", MemfdFlags::CLOEXEC)?;
+        Ok(Spare(Arc::new(file.into())))
+    }
+
     /// Runs `body` under a lock that belongs to the process, since forks share the open file.
     fn locked<T>(&self, kind: FlockOperation, body: impl FnOnce() -> io::Result<T>) -> Option<T> {
         for _ in 0..LOCK_ATTEMPTS {

@@ -191,38 +191,66 @@ fn the_waiters_of_a_cap_keep_its_number_if_another_block_takes_its_name() {
     assert!(backend.accept().is_none());
 }
 
-#[test]
-fn the_waiters_of_all_workers_keep_their_order_when_a_list_raises_their_limit() {
+/// Has 12 requests wait in four workers. Each of `sources` is then given to their lookup in turn,
+/// with a reload if it differs from the last. Each time the limit, `N` in a source, rises by two.
+fn check_order_under_lookups(sources: &[&str]) {
     let backend = Backend::new();
     let files = crate::lookups::files();
-    files.replace("plans", "a 1\n");
-    let policy = "attributes: {plan: {lookup: {from: arg_k, file: plans, copy_dir: .}}}
+    let configure = |source: &str, limit: u32| {
+        let mut source = source.replace('N', &limit.to_string());
+        if let Some(name) = source.strip_prefix("file: ") {
+            files.replace(name, &format!("a {limit}\n"));
+            source += ", copy_dir: .";
+        }
+        let policy = format!(
+            "attributes: {{plan: {{lookup: {{from: arg_k, {source}}}}}}}
 limits:
-- {name: slots, domain: d, match: request, descriptors: [{key: arg_k}], concurrency: 1,
-   limit_from: plan, queue: {size: 20, timeout: 1h}}";
+- {{name: slots, domain: d, match: request, descriptors: [{{key: arg_k}}], concurrency: 1,
+   limit_from: plan, queue: {{size: 20, timeout: 1h}}}}"
+        );
+        files.replace("policy.yaml", &policy);
+        policy
+    };
+    let mut policy = configure(sources[0], 1);
     let http = site(
         &format!(
-            "gabion_rules_file {}; gabion_exact_timeout max=60s;",
-            files.file("policy.yaml", policy).display()
+            "gabion_rules_file {}; gabion_exact_timeout max=60s; proxy_read_timeout 1h;",
+            files.0.join("policy.yaml").display()
         ),
         &format!(
             "location /slots {{ gabion_domain d; proxy_pass http://{}; }}",
             backend.address()
         ),
-    );
-    let nginx = Nginx::start("4", &http.replace("PORT;", "PORT reuseport;"));
+    )
+    .replace("PORT;", "PORT reuseport;");
+    let nginx = Nginx::start("4", &http);
     let mut running = vec![backend.open(nginx.port, "/slots?k=a").unwrap()];
     let names = Vec::from_iter((0..12).map(|at| format!("waiter{at:02}")));
     let mut waiters = Vec::new();
     for (name, number) in names.iter().zip(1..) {
         waiters.push((name.as_str(), waiter(&nginx, "slots", name, number)));
     }
-    for limit in [4, 7, 10] {
-        files.replace("plans", &format!("a {limit}\n"));
-        let mut first = Vec::from_iter(waiters.drain(..3));
+    for (source, limit) in sources[1..].iter().zip((3..).step_by(2)) {
+        let before = std::mem::replace(&mut policy, configure(source, limit));
+        if before != policy {
+            nginx.reload_while_busy(&http);
+        }
+        let mut first = Vec::from_iter(waiters.drain(..2));
         while !first.is_empty() {
             running.push(backend.serve_any(&mut first));
         }
     }
-    wait_until_queued(&nginx, "slots", 3);
+    wait_until_queued(&nginx, "slots", waiters.len().try_into().unwrap());
+}
+
+#[test]
+fn the_waiters_of_all_workers_keep_their_order_when_a_list_raises_their_limit() {
+    check_order_under_lookups(&["file: plans"; 4]);
+}
+
+#[test]
+fn waiters_follow_a_lookup_that_reloads_edit() {
+    let written = "values: {a: 'N'}";
+    check_order_under_lookups(&[written, written, "file: plans", "file: plans"]);
+    check_order_under_lookups(&["file: plans", "file: moved", "file: moved", written]);
 }
