@@ -45,6 +45,7 @@ use feed::Feed;
 use follower::Follower;
 use former::FormerFile;
 pub(crate) use former::{billed_rules, counts_by, set_clocks};
+pub use former::{compare_with_copies, newly_written};
 pub use handoff::{Handback, Handoff};
 pub(crate) use log::WITHOUT_COPY;
 pub use once::{load_once, Loaded, Sources};

@@ -122,7 +122,18 @@ fn a_policy_that_is_rolled_back_keeps_the_latest_entries() {
 // spec: use-7
 #[test]
 fn every_worker_exports_a_key_that_left_the_policy_before_a_restart() {
+    check_export_after_reload("values: {ann: pro, bob: pro}");
+}
+
+#[test]
+fn a_key_that_left_when_a_file_became_values_is_exported() {
+    check_export_after_reload("file: plans, copy_dir: .");
+}
+
+/// Replaces a source that has ann and bob by `values` without bob.
+fn check_export_after_reload(source: &str) {
     let files = files();
+    files.replace("plans", "ann pro\nbob pro\n");
     let backend = Backend::new();
     let admin = tcp_port();
     files.file("token", "0123456789abcdef");
@@ -134,7 +145,8 @@ fn every_worker_exports_a_key_that_left_the_policy_before_a_restart() {
             dir = files.0.display()
         )
     };
-    let nginx = Nginx::start("1", &with("values: {ann: pro, bob: pro}"));
+    let nginx = Nginx::start("1", &with(source));
+    wait_for("the list", || limit_of(&nginx, "ann") == 200);
     assert_eq!(nginx.statuses("/gif?k=bob", 3), [200; 3]);
     let without_bob = with("values: {ann: pro}");
     nginx.reload(&without_bob);

@@ -10,15 +10,16 @@ use gabion_admit::internal::period::{Periods, DAY_NS};
 use gabion_rule::attributes::Attribute;
 use gabion_rule::internal::attributes::follows;
 use gabion_rule::internal::lists::{
-    entries_of, former_of, list_of, Dating, Departure, Departures, Followed, Former, Snapshot,
-    ARRIVALS_MAX,
+    entries_of, followed, former_of, list_of, Dating, Departure, Departures, Followed, Former,
+    Snapshot, ARRIVALS_MAX,
 };
 use gabion_rule::{Rule, RuleIdx, RuleTable};
 use gabion_table::SubSpec;
 use serde::{Deserialize, Serialize};
 
-use super::copy::{name_in_policy, name_of};
+use super::copy::{name_in_policy, name_of, Store};
 use super::directory::{Directory, Lock, Watched};
+use super::reader::Reader;
 use super::{returns, unix_ms};
 use crate::internal::history::{rule_id, SECOND_NS};
 
@@ -316,6 +317,38 @@ pub(super) fn inherit(rules: &RuleTable, before: &RuleTable) {
         };
         if let (Some(old), Some(new)) = (entries_of(old), entries_of(attribute)) {
             tracked.compare(&old, &new);
+        }
+    }
+}
+
+/// Each lookup whose entries are written in the policy, with a predecessor that had a source.
+pub fn newly_written<'r>(
+    rules: &'r RuleTable,
+    before: &'r RuleTable,
+) -> impl Iterator<Item = (&'r Attribute, Followed<'r>)> {
+    let attributes = rules.attributes().attributes().iter();
+    let written = attributes.filter(|own| former_of(own).is_some() && list_of(own).is_none());
+    written.filter_map(|attribute| {
+        let name = &predecessor(attribute, rules, before)?.name;
+        let old = followed(before.attributes().attributes()).find(|old| old.name == name)?;
+        Some((attribute, old))
+    })
+}
+
+/// Records the entries that the [`newly_written`] lookups have lost, in a worker whose parent has
+/// not followed their sources.
+pub fn compare_with_copies(rules: &RuleTable, before: &RuleTable) {
+    for (attribute, old) in newly_written(rules, before) {
+        let Some(tracked) = Tracked::of(rules, attribute) else {
+            continue;
+        };
+        if let Some(mut file) = FormerFile::new(before, old) {
+            file.load();
+            tracked.merge(&file.tracked.former.all());
+        }
+        let (_, copy) = Store::new(old, Reader::new(before, old).fingerprint()).updates();
+        if let (Some(copy), Some(new)) = (copy, entries_of(attribute)) {
+            tracked.compare(&copy, &new);
         }
     }
 }
