@@ -293,8 +293,8 @@ fn tiers(rule: &Rule) -> impl Iterator<Item = &[u8]> {
 pub(crate) enum Source<'s> {
     /// The tier with this value, or the rule itself.
     Tier(&'s [u8]),
-    /// Its `limit_from`, which a reload does not change.
-    Attribute,
+    /// This value of its `limit_from`, which stands unless a newer tier has that name.
+    Attribute(&'s [u8]),
     /// The `gabion_limit_conn` of this level.
     Cap(LevelId),
 }
@@ -321,7 +321,7 @@ pub(crate) fn present(
     }
     let limit = match source {
         Source::Tier(tier) => totals.limit(tier).or_else(|| totals.limit(b"")),
-        Source::Attribute => None,
+        Source::Attribute(value) => totals.limit(value),
         Source::Cap(level) => return totals.cap(*level),
     };
     let queue = totals.queue(LevelId::default());

@@ -45,8 +45,8 @@ impl<R: RequestContext> lifecycle::Host for Evaluator<'_, R> {
             let own = own_limits::limit_from(&self.bound(rule).rule);
             let own = own.map(|name| self.attribute_of(rule, name));
             let is_tier = |value: &[u8]| tiers.all().iter().any(|tier| tier.value == value);
-            if own.is_some_and(|own| !own.is_empty() && !is_tier(&own)) {
-                return read(&Source::Attribute);
+            if let Some(own) = own.filter(|own| !own.is_empty() && !is_tier(own)) {
+                return read(&Source::Attribute(&own));
             }
             read(&Source::Tier(&self.attribute_of(rule, tiers.by())))
         })

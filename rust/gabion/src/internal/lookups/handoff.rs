@@ -72,8 +72,8 @@ struct Identity {
 #[derive(Debug)]
 struct Channel {
     file: Spare,
-    /// The lookup's position among the attributes.
-    index: usize,
+    /// The lookup's position among the attributes, unless a reload has removed it.
+    index: Option<usize>,
     declared: Derivation,
     /// When the waiters that need the entries have all timed out.
     needed_until: Option<Instant>,
@@ -98,6 +98,9 @@ impl Handback {
         if !rules.any_queues() {
             return Ok(next);
         }
+        for idle in self.0.values().filter(|own| !own.is_needed()) {
+            idle.file.0.set_len(0)?;
+        }
         let end = Instant::now() + Duration::from_nanos(TIMEOUT_MAX_NS);
         for (index, attribute) in rules.attributes().attributes().iter().enumerate() {
             let declared @ Derivation::Lookup { from, .. } = &attribute.derivation else {
@@ -108,17 +111,13 @@ impl Handback {
                 from: from.clone(),
                 has_networks: list_of(attribute).is_some_and(|list| list.has_networks),
             };
-            let (file, is_needed) = match self.0.remove(&identity) {
-                Some(old) if old.is_needed() => (old.file, true),
-                Some(old) => {
-                    old.file.0.set_len(0)?;
-                    (old.file, old.declared != *declared)
-                }
-                None => (Spare::new()?, false),
+            let (is_needed, file) = match self.0.remove(&identity) {
+                Some(old) => (old.is_needed() || old.declared != *declared, old.file),
+                None => (false, Spare::new()?),
             };
             let channel = Channel {
                 file,
-                index,
+                index: Some(index),
                 declared: declared.clone(),
                 needed_until: is_needed.then_some(end),
                 offered: None,
@@ -126,13 +125,23 @@ impl Handback {
             };
             next.0.insert(identity, channel);
         }
+        // A rollback may bring these back.
+        for (identity, mut removed) in self.0 {
+            if removed.index.take().is_some() {
+                removed.needed_until = Some(end);
+            }
+            if removed.is_needed() {
+                next.0.insert(identity, removed);
+            }
+        }
         Ok(next)
     }
 
     /// In a worker of the active configuration, writes the entries that have changed.
     pub fn offer(&mut self, rules: &RuleTable) {
         for channel in self.0.values_mut().filter(|own| own.is_needed()) {
-            let attribute = rules.attributes().attributes().iter().nth(channel.index);
+            let mut all = rules.attributes().attributes().iter();
+            let attribute = channel.index.and_then(|index| all.nth(index));
             // Written `values` never change, and their entries take time to build.
             let due = attribute.filter(|own| channel.offered.is_none() || list_of(own).is_some());
             let Some(entries) = due.and_then(entries_of) else {
@@ -153,12 +162,15 @@ impl Handback {
     /// In a replaced worker, has requests read what has been offered.
     pub fn take(&mut self, rules: &RuleTable) {
         for channel in self.0.values_mut() {
+            let Some(index) = channel.index else {
+                continue;
+            };
             let digest = channel.file.number_at(0).ok();
             if digest.is_none() || digest == channel.taken {
                 continue;
             }
             if let Some((entries, _)) = channel.file.read() {
-                rules.attributes().supersede(channel.index, entries.into());
+                rules.attributes().supersede(index, entries.into());
                 channel.taken = digest;
             }
         }

@@ -254,3 +254,39 @@ fn waiters_follow_a_lookup_that_reloads_edit() {
     check_order_under_lookups(&[written, written, "file: plans", "file: plans"]);
     check_order_under_lookups(&["file: plans", "file: moved", "file: moved", written]);
 }
+
+#[test]
+fn waiters_follow_a_lookup_that_returns_with_the_name_of_a_new_tier() {
+    let backend = Backend::new();
+    let files = crate::lookups::files();
+    let http = |value: Option<&str>, option: &str| {
+        let lookup = value.map_or_else(String::new, |value| {
+            format!("attributes: {{plan: {{lookup: {{from: arg_k, values: {{a: {value}}}}}}}}}")
+        });
+        let policy = format!(
+            "{lookup}
+limits:
+- {{name: slots, domain: d, match: request, descriptors: [{{key: arg_k}}], concurrency: 1,
+   {option} queue: {{size: 5, timeout: 1h}}}}"
+        );
+        site(
+            &format!(
+                "gabion_rules_file {}; proxy_read_timeout 1h;",
+                files.file("policy.yaml", &policy).display()
+            ),
+            &format!(
+                "location /slots {{ gabion_domain d; proxy_pass http://{}; }}",
+                backend.address()
+            ),
+        )
+    };
+    let nginx = Nginx::start("1", &http(Some("1"), "limit_from: plan,"));
+    let _running = backend.open(nginx.port, "/slots?k=a").unwrap();
+    let first = waiter(&nginx, "slots", "first", 1);
+    let _second = waiter(&nginx, "slots", "second", 2);
+    nginx.reload_while_busy(&http(None, ""));
+    nginx.reload_while_busy(&http(Some("pro"), "tiers: {by: plan, rates: {pro: 2}},"));
+    let served = backend.serve(first);
+    served.line.assert_contains("first");
+    wait_until_queued(&nginx, "slots", 1);
+}
