@@ -14,6 +14,8 @@ use gabion::table::denied::DeniedKeys;
 
 /// The name of the total that counts activations.
 const GENERATION: u64 = u64::from_be_bytes(*b"reloads!");
+/// That of the generation whose workers have yet to load their lookups; 0 for none.
+const STARTING: u64 = u64::from_be_bytes(*b"starting");
 /// A queue's size is stored above this many bits of its timeout.
 const TIMEOUT_BITS: u32 = 44;
 /// In place of the number of a `gabion_limit_conn` that its level no longer enforces.
@@ -92,6 +94,9 @@ enum Total<'t> {
     /// That of a level's cap, or at the top level the rule's.
     Queue(LevelId),
     Number(LevelId),
+    /// The [`hash_of`] the attribute that it reads for each purpose; 0 for none.
+    LimitFrom,
+    TierBy,
     /// The two words of a tier's limit. The rule's own has the empty value.
     Kind(&'t [u8]),
     Amount(&'t [u8]),
@@ -109,6 +114,8 @@ impl Totals<'_> {
             Total::Fate => "enforced".to_owned(),
             Total::Queue(level) => format!("queue {level:?}"),
             Total::Number(level) => format!("number {level:?}"),
+            Total::LimitFrom => "limit from".to_owned(),
+            Total::TierBy => "tier by".to_owned(),
             Total::Kind(tier) => format!("kind {}", tier.escape_ascii()),
             Total::Amount(tier) => format!("amount {}", tier.escape_ascii()),
         };
@@ -151,6 +158,32 @@ impl Totals<'_> {
             },
             _ => return None,
         })
+    }
+
+    /// A waiter's value of the attribute in `total`. One that its worker does not know is taken for
+    /// a new name of `own`.
+    fn value(&self, total: Total<'_>, own: Option<&[u8]>, waiter: &Waiter<'_>) -> Option<Vec<u8>> {
+        let hash = Some(self.get(total)).filter(|hash| *hash != 0)?;
+        let derived = waiter.table.attributes().attributes().iter();
+        let derived = derived.map(|attribute| attribute.name.as_bytes());
+        let mut names = own
+            .into_iter()
+            .chain(derived)
+            .chain(waiter.table.sources().iter());
+        let name = names.find(|name| hash_of(name) == hash).or(own)?;
+        Some((waiter.value)(name)).filter(|value| !value.is_empty())
+    }
+
+    fn limit_of(&self, waiter: &Waiter<'_>) -> Option<OwnLimit> {
+        let rule = waiter.rule;
+        let tier = self.value(Total::TierBy, tier_by(rule), waiter);
+        let of_tier = tier.as_ref().and_then(|tier| self.limit(tier));
+        let own = self.value(Total::LimitFrom, own_limits::limit_from(rule), waiter);
+        if of_tier.is_some() && own == tier {
+            return of_tier;
+        }
+        let own = own.and_then(|value| own_limits::of_value(rule, &value));
+        own.or(of_tier).or_else(|| self.limit(b""))
     }
 
     fn set_queue(&self, level: LevelId, queue: Option<Queue>) {
@@ -214,6 +247,18 @@ pub(crate) fn begin(keys: &DeniedKeys) -> u64 {
     generation(keys)
 }
 
+/// Whether the newest limits may belong with entries of lookups that no worker has yet.
+pub(crate) fn is_starting(keys: &DeniedKeys) -> bool {
+    keys.total(STARTING) != 0
+}
+
+/// A worker of this generation has loaded its lookups, or has stopped waiting for them.
+pub(crate) fn note_started(keys: &DeniedKeys, generation: u64) {
+    if (1..=generation).contains(&keys.total(STARTING)) {
+        keys.set_total(STARTING, 0);
+    }
+}
+
 /// Describes what `new` makes of the rules that have a queue in `old`, and starts a generation.
 /// `new` is `None` for a configuration without the module.
 pub(crate) fn publish(
@@ -221,6 +266,8 @@ pub(crate) fn publish(
     new: Option<(&RuleTable, &Enforced)>,
     keys: &DeniedKeys,
 ) {
+    let has_queues = new.is_some_and(|(table, _)| table.any_queues());
+    keys.set_total(STARTING, if has_queues { generation(keys) + 1 } else { 0 });
     let mut newer = Vec::new();
     if let Some((table, enforced)) = new {
         for at in &enforced.rules {
@@ -251,6 +298,9 @@ pub(crate) fn publish(
                     let now = heir.enforced.caps_named(name, heir.at);
                     totals.set_caps(name, &old_enforced.caps_named(name, at), &now);
                 }
+                let limit_from = own_limits::limit_from(heir.rule);
+                totals.set(Total::LimitFrom, limit_from.map_or(0, hash_of));
+                totals.set(Total::TierBy, tier_by(heir.rule).map_or(0, hash_of));
                 for tier in tiers(before).chain(tiers(heir.rule)).chain([&b""[..]]) {
                     totals.set_limit(tier, own_limits::of_tier(heir.rule, tier));
                 }
@@ -289,12 +339,26 @@ fn tiers(rule: &Rule) -> impl Iterator<Item = &[u8]> {
     all.map(|tier| &*tier.value)
 }
 
+fn tier_by(rule: &Rule) -> Option<&[u8]> {
+    Some(rule.tiers.as_ref()?.by())
+}
+
+fn hash_of(attribute: &[u8]) -> u64 {
+    flag_name(&String::from_utf8_lossy(attribute))
+}
+
+/// A request under a rule of its own worker.
+pub(crate) struct Waiter<'w> {
+    pub(crate) table: &'w RuleTable,
+    pub(crate) rule: &'w Rule,
+    /// Its value of the attribute with a name. Empty if it has none.
+    pub(crate) value: &'w dyn Fn(&[u8]) -> Vec<u8>,
+}
+
 /// What a waiter has its limit from.
 pub(crate) enum Source<'s> {
-    /// The tier with this value, or the rule itself.
-    Tier(&'s [u8]),
-    /// This value of its `limit_from`, which stands unless a newer tier has that name.
-    Attribute(&'s [u8]),
+    /// The rule, one of its tiers, or its `limit_from`.
+    Rule(Waiter<'s>),
     /// The `gabion_limit_conn` of this level.
     Cap(LevelId),
 }
@@ -320,8 +384,7 @@ pub(crate) fn present(
         Some(Fate::Enforced) => {}
     }
     let limit = match source {
-        Source::Tier(tier) => totals.limit(tier).or_else(|| totals.limit(b"")),
-        Source::Attribute(value) => totals.limit(value),
+        Source::Rule(waiter) => totals.limit_of(waiter),
         Source::Cap(level) => return totals.cap(*level),
     };
     let queue = totals.queue(LevelId::default());

@@ -119,7 +119,7 @@ impl<R: RequestContext> lifecycle::Host for Capped<'_, '_, R> {
     fn present(&self, check: &Check) -> Option<Present> {
         let cap = self.caps.iter().find(|cap| cap.rule == check.rule)?;
         let source = Source::Cap(cap.level_id);
-        self.evaluator.present_by(check, |read| read(&source))
+        self.evaluator.present_by(check, &source)
     }
 }
 

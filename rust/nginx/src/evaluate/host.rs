@@ -3,12 +3,11 @@
 use gabion::pipeline::internal::lifecycle::{self, Catalog, Present};
 use gabion::pipeline::Check;
 use gabion::rule::internal::in_flight::Part;
-use gabion::rule::internal::own_limits;
 use gabion::rule::internal::queue::{self, Tenant};
 use gabion::rule::{Matching, RuleIdx};
 
 use super::{Evaluator, RequestContext, Variable};
-use crate::newer_limits::{self, Source};
+use crate::newer_limits::{self, Source, Waiter};
 use crate::relay;
 
 impl<R: RequestContext> lifecycle::Host for Evaluator<'_, R> {
@@ -37,19 +36,12 @@ impl<R: RequestContext> lifecycle::Host for Evaluator<'_, R> {
     }
 
     fn present(&self, check: &Check) -> Option<Present> {
-        let rule = check.rule;
-        self.present_by(check, |read| {
-            let Some(tiers) = &self.bound(rule).rule.tiers else {
-                return read(&Source::Tier(b""));
-            };
-            let own = own_limits::limit_from(&self.bound(rule).rule);
-            let own = own.map(|name| self.attribute_of(rule, name));
-            let is_tier = |value: &[u8]| tiers.all().iter().any(|tier| tier.value == value);
-            if let Some(own) = own.filter(|own| !own.is_empty() && !is_tier(own)) {
-                return read(&Source::Attribute(&own));
-            }
-            read(&Source::Tier(&self.attribute_of(rule, tiers.by())))
-        })
+        let waiter = Waiter {
+            table: &self.catalog.table,
+            rule: &self.bound(check.rule).rule,
+            value: &|name| self.attribute_of(check.rule, name),
+        };
+        self.present_by(check, &Source::Rule(waiter))
     }
 
     fn has_moved(&self, check: &Check) -> bool {
@@ -63,18 +55,14 @@ impl<R: RequestContext> lifecycle::Host for Evaluator<'_, R> {
 }
 
 impl<R: RequestContext> Evaluator<'_, R> {
-    /// As [`lifecycle::Host::present`]. `with_source` says where the check has its limit from.
-    pub(super) fn present_by(
-        &self,
-        check: &Check,
-        with_source: impl FnOnce(&dyn Fn(&Source<'_>) -> Option<Present>) -> Option<Present>,
-    ) -> Option<Present> {
+    /// As [`lifecycle::Host::present`]. `source` says where the check has its limit from.
+    pub(super) fn present_by(&self, check: &Check, source: &Source<'_>) -> Option<Present> {
         let keys = self.zone(check.zone)?.table.denied_keys()?;
         if newer_limits::generation(keys) == self.request.generation() {
             return None;
         }
         let name = self.counter_name(check.rule)?;
-        with_source(&|source| newer_limits::present(keys, name, source))
+        newer_limits::present(keys, name, source)
     }
 
     /// The value of an attribute or of a descriptor, as a rule sees it. Empty if it has none.

@@ -97,6 +97,10 @@ pub(super) fn publish_limits(old: Option<&Ready>, new: Option<&Ready>) {
 /// Has this worker's waiters selected again after a reload, or a change of its own copy of a list.
 pub(super) fn recall_waiters(ready: &Ready) {
     let generation = totals(ready).map_or(0, newer_limits::generation);
+    if totals(ready).is_some_and(newer_limits::is_starting) && generation != ready.generation.get()
+    {
+        return;
+    }
     let lists = lists::revision(ready.catalog.table.attributes().attributes());
     catch_up_lists(ready);
     let present = [generation, lists, lookups::handed_back()];
@@ -112,6 +116,7 @@ pub(super) fn catch_up_lists(ready: &Ready) -> bool {
     };
     let is_replaced = newer_limits::generation(totals) != ready.generation.get();
     lookups::hand_back(&ready.catalog.table, is_replaced);
+    newer_limits::note_started(totals, ready.generation.get());
     let attributes = ready.catalog.table.attributes().attributes();
     // The leader keeps the places of recalled waiters for twice as long.
     let patience_ns = ready.settings.exact.timeout.max_ns / 2;

@@ -237,6 +237,11 @@ pub fn of_tier(rule: &Rule, value: &[u8]) -> OwnLimit {
     limit.unwrap_or_else(|| default_of(rule))
 }
 
+/// The limit that a value of `limit_from` gives, unless it is none.
+pub fn of_value(rule: &Rule, value: &[u8]) -> Option<OwnLimit> {
+    Some(Basis::of(rule, rule.unit()).read(value).ok()?.limit)
+}
+
 /// The limit that a check has kept as one number: a window's units, or a bucket's scale.
 pub fn recall(rule: &Rule, kept: Option<u32>) -> OwnLimit {
     match kept {

@@ -256,7 +256,15 @@ fn waiters_follow_a_lookup_that_reloads_edit() {
 }
 
 #[test]
-fn waiters_follow_a_lookup_that_returns_with_the_name_of_a_new_tier() {
+fn waiters_follow_a_rule_between_tiers_and_limit_from() {
+    let tiers = "tiers: {by: plan, rates: {free: 1, pro: 2}},";
+    check_returning_lookup(("1", "limit_from: plan,"), ("pro", tiers));
+    check_returning_lookup(("free", tiers), ("2", "limit_from: plan,"));
+}
+
+/// One reload removes a lookup, and the next brings it back. Each pair is the waiters' value in it
+/// and the rule's option that reads it. `before` gives one slot, and `after` two.
+fn check_returning_lookup(before: (&str, &str), after: (&str, &str)) {
     let backend = Backend::new();
     let files = crate::lookups::files();
     let http = |value: Option<&str>, option: &str| {
@@ -280,12 +288,12 @@ limits:
             ),
         )
     };
-    let nginx = Nginx::start("1", &http(Some("1"), "limit_from: plan,"));
+    let nginx = Nginx::start("1", &http(Some(before.0), before.1));
     let _running = backend.open(nginx.port, "/slots?k=a").unwrap();
     let first = waiter(&nginx, "slots", "first", 1);
     let _second = waiter(&nginx, "slots", "second", 2);
     nginx.reload_while_busy(&http(None, ""));
-    nginx.reload_while_busy(&http(Some("pro"), "tiers: {by: plan, rates: {pro: 2}},"));
+    nginx.reload_while_busy(&http(Some(after.0), after.1));
     let served = backend.serve(first);
     served.line.assert_contains("first");
     wait_until_queued(&nginx, "slots", 1);
