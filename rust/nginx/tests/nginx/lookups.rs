@@ -152,12 +152,13 @@ fn check_export_after_reload(source: &str) {
     nginx.reload(&without_bob);
     let export = || {
         gabion_testkit::wait::until("a complete export", || {
-            let mut connection = crate::http::Connection::open(admin).unwrap();
+            let mut connection = crate::http::Connection::open(admin).expect("it listens");
             let request = "GET /usage?lookup=plan HTTP/1.1\r\nHost: localhost\r\n\
                            Authorization: Bearer 0123456789abcdef\r\n\r\n";
-            connection.send_raw(request).unwrap();
-            let page: serde_json::Value = connection.receive().unwrap().body.parse().unwrap();
-            page["complete"].as_bool().unwrap().then_some(page)
+            connection.send_raw(request).expect("it reads");
+            let response = connection.receive().expect("it answers");
+            let page: serde_json::Value = response.body.parse().expect("JSON");
+            page["complete"].as_bool().expect("a flag").then_some(page)
         })
     };
     assert_eq!(export()["usage"][1]["used"], 3);
