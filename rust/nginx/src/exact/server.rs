@@ -213,7 +213,11 @@ impl Worker {
                         collect();
                     }
                 }
-                (Step::Recall, _) => self.owners.recall(),
+                (Step::Recall, _) => {
+                    // In a task, like the waiters before it, so that those are in their lines.
+                    let owners = Arc::clone(&self.owners);
+                    tokio::spawn(async move { owners.recall() });
+                }
                 (Step::Queue(place, arrival), _) => {
                     let queueing = self.queueing.get_or_insert_with(|| Queueing {
                         places: Vec::new(),

@@ -159,7 +159,7 @@ extern "C" fn resume<'r, R: Subject<'r>>(event: Event<'_>) {
     caught((), || {
         let mut ticketed = wait.ticketed.take();
         if ticketed.life.is_queued() {
-            upkeep::follow_commands();
+            upkeep::follow_changes();
         }
         let ticket = ticketed.ticket.unwrap_or_default();
         with_leader(|leader| {

@@ -27,7 +27,7 @@ thread_local! {
     static TIMER: Event<'static> = Owned::<ngx_event_t>::leak();
     /// What [`recall_waiters`] has last seen.
     static FOLLOWED: Cell<[u64; 3]> = const { Cell::new([0; 3]) };
-    /// What [`follow_commands`] has last seen.
+    /// What [`follow_changes`] has last seen.
     static COMMANDS: Cell<u64> = const { Cell::new(0) };
 }
 
@@ -129,15 +129,17 @@ pub(super) fn awaits_lists() -> bool {
     ready.is_some_and(catch_up_lists)
 }
 
-/// Brings resets and flags into this worker's zones that a reload has replaced. Call it before a
-/// waiter is selected again. With the timer, those of newer workers would overtake it.
-pub(super) fn follow_commands() {
+/// Takes the lists that were handed back, and brings resets and flags into this worker's zones that
+/// a reload has replaced. Call it before a waiter is selected again. With the timer, those of newer
+/// workers would overtake it.
+pub(super) fn follow_changes() {
     let Some(ready) = Cycle::active().and_then(Cycle::ready) else {
         return;
     };
     let Some(keys) = totals(ready) else {
         return;
     };
+    catch_up_lists(ready);
     let revision = orders::revision(keys);
     if COMMANDS.replace(revision) == revision {
         return;
