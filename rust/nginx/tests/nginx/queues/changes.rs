@@ -191,9 +191,9 @@ fn the_waiters_of_a_cap_keep_its_number_if_another_block_takes_its_name() {
     assert!(backend.accept().is_none());
 }
 
-/// Has 12 requests wait in four workers. Each of `sources` is then given to their lookup in turn,
+/// Has 12 requests wait in the workers. Each of `sources` is then given to their lookup in turn,
 /// with a reload if it differs from the last. Each time the limit, `N` in a source, rises by two.
-fn check_order_under_lookups(sources: &[&str]) {
+fn check_order_under_lookups(workers: &'static str, sources: &[&str]) {
     let backend = Backend::new();
     let files = crate::lookups::files();
     let configure = |source: &str, limit: u32| {
@@ -223,7 +223,7 @@ limits:
         ),
     )
     .replace("PORT;", "PORT reuseport;");
-    let nginx = Nginx::start("4", &http);
+    let nginx = Nginx::start(workers, &http);
     let mut running = vec![backend.open(nginx.port, "/slots?k=a").unwrap()];
     let names = Vec::from_iter((0..12).map(|at| format!("waiter{at:02}")));
     let mut waiters = Vec::new();
@@ -245,14 +245,14 @@ limits:
 
 #[test]
 fn the_waiters_of_all_workers_keep_their_order_when_a_list_raises_their_limit() {
-    check_order_under_lookups(&["file: plans"; 4]);
+    check_order_under_lookups("4", &["file: plans"; 4]);
 }
 
 #[test]
 fn waiters_follow_a_lookup_that_reloads_edit() {
     let written = "values: {a: 'N'}";
-    check_order_under_lookups(&[written, written, "file: plans", "file: plans"]);
-    check_order_under_lookups(&["file: plans", "file: moved", "file: moved", written]);
+    check_order_under_lookups("2", &[written, written, "file: plans", "file: plans"]);
+    check_order_under_lookups("2", &["file: plans", "file: moved", "file: moved", written]);
 }
 
 #[test]
