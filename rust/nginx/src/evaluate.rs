@@ -92,8 +92,8 @@ pub(crate) trait RequestContext {
     fn slots(&self) -> Option<&dyn Slots>;
     /// Whether peers learn of a rule's slots.
     fn is_shared(&self, rule: RuleIdx) -> bool;
-    /// The [`crate::newer_limits::generation`] of this worker's configuration.
-    fn generation(&self) -> u64;
+    /// Whether a newer configuration has the last word. If so, this takes its lookups' entries.
+    fn follow_newer(&self) -> bool;
     /// Whether no location or stage has seen the request yet.
     fn is_first_evaluation(&self) -> bool;
     /// Begins a life cycle, and returns whether the batch can be decided. Otherwise the request is

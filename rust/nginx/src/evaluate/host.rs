@@ -58,7 +58,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
     /// As [`lifecycle::Host::present`]. `source` says where the check has its limit from.
     pub(super) fn present_by(&self, check: &Check, source: &Source<'_>) -> Option<Present> {
         let keys = self.zone(check.zone)?.table.denied_keys()?;
-        if newer_limits::generation(keys) == self.request.generation() {
+        if !self.request.follow_newer() {
             return None;
         }
         let name = self.counter_name(check.rule)?;

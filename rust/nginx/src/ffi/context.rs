@@ -102,8 +102,8 @@ impl<'r, R: Subject<'r>> RequestContext for Context<'r, R> {
         !self.ready.compiled[usize::from(rule)].is_local
     }
 
-    fn generation(&self) -> u64 {
-        self.ready.generation.get()
+    fn follow_newer(&self) -> bool {
+        super::upkeep::follow_newer(self.ready)
     }
 
     fn is_first_evaluation(&self) -> bool {

@@ -123,6 +123,23 @@ pub(super) fn catch_up_lists(ready: &Ready) -> bool {
     list_lag::catch_up(attributes, totals, patience_ns)
 }
 
+/// See [`crate::evaluate::RequestContext::follow_newer`]. The next configuration's limits apply
+/// only once its workers have offered the entries that belong with them.
+pub(super) fn follow_newer(ready: &Ready) -> bool {
+    let Some(totals) = totals(ready) else {
+        return false;
+    };
+    let follows = match newer_limits::generation(totals).wrapping_sub(ready.generation.get()) {
+        0 => false,
+        1 => !newer_limits::is_starting(totals),
+        _ => true,
+    };
+    if follows {
+        lookups::hand_back(&ready.catalog.table, true);
+    }
+    follows
+}
+
 /// Whether this worker is about to get a list that another has.
 pub(super) fn awaits_lists() -> bool {
     let ready = Cycle::active().and_then(Cycle::ready);
