@@ -79,39 +79,33 @@ fn a_limited_key_is_found_explained_and_reset() {
         "gabion_state_file DIR/state;",
         "gabion_gossip_bind 127.0.0.1:0;",
     ] {
-        // A leader that stalls and loses its lease fails its commands with 503.
-        crate::stalls::retry(
-            || start(more),
-            std::slice::from_ref,
-            |nginx| {
-                assert_eq!(nginx.statuses("/?w=other", 2), [200, 429]);
-                for (path, domain, rule, key) in [
-                    ("/?w=a", "edge", "window", "w=a"),
-                    ("/?b=a\"b", "edge", "bucket", "b=a\"b"),
-                    ("/?user=a", "app", "picked", "user=a"),
-                    ("/ip", "limit_req", "ip", "key=127.0.0.1"),
-                ] {
-                    wait_for("a rejection", || nginx.get(path).status != 200);
-                    let keys = nginx.get("/admin/keys").body;
-                    assert!(keys.contains(&Value::from(key).to_string()), "{keys}");
-                    let explain = || cli(nginx, &format!("explain {domain} {key}"));
-                    assert!(explain().contains("answer: OVER_LIMIT"), "{}", explain());
-                    let reset = cli(nginx, &format!("reset {rule} --entry {key}"));
-                    assert!(reset.contains("forgotten"), "{reset}");
-                    assert!(explain().contains(&format!("{rule}: allows (0 of")));
-                    assert_eq!(nginx.get(path).status, 200, "{more} {path}");
-                }
-                let top = cli(nginx, "top -n 1 -d 0.1");
-                assert!(top.contains("\nwindow ") && top.contains("\nip "), "{top}");
-                nginx.reload(&config(more));
-                assert_eq!(nginx.get("/?w=other").status, 429);
-                cli(nginx, "reset window");
-                assert_eq!(nginx.statuses("/?w=other", 2), [200, 429]);
-                post(nginx.port, "/admin/flags/f?value=off");
-                assert_eq!(nginx.statuses("/?w=other", 3), [200; 3]);
-                assert!(nginx.get("/admin/flags/f").body.contains(r#""set":"off""#));
-            },
-        );
+        let nginx = start(more);
+        assert_eq!(nginx.statuses("/?w=other", 2), [200, 429]);
+        for (path, domain, rule, key) in [
+            ("/?w=a", "edge", "window", "w=a"),
+            ("/?b=a\"b", "edge", "bucket", "b=a\"b"),
+            ("/?user=a", "app", "picked", "user=a"),
+            ("/ip", "limit_req", "ip", "key=127.0.0.1"),
+        ] {
+            wait_for("a rejection", || nginx.get(path).status != 200);
+            let keys = nginx.get("/admin/keys").body;
+            assert!(keys.contains(&Value::from(key).to_string()), "{keys}");
+            let explain = || cli(&nginx, &format!("explain {domain} {key}"));
+            assert!(explain().contains("answer: OVER_LIMIT"), "{}", explain());
+            let reset = cli(&nginx, &format!("reset {rule} --entry {key}"));
+            assert!(reset.contains("forgotten"), "{reset}");
+            assert!(explain().contains(&format!("{rule}: allows (0 of")));
+            assert_eq!(nginx.get(path).status, 200, "{more} {path}");
+        }
+        let top = cli(&nginx, "top -n 1 -d 0.1");
+        assert!(top.contains("\nwindow ") && top.contains("\nip "), "{top}");
+        nginx.reload(&config(more));
+        assert_eq!(nginx.get("/?w=other").status, 429);
+        cli(&nginx, "reset window");
+        assert_eq!(nginx.statuses("/?w=other", 2), [200, 429]);
+        post(nginx.port, "/admin/flags/f?value=off");
+        assert_eq!(nginx.statuses("/?w=other", 3), [200; 3]);
+        assert!(nginx.get("/admin/flags/f").body.contains(r#""set":"off""#));
     }
 }
 

@@ -192,7 +192,7 @@ fn the_waiters_of_a_cap_keep_its_number_if_another_block_takes_its_name() {
 }
 
 /// Has 12 requests wait in the workers. Each of `sources` is then given to their lookup in turn,
-/// with a reload if it differs from the last. Each time the limit, `N` in a source, rises by two.
+/// with a reload if it differs from the last. Each time the limit, `N` in a source, rises by 3.
 fn check_order_under_lookups(workers: &'static str, sources: &[&str]) {
     let backend = Backend::new();
     let files = crate::lookups::files();
@@ -230,17 +230,17 @@ limits:
     for (name, number) in names.iter().zip(1..) {
         waiters.push((name.as_str(), waiter(&nginx, "slots", name, number)));
     }
-    for (source, limit) in sources[1..].iter().zip((3..).step_by(2)) {
+    for (source, limit) in sources[1..].iter().zip((4..).step_by(3)) {
         let before = std::mem::replace(&mut policy, configure(source, limit));
         if before != policy {
             nginx.reload_while_busy(&http);
         }
-        let mut first = Vec::from_iter(waiters.drain(..2));
+        let mut first = Vec::from_iter(waiters.drain(..3));
         while !first.is_empty() {
             running.push(backend.serve_any(&mut first));
         }
     }
-    wait_until_queued(&nginx, "slots", waiters.len().try_into().unwrap());
+    wait_until_queued(&nginx, "slots", 3);
 }
 
 #[test]
