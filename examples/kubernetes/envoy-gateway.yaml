@@ -1,6 +1,5 @@
-# An Envoy Gateway whose Envoys ask gabiond. README.md says what has to be allowed first, and why this
-# is a patch. The listener and its routes are called NAMESPACE/GATEWAY/LISTENER in Envoy; `egctl config
-# envoy-proxy listener` shows the names.
+# An Envoy Gateway whose Envoys ask gabiond: see docs/guides/envoy-gateway.md. The listener and its
+# routes are called NAMESPACE/GATEWAY/LISTENER in Envoy; `egctl config envoy-proxy listener` shows the names.
 apiVersion: gateway.networking.k8s.io/v1
 kind: Gateway
 metadata:
