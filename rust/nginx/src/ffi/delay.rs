@@ -36,8 +36,17 @@ impl Request<'_> {
         } else {
             read.post();
         }
+        if self.is_cancelled() {
+            self.connection().write().post();
+        }
         self.edit(|r| r.read_event_handler = Some(ngx_http_test_reading));
         Some(())
+    }
+
+    /// An HTTP/3 client cancels a request with `STOP_SENDING`. nginx reports that only to the write
+    /// handler, so `ngx_http_test_reading` misses it.
+    pub(super) fn is_cancelled(self) -> bool {
+        self.connection().write().get().error() != 0
     }
 
     /// Undoes [`Request::watch_client`], if that was called.
@@ -52,6 +61,10 @@ impl Request<'_> {
 
 /// Called when the timer fires, which clears `delayed`, and whenever the socket becomes writable.
 extern "C" fn resume(r: Request<'_>) {
+    if r.is_cancelled() {
+        // SAFETY: the request is not used after the call, which may free it.
+        return unsafe { ngx_http_finalize_request(r.as_ptr(), code::CLIENT_CLOSED_REQUEST) };
+    }
     let connection = r.connection();
     let is_due = connection.write().get().delayed() == 0;
     let watched = if is_due {
@@ -60,7 +73,7 @@ extern "C" fn resume(r: Request<'_>) {
         connection.write().watch(Direction::Write)
     };
     if watched.is_none() {
-        // SAFETY: the request is not used after the call, which may free it.
+        // SAFETY: as above.
         unsafe { ngx_http_finalize_request(r.as_ptr(), code::INTERNAL_SERVER_ERROR) };
     } else if is_due {
         r.edit(|r| {

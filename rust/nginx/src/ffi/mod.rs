@@ -82,5 +82,6 @@ mod code {
     pub(super) const DONE: ngx_int_t = Status::NGX_DONE.0;
     /// Makes a phase finalize a request whose response was sent.
     pub(super) const SENT: ngx_int_t = 200;
+    pub(super) const CLIENT_CLOSED_REQUEST: ngx_int_t = 499;
     pub(super) const INTERNAL_SERVER_ERROR: ngx_int_t = 500;
 }

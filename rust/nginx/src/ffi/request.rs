@@ -7,15 +7,15 @@ use gabion::internal::masking::masked_value;
 use gabion::pipeline::internal::clients::is_forwarded;
 use ngx::ffi::{
     ngx_connection_t, ngx_hash_key, ngx_http_complex_value_t, ngx_http_core_run_phases,
-    ngx_http_get_variable, ngx_http_post_request, ngx_http_posted_request_t, ngx_http_request_t,
-    ngx_http_run_posted_requests, ngx_http_send_response, ngx_int_t, ngx_str_t, ngx_uint_t,
-    ngx_worker, NGX_HTTP_GET,
+    ngx_http_finalize_request, ngx_http_get_variable, ngx_http_post_request,
+    ngx_http_posted_request_t, ngx_http_request_t, ngx_http_run_posted_requests,
+    ngx_http_send_response, ngx_int_t, ngx_str_t, ngx_uint_t, ngx_worker, NGX_HTTP_GET,
 };
 use ngx::http::{HttpModuleLocationConf, HttpModuleMainConf, NgxHttpCoreModule};
 
 use super::code;
 use super::conf::{LocConf, Ready};
-use super::handle::{Handle, Hook, Owned, Zeroed as _};
+use super::handle::{raw, Handle, Hook, Owned, Zeroed as _};
 use super::headers::find;
 use super::log::Log;
 use super::pool::{ngx_str, Pool};
@@ -50,9 +50,14 @@ pub(super) fn monotonic_ns() -> u64 {
 }
 
 /// Identifies a parked request, as its write handler.
-static STAY_PARKED: unsafe extern "C" fn(*mut ngx_http_request_t) = {
-    extern "C" fn stay_parked(_: *mut ngx_http_request_t) {}
-    stay_parked
+static STAY_PARKED: Option<unsafe extern "C" fn(*mut ngx_http_request_t)> = {
+    extern "C" fn stay_parked(r: Request<'_>) {
+        if r.is_cancelled() {
+            // SAFETY: the request is not used after the call, which may free it.
+            unsafe { ngx_http_finalize_request(r.as_ptr(), code::CLIENT_CLOSED_REQUEST) };
+        }
+    }
+    raw::<Handler<()>>(stay_parked)
 };
 
 impl<'r> Subject<'r> for Request<'r> {
@@ -91,7 +96,7 @@ impl<'r> Subject<'r> for Request<'r> {
     /// whose client has closed its side.
     fn suspend(self) -> Option<Self::Suspended> {
         let posted = self.pool().store(Owned::new())?;
-        self.edit(|r| r.write_event_handler = Some(STAY_PARKED));
+        self.edit(|r| r.write_event_handler = STAY_PARKED);
         Some(Owned::handle(posted))
     }
 
@@ -167,8 +172,8 @@ impl<'r> Subject<'r> for Request<'r> {
     }
 
     fn is_parked(self) -> bool {
-        let handler = self.get().write_event_handler;
-        handler.is_some_and(|handler| ptr::fn_addr_eq(handler, STAY_PARKED))
+        let handlers = self.get().write_event_handler.zip(STAY_PARKED);
+        handlers.is_some_and(|(own, parked)| ptr::fn_addr_eq(own, parked))
     }
 
     /// Content without an upstream, such as Lua's, may have used what the estimate stands for.
