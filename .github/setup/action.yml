@@ -10,7 +10,7 @@ runs:
         rustup default "$rust"
         sudo apt-get update
         sudo apt-get install -y --no-install-recommends curl fail2ban libclang-dev \
-          libnginx-mod-stream libpcre2-dev libssl-dev nginx-core nginx-dev patchelf python3-venv \
-          python3-yaml redis-server shellcheck strace valgrind wrk zlib1g-dev
+          libnginx-mod-stream libpcre2-dev libssl-dev lua-cjson nginx-core nginx-dev patchelf \
+          python3-venv python3-yaml redis-server shellcheck strace valgrind wrk zlib1g-dev
         # Bazel's sandbox and the image tests use user namespaces.
         sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0

@@ -57,8 +57,20 @@ jobs:
       - uses: actions/upload-artifact@v4
         with: {name: "images-${{ matrix.runner }}", path: dist}
 
+  manual:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/setup
+      - run: ./tools/manual
+      - run: |
+          name="gabion-manual-${GITHUB_REF_NAME#v}"
+          mkdir dist && tar -czf "dist/$name.tar.gz" --transform "s/^site/$name/" -C target/manual site
+      - uses: actions/upload-artifact@v4
+        with: {name: manual, path: dist}
+
   release:
-    needs: [packages, ubuntu-and-images]
+    needs: [packages, ubuntu-and-images, manual]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
