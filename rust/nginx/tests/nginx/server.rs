@@ -361,11 +361,11 @@ fn count(workers: &str) -> usize {
     }
 }
 
-/// Compiles C source into a shared library in `folder`.
+/// Compiles C source into a shared library in `folder`. `NGINX_CC` names a cross-compiler.
 pub(crate) fn library(folder: &Folder, name: &str, source: &str) -> PathBuf {
     let source = folder.write(&format!("{name}.c"), source);
     let library = folder.0.join(format!("{name}.so"));
-    let mut cc = Command::new("cc");
+    let mut cc = Command::new(std::env::var_os("NGINX_CC").unwrap_or("cc".into()));
     cc.args(["-O2", "-shared", "-fPIC", "-o"])
         .arg(&library)
         .arg(&source);

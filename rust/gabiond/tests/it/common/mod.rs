@@ -48,8 +48,9 @@ pub fn remount(scratch: &Scratch, files: &[(&str, &str)], version: &str) {
 
 /// A command for the binary that inherits no settings from the environment.
 pub fn gabiond() -> Command {
+    let binary = std::env::var_os("GABIOND").unwrap_or(env!("CARGO_BIN_EXE_gabiond").into());
     // Bazel's path is relative, and some tests change the directory.
-    let binary = std::path::absolute(env!("CARGO_BIN_EXE_gabiond")).unwrap();
+    let binary = std::path::absolute(binary).unwrap();
     let mut command = without_settings(binary);
     command.envs([clock_shift()]);
     command
