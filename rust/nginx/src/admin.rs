@@ -135,10 +135,11 @@ impl Site {
         }
     }
 
-    /// Carries out a message of the mailbox, and gives the answer.
-    fn answer(&self, text: &str, driver: Arc<DriverHandle>) -> Work<'_, String> {
+    /// Carries out a message of the mailbox, and gives the answer. `None` leaves a write to the
+    /// next driver, because a stall or a reload has stopped this one. spec: ban-22
+    fn answer(&self, text: &str, driver: Arc<DriverHandle>) -> Work<'_, Option<String>> {
         if let Some(question) = survey::question_in(text) {
-            return Box::pin(survey::answer(driver, question));
+            return Box::pin(async move { Some(survey::answer(driver, question).await) });
         }
         let (path, query) = serde_json::from_str(text).unwrap_or_default();
         let request = Request {
@@ -146,14 +147,17 @@ impl Site {
             query,
             ..Request::default()
         };
-        let write = self.execute(request, Some(driver));
-        Box::pin(async { message(&write.await) })
+        Box::pin(async move {
+            let response = self.execute(request, Some(Arc::clone(&driver))).await;
+            let is_cut_short = response.status == 503 && driver.is_stopping();
+            (!is_cut_short).then(|| message(&response))
+        })
     }
 
     /// A function for the driver's worker to call regularly. It carries out the writes and surveys
     /// that workers have queued, and returns whether any is unfinished.
     pub fn executor(&self) -> impl FnMut(Option<&Arc<DriverHandle>>) -> bool + '_ {
-        let mut running: Vec<(Ticket, Work<'_, String>)> = Vec::new();
+        let mut running: Vec<(Ticket, Work<'_, Option<String>>)> = Vec::new();
         let mut known = Weak::new();
         move |driver| {
             let new = driver.filter(|driver| known.as_ptr() != Arc::as_ptr(driver));
@@ -178,7 +182,11 @@ impl Site {
                 }
             }
             running.retain_mut(|(ticket, work)| match poll(work) {
-                Poll::Ready(text) => {
+                Poll::Ready(None) => {
+                    mailbox.put_back(*ticket);
+                    false
+                }
+                Poll::Ready(Some(text)) => {
                     mailbox.answer(*ticket, &text);
                     false
                 }

@@ -111,7 +111,7 @@ impl Mailbox {
         None
     }
 
-    /// Takes the request that expires first. No request is received twice.
+    /// Takes the request that expires first. Only one worker has it at a time.
     pub fn receive(&self, now_ns: u64) -> Option<(Ticket, String)> {
         let sent = self
             .slots()
@@ -131,6 +131,13 @@ impl Mailbox {
         if ticket.buffer().post(&self.0, response) {
             self.advance(ticket, ANSWERED);
         }
+    }
+
+    /// Queues a received request again, with its old deadline.
+    pub(crate) fn put_back(&self, ticket: Ticket) {
+        let Ticket { word, deadline_ns } = ticket;
+        // It fails if the slot has gone to another request.
+        let _ = self.0.cas(word, deadline_ns | RECEIVED, deadline_ns | SENT);
     }
 
     /// Takes the response, if there is one yet, and frees the slot.

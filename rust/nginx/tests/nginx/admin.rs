@@ -109,6 +109,26 @@ fn a_limited_key_is_found_explained_and_reset() {
     }
 }
 
+// spec: ban-22
+#[test]
+fn a_command_that_a_reload_interrupts_goes_to_the_next_leader() {
+    // A key reset waits for the counts of this peer, which never answers.
+    let silent = udp_port();
+    let gossip = format!("gabion_gossip_bind 127.0.0.1:0; gabion_peers 127.0.0.1:{silent};");
+    let nginx = start_workers("1", &gossip);
+    assert_eq!(nginx.statuses("/?w=a", 2), [200, 429]);
+    let mut reset = Connection::open(nginx.port).unwrap();
+    let line = "POST /admin/reset?limiter=window&entry=w=a HTTP/1.1";
+    let request = format!("{line}\r\nHost: localhost\r\nAuthorization: Bearer {TOKEN}\r\n\r\n");
+    reset.send_raw(&request).unwrap();
+    // The leader takes commands in order, so it has the reset after this.
+    post(nginx.port, "/admin/flags/f?value=on");
+    nginx.reload(&config(&gossip));
+    let response = reset.receive().unwrap();
+    assert_eq!(response.status, 200, "{}", response.body);
+    assert_eq!(nginx.statuses("/?w=a", 2), [200, 429]);
+}
+
 #[test]
 fn a_key_reset_in_either_adapter_unblocks_it_in_both() {
     let (a, b) = (udp_port(), udp_port());
@@ -118,8 +138,7 @@ fn a_key_reset_in_either_adapter_unblocks_it_in_both() {
     let gossip = format!(
         "gabion_gossip_bind 127.0.0.1:{a}; gabion_gossip_cluster test; gabion_peers 127.0.0.1:{b};"
     );
-    // A second worker would take over from a leader that stalls, which fails its commands with 503.
-    let nginx = start_workers("1", &gossip);
+    let nginx = start(&gossip);
     let apis = [(nginx.port, "/admin"), (gabiond.admin, "")];
     for (rule, key) in [("window", "w"), ("bucket", "b")] {
         let both_answer = |value: &str, code: &str| {
