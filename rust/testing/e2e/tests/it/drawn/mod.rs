@@ -8,6 +8,7 @@ mod coverage;
 mod draw;
 mod events;
 mod exports;
+mod fixed;
 mod fleet;
 mod ideal;
 mod policy;

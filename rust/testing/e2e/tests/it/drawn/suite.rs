@@ -1,11 +1,9 @@
-//! Runs of many scenarios. `tools/oracle` starts those that take minutes or need earlier releases.
+//! Runs of many scenarios. They take minutes, so `tools/oracle` starts them.
 
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use gabion_testkit::source_root;
 use gabion_testkit::wait::PATIENCE;
 
 use super::coverage::Coverage;
@@ -71,19 +69,10 @@ fn check(name: &str, scenario: &Scenario) -> Result<(), String> {
     Err(format!("# {name}\n{shrunk}\n"))
 }
 
-fn read(path: &Path) -> Scenario {
+pub(super) fn read(path: &Path) -> Scenario {
     let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
     let scenario = text.and_then(|text| text.parse());
     scenario.unwrap_or_else(|error| panic!("{}: {error}", path.display()))
-}
-
-/// The scenarios of faults that were fixed, by name.
-fn cases() -> Vec<(String, Scenario)> {
-    let folder = source_root().join("rust/testing/e2e/tests/it/drawn/cases/fixed");
-    let paths = std::fs::read_dir(folder).unwrap();
-    let paths = BTreeSet::from_iter(paths.map(|entry| entry.unwrap().path()));
-    let name = |path: &PathBuf| path.file_stem().unwrap().to_string_lossy().into_owned();
-    paths.iter().map(|path| (name(path), read(path))).collect()
 }
 
 /// Scenarios that together cover every valid pair, with their seeds.
@@ -121,26 +110,6 @@ fn every_pair_agrees_with_the_ideal_limiter() {
         check(&format!("seed {seed}"), &scenario)
     });
     println!("{covered}");
-}
-
-#[test]
-fn fixed_faults_stay_fixed() {
-    check_fixed(|scenario| scenario.setup.earlier.is_none());
-}
-
-#[test]
-#[ignore = "run by tools/oracle"]
-fn fixed_faults_stay_fixed_beside_earlier_releases() {
-    check_fixed(|scenario| scenario.setup.earlier.is_some());
-}
-
-fn check_fixed(is_wanted: fn(&Scenario) -> bool) {
-    let mut cases = cases();
-    cases.retain(|(_, scenario)| is_wanted(scenario));
-    check_each(cases, |(name, scenario)| {
-        let result = run(&scenario, PATIENCE);
-        result.map_err(|finding| format!("# {name}\n{}", describe(&scenario, &finding)))
-    });
 }
 
 /// Runs the seeds and the files in `ORACLE_RUN`.
