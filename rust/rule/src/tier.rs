@@ -108,6 +108,10 @@ pub struct ChargeAfter {
 impl ChargeAfter {
     /// Whether a response of this status is charged.
     pub fn fits(&self, status: &[u8]) -> bool {
-        self.statuses.is_empty() || self.statuses.iter().any(|pattern| pattern.matches(status))
+        let lists = |status: &[u8]| self.statuses.iter().any(|pattern| pattern.matches(status));
+        // nginx has 000 instead of 499 if the client closes its QUIC connection. spec: pol-22
+        self.statuses.is_empty()
+            || lists(status)
+            || (status == b"000" && (lists(b"499") || lists(b"0")))
     }
 }

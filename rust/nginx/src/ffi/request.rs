@@ -181,8 +181,10 @@ impl<'r> Subject<'r> for Request<'r> {
         let has_content = self
             .state()
             .is_some_and(|state| state.has_reached_content.get());
-        let is_own_answer = self.status() >= UNSERVED_STATUS_MIN || self.get().err_status != 0;
-        is_own_answer && (self.has_upstream() || !has_content)
+        // A request whose QUIC connection has closed has the status 0.
+        let has_failed =
+            matches!(self.status(), 0 | UNSERVED_STATUS_MIN..) || self.get().err_status != 0;
+        has_failed && (self.has_upstream() || !has_content)
     }
 
     /// nginx allocates each one anew, and frees none before the request ends.
