@@ -26,6 +26,16 @@ need_bazel() {
     trap './tools/shell --stop' EXIT
 }
 
+# need_requirements FOLDER FILE WHAT: installs the Python packages that FILE lists into FOLDER.
+need_requirements() {
+    ! cmp -s "$2" "$1/requirements.txt" || return 0
+    say "installing $3 into ${1#"$ROOT"/}"
+    python_folder "$1" "$3"
+    "$1/bin/pip" install -q --disable-pip-version-check --no-input -r "$2" ||
+        die "pip could not install $2"
+    cp "$2" "$1/requirements.txt"
+}
+
 # Makes the oldest Envoy that loads the module the one that the tests run.
 need_oldest_envoy() {
     unset ENVOY_BINARY

@@ -13,6 +13,7 @@ use crate::words::variables;
 mod addresses;
 pub(crate) mod bypass;
 pub(crate) mod dry_run;
+pub(crate) mod http3;
 pub(crate) mod idle;
 pub(crate) mod mistakes;
 pub(crate) mod neighbours;

@@ -24,7 +24,7 @@ use crate::limits::{SLOT_BYTES_MIN, SLOT_ZONE_FRACTION};
 use crate::lint::bypass::never_reached;
 use crate::lint::neighbours::Neighbours;
 use crate::lint::timing::Inputs;
-use crate::lint::{missed_prefixes, shared_bans, unshareable_keys, unused_rules_file};
+use crate::lint::{http3, missed_prefixes, shared_bans, unshareable_keys, unused_rules_file};
 use crate::newer_limits::Enforced;
 use crate::retention::Retention;
 use crate::settings::Settings;
@@ -240,11 +240,12 @@ impl Draft {
         previous: Option<&Ready>,
     ) -> Result<Retention, ConfError> {
         self.settings.finish()?;
+        let outline = self.outline.get_or_insert_with(|| lint::outline(cf));
+        let mut warnings = http3::unfit_keys(outline, catalog);
         if self.settings.bind.is_some() {
-            let outline = self.outline.get_or_insert_with(|| lint::outline(cf));
-            let warnings = unshareable_keys(outline, catalog, &self.settings);
-            self.warn(warnings);
+            warnings.extend(unshareable_keys(outline, catalog, &self.settings));
         }
+        self.warn(warnings);
         self.warn(shared_bans(catalog));
         self.warn(lookups::test(&catalog.table));
         self.warn(unused_rules_file(&self.settings));

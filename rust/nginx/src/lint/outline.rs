@@ -7,6 +7,7 @@ use std::iter::Peekable;
 
 use gabion::rule::Place;
 
+use super::http3::is_quic_listener;
 use crate::cost::is_among;
 use crate::truth::is_true;
 
@@ -135,6 +136,7 @@ fn is_kept(directive: &Directive, content: Content, constants: &mut BTreeSet<Str
             !directive.block.is_empty()
                 || *words == ["deny", "all"]
                 || words[0] == "set_real_ip_from"
+                || is_quic_listener(directive)
                 || words.iter().any(|word| is_marked(word))
         }
     }

@@ -37,7 +37,7 @@ class Client(QuicConnectionProtocol):
                 headers = {name.decode(): value.decode() for name, value in part.headers}
                 self.responses[part.stream_id].set_result(headers)
 
-    def send(self, path, body=b"", headers=()):
+    def send(self, path, body=b"", headers=(), ends=True):
         stream = self.quic.get_next_available_stream_id()
         self.responses[stream] = asyncio.get_running_loop().create_future()
         method = "POST" if body else "GET"
@@ -45,7 +45,7 @@ class Client(QuicConnectionProtocol):
         encoded = [(name.encode(), value.encode()) for name, value in [*head, *headers]]
         self.http.send_headers(stream, encoded, end_stream=not body)
         if body:
-            self.http.send_data(stream, body, end_stream=True)
+            self.http.send_data(stream, body, end_stream=ends)
         self.transmit()
         return stream
 

@@ -1,6 +1,7 @@
 """Limits, delays and queues over HTTP/3, where a request has no socket of its own."""
 
 import random
+import tempfile
 import time
 
 from quic_site import Client, Site
@@ -48,6 +49,44 @@ class Limits(Site):
         (await self.arrival("/")).finish("X-Cost: 95\r\n")
         self.assertEqual(await client.status(stream), 200)
         self.assertEqual(await client.get("/"), 429)
+
+    async def test_a_closed_connection_is_charged_as_a_hang_up(self):
+        rules = self.enterContext(tempfile.NamedTemporaryFile("w", suffix=".yaml"))
+        rules.write("""limits: [{name: r, domain: edge, match: request, rate: 1r/d, burst: 1,
+            descriptors: [{key: host}], charge: {after: response, status: [499]}}]""")
+        rules.flush()
+        client = await self.start(
+            f"gabion_rules_file {rules.name}; gabion_domain edge;",
+            "location / { proxy_pass http://localhost; } location /gif { empty_gif; }")
+        leaver = await self.connect()
+        leaver.send("/")
+        await self.arrival("/")
+        leaver.close()
+        await self.ended(1)
+        self.assertEqual(await client.get("/gif"), 429)
+
+    async def test_an_upload_that_no_upstream_received_pays_no_estimate(self):
+        client = await self.start(
+            """gabion_limit_rule r $host rate=1r/d burst=10 reserve=10 cost=$upstream_http_x_cost;
+               gabion_limit r;""",
+            "location / { proxy_pass http://localhost; } location /gif { empty_gif; }")
+        leaver = await self.connect()
+        leaver.send("/", body=b"x", ends=False)
+        self.assertEqual(await leaver.get("/gif"), 429)
+        leaver.close()
+        await self.ended(2)
+        self.assertEqual(await client.get("/gif"), 200)
+
+    async def test_a_key_gets_a_warning_exactly_if_it_limits_nobody(self):
+        keys = ["$connection", "$binary_remote_addr$remote_port", "$http_host", "$host"]
+        rules = {f"r{number}": key for number, key in enumerate(keys)}
+        client = await self.start(
+            "".join(f"gabion_limit_rule {r} k:{rules[r]} rate=1r/d burst=1;" for r in rules),
+            "".join(f"location /{r} {{ gabion_limit {r}; empty_gif; }}" for r in rules))
+        log = (self.folder / "error.log").read_text()
+        for rule, key in rules.items():
+            statuses = [await client.get(f"/{rule}") for _ in range(2)]
+            self.assertEqual(statuses, [200, 200 if f"depends on {key}," in log else 429], key)
 
 
 class Delays(Site):

@@ -1,0 +1,45 @@
+//! Warnings about keys that limit nobody over HTTP/3.
+
+use super::outline::Directive;
+use super::{flatten, key_templates, Definitions};
+use crate::catalog::Catalog;
+use crate::words::variables;
+
+/// Each variable, what it is over HTTP/3, and what to use instead.
+const UNFIT: [[&str; 3]; 2] = [
+    [
+        "connection",
+        "new for each request",
+        "$binary_remote_addr$remote_port",
+    ],
+    ["http_host", "empty", "$host"],
+];
+
+pub(super) fn is_quic_listener(directive: &Directive) -> bool {
+    directive.words[0] == "listen" && directive.words.iter().any(|word| word == "quic")
+}
+
+pub(crate) fn unfit_keys(outline: &[Directive], catalog: &Catalog) -> Vec<String> {
+    let Some(listener) = flatten(outline)
+        .into_iter()
+        .find(|own| is_quic_listener(own))
+    else {
+        return Vec::new();
+    };
+    let definitions = Definitions::of_values(outline);
+    let mut warnings = Vec::new();
+    for (bound, index) in catalog.rules.iter().zip(0..) {
+        let keys = key_templates(catalog, index).flat_map(|template| variables(template));
+        let inputs = definitions.inputs(keys.collect());
+        for [variable, value, remedy] in UNFIT {
+            if inputs.contains(variable) {
+                warnings.push(format!(
+                    "the key of \"{}\" depends on ${variable}, which is {value} over HTTP/3, as \
+                     at {}; use {remedy}",
+                    bound.rule.name, listener.place
+                ));
+            }
+        }
+    }
+    warnings
+}
