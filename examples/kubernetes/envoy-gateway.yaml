@@ -38,7 +38,8 @@ spec:
         op: add
         path: /default_filter_chain/filters/0/typed_config/http_filters/0
         value:
-          name: envoy.filters.http.ratelimit
+          # Under the usual name, a BackendTrafficPolicy would override it on its routes.
+          name: gabion
           typed_config:
             "@type": type.googleapis.com/envoy.extensions.filters.http.ratelimit.v3.RateLimit
             domain: edge
