@@ -62,12 +62,21 @@ struct Hosted {
 
 impl Hosted {
     /// The filters that a version must be checked against, newest first. An update makes all
-    /// filters of a listener again, and most are unchanged.
-    fn rivals_of(&self, version: &Version) -> Vec<Entry> {
-        if self.applied.has(version) {
-            return Vec::new();
+    /// filters of a listener again, and an unchanged one can conflict only with its changes.
+    fn rivals(&self, is_change: bool) -> Vec<Entry> {
+        let all = self.filters.values().rev();
+        if is_change {
+            return all.cloned().collect();
         }
-        self.filters.values().rev().cloned().collect()
+        let recent = all.take_while(|entry| !entry.is_accepted);
+        recent.filter(|entry| entry.is_change).cloned().collect()
+    }
+
+    fn is_starting(&self) -> bool {
+        self.filters
+            .values()
+            .next()
+            .is_none_or(|oldest| !oldest.is_accepted)
     }
 }
 
@@ -78,6 +87,8 @@ struct Entry {
     scheduler: Option<Arc<Scheduler>>,
     /// Whether the filter outlived the update that made it.
     is_accepted: bool,
+    /// Whether the member lacked its version when it came.
+    is_change: bool,
 }
 
 fn with_hosted<T>(name: &str, change: impl FnOnce(&mut Hosted) -> T) -> T {
@@ -93,13 +104,18 @@ impl Filter {
         let config = Config::parse(name, text, &mut files)?;
         let last_good = LastGood::new(files);
         let version = Arc::new(Version::new(name, text, &config));
-        let (others, mut member) = with_hosted(name, |hosted| {
+        let is_change = with_hosted(name, |hosted| !hosted.applied.has(&version));
+        let (others, is_starting, mut member) = with_hosted(name, |hosted| {
             hosted.changed_at = None;
-            (hosted.rivals_of(&version), hosted.member.clone())
+            (
+                hosted.rivals(is_change),
+                hosted.is_starting(),
+                hosted.member.clone(),
+            )
         });
         let is_running = !ffi::is_validating();
         let is_new = is_running && member.is_none();
-        let mut started = versions::check(&version, &others);
+        let mut started = versions::check(&version, &others, is_starting);
         if started.is_ok() && is_new {
             match start(config.member, &version, last_good.clone()) {
                 Ok(new) => member = Some(new),
@@ -117,6 +133,7 @@ impl Filter {
             gate: Arc::default(),
             scheduler: is_running.then(|| host.scheduler().into()),
             is_accepted: false,
+            is_change,
         };
         let id = with_hosted(name, |hosted| {
             if is_new {

@@ -66,7 +66,8 @@ fn run() {
                 stop_if_unused(&name);
                 continue;
             };
-            follow(&name, &member, &filters, reached);
+            let wanted = select(&filters, &accepted);
+            follow(&name, &member, wanted, &filters[..reached]);
             serve_admin(&name, &member, first.version.admin.as_ref());
             if member.is_warm() {
                 for entry in &filters[..reached] {
@@ -85,16 +86,28 @@ fn run() {
     }
 }
 
+/// An idle domain keeps its old rules after an update. If those clash with the new rules of
+/// another, all domains move on together.
+fn select(by_precedence: &[Entry], newest_first: &[Entry]) -> Selection {
+    let of = |filters: &[Entry]| Selection::of(filters.iter().map(|entry| &entry.version));
+    let preferred = of(by_precedence);
+    let newest = of(newest_first);
+    if !preferred.is_like(&newest) && preferred.fits() && preferred.dispute().is_none() {
+        preferred
+    } else {
+        newest
+    }
+}
+
 /// Reloads the member if its filters call for another configuration.
-fn follow(name: &str, member: &Member, filters: &[Entry], reached: usize) {
-    let wanted = Selection::of(filters.iter().map(|entry| &entry.version));
+fn follow(name: &str, member: &Member, wanted: Selection, reached: &[Entry]) {
     let applied = with_hosted(name, |hosted| {
         std::mem::replace(&mut hosted.applied, wanted.clone())
     });
     if applied.is_like(&wanted) {
         return;
     }
-    if filters[..reached]
+    if reached
         .iter()
         .any(|entry| !wanted.has_rules_of(&entry.version))
     {
@@ -106,6 +119,11 @@ fn follow(name: &str, member: &Member, filters: &[Entry], reached: usize) {
         let text = "filters of this name have different member settings, and only one's apply. \
                     Make them the same, or Envoy will reject a listener at its next start";
         tracing::warn!(event = "filters_disagree", name, "{text}");
+    }
+    if let Some(dispute) = wanted.dispute() {
+        let text = "The oldest filter's declaration applies to all. Unless that filter is \
+                    draining, Envoy will reject a listener at its next start";
+        tracing::warn!(event = "filters_disagree", name, "{dispute}. {text}");
     }
     let last_good = with_hosted(name, |hosted| hosted.last_good.clone());
     // The member logs a refusal, and keeps its configuration.

@@ -1,6 +1,8 @@
 //! Combines the configurations of a member's filters. Each domain has the rules of the first filter
 //! in order of precedence that brings it, and the first of all gives the member's settings.
 
+mod conflicts;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -10,6 +12,7 @@ use gabion::proxy;
 use super::Entry;
 use crate::admin::Admin;
 use crate::config::Config;
+pub(super) use conflicts::check;
 
 /// The configuration of one filter.
 pub(super) struct Version {
@@ -119,7 +122,7 @@ impl Selection {
         self.shares.contains_key(&version.fingerprint)
     }
 
-    /// Whether a version would change nothing, and so needs no [`check`].
+    /// Whether a version would change nothing.
     pub(super) fn has(&self, version: &Version) -> bool {
         self.versions.iter().any(|own| {
             own.fingerprint == version.fingerprint
@@ -134,11 +137,39 @@ impl Selection {
         pairs.any(|pair| pair[0].of_settings != pair[1].of_settings)
     }
 
+    fn footprints(&self) -> impl Iterator<Item = &Footprint> {
+        self.versions.iter().map(|version| &*version.footprint)
+    }
+
+    /// Whether the member has room for all of it.
+    pub(super) fn fits(&self) -> bool {
+        let mut all = self.footprints();
+        all.next().is_none_or(|first| first.fits_with(all))
+    }
+
+    /// Describes a flag or a derived attribute that its versions declare differently.
+    pub(super) fn dispute(&self) -> Option<String> {
+        Footprint::dispute(self.footprints())
+    }
+
     /// Reads the versions as one configuration. Only the rule files that `files` lacks are opened.
+    /// The oldest wins a dispute, so that a newcomer's mistake leaves running domains alone.
     pub(super) fn read(&self, files: &mut RuleFiles) -> Result<proxy::Config, String> {
-        let mut all = self.versions.iter().map(|version| version.read(files));
-        let first = all.next().ok_or("the member has no filter")??;
-        first.with_domains_of(all.collect::<Result<_, _>>()?)
+        let mut configs = self.read_each(files)?;
+        if self.dispute().is_some() {
+            let mut rest = &mut configs[..];
+            while let Some((oldest, newer)) = rest.split_last_mut() {
+                for config in newer.iter_mut() {
+                    config.yield_to(oldest);
+                }
+                rest = newer;
+            }
+        }
+        join(configs)
+    }
+
+    fn read_each(&self, files: &mut RuleFiles) -> Result<Vec<proxy::Config>, String> {
+        self.versions.iter().map(|own| own.read(files)).collect()
     }
 
     /// The rule files of the versions that are valid by themselves.
@@ -154,85 +185,8 @@ impl Selection {
     }
 }
 
-/// Rejects a version that cannot share a member with the `others`, which are newest first.
-pub(super) fn check(new: &Arc<Version>, others: &[Entry]) -> Result<(), String> {
-    if others.is_empty() {
-        return Ok(());
-    }
-    let name = &new.name;
-    // Envoy can apply several updates before it runs any event. So only at a start is it certain
-    // that filters which came together are meant to run together.
-    let is_starting = others.iter().all(|other| !other.is_accepted);
-    check_owner(new, others, is_starting)?;
-    let mut recent = others.iter().filter(|other| !other.is_accepted);
-    if let Some(what) = recent.find_map(|other| new.difference(&other.version)) {
-        if is_starting {
-            return Err(conflict(name, &what));
-        }
-        tracing::warn!(
-            event = "filters_disagree",
-            name,
-            "two filters with different {what} came together, and the later one applies. Unless \
-             it replaces the other, make them the same, or Envoy will reject a listener at its \
-             next start"
-        );
-    }
-    let together = Selection::of([new].into_iter().chain(others.iter().map(|o| &o.version)));
-    let older = together.versions[1..].iter().map(|own| &*own.footprint);
-    if new.footprint.fits_with(older) {
-        return Ok(());
-    }
-    // Reading them all finds the reason, or that a rules_file has changed since.
-    match together.read(&mut RuleFiles::new()) {
-        Ok(_) => Ok(()),
-        Err(why) => Err(format!(
-            "the filters named {name} cannot share a member: {why}"
-        )),
-    }
-}
-
-fn conflict(name: &str, what: &str) -> String {
-    format!(
-        "two filters have the filter_name {name}, but different {what}; make those the same, or \
-         use another filter_name, with its own ports and state file"
-    )
-}
-
-/// Whether the filter of `entry` has another owner than `new`.
-fn is_foreign(entry: &Entry, new: &Version, is_starting: bool) -> bool {
-    if entry.version.owners.is_empty() {
-        // An update may give a listener its first owner.
-        is_starting && !new.owners.is_empty()
-    } else {
-        entry.version.owners.is_disjoint(&new.owners)
-    }
-}
-
-/// Filters of different owners never replace each other, so they conflict whenever they come.
-fn check_owner(new: &Version, others: &[Entry], is_starting: bool) -> Result<(), String> {
-    for other in others
-        .iter()
-        .filter(|other| is_foreign(other, new, is_starting))
-    {
-        if let Some(domain) = new.shared_domain(&other.version) {
-            return Err(format!(
-                "{} brings rules for the domain {domain} of the member {}, which {} has; one of \
-                 them must use another domain. To rename an owner, write owner: [NEW, OLD]",
-                new.owner(),
-                new.name,
-                other.version.owner()
-            ));
-        }
-    }
-    let is_newcomer = !new.owners.is_empty()
-        && others
-            .iter()
-            .all(|other| is_foreign(other, new, is_starting));
-    let differs = others
-        .first()
-        .is_some_and(|newest| newest.version.of_settings != new.of_settings);
-    if is_newcomer && differs {
-        return Err(conflict(&new.name, "member settings"));
-    }
-    Ok(())
+fn join(configs: Vec<proxy::Config>) -> Result<proxy::Config, String> {
+    let mut all = configs.into_iter();
+    let first = all.next().ok_or("the member has no filter")?;
+    first.with_domains_of(all.collect())
 }

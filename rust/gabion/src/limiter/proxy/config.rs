@@ -21,6 +21,8 @@ use crate::limiter::settings::{Loaded, Settings};
 use crate::runtime::{Counters, Error};
 use crate::settings::Tuning;
 
+const NO_RULES: &str = "there are no rules, so every request is admitted";
+
 /// A validated policy, with the settings of the member that enforces it.
 pub struct Config {
     policy: Policy,
@@ -70,7 +72,7 @@ impl Config {
         let (mut policy, mut watched) = config::policy_with(map, Path::new(""), problems, texts);
         let mut notices = Vec::from_iter(policy.notices.drain(..).map(|each| each.to_string()));
         if policy.rules.is_empty() {
-            notices.push("there are no rules, so every request is admitted".into());
+            notices.push(NO_RULES.into());
         }
         let Storage {
             table_bytes,
@@ -251,6 +253,19 @@ impl Config {
         warnings
     }
 
+    /// Takes the declarations of `other` for the flags and derived attributes that both declare.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn yield_to(&mut self, other: &Config) {
+        self.policy.attributes.yield_to(&other.policy.attributes);
+        for own in &mut self.policy.flags {
+            if let Some(theirs) = other.policy.flags.iter().find(|flag| flag.name == own.name) {
+                own.clone_from(theirs);
+            }
+        }
+    }
+
     /// Adds each domain that it lacks, from the first of `older` that has it.
     ///
     /// # Errors
@@ -284,6 +299,9 @@ impl Config {
                     self.notices.push(notice);
                 }
             }
+        }
+        if !all.rules.is_empty() {
+            self.notices.retain(|notice| notice != NO_RULES);
         }
         self.watched.sort();
         self.watched.dedup();

@@ -40,18 +40,21 @@ impl Footprint {
         })
     }
 
+    /// Describes a flag or a derived attribute that two of `parts` declare differently.
+    pub fn dispute<'f>(parts: impl Iterator<Item = &'f Footprint>) -> Option<String> {
+        let mut all = Policy::default();
+        parts
+            .map(|part| &part.declarations)
+            .filter(|own| !own.flags.is_empty() || !own.attributes.is_empty())
+            .find_map(|own| config::join(&mut all, own.clone()).pop())
+    }
+
     /// Whether it leaves room for the domains of `older` that it lacks.
     pub fn fits_with<'f>(&'f self, older: impl Iterator<Item = &'f Footprint>) -> bool {
-        let mut declarations = Policy::default();
         let mut domains = BTreeSet::new();
         let mut counters = Vec::new();
         let mut sources = BTreeSet::new();
         for part in std::iter::once(self).chain(older) {
-            let own = &part.declarations;
-            let declares = !own.flags.is_empty() || !own.attributes.is_empty();
-            if declares && !config::join(&mut declarations, own.clone()).is_empty() {
-                return false;
-            }
             for (domain, specs) in &part.counters {
                 if domains.insert(domain) {
                     counters.extend_from_slice(specs);

@@ -17,7 +17,7 @@ fn remaining(at: SocketAddr) -> u64 {
     until("the listener", ask).number("x-ratelimit-remaining")
 }
 
-fn named(name: &str, mut listener: Value) -> Value {
+pub(super) fn named(name: &str, mut listener: Value) -> Value {
     listener["name"] = name.into();
     listener
 }
@@ -29,13 +29,17 @@ pub(crate) fn publish(dir: &Scratch, listeners: &[Value]) {
 }
 
 pub(crate) fn following(backend: &Backend, dir: &Scratch) -> Proxy {
+    draining_for("1", backend, dir)
+}
+
+pub(super) fn draining_for(seconds: &str, backend: &Backend, dir: &Scratch) -> Proxy {
     let mut config = backend.behind(&[]);
     let clusters = config["static_resources"]["clusters"].as_array_mut();
     clusters.unwrap().push(json!({"name": "routes"}));
     config["dynamic_resources"] =
         json!({"lds_config": {"path_config_source": {"path": dir.0.join("lds.json")}}});
     Proxy::start_with(&config.to_string(), |c| {
-        _ = c.args(["--disable-hot-restart", "--drain-time-s", "1"])
+        _ = c.args(["--disable-hot-restart", "--drain-time-s", seconds])
     })
 }
 
@@ -151,15 +155,13 @@ fn of_two_policies_that_come_together_the_later_applies_with_a_warning() {
 }
 
 /// A listener as Envoy Gateway makes it, with a filter for each team that only its route enables.
-fn gateway(address: SocketAddr, bursts: &[u32]) -> Value {
+/// Each policy's domain `edge` becomes the team's.
+pub(super) fn gateway_of(address: SocketAddr, policies: &[String]) -> Value {
     let mut filters = Vec::new();
     let mut routes = Vec::new();
-    for (team, burst) in bursts.iter().enumerate() {
+    for (team, policy) in policies.iter().enumerate() {
         let name = format!("team{team}");
-        let mut filter = named(
-            &name,
-            module_filter(&allowing(*burst).replace("edge", &name)),
-        );
+        let mut filter = named(&name, module_filter(&policy.replace("edge", &name)));
         filter["disabled"] = true.into();
         filters.push(filter);
         let mut own = route(&format!("/{team}/"), "");
@@ -168,6 +170,13 @@ fn gateway(address: SocketAddr, bursts: &[u32]) -> Value {
         routes.push(own);
     }
     listener(address, &filters, &routes, json!({}))
+}
+
+fn gateway(address: SocketAddr, bursts: &[u32]) -> Value {
+    gateway_of(
+        address,
+        &Vec::from_iter(bursts.iter().copied().map(allowing)),
+    )
 }
 
 #[test]

@@ -4,6 +4,7 @@ mod clients;
 mod cluster;
 mod configuration;
 mod costs;
+mod declarations;
 mod events;
 mod in_flight;
 mod listeners;

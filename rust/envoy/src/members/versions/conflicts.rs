@@ -1,0 +1,133 @@
+//! Decides whether a new filter can share a member with the others.
+//!
+//! Envoy makes the filters of an update one by one, and does not say which it replaces. So a
+//! difference is a conflict only between filters that are certain to run together.
+
+use std::iter::once;
+use std::sync::Arc;
+
+use gabion::internal::RuleFiles;
+
+use super::{Selection, Version};
+use crate::members::Entry;
+
+/// Rejects a version that cannot share a member with the `others`, which are newest first.
+///
+/// Envoy can apply several updates before it runs any event. So only at a start is it certain that
+/// two filters with one domain are meant to run together.
+pub(in crate::members) fn check(
+    new: &Arc<Version>,
+    others: &[Entry],
+    is_starting: bool,
+) -> Result<(), String> {
+    if others.is_empty() {
+        return Ok(());
+    }
+    let name = &new.name;
+    check_owner(new, others, is_starting)?;
+    let mut recent = others.iter().filter(|other| !other.is_accepted);
+    if let Some(what) = recent.find_map(|other| new.difference(&other.version)) {
+        if is_starting {
+            return Err(conflict(name, &what));
+        }
+        tracing::warn!(
+            event = "filters_disagree",
+            name,
+            "two filters with different {what} came together, and the later one applies. Unless \
+             it replaces the other, make them the same, or Envoy will reject a listener at its \
+             next start"
+        );
+    }
+    check_declarations(new, others, is_starting)
+        .and_then(|()| check_room(new, others))
+        .map_err(|why| {
+            let domain = new.domains.first().map_or("no domain", String::as_str);
+            format!(
+                "the filters named {name} cannot share a member: {why} (in the filter for \
+                 {domain})"
+            )
+        })
+}
+
+fn together<'v>(new: &'v Arc<Version>, others: impl Iterator<Item = &'v Entry>) -> Selection {
+    Selection::of(once(new).chain(others.map(|other| &other.version)))
+}
+
+/// Flags and derived attributes must agree within an update, and between owners.
+fn check_declarations(
+    new: &Arc<Version>,
+    others: &[Entry],
+    is_starting: bool,
+) -> Result<(), String> {
+    let mut recent = others.iter().filter(|other| !other.is_accepted);
+    let is_one_update =
+        is_starting || recent.all(|other| new.shared_domain(&other.version).is_none());
+    let staying = others.iter().filter(|other| {
+        (is_one_update && !other.is_accepted) || is_foreign(other, new, is_starting)
+    });
+    let selection = together(new, staying);
+    if selection.dispute().is_none() {
+        return Ok(());
+    }
+    // A rules_file may have changed since.
+    super::join(selection.read_each(&mut RuleFiles::new())?).map(drop)
+}
+
+/// Filters with other member settings take no room, since the update must replace them too.
+fn check_room(new: &Arc<Version>, others: &[Entry]) -> Result<(), String> {
+    let staying = others
+        .iter()
+        .filter(|other| other.version.of_settings == new.of_settings);
+    let selection = together(new, staying);
+    if selection.fits() {
+        return Ok(());
+    }
+    // Reading them all finds the reason, or that a rules_file has changed since.
+    selection.read(&mut RuleFiles::new()).map(drop)
+}
+
+fn conflict(name: &str, what: &str) -> String {
+    format!(
+        "two filters have the filter_name {name}, but different {what}; make those the same, or \
+         use another filter_name, with its own ports and state file"
+    )
+}
+
+/// Whether the filter of `entry` has another owner than `new`.
+fn is_foreign(entry: &Entry, new: &Version, is_starting: bool) -> bool {
+    if entry.version.owners.is_empty() {
+        // An update may give a listener its first owner.
+        is_starting && !new.owners.is_empty()
+    } else {
+        entry.version.owners.is_disjoint(&new.owners)
+    }
+}
+
+/// Filters of different owners never replace each other, so they conflict whenever they come.
+fn check_owner(new: &Version, others: &[Entry], is_starting: bool) -> Result<(), String> {
+    for other in others
+        .iter()
+        .filter(|other| is_foreign(other, new, is_starting))
+    {
+        if let Some(domain) = new.shared_domain(&other.version) {
+            return Err(format!(
+                "{} brings rules for the domain {domain} of the member {}, which {} has; one of \
+                 them must use another domain. To rename an owner, write owner: [NEW, OLD]",
+                new.owner(),
+                new.name,
+                other.version.owner()
+            ));
+        }
+    }
+    let is_newcomer = !new.owners.is_empty()
+        && others
+            .iter()
+            .all(|other| is_foreign(other, new, is_starting));
+    let differs = others
+        .first()
+        .is_some_and(|newest| newest.version.of_settings != new.of_settings);
+    if is_newcomer && differs {
+        return Err(conflict(&new.name, "member settings"));
+    }
+    Ok(())
+}
