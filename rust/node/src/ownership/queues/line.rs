@@ -15,6 +15,15 @@ pub(super) struct Position {
     pub(super) ticket: u64,
 }
 
+impl Position {
+    fn arrival(&self) -> Arrival {
+        (self.arrived_ns, self.ticket)
+    }
+}
+
+/// A time and a ticket, which order the waiters of all tenants.
+type Arrival = (u64, u64);
+
 /// What a waiter must do so that exactly the front of its lane asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Move {
@@ -43,6 +52,12 @@ impl Lane {
             .min()
     }
 
+    /// Its entry in [`Line::lengths`], unless it is empty.
+    fn entry(&self) -> Option<(usize, Arrival, Tenant)> {
+        let newest = self.asking.last().max(self.behind.last())?;
+        Some((self.len(), newest.arrival(), newest.tenant))
+    }
+
     /// Moves one waiter to or from those that ask. `None` once exactly the first `front` ask.
     fn next_move(&mut self, front: usize) -> Option<(u64, Move)> {
         if self.asking.len() < front {
@@ -68,8 +83,9 @@ impl Lane {
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Line {
     lanes: BTreeMap<Tenant, Lane>,
-    /// The lanes by their length.
-    lengths: BTreeSet<(usize, Tenant)>,
+    /// The lanes by their length, and then by their newest waiter. Recalled waiters return in any
+    /// order, so the last to join need not be the newest.
+    lengths: BTreeSet<(usize, Arrival, Tenant)>,
     len: usize,
     /// The lanes whose front may have changed.
     unbalanced: BTreeSet<Tenant>,
@@ -120,16 +136,18 @@ impl Line {
 
     fn change(&mut self, tenant: Tenant, change: impl FnOnce(&mut Lane)) {
         let lane = self.lanes.entry(tenant).or_default();
-        self.lengths.remove(&(lane.len(), tenant));
+        if let Some(entry) = lane.entry() {
+            self.lengths.remove(&entry);
+        }
         self.len -= lane.len();
         change(lane);
         self.len += lane.len();
-        if lane.len() == 0 {
+        if let Some(entry) = lane.entry() {
+            self.lengths.insert(entry);
+            self.unbalanced.insert(tenant);
+        } else {
             self.lanes.remove(&tenant);
             self.unbalanced.remove(&tenant);
-        } else {
-            self.lengths.insert((lane.len(), tenant));
-            self.unbalanced.insert(tenant);
         }
     }
 
@@ -151,26 +169,24 @@ impl Line {
     }
 
     /// The newest waiter of a tenant that `counts`.
-    fn newest_of(&self, tenant: Tenant, counts: impl Fn(&&Position) -> bool) -> Option<u64> {
+    fn newest_of(&self, tenant: Tenant, counts: impl Fn(&&Position) -> bool) -> Option<Arrival> {
         let lane = self.lanes.get(&tenant)?;
         let asking = lane.asking.iter().rfind(&counts);
         let behind = lane.behind.iter().rfind(&counts);
-        Some(asking.max(behind)?.ticket)
+        Some(asking.max(behind)?.arrival())
     }
 
-    /// The tenant with the most waiters, if it has more than `than`.
-    fn longest(&self, than: usize) -> Option<Tenant> {
-        let (len, tenant) = self.lengths.last()?;
-        (*len > than).then_some(*tenant)
-    }
-
-    /// The waiter that makes room for this one in a line that cannot grow: the newest of a tenant
-    /// that would still have more, or else a newer one of the same tenant.
+    /// The waiter that makes room for this one in a line that cannot grow: the newest of the lanes
+    /// that would be the longest. `None` if that is this one.
     pub(super) fn displaced_by(&self, position: Position) -> Option<u64> {
-        match self.longest(self.len_of(position.tenant) + 1) {
-            Some(longest) => self.newest_of(longest, |_| true),
-            None => self.newest_of(position.tenant, |other| **other > position),
-        }
+        let newer = self.newest_of(position.tenant, |other| **other > position);
+        let own = (
+            self.len_of(position.tenant) + 1,
+            newer.unwrap_or(position.arrival()),
+        );
+        let &(len, newest, _) = self.lengths.last()?;
+        let (_, (_, ticket)) = own.max((len, newest));
+        (ticket != position.ticket).then_some(ticket)
     }
 
     /// Counts a tentative waiter towards the size. Returns the waiter that must leave for that.
@@ -179,11 +195,15 @@ impl Line {
         if self.len - self.tentative.len() <= self.size {
             return None;
         }
-        let own = position.tenant;
         let is_settled = |other: &&Position| !self.tentative.contains(other);
-        let longest = self.longest(self.len_of(own));
-        let of_longest = longest.and_then(|longest| self.newest_of(longest, is_settled));
-        of_longest.or_else(|| self.newest_of(own, is_settled))
+        let candidate = |tenant| Some((self.len_of(tenant), self.newest_of(tenant, is_settled)?));
+        let longest = self
+            .lengths
+            .iter()
+            .rev()
+            .find_map(|(_, _, tenant)| candidate(*tenant));
+        let (_, (_, ticket)) = longest.max(candidate(position.tenant))?;
+        Some(ticket)
     }
 
     /// Has [`Line::next_move`] look at every lane, since the length of the front has changed.
@@ -225,5 +245,31 @@ mod tests {
         assert_eq!(line.displaced_by(position(1, 10)), Some(40));
         assert_eq!(line.displaced_by(position(1, 50)), None);
         assert_eq!(line.displaced_by(position(2, 50)), Some(40));
+    }
+
+    #[test]
+    fn the_same_waiter_loses_whichever_returns_last() {
+        // The tenants in order of arrival, and the loser.
+        let cases: [(&[u64], u64); 4] = [
+            (&[3, 2, 1], 2),
+            (&[1, 1, 2], 1),
+            (&[2, 1, 2, 1], 3),
+            (&[1, 2, 2, 1, 3], 3),
+        ];
+        for (tenants, loser) in cases {
+            let all = Vec::from_iter(tenants.iter().zip(0..).map(|(own, at)| position(*own, at)));
+            for &last in &all {
+                let mut line = Line {
+                    size: all.len() - 1,
+                    ..Line::default()
+                };
+                for &other in all.iter().filter(|other| **other != last) {
+                    line.push(other);
+                }
+                assert_eq!(line.displaced_by(last).unwrap_or(last.ticket), loser);
+                assert!(line.push(last));
+                assert_eq!(line.settle(last), Some(loser), "{last:?} of {tenants:?}");
+            }
+        }
     }
 }
