@@ -26,7 +26,7 @@ use crate::lock;
 use crate::stats::{Reported, Stats};
 pub(crate) use gate::Gate;
 use last_good::LastGood;
-use versions::{Selection, Version};
+use versions::{Selection, Transition, Version};
 
 /// How long a hot restart is held back for the counts. The old process serves meanwhile, and must
 /// not exit before it has handed them over.
@@ -52,6 +52,7 @@ struct Hosted {
     /// Oldest first.
     filters: BTreeMap<u64, Entry>,
     last_id: u64,
+    transition: Transition,
     applied: Selection,
     last_good: LastGood,
     admin: Option<(Admin, Task)>,

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use gabion::proxy::Member;
 
-use super::versions::{self, Selection};
+use super::versions::{self, Transition};
 use super::{with_hosted, Entry, HOSTED};
 use crate::admin::Admin;
 use crate::{background, ffi, lock};
@@ -66,8 +66,12 @@ fn run() {
                 stop_if_unused(&name);
                 continue;
             };
-            let wanted = select(&filters, &accepted);
-            follow(&name, &member, wanted, &filters[..reached]);
+            follow(
+                &name,
+                &member,
+                Transition::new(&filters, &accepted),
+                &filters[..reached],
+            );
             serve_admin(&name, &member, first.version.admin.as_ref());
             if member.is_warm() {
                 for entry in &filters[..reached] {
@@ -86,24 +90,17 @@ fn run() {
     }
 }
 
-/// An idle domain keeps its old rules after an update. If those clash with the new rules of
-/// another, all domains move on together.
-fn select(by_precedence: &[Entry], newest_first: &[Entry]) -> Selection {
-    let of = |filters: &[Entry]| Selection::of(filters.iter().map(|entry| &entry.version));
-    let preferred = of(by_precedence);
-    let newest = of(newest_first);
-    if !preferred.is_like(&newest) && preferred.fits() && preferred.dispute().is_none() {
-        preferred
-    } else {
-        newest
-    }
-}
-
 /// Reloads the member if its filters call for another configuration.
-fn follow(name: &str, member: &Member, wanted: Selection, reached: &[Entry]) {
-    let applied = with_hosted(name, |hosted| {
-        std::mem::replace(&mut hosted.applied, wanted.clone())
+fn follow(name: &str, member: &Member, transition: Transition, reached: &[Entry]) {
+    let (earlier, applied) = with_hosted(name, |hosted| {
+        let earlier = std::mem::replace(&mut hosted.transition, transition.clone());
+        (earlier, hosted.applied.clone())
     });
+    if earlier.is_like(&transition) {
+        return;
+    }
+    let wanted = transition.choose(name, &applied);
+    with_hosted(name, |hosted| hosted.applied = wanted.clone());
     if applied.is_like(&wanted) {
         return;
     }
@@ -119,11 +116,6 @@ fn follow(name: &str, member: &Member, wanted: Selection, reached: &[Entry]) {
         let text = "filters of this name have different member settings, and only one's apply. \
                     Make them the same, or Envoy will reject a listener at its next start";
         tracing::warn!(event = "filters_disagree", name, "{text}");
-    }
-    if let Some(dispute) = wanted.dispute() {
-        let text = "The oldest filter's declaration applies to all. Unless that filter is \
-                    draining, Envoy will reject a listener at its next start";
-        tracing::warn!(event = "filters_disagree", name, "{dispute}. {text}");
     }
     let last_good = with_hosted(name, |hosted| hosted.last_good.clone());
     // The member logs a refusal, and keeps its configuration.

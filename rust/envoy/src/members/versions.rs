@@ -2,6 +2,7 @@
 //! in order of precedence that brings it, and the first of all gives the member's settings.
 
 mod conflicts;
+mod transition;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use super::Entry;
 use crate::admin::Admin;
 use crate::config::Config;
 pub(super) use conflicts::check;
+pub(super) use transition::Transition;
 
 /// The configuration of one filter.
 pub(super) struct Version {
@@ -45,6 +47,11 @@ impl Version {
 
     fn shared_domain<'v>(&'v self, other: &'v Version) -> Option<&'v String> {
         self.domains.intersection(&other.domains).next()
+    }
+
+    /// Whether the filter of either binds all that the other's rules need.
+    fn is_interchangeable(&self, other: &Version) -> bool {
+        self.domains == other.domains && self.footprint.has_sources_of(&other.footprint)
     }
 
     fn owner(&self) -> String {
@@ -95,13 +102,29 @@ pub(super) struct Selection {
 impl Selection {
     /// The first of these versions, and the later ones that bring another domain.
     pub(super) fn of<'v>(all: impl IntoIterator<Item = &'v Arc<Version>>) -> Self {
+        Selection::of_those(all, |_| true)
+    }
+
+    /// The same without those that contradict a flag or a derived attribute of an earlier one.
+    fn of_agreeing<'v>(all: impl IntoIterator<Item = &'v Arc<Version>>) -> Self {
+        let mut declared = Footprint::default();
+        Selection::of_those(all, |version| declared.declare(&version.footprint))
+    }
+
+    fn of_those<'v>(
+        all: impl IntoIterator<Item = &'v Arc<Version>>,
+        mut admit: impl FnMut(&Version) -> bool,
+    ) -> Self {
         let mut domains = BTreeSet::new();
         let mut selection = Selection::default();
         for version in all {
-            let known = domains.len();
-            domains.extend(&version.domains);
-            let share = domains.len() - known;
-            if selection.versions.is_empty() || share > 0 {
+            let share = version
+                .domains
+                .iter()
+                .filter(|own| !domains.contains(own))
+                .count();
+            if (selection.versions.is_empty() || share > 0) && admit(version) {
+                domains.extend(&version.domains);
                 selection.versions.push(Arc::clone(version));
                 selection.shares.insert(version.fingerprint, share);
             }
@@ -142,34 +165,22 @@ impl Selection {
     }
 
     /// Whether the member has room for all of it.
-    pub(super) fn fits(&self) -> bool {
+    fn fits(&self) -> bool {
         let mut all = self.footprints();
         all.next().is_none_or(|first| first.fits_with(all))
     }
 
-    /// Describes a flag or a derived attribute that its versions declare differently.
-    pub(super) fn dispute(&self) -> Option<String> {
-        Footprint::dispute(self.footprints())
+    /// Whether its versions declared their flags and derived attributes alike when they came.
+    fn agrees(&self) -> bool {
+        let mut declared = Footprint::default();
+        self.footprints().all(|own| declared.declare(own))
     }
 
     /// Reads the versions as one configuration. Only the rule files that `files` lacks are opened.
-    /// The oldest wins a dispute, so that a newcomer's mistake leaves running domains alone.
     pub(super) fn read(&self, files: &mut RuleFiles) -> Result<proxy::Config, String> {
-        let mut configs = self.read_each(files)?;
-        if self.dispute().is_some() {
-            let mut rest = &mut configs[..];
-            while let Some((oldest, newer)) = rest.split_last_mut() {
-                for config in newer.iter_mut() {
-                    config.yield_to(oldest);
-                }
-                rest = newer;
-            }
-        }
-        join(configs)
-    }
-
-    fn read_each(&self, files: &mut RuleFiles) -> Result<Vec<proxy::Config>, String> {
-        self.versions.iter().map(|own| own.read(files)).collect()
+        let mut all = self.versions.iter().map(|version| version.read(files));
+        let first = all.next().ok_or("the member has no filter")??;
+        first.with_domains_of(all.collect::<Result<_, _>>()?)
     }
 
     /// The rule files of the versions that are valid by themselves.
@@ -183,10 +194,4 @@ impl Selection {
         }
         all
     }
-}
-
-fn join(configs: Vec<proxy::Config>) -> Result<proxy::Config, String> {
-    let mut all = configs.into_iter();
-    let first = all.next().ok_or("the member has no filter")?;
-    first.with_domains_of(all.collect())
 }

@@ -309,27 +309,6 @@ impl Attributes {
         Ok(merged)
     }
 
-    /// Takes the declarations of `other` for the names that both declare, unless the result would
-    /// be invalid.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    pub fn yield_to(&mut self, other: &Attributes) {
-        let rival = |own: &Attribute| {
-            let theirs = &other.derived[other.position(&own.name)?];
-            (theirs.derivation != own.derivation).then_some(theirs)
-        };
-        if self.iter().all(|own| rival(own).is_none()) {
-            return;
-        }
-        let list = self.iter().map(|own| rival(own).unwrap_or(own).clone());
-        if let Ok(mut yielded) = Attributes::new(list.collect()) {
-            yielded.add_extensions(self);
-            yielded.receiver = self.receiver.take();
-            *self = yielded;
-        }
-    }
-
     /// The attributes in the order of the configuration.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Attribute> {
         self.derived.iter()

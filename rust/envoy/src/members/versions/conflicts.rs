@@ -53,7 +53,8 @@ fn together<'v>(new: &'v Arc<Version>, others: impl Iterator<Item = &'v Entry>) 
     Selection::of(once(new).chain(others.map(|other| &other.version)))
 }
 
-/// Flags and derived attributes must agree within an update, and between owners.
+/// Flags and derived attributes must agree within an update, and between owners. Other filters may
+/// yet follow, if this one can keep its old rules meanwhile.
 fn check_declarations(
     new: &Arc<Version>,
     others: &[Entry],
@@ -62,15 +63,24 @@ fn check_declarations(
     let mut recent = others.iter().filter(|other| !other.is_accepted);
     let is_one_update =
         is_starting || recent.all(|other| new.shared_domain(&other.version).is_none());
-    let staying = others.iter().filter(|other| {
-        (is_one_update && !other.is_accepted) || is_foreign(other, new, is_starting)
+    let can_wait = others
+        .iter()
+        .any(|other| new.is_interchangeable(&other.version));
+    let binding = others.iter().filter(|other| {
+        !can_wait || (is_one_update && !other.is_accepted) || is_foreign(other, new, is_starting)
     });
-    let selection = together(new, staying);
-    if selection.dispute().is_none() {
+    let selection = together(new, binding);
+    if selection.agrees() {
         return Ok(());
     }
-    // A rules_file may have changed since.
-    super::join(selection.read_each(&mut RuleFiles::new())?).map(drop)
+    for other in &selection.versions[1..] {
+        let pair = Selection::of([new, other]);
+        if !pair.agrees() {
+            // Reading them finds the reason, or that a rules_file has changed since.
+            pair.read(&mut RuleFiles::new())?;
+        }
+    }
+    Ok(())
 }
 
 /// Filters with other member settings take no room, since the update must replace them too.

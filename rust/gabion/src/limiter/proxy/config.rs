@@ -253,19 +253,6 @@ impl Config {
         warnings
     }
 
-    /// Takes the declarations of `other` for the flags and derived attributes that both declare.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    pub fn yield_to(&mut self, other: &Config) {
-        self.policy.attributes.yield_to(&other.policy.attributes);
-        for own in &mut self.policy.flags {
-            if let Some(theirs) = other.policy.flags.iter().find(|flag| flag.name == own.name) {
-                own.clone_from(theirs);
-            }
-        }
-    }
-
     /// Adds each domain that it lacks, from the first of `older` that has it.
     ///
     /// # Errors

@@ -40,13 +40,23 @@ impl Footprint {
         })
     }
 
-    /// Describes a flag or a derived attribute that two of `parts` declare differently.
-    pub fn dispute<'f>(parts: impl Iterator<Item = &'f Footprint>) -> Option<String> {
-        let mut all = Policy::default();
-        parts
-            .map(|part| &part.declarations)
-            .filter(|own| !own.flags.is_empty() || !own.attributes.is_empty())
-            .find_map(|own| config::join(&mut all, own.clone()).pop())
+    /// Adds the flags and derived attributes of `other`, unless it has one of them in another form.
+    pub fn declare(&mut self, other: &Footprint) -> bool {
+        let more = &other.declarations;
+        if more.flags.is_empty() && more.attributes.is_empty() {
+            return true;
+        }
+        let mut all = self.declarations.clone();
+        let agrees = config::join(&mut all, more.clone()).is_empty();
+        if agrees {
+            self.declarations = all;
+        }
+        agrees
+    }
+
+    /// Whether the two read the same raw attributes.
+    pub fn has_sources_of(&self, other: &Footprint) -> bool {
+        BTreeSet::from_iter(&self.sources) == BTreeSet::from_iter(&other.sources)
     }
 
     /// Whether it leaves room for the domains of `older` that it lacks.

@@ -1,4 +1,4 @@
-//! Updates of a flag and a lookup that several teams declare. Old listeners never finish draining.
+//! Updates of a flag and a lookup that several teams declare.
 
 use std::net::SocketAddr;
 
@@ -6,7 +6,7 @@ use gabion_envoy_e2e::doors::wire;
 use gabion_testkit::wait::{until, wait_for};
 use gabion_testkit::{port, Scratch};
 
-use crate::module::listeners::{draining_for, gateway_of, named, publish};
+use crate::module::listeners::{draining_for, following, gateway_of, named, publish};
 use crate::module::proxy::{plain_listener, Backend};
 
 fn policy(quota: u64) -> String {
@@ -51,26 +51,39 @@ fn a_gateway_s_update_applies_exactly_if_its_teams_agree() {
 }
 
 #[test]
-fn another_listener_leaves_a_declaration_alone_until_both_agree() {
+fn a_change_on_one_listener_waits_for_the_other_and_holds_back_nobody_else() {
     let backend = Backend::start();
     let dir = Scratch::new();
-    let [a, b] = [(); 2].map(|()| port::reserve().unwrap());
-    let team =
-        |name, at, policy: String| named(name, plain_listener(at, &policy.replace("edge", name)));
-    let owned = |owner: &str, quota| format!("owner: {owner}\n{}", policy(quota));
-    let first = team("a", a, owned("web", 10));
-    publish(&dir, std::slice::from_ref(&first));
-    let proxy = draining_for("3600", &backend, &dir);
-    assert_eq!(limit(a, 0), 10);
+    let [a, b, c] = [(); 3].map(|()| port::reserve().unwrap());
+    let update = |policies: [String; 3]| {
+        let teams = [("a", a), ("b", b), ("c", c)].into_iter().zip(policies);
+        let listeners = teams.map(|((name, at), policy)| {
+            named(name, plain_listener(at, &policy.replace("edge", name)))
+        });
+        publish(&dir, &Vec::from_iter(listeners));
+    };
+    let unrelated = |quota| policy(quota).replace("quota", "own").replace("{f:", "{g:");
+    update([policy(10), policy(10), unrelated(5)]);
+    let proxy = following(&backend, &dir);
+    let limits = || [a, b, c].map(|at| limit(at, 0));
+    assert_eq!(limits(), [10, 10, 5]);
 
-    publish(&dir, &[first.clone(), team("b", b, owned("jobs", 20))]);
+    // Its old rules would lack their attribute.
+    update([policy(20).replace("user", "org"), policy(10), unrelated(5)]);
     proxy.wait_for_stat("lds.update_rejected", 1);
 
-    let second = team("b", b, owned("web", 20));
-    publish(&dir, &[first, second.clone()]);
-    assert_eq!([limit(b, 0), limit(a, 0)], [10, 10]);
+    update([policy(20), policy(10), unrelated(5)]);
     proxy.envoy.process.log_line("filters_disagree");
+    assert_eq!(limits(), [10, 10, 5]);
 
-    publish(&dir, &[team("a", a, owned("web", 20)), second]);
-    wait_for("the change", || limit(b, 0) == 20);
+    update([
+        policy(20),
+        policy(10).replace("1000r", "900r"),
+        unrelated(6),
+    ]);
+    wait_for("the unrelated change", || limit(c, 0) == 6);
+    assert_eq!(limits(), [10, 10, 6]);
+
+    update([policy(20), policy(20), unrelated(6)]);
+    wait_for("the shared change", || limits() == [20, 20, 6]);
 }
