@@ -63,6 +63,8 @@ pub(crate) struct Config {
     pub(crate) fingerprint: u64,
     /// The same without the policy.
     pub(crate) settings_fingerprint: u64,
+    /// Equal for texts that differ only in their policy.
+    pub(crate) frame_fingerprint: u64,
 }
 
 fn parse<T>(
@@ -143,6 +145,7 @@ impl Config {
             route: Route::read(map, problems),
             fingerprint: fingerprint(root, &OWN_KEYS),
             settings_fingerprint: fingerprint(root, &[&OWN_KEYS[..], &POLICY_KEYS].concat()),
+            frame_fingerprint: fingerprint(root, &POLICY_KEYS),
         };
         if problems.is_empty() {
             config.check_domains(map);

@@ -26,7 +26,7 @@ use crate::lock;
 use crate::stats::{Reported, Stats};
 pub(crate) use gate::Gate;
 use last_good::LastGood;
-use versions::{Selection, Transition, Version};
+use versions::{Arrival, Selection, Transition, Version};
 
 /// How long a hot restart is held back for the counts. The old process serves meanwhile, and must
 /// not exit before it has handed them over.
@@ -73,11 +73,13 @@ impl Hosted {
         recent.filter(|entry| entry.is_change).cloned().collect()
     }
 
-    fn is_starting(&self) -> bool {
-        self.filters
-            .values()
-            .next()
-            .is_none_or(|oldest| !oldest.is_accepted)
+    fn arrival(&self, version: &Version, is_change: bool) -> Arrival {
+        let oldest = self.filters.values().next();
+        Arrival {
+            others: self.rivals(is_change),
+            is_starting: oldest.is_none_or(|entry| !entry.is_accepted),
+            can_wait: !is_change || self.applied.substitute_for(version).is_some(),
+        }
     }
 }
 
@@ -106,17 +108,13 @@ impl Filter {
         let last_good = LastGood::new(files);
         let version = Arc::new(Version::new(name, text, &config));
         let is_change = with_hosted(name, |hosted| !hosted.applied.has(&version));
-        let (others, is_starting, mut member) = with_hosted(name, |hosted| {
+        let (arrival, mut member) = with_hosted(name, |hosted| {
             hosted.changed_at = None;
-            (
-                hosted.rivals(is_change),
-                hosted.is_starting(),
-                hosted.member.clone(),
-            )
+            (hosted.arrival(&version, is_change), hosted.member.clone())
         });
         let is_running = !ffi::is_validating();
         let is_new = is_running && member.is_none();
-        let mut started = versions::check(&version, &others, is_starting);
+        let mut started = versions::check(&version, &arrival);
         if started.is_ok() && is_new {
             match start(config.member, &version, last_good.clone()) {
                 Ok(new) => member = Some(new),

@@ -13,7 +13,7 @@ use gabion::proxy;
 use super::Entry;
 use crate::admin::Admin;
 use crate::config::Config;
-pub(super) use conflicts::check;
+pub(super) use conflicts::{check, Arrival};
 pub(super) use transition::Transition;
 
 /// The configuration of one filter.
@@ -26,6 +26,8 @@ pub(super) struct Version {
     fingerprint: u64,
     /// The same without the policy.
     of_settings: u64,
+    /// Equal for texts that differ only in their policy.
+    of_frame: u64,
     footprint: Arc<Footprint>,
     pub(super) admin: Option<Admin>,
 }
@@ -40,6 +42,7 @@ impl Version {
             domains: domains.collect(),
             fingerprint: config.fingerprint,
             of_settings: config.settings_fingerprint,
+            of_frame: config.frame_fingerprint,
             footprint: config.member.footprint(),
             admin: config.admin.clone(),
         }
@@ -49,9 +52,9 @@ impl Version {
         self.domains.intersection(&other.domains).next()
     }
 
-    /// Whether the filter of either binds all that the other's rules need.
+    /// Whether the filter of either has the bindings and costs for the other's rules.
     fn is_interchangeable(&self, other: &Version) -> bool {
-        self.domains == other.domains && self.footprint.has_sources_of(&other.footprint)
+        self.of_frame == other.of_frame && self.domains == other.domains
     }
 
     fn owner(&self) -> String {
@@ -152,6 +155,13 @@ impl Selection {
                 && own.owners == version.owners
                 && own.domains == version.domains
         })
+    }
+
+    /// Its version with which the filter of `version` can go on.
+    pub(super) fn substitute_for(&self, version: &Version) -> Option<&Arc<Version>> {
+        self.versions
+            .iter()
+            .find(|own| own.is_interchangeable(version))
     }
 
     /// Whether its versions could not be in one configuration, for their member settings.

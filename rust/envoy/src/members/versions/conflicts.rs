@@ -11,15 +11,24 @@ use gabion::internal::RuleFiles;
 use super::{Selection, Version};
 use crate::members::Entry;
 
-/// Rejects a version that cannot share a member with the `others`, which are newest first.
-///
-/// Envoy can apply several updates before it runs any event. So only at a start is it certain that
-/// two filters with one domain are meant to run together.
-pub(in crate::members) fn check(
-    new: &Arc<Version>,
-    others: &[Entry],
-    is_starting: bool,
-) -> Result<(), String> {
+/// What a new filter finds.
+pub(in crate::members) struct Arrival {
+    /// The filters to check it against, newest first.
+    pub(in crate::members) others: Vec<Entry>,
+    /// Envoy can apply several updates before it runs any event. So only at a start is it certain
+    /// that two filters with one domain are meant to run together.
+    pub(in crate::members) is_starting: bool,
+    /// Whether it can go on with the rules that its domains have now.
+    pub(in crate::members) can_wait: bool,
+}
+
+/// Rejects a version that cannot share a member with the others.
+pub(in crate::members) fn check(new: &Arc<Version>, arrival: &Arrival) -> Result<(), String> {
+    let &Arrival {
+        ref others,
+        is_starting,
+        ..
+    } = arrival;
     if others.is_empty() {
         return Ok(());
     }
@@ -38,15 +47,9 @@ pub(in crate::members) fn check(
              next start"
         );
     }
-    check_declarations(new, others, is_starting)
+    check_declarations(new, arrival)
         .and_then(|()| check_room(new, others))
-        .map_err(|why| {
-            let domain = new.domains.first().map_or("no domain", String::as_str);
-            format!(
-                "the filters named {name} cannot share a member: {why} (in the filter for \
-                 {domain})"
-            )
-        })
+        .map_err(|why| format!("the filters named {name} cannot share a member: {why}"))
 }
 
 fn together<'v>(new: &'v Arc<Version>, others: impl Iterator<Item = &'v Entry>) -> Selection {
@@ -55,17 +58,15 @@ fn together<'v>(new: &'v Arc<Version>, others: impl Iterator<Item = &'v Entry>) 
 
 /// Flags and derived attributes must agree within an update, and between owners. Other filters may
 /// yet follow, if this one can keep its old rules meanwhile.
-fn check_declarations(
-    new: &Arc<Version>,
-    others: &[Entry],
-    is_starting: bool,
-) -> Result<(), String> {
+fn check_declarations(new: &Arc<Version>, arrival: &Arrival) -> Result<(), String> {
+    let &Arrival {
+        ref others,
+        is_starting,
+        can_wait,
+    } = arrival;
     let mut recent = others.iter().filter(|other| !other.is_accepted);
     let is_one_update =
         is_starting || recent.all(|other| new.shared_domain(&other.version).is_none());
-    let can_wait = others
-        .iter()
-        .any(|other| new.is_interchangeable(&other.version));
     let binding = others.iter().filter(|other| {
         !can_wait || (is_one_update && !other.is_accepted) || is_foreign(other, new, is_starting)
     });
@@ -77,7 +78,9 @@ fn check_declarations(
         let pair = Selection::of([new, other]);
         if !pair.agrees() {
             // Reading them finds the reason, or that a rules_file has changed since.
-            pair.read(&mut RuleFiles::new())?;
+            pair.read(&mut RuleFiles::new()).map_err(|why| {
+                format!("{why} (domains {:?} and {:?})", new.domains, other.domains)
+            })?;
         }
     }
     Ok(())

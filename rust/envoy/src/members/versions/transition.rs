@@ -28,7 +28,15 @@ impl Transition {
     }
 
     pub(in crate::members) fn is_like(&self, other: &Transition) -> bool {
-        self.by_precedence.is_like(&other.by_precedence) && self.newest.is_like(&other.newest)
+        let texts = |own: &Selection| {
+            BTreeSet::from_iter(
+                own.versions
+                    .iter()
+                    .map(|each| (each.fingerprint, each.of_frame)),
+            )
+        };
+        let is_same = |a: &Selection, b: &Selection| a.is_like(b) && texts(a) == texts(b);
+        is_same(&self.by_precedence, &other.by_precedence) && is_same(&self.newest, &other.newest)
     }
 
     /// The selection to run after `applied`.
@@ -43,25 +51,39 @@ impl Transition {
         let Err(why) = self.by_precedence.read(&mut RuleFiles::new()) else {
             return self.by_precedence;
         };
+        let reconciled = self.reconcile(applied);
         if !self.newest.agrees() {
             let text = "The changed filter keeps its old rules until the others agree or have \
                         drained. If they stay, Envoy will reject a listener at its next start";
             tracing::warn!(event = "filters_disagree", name, "{why}. {text}");
+        } else if !self.left_out_of(&reconciled).is_empty() {
+            return self.newest;
         }
-        self.reconcile(applied).unwrap_or(self.newest)
+        reconciled
     }
 
     /// Gives some domains a newer or an older version than their filters have, so that all agree.
-    fn reconcile(&self, applied: &Selection) -> Option<Selection> {
+    fn reconcile(&self, applied: &Selection) -> Selection {
         let serving = &self.by_precedence.versions;
-        let others = self.newest.versions.iter().chain(&applied.versions);
-        let substitutes =
-            others.filter(|other| serving.iter().any(|own| own.is_interchangeable(other)));
-        let candidates = Vec::from_iter(serving.iter().chain(substitutes));
-        // Those that would lose their rules have no substitute, and so go first.
-        let stranded = self.left_out_of(&Selection::of_agreeing(candidates.iter().copied()));
-        let selection = Selection::of_agreeing(stranded.into_iter().chain(candidates));
-        self.left_out_of(&selection).is_empty().then_some(selection)
+        let mut candidates = Vec::from_iter(serving);
+        for others in [&self.newest, applied] {
+            candidates.extend(serving.iter().filter_map(|own| others.substitute_for(own)));
+        }
+        // A domain that would lose its rules goes first, which can hold back others in turn.
+        let mut pinned: Vec<&Arc<Version>> = Vec::new();
+        loop {
+            let selection = Selection::of_agreeing(pinned.iter().chain(&candidates).copied());
+            let known = pinned.len();
+            for own in self.left_out_of(&selection) {
+                let kept = applied.substitute_for(own).unwrap_or(own);
+                if !pinned.iter().any(|other| Arc::ptr_eq(other, kept)) {
+                    pinned.push(kept);
+                }
+            }
+            if pinned.len() == known {
+                return selection;
+            }
+        }
     }
 
     /// The versions with a domain that `selection` lacks.

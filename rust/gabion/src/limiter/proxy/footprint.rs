@@ -54,11 +54,6 @@ impl Footprint {
         agrees
     }
 
-    /// Whether the two read the same raw attributes.
-    pub fn has_sources_of(&self, other: &Footprint) -> bool {
-        BTreeSet::from_iter(&self.sources) == BTreeSet::from_iter(&other.sources)
-    }
-
     /// Whether it leaves room for the domains of `older` that it lacks.
     pub fn fits_with<'f>(&'f self, older: impl Iterator<Item = &'f Footprint>) -> bool {
         let mut domains = BTreeSet::new();

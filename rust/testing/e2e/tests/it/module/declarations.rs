@@ -86,4 +86,15 @@ fn a_change_on_one_listener_waits_for_the_other_and_holds_back_nobody_else() {
 
     update([policy(20), policy(20), unrelated(6)]);
     wait_for("the shared change", || limits() == [20, 20, 6]);
+
+    // a and b change their lookup together, but b also changes a flag that it shares with c.
+    let linked =
+        |quota, share| policy(quota).replace("{f:", &format!("{{g: {{default: {share}%}}, f:"));
+    update([policy(30), linked(30, 6), unrelated(6)]);
+    wait_for("the link", || limits() == [30, 30, 6]);
+    let raised = unrelated(6).replace("ann: 6", "ann: 7");
+    update([policy(40), linked(40, 50), unrelated(6)]);
+    proxy.wait_for_stat("lds.update_success", 6);
+    update([policy(40), linked(40, 50), raised]);
+    wait_for("c's change alone", || limits() == [30, 30, 7]);
 }
