@@ -22,13 +22,3 @@ END
     ! grep '^==' "$out"/*.log >&2 || die "valgrind found memory errors (logs: $out)"
     return "$status"
 }
-
-# exact_tests_alone COMMAND...: runs the nginx tests of COMMAND, those of exact limits one at a
-# time. A member that waits 250 ms for a core loses its keys, and memcheck needs a core for each.
-exact_tests_alone() {
-    local status=0
-    local exact=(exact:: of_an_exact_zone instances_take_turns an_exact_slot_has that_reloads_edit)
-    "$@" "${exact[@]/#/--skip=}" || status=$?
-    "$@" --test-threads 1 "${exact[@]}" || status=$?
-    return "$status"
-}
