@@ -4,8 +4,8 @@
 # These trace, copy, re-execute or retitle the server, need LuaJIT, or would measure the emulator's
 # memory.
 # shellcheck disable=SC2034  # for the scripts that source this
-SKIP_IF_EMULATED=(--skip cost:: --skip another_build_of --skip openresty_is_detected
-    --skip upgrade --skip a_reload_hands_gossip_over --skip lua:: --skip reloads_under_load)
+SKIP_IF_EMULATED=(--skip cost:: --skip another_build_of --skip upgrade
+    --skip a_reload_hands_gossip_over --skip lua:: --skip reloads_under_load)
 
 # exact_tests_alone COMMAND...: runs the nginx tests of COMMAND, those of exact limits one at a
 # time. A member that waits 250 ms for a core loses its keys, and an emulator needs a core for each.

@@ -39,7 +39,7 @@ fn metric_names(page: &str) -> BTreeSet<String> {
             for pair in labels.split('}').next().unwrap().split(',') {
                 let label = pair.split('=').next().unwrap();
                 names.insert(format!("label.{label}: {name}"));
-                if !["domain", "rule", "peer", "profile", "arch"].contains(&label) {
+                if !["domain", "rule", "peer", "profile"].contains(&label) {
                     names.insert(format!("{pair}: {name}"));
                 }
             }
