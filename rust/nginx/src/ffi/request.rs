@@ -6,10 +6,10 @@ use gabion::internal::http::UNSERVED_STATUS_MIN;
 use gabion::internal::masking::masked_value;
 use gabion::pipeline::internal::clients::is_forwarded;
 use ngx::ffi::{
-    ngx_connection_t, ngx_hash_key, ngx_http_complex_value_t, ngx_http_core_run_phases,
-    ngx_http_finalize_request, ngx_http_get_variable, ngx_http_post_request,
-    ngx_http_posted_request_t, ngx_http_request_t, ngx_http_run_posted_requests,
-    ngx_http_send_response, ngx_int_t, ngx_str_t, ngx_uint_t, ngx_worker, NGX_HTTP_GET,
+    ngx_connection_t, ngx_hash_key, ngx_http_complex_value_t, ngx_http_core_get_method,
+    ngx_http_core_run_phases, ngx_http_finalize_request, ngx_http_get_variable,
+    ngx_http_post_request, ngx_http_posted_request_t, ngx_http_request_t,
+    ngx_http_run_posted_requests, ngx_http_send_response, ngx_int_t, ngx_str_t, ngx_worker,
 };
 use ngx::http::{HttpModuleLocationConf, HttpModuleMainConf, NgxHttpCoreModule};
 
@@ -284,12 +284,13 @@ impl<'r> Request<'r> {
     #[inline]
     fn replaced_method(self) -> Option<&'r [u8]> {
         let r = self.get();
-        let line = r.request_line.as_bytes();
-        let has_changed = r.method == NGX_HTTP_GET as ngx_uint_t && !line.starts_with(b"GET ");
-        if !has_changed || r.internal() == 0 || !self.is_main() {
+        // SAFETY: nginx never changes this string, which it gives to such requests.
+        let replacement = unsafe { ngx_http_core_get_method.data };
+        if r.method_name.data != replacement || !self.is_main() {
             return None;
         }
-        line.split(|byte| *byte == b' ').next()
+        let mut words = r.request_line.as_bytes().split(|byte| *byte == b' ');
+        words.next().filter(|method| *method != b"GET")
     }
 
     /// The decoded, normalised path.
