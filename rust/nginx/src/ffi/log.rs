@@ -1,5 +1,6 @@
 //! nginx's error log, for this module and for the driver's thread.
 
+use std::ffi::CStr;
 use std::fmt::{Arguments, Write as _};
 use std::ptr;
 use std::sync::atomic::{AtomicPtr, AtomicU64, Ordering};
@@ -16,6 +17,7 @@ use tracing::span;
 
 use super::cycle::Cycle;
 use super::handle::{Handle, Owned};
+use super::syslog;
 use crate::health::is_routine;
 use crate::level::Severity;
 use crate::lines::Line;
@@ -150,6 +152,23 @@ struct Destination {
     shown_as: ngx_uint_t,
 }
 
+/// The local time, in a format of `strftime`.
+fn now_as(format: &CStr) -> String {
+    let mut text = [0u8; 32];
+    // SAFETY: zeroes are a valid `tm`, and `strftime` writes no more than it is allowed.
+    let len = unsafe {
+        let mut local = std::mem::zeroed();
+        libc::localtime_r(&libc::time(ptr::null_mut()), &mut local);
+        libc::strftime(
+            text.as_mut_ptr().cast(),
+            text.len(),
+            format.as_ptr(),
+            &local,
+        )
+    };
+    String::from_utf8_lossy(&text[..len]).into_owned()
+}
+
 /// Puts the current time at the start of a line, and writes it to the [`Destination`] in `wdata`.
 unsafe extern "C" fn write_redated(
     log: *mut ngx_log_t,
@@ -157,24 +176,21 @@ unsafe extern "C" fn write_redated(
     line: *mut u8,
     len: usize,
 ) {
-    const DATE_BYTES: usize = "1970/09/28 12:00:00".len();
+    let date = now_as(c"%Y/%m/%d %H:%M:%S");
     // SAFETY: nginx passes the log of `say_if_enabled`, and a line on its stack that starts with a
     // date. Each log of a cycle has a writer or a file.
     unsafe {
-        let now = libc::time(ptr::null_mut());
-        let mut local = std::mem::zeroed();
-        let mut date = [0; 32];
-        libc::localtime_r(&now, &mut local);
-        let format = c"%Y/%m/%d %H:%M:%S".as_ptr();
-        if libc::strftime(date.as_mut_ptr(), date.len(), format, &local) == DATE_BYTES {
-            line.copy_from(date.as_ptr().cast(), DATE_BYTES.min(len));
-        }
+        line.copy_from(date.as_ptr(), date.len().min(len));
         let destination = &*(*log).wdata.cast::<Destination>();
         let mut next = destination.first;
         while Log::of(Handle::new(next)).enabled(destination.shown_as) {
-            match (*next).writer {
-                Some(writer) => writer(next, level, line, len),
-                None => _ = libc::write((*(*next).file).fd, line.cast(), len),
+            if let Some(peer) = syslog::peer_of(&*next) {
+                let line = std::slice::from_raw_parts(line, len);
+                syslog::send(peer, level, &now_as(c"%b %e %H:%M:%S"), line);
+            } else if let Some(writer) = (*next).writer {
+                writer(next, level, line, len);
+            } else {
+                libc::write((*(*next).file).fd, line.cast(), len);
             }
             next = (*next).next;
         }

@@ -43,6 +43,7 @@ mod stream;
 #[cfg(ngx_stream)]
 mod stream_watch;
 mod subject;
+mod syslog;
 mod tables;
 mod text;
 mod uninherited;

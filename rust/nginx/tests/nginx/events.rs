@@ -208,3 +208,46 @@ fn a_bad_receiver_or_share_is_refused_without_showing_the_url() {
     ));
     assert!(!is_ok && printed.contains("token_file") && !printed.contains("hunter2"));
 }
+
+#[test]
+fn syslog_gets_every_line_of_a_worker_and_its_threads() {
+    let syslog = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    syslog
+        .set_read_timeout(Some(Duration::from_secs(120)))
+        .unwrap();
+    let server = syslog.local_addr().unwrap();
+    let environment = Environment {
+        more: format!("error_log syslog:server={server},facility=local1,tag=web;").leak(),
+        env: &[],
+    };
+    let config = site(
+        "gabion_limit_rule quota k:$arg_k rate=2r/d notify=50%;",
+        "location / { gabion_limit quota; root DIR; }",
+    );
+    let nginx = Nginx::start_with(Folder::new(), "1", &environment, &config);
+    let mut connection = Connection::open(nginx.port).unwrap();
+    let mut senders = std::collections::BTreeSet::new();
+    let mut buffer = [0; 4096];
+    // A batch fits into the socket's buffer.
+    for batch in 0..10 {
+        for key in 0..30 {
+            let request = format!("GET /missing?k={batch}-{key}");
+            assert_eq!(
+                connection.request(&request, "Host: a\r\n").unwrap().status,
+                404
+            );
+        }
+        let (mut notices, mut errors) = (0, 0);
+        while (notices, errors) != (30, 30) {
+            let len = syslog.recv(&mut buffer).expect("a line is lost");
+            let line = std::str::from_utf8(&buffer[..len]).unwrap();
+            notices += u32::from(line.starts_with("<141>") && line.ends_with(THRESHOLD));
+            errors += u32::from(line.starts_with("<139>") && line.contains("No such file"));
+            let (sender, _) = line["<141>Jan  1 00:00:00".len()..]
+                .split_once(": ")
+                .unwrap();
+            senders.insert(sender.to_owned());
+        }
+    }
+    assert_eq!(senders.len(), 1, "{senders:?}");
+}

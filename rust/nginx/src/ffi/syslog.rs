@@ -1,0 +1,55 @@
+//! Sends a thread's lines to an `error_log syslog:`.
+//!
+//! nginx's own writer keeps its state in the peer without a lock, and drops any line that comes
+//! while it sends another.
+
+use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
+use std::ptr;
+
+use ngx::ffi::{
+    ngx_cycle, ngx_log_t, ngx_log_writer_pt, ngx_syslog_peer_t, ngx_syslog_writer, ngx_uint_t,
+};
+
+/// The peer of a log, if it is one for syslog.
+pub(super) fn peer_of(log: &ngx_log_t) -> Option<*const ngx_syslog_peer_t> {
+    const WRITER: ngx_log_writer_pt = Some(ngx_syslog_writer);
+    ptr::fn_addr_eq(log.writer?, WRITER?).then_some(log.wdata.cast_const().cast())
+}
+
+/// Sends a line as nginx does: in the format of RFC 3164, and without waiting.
+///
+/// # Safety
+///
+/// `peer` is that of a log of the active cycle.
+pub(super) unsafe fn send(
+    peer: *const ngx_syslog_peer_t,
+    level: ngx_uint_t,
+    time: &str,
+    line: &[u8],
+) {
+    // SAFETY: these fields keep the values that the configuration gave them, and the server's
+    // address has `socklen` bytes.
+    unsafe {
+        let priority = (*peer).facility * 8 + level - 1;
+        let mut message = format!("<{priority}>{time} ").into_bytes();
+        if ngx_syslog_peer_t::nohostname_raw(peer) == 0 {
+            message.extend((*ngx_cycle).hostname.as_bytes());
+            message.push(b' ');
+        }
+        message.extend([(*peer).tag.as_bytes(), b": ", line.trim_ascii_end()].concat());
+        let server = (*peer).server;
+        let kind = libc::SOCK_DGRAM | libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;
+        let socket = libc::socket((*server.sockaddr).sa_family.into(), kind, 0);
+        if socket >= 0 {
+            let socket = OwnedFd::from_raw_fd(socket);
+            libc::sendto(
+                socket.as_raw_fd(),
+                message.as_ptr().cast(),
+                message.len(),
+                0,
+                server.sockaddr.cast(),
+                server.socklen,
+            );
+        }
+    }
+}
