@@ -420,7 +420,21 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
             return self.fail_open(finding.check.rule, Cause::UnknownRule);
         };
         self.count(zone, finding, denied, denial);
-        self.warn_if_lossy(zone, finding.check.rule, denied);
+        self.warn_if_lossy(zone, finding.check.rule);
+        if zone.is_retired() {
+            self.relay(finding, denied);
+        }
+    }
+
+    /// Passes hits on to the zone that has replaced theirs.
+    #[cold]
+    fn relay(&self, finding: Finding<'_>, denied: bool) {
+        if finding.recorded_hits(denied) > 0 {
+            lifecycle::divert(finding.check, self);
+        }
+        if !denied && !self.counted_in_retired_zone.replace(true) {
+            self.request.warn(Warning::RetiredZone);
+        }
     }
 
     /// Counts a finding, with `denial` in place of [`Counter::Denied`].
@@ -443,14 +457,10 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
 
     /// Warns if the zone has lost counts.
     #[inline(always)]
-    fn warn_if_lossy(&self, zone: &Zone<RawMem>, rule: RuleIdx, denied: bool) {
+    fn warn_if_lossy(&self, zone: &Zone<RawMem>, rule: RuleIdx) {
         if zone.has_unreported_evictions() {
             self.request
                 .warn(Warning::Evictions(self.bound(rule), zone));
-        }
-        if zone.is_retired() && !denied && !self.counted_in_retired_zone.get() {
-            self.counted_in_retired_zone.set(true);
-            self.request.warn(Warning::RetiredZone);
         }
     }
 

@@ -266,6 +266,11 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             }
             keeping_lease(lead, self.me, || stop_driver(running));
         }
+        // The last driver may have announced hits that were also relayed. If peers returned them
+        // before the table has them, they would count twice. spec: pmp-12
+        if let Some(crate::exact::Collect(collect)) = settings.exact.collect.get() {
+            collect();
+        }
         match keeping_lease(lead, self.me, || self.start(settings, duty)) {
             Ok(started) => *running = Some(started),
             Err(error) => {

@@ -1,5 +1,5 @@
-//! Carries late charges, and the hits of waiters, from workers whose zones a reload has replaced to
-//! the workers that have the new zones. spec: slt-14, que-8
+//! Carries hits and late charges from workers whose zones a reload has replaced to the workers
+//! that have the new zones. spec: slt-14, que-8
 //!
 //! The master opens a pipe, which all workers inherit. Each record is written and read whole.
 

@@ -1,6 +1,6 @@
-//! The costs that a request's earlier upstreams have reported. spec: slt-16
+//! What a request's costs need from before a redirect. spec: slt-16
 //!
-//! nginx forgets an upstream's headers when a redirect leads to another one.
+//! nginx replaces the URI then, and forgets an upstream's headers if there is another one.
 
 use gabion::rule::RuleIdx;
 
@@ -18,13 +18,16 @@ pub(crate) struct Reported {
     /// The upstream that had answered before the life cycle began.
     foreign: Option<Upstream>,
     entries: Vec<Entry>,
+    /// The attributes that prices take from the URI, by slot, as they were when it began.
+    pub(crate) of_uri: Vec<(usize, Vec<u8>)>,
 }
 
 impl Reported {
-    pub(crate) fn after(foreign: Option<Upstream>) -> Self {
+    pub(crate) fn after(foreign: Option<Upstream>, of_uri: Vec<(usize, Vec<u8>)>) -> Self {
         Self {
             foreign,
             entries: Vec::new(),
+            of_uri,
         }
     }
 

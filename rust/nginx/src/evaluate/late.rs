@@ -4,14 +4,15 @@ use gabion::internal::cost;
 use gabion::pipeline::internal::lifecycle::{Charging, Lifecycle};
 use gabion::pipeline::internal::prices;
 use gabion::pipeline::{Check, Finding};
-use gabion::rule::internal::price;
+use gabion::rule::internal::price::{self, Amount, Kind};
 use gabion::rule::RuleIdx;
 use gabion::stats::Counter;
 
 use super::{Evaluator, RequestContext, Variable};
+use crate::reported::{Reported, Upstream};
 
-/// What a request's earlier upstreams have reported as a rule's cost.
-type Earlier<'e> = &'e dyn Fn(RuleIdx) -> Option<u64>;
+/// What a life cycle has kept, and the request's present upstream.
+type Earlier<'e> = (&'e Reported, Option<Upstream>);
 
 impl<R: RequestContext> Evaluator<'_, R> {
     /// Charges the rules that count the response's status.
@@ -38,8 +39,9 @@ impl<R: RequestContext> Evaluator<'_, R> {
 
     fn late_cost(&self, check: &Check, is_unserved: bool, earlier: Earlier<'_>) -> Option<u64> {
         let variable = Variable::Cost(check.rule);
-        if let Some(earlier) = earlier(check.rule) {
-            let latest = self.request.value(variable).and_then(cost::parse);
+        let (kept, upstream) = earlier;
+        if let Some(earlier) = kept.before(upstream, check.rule) {
+            let latest = self.reported_cost(check.rule, kept);
             return Some(earlier.saturating_add(latest.unwrap_or(0)));
         }
         if is_unserved {
@@ -48,10 +50,24 @@ impl<R: RequestContext> Evaluator<'_, R> {
         }
         let is_priced = price::is_set(self.catalog.table.extensions(check.rule));
         match self.cost(check.rule, variable) {
-            None if is_priced => {
-                self.with_attributes(|values| prices::late_cost(self, check, values))
-            }
+            None if is_priced => self.with_attributes_given(&kept.of_uri, |values| {
+                prices::late_cost(self, check, values)
+            }),
             own => own,
+        }
+    }
+
+    /// A rule's cost, if the present upstream has reported all of it.
+    pub(crate) fn reported_cost(&self, rule: RuleIdx, kept: &Reported) -> Option<u64> {
+        if let Some(text) = self.request.value(Variable::Cost(rule)) {
+            return cost::parse(text);
+        }
+        let amount = self.with_attributes_given(&kept.of_uri, |values| {
+            price::of_request(&self.catalog.table, rule, Kind::Cost, values, |_| {})
+        });
+        match amount? {
+            Amount::Exactly(hits) => Some(hits),
+            Amount::AtLeast(_) => None,
         }
     }
 

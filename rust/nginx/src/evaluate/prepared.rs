@@ -110,7 +110,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
             |finding, denied| self.count(zone, finding, denied, Counter::Denied),
         )?;
         if let Some(finding) = summary.enforced {
-            self.warn_if_lossy(zone, finding.check.rule, summary.denied);
+            self.warn_if_lossy(zone, finding.check.rule);
         }
         totals.note_request(summary.denied, true);
         self.finish_sample(begun.start, &summary);
@@ -143,7 +143,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
             Prepared::count_hit(&reading, add);
             zone.note_match(self.worker, check.index.into(), self.request.unix_s());
         }
-        self.warn_if_lossy(zone, check.rule, false);
+        self.warn_if_lossy(zone, check.rule);
         totals.note_request(false, true);
         Some(reading)
     }
@@ -151,7 +151,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
     /// A zone, and the one that holds instance-wide statistics.
     #[inline(always)]
     fn zone_and_totals(&self, at: u16) -> Option<(&Zone<RawMem>, &Zone<RawMem>)> {
-        let zone = self.zone(at)?;
+        // Only the general path relays hits.
+        let zone = self.zone(at).filter(|zone| !zone.is_retired())?;
         Some((zone, if at == 0 { zone } else { self.first_zone()? }))
     }
 

@@ -190,12 +190,25 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         &'s self,
         f: impl FnOnce(&Resolver<'_, Attributes<'s, R>>) -> T,
     ) -> T {
+        self.with_attributes_given(&[], f)
+    }
+
+    /// The same, with these values in place of some slots' present ones.
+    #[inline(always)]
+    pub(super) fn with_attributes_given<'s, T>(
+        &'s self,
+        given: &'s [(usize, Vec<u8>)],
+        f: impl FnOnce(&Resolver<'_, Attributes<'s, R>>) -> T,
+    ) -> T {
         let mut source = Attributes {
             evaluator: self,
             known: ArrayVec::new(),
         };
         let slots = self.catalog.sources.iter().take(BINDS_MAX);
         source.known.extend(slots.map(|_| Cell::new(None)));
+        for (slot, value) in given {
+            source.known[*slot].set(Some(Found::of(value)));
+        }
         Resolver::with(self.table().attributes(), &source, f)
     }
 

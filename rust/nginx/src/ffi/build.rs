@@ -17,6 +17,7 @@ use super::text::Text;
 use super::{lint, log, lookups, order, resolve, shm};
 use crate::addresses::Addresses;
 use crate::catalog::{Bound, Catalog, REMOTE_ADDRESS};
+use crate::cost::{is_upstream_header, PriceInputs};
 use crate::error::ConfError;
 use crate::evaluate::{Scratch, Shortcuts};
 use crate::gossip::shared_hasher;
@@ -301,7 +302,8 @@ impl Draft {
             compiled: catalog
                 .rules
                 .iter()
-                .map(|bound| self.compiled(bound))
+                .zip(0..=gabion::rule::RuleIdx::MAX)
+                .map(|(bound, at)| self.compiled(bound, &PriceInputs::of(&catalog, at)))
                 .collect(),
             sources: catalog
                 .sources
@@ -310,7 +312,7 @@ impl Draft {
                 .collect(),
             status: status.map(|status| self.texts.http[&status.template].clone()),
             rebinds_status: status.is_some_and(|status| status.template != "$status"),
-            collects_charges: charges_late || previous.is_some_and(|old| old.collects_charges),
+            collects_charges: charges_late || previous.is_some(),
             sent_upstream: PerBlock {
                 http: self.texts.http.get(SENT_UPSTREAM).cloned(),
                 stream: self.texts.stream.get(SENT_UPSTREAM).cloned(),
@@ -338,7 +340,7 @@ impl Draft {
         slots::part_sizes(before, needed.max(SLOT_BYTES_MIN))
     }
 
-    fn compiled(&self, bound: &Bound) -> Compiled {
+    fn compiled(&self, bound: &Bound, price: &PriceInputs<'_>) -> Compiled {
         let texts = self.texts.of(self.is_in_stream(bound));
         let text = |template: &String| -> Text { texts[template].clone() };
         let templates = self.templates(bound);
@@ -349,9 +351,15 @@ impl Draft {
             except_if: templates.except_if.map(text),
             only_if: templates.only_if.map(text),
             cost: templates.cost.map(text),
-            has_reported_cost: templates
-                .cost
-                .is_some_and(|cost| crate::cost::is_upstream_header(cost)),
+            has_reported_cost: match templates.cost {
+                Some(cost) => is_upstream_header(cost),
+                None => price.is_in_upstream_head(|template| {
+                    self.inputs
+                        .as_ref()
+                        .is_some_and(|inputs| inputs.is_mapped(template))
+                }),
+            },
+            priced_by_uri: price.slots_of_uri(),
             estimate: templates.estimate.map(text),
             tenant: templates.tenant.map(text),
             has_mapped_key: self.inputs.as_ref().is_some_and(|inputs| {

@@ -64,8 +64,10 @@ pub(super) struct Compiled {
     pub(super) except_if: Option<Text>,
     pub(super) only_if: Option<Text>,
     pub(super) cost: Option<Text>,
-    /// Whether that cost is a header of the upstream.
+    /// Whether that cost, or else its price, is known with the upstream's headers.
     pub(super) has_reported_cost: bool,
+    /// The slots of the attributes that its price takes from the URI.
+    pub(super) priced_by_uri: Vec<usize>,
     pub(super) estimate: Option<Text>,
     pub(super) tenant: Option<Text>,
     /// Whether it counts on this instance alone.
@@ -113,8 +115,7 @@ pub(super) struct Ready {
     pub(super) status: Option<Text>,
     /// Whether that is another variable than `$status`, and so is read when the request ends.
     pub(super) rebinds_status: bool,
-    /// Whether it or an earlier configuration has had late charges or queues, whose hits old
-    /// workers relay.
+    /// Whether its own workers or older ones may relay hits.
     pub(super) collects_charges: bool,
     /// `$upstream_bytes_sent` in `http` and in `stream`, if any rule reserves.
     pub(super) sent_upstream: PerBlock<Option<Text>>,

@@ -23,7 +23,7 @@ use super::log::{self, LineThrottle};
 use super::request::monotonic_ns;
 use super::subject::Subject;
 use super::{caught, upkeep};
-use crate::evaluate::{RequestContext as _, Stage};
+use crate::evaluate::{RequestContext as _, Stage, Variable};
 use crate::limits::EXACT_RETRY_MS;
 use crate::relay;
 use crate::reported::Reported;
@@ -324,7 +324,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             slots: self.ready.slots.get(),
             has_late_cost: batch.checks.iter().any(|check| self.has_late_cost(check)),
             is_of_error_page: self.r.is_error_page(),
-            reported: Reported::after(self.r.upstream()).into(),
+            reported: Reported::after(self.r.upstream(), self.priced_by_uri(batch)).into(),
         };
         flight.step(|life| life.conclude(batch, host, decided));
         if flight.ticketed.borrow().life.is_over() {
@@ -333,6 +333,18 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         if self.r.pool().keep_flight(flight).is_none() {
             self.report_internal_error();
         }
+    }
+
+    /// The attributes of its prices that a redirect could change, by slot.
+    fn priced_by_uri(&self, batch: &Batch) -> Vec<(usize, Vec<u8>)> {
+        let rules = batch
+            .checks
+            .iter()
+            .filter_map(|check| self.compiled(check.rule));
+        let slots = rules.flat_map(|rule| &rule.priced_by_uri);
+        slots
+            .filter_map(|slot| Some((*slot, self.value(Variable::Attribute(*slot))?.to_vec())))
+            .collect()
     }
 
     fn has_late_cost(&self, check: &Check) -> bool {

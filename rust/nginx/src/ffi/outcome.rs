@@ -55,10 +55,10 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         let has_only_page = self.r.has_got_only_error_page();
         for (flight, evaluator) in self.r.pool().flights().zip(self.evaluators()) {
             let is_unserved = has_no_upstream || (has_only_page && !flight.is_of_error_page);
-            let earlier = |rule| flight.reported.borrow().before(self.r.upstream(), rule);
+            let earlier = (&*flight.reported.borrow(), self.r.upstream());
             flight.step(|life| {
-                evaluator.respond(life, status, &earlier);
-                evaluator.finish(life, is_unserved, &earlier);
+                evaluator.respond(life, status, earlier);
+                evaluator.finish(life, is_unserved, earlier);
             });
         }
     }
@@ -88,8 +88,8 @@ impl Context<'_> {
             return;
         };
         for (flight, evaluator) in self.r.pool().flights().zip(self.evaluators()) {
-            let earlier = |rule| flight.reported.borrow().before(self.r.upstream(), rule);
-            flight.step(|life| evaluator.respond(life, text(status).as_bytes(), &earlier));
+            let earlier = (&*flight.reported.borrow(), self.r.upstream());
+            flight.step(|life| evaluator.respond(life, text(status).as_bytes(), earlier));
         }
     }
 
@@ -98,11 +98,11 @@ impl Context<'_> {
             if !compiled.has_reported_cost {
                 continue;
             }
-            let Some(cost) = self.value(Variable::Cost(rule)).and_then(cost::parse) else {
-                continue;
-            };
-            for flight in self.r.pool().flights() {
-                flight.reported.borrow_mut().keep(upstream, rule, cost);
+            for (flight, evaluator) in self.r.pool().flights().zip(self.evaluators()) {
+                let mut kept = flight.reported.borrow_mut();
+                if let Some(cost) = evaluator.reported_cost(rule, &kept) {
+                    kept.keep(upstream, rule, cost);
+                }
             }
         }
     }
@@ -137,7 +137,8 @@ pub(super) fn on_head(r: Request<'_>) {
         };
         let flights = r.pool().flights().filter(|flight| !flight.has_late_cost);
         for (flight, evaluator) in flights.zip(context.evaluators()) {
-            flight.step(|life| evaluator.respond(life, text(status).as_bytes(), &|_| None));
+            let earlier = (&*flight.reported.borrow(), r.upstream());
+            flight.step(|life| evaluator.respond(life, text(status).as_bytes(), earlier));
         }
     });
 }

@@ -144,8 +144,8 @@ pub(super) extern "C" fn exit_process(cycle: Cycle<'_>) {
         let late = context::counted_late();
         if late > 0 {
             let text = format!(
-                "{late} requests were counted in memory that a reload had replaced; their hits may \
-                 be missing from the new counters"
+                "{late} requests were counted in memory that a reload had replaced; their hits \
+                 were passed on, but those that came while it was copied may be missing"
             );
             log::say(log::NOTICE, &text, "counted_in_replaced_zone");
         }

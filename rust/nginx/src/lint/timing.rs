@@ -84,12 +84,9 @@ fn awaited_event(variable: &str, at: Moment<'_>) -> Option<&'static str> {
             "there is a response; use what the request has, or for a cost add reserve= or estimate",
         )
     } else if is_among(variable, &OF_BODY) {
-        Some("nginx reads the body; use a header, or $content_length for a cost")
+        Some("nginx reads the body; use a header, or for a cost $request_length with reserve=0")
     } else if is_among(variable, &WITH_BODY) {
-        Some(
-            "nginx reads the body, so it counts only the header; use $content_length, or for a \
-             cost add charge=response",
-        )
+        Some("nginx reads the body, so it counts only the header; for a cost add charge=response")
     } else if is_among(variable, &OF_HANDSHAKE) && at.is_stream {
         Some(
             "the TLS handshake; use the client's address, or limit in a server that this one \

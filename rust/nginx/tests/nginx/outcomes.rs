@@ -120,6 +120,38 @@ fn a_cost_outlasts_a_redirect_to_another_upstream() {
     }
 }
 
+// spec: slt-16
+#[test]
+fn a_price_outlasts_redirects() {
+    let rules = gabion_testkit::Scratch::new();
+    let policy = "attributes:
+  model: {capture: {from: path, pattern: '/{}/*'}}
+  weight: {lookup: {from: model, values: {small: 2, large: 20}}}
+limits:
+- {name: r, domain: edge, match: request, descriptors: [{key: arg_k}], rate: 1r/d, burst: 1000,
+   estimate: 10, cost: {upstream_http_x_cost: weight}}";
+    let http = format!(
+        "gabion_rules_file {};",
+        rules.file("rules.yaml", policy).display()
+    );
+    let locations = "add_header x-left $gabion_remaining always;
+        location /small/ { gabion_domain edge; try_files /none /via/$arg_k; }
+        location /via/ { proxy_pass http://127.0.0.1:PORT/up/; }
+        location /up/direct { add_header x-cost 7; return 200; }
+        location /up/store { return 200; }
+        location /up/file { add_header x-cost 30; add_header x-accel-redirect /via/store;
+            return 200; }
+        location /up/both { add_header x-cost 30; add_header x-accel-redirect /via/direct;
+            return 200; }
+        location /gif { gabion_domain edge; empty_gif; }";
+    let nginx = Nginx::start("1", &site(&http, locations));
+    for (way, paid) in [("direct", 14), ("file", 60), ("both", 74)] {
+        assert_eq!(nginx.get(&format!("/small/run?k={way}")).status, 200);
+        let left = nginx.get(&format!("/gif?k={way}")).number("x-left");
+        assert_eq!(990 - left, paid, "{way}");
+    }
+}
+
 // spec: pol-22
 #[test]
 fn a_grpc_status_in_the_trailers_is_charged() {

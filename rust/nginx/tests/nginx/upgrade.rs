@@ -106,7 +106,7 @@ fn counts_come_back_from_a_peer() {
 }
 
 #[test]
-fn hits_counted_in_replaced_memory_are_logged_when_the_worker_exits() {
+fn hits_counted_in_replaced_memory_are_passed_on_and_logged() {
     let old_port = udp_port();
     let nginx = Nginx::start("1", &member(old_port, ""));
     assert_eq!(nginx.statuses("/?k=x", 4), [200; 4]);
@@ -132,5 +132,39 @@ fn hits_counted_in_replaced_memory_are_logged_when_the_worker_exits() {
     });
     let message = "1 requests were counted in memory that a reload had replaced";
     wait_for("the line", || nginx.log().contains(message));
-    assert_eq!(nginx.get("/?k=x").number("X-RateLimit-Remaining"), 95);
+    nginx.wait_for_remaining("/?k=x", 95);
+}
+
+// spec: slt-14
+#[test]
+fn hits_that_peers_have_and_that_are_passed_on_count_once() {
+    let ports = [udp_port(), udp_port()];
+    let config = |at: usize, mib: u32| {
+        member(
+            ports[at],
+            &format!("gabion_peers 127.0.0.1:{};", ports[1 - at]),
+        )
+        .replace("z:1m", &format!("z:{mib}m"))
+        .replace("100r/w", "1000000r/w")
+    };
+    let [nginx, peer] = [0, 1].map(|at| Nginx::start("2", &config(at, 1)));
+    wait_for("the peer", || {
+        peer.state()["gossip"]["peers"][0]["up"] == true
+    });
+    let mut sent = 0;
+    for mib in 2..5 {
+        let session = || nginx.state()["gossip"]["session"].as_u64();
+        let before = until("a driver", session);
+        nginx.change(&config(0, mib));
+        nginx.signal(nginx.master_pid(), "HUP");
+        wait_for("the next driver", || {
+            sent += nginx.statuses("/?k=x", 5).len() as u64;
+            session() > Some(before)
+        });
+        wait_for("the old workers' end", || nginx.workers().len() == 2);
+    }
+    // Its next driver has all that was relayed or returned.
+    nginx.reload(&config(0, 4));
+    let used = 999_999 - peer.get("/?k=x").number("X-RateLimit-Remaining");
+    assert!(used <= sent, "{used} of {sent}");
 }

@@ -38,7 +38,7 @@ use claims::Claims;
 pub use claims::{reports, Ended};
 pub use delay::{delay_first, First};
 pub use host::{Catalog, Host, Present};
-pub use late::Charging;
+pub use late::{divert, Charging};
 pub use queue::{Outcome as QueueOutcome, QueueTotals, Queued};
 pub use rehearsal::rehearse;
 pub use single::Single;
@@ -237,9 +237,6 @@ impl Lifecycle {
         self.slots.extend(batch.slots.drain(..));
         let summary = decided.summary(batch);
         let has_waited = self.wait.is_some();
-        if has_waited && !summary.denied {
-            waiting::divert(&summary, host);
-        }
         let names = &|check: &Check| waiting::name_of(check, host, has_waited);
         self.claims.end(host.slots(), |claim| match claim.hold {
             Hold::Response if !summary.denied => None,

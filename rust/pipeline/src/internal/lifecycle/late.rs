@@ -230,6 +230,15 @@ impl Pending {
     }
 }
 
+/// Passes on the hits of a check whose counters have moved. spec: slt-14
+#[cold]
+pub fn divert(check: &Check, host: &impl Host) {
+    if let Some(Pending { mut part, .. }) = Pending::under(check, host) {
+        part.hits = check.hits;
+        host.diverts(check, &part);
+    }
+}
+
 /// The host of a late charge, whose checks have the position of a [`Pending`] as their descriptor.
 struct Late<'l, H> {
     host: &'l H,

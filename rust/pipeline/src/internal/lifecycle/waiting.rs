@@ -8,9 +8,9 @@ use gabion_rule::Counted;
 
 use super::claims::Claims;
 use super::queue::{self, Queued, Rivals, Waited};
-use super::{quota, rehearse, Catalog as _, Host, Lifecycle, Pending, Terms};
+use super::{quota, rehearse, Catalog as _, Host, Lifecycle, Terms};
 use crate::metered::Sight;
-use crate::{Batch, Check, Summary};
+use crate::{Batch, Check};
 
 /// A lapse that comes sooner is not the driver's, so asking again would end in the same way.
 const LAPSE_MIN_NS: u64 = 10_000_000;
@@ -265,21 +265,6 @@ fn claims_of_moved<'b>(
             hold: Hold::Confirm,
         })
     })
-}
-
-/// Passes on the hits of an admitted waiter whose counters have moved. spec: que-8
-#[cold]
-pub(super) fn divert(summary: &Summary<'_>, host: &impl Host) {
-    for found in summary.findings() {
-        let check = found.check;
-        if found.recorded_hits(false) == 0 || !host.has_moved(check) {
-            continue;
-        }
-        if let Some(Pending { mut part, .. }) = Pending::under(check, host) {
-            part.hits = check.hits;
-            host.diverts(check, &part);
-        }
-    }
 }
 
 /// Peers' slots can fill another rule during the wait, so they are looked at afterwards.
