@@ -32,6 +32,10 @@ const OWN_KEYS: [&str; 9] = [
 
 const NO_PEER: &str = "before Envoy 1.40, peer is the same as remote_address; set \
                        use_remote_address: true, or clients can choose it";
+const NO_DOMAIN: &str = "the rules_file has no rule yet; set domain, or this filter will not \
+                         apply its later rules if other filters bring domains too";
+const NO_RESERVE: &str = "cost and estimate apply only to rules with reserve: true, and this \
+                          filter brings none";
 /// The keys that make up a policy.
 const POLICY_KEYS: [&str; 4] = ["limits", "flags", "attributes", "rules_file"];
 
@@ -59,6 +63,8 @@ pub(crate) struct Config {
     /// Whose rules these are. Envoy does not name the filter's listener.
     pub(crate) owners: BTreeSet<String>,
     pub(crate) route: Route,
+    /// Whether it has a `rules_file`.
+    pub(crate) has_file: bool,
     /// Equal for texts that configure the member alike.
     pub(crate) fingerprint: u64,
     /// The same without the policy.
@@ -143,6 +149,7 @@ impl Config {
             admin: admin(map),
             owners: owners(map),
             route: Route::read(map, problems),
+            has_file: map.has("rules_file"),
             fingerprint: fingerprint(root, &OWN_KEYS),
             settings_fingerprint: fingerprint(root, &[&OWN_KEYS[..], &POLICY_KEYS].concat()),
             frame_fingerprint: fingerprint(root, &POLICY_KEYS),
@@ -184,7 +191,11 @@ impl Config {
         }
         let prices = &self.route.prices;
         let warnings = own.filter_map(|(rule, holds)| costs::warning(rule, *holds, costs, prices));
-        let warnings = Vec::from_iter(warnings);
+        let mut warnings = Vec::from_iter(warnings);
+        let is_unused = !rules.is_empty() && rules.iter().all(|(_, reserves)| !reserves);
+        if is_unused && (prices.cost.is_some() || prices.estimate.is_some()) {
+            warnings.push(NO_RESERVE.to_owned());
+        }
         self.member.notices.extend(warnings);
     }
 
@@ -210,6 +221,9 @@ impl Config {
             _ => {}
         }
         let mut notices = Vec::new();
+        if self.has_file && self.route.is_implied && names.is_empty() {
+            notices.push(NO_DOMAIN.to_owned());
+        }
         let default_domain = self.route.domain.as_ref().and_then(Option::as_deref);
         for (domain, attributes) in self.member.domains() {
             for name in attributes {

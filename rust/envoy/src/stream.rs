@@ -8,7 +8,7 @@ use std::sync::Arc;
 use gabion::config::{When, FAMILIES};
 use gabion::driver::monotonic_ns;
 use gabion::internal::http::{
-    is_grpc, outcome, outcome_in_trailers, CLIENT_CLOSED, UNSERVED_STATUS_MIN,
+    is_grpc, outcome, outcome_in_trailers, Field, CLIENT_CLOSED, UNSERVED_STATUS_MIN,
 };
 use gabion::proxy::{Attempt, Member, Parked, Request};
 use gabion::runtime::Throttle;
@@ -21,11 +21,13 @@ use crate::body_room::BodyRoom;
 use crate::config::{Bindings, Route};
 use crate::costs::{self, number, Costs};
 use crate::ffi::{Headers, HostStream, Scheduler};
-use crate::members::{Filter, Gate};
+use crate::members::{Filter, Gate, Loan};
 use crate::source::{standard, Source};
 
 /// The namespace of the dynamic metadata.
 const METADATA: &str = "gabion";
+/// The header that marks a denial.
+const RATE_LIMITED: &str = "x-envoy-ratelimited";
 
 /// What Envoy does with the request next.
 pub(crate) enum Step {
@@ -81,6 +83,7 @@ struct Admitted {
 struct Settings<'s> {
     route: Option<&'s Route>,
     filter: &'s Route,
+    loan: &'s Loan,
 }
 
 impl<'s> Settings<'s> {
@@ -96,7 +99,25 @@ impl<'s> Settings<'s> {
             return Vec::new();
         }
         let all = self.route.into_iter().chain([self.filter]);
-        all.map(|own| Arc::clone(&own.bind)).collect()
+        all.map(|own| Arc::clone(&own.bind))
+            .chain(self.borrowed())
+            .collect()
+    }
+
+    /// The bindings that come with the present rules of the filter's own domain.
+    fn borrowed(&self) -> Option<Arc<Bindings>> {
+        let domain = self.get(|s| s.domain.as_ref());
+        self.loan
+            .bindings()
+            .filter(|_| domain == self.filter.domain.as_ref())
+    }
+
+    #[cold]
+    fn read_borrowed(&self, name: &str, host: &HostStream<'_>) -> Option<Vec<u8>> {
+        if Field::named(name).is_some() {
+            return None;
+        }
+        Some(self.borrowed()?.get(name)?.read(host)?.into_owned())
     }
 
     /// Describes the request to its member.
@@ -121,7 +142,7 @@ impl<'s> Settings<'s> {
         };
         let value = |name: &str| match self.get(|s| s.bind.get(name)) {
             Some(source) => source.read(host),
-            None => standard(name, host),
+            None => standard(name, host).or_else(|| self.read_borrowed(name, host).map(Cow::Owned)),
         };
         let costs = self.get(|s| s.costs.as_deref());
         let prices = |rule: &str, reserves| costs?.on_arrival(rule, reserves, host);
@@ -179,6 +200,7 @@ impl Stream {
         let settings = Settings {
             route: host.route(),
             filter: &filter.route,
+            loan: &filter.loan,
         };
         let domain = settings.get(|s| Some((s.domain.as_ref()?.as_deref(), s.is_implied)));
         let (Some(member), Some((Some(domain), is_implied))) = (&filter.member, domain) else {
@@ -269,7 +291,11 @@ impl Stream {
             return;
         };
         for (name, value) in admitted.headers.drain(..) {
-            host.set_response_header(name, &value);
+            // Another limiter's denial describes its own limit.
+            let has = |name| host.header(Headers::Response, name).is_some();
+            if !(has(RATE_LIMITED) && has(name)) {
+                host.set_response_header(name, &value);
+            }
         }
         if admitted.awaits_status {
             let status = host
@@ -393,7 +419,7 @@ fn rejection(
     let own = denial.iter().flat_map(|denial| &denial.headers);
     headers.extend(own.map(|(name, value)| (name.clone().into(), value.clone().into_bytes())));
     // An Envoy in front of this one does not retry a response that has this header.
-    headers.push(("x-envoy-ratelimited".into(), "true".into()));
+    headers.push((RATE_LIMITED.into(), "true".into()));
     let content_type = host.header(Headers::Request, "content-type");
     if content_type.is_some_and(is_grpc) {
         headers.push(("grpc-status".into(), "8".into()));

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use gabion::proxy::Member;
 
 use super::versions::{self, Transition};
-use super::{with_hosted, Entry, HOSTED};
+use super::{loans, with_hosted, Entry, HOSTED};
 use crate::admin::Admin;
 use crate::{background, ffi, lock};
 
@@ -97,10 +97,14 @@ fn follow(name: &str, member: &Member, transition: Transition, reached: &[Entry]
         (earlier, hosted.applied.clone())
     });
     if earlier.is_like(&transition) {
+        if reached.iter().any(|entry| !entry.gate.is_open()) {
+            loans::renew(name, reached, &applied);
+        }
         return;
     }
     let wanted = transition.choose(name, &applied);
     with_hosted(name, |hosted| hosted.applied = wanted.clone());
+    loans::renew(name, reached, &wanted);
     if applied.is_like(&wanted) {
         return;
     }

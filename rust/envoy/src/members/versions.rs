@@ -10,6 +10,7 @@ use std::sync::Arc;
 use gabion::internal::{Footprint, RuleFiles};
 use gabion::proxy;
 
+use super::loans::Attributes;
 use super::Entry;
 use crate::admin::Admin;
 use crate::config::Config;
@@ -28,7 +29,10 @@ pub(super) struct Version {
     of_settings: u64,
     /// Equal for texts that differ only in their policy.
     of_frame: u64,
+    /// Whether its rules can change without a new filter.
+    has_file: bool,
     footprint: Arc<Footprint>,
+    pub(super) attributes: Attributes,
     pub(super) admin: Option<Admin>,
 }
 
@@ -44,6 +48,8 @@ impl Version {
             of_settings: config.settings_fingerprint,
             of_frame: config.frame_fingerprint,
             footprint: config.member.footprint(),
+            has_file: config.has_file,
+            attributes: Attributes::of(config),
             admin: config.admin.clone(),
         }
     }
@@ -103,7 +109,7 @@ pub(super) struct Selection {
 }
 
 impl Selection {
-    /// The first of these versions, and the later ones that bring another domain.
+    /// The first of these versions, and the later ones that bring another domain, or may yet.
     pub(super) fn of<'v>(all: impl IntoIterator<Item = &'v Arc<Version>>) -> Self {
         Selection::of_those(all, |_| true)
     }
@@ -126,7 +132,9 @@ impl Selection {
                 .iter()
                 .filter(|own| !domains.contains(own))
                 .count();
-            if (selection.versions.is_empty() || share > 0) && admit(version) {
+            let awaits_rules =
+                version.has_file && version.domains.is_empty() && !selection.has_rules_of(version);
+            if (selection.versions.is_empty() || share > 0 || awaits_rules) && admit(version) {
                 domains.extend(&version.domains);
                 selection.versions.push(Arc::clone(version));
                 selection.shares.insert(version.fingerprint, share);
@@ -137,7 +145,22 @@ impl Selection {
 
     /// Whether it has the same rules and settings, in whatever order.
     pub(super) fn is_like(&self, other: &Selection) -> bool {
-        self.shares == other.shares && self.settings() == other.settings()
+        self.shares == other.shares
+            && self.settings() == other.settings()
+            && self.frames_of_files() == other.frames_of_files()
+    }
+
+    /// What each change of a `rules_file` is checked against, by fingerprint.
+    fn frames_of_files(&self) -> BTreeMap<u64, u64> {
+        let watching = self.versions().filter(|own| own.has_file);
+        watching
+            .map(|own| (own.fingerprint, own.of_frame))
+            .collect()
+    }
+
+    /// In order of precedence.
+    pub(super) fn versions(&self) -> impl Iterator<Item = &Version> {
+        self.versions.iter().map(Arc::as_ref)
     }
 
     fn settings(&self) -> Option<u64> {

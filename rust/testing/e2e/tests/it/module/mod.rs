@@ -1,5 +1,6 @@
 //! The Envoy module in a real Envoy.
 
+mod bindings;
 mod clients;
 mod cluster;
 mod configuration;
