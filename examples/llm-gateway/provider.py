@@ -210,7 +210,8 @@ class Provider(BaseHTTPRequestHandler):
         except (AttributeError, KeyError, TypeError, ValueError) as error:
             self.send_json(400, {"error": {"message": f"The provider got {error!r}."}})
             return
-        if (fault, position) != ("error", "0"):
+        is_opening = position == "0" or (position == "1" and "responses" in self.path)
+        if not (fault == "error" and is_opening):
             BILL.append((self.headers.get("x-user", ""), prompt, answer.output_tokens))
         time.sleep(SECONDS_PER_ANSWER)
         if request.get("stream"):

@@ -6,6 +6,11 @@ local COUNTS = {
   "prompt_tokens", "completion_tokens", "input_tokens", "output_tokens",
   "cache_creation_input_tokens", "cache_read_input_tokens",
 }
+local OPENING_EVENTS = {
+  ["ping"] = true,
+  ["response.created"] = true,
+  ["response.in_progress"] = true,
+}
 local FINAL_EVENTS = {
   ["message_delta"] = true,
   ["response.completed"] = true,
@@ -33,9 +38,9 @@ local function totals(counts)
   }
 end
 
--- An error before any other event is free, as it would be with an error status.
+-- An error before any output is free, as it would be with an error status.
 local function read_opening(stream, event)
-  stream.has_begun = event.type ~= "ping"
+  stream.has_begun = not OPENING_EVENTS[event.type]
   if event.type == "error" or type(as_table(event.response or event).error) == "table" then
     stream.total = { input = 0, output = 0 }
   end

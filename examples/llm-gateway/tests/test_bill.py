@@ -308,6 +308,10 @@ class InEnvoy(unittest.TestCase):
             list(self.anthropic().messages.create(**options, stream=True))
         self.assert_is_free()
 
+    def test_a_response_that_is_created_and_then_refused_is_free(self) -> None:
+        self.post(RESPONSES, {**BODIES[RESPONSES], "stream": True}, x_fault="error 1")
+        self.assert_is_free()
+
     def test_a_failed_response_pays_the_usage_that_it_reports(self) -> None:
         for events in (0, 4):
             self.post(RESPONSES, {**BODIES[RESPONSES], "stream": True}, x_fault=f"fail {events}")
