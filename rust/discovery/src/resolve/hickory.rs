@@ -3,7 +3,7 @@
 //! `getaddrinfo` itself reports no TTL and cannot be cancelled, so hickory sends the queries. No
 //! answer is cached, and both files are read for every resolution.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::pin::pin;
@@ -192,9 +192,9 @@ async fn both_families(clients: &[TokioResolver], name: Name, no_aaaa: bool) -> 
 
 /// Asks every server for one record type. `None` means that the name does not exist (NXDOMAIN).
 ///
-/// The first reply with records decides. So does a negative one that names its zone, once the
-/// servers that are listed before its own have had time to reply: a public server at the end of the
-/// list does not know internal names. Any other reply counts only if no server has a better one.
+/// A reply with records decides, as does a negative one that names its zone, once the servers that
+/// are listed before its own have had time to reply: a public server at the end of the list does
+/// not know internal names. Any other reply counts only if no server has a better one.
 async fn query(clients: &[TokioResolver], name: &Name, kind: RecordType) -> Option<Family> {
     let mut deadline = Instant::now() + Duration::from_millis(DNS_FAMILY_TIMEOUT_MS);
     let mut replies = FuturesUnordered::new();
@@ -203,31 +203,38 @@ async fn query(clients: &[TokioResolver], name: &Name, kind: RecordType) -> Opti
     }
     let mut silent = BTreeSet::from_iter(0..clients.len());
     let mut first_conclusive = clients.len();
+    let mut positive = BTreeMap::new();
     let mut negative = None;
     let mut failure = None;
     while let Ok(Some((server, reply))) = timeout_at(deadline, replies.next()).await {
         silent.remove(&server);
-        match reply {
+        let is_conclusive = match reply {
             Ok(found) => {
                 // The shortest TTL decides, including those of aliases.
                 let ttl_s = found.answers().iter().map(|record| record.ttl).min();
                 let ttl = Duration::from_secs(ttl_s.unwrap_or(0).into());
-                return Some(addresses(&found, ttl));
+                positive.insert(server, addresses(&found, ttl));
+                true
             }
             Err(NetError::Dns(DnsError::NoRecordsFound(reply))) => {
                 negative = Some(reply.response_code);
-                if reply.soa.is_some() {
-                    first_conclusive = first_conclusive.min(server);
-                    deadline = deadline.min(Instant::now() + STAGGER);
-                }
+                reply.soa.is_some()
             }
             Err(error) => {
                 failure.get_or_insert(Family::Failed(error.to_string()));
+                false
             }
+        };
+        if is_conclusive {
+            first_conclusive = first_conclusive.min(server);
+            deadline = deadline.min(Instant::now() + STAGGER);
         }
         if silent.range(..first_conclusive).next().is_none() {
             break;
         }
+    }
+    if let Some((_, found)) = positive.pop_first() {
+        return Some(found);
     }
     match negative {
         Some(ResponseCode::NXDomain) => None,

@@ -309,18 +309,18 @@ fn stop_the_clock() -> mpsc::Sender<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fast_negative_reply_does_not_hide_an_earlier_server_that_knows_the_name() {
+async fn a_fast_reply_does_not_hide_an_earlier_server_that_knows_the_name() {
     let _stopped = stop_the_clock();
     let dir = tempfile::tempdir().expect("a directory");
     let resolv_conf = dir.path().join("resolv.conf");
     // With one query per server, the public server's first reply is the one that matters.
     std::fs::write(&resolv_conf, "options no-aaaa\n").expect("a file");
-    // The name does not exist, or has no address.
-    for code in [NXDOMAIN, 0] {
+    // The name does not exist, has no address, or has a public one.
+    for (code, addresses) in [(NXDOMAIN, &[][..]), (0, &[]), (0, &["192.0.2.1"])] {
         let public = Server::start(Zone {
             codes: [code; 2],
-            has_soa: true,
-            ..Zone::default()
+            has_soa: addresses.is_empty(),
+            ..zone(addresses)
         });
         // It replies second, and then needs a retry over TCP, so the client reads it second too.
         let internal = Server::start(Zone {
