@@ -29,6 +29,12 @@ pub(super) fn is_null(value: &[u8]) -> bool {
     matches!(value, b"NULL" | b"\\N")
 }
 
+/// Whether it is how programs export a switch that is off. `NO` is a country.
+fn says_no(value: &[u8]) -> bool {
+    value.eq_ignore_ascii_case(b"false")
+        || matches!(value, b"0" | b"f" | b"n" | b"N" | b"no" | b"No" | b"off")
+}
+
 /// A key or a value of the attribute `name`, without its credential.
 fn shown(name: &str, text: &[u8]) -> String {
     let start = credential_start(name.as_bytes(), text);
@@ -206,6 +212,9 @@ impl<'f> Collector<'f> {
             Some(true) => self.has_tier = true,
             Some(false) => self.remark(Remark::NoTier, number),
             None => {}
+        }
+        if self.format.is_only_tested && says_no(value) {
+            self.remark(Remark::SaysNo, number);
         }
         if self.format.checker.why_approximated(value).is_some() {
             self.remark(Remark::Approximated, number);

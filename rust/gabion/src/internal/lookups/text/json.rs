@@ -15,12 +15,16 @@ use super::Format;
 struct Selection<'f> {
     format: &'f Format,
     path: JsonPath,
-    /// Whether the path ends in a wildcard, so that the names of an object's members are keys.
+    /// Whether the names of an object's members are keys.
     has_names: bool,
     /// The line that is being read, or `None` in a document.
     line: Option<u32>,
     /// The entries so far.
     entries: u32,
+    /// The first object that is listed although it lacks the member with the value.
+    first_without_value: Option<u32>,
+    /// Whether any object has that member.
+    has_value: bool,
 }
 
 /// Whether a text has a whole value in its first line and goes on, or one in each of the next two.
@@ -31,6 +35,17 @@ fn has_lines(text: &[u8]) -> bool {
     let is_whole = |line: Line<'_>| serde_json::from_slice::<IgnoredAny>(line.text).is_ok();
     let whole = Vec::from_iter(Lines::new(text).take(3).map(is_whole));
     matches!(whole[..], [true, ..] | [false, true, true])
+}
+
+fn ends_in_wildcard_or_filter(path: &str) -> bool {
+    if !path.ends_with(']') {
+        return path.ends_with('*');
+    }
+    // What precedes a bracket within a filter or a name is no path.
+    let starts_segment =
+        |at: usize| JsonPath::parse(path[..at].trim_end_matches(['.', ' '])).is_ok();
+    let last = path.rmatch_indices('[').find(|(at, _)| starts_segment(*at));
+    last.is_some_and(|(at, _)| path[at + 1..].trim_start().starts_with(['*', '?']))
 }
 
 /// The library's message, without its place.
@@ -49,9 +64,11 @@ pub(super) fn read(text: &[u8], format: &Format, collector: &mut Collector<'_>) 
     let mut selection = Selection {
         format,
         path,
-        has_names: written.ends_with('*') || written.ends_with("*]"),
+        has_names: ends_in_wildcard_or_filter(written),
         line: None,
         entries: 0,
+        first_without_value: None,
+        has_value: false,
     };
     let mut has_selected = false;
     if has_lines(text) {
@@ -75,6 +92,9 @@ pub(super) fn read(text: &[u8], format: &Format, collector: &mut Collector<'_>) 
                 );
             }
         }
+    }
+    if let (Some(number), true) = (selection.first_without_value, selection.has_value) {
+        collector.remark(Remark::LacksMember, number);
     }
     // An error message must not empty a list that may be empty.
     if !has_selected {
@@ -147,6 +167,11 @@ impl Selection<'_> {
         let number = self.line.unwrap_or(self.entries);
         match self.entry(name, node) {
             Ok(Entry { key, value }) => {
+                if node.is_object() && value.is_some() {
+                    self.has_value = true;
+                } else if node.is_object() {
+                    self.first_without_value.get_or_insert(number);
+                }
                 collector.add(number, key.as_bytes(), value.as_deref().map(str::as_bytes));
             }
             Err(why) => collector.reject(number, why),

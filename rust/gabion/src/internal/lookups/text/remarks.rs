@@ -17,6 +17,8 @@ pub(super) enum Remark {
     NoPrice,
     RowAsComment,
     NotListed,
+    LacksMember,
+    SaysNo,
     Thousands,
     Approximated,
     NetworkAsValue,
@@ -52,6 +54,14 @@ impl Remark {
             Remark::NotListed => {
                 "has no value, and is left out; set column to the values if that is right, or else \
                  to the keys"
+            }
+            Remark::LacksMember => {
+                "is listed although it lacks the value that others have; set column to the values \
+                 to leave it out, or else to the keys"
+            }
+            Remark::SaysNo => {
+                "has a value such as false, which \"*\" matches like any other; test for the value \
+                 that you mean, or set column to the keys"
             }
             Remark::Thousands => {
                 "has a limit that may have a thousands separator; write 5000, not 5.000 or 5,000"

@@ -210,6 +210,9 @@ fn json_is_read_through_a_path() {
     assert_eq!(read(spamhaus, &at("$.cidr", blocked())), "192.0.2.0/24=1");
     for (path, text) in [
         ("$.*", r#"{"42": "pro"}"#),
+        ("$[ * ]", r#"{"42": "pro"}"#),
+        ("$[?@=='pro']", r#"{"42": "pro", "43": "free"}"#),
+        ("$[?@['paid']]", r#"{"42": {"plan": "pro", "paid": 1}}"#),
         ("$.users.*", r#"{"users": {"42": {"plan": "pro"}}}"#),
         ("$.data", r#"{"data": [{"user": 42, "plan": "pro"}]}"#),
     ] {

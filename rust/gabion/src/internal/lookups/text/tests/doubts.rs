@@ -144,3 +144,29 @@ fn a_table_without_its_keys() {
         "it has no column user",
     );
 }
+
+#[test]
+fn listed_keys_that_may_be_meant_as_switched_off() {
+    for value in ["false", "FALSE", "f", "no", "0"] {
+        let text = format!("client,blocked\n192.0.2.1,{value}\n");
+        assert_doubt(
+            &blocked(),
+            &text,
+            &format!("192.0.2.1={value}"),
+            "line 2 has a value such as",
+        );
+    }
+    for (text, warning) in [
+        (
+            r#"[{"client": "::1", "blocked": false}]"#,
+            "entry 1 has a value such as",
+        ),
+        (
+            r#"[{"client": "::1"}, {"client": "::2", "blocked": true}]"#,
+            "entry 1 is listed although",
+        ),
+    ] {
+        let said = parsed(text, &blocked()).account.warnings.concat();
+        assert!(said.contains(warning), "{text}: {said}");
+    }
+}
