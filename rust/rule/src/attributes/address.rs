@@ -56,7 +56,7 @@ fn take_digit(text: &mut &[u8]) -> Option<u32> {
     Some(u32::from(digit - b'0'))
 }
 
-/// Parses a peer or an element of a forwarded header: an address, `IPV4:PORT`, `[IPV6]` or
+/// Parses a peer or an element of a forwarded header: an address, `ADDRESS:PORT`, `[IPV6]` or
 /// `[IPV6]:PORT`, optionally surrounded by spaces and tabs.
 // spec: attr-2
 #[inline]
@@ -79,12 +79,13 @@ fn parse_any_hop(text: &[u8]) -> Option<IpAddr> {
         }
         return parse_address(inner);
     }
-    // One colon separates a port: an IPv6 address has two or more.
-    let mut colons = text.iter().enumerate().filter(|(_, b)| **b == b':');
-    match (colons.next(), colons.next()) {
-        (Some((at, _)), None) if is_port(&text[at + 1..]) => parse_address(&text[..at]),
-        _ => parse_address(text),
-    }
+    parse_address(text).or_else(|| {
+        let colon = text.iter().rposition(|b| *b == b':')?;
+        let (host, port) = (&text[..colon], &text[colon + 1..]);
+        // CloudFront puts no brackets around an IPv6 address. A client's port is at least 1024.
+        let is_ninth_group = port.len() < 4 && host.contains(&b':');
+        parse_address(host).filter(|_| is_port(port) && !is_ninth_group)
+    })
 }
 
 fn is_port(text: &[u8]) -> bool {
@@ -231,6 +232,8 @@ mod tests {
             ("203.0.113.50:65535", "203.0.113.50"),
             ("2001:DB8:0:0::1", "2001:db8::1"),
             ("[2001:db8::1]", "2001:db8::1"),
+            ("2001:db8::1:46532", "2001:db8::1"),
+            ("2001:db8:0:0:0:0:0:1:4430", "2001:db8::1"),
             ("[2001:db8::1]:443", "2001:db8::1"),
             ("::ffff:203.0.113.50", "203.0.113.50"),
             ("::FFFF:cb00:7132", "203.0.113.50"),
