@@ -74,6 +74,7 @@ fn a_directory_stands_for_the_regular_files_in_it() {
         std::fs::write(scratch.0.join(name), log).unwrap();
     }
     std::os::unix::fs::symlink(scratch.file("linked", &logs[0]), day.join("00.log")).unwrap();
+    std::fs::hard_link(day.join("39.log"), day.join("current.log")).unwrap();
     std::os::unix::fs::symlink("removed", day.join("dangling.log")).unwrap();
     std::fs::write(day.join("older/00.log"), &logs[0]).unwrap();
     let run = |logs: &str| {

@@ -6,6 +6,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::rc::Rc;
 
@@ -127,7 +128,8 @@ impl Logs {
             input.notes.push(note);
         }
         for path in &listing.logs {
-            if known.insert(path.canonicalize().unwrap_or_else(|_| path.clone())) {
+            let identity = path.metadata().map(|file| (file.dev(), file.ino()));
+            if known.insert(identity.map_err(|_| path)) {
                 let name = source::name_of(path);
                 sizes.push(source::size_of(path).map_err(|error| format!("{name}: {error}"))?);
                 paths.push(path.clone());
