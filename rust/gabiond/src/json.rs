@@ -4,6 +4,7 @@
 //! 429 when over a limit, and 400 for an invalid request.
 
 mod connection;
+mod delivery;
 mod request;
 
 use std::net::SocketAddr;
@@ -18,7 +19,7 @@ use axum::{Extension, Router};
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 
-use crate::engine::Port;
+use crate::engine::{lease_of, Port};
 use crate::http_port::Refusals;
 use crate::member::{Member, State};
 use crate::net::OpenCalls;
@@ -35,6 +36,7 @@ struct Caller {
     /// `None` on a Unix socket.
     address: Option<SocketAddr>,
     calls: OpenCalls,
+    unsent: delivery::Unsent,
 }
 
 /// Absent if another server runs the [`router`].
@@ -154,7 +156,12 @@ async fn decide(Shared(endpoint): Shared<Arc<Endpoint>>, peer: Peer, call: Reque
     };
     let _open = peer.as_ref().map(|peer| peer.calls.open());
     match service.decide_async(request, span).await {
-        Ok(answer) => http_response(&answer),
+        Ok(answer) => {
+            if let (Some(peer), Some(id)) = (&peer, lease_of(&answer)) {
+                peer.unsent.add(id);
+            }
+            http_response(&answer)
+        }
         Err(why) => bad_request(why), // the service has reported it
     }
 }

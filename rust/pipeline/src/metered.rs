@@ -269,7 +269,8 @@ impl<'s, M: Mem> Offsets<'s, M> {
         self.read(now_ns);
         let charged = self.charged(table.read(self.check.index, self.row(), now_ns).used);
         let hits = self.check.hits.min(charged);
-        self.is_short = hits < self.check.hits;
+        // A limit of requests in flight has charged nothing that could be refunded.
+        self.is_short = hits < self.check.hits && self.check.meter.holds != Holds::Slot;
         if is_real && hits > 0 {
             let is_whole = self.check.give_back(table, hits, self.limit, now_ns);
             self.is_short |= !is_whole;

@@ -247,7 +247,10 @@ impl<'a> Target<'a> {
             .filter(|part| !matches!(part.value, ValuePattern::Exact(_)));
         let entries = match &self.entries[..] {
             [(name, value)] if name.is_empty() && parts.len() == 1 => {
-                vec![(parts[0].key.clone(), value.clone())]
+                // `KEY=` has been taken for Base64.
+                let is_empty = value.strip_suffix(b"=") == Some(&parts[0].key);
+                let value = if is_empty { Vec::new() } else { value.clone() };
+                vec![(parts[0].key.clone(), value)]
             }
             [(name, value)] if name.is_empty() && varying.count() == 1 => {
                 let entries = parts.iter().map(|part| match &part.value {

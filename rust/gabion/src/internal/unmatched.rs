@@ -67,6 +67,7 @@ impl Seen {
         }
         let hash = request
             .names()
+            .chain(request.attributes())
             .fold(fnv1a(FNV_START, request.domain), fnv1a)
             | 1;
         let mut slots = self.hashes.iter();
@@ -93,6 +94,29 @@ impl Unmatched<'_> {
         self.entries.iter().map(|(name, _)| *name)
     }
 
+    /// The names that a rule with `match: request` sees.
+    fn attributes(&self) -> impl Iterator<Item = &[u8]> {
+        let filled = self.entries.iter().filter(|(_, value)| !value.is_empty());
+        filled.map(|(name, _)| *name)
+    }
+
+    fn names_for(&self, rule: &Rule) -> Vec<&[u8]> {
+        if rule.matching == Matching::Request && self.sender == Sender::Program {
+            self.attributes().collect()
+        } else {
+            self.names().collect()
+        }
+    }
+
+    /// Whether its `status` hides it from a rule, though it seems to be no response's.
+    fn has_stray_status(&self, table: &RuleTable, rule: &Rule) -> bool {
+        let takes_status = |other: &Rule| other.domain == rule.domain && other.charge.is_some();
+        self.sender == Sender::Program
+            && rule.matching == Matching::Request
+            && self.attributes().any(|name| name == b"status")
+            && !table.rules().iter().any(takes_status)
+    }
+
     #[cold]
     fn log(&self, policy: &impl Policy) {
         let table = &*policy.ruleset().rules;
@@ -116,18 +140,19 @@ impl Unmatched<'_> {
         let is_normal = self.misfits(table, rule) == 0
             || rule.mode == Mode::Disabled
             || has_matched && self.sender != Sender::Program;
-        if is_known && is_normal {
-            return;
-        }
-        let wants = if is_known {
-            format!("needs the keys {}", shown(self.needs(table, rule)))
-        } else {
+        let wants = if !is_known {
             format!("is in the domain {}", rule.domain)
+        } else if !is_normal {
+            format!("needs the keys {}", shown(self.needs(table, rule)))
+        } else if self.has_stray_status(table, rule) {
+            "takes an entry named status for the report of a response; rename that".to_owned()
+        } else {
+            return;
         };
         tracing::warn!(
             event = "unmatched",
             domain = shown([self.domain]),
-            keys = shown(self.names()),
+            keys = shown(self.names_for(rule)),
             rule = rule.name,
             "a check matched no rule and was allowed; the nearest rule, {}, {wants}",
             rule.name
@@ -158,7 +183,7 @@ impl Unmatched<'_> {
     /// The names that are missing for the rule, or that it cannot ignore.
     fn misfits(&self, table: &RuleTable, rule: &Rule) -> usize {
         let needs = self.needs(table, rule);
-        let names = BTreeSet::from_iter(self.names());
+        let names = BTreeSet::from_iter(self.names_for(rule));
         if rule.matching == Matching::Request || self.sender == Sender::Attributes {
             needs.difference(&names).count()
         } else {

@@ -120,6 +120,18 @@ fn warn_of_too_many() {
     }
 }
 
+#[cold]
+fn warn_of_unknown_domain() {
+    static THROTTLE: Throttle = Throttle::new();
+    if THROTTLE.pass(monotonic_ns()) {
+        tracing::warn!(
+            event = "cost_invalid",
+            "a release names a domain without rules, so its entries were not priced; give it the \
+             domain of the call that took the slot"
+        );
+    }
+}
+
 /// The hits of the descriptors that have a rule's key.
 fn named_costs(
     rules: &impl Rules,
@@ -164,6 +176,14 @@ fn add_prices(
     // Callers release a request that never began like this.
     if entries.is_empty() && common == Some(0) {
         return;
+    }
+    if !entries.is_empty()
+        && !table
+            .rules()
+            .iter()
+            .any(|rule| rule.domain.as_bytes() == domain)
+    {
+        warn_of_unknown_domain();
     }
     let mut lacking = Vec::new();
     Descriptor(&entries).with_attributes(table, |values| {

@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tonic::codegen::Service as _;
 
+use super::delivery::{Delivery, Unsent};
 use super::{Caller, Endpoint};
 use crate::http_port::{self, stopped};
 use crate::member::Member;
@@ -39,13 +40,19 @@ async fn connection(
     let caller = Caller {
         address: peer,
         calls: visitor.calls(),
+        unsent: Unsent::default(),
+    };
+    let delivery = Delivery {
+        visitor,
+        unsent: caller.unsent.clone(),
+        service: endpoint.service.clone(),
     };
     let service = hyper::service::service_fn(move |mut call: hyper::Request<_>| {
         call.extensions_mut().insert(caller.clone());
         router.clone().call(call)
     });
     let builder = Builder::new(TokioExecutor::new());
-    let mut calls = pin!(builder.serve_connection(TokioIo::new(visitor), service));
+    let mut calls = pin!(builder.serve_connection(TokioIo::new(delivery), service));
     let ended = tokio::select! {
         ended = &mut calls => ended,
         () = stopped(stop) => {

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 
 use prost::Message as _;
 use prost_reflect::DynamicMessage;
-use serde::de::Error as _;
+use serde::de::{Error as _, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 use serde_json::Error;
@@ -44,7 +44,7 @@ pub(super) fn read(body: &[u8]) -> Result<RateLimitRequest, Error> {
     let Ok(written) = serde_json::from_slice::<Written<'_>>(body) else {
         return read_protobuf_json(body); // its error is the more exact one
     };
-    let mut request = read_protobuf_json(&with_quotes(body, &written))?;
+    let mut request = read_protobuf_json(&with_texts(body, &written))?;
     for (descriptor, written) in request.descriptors.iter_mut().zip(&written.descriptors) {
         let mut written = written.entries.iter().flatten();
         descriptor.entries.retain(|_| {
@@ -55,23 +55,48 @@ pub(super) fn read(body: &[u8]) -> Result<RateLimitRequest, Error> {
     Ok(request)
 }
 
-/// `body` with quotes around each value that is a number or a boolean.
-fn with_quotes<'b>(body: &'b [u8], written: &Written<'b>) -> Cow<'b, [u8]> {
+/// Reads a string in which a character may have been cut in half.
+struct Lossy;
+
+impl Visitor<'_> for Lossy {
+    type Value = String;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a string")
+    }
+
+    fn visit_bytes<E>(self, bytes: &[u8]) -> Result<String, E> {
+        Ok(String::from_utf8_lossy(bytes).into_owned())
+    }
+}
+
+/// The JSON string that stands for a number, a boolean or a string with a lone surrogate.
+fn replacement(value: &RawValue) -> Option<String> {
+    let text = value.get();
+    match text.as_bytes() {
+        [b'-' | b'0'..=b'9', ..] | b"true" | b"false" => Some(format!("\"{text}\"")),
+        [b'"', ..] if text.contains("\\u") => {
+            serde_json::to_string(&value.deserialize_bytes(Lossy).ok()?).ok()
+        }
+        _ => None,
+    }
+}
+
+/// `body` with the [`replacement`] of each value that has one.
+fn with_texts<'b>(body: &'b [u8], written: &Written<'b>) -> Cow<'b, [u8]> {
     let descriptors = written.descriptors.iter();
     let entries = descriptors.flat_map(|descriptor| descriptor.entries.iter().flatten());
     let mut quoted = Vec::new();
     let mut copied = 0;
     for value in entries.filter_map(|entry| entry.value) {
-        let value = value.get().as_bytes();
-        if !matches!(value, [b'-' | b'0'..=b'9', ..] | b"true" | b"false") {
+        let Some(text) = replacement(value) else {
             continue;
-        }
+        };
+        let value = value.get();
         // The values are slices of `body`, in its order.
         let start = value.as_ptr().addr() - body.as_ptr().addr();
         quoted.extend_from_slice(&body[copied..start]);
-        quoted.push(b'"');
-        quoted.extend_from_slice(value);
-        quoted.push(b'"');
+        quoted.extend_from_slice(text.as_bytes());
         copied = start + value.len();
     }
     if quoted.is_empty() {
@@ -139,6 +164,13 @@ mod tests {
             assert_eq!(request.descriptors[1].entries[1].value, text);
             assert_eq!(request, with_value(&format!("\"{text}\"")).unwrap());
         }
+    }
+
+    #[test]
+    fn half_a_character_is_replaced() {
+        let request = with_value(r#""\ud83d\ude00\"\ud83d""#).unwrap();
+        let expected = "\u{1f600}\"\u{fffd}\u{fffd}\u{fffd}";
+        assert_eq!(request.descriptors[1].entries[1].value, expected);
     }
 
     #[test]

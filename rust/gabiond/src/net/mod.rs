@@ -13,6 +13,7 @@ use std::task::{ready, Context, Poll};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Sleep;
 use tokio_rustls::server::TlsStream;
@@ -346,6 +347,23 @@ impl Visitor {
     /// The client's address; `None` on a Unix socket.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
         self.address
+    }
+
+    /// A duplicate of a TCP socket whose client has closed at least its sending half.
+    pub(crate) fn socket_if_closed(&self) -> Option<TcpStream> {
+        let socket = match &self.transport {
+            Transport::Plain(socket) => socket,
+            Transport::Tls(stream) => stream.get_ref().0,
+            _ => return None,
+        };
+        let Socket::Tcp(stream) = socket else {
+            return None;
+        };
+        let socket = socket2::SockRef::from(stream);
+        match socket.peek(&mut [std::mem::MaybeUninit::uninit()]) {
+            Ok(0) => TcpStream::from_std(socket.try_clone().ok()?.into()).ok(),
+            _ => None,
+        }
     }
 
     /// While any of these is open, the client may stay silent.

@@ -1,5 +1,8 @@
 //! What `POST /json` makes of its callers' mistakes.
 
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, TcpStream};
+
 use gabion_testkit::raw::Connection;
 
 use crate::common::*;
@@ -83,4 +86,80 @@ fn every_refused_call_is_counted_and_logged_without_its_values() {
         assert!(log.matches(reason).count() as u64 <= windows, "{log}");
         assert!(!log.contains(SECRET), "{log}");
     }
+}
+
+#[test]
+fn an_empty_key_and_a_stray_status_are_logged() {
+    let member = Member::start(CONFIG);
+    post(&member, r#"{"key": "user", "value": ""}"#);
+    member.log_line("needs the keys user");
+    post(
+        &member,
+        r#"{"key": "user", "value": "a"}, {"key": "status", "value": "trial"}"#,
+    );
+    member.log_line("takes an entry named status");
+}
+
+#[test]
+fn an_empty_key_is_reset_as_it_is_listed() {
+    let member = Member::start(CONFIG);
+    let status = || post(&member, r#"{"key": "address", "value": ""}"#);
+    assert_eq!([status(), status()], [200, 429]);
+    member.post("/reset?limiter=address&entry=address=");
+    assert_eq!(status(), 200);
+}
+
+const JOBS: &str = "json_bind: 127.0.0.1:0
+limits:
+- {name: jobs, domain: d, descriptors: [{key: user}], concurrency: 9, expiry: 1h}
+- {name: calls, domain: d, descriptors: [{key: user}], rate: 100r/d}
+";
+const ANN: &str =
+    r#"{"domain": "d", "descriptors": [{"entries": [{"key": "user", "value": "a"}]}]}"#;
+
+#[test]
+fn a_whole_refund_is_not_refused_for_a_limit_of_requests_in_flight() {
+    let member = Member::start(JOBS);
+    let port = member.ports.get("json").unwrap();
+    http_post(port, "/json", ANN);
+    let refund = ANN.replace(r#"{"entries""#, r#"{"isNegativeHits": true, "entries""#);
+    let is_refused = || {
+        http_post(port, "/json", &refund)
+            .1
+            .contains("refunds_refused")
+    };
+    assert_eq!([is_refused(), is_refused()], [false, true]);
+}
+
+// spec: slt-9
+#[test]
+fn only_callers_that_get_their_answer_keep_a_slot() {
+    let member = Member::start(JOBS);
+    let send = || {
+        let mut stream = TcpStream::connect(member.ports.get("json").unwrap()).unwrap();
+        let head = format!(
+            "POST /json HTTP/1.1\r\nhost: a\r\ncontent-length: {}",
+            ANN.len()
+        );
+        stream
+            .write_all(format!("{head}\r\n\r\n{ANN}").as_bytes())
+            .unwrap();
+        stream
+    };
+    member.freeze();
+    let mut half_closed = send();
+    half_closed.shutdown(Shutdown::Write).unwrap();
+    for _ in 0..5 {
+        drop(send());
+    }
+    member.thaw();
+    let mut answer = String::new();
+    half_closed.read_to_string(&mut answer).unwrap();
+    answer.assert_contains("\"slot\"");
+    let used = |rule: &str| {
+        let route = format!("GET /usage?rule={rule}&entry=a");
+        member.json(&route, 200)["usage"][0]["used"].clone()
+    };
+    wait_for("every call", || used("calls") == 6);
+    wait_for("one slot", || used("jobs") == 1);
 }

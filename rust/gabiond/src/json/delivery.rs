@@ -1,0 +1,99 @@
+//! Takes back the slots of answers that their caller never gets. spec: slt-9
+//!
+//! A caller that has timed out has closed its connection, but its call may still be read. One that
+//! has closed only its sending half looks the same, except that it accepts the answer.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{ready, Context, Poll};
+use std::time::Duration;
+
+use gabion::in_flight::LeaseId;
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+use tokio::net::TcpStream;
+
+use crate::net::Visitor;
+use crate::service::Service;
+
+/// The longest round trip to a caller.
+const RESET_WAIT: Duration = Duration::from_secs(1);
+
+/// The leases of a connection's answers that have not been written yet.
+#[derive(Clone, Default)]
+pub(super) struct Unsent(Arc<Mutex<Vec<LeaseId>>>);
+
+impl Unsent {
+    fn leases(&self) -> MutexGuard<'_, Vec<LeaseId>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn add(&self, id: LeaseId) {
+        self.leases().push(id);
+    }
+
+    fn take(&self) -> Vec<LeaseId> {
+        std::mem::take(&mut self.leases())
+    }
+}
+
+/// A connection that revokes the leases which it fails to deliver.
+pub(super) struct Delivery {
+    pub(super) visitor: Visitor,
+    pub(super) unsent: Unsent,
+    pub(super) service: Service,
+}
+
+async fn revoke_if_reset(socket: TcpStream, leases: Vec<LeaseId>, service: Service) {
+    let reset = tokio::time::timeout(RESET_WAIT, socket.ready(Interest::ERROR)).await;
+    if matches!(reset, Ok(Ok(_))) {
+        leases.into_iter().for_each(|id| service.revoke(id));
+    }
+}
+
+impl Drop for Delivery {
+    fn drop(&mut self) {
+        for id in self.unsent.take() {
+            self.service.revoke(id);
+        }
+    }
+}
+
+impl AsyncRead for Delivery {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.visitor).poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for Delivery {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        // Afterwards, a caller may have closed because it has its answer.
+        let closed = if self.unsent.leases().is_empty() {
+            None
+        } else {
+            self.visitor.socket_if_closed()
+        };
+        let written = ready!(Pin::new(&mut self.visitor).poll_write(cx, bytes))?;
+        let leases = self.unsent.take();
+        if let Some(socket) = closed {
+            tokio::spawn(revoke_if_reset(socket, leases, self.service.clone()));
+        }
+        Poll::Ready(Ok(written))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.visitor).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.visitor).poll_shutdown(cx)
+    }
+}
