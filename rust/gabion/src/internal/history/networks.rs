@@ -7,8 +7,9 @@ use gabion_rule::internal::network::{Network, Prefixes};
 use gabion_rule::{CounterIdentity, Key};
 use gabion_table::RawMem;
 use serde::{Deserialize, Serialize};
+use siphasher::sip::SipHasher13;
 
-use crate::sampling::text::{fnv1a, Text, FNV_START};
+use crate::sampling::text::Text;
 use crate::sampling::{KeySample, KeySketches, KEYS_PER_RULE};
 
 /// What the sketch takes for its one rule.
@@ -36,13 +37,13 @@ impl Networks {
     pub(super) fn record(&self, client: Network, weight: u32, now_ns: u64) {
         let network = GROUPS.network(client.first());
         let network = Network::of(client.first(), client.length().min(network.length()));
+        // Neighbouring networks must spread over the sets, which the second half of a key chooses.
         let hash = match network.first() {
-            IpAddr::V4(v4) => fnv1a(FNV_START, &v4.octets()),
-            IpAddr::V6(v6) => fnv1a(FNV_START, &v6.octets()),
+            IpAddr::V4(v4) => SipHasher13::new().hash(&v4.octets()),
+            IpAddr::V6(v6) => SipHasher13::new().hash(&v6.octets()),
         };
         let sample = KeySample {
             identity: &IDENTITY,
-            // The second half chooses the set, and the low bits of this hash are poor.
             key: Key::new(hash >> 1, hash >> 32),
             generation: 0,
             hits: 1,
@@ -65,5 +66,23 @@ impl Networks {
         busiest.sort_by_key(|(_, hits, error)| std::cmp::Reverse(hits.saturating_sub(*error)));
         busiest.truncate(most);
         Ranking { total, busiest }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn neighbouring_networks_are_counted_exactly() {
+        let networks = Networks::new(RawMem::private(Networks::BYTES).unwrap());
+        for third in (0..48).cycle().take(480) {
+            networks.record(Network::of([198, 18, third, 7].into(), 32), 1, 1);
+        }
+        let all = networks.ranking(100, 1).busiest.into_iter();
+        assert_eq!(
+            Vec::from_iter(all.map(|(_, hits, error)| (hits, error))),
+            [(10, 0); 48]
+        );
     }
 }
