@@ -271,6 +271,9 @@ pub(super) async fn give(
     }
     if kind == Kind::Exemption {
         change.message.extend(banned_keys(admin, network));
+    } else if network.length() == 128 {
+        let whole = Network::of(network.first(), 64);
+        change.message += &format!("; an IPv6 client can usually move within {whole}");
     }
     Ok(Response::reply(change))
 }

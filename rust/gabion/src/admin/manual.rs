@@ -1,6 +1,7 @@
 //! The `ban` and `exempt` routes, for a key of a rule. spec: ban-12, ban-20
 
 use gabion_rule::internal::manual::{Kind, Manual, Topic, ACTIVE_MAX};
+use gabion_rule::internal::network::network_in;
 use gabion_table::Mem;
 
 use super::commands::Controller;
@@ -65,8 +66,12 @@ impl<M: Mem> Counter<'_, M> {
         let counted = counted_by(rules, index, &self.entries)?;
         for at in 0..self.entries.len() {
             let mut others = self.entries.clone();
-            let (name, _) = others.remove(at);
-            if counted_by(rules, index, &others).as_ref() == Some(&counted) {
+            let entry = others.remove(at);
+            let (name, _) = &entry;
+            // A part of the key may also follow from another.
+            if !counted.contains(&entry)
+                && counted_by(rules, index, &others).as_ref() == Some(&counted)
+            {
                 return Some(format!(
                     "rule {} does not count by this {}, so other clients would be affected too",
                     self.limit.name,
@@ -107,8 +112,13 @@ fn caveat<A: Admin>(
     if decree.kind == Kind::Ban {
         return None;
     }
-    let network = clients::ban_around(admin, entries)?;
-    Some(format!("; but the ban of the client {network} comes first"))
+    if let Some(network) = clients::ban_around(admin, entries) {
+        return Some(format!("; but the ban of the client {network} comes first"));
+    }
+    let has_address = entries.iter().any(|(_, value)| network_in(value).is_some());
+    let has_bans = !clients::listed(admin, Kind::Ban, Reader::Trusted).is_empty();
+    (has_bans && !has_address)
+        .then(|| "; its requests from a banned network stay denied".to_owned())
 }
 
 /// Refuses a command that is mistaken, and leaves out the counters for which it is in vain.

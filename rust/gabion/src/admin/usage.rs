@@ -98,6 +98,22 @@ pub(super) fn quota_of_listed<A: Admin>(
     Quota::of(limit_of(admin, limit, &entries)?)
 }
 
+/// Whether a rule's limit comes from a lookup of something that is not `given`.
+fn lacks_plan(admin: &impl Admin, rule: &Rule, given: &[Entry<'_>]) -> bool {
+    let rules = admin.rules();
+    let needed = [
+        rule.tiers.as_ref().map(|tiers| tiers.by()),
+        own_limits::limit_from(rule),
+    ];
+    let derived = rules
+        .attributes()
+        .attributes()
+        .iter()
+        .map(|own| own.name.as_bytes());
+    let mut plans = derived.filter(|name| needed.contains(&Some(name)));
+    plans.any(|plan| !given.iter().any(|(name, _)| follows(rules, plan, name)))
+}
+
 /// The value of the lookup that sets a key's limit.
 fn value_of(admin: &impl Admin, rule: &Rule, given: &[Entry<'_>]) -> Option<String> {
     let names = [
@@ -235,8 +251,11 @@ impl<'a, A: Admin> Meters<'a, A> {
             if let Some(rule) = counter.limit.rule {
                 row.value = value_of(self.admin, rule, &given);
                 // An id does not tell the key's plan.
-                if target.has_id() && rule.tiers.is_some() {
+                if target.has_id() && rule.tiers.is_some() || lacks_plan(self.admin, rule, &given) {
                     (row.limit, row.remaining, row.unlimited) = (None, None, false);
+                }
+                for part in &rule.descriptors {
+                    gaps.of_versions(&String::from_utf8_lossy(&part.key));
                 }
             }
             usage.push(row);

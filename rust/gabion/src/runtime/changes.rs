@@ -62,7 +62,7 @@ impl fmt::Display for Change {
                 f.write_str(if *kept {
                     "; its counts are kept"
                 } else {
-                    "; its counts are reset"
+                    "; its bans and exemptions end, and its counts are reset"
                 })
             }
         }
@@ -144,7 +144,8 @@ mod tests {
             described(before, after),
             [
                 "rule a of domain d: rate 10r/h -> 20r/h; its counts are kept",
-                "rule b of domain d: window 1m -> 1h, bucket 1m -> 1h; its counts are reset",
+                "rule b of domain d: window 1m -> 1h, bucket 1m -> 1h; its bans and exemptions \
+                 end, and its counts are reset",
                 "rule c of domain d: mode enforce -> dry_run; its counts are kept",
                 "rule a of domain other: added: a domain=other [k=*] rate=7r/s window=1s \
                  (limit 7) mode=enforce",

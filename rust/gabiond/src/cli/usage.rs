@@ -92,7 +92,7 @@ impl Usage {
         let warnings = warnings.map(|gap| format!("the usage is incomplete: {}", gap.message));
         let mut warnings = Vec::from_iter(warnings);
         if let Some(since) = &output.counted_since {
-            if self.previous && !self.json && warnings.is_empty() {
+            if self.previous && warnings.is_empty() {
                 warnings.push(format!(
                     "counting began at {since}; if members ran before that and lost their state \
                      files, the earlier usage is missing"

@@ -476,3 +476,10 @@ fn a_command_names_the_proxies_that_only_a_peer_has_seen() {
     assert_eq!(peer.code("d peer=198.51.100.7,forwarded=203.0.113.9"), OK);
     answer("198.51.100.0/24").assert_contains_all(&["confirm=true", address, "behind it"]);
 }
+
+#[test]
+fn commands_say_which_requests_they_miss() {
+    let member = Member::start(RULES);
+    cli(&member, "ban 2001:db8::7 --for 1h").assert_contains("move within 2001:db8::/64");
+    cli(&member, "exempt per_user ann --for 1h").assert_contains("banned network stay denied");
+}

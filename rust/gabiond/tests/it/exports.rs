@@ -8,6 +8,7 @@ use gabion_testkit::internal::{ShiftedClock, Webhook};
 use crate::common::*;
 
 mod changes;
+mod parts;
 mod versions;
 
 /// 2040-03-01T00:00:00Z, after a February of 29 days.

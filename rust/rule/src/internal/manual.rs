@@ -17,7 +17,7 @@ pub const REASON_BYTES_MAX: usize = 100;
 pub enum Kind {
     /// Its rule denies it.
     Ban,
-    /// Its rule neither counts nor denies it.
+    /// Its rule does not deny it.
     Exemption,
 }
 

@@ -118,6 +118,11 @@ impl Gaps {
         }
         let since_ns = coverage.since_s.saturating_mul(SECOND_NS);
         let Some(span) = self.period.span_ns(limit, self.now_ns) else {
+            // No previous period will report a reset, whose generation is its second. spec: ord-3
+            let since_ns = since_ns.max(u64::from(limit.state.generation) * SECOND_NS);
+            if since_ns > self.period.since_ns(limit, self.now_ns) {
+                self.counted_since_ns = self.counted_since_ns.max(Some(since_ns));
+            }
             return;
         };
         let rule = &limit.name;
@@ -240,9 +245,6 @@ impl Gaps {
     /// Adds those of a lookup whose keys are listed from `since_ns` on.
     pub(super) fn of_lookup(&mut self, name: &str, former: &Departures, since_ns: u64) {
         let gossip = &self.summary.gossip;
-        let differences = items(&gossip["lookup_differences"]).filter(|own| own["lookup"] == name);
-        let peers = differences.filter_map(|own| own["peer"].as_str().map(str::to_owned));
-        let peers = Vec::from_iter(peers);
         let shared = items(&gossip["exports"]["former_keys"]).find(|own| own["lookup"] == name);
         let shared = shared.unwrap_or(&Value::Null);
         let unnamed_s = former.get(&Departure::unnamed()).copied();
@@ -263,7 +265,15 @@ impl Gaps {
             );
             self.add(GapReason::CatchingUp, None, message);
         }
-        for peer in peers {
+        self.of_versions(name);
+    }
+
+    /// Adds those of peers that have other entries in a lookup.
+    pub(super) fn of_versions(&mut self, name: &str) {
+        let differences =
+            items(&self.summary.gossip["lookup_differences"]).filter(|own| own["lookup"] == name);
+        let peers = differences.filter_map(|own| own["peer"].as_str().map(str::to_owned));
+        for peer in Vec::from_iter(peers) {
             let message = format!("lookup {name} has other entries at {peer}");
             self.add(GapReason::LookupDiffers, Some(&peer), message);
         }

@@ -96,7 +96,8 @@ function gapText(gaps) {
     started: `A start or restart of ${members} limits the record: it is whole since ${since}.`,
     overflowed: `Too many keys were denied at ${members}: ${rule} is whole since ${since}.`,
     events_overflowed: `There were too many events at ${members}: they are whole since ${since}.`,
-    cut_short: `There is more at ${members} than is listed; search for one key.`,
+    cut_short:
+      `There is more at ${members} than is listed, so counts can be too low; search for one key.`,
   };
   return texts[reason] ?? `Something is missing from ${members} (${reason}).`;
 }

@@ -53,7 +53,7 @@ function actionsOf(row) {
         ...give,
         verb: 'Exempt',
         title: 'Exempt this key?',
-        effect: `${rule} will neither count nor deny it.`,
+        effect: `${rule} will not deny it. A window still counts its requests.`,
       };
   const effect = `${rule} will forget its hits at every member, and lift its ban.`;
   // A dry run denies nothing, so there is nothing to gain from a ban or an exemption.

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use gabion_rule::internal::attributes::{excludes, with_given};
+use gabion_rule::internal::attributes::{excludes, follows, with_given};
 use gabion_rule::{Key, KeyHasher, Matching, RuleIdx};
 
 use super::customers::{Column, Customer, Customers};
@@ -85,6 +85,11 @@ impl<A: Admin> Meters<'_, A> {
     ) -> Option<Candidate<'c, A>> {
         let (hasher, _) = self.admin.locate(limit.index)?;
         let rule = limit.rule?;
+        // With any other part, even one with a `fallback`, a key has unknown counters.
+        let mut parts = rule.descriptors.iter();
+        if !parts.all(|part| follows(self.admin.rules(), &part.key, customers.from.as_bytes())) {
+            return None;
+        }
         let columns = customers.columns();
         let columns = columns.filter(|own| counts_by(self.admin.rules(), rule, own.name));
         Some(Candidate {
