@@ -240,6 +240,13 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} and its peers differ in lookup {{ $labels.lookup }}"
       description: They can limit a client differently. Check that all can read the source.
+  - alert: GabionRulesDiffer
+    expr: gabion_gossip_rule_differences > 0
+    for: 30m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }} and its peers differ in a rule"
+      description: They can limit a client differently. The status names the rule and the peer.
   - alert: GabionGossipRestarts
     expr: increase(gabion_gossip_errors_total{kind="restart"}[30m]) > 0
     labels: {severity: warning}
