@@ -2,10 +2,8 @@
 
 use gabion::internal::cost;
 use gabion::rule::internal::amounts;
-use gabion::rule::internal::price::{Kind, Price};
-use gabion::rule::{Holds, Meter, Rule, RuleIdx};
+use gabion::rule::{Holds, Meter, Rule};
 
-use crate::catalog::Catalog;
 use crate::error::ConfError;
 use crate::words::variables;
 
@@ -42,54 +40,6 @@ fn is_late(template: Option<&str>) -> bool {
 pub(crate) fn is_upstream_header(template: &str) -> bool {
     let mut names = variables(template).into_iter().peekable();
     names.peek().is_some() && names.all(|name| name.starts_with("upstream_http_"))
-}
-
-/// The slots and templates of the attributes that a rule's `cost` in a policy reads.
-#[cfg_attr(not(feature = "ngx-module"), allow(dead_code))]
-pub(crate) struct PriceInputs<'c>(Vec<(usize, &'c str)>);
-
-#[cfg_attr(not(feature = "ngx-module"), allow(dead_code))]
-impl<'c> PriceInputs<'c> {
-    pub(crate) fn of(catalog: &'c Catalog, rule: RuleIdx) -> Self {
-        let attributes = catalog.table.attributes().attributes();
-        let price = Price::of(catalog.table.extensions(rule), Kind::Cost);
-        let names = price.into_iter().flat_map(Price::names);
-        let names = Vec::from_iter(names.flat_map(|name| attributes.sources_of(name)));
-        let read = catalog
-            .sources
-            .iter()
-            .enumerate()
-            .filter(|(_, source)| names.contains(&source.name));
-        Self(
-            read.map(|(slot, source)| (slot, &*source.template))
-                .collect(),
-        )
-    }
-
-    /// Whether it reads an upstream's headers, and nothing that is known only later. A map may be,
-    /// and would keep the value of an early reading.
-    pub(crate) fn is_in_upstream_head(&self, is_mapped: impl Fn(&str) -> bool) -> bool {
-        let templates = self.0.iter().map(|(_, template)| *template);
-        let mut late = templates
-            .filter(|own| is_late(Some(own)) || is_mapped(own))
-            .peekable();
-        late.peek().is_some() && late.all(is_upstream_header)
-    }
-
-    /// Those that read only what a redirect replaces.
-    pub(crate) fn slots_of_uri(&self) -> Vec<usize> {
-        const OF_URI: [&str; 5] = ["arg_", "args", "document_uri", "query_string", "uri"];
-        let is_of_uri = |template| {
-            variables(template)
-                .iter()
-                .all(|name| is_among(name, &OF_URI))
-        };
-        self.0
-            .iter()
-            .filter(|(_, template)| is_of_uri(template))
-            .map(|(slot, _)| *slot)
-            .collect()
-    }
 }
 
 /// The templates of a rule's costs.

@@ -4,8 +4,7 @@ use gabion::internal::cost;
 use gabion::pipeline::internal::lifecycle::{Charging, Lifecycle};
 use gabion::pipeline::internal::prices;
 use gabion::pipeline::{Check, Finding};
-use gabion::rule::internal::price::{self, Amount, Kind};
-use gabion::rule::RuleIdx;
+use gabion::rule::internal::price;
 use gabion::stats::Counter;
 
 use super::{Evaluator, RequestContext, Variable};
@@ -41,7 +40,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         let variable = Variable::Cost(check.rule);
         let (kept, upstream) = earlier;
         if let Some(earlier) = kept.before(upstream, check.rule) {
-            let latest = self.reported_cost(check.rule, kept);
+            let latest = self.request.value(variable).and_then(cost::parse);
             return Some(earlier.saturating_add(latest.unwrap_or(0)));
         }
         if is_unserved {
@@ -50,24 +49,17 @@ impl<R: RequestContext> Evaluator<'_, R> {
         }
         let is_priced = price::is_set(self.catalog.table.extensions(check.rule));
         match self.cost(check.rule, variable) {
-            None if is_priced => self.with_attributes_given(&kept.of_uri, |values| {
-                prices::late_cost(self, check, values)
-            }),
+            None if is_priced => {
+                let read = |slot| {
+                    self.request
+                        .value(Variable::Attribute(slot))
+                        .unwrap_or_default()
+                        .to_vec()
+                };
+                let given = kept.given(upstream, read);
+                self.with_attributes_given(&given, |values| prices::late_cost(self, check, values))
+            }
             own => own,
-        }
-    }
-
-    /// A rule's cost, if the present upstream has reported all of it.
-    pub(crate) fn reported_cost(&self, rule: RuleIdx, kept: &Reported) -> Option<u64> {
-        if let Some(text) = self.request.value(Variable::Cost(rule)) {
-            return cost::parse(text);
-        }
-        let amount = self.with_attributes_given(&kept.of_uri, |values| {
-            price::of_request(&self.catalog.table, rule, Kind::Cost, values, |_| {})
-        });
-        match amount? {
-            Amount::Exactly(hits) => Some(hits),
-            Amount::AtLeast(_) => None,
         }
     }
 

@@ -17,7 +17,7 @@ use super::text::Text;
 use super::{lint, log, lookups, order, resolve, shm};
 use crate::addresses::Addresses;
 use crate::catalog::{Bound, Catalog, REMOTE_ADDRESS};
-use crate::cost::{is_upstream_header, PriceInputs};
+use crate::cost::is_upstream_header;
 use crate::error::ConfError;
 use crate::evaluate::{Scratch, Shortcuts};
 use crate::gossip::shared_hasher;
@@ -27,6 +27,7 @@ use crate::lint::neighbours::Neighbours;
 use crate::lint::timing::Inputs;
 use crate::lint::{http3, missed_prefixes, shared_bans, unshareable_keys, unused_rules_file};
 use crate::newer_limits::Enforced;
+use crate::reported::PriceInputs;
 use crate::retention::Retention;
 use crate::settings::Settings;
 use crate::slots;
@@ -303,7 +304,7 @@ impl Draft {
                 .rules
                 .iter()
                 .zip(0..=gabion::rule::RuleIdx::MAX)
-                .map(|(bound, at)| self.compiled(bound, &PriceInputs::of(&catalog, at)))
+                .map(|(bound, at)| self.compiled(bound, PriceInputs::of(&catalog, at)))
                 .collect(),
             sources: catalog
                 .sources
@@ -340,7 +341,7 @@ impl Draft {
         slots::part_sizes(before, needed.max(SLOT_BYTES_MIN))
     }
 
-    fn compiled(&self, bound: &Bound, price: &PriceInputs<'_>) -> Compiled {
+    fn compiled(&self, bound: &Bound, price: PriceInputs) -> Compiled {
         let texts = self.texts.of(self.is_in_stream(bound));
         let text = |template: &String| -> Text { texts[template].clone() };
         let templates = self.templates(bound);
@@ -351,15 +352,9 @@ impl Draft {
             except_if: templates.except_if.map(text),
             only_if: templates.only_if.map(text),
             cost: templates.cost.map(text),
-            has_reported_cost: match templates.cost {
-                Some(cost) => is_upstream_header(cost),
-                None => price.is_in_upstream_head(|template| {
-                    self.inputs
-                        .as_ref()
-                        .is_some_and(|inputs| inputs.is_mapped(template))
-                }),
-            },
-            priced_by_uri: price.slots_of_uri(),
+            has_reported_cost: templates.cost.is_some_and(|cost| is_upstream_header(cost)),
+            priced_headers: price.headers,
+            priced_by_uri: price.slots_of_uri,
             estimate: templates.estimate.map(text),
             tenant: templates.tenant.map(text),
             has_mapped_key: self.inputs.as_ref().is_some_and(|inputs| {

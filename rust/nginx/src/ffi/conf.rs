@@ -64,10 +64,11 @@ pub(super) struct Compiled {
     pub(super) except_if: Option<Text>,
     pub(super) only_if: Option<Text>,
     pub(super) cost: Option<Text>,
-    /// Whether that cost, or else its price, is known with the upstream's headers.
+    /// Whether that cost is a header of the upstream.
     pub(super) has_reported_cost: bool,
     /// The slots of the attributes that its price takes from the URI.
     pub(super) priced_by_uri: Vec<usize>,
+    pub(super) priced_headers: Vec<crate::reported::PricedHeader>,
     pub(super) estimate: Option<Text>,
     pub(super) tenant: Option<Text>,
     /// Whether it counts on this instance alone.

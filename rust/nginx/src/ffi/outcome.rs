@@ -94,13 +94,17 @@ impl Context<'_> {
     }
 
     fn keep_reported_costs(&self, upstream: Upstream) {
-        for (rule, compiled) in (0..).zip(&self.ready.compiled) {
-            if !compiled.has_reported_cost {
-                continue;
-            }
-            for (flight, evaluator) in self.r.pool().flights().zip(self.evaluators()) {
-                let mut kept = flight.reported.borrow_mut();
-                if let Some(cost) = evaluator.reported_cost(rule, &kept) {
+        for flight in self.r.pool().flights() {
+            let mut kept = flight.reported.borrow_mut();
+            for (rule, compiled) in (0..).zip(&self.ready.compiled) {
+                for header in &compiled.priced_headers {
+                    let value = self.value(Variable::Attribute(header.slot));
+                    kept.keep_header(upstream, *header, value.unwrap_or_default());
+                }
+                if !compiled.has_reported_cost {
+                    continue;
+                }
+                if let Some(cost) = self.value(Variable::Cost(rule)).and_then(cost::parse) {
                     kept.keep(upstream, rule, cost);
                 }
             }

@@ -129,7 +129,7 @@ fn a_price_outlasts_redirects() {
   weight: {lookup: {from: model, values: {small: 2, large: 20}}}
 limits:
 - {name: r, domain: edge, match: request, descriptors: [{key: arg_k}], rate: 1r/d, burst: 1000,
-   estimate: 10, cost: {upstream_http_x_cost: weight}}";
+   estimate: 10, cost: {upstream_http_x_cost: weight, arg_fee: 1}}";
     let http = format!(
         "gabion_rules_file {};",
         rules.file("rules.yaml", policy).display()
@@ -146,9 +146,12 @@ limits:
         location /gif { gabion_domain edge; empty_gif; }";
     let nginx = Nginx::start("1", &site(&http, locations));
     for (way, paid) in [("direct", 14), ("file", 60), ("both", 74)] {
-        assert_eq!(nginx.get(&format!("/small/run?k={way}")).status, 200);
+        assert_eq!(
+            nginx.get(&format!("/small/run?k={way}&fee=100")).status,
+            200
+        );
         let left = nginx.get(&format!("/gif?k={way}")).number("x-left");
-        assert_eq!(990 - left, paid, "{way}");
+        assert_eq!(990 - left, 100 + paid, "{way}");
     }
 }
 
