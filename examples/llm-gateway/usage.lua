@@ -7,6 +7,7 @@ local COUNTS = {
   "cache_creation_input_tokens", "cache_read_input_tokens",
 }
 local OPENING_EVENTS = {
+  ["keepalive"] = true,
   ["ping"] = true,
   ["response.created"] = true,
   ["response.in_progress"] = true,

@@ -7,7 +7,7 @@
 mod gate;
 mod keeper;
 mod last_good;
-mod loans;
+mod unbound;
 mod versions;
 
 use std::collections::BTreeMap;
@@ -27,7 +27,6 @@ use crate::lock;
 use crate::stats::{Reported, Stats};
 pub(crate) use gate::Gate;
 use last_good::LastGood;
-pub(crate) use loans::Loan;
 use versions::{Arrival, Selection, Transition, Version};
 
 /// How long a hot restart is held back for the counts. The old process serves meanwhile, and must
@@ -44,7 +43,6 @@ pub(crate) struct Filter {
     /// `None` while Envoy only validates its configuration.
     pub(crate) member: Option<Member>,
     pub(crate) gate: Arc<Gate>,
-    pub(crate) loan: Arc<Loan>,
     pub(crate) route: Route,
     stats: Stats,
 }
@@ -57,6 +55,7 @@ struct Hosted {
     last_id: u64,
     transition: Transition,
     applied: Selection,
+    unbound: unbound::Unbound,
     last_good: LastGood,
     admin: Option<(Admin, Task)>,
     reported: Reported,
@@ -90,7 +89,6 @@ impl Hosted {
 struct Entry {
     version: Arc<Version>,
     gate: Arc<Gate>,
-    loan: Arc<Loan>,
     scheduler: Option<Arc<Scheduler>>,
     /// Whether the filter outlived the update that made it.
     is_accepted: bool,
@@ -134,7 +132,6 @@ impl Filter {
         let entry = Entry {
             version,
             gate: Arc::default(),
-            loan: Arc::default(),
             scheduler: is_running.then(|| host.scheduler().into()),
             is_accepted: false,
             is_change,
@@ -157,7 +154,6 @@ impl Filter {
             id,
             member,
             gate: entry.gate,
-            loan: entry.loan,
             route: config.route,
             stats: Stats::define(host, name),
         })

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use gabion::config::{When, FAMILIES};
 use gabion::driver::monotonic_ns;
 use gabion::internal::http::{
-    is_grpc, outcome, outcome_in_trailers, Field, CLIENT_CLOSED, UNSERVED_STATUS_MIN,
+    is_grpc, outcome, outcome_in_trailers, CLIENT_CLOSED, UNSERVED_STATUS_MIN,
 };
 use gabion::proxy::{Attempt, Member, Parked, Request};
 use gabion::runtime::Throttle;
@@ -21,7 +21,7 @@ use crate::body_room::BodyRoom;
 use crate::config::{Bindings, Route};
 use crate::costs::{self, number, Costs};
 use crate::ffi::{Headers, HostStream, Scheduler};
-use crate::members::{Filter, Gate, Loan};
+use crate::members::{Filter, Gate};
 use crate::source::{standard, Source};
 
 /// The namespace of the dynamic metadata.
@@ -83,7 +83,6 @@ struct Admitted {
 struct Settings<'s> {
     route: Option<&'s Route>,
     filter: &'s Route,
-    loan: &'s Loan,
 }
 
 impl<'s> Settings<'s> {
@@ -99,25 +98,7 @@ impl<'s> Settings<'s> {
             return Vec::new();
         }
         let all = self.route.into_iter().chain([self.filter]);
-        all.map(|own| Arc::clone(&own.bind))
-            .chain(self.borrowed())
-            .collect()
-    }
-
-    /// The bindings that come with the present rules of the filter's own domain.
-    fn borrowed(&self) -> Option<Arc<Bindings>> {
-        let domain = self.get(|s| s.domain.as_ref());
-        self.loan
-            .bindings()
-            .filter(|_| domain == self.filter.domain.as_ref())
-    }
-
-    #[cold]
-    fn read_borrowed(&self, name: &str, host: &HostStream<'_>) -> Option<Vec<u8>> {
-        if Field::named(name).is_some() {
-            return None;
-        }
-        Some(self.borrowed()?.get(name)?.read(host)?.into_owned())
+        all.map(|own| Arc::clone(&own.bind)).collect()
     }
 
     /// Describes the request to its member.
@@ -142,7 +123,7 @@ impl<'s> Settings<'s> {
         };
         let value = |name: &str| match self.get(|s| s.bind.get(name)) {
             Some(source) => source.read(host),
-            None => standard(name, host).or_else(|| self.read_borrowed(name, host).map(Cow::Owned)),
+            None => standard(name, host),
         };
         let costs = self.get(|s| s.costs.as_deref());
         let prices = |rule: &str, reserves| costs?.on_arrival(rule, reserves, host);
@@ -200,7 +181,6 @@ impl Stream {
         let settings = Settings {
             route: host.route(),
             filter: &filter.route,
-            loan: &filter.loan,
         };
         let domain = settings.get(|s| Some((s.domain.as_ref()?.as_deref(), s.is_implied)));
         let (Some(member), Some((Some(domain), is_implied))) = (&filter.member, domain) else {
@@ -290,12 +270,12 @@ impl Stream {
         let Some(mut admitted) = self.admitted.take() else {
             return;
         };
+        // Another limiter's denial describes its own limit.
+        if !admitted.headers.is_empty() && host.header(Headers::Response, RATE_LIMITED).is_some() {
+            admitted.headers.clear();
+        }
         for (name, value) in admitted.headers.drain(..) {
-            // Another limiter's denial describes its own limit.
-            let has = |name| host.header(Headers::Response, name).is_some();
-            if !(has(RATE_LIMITED) && has(name)) {
-                host.set_response_header(name, &value);
-            }
+            host.set_response_header(name, &value);
         }
         if admitted.awaits_status {
             let status = host

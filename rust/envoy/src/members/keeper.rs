@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use gabion::proxy::Member;
 
 use super::versions::{self, Transition};
-use super::{loans, with_hosted, Entry, HOSTED};
+use super::{unbound, with_hosted, Entry, HOSTED};
 use crate::admin::Admin;
 use crate::{background, ffi, lock};
 
@@ -98,13 +98,13 @@ fn follow(name: &str, member: &Member, transition: Transition, reached: &[Entry]
     });
     if earlier.is_like(&transition) {
         if reached.iter().any(|entry| !entry.gate.is_open()) {
-            loans::renew(name, reached, &applied);
+            unbound::report(name, reached, &applied);
         }
         return;
     }
     let wanted = transition.choose(name, &applied);
     with_hosted(name, |hosted| hosted.applied = wanted.clone());
-    loans::renew(name, reached, &wanted);
+    unbound::report(name, reached, &wanted);
     if applied.is_like(&wanted) {
         return;
     }

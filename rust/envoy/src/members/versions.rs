@@ -10,7 +10,7 @@ use std::sync::Arc;
 use gabion::internal::{Footprint, RuleFiles};
 use gabion::proxy;
 
-use super::loans::Attributes;
+use super::unbound::Attributes;
 use super::Entry;
 use crate::admin::Admin;
 use crate::config::Config;

@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 
 use gabion_envoy_e2e::doors::wire;
-use gabion_testkit::raw::Connection;
 use gabion_testkit::wait::{until, wait_for};
 use gabion_testkit::{port, Scratch};
 
@@ -17,7 +16,7 @@ fn binding(names: &[&str]) -> String {
 
 fn rule(domain: &str, key: &str, burst: u64) -> String {
     format!(
-        "limits: [{{name: r, domain: {domain}, rate: 1r/d, burst: {burst}, \
+        "limits: [{{name: r, domain: {domain}, rate: {burst}r/d, burst: {burst}, \
          descriptors: [{{key: {key}}}]}}]"
     )
 }
@@ -28,7 +27,7 @@ fn status(at: SocketAddr, team: usize) -> u16 {
 }
 
 #[test]
-fn a_draining_filter_reads_the_new_attribute_of_its_successor() {
+fn a_draining_filter_that_lacks_a_new_attribute_is_reported() {
     let (backend, dir) = (Backend::start(), Scratch::new());
     let at = port::reserve().unwrap();
     let update = |key, burst| {
@@ -36,17 +35,11 @@ fn a_draining_filter_reads_the_new_attribute_of_its_successor() {
         publish(&dir, &[plain_listener(at, &yaml)]);
     };
     update("user", 1_000_000);
-    let _proxy = draining_for("3600", &backend, &dir);
-    let mut old = until("the listener", || Connection::to(at).ok());
-    let mut ask_old = || {
-        old.request("GET /", "host: a\r\nx-id: ann\r\n")
-            .unwrap()
-            .status
-    };
-    assert_eq!(ask_old(), 200);
+    let proxy = draining_for("3600", &backend, &dir);
+    assert_eq!(status(at, 0), 200);
     update("org", 1);
     wait_for("the new rule", || status(at, 0) == 429);
-    assert_eq!(ask_old(), 429);
+    proxy.envoy.process.log_line("does not bind org");
 }
 
 #[test]
