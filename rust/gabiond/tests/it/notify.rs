@@ -33,10 +33,10 @@ fn systemd_is_notified_of_readiness_reloads_liveness_and_shutdown() {
     receive_until("READY=1");
     receive_until("WATCHDOG=1");
     member.hang_up();
-    member.log_line("SIGHUP: the configuration was reloaded");
     let reloading = receive_until("RELOADING=1");
     assert!(reloading.contains("\nMONOTONIC_USEC="), "{reloading}");
     receive_until("READY=1");
+    member.log_line("SIGHUP: the configuration was reloaded");
     member.terminate();
     receive_until("STOPPING=1");
     assert_eq!(member.wait().code(), Some(0));
