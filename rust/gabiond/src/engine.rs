@@ -106,6 +106,28 @@ fn warn_if_unexpanded(descriptor: &RateLimitDescriptor) {
     }
 }
 
+/// Warns of a word in `status`, such as an account's, in a domain where no rule counts responses.
+fn warn_if_stray_status(call: Call<'_>, descriptor: &RateLimitDescriptor) {
+    static THROTTLE: Throttle = Throttle::new();
+    let mut statuses = descriptor
+        .entries
+        .iter()
+        .filter(|entry| entry.key == "status");
+    if !statuses.any(|entry| entry.value.first().is_some_and(u8::is_ascii_alphabetic))
+        || !THROTTLE.pass(monotonic_ns())
+    {
+        return;
+    }
+    let mut rules = call.policy.rules().rules().iter();
+    if !rules.any(|rule| rule.charge.is_some() && rule.domain == call.request.domain) {
+        tracing::warn!(
+            event = "unmatched",
+            "a call was not limited, because match: request takes an entry named status for the \
+             report of a response; rename that entry"
+        );
+    }
+}
+
 impl Engine {
     /// An engine that decides by `policy`.
     pub fn new(policy: Policy, clock: Arc<ClusterClock>) -> Self {
@@ -281,6 +303,10 @@ impl Engine {
             if why == Dropped::Status {
                 if let Some(descriptor) = call.request.descriptors.get(at) {
                     warn_if_unexpanded(descriptor);
+                }
+            } else if why == Dropped::Phase {
+                if let Some(descriptor) = call.request.descriptors.get(at) {
+                    warn_if_stray_status(call, descriptor);
                 }
             }
         };

@@ -269,8 +269,7 @@ impl<'s, M: Mem> Offsets<'s, M> {
         self.read(now_ns);
         let charged = self.charged(table.read(self.check.index, self.row(), now_ns).used);
         let hits = self.check.hits.min(charged);
-        // A limit of requests in flight has charged nothing that could be refunded.
-        self.is_short = hits < self.check.hits && self.check.meter.holds != Holds::Slot;
+        self.is_short = hits < self.check.hits;
         if is_real && hits > 0 {
             let is_whole = self.check.give_back(table, hits, self.limit, now_ns);
             self.is_short |= !is_whole;
@@ -449,7 +448,11 @@ pub(super) fn run<S: Store>(
         Action::Decide { .. } => (Sight::Own, true),
     };
     for offsets in all.iter_mut().filter(|offsets| offsets.check.refund) {
-        offsets.refund(is_real, now_ns);
+        // Beside a rate, a refund is not meant for a limit of requests in flight.
+        let is_for_rate = |check: &Check| check.refund && check.meter.holds != Holds::Slot;
+        if is_for_rate(offsets.check) || !checks.iter().any(is_for_rate) {
+            offsets.refund(is_real, now_ns);
+        }
     }
     for offsets in &mut all {
         if is_real {

@@ -108,15 +108,6 @@ impl Unmatched<'_> {
         }
     }
 
-    /// Whether its `status` hides it from a rule, though it seems to be no response's.
-    fn has_stray_status(&self, table: &RuleTable, rule: &Rule) -> bool {
-        let takes_status = |other: &Rule| other.domain == rule.domain && other.charge.is_some();
-        self.sender == Sender::Program
-            && rule.matching == Matching::Request
-            && self.attributes().any(|name| name == b"status")
-            && !table.rules().iter().any(takes_status)
-    }
-
     #[cold]
     fn log(&self, policy: &impl Policy) {
         let table = &*policy.ruleset().rules;
@@ -140,14 +131,13 @@ impl Unmatched<'_> {
         let is_normal = self.misfits(table, rule) == 0
             || rule.mode == Mode::Disabled
             || has_matched && self.sender != Sender::Program;
-        let wants = if !is_known {
-            format!("is in the domain {}", rule.domain)
-        } else if !is_normal {
-            format!("needs the keys {}", shown(self.needs(table, rule)))
-        } else if self.has_stray_status(table, rule) {
-            "takes an entry named status for the report of a response; rename that".to_owned()
-        } else {
+        if is_known && is_normal {
             return;
+        }
+        let wants = if is_known {
+            format!("needs the keys {}", shown(self.needs(table, rule)))
+        } else {
+            format!("is in the domain {}", rule.domain)
         };
         tracing::warn!(
             event = "unmatched",

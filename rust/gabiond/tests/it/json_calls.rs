@@ -155,11 +155,19 @@ fn only_callers_that_get_their_answer_keep_a_slot() {
     member.thaw();
     let mut answer = String::new();
     half_closed.read_to_string(&mut answer).unwrap();
-    answer.assert_contains("\"slot\"");
-    let used = |rule: &str| {
-        let route = format!("GET /usage?rule={rule}&entry=a");
-        member.json(&route, 200)["usage"][0]["used"].clone()
-    };
-    wait_for("every call", || used("calls") == 6);
-    wait_for("one slot", || used("jobs") == 1);
+    // hyper drops a call if it notices the end of its connection first.
+    let held = 1 + u64::from(answer.contains("\"slot\""));
+    assert_eq!(
+        http_post(member.ports.get("json").unwrap(), "/json", ANN).0,
+        200
+    );
+    wait_for("the end of every call", || {
+        member
+            .get("/metrics")
+            .1
+            .contains("gabion_port_connections{port=\"json\"} 0\n")
+    });
+    wait_for("the slots of the callers that left", || {
+        member.json("GET /usage?rule=jobs&entry=a", 200)["usage"][0]["used"] == held
+    });
 }

@@ -118,8 +118,10 @@ impl Gaps {
         }
         let since_ns = coverage.since_s.saturating_mul(SECOND_NS);
         let Some(span) = self.period.span_ns(limit, self.now_ns) else {
-            // No previous period will report a reset, whose generation is its second. spec: ord-3
-            let since_ns = since_ns.max(u64::from(limit.state.generation) * SECOND_NS);
+            // No previous period will report an interruption, or a reset, whose generation is its
+            // second. spec: ord-3
+            let restart_s = coverage.resumed_s.max(limit.state.generation.into());
+            let since_ns = since_ns.max(restart_s.saturating_mul(SECOND_NS));
             if since_ns > self.period.since_ns(limit, self.now_ns) {
                 self.counted_since_ns = self.counted_since_ns.max(Some(since_ns));
             }

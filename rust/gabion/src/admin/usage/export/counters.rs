@@ -87,7 +87,9 @@ impl<A: Admin> Meters<'_, A> {
         let rule = limit.rule?;
         // With any other part, even one with a `fallback`, a key has unknown counters.
         let mut parts = rule.descriptors.iter();
-        if !parts.all(|part| follows(self.admin.rules(), &part.key, customers.from.as_bytes())) {
+        if !parts.all(|part| {
+            part.shared || follows(self.admin.rules(), &part.key, customers.from.as_bytes())
+        }) {
             return None;
         }
         let columns = customers.columns();
