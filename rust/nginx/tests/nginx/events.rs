@@ -237,13 +237,13 @@ fn syslog_gets_every_line_of_a_worker_and_its_threads() {
                 404
             );
         }
-        let (mut notices, mut errors) = (0, 0);
-        while (notices, errors) != (30, 30) {
+        let (mut events, mut errors) = (0, 0);
+        while (events, errors) != (30, 30) {
             let len = syslog.recv(&mut buffer).expect("a line is lost");
             let line = std::str::from_utf8(&buffer[..len]).unwrap();
-            notices += u32::from(line.starts_with("<141>") && line.ends_with(THRESHOLD));
+            events += u32::from(line.starts_with("<139>") && line.ends_with(THRESHOLD));
             errors += u32::from(line.starts_with("<139>") && line.contains("No such file"));
-            let (sender, _) = line["<141>Jan  1 00:00:00".len()..]
+            let (sender, _) = line["<139>Jan  1 00:00:00".len()..]
                 .split_once(": ")
                 .unwrap();
             senders.insert(sender.to_owned());

@@ -128,7 +128,7 @@ fn a_price_outlasts_redirects() {
   model: {capture: {from: path, pattern: '/{}/*'}}
   weight: {lookup: {from: model, values: {small: 2, large: 20}}}
 limits:
-- {name: r, domain: edge, match: request, descriptors: [{key: arg_k}], rate: 1r/d, burst: 1000,
+- {name: r, domain: edge, match: request, descriptors: [{key: arg_k}], rate: 3r/d, burst: 1000,
    estimate: 10, cost: {upstream_http_x_cost: weight, arg_fee: 1}}";
     let http = format!(
         "gabion_rules_file {};",
