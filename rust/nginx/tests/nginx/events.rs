@@ -237,7 +237,8 @@ fn syslog_gets_every_line_of_a_worker_and_its_threads() {
                 404
             );
         }
-        let (mut events, mut errors) = (0, 0);
+        let mut events = 0;
+        let mut errors = 0;
         while (events, errors) != (30, 30) {
             let len = syslog.recv(&mut buffer).expect("a line is lost");
             let line = std::str::from_utf8(&buffer[..len]).unwrap();

@@ -81,10 +81,14 @@ fn parse_any_hop(text: &[u8]) -> Option<IpAddr> {
     }
     parse_address(text).or_else(|| {
         let colon = text.iter().rposition(|b| *b == b':')?;
-        let (host, port) = (&text[..colon], &text[colon + 1..]);
+        let host = &text[..colon];
+        let port = &text[colon + 1..];
         // CloudFront puts no brackets around an IPv6 address. A client's port is at least 1024.
         let is_ninth_group = port.len() < 4 && host.contains(&b':');
-        parse_address(host).filter(|_| is_port(port) && !is_ninth_group)
+        if !is_port(port) || is_ninth_group {
+            return None;
+        }
+        parse_address(host)
     })
 }
 

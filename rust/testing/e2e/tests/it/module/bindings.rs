@@ -28,7 +28,8 @@ fn status(at: SocketAddr, team: usize) -> u16 {
 
 #[test]
 fn a_draining_filter_that_lacks_a_new_attribute_is_reported() {
-    let (backend, dir) = (Backend::start(), Scratch::new());
+    let backend = Backend::start();
+    let dir = Scratch::new();
     let at = port::reserve().unwrap();
     let update = |key, burst| {
         let yaml = binding(&[key]) + &rule("edge", key, burst);
@@ -44,7 +45,8 @@ fn a_draining_filter_that_lacks_a_new_attribute_is_reported() {
 
 #[test]
 fn a_rules_file_is_checked_against_the_latest_bindings() {
-    let (backend, dir) = (Backend::start(), Scratch::new());
+    let backend = Backend::start();
+    let dir = Scratch::new();
     let at = port::reserve().unwrap();
     let file = dir.file("policy.yaml", &rule("edge", "user", 1_000_000));
     let update = |names: &[&str]| {
@@ -61,7 +63,8 @@ fn a_rules_file_is_checked_against_the_latest_bindings() {
 
 #[test]
 fn a_team_s_first_rule_applies_and_a_missing_binding_is_reported() {
-    let (backend, dir) = (Backend::start(), Scratch::new());
+    let backend = Backend::start();
+    let dir = Scratch::new();
     let at = port::reserve().unwrap();
     let file = dir.file("policy.yaml", "limits: []");
     let teams = [
@@ -93,7 +96,8 @@ fn a_cost_that_no_rule_takes_is_reported() {
 
 #[test]
 fn a_denial_keeps_its_headers_through_an_earlier_filter() {
-    let (backend, dir) = (Backend::start(), Scratch::new());
+    let backend = Backend::start();
+    let dir = Scratch::new();
     let at = port::reserve().unwrap();
     let [mut outer, inner] = [("outer", 99), ("inner", 1)].map(|(domain, burst)| {
         plain_listener(at, &(binding(&["user"]) + &rule(domain, "user", burst)))
