@@ -7,7 +7,6 @@
 mod gate;
 mod keeper;
 mod last_good;
-mod unbound;
 mod versions;
 
 use std::collections::BTreeMap;
@@ -55,7 +54,6 @@ struct Hosted {
     last_id: u64,
     transition: Transition,
     applied: Selection,
-    unbound: unbound::Unbound,
     last_good: LastGood,
     admin: Option<(Admin, Task)>,
     reported: Reported,

@@ -156,8 +156,7 @@ fn header(map: &mut MapReader<'_, '_>, key: &'static str) -> Option<String> {
 }
 
 /// An attribute that needs no binding.
-pub(crate) fn standard<'s>(name: &str, host: &'s HostStream<'_>) -> Value<'s> {
-    let field = Field::named(name)?;
+pub(crate) fn standard<'s>(field: Field, host: &'s HostStream<'_>) -> Value<'s> {
     let text = match field {
         Field::Path => host.header(Headers::Request, ":path")?,
         Field::Method => host.header(Headers::Request, ":method")?,

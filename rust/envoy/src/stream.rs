@@ -8,7 +8,7 @@ use std::sync::Arc;
 use gabion::config::{When, FAMILIES};
 use gabion::driver::monotonic_ns;
 use gabion::internal::http::{
-    is_grpc, outcome, outcome_in_trailers, CLIENT_CLOSED, UNSERVED_STATUS_MIN,
+    is_grpc, outcome, outcome_in_trailers, Field, CLIENT_CLOSED, UNSERVED_STATUS_MIN,
 };
 use gabion::proxy::{Attempt, Member, Parked, Request};
 use gabion::runtime::Throttle;
@@ -123,7 +123,13 @@ impl<'s> Settings<'s> {
         };
         let value = |name: &str| match self.get(|s| s.bind.get(name)) {
             Some(source) => source.read(host),
-            None => standard(name, host),
+            None => match Field::named(name) {
+                Some(field) => standard(field, host),
+                None => {
+                    warn_if_unbound(member, request, name);
+                    None
+                }
+            },
         };
         let costs = self.get(|s| s.costs.as_deref());
         let prices = |rule: &str, reserves| costs?.on_arrival(rule, reserves, host);
@@ -362,6 +368,24 @@ fn unknown_domain(member: &Member, domain: &str) -> Step {
         tracing::error!(event = "unknown_domain", domain, "{text}");
     }
     Step::Pass
+}
+
+/// A route, or a filter that runs another's rules, cannot be checked in advance. It must not use
+/// the other's binding, whose chain may overwrite a header that its own clients are free to send.
+#[cold]
+fn warn_if_unbound(member: &Member, request: Request<'_>, attribute: &str) {
+    static THROTTLE: Throttle = Throttle::new();
+    let Some(domain) = member.domain_reading(request, attribute) else {
+        return;
+    };
+    if THROTTLE.pass(monotonic_ns()) {
+        tracing::warn!(
+            event = "config_warning",
+            "a filter or route applies the domain {domain} but does not bind {attribute}, so its \
+             requests lack that. It may be one that drains. Bind it before a rule reads it, to off \
+             if there is no value"
+        );
+    }
 }
 
 /// Describes any verdict but a plain admission, for access logs.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use gabion::proxy::Member;
 
 use super::versions::{self, Transition};
-use super::{unbound, with_hosted, Entry, HOSTED};
+use super::{with_hosted, Entry, HOSTED};
 use crate::admin::Admin;
 use crate::{background, ffi, lock};
 
@@ -97,14 +97,10 @@ fn follow(name: &str, member: &Member, transition: Transition, reached: &[Entry]
         (earlier, hosted.applied.clone())
     });
     if earlier.is_like(&transition) {
-        if reached.iter().any(|entry| !entry.gate.is_open()) {
-            unbound::report(name, reached, &applied);
-        }
         return;
     }
     let wanted = transition.choose(name, &applied);
     with_hosted(name, |hosted| hosted.applied = wanted.clone());
-    unbound::report(name, reached, &wanted);
     if applied.is_like(&wanted) {
         return;
     }

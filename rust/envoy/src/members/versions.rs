@@ -10,7 +10,6 @@ use std::sync::Arc;
 use gabion::internal::{Footprint, RuleFiles};
 use gabion::proxy;
 
-use super::unbound::Attributes;
 use super::Entry;
 use crate::admin::Admin;
 use crate::config::Config;
@@ -32,7 +31,6 @@ pub(super) struct Version {
     /// Whether its rules can change without a new filter.
     has_file: bool,
     footprint: Arc<Footprint>,
-    pub(super) attributes: Attributes,
     pub(super) admin: Option<Admin>,
 }
 
@@ -49,9 +47,13 @@ impl Version {
             of_frame: config.frame_fingerprint,
             footprint: config.member.footprint(),
             has_file: config.has_file,
-            attributes: Attributes::of(config),
             admin: config.admin.clone(),
         }
+    }
+
+    /// Equal for texts that differ only in their layout.
+    fn text_id(&self) -> (u64, u64) {
+        (self.fingerprint, self.of_frame)
     }
 
     fn shared_domain<'v>(&'v self, other: &'v Version) -> Option<&'v String> {
@@ -106,6 +108,8 @@ pub(super) struct Selection {
     versions: Vec<Arc<Version>>,
     /// How many domains each gives its rules, by fingerprint.
     shares: BTreeMap<u64, usize>,
+    /// The other versions that have the same `rules_file` as one of those.
+    sharers: Vec<Arc<Version>>,
 }
 
 impl Selection {
@@ -138,6 +142,11 @@ impl Selection {
                 domains.extend(&version.domains);
                 selection.versions.push(Arc::clone(version));
                 selection.shares.insert(version.fingerprint, share);
+            } else if version.has_file && selection.has_rules_of(version) {
+                let mut known = selection.versions.iter().chain(&selection.sharers);
+                if !known.any(|own| own.text_id() == version.text_id()) {
+                    selection.sharers.push(Arc::clone(version));
+                }
             }
         }
         selection
@@ -150,17 +159,12 @@ impl Selection {
             && self.frames_of_files() == other.frames_of_files()
     }
 
-    /// What each change of a `rules_file` is checked against, by fingerprint.
-    fn frames_of_files(&self) -> BTreeMap<u64, u64> {
-        let watching = self.versions().filter(|own| own.has_file);
-        watching
-            .map(|own| (own.fingerprint, own.of_frame))
-            .collect()
-    }
-
-    /// In order of precedence.
-    pub(super) fn versions(&self) -> impl Iterator<Item = &Version> {
-        self.versions.iter().map(Arc::as_ref)
+    /// The texts that can refuse a change of a `rules_file`, and those that warn of one.
+    fn frames_of_files(&self) -> [BTreeSet<(u64, u64)>; 2] {
+        [&self.versions, &self.sharers].map(|all| {
+            let watching = all.iter().filter(|own| own.has_file);
+            watching.map(|own| own.text_id()).collect()
+        })
     }
 
     fn settings(&self) -> Option<u64> {
@@ -213,7 +217,14 @@ impl Selection {
     pub(super) fn read(&self, files: &mut RuleFiles) -> Result<proxy::Config, String> {
         let mut all = self.versions.iter().map(|version| version.read(files));
         let first = all.next().ok_or("the member has no filter")??;
-        first.with_domains_of(all.collect::<Result<_, _>>()?)
+        let mut config = first.with_domains_of(all.collect::<Result<_, _>>()?)?;
+        for why in self.sharers.iter().filter_map(|own| own.read(files).err()) {
+            config.notices.push(format!(
+                "another filter with this rules_file cannot run it. Unless that one drains, Envoy \
+                 will reject it at its next start: {why}"
+            ));
+        }
+        Ok(config)
     }
 
     /// The rule files of the versions that are valid by themselves.

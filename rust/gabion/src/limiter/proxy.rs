@@ -194,6 +194,17 @@ impl Member {
         self.select_and_decide(request, parked, is_sampled, value, prices, headers)
     }
 
+    /// The request's domain, if its rules read an attribute.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn domain_reading(&self, request: Request<'_>, attribute: &str) -> Option<String> {
+        let policy = self.0.runtime.engine().policy();
+        let (domain, needs) = request.domain_in(&policy.needs)?;
+        let is_read = needs.attributes.iter().any(|own| own == attribute);
+        is_read.then(|| domain.to_owned())
+    }
+
     #[inline(never)]
     fn select_and_decide<'v>(
         &self,

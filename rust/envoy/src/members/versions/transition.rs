@@ -28,13 +28,8 @@ impl Transition {
     }
 
     pub(in crate::members) fn is_like(&self, other: &Transition) -> bool {
-        let texts = |own: &Selection| {
-            BTreeSet::from_iter(
-                own.versions
-                    .iter()
-                    .map(|each| (each.fingerprint, each.of_frame)),
-            )
-        };
+        let texts =
+            |own: &Selection| BTreeSet::from_iter(own.versions.iter().map(|each| each.text_id()));
         let is_same = |a: &Selection, b: &Selection| a.is_like(b) && texts(a) == texts(b);
         is_same(&self.by_precedence, &other.by_precedence) && is_same(&self.newest, &other.newest)
     }

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use gabion_envoy_e2e::doors::wire;
+use gabion_testkit::raw::Connection;
 use gabion_testkit::wait::{until, wait_for};
 use gabion_testkit::{port, Scratch};
 
@@ -38,8 +39,11 @@ fn a_draining_filter_that_lacks_a_new_attribute_is_reported() {
     update("user", 1_000_000);
     let proxy = draining_for("3600", &backend, &dir);
     assert_eq!(status(at, 0), 200);
+    let mut open = Connection::to(at).unwrap();
+    open.get("/").unwrap();
     update("org", 1);
     wait_for("the new rule", || status(at, 0) == 429);
+    open.get("/").unwrap();
     proxy.envoy.process.log_line("does not bind org");
 }
 
@@ -113,4 +117,22 @@ fn a_denial_keeps_its_headers_through_an_earlier_filter() {
         (denial.status, denial.number("x-ratelimit-remaining")),
         (429, 0)
     );
+}
+
+#[test]
+fn a_shared_rules_file_is_checked_against_every_filter() {
+    let backend = Backend::start();
+    let dir = Scratch::new();
+    let at = port::reserve().unwrap();
+    let file = dir.file("policy.yaml", &rule("edge", "user", 9));
+    let teams = [&["user"][..], &["user", "org"]]
+        .map(|names| format!("{}rules_file: {file:?}", binding(names)));
+    publish(&dir, &[gateway_of(at, &teams)]);
+    let proxy = following(&backend, &dir);
+    assert_eq!([0, 1].map(|team| status(at, team)), [200; 2]);
+    dir.replace("policy.yaml", &rule("edge", "org", 1));
+    proxy
+        .envoy
+        .process
+        .log_line("another filter with this rules_file cannot run it");
 }
