@@ -1,10 +1,12 @@
 //! Reads what the descriptors that release a slot say about the end of its request. spec: slt-13
 
+mod named;
+
 use std::collections::BTreeMap;
 
 use gabion::driver::monotonic_ns;
 use gabion::internal::http::UNSERVED_STATUS_MIN;
-use gabion::pipeline::{Batch, Descriptor, Entry, Rules};
+use gabion::pipeline::{Descriptor, Entry, Rules};
 use gabion::rule::internal::in_flight::{Report, Transfer};
 use gabion::rule::internal::price::{self, Amount, Kind};
 use gabion::rule::{RuleIdx, RuleTable};
@@ -12,6 +14,7 @@ use gabion::runtime::Throttle;
 
 use super::returns::RELEASE_KEY;
 use crate::protocol::{RateLimitDescriptor, RateLimitRequest};
+use named::Named;
 
 /// The value of a descriptor's first entry with `key`, without surrounding white space.
 fn value_of<'d>(descriptor: &'d RateLimitDescriptor, key: &str) -> Option<&'d [u8]> {
@@ -58,7 +61,8 @@ pub(super) fn of(
     if report.cost.is_none() && call.hits_addend > 1 {
         report.cost = Some(call.hits_addend.into());
     }
-    let mut costs = named_costs(rules, &call.domain, descriptors);
+    let named = Named::of(rules, &call.domain, descriptors);
+    let mut costs = named.highest_hits();
     if price::any(rules.table()) && !report.is_unserved {
         add_prices(rules, &call.domain, descriptors, report.cost, &mut costs);
     }
@@ -67,11 +71,16 @@ pub(super) fn of(
     }
     let common = common_of(&report);
     for (rule, amount) in costs.into_iter().filter(|(_, own)| *own != common) {
-        if report.costs.len() == Transfer::PARTS_MAX {
-            warn_of_too_many();
-        } else if let Some(name) = rules.table().counter_name(rule) {
-            report.costs.push((name, amount));
-        }
+        report
+            .costs
+            .extend(rules.table().counter_name(rule).map(|name| (name, amount)));
+    }
+    report
+        .costs
+        .extend(named.costs_of_keys(rules.table(), descriptors, report.is_unserved));
+    if report.costs.len() > Transfer::PARTS_MAX {
+        report.costs.truncate(Transfer::PARTS_MAX);
+        warn_of_too_many();
     }
     report
 }
@@ -113,8 +122,8 @@ fn warn_of_too_many() {
     if THROTTLE.pass(monotonic_ns()) {
         tracing::error!(
             event = "cost_invalid",
-            "more than {} rules of a domain differ in their costs, so some were charged their \
-             estimate; split the domain",
+            "more than {} rules of a domain or keys of a call differ in their costs, so some were \
+             charged their estimate or another key's cost; split the domain or the call",
             Transfer::PARTS_MAX
         );
     }
@@ -126,41 +135,10 @@ fn warn_of_unknown_domain() {
     if THROTTLE.pass(monotonic_ns()) {
         tracing::warn!(
             event = "cost_invalid",
-            "a release names a domain without rules, so its entries were not priced; give it the \
-             domain of the call that took the slot"
+            "a release names a domain without rules that hold anything, so its entries were not \
+             priced; give it the domain of the call that took the slot"
         );
     }
-}
-
-/// The hits of the descriptors that have a rule's key.
-fn named_costs(
-    rules: &impl Rules,
-    domain: &[u8],
-    descriptors: &[&RateLimitDescriptor],
-) -> BTreeMap<RuleIdx, Amount> {
-    let mut most = BTreeMap::<RuleIdx, u64>::new();
-    for descriptor in descriptors {
-        let entries = attributes_of(descriptor);
-        let (Some(hits), false) = (hits_of(descriptor), entries.is_empty()) else {
-            continue;
-        };
-        let mut batch = Batch::default();
-        batch.select(
-            rules,
-            |_, _, _| {},
-            |selector| {
-                selector.cost.hits = 0;
-                selector.descriptor(domain, Descriptor(&entries));
-            },
-        );
-        for check in batch.checks.iter().filter(|check| check.reserves()) {
-            let known = most.entry(check.rule).or_default();
-            *known = hits.max(*known);
-        }
-    }
-    most.into_iter()
-        .map(|(rule, hits)| (rule, Amount::Exactly(hits)))
-        .collect()
 }
 
 /// Only the member that has the slot knows its rules, so this prices all that could be among them.
@@ -177,11 +155,9 @@ fn add_prices(
     if entries.is_empty() && common == Some(0) {
         return;
     }
+    let mut all = table.rules().iter().zip(0..=RuleIdx::MAX);
     if !entries.is_empty()
-        && !table
-            .rules()
-            .iter()
-            .any(|rule| rule.domain.as_bytes() == domain)
+        && !all.any(|(rule, at)| rule.domain.as_bytes() == domain && table.holds(at))
     {
         warn_of_unknown_domain();
     }

@@ -135,3 +135,21 @@ fn a_blank_price_gets_a_warning() {
     let warning = "line 3 has no price, and gets the highest of the others";
     member.wait_state("/lookups/0/warnings/0", warning);
 }
+
+#[test]
+fn each_key_of_a_batch_pays_its_own_cost() {
+    let [first, second] = &cluster(RULES);
+    let slot = &metadata(&first.hit("e a=x*400 a=y*400 a=z*400"))["slot"];
+    let own = format!("gabion_slot={slot}");
+    second.hit(&format!("e {own},a=x*10 {own},a=y*900 {own},a=z"));
+    for (key, cost) in [("x", 10), ("y", 900), ("z", 400)] {
+        wait_used(first, "a", key, cost);
+    }
+    let slot = &metadata(&first.hit("d user=ann,rows=1 user=bob,rows=1"))["slot"];
+    let own = format!("gabion_slot={slot}");
+    second.hit(&format!(
+        "d {own},model=small {own},user=ann,input=1,output=2 {own},user=bob,input=50,output=8"
+    ));
+    wait_used(first, "spend", "ann", 4);
+    wait_used(first, "spend", "bob", 154);
+}

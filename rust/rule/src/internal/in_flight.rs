@@ -29,14 +29,21 @@ pub struct Report {
     pub status: Option<u16>,
     /// Whether the proxy refused or failed it before any upstream received it.
     pub is_unserved: bool,
-    /// The rules that have another cost, by [`Part::name`]. At most [`Transfer::PARTS_MAX`].
+    /// The rules that have another cost, by [`Part::name`], and single counters by
+    /// [`Report::name_of`]. At most [`Transfer::PARTS_MAX`].
     pub costs: Vec<(u64, Amount)>,
 }
 
 impl Report {
-    /// The cost under the rule with this name; `None` if that charges its estimate.
-    pub fn cost_of(&self, name: u64, estimate: u64) -> Option<u64> {
-        match self.costs.iter().find(|(own, _)| *own == name) {
+    /// Names one counter of the rule with this name.
+    pub fn name_of(name: u64, key: Key) -> u64 {
+        name ^ key.a
+    }
+
+    /// The cost of a key under the rule with this name; `None` if that charges its estimate.
+    pub fn cost_of(&self, name: u64, key: Key, estimate: u64) -> Option<u64> {
+        let find = |name| self.costs.iter().find(|(own, _)| *own == name);
+        match find(Self::name_of(name, key)).or_else(|| find(name)) {
             Some((_, amount)) => amount.over(estimate),
             None => self.cost,
         }

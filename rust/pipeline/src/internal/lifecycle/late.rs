@@ -75,8 +75,13 @@ impl Lifecycle {
         if let Some(status) = report.status {
             self.respond_with(host, status, |_| None, charging);
         }
-        let cost =
-            |check: &Check| report.cost_of(host.catalog().counter_name(check.rule)?, check.hits);
+        let cost = |check: &Check| {
+            report.cost_of(
+                host.catalog().counter_name(check.rule)?,
+                check.key,
+                check.hits,
+            )
+        };
         self.finish(host, cost, report.is_unserved, charging);
     }
 
