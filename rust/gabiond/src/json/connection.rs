@@ -42,11 +42,7 @@ async fn connection(
         calls: visitor.calls(),
         unsent: Unsent::default(),
     };
-    let delivery = Delivery {
-        visitor,
-        unsent: caller.unsent.clone(),
-        service: endpoint.service.clone(),
-    };
+    let delivery = Delivery::new(visitor, caller.unsent.clone(), endpoint.service.clone());
     let service = hyper::service::service_fn(move |mut call: hyper::Request<_>| {
         call.extensions_mut().insert(caller.clone());
         router.clone().call(call)

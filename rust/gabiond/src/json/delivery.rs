@@ -3,6 +3,7 @@
 //! A caller that has timed out has closed its connection, but its call may still be read. One that
 //! has closed only its sending half looks the same, except that it accepts the answer.
 
+use std::future::Future as _;
 use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,12 +13,15 @@ use std::time::Duration;
 use gabion::in_flight::LeaseId;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::time::Sleep;
 
 use crate::net::Visitor;
 use crate::service::Service;
 
 /// The longest round trip to a caller.
 const RESET_WAIT: Duration = Duration::from_secs(1);
+/// How long a call may still take once its caller has stopped sending. Then it is cancelled.
+const ANSWER_WAIT: Duration = Duration::from_millis(100);
 
 /// The leases of a connection's answers that have not been written yet.
 #[derive(Clone, Default)]
@@ -39,9 +43,25 @@ impl Unsent {
 
 /// A connection that revokes the leases which it fails to deliver.
 pub(super) struct Delivery {
-    pub(super) visitor: Visitor,
-    pub(super) unsent: Unsent,
-    pub(super) service: Service,
+    visitor: Visitor,
+    unsent: Unsent,
+    service: Service,
+    /// Whether anything was read since the last write.
+    owes_answer: bool,
+    /// Holds back the end of the input, at which the server would drop the call.
+    answer_wait: Option<Pin<Box<Sleep>>>,
+}
+
+impl Delivery {
+    pub(super) fn new(visitor: Visitor, unsent: Unsent, service: Service) -> Self {
+        Delivery {
+            visitor,
+            unsent,
+            service,
+            owes_answer: false,
+            answer_wait: None,
+        }
+    }
 }
 
 async fn revoke_if_reset(socket: TcpStream, leases: Vec<LeaseId>, service: Service) {
@@ -65,7 +85,17 @@ impl AsyncRead for Delivery {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.visitor).poll_read(cx, buf)
+        let before = buf.filled().len();
+        ready!(Pin::new(&mut self.visitor).poll_read(cx, buf))?;
+        if buf.filled().len() > before {
+            self.owes_answer = true;
+        } else if self.owes_answer {
+            let wait = self
+                .answer_wait
+                .get_or_insert_with(|| Box::pin(tokio::time::sleep(ANSWER_WAIT)));
+            ready!(wait.as_mut().poll(cx));
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -82,6 +112,7 @@ impl AsyncWrite for Delivery {
             self.visitor.socket_if_closed()
         };
         let written = ready!(Pin::new(&mut self.visitor).poll_write(cx, bytes))?;
+        self.owes_answer = false;
         let leases = self.unsent.take();
         if let Some(socket) = closed {
             tokio::spawn(revoke_if_reset(socket, leases, self.service.clone()));

@@ -171,3 +171,18 @@ fn only_callers_that_get_their_answer_keep_a_slot() {
         member.json("GET /usage?rule=jobs&entry=a", 200)["usage"][0]["used"] == held
     });
 }
+
+#[test]
+fn a_caller_that_stops_sending_gets_its_answer() {
+    let member = Member::start(CONFIG);
+    let body = r#"{"domain": "d", "descriptors": [{"entries": [{"key": "user", "value": "a"}]}]}"#;
+    let length = body.len();
+    let call = format!("POST /json HTTP/1.1\r\nhost: a\r\ncontent-length: {length}\r\n\r\n{body}");
+    for _ in 0..50 {
+        let mut stream = TcpStream::connect(member.ports.get("json").unwrap()).unwrap();
+        stream.write_all(call.as_bytes()).unwrap();
+        stream.shutdown(Shutdown::Write).unwrap();
+        let answer = Connection::over_tcp(stream).unwrap().receive().unwrap();
+        answer.body.assert_contains("overallCode");
+    }
+}
