@@ -64,20 +64,41 @@ pub(super) struct Inherited {
     /// The old zones that hold each rule's counters.
     zones: BTreeMap<u64, Vec<usize>>,
     orders: orders::Saved,
+    /// When each rule last matched, by the names of its counters.
+    last_matches: BTreeMap<u64, u64>,
 }
 
 impl Inherited {
     fn of(old: &Ready) -> Inherited {
         let mut zones: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut last_matches = BTreeMap::new();
         for (zone, plan) in old.catalog.zones.iter().enumerate() {
-            for name in plan.subs.iter().flat_map(counter_names) {
-                zones.entry(name).or_default().push(zone);
+            for (rule, sub) in plan.subs.iter().enumerate() {
+                let last_s = old.zones[zone].get().and_then(|own| own.last_match_s(rule));
+                for name in counter_names(sub) {
+                    zones.entry(name).or_default().push(zone);
+                    last_matches.extend(last_s.map(|last_s| (name, last_s)));
+                }
             }
         }
         let mapped = old.catalog.zones.iter().zip(&old.zones);
         let mapped = mapped.filter_map(|(plan, zone)| Some((&**zone.get()?, &*plan.order_names)));
         let orders = orders::Saved::read(&mapped.collect::<Vec<_>>());
-        Inherited { zones, orders }
+        Inherited {
+            zones,
+            orders,
+            last_matches,
+        }
+    }
+
+    /// Gives a new zone what its rules had besides counts.
+    fn write(&self, zone: &Zone<RawMem>, plan: &ZonePlan) {
+        self.orders.write(zone, &plan.order_names);
+        for (rule, sub) in plan.subs.iter().enumerate() {
+            if let Some(last_s) = counter_names(sub).find_map(|name| self.last_matches.get(&name)) {
+                zone.note_match(0, rule, *last_s);
+            }
+        }
     }
 
     /// The old zones to carry counts from. A zone of new rules takes any one, since a table also
@@ -426,7 +447,7 @@ fn create(
     table.mark_started(now_ns);
     let made = Zone::format_with(head, table, layout, &kept);
     if let Some(inherited) = inherited {
-        inherited.orders.write(&made, &plan.order_names);
+        inherited.write(&made, plan);
     }
     Ok(made)
 }

@@ -95,6 +95,19 @@ fn a_rule_whose_key_is_always_empty_is_reported_once() {
     assert!(last_match("general") > Some(1_700_000_000));
 }
 
+#[test]
+fn a_rule_keeps_its_last_match_when_its_zone_is_replaced() {
+    let http = SITE
+        .replace("LIMITS", "gabion_limit general")
+        .replace("TARGET", "off");
+    let nginx = Nginx::start("1", &http);
+    assert_eq!(nginx.statuses("/x.txt", 1), [200]);
+    let last_match = || nginx.rule("general")["last_match_unix_s"].as_u64().unwrap();
+    let before = last_match();
+    nginx.reload(&format!("gabion_limit_rule more $host rate=1r/s; {http}"));
+    assert_eq!(last_match(), before);
+}
+
 /// `site` allows one request. `FIRST` is the content of the location that redirects.
 const REPLACING: &str = "gabion_limit_zone zone=z:1m; gabion_rules_file policy.yaml;
     gabion_limit_rule site $remote_addr rate=1r/w; gabion_limit_rule api $remote_addr rate=99r/w;

@@ -25,10 +25,11 @@ impl Traffic {
         let before = self.without_key.saturating_sub(self.lately);
         // A run is noticed in steps, so its start counts as before.
         let is_optional = before.saturating_sub(UNMATCHED_MIN) > self.with_key / 10;
-        if !is_optional {
+        // The counts start over when a reload replaces an nginx zone.
+        if !is_optional && self.with_key > 0 {
             return self.lately >= UNMATCHED_MIN && self.silent_s >= 5;
         }
-        let usual = before.div_ceil(self.with_key.max(1));
+        let usual = before.div_ceil(self.with_key.max(1)).max(1);
         self.lately >= usual.saturating_mul(1_000) && self.silent_s >= 600
     }
 }
@@ -72,6 +73,7 @@ mod tests {
     fn a_key_that_was_always_there_is_missed_soon_and_an_optional_one_late() {
         for (with_key, before, lately, silent_s, expected) in [
             (10, 32, 128, 6, true),
+            (0, 32, 256, 6, false),
             (10, 32, 96, 6, false),
             (1_000_000, 50_000, 50_000, 2, false),
             (1_000, 9_000, 5_000, 3_600, false),
