@@ -1,6 +1,9 @@
 //! Reads a JSON document, or JSON lines, through a JSONPath to the entries.
 
+mod repeats;
+
 use std::borrow::Cow;
+use std::collections::HashSet;
 
 use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
@@ -17,6 +20,8 @@ struct Selection<'f> {
     path: JsonPath,
     /// Whether the names of an object's members are keys.
     has_names: bool,
+    /// Those of them that a document has twice.
+    repeated: HashSet<String>,
     /// The line that is being read, or `None` in a document.
     line: Option<u32>,
     /// The entries so far.
@@ -65,6 +70,7 @@ pub(super) fn read(text: &[u8], format: &Format, collector: &mut Collector<'_>) 
         format,
         path,
         has_names: ends_in_wildcard_or_filter(written),
+        repeated: HashSet::new(),
         line: None,
         entries: 0,
         first_without_value: None,
@@ -83,6 +89,9 @@ pub(super) fn read(text: &[u8], format: &Format, collector: &mut Collector<'_>) 
         }
     } else {
         collector.describe(format!("it is JSON, with entries at {written}"));
+        if selection.has_names {
+            selection.repeated = repeats::repeated_names(text);
+        }
         match serde_json::from_slice(text) {
             Ok(value) => has_selected = selection.add_all(&value, collector),
             Err(error) => {
@@ -139,6 +148,9 @@ impl Selection<'_> {
             for node in self.path.query_located(document) {
                 let name = node.location().last().and_then(|last| last.as_name());
                 self.add(name, node.node(), collector);
+                if name.is_some_and(|name| self.repeated.contains(name)) {
+                    collector.remark(Remark::RepeatedName, self.entries);
+                }
                 has_selected = true;
             }
         } else {

@@ -18,6 +18,7 @@ pub(super) enum Remark {
     RowAsComment,
     NotListed,
     LacksMember,
+    RepeatedName,
     SaysNo,
     Thousands,
     Approximated,
@@ -59,6 +60,7 @@ impl Remark {
                 "is listed although it lacks the value that others have; set column to the values \
                  to leave it out, or else to the keys"
             }
+            Remark::RepeatedName => "has a name that is written twice, and gets its last value",
             Remark::SaysNo => {
                 "has a value such as false, which \"*\" matches like any other; test for the value \
                  that you mean, or set column to the keys"

@@ -170,3 +170,17 @@ fn listed_keys_that_may_be_meant_as_switched_off() {
         assert!(said.contains(warning), "{text}: {said}");
     }
 }
+
+#[test]
+fn a_name_that_a_json_object_has_twice() {
+    let format = Format {
+        entries: Some("$.all.*".into()),
+        ..blocked()
+    };
+    for (second, is_repeated) in [("::1", true), ("::2", false)] {
+        let others = r#""a": [null, true, -1, 0.5, {"::1": ""}]"#;
+        let text = format!(r#"{{{others}, "all": {{"::1": 1, "{second}": 2}}}}"#);
+        let said = parsed(&text, &format).account.warnings.concat();
+        assert_eq!(said.contains("written twice"), is_repeated, "{said}");
+    }
+}
