@@ -1,5 +1,6 @@
 //! The `ban` and `exempt` routes, for a key of a rule. spec: ban-12, ban-20
 
+use gabion_rule::internal::lists::list_of;
 use gabion_rule::internal::manual::{Kind, Manual, Topic, ACTIVE_MAX};
 use gabion_rule::internal::network::network_in;
 use gabion_table::Mem;
@@ -85,6 +86,17 @@ impl<M: Mem> Counter<'_, M> {
         spelling::mistake(admin, &self.limit, &self.entries)
     }
 
+    /// Warns that the key changes with a list, as it does with a billing cycle.
+    fn dependence_on_list(&self, admin: &impl Admin<Mem = M>) -> Option<String> {
+        let parts = &self.limit.rule?.descriptors;
+        let is_part = |name: &str| parts.iter().any(|part| part.key == name.as_bytes());
+        let mut all = admin.rules().attributes().attributes().iter();
+        let lookup = all.find(|own| list_of(own).is_some() && is_part(&own.name))?;
+        let is_beside_its_key = lookup.derivation.inputs().any(is_part);
+        is_beside_its_key
+            .then(|| format!("; it ends early if the list changes its {}", lookup.name))
+    }
+
     /// Its key, for the log and the response.
     pub(super) fn masked_text(&self, admin: &impl Admin<Mem = M>) -> String {
         let reader = Reader::Anonymous.at(admin);
@@ -109,8 +121,11 @@ fn caveat<A: Admin>(
     if counters.iter().all(|counter| counter.limit.is_dry_run()) {
         return Some("; but its rule is a dry run, which denies nothing".to_owned());
     }
+    let early_end = counters
+        .iter()
+        .find_map(|own| own.dependence_on_list(admin));
     if decree.kind == Kind::Ban {
-        return None;
+        return early_end;
     }
     if let Some(network) = clients::ban_around(admin, entries) {
         return Some(format!("; but the ban of the client {network} comes first"));
@@ -119,6 +134,7 @@ fn caveat<A: Admin>(
     let has_bans = !clients::listed(admin, Kind::Ban, Reader::Trusted).is_empty();
     (has_bans && !has_address)
         .then(|| "; its requests from a banned network stay denied".to_owned())
+        .or(early_end)
 }
 
 /// Refuses a command that is mistaken, and leaves out the counters for which it is in vain.

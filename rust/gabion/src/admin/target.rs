@@ -491,7 +491,11 @@ pub(super) fn counted_by(
     let named: Option<Descriptor> = rule
         .descriptors
         .iter()
-        .map(|part| given.iter().find(|(name, _)| *name == part.key).cloned())
+        .map(|part| {
+            let (name, value) = given.iter().find(|(name, _)| *name == part.key)?;
+            let falls_back = value.is_empty() && part.fallback.is_some();
+            (!falls_back).then(|| (name.clone(), value.clone()))
+        })
         .collect();
     if named.is_some() {
         return named;

@@ -17,7 +17,7 @@ use super::known::{Known, Listed};
 use super::query::{parse_descriptor, Query};
 use super::reader::Reader;
 use super::reply::{KeyUsage, UsagePage};
-use super::target::{borrowed, is_banned, Target};
+use super::target::{borrowed, counted_by, is_banned, Counter, Target};
 use super::{Admin, Request, Response};
 use crate::in_flight::Usage;
 use crate::instance::Limit;
@@ -232,6 +232,24 @@ impl<'a, A: Admin> Meters<'a, A> {
         }
     }
 
+    /// The whole key of a counter, if a fallback has filled in a part of it.
+    fn fallback_text(&self, counter: &Counter<'_, A::Mem>) -> Option<String> {
+        let limit = &counter.limit;
+        let counted = counted_by(
+            self.admin.rules(),
+            limit.index.try_into().ok()?,
+            &counter.entries,
+        )?;
+        let is_filled_in = limit.rule?.descriptors.iter().any(|part| {
+            let entry = part
+                .fallback
+                .as_ref()
+                .map(|own| (part.key.clone(), own.value.clone()));
+            entry.is_some_and(|own| counted.contains(&own) && !counter.entries.contains(&own))
+        });
+        is_filled_in.then(|| self.key_text(limit, counter.key, &borrowed(&counted)))
+    }
+
     fn of_key(&self, query: &Query) -> Result<UsagePage, Response> {
         let target = Target::parse(query, self.admin.overrides())?;
         // Only an id is worth a scan of the denied keys.
@@ -248,6 +266,7 @@ impl<'a, A: Admin> Meters<'a, A> {
             }
             let given = borrowed(&counter.entries);
             let mut row = self.row(&counter.limit, counter.key, &given);
+            row.counter = self.fallback_text(&counter);
             if let Some(rule) = counter.limit.rule {
                 row.value = value_of(self.admin, rule, &given);
                 // An id does not tell the key's plan.

@@ -1,5 +1,6 @@
 //! Rules whose key has more than the customer, or something else.
 
+use super::{clock_at, launch, list, ALL, MARCH_S};
 use crate::common::*;
 
 const POLICY: &str = "attributes:
@@ -39,4 +40,26 @@ fn a_cycle_says_when_counting_began_and_is_banned_as_it_is_listed() {
     assert!(member.json(&format!("GET /usage?{key}"), 200)["counted_since"].is_string());
     member.post(&format!("/ban?{key}&for=1h"));
     assert_eq!(member.code("d user=ann"), Code::OverLimit);
+}
+
+#[test]
+fn commands_name_the_parts_of_a_key_that_they_fill_in() {
+    let home = directory(&[("plans.csv", &list(&ALL))]);
+    let config = "attributes: {plan: {lookup: {from: user, file: plans.csv, copy_dir: .}}}
+limits:
+- {name: calls, domain: d, match: request, rate: 9r/d,
+   descriptors: [{key: user}, {key: plan}, {key: product, fallback: other}]}
+";
+    let member = launch(&home, &clock_at(MARCH_S + 60), config);
+    member.hit("d user=acme*2 user=acme,product=maps*5");
+    for more in ["", "&entry=plan=pro&entry=product="] {
+        let page = member.json(&format!("GET /usage?rule=calls&entry=user=acme{more}"), 200);
+        assert_eq!(page["usage"][0]["used"], 2);
+        page["usage"][0]["counter"]
+            .to_string()
+            .assert_contains("product=other");
+    }
+    let ban = member.json("POST /ban?rule=calls&entry=user=acme&for=1h", 200);
+    ban.to_string()
+        .assert_contains("ends early if the list changes its plan");
 }
