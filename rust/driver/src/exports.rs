@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 
 use gabion_node::internal::{Source, Standing};
 use gabion_node::{Node, Now};
@@ -32,6 +33,15 @@ pub struct KnownKeys {
     pub unnamed_s: u64,
 }
 
+/// What a member's state file could not restore.
+#[derive(Clone, Debug, Default)]
+pub struct StateLoss {
+    /// Whether the file was rejected or could not be read.
+    pub is_rejected: bool,
+    /// The seconds since 1970 from its last save to a later one that failed.
+    pub unsaved_s: Option<RangeInclusive<u64>>,
+}
+
 /// The adapter's side of the keys that have left its lookups.
 pub trait FormerKeys: Send {
     /// Gives the node those that it lacks, and takes the others. `None` if nothing has changed.
@@ -39,7 +49,7 @@ pub trait FormerKeys: Send {
         &mut self,
         node: &mut Node,
         now_ns: u64,
-        has_lost_state: bool,
+        loss: &StateLoss,
     ) -> Option<Vec<KnownKeys>>;
 }
 
@@ -105,6 +115,8 @@ impl Peer {
 pub(crate) struct Exports {
     peers: BTreeMap<SocketAddr, Peer>,
     former: Vec<KnownKeys>,
+    /// The last peer to be neither up nor listed any more, and the cluster time of its last frame.
+    departed: Option<(SocketAddr, u64)>,
 }
 
 impl Exports {
@@ -113,9 +125,9 @@ impl Exports {
         keys: &mut dyn FormerKeys,
         node: &mut Node,
         now: Now,
-        has_lost_state: bool,
+        loss: &StateLoss,
     ) {
-        if let Some(known) = keys.exchange(node, now.cluster_ns, has_lost_state) {
+        if let Some(known) = keys.exchange(node, now.cluster_ns, loss) {
             self.former = known;
         }
     }
@@ -133,9 +145,22 @@ impl Exports {
         let up = Vec::from_iter(up.map(|peer| peer.source.node));
         self.peers.retain(|_, peer| {
             let Source { node, .. } = peer.source;
+            let was_met = node.is_some() || peer.through_ns > 0;
+            let has_left = was_met && !peer.source.is_listed && !up.contains(&node);
+            let at_ns = now
+                .cluster_ns
+                .saturating_sub(now.mono_ns.saturating_sub(peer.heard_ns));
+            if has_left && self.departed.is_none_or(|(_, known_ns)| known_ns < at_ns) {
+                self.departed = Some((peer.source.addr, at_ns));
+            }
             let may_run = peer.has_vanished && now.mono_ns < peer.heard_ns + VANISHED_NS;
             peer.source.is_up || peer.source.is_listed || may_run && !up.contains(&node)
         });
+    }
+
+    /// Whether a peer has fallen silent without announcing its leave.
+    pub(crate) fn has_lost_peer(&self) -> bool {
+        self.peers.values().any(|peer| peer.has_vanished)
     }
 
     /// The `exports` object of the status. `is_writing`: the table lacks counts of the node.
@@ -158,10 +183,14 @@ impl Exports {
                 "unnamed_unix_s": known.unnamed_s,
             })
         });
+        let departed = self
+            .departed
+            .map(|(addr, at_ns)| json!({"address": addr, "unix_s": at_ns.div_ceil(SECOND_NS)}));
         let through_ms = self.peers.values().map(|peer| peer.through_ns / MS_NS);
         json!({
             "through_unix_ms": through_ms.min(),
             "peers_behind": Vec::from_iter(behind),
+            "last_departure": departed,
             "is_loading": is_writing,
             "former_keys": Vec::from_iter(former),
         })

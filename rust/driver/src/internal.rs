@@ -1,7 +1,7 @@
 //! Items that only Gabion's own crates use. They are unstable: any release may change them.
 
 pub use crate::bell::Bell;
-pub use crate::exports::{FormerKeys, KnownKeys};
+pub use crate::exports::{FormerKeys, KnownKeys, StateLoss};
 pub use crate::monitor::{Hosting, Terms};
 pub use crate::resets::ResetListener;
 pub use crate::survey::{Gap, Reporter, Responder, Survey};

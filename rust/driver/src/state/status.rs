@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::exports::StateLoss;
+
 const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Storage for [`StateStatus::WORDS`] words that start at zero.
@@ -41,6 +43,10 @@ pub(super) enum Word {
     Read,
     Write,
     Loaded,
+    /// When the newest file that was loaded had been written, in seconds since 1970.
+    LoadedUntil,
+    /// When a save had last failed before the start.
+    UnsavedUntil,
 }
 
 /// One Prometheus metric family.
@@ -180,6 +186,14 @@ impl StateStatus {
     pub fn has_failed_to_load(&self) -> bool {
         let causes = [Word::Corrupt, Word::Foreign, Word::Newer, Word::Read];
         causes.into_iter().any(|cause| self.get(cause) > 0)
+    }
+
+    pub(crate) fn loss(&self) -> StateLoss {
+        let span = self.get(Word::LoadedUntil)..=self.get(Word::UnsavedUntil);
+        StateLoss {
+            is_rejected: self.has_failed_to_load(),
+            unsaved_s: (*span.end() > 0 && !span.is_empty()).then_some(span),
+        }
     }
 
     pub(crate) fn is_loading(&self) -> bool {

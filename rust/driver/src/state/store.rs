@@ -5,7 +5,7 @@ use std::io::{self, BufReader};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use rustix::fs::{flock, FlockOperation, Mode, OFlags};
 use rustix::io::Errno;
@@ -13,6 +13,7 @@ use rustix::io::Errno;
 use super::format::Header;
 
 const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
+const UNSAVED: &str = ".unsaved";
 
 /// The configured file, then the files that are used while those before them are rejected.
 pub(super) fn candidates(path: &Path) -> [PathBuf; 3] {
@@ -86,8 +87,12 @@ impl Stamp {
 }
 
 fn open_lock_file(path: &Path) -> Result<OwnedFd, Errno> {
+    open_empty(&with_suffix(path, ".lock"))
+}
+
+fn open_empty(path: &Path) -> Result<OwnedFd, Errno> {
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    rustix::fs::open(with_suffix(path, ".lock"), flags, Mode::RUSR | Mode::WUSR)
+    rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)
 }
 
 /// Excludes other writers of `path` until the result is dropped. spec: state-6
@@ -140,6 +145,23 @@ pub(super) fn replace(path: &Path, fill: impl FnOnce(&File) -> io::Result<()>) -
     // Some file systems cannot sync a directory; the file is complete either way.
     let _ = File::open(directory(path)).and_then(|directory| directory.sync_all());
     Ok(())
+}
+
+/// Records when a save failed, in the date of an empty file, for which even a full disk has room.
+/// spec: use-14
+pub(super) fn mark_unsaved(path: &Path, unix_s: u64) -> io::Result<()> {
+    let marker = File::from(open_empty(&with_suffix(path, UNSAVED))?);
+    marker.set_modified(UNIX_EPOCH + Duration::from_secs(unix_s))
+}
+
+/// When a save failed, unless a later one has succeeded.
+pub(super) fn unsaved_s(path: &Path) -> Option<u64> {
+    let marker = fs::metadata(with_suffix(path, UNSAVED)).ok()?;
+    marker.mtime().try_into().ok()
+}
+
+pub(super) fn mark_saved(path: &Path) {
+    let _ = fs::remove_file(with_suffix(path, UNSAVED)); // usually there is none
 }
 
 /// Renames a file to the first free name among `FILE.old1`, `FILE.old2` and so on.

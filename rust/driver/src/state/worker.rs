@@ -152,6 +152,10 @@ impl Worker {
     /// which are awaited for at most [`PREDECESSOR_TIMEOUT`].
     fn load(&mut self) -> io::Result<()> {
         let _ = self.merge_changed_files();
+        if self.status.is_loading() {
+            let unsaved_s = store::unsaved_s(&self.files[0].path);
+            self.status.set(Word::UnsavedUntil, unsaved_s.unwrap_or(0));
+        }
         let has_predecessor =
             self.status.is_loading() && self.status.get(Word::HasPredecessor) != 0;
         if has_predecessor && self.merges > 0 {
@@ -230,6 +234,11 @@ impl Worker {
         self.merges += 1;
         if self.status.is_loading() {
             self.status.set(Word::Loaded, 1);
+            let known_s = self.status.get(Word::LoadedUntil);
+            self.status.set(
+                Word::LoadedUntil,
+                known_s.max(header.written_ns / SECOND_NS),
+            );
             tracing::info!(
                 event = "state_loaded",
                 "state file {}: loaded {live} counts in {} ms; {} more had expired or have no rule",
@@ -285,7 +294,8 @@ impl Worker {
         if self.saved == Some(moment.revision) {
             return Ok(moment);
         }
-        let _lock = store::lock(&self.files[0].path)?;
+        let path = self.files[0].path.clone();
+        let _lock = store::lock(&path)?;
         self.merge_changed_files()?;
         if !self.has_saved {
             self.set_other_secrets_aside()?;
@@ -298,9 +308,17 @@ impl Worker {
             .next()
             .ok_or_else(|| io::Error::other("its recovery files are rejected too"))?;
         self.header.written_ns = moment.now.cluster_ns;
-        store::replace(&target.path, |file| {
+        let written = store::replace(&target.path, |file| {
             transfer::write(file, &self.header, &mut self.node)
-        })?;
+        });
+        if written
+            .as_ref()
+            .is_err_and(|error| error.kind() != Interrupted)
+        {
+            let _ = store::mark_unsaved(&path, moment.now.cluster_ns / SECOND_NS);
+        }
+        written?;
+        store::mark_saved(&path);
         target.stamp = Stamp::of(&target.path)?;
         for superseded in usable.filter(|file| file.stamp.is_some()) {
             fs::remove_file(&superseded.path)?;

@@ -31,6 +31,13 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         }
         let until_ns = monotonic_ns() + (patience_ns / 2).min(HAND_OVER_MAX_NS);
         let until_ns = until_ns.min(end_ns - reserve_ns / 2);
+        if self.node.peers_up() == 0 && self.exports.has_lost_peer() {
+            tracing::warn!(
+                event = "hand_over_timed_out",
+                "gossip: no peer answers; the hits that this member has counted alone are lost \
+                 unless it restarts with its state file"
+            );
+        }
         if monotonic_ns() >= until_ns || !self.port.is_open() || self.node.peers_up() == 0 {
             return;
         }

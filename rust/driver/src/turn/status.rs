@@ -65,12 +65,12 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         if status.is_some_and(|status| status.is_loading()) {
             return;
         }
-        let has_lost_state = status.is_some_and(|status| status.has_failed_to_load());
+        let loss = status.map(|status| status.loss()).unwrap_or_default();
         let now = self.now();
         let keys = self.shared.former_keys.lock();
         if let Some(keys) = &mut *keys.unwrap_or_else(PoisonError::into_inner) {
             self.exports
-                .exchange(&mut **keys, &mut self.node, now, has_lost_state);
+                .exchange(&mut **keys, &mut self.node, now, &loss);
         }
     }
 

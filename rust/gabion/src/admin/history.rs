@@ -341,6 +341,15 @@ fn gaps_of(member: &str, recalled: &Recalled, now_s: u64) -> Vec<PastGap> {
     gaps
 }
 
+/// That of the last member to have left the cluster, and taken its part with it.
+fn departure(admin: &impl Admin, now_s: u64) -> Option<PastGap> {
+    let last = &admin.summary().gossip["exports"]["last_departure"];
+    let at_s = last["unix_s"]
+        .as_u64()
+        .filter(|at_s| at_s + DAY_S >= now_s)?;
+    Some(gap(last["address"].as_str()?, "departed", Some(at_s)))
+}
+
 pub(super) fn page(
     admin: &impl Admin,
     request: &Request,
@@ -350,7 +359,7 @@ pub(super) fn page(
     let search = Search::parse(admin, request)?;
     let now_s = admin.now_ns() / 1_000_000_000;
     let replies = Replies::<Recalled>::of(admin, survey);
-    let mut gaps = Vec::new();
+    let mut gaps = Vec::from_iter(departure(admin, now_s));
     for (why, reason) in [
         (Gap::NoAnswer, "no_answer"),
         (Gap::EarlierRelease, "earlier_release"),

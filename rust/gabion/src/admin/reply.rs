@@ -164,6 +164,7 @@ pub enum GapReason {
     FormerKeys,
     LookupDiffers,
     LookupStale,
+    LookupMissing,
     RuleChanged,
     UnlistedKeys,
     /// One of a later release.

@@ -16,6 +16,7 @@ mod file;
 mod follower;
 mod former;
 mod handoff;
+mod lapses;
 mod log;
 mod once;
 mod pairs;

@@ -8,6 +8,7 @@ use gabion_testkit::internal::{ShiftedClock, Webhook};
 use crate::common::*;
 
 mod changes;
+mod lapses;
 mod parts;
 mod versions;
 

@@ -104,8 +104,11 @@ fn a_member_that_does_not_record_or_answer_is_named() {
         gaps.any(|gap| gap["reason"] == reason && gap["member"] != "this member")
     };
     wait_for("the reply", || has_gap("not_recorded"));
+    asked.wait_state("/gossip/exports/peers_behind", json!([]));
     other.shut_down();
     wait_for("the silence", || has_gap("no_answer"));
+    introduce(&[&asked]);
+    wait_for("the departure", || has_gap("departed"));
 }
 
 // spec: srv-7

@@ -8,6 +8,7 @@ mod snapshot;
 mod source;
 
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, ArcSwapOption, Guard};
@@ -29,6 +30,8 @@ pub struct List {
     pub has_networks: bool,
     snapshot: ArcSwapOption<Snapshot>,
     status: ArcSwap<Status>,
+    /// See [`List::take_miss`]. It publishes no other memory.
+    has_missed: AtomicBool,
 }
 
 /// How following a source has gone.
@@ -82,6 +85,7 @@ impl List {
             has_networks,
             snapshot: ArcSwapOption::empty(),
             status: ArcSwap::default(),
+            has_missed: AtomicBool::new(false),
         }
     }
 
@@ -110,13 +114,26 @@ impl List {
         self.status.store(Arc::new(status));
     }
 
+    /// Whether a request has found no entry for lack of the whole list, since the last call.
+    pub fn take_miss(&self) -> bool {
+        self.has_missed.swap(false, Relaxed)
+    }
+
     /// The value of a key. Without a copy it is unknown, rather than absent. spec: lkp-6
     #[inline(always)]
-    pub(crate) fn get(&self, key: &[u8]) -> Result<Listed, Found<'static>> {
+    pub(crate) fn get(&self, key: &[u8], is_request: bool) -> Result<Listed, Found<'static>> {
         let snapshot = self.snapshot.load();
-        let offset = snapshot.as_ref().ok_or(Found::Failed)?.find(key);
-        let offset = offset.ok_or(Found::Absent)?;
-        Ok(Listed { snapshot, offset })
+        if let Some(offset) = snapshot.as_ref().and_then(|own| own.find(key)) {
+            return Ok(Listed { snapshot, offset });
+        }
+        if is_request && snapshot.as_ref().is_none_or(|own| own.is_partial()) {
+            self.has_missed.store(true, Relaxed);
+        }
+        Err(if snapshot.is_some() {
+            Found::Absent
+        } else {
+            Found::Failed
+        })
     }
 
     /// As [`List::get`], for a list of networks.

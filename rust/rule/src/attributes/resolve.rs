@@ -32,6 +32,12 @@ pub trait Source<'r> {
     fn as_sent(&self, _slot: u16) -> Option<&'r [u8]> {
         None
     }
+
+    /// False for the attributes of an operator's question.
+    #[doc(hidden)]
+    fn is_for_request(&self) -> bool {
+        true
+    }
 }
 
 impl<'r, F: Fn(u16) -> Found<'r>> Source<'r> for F {
@@ -455,7 +461,9 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
     #[inline(always)]
     fn listed(&self, from: AttributeRef, list: &List) -> Derived<'r> {
         match self.value(from) {
-            Found::Value(key) => list.get(key).map_or_else(Derived::Bytes, Derived::Listed),
+            Found::Value(key) => list
+                .get(key, self.source.is_for_request())
+                .map_or_else(Derived::Bytes, Derived::Listed),
             Found::Absent => Derived::Bytes(Found::Absent),
             Found::Failed => Derived::Bytes(Found::Failed),
         }

@@ -23,6 +23,10 @@ impl<'g> Source<'g> for Given<'g> {
         let name = self.table.sources().name(slot);
         self.find(name).map_or(Found::Absent, Found::of)
     }
+
+    fn is_for_request(&self) -> bool {
+        false
+    }
 }
 
 /// Calls `f` with the attributes that follow from `entries`.

@@ -23,14 +23,19 @@ pub(crate) fn flags(rule: &Rule) -> impl Iterator<Item = &Flag> {
         .map(|switch| &switch.flag)
 }
 
-/// The attributes that a rule names.
-fn named(rule: &Rule) -> impl Iterator<Item = &[u8]> {
+/// The attributes of a rule's key and conditions, which decide what it counts.
+pub fn selecting(rule: &Rule) -> impl Iterator<Item = &[u8]> {
     let alternatives = rule.only_if.iter().chain(&rule.except_if);
     let clauses = alternatives.flat_map(|alternative| &alternative.clauses);
     rule.descriptors
         .iter()
         .map(|part| &*part.key)
         .chain(clauses.map(|clause| &*clause.key))
+}
+
+/// The attributes that a rule names.
+fn named(rule: &Rule) -> impl Iterator<Item = &[u8]> {
+    selecting(rule)
         .chain(rule.tiers.iter().map(|tiers| tiers.by()))
         .chain(rule.tiers.iter().filter_map(|tiers| tiers.limit_from()))
         .chain(flags(rule).filter_map(|flag| flag.by.as_deref()))

@@ -1,5 +1,9 @@
 //! Says what a page of usage may lack. spec: use-5, use-6
 
+use std::ops::Range;
+
+use gabion_rule::internal::attributes::follows;
+use gabion_rule::internal::dependencies;
 use gabion_rule::internal::lists::{Departure, Departures, Status};
 use gabion_rule::RuleIdx;
 use gabion_table::internal::Loss;
@@ -9,7 +13,7 @@ use serde_json::Value;
 use super::period::{text_of, Period, SECOND_NS};
 use crate::admin::reply::{GapReason, KeyUsage, UsageGap, UsagePage};
 use crate::instance::{Instance, Limit, State, Summary};
-use crate::internal::history::{rule_id, Coverage, Origin};
+use crate::internal::history::{rule_id, Coverage, Lapse, Origin};
 
 const MS_NS: u64 = 1_000_000;
 /// By this time after a period's end, a peer has published its last hits.
@@ -77,6 +81,7 @@ impl Gaps {
                 return;
             };
             self.end_ns = self.end_ns.max(Some(span.end));
+            self.of_lapses(instance, limit, &span);
             losses = table.losses_at(at, span.start);
             // With a driver, a generation is at least the second of its reset. spec: ord-3
             if u64::from(limit.state.generation) > span.start / SECOND_NS {
@@ -108,6 +113,48 @@ impl Gaps {
         }
         if let Some(coverage) = coverage_of(instance, limit) {
             self.of_coverage(limit, coverage);
+        }
+    }
+
+    /// spec: use-14
+    fn of_lapses<I: Instance>(
+        &mut self,
+        instance: &I,
+        limit: &Limit<'_, I::Mem>,
+        span: &Range<u64>,
+    ) {
+        let (Some(events), Some(rule)) = (instance.events(), limit.rule) else {
+            return;
+        };
+        let times = |lapse| {
+            let all = events.history().rules.lapses(lapse).into_iter();
+            all.map(|own| own.start() * SECOND_NS..(own.end() + 1) * SECOND_NS)
+                .map(|own| own.start.max(span.start)..own.end.min(span.end))
+                .filter(|own| !own.is_empty())
+                .filter_map(|own| {
+                    Some(format!("{} and {}", text_of(own.start)?, text_of(own.end)?))
+                })
+        };
+        for time in times(Lapse::Unsaved) {
+            let message = format!(
+                "a state file could not be saved before all members stopped, so hits between \
+                 {time} may be lost"
+            );
+            self.add(GapReason::NoState, None, message);
+        }
+        let rules = instance.rules();
+        for lookup in dependencies::derived(rule, rules.attributes().attributes()).into_keys() {
+            if !dependencies::selecting(rule).any(|name| follows(rules, name, lookup.as_bytes())) {
+                continue;
+            }
+            for time in times(Lapse::WithoutList(lookup)) {
+                let message = format!(
+                    "between about {time}, a member lacked the whole list of lookup {lookup}, so \
+                     rule {} may have missed requests",
+                    limit.name
+                );
+                self.add(GapReason::LookupMissing, None, message);
+            }
         }
     }
 

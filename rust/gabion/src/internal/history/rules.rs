@@ -1,10 +1,13 @@
 //! A few numbers for each rule: its delays, the requests that lacked its key, since when it is
 //! counted, and what the history has forgotten of it. Billed lookups have a slot too.
 
+mod lapses;
+
 use gabion_rule::flag_name;
 use gabion_table::{Mem as _, RawMem};
 
 use super::raise;
+pub(crate) use lapses::Lapse;
 
 /// One in this many requests without a key is noted.
 pub(crate) const ABSENT_STEP: u64 = 32;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use gabion_rule::{flag_name, Key, RuleTable};
 
 use super::former::Tracked;
-use super::pairs::{pair_of, Pairs, INTERRUPTED, VERSIONS};
+use super::pairs::{pair_of, Pairs, INTERRUPTED, LAPSES, VERSIONS};
 use super::unix_ms;
 use crate::internal::history::{Origin, RuleNotes};
 
@@ -64,11 +64,12 @@ impl Round<'_> {
         let rules = self.lookups.iter().flat_map(|own| &own.rules);
         let present = BTreeSet::from_iter(rules.copied().map(start_id));
         let others = self.lookups.iter().filter(|own| own.from != tracked.from);
-        let unrelated = Vec::from_iter(
-            others
-                .map(|own| name_of(own))
-                .chain([INTERRUPTED, VERSIONS]),
-        );
+        let unrelated =
+            Vec::from_iter(
+                others
+                    .map(|own| name_of(own))
+                    .chain([INTERRUPTED, LAPSES, VERSIONS]),
+            );
         self.pairs
             .node
             .former_keys()

@@ -202,6 +202,9 @@ impl Follower {
     }
 
     pub(super) fn step(&mut self, feed: &mut Feed, now: Instant) {
+        if let (Some(events), true) = (&self.events, self.list.take_miss()) {
+            events.history().rules.note_miss(self.name());
+        }
         self.adopt();
         self.sync_former();
         if self.is_due(feed) {

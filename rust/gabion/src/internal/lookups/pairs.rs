@@ -5,11 +5,12 @@ use gabion_node::Node;
 use gabion_rule::Key;
 use gabion_wire::internal::FormerKey;
 
-/// Stand for the lookup in the registers of a rule's interruptions, and of a lookup's versions and
-/// new entries.
+/// Stand for the lookup in the registers of a rule's interruptions, of a lookup's versions and
+/// new entries, and of lapses.
 pub(super) const INTERRUPTED: u64 = u64::from_be_bytes(*b"replaced");
 pub(super) const VERSIONS: u64 = u64::from_be_bytes(*b"versions");
 pub(super) const ARRIVALS: u64 = u64::from_be_bytes(*b"arrivals");
+pub(super) const LAPSES: u64 = u64::from_be_bytes(*b"a lapse ");
 
 pub(super) fn pair_of(register: &FormerKey) -> Option<(u64, u64)> {
     let (first, rest) = register.sealed.split_first_chunk()?;

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use gabion_driver::internal::{FormerKeys, KnownKeys};
+use gabion_driver::internal::{FormerKeys, KnownKeys, StateLoss};
 use gabion_node::Node;
 use gabion_rule::internal::lists::{Departure, Departures};
 use gabion_rule::internal::secret;
@@ -14,6 +14,7 @@ use gabion_wire::internal::FormerKey;
 use super::arrivals::Arrivals;
 use super::coverage;
 use super::former::{dating_of, set_clock, tag_of, Tracked};
+use super::lapses::{exchange_unsaved, Misses};
 use super::pairs::{Pairs, ARRIVALS};
 use super::versions::Versions;
 use crate::denied::credential::may_be_credential;
@@ -29,6 +30,7 @@ struct Lookup {
     tracked: Tracked,
     versions: Versions,
     arrivals: Arrivals,
+    misses: Misses,
     /// The set after the last exchange.
     exchanged: Arc<Departures>,
 }
@@ -56,6 +58,7 @@ pub fn former_keys(
             tracked: Tracked::of(rules, attribute)?,
             versions: Versions::of(attribute, notes.and_then(|own| own.joined(&attribute.name))),
             arrivals: Arrivals::of(attribute, started_ns / SECOND_NS),
+            misses: Misses::default(),
             exchanged: Arc::default(),
         })
     });
@@ -73,13 +76,19 @@ impl FormerKeys for Exchange {
         &mut self,
         node: &mut Node,
         now_ns: u64,
-        has_lost_state: bool,
+        loss: &StateLoss,
     ) -> Option<Vec<KnownKeys>> {
         let now_s = now_ns / 1_000_000_000;
-        for lookup in &self.lookups {
+        let mut is_due = false;
+        for lookup in &mut self.lookups {
             set_clock(&lookup.tracked.former, now_ns);
+            is_due |= lookup.is_due(now_s);
+            if let Some(events) = &self.events {
+                is_due |= lookup
+                    .misses
+                    .collect(&lookup.tracked, &events.history().rules, now_s);
+            }
         }
-        let is_due = self.lookups.iter().any(|own| own.is_due(now_s));
         if !is_due && self.revision == node.former_keys_revision() && now_s < self.due_s {
             return None;
         }
@@ -88,21 +97,29 @@ impl FormerKeys for Exchange {
         for lookup in &mut self.lookups {
             known.push(lookup.exchange(&self.hasher, &names, node, now_s));
             let Lookup {
-                tracked, versions, ..
+                tracked,
+                versions,
+                misses,
+                ..
             } = lookup;
             let unseen = versions.exchange(&mut Pairs { node, now_s }, tracked);
             if let Some(events) = &self.events {
                 let notes = &events.history().rules;
                 notes.set_unseen(&tracked.name, unseen);
                 notes.set_joined(&tracked.name, versions.joined());
+                misses.exchange(&mut Pairs { node, now_s }, tracked, notes);
             }
         }
         if let Some(events) = &self.events {
+            if let Some(kept_s) = self.lookups.iter().map(|own| own.tracked.kept_s).max() {
+                let pairs = &mut Pairs { node, now_s };
+                exchange_unsaved(pairs, loss.unsaved_s.as_ref(), kept_s, events.history());
+            }
             let round = coverage::Round {
                 lookups: &Vec::from_iter(self.lookups.iter().map(|own| &own.tracked)),
                 notes: &events.history().rules,
                 pairs: Pairs { node, now_s },
-                has_lost_state,
+                has_lost_state: loss.is_rejected,
             };
             round.run();
         }

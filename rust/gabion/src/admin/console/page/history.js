@@ -93,6 +93,7 @@ function gapText(gaps) {
     earlier_release: `The earlier release at ${members} remembers nothing.`,
     other_secret: `The counter secret differs at ${members}.`,
     not_recorded: `Keys are not tracked at ${members}, so denials there are missing.`,
+    departed: `The record of ${members} has left with it: the rest is whole since ${since}.`,
     started: `A start or restart of ${members} limits the record: it is whole since ${since}.`,
     overflowed: `Too many keys were denied at ${members}: ${rule} is whole since ${since}.`,
     events_overflowed: `There were too many events at ${members}: they are whole since ${since}.`,

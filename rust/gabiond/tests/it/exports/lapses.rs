@@ -1,0 +1,101 @@
+//! Times at which hits were not counted or not saved. spec: use-14
+
+use super::*;
+
+const BY_ORGANISATION: &str = "attributes:
+  plan: {lookup: {from: key, column: org, file: plans.csv, copy_dir: .}}
+limits:
+- {name: calls, domain: d, match: request, descriptors: [{key: plan}], rate: 9r/d}
+- {name: keys, domain: d, match: request, descriptors: [{key: key}], rate: 9r/d}
+";
+const LIST: &str = "key,org\nk1,acme\nk2,globex\n";
+
+fn config(home: &Scratch) -> String {
+    let state = home.0.join("state");
+    format!("storage: {{state_file: {state:?}, state_interval: 1s}}\n{BY_ORGANISATION}")
+}
+
+fn noon(day: u64) -> Clock {
+    clock_at(MARCH_S + day * DAY_S + DAY_S / 2)
+}
+
+#[test]
+fn a_request_that_a_faulty_list_has_missed_is_a_gap_in_its_day_alone() {
+    for is_missed in [false, true] {
+        let home = directory(&[("plans.csv", &LIST.replace("globex", "\"globex"))]);
+        let mut member = launch(&home, &noon(0), &config(&home));
+        member.hit("d key=k1");
+        member.json("GET /usage?rule=calls&entry=key=k2", 404);
+        if is_missed {
+            member.hit("d key=k2");
+        }
+        home.replace("plans.csv", LIST);
+        member.wait_state("/lookups/0/keys", 2);
+        member.shut_down();
+
+        let mut member = launch(&home, &noon(1), &config(&home));
+        complete(&member, "previous&rule=keys");
+        if is_missed {
+            assert_eq!(gaps(&member, &["--previous"]).0, ["lookup_missing"]);
+        } else {
+            complete(&member, "previous");
+        }
+        member.hit("d key=k1");
+        member.shut_down();
+        complete(&launch(&home, &noon(2), &config(&home)), "previous");
+    }
+}
+
+#[test]
+fn hits_that_could_not_be_saved_are_a_gap_unless_a_peer_has_kept_them() {
+    for has_peer in [false, true] {
+        let clock = &noon(0);
+        let pod = |home: Scratch| {
+            let config = config(&home);
+            Pod::launch(home, clock, &config)
+        };
+        let [other, mut failing] = [(); 2].map(|()| pod(directory(&[("plans.csv", LIST)])));
+        if has_peer {
+            connect(&[&other, &failing]);
+        }
+        let obstacle = failing.home.0.join("state.tmp");
+        wait_for("a pause between saves", || {
+            std::fs::create_dir(&obstacle).is_ok()
+        });
+        failing.member.hit("d key=k1*5");
+        wait_for("failed saves", || {
+            failing
+                .member
+                .metric("gabion_state_file_errors_total cause=write")
+                >= 3.0
+        });
+        failing.member.shut_down();
+        std::fs::remove_dir(obstacle).unwrap();
+
+        let mut restarted = pod(failing.home);
+        restarted.member.hit("d key=k1");
+        if has_peer {
+            connect(&[&other, &restarted]);
+            // Two further exchanges show that the peer has answered the report of the failure.
+            for pod in [&restarted, &other] {
+                let through = || {
+                    pod.member.snapshot()["gossip"]["exports"]["through_unix_ms"]
+                        .as_u64()
+                        .unwrap()
+                };
+                let due_ms = through() + 3_000;
+                wait_for("an exchange", || through() > due_ms);
+            }
+        }
+        restarted.member.shut_down();
+        let config = config(&restarted.home);
+        let next = Pod::launch(restarted.home, &noon(1), &config);
+        if has_peer {
+            assert_eq!(used(&complete(&next.member, "previous"))["acme"], 6);
+        } else {
+            gaps(&next.member, &["--previous"])
+                .1
+                .assert_contains("could not be saved");
+        }
+    }
+}
