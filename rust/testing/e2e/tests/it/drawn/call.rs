@@ -10,7 +10,7 @@ use serde_json::{json, Value};
 
 use super::fleet::Fleet;
 use super::policy::{EDGE, SITE};
-use super::scenario::{Member, Port, Request};
+use super::scenario::{Location, Member, Port, Request};
 
 pub(super) struct Call {
     id: u64,
@@ -168,6 +168,7 @@ impl Call {
         if let Some(slot) = &self.slot {
             let mut entries = vec![("gabion_slot", slot.clone()), status.clone()];
             entries.push(("method", method(&self.request).into()));
+            entries.push(("path", self.request.path()));
             entries.extend(cost.map(|cost| ("used", cost.to_string())));
             descriptors.push(descriptor(&entries, None));
             // Release 0.2.0 takes a slot only from a descriptor without other entries.
@@ -214,9 +215,12 @@ impl Call {
         let Some(status) = status else {
             return self.hang_up();
         };
-        let cost = String::from_iter(cost.map(|cost| format!("x-cost: {cost}\r\n")));
+        let mut own = String::from_iter(cost.map(|cost| format!("x-cost: {cost}\r\n")));
+        if self.request.location == Location::Accel && status == 200 {
+            own += "x-accel-redirect: /stored\r\n";
+        }
         let response = format!(
-            "HTTP/1.1 {status} Status\r\n{cost}connection: close\r\ncontent-length: 2\r\n\r\nok"
+            "HTTP/1.1 {status} Status\r\n{own}connection: close\r\ncontent-length: 2\r\n\r\nok"
         );
         let written = self.server.take().unwrap().write_all(response.as_bytes());
         written.map_err(|error| format!("the backend cannot answer: {error}"))?;

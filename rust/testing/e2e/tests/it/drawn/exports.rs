@@ -45,6 +45,7 @@ impl Reports<'_> {
                         || row["used"] == 0
                 })
             }
+            "lookup_missing" => self.ideal.has_had_partial_list,
             "unlisted_keys" => self.has_unlisted_usage(page),
             "former_keys" => self.ideal.departures.contains_key(CREDENTIAL),
             _ => !self.ideal.is_whole(),

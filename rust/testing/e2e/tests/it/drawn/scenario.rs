@@ -108,6 +108,8 @@ pub(super) enum Location {
     Named,
     Rewrite,
     ErrorPage,
+    /// The backend answers with `X-Accel-Redirect`, to a second upstream that reports no cost.
+    Accel,
 }
 
 /// Who sends a request, and for what.

@@ -156,7 +156,7 @@ fn reserve(rule: &mut Rule, _: &mut Draw<'_>) {
 }
 
 fn weighted(attribute: &str, draw: &mut Draw<'_>) -> Price {
-    let weight = draw.dice.pick(&["1", "weight", "weight"]);
+    let weight = draw.dice.pick(&["1", "weight", "by_path"]);
     Price::Sum([(attribute.into(), weight.into())].into())
 }
 

@@ -258,6 +258,7 @@ impl Draw<'_> {
                 Location::TryFiles,
                 Location::Named,
                 Location::Rewrite,
+                Location::Accel,
                 Location::ErrorPage,
                 Location::ErrorPage,
             ]),

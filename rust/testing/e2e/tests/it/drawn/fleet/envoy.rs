@@ -55,13 +55,14 @@ fn rate_limits() -> Value {
     let slot = json!({"metadata": {"descriptor_key": "gabion_slot", "metadata_key": key}});
     let upstream = text("upstream", "%UPSTREAM_LOCAL_ADDRESS%");
     let method = header(":method", "method");
+    let path = header(":path", "path");
     let used = text("used", "%DYNAMIC_METADATA(usage:used)%");
     let hits = json!({"format": "%REQ(x-hits)%"});
     let cost = json!({"format": "%RESP(x-cost)%"});
     json!([
         {"actions": request, "hits_addend": hits},
         {"actions": response, "hits_addend": hits, "apply_on_stream_done": true},
-        {"actions": [status, upstream, slot, method, used], "apply_on_stream_done": true},
+        {"actions": [status, upstream, slot, method, path, used], "apply_on_stream_done": true},
         {"actions": [slot], "hits_addend": cost, "apply_on_stream_done": true},
     ])
 }

@@ -111,6 +111,7 @@ pub(in crate::drawn) fn policy(
         "project": {"capture": {"from": "path", "pattern": "/api/{}/*"}},
         "size": {"lookup": {"from": "user", "values": {"ann": "2", "bob": "1"}}},
         "weight": {"lookup": {"from": "method", "values": {"GET": "0.5", "PUT": "1.5"}}},
+        "by_path": {"lookup": {"from": "project", "values": {"p1": "0.5", "p2": "1.5"}}},
         "plan": lookup(ideal, policy, "plan", dir, server),
         "quota": lookup(ideal, policy, "quota", dir, server),
     });

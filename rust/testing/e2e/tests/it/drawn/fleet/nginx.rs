@@ -91,7 +91,7 @@ fn server(node: &Node, ideal: &Ideal, backend: SocketAddr) -> String {
             listen {web} reuseport; root {root}; gabion_domain edge; {server} {conn} {stock}
             location ^~ /admin/ {{ {admin} gabion_admin token_file=token; }}
             location = /subrequest {{ return 204; }}
-            location ~ /plain$ {{ {first} {pass} }}
+            location ~ /(plain|accel)$ {{ {first} {pass} }}
             location ~ /try_files$ {{ {first} try_files $uri /index.php; }}
             location ~ /named$ {{ {first} try_files $uri @app; }}
             location ~ /rewrite$ {{ rewrite ^(.*)/rewrite$ $1/plain last; }}
@@ -100,6 +100,8 @@ fn server(node: &Node, ideal: &Ideal, backend: SocketAddr) -> String {
                 proxy_intercept_errors on; error_page {unauthorized} {failed} /error.gif;
             }}
             location = /index.php {{ {target} {pass} }}
+            location = /stored {{ gabion off; proxy_pass http://{web}/storage; }}
+            location = /storage {{ gabion off; return 200; }}
             location @app {{ {target} {pass} }}
             location = /error.gif {{ {target} empty_gif; }}
         }}",

@@ -125,6 +125,8 @@ pub(super) struct Ideal {
     pub(super) departures: BTreeMap<String, Departure>,
     pub(super) has_reset_a_rule: bool,
     pub(super) is_list_broken: bool,
+    /// Whether a member has started with only the good rows of a faulty list.
+    pub(super) has_had_partial_list: bool,
     pub(super) flag: Option<bool>,
     pub(super) cut: Option<[Member; 2]>,
     /// Numbered from 1970.
@@ -162,6 +164,7 @@ impl Ideal {
             departures: BTreeMap::new(),
             has_reset_a_rule: false,
             is_list_broken: false,
+            has_had_partial_list: false,
             flag: None,
             cut: None,
             today: setup.start / DAY_S,

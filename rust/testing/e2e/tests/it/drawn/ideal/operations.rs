@@ -273,6 +273,7 @@ impl Ideal {
             Step::Replace { member } => {
                 // An earlier release uses no row of a faulty list.
                 require(!self.is_list_broken || self.earlier.is_none())?;
+                self.has_had_partial_list |= self.is_list_broken;
                 self.lose_own_counts(member);
                 self.stop(member)
             }

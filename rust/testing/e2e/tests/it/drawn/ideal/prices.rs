@@ -17,10 +17,11 @@ fn sum(price: &Price, request: &Request, used: Option<u64>, least: u64) -> u64 {
             (_, Some("bob")) => Some(1),
             _ => Some(2),
         };
-        // POST is not in the lookup, whose highest weight is 1.5.
+        // What a lookup lacks, such as POST, gets its highest weight: 1.5.
         let halves_each = match &**weight {
             "1" => 2,
-            _ if request.client.is_post => 3,
+            "weight" if request.client.is_post => 3,
+            "by_path" if request.client.folder != "/api/p1" => 3,
             _ => 1,
         };
         match units {
