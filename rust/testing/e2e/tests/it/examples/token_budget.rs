@@ -129,6 +129,14 @@ async fn start_pair<'d>(dir: &'d RunDir, upstream: &TcpListener) -> (Launcher<'d
     (cluster, envoy.unwrap())
 }
 
+/// How each member would decide ann's next request.
+fn verdicts(members: &[Member]) -> impl Iterator<Item = String> + '_ {
+    let line = "GET /explain?domain=edge&descriptor=user%3Dann&hits=300";
+    members
+        .iter()
+        .map(|member| wire::ask(member.admin, line, &[]).unwrap().body)
+}
+
 fn answer((client, mut upstream): (TcpStream, TcpStream), cost: &str) {
     assert!(upstream.read(&mut [0; 4096]).unwrap() > 0);
     let head = "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0";
@@ -154,7 +162,7 @@ async fn slots_and_reservations_end_with_their_streams_at_any_member() {
         };
         members.iter().map(|member| own(member).unwrap()).sum()
     };
-    let run = |user| {
+    let run = |user: &str| {
         upstream.set_nonblocking(true).unwrap();
         let client = begin(envoy.listener, user);
         (
@@ -164,19 +172,9 @@ async fn slots_and_reservations_end_with_their_streams_at_any_member() {
     };
 
     let (first, second) = (run("ann"), run("ann"));
-    for member in members {
-        let explain = || {
-            wire::ask(
-                member.admin,
-                "GET /explain?domain=edge&descriptor=user%3Dann",
-                &[],
-            )
-            .unwrap()
-        };
-        wait_for("the gauges", || {
-            explain().body.contains("every slot is in use")
-        });
-    }
+    wait_for("the gauges", || {
+        verdicts(members).all(|text| text.contains("every slot is in use"))
+    });
     for _ in 0..3 {
         assert_eq!(
             status(begin(envoy.listener, "ann")),
@@ -186,7 +184,11 @@ async fn slots_and_reservations_end_with_their_streams_at_any_member() {
     }
     answer(first, "x-tokens-used: 20\r\n");
     drop(second.0); // a client that leaves is charged the estimate
-    (0..30).for_each(|_| answer(run("ann"), "x-tokens-used: 10\r\n"));
+    (0..30).for_each(|n| answer(run(&format!("guest-{n}")), "x-tokens-used: 10\r\n"));
+    // Envoy releases a slot after the client has its response, and the peer hears of it later.
+    wait_for("a free slot", || {
+        verdicts(members).all(|text| text.contains("holds a slot") && !text.contains("denies"))
+    });
     answer(run("ann"), "x-tokens-used: many\r\n");
     wait_for("the releases", || total("/slots/leases/released") == 33);
     assert_eq!(total("/rules/1/counts/hits"), 20 + 300 + 30 * 10 + 300);
