@@ -50,8 +50,7 @@ fn a_configuration_as_deployed_loads() {
         .filter_map(|line| line.split('"').nth(1))
         .collect();
     assert_eq!(notes.len(), 11, "{notes:?}");
-    // Unless it runs as root, nginx warns about the `user` directive.
-    let mut lines = printed.lines().filter(|line| !line.contains("super-user"));
+    let mut lines = printed.lines();
     let complaint = lines.find(|line| line.contains("[warn]") || line.contains("[error]"));
     assert_eq!(complaint, None);
     let nginx = Nginx::start("2", http);

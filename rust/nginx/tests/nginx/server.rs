@@ -1,6 +1,7 @@
 //! Starts and controls one nginx for a test.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -126,8 +127,11 @@ pub(crate) struct Environment<'a> {
 /// The whole configuration. `PORT` and `DIR` are replaced by the port and the folder.
 fn full_config(folder: &Folder, port: u16, main_context: &str, http: &str) -> String {
     let dir = folder.0.display().to_string();
+    // Unless it runs as root, nginx warns about the `user` directive.
+    let is_root = fs::metadata(&dir).unwrap().uid() == 0;
+    let user = if is_root { "user root;" } else { "" };
     let text = format!(
-        "load_module {};\nuser root;\npid DIR/nginx.pid;\n{main_context}\n\
+        "load_module {};\n{user}\npid DIR/nginx.pid;\n{main_context}\n\
          error_log DIR/error.log info;\nevents {{ worker_connections 256; }}\nhttp {{\n\
          {TEMP_PATHS}\nlog_format told '$status $gabion_status $gabion_rule';\n\
          access_log DIR/access.log told;\n{http}\n}}\n",
