@@ -128,7 +128,7 @@ pub(crate) struct Environment<'a> {
 fn full_config(folder: &Folder, port: u16, main_context: &str, http: &str) -> String {
     let dir = folder.0.display().to_string();
     // Unless it runs as root, nginx warns about the `user` directive.
-    let is_root = fs::metadata(&dir).unwrap().uid() == 0;
+    let is_root = fs::metadata(&dir).is_ok_and(|own| own.uid() == 0);
     let user = if is_root { "user root;" } else { "" };
     let text = format!(
         "load_module {};\n{user}\npid DIR/nginx.pid;\n{main_context}\n\
