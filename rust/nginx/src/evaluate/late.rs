@@ -2,9 +2,9 @@
 
 use gabion::internal::cost;
 use gabion::pipeline::internal::lifecycle::{Charging, Lifecycle};
-use gabion::pipeline::internal::prices;
-use gabion::pipeline::{Check, Finding};
-use gabion::rule::internal::price;
+use gabion::pipeline::{Check, Finding, Rules as _};
+use gabion::rule::internal::price::{self, Amount, Kind};
+use gabion::rule::RuleIdx;
 use gabion::stats::Counter;
 
 use super::{Evaluator, RequestContext, Variable};
@@ -38,10 +38,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
 
     fn late_cost(&self, check: &Check, is_unserved: bool, earlier: Earlier<'_>) -> Option<u64> {
         let variable = Variable::Cost(check.rule);
-        let (kept, upstream) = earlier;
-        if let Some(earlier) = kept.before(upstream, check.rule) {
-            let latest = self.request.value(variable).and_then(cost::parse);
-            return Some(earlier.saturating_add(latest.unwrap_or(0)));
+        if let Some(sum) = self.sum_of_costs(check.rule, earlier) {
+            return sum.over(check.hits);
         }
         if is_unserved {
             // Nobody has sent the cost of such a request, which is no fault of the configuration.
@@ -49,18 +47,61 @@ impl<R: RequestContext> Evaluator<'_, R> {
         }
         let is_priced = price::is_set(self.catalog.table.extensions(check.rule));
         match self.cost(check.rule, variable) {
-            None if is_priced => {
-                let read = |slot| {
-                    self.request
-                        .value(Variable::Attribute(slot))
-                        .unwrap_or_default()
-                        .to_vec()
-                };
-                let given = kept.given(upstream, read);
-                self.with_attributes_given(&given, |values| prices::late_cost(self, check, values))
-            }
+            None if is_priced => self.sum_of_prices(check.rule, earlier)?.over(check.hits),
             own => own,
         }
+    }
+
+    /// A rule's `cost=` over all upstreams, if an earlier one has reported it.
+    fn sum_of_costs(&self, rule: RuleIdx, (kept, upstream): Earlier<'_>) -> Option<Amount> {
+        let costs = kept.before(upstream).filter_map(|own| own.cost(rule));
+        let earlier = costs.reduce(u64::saturating_add)?;
+        let variable = Variable::Cost(rule);
+        let mut answers = kept.before(upstream);
+        let latest = if answers.any(|own| !own.is_superseded && own.cost(rule).is_some()) {
+            self.request
+                .value(variable)
+                .and_then(cost::parse)
+                .or(Some(0))
+        } else {
+            self.cost(rule, variable)
+        };
+        Some(
+            latest
+                .map_or(Amount::AtLeast(0), Amount::Exactly)
+                .plus(Amount::Exactly(earlier)),
+        )
+    }
+
+    /// A rule's price, with the amounts of each upstream at the weights that it has named.
+    fn sum_of_prices(&self, rule: RuleIdx, (kept, upstream): Earlier<'_>) -> Option<Amount> {
+        let table = &self.catalog.table;
+        let invalid = |name: &str| self.report_invalid_price(rule, name);
+        let read = |slot| {
+            self.request
+                .value(Variable::Attribute(slot))
+                .unwrap_or_default()
+        };
+        let latest = kept.given(upstream, read);
+        let mut sum = self.with_attributes_given(&latest, |values| {
+            price::of_request(table, rule, Kind::Cost, values, invalid)
+        })?;
+        for answer in kept.before(upstream) {
+            let own = answer.headers.iter().filter(|(_, value)| !value.is_empty());
+            let is_own = |name: &str| {
+                own.clone()
+                    .any(|(header, _)| self.catalog.sources[header.slot].name == name)
+            };
+            let mut given = latest.clone();
+            given.extend(
+                own.clone()
+                    .map(|(header, value)| (header.slot, value.clone())),
+            );
+            sum = sum.plus(self.with_attributes_given(&given, |values| {
+                price::of_some_terms(table, rule, values, is_own, invalid)
+            }));
+        }
+        Some(sum)
     }
 
     fn charging(&self, step: impl FnOnce(&mut Charging<'_>)) {

@@ -304,7 +304,9 @@ impl Draft {
                 .rules
                 .iter()
                 .zip(0..=gabion::rule::RuleIdx::MAX)
-                .map(|(bound, at)| self.compiled(bound, PriceInputs::of(&catalog, at)))
+                .map(|(bound, at)| {
+                    self.compiled(bound, PriceInputs::of(&catalog, at, self.inputs.as_ref()))
+                })
                 .collect(),
             sources: catalog
                 .sources

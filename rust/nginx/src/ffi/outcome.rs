@@ -14,7 +14,7 @@ use super::phase::guarded;
 use super::request::Request;
 use super::subject::Subject;
 use crate::evaluate::{RequestContext as _, State, Variable};
-use crate::reported::Upstream;
+use crate::reported::{Answer, Upstream};
 
 /// A status as rules match it.
 fn text(status: u16) -> ArrayString<5> {
@@ -94,20 +94,27 @@ impl Context<'_> {
     }
 
     fn keep_reported_costs(&self, upstream: Upstream) {
-        for flight in self.r.pool().flights() {
-            let mut kept = flight.reported.borrow_mut();
-            for (rule, compiled) in (0..).zip(&self.ready.compiled) {
-                for header in &compiled.priced_headers {
-                    let value = self.value(Variable::Attribute(header.slot));
-                    kept.keep_header(upstream, *header, value.unwrap_or_default());
-                }
-                if !compiled.has_reported_cost {
-                    continue;
-                }
-                if let Some(cost) = self.value(Variable::Cost(rule)).and_then(cost::parse) {
-                    kept.keep(upstream, rule, cost);
-                }
+        let has_failed = self.r.earlier_status().is_some_and(|status| status >= 400);
+        let mut answer = Answer {
+            upstream,
+            is_superseded: has_failed && !self.r.is_error_page(),
+            costs: Vec::new(),
+            headers: Vec::new(),
+        };
+        for (rule, compiled) in (0..).zip(&self.ready.compiled) {
+            for header in &compiled.priced_headers {
+                let value = self.value(Variable::Attribute(header.slot));
+                answer
+                    .headers
+                    .push((*header, value.unwrap_or_default().to_vec()));
             }
+            if compiled.has_reported_cost {
+                let cost = self.value(Variable::Cost(rule)).and_then(cost::parse);
+                answer.costs.extend(cost.map(|cost| (rule, cost)));
+            }
+        }
+        for flight in self.r.pool().flights() {
+            flight.reported.borrow_mut().keep(&answer);
         }
     }
 }

@@ -54,6 +54,13 @@ impl Inputs {
             .any(|name| self.mapped.contains(name))
     }
 
+    /// The variables that a template reads, with each map replaced by its inputs.
+    pub(crate) fn behind_maps(&self, template: &str) -> Vec<String> {
+        let mut inputs = self.definitions.inputs(variables(template));
+        inputs.retain(|name| !self.mapped.contains(name));
+        inputs.into_iter().collect()
+    }
+
     /// Why the limit that a level applies as `name` cannot use `template` yet.
     pub(crate) fn problem(&mut self, template: &str, name: &str, at: Moment<'_>) -> Option<String> {
         let entry = self.known.entry(template.to_owned());

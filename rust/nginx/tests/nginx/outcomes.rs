@@ -155,6 +155,46 @@ limits:
     }
 }
 
+// spec: slt-16
+#[test]
+fn each_upstream_has_its_own_weight_and_a_fallback_owes_a_report() {
+    let rules = gabion_testkit::Scratch::new();
+    let policy = "attributes:
+  weight: {lookup: {from: upstream_http_x_model, values: {small: 2, large: 20}}}
+limits:
+- {name: r, domain: edge, match: request, descriptors: [{key: arg_k}], rate: 1r/h, burst: 1000,
+   estimate: 50, cost: {upstream_http_x_cost: weight, fee: 1}}";
+    let http = format!(
+        "gabion_rules_file {};
+         map $arg_fee $fee {{ '' 0; default $arg_fee; }} gabion_bind fee $fee;
+         gabion_limit_rule plain $arg_k rate=1r/h burst=1000 reserve=50
+             cost=$upstream_http_x_cost;",
+        rules.file("rules.yaml", policy).display()
+    );
+    let locations = "add_header x-left $gabion_remaining always; proxy_intercept_errors on;
+        location /run { gabion_domain edge; gabion_limit plain; try_files /none /via/$arg_k; }
+        location /via/ { proxy_pass http://127.0.0.1:PORT/up/;
+            error_page 503 = /via/silent; error_page 500 /via/silent; }
+        location /up/both { add_header x-cost 30; add_header x-model small;
+            add_header x-accel-redirect /via/large; return 200; }
+        location /up/large { add_header x-cost 7; add_header x-model large; return 200; }
+        location /up/fallback { add_header x-cost 0 always; return 503; }
+        location /up/page { add_header x-cost 0 always; return 500; }
+        location /up/silent { return 200; }
+        location /priced { gabion_domain edge; empty_gif; }
+        location /plain { gabion_limit plain; empty_gif; }";
+    let nginx = Nginx::start("1", &site(&http, locations));
+    for (way, status, expected) in [
+        ("both", 200, [3 + 30 * 2 + 7 * 20, 37]),
+        ("fallback", 200, [50, 50]),
+        ("page", 500, [3, 0]),
+    ] {
+        assert_eq!(nginx.get(&format!("/run?k={way}&fee=3")).status, status);
+        let paid = |rule| 950 - nginx.get(&format!("/{rule}?k={way}")).number("x-left");
+        assert_eq!(["priced", "plain"].map(paid), expected, "{way}");
+    }
+}
+
 // spec: pol-22
 #[test]
 fn a_grpc_status_in_the_trailers_is_charged() {

@@ -76,6 +76,18 @@ pub enum Amount {
 }
 
 impl Amount {
+    /// The sum, which is exact if both are.
+    #[must_use]
+    pub fn plus(self, other: Amount) -> Amount {
+        use Amount::{AtLeast, Exactly};
+        match (self, other) {
+            (Exactly(own), Exactly(other)) => Exactly(own.saturating_add(other)),
+            (Exactly(own) | AtLeast(own), Exactly(other) | AtLeast(other)) => {
+                AtLeast(own.saturating_add(other))
+            }
+        }
+    }
+
     /// The cost of a request; `None` if it pays this estimate.
     pub fn over(self, estimate: u64) -> Option<u64> {
         match self {
@@ -219,11 +231,35 @@ pub fn of_request(
     rule: RuleIdx,
     kind: Kind,
     values: &impl Values,
+    invalid: impl FnMut(&str),
+) -> Option<Amount> {
+    match Price::of(table.extensions(rule), kind)? {
+        Price::Fixed(hits) => Some(Amount::Exactly(*hits)),
+        Price::Sum(_) => sum(table, rule, kind, values, |_| true, invalid),
+    }
+}
+
+/// The part of a rule's cost that comes from the attributes which `counts` accepts.
+pub fn of_some_terms(
+    table: &RuleTable,
+    rule: RuleIdx,
+    values: &impl Values,
+    counts: impl Fn(&str) -> bool,
+    invalid: impl FnMut(&str),
+) -> Amount {
+    sum(table, rule, Kind::Cost, values, counts, invalid).unwrap_or(Amount::Exactly(0))
+}
+
+fn sum(
+    table: &RuleTable,
+    rule: RuleIdx,
+    kind: Kind,
+    values: &impl Values,
+    counts: impl Fn(&str) -> bool,
     mut invalid: impl FnMut(&str),
 ) -> Option<Amount> {
-    let terms = match Price::of(table.extensions(rule), kind)? {
-        Price::Fixed(hits) => return Some(Amount::Exactly(*hits)),
-        Price::Sum(terms) => terms,
+    let Price::Sum(terms) = Price::of(table.extensions(rule), kind)? else {
+        return None;
     };
     let bindings = table.compiled(rule)?.bindings.as_ref()?;
     let references: &[AttributeRef] = match kind {
@@ -254,6 +290,9 @@ pub fn of_request(
                     .or_else(|| highest(table, name))
             }
         };
+        if !counts(&term.attribute) {
+            continue;
+        }
         let unknown = match (units, weight) {
             (None, _) => Some(&*term.attribute),
             (_, None) => term.lookup(),
