@@ -153,3 +153,21 @@ fn each_key_of_a_batch_pays_its_own_cost() {
     wait_used(first, "spend", "ann", 4);
     wait_used(first, "spend", "bob", 154);
 }
+
+#[test]
+fn a_key_that_a_batch_shares_pays_the_sum() {
+    let [first, second] = &cluster(RULES);
+    let slot = &metadata(&first.hit("e a=x*400 a=x*400 a=y*400"))["slot"];
+    let own = format!("gabion_slot={slot}");
+    second.hit(&format!(
+        "e {own},a=x*10 {own},a=x*900 {own},a=y*7 {own},a=y*7"
+    ));
+    wait_used(first, "a", "x", 910);
+    wait_used(first, "a", "y", 7);
+    let slot = &metadata(&first.hit("d user=ann,rows=1 user=ann,rows=2"))["slot"];
+    let own = format!("gabion_slot={slot},user=ann,input=1");
+    second.hit(&format!(
+        "d {own},output=2,model=small {own},output=8,model=large"
+    ));
+    wait_used(first, "spend", "ann", 4 + 83);
+}

@@ -40,6 +40,18 @@ impl Report {
         name ^ key.a
     }
 
+    /// Names the sum of several reservations on that counter.
+    pub fn name_of_total(name: u64, key: Key) -> u64 {
+        !Self::name_of(name, key)
+    }
+
+    /// That sum, if the report has it.
+    pub fn total_of(&self, name: u64, key: Key) -> Option<Amount> {
+        let name = Self::name_of_total(name, key);
+        let (_, total) = self.costs.iter().find(|(own, _)| *own == name)?;
+        Some(*total)
+    }
+
     /// The cost of a key under the rule with this name; `None` if that charges its estimate.
     pub fn cost_of(&self, name: u64, key: Key, estimate: u64) -> Option<u64> {
         let find = |name| self.costs.iter().find(|(own, _)| *own == name);

@@ -1,6 +1,6 @@
 //! Finds the counters that the descriptors of a release name by their keys.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use gabion::pipeline::{Batch, Descriptor, Rules};
 use gabion::rule::internal::in_flight::Report;
@@ -17,6 +17,11 @@ pub(super) struct Named<'d>(BTreeMap<RuleIdx, BTreeMap<Key, Descriptors<'d>>>);
 
 fn highest(descriptors: &[&RateLimitDescriptor]) -> Option<u64> {
     descriptors.iter().copied().filter_map(hits_of).max()
+}
+
+fn names(descriptor: &RateLimitDescriptor) -> BTreeSet<&[u8]> {
+    let entries = attributes_of(descriptor).into_iter();
+    entries.map(|(name, _)| name).collect()
 }
 
 impl<'d> Named<'d> {
@@ -57,8 +62,8 @@ impl<'d> Named<'d> {
         costs.collect()
     }
 
-    /// The cost of each key of the rules that have several. Those of `all` descriptors that have
-    /// no key of a rule are about each of them.
+    /// The cost of each key of the rules that have several, and the total of each key that the
+    /// items of a batch share. A descriptor without a key of a rule is about each of them.
     pub(super) fn costs_of_keys(
         &self,
         table: &RuleTable,
@@ -66,19 +71,22 @@ impl<'d> Named<'d> {
         is_unserved: bool,
     ) -> Vec<(u64, Amount)> {
         let mut costs = Vec::new();
-        for (&rule, keys) in self.0.iter().filter(|(_, keys)| keys.len() > 1) {
+        if all.len() == 1 {
+            return costs;
+        }
+        for (&rule, keys) in &self.0 {
             let Some(name) = table.counter_name(rule) else {
                 continue;
             };
             let mut shared = all.to_vec();
             shared.retain(|descriptor| !keys.values().any(|own| own.contains(descriptor)));
-            for (&key, own) in keys {
+            let cost = |own: &[&RateLimitDescriptor]| {
                 let price = if is_unserved {
                     None
                 } else {
-                    price_of(table, rule, &[&own[..], &shared].concat())
+                    price_of(table, rule, &[own, &shared].concat())
                 };
-                let amount = match (price, highest(own), highest(&shared)) {
+                Some(match (price, highest(own), highest(&shared)) {
                     (Some(Amount::Exactly(hits)), ..)
                     | (_, Some(hits), _)
                     | (None, _, Some(hits)) => Amount::Exactly(hits),
@@ -86,10 +94,18 @@ impl<'d> Named<'d> {
                         Amount::AtLeast(hits.max(common.unwrap_or(0)))
                     }
                     // The call's own hits apply, unless another key's have replaced them.
-                    (None, None, None) if highest(all).is_none() => continue,
+                    (None, None, None) if highest(all).is_none() => return None,
                     (None, None, None) => Amount::AtLeast(0),
-                };
-                costs.push((Report::name_of(name, key), amount));
+                })
+            };
+            for (&key, own) in keys {
+                if keys.len() > 1 {
+                    costs.extend(cost(own).map(|cost| (Report::name_of(name, key), cost)));
+                }
+                if own.len() > 1 && own.iter().all(|each| names(each) == names(own[0])) {
+                    let total = own.chunks(1).filter_map(cost).reduce(Amount::plus);
+                    costs.extend(total.map(|total| (Report::name_of_total(name, key), total)));
+                }
             }
         }
         costs

@@ -1,5 +1,6 @@
 //! The steps after a request was admitted: its status, its cost, and its move to another member.
 
+use std::cell::Cell;
 use std::io::Write as _;
 
 use gabion_admit::exact::{Claim, Ending, Hold};
@@ -22,6 +23,13 @@ pub struct Charging<'c> {
     pub now_ns: u64,
     /// Gets each finding. None of them denies.
     pub record: &'c mut dyn FnMut(Finding<'_>),
+}
+
+/// A counter on which one call has several reservations. The first pays for all.
+struct SharedKey {
+    key: Key,
+    estimate: u64,
+    is_paid: Cell<bool>,
 }
 
 impl Lifecycle {
@@ -75,14 +83,43 @@ impl Lifecycle {
         if let Some(status) = report.status {
             self.respond_with(host, status, |_| None, charging);
         }
+        let shared = if report.costs.is_empty() {
+            Vec::new()
+        } else {
+            self.shared_keys()
+        };
         let cost = |check: &Check| {
-            report.cost_of(
-                host.catalog().counter_name(check.rule)?,
-                check.key,
-                check.hits,
-            )
+            let name = host.catalog().counter_name(check.rule)?;
+            let shared = shared.iter().find(|own| is_kin(own.key, check.key));
+            let Some((shared, total)) = shared.zip(report.total_of(name, check.key)) else {
+                return report.cost_of(name, check.key, check.hits);
+            };
+            let total = total.over(shared.estimate)?;
+            Some(if shared.is_paid.replace(true) {
+                0
+            } else {
+                total
+            })
         };
         self.finish(host, cost, report.is_unserved, charging);
+    }
+
+    fn shared_keys(&self) -> Vec<SharedKey> {
+        let mut all = Vec::<SharedKey>::new();
+        for key in self.pending.iter().map(|each| each.part.key) {
+            let same = self
+                .pending
+                .iter()
+                .filter(|each| is_kin(each.part.key, key));
+            if same.clone().count() > 1 && !all.iter().any(|own| is_kin(own.key, key)) {
+                all.push(SharedKey {
+                    key,
+                    estimate: same.map(|each| each.part.hits).fold(0, u64::saturating_add),
+                    is_paid: Cell::new(false),
+                });
+            }
+        }
+        all
     }
 
     /// As [`Lifecycle::respond`], for a status that is a number.
