@@ -212,6 +212,8 @@ impl LogSubscriber {
 
 /// Once in a worker, before its gossip thread starts.
 pub(super) fn listen_to_library() {
+    // SAFETY: nginx's thread starts the others, and the shared log is that of its cycle.
+    unsafe { syslog::keep_sockets(Log::shared().as_ptr()) };
     // Set already after a reload in a single process, which is as good.
     let _ = tracing::subscriber::set_global_default(LogSubscriber::new());
 }

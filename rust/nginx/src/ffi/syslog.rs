@@ -3,8 +3,9 @@
 //! nginx's own writer keeps its state in the peer without a lock, and drops any line that comes
 //! while it sends another.
 
-use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
+use std::os::fd::{AsRawFd as _, BorrowedFd, FromRawFd as _, OwnedFd};
 use std::ptr;
+use std::sync::OnceLock;
 
 use ngx::ffi::{
     ngx_cycle, ngx_log_t, ngx_log_writer_pt, ngx_syslog_peer_t, ngx_syslog_writer, ngx_uint_t,
@@ -14,6 +15,29 @@ use ngx::ffi::{
 pub(super) fn peer_of(log: &ngx_log_t) -> Option<*const ngx_syslog_peer_t> {
     const WRITER: ngx_log_writer_pt = Some(ngx_syslog_writer);
     ptr::fn_addr_eq(log.writer?, WRITER?).then_some(log.wdata.cast_const().cast())
+}
+
+/// Copies of the sockets that this process has from its master, by the address of their peer.
+static INHERITED: OnceLock<Vec<(usize, OwnedFd)>> = OnceLock::new();
+
+/// Keeps the open sockets of a chain of logs, since a worker may lack the right to open its own.
+///
+/// # Safety
+///
+/// `next` is a log of the active cycle, and this is nginx's thread.
+pub(super) unsafe fn keep_sockets(mut next: *const ngx_log_t) {
+    let mut sockets = Vec::new();
+    // SAFETY: only nginx's thread opens and closes a peer's socket.
+    unsafe {
+        while let Some(log) = next.as_ref() {
+            if let Some(peer) = peer_of(log).filter(|peer| (**peer).conn.fd >= 0) {
+                let copy = BorrowedFd::borrow_raw((*peer).conn.fd).try_clone_to_owned();
+                sockets.extend(copy.map(|copy| (peer.addr(), copy)));
+            }
+            next = log.next;
+        }
+    }
+    INHERITED.get_or_init(|| sockets);
 }
 
 /// Sends a line as nginx does: in the format of RFC 3164, and without waiting.
@@ -37,6 +61,19 @@ pub(super) unsafe fn send(
             message.push(b' ');
         }
         message.extend([(*peer).tag.as_bytes(), b": ", line.trim_ascii_end()].concat());
+        let mut inherited = INHERITED.get().into_iter().flatten();
+        if let Some((_, socket)) = inherited.find(|(own, _)| *own == peer.addr()) {
+            // This fails once the server has restarted.
+            if libc::send(
+                socket.as_raw_fd(),
+                message.as_ptr().cast(),
+                message.len(),
+                0,
+            ) >= 0
+            {
+                return;
+            }
+        }
         let server = (*peer).server;
         let kind = libc::SOCK_DGRAM | libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;
         let socket = libc::socket((*server.sockaddr).sa_family.into(), kind, 0);

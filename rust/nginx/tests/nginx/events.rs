@@ -252,3 +252,28 @@ fn syslog_gets_every_line_of_a_worker_and_its_threads() {
     }
     assert_eq!(senders.len(), 1, "{senders:?}");
 }
+
+#[test]
+fn events_reach_a_syslog_socket_that_only_the_master_could_open() {
+    let dir = gabion_testkit::Scratch::new();
+    let path = dir.0.join("syslog");
+    let syslog = std::os::unix::net::UnixDatagram::bind(&path).unwrap();
+    let environment = Environment {
+        more: format!("error_log syslog:server=unix:{} notice;", path.display()).leak(),
+        env: &[],
+    };
+    let config = site(
+        "gabion_limit_rule quota k:$arg_k rate=2r/d notify=50%;",
+        "location / { gabion_limit quota; empty_gif; }",
+    );
+    let nginx = Nginx::start_with(Folder::new(), "1", &environment, &config);
+    std::fs::remove_file(path).unwrap();
+    let mut buffer = [0; 4096];
+    syslog.set_nonblocking(true).unwrap();
+    while syslog.recv(&mut buffer).is_ok() {}
+    assert_eq!(nginx.get("/?k=a").status, 200);
+    wait_for("the event", || {
+        let len = syslog.recv(&mut buffer).unwrap_or(0);
+        buffer[..len].ends_with(THRESHOLD.as_bytes())
+    });
+}
