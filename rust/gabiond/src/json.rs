@@ -156,12 +156,10 @@ async fn decide(Shared(endpoint): Shared<Arc<Endpoint>>, peer: Peer, call: Reque
     };
     let _open = peer.as_ref().map(|peer| peer.calls.open());
     match service.decide_async(request, span).await {
-        Ok(answer) => {
-            if let (Some(peer), Some(id)) = (&peer, lease_of(&answer)) {
-                peer.unsent.add(id);
-            }
-            http_response(&answer)
-        }
+        Ok(answer) => http_response(&answer).map(|body| match (&peer, lease_of(&answer)) {
+            (Some(peer), Some(id)) => peer.unsent.track(id, body, service),
+            _ => body,
+        }),
         Err(why) => bad_request(why), // the service has reported it
     }
 }

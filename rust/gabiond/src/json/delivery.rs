@@ -10,7 +10,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{ready, Context, Poll};
 use std::time::Duration;
 
+use axum::body::{Body, Bytes, HttpBody};
 use gabion::in_flight::LeaseId;
+use hyper::body::{Frame, SizeHint};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::Sleep;
@@ -32,12 +34,57 @@ impl Unsent {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn add(&self, id: LeaseId) {
-        self.leases().push(id);
+    /// Ties a lease to the body of its answer.
+    pub(super) fn track(&self, id: LeaseId, body: Body, service: &Service) -> Body {
+        Body::new(LeasedBody {
+            body,
+            lease: Some(id),
+            unsent: self.clone(),
+            service: service.clone(),
+        })
     }
 
     fn take(&self) -> Vec<LeaseId> {
         std::mem::take(&mut self.leases())
+    }
+}
+
+/// Revokes its lease if it is dropped unread, as after the reset of an HTTP/2 stream.
+struct LeasedBody {
+    body: Body,
+    lease: Option<LeaseId>,
+    unsent: Unsent,
+    service: Service,
+}
+
+impl HttpBody for LeasedBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        if let Some(id) = self.lease.take() {
+            self.unsent.leases().push(id);
+        }
+        Pin::new(&mut self.body).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+impl Drop for LeasedBody {
+    fn drop(&mut self) {
+        if let Some(id) = self.lease {
+            self.service.revoke(id);
+        }
     }
 }
 

@@ -186,3 +186,21 @@ fn a_caller_that_stops_sending_gets_its_answer() {
         answer.body.assert_contains("overallCode");
     }
 }
+
+// spec: slt-9
+#[test]
+fn a_call_whose_stream_is_reset_keeps_no_slot() {
+    use crate::load::frame;
+    let member = Member::start(JOBS);
+    let mut stream = TcpStream::connect(member.ports.get("json").unwrap()).unwrap();
+    let cancelled_call = [
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
+        frame(4, 0, 0, &[]),
+        frame(1, 4, 1, b"\x83\x86\x04\x05/json\x01\x01a"),
+        frame(0, 1, 1, ANN.as_bytes()),
+        frame(3, 0, 1, &8_u32.to_be_bytes()),
+    ];
+    stream.write_all(&cancelled_call.concat()).unwrap();
+    member.wait_state("/rules/1/counts/hits", 1);
+    member.wait_state("/rules/0/in_flight", 0);
+}
