@@ -277,7 +277,7 @@ impl Stream {
             return;
         };
         // Another limiter's denial describes its own limit.
-        if !admitted.headers.is_empty() && host.header(Headers::Response, RATE_LIMITED).is_some() {
+        if !admitted.headers.is_empty() && is_denial(host, &admitted.headers) {
             admitted.headers.clear();
         }
         for (name, value) in admitted.headers.drain(..) {
@@ -410,6 +410,13 @@ fn annotate(host: &mut HostStream<'_>, decision: &Admission<'_>) {
     if let Some(rule) = decision.would_deny() {
         host.set_metadata(METADATA, "would_deny", rule);
     }
+}
+
+/// Whether a response is marked as a denial, or is a 429 that has one of these headers already.
+fn is_denial(host: &HostStream<'_>, headers: &[(&'static str, Vec<u8>)]) -> bool {
+    let has = |name| host.header(Headers::Response, name).is_some();
+    let is_429 = host.header(Headers::Response, ":status") == Some(b"429");
+    has(RATE_LIMITED) || (is_429 && headers.iter().any(|(name, _)| has(name)))
 }
 
 fn rejection(

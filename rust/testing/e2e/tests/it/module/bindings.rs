@@ -136,3 +136,32 @@ fn a_shared_rules_file_is_checked_against_every_filter() {
         .process
         .log_line("another filter with this rules_file cannot run it");
 }
+
+#[test]
+fn a_denial_of_envoy_s_own_limiter_keeps_its_headers() {
+    let backend = Backend::start();
+    let dir = Scratch::new();
+    let at = port::reserve().unwrap();
+    let mut listener = plain_listener(at, &(binding(&["user"]) + &rule("edge", "user", 99)));
+    let always = serde_json::json!({"default_value": {"numerator": 100}});
+    let kind = "envoy.extensions.filters.http.local_ratelimit.v3.LocalRateLimit";
+    let local = serde_json::json!({"name": "local", "typed_config": {
+        "@type": format!("type.googleapis.com/{kind}"),
+        "stat_prefix": "local",
+        "token_bucket": {"max_tokens": 1, "fill_interval": "3600s"},
+        "filter_enabled": always,
+        "filter_enforced": always,
+        "enable_x_ratelimit_headers": "DRAFT_VERSION_03",
+    }});
+    let path = "/filter_chains/0/filters/0/typed_config/http_filters";
+    let filters = listener.pointer_mut(path).unwrap().as_array_mut().unwrap();
+    filters.insert(1, local);
+    publish(&dir, &[listener]);
+    let _proxy = following(&backend, &dir);
+    assert_eq!(status(at, 0), 200);
+    let denial = wire::ask(at, "GET /", &[("x-id", "ann")]).unwrap();
+    assert_eq!(
+        (denial.status, denial.number("x-ratelimit-remaining")),
+        (429, 0)
+    );
+}
