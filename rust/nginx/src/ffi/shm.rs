@@ -12,6 +12,8 @@ use gabion::driver::{
 use gabion::exact::Waited;
 use gabion::internal::masking::Disclosure;
 use gabion::rule::{CounterIdentity, Key, KeyHasher};
+use gabion::specs::counter_name;
+use gabion::stats::RuleCounts;
 use gabion::table::denied::DeniedKeys;
 use gabion::table::internal::BYTES_WITH_CLIENTS;
 use gabion::table::{carry, RawMem, SubSpec, Table};
@@ -64,8 +66,8 @@ pub(super) struct Inherited {
     /// The old zones that hold each rule's counters.
     zones: BTreeMap<u64, Vec<usize>>,
     orders: orders::Saved,
-    /// When each rule last matched, by the names of its counters.
-    last_matches: BTreeMap<u64, u64>,
+    /// When each rule last matched, and its statistics, by the names of its counters.
+    last_matches: BTreeMap<u64, (u64, RuleCounts)>,
 }
 
 impl Inherited {
@@ -74,10 +76,12 @@ impl Inherited {
         let mut last_matches = BTreeMap::new();
         for (zone, plan) in old.catalog.zones.iter().enumerate() {
             for (rule, sub) in plan.subs.iter().enumerate() {
-                let last_s = old.zones[zone].get().and_then(|own| own.last_match_s(rule));
+                let mapped = old.zones[zone].get();
+                let last =
+                    mapped.and_then(|own| Some((own.last_match_s(rule)?, own.rule_counts(rule))));
                 for name in counter_names(sub) {
                     zones.entry(name).or_default().push(zone);
-                    last_matches.extend(last_s.map(|last_s| (name, last_s)));
+                    last_matches.extend(last.map(|last| (name, last)));
                 }
             }
         }
@@ -95,8 +99,13 @@ impl Inherited {
     fn write(&self, zone: &Zone<RawMem>, plan: &ZonePlan) {
         self.orders.write(zone, &plan.order_names);
         for (rule, sub) in plan.subs.iter().enumerate() {
-            if let Some(last_s) = counter_names(sub).find_map(|name| self.last_matches.get(&name)) {
-                zone.note_match(0, rule, *last_s);
+            let last = counter_names(sub).find_map(|name| self.last_matches.get(&name));
+            let Some((last_s, counts)) = last else {
+                continue;
+            };
+            zone.note_match(0, rule, *last_s);
+            if let Some(events) = crate::events::get() {
+                events.history().carry_over(counter_name(sub), counts);
             }
         }
     }

@@ -149,3 +149,26 @@ fn delays_waits_and_the_networks_of_binary_addresses_are_shown() {
         "{rules}"
     );
 }
+
+// spec: srv-7
+#[test]
+fn a_key_that_is_lost_with_a_zone_is_missed_unless_it_was_optional() {
+    let config = |more: &str| {
+        let rules = format!(
+            "gabion_limit_rule always $arg_a rate=900r/d;
+             gabion_limit_rule optional $arg_b rate=900r/d; {more}"
+        );
+        let limited = "location /a { gabion_limit always optional; empty_gif; }";
+        site(&rules, &format!("{ADMIN} {limited}"))
+    };
+    let nginx = Nginx::start("1", &config(""));
+    nginx.statuses("/a?a=1", 300);
+    nginx.statuses("/a?a=1&b=1", 1);
+    nginx.reload(&config("gabion_limit_rule more $host rate=1r/s;"));
+    nginx.statuses("/a", 200);
+    let state = || nginx.get("/ops/gabion/ui/state").body;
+    wait_for("the warning", || {
+        state().contains("rule always has stopped")
+    });
+    assert!(!state().contains("rule optional has stopped"));
+}

@@ -2,6 +2,7 @@
 //! counted, and what the history has forgotten of it. Billed lookups have a slot too.
 
 mod lapses;
+mod presence;
 
 use gabion_rule::flag_name;
 use gabion_table::{Mem as _, RawMem};

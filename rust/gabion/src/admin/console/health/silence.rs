@@ -2,7 +2,6 @@
 
 use gabion_rule::{Mode, RuleIdx};
 
-use super::skipped;
 use crate::admin::derived::is_for_listed_networks;
 use crate::instance::{Instance, Limit};
 use crate::internal::history::rule_id;
@@ -25,11 +24,10 @@ impl Traffic {
         let before = self.without_key.saturating_sub(self.lately);
         // A run is noticed in steps, so its start counts as before.
         let is_optional = before.saturating_sub(UNMATCHED_MIN) > self.with_key / 10;
-        // The counts start over when a reload replaces an nginx zone.
-        if !is_optional && self.with_key > 0 {
+        if !is_optional {
             return self.lately >= UNMATCHED_MIN && self.silent_s >= 5;
         }
-        let usual = before.div_ceil(self.with_key.max(1)).max(1);
+        let usual = before.div_ceil(self.with_key.max(1));
         self.lately >= usual.saturating_mul(1_000) && self.silent_s >= 600
     }
 }
@@ -44,11 +42,11 @@ pub(super) fn warnings(instance: &impl Instance) -> impl Iterator<Item = String>
         }
         let last_match_s = instance.last_match_s(limit.index)?;
         let id = rule_id(instance.rules(), RuleIdx::try_from(limit.index).ok()?);
-        let counts = limit.state.counts;
         let notes = &instance.events()?.history().rules;
+        let presence = notes.presence(limit.counter_name, &limit.state.counts);
         let traffic = Traffic {
-            with_key: counts.allowed + counts.denied + counts.would_deny,
-            without_key: skipped(&limit, "absent")?,
+            with_key: presence.with_key,
+            without_key: presence.without_key,
             lately: notes.absent_since(id, last_match_s),
             silent_s: now_s.saturating_sub(last_match_s),
         };
@@ -73,7 +71,6 @@ mod tests {
     fn a_key_that_was_always_there_is_missed_soon_and_an_optional_one_late() {
         for (with_key, before, lately, silent_s, expected) in [
             (10, 32, 128, 6, true),
-            (0, 32, 256, 6, false),
             (10, 32, 96, 6, false),
             (1_000_000, 50_000, 50_000, 2, false),
             (1_000, 9_000, 5_000, 3_600, false),

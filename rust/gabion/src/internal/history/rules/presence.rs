@@ -1,0 +1,42 @@
+//! How often requests had a rule's key, which must outlast the statistics of a replaced zone.
+
+use gabion_table::Mem as _;
+
+use super::RuleNotes;
+use crate::internal::history::History;
+use crate::stats::{RuleCounts, LEFT_OUT};
+
+/// Tells these slots from the others.
+const TAG: u64 = u64::from_be_bytes(*b"presence");
+const WITH_KEY: usize = 1;
+const WITHOUT_KEY: usize = 2;
+
+/// A rule's requests at this member.
+pub(crate) struct Presence {
+    pub(crate) with_key: u64,
+    pub(crate) without_key: u64,
+}
+
+impl RuleNotes {
+    /// Those in `counts`, and those that were carried over for the counters with this name.
+    pub(crate) fn presence(&self, name: u64, counts: &RuleCounts) -> Presence {
+        let mut left_out = LEFT_OUT.into_iter().zip(counts.left_out);
+        let absent = left_out.find_map(|(reason, count)| (reason == "absent").then_some(count));
+        let decided = counts.allowed + counts.denied + counts.would_deny;
+        Presence {
+            with_key: self.get(name ^ TAG, WITH_KEY) + decided,
+            without_key: self.get(name ^ TAG, WITHOUT_KEY) + absent.unwrap_or(0),
+        }
+    }
+}
+
+impl History {
+    /// Call it when the statistics of the counters with this name start over.
+    pub fn carry_over(&self, name: u64, counts: &RuleCounts) {
+        let total = self.rules.presence(name, counts);
+        if let Some(at) = self.rules.claim(name ^ TAG) {
+            self.rules.0.swap(at + WITH_KEY, total.with_key);
+            self.rules.0.swap(at + WITHOUT_KEY, total.without_key);
+        }
+    }
+}
