@@ -52,7 +52,11 @@ pub(crate) fn credential_start(name: &[u8], value: &[u8]) -> Option<usize> {
     if is_credential_name(name) || SCHEMES.iter().any(|scheme| contains(value, scheme)) {
         return Some(0);
     }
-    let starts = [random_start(value), parameter_start(value)];
+    let starts = [
+        random_start(value),
+        parameter_start(value),
+        cut_start(value),
+    ];
     let start = starts.into_iter().flatten().min();
     if value.starts_with(b"/") && !is_base64(value) {
         start
@@ -145,6 +149,16 @@ fn random_start(value: &[u8]) -> Option<usize> {
     None
 }
 
+/// The start of the last word of a text that was cut short, if a random one could begin like it.
+fn cut_start(value: &[u8]) -> Option<usize> {
+    let kept = value.strip_suffix(b"...")?;
+    let word = kept.rsplit(|byte| !is_in_word(char::from(*byte))).next()?;
+    let is_mixed =
+        word.iter().any(u8::is_ascii_alphabetic) && !word.iter().all(u8::is_ascii_lowercase);
+    let is_suspect = is_mixed && word.len() > MIXED_CHARS_MAX && !is_readable(word);
+    is_suspect.then_some(kept.len() - word.len())
+}
+
 fn contains(text: &[u8], part: &str) -> bool {
     let mut windows = text.windows(part.len());
     windows.any(|window| window.eq_ignore_ascii_case(part.as_bytes()))
@@ -210,6 +224,7 @@ mod tests {
             "plan=pro,X-Api-Key=a",
             "cookie_PHPSESSID=a",
             "k=Bearer a",
+            "k=Xk29fLq0Zt8...",
             "k=example_0000aaaa1111bbbb2222",
             "k=123e4567-e89b-12d3-a456-426614174000",
             "k=eyJhbGciOiJIUzI1NiJ9.e30.c2ln",
@@ -230,6 +245,7 @@ mod tests {
         for text in [
             "remote_address=2001:db8:85a3:8d3:1319:8a2e:370:7348",
             "key=203.0.113.200",
+            "path=/shoes/running-2024...",
             "account=ann.smith@example.com,path=/api/v4/projects/12/merge_requests",
             "generic_key=slow-path-of-the-shop",
             "model=claude-3-5-sonnet-20241022,host=checkout-service-v2-canary.example.com",
