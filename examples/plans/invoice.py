@@ -14,7 +14,7 @@ command = ["gabiond", "usage", "calls", "--lookup", "plan", "--previous", "--jso
 export = subprocess.run(command, stdout=subprocess.PIPE, check=False)
 if export.returncode != 0:
     # gabiond has said what the export lacks.
-    sys.exit("no invoices were written; try again later")
+    sys.exit("no invoices were written")
 for row in json.loads(export.stdout)["usage"]:
     if row["used"] > 0:
         month = row["period_start"][:7]

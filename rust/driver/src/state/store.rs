@@ -13,7 +13,6 @@ use rustix::io::Errno;
 use super::format::Header;
 
 const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
-const UNSAVED: &str = ".unsaved";
 
 /// The configured file, then the files that are used while those before them are rejected.
 pub(super) fn candidates(path: &Path) -> [PathBuf; 3] {
@@ -87,10 +86,7 @@ impl Stamp {
 }
 
 fn open_lock_file(path: &Path) -> Result<OwnedFd, Errno> {
-    open_empty(&with_suffix(path, ".lock"))
-}
-
-fn open_empty(path: &Path) -> Result<OwnedFd, Errno> {
+    let path = with_suffix(path, ".lock");
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)
 }
@@ -147,21 +143,22 @@ pub(super) fn replace(path: &Path, fill: impl FnOnce(&File) -> io::Result<()>) -
     Ok(())
 }
 
-/// Records when a save failed, in the date of an empty file, for which even a full disk has room.
-/// spec: use-14
-pub(super) fn mark_unsaved(path: &Path, unix_s: u64) -> io::Result<()> {
-    let marker = File::from(open_empty(&with_suffix(path, UNSAVED))?);
-    marker.set_modified(UNIX_EPOCH + Duration::from_secs(unix_s))
+/// Records when a save failed, in the length and date of the lock file. That needs no new block or
+/// inode. spec: use-14
+pub(super) fn mark_unsaved(lock: &File, unix_s: u64) -> io::Result<()> {
+    lock.set_len(1)?;
+    lock.set_modified(UNIX_EPOCH + Duration::from_secs(unix_s))
 }
 
 /// When a save failed, unless a later one has succeeded.
 pub(super) fn unsaved_s(path: &Path) -> Option<u64> {
-    let marker = fs::metadata(with_suffix(path, UNSAVED)).ok()?;
-    marker.mtime().try_into().ok()
+    let locks = candidates(path).map(|own| fs::metadata(with_suffix(&own, ".lock")));
+    let marked = locks.into_iter().flatten().filter(|lock| lock.len() > 0);
+    marked.map(|lock| lock.mtime()).max()?.try_into().ok()
 }
 
-pub(super) fn mark_saved(path: &Path) {
-    let _ = fs::remove_file(with_suffix(path, UNSAVED)); // usually there is none
+pub(super) fn mark_saved(lock: &File) {
+    let _ = lock.set_len(0); // a mark that stays is older than the file, and so means nothing
 }
 
 /// Renames a file to the first free name among `FILE.old1`, `FILE.old2` and so on.

@@ -295,7 +295,7 @@ impl Worker {
             return Ok(moment);
         }
         let path = self.files[0].path.clone();
-        let _lock = store::lock(&path)?;
+        let lock = store::lock(&path)?;
         self.merge_changed_files()?;
         if !self.has_saved {
             self.set_other_secrets_aside()?;
@@ -315,10 +315,10 @@ impl Worker {
             .as_ref()
             .is_err_and(|error| error.kind() != Interrupted)
         {
-            let _ = store::mark_unsaved(&path, moment.now.cluster_ns / SECOND_NS);
+            let _ = store::mark_unsaved(&lock, moment.now.cluster_ns / SECOND_NS);
         }
         written?;
-        store::mark_saved(&path);
+        store::mark_saved(&lock);
         target.stamp = Stamp::of(&target.path)?;
         for superseded in usable.filter(|file| file.stamp.is_some()) {
             fs::remove_file(&superseded.path)?;

@@ -6,6 +6,7 @@ mod builder;
 mod former;
 mod snapshot;
 mod source;
+mod unknown;
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -17,6 +18,7 @@ pub use builder::{BadLine, Builder, BARE_VALUE};
 pub use former::{Dating, Departure, Departures, Former, ARRIVALS_MAX, FORMER_KEYS_MAX};
 pub use snapshot::{Bytes, Snapshot};
 pub use source::{Location, Remote, Source};
+use unknown::UnknownKeys;
 
 use super::value::Found;
 use crate::internal::network::Network;
@@ -28,6 +30,8 @@ pub struct List {
     pub source: Option<Source>,
     /// Whether its keys are networks.
     pub has_networks: bool,
+    /// Its follower opens this while the source fails.
+    pub unknown_keys: UnknownKeys,
     snapshot: ArcSwapOption<Snapshot>,
     status: ArcSwap<Status>,
     /// See [`List::take_miss`]. It publishes no other memory.
@@ -83,6 +87,7 @@ impl List {
         List {
             source,
             has_networks,
+            unknown_keys: UnknownKeys::default(),
             snapshot: ArcSwapOption::empty(),
             status: ArcSwap::default(),
             has_missed: AtomicBool::new(false),
@@ -128,6 +133,8 @@ impl List {
         }
         if is_request && snapshot.as_ref().is_none_or(|own| own.is_partial()) {
             self.has_missed.store(true, Relaxed);
+        } else if is_request {
+            self.unknown_keys.add(key);
         }
         Err(if snapshot.is_some() {
             Found::Absent

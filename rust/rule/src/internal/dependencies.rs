@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::attributes::{Attribute, Attributes, Derivation, LookupTable, Networks};
 use crate::condition::Test;
 use crate::control::Flag;
+use crate::internal::price::{Kind, Price};
 use crate::rule::{Matching, Rule};
+use crate::{RuleIdx, RuleTable};
 
 /// The most entries of a list that one difference names.
 const SHOWN_MAX: usize = 5;
@@ -24,13 +26,22 @@ pub(crate) fn flags(rule: &Rule) -> impl Iterator<Item = &Flag> {
 }
 
 /// The attributes of a rule's key and conditions, which decide what it counts.
-pub fn selecting(rule: &Rule) -> impl Iterator<Item = &[u8]> {
+fn selecting(rule: &Rule) -> impl Iterator<Item = &[u8]> {
     let alternatives = rule.only_if.iter().chain(&rule.except_if);
     let clauses = alternatives.flat_map(|alternative| &alternative.clauses);
     rule.descriptors
         .iter()
         .map(|part| &*part.key)
         .chain(clauses.map(|clause| &*clause.key))
+}
+
+/// The attributes that decide a rule's usage: by its price, or by selecting it or a replacement.
+pub fn of_usage(table: &RuleTable, rule: RuleIdx) -> impl Iterator<Item = &[u8]> {
+    let price = Price::of(table.extensions(rule), Kind::Cost);
+    let all = table.rules().iter().zip(0..=RuleIdx::MAX);
+    all.filter(move |(_, other)| *other == rule || table.replaces(*other, rule))
+        .flat_map(|(other, _)| selecting(other))
+        .chain(price.into_iter().flat_map(Price::names).map(str::as_bytes))
 }
 
 /// The attributes that a rule names.
@@ -147,10 +158,16 @@ fn compare(name: &str, was: Option<&Derivation>, is: Option<&Derivation>) -> Vec
     let old_text = outline(was);
     let new_text = outline(is);
     if old_text != new_text {
+        let effect = match prefixes(was).zip(prefixes(is)) {
+            Some((old, new)) if old != new => {
+                ", which gives clients new keys, without their counts, bans and exemptions"
+            }
+            _ => "",
+        };
         all.push((
             "attribute",
             format!("{name} ({old_text})"),
-            format!("{name} ({new_text})"),
+            format!("{name} ({new_text}){effect}"),
         ));
     }
     match was.zip(is) {
@@ -179,6 +196,18 @@ fn compare(name: &str, was: Option<&Derivation>, is: Option<&Derivation>) -> Vec
         _ => {}
     }
     all
+}
+
+/// The lengths to which a `client_address` cuts IPv4 and IPv6 addresses.
+fn prefixes(derivation: Option<&Derivation>) -> Option<(u8, u8)> {
+    match derivation? {
+        Derivation::ClientAddress {
+            trusted_proxies,
+            ipv6_prefix,
+            ..
+        } => Some((trusted_proxies.ipv4_prefix, *ipv6_prefix)),
+        _ => None,
+    }
 }
 
 /// A derivation without its lists.

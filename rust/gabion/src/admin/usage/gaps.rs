@@ -31,6 +31,31 @@ fn coverage_of<I: Instance>(instance: &I, limit: &Limit<'_, I::Mem>) -> Option<C
     instance.events()?.history().rules.coverage(rule)
 }
 
+/// The lapses that concern a rule, with their times. spec: use-14
+fn lapses_of<'i, I: Instance>(
+    instance: &'i I,
+    limit: &Limit<'_, I::Mem>,
+) -> Vec<(Lapse<'i>, Range<u64>)> {
+    let rule = limit.rule.and(RuleIdx::try_from(limit.index).ok());
+    let (Some(events), Some(rule)) = (instance.events(), rule) else {
+        return Vec::new();
+    };
+    let rules = instance.rules();
+    let read = Vec::from_iter(dependencies::of_usage(rules, rule));
+    let names = rules.attributes().attributes().iter().map(|own| &*own.name);
+    let lookups = names.filter(|own| read.iter().any(|name| follows(rules, name, own.as_bytes())));
+    let mut all = Vec::new();
+    for lapse in lookups.map(Lapse::WithoutList).chain([Lapse::Unsaved]) {
+        for span in events.history().rules.lapses(lapse) {
+            all.push((
+                lapse,
+                span.start() * SECOND_NS..(span.end() + 1) * SECOND_NS,
+            ));
+        }
+    }
+    all
+}
+
 /// The gaps of one page.
 pub(super) struct Gaps {
     summary: Summary,
@@ -81,7 +106,6 @@ impl Gaps {
                 return;
             };
             self.end_ns = self.end_ns.max(Some(span.end));
-            self.of_lapses(instance, limit, &span);
             losses = table.losses_at(at, span.start);
             // With a driver, a generation is at least the second of its reset. spec: ord-3
             if u64::from(limit.state.generation) > span.start / SECOND_NS {
@@ -111,51 +135,48 @@ impl Gaps {
             };
             self.add(reason, None, message);
         }
+        for (lapse, time) in lapses_of(instance, limit) {
+            self.of_lapse(limit, lapse, time);
+        }
         if let Some(coverage) = coverage_of(instance, limit) {
             self.of_coverage(limit, coverage);
         }
     }
 
-    /// spec: use-14
-    fn of_lapses<I: Instance>(
-        &mut self,
-        instance: &I,
-        limit: &Limit<'_, I::Mem>,
-        span: &Range<u64>,
-    ) {
-        let (Some(events), Some(rule)) = (instance.events(), limit.rule) else {
+    /// Usage that is still running is whole only since the lapse's end.
+    fn of_lapse(&mut self, limit: &Limit<'_, impl Mem>, lapse: Lapse<'_>, time: Range<u64>) {
+        let since_ns = self.period.since_ns(limit, self.now_ns);
+        if self.period == Period::Current {
+            if time.end > since_ns {
+                self.counted_since_ns = self.counted_since_ns.max(Some(time.end));
+            }
             return;
-        };
-        let times = |lapse| {
-            let all = events.history().rules.lapses(lapse).into_iter();
-            all.map(|own| own.start() * SECOND_NS..(own.end() + 1) * SECOND_NS)
-                .map(|own| own.start.max(span.start)..own.end.min(span.end))
-                .filter(|own| !own.is_empty())
-                .filter_map(|own| {
-                    Some(format!("{} and {}", text_of(own.start)?, text_of(own.end)?))
-                })
-        };
-        for time in times(Lapse::Unsaved) {
-            let message = format!(
-                "a state file could not be saved before all members stopped, so hits between \
-                 {time} may be lost"
-            );
-            self.add(GapReason::NoState, None, message);
         }
-        let rules = instance.rules();
-        for lookup in dependencies::derived(rule, rules.attributes().attributes()).into_keys() {
-            if !dependencies::selecting(rule).any(|name| follows(rules, name, lookup.as_bytes())) {
-                continue;
-            }
-            for time in times(Lapse::WithoutList(lookup)) {
-                let message = format!(
-                    "between about {time}, a member lacked the whole list of lookup {lookup}, so \
-                     rule {} may have missed requests",
+        let span = self.period.span_ns(limit, self.now_ns).unwrap_or_default();
+        let overlap = time.start.max(span.start)..time.end.min(span.end);
+        if overlap.is_empty() {
+            return;
+        }
+        let from = text_of(overlap.start).unwrap_or_default();
+        let until = text_of(overlap.end).unwrap_or_default();
+        let (reason, message) = match lapse {
+            Lapse::Unsaved => (
+                GapReason::NoState,
+                format!(
+                    "a state file could not be saved before all members stopped, so hits between \
+                     {from} and {until} are lost, unless a peer has saved them"
+                ),
+            ),
+            Lapse::WithoutList(lookup) => (
+                GapReason::LookupMissing,
+                format!(
+                    "between about {from} and {until}, a member lacked the whole list of lookup \
+                     {lookup}, so rule {} may have missed or mispriced requests",
                     limit.name
-                );
-                self.add(GapReason::LookupMissing, None, message);
-            }
-        }
+                ),
+            ),
+        };
+        self.add(reason, None, message);
     }
 
     /// A new state file is taken for a first start. spec: use-9

@@ -64,6 +64,8 @@ pub(super) struct Follower {
     events: Option<Arc<Events>>,
     /// Whether a later version was awaited at the last look.
     could_compare: bool,
+    /// Since when its source has failed.
+    stale_since: Option<Instant>,
 }
 
 impl Follower {
@@ -80,6 +82,7 @@ impl Follower {
             log: Log::new(lookup, events.clone()),
             events,
             could_compare: false,
+            stale_since: None,
             store: Store::new(lookup, reader.fingerprint()),
             reader,
             list: Arc::clone(lookup.list),
@@ -203,7 +206,7 @@ impl Follower {
 
     pub(super) fn step(&mut self, feed: &mut Feed, now: Instant) {
         if let (Some(events), true) = (&self.events, self.list.take_miss()) {
-            events.history().rules.note_miss(self.name());
+            events.history().rules.note_miss(self.name(), 0);
         }
         self.adopt();
         self.sync_former();
@@ -239,6 +242,12 @@ impl Follower {
         };
         if confirmed_ms >= self.started_ms || !is_early {
             self.set_has_old_copy(false);
+        }
+        if failure.is_some() || self.record.error.is_some() {
+            self.stale_since.get_or_insert(now);
+            self.list.unknown_keys.open();
+        } else if is_current && self.stale_since.take().is_some() {
+            self.list.unknown_keys.close();
         }
         self.publish(confirmed_ms, failure);
         if self.list.is_missing() && is_settled && !self.awaits {
@@ -337,7 +346,22 @@ impl Follower {
         }
     }
 
+    /// Reports a lapse if these entries bring a key that the stale ones have missed. spec: use-14
+    fn note_late_keys(&self, entries: &Snapshot) {
+        let (Some(events), Some(since), Some(old)) =
+            (&self.events, self.stale_since, self.list.snapshot())
+        else {
+            return;
+        };
+        let is_late = |key| self.list.unknown_keys.may_have(key) && old.get(key).is_none();
+        if entries.keys(0).any(|(key, _)| is_late(key)) {
+            let stale_s = since.elapsed().as_secs() + 1;
+            events.history().rules.note_miss(self.name(), stale_s);
+        }
+    }
+
     fn activate(&mut self, entries: Snapshot) {
+        self.note_late_keys(&entries);
         let is_polled = self
             .list
             .source

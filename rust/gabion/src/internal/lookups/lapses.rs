@@ -37,6 +37,7 @@ fn id_of(lapse: Lapse<'_>, at_s: u64) -> Key {
 /// The requests that have found no entry because this member lacked a lookup's whole list.
 #[derive(Default)]
 pub(super) struct Misses {
+    lookup: String,
     first_s: Option<u64>,
     last_s: u64,
     /// The end of the lapse that the node has.
@@ -44,23 +45,43 @@ pub(super) struct Misses {
 }
 
 impl Misses {
-    /// Takes note of new ones. Returns whether the node should learn of them now.
-    pub(super) fn collect(&mut self, tracked: &Tracked, notes: &RuleNotes, now_s: u64) -> bool {
-        if notes.take_miss(&tracked.name) {
-            self.first_s.get_or_insert(now_s.saturating_sub(NOTICE_S));
-            self.last_s = now_s;
+    pub(super) fn of(lookup: &str) -> Self {
+        Misses {
+            lookup: lookup.to_owned(),
+            ..Misses::default()
         }
+    }
+
+    /// Takes note of new ones.
+    pub(super) fn collect(&mut self, notes: &RuleNotes, now_s: u64) {
+        let Some(age_s) = notes.take_miss(&self.lookup) else {
+            return;
+        };
+        // Each time that a list was stale is a lapse of its own.
+        if age_s > 0 || self.first_s.is_none() {
+            self.first_s = Some(now_s.saturating_sub(age_s + NOTICE_S));
+            self.told_s = 0;
+        }
+        self.last_s = now_s;
+    }
+
+    /// Whether the exports of a lookup need the node to learn of them now.
+    pub(super) fn is_due(&self, tracked: &Tracked) -> bool {
         tracked.is_later(self.last_s, self.told_s)
     }
 
-    pub(super) fn exchange(&mut self, pairs: &mut Pairs<'_>, tracked: &Tracked, notes: &RuleNotes) {
-        let lapse = Lapse::WithoutList(&tracked.name);
-        if let Some(first_s) = self.first_s {
-            if tracked.is_later(self.last_s, self.told_s) {
-                let span = (self.last_s, first_s);
-                pairs.raise(tracked.kept_s, LAPSES, id_of(lapse, first_s), span);
-                self.told_s = self.last_s;
-            }
+    pub(super) fn exchange(&mut self, pairs: &mut Pairs<'_>, all: &[&Tracked], notes: &RuleNotes) {
+        let lapse = Lapse::WithoutList(&self.lookup);
+        let is_due = all.iter().any(|tracked| self.is_due(tracked));
+        if let (Some(first_s), true) = (self.first_s, is_due) {
+            let kept_s = all.iter().map(|tracked| tracked.kept_s).fold(0, u64::max);
+            pairs.raise(
+                kept_s,
+                LAPSES,
+                id_of(lapse, first_s),
+                (self.last_s, first_s),
+            );
+            self.told_s = self.last_s;
         }
         publish(pairs, lapse, notes);
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use gabion_driver::internal::{FormerKeys, KnownKeys, StateLoss};
 use gabion_node::Node;
-use gabion_rule::internal::lists::{Departure, Departures};
+use gabion_rule::internal::lists::{list_of, Departure, Departures};
 use gabion_rule::internal::secret;
 use gabion_rule::{flag_name, CounterIdentity, Key, KeyHasher, RuleTable};
 use gabion_wire::internal::FormerKey;
@@ -30,7 +30,6 @@ struct Lookup {
     tracked: Tracked,
     versions: Versions,
     arrivals: Arrivals,
-    misses: Misses,
     /// The set after the last exchange.
     exchanged: Arc<Departures>,
 }
@@ -38,6 +37,8 @@ struct Lookup {
 struct Exchange {
     hasher: KeyHasher,
     lookups: Vec<Lookup>,
+    /// Of every list, since a price can come from one that is not exported.
+    misses: Vec<Misses>,
     events: Option<Arc<Events>>,
     /// The node's revision after the last exchange.
     revision: u64,
@@ -50,21 +51,22 @@ pub fn former_keys(
     hasher: &KeyHasher,
     events: Option<Arc<Events>>,
 ) -> Box<dyn FormerKeys> {
-    let attributes = rules.attributes().attributes().iter();
+    let attributes = rules.attributes().attributes();
     let notes = events.as_ref().map(|own| &own.history().rules);
     let started_ns = events.as_ref().map_or(0, |own| own.history().started_ns());
-    let lookups = attributes.filter_map(|attribute| {
+    let lists = attributes.iter().filter(|own| list_of(own).is_some());
+    let lookups = attributes.iter().filter_map(|attribute| {
         Some(Lookup {
             tracked: Tracked::of(rules, attribute)?,
             versions: Versions::of(attribute, notes.and_then(|own| own.joined(&attribute.name))),
             arrivals: Arrivals::of(attribute, started_ns / SECOND_NS),
-            misses: Misses::default(),
             exchanged: Arc::default(),
         })
     });
     Box::new(Exchange {
         hasher: hasher.clone(),
         lookups: lookups.collect(),
+        misses: lists.map(|own| Misses::of(&own.name)).collect(),
         events,
         revision: 0,
         due_s: 0,
@@ -83,10 +85,11 @@ impl FormerKeys for Exchange {
         for lookup in &mut self.lookups {
             set_clock(&lookup.tracked.former, now_ns);
             is_due |= lookup.is_due(now_s);
-            if let Some(events) = &self.events {
-                is_due |= lookup
-                    .misses
-                    .collect(&lookup.tracked, &events.history().rules, now_s);
+        }
+        if let Some(events) = &self.events {
+            for misses in &mut self.misses {
+                misses.collect(&events.history().rules, now_s);
+                is_due |= self.lookups.iter().any(|own| misses.is_due(&own.tracked));
             }
         }
         if !is_due && self.revision == node.former_keys_revision() && now_s < self.due_s {
@@ -97,17 +100,13 @@ impl FormerKeys for Exchange {
         for lookup in &mut self.lookups {
             known.push(lookup.exchange(&self.hasher, &names, node, now_s));
             let Lookup {
-                tracked,
-                versions,
-                misses,
-                ..
+                tracked, versions, ..
             } = lookup;
             let unseen = versions.exchange(&mut Pairs { node, now_s }, tracked);
             if let Some(events) = &self.events {
                 let notes = &events.history().rules;
                 notes.set_unseen(&tracked.name, unseen);
                 notes.set_joined(&tracked.name, versions.joined());
-                misses.exchange(&mut Pairs { node, now_s }, tracked, notes);
             }
         }
         if let Some(events) = &self.events {
@@ -115,9 +114,14 @@ impl FormerKeys for Exchange {
                 let pairs = &mut Pairs { node, now_s };
                 exchange_unsaved(pairs, loss.unsaved_s.as_ref(), kept_s, events.history());
             }
+            let lookups = &Vec::from_iter(self.lookups.iter().map(|own| &own.tracked));
+            let notes = &events.history().rules;
+            for misses in &mut self.misses {
+                misses.exchange(&mut Pairs { node, now_s }, lookups, notes);
+            }
             let round = coverage::Round {
-                lookups: &Vec::from_iter(self.lookups.iter().map(|own| &own.tracked)),
-                notes: &events.history().rules,
+                lookups,
+                notes,
                 pairs: Pairs { node, now_s },
                 has_lost_state: loss.is_rejected,
             };

@@ -99,3 +99,57 @@ fn hits_that_could_not_be_saved_are_a_gap_unless_a_peer_has_kept_them() {
         }
     }
 }
+
+#[test]
+fn a_stale_list_is_a_gap_only_if_it_has_missed_a_new_key() {
+    for (key, is_missed) in [("stranger", false), ("k3", true)] {
+        let home = directory(&[("plans.csv", LIST)]);
+        let mut member = launch(&home, &noon(0), &config(&home));
+        member.hit("d key=k1");
+        home.replace("plans.csv", &format!("{LIST}k3,\"acme\n"));
+        wait_for("the refusal", || {
+            member.snapshot()["lookups"][0]["error"].is_string()
+        });
+        member.hit(&format!("d key={key}"));
+        home.replace("plans.csv", &format!("{LIST}k3,acme\n"));
+        member.wait_state("/lookups/0/keys", 3);
+        member.shut_down();
+
+        let member = launch(&home, &noon(1), &config(&home));
+        if is_missed {
+            assert_eq!(gaps(&member, &["--previous"]).0, ["lookup_missing"]);
+        } else {
+            complete(&member, "previous");
+        }
+    }
+}
+
+#[test]
+fn a_missing_price_moves_the_start_of_a_billing_cycle_s_count() {
+    let prices = "model,price\nsmall,1\nlarge,9\n";
+    let home = directory(&[
+        ("plans.csv", LIST),
+        ("prices.csv", &prices.replace('9', "\"9")),
+    ]);
+    let lookup = "  price: {lookup: {from: model, column: price, file: prices.csv, copy_dir: .}}";
+    let config = config(&home)
+        .replace("limits:", &format!("{lookup}\nlimits:"))
+        .replace(
+            "rate: 9r/d",
+            "rate: 90r/70d, bucket: 10d, cost: {rows: price}",
+        );
+    let since = |member: &Member| {
+        let page = member.json("GET /usage?rule=keys&entry=key=k1", 200);
+        page["counted_since"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned()
+    };
+    let mut member = launch(&home, &noon(0), &config);
+    member.hit("d key=k1,rows=1,model=small");
+    member.shut_down();
+    let member = launch(&home, &noon(1), &config);
+    wait_for("the first start", || since(&member).contains("-03-01T"));
+    member.hit("d key=k1,rows=1,model=large");
+    wait_for("the lapse", || since(&member).contains("-03-02T"));
+}

@@ -7,7 +7,7 @@ use gabion_table::Mem as _;
 
 use super::{RuleNotes, SLOT_WORDS};
 
-/// Set until the gossip thread has noticed a miss.
+/// One more than the age of a miss, until the gossip thread has noticed it.
 const HAS_MISSED: usize = 1;
 /// Each has the first second in its upper half, and the last in its lower.
 const SPANS: Range<usize> = 2..SLOT_WORDS;
@@ -31,17 +31,17 @@ impl Lapse<'_> {
 }
 
 impl RuleNotes {
-    /// Notes that a request has found no entry for lack of the whole list.
-    pub(crate) fn note_miss(&self, lookup: &str) {
+    /// Notes that a request has found no entry for lack of the whole list, up to `age_s` ago.
+    pub(crate) fn note_miss(&self, lookup: &str, age_s: u64) {
         if let Some(at) = self.claim(Lapse::WithoutList(lookup).id()) {
-            self.0.swap(at + HAS_MISSED, 1);
+            self.0.swap(at + HAS_MISSED, age_s + 1);
         }
     }
 
-    /// Whether one has since the last call.
-    pub(crate) fn take_miss(&self, lookup: &str) -> bool {
-        let at = self.claim(Lapse::WithoutList(lookup).id());
-        at.is_some_and(|at| self.0.swap(at + HAS_MISSED, 0) != 0)
+    /// The age of one that was noted since the last call.
+    pub(crate) fn take_miss(&self, lookup: &str) -> Option<u64> {
+        let at = self.claim(Lapse::WithoutList(lookup).id())?;
+        self.0.swap(at + HAS_MISSED, 0).checked_sub(1)
     }
 
     /// The latest spans are joined if there are too many.

@@ -125,7 +125,7 @@ pub(super) struct Ideal {
     pub(super) departures: BTreeMap<String, Departure>,
     pub(super) has_reset_a_rule: bool,
     pub(super) is_list_broken: bool,
-    /// Whether a member has started with only the good rows of a faulty list.
+    /// Whether a member may have lacked keys, since it started or the list changed during a fault.
     pub(super) has_had_partial_list: bool,
     pub(super) flag: Option<bool>,
     pub(super) cut: Option<[Member; 2]>,

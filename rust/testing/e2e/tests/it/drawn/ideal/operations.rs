@@ -47,6 +47,7 @@ impl Ideal {
                     }
                 }
                 self.billed.extend(self.customers.keys().cloned());
+                self.has_had_partial_list |= self.is_list_broken;
                 self.is_list_broken = false;
                 require(self.follows_list() && !self.customers.is_empty())
             }

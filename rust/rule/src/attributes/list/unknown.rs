@@ -1,0 +1,62 @@
+//! Remembers which keys requests have sought in vain while a list was stale. spec: use-14
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::OnceLock;
+
+use siphasher::sip::SipHasher13;
+
+/// The filter takes 32 KiB. With 10,000 keys, it mistakes about one in 700 others for one of them.
+const WORDS: usize = 4_096;
+const BITS_PER_KEY: usize = 4;
+
+/// A Bloom filter, which takes keys only while it is open. Its words publish no other memory.
+#[derive(Debug, Default)]
+pub struct UnknownKeys {
+    is_open: AtomicBool,
+    words: OnceLock<Vec<AtomicU64>>,
+}
+
+impl UnknownKeys {
+    /// Starts to take keys.
+    pub fn open(&self) {
+        self.words
+            .get_or_init(|| (0..WORDS).map(|_| AtomicU64::new(0)).collect());
+        self.is_open.store(true, Relaxed);
+    }
+
+    /// Forgets all keys, and takes no more.
+    pub fn close(&self) {
+        self.is_open.store(false, Relaxed);
+        for word in self.words.get().into_iter().flatten() {
+            word.store(0, Relaxed);
+        }
+    }
+
+    /// A key's word, and its bits there.
+    #[cold]
+    fn place(&self, key: &[u8]) -> Option<(&AtomicU64, u64)> {
+        let [low, high, rest @ ..] = SipHasher13::new().hash(key).to_le_bytes();
+        let at = usize::from(u16::from_le_bytes([low, high])) % WORDS;
+        let bits = rest.iter().take(BITS_PER_KEY).map(|byte| 1 << (byte % 64));
+        Some((
+            self.words.get()?.get(at)?,
+            bits.fold(0, |all, bit| all | bit),
+        ))
+    }
+
+    #[inline]
+    pub(super) fn add(&self, key: &[u8]) {
+        if !self.is_open.load(Relaxed) {
+            return;
+        }
+        if let Some((word, bits)) = self.place(key) {
+            word.fetch_or(bits, Relaxed);
+        }
+    }
+
+    /// Whether a request has probably had this key.
+    pub fn may_have(&self, key: &[u8]) -> bool {
+        self.place(key)
+            .is_some_and(|(word, bits)| word.load(Relaxed) & bits == bits)
+    }
+}
