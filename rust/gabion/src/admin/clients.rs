@@ -153,8 +153,16 @@ pub(super) fn holding(admin: &impl Admin, address: IpAddr, reader: Reader) -> Op
 /// The banned network that has the address in a key.
 pub(super) fn ban_around(admin: &impl Admin, entries: &Descriptor) -> Option<String> {
     let network = entries.iter().find_map(|(_, value)| network_in(value))?;
-    let held = holding(admin, network.first(), Reader::Trusted)?;
-    (held.state == state_of(Kind::Ban)).then_some(held.network)
+    let held = holding(admin, network.first(), Reader::Trusted);
+    if let Some(held) = held.filter(|held| held.state == state_of(Kind::Ban)) {
+        return Some(held.network);
+    }
+    // A key can be a network, as an IPv6 client's is, with a banned address in it.
+    let mut all = Clients::of(admin)?.active().into_iter();
+    let (inside, _) = all.find(|(own, manual)| {
+        manual.kind == Kind::Ban && own.overlaps(network) && own.first() > network.first()
+    })?;
+    Some(inside.to_string())
 }
 
 /// Says that the client of a key whose own ban has ended is still denied, if it is.

@@ -1,7 +1,7 @@
 //! Says whether a ban of a key under a rule would stop that key's requests. spec: ban-20
 
 use gabion_rule::internal::attributes::{excludes, with_given};
-use gabion_rule::{Context, Dropped, FlagStates, Matching, Mode, RuleIdx};
+use gabion_rule::{Context, Dropped, FlagStates, Matching, Mode, Rule, RuleIdx};
 use gabion_table::Mem;
 
 use super::known::id_in;
@@ -18,6 +18,7 @@ pub(super) fn why_ban_is_idle<A: Admin>(
 ) -> Option<String> {
     let why = match limit.rule?.mode {
         Mode::Disabled => "is disabled",
+        _ if lacks_value(limit.rule?, entries) => "does not apply to a request with an empty value",
         _ if is_excluded(admin, limit, entries) == Some(true) => {
             "has conditions under which it does not apply to this key"
         }
@@ -26,6 +27,16 @@ pub(super) fn why_ban_is_idle<A: Admin>(
         _ => return None,
     };
     Some(format!("rule {} {why}", limit.name))
+}
+
+/// Whether a part of the key is empty, which a request's attribute never is.
+fn lacks_value(rule: &Rule, entries: &Descriptor) -> bool {
+    let mut required = rule
+        .descriptors
+        .iter()
+        .filter(|part| part.fallback.is_none());
+    let entries = borrowed(entries);
+    rule.matching == Matching::Request && required.any(|part| entries.contains(&(&part.key, b"")))
 }
 
 /// Whether the rule's conditions leave out every request with these entries.

@@ -279,10 +279,27 @@ fn a_key_is_spelt_as_requests_spell_it_or_is_refused() {
         ("net 192.0.0.0/16", "a network of several keys"),
         ("net ann", "not an address"),
         ("few bob", "does not apply to this key"),
+        ("closed user=", "with an empty value"),
         ("closed bob", "would change nothing"),
     ] {
         with_cli(&member, &format!("ban {key} --for 1h"), failure).assert_contains(error);
     }
+}
+
+// spec: ban-22
+#[test]
+fn the_exemption_of_a_key_names_a_banned_address_in_it() {
+    let member = Member::start(BEHIND_PROXY);
+    cli(&member, "ban 2001:db8:55::5 --for 1h");
+    cli(&member, "exempt net 2001:db8:55::5 --for 1h").assert_contains("comes first");
+    assert!(!cli(&member, "exempt net 2001:db8:56::5 --for 1h").contains("comes first"));
+}
+
+#[test]
+fn a_reload_says_that_another_prefix_gives_new_keys() {
+    let member = Member::start(BEHIND_PROXY);
+    member.reload(&BEHIND_PROXY.replace("ipv4_prefix: 24", "ipv4_prefix: 16"));
+    member.log_line("gives clients new keys");
 }
 
 #[test]
