@@ -10,6 +10,7 @@ permissions:
 jobs:
   packages:
     strategy:
+      fail-fast: false
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
@@ -38,6 +39,7 @@ jobs:
 
   ubuntu-and-images:
     strategy:
+      fail-fast: false
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
@@ -45,8 +47,10 @@ jobs:
       - uses: actions/checkout@v4
       - uses: ./.github/setup
       - uses: bazel-contrib/setup-bazel@0.14.0
+      # Without its source, the nginx image would get an older server.
+      - run: ./tools/verify-sources
       - run: ./tools/matrix ubuntu-24.04
-      - run: bazel build --config=release //images:gabiond //images:nginx //images:envoy-module
+      - run: bazel test --config=release //images/...
       - run: |
           mkdir dist && cp target/nginx-matrix/*.{deb,tar.gz} dist
           version="${GITHUB_REF_NAME#v}"
