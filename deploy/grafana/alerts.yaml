@@ -246,7 +246,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.instance }} and its peers differ in a rule"
-      description: They can limit a client differently. The status names the rule and the peer.
+      description: They can limit a client differently. The status names the rule and the peer. Only the console finds a rule with another window or key.
   - alert: GabionGossipRestarts
     expr: increase(gabion_gossip_errors_total{kind="restart"}[30m]) > 0
     labels: {severity: warning}
