@@ -34,6 +34,8 @@ pub trait Source<'r> {
     }
 
     /// False for the attributes of an operator's question.
+    ///
+    /// Unstable.
     #[doc(hidden)]
     fn is_for_request(&self) -> bool {
         true
