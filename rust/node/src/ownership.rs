@@ -287,8 +287,8 @@ impl Ownership {
 
     /// Ends the oldest grant of a counter that any member holds until it is reported.
     pub fn report(&mut self, counter: Counter, how: Ending, books: &mut dyn Books, times: Times) {
-        let (_, _, mut step) = self.parts(books, times);
-        asker::report(counter, how, &mut step);
+        let (asker, _, mut step) = self.parts(books, times);
+        asker.report(counter, how, &mut step);
     }
 
     /// Sends peers the weights of these ids, where they have changed.

@@ -162,14 +162,6 @@ fn release(id: u64, counter: Counter, how: Ending, step: &mut Step<'_>) -> Messa
     }
 }
 
-/// Ends the oldest shared grant of a counter. spec: exa-10
-pub(super) fn report(counter: Counter, how: Ending, step: &mut Step<'_>) {
-    if let Some(owner) = step.roster.owner(counter) {
-        let message = release(0, counter, how, step);
-        send(step.out, owner, message);
-    }
-}
-
 fn reading(claim: &Claim, used: u64, reset_ns: u64) -> Reading {
     let remaining = u64::from(claim.limit).saturating_sub(used);
     Reading {
@@ -421,8 +413,21 @@ impl Asker {
             // A grant stands in for the one that its report was for only if it gets a report too.
             let kept = if how == Ending::Running { 1 } else { 0 };
             for _ in kept..ask.reports {
-                report(ask.claim.counter, Ending::Unused, step);
+                self.report(ask.claim.counter, Ending::Unused, step);
             }
+        }
+    }
+
+    /// Ends the oldest shared grant of a counter. Without an owner, only this member's are known.
+    /// spec: exa-10
+    pub(super) fn report(&mut self, counter: Counter, how: Ending, step: &mut Step<'_>) {
+        if let Some(owner) = step.roster.owner(counter) {
+            let message = release(0, counter, how, step);
+            return send(step.out, owner, message);
+        }
+        let mut running = self.asks.iter().filter(|(_, ask)| ask.is_running);
+        if let Some((&at, _)) = running.find(|(_, ask)| ask.claim.counter == counter) {
+            self.withdraw(at, how, step);
         }
     }
 

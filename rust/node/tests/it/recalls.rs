@@ -1,8 +1,9 @@
-//! Waiters keep their places when nginx changes its leader. spec: que-8
+//! Waiters keep their places when nginx changes its leader, and a member that starts loses no
+//! report. spec: que-8, exa-10
 
 use std::collections::BTreeSet;
 
-use gabion_admit::exact::{Claim, Counter, Hold, Timeout};
+use gabion_admit::exact::{Claim, Counter, Ending, Hold, Timeout};
 use gabion_admit::internal::queue::{mark_id, Place, Queueing};
 use gabion_admit::{Reading, Verdict};
 use gabion_node::internal::Waiter;
@@ -123,4 +124,23 @@ fn a_new_leader_keeps_the_last_ones_marks_for_a_moment() {
     next.run(100);
     assert!(next.slots.0.is_empty());
     assert!(Leader::new(Slots([5].into())).slots.0.is_empty());
+}
+
+#[test]
+fn a_report_ends_a_grant_while_its_key_has_no_owner() {
+    let times = Leader::new(Slots::default()).times;
+    let books = &mut Slots::default();
+    let mut starting = Ownership::default();
+    starting.restart(1, [RULE].into());
+    for (ticket, own) in [(1, key(2)), (2, key(1)), (3, key(1))] {
+        let claim = Claim {
+            counter: (RULE, own),
+            hits: 1,
+            limit: 5,
+            hold: Hold::Report,
+        };
+        starting.run((ticket, 0), claim, books, times);
+    }
+    starting.report((RULE, key(1)), Ending::Unused, books, times);
+    assert_eq!(starting.take_reported(), [(2, 0)]);
 }

@@ -4,7 +4,7 @@ use gabion_admit::exact::{Ending, Ruling};
 use gabion_admit::Verdict;
 use gabion_wire::Message;
 
-use super::{reading, report, Ask, Asker, ClaimId};
+use super::{reading, Ask, Asker, ClaimId};
 use crate::ownership::{ask_id, Step};
 
 /// What an owner has said about an ask.
@@ -75,7 +75,7 @@ impl Asker {
         let Some(&at) = self.by_id.get(&id) else {
             if let Some(&counter) = self.withdrawn.get(&id) {
                 // The grant had ended anyway, so the report must end another.
-                report(counter, Ending::Unused, step);
+                self.report(counter, Ending::Unused, step);
             }
             return;
         };
