@@ -21,11 +21,11 @@ use crate::admin::keys::peers_with;
 use crate::exact::report::Exactness;
 use crate::instance::{Instance, Limit, State, Summary};
 use crate::internal::events::{Events, Failure};
+use crate::internal::history::left_out;
 use crate::internal::lookups::{self, WITHOUT_COPY};
 use crate::internal::survey::Survey;
 use crate::internal::unmatched::never_matched;
 use crate::pipeline::internal::activity::UNMATCHED_MIN;
-use crate::stats::LEFT_OUT;
 
 /// The most names in one sentence.
 const NAMES_SHOWN: usize = 3;
@@ -100,8 +100,7 @@ pub(super) fn peers_with_other_rules(gossip: &Value) -> Vec<&str> {
 
 /// How many requests a rule has left out for this reason.
 fn skipped(limit: &Limit<'_, impl Mem>, reason: &str) -> Option<u64> {
-    let mut counts = LEFT_OUT.into_iter().zip(limit.state.counts.left_out);
-    counts.find_map(|(own, count)| (own == reason).then_some(count))
+    left_out(&limit.state.counts, reason)
 }
 
 /// Some peers, and some rules or lookups that are amiss at them.

@@ -9,6 +9,7 @@ use gabion_table::{Mem as _, RawMem};
 
 use super::raise;
 pub(crate) use lapses::Lapse;
+pub(crate) use presence::left_out;
 
 /// One in this many requests without a key is noted.
 pub(crate) const ABSENT_STEP: u64 = 32;

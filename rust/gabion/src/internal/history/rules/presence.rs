@@ -17,11 +17,16 @@ pub(crate) struct Presence {
     pub(crate) without_key: u64,
 }
 
+/// The requests that a rule has left out for one of the reasons in [`LEFT_OUT`].
+pub(crate) fn left_out(counts: &RuleCounts, reason: &str) -> Option<u64> {
+    let mut all = LEFT_OUT.into_iter().zip(counts.left_out);
+    all.find_map(|(own, count)| (own == reason).then_some(count))
+}
+
 impl RuleNotes {
     /// Those in `counts`, and those that were carried over for the counters with this name.
     pub(crate) fn presence(&self, name: u64, counts: &RuleCounts) -> Presence {
-        let mut left_out = LEFT_OUT.into_iter().zip(counts.left_out);
-        let absent = left_out.find_map(|(reason, count)| (reason == "absent").then_some(count));
+        let absent = left_out(counts, "absent");
         let decided = counts.allowed + counts.denied + counts.would_deny;
         Presence {
             with_key: self.get(name ^ TAG, WITH_KEY) + decided,
