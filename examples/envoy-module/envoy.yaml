@@ -79,7 +79,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: module
-          image: localhost/gabion/envoy-module:0.3.0
+          image: localhost/gabion/envoy-module:0.4.0
           securityContext: &restricted
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
