@@ -25,13 +25,14 @@ mod reader;
 mod report;
 mod returns;
 mod sharing;
+mod staleness;
 mod text;
 #[cfg(feature = "lookup-url")]
 mod trust;
 mod versions;
 
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
 use gabion_rule::attributes::{Attribute, Attributes};
@@ -42,6 +43,7 @@ use gabion_rule::{Place, RuleTable};
 use serde_json_path::JsonPath;
 
 use super::events::Events;
+use crate::sync::lock;
 use feed::Feed;
 use follower::Follower;
 use former::FormerFile;
@@ -53,6 +55,7 @@ pub use once::{load_once, Loaded, Sources};
 use reader::Reader;
 pub use report::{failures, json, report_invalid_limit};
 pub use sharing::former_keys;
+use staleness::Staleness;
 
 /// How often a thread looks at its source and at the copies on disk.
 const TICK: Duration = super::watch::EVERY;
@@ -83,6 +86,7 @@ pub enum Occasion {
 pub struct Followers {
     /// One for each source. A message has its thread take the copies on disk.
     wakers: Vec<mpsc::SyncSender<()>>,
+    staleness: Vec<Arc<Mutex<Staleness>>>,
     _sharing: Option<mpsc::Sender<()>>,
 }
 
@@ -97,6 +101,7 @@ impl Followers {
         events: Option<&Arc<Events>>,
     ) -> Followers {
         let mut groups: Vec<Group> = Vec::new();
+        let mut staleness = Vec::new();
         for lookup in followed(rules.attributes().attributes()) {
             if lookup.list.status().is_final {
                 continue;
@@ -110,6 +115,7 @@ impl Followers {
             let spare = handoff.and_then(|handoff| handoff.spare_of(lookup.name));
             let former = FormerFile::new(rules, lookup);
             let follower = Follower::open(lookup, reader, spare, former, occasion, events.cloned());
+            staleness.push(Arc::clone(&follower.staleness));
             groups[at].followers.push(follower);
         }
         let (settled, all_settled) = mpsc::channel::<()>();
@@ -132,7 +138,15 @@ impl Followers {
         let _ = all_settled.recv_timeout(patience);
         Followers {
             wakers,
+            staleness,
             _sharing: sharing,
+        }
+    }
+
+    /// Saves the keys that stale lists have lacked, for the followers that come after these.
+    pub fn hand_over(&self) {
+        for staleness in &self.staleness {
+            lock(staleness).save();
         }
     }
 

@@ -217,6 +217,7 @@ impl<P: Policy> Runtime<P> {
     pub fn shutdown(&self, timeout: Duration) -> bool {
         self.start_draining();
         let left = self.leave(timeout);
+        lock(&self.installed).followers.hand_over();
         self.events().flush(timeout);
         left
     }

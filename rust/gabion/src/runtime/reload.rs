@@ -170,6 +170,7 @@ impl<P: Policy> Runtime<P> {
         let events = &self.registry.events;
         events.configure(rules);
         let patience = self.lookup_patience;
+        installed.followers.hand_over();
         installed.followers =
             Followers::start(rules, Occasion::Reload, patience, None, Some(events));
         let mut notices = setup.notices.clone();

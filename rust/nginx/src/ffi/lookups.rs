@@ -116,6 +116,13 @@ pub(super) fn take_copies() {
     }
 }
 
+/// See [`Followers::hand_over`].
+pub(super) fn hand_over() {
+    if let Some(followers) = &*lock(&FOLLOWERS) {
+        followers.hand_over();
+    }
+}
+
 /// Whether this process follows a configuration's lookups.
 pub(super) fn is_following() -> bool {
     lock(&FOLLOWERS).is_some()

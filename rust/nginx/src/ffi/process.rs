@@ -132,6 +132,7 @@ pub(super) extern "C" fn exit_process(cycle: Cycle<'_>) {
             upkeep::release_own(ready);
         }
         Role::Serving.give_up();
+        lookups::hand_over();
         collect_charges(ready);
         stop(|drain| {
             while !Process::now().is_terminating && drain.is_needed() {

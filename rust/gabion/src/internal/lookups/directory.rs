@@ -54,6 +54,7 @@ pub(super) enum Lock {
     Unavailable(io::Error),
 }
 
+#[derive(Debug)]
 pub(super) struct Directory(PathBuf);
 
 impl Directory {
@@ -137,6 +138,7 @@ impl Directory {
 }
 
 /// A file, and its fingerprint when it was last read.
+#[derive(Debug)]
 pub(super) struct Watched {
     path: PathBuf,
     seen: Option<[u64; 6]>,

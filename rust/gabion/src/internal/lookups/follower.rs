@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use gabion_rule::internal::lists::{Followed, List, Snapshot, Status};
@@ -15,8 +15,10 @@ use super::handoff::Spare;
 use super::log::Log;
 use super::poller::Need;
 use super::reader::{Reader, Reading, Refusal};
+use super::staleness::Staleness;
 use super::{unix_ms, Occasion};
 use crate::internal::events::Events;
+use crate::sync::lock;
 
 /// How long a member without a copy is not ready, once it has tried the source.
 const GRACE: Duration = Duration::from_secs(15);
@@ -64,8 +66,8 @@ pub(super) struct Follower {
     events: Option<Arc<Events>>,
     /// Whether a later version was awaited at the last look.
     could_compare: bool,
-    /// Since when its source has failed.
-    stale_since: Option<Instant>,
+    /// Shared with whoever ends the following, since this thread may be held up by a poll.
+    pub(super) staleness: Arc<Mutex<Staleness>>,
 }
 
 impl Follower {
@@ -82,7 +84,7 @@ impl Follower {
             log: Log::new(lookup, events.clone()),
             events,
             could_compare: false,
-            stale_since: None,
+            staleness: Arc::new(Mutex::new(Staleness::new(lookup))),
             store: Store::new(lookup, reader.fingerprint()),
             reader,
             list: Arc::clone(lookup.list),
@@ -244,10 +246,9 @@ impl Follower {
             self.set_has_old_copy(false);
         }
         if failure.is_some() || self.record.error.is_some() {
-            self.stale_since.get_or_insert(now);
-            self.list.unknown_keys.open();
-        } else if is_current && self.stale_since.take().is_some() {
-            self.list.unknown_keys.close();
+            lock(&self.staleness).go_on();
+        } else if is_current {
+            lock(&self.staleness).end();
         }
         self.publish(confirmed_ms, failure);
         if self.list.is_missing() && is_settled && !self.awaits {
@@ -348,14 +349,10 @@ impl Follower {
 
     /// Reports a lapse if these entries bring a key that the stale ones have missed. spec: use-14
     fn note_late_keys(&self, entries: &Snapshot) {
-        let (Some(events), Some(since), Some(old)) =
-            (&self.events, self.stale_since, self.list.snapshot())
-        else {
+        let (Some(events), Some(old)) = (&self.events, self.list.snapshot()) else {
             return;
         };
-        let is_late = |key| self.list.unknown_keys.may_have(key) && old.get(key).is_none();
-        if entries.keys(0).any(|(key, _)| is_late(key)) {
-            let stale_s = since.elapsed().as_secs() + 1;
+        if let Some(stale_s) = lock(&self.staleness).lapse_s(&old, entries) {
             events.history().rules.note_miss(self.name(), stale_s);
         }
     }

@@ -125,6 +125,39 @@ fn a_stale_list_is_a_gap_only_if_it_has_missed_a_new_key() {
 }
 
 #[test]
+fn the_keys_that_a_stale_list_has_missed_outlast_a_reload_and_a_restart() {
+    for is_restart in [false, true] {
+        for (key, is_missed) in [("stranger", false), ("k3", true)] {
+            let repaired = format!("{LIST}k3,acme\n");
+            let home = directory(&[("plans.csv", LIST), ("other.csv", &repaired)]);
+            let mut member = launch(&home, &noon(0), &config(&home));
+            member.hit("d key=k1");
+            home.replace("plans.csv", &format!("{LIST}k3,\"acme\n"));
+            wait_for("the refusal", || {
+                member.snapshot()["lookups"][0]["error"].is_string()
+            });
+            member.hit(&format!("d key={key}"));
+            let config = config(&home).replace("plans.csv", "other.csv");
+            if is_restart {
+                member.shut_down();
+                member = launch(&home, &noon(0), &config);
+            } else {
+                home.replace("gabiond.yaml", &format!("{PORTS}{config}"));
+            }
+            member.wait_state("/lookups/0/keys", 3);
+            member.shut_down();
+
+            let member = launch(&home, &noon(1), &config);
+            if is_missed {
+                assert_eq!(gaps(&member, &["--previous"]).0, ["lookup_missing"]);
+            } else {
+                complete(&member, "previous");
+            }
+        }
+    }
+}
+
+#[test]
 fn a_missing_price_moves_the_start_of_a_billing_cycle_s_count() {
     let prices = "model,price\nsmall,1\nlarge,9\n";
     let home = directory(&[

@@ -27,9 +27,32 @@ impl UnknownKeys {
     /// Forgets all keys, and takes no more.
     pub fn close(&self) {
         self.is_open.store(false, Relaxed);
-        for word in self.words.get().into_iter().flatten() {
+        for word in self.words() {
             word.store(0, Relaxed);
         }
+    }
+
+    /// Its bits, for another filter to [merge](Self::merge).
+    pub fn to_words(&self) -> Vec<u64> {
+        self.words().iter().map(|word| word.load(Relaxed)).collect()
+    }
+
+    /// Takes the keys of another filter, if this one has been opened.
+    pub fn merge(&self, other: &[u64]) {
+        for (word, bits) in self.words().iter().zip(other) {
+            word.fetch_or(*bits, Relaxed);
+        }
+    }
+
+    /// Whether another filter has all of its keys.
+    pub fn is_within(&self, other: &[u64]) -> bool {
+        let other = other.iter().copied().chain(std::iter::repeat(0));
+        let mut pairs = self.words().iter().zip(other);
+        pairs.all(|(word, bits)| word.load(Relaxed) & !bits == 0)
+    }
+
+    fn words(&self) -> &[AtomicU64] {
+        self.words.get().map_or(&[], Vec::as_slice)
     }
 
     /// A key's word, and its bits there.
@@ -38,10 +61,7 @@ impl UnknownKeys {
         let [low, high, rest @ ..] = SipHasher13::new().hash(key).to_le_bytes();
         let at = usize::from(u16::from_le_bytes([low, high])) % WORDS;
         let bits = rest.iter().take(BITS_PER_KEY).map(|byte| 1 << (byte % 64));
-        Some((
-            self.words.get()?.get(at)?,
-            bits.fold(0, |all, bit| all | bit),
-        ))
+        Some((self.words().get(at)?, bits.fold(0, |all, bit| all | bit)))
     }
 
     #[inline]

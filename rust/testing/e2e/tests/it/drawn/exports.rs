@@ -45,7 +45,7 @@ impl Reports<'_> {
                         || row["used"] == 0
                 })
             }
-            "lookup_missing" => self.ideal.has_had_partial_list,
+            "lookup_missing" => self.ideal.staleness.may_have_missed,
             "unlisted_keys" => self.has_unlisted_usage(page),
             "former_keys" => self.ideal.departures.contains_key(CREDENTIAL),
             _ => !self.ideal.is_whole(),
@@ -83,6 +83,16 @@ impl Reports<'_> {
         Ok(())
     }
 
+    /// A page says that a stale list has cost it hits.
+    fn check_lapse(&self, member: Member, query: &str) -> Result<(), Finding> {
+        let page = self.get(member, &format!("/usage?lookup=plan&{query}"))?;
+        if items(&page["missing"]).any(|gap| gap["reason"] == "lookup_missing") {
+            return Ok(());
+        }
+        let text = format!("{member:?} exports {page}, although a stale list has missed a key");
+        Err(about("export")(text))
+    }
+
     pub(super) fn check_export(&self, member: Member, name: &str) -> Result<(), Finding> {
         let ideal = self.ideal;
         let billed = self.billed(member, name);
@@ -100,6 +110,10 @@ impl Reports<'_> {
         let previous =
             previous.map(|(user, check)| (user, check.clone(), ideal.used_before(check)));
         let since = first_day(rule, start - 1).unwrap();
-        self.check_page(member, &(query + "&period=previous"), since, previous)
+        let query = query + "&period=previous";
+        if ideal.is_whole() && ideal.staleness.has_lapse(rule, since..start) {
+            self.check_lapse(member, &query)?;
+        }
+        self.check_page(member, &query, since, previous)
     }
 }

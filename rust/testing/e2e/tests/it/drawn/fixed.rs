@@ -74,6 +74,7 @@ cases! {
     replaced_zone_misses_reset,
     #[ignore = "needs an earlier release: ./tools/oracle --cases"]
     rollback_strands_slots,
+    stale_list_is_forgotten,
     stop_after_crash_loses_lease,
     turns_ignore_cost,
     turns_ignore_real_cost,

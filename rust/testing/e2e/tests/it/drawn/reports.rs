@@ -435,8 +435,8 @@ impl Reports<'_> {
         Ok(())
     }
 
-    /// The digests of the lookups at a member, or at each of nginx's workers.
-    fn digests_by_process(&self, member: Member) -> Result<Vec<Vec<Value>>, Finding> {
+    /// A field of the lookups at a member, or at each of nginx's workers.
+    fn lookups_by_process(&self, member: Member, field: &str) -> Result<Vec<Vec<Value>>, Finding> {
         let mut unheard = match member {
             Member::Nginx => self.fleet.nodes[&member].workers(),
             _ => Vec::new(),
@@ -451,13 +451,24 @@ impl Reports<'_> {
             let status = self.get(member, "/snapshot")?;
             unheard.retain(|pid| status["pid"] != *pid);
             let lookups = items(&status["lookups"]);
-            all.push(lookups.map(|own| own["digest"].clone()).collect());
+            all.push(lookups.map(|own| own[field].clone()).collect());
         }
         Ok(all)
     }
 
     pub(super) fn list_digests(&self, member: Member) -> Result<Vec<Value>, Finding> {
-        Ok(self.digests_by_process(member)?.remove(0))
+        Ok(self.lookups_by_process(member, "digest")?.remove(0))
+    }
+
+    /// Every process has found the fault in its list.
+    pub(super) fn check_list_is_refused(&self) -> Result<(), Finding> {
+        for &member in &self.ideal.members {
+            for errors in self.lookups_by_process(member, "error")? {
+                let has_noticed = errors.iter().any(Value::is_string);
+                ensure!(has_noticed, "list", "{member:?} reports no broken list");
+            }
+        }
+        Ok(())
     }
 
     /// Every process has replaced the lookups that had these digests, by the same ones.
@@ -466,7 +477,7 @@ impl Reports<'_> {
         ensure!(now != before, "list", "the changed list is not loaded");
         for &member in &self.ideal.members {
             let is_same = self
-                .digests_by_process(member)?
+                .lookups_by_process(member, "digest")?
                 .iter()
                 .all(|own| *own == now);
             ensure!(

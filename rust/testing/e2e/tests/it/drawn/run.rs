@@ -356,7 +356,7 @@ impl Run {
         let before = reports.list_digests(self.ideal.members[0])?;
         self.fleet.write_list(&self.ideal);
         match step {
-            Step::BreakList => Ok(()),
+            Step::BreakList => self.await_that(|reports| reports.check_list_is_refused()),
             _ => self.await_that(|reports| reports.check_list_is_not(&before)),
         }
     }

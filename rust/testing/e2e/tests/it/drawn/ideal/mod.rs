@@ -11,6 +11,7 @@ mod prices;
 mod queues;
 pub(super) mod requests;
 pub(super) mod select;
+mod stale;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -125,8 +126,7 @@ pub(super) struct Ideal {
     pub(super) departures: BTreeMap<String, Departure>,
     pub(super) has_reset_a_rule: bool,
     pub(super) is_list_broken: bool,
-    /// Whether a member may have lacked keys, since it started or the list changed during a fault.
-    pub(super) has_had_partial_list: bool,
+    pub(super) staleness: stale::Staleness,
     pub(super) flag: Option<bool>,
     pub(super) cut: Option<[Member; 2]>,
     /// Numbered from 1970.
@@ -164,7 +164,7 @@ impl Ideal {
             departures: BTreeMap::new(),
             has_reset_a_rule: false,
             is_list_broken: false,
-            has_had_partial_list: false,
+            staleness: stale::Staleness::default(),
             flag: None,
             cut: None,
             today: setup.start / DAY_S,

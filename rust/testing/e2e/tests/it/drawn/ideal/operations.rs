@@ -39,6 +39,7 @@ impl Ideal {
             }
             Step::List { user, row } => {
                 require(self.customers.get(user) != row.as_ref())?;
+                let before = self.clone();
                 match row {
                     Some(row) => _ = self.customers.insert(user.clone(), row.clone()),
                     None => {
@@ -47,7 +48,7 @@ impl Ideal {
                     }
                 }
                 self.billed.extend(self.customers.keys().cloned());
-                self.has_had_partial_list |= self.is_list_broken;
+                self.end_staleness(&before);
                 self.is_list_broken = false;
                 require(self.follows_list() && !self.customers.is_empty())
             }
@@ -274,7 +275,7 @@ impl Ideal {
             Step::Replace { member } => {
                 // An earlier release uses no row of a faulty list.
                 require(!self.is_list_broken || self.earlier.is_none())?;
-                self.has_had_partial_list |= self.is_list_broken;
+                self.staleness.may_have_missed |= self.is_list_broken;
                 self.lose_own_counts(member);
                 self.stop(member)
             }
@@ -318,6 +319,7 @@ impl Ideal {
 
     /// A member without its state file has only the counts of rules that its peers have too.
     fn lose_own_counts(&mut self, member: Member) {
+        self.staleness.doubt(member);
         let mut shared = Vec::new();
         for peer in self.members.iter().filter(|own| **own != member) {
             shared.extend(self.rules_at(*peer).map(|rule| rule.limiter().to_owned()));
