@@ -23,6 +23,7 @@ pub use crate::in_flight::flight::Flight;
 #[cfg(feature = "exact")]
 pub use crate::limiter::proxy::footprint::Footprint;
 pub use crate::queues::names as queue_names;
+pub use crate::runtime::changes::losses as reload_losses;
 
 /// The text of each `rules_file`, by path.
 pub type RuleFiles = std::collections::BTreeMap<std::path::PathBuf, Vec<u8>>;

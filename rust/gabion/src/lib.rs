@@ -44,6 +44,7 @@ mod key_id;
 #[cfg(feature = "tower")]
 mod layer;
 mod limiter;
+mod prose;
 mod queues;
 mod sync;
 mod throttle;

@@ -11,7 +11,6 @@ use gabion_table::denied::DeniedKeys;
 
 use super::commands::Controller;
 use super::concerns::Concerns;
-use super::console::health;
 use super::decree::{reason_of, too_many, Decree, Noun};
 use super::error::ErrorCode;
 use super::known::{id_text, Listed};
@@ -274,7 +273,7 @@ pub(super) async fn give(
         change.message += &format!("; but {caveat}");
     }
     silent.retain(|peer| !change.unreachable.contains(peer));
-    if let Some(peers) = health::listed(silent) {
+    if let Some(peers) = crate::prose::listed(silent) {
         change.message += &format!("; there is no word from {peers} on whether it works there");
     }
     if kind == Kind::Exemption {

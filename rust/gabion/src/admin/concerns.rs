@@ -12,11 +12,11 @@ use gabion_rule::{Mode, RuleTable};
 use serde::{Deserialize, Serialize};
 
 use super::commands::Controller;
-use super::console::health::listed;
 use super::inquiry::{json_len, Inquiry, Replies, NO_KEYS};
 use super::Admin;
 use crate::instance::Limit;
 use crate::internal::survey::unanswered;
+use crate::prose::listed;
 
 /// The most doubts, and the most caveats, of peers in one answer.
 const SHOWN: usize = 3;

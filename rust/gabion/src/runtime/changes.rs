@@ -9,6 +9,7 @@ use gabion_rule::options::differences;
 use gabion_rule::{Rule, RuleTable};
 
 use crate::internal::masking::masked_description;
+use crate::prose::listed;
 
 /// The change to one rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,6 +112,17 @@ pub fn changes(before: &RuleTable, after: &RuleTable) -> Vec<Change> {
     });
     found.extend(gone.map(|rule| Change::new(rule, What::Removed)));
     found
+}
+
+/// The end of a reload's summary, which names the rules that start over. Empty if none does.
+pub fn losses(changes: &[Change]) -> String {
+    let restarted = changes
+        .iter()
+        .filter(|change| matches!(change.what, What::Changed { kept: false, .. }));
+    match listed(restarted.map(|change| &change.rule)) {
+        Some(rules) => format!("; counts, bans and exemptions start over under {rules}"),
+        None => String::new(),
+    }
 }
 
 #[cfg(test)]

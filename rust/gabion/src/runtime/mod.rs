@@ -4,7 +4,7 @@
 //! and decides through the [`Engine`]. A gossip error never stops decisions.
 
 mod admin;
-mod changes;
+pub(crate) mod changes;
 mod denials;
 mod engine;
 mod flights;

@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 use gabion_driver::{monotonic_ns, Next};
 use gabion_table::{Carried, Mem as _, SubSpec, Table, TableError};
 
-use super::{changes, Change, Counters, Error, Installed, Link, Policy};
+use super::changes::{changes, losses};
+use super::{Change, Counters, Error, Installed, Link, Policy};
 use super::{Resources, Runtime, Setup};
 use crate::cluster::Cluster;
 use crate::internal::lookups::{self, Followers, Occasion};
@@ -80,7 +81,7 @@ impl fmt::Display for Applied {
         if let Some(time) = self.gossip_rested {
             write!(f, "; gossip paused for {:.1} ms", milliseconds(time))?;
         }
-        Ok(())
+        f.write_str(&losses(&self.changes))
     }
 }
 

@@ -10,8 +10,10 @@ use std::time::Duration;
 use gabion::driver::monotonic_ns;
 use gabion::internal::events::{Event, Events, Reader, MEMORY_BYTES};
 use gabion::internal::history::{History, HISTORY_BYTES};
+use gabion::internal::reload_losses;
 use gabion::rule::internal::receiver::Receiver;
 use gabion::rule::RuleTable;
+use gabion::runtime::changes;
 use gabion::table::RawMem;
 
 use super::conf::Ready;
@@ -71,7 +73,7 @@ fn open(rules: &RuleTable) -> io::Result<()> {
 }
 
 /// A configuration has become the active one.
-pub(super) fn activated(ready: Option<&Ready>) {
+pub(super) fn activated(old: Option<&Ready>, ready: Option<&Ready>) {
     let Some(ready) = ready else {
         ACTIVATED_NS.set(0);
         // In a single process, the zones are about to be unmapped.
@@ -88,7 +90,9 @@ pub(super) fn activated(ready: Option<&Ready>) {
     let is_reload = ACTIVATED_NS.replace(monotonic_ns()) != 0;
     if is_reload {
         let count = rules.rules().len();
-        let message = format!("the configuration was reloaded: {count} rules active");
+        let changes = old.map(|old| changes(&old.catalog.table, rules));
+        let losses = reload_losses(&changes.unwrap_or_default());
+        let message = format!("the configuration was reloaded: {count} rules active{losses}");
         announce(Event::reloaded(&message, rules));
         if let Some(events) = events::get() {
             events.history().forget_addresses();

@@ -63,7 +63,7 @@ pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
             }
         }
         open_channels(ready);
-        events::activated(ready);
+        events::activated(old, ready);
         // A single process has no worker that ends with the old configuration, whose memory is
         // about to be unmapped: its thread must not outlive it.
         if let Some(ready) = ready {

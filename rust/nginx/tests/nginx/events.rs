@@ -92,6 +92,21 @@ fn workers_report_a_threshold_once_through_reloads_and_log_it_by_default() {
     });
 }
 
+#[test]
+fn a_reload_names_the_rules_that_start_over_in_the_default_log() {
+    let webhook = Webhook::start();
+    let config = config(webhook.url(), "");
+    let nginx = start("1", &config);
+    let raised = config.replace("rate=2r/d", "rate=3r/d");
+    nginx.reload(&raised);
+    nginx.reload(&raised.replace("rate=10r/d domain", "rate=10r/h domain"));
+    let log = std::fs::read_to_string(nginx.folder.0.join("default.log")).unwrap();
+    let lines = Vec::from_iter(log.lines().filter(|line| line.contains("event=reloaded")));
+    assert_eq!(lines.len(), 2, "{log}");
+    assert!(!lines[0].contains("start over"), "{log}");
+    assert!(lines[1].contains("start over under quota"), "{log}");
+}
+
 // spec: evt-8
 #[test]
 fn what_a_worker_could_not_deliver_is_counted_and_reported_again() {

@@ -26,9 +26,8 @@ use crate::internal::lookups::{self, WITHOUT_COPY};
 use crate::internal::survey::Survey;
 use crate::internal::unmatched::never_matched;
 use crate::pipeline::internal::activity::UNMATCHED_MIN;
+use crate::prose::{listed, NAMES_SHOWN};
 
-/// The most names in one sentence.
-const NAMES_SHOWN: usize = 3;
 /// Clocks that differ by more put counts into the wrong windows.
 const CLOCK_OFFSET_MAX_NS: u64 = 1_000_000_000;
 /// A rule that had requests, and has had none for this long, is noted.
@@ -62,19 +61,6 @@ struct Findings {
     warnings: Vec<String>,
     /// What is often meant.
     notes: Vec<String>,
-}
-
-/// `a, b, c and 4 more`; `None` for no names.
-pub(in crate::admin) fn listed(names: impl IntoIterator<Item = impl ToString>) -> Option<String> {
-    let mut all = Vec::from_iter(names.into_iter().map(|name| name.to_string()));
-    all.sort();
-    all.dedup();
-    let shown = all[..all.len().min(NAMES_SHOWN)].join(", ");
-    match all.len() {
-        0 => None,
-        1..=NAMES_SHOWN => Some(shown),
-        count => Some(format!("{shown} and {} more", count - NAMES_SHOWN)),
-    }
 }
 
 fn items(array: &Value) -> impl Iterator<Item = &Value> {
