@@ -6,12 +6,9 @@ use gabion::rule::internal::price::{Kind, Price};
 use gabion::rule::RuleIdx;
 
 use crate::catalog::Catalog;
-use crate::cost::{is_among, is_upstream_header};
-use crate::lint::timing::Inputs;
-use crate::words::variables;
-
-/// The variables that a redirect replaces.
-const OF_URI: [&str; 5] = ["arg_", "args", "document_uri", "query_string", "uri"];
+use crate::cost::is_upstream_header;
+use crate::evaluate::Variable;
+use crate::lint::timing::{Inputs, UriUse};
 
 /// Identifies an upstream of one request.
 pub(crate) type Upstream = usize;
@@ -24,16 +21,28 @@ pub(crate) struct PricedHeader {
     pub(crate) is_amount: bool,
 }
 
-/// The attributes of a rule's `cost` in a policy that a redirect can change.
+/// What a rule's cost reads that a redirect can change.
 #[derive(Default)]
-pub(crate) struct PriceInputs {
-    pub(crate) slots_of_uri: Vec<usize>,
+pub(crate) struct CostInputs {
+    /// The maps of the URI. Evaluating them at admission is enough.
+    pub(crate) cached: Vec<Variable>,
+    /// The attributes that read the URI itself, by slot.
+    pub(crate) copied: Vec<usize>,
     pub(crate) headers: Vec<PricedHeader>,
 }
 
-impl PriceInputs {
-    pub(crate) fn of(catalog: &Catalog, rule: RuleIdx, inputs: Option<&Inputs>) -> Self {
+impl CostInputs {
+    /// `own_cost` is the template of its `cost=`.
+    pub(crate) fn of(
+        catalog: &Catalog,
+        rule: RuleIdx,
+        own_cost: Option<&String>,
+        inputs: &Inputs,
+    ) -> Self {
         let mut all = Self::default();
+        if own_cost.is_some_and(|cost| inputs.use_of_uri(cost) == UriUse::Cached) {
+            all.cached.push(Variable::Cost(rule));
+        }
         let Some(price) = Price::of(catalog.table.extensions(rule), Kind::Cost) else {
             return all;
         };
@@ -41,15 +50,14 @@ impl PriceInputs {
         let names = Vec::from_iter(price.names().flat_map(|name| attributes.sources_of(name)));
         let sources = catalog.sources.iter().enumerate();
         for (slot, source) in sources.filter(|(_, source)| names.contains(&source.name)) {
-            let read = match inputs {
-                Some(inputs) => inputs.behind_maps(&source.template),
-                None => variables(&source.template),
-            };
-            if is_upstream_header(&source.template) {
-                let is_amount = price.names().any(|name| name == source.name);
-                all.headers.push(PricedHeader { slot, is_amount });
-            } else if read.iter().all(|name| is_among(name, &OF_URI)) {
-                all.slots_of_uri.push(slot);
+            match inputs.use_of_uri(&source.template) {
+                UriUse::Cached => all.cached.push(Variable::Attribute(slot)),
+                UriUse::Direct => all.copied.push(slot),
+                UriUse::None if is_upstream_header(&source.template) => {
+                    let is_amount = price.names().any(|name| name == source.name);
+                    all.headers.push(PricedHeader { slot, is_amount });
+                }
+                UriUse::None => {}
             }
         }
         all
@@ -114,20 +122,29 @@ impl Reported {
         all.filter(move |answer| Some(answer.upstream) != present)
     }
 
-    /// The attributes for the price of the `present` upstream, whose headers `read` gives. It need
-    /// not repeat what an earlier one has reported.
+    /// Those since the last that failed. The `present` upstream need not repeat their reports.
+    pub(crate) fn standing(&self, present: Option<Upstream>) -> impl Iterator<Item = &Answer> {
+        self.before(present).take_while(|own| !own.is_superseded)
+    }
+
+    /// The attributes for the price of the `present` upstream, whose headers `read` gives.
     pub(crate) fn given<'v>(
         &self,
         present: Option<Upstream>,
         read: impl Fn(usize) -> &'v [u8],
     ) -> Given {
         let mut all = self.of_uri.clone();
-        for answer in self.before(present).filter(|own| !own.is_superseded) {
+        let standing = self.standing(present).count();
+        for (age, answer) in self.before(present).enumerate() {
             for (header, value) in &answer.headers {
                 let is_known = all.iter().any(|(slot, _)| *slot == header.slot);
-                if !is_known && !value.is_empty() && read(header.slot).is_empty() {
-                    let value = if header.is_amount { &b"0"[..] } else { value };
-                    all.push((header.slot, value.to_vec()));
+                if is_known || value.is_empty() || !read(header.slot).is_empty() {
+                    continue;
+                }
+                if header.is_amount && age < standing {
+                    all.push((header.slot, b"0".to_vec()));
+                } else if !header.is_amount && !answer.is_superseded {
+                    all.push((header.slot, value.clone()));
                 }
             }
         }

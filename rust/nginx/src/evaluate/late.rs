@@ -57,8 +57,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         let costs = kept.before(upstream).filter_map(|own| own.cost(rule));
         let earlier = costs.reduce(u64::saturating_add)?;
         let variable = Variable::Cost(rule);
-        let mut answers = kept.before(upstream);
-        let latest = if answers.any(|own| !own.is_superseded && own.cost(rule).is_some()) {
+        let latest = if kept.standing(upstream).any(|own| own.cost(rule).is_some()) {
             self.request
                 .value(variable)
                 .and_then(cost::parse)

@@ -27,7 +27,7 @@ use crate::lint::neighbours::Neighbours;
 use crate::lint::timing::Inputs;
 use crate::lint::{http3, missed_prefixes, shared_bans, unshareable_keys, unused_rules_file};
 use crate::newer_limits::Enforced;
-use crate::reported::PriceInputs;
+use crate::reported::CostInputs;
 use crate::retention::Retention;
 use crate::settings::Settings;
 use crate::slots;
@@ -304,9 +304,7 @@ impl Draft {
                 .rules
                 .iter()
                 .zip(0..=gabion::rule::RuleIdx::MAX)
-                .map(|(bound, at)| {
-                    self.compiled(bound, PriceInputs::of(&catalog, at, self.inputs.as_ref()))
-                })
+                .map(|(bound, at)| self.compiled(&catalog, bound, at))
                 .collect(),
             sources: catalog
                 .sources
@@ -343,7 +341,7 @@ impl Draft {
         slots::part_sizes(before, needed.max(SLOT_BYTES_MIN))
     }
 
-    fn compiled(&self, bound: &Bound, price: PriceInputs) -> Compiled {
+    fn compiled(&self, catalog: &Catalog, bound: &Bound, at: gabion::rule::RuleIdx) -> Compiled {
         let texts = self.texts.of(self.is_in_stream(bound));
         let text = |template: &String| -> Text { texts[template].clone() };
         let templates = self.templates(bound);
@@ -355,8 +353,10 @@ impl Draft {
             only_if: templates.only_if.map(text),
             cost: templates.cost.map(text),
             has_reported_cost: templates.cost.is_some_and(|cost| is_upstream_header(cost)),
-            priced_headers: price.headers,
-            priced_by_uri: price.slots_of_uri,
+            cost_inputs: match &self.inputs {
+                Some(inputs) => CostInputs::of(catalog, at, templates.cost, inputs),
+                None => CostInputs::default(),
+            },
             estimate: templates.estimate.map(text),
             tenant: templates.tenant.map(text),
             has_mapped_key: self.inputs.as_ref().is_some_and(|inputs| {

@@ -66,9 +66,7 @@ pub(super) struct Compiled {
     pub(super) cost: Option<Text>,
     /// Whether that cost is a header of the upstream.
     pub(super) has_reported_cost: bool,
-    /// The slots of the attributes that its price takes from the URI.
-    pub(super) priced_by_uri: Vec<usize>,
-    pub(super) priced_headers: Vec<crate::reported::PricedHeader>,
+    pub(super) cost_inputs: crate::reported::CostInputs,
     pub(super) estimate: Option<Text>,
     pub(super) tenant: Option<Text>,
     /// Whether it counts on this instance alone.

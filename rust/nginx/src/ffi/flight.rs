@@ -26,7 +26,7 @@ use super::{caught, upkeep};
 use crate::evaluate::{RequestContext as _, Stage, Variable};
 use crate::limits::EXACT_RETRY_MS;
 use crate::relay;
-use crate::reported::Reported;
+use crate::reported::{Given, Reported};
 use crate::slots::SlotZone;
 
 /// A life cycle, with its ticket at the leader. Dropping it returns its grants.
@@ -324,7 +324,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             slots: self.ready.slots.get(),
             has_late_cost: batch.checks.iter().any(|check| self.has_late_cost(check)),
             is_of_error_page: self.r.is_error_page(),
-            reported: Reported::after(self.r.upstream(), self.priced_by_uri(batch)).into(),
+            reported: Reported::after(self.r.upstream(), self.read_uri(batch)).into(),
         };
         flight.step(|life| life.conclude(batch, host, decided));
         if flight.ticketed.borrow().life.is_over() {
@@ -335,16 +335,22 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         }
     }
 
-    /// The attributes of its prices that a redirect could change, by slot.
-    fn priced_by_uri(&self, batch: &Batch) -> Vec<(usize, Vec<u8>)> {
-        let rules = batch
-            .checks
-            .iter()
-            .filter_map(|check| self.compiled(check.rule));
-        let slots = rules.flat_map(|rule| &rule.priced_by_uri);
-        slots
-            .filter_map(|slot| Some((*slot, self.value(Variable::Attribute(*slot))?.to_vec())))
-            .collect()
+    /// Evaluates what its costs take from the URI. Returns the attributes that nginx will not keep.
+    fn read_uri(&self, batch: &Batch) -> Given {
+        let mut copies = Given::new();
+        for check in &batch.checks {
+            let Some(compiled) = self.compiled(check.rule) else {
+                continue;
+            };
+            for &variable in &compiled.cost_inputs.cached {
+                self.value(variable);
+            }
+            for &slot in &compiled.cost_inputs.copied {
+                let value = self.value(Variable::Attribute(slot));
+                copies.extend(value.map(|value| (slot, value.to_vec())));
+            }
+        }
+        copies
     }
 
     fn has_late_cost(&self, check: &Check) -> bool {

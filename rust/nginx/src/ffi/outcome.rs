@@ -102,7 +102,7 @@ impl Context<'_> {
             headers: Vec::new(),
         };
         for (rule, compiled) in (0..).zip(&self.ready.compiled) {
-            for header in &compiled.priced_headers {
+            for header in &compiled.cost_inputs.headers {
                 let value = self.value(Variable::Attribute(header.slot));
                 answer
                     .headers

@@ -130,7 +130,7 @@ fn is_kept(directive: &Directive, content: Content, constants: &mut BTreeSet<Str
             }
             constants.insert(value.clone())
         }
-        (Content::Entries, _) => false,
+        (Content::Entries, _) => *words == ["volatile"],
         (Content::Directives, _) => {
             // A list of denied addresses can be huge.
             !directive.block.is_empty()

@@ -16,6 +16,19 @@ const OF_BODY: [&str; 2] = ["request_body", "request_body_file"];
 const WITH_BODY: [&str; 1] = ["request_length"];
 /// In `stream`, the TLS handshake and the preread phase come after the limits.
 const OF_HANDSHAKE: [&str; 1] = ["ssl_"];
+/// The variables that a redirect replaces.
+const OF_URI: [&str; 5] = ["arg_", "args", "document_uri", "query_string", "uri"];
+
+/// How a value that is read after the response can have the URI of the request's admission.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum UriUse {
+    /// It has no use for it, or needs what is known only later.
+    None,
+    /// nginx keeps the first result of its maps, unless a script replaces that.
+    Cached,
+    /// It must be copied.
+    Direct,
+}
 
 /// When a level evaluates a limit.
 #[derive(Clone, Copy)]
@@ -32,18 +45,29 @@ pub(crate) struct Inputs {
     definitions: Definitions,
     /// The variables of `map` and `geo`.
     mapped: BTreeSet<String>,
+    /// Those of them that nginx evaluates at each use.
+    volatile: BTreeSet<String>,
     known: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Inputs {
     pub(crate) fn new(outline: &[Directive]) -> Inputs {
-        let maps = flatten(outline).into_iter();
-        let maps = maps.filter(|directive| matches!(&*directive.words[0], "map" | "geo"));
+        let mut mapped = BTreeSet::new();
+        let mut volatile = BTreeSet::new();
+        for map in flatten(outline) {
+            if !matches!(&*map.words[0], "map" | "geo") {
+                continue;
+            }
+            let name = map.words.last().and_then(|last| variables(last).pop());
+            if map.block.iter().any(|entry| entry.words == ["volatile"]) {
+                volatile.extend(name.clone());
+            }
+            mapped.extend(name);
+        }
         Inputs {
             definitions: Definitions::at_evaluation(outline),
-            mapped: maps
-                .flat_map(|map| variables(map.words.last()?).pop())
-                .collect(),
+            mapped,
+            volatile,
             known: BTreeMap::new(),
         }
     }
@@ -54,11 +78,31 @@ impl Inputs {
             .any(|name| self.mapped.contains(name))
     }
 
-    /// The variables that a template reads, with each map replaced by its inputs.
-    pub(crate) fn behind_maps(&self, template: &str) -> Vec<String> {
-        let mut inputs = self.definitions.inputs(variables(template));
+    /// How a template depends on the URI.
+    pub(crate) fn use_of_uri(&self, template: &str) -> UriUse {
+        let named = variables(template);
+        let mut inputs = self.definitions.inputs(named.clone());
         inputs.retain(|name| !self.mapped.contains(name));
-        inputs.into_iter().collect()
+        let admission = Moment {
+            is_stream: false,
+            is_internal: false,
+            unset: &[],
+        };
+        // A script may assign a variable of `set` at any time.
+        let is_late = |name: &String| {
+            self.definitions.defines(name) || awaited_event(name, admission).is_some()
+        };
+        let is_of_uri = |name: &String| is_among(name, &OF_URI);
+        if !inputs.iter().any(is_of_uri) || inputs.iter().any(is_late) {
+            UriUse::None
+        } else if named
+            .iter()
+            .any(|own| is_of_uri(own) || self.volatile.contains(own))
+        {
+            UriUse::Direct
+        } else {
+            UriUse::Cached
+        }
     }
 
     /// Why the limit that a level applies as `name` cannot use `template` yet.

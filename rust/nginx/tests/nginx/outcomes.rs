@@ -179,6 +179,8 @@ limits:
             add_header x-accel-redirect /via/large; return 200; }
         location /up/large { add_header x-cost 7; add_header x-model large; return 200; }
         location /up/fallback { add_header x-cost 0 always; return 503; }
+        location /up/gateway { add_header x-cost 1; add_header x-model small;
+            add_header x-accel-redirect /via/fallback; return 200; }
         location /up/page { add_header x-cost 0 always; return 500; }
         location /up/silent { return 200; }
         location /priced { gabion_domain edge; empty_gif; }
@@ -187,11 +189,61 @@ limits:
     for (way, status, expected) in [
         ("both", 200, [3 + 30 * 2 + 7 * 20, 37]),
         ("fallback", 200, [50, 50]),
+        ("gateway", 200, [50, 50]),
         ("page", 500, [3, 0]),
     ] {
         assert_eq!(nginx.get(&format!("/run?k={way}&fee=3")).status, status);
         let paid = |rule| 950 - nginx.get(&format!("/{rule}?k={way}")).number("x-left");
         assert_eq!(["priced", "plain"].map(paid), expected, "{way}");
+    }
+}
+
+// spec: slt-16
+#[test]
+fn a_cost_has_the_uri_from_before_a_front_controller() {
+    let rules = gabion_testkit::Scratch::new();
+    let policy = "limits:
+- {name: r, domain: edge, match: request, descriptors: [{key: arg_k}], rate: 1r/h, burst: 1000,
+   estimate: 1, cost: units}";
+    let locations = "add_header x-left $gabion_remaining always;
+        location /run/ { gabion_domain edge; gabion_limit plain; try_files /none /index?$args; }
+        location = /index { ASSIGN empty_gif; }
+        location /priced { gabion_domain edge; empty_gif; }
+        location /plain { gabion_limit plain; empty_gif; }";
+    let by_method = "map '$request_method $uri' $units { 'GET /run/70' 70; default 1; }";
+    for (map, assign, expected) in [
+        (by_method, "", [70, 70]),
+        (
+            "map $uri $units { ~^/run/(?<n>.+) $n; default 1; }",
+            "",
+            [70, 70],
+        ),
+        (
+            "map $uri $units { volatile; /run/70 70; default 1; }",
+            "",
+            [70, 1],
+        ),
+        (by_method, "set $units 300;", [300, 300]),
+        (
+            "map '' $units { default 0; }",
+            "set $units 300;",
+            [300, 300],
+        ),
+        (
+            "map $uri$status $units { ~200$ 40; default 1; }",
+            "",
+            [40, 40],
+        ),
+    ] {
+        let http = format!(
+            "gabion_rules_file {}; {map} gabion_bind units $units;
+             gabion_limit_rule plain $arg_k rate=1r/h burst=1000 reserve=1 cost=$units;",
+            rules.file("rules.yaml", policy).display()
+        );
+        let nginx = Nginx::start("1", &site(&http, &locations.replace("ASSIGN", assign)));
+        assert_eq!(nginx.get("/run/70?k=a").status, 200);
+        let paid = |rule| 999 - nginx.get(&format!("/{rule}?k=a")).number("x-left");
+        assert_eq!(["priced", "plain"].map(paid), expected, "{map} {assign}");
     }
 }
 
