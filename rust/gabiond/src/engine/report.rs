@@ -66,6 +66,15 @@ pub(super) fn of(
     if price::any(rules.table()) && !report.is_unserved {
         add_prices(rules, &call.domain, descriptors, report.cost, &mut costs);
     }
+    let of_keys = named.costs_of_keys(rules.table(), descriptors, report.is_unserved);
+    if costs.len() + of_keys.likeliest.len() + of_keys.others.len() > Transfer::PARTS_MAX {
+        // A key whose cost finds no room pays its estimate, and never another key's cost.
+        costs.extend(
+            named
+                .rules_with_several_keys()
+                .map(|rule| (rule, Amount::AtLeast(0))),
+        );
+    }
     if costs.len() > Transfer::PARTS_MAX {
         share_commonest(rules, &call.domain, &mut report, &mut costs);
     }
@@ -75,13 +84,12 @@ pub(super) fn of(
             .costs
             .extend(rules.table().counter_name(rule).map(|name| (name, amount)));
     }
-    report
-        .costs
-        .extend(named.costs_of_keys(rules.table(), descriptors, report.is_unserved));
+    report.costs.extend(of_keys.likeliest);
     if report.costs.len() > Transfer::PARTS_MAX {
-        report.costs.truncate(Transfer::PARTS_MAX);
         warn_of_too_many();
     }
+    report.costs.extend(of_keys.others);
+    report.costs.truncate(Transfer::PARTS_MAX);
     report
 }
 
@@ -123,7 +131,7 @@ fn warn_of_too_many() {
         tracing::error!(
             event = "cost_invalid",
             "more than {} rules of a domain or keys of a call differ in their costs, so some were \
-             charged their estimate or another key's cost; split the domain or the call",
+             charged their estimate or another rule's cost; split the domain or the call",
             Transfer::PARTS_MAX
         );
     }

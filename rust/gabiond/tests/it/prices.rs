@@ -171,3 +171,31 @@ fn a_key_that_a_batch_shares_pays_the_sum() {
     ));
     wait_used(first, "spend", "ann", 4 + 83);
 }
+
+#[test]
+fn the_items_of_a_batch_may_differ_in_their_entries_or_lack_a_cost() {
+    let [first, second] = &cluster(RULES);
+    let slot = &metadata(&first.hit("d user=ann,rows=1 user=ann,rows=1"))["slot"];
+    let own = format!("gabion_slot={slot},user=ann,input=0");
+    second.hit(&format!("d {own},output=2,model=small {own},output=80"));
+    wait_used(first, "spend", "ann", 1 + 80 * 10);
+    let slot = &metadata(&first.hit("e a=x*400 a=x*400"))["slot"];
+    second.hit(&format!(
+        "e gabion_slot={slot},a=x*900 gabion_slot={slot},a=x"
+    ));
+    wait_used(first, "a", "x", 900 + 400);
+}
+
+#[test]
+fn a_key_of_a_large_batch_never_pays_for_another() {
+    let [first, second] = &cluster(RULES);
+    let twice = |entries: String| format!(" {entries} {entries}");
+    let reserved = String::from_iter((0..12).map(|at| twice(format!("a=k{at}*50"))));
+    let slot = &metadata(&first.hit(&format!("e{reserved}")))["slot"];
+    // The release also names keys that have reserved nothing, and those take room too.
+    let costs = (0..16).map(|at| twice(format!("gabion_slot={slot},a=k{at}*{}", 100 + at)));
+    second.hit(&format!("e{}", String::from_iter(costs)));
+    for at in 0..12 {
+        wait_used(first, "a", &format!("k{at}"), 2 * (100 + at));
+    }
+}

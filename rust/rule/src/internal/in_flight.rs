@@ -40,16 +40,21 @@ impl Report {
         name ^ key.a
     }
 
-    /// Names the sum of several reservations on that counter.
-    pub fn name_of_total(name: u64, key: Key) -> u64 {
-        !Self::name_of(name, key)
+    /// Names the sum of a batch's `items` on that counter, without the `unreported` ones.
+    pub fn name_of_total(name: u64, key: Key, items: usize, unreported: usize) -> u64 {
+        !Self::name_of(name, key) ^ ((items as u64) << 32) ^ unreported as u64
     }
 
-    /// That sum, if the report has it.
-    pub fn total_of(&self, name: u64, key: Key) -> Option<Amount> {
-        let name = Self::name_of_total(name, key);
-        let (_, total) = self.costs.iter().find(|(own, _)| *own == name)?;
-        Some(*total)
+    /// What the `items` reservations on a counter pay together, if the report has as many.
+    /// `estimate` is the sum of theirs, of which an unreported item pays an equal share.
+    pub fn total_of(&self, name: u64, key: Key, items: usize, estimate: u64) -> Option<u64> {
+        (0..items).find_map(|unreported| {
+            let name = Self::name_of_total(name, key, items, unreported);
+            let (_, reported) = self.costs.iter().find(|(own, _)| *own == name)?;
+            let assumed = estimate / items as u64 * unreported as u64;
+            let rest = estimate - assumed;
+            Some(reported.over(rest).unwrap_or(rest).saturating_add(assumed))
+        })
     }
 
     /// The cost of a key under the rule with this name; `None` if that charges its estimate.

@@ -1,6 +1,6 @@
 //! Finds the counters that the descriptors of a release name by their keys.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use gabion::pipeline::{Batch, Descriptor, Rules};
 use gabion::rule::internal::in_flight::Report;
@@ -17,11 +17,6 @@ pub(super) struct Named<'d>(BTreeMap<RuleIdx, BTreeMap<Key, Descriptors<'d>>>);
 
 fn highest(descriptors: &[&RateLimitDescriptor]) -> Option<u64> {
     descriptors.iter().copied().filter_map(hits_of).max()
-}
-
-fn names(descriptor: &RateLimitDescriptor) -> BTreeSet<&[u8]> {
-    let entries = attributes_of(descriptor).into_iter();
-    entries.map(|(name, _)| name).collect()
 }
 
 impl<'d> Named<'d> {
@@ -62,15 +57,20 @@ impl<'d> Named<'d> {
         costs.collect()
     }
 
-    /// The cost of each key of the rules that have several, and the total of each key that the
-    /// items of a batch share. A descriptor without a key of a rule is about each of them.
+    /// The rules of which it has several keys.
+    pub(super) fn rules_with_several_keys(&self) -> impl Iterator<Item = RuleIdx> + '_ {
+        let all = self.0.iter().filter(|(_, keys)| keys.len() > 1);
+        all.map(|(rule, _)| *rule)
+    }
+
+    /// The costs of single counters. A descriptor without a key of a rule is about each of them.
     pub(super) fn costs_of_keys(
         &self,
         table: &RuleTable,
         all: &[&RateLimitDescriptor],
         is_unserved: bool,
-    ) -> Vec<(u64, Amount)> {
-        let mut costs = Vec::new();
+    ) -> KeyCosts {
+        let mut costs = KeyCosts::default();
         if all.len() == 1 {
             return costs;
         }
@@ -80,35 +80,102 @@ impl<'d> Named<'d> {
             };
             let mut shared = all.to_vec();
             shared.retain(|descriptor| !keys.values().any(|own| own.contains(descriptor)));
-            let cost = |own: &[&RateLimitDescriptor]| {
-                let price = if is_unserved {
-                    None
-                } else {
-                    price_of(table, rule, &[own, &shared].concat())
-                };
-                Some(match (price, highest(own), highest(&shared)) {
-                    (Some(Amount::Exactly(hits)), ..)
-                    | (_, Some(hits), _)
-                    | (None, _, Some(hits)) => Amount::Exactly(hits),
-                    (Some(Amount::AtLeast(hits)), _, common) => {
-                        Amount::AtLeast(hits.max(common.unwrap_or(0)))
-                    }
-                    // The call's own hits apply, unless another key's have replaced them.
-                    (None, None, None) if highest(all).is_none() => return None,
-                    (None, None, None) => Amount::AtLeast(0),
-                })
+            let pricing = Pricing {
+                table,
+                rule,
+                shared,
+                is_unserved,
+                has_hits: highest(all).is_some(),
             };
             for (&key, own) in keys {
+                // Only the member that has the slot knows how many items have reserved.
+                let mut readings = Vec::from_iter(pricing.total(name, key, own));
+                let narrowest = narrowest(own);
+                if narrowest.len() < own.len() {
+                    readings.extend(pricing.total(name, key, &narrowest));
+                }
                 if keys.len() > 1 {
-                    costs.extend(cost(own).map(|cost| (Report::name_of(name, key), cost)));
+                    readings.extend(
+                        pricing
+                            .cost(own)
+                            .map(|cost| (Report::name_of(name, key), cost)),
+                    );
                 }
-                if own.len() > 1 && own.iter().all(|each| names(each) == names(own[0])) {
-                    let total = own.chunks(1).filter_map(cost).reduce(Amount::plus);
-                    costs.extend(total.map(|total| (Report::name_of_total(name, key), total)));
-                }
+                let mut readings = readings.into_iter();
+                costs.likeliest.extend(readings.next());
+                costs.others.extend(readings);
             }
         }
         costs
+    }
+}
+
+/// Entries of [`Report::costs`].
+#[derive(Default)]
+pub(super) struct KeyCosts {
+    /// One for each key, which takes each descriptor for an item.
+    pub(super) likeliest: Vec<(u64, Amount)>,
+    /// Those that apply if fewer items have reserved.
+    pub(super) others: Vec<(u64, Amount)>,
+}
+
+/// The descriptors with the fewest entries. The others may be meant for rules with longer keys.
+fn narrowest<'d>(descriptors: &[&'d RateLimitDescriptor]) -> Descriptors<'d> {
+    let fewest = descriptors.iter().map(|own| own.entries.len()).min();
+    let all = descriptors.iter().copied();
+    all.filter(|own| Some(own.entries.len()) == fewest)
+        .collect()
+}
+
+/// What the descriptors of a release cost under one rule.
+struct Pricing<'d> {
+    table: &'d RuleTable,
+    rule: RuleIdx,
+    /// Those that have none of its keys.
+    shared: Descriptors<'d>,
+    is_unserved: bool,
+    /// Whether any descriptor has hits, which replace those of the call.
+    has_hits: bool,
+}
+
+impl Pricing<'_> {
+    /// `None` if the call's own hits apply.
+    fn cost(&self, own: &[&RateLimitDescriptor]) -> Option<Amount> {
+        let price = if self.is_unserved {
+            None
+        } else {
+            price_of(self.table, self.rule, &[own, &self.shared].concat())
+        };
+        Some(match (price, highest(own), highest(&self.shared)) {
+            (Some(Amount::Exactly(hits)), ..) | (_, Some(hits), _) | (None, _, Some(hits)) => {
+                Amount::Exactly(hits)
+            }
+            (Some(Amount::AtLeast(hits)), _, common) => {
+                Amount::AtLeast(hits.max(common.unwrap_or(0)))
+            }
+            (None, None, None) if !self.has_hits => return None,
+            (None, None, None) => Amount::AtLeast(0),
+        })
+    }
+
+    /// The sum of several items that share a key, unless none has a cost.
+    fn total(&self, name: u64, key: Key, items: &[&RateLimitDescriptor]) -> Option<(u64, Amount)> {
+        if items.len() < 2 {
+            return None;
+        }
+        let mut costs = Vec::from_iter(items.chunks(1).filter_map(|item| self.cost(item)));
+        costs.retain(|cost| *cost != Amount::AtLeast(0));
+        // A request that nobody has served pays no estimate.
+        let unreported = if self.is_unserved {
+            0
+        } else {
+            items.len() - costs.len()
+        };
+        let total = costs.into_iter().reduce(Amount::plus)?;
+        Some((
+            Report::name_of_total(name, key, items.len(), unreported),
+            total,
+        ))
     }
 }
 

@@ -28,6 +28,7 @@ pub struct Charging<'c> {
 /// A counter on which one call has several reservations. The first pays for all.
 struct SharedKey {
     key: Key,
+    items: usize,
     estimate: u64,
     is_paid: Cell<bool>,
 }
@@ -91,10 +92,11 @@ impl Lifecycle {
         let cost = |check: &Check| {
             let name = host.catalog().counter_name(check.rule)?;
             let shared = shared.iter().find(|own| is_kin(own.key, check.key));
-            let Some((shared, total)) = shared.zip(report.total_of(name, check.key)) else {
+            let total =
+                shared.and_then(|own| report.total_of(name, check.key, own.items, own.estimate));
+            let (Some(shared), Some(total)) = (shared, total) else {
                 return report.cost_of(name, check.key, check.hits);
             };
-            let total = total.over(shared.estimate)?;
             Some(if shared.is_paid.replace(true) {
                 0
             } else {
@@ -111,9 +113,11 @@ impl Lifecycle {
                 .pending
                 .iter()
                 .filter(|each| is_kin(each.part.key, key));
-            if same.clone().count() > 1 && !all.iter().any(|own| is_kin(own.key, key)) {
+            let items = same.clone().count();
+            if items > 1 && !all.iter().any(|own| is_kin(own.key, key)) {
                 all.push(SharedKey {
                     key,
+                    items,
                     estimate: same.map(|each| each.part.hits).fold(0, u64::saturating_add),
                     is_paid: Cell::new(false),
                 });
