@@ -145,7 +145,7 @@ pub(crate) fn rule_for(instance: &impl Instance, index: usize, reader: Reader) -
         "digest": format!("{:016x}", rules.digests()[index].0),
         "kind": kind,
         "limit": rule.full_limit(),
-        "rate": (!rule.is_concurrency()).then(|| rule.rate.to_string()),
+        "rate": (!rule.is_concurrency()).then(|| rule.rate_text()),
         "in_flight": slots.and_then(|slots| slots.of_rule(rules, at)),
         "queue": queues::State::of(instance, &limit).map(|queue| queue.json()),
         "window_ms": window.map(|(ns, _)| ns / 1_000_000),

@@ -290,6 +290,10 @@ fn encode_optional(rule: &Rule, out: &mut Encoder) {
         }
         if let Some(name) = tiers.limit_from() {
             out.list("limit_from", &[name.to_vec()]);
+            // Other periods follow from the rate, and keep the digest of earlier releases.
+            if rule.period_ns() != rule.rate.unit_ns() {
+                out.number(rule.period_ns());
+            }
         }
     }
     if let Some(charge) = &rule.charge {

@@ -68,7 +68,7 @@ pub static OPTIONS: &[RuleOption] = &[
     .yaml_only(),
     spec("rate", |spec| &mut spec.rate, rate).with_default(default_rate),
     spec("window", |spec| &mut spec.window, window)
-        .with_default(|rule, _| yaml(DurationText(rule.rate.unit_ns()))),
+        .with_default(|rule, _| yaml(DurationText(rule.period_ns()))),
     spec("bucket", |spec| &mut spec.bucket, bucket).with_default(window),
     spec(
         "sliding",
@@ -373,7 +373,7 @@ fn rate(rule: &Rule, _: &Extensions) -> Option<String> {
     if rule.is_concurrency() {
         return None;
     }
-    yaml(rule.rate)
+    yaml(rule.rate_text())
 }
 
 fn default_rate(rule: &Rule, _: &Extensions) -> Option<String> {

@@ -240,21 +240,45 @@ pub(crate) fn bounded_period(rate: Rate, period_ns: u64) -> Result<u64, RuleErro
     })
 }
 
+impl Rate {
+    /// Prints it with the period that it was written with, as `3r/70d` rather than `0.3r/w`.
+    pub(crate) fn text_over(self, period_ns: u64) -> String {
+        if period_ns == self.unit_ns() {
+            return self.to_string();
+        }
+        let power = (self.per_ns / period_ns).checked_ilog10().unwrap_or(0);
+        let digits = self.hits;
+        format!("{}r/{}", Shifted { digits, power }, DurationText(period_ns))
+    }
+}
+
+/// Prints `digits` divided by ten to this `power`.
+struct Shifted {
+    digits: u64,
+    power: u32,
+}
+
+impl fmt::Display for Shifted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let scale = 10u64.pow(self.power);
+        write!(f, "{}", self.digits / scale)?;
+        match self.digits % scale {
+            0 => Ok(()),
+            rest => {
+                let fraction = format!("{rest:0width$}", width = self.power as usize);
+                write!(f, ".{}", fraction.trim_end_matches('0'))
+            }
+        }
+    }
+}
+
 impl fmt::Display for Rate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(Period { unit, power, .. }) = self.period() else {
             return write!(f, "{}r/{}", self.hits, DurationText(self.per_ns));
         };
-        let scale = 10u64.pow(power);
-        write!(f, "{}", self.hits / scale)?;
-        if power > 0 {
-            let fraction = format!("{:0width$}", self.hits % scale, width = power as usize);
-            let fraction = fraction.trim_end_matches('0');
-            if !fraction.is_empty() {
-                write!(f, ".{fraction}")?;
-            }
-        }
-        write!(f, "r/{unit}")
+        let digits = self.hits;
+        write!(f, "{}r/{unit}", Shifted { digits, power })
     }
 }
 

@@ -336,7 +336,7 @@ impl fmt::Display for Rule {
         if self.is_concurrency() {
             write!(f, " concurrency={}", self.algorithm.limit())?;
         } else if !matches!(self.mode, Mode::DenyAll | Mode::Unlimited) {
-            write!(f, " rate={}", self.rate)?;
+            write!(f, " rate={}", self.rate_text())?;
             self.algorithm.write_settings(f, self.full_limit())?;
         }
         if let Some(cardinality) = self.cardinality {

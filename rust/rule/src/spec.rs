@@ -120,6 +120,7 @@ impl RuleSpec {
         let mut check = Validator {
             spec: self,
             unit: 1,
+            period_ns: crate::Rate::UNUSED.per_ns,
             errors: Vec::new(),
             notices: Vec::new(),
         };
@@ -200,6 +201,8 @@ struct Validator<'s> {
     spec: &'s RuleSpec,
     /// The [`Rule::unit`], once the window is known.
     unit: u32,
+    /// The period of its rate as it is written, once that is known.
+    period_ns: u64,
     errors: Vec<RuleError>,
     notices: Vec<Notice>,
 }

@@ -6,6 +6,7 @@
 use crate::attributes::glob::Glob;
 use crate::control::Switch;
 use crate::rate::Rate;
+use crate::rule::Rule;
 
 /// The word for no limit, and the hits of its [`Tier::rate`].
 pub(crate) const UNLIMITED: &str = "unlimited";
@@ -21,6 +22,8 @@ pub struct Tiers {
     tiers: Vec<Tier>,
     /// The attribute whose value is itself a limit.
     limit_from: Option<Vec<u8>>,
+    /// The period of the rule's rate as it was written, which a plain number takes.
+    period_ns: u64,
 }
 
 /// One value and its limit.
@@ -52,13 +55,19 @@ impl Tier {
 
 impl Tiers {
     /// Creates tiers selected by the attribute `by`. The first of any duplicate values wins.
-    pub(crate) fn new(by: Vec<u8>, mut tiers: Vec<Tier>, limit_from: Option<Vec<u8>>) -> Self {
+    pub(crate) fn new(
+        by: Vec<u8>,
+        mut tiers: Vec<Tier>,
+        limit_from: Option<Vec<u8>>,
+        period_ns: u64,
+    ) -> Self {
         tiers.sort_by(|a, b| a.value.cmp(&b.value));
         tiers.dedup_by(|later, first| later.value == first.value);
         Tiers {
             by,
             tiers,
             limit_from,
+            period_ns,
         }
     }
 
@@ -91,6 +100,24 @@ impl Tiers {
     /// Whether a value of `limit_from` names a tier, as it can if both read one attribute.
     pub(crate) fn is_tier_in_limit_from(&self, value: &[u8]) -> bool {
         self.limit_from() == Some(&self.by) && self.find(value).is_some()
+    }
+}
+
+impl Rule {
+    /// The period that a plain number in its `tiers` or `limit_from` stands for.
+    pub(crate) fn period_ns(&self) -> u64 {
+        match &self.tiers {
+            Some(tiers) => tiers.period_ns,
+            None => self.rate.unit_ns(),
+        }
+    }
+
+    /// Its rate, in a spelling that gives plain numbers the same meaning.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn rate_text(&self) -> String {
+        self.rate.text_over(self.period_ns())
     }
 }
 

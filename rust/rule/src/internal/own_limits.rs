@@ -8,6 +8,8 @@ pub mod buckets;
 mod nearest;
 mod plan;
 pub mod rows;
+#[cfg(test)]
+mod tests;
 
 use nearest::Nearest;
 pub use plan::Plan;
@@ -60,6 +62,8 @@ pub enum OwnLimit {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Basis {
     pub(crate) rate: Rate,
+    /// That of a plain number.
+    pub(crate) period_ns: u64,
     pub(crate) algorithm: Algorithm,
     pub(crate) unit: u32,
     /// Whether members divide a limit among them. Only `limit_from` depends on it.
@@ -75,6 +79,7 @@ impl Basis {
     fn of(rule: &Rule, unit: u32) -> Basis {
         Basis {
             rate: rule.rate,
+            period_ns: rule.period_ns(),
             algorithm: rule.algorithm,
             unit,
             has_shares: rule.pace != crate::Pace::Fast,
@@ -89,7 +94,7 @@ impl Basis {
     /// Allocates only for an error.
     pub(crate) fn parse(&self, text: &str) -> Result<Rate, RuleError> {
         let text = text.trim();
-        let per_ns = self.rate.unit_ns();
+        let per_ns = self.period_ns;
         if text.eq_ignore_ascii_case(UNLIMITED) {
             let hits = UNLIMITED_HITS;
             return Ok(Rate { hits, per_ns });
@@ -154,7 +159,7 @@ impl Basis {
         let text = String::from_utf8_lossy(value);
         match text.trim().parse() {
             Ok(hits) if hits != UNLIMITED_HITS && self.is_concurrency() => {
-                let per_ns = self.rate.unit_ns();
+                let per_ns = self.period_ns;
                 self.nearest(Rate { hits, per_ns })
             }
             _ => self.nearest(self.parse(&text)?),

@@ -43,7 +43,7 @@ impl Rule {
                 .collect(),
             matching: Some(self.matching.word().to_owned()),
             replaces: self.replaces.clone(),
-            rate: Some(self.rate.to_string()),
+            rate: Some(self.rate_text()),
             window: self
                 .algorithm
                 .window_ns()

@@ -30,6 +30,9 @@ impl Validator<'_> {
             }
             None => Some((Rate::UNUSED, Rate::UNUSED.per_ns)),
         };
+        if let Some((_, period_ns)) = rate {
+            self.period_ns = period_ns;
+        }
         match spec.burst.as_deref() {
             Some(burst) => self.token_bucket(rate.map(|(rate, _)| rate), burst),
             None => self.window(rate, sliding),
@@ -113,7 +116,7 @@ impl Validator<'_> {
             .iter()
             .flat_map(|tiers| &tiers.rates)
             .filter(|(value, _)| !value.is_empty())
-            .filter_map(|(_, text)| Rate::parse_or_count(text, rate.unit_ns()).ok());
+            .filter_map(|(_, text)| Rate::parse_or_count(text, period_ns).ok());
         self.unit = unit_for(tier_rates.chain([rate]), window_ns);
         let checked = limit_of(rate, window_ns, self.unit);
         let limit = self.keep(checked)?;

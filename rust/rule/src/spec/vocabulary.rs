@@ -224,6 +224,7 @@ impl Validator<'_> {
         let setting = "tiers";
         let basis = own.map(|(rate, algorithm)| Basis {
             rate,
+            period_ns: self.period_ns,
             algorithm,
             unit: self.unit,
             has_shares: false,
@@ -255,7 +256,12 @@ impl Validator<'_> {
                 }
             }
         }
-        Some(Tiers::new(given.by.clone(), tiers, given.limit_from()))
+        Some(Tiers::new(
+            given.by.clone(),
+            tiers,
+            given.limit_from(),
+            self.period_ns,
+        ))
     }
 }
 

@@ -48,9 +48,9 @@ fn rule<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, reader: Reader) -> Optio
     let rate = if rule.is_concurrency() {
         format!("{} at once", rule.full_limit())
     } else if rule.algorithm.burst().is_some() {
-        format!("{}, burst {}", rule.rate, rule.full_limit())
+        format!("{}, burst {}", rule.rate_text(), rule.full_limit())
     } else {
-        rule.rate.to_string()
+        rule.rate_text()
     };
     let tiers = if rule.tiers.is_some() {
         " by default"

@@ -159,6 +159,15 @@ impl Rule {
         self.descriptors == [Entry::of("user")]
     }
 
+    /// The length of its window if it has no `window`.
+    pub(super) fn period_days(&self) -> u64 {
+        match self.rate.as_deref().and_then(|rate| rate.split_once('/')) {
+            Some((_, "w")) => 7,
+            Some((_, "10d")) => 10,
+            _ => 1,
+        }
+    }
+
     /// The number in its `rate`, or its `concurrency`.
     pub(super) fn number(&self) -> u64 {
         match &self.rate {

@@ -547,7 +547,12 @@ pub(super) fn is_key_of(check: &Check, text: &Value) -> bool {
 /// Whether a row of the console's table of rules has a rule's name, number and mode.
 fn is_row_of(rule: &Rule, row: &Value) -> bool {
     let limit = row[3].as_str().unwrap_or_default();
-    let number = limit.split(|c: char| !c.is_ascii_digit()).next();
+    let mut number = limit.split(|c: char| !c.is_ascii_digit()).next();
+    // 9r/10d is the same as 0.9r/d.
+    let in_tenths = limit.replace('.', "");
+    if rule.period_days() == 10 && limit.contains("r/d") && limit.contains('.') {
+        number = in_tenths.trim_start_matches('0').split('r').next();
+    }
     let mode = match rule.mode() {
         Mode::Deny => "deny".into(),
         mode => word(&mode),

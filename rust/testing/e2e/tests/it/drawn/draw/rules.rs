@@ -37,7 +37,7 @@ pub(in crate::drawn) static FEATURES: &[Feature] = &[
     feature("match", &[], matching),
     feature("limiter", &[], |r, _| r.limiter = Some(format!("{}_set", r.name))),
     feature("concurrency", &[], |r, d| r.concurrency = Some(1 + d.dice.below(2))),
-    feature("rate", &[], |r, d| r.rate = Some(d.dice.pick(&["3r/d", "6r/d", "9r/w"]).into())),
+    feature("rate", &[], |r, d| r.rate = Some(d.dice.pick(&["3r/d", "6r/d", "9r/w", "9r/10d"]).into())),
     feature("window", &["rate"], window),
     feature("bucket", &["window"], bucket),
     feature("sliding", &["bucket"],
@@ -353,6 +353,10 @@ pub(super) fn draw(dice: &mut Dice, name: &str, policy: &Policy, earlier: Option
     let mut draw = Draw { dice, policy };
     for feature in FEATURES.iter().filter(|own| set.contains(own.name)) {
         (feature.add)(&mut rule, &mut draw);
+    }
+    // Earlier releases give the numbers of plans another period than this one.
+    if earlier.is_some() && rule.period_days() == 10 {
+        rule.rate = Some("9r/w".into());
     }
     rule
 }

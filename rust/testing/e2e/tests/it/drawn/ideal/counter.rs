@@ -114,8 +114,7 @@ fn counted(rule: &Rule, day: u64, hits: Span, today: u64) -> Span {
             }
             _ => age < 2,
         },
-        None if rule.rate.as_ref().is_some_and(|rate| rate.ends_with('w')) => day / 7 == today / 7,
-        None => age == 0,
+        None => day / rule.period_days() == today / rule.period_days(),
     };
     if is_counted {
         hits

@@ -17,13 +17,12 @@ pub(in crate::drawn) struct Departure {
 
 /// The first day of the period that has `day`, if the rule has periods.
 pub(in crate::drawn) fn first_day(rule: &Rule, day: u64) -> Option<u64> {
-    let rate = rule.rate.as_ref()?;
+    rule.rate.as_ref()?;
     match rule.window.as_deref() {
         _ if rule.burst.is_some() || rule.bucket.is_some() => None,
         Some("calendar_month") => Some(day + 1 - day_of_month(day)),
         Some(_) => Some(day / 2 * 2),
-        None if rate.ends_with('w') => Some(day / 7 * 7),
-        None => Some(day),
+        None => Some(day / rule.period_days() * rule.period_days()),
     }
 }
 

@@ -105,6 +105,7 @@ fn least_yearly(rule: &Rule) -> u64 {
         _ if rule.limit_from.is_some() => 0,
         Some((_, "d")) => 365,
         Some((_, "w")) => 52,
+        Some((_, "10d")) => 36,
         Some((_, "mo")) => 12,
         _ => 1,
     };
