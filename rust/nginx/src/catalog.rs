@@ -10,6 +10,7 @@ use std::sync::Arc;
 use gabion::admit::headers::RuleText;
 use gabion::internal::masking::masked_rule;
 use gabion::node::LimiterSpec;
+use gabion::rule::internal::price;
 use gabion::rule::internal::queue;
 use gabion::rule::policy::declared;
 use gabion::rule::policy::yaml::nearest;
@@ -350,10 +351,11 @@ fn check_costs(
         let name = &rule.name;
         match settings.costs.get(name) {
             Some(costs) => costs.check(rule, table.meter(at))?,
-            None if table.extensions(at).reserve => notices.push(format!(
-                "rule {name} reserves and charges 1 hit per request; write gabion_limit_rule \
+            None if table.extensions(at).reserve && !price::is_set(table.extensions(at)) => notices
+                .push(format!(
+                    "rule {name} reserves and charges 1 hit per request; write gabion_limit_rule \
                  {name} reserve=N cost=$variable"
-            )),
+                )),
             None => {}
         }
     }

@@ -71,7 +71,8 @@ pub(crate) type Given = Vec<(usize, Vec<u8>)>;
 #[derive(Clone)]
 pub(crate) struct Answer {
     pub(crate) upstream: Upstream,
-    /// Whether it failed and a fallback does its work, which then owes a report of its own.
+    /// Whether its report, if it has one, leaves out work: that of the fallback which has taken its
+    /// place, or of an upstream that has not answered.
     pub(crate) is_superseded: bool,
     /// Those of rules with `cost=`.
     pub(crate) costs: Vec<(RuleIdx, u64)>,
@@ -113,6 +114,17 @@ impl Reported {
             .any(|own| own.upstream == answer.upstream);
         if !is_known && self.foreign != Some(answer.upstream) {
             self.answers.push(answer.clone());
+        }
+    }
+
+    pub(crate) fn has_answers(&self) -> bool {
+        !self.answers.is_empty()
+    }
+
+    /// The present upstream has not answered, so the earlier reports are not the whole cost.
+    pub(crate) fn supersede(&mut self) {
+        if let Some(latest) = self.answers.last_mut() {
+            latest.is_superseded = true;
         }
     }
 

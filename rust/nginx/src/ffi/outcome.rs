@@ -23,6 +23,11 @@ fn text(status: u16) -> ArrayString<5> {
     text
 }
 
+/// Whether a list of byte counts has more than zeros.
+fn is_any(bytes: &[u8]) -> bool {
+    !bytes.is_empty() && cost::parse(bytes) != Some(0)
+}
+
 /// Runs `body` if the request has life cycles. A rejected request is never charged.
 fn if_admitted<'r, R: Subject<'r>>(r: R, body: impl FnOnce(&Context<'r, R>)) -> ngx_int_t {
     let has_flights = r.pool().flights().next().is_some();
@@ -36,13 +41,22 @@ fn if_admitted<'r, R: Subject<'r>>(r: R, body: impl FnOnce(&Context<'r, R>)) -> 
 }
 
 impl<'r, R: Subject<'r>> Context<'r, R> {
+    /// `$upstream_bytes_sent`.
+    fn sent_upstream(&self) -> Option<&[u8]> {
+        let variable = self.ready.sent_upstream.of(self.loc.is_stream);
+        self.r.evaluate(variable.as_ref()?)
+    }
+
     /// Whether an upstream has received anything. If that is unknown, the answer is yes.
     fn has_sent_upstream(&self) -> bool {
-        let variable = self.ready.sent_upstream.of(self.loc.is_stream);
-        match variable.as_ref().and_then(|text| self.r.evaluate(text)) {
-            Some(bytes) => !bytes.is_empty() && cost::parse(bytes) != Some(0),
-            None => true,
-        }
+        self.sent_upstream().is_none_or(is_any)
+    }
+
+    /// Whether the latest upstream has received the request, and has not answered.
+    fn is_unanswered(&self) -> bool {
+        // A colon separates the upstreams of a request.
+        let latest = |all: &[u8]| all.rsplit(|byte| *byte == b':').next().is_some_and(is_any);
+        !self.r.has_answer() && self.sent_upstream().is_none_or(latest)
     }
 
     /// Whether it has failed before any upstream or other content has received it.
@@ -55,6 +69,9 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         let has_only_page = self.r.has_got_only_error_page();
         for (flight, evaluator) in self.r.pool().flights().zip(self.evaluators()) {
             let is_unserved = has_no_upstream || (has_only_page && !flight.is_of_error_page);
+            if flight.reported.borrow().has_answers() && self.is_unanswered() {
+                flight.reported.borrow_mut().supersede();
+            }
             let earlier = (&*flight.reported.borrow(), self.r.upstream());
             flight.step(|life| {
                 evaluator.respond(life, status, earlier);
@@ -97,7 +114,7 @@ impl Context<'_> {
         let has_failed = self.r.earlier_status().is_some_and(|status| status >= 400);
         let mut answer = Answer {
             upstream,
-            is_superseded: has_failed && !self.r.is_error_page(),
+            is_superseded: self.is_unanswered() || (has_failed && !self.r.is_error_page()),
             costs: Vec::new(),
             headers: Vec::new(),
         };

@@ -192,6 +192,10 @@ impl<'r> Subject<'r> for Request<'r> {
         self.inner().upstream().map(|upstream| upstream.addr())
     }
 
+    fn has_answer(self) -> bool {
+        self.upstream_status() != 0
+    }
+
     fn is_error_page(self) -> bool {
         self.get().err_status >= 400
     }
@@ -243,12 +247,16 @@ impl<'r> Request<'r> {
         status.try_into().unwrap_or(u16::MAX)
     }
 
-    /// The status with which the request failed, or its upstream answered, before a redirect.
-    pub(super) fn earlier_status(self) -> Option<u16> {
+    /// 0 until the latest upstream has answered.
+    fn upstream_status(self) -> ngx::ffi::ngx_uint_t {
         // SAFETY: the upstream lives in the request's pool.
         let upstream = unsafe { self.get().upstream.as_ref() };
-        let answered = upstream.map_or(0, |upstream| upstream.headers_in.status_n);
-        match (answered, self.get().err_status) {
+        upstream.map_or(0, |upstream| upstream.headers_in.status_n)
+    }
+
+    /// The status with which the request failed, or its upstream answered, before a redirect.
+    pub(super) fn earlier_status(self) -> Option<u16> {
+        match (self.upstream_status(), self.get().err_status) {
             (0, 0) => None,
             (0, status) | (status, _) => status.try_into().ok(),
         }

@@ -53,6 +53,11 @@ pub(super) trait Subject<'r>: Copy + 'r {
         None
     }
 
+    /// Whether that upstream has sent the head of a response.
+    fn has_answer(self) -> bool {
+        false
+    }
+
     /// The request target as the client sent it. A session has none.
     fn target(self) -> &'r [u8] {
         &[]

@@ -200,6 +200,37 @@ limits:
 
 // spec: slt-16
 #[test]
+fn an_upstream_that_never_answers_costs_the_estimate_whatever_the_front_has_reported() {
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let rules = gabion_testkit::Scratch::new();
+    let policy = "limits:
+- {name: r, domain: edge, match: request, descriptors: [{key: arg_k}], rate: 1r/h, burst: 1000,
+   estimate: 50, cost: upstream_http_x_cost}";
+    let http = format!(
+        "gabion_rules_file {};
+         gabion_limit_rule plain $arg_k rate=1r/h burst=1000 reserve=50
+             cost=$upstream_http_x_cost;",
+        rules.file("rules.yaml", policy).display()
+    );
+    let locations = format!(
+        "add_header x-left $gabion_remaining always;
+        location /run {{ gabion_domain edge; gabion_limit plain;
+            proxy_pass http://127.0.0.1:PORT/front; }}
+        location /front {{ add_header x-cost 1; add_header x-accel-redirect /model?k=a; return 200; }}
+        location /model {{ proxy_pass http://{}; proxy_read_timeout 50ms; }}
+        location /priced {{ gabion_domain edge; empty_gif; }}
+        location /plain {{ gabion_limit plain; empty_gif; }}",
+        silent.local_addr().unwrap()
+    );
+    let nginx = Nginx::start("1", &site(&http, &locations));
+    assert_eq!(nginx.get("/run?k=a").status, 504);
+    let paid = |rule| 950 - nginx.get(&format!("/{rule}?k=a")).number("x-left");
+    assert_eq!(["priced", "plain"].map(paid), [50, 50]);
+    assert!(!nginx.errors().contains("charges 1 hit"));
+}
+
+// spec: slt-16
+#[test]
 fn a_cost_has_the_uri_from_before_a_front_controller() {
     let rules = gabion_testkit::Scratch::new();
     let policy = "limits:
