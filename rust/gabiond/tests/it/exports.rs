@@ -79,6 +79,16 @@ impl Pod {
         let member = launch(&home, clock, &config);
         Pod { member, home }
     }
+
+    /// Waits for two further exchanges with its peers.
+    fn await_exchanges(&self) {
+        let through = || {
+            let exports = &self.member.snapshot()["gossip"]["exports"];
+            exports["through_unix_ms"].as_u64().unwrap()
+        };
+        let due_ms = through() + 3_000;
+        wait_for("an exchange", || through() > due_ms);
+    }
 }
 
 fn connect(pods: &[&Pod]) {

@@ -207,6 +207,16 @@ impl Gaps {
             self.add(GapReason::RuleChanged, None, message);
         }
         if since_ns <= span.start {
+            // A member that has the other rule after the period is taken to differ on purpose.
+            let overlap_ns = coverage.overlap_s.saturating_mul(SECOND_NS);
+            if span.contains(&overlap_ns) && self.period == Period::Previous {
+                let message = format!(
+                    "until {} or later, some member still counted under the rule that {rule} has \
+                     replaced",
+                    text_of(overlap_ns).unwrap_or_default()
+                );
+                self.add(GapReason::RuleChanged, None, message);
+            }
             return;
         }
         self.counted_since_ns = self.counted_since_ns.max(Some(since_ns));

@@ -36,6 +36,8 @@ const CAN_COMPARE: usize = 13;
 const SEQUENCE: usize = 14;
 const DIGEST: usize = 15;
 const SLOT_WORDS: usize = 16;
+/// The slot of a rule has no digest.
+const OVERLAP_S: usize = DIGEST;
 /// The latest loss of any rule that has found no slot.
 const OTHERS_LOST_S: usize = SLOTS * SLOT_WORDS;
 
@@ -49,6 +51,8 @@ pub(crate) struct Coverage {
     pub(crate) replaced_s: u64,
     /// When a member with the rule learnt of that.
     pub(crate) resumed_s: u64,
+    /// When some member last had a rule that it has replaced; 0 for never.
+    pub(crate) overlap_s: u64,
 }
 
 /// Why counting began.
@@ -138,6 +142,12 @@ impl RuleNotes {
         }
     }
 
+    pub(crate) fn set_overlap(&self, rule: u64, overlap_s: u64) {
+        if let Some(at) = self.claim(rule) {
+            self.0.swap(at + OVERLAP_S, overlap_s);
+        }
+    }
+
     /// `None` unless the rule counts what may be billed.
     pub(crate) fn coverage(&self, rule: u64) -> Option<Coverage> {
         // Read first, since it is written last.
@@ -150,6 +160,7 @@ impl RuleNotes {
                 origin: origins.into_iter().find(|own| *own as u64 == origin),
                 replaced_s: self.get(rule, REPLACED_S),
                 resumed_s: self.get(rule, RESUMED_S),
+                overlap_s: self.get(rule, OVERLAP_S),
             }),
         }
     }

@@ -29,6 +29,11 @@ fn interruption_id(start: Key) -> Key {
     Key::new(!start.a, start.b)
 }
 
+/// Names the last time at which a member still had a rule that others have replaced.
+fn overlap_id(start: Key) -> Key {
+    Key::new(start.a, !start.b)
+}
+
 /// One exchange of the registers of a policy's rules.
 pub(super) struct Round<'a> {
     pub(super) lookups: &'a [&'a Tracked],
@@ -44,8 +49,11 @@ impl Round<'_> {
             for &rule in &tracked.rules {
                 self.exchange_interruption(tracked, rule);
                 let (since_s, mut origin) = self.exchange_start(tracked, rule);
+                let mut overlap_s = 0;
                 for (id, _) in gone.iter().filter(|(_, began_s)| *began_s < since_s) {
                     origin = Origin::RuleChanged;
+                    let (last_s, _) = self.pairs.get(overlap_id(*id)).unwrap_or_default();
+                    overlap_s = overlap_s.max(last_s);
                     self.pairs.raise(
                         tracked.kept_s,
                         INTERRUPTED,
@@ -53,6 +61,7 @@ impl Round<'_> {
                         (since_s, 0),
                     );
                 }
+                self.notes.set_overlap(rule, overlap_s);
                 self.notes.set_origin(rule, origin);
             }
         }
@@ -108,6 +117,13 @@ impl Round<'_> {
                 (replaced_s, !self.pairs.now_s),
             );
             self.notes.set_interruption(rule, replaced_s, !inverted_s);
+            let id = overlap_id(start_id(rule));
+            let now_s = self.pairs.now_s;
+            let (known_s, _) = self.pairs.get(id).unwrap_or_default();
+            if tracked.is_later(now_s, known_s) {
+                self.pairs
+                    .raise(tracked.kept_s, INTERRUPTED, id, (now_s, 0));
+            }
         }
     }
 }

@@ -128,7 +128,12 @@ impl FormerKeys for Exchange {
             round.run();
         }
         self.revision = node.former_keys_revision();
-        self.due_s = now_s + RECOUNT_S;
+        // A member whose rule others have replaced says so in each period. spec: use-9
+        let starts = self
+            .lookups
+            .iter()
+            .map(|own| own.tracked.next_period_s(now_s));
+        self.due_s = starts.fold(now_s + RECOUNT_S, u64::min);
         Some(known)
     }
 }

@@ -370,3 +370,52 @@ limits:
         );
     });
 }
+
+// spec: use-9
+#[test]
+fn a_rename_that_reaches_the_last_member_within_a_period_is_a_gap_in_it() {
+    let renamed = &*POLICY.replace("name: calls", "name: monthly");
+    let run = |homes: [Scratch; 2], day: u64, policies: [&str; 2]| {
+        let clock = clock_at(MARCH_S + day * DAY_S);
+        let mut policies = policies.into_iter();
+        let mut pods = homes.map(|home| {
+            let state = home.0.join("state");
+            let policy = policies.next().unwrap();
+            Pod::launch(
+                home,
+                &clock,
+                &format!("storage: {{state_file: {state:?}}}\n{policy}"),
+            )
+        });
+        connect(&pods.each_ref());
+        for pod in &pods {
+            pod.member.hit("d user=acme");
+            pod.await_exchanges();
+        }
+        for pod in &mut pods {
+            pod.member.shut_down();
+        }
+        pods.map(|pod| pod.home)
+    };
+    let homes = [(); 2].map(|()| directory(&[("plans.csv", "acme pro\n")]));
+    let homes = run(homes, 2, [POLICY, POLICY]);
+    let homes = run(homes, 32, [renamed, POLICY]);
+    let [home, _] = run(homes, 62, [renamed, POLICY]);
+    // The rule has been counted since April, and the other member is gone in June.
+    let settings = format!(
+        "{GOSSIP}storage: {{state_file: {:?}}}\n",
+        home.0.join("state")
+    );
+    let on = |day| {
+        launch(
+            &home,
+            &clock_at(MARCH_S + day * DAY_S),
+            &format!("{settings}{renamed}"),
+        )
+    };
+    let mut member = on(93);
+    assert_eq!(gaps(&member, &["--previous"]).0, ["rule_changed"]);
+    member.hit("d user=acme");
+    member.shut_down();
+    complete(&on(123), "previous");
+}

@@ -76,16 +76,9 @@ fn hits_that_could_not_be_saved_are_a_gap_unless_a_peer_has_kept_them() {
         restarted.member.hit("d key=k1");
         if has_peer {
             connect(&[&other, &restarted]);
-            // Two further exchanges show that the peer has answered the report of the failure.
-            for pod in [&restarted, &other] {
-                let through = || {
-                    pod.member.snapshot()["gossip"]["exports"]["through_unix_ms"]
-                        .as_u64()
-                        .unwrap()
-                };
-                let due_ms = through() + 3_000;
-                wait_for("an exchange", || through() > due_ms);
-            }
+            // The peer has then answered the report of the failure.
+            restarted.await_exchanges();
+            other.await_exchanges();
         }
         restarted.member.shut_down();
         let config = config(&restarted.home);
