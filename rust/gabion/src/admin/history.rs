@@ -20,6 +20,7 @@ use super::inquiry::{hasher, Inquiry, Replies};
 use super::known::Listed;
 use super::query::Query;
 use super::reader::Reader;
+use super::shared_key::generalised;
 use super::target::Target;
 use super::{clients, Admin, Request, Response};
 use crate::instance::Limit;
@@ -280,13 +281,14 @@ fn shown_key(admin: &impl Admin, row: &Row, reader: Reader) -> String {
         return String::new();
     }
     let is_secret = row.is_secret || at.is_some_and(|at| admin.has_secret_key(at));
+    let text = generalised(rule, row.text.clone());
     let masked = match reader {
         Reader::Foreign => Some(id_text(key)),
-        _ if row.text.is_empty() => Some(id_text(key)),
-        Reader::Anonymous => masked_key(&row.text, key, rule, is_secret),
+        _ if text.is_empty() => Some(id_text(key)),
+        Reader::Anonymous => masked_key(&text, key, rule, is_secret),
         Reader::Trusted => None,
     };
-    masked.unwrap_or_else(|| row.text.clone())
+    masked.unwrap_or(text)
 }
 
 fn spell(admin: &impl Admin, row: Row, events: &[Fields], reader: Reader) -> Spell {

@@ -12,6 +12,7 @@ use gabion_wire::internal::BusyKey;
 
 use super::decree::reason_of;
 use super::reader::Reader;
+use super::shared_key::generalised;
 use super::Admin;
 use crate::denied::unseal;
 use crate::instance::{Instance, Limit};
@@ -229,6 +230,7 @@ impl Listed {
         let mut all = Vec::from_iter(self.gather(admin, limit).into_values());
         // Before sorting, since the order of keys would tell their text.
         for known in &mut all {
+            known.text = generalised(limit.rule, std::mem::take(&mut known.text));
             known.hide_from(self.reader, admin, limit);
         }
         make_unique(&mut all);

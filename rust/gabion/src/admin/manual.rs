@@ -12,6 +12,7 @@ use super::known::Listed;
 use super::query::Query;
 use super::reader::Reader;
 use super::reply::ChangedCounter;
+use super::shared_key::{is_shared, pattern_of};
 use super::target::{counted_by, has_manual, is_banned, is_counted, Counter, Target};
 use super::{clients, spelling, Admin, Request, Response};
 use crate::denied::seal;
@@ -95,6 +96,15 @@ impl<M: Mem> Counter<'_, M> {
         let is_beside_its_key = lookup.derivation.inputs().any(is_part);
         is_beside_its_key
             .then(|| format!("; it ends early if the list changes its {}", lookup.name))
+    }
+
+    /// Warns that other clients than the one named have this counter.
+    fn sharers(&self) -> Option<String> {
+        let mut parts = self.limit.rule?.descriptors.iter();
+        let pattern = pattern_of(parts.find(|part| is_shared(part))?);
+        Some(format!(
+            "; that covers every {pattern}, since they share one counter"
+        ))
     }
 
     /// Its key, for the log and the response.
@@ -229,6 +239,9 @@ pub(super) fn give(
     change.limiter = target.limiter.to_owned();
     change.counters = shown;
     change.message.extend(replacement);
+    change
+        .message
+        .extend(counters.iter().find_map(Counter::sharers));
     change.message.extend(caveat(admin, decree, &counters));
     Ok(Response::reply(change))
 }

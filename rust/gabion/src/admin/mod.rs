@@ -22,6 +22,7 @@ pub(crate) mod reader;
 pub(crate) mod reply;
 mod reset;
 pub(crate) mod routes;
+mod shared_key;
 pub(crate) mod spelling;
 mod target;
 mod unmask;

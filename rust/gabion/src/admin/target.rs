@@ -13,6 +13,7 @@ use gabion_table::{Mem, Table};
 use super::error::ErrorCode;
 use super::known::{find, id_in, may_be_literal, Known, Listed};
 use super::query::{parse_descriptor, parse_entry, Descriptor, Query};
+use super::shared_key::{generalised, is_shared};
 use super::unmask::{identify, is_masked};
 use super::{spelling, Admin, Response};
 use crate::instance::{override_name, Limit};
@@ -465,7 +466,7 @@ fn text_of<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, entries: &Descriptor)
         Some(samples) => samples.formatter.entries(entries),
         None => Formatter::new(true).entries(entries),
     };
-    text.to_string()
+    generalised(limit.rule, text.to_string())
 }
 
 /// The entries of a rule's key. `given` may name the attributes that those are derived from.
@@ -488,15 +489,19 @@ pub(super) fn counted_by(
         .iter()
         .map(|(name, value)| (source_name(rules, name, value).to_vec(), value.clone()))
         .collect();
-    let named: Option<Descriptor> = rule
-        .descriptors
-        .iter()
-        .map(|part| {
-            let (name, value) = given.iter().find(|(name, _)| *name == part.key)?;
-            let falls_back = value.is_empty() && part.fallback.is_some();
-            (!falls_back).then(|| (name.clone(), value.clone()))
-        })
-        .collect();
+    let named: Option<Descriptor> =
+        rule.descriptors
+            .iter()
+            .map(|part| {
+                let (name, value) = given.iter().find(|(name, _)| *name == part.key)?;
+                let falls_back = part.fallback.as_ref().is_some_and(|fallback| {
+                    value.is_empty() || fallback.known_or_own(value) != value
+                });
+                // Any value would lead to a shared counter.
+                let is_foreign = is_shared(part) && !part.value.matches(value);
+                (!falls_back && !is_foreign).then(|| (name.clone(), value.clone()))
+            })
+            .collect();
     if named.is_some() {
         return named;
     }

@@ -252,3 +252,26 @@ fn a_banned_key_without_a_limit_is_told_a_limit_of_zero() {
         assert_eq!(headers(&answer)["x-ratelimit-limit"], "0", "{rule}");
     }
 }
+
+#[test]
+fn a_shared_counter_is_shown_by_its_pattern_and_a_fallback_takes_no_single_ban() {
+    let member = Member::start(
+        "limits:
+- {name: partners, domain: d, match: request, rate: 1r/y, burst: 1,
+   descriptors: [{key: user, value: 'p-*', shared: true}]}
+- {name: agents, domain: d, match: request, rate: 9r/h,
+   descriptors: [{key: agent, known: [curl], fallback: other}]}",
+    );
+    member.hit_times("d user=p-ann", 2);
+    member.hit("d user=p-bob");
+    let denied = member.json("GET /denied?rule=partners", 200);
+    assert_eq!(denied["rules"][0]["keys"][0]["key"], "user=p-*");
+    let found = |key: &str| member.json(&format!("GET /history?key={key}"), 200)["keys"].take();
+    assert_eq!(found("p-bob")[0]["key"], "user=p-*");
+    assert_eq!(found("zoe"), json!([]));
+    cli(&member, "ban partners p-bob --for 1h").assert_contains("covers every user=p-*");
+    let refusal = member.json("POST /ban?limiter=agents&entry=scrapy&for=1h", 400);
+    refusal["error"]
+        .to_string()
+        .assert_contains("other clients");
+}
