@@ -113,15 +113,25 @@ impl Concerns {
         kind: Kind,
         network: Network,
     ) -> Vec<String> {
-        let silence = unanswered(admin);
-        let (Some(driver), 1..) = (controller.driver, silence.peers) else {
-            return Vec::new();
-        };
         let inquiry = Inquiry::Concerns(Proposal {
             is_ban: kind == Kind::Ban,
             network: network.to_string(),
             has_proxies: has_proxies(admin),
         });
+        self.ask(admin, controller, inquiry).await
+    }
+
+    /// The same for any inquiry that peers answer with their concerns.
+    pub(super) async fn ask(
+        &mut self,
+        admin: &impl Admin,
+        controller: Controller<'_>,
+        inquiry: Inquiry,
+    ) -> Vec<String> {
+        let silence = unanswered(admin);
+        let (Some(driver), 1..) = (controller.driver, silence.peers) else {
+            return Vec::new();
+        };
         let survey = driver.survey(NO_KEYS, inquiry.sealed(admin)).await;
         let replies = Replies::<Concerns>::of(admin, &survey.unwrap_or(silence));
         for (doubt, peers) in self.lacking(&replies, |own| &own.doubts) {

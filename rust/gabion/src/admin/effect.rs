@@ -1,7 +1,9 @@
 //! Says whether a ban of a key under a rule would stop that key's requests. spec: ban-20
 
 use gabion_rule::internal::attributes::{excludes, with_given};
-use gabion_rule::{Context, Dropped, FlagStates, Matching, Mode, Rule, RuleIdx};
+use gabion_rule::{
+    Aside, Context, Dropped, FlagIdx, FlagStates, Matching, Mode, Rule, RuleIdx, Scan,
+};
 use gabion_table::Mem;
 
 use super::known::id_in;
@@ -68,6 +70,62 @@ fn is_excluded<A: Admin>(
     Some(matches!(applies, Err(Dropped::OnlyIf | Dropped::ExceptIf)))
 }
 
+/// Why a request with just these entries skips the rule, if that is for a flag or another rule.
+fn why_skipped<A: Admin>(
+    admin: &A,
+    limit: &Limit<'_, A::Mem>,
+    entries: &Descriptor,
+) -> Option<String> {
+    let rules = admin.rules();
+    let rule = limit.rule?;
+    let index = RuleIdx::try_from(limit.index).ok()?;
+    if entries.iter().any(|(_, value)| id_in(value).is_some()) {
+        return None;
+    }
+    let (hasher, _) = admin.locate(limit.index)?;
+    let flags = admin.summary().flags;
+    let set = |flag: FlagIdx| flags.get(usize::from(flag))?.set;
+    let context = Context {
+        hasher: &hasher,
+        era: &|_| 0,
+        flags: &FlagStates::new(&set),
+    };
+    let domain = rule.domain.as_bytes();
+    let entries = borrowed(entries);
+    let given = pipeline::Descriptor(&entries).entries();
+    let mut aside = Aside::default();
+    rules.for_each_match(domain, &entries, |other| {
+        if rules.ask_entries(other, given, &context).is_ok() {
+            aside.note(rules, other);
+        }
+    });
+    with_given(rules, &entries, |values| {
+        let mut dropped = None;
+        rules.for_each_request_rule(
+            domain,
+            values,
+            &context,
+            &mut aside,
+            Scan::All,
+            |at, how| {
+                if at == index {
+                    dropped = how.err();
+                }
+            },
+        );
+        if rule.matching != Matching::Request {
+            let own = rules.ask_entries(index, given, &context).err();
+            dropped = own.or_else(|| rules.stands_aside(&aside, index));
+        }
+        match dropped? {
+            why @ (Dropped::Flag | Dropped::Replaced(_) | Dropped::AfterLast(_)) => {
+                Some(rules.why_dropped(index, why, values))
+            }
+            _ => None,
+        }
+    })
+}
+
 fn is_network(value: &[u8]) -> bool {
     value.contains(&b'/') && !value.starts_with(b"/")
 }
@@ -76,5 +134,10 @@ impl<M: Mem> Counter<'_, M> {
     /// See [`why_ban_is_idle`].
     pub(super) fn why_ban_is_idle(&self, admin: &impl Admin<Mem = M>) -> Option<String> {
         why_ban_is_idle(admin, &self.limit, &self.entries)
+    }
+
+    /// See [`why_skipped`].
+    pub(super) fn why_skipped(&self, admin: &impl Admin<Mem = M>) -> Option<String> {
+        why_skipped(admin, &self.limit, &self.entries)
     }
 }

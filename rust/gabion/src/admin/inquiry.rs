@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::concerns::{Concerns, Proposal};
 use super::console::health::{self, Health};
+use super::counterparts::Subject;
 use super::history::{recall, Sought};
 use super::{networks, Admin};
 use crate::denied::{decrypt, encrypt};
@@ -38,6 +39,8 @@ pub(super) enum Inquiry {
     History(Sought),
     /// For [`Concerns`].
     Concerns(Proposal),
+    /// For [`Concerns`] about a command that names a rule.
+    Counterpart(Subject),
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -123,6 +126,13 @@ pub(crate) fn respond(
             seal(hasher, &recalled)
         }
         Some(Inquiry::Concerns(proposal)) => seal(hasher, &Concerns::reply(admin, &proposal, room)),
+        Some(Inquiry::Counterpart(subject)) => {
+            let concerns = Concerns {
+                caveats: Vec::from_iter(subject.caveat(admin).map(str::to_owned)),
+                ..Concerns::default()
+            };
+            seal(hasher, &concerns)
+        }
         None => None,
     };
     reply.unwrap_or_default()

@@ -1,17 +1,21 @@
 //! The `ban` and `exempt` routes, for a key of a rule. spec: ban-12, ban-20
 
+use gabion_node::Reach;
 use gabion_rule::internal::lists::list_of;
 use gabion_rule::internal::manual::{Kind, Manual, Topic, ACTIVE_MAX};
 use gabion_rule::internal::network::network_in;
 use gabion_table::Mem;
 
-use super::commands::Controller;
+use super::commands::{reach_name, Controller};
+use super::concerns::Concerns;
+use super::counterparts::{may_differ, Subject};
 use super::decree::{too_many, Decree, Noun};
 use super::error::ErrorCode;
+use super::inquiry::Inquiry;
 use super::known::Listed;
 use super::query::Query;
 use super::reader::Reader;
-use super::reply::ChangedCounter;
+use super::reply::{ChangedCounter, ManualChange};
 use super::shared_key::{is_shared, pattern_of};
 use super::target::{counted_by, has_manual, is_banned, is_counted, Counter, Target};
 use super::{clients, spelling, Admin, Request, Response};
@@ -36,6 +40,30 @@ impl<M: Mem> Counter<'_, M> {
             Some(keys) => keys.give(&manual, decree.sealed_reason(&self.hasher, self.key)),
             None => false,
         }
+    }
+
+    /// Carries out a command, and describes its counter.
+    fn change(
+        &self,
+        admin: &impl Admin<Mem = M>,
+        decree: Decree<'_>,
+        domain: &str,
+        now_ms: u64,
+    ) -> Result<ChangedCounter, Response> {
+        let was_counted = is_counted(admin, &self.limit, self.key);
+        if !self.give(decree, now_ms) {
+            return Err(too_many());
+        }
+        if decree.kind == Kind::Ban && decree.is_lift() {
+            self.lift_automatic(self.limit.may_ban(admin.rules()), now_ms);
+        }
+        Ok(ChangedCounter {
+            domain: domain.to_owned(),
+            rule: self.limit.name.to_string(),
+            key: self.masked_text(admin),
+            was_counted,
+            dry_run: self.limit.is_dry_run(),
+        })
     }
 
     /// Lifts the ban that its rule has given, and forgets its denials.
@@ -135,7 +163,13 @@ fn caveat<A: Admin>(
         .iter()
         .find_map(|own| own.dependence_on_list(admin));
     if decree.kind == Kind::Ban {
-        return early_end;
+        let skips: Option<Vec<_>> = counters.iter().map(|own| own.why_skipped(admin)).collect();
+        return match skips.as_deref() {
+            Some([why, ..]) => Some(format!(
+                "; but a request with just that key skips the rule, and so the ban ({why})"
+            )),
+            _ => early_end,
+        };
     }
     if let Some(network) = clients::ban_around(admin, entries) {
         return Some(format!("; but the ban of the client {network} comes first"));
@@ -176,12 +210,32 @@ fn check<A: Admin>(
     }
 }
 
-pub(super) fn give(
+pub(super) async fn give(
     admin: &impl Admin,
     controller: Controller<'_>,
     kind: Kind,
     request: &Request,
 ) -> Result<Response, Response> {
+    let (mut change, subject) = carry_out(admin, controller, kind, request)?;
+    if let (Some(subject), true) = (subject, may_differ(&admin.summary().gossip)) {
+        let mut concerns = Concerns::default();
+        concerns
+            .ask(admin, controller, Inquiry::Counterpart(subject))
+            .await;
+        for caveat in concerns.caveats {
+            change.message += &format!("; but {caveat}");
+        }
+    }
+    Ok(Response::reply(change))
+}
+
+/// Also returns the rule that peers must have for the command to hold there.
+fn carry_out(
+    admin: &impl Admin,
+    controller: Controller<'_>,
+    kind: Kind,
+    request: &Request,
+) -> Result<(ManualChange, Option<Subject>), Response> {
     let known = [
         "limiter", "rule", "domain", "entry", "requests", "for", "reason",
     ];
@@ -207,33 +261,18 @@ pub(super) fn give(
     let mut shown = Vec::new();
     let mut was_active = false;
     for counter in &counters {
-        let limit = &counter.limit;
-        let key = counter.key;
-        let was_counted = is_counted(admin, limit, key);
         let had_one = match kind {
             Kind::Ban => counter.is_banned(now_ms),
-            Kind::Exemption => has_manual(limit, kind, key, now_ms),
+            Kind::Exemption => has_manual(&counter.limit, kind, counter.key, now_ms),
         };
         was_active |= had_one;
-        if !counter.give(decree, now_ms) {
-            return Err(too_many());
-        }
-        if kind == Kind::Ban && decree.is_lift() {
-            counter.lift_automatic(limit.may_ban(admin.rules()), now_ms);
-        }
-        let text = counter.masked_text(admin);
-        let domain = target.domain.unwrap_or(limit.domain);
+        let domain = target.domain.unwrap_or(counter.limit.domain);
+        let changed = counter.change(admin, decree, domain, now_ms)?;
         if had_one || !decree.is_lift() {
-            let event = decree.event(Noun::Key, key, limit.is_dry_run());
-            controller.emit(event.about(domain, &limit.name, text.clone()));
+            let event = decree.event(Noun::Key, counter.key, changed.dry_run);
+            controller.emit(event.about(domain, &changed.rule, changed.key.clone()));
         }
-        shown.push(ChangedCounter {
-            domain: domain.to_owned(),
-            rule: limit.name.to_string(),
-            key: text,
-            was_counted,
-            dry_run: limit.is_dry_run(),
-        });
+        shown.push(changed);
     }
     let mut change = decree.announce(admin, controller, Noun::Key, was_active);
     change.limiter = target.limiter.to_owned();
@@ -243,5 +282,10 @@ pub(super) fn give(
         .message
         .extend(counters.iter().find_map(Counter::sharers));
     change.message.extend(caveat(admin, decree, &counters));
-    Ok(Response::reply(change))
+    let is_replicated = change.reach == reach_name(Reach::Cluster);
+    let subject = match counters.first() {
+        Some(first) if is_replicated && !decree.is_lift() => Subject::of(&first.limit, kind),
+        _ => None,
+    };
+    Ok((change, subject))
 }

@@ -6,6 +6,7 @@ pub(crate) mod clients;
 pub mod commands;
 mod concerns;
 mod console;
+mod counterparts;
 mod decree;
 mod derived;
 mod effect;

@@ -48,7 +48,7 @@ async fn give(
     let response = if request.names_client() {
         clients::give(admin, controller, kind, request).await?
     } else {
-        manual::give(admin, controller, kind, request)?
+        manual::give(admin, controller, kind, request).await?
     };
     // Checked after the write, since a driver that stops later still reads it. spec: ban-22
     if controller.driver.is_some_and(DriverHandle::is_stopping) {

@@ -275,3 +275,55 @@ fn a_shared_counter_is_shown_by_its_pattern_and_a_fallback_takes_no_single_ban()
         .to_string()
         .assert_contains("other clients");
 }
+
+// spec: ban-22
+#[test]
+fn a_ban_names_the_flag_or_the_rule_by_which_its_key_gets_past() {
+    for matching in ["request", "all"] {
+        let member = Member::start(&format!(
+            "flags: {{new: {{default: 'off'}}}}
+limits:
+- {{name: flagged, domain: d, match: {matching}, rate: 9r/h, if_flag: new, descriptors: [{{key: f}}]}}
+- {{name: user, domain: d, match: {matching}, rate: 9r/h, descriptors: [{{key: user}}]}}
+- {{name: partner, domain: d, match: {matching}, rate: 99r/h, replaces: [user],
+   descriptors: [{{key: user, value: acme}}]}}"
+        ));
+        let check = |rule: &str, entry: &str| {
+            let answer = cli(&member, &format!("ban {rule} {entry} --for 1h"));
+            let is_stopped = member.code(&format!("d {entry}")) == OVER;
+            assert_eq!(answer.contains("skips the rule"), !is_stopped, "{answer}");
+            is_stopped
+        };
+        assert!(check("user", "user=bob"));
+        assert!(!check("user", "user=acme"));
+        assert!(!check("flagged", "f=a"));
+        member.post("/flags/new?value=on");
+        assert!(check("flagged", "f=b"));
+    }
+}
+
+// spec: ban-22
+#[test]
+fn a_ban_names_the_peers_at_which_its_rule_differs() {
+    let [member, peer] = &cluster(RULES);
+    let other = RULES
+        .replace(
+            "window, domain: d, rate: 2r/h",
+            "window, domain: d, rate: 2r/d",
+        )
+        .replace("name: strict,", "name: renamed,")
+        .replace("name: bucket,", "name: bucket, mode: dry_run,");
+    peer.reload(&peer.config().replace(RULES, &other));
+    for (asked, rule, expected) in [
+        (member, "window", "another window or key there"),
+        (member, "strict", "only another rule counts that key there"),
+        (member, "bucket", "is a dry run there"),
+        (peer, "bucket", "is enforced there"),
+    ] {
+        // The members exchange their lists of rules after the reload.
+        wait_for(expected, || {
+            cli(asked, &format!("ban {rule} a --for 1h")).contains(expected)
+        });
+    }
+    assert!(!cli(member, "ban exact a --for 1h").contains("; but"));
+}

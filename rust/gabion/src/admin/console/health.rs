@@ -72,7 +72,7 @@ fn texts<'v>(array: &'v Value, field: &'v str) -> impl Iterator<Item = &'v str> 
 }
 
 /// The peers that have a rule which this member lacks, apart from limit overrides.
-pub(super) fn peers_with_other_rules(gossip: &Value) -> Vec<&str> {
+pub(in crate::admin) fn peers_with_other_rules(gossip: &Value) -> Vec<&str> {
     let overrides = OverrideUnit::ALL.map(|unit| format!("{:016x}", unit.identity().short()));
     items(&gossip["peers"])
         .filter(|peer| peer["up"] == true)
