@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use gabion_driver::internal::Gap;
 use gabion_rule::internal::manual;
 use gabion_rule::internal::network::Network;
-use gabion_rule::{Key, KeyHasher};
+use gabion_rule::internal::queue::Queue;
+use gabion_rule::{Key, KeyHasher, RuleIdx};
 use serde::{Deserialize, Serialize};
 use serde_json::{json, Value};
 
@@ -31,10 +32,13 @@ use crate::key_id::{id, id_in, id_text};
 use recall::{hash_of, text, time_s, Fields, ITEMS_MAX};
 
 const SHOWN: usize = 100;
-/// With these, an inquiry fits one frame.
-const IDS_MAX: usize = 12;
-/// Each of these takes the place of an id.
+/// With these, each cut to its last digits, an inquiry fits one frame.
+const IDS_MAX: usize = 30;
+const ID_DIGITS: usize = 8;
+/// Each of these takes the place of two ids.
 const DERIVED_MAX: usize = 6;
+/// The history keeps at least this much of a key's text.
+const WHOLE_TEXT_BYTES: usize = 96;
 const NAME_BYTES_MAX: usize = 128;
 const THIS_MEMBER: &str = "this member";
 
@@ -86,6 +90,8 @@ struct Search {
     sought: Sought,
     /// The texts of the sought keys, by id.
     texts: BTreeMap<String, String>,
+    /// How many of the first ids are of keys that a member may not find by their text.
+    needed_ids: usize,
     top: usize,
     hasher: KeyHasher,
 }
@@ -110,6 +116,7 @@ impl Search {
                 ..Sought::default()
             },
             texts: BTreeMap::new(),
+            needed_ids: 0,
             top: query.number("top")?.unwrap_or(SHOWN).min(ITEMS_MAX),
             hasher: hasher(admin).unwrap_or_else(|| KeyHasher::new([0; 16])),
         };
@@ -123,22 +130,36 @@ impl Search {
 
     fn seek(&mut self, admin: &impl Admin, key: &str) {
         let bytes = key.as_bytes();
-        let listed = Listed::empty(admin);
-        for limit in Limit::all(admin) {
-            if limit.rule.is_none_or(|rule| rule.descriptors.is_empty()) {
-                continue;
-            }
-            if let Some(counter) = Target::of_text(bytes).counter(admin, &listed, limit, false) {
-                self.texts.insert(id(counter.key), counter.text);
-            }
-        }
-        self.seek_derived(admin, &listed, bytes);
-        let ids = id_in(bytes).map(|(_, key)| id(key)).into_iter();
-        let ids = ids.chain(self.texts.keys().cloned());
-        self.sought.ids = ids.take(IDS_MAX - self.sought.derived.len()).collect();
         self.sought.hash = Some(hash_of(&self.hasher, bytes));
         let network = key.parse::<Network>().ok();
         self.sought.network = network.map(|network| network.to_string());
+        let listed = Listed::empty(admin);
+        let mut needed = BTreeSet::from_iter(id_in(bytes).map(|(_, key)| id(key)));
+        for (limit, index) in Limit::all(admin).zip(0..=RuleIdx::MAX) {
+            let Some(rule) = limit.rule.filter(|rule| !rule.descriptors.is_empty()) else {
+                continue;
+            };
+            let Some(counter) = Target::of_text(bytes).counter(admin, &listed, limit, false) else {
+                continue;
+            };
+            // A wait is recorded without its text, and a long text is cut.
+            let is_nameless = Queue::of(admin.rules().extensions(index)).is_some()
+                || counter.text.len() > WHOLE_TEXT_BYTES
+                || !self.sought.has_key(&self.hasher, &counter.text, None);
+            if is_nameless && self.sought.has_rule(Some(&rule.domain), Some(&rule.name)) {
+                needed.insert(id(counter.key));
+            }
+            self.texts.insert(id(counter.key), counter.text);
+        }
+        self.seek_derived(admin, &listed, bytes);
+        self.needed_ids = needed.len();
+        let others = self.texts.keys().filter(|id| !needed.contains(*id));
+        self.sought.ids = needed.iter().chain(others).cloned().collect();
+    }
+
+    /// How many ids the peers get.
+    fn room(&self) -> usize {
+        IDS_MAX - 2 * self.sought.derived.len()
     }
 
     /// Adds the keys that the policy derives from the text, such as the provider of an address.
@@ -161,7 +182,13 @@ impl Search {
 }
 
 pub(super) fn inquiry(admin: &impl Admin, request: &Request) -> Option<Inquiry> {
-    Some(Inquiry::History(Search::parse(admin, request).ok()?.sought))
+    let mut search = Search::parse(admin, request).ok()?;
+    let room = search.room();
+    search.sought.ids.truncate(room);
+    for id in &mut search.sought.ids {
+        id.drain(..id.len().saturating_sub(ID_DIGITS));
+    }
+    Some(Inquiry::History(search.sought))
 }
 
 /// Joins the spells of a key that overlap or follow closely, whichever members had them.
@@ -395,7 +422,9 @@ pub(super) fn page(
     });
     let mut rows = joined(rows);
     rows.sort_by_key(|row| search.sought.rank(row));
-    if rows.len().max(events.len()) > search.top && !gaps.iter().any(|g| g.reason == "cut_short") {
+    let lacks_ids = survey.peers > 0 && search.needed_ids > search.room();
+    let is_cut = lacks_ids || rows.len().max(events.len()) > search.top;
+    if is_cut && !gaps.iter().any(|g| g.reason == "cut_short") {
         gaps.push(gap(THIS_MEMBER, "cut_short", None));
     }
     let mut causes = Vec::new();

@@ -255,3 +255,25 @@ fn a_search_follows_a_lookup_of_networks_and_unlisted_clients_are_no_fault() {
     let line = "GET /explain?domain=d&descriptor=client=198.51.100.1&hits=2";
     assert_eq!(other.json(line, 200)["answer"]["code"], "OVER_LIMIT");
 }
+
+// spec: his-4
+#[test]
+fn a_long_key_is_found_under_any_number_of_rules_or_the_answer_is_cut_short() {
+    for count in [25, 60] {
+        let rule = |at| {
+            format!("- {{name: r{at}, domain: d, rate: 1r/y, burst: 1, descriptors: [{{key: k{at}}}]}}\n")
+        };
+        let rules = format!("limits:\n{}", String::from_iter((0..count).map(rule)));
+        let [asked, denier] = &cluster(&rules);
+        let key = "long".repeat(50);
+        for at in 0..count {
+            denier.hit(&format!("d*2 k{at}={key}"));
+        }
+        let query = format!("key={key}");
+        assert_eq!(items(&past(denier, &query)["keys"]).count(), count);
+        let found = past(asked, &query);
+        let is_cut = items(&found["gaps"]).any(|gap| gap["reason"] == "cut_short");
+        assert_eq!(is_cut, count > 30);
+        assert_eq!(items(&found["keys"]).count(), count.min(30));
+    }
+}

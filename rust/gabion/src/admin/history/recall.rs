@@ -27,7 +27,7 @@ pub(super) type Fields = Map<String, Value>;
 pub(in crate::admin) struct Sought {
     /// Of a key, or of one of its entries or values. `None` for all keys.
     pub(super) hash: Option<u64>,
-    /// The keys that it stands for under the asker's rules.
+    /// The keys that it stands for under the asker's rules. Peers get the ends of their ids.
     pub(super) ids: Vec<String>,
     /// The hashes of the keys that the asker's policy derives from it.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -81,12 +81,12 @@ fn overlap(one: &str, other: &str) -> bool {
 }
 
 impl Sought {
-    fn has_rule(&self, domain: Option<&str>, rule: Option<&str>) -> bool {
+    pub(super) fn has_rule(&self, domain: Option<&str>, rule: Option<&str>) -> bool {
         let mut both = [(&self.domain, domain), (&self.rule, rule)].into_iter();
         both.all(|(sought, own)| sought.is_none() || sought.as_deref() == own)
     }
 
-    fn has_key(&self, hasher: &KeyHasher, key: &str, own_id: Option<&str>) -> bool {
+    pub(super) fn has_key(&self, hasher: &KeyHasher, key: &str, own_id: Option<&str>) -> bool {
         let Some(hash) = self.hash else {
             return true;
         };
@@ -94,7 +94,7 @@ impl Sought {
         let parts = [key].into_iter().chain(value).chain(key.split(','));
         let mut parts = parts.chain(values(key));
         let network = self.network.as_deref();
-        self.ids.iter().any(|id| Some(&**id) == own_id)
+        own_id.is_some_and(|own| self.ids.iter().any(|id| own.ends_with(id)))
             || self.derived.contains(&hash_of(hasher, key.as_bytes()))
             || parts.any(|part| hash_of(hasher, part.as_bytes()) == hash)
             || network.is_some_and(|network| values(key).any(|own| overlap(network, own)))
