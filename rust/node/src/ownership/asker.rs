@@ -6,6 +6,7 @@
 
 mod deadlines;
 mod replies;
+mod witnesses;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +18,7 @@ use super::ask_id::Tag;
 use super::{gauges, send, Outgoing, Step, Times};
 use crate::limits::{MS, SECOND};
 pub(super) use replies::Reply;
+pub(super) use witnesses::OF_ASKER;
 
 /// The most requests that one member parks, and the most grants that it holds.
 pub const PARKED_MAX: usize = 1 << 16;
@@ -50,6 +52,9 @@ struct Request {
     patience_ns: u64,
     /// Whether the deadline has been put off for a change of owners.
     is_extended: bool,
+    /// The members that have confirmed their slots while an owner was silent, each with the index
+    /// of that claim.
+    witnesses: Vec<(usize, u64)>,
 }
 
 /// A claim that has been asked.
@@ -225,6 +230,7 @@ impl Asker {
             deadline_ns: 0,
             patience_ns,
             is_extended: false,
+            witnesses: Vec::new(),
         };
         self.parked.insert(ticket, request);
         self.proceed(ticket, None, step);

@@ -121,7 +121,7 @@ impl Ledger {
                 counter,
                 token,
                 is_reply: true,
-            } => self.on_confirmed(from, counter, token),
+            } if token < super::asker::OF_ASKER => self.on_confirmed(from, counter, token),
             _ => {}
         }
     }

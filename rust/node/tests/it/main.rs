@@ -24,3 +24,4 @@ mod spread;
 mod time;
 mod tombstones;
 mod trust;
+mod witnesses;

@@ -16,7 +16,7 @@ const RULE: u64 = 7;
 
 /// One slot is in use. It holds the ids that have a remote weight.
 #[derive(Default)]
-struct Slots(BTreeSet<u64>);
+pub(crate) struct Slots(BTreeSet<u64>);
 
 impl Books for Slots {
     fn peek(&mut self, claim: &Claim) -> Option<Verdict> {

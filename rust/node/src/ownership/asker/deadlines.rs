@@ -24,6 +24,9 @@ impl Asker {
             let ruling = match self.withdraw(at, Ending::Unused, step) {
                 // Otherwise a burst would pass by making its own requests time out.
                 Some(ask) if self.full.contains(&ticket) => crowded_out(&ask.claim),
+                Some(ask) if self.is_witnessed_full(ticket, &ask.claim, step) => {
+                    crowded_out(&ask.claim)
+                }
                 ask => Ruling::Local(ask.map_or(Lapse::NoOwner, |ask| ask.lapse())),
             };
             self.proceed(ticket, Some(ruling), step);
@@ -37,10 +40,13 @@ impl Asker {
         }
     }
 
-    /// Puts off a lapse, once, while views are changing: a key takes several round trips to move.
-    /// The wait stays below the adapter's, which is twice the usual one. A request for a slot waits
-    /// as long as any may, until the holders of the others have answered. spec: exa-9, slt-6
-    fn extend(&mut self, ticket: u64, step: &Step<'_>) -> bool {
+    /// Puts off a lapse, once, while views are changing or holders confirm their slots. The wait
+    /// stays below the adapter's, which is twice the usual one. A request for a slot waits as long
+    /// as any may, until the holders of the others have answered. spec: exa-9, slt-6
+    fn extend(&mut self, ticket: u64, step: &mut Step<'_>) -> bool {
+        let is_first = self.parked.get(&ticket).is_some_and(|own| !own.is_extended);
+        let is_in_doubt =
+            is_first && !self.full.contains(&ticket) && self.call_witnesses(ticket, step);
         let Some(request) = self.parked.get_mut(&ticket) else {
             return false;
         };
@@ -53,8 +59,8 @@ impl Asker {
         }
         let waited_ns = request.deadline_ns - request.started_ns;
         let is_moving = self.changed_ns + waited_ns >= request.started_ns;
-        if !is_moving || request.is_extended || request.is_for_slot() || self.full.contains(&ticket)
-        {
+        let is_final = request.is_extended || request.is_for_slot() || self.full.contains(&ticket);
+        if is_final || !(is_moving || is_in_doubt) {
             return false;
         }
         let Times {

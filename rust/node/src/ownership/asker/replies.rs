@@ -4,7 +4,7 @@ use gabion_admit::exact::{Ending, Ruling};
 use gabion_admit::Verdict;
 use gabion_wire::Message;
 
-use super::{reading, Ask, Asker, ClaimId};
+use super::{reading, Ask, Asker, ClaimId, OF_ASKER};
 use crate::ownership::{ask_id, Step};
 
 /// What an owner has said about an ask.
@@ -28,6 +28,14 @@ impl Asker {
         match message {
             Message::Ended(id) => {
                 self.on_ended(id, step);
+                None
+            }
+            Message::Confirm {
+                token: token @ OF_ASKER..,
+                is_reply: true,
+                ..
+            } => {
+                self.on_witness(from, token);
                 None
             }
             Message::Full(id) => {
