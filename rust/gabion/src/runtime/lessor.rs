@@ -183,24 +183,35 @@ impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
         let policy = engine.policy();
         let slots = policy.ruleset().slots();
         let mut requests = 0_u64;
+        let mut too_large = 0;
         for transfer in transfers {
             let Some(entry) = self.packed.remove(&transfer.lease) else {
                 continue;
             };
-            let is_split = transfer.parts.len() < entry.request.parts().len();
             let mut flight = entry.request.into_flight();
+            let held = flight.life.held();
             if !entry.is_record {
                 requests += 1;
-                if is_split {
+                if !is_kept && fate != Fate::Uncertain {
+                    engine.settle(&mut flight, &Report::default());
+                } else if transfer.parts.len() < held {
+                    too_large += u64::from(held > Transfer::PARTS_MAX);
                     engine.step(&mut flight, |life, policy, charging| {
                         charge_unmoved(life, &transfer.parts, policy.ruleset(), charging);
                     });
-                } else if !is_kept && fate != Fate::Uncertain {
-                    engine.settle(&mut flight, &Report::default());
                 }
             }
             flight.life.abandon(slots);
             flight.send_endings(slots);
+        }
+        if too_large > 0 {
+            tracing::warn!(
+                event = "slots_abandoned",
+                requests = too_large,
+                "{too_large} requests held more than {} slots and reservations at the stop; the \
+                 further slots were freed, and the reservations charged their estimates",
+                Transfer::PARTS_MAX
+            );
         }
         if is_kept || requests == 0 {
             return;

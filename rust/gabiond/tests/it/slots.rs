@@ -418,3 +418,22 @@ fn the_slot_of_a_call_that_is_cancelled_after_its_answer_comes_back() {
     client.write_all(&frame(3, 0, 1, &[0, 0, 0, 8])).unwrap();
     member.wait_state("/rules/0/in_flight", 0);
 }
+
+// spec: slt-12
+#[test]
+fn a_lease_too_large_to_move_whole_keeps_its_slot_and_loses_no_cost() {
+    let [mut holder, peer] = connected("");
+    let keys = String::from_iter((0..30).map(|key| format!(" tokens={key}*50")));
+    let id = slot(&holder.hit(&format!("d{keys} one=a"))).unwrap();
+    holder.shut_down();
+    holder.log_line("held more than 24");
+    assert!(release(&peer, &id, "*7"));
+    let used = |key| {
+        let page = peer.json(&format!("GET /usage?rule=tokens&entry={key}"), 200);
+        page["usage"][0]["used"].as_u64().unwrap()
+    };
+    // The slot has taken one of the 24 places.
+    wait_for("every cost", || {
+        (0..30).map(used).sum::<u64>() == 23 * 7 + 7 * 50
+    });
+}

@@ -2,6 +2,7 @@
 //!
 //! A lease that expires has freed its slots. It stays as a *record* if it still takes a cost.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_admit::exact::Claim;
@@ -47,12 +48,16 @@ pub fn charge_unmoved(
     host: &impl Host,
     charging: &mut Charging<'_>,
 ) {
+    // The items of a batch can share a key, and only some of them may have moved.
+    let moved = RefCell::new(moved.to_vec());
     let cost_if_moved = |check: &Check| {
         let name = host.catalog().counter_name(check.rule)?;
-        let has_moved = moved
+        let mut moved = moved.borrow_mut();
+        let at = moved
             .iter()
-            .any(|part| part.name == name && part.key == check.key);
-        has_moved.then_some(0)
+            .position(|part| part.name == name && part.key == check.key)?;
+        moved.swap_remove(at);
+        Some(0)
     };
     request.finish(host, cost_if_moved, false, charging);
 }

@@ -201,9 +201,16 @@ impl Lifecycle {
         })
     }
 
-    /// What another member needs to take the request over. Costs come first.
+    /// How many slots and reservations it has, which can be more than its [parts](Self::parts).
+    pub fn held(&self) -> usize {
+        let all = self.pending.iter();
+        all.filter(|each| each.holds != Holds::Nothing).count()
+    }
+
+    /// What another member needs to take the request over. Slots come first, since a reservation
+    /// that finds no room can be charged its estimate instead.
     pub fn parts(&self) -> Vec<Part> {
-        [Holds::Reservation, Holds::Slot]
+        [Holds::Slot, Holds::Reservation]
             .into_iter()
             .flat_map(|holds| self.pending.iter().filter(move |each| each.holds == holds))
             .map(|each| each.part)
