@@ -129,7 +129,7 @@ pub(super) extern "C" fn exit_process(cycle: Cycle<'_>) {
             None
         };
         if let Some(ready) = ready {
-            upkeep::release_own(ready);
+            upkeep::abandon_requests(ready);
         }
         Role::Serving.give_up();
         lookups::hand_over();

@@ -6,6 +6,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use gabion::rule::internal::lists;
+use gabion::rule::RuleIdx;
 use gabion::table::denied::DeniedKeys;
 use ngx::ffi::ngx_event_t;
 use rustix::io::Errno;
@@ -31,10 +32,26 @@ thread_local! {
     static COMMANDS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Releases what is recorded under this process id, at the start or the end of a worker.
-pub(super) fn release_own(ready: &Ready) {
-    if let Some(zone) = ready.slots.get() {
-        zone.reap(|pid| pid == std::process::id());
+/// Releases what is recorded under this process id, at the start or the end of a worker. Returns
+/// the number of slots, and their weight.
+pub(super) fn release_own(ready: &Ready) -> (usize, u64) {
+    match ready.slots.get() {
+        Some(zone) => zone.reap(|pid| pid == std::process::id()),
+        None => (0, 0),
+    }
+}
+
+/// A fast stop ends a worker without finishing its requests.
+pub(super) fn abandon_requests(ready: &Ready) {
+    let (slots, weight) = release_own(ready);
+    let table = &ready.catalog.table;
+    let mut rules = (0..=RuleIdx::MAX).take(table.rules().len());
+    if slots > 0 && rules.any(|rule| table.extensions(rule).reserve) {
+        let text = format!(
+            "the stop has cut requests with {slots} slots and reservations, which weighed \
+             {weight}, so their costs are lost; let nginx -s quit finish"
+        );
+        log::say(log::ERROR, &text, "slots_abandoned");
     }
 }
 
