@@ -24,14 +24,21 @@ pub trait OnDemand {
 
 /// Looks attributes up in a descriptor.
 #[derive(Debug)]
-pub struct Lookup<'e>(&'e RuleTable, Descriptor<'e>);
+pub struct Lookup<'e> {
+    table: &'e RuleTable,
+    descriptor: Descriptor<'e>,
+    is_counted: bool,
+}
 
 impl<'e> Source<'e> for Lookup<'e> {
     fn raw(&self, slot: u16) -> Found<'e> {
-        let Lookup(table, Descriptor(entries)) = *self;
-        let name = table.sources().name(slot);
-        let entry = entries.iter().find(|(key, _)| *key == name);
+        let name = self.table.sources().name(slot);
+        let entry = self.descriptor.0.iter().find(|(key, _)| *key == name);
         found(name, entry.map(|(_, value)| *value))
+    }
+
+    fn is_for_request(&self) -> bool {
+        self.is_counted
     }
 }
 
@@ -56,13 +63,33 @@ impl<'e> Descriptor<'e> {
     }
 
     /// Calls `f` with the values that a `match: request` rule sees.
-    #[inline(never)]
+    #[inline]
     pub fn with_attributes<T>(
         self,
         table: &RuleTable,
         f: impl for<'v> FnOnce(&Resolver<'v, Lookup<'v>>) -> T,
     ) -> T {
-        Resolver::with(table.attributes(), &Lookup(table, self), f)
+        self.with_attributes_of(table, false, f)
+    }
+
+    /// The same, where `is_counted` says that they decide what a real request is charged. A list
+    /// that is missing or stale then remembers the request. spec: use-14
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn with_attributes_of<T>(
+        self,
+        table: &RuleTable,
+        is_counted: bool,
+        f: impl for<'v> FnOnce(&Resolver<'v, Lookup<'v>>) -> T,
+    ) -> T {
+        let lookup = Lookup {
+            table,
+            descriptor: self,
+            is_counted,
+        };
+        Resolver::with(table.attributes(), &lookup, f)
     }
 
     /// Calls `f` with the entries that make up the key of `rule`.

@@ -124,7 +124,8 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         let mut any = matched.any;
         let mut untrusted_peer = None;
         if table.any_requests() {
-            attributes.with_attributes(table, |values| {
+            // Only an explanation scans all rules.
+            attributes.with_attributes_of(table, self.scan != Scan::All, |values| {
                 any |= self.domain(domain, values, &[]);
                 untrusted_peer = values.untrusted_peer();
             });

@@ -210,7 +210,13 @@ impl Group {
                 }
             }
             let need = self.followers.iter().map(Follower::need).max();
-            if self.feed.poll(need.unwrap_or_default()) {
+            let need = need.unwrap_or_default();
+            if self.feed.is_poll_due(need) {
+                for follower in &self.followers {
+                    lock(&follower.staleness).await_poll();
+                }
+            }
+            if self.feed.poll(need) {
                 self.read(&mut settled);
             }
             let pause = if settled.is_some() {

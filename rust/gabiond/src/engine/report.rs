@@ -170,7 +170,7 @@ fn add_prices(
         warn_of_unknown_domain();
     }
     let mut lacking = Vec::new();
-    Descriptor(&entries).with_attributes(table, |values| {
+    Descriptor(&entries).with_attributes_of(table, true, |values| {
         for index in reserving(table, domain) {
             let amount = price::of_request(table, index, Kind::Cost, values, |name| {
                 if !entries.is_empty() && !costs.contains_key(&index) {

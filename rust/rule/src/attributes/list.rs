@@ -5,8 +5,8 @@
 mod builder;
 mod former;
 mod snapshot;
+mod sought;
 mod source;
-mod unknown;
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -17,8 +17,8 @@ use arc_swap::{ArcSwap, ArcSwapOption, Guard};
 pub use builder::{BadLine, Builder, BARE_VALUE};
 pub use former::{Dating, Departure, Departures, Former, ARRIVALS_MAX, FORMER_KEYS_MAX};
 pub use snapshot::{Bytes, Snapshot};
+use sought::SoughtKeys;
 pub use source::{Location, Remote, Source};
-use unknown::UnknownKeys;
 
 use super::value::Found;
 use crate::internal::network::Network;
@@ -30,8 +30,8 @@ pub struct List {
     pub source: Option<Source>,
     /// Whether its keys are networks.
     pub has_networks: bool,
-    /// Its follower opens this while the source fails.
-    pub unknown_keys: UnknownKeys,
+    /// Its follower opens this while the source fails or is polled.
+    pub sought_keys: SoughtKeys,
     snapshot: ArcSwapOption<Snapshot>,
     status: ArcSwap<Status>,
     /// See [`List::take_miss`]. It publishes no other memory.
@@ -87,7 +87,7 @@ impl List {
         List {
             source,
             has_networks,
-            unknown_keys: UnknownKeys::default(),
+            sought_keys: SoughtKeys::default(),
             snapshot: ArcSwapOption::empty(),
             status: ArcSwap::default(),
             has_missed: AtomicBool::new(false),
@@ -127,14 +127,15 @@ impl List {
     /// The value of a key. Without a copy it is unknown, rather than absent. spec: lkp-6
     #[inline(always)]
     pub(crate) fn get(&self, key: &[u8], is_request: bool) -> Result<Listed, Found<'static>> {
+        if is_request {
+            self.sought_keys.add(key);
+        }
         let snapshot = self.snapshot.load();
         if let Some(offset) = snapshot.as_ref().and_then(|own| own.find(key)) {
             return Ok(Listed { snapshot, offset });
         }
         if is_request && snapshot.as_ref().is_none_or(|own| own.is_partial()) {
             self.has_missed.store(true, Relaxed);
-        } else if is_request {
-            self.unknown_keys.add(key);
         }
         Err(if snapshot.is_some() {
             Found::Absent

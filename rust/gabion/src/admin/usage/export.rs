@@ -238,6 +238,9 @@ impl<'a, A: Admin> Meters<'a, A> {
         if let Some(list) = list_of(customers.attribute) {
             gaps.of_source(name, &list.status());
         }
+        for rule in &listed {
+            gaps.of_sources(self.admin.rules(), &rule.limit);
+        }
         let digest = self.digest_of(&customers, changed.len(), &listings);
         let has_source = list_of(customers.attribute).is_some();
         Ok(UsagePage {

@@ -2,10 +2,11 @@
 
 use std::ops::Range;
 
+use gabion_rule::attributes::Attribute;
 use gabion_rule::internal::attributes::follows;
 use gabion_rule::internal::dependencies;
-use gabion_rule::internal::lists::{Departure, Departures, Status};
-use gabion_rule::RuleIdx;
+use gabion_rule::internal::lists::{list_of, Departure, Departures, Status};
+use gabion_rule::{RuleIdx, RuleTable};
 use gabion_table::internal::Loss;
 use gabion_table::Mem;
 use serde_json::Value;
@@ -31,6 +32,16 @@ fn coverage_of<I: Instance>(instance: &I, limit: &Limit<'_, I::Mem>) -> Option<C
     instance.events()?.history().rules.coverage(rule)
 }
 
+/// The derived attributes on which a rule's usage depends.
+fn inputs_of(rules: &RuleTable, rule: RuleIdx) -> impl Iterator<Item = &Attribute> {
+    let read = Vec::from_iter(dependencies::of_usage(rules, rule));
+    let all = rules.attributes().attributes().iter();
+    all.filter(move |own| {
+        read.iter()
+            .any(|name| follows(rules, name, own.name.as_bytes()))
+    })
+}
+
 /// The lapses that concern a rule, with their times. spec: use-14
 fn lapses_of<'i, I: Instance>(
     instance: &'i I,
@@ -40,10 +51,7 @@ fn lapses_of<'i, I: Instance>(
     let (Some(events), Some(rule)) = (instance.events(), rule) else {
         return Vec::new();
     };
-    let rules = instance.rules();
-    let read = Vec::from_iter(dependencies::of_usage(rules, rule));
-    let names = rules.attributes().attributes().iter().map(|own| &*own.name);
-    let lookups = names.filter(|own| read.iter().any(|name| follows(rules, name, own.as_bytes())));
+    let lookups = inputs_of(instance.rules(), rule).map(|own| &*own.name);
     let mut all = Vec::new();
     for lapse in lookups.map(Lapse::WithoutList).chain([Lapse::Unsaved]) {
         for span in events.history().rules.lapses(lapse) {
@@ -170,8 +178,8 @@ impl Gaps {
             Lapse::WithoutList(lookup) => (
                 GapReason::LookupMissing,
                 format!(
-                    "between about {from} and {until}, a member lacked the whole list of lookup \
-                     {lookup}, so rule {} may have missed or mispriced requests",
+                    "between about {from} and {until}, a member lacked the whole or the present \
+                     list of lookup {lookup}, so rule {} may have missed or mispriced requests",
                     limit.name
                 ),
             ),
@@ -356,6 +364,19 @@ impl Gaps {
         for peer in Vec::from_iter(peers) {
             let message = format!("lookup {name} has other entries at {peer}");
             self.add(GapReason::LookupDiffers, Some(&peer), message);
+        }
+    }
+
+    /// Adds those of the lists on which a rule's usage depends. The page's rules must have been
+    /// added.
+    pub(super) fn of_sources(&mut self, rules: &RuleTable, limit: &Limit<'_, impl Mem>) {
+        let Ok(rule) = RuleIdx::try_from(limit.index) else {
+            return;
+        };
+        for attribute in inputs_of(rules, rule) {
+            if let Some(list) = list_of(attribute).filter(|list| !list.has_networks) {
+                self.of_source(&attribute.name, &list.status());
+            }
         }
     }
 

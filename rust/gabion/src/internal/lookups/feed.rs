@@ -96,6 +96,11 @@ impl Feed {
         }
     }
 
+    /// Whether this or another process is about to ask the server, or waits for it.
+    pub(super) fn is_poll_due(&self, need: Need) -> bool {
+        self.poller().is_some_and(|poller| poller.is_due(need))
+    }
+
     /// Asks the server if that is due, and returns whether it was.
     pub(super) fn poll(&mut self, need: Need) -> bool {
         match &mut self.origin {

@@ -247,7 +247,7 @@ impl Follower {
         }
         if failure.is_some() || self.record.error.is_some() {
             lock(&self.staleness).go_on();
-        } else if is_current {
+        } else if is_current && !feed.is_poll_due(self.need()) {
             lock(&self.staleness).end();
         }
         self.publish(confirmed_ms, failure);
@@ -347,7 +347,7 @@ impl Follower {
         }
     }
 
-    /// Reports a lapse if these entries bring a key that the stale ones have missed. spec: use-14
+    /// Reports a lapse if these entries correct a key that requests have had meanwhile. spec: use-14
     fn note_late_keys(&self, entries: &Snapshot) {
         let (Some(events), Some(old)) = (&self.events, self.list.snapshot()) else {
             return;

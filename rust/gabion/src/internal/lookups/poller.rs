@@ -191,7 +191,7 @@ impl Poller {
         self.since_attempt_ms() < self.record.retry_after_ms
     }
 
-    fn is_due(&self, need: Need) -> bool {
+    pub(super) fn is_due(&self, need: Need) -> bool {
         let every_ms = self.remote.every_ns / 1_000_000;
         let pause_ms = if !self.has_asked {
             0

@@ -1,5 +1,5 @@
 //! Keeps the keys that requests have sought in a stale list, until the next version shows whether
-//! they were missing from it. A file passes them on through reloads and restarts. spec: use-14
+//! it was wrong about them. A file passes them on through reloads and restarts. spec: use-14
 
 use std::sync::Arc;
 
@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::copy::name_of;
 use super::directory::{Directory, Lock, Watched};
 use super::unix_ms;
+
+/// A poll that takes longer leaves the list stale, even if it succeeds.
+const SLOW_POLL_MS: u64 = 5_000;
 
 #[derive(Serialize, Deserialize)]
 struct Saved {
@@ -22,8 +25,9 @@ pub(super) struct Staleness {
     directory: Directory,
     stem: String,
     file: Watched,
-    /// Since when the source has failed, here or in a process that has left the file.
+    /// Since when the source has failed or is polled, here or in a process that has left the file.
     since_ms: Option<u64>,
+    has_failed: bool,
     /// The filter as the file has it. Empty if there is none.
     saved: Vec<u64>,
 }
@@ -38,17 +42,30 @@ impl Staleness {
             directory,
             stem,
             since_ms: None,
+            has_failed: false,
             saved: Vec::new(),
         };
         staleness.load();
         staleness
     }
 
+    /// The source is about to be polled, which can hold up the thread.
+    pub(super) fn await_poll(&mut self) {
+        self.since_ms.get_or_insert_with(unix_ms);
+        self.list.sought_keys.open();
+    }
+
     /// The source fails.
     pub(super) fn go_on(&mut self) {
-        self.since_ms.get_or_insert_with(unix_ms);
-        self.list.unknown_keys.open();
+        self.has_failed = true;
+        self.await_poll();
         self.save();
+    }
+
+    /// For how long the list has been stale, if it is.
+    fn stale_ms(&self) -> Option<u64> {
+        let elapsed_ms = unix_ms().saturating_sub(self.since_ms?);
+        (self.has_failed || elapsed_ms > SLOW_POLL_MS).then_some(elapsed_ms)
     }
 
     /// The entries are those of the source.
@@ -56,29 +73,27 @@ impl Staleness {
         if self.since_ms.take().is_none() {
             return;
         }
-        self.list.unknown_keys.close();
+        self.has_failed = false;
+        self.list.sought_keys.close();
         if !std::mem::take(&mut self.saved).is_empty() {
             let _ = std::fs::remove_file(self.file.path()); // another process may have been first
         }
     }
 
-    /// For how many seconds `old` has been stale, if it has missed a key that `new` brings.
+    /// For how many seconds `old` has been stale, if `new` adds or changes a key that was sought.
     pub(super) fn lapse_s(&mut self, old: &Snapshot, new: &Snapshot) -> Option<u64> {
-        if self.since_ms.is_some() {
-            self.load();
-        }
-        let stale_ms = unix_ms().saturating_sub(self.since_ms?);
-        let mut sought = new
-            .keys(0)
-            .filter(|(key, _)| self.list.unknown_keys.may_have(key));
-        let has_missed = sought.any(|(key, _)| old.get(key).is_none());
-        has_missed.then_some(stale_ms / 1_000 + 1)
+        self.stale_ms()?;
+        self.load();
+        let sought_keys = &self.list.sought_keys;
+        let mut sought = new.keys(0).filter(|(key, _)| sought_keys.may_have(key));
+        let was_wrong = sought.any(|(key, _)| old.get(key) != new.get(key));
+        was_wrong.then_some(self.stale_ms()? / 1_000 + 1)
     }
 
     /// Adds this process's keys to the file. A directory that cannot be written is reported when
     /// the entries are saved.
     pub(super) fn save(&mut self) {
-        if self.since_ms.is_none() || self.list.unknown_keys.is_within(&self.saved) {
+        if self.stale_ms().is_none() || self.list.sought_keys.is_within(&self.saved) {
             return;
         }
         let Lock::Acquired(_held) = self.directory.lock(&self.stem) else {
@@ -87,7 +102,7 @@ impl Staleness {
         self.load();
         let saved = Saved {
             since_ms: self.since_ms.unwrap_or_else(unix_ms),
-            filter: self.list.unknown_keys.to_words(),
+            filter: self.list.sought_keys.to_words(),
         };
         if self.file.save_record(&saved).is_ok() {
             self.saved = saved.filter;
@@ -102,8 +117,9 @@ impl Staleness {
             return;
         };
         self.since_ms = Some(self.since_ms.map_or(since_ms, |own| own.min(since_ms)));
-        self.list.unknown_keys.open();
-        self.list.unknown_keys.merge(&filter);
+        self.has_failed = true;
+        self.list.sought_keys.open();
+        self.list.sought_keys.merge(&filter);
         self.saved = filter;
     }
 }

@@ -40,7 +40,9 @@ impl OwnedRequest {
         }
         let all = newer.iter().chain(self.descriptors.iter().flatten());
         let all = Vec::from_iter(all.map(|(name, value)| (&**name, &**value)));
-        Descriptor(&all).with_attributes(table, |values| late_cost(&policy.ruleset, check, values))
+        Descriptor(&all).with_attributes_of(table, true, |values| {
+            late_cost(&policy.ruleset, check, values)
+        })
     }
 }
 

@@ -185,7 +185,7 @@ fn price_of(
     descriptors: &[&RateLimitDescriptor],
 ) -> Option<Amount> {
     let entries = Vec::from_iter(descriptors.iter().copied().flat_map(attributes_of));
-    Descriptor(&entries).with_attributes(table, |values| {
+    Descriptor(&entries).with_attributes_of(table, true, |values| {
         price::of_request(table, rule, Kind::Cost, values, |_| {})
     })
 }

@@ -118,6 +118,62 @@ fn a_stale_list_is_a_gap_only_if_it_has_missed_a_new_key() {
 }
 
 #[test]
+fn a_stale_list_is_a_gap_if_it_had_an_old_value_for_a_request_but_not_for_a_question() {
+    for is_request in [false, true] {
+        let home = directory(&[("plans.csv", LIST)]);
+        let mut member = launch(&home, &noon(0), &config(&home));
+        member.hit("d key=k1");
+        home.replace("plans.csv", &LIST.replace("globex", "\"acme"));
+        wait_for("the refusal", || {
+            member.snapshot()["lookups"][0]["error"].is_string()
+        });
+        if is_request {
+            member.hit("d key=k2");
+        } else {
+            stdout(&[
+                "explain",
+                "d",
+                "key=k2",
+                "--member",
+                &member.admin.to_string(),
+            ]);
+        }
+        home.replace(
+            "plans.csv",
+            &format!("{}k3,acme\n", LIST.replace("globex", "acme")),
+        );
+        member.wait_state("/lookups/0/keys", 3);
+        member.shut_down();
+
+        let member = launch(&home, &noon(1), &config(&home));
+        if is_request {
+            assert_eq!(gaps(&member, &["--previous"]).0, ["lookup_missing"]);
+        } else {
+            complete(&member, "previous");
+        }
+    }
+}
+
+#[test]
+fn an_export_is_incomplete_while_the_list_of_its_prices_is_stale() {
+    let prices = "model,price\nsmall,1\n";
+    let home = directory(&[("plans.csv", LIST), ("prices.csv", prices)]);
+    let lookup = "  price: {lookup: {from: model, column: price, file: prices.csv, copy_dir: .}}";
+    let config = config(&home)
+        .replace("limits:", &format!("{lookup}\nlimits:"))
+        .replace("rate: 9r/d", "rate: 9r/d, cost: {rows: price}");
+    let mut member = launch(&home, &noon(0), &config);
+    member.hit("d key=k1,rows=1,model=small");
+    member.shut_down();
+    home.replace("prices.csv", &prices.replace('1', "\"1"));
+    let member = launch(&home, &noon(1), &config);
+    let (reasons, errors) = gaps(&member, &["--previous"]);
+    assert_eq!(reasons, ["lookup_stale"], "{errors}");
+    home.replace("prices.csv", prices);
+    complete(&member, "previous");
+}
+
+#[test]
 fn the_keys_that_a_stale_list_has_missed_outlast_a_reload_and_a_restart() {
     for is_restart in [false, true] {
         for (key, is_missed) in [("stranger", false), ("k3", true)] {

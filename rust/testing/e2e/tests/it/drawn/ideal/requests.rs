@@ -394,7 +394,7 @@ impl Ideal {
         self.require_member(request.at)?;
         require(!self.open_ids().contains(&id))?;
         let verdict = self.arrive(id, request, outcome)?;
-        self.note_if_unlisted(request, verdict == Verdict::Admitted);
+        self.note_if_stale(request, verdict == Verdict::Admitted);
         let is_paced = self.first_checks(request).iter().any(|check| {
             let is_given = self.by_hand(request, check).is_some();
             check.rule.delay.is_some() && check.rule.mode() == Mode::Enforce && !is_given

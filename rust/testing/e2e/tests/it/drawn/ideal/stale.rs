@@ -11,11 +11,11 @@ use crate::drawn::scenario::{Member, Request};
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::drawn) struct Staleness {
-    /// The users whom the broken list has lacked.
+    /// The users whom requests have sought in it.
     sought: BTreeSet<String>,
     /// Their admitted requests, as long as a member must remember them.
     admitted: Vec<Admitted>,
-    /// Whether a member may have lacked a key that its source had.
+    /// Whether a member may have lacked a row that its source had.
     pub(in crate::drawn) may_have_missed: bool,
     /// The limiters that have certainly missed a hit, each with the day.
     lapses: BTreeSet<(String, u64)>,
@@ -43,12 +43,12 @@ impl Staleness {
 }
 
 impl Ideal {
-    pub(super) fn note_if_unlisted(&mut self, request: &Request, is_admitted: bool) {
+    pub(super) fn note_if_stale(&mut self, request: &Request, is_admitted: bool) {
         let Some(user) = &request.client.user else {
             return;
         };
         let is_stale = self.is_list_broken || self.policy.is_source_mistyped;
-        if !is_stale || self.customers.contains_key(user) {
+        if !is_stale {
             return;
         }
         self.staleness.sought.insert(user.clone());
@@ -66,7 +66,11 @@ impl Ideal {
     /// Call it once the list has changed. `before` is the limiter without that change.
     pub(super) fn end_staleness(&mut self, before: &Ideal) {
         let sought = std::mem::take(&mut self.staleness.sought);
-        self.staleness.may_have_missed |= sought.iter().any(|own| self.customers.contains_key(own));
+        let is_corrected = |user: &String| {
+            let row = self.customers.get(user);
+            row.is_some() && row != before.customers.get(user)
+        };
+        self.staleness.may_have_missed |= sought.iter().any(is_corrected);
         for admitted in std::mem::take(&mut self.staleness.admitted) {
             let had = before.first_checks(&admitted.request);
             for check in self.first_checks(&admitted.request) {

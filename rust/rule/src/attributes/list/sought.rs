@@ -1,4 +1,4 @@
-//! Remembers which keys requests have sought in vain while a list was stale. spec: use-14
+//! Remembers which keys requests have sought while a list was stale. spec: use-14
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::OnceLock;
@@ -11,12 +11,12 @@ const BITS_PER_KEY: usize = 4;
 
 /// A Bloom filter, which takes keys only while it is open. Its words publish no other memory.
 #[derive(Debug, Default)]
-pub struct UnknownKeys {
+pub struct SoughtKeys {
     is_open: AtomicBool,
     words: OnceLock<Vec<AtomicU64>>,
 }
 
-impl UnknownKeys {
+impl SoughtKeys {
     /// Starts to take keys.
     pub fn open(&self) {
         self.words
