@@ -10,6 +10,7 @@ mod closing;
 mod record;
 pub(crate) mod server;
 pub(crate) mod tickets;
+mod unsettled;
 
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener};
@@ -20,9 +21,10 @@ use gabion::driver::random_node_id;
 
 static LISTENER: OnceLock<UnixListener> = OnceLock::new();
 
-/// Counts the charges that older workers have relayed.
+/// Counts the charges that older workers have relayed. Returns false if it must leave them, since a
+/// reload copies or has replaced its zones.
 #[derive(Clone)]
-pub(crate) struct Collect(pub(crate) Arc<dyn Fn() + Send + Sync>);
+pub(crate) struct Collect(pub(crate) Arc<dyn Fn() -> bool + Send + Sync>);
 
 impl fmt::Debug for Collect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

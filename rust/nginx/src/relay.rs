@@ -98,11 +98,13 @@ impl Sink {
         self.zones.get(usize::from(zone))?.as_deref()
     }
 
-    /// Counts what older workers have relayed, unless a newer worker will.
-    pub(crate) fn collect(&self) {
-        if !self.zones.iter().flatten().any(|zone| zone.is_outdated()) {
+    /// Counts what older workers have relayed, unless a newer worker may. Returns whether it has.
+    pub(crate) fn collect(&self) -> bool {
+        let is_current = !self.zones.iter().flatten().any(|zone| zone.is_outdated());
+        if is_current {
             receive(|part| self.charge(part));
         }
+        is_current
     }
 
     /// Counts a charge, unless the reload has removed its rule.

@@ -1,6 +1,6 @@
 //! The leader's side: serves the workers' connections on the driver's event loop.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::future::{poll_fn, Future};
 use std::io::{self, ErrorKind};
 use std::pin::pin;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use gabion::admit::internal::queue::Queueing;
 use gabion::driver::{monotonic_ns, DriverHandle};
-use gabion::exact::{Claim, Lapse, Owners, Permit, Waited};
+use gabion::exact::{Claim, Ending, Lapse, Owners, Permit, Waited};
 use gabion::internal::acquire;
 use gabion::pump::InFlight;
 use tokio::net::{UnixListener, UnixStream};
@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::closing::{Gate, Undecided};
 use super::record::{self, Step};
+use super::unsettled::Unsettled;
 use super::Collect;
 use crate::limits::{EXACT_CLOSE_MS, EXACT_HOLDS_MS, EXACT_READ_BYTES, EXACT_RETRY_MS};
 use crate::settings::Exact;
@@ -147,6 +148,9 @@ struct Worker {
     held: HashMap<u64, (Permit, usize)>,
     /// Those with a claim that ends at the request's decision.
     undecided: HashMap<u64, Undecided>,
+    /// The requests that wait, or have waited, in a queue.
+    queued: HashSet<u64>,
+    unsettled: Unsettled,
 }
 
 impl Worker {
@@ -159,6 +163,13 @@ impl Worker {
                 Ok(read) => self.receive(&buffer[..read]),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 Err(error) => return Poll::Ready(Err(error)),
+            }
+        }
+        if let Some(collect) = &self.collect {
+            for (ticket, endings) in self.unsettled.poll(collect, cx) {
+                for (claim, how) in endings {
+                    self.end(ticket, claim, how);
+                }
             }
         }
         while let Poll::Ready(Some(done)) = self.tasks.poll_join_next(cx) {
@@ -201,24 +212,27 @@ impl Worker {
     fn receive(&mut self, bytes: &[u8]) {
         self.input.extend_from_slice(bytes);
         for (ticket, claim, step) in record::take_steps(&mut self.input) {
-            match (step, self.held.get_mut(&ticket)) {
-                (Step::Ask(claims), _) => {
+            match step {
+                Step::Ask(claims) => {
                     self.claims.push(claim);
                     if self.claims.len() >= claims {
                         self.ask(ticket);
                     }
                 }
-                (Step::Collect, _) => {
-                    if let Some(Collect(collect)) = &self.collect {
-                        collect();
+                Step::Collect => {
+                    let Some(collect) = &self.collect else {
+                        continue;
+                    };
+                    if !self.unsettled.collect(collect) && self.queued.contains(&ticket) {
+                        self.unsettled.add(ticket);
                     }
                 }
-                (Step::Recall, _) => {
+                Step::Recall => {
                     // In a task, like the waiters before it, so that those are in their lines.
                     let owners = Arc::clone(&self.owners);
                     tokio::spawn(async move { owners.recall() });
                 }
-                (Step::Queue(place, arrival), _) => {
+                Step::Queue(place, arrival) => {
                     let queueing = self.queueing.get_or_insert_with(|| Queueing {
                         places: Vec::new(),
                         arrived_ns: arrival.at_ns,
@@ -228,31 +242,39 @@ impl Worker {
                     queueing.places.resize(self.claims.len(), None);
                     queueing.places.push(Some(place));
                 }
-                (Step::Hold(claims), _) => {
+                Step::Hold(claims) => {
                     self.claims.push(claim);
                     if self.claims.len() >= claims {
                         let permit = self.owners.hold(std::mem::take(&mut self.claims));
                         self.held.insert(ticket, (permit, claims));
                     }
                 }
-                (Step::End(how), Some((permit, open))) => {
-                    let index = permit.rulings().iter().position(|(own, _)| *own == claim);
-                    if let Some(index) = index {
-                        permit.end(index, how);
-                    }
-                    *open -= 1;
+                Step::End(how) => {
                     self.undecided.remove(&ticket);
-                    if *open == 0 {
-                        self.held.remove(&ticket);
-                    }
-                }
-                (Step::End(_), None) => {
-                    if let Some(task) = self.waiting.remove(&ticket) {
-                        task.abort();
+                    if !self.unsettled.holds_back(ticket, claim, how) {
+                        self.end(ticket, claim, how);
                     }
                 }
             }
         }
+    }
+
+    /// Ends a claim of a request, or its wait.
+    fn end(&mut self, ticket: u64, claim: Claim, how: Ending) {
+        if let Some((permit, open)) = self.held.get_mut(&ticket) {
+            let index = permit.rulings().iter().position(|(own, _)| *own == claim);
+            if let Some(index) = index {
+                permit.end(index, how);
+            }
+            *open -= 1;
+            if *open > 0 {
+                return;
+            }
+            self.held.remove(&ticket);
+        } else if let Some(task) = self.waiting.remove(&ticket) {
+            task.abort();
+        }
+        self.queued.remove(&ticket);
     }
 
     fn ask(&mut self, ticket: u64) {
@@ -265,6 +287,7 @@ impl Worker {
         if let Some(Queueing { places, .. }) = &mut queueing {
             places.resize(claims.len(), None);
             places.shrink_to_fit();
+            self.queued.insert(ticket);
         }
         let asks_from = match queueing {
             Some(_) => self.queues_from,

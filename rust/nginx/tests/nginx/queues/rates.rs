@@ -66,3 +66,31 @@ fn a_dry_run_reports_who_would_wait() {
         assert_eq!(told, ["PASSED", expected]);
     }
 }
+
+// spec: que-8
+#[test]
+fn waiters_of_old_workers_keep_their_pace_through_a_reload_that_fails_late() {
+    let backend = Backend::new();
+    let with = |rules: &[&str]| {
+        let other = |name| format!("gabion_limit_rule {name} $uri rate=1r/s;");
+        let others = String::from_iter(rules.iter().map(other));
+        others + &limits(&backend, "rate=1r/s burst=1 queue=99 queue_timeout=1h")
+    };
+    let nginx = Nginx::start("2", &with(&[]));
+    let start = std::time::Instant::now();
+    let _clients = [(); 90].map(|()| connect(nginx.port, "GET /api?k=a HTTP/1.0\r\n\r\n"));
+    wait_for("the waiters", || {
+        nginx.rule("api")["queue"]["waiting"].as_u64() > Some(60)
+    });
+    // Each further rule gives the zone new memory.
+    nginx.reload_while_busy(&with(&["a"]));
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let server = format!("server {{ listen {}; }}", taken.local_addr().unwrap());
+    nginx.change(&(with(&["a", "b"]) + &server));
+    nginx.signal(nginx.master_pid(), "HUP");
+    nginx.log_line("still could not bind()");
+    let served = Vec::from_iter(std::iter::from_fn(|| backend.accept()));
+    let most = start.elapsed().as_secs() + 3;
+    assert!(served.len() as u64 <= most, "{} of {most}", served.len());
+    wait_for("the queue to go on", || backend.accept().is_some());
+}
