@@ -96,10 +96,11 @@ fn follow(name: &str, member: &Member, transition: Transition, reached: &[Entry]
         let earlier = std::mem::replace(&mut hosted.transition, transition.clone());
         (earlier, hosted.applied.clone())
     });
-    if earlier.is_like(&transition) {
+    let last_good = with_hosted(name, |hosted| hosted.last_good.clone());
+    if !last_good.take_refusal() && earlier.is_like(&transition) {
         return;
     }
-    let wanted = transition.choose(name, &applied);
+    let wanted = transition.choose(name, &applied, last_good.files());
     with_hosted(name, |hosted| hosted.applied = wanted.clone());
     if applied.is_like(&wanted) {
         return;
@@ -117,7 +118,6 @@ fn follow(name: &str, member: &Member, transition: Transition, reached: &[Entry]
                     Make them the same, or Envoy will reject a listener at its next start";
         tracing::warn!(event = "filters_disagree", name, "{text}");
     }
-    let last_good = with_hosted(name, |hosted| hosted.last_good.clone());
     // The member logs a refusal, and keeps its configuration.
     member.switch_to(last_good.source(wanted, true));
 }

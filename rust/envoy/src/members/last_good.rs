@@ -10,11 +10,27 @@ use super::versions::Selection;
 use crate::lock;
 
 #[derive(Clone, Default)]
-pub(super) struct LastGood(Arc<Mutex<RuleFiles>>);
+pub(super) struct LastGood {
+    files: Arc<Mutex<RuleFiles>>,
+    /// See [`LastGood::take_refusal`]. It publishes no other memory.
+    has_refused: Arc<AtomicBool>,
+}
 
 impl LastGood {
     pub(super) fn new(files: RuleFiles) -> Self {
-        LastGood(Arc::new(Mutex::new(files)))
+        LastGood {
+            files: Arc::new(Mutex::new(files)),
+            has_refused: Arc::default(),
+        }
+    }
+
+    pub(super) fn files(&self) -> RuleFiles {
+        lock(&self.files).clone()
+    }
+
+    /// Whether a changed file has been refused since the last call. It may suit another selection.
+    pub(super) fn take_refusal(&self) -> bool {
+        self.has_refused.swap(false, Ordering::Relaxed)
     }
 
     /// Reads a selection at each reload. `is_new` means that the member runs another one.
@@ -26,7 +42,7 @@ impl LastGood {
 
     /// A fault refuses the reload, unless something else has changed too.
     fn read(&self, selection: &Selection, is_new: bool) -> Result<Config, String> {
-        let mut good = lock(&self.0);
+        let mut good = lock(&self.files);
         let mut present = RuleFiles::new();
         let fault = match selection.read(&mut present) {
             Ok(config) => {
@@ -35,6 +51,9 @@ impl LastGood {
             }
             Err(fault) => fault,
         };
+        if !is_new {
+            self.has_refused.store(true, Ordering::Relaxed);
+        }
         let mut mixed = good.clone();
         mixed.extend(selection.valid_files());
         // Files that are valid by themselves can still conflict.

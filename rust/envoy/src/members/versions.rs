@@ -5,7 +5,7 @@ mod conflicts;
 mod transition;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use gabion::internal::{Footprint, RuleFiles};
 use gabion::proxy;
@@ -13,6 +13,7 @@ use gabion::proxy;
 use super::Entry;
 use crate::admin::Admin;
 use crate::config::Config;
+use crate::lock;
 pub(super) use conflicts::{check, Arrival};
 pub(super) use transition::Transition;
 
@@ -30,7 +31,8 @@ pub(super) struct Version {
     of_frame: u64,
     /// Whether its rules can change without a new filter.
     has_file: bool,
-    footprint: Arc<Footprint>,
+    /// See [`Version::refresh`].
+    footprint: Mutex<Arc<Footprint>>,
     pub(super) admin: Option<Admin>,
 }
 
@@ -45,9 +47,20 @@ impl Version {
             fingerprint: config.fingerprint,
             of_settings: config.settings_fingerprint,
             of_frame: config.frame_fingerprint,
-            footprint: config.member.footprint(),
+            footprint: Mutex::new(config.member.footprint()),
             has_file: config.has_file,
             admin: config.admin.clone(),
+        }
+    }
+
+    fn footprint(&self) -> Arc<Footprint> {
+        Arc::clone(&lock(&self.footprint))
+    }
+
+    /// Takes the declarations that its `rules_file` has in `files`.
+    fn refresh(&self, files: &mut RuleFiles) {
+        if let Ok(config) = self.read(files) {
+            *lock(&self.footprint) = config.footprint();
         }
     }
 
@@ -121,7 +134,7 @@ impl Selection {
     /// The same without those that contradict a flag or a derived attribute of an earlier one.
     fn of_agreeing<'v>(all: impl IntoIterator<Item = &'v Arc<Version>>) -> Self {
         let mut declared = Footprint::default();
-        Selection::of_those(all, |version| declared.declare(&version.footprint))
+        Selection::of_those(all, |version| declared.declare(&version.footprint()))
     }
 
     fn of_those<'v>(
@@ -197,20 +210,18 @@ impl Selection {
         pairs.any(|pair| pair[0].of_settings != pair[1].of_settings)
     }
 
-    fn footprints(&self) -> impl Iterator<Item = &Footprint> {
-        self.versions.iter().map(|version| &*version.footprint)
-    }
-
     /// Whether the member has room for all of it.
     fn fits(&self) -> bool {
-        let mut all = self.footprints();
+        let all = Vec::from_iter(self.versions.iter().map(|own| own.footprint()));
+        let mut all = all.iter().map(|own| &**own);
         all.next().is_none_or(|first| first.fits_with(all))
     }
 
-    /// Whether its versions declared their flags and derived attributes alike when they came.
+    /// Whether its versions declared their flags and derived attributes alike when last read.
     fn agrees(&self) -> bool {
         let mut declared = Footprint::default();
-        self.footprints().all(|own| declared.declare(own))
+        let mut all = self.versions.iter();
+        all.all(|own| declared.declare(&own.footprint()))
     }
 
     /// Reads the versions as one configuration. Only the rule files that `files` lacks are opened.

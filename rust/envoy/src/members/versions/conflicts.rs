@@ -79,7 +79,11 @@ fn check_declarations(new: &Arc<Version>, arrival: &Arrival) -> Result<(), Strin
         if !pair.agrees() {
             // Reading them finds the reason, or that a rules_file has changed since.
             pair.read(&mut RuleFiles::new()).map_err(|why| {
-                format!("{why} (domains {:?} and {:?})", new.domains, other.domains)
+                format!(
+                    "{why} (domains {:?} and {:?}). To change a declaration in all of them, use an \
+                     update that changes only policies, or give it a new name",
+                    new.domains, other.domains
+                )
             })?;
         }
     }

@@ -34,8 +34,13 @@ impl Transition {
         is_same(&self.by_precedence, &other.by_precedence) && is_same(&self.newest, &other.newest)
     }
 
-    /// The selection to run after `applied`.
-    pub(in crate::members) fn choose(self, name: &str, applied: &Selection) -> Selection {
+    /// The selection to run after `applied`, which has these rule `files`.
+    pub(in crate::members) fn choose(
+        self,
+        name: &str,
+        applied: &Selection,
+        mut files: RuleFiles,
+    ) -> Selection {
         if !self.by_precedence.fits() {
             return self.newest;
         }
@@ -46,6 +51,11 @@ impl Transition {
         let Err(why) = self.by_precedence.read(&mut RuleFiles::new()) else {
             return self.by_precedence;
         };
+        for selection in [&self.by_precedence, &self.newest, applied] {
+            for version in selection.versions.iter().filter(|own| own.has_file) {
+                version.refresh(&mut files);
+            }
+        }
         let reconciled = self.reconcile(applied);
         if !self.newest.agrees() {
             let text = "The changed filter keeps its old rules until the others agree or have \

@@ -98,3 +98,58 @@ fn a_change_on_one_listener_waits_for_the_other_and_holds_back_nobody_else() {
     update([policy(40), linked(40, 50), raised]);
     wait_for("c's change alone", || limits() == [30, 30, 7]);
 }
+
+#[test]
+fn a_rules_file_and_inline_policies_change_a_flag_together_in_any_order() {
+    let rules = |domain: &str, flag: &str| {
+        let rule = |name, rate, condition| {
+            format!(
+                "{{name: {name}, domain: {domain}, match: request, rate: {rate}r/d, \
+                 {condition}: f, descriptors: [{{key: method}}]}}"
+            )
+        };
+        let limits = [rule("a", 500, "if_flag"), rule("b", 700, "unless_flag")].join(", ");
+        format!("flags: {{f: {{default: '{flag}'}}}}\nlimits: [{limits}]")
+    };
+    let backend = Backend::start();
+    let dir = Scratch::new();
+    let [a, b, c] = [(); 3].map(|()| port::reserve().unwrap());
+    let file = format!("rules_file: '{}'", dir.0.join("a").display());
+    let update = |of_b: &str, of_c: &str| {
+        let teams = [
+            ("a", a, file.clone()),
+            ("b", b, rules("b", of_b)),
+            ("c", c, rules("c", of_c)),
+        ];
+        let listeners = teams.map(|(name, at, yaml)| {
+            named(
+                name,
+                plain_listener(at, &format!("response_headers: always\n{yaml}")),
+            )
+        });
+        publish(&dir, &listeners);
+    };
+    dir.replace("a", &rules("a", "on"));
+    update("on", "on");
+    let proxy = following(&backend, &dir);
+    let log = &proxy.envoy.process;
+    let limits = || [a, b, c].map(|at| limit(at, 0));
+    let disagreements = || log.log().matches("filters_disagree").count();
+    assert_eq!(limits(), [500; 3]);
+
+    update("off", "off");
+    wait_for("the inline change to be held back", || {
+        limits() == [500; 3] && disagreements() > 0
+    });
+    dir.replace("a", &rules("a", "off"));
+    wait_for("the whole change", || limits() == [700; 3]);
+
+    // The file had this value when its filter came.
+    let before = disagreements();
+    update("off", "on");
+    wait_for("c to be held back", || {
+        limits()[2] == 700 && disagreements() > before
+    });
+    assert_eq!(limits(), [700; 3]);
+    assert!(!log.log().contains("removed"), "{}", log.log());
+}
