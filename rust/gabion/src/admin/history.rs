@@ -92,6 +92,8 @@ struct Search {
     texts: BTreeMap<String, String>,
     /// How many of the first ids are of keys that a member may not find by their text.
     needed_ids: usize,
+    /// Their rules, each with its reset generation.
+    needed_rules: Vec<(String, u32)>,
     top: usize,
     hasher: KeyHasher,
 }
@@ -117,6 +119,7 @@ impl Search {
             },
             texts: BTreeMap::new(),
             needed_ids: 0,
+            needed_rules: Vec::new(),
             top: query.number("top")?.unwrap_or(SHOWN).min(ITEMS_MAX),
             hasher: hasher(admin).unwrap_or_else(|| KeyHasher::new([0; 16])),
         };
@@ -148,6 +151,8 @@ impl Search {
                 || !self.sought.has_key(&self.hasher, &counter.text, None);
             if is_nameless && self.sought.has_rule(Some(&rule.domain), Some(&rule.name)) {
                 needed.insert(id(counter.key));
+                let generation = counter.limit.state.generation;
+                self.needed_rules.push((rule.name.clone(), generation));
             }
             self.texts.insert(id(counter.key), counter.text);
         }
@@ -155,6 +160,28 @@ impl Search {
         self.needed_ids = needed.len();
         let others = self.texts.keys().filter(|id| !needed.contains(*id));
         self.sought.ids = needed.iter().chain(others).cloned().collect();
+    }
+
+    /// What it cannot find, since it has only the present ids, or no text to compare.
+    fn gaps(&self, admin: &impl Admin, now_s: u64) -> Vec<PastGap> {
+        let mut gaps = Vec::new();
+        for (rule, generation) in &self.needed_rules {
+            // A generation is the second of its reset, or only a count without gossip. spec: ord-3
+            let reset_s = u64::from(*generation);
+            if reset_s + DAY_S >= now_s || (1..DAY_S).contains(&reset_s) {
+                gaps.push(PastGap {
+                    rule: Some(rule.clone()),
+                    ..gap(THIS_MEMBER, "reset", None)
+                });
+            }
+        }
+        let is_hashed = admin
+            .samples()
+            .is_some_and(|own| !own.formatter.shows_values());
+        if is_hashed && self.sought.hash.is_some() {
+            gaps.push(gap(THIS_MEMBER, "hashed", None));
+        }
+        gaps
     }
 
     /// How many ids the peers get.
@@ -193,11 +220,19 @@ pub(super) fn inquiry(admin: &impl Admin, request: &Request) -> Option<Inquiry> 
 
 /// Joins the spells of a key that overlap or follow closely, whichever members had them.
 fn joined(mut rows: Vec<Row>) -> Vec<Row> {
-    rows.sort_by_cached_key(|row| (row.id.clone(), row.rule.clone(), row.kind, row.first_s));
+    let subject = |row: &Row| {
+        (
+            row.id.clone(),
+            row.rule.clone(),
+            row.kind,
+            row.network.clone(),
+        )
+    };
+    rows.sort_by_cached_key(|row| (subject(row), row.first_s));
     let mut all = Vec::<Row>::new();
     for row in rows {
         let earlier = all.last_mut().filter(|earlier| {
-            (&earlier.id, &earlier.rule, earlier.kind) == (&row.id, &row.rule, row.kind)
+            subject(earlier) == subject(&row)
                 && row.first_s <= earlier.last_s.saturating_add(PAUSE_S)
         });
         let Some(earlier) = earlier else {
@@ -211,9 +246,6 @@ fn joined(mut rows: Vec<Row>) -> Vec<Row> {
         earlier.count = earlier.count.saturating_add(row.count);
         earlier.total_ms = earlier.total_ms.saturating_add(row.total_ms);
         earlier.is_secret |= row.is_secret;
-        if earlier.network.is_empty() {
-            earlier.network = row.network;
-        }
         if earlier.text.is_empty() {
             earlier.text = row.text;
         }
@@ -221,17 +253,19 @@ fn joined(mut rows: Vec<Row>) -> Vec<Row> {
     all
 }
 
-/// The latest event that banned a spell's key or client, if that ban lasted into the spell.
+/// The latest event that banned a spell's key or client, if that ban lasted into the spell. `None`
+/// if several did, for different reasons.
 fn ban_of<'e>(row: &Row, events: &'e [Fields]) -> Option<&'e Fields> {
     if row.kind != Kind::Banned {
         return None;
     }
-    events.iter().find(|event| {
+    let mut bans = events.iter().filter(|event| {
         let seconds = event.get("seconds").and_then(Value::as_u64).unwrap_or(0);
         let is_same = match (text(event, "client"), text(event, "key")) {
             (Some(client), _) => client == row.network,
             (None, Some(key)) => {
-                text(event, "rule") == Some(&row.rule)
+                row.network.is_empty()
+                    && text(event, "rule") == Some(&row.rule)
                     && (key == row.text || key.ends_with(&row.id))
             }
             (None, None) => false,
@@ -240,7 +274,10 @@ fn ban_of<'e>(row: &Row, events: &'e [Fields]) -> Option<&'e Fields> {
             && matches!(text(event, "type"), Some("banned" | "banned_by_hand"))
             && time_s(event) <= row.last_s.saturating_add(1)
             && time_s(event).saturating_add(seconds) >= row.first_s
-    })
+    });
+    let latest = bans.next()?;
+    let is_only_reason = bans.all(|other| text(other, "reason") == text(latest, "reason"));
+    is_only_reason.then_some(latest)
 }
 
 /// The active bans by hand as events, since a member that restarts forgets those that it gave.
@@ -388,7 +425,8 @@ pub(super) fn page(
     let search = Search::parse(admin, request)?;
     let now_s = admin.now_ns() / 1_000_000_000;
     let replies = Replies::<Recalled>::of(admin, survey);
-    let mut gaps = Vec::from_iter(departure(admin, now_s));
+    let mut gaps = search.gaps(admin, now_s);
+    gaps.extend(departure(admin, now_s));
     for (why, reason) in [
         (Gap::NoAnswer, "no_answer"),
         (Gap::EarlierRelease, "earlier_release"),

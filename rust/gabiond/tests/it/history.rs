@@ -277,3 +277,34 @@ fn a_long_key_is_found_under_any_number_of_rules_or_the_answer_is_cut_short() {
         assert_eq!(items(&found["keys"]).count(), count.min(30));
     }
 }
+
+// spec: his-1, his-5
+#[test]
+fn each_denial_has_the_reason_of_its_own_ban_and_a_search_says_what_a_reset_hides() {
+    let member = Member::start(
+        "limits: [{name: user, domain: d, match: request, rate: 99r/d, descriptors: [{key: user}]}]",
+    );
+    member.post("/ban?limiter=user&entry=ann&for=1h&reason=unpaid");
+    member.hit("d user=ann,remote_address=198.51.100.7");
+    member.post("/ban?limiter=user&entry=ann&for=0");
+    member.post("/ban?client=192.0.2.0/24&for=1h&reason=scraper&confirm=true");
+    member.hit_times("d user=ann,remote_address=192.0.2.1", 3);
+    let found = past(&member, "key=ann");
+    let reasons =
+        items(&found["keys"]).map(|row| (row["count"].as_u64(), row["ban"]["reason"].as_str()));
+    let expected = [(Some(1), Some("unpaid")), (Some(3), Some("scraper"))];
+    assert_eq!(
+        std::collections::BTreeSet::from_iter(reasons),
+        expected.into()
+    );
+
+    let has_reset = |key: &str| {
+        let found = past(&member, &format!("key={key}"));
+        let reasons = fields(&found["gaps"], &["reason"]);
+        reasons.to_string().contains("reset")
+    };
+    let long = "long".repeat(50);
+    assert!(!has_reset(&long));
+    member.post("/reset?limiter=user");
+    assert!(has_reset(&long) && !has_reset("ann"));
+}

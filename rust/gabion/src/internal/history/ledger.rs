@@ -111,7 +111,7 @@ pub(crate) struct Row {
     pub(crate) text: String,
     /// See [`crate::internal::events::Name::is_secret`].
     pub(crate) is_secret: bool,
-    /// The network whose ban has denied its first request; empty for none.
+    /// The network whose ban has denied it; empty for none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) network: String,
 }
@@ -140,8 +140,12 @@ impl Ledger {
     ) -> Option<Loss> {
         let key = occasion.key;
         let now_s = occasion.now_ns / SECOND_NS;
-        // Rules can share a counter.
-        let tag = (key.a ^ u64::from(occasion.rule) << 8 ^ deed.kind as u64) | 1 << 63;
+        // Rules can share a counter, and a key can come from several banned networks.
+        let network = deed.network.map_or(0, |network| {
+            let key = network.key();
+            key.a ^ key.b
+        });
+        let tag = (key.a ^ network ^ u64::from(occasion.rule) << 8 ^ deed.kind as u64) | 1 << 63;
         let first = usize::try_from(key.b % SETS as u64).unwrap_or(0) * WAYS;
         let (row, loss) = match self.find(first, tag) {
             Some(row) if self.0.load(LASTS + row) == now_s => (row, None),

@@ -97,6 +97,8 @@ function gapText(gaps) {
     started: `A start or restart of ${members} limits the record: it is whole since ${since}.`,
     overflowed: `Too many keys were denied at ${members}: ${rule} is whole since ${since}.`,
     events_overflowed: `There were too many events at ${members}: they are whole since ${since}.`,
+    reset: `A search misses the waits and long keys of ${rule} from before its reset.`,
+    hashed: 'Values are hashed, so a search finds only whole keys, and no events.',
     cut_short:
       `There is more at ${members} than is listed, so counts can be too low; search for one key.`,
   };
