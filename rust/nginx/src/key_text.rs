@@ -14,6 +14,7 @@ use gabion::table::Mem;
 use crate::addresses::sole_variable;
 use crate::catalog::Catalog;
 use crate::report::View;
+use crate::words::variables;
 
 const BINARY_ADDRESS: &str = "binary_remote_addr";
 
@@ -37,7 +38,12 @@ fn is_binary_address(catalog: &Catalog, rule: usize, key: &[u8]) -> bool {
 impl<M: Mem> View<'_, M> {
     /// How requests spell the value that a rule takes `key` from.
     pub(crate) fn key_form(&self, rule: usize, key: &[u8]) -> Option<KeyForm> {
-        let name = sole_variable(template_of(self.catalog, rule, key)?)?;
+        let template = template_of(self.catalog, rule, key)?;
+        let Some(name) = sole_variable(template) else {
+            let names = variables(template);
+            let has_address = names.iter().any(|own| own.ends_with("remote_addr"));
+            return (names.is_empty() || has_address).then_some(KeyForm::NoAddress);
+        };
         let sources = self.settings.addresses.sources_of(&name);
         let mut forms = sources.iter().filter_map(|source| {
             let prefixes = match *source {

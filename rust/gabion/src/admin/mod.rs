@@ -2,6 +2,7 @@
 //! to [`write()`] and every other request to [`read`].
 
 mod access;
+mod addresses;
 pub(crate) mod clients;
 pub mod commands;
 mod concerns;

@@ -24,6 +24,8 @@ pub enum KeyForm {
     Host,
     /// A method, in capitals.
     Method,
+    /// A constant, or an address with more text.
+    NoAddress,
     /// Nothing is known.
     Any,
 }
@@ -77,6 +79,12 @@ impl KeyForm {
         let is_key = match (self, value.parse::<Network>()) {
             (KeyForm::Address { prefixes, .. }, Ok(network)) => {
                 prefixes.network(network.first()) == network
+            }
+            (KeyForm::NoAddress, Ok(_)) => {
+                return Some(format!(
+                    "no key of that rule is just an address; copy one from its list, or name \
+                     {value} without a rule, as a client"
+                ));
             }
             (_, Ok(network)) => !value.contains('/') || is_usual_ipv6_network(network),
             (

@@ -1,7 +1,5 @@
 //! Finds the counters that a command means by a limiter and a key's entries.
 
-use std::net::{IpAddr, Ipv6Addr};
-
 use gabion_rule::attributes::Derivation;
 use gabion_rule::internal::attributes::with_given;
 use gabion_rule::internal::manual::Kind;
@@ -10,6 +8,7 @@ use gabion_rule::{Key, KeyHasher, Matching, OverrideUnit, Rule, RuleIdx, RuleTab
 use gabion_table::denied::Entry;
 use gabion_table::{Mem, Table};
 
+use super::addresses::{mapped_ipv4, respelt_ipv6, with_binary_addresses, IPV6_PREFIXES};
 use super::error::ErrorCode;
 use super::known::{find, id_in, may_be_literal, Known, Listed};
 use super::query::{parse_descriptor, parse_entry, Descriptor, Query};
@@ -347,6 +346,14 @@ impl<'a> Target<'a> {
                 return spelling.clone();
             }
         }
+        let mapped = mapped_ipv4(&usual);
+        let keys = self.keys(admin, limit, hasher, &decoded(admin, limit, &mapped));
+        if keys.is_some_and(|keys| is_counted(admin, limit, keys.key)) {
+            let plain = self.keys(admin, limit, hasher, &decoded(admin, limit, &usual));
+            if !plain.is_some_and(|keys| is_counted(admin, limit, keys.key)) {
+                return mapped;
+            }
+        }
         let [addresses, ..] = respelt;
         addresses
     }
@@ -415,18 +422,6 @@ fn decoded<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, entries: &Descriptor)
         .collect()
 }
 
-fn with_binary_addresses(entries: &Descriptor) -> Descriptor {
-    let mut entries = entries.clone();
-    for (_, value) in &mut entries {
-        match String::from_utf8_lossy(value).parse() {
-            Ok(IpAddr::V4(address)) => *value = address.octets().into(),
-            Ok(IpAddr::V6(address)) => *value = address.octets().into(),
-            Err(_) => {}
-        }
-    }
-    entries
-}
-
 /// A text by which any member's commands find a key: its own, with its id if that is needed.
 pub(super) fn reference<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, known: &Known) -> String {
     let target = Target::of_text(known.text.as_bytes());
@@ -437,25 +432,6 @@ pub(super) fn reference<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, known: &
         Some(keys) if keys.key == known.key => known.text.clone(),
         _ => known.text_with_id(),
     }
-}
-
-/// An IPv6 client is counted by its address, or by its network of one of these lengths.
-const IPV6_PREFIXES: [u32; 4] = [128, 64, 56, 48];
-
-/// Writes IPv6 addresses, or their networks, as proxies do: in lower case, and as short as can be.
-fn respelt_ipv6(entries: &Descriptor, length: u32) -> Descriptor {
-    let mut entries = entries.clone();
-    for (_, value) in &mut entries {
-        let Ok(address) = String::from_utf8_lossy(value).parse::<Ipv6Addr>() else {
-            continue;
-        };
-        let network = Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << (128 - length)));
-        *value = match length {
-            128 => address.to_string().into_bytes(),
-            _ => format!("{network}/{length}").into_bytes(),
-        };
-    }
-    entries
 }
 
 fn text_of<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, entries: &Descriptor) -> String {

@@ -140,3 +140,28 @@ fn hashed_values_appear_neither_in_the_list_nor_in_the_log() {
     );
     nginx.log_line(listed[0].trim_end_matches(" false"));
 }
+
+// spec: ban-20
+#[test]
+fn the_ban_of_an_address_finds_its_mapped_form_and_is_refused_under_a_longer_key() {
+    let config = "gabion_limit_req_zone $binary_remote_addr zone=plain:32k rate=1r/m;
+        gabion_limit_req_zone $binary_remote_addr$uri zone=longer:32k rate=1r/m;
+        server { listen 127.0.0.1:PORT; set_real_ip_from 127.0.0.1;
+          location / { gabion_limit_req zone=plain burst=9 nodelay; empty_gif; }
+          location /longer { gabion_limit_req zone=longer; empty_gif; }
+          location /admin/ { gabion_admin token_file=token; } }";
+    let nginx = start("1", config);
+    let status = || {
+        nginx
+            .get_with("/", "X-Real-IP: ::ffff:192.0.2.1\r\n")
+            .status
+    };
+    let ban = |zone: &str| {
+        let line = format!("POST /admin/ban?limiter={zone}&entry=192.0.2.1&for=1h");
+        let headers = format!("Host: localhost\r\nAuthorization: Bearer {TOKEN}\r\n");
+        let mut connection = Connection::open(nginx.port).unwrap();
+        connection.request(&line, &headers).unwrap().status
+    };
+    assert_eq!([status(), ban("plain"), status()], [200, 200, 503]);
+    assert_eq!(ban("longer"), 400);
+}
