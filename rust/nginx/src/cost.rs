@@ -48,6 +48,8 @@ pub(crate) struct Costs {
     pub(crate) cost: Option<String>,
     /// What is reserved. The cost is then read after the response.
     pub(crate) estimate: Option<String>,
+    /// Whether the directive names no cost, so that a price of the rule's file comes first.
+    pub(crate) is_cost_implied: bool,
 }
 
 impl Costs {
@@ -72,8 +74,9 @@ impl Costs {
 
     /// Without a cost, a request that reserves nothing would never be charged.
     pub(crate) fn complete(&mut self) {
-        if self.estimate.as_deref() == Some("0") {
-            self.cost.get_or_insert_with(|| "1".to_owned());
+        if self.estimate.as_deref() == Some("0") && self.cost.is_none() {
+            self.cost = Some("1".to_owned());
+            self.is_cost_implied = true;
         }
     }
 

@@ -28,6 +28,10 @@ pub(crate) struct CostInputs {
     pub(crate) cached: Vec<Variable>,
     /// The attributes that read the URI itself, by slot.
     pub(crate) copied: Vec<usize>,
+    /// Whether its `cost=` does.
+    pub(crate) is_cost_copied: bool,
+    /// The attributes that select a weight by a variable of `set`, by slot.
+    pub(crate) assigned: Vec<usize>,
     pub(crate) headers: Vec<PricedHeader>,
 }
 
@@ -40,8 +44,10 @@ impl CostInputs {
         inputs: &Inputs,
     ) -> Self {
         let mut all = Self::default();
-        if own_cost.is_some_and(|cost| inputs.use_of_uri(cost) == UriUse::Cached) {
-            all.cached.push(Variable::Cost(rule));
+        match own_cost.map(|cost| inputs.use_of_uri(cost)) {
+            Some(UriUse::Cached) => all.cached.push(Variable::Cost(rule)),
+            Some(UriUse::Direct) => all.is_cost_copied = true,
+            Some(UriUse::None) | None => {}
         }
         let Some(price) = Price::of(catalog.table.extensions(rule), Kind::Cost) else {
             return all;
@@ -50,12 +56,15 @@ impl CostInputs {
         let names = Vec::from_iter(price.names().flat_map(|name| attributes.sources_of(name)));
         let sources = catalog.sources.iter().enumerate();
         for (slot, source) in sources.filter(|(_, source)| names.contains(&source.name)) {
+            let is_amount = price.names().any(|name| name == source.name);
             match inputs.use_of_uri(&source.template) {
                 UriUse::Cached => all.cached.push(Variable::Attribute(slot)),
                 UriUse::Direct => all.copied.push(slot),
                 UriUse::None if is_upstream_header(&source.template) => {
-                    let is_amount = price.names().any(|name| name == source.name);
                     all.headers.push(PricedHeader { slot, is_amount });
+                }
+                UriUse::None if !is_amount && inputs.is_assigned(&source.template) => {
+                    all.assigned.push(slot);
                 }
                 UriUse::None => {}
             }
@@ -67,13 +76,21 @@ impl CostInputs {
 /// Attributes, by slot.
 pub(crate) type Given = Vec<(usize, Vec<u8>)>;
 
+/// How far a request has come at an upstream.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reception {
+    Unreached,
+    Unanswered,
+    Answered,
+}
+
 /// What one upstream has reported.
 #[derive(Clone)]
 pub(crate) struct Answer {
     pub(crate) upstream: Upstream,
-    /// Whether its report, if it has one, leaves out work: that of the fallback which has taken its
-    /// place, or of an upstream that has not answered.
-    pub(crate) is_superseded: bool,
+    pub(crate) reception: Reception,
+    /// Whether a later upstream owes a report: its fallback, or one that has not answered.
+    pub(crate) has_successor: bool,
     /// Those of rules with `cost=`.
     pub(crate) costs: Vec<(RuleIdx, u64)>,
     /// Every header that a price reads. A missing one is empty.
@@ -81,28 +98,64 @@ pub(crate) struct Answer {
 }
 
 impl Answer {
+    /// Whether its report, if it has one, leaves out work.
+    fn is_superseded(&self) -> bool {
+        self.has_successor || self.reception == Reception::Unanswered
+    }
+
     pub(crate) fn cost(&self, rule: RuleIdx) -> Option<u64> {
         let (_, cost) = self.costs.iter().find(|(own, _)| *own == rule)?;
         Some(*cost)
     }
 }
 
+/// What a life cycle's costs read when it begins.
+#[derive(Default)]
+pub(crate) struct Copies {
+    /// The attributes that prices take from the URI.
+    pub(crate) of_uri: Given,
+    /// Each `cost=` that does.
+    pub(crate) costs: Vec<(RuleIdx, u64)>,
+    /// Those of [`CostInputs::assigned`], which each location with an upstream replaces.
+    pub(crate) assigned: Given,
+}
+
 /// The answers of one life cycle.
 pub(crate) struct Reported {
     /// The upstream that had answered before the life cycle began.
     foreign: Option<Upstream>,
-    /// The attributes that prices take from the URI, as they were when it began.
-    of_uri: Given,
+    copies: Copies,
     /// Oldest first.
     answers: Vec<Answer>,
 }
 
 impl Reported {
-    pub(crate) fn after(foreign: Option<Upstream>, of_uri: Given) -> Self {
+    pub(crate) fn after(foreign: Option<Upstream>, copies: Copies) -> Self {
         Self {
             foreign,
-            of_uri,
+            copies,
             answers: Vec::new(),
+        }
+    }
+
+    /// Whether there is an upstream, and it came after the life cycle began.
+    pub(crate) fn is_own(&self, upstream: Option<Upstream>) -> bool {
+        upstream.is_some() && upstream != self.foreign
+    }
+
+    pub(crate) fn copied_cost(&self, rule: RuleIdx) -> Option<u64> {
+        let (_, cost) = self.copies.costs.iter().find(|(own, _)| *own == rule)?;
+        Some(*cost)
+    }
+
+    pub(crate) fn reads_assigned(&self) -> bool {
+        !self.copies.assigned.is_empty()
+    }
+
+    /// Notes the weights of the next upstream.
+    pub(crate) fn reassign<'v>(&mut self, read: impl Fn(usize) -> &'v [u8]) {
+        for (slot, value) in &mut self.copies.assigned {
+            *value = read(*slot).to_vec();
         }
     }
 
@@ -112,19 +165,33 @@ impl Reported {
             .answers
             .iter()
             .any(|own| own.upstream == answer.upstream);
-        if !is_known && self.foreign != Some(answer.upstream) {
-            self.answers.push(answer.clone());
+        if is_known || !self.is_own(Some(answer.upstream)) {
+            return;
         }
+        let mut answer = answer.clone();
+        for (slot, value) in self.copies.assigned.clone() {
+            let is_amount = false;
+            answer
+                .headers
+                .push((PricedHeader { slot, is_amount }, value));
+        }
+        self.answers.push(answer);
     }
 
     pub(crate) fn has_answers(&self) -> bool {
         !self.answers.is_empty()
     }
 
-    /// The present upstream has not answered, so the earlier reports are not the whole cost.
-    pub(crate) fn supersede(&mut self) {
-        if let Some(latest) = self.answers.last_mut() {
-            latest.is_superseded = true;
+    /// Decides by the `last` upstream whether the earlier reports are the whole cost.
+    pub(crate) fn close(&mut self, last: Reception) {
+        if last == Reception::Answered {
+            return;
+        }
+        for answer in self.answers.iter_mut().rev() {
+            answer.has_successor = last == Reception::Unanswered;
+            if answer.reception != Reception::Unreached {
+                break;
+            }
         }
     }
 
@@ -136,7 +203,7 @@ impl Reported {
 
     /// Those since the last that failed. The `present` upstream need not repeat their reports.
     pub(crate) fn standing(&self, present: Option<Upstream>) -> impl Iterator<Item = &Answer> {
-        self.before(present).take_while(|own| !own.is_superseded)
+        self.before(present).take_while(|own| !own.is_superseded())
     }
 
     /// The attributes for the price of the `present` upstream, whose headers `read` gives.
@@ -145,7 +212,7 @@ impl Reported {
         present: Option<Upstream>,
         read: impl Fn(usize) -> &'v [u8],
     ) -> Given {
-        let mut all = self.of_uri.clone();
+        let mut all = self.copies.of_uri.clone();
         let standing = self.standing(present).count();
         for (age, answer) in self.before(present).enumerate() {
             for (header, value) in &answer.headers {
@@ -155,7 +222,7 @@ impl Reported {
                 }
                 if header.is_amount && age < standing {
                     all.push((header.slot, b"0".to_vec()));
-                } else if !header.is_amount && !answer.is_superseded {
+                } else if !header.is_amount && !answer.is_superseded() {
                     all.push((header.slot, value.clone()));
                 }
             }

@@ -46,7 +46,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
             return cost::parse(self.request.value(variable)?);
         }
         let is_priced = price::is_set(self.catalog.table.extensions(check.rule));
-        match self.cost(check.rule, variable) {
+        let copied = earlier.0.copied_cost(check.rule);
+        match copied.or_else(|| self.cost(check.rule, variable)) {
             None if is_priced => self.sum_of_prices(check.rule, earlier)?.over(check.hits),
             own => own,
         }

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use gabion::driver::monotonic_ns;
 use gabion::internal::events::receiver_problem;
+use gabion::rule::internal::price::{Kind, Price};
 use gabion::rule::internal::queue;
 
 use super::body::Body;
@@ -186,12 +187,15 @@ impl Draft {
 
     pub(super) fn templates<'b>(&'b self, bound: &'b Bound) -> Templates<'b> {
         let costs = self.settings.costs.get(&bound.rule.name);
-        let fair_by = queue::fair_by(self.settings.attributes.extensions(&bound.rule));
+        let extensions = self.settings.attributes.extensions(&bound.rule);
+        let fair_by = queue::fair_by(extensions);
+        let is_priced = Price::of(extensions, Kind::Cost).is_some();
+        let named = costs.filter(|costs| !(is_priced && costs.is_cost_implied));
         Templates {
             bindings: bound.bindings.iter().map(|own| &own.template).collect(),
             except_if: bound.except_if.as_ref(),
             only_if: bound.only_if.as_ref(),
-            cost: costs.and_then(|costs| costs.cost.as_ref()),
+            cost: named.and_then(|costs| costs.cost.as_ref()),
             estimate: costs.and_then(|costs| costs.estimate.as_ref()),
             // A rule from a file names an attribute instead.
             tenant: fair_by.filter(|by| by.contains('$')),

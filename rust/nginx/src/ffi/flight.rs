@@ -8,6 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::iter;
 
 use gabion::exact::{self, Claim, Ending, Lapse, Ruling, Waited};
+use gabion::internal::cost;
 use gabion::pipeline::internal::lifecycle::{Decided, Ended, Estimate, Host, Lifecycle, Terms};
 use gabion::pipeline::{Batch, Check};
 use gabion::rule::internal::price;
@@ -26,7 +27,7 @@ use super::{caught, upkeep};
 use crate::evaluate::{RequestContext as _, Stage, Variable};
 use crate::limits::EXACT_RETRY_MS;
 use crate::relay;
-use crate::reported::{Given, Reported};
+use crate::reported::{Copies, Reported};
 use crate::slots::SlotZone;
 
 /// A life cycle, with its ticket at the leader. Dropping it returns its grants.
@@ -324,7 +325,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             slots: self.ready.slots.get(),
             has_late_cost: batch.checks.iter().any(|check| self.has_late_cost(check)),
             is_of_error_page: self.r.is_error_page(),
-            reported: Reported::after(self.r.upstream(), self.read_uri(batch)).into(),
+            reported: Reported::after(self.r.upstream(), self.copy_inputs(batch)).into(),
         };
         flight.step(|life| life.conclude(batch, host, decided));
         if flight.ticketed.borrow().life.is_over() {
@@ -335,19 +336,24 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         }
     }
 
-    /// Evaluates what its costs take from the URI. Returns the attributes that nginx will not keep.
-    fn read_uri(&self, batch: &Batch) -> Given {
-        let mut copies = Given::new();
+    /// Evaluates what a redirect would change of its costs. Returns what nginx will not keep.
+    fn copy_inputs(&self, batch: &Batch) -> Copies {
+        let mut copies = Copies::default();
+        let copy = |&slot: &usize| Some((slot, self.value(Variable::Attribute(slot))?.to_vec()));
         for check in &batch.checks {
-            let Some(compiled) = self.compiled(check.rule) else {
+            let Some(inputs) = self.compiled(check.rule).map(|own| &own.cost_inputs) else {
                 continue;
             };
-            for &variable in &compiled.cost_inputs.cached {
+            for &variable in &inputs.cached {
                 self.value(variable);
             }
-            for &slot in &compiled.cost_inputs.copied {
-                let value = self.value(Variable::Attribute(slot));
-                copies.extend(value.map(|value| (slot, value.to_vec())));
+            copies.of_uri.extend(inputs.copied.iter().filter_map(copy));
+            copies
+                .assigned
+                .extend(inputs.assigned.iter().filter_map(copy));
+            if inputs.is_cost_copied {
+                let cost = self.value(Variable::Cost(check.rule)).and_then(cost::parse);
+                copies.costs.extend(cost.map(|cost| (check.rule, cost)));
             }
         }
         copies

@@ -10,11 +10,12 @@ use ngx::ffi::ngx_int_t;
 
 use super::code;
 use super::context::Context;
+use super::flight::Flight;
 use super::phase::guarded;
 use super::request::Request;
 use super::subject::Subject;
 use crate::evaluate::{RequestContext as _, State, Variable};
-use crate::reported::{Answer, Upstream};
+use crate::reported::{Answer, Reception, Upstream};
 
 /// A status as rules match it.
 fn text(status: u16) -> ArrayString<5> {
@@ -28,7 +29,7 @@ fn is_any(bytes: &[u8]) -> bool {
     !bytes.is_empty() && cost::parse(bytes) != Some(0)
 }
 
-/// Runs `body` if the request has life cycles. A rejected request is never charged.
+/// Runs `body` if the request has life cycles. A rejected request has paid what it owes.
 fn if_admitted<'r, R: Subject<'r>>(r: R, body: impl FnOnce(&Context<'r, R>)) -> ngx_int_t {
     let has_flights = r.pool().flights().next().is_some();
     if has_flights && !r.pool().state().is_some_and(|state| state.is_rejected()) {
@@ -52,11 +53,17 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         self.sent_upstream().is_none_or(is_any)
     }
 
-    /// Whether the latest upstream has received the request, and has not answered.
-    fn is_unanswered(&self) -> bool {
+    /// How far the latest upstream has come.
+    fn reception(&self) -> Reception {
         // A colon separates the upstreams of a request.
         let latest = |all: &[u8]| all.rsplit(|byte| *byte == b':').next().is_some_and(is_any);
-        !self.r.has_answer() && self.sent_upstream().is_none_or(latest)
+        if self.r.has_answer() {
+            Reception::Answered
+        } else if self.sent_upstream().is_none_or(latest) {
+            Reception::Unanswered
+        } else {
+            Reception::Unreached
+        }
     }
 
     /// Whether it has failed before any upstream or other content has received it.
@@ -64,14 +71,19 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         self.r.has_failed_early() && !self.has_sent_upstream()
     }
 
+    fn close_answers(&self, flight: &Flight<'_>) {
+        let mut reported = flight.reported.borrow_mut();
+        if reported.has_answers() {
+            reported.close(self.reception());
+        }
+    }
+
     fn finish(&self, status: &[u8]) {
         let has_no_upstream = self.is_unserved();
         let has_only_page = self.r.has_got_only_error_page();
         for (flight, evaluator) in self.r.pool().flights().zip(self.evaluators()) {
             let is_unserved = has_no_upstream || (has_only_page && !flight.is_of_error_page);
-            if flight.reported.borrow().has_answers() && self.is_unanswered() {
-                flight.reported.borrow_mut().supersede();
-            }
+            self.close_answers(flight);
             let earlier = (&*flight.reported.borrow(), self.r.upstream());
             flight.step(|life| {
                 evaluator.respond(life, status, earlier);
@@ -95,18 +107,26 @@ impl Context<'_> {
         }
     }
 
-    /// Charges the response that a rejected error page stands for. Otherwise a client that has
-    /// used up the page's limit could fail to log in for free.
-    pub(super) fn charge_earlier_status(&self) {
+    /// Charges what happened before the redirect that has led to a rejection. Otherwise a client
+    /// that has used up the target's limit could fail to log in, or use an upstream, for free.
+    pub(super) fn charge_before_redirect(&self) {
         if !self.r.is_main() {
             return;
         }
         let Some(status) = self.r.earlier_status() else {
             return;
         };
+        let upstream = self.r.upstream();
         for (flight, evaluator) in self.r.pool().flights().zip(self.evaluators()) {
-            let earlier = (&*flight.reported.borrow(), self.r.upstream());
-            flight.step(|life| evaluator.respond(life, text(status).as_bytes(), earlier));
+            let is_served = flight.reported.borrow().is_own(upstream) && self.has_sent_upstream();
+            self.close_answers(flight);
+            let earlier = (&*flight.reported.borrow(), upstream);
+            flight.step(|life| {
+                evaluator.respond(life, text(status).as_bytes(), earlier);
+                if is_served {
+                    evaluator.finish(life, false, earlier);
+                }
+            });
         }
     }
 
@@ -114,7 +134,8 @@ impl Context<'_> {
         let has_failed = self.r.earlier_status().is_some_and(|status| status >= 400);
         let mut answer = Answer {
             upstream,
-            is_superseded: self.is_unanswered() || (has_failed && !self.r.is_error_page()),
+            reception: self.reception(),
+            has_successor: has_failed && !self.r.is_error_page(),
             costs: Vec::new(),
             headers: Vec::new(),
         };
@@ -142,6 +163,20 @@ pub(super) fn on_leaving_upstream(r: Request<'_>) {
     if let Some(upstream) = r.upstream() {
         if_admitted(r, |context| context.keep_reported_costs(upstream));
     }
+}
+
+/// The location that serves the request has run its `set` directives.
+pub(super) fn on_content(r: Request<'_>) {
+    let reads_assigned = |flight: &Flight<'_>| flight.reported.borrow().reads_assigned();
+    if !r.pool().flights().any(reads_assigned) {
+        return;
+    }
+    if_admitted(r, |context| {
+        let read = |slot| context.value(Variable::Attribute(slot)).unwrap_or_default();
+        for flight in r.pool().flights() {
+            flight.reported.borrow_mut().reassign(read);
+        }
+    });
 }
 
 /// The request is about to get an error page, whose upstream is not its own.

@@ -70,6 +70,7 @@ extern "C" fn content_marker(r: Request<'_>) -> ngx_int_t {
     if r.has_upstream() {
         outcome::on_leaving_upstream(r);
     }
+    outcome::on_content(r);
     code::DECLINED
 }
 

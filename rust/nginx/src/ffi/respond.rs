@@ -132,7 +132,7 @@ impl<'r> Context<'r> {
 
     /// The rule's own body goes before the location's, and that before nginx's page.
     pub(super) fn reject(&self, answer: &Answer, status: u16) -> ngx_int_t {
-        self.charge_earlier_status();
+        self.charge_before_redirect();
         let rule = answer.shown.map(|(rule, _)| rule);
         // An error page inherits `auth_basic`, and would tell a right guess from a wrong one.
         if rule.is_some_and(|rule| self.bound(rule).rule.charge.is_some()) {

@@ -352,7 +352,7 @@ fn copied_too_early(
         });
         if let Some(name) = late {
             let problem = format!(
-                "reads ${name} before it has its value; name it in cost= itself, or use a map"
+                "reads ${name} before it has its value; name it in the limit itself, or use a map"
             );
             warnings.push(warning(set, "set", &problem));
         }
@@ -375,7 +375,8 @@ pub(crate) fn misread_templates(outline: &[Directive]) -> BTreeSet<String> {
                 warnings.insert(warning(directive, used.word, &problem));
             }
             read.extend(variables(used.text));
-            if charges_late && used.word.starts_with("cost=") {
+            let is_attribute = directive.words[0] == "gabion_bind";
+            if is_attribute || (charges_late && used.word.starts_with("cost=")) {
                 late_costs.extend(variables(used.text));
             }
         }

@@ -78,6 +78,13 @@ impl Inputs {
             .any(|name| self.mapped.contains(name))
     }
 
+    /// Whether a template names only variables of `set`, which are safe to read at any time.
+    pub(crate) fn is_assigned(&self, template: &str) -> bool {
+        let named = variables(template);
+        let is_set = |name: &String| self.definitions.defines(name) && !self.mapped.contains(name);
+        !named.is_empty() && named.iter().all(is_set)
+    }
+
     /// How a template depends on the URI.
     pub(crate) fn use_of_uri(&self, template: &str) -> UriUse {
         let named = variables(template);

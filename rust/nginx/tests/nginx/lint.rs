@@ -333,7 +333,7 @@ fn a_cost_that_is_no_number_or_is_read_too_early_is_reported() {
         ("cost=$request_length", "", "counts only the header"),
         ("reserve=$request_length", "", "counts only the header"),
         ("cost=$own", "set $own $request_length;", "only the header"),
-        (late, copy, "name it in cost= itself"),
+        (late, copy, "name it in the limit itself"),
         (late, &format!("location /a {{ internal; {copy} }}"), ""),
         ("cost=$request_length charge=response", "", ""),
         ("cost=$content_length", "", ""),

@@ -252,7 +252,7 @@ fn a_cost_has_the_uri_from_before_a_front_controller() {
         (
             "map $uri $units { volatile; /run/70 70; default 1; }",
             "",
-            [70, 1],
+            [70, 70],
         ),
         (by_method, "set $units 300;", [300, 300]),
         (
@@ -303,4 +303,60 @@ fn a_grpc_status_in_the_trailers_is_charged() {
         connection.receive_head().unwrap().status
     });
     assert_eq!(statuses, [200, 200, 200, 429]);
+}
+
+// spec: slt-16
+#[test]
+fn a_redirect_never_changes_what_an_earlier_upstream_costs() {
+    let closed = gabion_testkit::port::reserve().unwrap();
+    let rules = gabion_testkit::Scratch::new();
+    let policy = "
+attributes: {weight: {lookup: {from: model, values: {big: 10, small: 1}}}}
+limits:
+- {name: r, domain: edge, match: request, descriptors: [{key: arg_k}], rate: 1r/h, burst: 1000,
+   estimate: 50, cost: {upstream_http_x_cost: weight}}";
+    let http = format!(
+        "gabion_rules_file {};
+         gabion_limit_rule r reserve=0;
+         gabion_limit_rule plain $arg_k rate=1r/h burst=1000 reserve=50 cost=$upstream_http_x_cost;
+         gabion_limit_rule rows $arg_k rate=1r/h burst=1000 reserve=50 cost=$arg_rows;
+         gabion_limit_rule none all:\"all\" rate=1r/s mode=deny;",
+        rules.file("rules.yaml", policy).display()
+    );
+    let run = |target| {
+        format!(
+            "location /to/{target} {{ gabion_domain edge; gabion_limit plain rows; set $model big;
+                proxy_pass http://127.0.0.1:PORT/fails; proxy_intercept_errors on;
+                error_page 500 = /{target}; }}"
+        )
+    };
+    let locations = format!(
+        "add_header x-left $gabion_remaining always;
+        {}
+        location /fails {{ add_header x-cost 7 always; return 500; }}
+        location /works {{ add_header x-cost 2; return 200; }}
+        location /denied {{ gabion_limit none; empty_gif; }}
+        location /dead {{ proxy_pass http://{closed}; }}
+        location /small {{ set $model small; proxy_pass http://127.0.0.1:PORT/works; }}
+        location /priced {{ gabion_domain edge; empty_gif; }}
+        location /plain {{ gabion_limit plain; empty_gif; }}
+        location /rows {{ gabion_limit rows; empty_gif; }}",
+        ["denied", "dead", "small"].map(run).concat()
+    );
+    let nginx = Nginx::start("1", &site(&http, &locations));
+    for (target, status, costs) in [
+        ("denied", 429, [70, 7, 20]),
+        ("dead", 502, [70, 7, 20]),
+        ("small", 200, [72, 9, 20]),
+    ] {
+        let answer = nginx.get(&format!("/to/{target}?k={target}&rows=20"));
+        assert_eq!(answer.status, status);
+        let left = |rule| nginx.get(&format!("/{rule}?k={target}")).number("x-left");
+        let paid = [
+            1000 - left("priced"),
+            950 - left("plain"),
+            950 - left("rows"),
+        ];
+        assert_eq!(paid, costs, "{target}");
+    }
 }
