@@ -209,6 +209,10 @@ impl<R: RequestContext> Rules for Evaluator<'_, R> {
         self.hasher
     }
 
+    fn key_template(&self, rule: RuleIdx, position: usize) -> Option<&str> {
+        Some(&self.bound(rule).bindings.get(position)?.template)
+    }
+
     fn generation(&self, rule: RuleIdx) -> u32 {
         let (zone, index) = self.locate(rule);
         self.zone(zone).map_or(0, |zone| zone.era(index.into()))

@@ -75,6 +75,13 @@ pub trait Rules {
     /// Unstable.
     #[doc(hidden)]
     fn report_invalid_price(&self, _rule: RuleIdx, _attribute: &str) {}
+    /// The text from which nginx makes a rule's descriptor.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    fn key_template(&self, _rule: RuleIdx, _position: usize) -> Option<&str> {
+        None
+    }
 }
 
 /// The counters that one request is charged to.

@@ -262,3 +262,20 @@ fn a_queue_or_an_estimate_that_cannot_work_is_reported() {
     assert!(is_valid, "{said}");
     said.assert_contains("slot of zone c while it waits in the queue of rule a");
 }
+
+// spec: que-5
+#[test]
+fn a_user_who_waits_for_their_own_tokens_holds_up_no_other() {
+    for shared in ["api:\"vendor\"", "api:$host queue_fair_by=$arg_k"] {
+        let http = format!(
+            "gabion_limit_rule shared {shared} rate=10r/h burst=2 queue=9 queue_timeout=1h;
+             gabion_limit_rule own user:$arg_k rate=2000r/h burst=1000 cost=1000
+                 queue=9 queue_timeout=1h;"
+        );
+        let location = "location / { gabion_limit own shared; empty_gif; }";
+        let nginx = Nginx::start("1", &site(&http, location));
+        assert_eq!(nginx.get("/own?k=a").status, 200);
+        let _waiting = waiter(&nginx, "own", "second", 1);
+        assert_eq!(nginx.get("/own?k=b").status, 200, "{shared}");
+    }
+}

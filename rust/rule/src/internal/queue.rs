@@ -11,7 +11,7 @@ use crate::limits::IN_FLIGHT_NS;
 use crate::overdraft::Overdraft;
 use crate::pace::Pace;
 use crate::rate::Rate;
-use crate::rule::{Matching, Mode, Rule, ValuePattern};
+use crate::rule::{DescriptorPattern, Matching, Mode, Rule, ValuePattern};
 use crate::table::{RuleIdx, RuleTable};
 
 /// The largest `size`. It leaves room for other keys among all the waiters of a member.
@@ -51,19 +51,30 @@ impl Queue {
 /// Where a rule's queue comes among those of its kind. spec: que-5
 ///
 /// A request keeps its earlier turns while it waits, so a client's own limit must come before one
-/// that it shares. A rule is known to be shared if its tenants are the keys of another queue.
-/// Otherwise the least rate that any of its keys can have decides.
+/// that it shares. A rule is known to be shared if its tenants are the keys of another queue, or if
+/// its key is a constant. Otherwise the least rate that any of its keys can have decides.
 ///
 /// Several rates can share one key among the same tenants, such as a vendor's calls and tokens. The
 /// one that holds most comes first, since a turn that is kept uses up the least of it.
-pub fn rank(table: &RuleTable, at: RuleIdx) -> u64 {
+///
+/// `template` gives the text from which nginx makes a rule's descriptor, by its position.
+pub fn rank<'t>(
+    table: &RuleTable,
+    at: RuleIdx,
+    template: impl Fn(RuleIdx, usize) -> Option<&'t str>,
+) -> u64 {
     const SHARED: u64 = 1 << 63;
     const PLACES: u64 = 16;
     let Some(rule) = table.rule(at) else {
         return 0;
     };
     let mut least = least_daily(rule);
-    let mut is_shared = false;
+    let is_constant = |(position, own): (usize, &DescriptorPattern)| {
+        own.value == ValuePattern::Any
+            && template(at, position).is_some_and(|text| !text.contains('$'))
+    };
+    let mut is_shared =
+        !rule.descriptors.is_empty() && rule.descriptors.iter().enumerate().all(is_constant);
     let mut larger = 0;
     if let Some(tenants) = fair_by(table.extensions(at)) {
         // In nginx it is a variable, whose name is a descriptor's by default.
@@ -73,7 +84,10 @@ pub fn rank(table: &RuleTable, at: RuleIdx) -> u64 {
             if other.domain != rule.domain || Queue::of(options).is_none() {
                 continue;
             }
-            is_shared |= other.descriptors.iter().any(|own| own.key == key);
+            let mut parts = other.descriptors.iter().enumerate();
+            is_shared |= parts.any(|(position, own)| {
+                own.key == key || template(other_at, position) == Some(tenants)
+            });
             let are_rates = !rule.is_concurrency() && !other.is_concurrency();
             if are_rates
                 && fair_by(options) == Some(tenants)

@@ -103,7 +103,9 @@ impl<R: Rules> Catalog for R {
     }
 
     fn queue_rank(&self, rule: RuleIdx) -> u64 {
-        queue::rank(self.table(), rule)
+        queue::rank(self.table(), rule, |at, position| {
+            self.key_template(at, position)
+        })
     }
 
     fn is_bucket(&self, rule: RuleIdx) -> bool {
