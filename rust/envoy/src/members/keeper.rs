@@ -66,12 +66,7 @@ fn run() {
                 stop_if_unused(&name);
                 continue;
             };
-            follow(
-                &name,
-                &member,
-                Transition::new(&filters, &accepted),
-                &filters[..reached],
-            );
+            follow(&name, &member, &accepted, (&filters, reached));
             serve_admin(&name, &member, first.version.admin.as_ref());
             if member.is_warm() {
                 for entry in &filters[..reached] {
@@ -91,13 +86,21 @@ fn run() {
 }
 
 /// Reloads the member if its filters call for another configuration.
-fn follow(name: &str, member: &Member, transition: Transition, reached: &[Entry]) {
+fn follow(name: &str, member: &Member, accepted: &[Entry], (filters, reached): (&[Entry], usize)) {
+    let last_good = with_hosted(name, |hosted| hosted.last_good.clone());
+    let is_edited = last_good.take_edit();
+    if is_edited {
+        let mut files = last_good.files();
+        for entry in accepted {
+            entry.version.refresh(&mut files);
+        }
+    }
+    let transition = Transition::new(filters, accepted);
     let (earlier, applied) = with_hosted(name, |hosted| {
         let earlier = std::mem::replace(&mut hosted.transition, transition.clone());
         (earlier, hosted.applied.clone())
     });
-    let last_good = with_hosted(name, |hosted| hosted.last_good.clone());
-    if !last_good.take_refusal() && earlier.is_like(&transition) {
+    if !is_edited && earlier.is_like(&transition) {
         return;
     }
     let wanted = transition.choose(name, &applied, last_good.files());
@@ -105,7 +108,7 @@ fn follow(name: &str, member: &Member, transition: Transition, reached: &[Entry]
     if applied.is_like(&wanted) {
         return;
     }
-    if reached
+    if filters[..reached]
         .iter()
         .any(|entry| !wanted.has_rules_of(&entry.version))
     {

@@ -6,21 +6,22 @@ use std::sync::{Arc, Mutex};
 use gabion::internal::RuleFiles;
 use gabion::proxy::{Config, Source};
 
+use super::keeper;
 use super::versions::Selection;
 use crate::lock;
 
 #[derive(Clone, Default)]
 pub(super) struct LastGood {
     files: Arc<Mutex<RuleFiles>>,
-    /// See [`LastGood::take_refusal`]. It publishes no other memory.
-    has_refused: Arc<AtomicBool>,
+    /// See [`LastGood::take_edit`]. It is set while `files` is locked, which orders the two.
+    is_edited: Arc<AtomicBool>,
 }
 
 impl LastGood {
     pub(super) fn new(files: RuleFiles) -> Self {
         LastGood {
             files: Arc::new(Mutex::new(files)),
-            has_refused: Arc::default(),
+            is_edited: Arc::default(),
         }
     }
 
@@ -28,9 +29,25 @@ impl LastGood {
         lock(&self.files).clone()
     }
 
-    /// Whether a changed file has been refused since the last call. It may suit another selection.
-    pub(super) fn take_refusal(&self) -> bool {
-        self.has_refused.swap(false, Ordering::Relaxed)
+    /// Whether a file has been taken in another form or refused since the last call. Either can
+    /// call for another selection.
+    pub(super) fn take_edit(&self) -> bool {
+        self.is_edited.swap(false, Ordering::Relaxed)
+    }
+
+    fn report_edit(&self) {
+        self.is_edited.store(true, Ordering::Relaxed);
+        keeper::wake();
+    }
+
+    fn replace(&self, good: &mut RuleFiles, new: RuleFiles) {
+        if new
+            .iter()
+            .any(|(path, own)| good.get(path).is_some_and(|old| old != own))
+        {
+            self.report_edit();
+        }
+        *good = new;
     }
 
     /// Reads a selection at each reload. `is_new` means that the member runs another one.
@@ -46,13 +63,13 @@ impl LastGood {
         let mut present = RuleFiles::new();
         let fault = match selection.read(&mut present) {
             Ok(config) => {
-                *good = present;
+                self.replace(&mut good, present);
                 return Ok(config);
             }
             Err(fault) => fault,
         };
         if !is_new {
-            self.has_refused.store(true, Ordering::Relaxed);
+            self.report_edit();
         }
         let mut mixed = good.clone();
         mixed.extend(selection.valid_files());
@@ -65,7 +82,7 @@ impl LastGood {
                 config.refuse_part(format!(
                     "{fault}; that file keeps its last good rules, and the other changes apply"
                 ));
-                *good = files;
+                self.replace(&mut good, files);
                 return Ok(config);
             }
         }

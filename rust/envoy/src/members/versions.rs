@@ -22,7 +22,6 @@ pub(super) struct Version {
     name: String,
     text: Vec<u8>,
     owners: BTreeSet<String>,
-    domains: BTreeSet<String>,
     /// Equal for texts that configure the member alike.
     fingerprint: u64,
     /// The same without the policy.
@@ -32,35 +31,55 @@ pub(super) struct Version {
     /// Whether its rules can change without a new filter.
     has_file: bool,
     /// See [`Version::refresh`].
-    footprint: Mutex<Arc<Footprint>>,
+    contents: Mutex<Arc<Contents>>,
     pub(super) admin: Option<Admin>,
+}
+
+/// What a `rules_file` can change.
+struct Contents {
+    domains: BTreeSet<String>,
+    footprint: Arc<Footprint>,
+}
+
+impl Contents {
+    fn of(config: &proxy::Config) -> Arc<Self> {
+        Arc::new(Contents {
+            domains: config.domains().map(|(name, _)| name.to_owned()).collect(),
+            footprint: config.footprint(),
+        })
+    }
 }
 
 impl Version {
     pub(super) fn new(name: &str, text: &[u8], config: &Config) -> Self {
-        let domains = config.member.domains().map(|(name, _)| name.to_owned());
         Version {
             name: name.to_owned(),
             text: text.to_vec(),
             owners: config.owners.clone(),
-            domains: domains.collect(),
             fingerprint: config.fingerprint,
             of_settings: config.settings_fingerprint,
             of_frame: config.frame_fingerprint,
-            footprint: Mutex::new(config.member.footprint()),
+            contents: Mutex::new(Contents::of(&config.member)),
             has_file: config.has_file,
             admin: config.admin.clone(),
         }
     }
 
-    fn footprint(&self) -> Arc<Footprint> {
-        Arc::clone(&lock(&self.footprint))
+    fn contents(&self) -> Arc<Contents> {
+        Arc::clone(&lock(&self.contents))
     }
 
-    /// Takes the declarations that its `rules_file` has in `files`.
-    fn refresh(&self, files: &mut RuleFiles) {
+    fn footprint(&self) -> Arc<Footprint> {
+        Arc::clone(&lock(&self.contents).footprint)
+    }
+
+    /// Takes the domains and declarations that its `rules_file` has in `files`.
+    pub(super) fn refresh(&self, files: &mut RuleFiles) {
+        if !self.has_file {
+            return;
+        }
         if let Ok(config) = self.read(files) {
-            *lock(&self.footprint) = config.footprint();
+            *lock(&self.contents) = Contents::of(&config);
         }
     }
 
@@ -69,13 +88,18 @@ impl Version {
         (self.fingerprint, self.of_frame)
     }
 
-    fn shared_domain<'v>(&'v self, other: &'v Version) -> Option<&'v String> {
-        self.domains.intersection(&other.domains).next()
+    fn shared_domains(&self, other: &Version) -> Vec<String> {
+        let (own, other) = (self.contents(), other.contents());
+        own.domains.intersection(&other.domains).cloned().collect()
+    }
+
+    fn has_domains_of(&self, other: &Version) -> bool {
+        self.contents().domains == other.contents().domains
     }
 
     /// Whether the filter of either has the bindings and costs for the other's rules.
     fn is_interchangeable(&self, other: &Version) -> bool {
-        self.of_frame == other.of_frame && self.domains == other.domains
+        self.of_frame == other.of_frame && self.has_domains_of(other)
     }
 
     fn owner(&self) -> String {
@@ -93,7 +117,15 @@ impl Version {
         if self.fingerprint == other.fingerprint {
             return None;
         }
-        let domain = self.shared_domain(other)?;
+        let mut shared = self.shared_domains(other);
+        if self.has_file && other.has_file && !shared.is_empty() {
+            // They may have one file, and limits of their own beside it.
+            let mut files = RuleFiles::new();
+            if let (Ok(own), Ok(other)) = (self.read(&mut files), other.read(&mut files)) {
+                shared.retain(|domain| !own.has_rules_like(&other, domain));
+            }
+        }
+        let domain = shared.first()?;
         Some(format!("policies for the domain {domain}"))
     }
 
@@ -141,18 +173,16 @@ impl Selection {
         all: impl IntoIterator<Item = &'v Arc<Version>>,
         mut admit: impl FnMut(&Version) -> bool,
     ) -> Self {
+        let all = Vec::from_iter(all.into_iter().map(|own| (own, own.contents())));
         let mut domains = BTreeSet::new();
         let mut selection = Selection::default();
-        for version in all {
-            let share = version
-                .domains
-                .iter()
-                .filter(|own| !domains.contains(own))
-                .count();
+        for (version, contents) in &all {
+            let brought = &contents.domains;
+            let share = brought.iter().filter(|own| !domains.contains(own)).count();
             let awaits_rules =
-                version.has_file && version.domains.is_empty() && !selection.has_rules_of(version);
+                version.has_file && brought.is_empty() && !selection.has_rules_of(version);
             if (selection.versions.is_empty() || share > 0 || awaits_rules) && admit(version) {
-                domains.extend(&version.domains);
+                domains.extend(brought);
                 selection.versions.push(Arc::clone(version));
                 selection.shares.insert(version.fingerprint, share);
             } else if version.has_file && selection.has_rules_of(version) {
@@ -193,7 +223,7 @@ impl Selection {
         self.versions.iter().any(|own| {
             own.fingerprint == version.fingerprint
                 && own.owners == version.owners
-                && own.domains == version.domains
+                && own.has_domains_of(version)
         })
     }
 
@@ -226,9 +256,12 @@ impl Selection {
 
     /// Reads the versions as one configuration. Only the rule files that `files` lacks are opened.
     pub(super) fn read(&self, files: &mut RuleFiles) -> Result<proxy::Config, String> {
-        let mut all = self.versions.iter().map(|version| version.read(files));
-        let first = all.next().ok_or("the member has no filter")??;
-        let mut config = first.with_domains_of(all.collect::<Result<_, _>>()?)?;
+        let all = self.versions.iter().map(|version| version.read(files));
+        let all = all.collect::<Result<Vec<_>, _>>()?;
+        conflicts::check_added_domains(&self.versions, &all)?;
+        let mut all = all.into_iter();
+        let first = all.next().ok_or("the member has no filter")?;
+        let mut config = first.with_domains_of(all.collect())?;
         for why in self.sharers.iter().filter_map(|own| own.read(files).err()) {
             config.notices.push(format!(
                 "another filter with this rules_file cannot run it. Unless that one drains, Envoy \

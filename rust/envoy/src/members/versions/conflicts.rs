@@ -7,6 +7,7 @@ use std::iter::once;
 use std::sync::Arc;
 
 use gabion::internal::RuleFiles;
+use gabion::proxy::Config;
 
 use super::{Selection, Version};
 use crate::members::Entry;
@@ -66,7 +67,7 @@ fn check_declarations(new: &Arc<Version>, arrival: &Arrival) -> Result<(), Strin
     } = arrival;
     let mut recent = others.iter().filter(|other| !other.is_accepted);
     let is_one_update =
-        is_starting || recent.all(|other| new.shared_domain(&other.version).is_none());
+        is_starting || recent.all(|other| new.shared_domains(&other.version).is_empty());
     let binding = others.iter().filter(|other| {
         !can_wait || (is_one_update && !other.is_accepted) || is_foreign(other, new, is_starting)
     });
@@ -82,7 +83,7 @@ fn check_declarations(new: &Arc<Version>, arrival: &Arrival) -> Result<(), Strin
                 format!(
                     "{why} (domains {:?} and {:?}). To change a declaration in all of them, use an \
                      update that changes only policies, or give it a new name",
-                    new.domains, other.domains
+                    new.contents().domains, other.contents().domains
                 )
             })?;
         }
@@ -126,14 +127,8 @@ fn check_owner(new: &Version, others: &[Entry], is_starting: bool) -> Result<(),
         .iter()
         .filter(|other| is_foreign(other, new, is_starting))
     {
-        if let Some(domain) = new.shared_domain(&other.version) {
-            return Err(format!(
-                "{} brings rules for the domain {domain} of the member {}, which {} has; one of \
-                 them must use another domain. To rename an owner, write owner: [NEW, OLD]",
-                new.owner(),
-                new.name,
-                other.version.owner()
-            ));
+        if let Some(domain) = new.shared_domains(&other.version).first() {
+            return Err(trespass(new, domain, &other.version));
         }
     }
     let is_newcomer = !new.owners.is_empty()
@@ -147,4 +142,39 @@ fn check_owner(new: &Version, others: &[Entry], is_starting: bool) -> Result<(),
         return Err(conflict(&new.name, "member settings"));
     }
     Ok(())
+}
+
+/// Refuses a `rules_file` that has gained another owner's domain. `configs` are what the versions
+/// say now.
+pub(super) fn check_added_domains(
+    versions: &[Arc<Version>],
+    configs: &[Config],
+) -> Result<(), String> {
+    let all = versions.iter().zip(configs);
+    for (version, config) in all.clone().filter(|(own, _)| own.has_file) {
+        let known = version.contents();
+        let foreign = all.clone().filter(|(other, _)| {
+            !other.owners.is_empty() && other.owners.is_disjoint(&version.owners)
+        });
+        for (domain, _) in config
+            .domains()
+            .filter(|(name, _)| !known.domains.contains(*name))
+        {
+            let has_it = |theirs: &Config| theirs.domains().any(|(name, _)| name == domain);
+            if let Some((other, _)) = foreign.clone().find(|(_, theirs)| has_it(theirs)) {
+                return Err(trespass(version, domain, other));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn trespass(new: &Version, domain: &str, other: &Version) -> String {
+    format!(
+        "{} brings rules for the domain {domain} of the member {}, which {} has; one of them must \
+         use another domain. To rename an owner, write owner: [NEW, OLD]",
+        new.owner(),
+        new.name,
+        other.owner()
+    )
 }

@@ -52,7 +52,7 @@ impl Transition {
             return self.by_precedence;
         };
         for selection in [&self.by_precedence, &self.newest, applied] {
-            for version in selection.versions.iter().filter(|own| own.has_file) {
+            for version in &selection.versions {
                 version.refresh(&mut files);
             }
         }
@@ -93,10 +93,16 @@ impl Transition {
 
     /// The versions with a domain that `selection` lacks.
     fn left_out_of(&self, selection: &Selection) -> Vec<&Arc<Version>> {
-        let domains = BTreeSet::from_iter(selection.versions.iter().flat_map(|own| &own.domains));
+        let contents = Vec::from_iter(selection.versions.iter().map(|own| own.contents()));
+        let domains = BTreeSet::from_iter(contents.iter().flat_map(|own| &own.domains));
         let serving = self.by_precedence.versions.iter();
         serving
-            .filter(|own| own.domains.iter().any(|domain| !domains.contains(domain)))
+            .filter(|own| {
+                own.contents()
+                    .domains
+                    .iter()
+                    .any(|domain| !domains.contains(domain))
+            })
             .collect()
     }
 }

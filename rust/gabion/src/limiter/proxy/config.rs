@@ -207,6 +207,18 @@ impl Config {
             .collect()
     }
 
+    /// Whether it has the same rules for a domain as `other`.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn has_rules_like(&self, other: &Self, domain: &str) -> bool {
+        let [own, other] = [&self.policy, &other.policy].map(|policy| {
+            let rules = policy.rules.iter().filter(|rule| rule.domain == domain);
+            Vec::from_iter(rules.map(|rule| (rule, policy.attributes.extensions(rule))))
+        });
+        own == other
+    }
+
     /// The raw attributes that a rule's price needs before a request is admitted.
     ///
     /// Unstable.

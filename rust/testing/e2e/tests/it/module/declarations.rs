@@ -153,3 +153,63 @@ fn a_rules_file_and_inline_policies_change_a_flag_together_in_any_order() {
     assert_eq!(limits(), [700; 3]);
     assert!(!log.log().contains("removed"), "{}", log.log());
 }
+
+fn rules_of(domains: &[(&str, u64)]) -> String {
+    let rules = domains.iter().map(|(domain, rate)| {
+        format!(
+            "{{name: r, domain: {domain}, match: request, rate: {rate}r/d, \
+             descriptors: [{{key: method}}]}}"
+        )
+    });
+    format!("limits: [{}]", Vec::from_iter(rules).join(", "))
+}
+
+#[test]
+fn an_owner_has_the_domains_that_its_file_has_now() {
+    let backend = Backend::start();
+    let dir = Scratch::new();
+    let [a, b] = [(); 2].map(|()| port::reserve().unwrap());
+    let file = format!("rules_file: '{}'", dir.0.join("a").display());
+    let update = |of_b: &[(&str, u64)]| {
+        let teams = [("a", a, file.clone()), ("b", b, rules_of(of_b))];
+        let listeners = teams.map(|(name, at, yaml)| {
+            let yaml = format!("response_headers: always\nowner: {name}\ndomain: {name}\n{yaml}");
+            named(name, plain_listener(at, &yaml))
+        });
+        publish(&dir, &listeners);
+    };
+    let limits = || [a, b].map(|at| limit(at, 0));
+    dir.replace("a", &rules_of(&[("a", 100), ("old", 1)]));
+    update(&[("b", 200)]);
+    let proxy = following(&backend, &dir);
+    assert_eq!(limits(), [100, 200]);
+
+    dir.replace("a", &rules_of(&[("a", 101), ("b", 1)]));
+    wait_for("the refusal", || {
+        proxy.envoy.process.log().contains("which the owner b has")
+    });
+    assert_eq!(limits(), [100, 200]);
+
+    dir.replace("a", &rules_of(&[("a", 102), ("new", 1)]));
+    wait_for("the edit", || limits() == [102, 200]);
+    update(&[("b", 201), ("new", 1)]);
+    proxy.wait_for_stat("lds.update_rejected", 1);
+    update(&[("b", 202), ("old", 1)]);
+    wait_for("the update", || limits() == [102, 202]);
+}
+
+#[test]
+fn filters_with_one_file_can_have_limits_of_their_own() {
+    let backend = Backend::start();
+    let dir = Scratch::new();
+    let [a, b] = [(); 2].map(|()| port::reserve().unwrap());
+    let file = dir.file("common", &rules_of(&[("common", 1)]));
+    let listeners = [("a", a, 100), ("b", b, 200)].map(|(name, at, rate)| {
+        let (file, own) = (file.display(), rules_of(&[(name, rate)]));
+        let yaml = format!("response_headers: always\ndomain: {name}\nrules_file: '{file}'\n{own}");
+        named(name, plain_listener(at, &yaml))
+    });
+    publish(&dir, &listeners);
+    let _proxy = following(&backend, &dir);
+    assert_eq!([a, b].map(|at| limit(at, 0)), [100, 200]);
+}
