@@ -159,6 +159,8 @@ local function measure(prompt, parts)
   for key, value in pairs(as_table(parts)) do
     local part = as_table(value)
     local kind = part.role and "message" or part.type
+    -- A part that declares tools is opaque, so only the refusal matters.
+    tool_tokens(part.type == "tool_addition" and { as_table(part.tool).definition } or part.tools)
     if type(key) ~= "number" or part.audio then
       prompt.is_opaque = true
     elseif IMAGE_PARTS[kind] then

@@ -67,14 +67,21 @@ local function read_line(stream, line)
   return not (ends_chat and stream.hides_usage)
 end
 
+local function can_hold_usage(start)
+  return ("data:"):find(start, 1, true) == 1 or start:find("^data:%s*$") or start:find("^data:%s*{")
+end
+
+-- Other lines pass at once, since a response need not end in a newline.
 local function read_events(stream, bytes)
   local lines = {}
-  for text, newline in bytes:gmatch("([^\n]*)(\n?)") do
-    table.insert(stream.pending, text .. newline)
-    if newline ~= "" then
+  for piece in bytes:gmatch("[^\n]*\n?") do
+    if piece ~= "" then table.insert(stream.pending, piece) end
+    local is_held = piece == "" or can_hold_usage(stream.pending[1])
+    if not is_held then table.insert(lines, piece) end
+    if piece:sub(-1) == "\n" then
       local line = table.concat(stream.pending)
       stream.pending = {}
-      if read_line(stream, line) then table.insert(lines, line) end
+      if read_line(stream, line) and is_held then table.insert(lines, line) end
     end
   end
   return table.concat(lines)

@@ -357,6 +357,8 @@ class InEnvoy(unittest.TestCase):
             '"best_of": 8',
             '"web_search_options": {}',
             '"tools": [{"type": "web_search"}]',
+            '"input": [{"type": "additional_tools", "tools": [{"type": "web_search"}]}]',
+            '"system": [{"type": "tool_addition", "tool": {"definition": {"type": "web_fetch"}}}]',
             '"metadata": ' + "[" * 5000 + "]" * 5000,
         ]
         whole = json.dumps(ASK)
