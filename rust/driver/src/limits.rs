@@ -28,8 +28,9 @@ pub const REBIND_MAX_NS: u64 = 5_000_000_000;
 /// How long the port must be in use before a fallback port is bound. This is longer than a reload,
 /// in which one worker hands the port to another.
 pub const STAND_IN_AFTER_NS: u64 = 2_000_000_000;
-/// The interval between attempts to bind the configured port while on a fallback port.
-pub const STAND_IN_LOOK_NS: u64 = 500_000_000;
+/// The interval between attempts to bind the configured port while on a fallback port. The
+/// instance that has vacated it must meet this one there before its gauges are dropped.
+pub const STAND_IN_LOOK_NS: u64 = 50_000_000;
 /// Consecutive send errors after which the socket is replaced.
 pub const SEND_ERRORS_BEFORE_REBIND: u32 = 64;
 /// The interval between status snapshots.

@@ -5,6 +5,7 @@
 //! worker that shuts down has a successor. Requests never wait for this thread, and are decided
 //! on local counts if gossip fails. This module does not call nginx.
 
+mod ending;
 mod fence;
 mod peers;
 mod renewal;
@@ -31,7 +32,7 @@ use crate::limits::{LEASE_LOOK_MS, LEAVE_PATIENCE_MS, POST_EVERY_MS, RETRY_AFTER
 use crate::orders::{standing, Names};
 use crate::settings::Settings;
 use crate::state;
-use crate::zone::{Stat, Zone, AT_SAVED_REQUESTS};
+use crate::zone::Zone;
 
 pub use self::stop::Stop;
 pub use crate::settings::shared_hasher;
@@ -202,37 +203,10 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
                 break;
             }
         }
-        self.resign(lead, running);
+        let duty = duty();
+        self.hand_over(lead, running, duty);
         execute(None);
-        if settings.state_file().is_some() {
-            self.save_late_requests(lead, settings, say);
-        }
-    }
-
-    /// Stops the driver and frees the lease, and only then waits for the last save.
-    fn resign(&self, lead: &Zone<M>, mut running: Option<Running<M>>) {
-        if running.is_some() {
-            mark_saved(&self.parts);
-        }
-        let driver = stop_driver(&mut running);
-        lead.give_lease_up(self.me);
-        if let Some(driver) = driver {
-            driver.wait_until_saved();
-        }
-    }
-
-    /// In a graceful shutdown, requests can end after the leader has resigned. spec: state-8
-    fn save_late_requests(&self, lead: &Zone<M>, settings: &Settings, say: &Logger<'_>) {
-        if !has_unsaved(&self.parts) {
-            return;
-        }
-        // After a reload, a new worker takes the lease within this time and saves them.
-        std::thread::sleep(Duration::from_millis(2 * LEASE_LOOK_MS));
-        if has_unsaved(&self.parts) {
-            let mut running = None;
-            self.poll_lease(lead, &mut running, Duty::Serve, settings, say);
-            self.resign(lead, running);
-        }
+        self.pass_on_late_requests(lead, duty, settings, say);
     }
 
     fn poll_lease(
@@ -349,37 +323,6 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             posted_mono_ns: 0,
         })
     }
-}
-
-/// Rises with every request that may have been charged in a zone.
-fn requests<M: Mem>(part: &Part<M>) -> u64 {
-    let stats = [
-        Stat::Passed,
-        Stat::Rejected,
-        Stat::RejectedDryRun,
-        Stat::Charged,
-    ];
-    (0..part.subs.len())
-        .flat_map(|rule| stats.map(|stat| part.zone.count(rule, stat)))
-        .sum()
-}
-
-/// Records that the save which is about to start covers all requests so far.
-fn mark_saved<M: Mem>(parts: &[Part<M>]) {
-    for part in parts {
-        part.zone.head().swap(AT_SAVED_REQUESTS, requests(part));
-    }
-}
-
-/// Whether requests arrived after [`mark_saved`]. Not so once a reload has moved the lease:
-/// the old one no longer excludes the current leader.
-fn has_unsaved<M: Mem>(parts: &[Part<M>]) -> bool {
-    if parts.first().is_none_or(|lead| lead.zone.has_lease_moved()) {
-        return false;
-    }
-    parts
-        .iter()
-        .any(|part| part.zone.head().load(AT_SAVED_REQUESTS) != requests(part))
 }
 
 /// Allocates a session higher than any recorded in the zones, so that each driver gets its own even

@@ -87,6 +87,32 @@ fn an_instance_that_drains_frees_the_gossip_port_and_still_shares_its_hits() {
     end(&nginx, new_master);
 }
 
+// spec: slt-14
+#[test]
+fn an_instance_that_ends_right_after_it_has_freed_the_port_still_shares_its_hits() {
+    let own = udp_port();
+    let nginx = Nginx::start("daemon", &member(own, ""));
+    wait_for("the socket", || nginx.log().contains("socket is bound"));
+    let mut slow = nginx.slow_client("/?k=x");
+    let old = nginx.workers();
+    signal_to(nginx.master_pid(), "USR2");
+    let is_new = |pid: &u32| !old.contains(pid) && !children(*pid).is_empty();
+    let new_master = until("the new master", || {
+        nginx.workers().into_iter().find(is_new)
+    });
+    wait_for("both to hear each other", || {
+        nginx.log().matches("peer up").count() >= 2
+    });
+    let binds = || nginx.log().matches("socket is bound").count();
+    let before = binds();
+    signal_to(nginx.master_pid(), "WINCH");
+    wait_for("the move", || binds() > before);
+    slow.send_raw("Connection: close\r\n\r\n").expect("sent");
+    wait_for("the old worker's end", || nginx.workers() == [new_master]);
+    nginx.wait_for_remaining("/?k=x", 99);
+    end(&nginx, new_master);
+}
+
 #[test]
 fn counts_come_back_from_a_peer() {
     let (own, other) = (udp_port(), udp_port());

@@ -1,0 +1,102 @@
+//! How a leader gives up the lease, and leaves its last hits with its peers or in the state file.
+//! spec: state-8, slt-14
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use gabion::table::Mem;
+
+use super::renewal::keeping_lease;
+use super::{stop_driver, Duty, Leader, Logger, Part, Running};
+use crate::limits::{LEASE_LOOK_MS, LEAVE_PATIENCE_MS};
+use crate::settings::Settings;
+use crate::zone::{Stat, Zone, AT_SAVED_REQUESTS};
+
+const CATCH_UP_POLL: Duration = Duration::from_millis(5);
+
+impl<M: Mem + Send + Sync + 'static> Leader<M> {
+    /// Stops the driver and frees the lease, and only then waits for the last save.
+    pub(super) fn resign(&self, lead: &Zone<M>, mut running: Option<Running<M>>) {
+        if running.is_some() {
+            mark_saved(&self.parts);
+        }
+        let driver = stop_driver(&mut running);
+        lead.give_lease_up(self.me);
+        if let Some(driver) = driver {
+            driver.wait_until_saved();
+        }
+    }
+
+    /// Resigns for good. A driver that has just started first meets its peers, unless a successor
+    /// will.
+    pub(super) fn hand_over(&self, lead: &Zone<M>, running: Option<Running<M>>, duty: Duty) {
+        if let Some(running) = &running {
+            let deadline = Instant::now() + Duration::from_millis(2 * LEAVE_PATIENCE_MS);
+            let is_early = || !running.driver.is_caught_up() && Instant::now() < deadline;
+            if duty != Duty::Resign && has_unsaved(&self.parts) {
+                keeping_lease(lead, self.me, || {
+                    while is_early() {
+                        sleep(CATCH_UP_POLL);
+                    }
+                });
+            }
+        }
+        self.resign(lead, running);
+    }
+
+    /// In a graceful shutdown, requests can end after the leader has resigned.
+    pub(super) fn pass_on_late_requests(
+        &self,
+        lead: &Zone<M>,
+        duty: Duty,
+        settings: &Settings,
+        say: &Logger<'_>,
+    ) {
+        let tells_peers = settings.bind.is_some() && duty != Duty::Resign;
+        if !(tells_peers || settings.state_file().is_some()) || !has_unsaved(&self.parts) {
+            return;
+        }
+        // After a reload, a new worker takes the lease within this time and saves them.
+        sleep(Duration::from_millis(2 * LEASE_LOOK_MS));
+        if has_unsaved(&self.parts) {
+            let mut running = None;
+            let role = match duty {
+                Duty::Drain => Duty::Drain,
+                Duty::Serve | Duty::Resign => Duty::Serve,
+            };
+            self.poll_lease(lead, &mut running, role, settings, say);
+            self.hand_over(lead, running, duty);
+        }
+    }
+}
+
+/// Rises with every request that may have been charged in a zone.
+fn requests<M: Mem>(part: &Part<M>) -> u64 {
+    let stats = [
+        Stat::Passed,
+        Stat::Rejected,
+        Stat::RejectedDryRun,
+        Stat::Charged,
+    ];
+    (0..part.subs.len())
+        .flat_map(|rule| stats.map(|stat| part.zone.count(rule, stat)))
+        .sum()
+}
+
+/// Records that the save which is about to start covers all requests so far.
+fn mark_saved<M: Mem>(parts: &[Part<M>]) {
+    for part in parts {
+        part.zone.head().swap(AT_SAVED_REQUESTS, requests(part));
+    }
+}
+
+/// Whether requests arrived after [`mark_saved`]. Not so once a reload has moved the lease:
+/// the old one no longer excludes the current leader.
+fn has_unsaved<M: Mem>(parts: &[Part<M>]) -> bool {
+    if parts.first().is_none_or(|lead| lead.zone.has_lease_moved()) {
+        return false;
+    }
+    parts
+        .iter()
+        .any(|part| part.zone.head().load(AT_SAVED_REQUESTS) != requests(part))
+}
