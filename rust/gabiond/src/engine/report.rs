@@ -29,6 +29,17 @@ fn hits_of(descriptor: &RateLimitDescriptor) -> Option<u64> {
     descriptor.hits_addend
 }
 
+fn status_of(descriptor: &RateLimitDescriptor) -> Option<u16> {
+    let text = value_of(descriptor, "status")?;
+    std::str::from_utf8(text).ok()?.parse().ok()
+}
+
+/// Whether they are items of a batch with a status each, and not one request with one.
+fn have_several_statuses(descriptors: &[&RateLimitDescriptor]) -> bool {
+    let mut all = descriptors.iter().copied().filter_map(status_of);
+    all.next().is_some_and(|first| all.any(|own| own != first))
+}
+
 /// The entries that describe the request, and not its release.
 fn attributes_of(descriptor: &RateLimitDescriptor) -> Vec<Entry<'_>> {
     let entries = descriptor
@@ -48,14 +59,16 @@ pub(super) fn of(
 ) -> Report {
     let mut report = Report::default();
     for descriptor in descriptors {
-        let status = value_of(descriptor, "status")
-            .and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
+        let status = status_of(descriptor);
         // Envoy writes `-` for a value that it lacks, and status 0 if there was no response.
         let has_no_upstream = matches!(value_of(descriptor, "upstream"), Some(b"" | b"-"));
         report.cost = hits_of(descriptor).max(report.cost);
         report.status = status.or(report.status);
         let is_refused = status.is_none_or(|code| code == 0 || code >= UNSERVED_STATUS_MIN);
         report.is_unserved |= has_no_upstream && is_refused;
+    }
+    if have_several_statuses(descriptors) {
+        report.status = None;
     }
     // Envoy's calls have a `hits_addend` of 1 by default.
     if report.cost.is_none() && call.hits_addend > 1 {

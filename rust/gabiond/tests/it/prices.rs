@@ -199,3 +199,18 @@ fn a_key_of_a_large_batch_never_pays_for_another() {
         wait_used(first, "a", &format!("k{at}"), 2 * (100 + at));
     }
 }
+
+#[test]
+fn each_item_of_a_batch_is_charged_by_its_own_status() {
+    let member = Member::start(
+        "limits:
+- {name: a, domain: e, match: request, descriptors: [{key: a}], rate: 9000r/y, reserve: true,
+   charge: {after: response, status: [2xx]}}",
+    );
+    for (round, statuses) in [[200, 500], [500, 200]].into_iter().enumerate() {
+        let slot = &metadata(&member.hit(&format!("e a=x{round}*9 a=x{round}*9")))["slot"];
+        let item = |status| format!("gabion_slot={slot},a=x{round},status={status}*{status}");
+        member.hit(&format!("e {}", statuses.map(item).join(" ")));
+        wait_used(&member, "a", &format!("x{round}"), 200);
+    }
+}

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use gabion::internal::http::CLIENT_CLOSED;
 use gabion::pipeline::{Batch, Descriptor, Rules};
 use gabion::rule::internal::in_flight::Report;
 use gabion::rule::internal::price::{self, Amount, Kind};
 use gabion::rule::{Key, RuleIdx, RuleTable};
 
-use super::{attributes_of, hits_of};
+use super::{attributes_of, have_several_statuses, hits_of, status_of};
 use crate::protocol::RateLimitDescriptor;
 
 type Descriptors<'d> = Vec<&'d RateLimitDescriptor>;
@@ -86,6 +87,7 @@ impl<'d> Named<'d> {
                 shared,
                 is_unserved,
                 has_hits: highest(all).is_some(),
+                has_several_statuses: have_several_statuses(all),
             };
             for (&key, own) in keys {
                 // Only the member that has the slot knows how many items have reserved.
@@ -94,7 +96,7 @@ impl<'d> Named<'d> {
                 if narrowest.len() < own.len() {
                     readings.extend(pricing.total(name, key, &narrowest));
                 }
-                if keys.len() > 1 {
+                if keys.len() > 1 || pricing.is_waived(own) {
                     readings.extend(
                         pricing
                             .cost(own)
@@ -136,11 +138,31 @@ struct Pricing<'d> {
     is_unserved: bool,
     /// Whether any descriptor has hits, which replace those of the call.
     has_hits: bool,
+    /// Otherwise the member that has the slot judges the status.
+    has_several_statuses: bool,
 }
 
 impl Pricing<'_> {
+    /// Whether each of these items has a status that the rule does not charge. spec: slt-8
+    fn is_waived(&self, own: &[&RateLimitDescriptor]) -> bool {
+        let Some(charge) = self
+            .table
+            .rule(self.rule)
+            .and_then(|rule| rule.charge.as_ref())
+        else {
+            return false;
+        };
+        let is_free = |status: u16| {
+            ![0, CLIENT_CLOSED].contains(&status) && !charge.fits(status.to_string().as_bytes())
+        };
+        self.has_several_statuses && own.iter().all(|item| status_of(item).is_some_and(is_free))
+    }
+
     /// `None` if the call's own hits apply.
     fn cost(&self, own: &[&RateLimitDescriptor]) -> Option<Amount> {
+        if self.is_waived(own) {
+            return Some(Amount::Exactly(0));
+        }
         let price = if self.is_unserved {
             None
         } else {
