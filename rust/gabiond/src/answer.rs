@@ -151,7 +151,11 @@ impl Policy {
                 Some(rule) => metadata.rule(rule),
                 None => metadata.limit_override(self.name_of(&found), &request.domain),
             }
-            metadata.counter(&found.shown(), found.limit(), found.check.hits);
+            metadata.counter(
+                &found.shown(),
+                found.limit(),
+                summary.hits_with(found.check),
+            );
         }
         if refunds > 0 {
             metadata.number("refunds_refused", refunds);

@@ -222,7 +222,7 @@ fn in_zone(store: &impl Store, zone: u16, charges: &mut [Charge], now_ns: u64) -
 type Pass<'p> = dyn FnMut(&[Check], &mut [Charge]) -> bool + 'p;
 
 /// Equal for the checks whose hits are summed.
-fn counter_of(check: &Check) -> impl Ord {
+pub(super) fn counter_of(check: &Check) -> impl Ord {
     let counted = check.counted as u8;
     (
         check.rule,

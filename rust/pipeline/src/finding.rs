@@ -8,6 +8,7 @@ use gabion_rule::{Counted, Mode};
 use gabion_table::{Charge, FailOpen};
 
 use super::bans::BanState;
+use super::charge::counter_of;
 use super::metered::narrow;
 use super::own_limit::Standing;
 use super::Check;
@@ -213,6 +214,16 @@ impl<'b> Summary<'b> {
             charges,
             ..Self::default()
         }
+    }
+
+    /// The hits of all descriptors on the counter of `check`, which must fit together.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn hits_with(&self, check: &Check) -> u64 {
+        let all = self.checks.iter();
+        let same = all.filter(|own| counter_of(own) == counter_of(check));
+        same.map(|own| own.hits).fold(0, u64::saturating_add)
     }
 
     #[inline(always)]

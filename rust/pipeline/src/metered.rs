@@ -438,22 +438,25 @@ pub(super) fn run<S: Store>(
     action: Action<'_>,
     now_ns: u64,
 ) -> bool {
-    let mut all: SmallVec<[Offsets<'_, S::Mem>; 8]> = checks
-        .iter()
-        .enumerate()
-        .filter_map(|(at, check)| Offsets::of(store, at, check, now_ns))
-        .collect();
+    let offsets_of = |is_refund: bool| {
+        let all = checks.iter().enumerate();
+        all.filter(move |(_, check)| check.refund == is_refund)
+            .filter_map(|(at, check)| Offsets::of(store, at, check, now_ns))
+    };
+    let mut all: SmallVec<[Offsets<'_, S::Mem>; 8]> = offsets_of(true).collect();
     let (sight, is_real) = match action {
         Action::Preview(sight) => (sight, false),
         Action::Decide { .. } => (Sight::Own, true),
     };
-    for offsets in all.iter_mut().filter(|offsets| offsets.check.refund) {
+    for offsets in &mut all {
         // Beside a rate, a refund is not meant for a limit of requests in flight.
         let is_for_rate = |check: &Check| check.refund && check.meter.holds != Holds::Slot;
         if is_for_rate(offsets.check) || !checks.iter().any(is_for_rate) {
             offsets.refund(is_real, now_ns);
         }
     }
+    // Only now, since a rule's first refund gives its other checks an offset.
+    all.extend(offsets_of(false));
     for offsets in &mut all {
         if is_real {
             offsets.open_row(now_ns);

@@ -61,6 +61,20 @@ fn a_refund_stops_at_zero_and_banks_no_credit() {
     assert_eq!(limit(&member.hit("d huge=b")).0, u32::MAX);
 }
 
+// spec: bud-5
+#[test]
+fn a_call_can_spend_its_own_refund_and_its_descriptors_must_fit_together() {
+    let member = Member::start(RULES);
+    for kind in ["fixed", "sliding", "bucket"] {
+        assert_eq!(member.code(&format!("d {kind}=a*800")), OK);
+        assert_eq!(member.code(&format!("d -{kind}=a*500 {kind}=a*600")), OK);
+        let left = metadata(&member.hit(&format!("d {kind}=a")));
+        assert_eq!(left["remaining"], "99", "{kind}");
+        let denial = metadata(&member.hit(&format!("d {kind}=b*600 {kind}=b*600")));
+        assert!(denial["verdict"] == "denied" && !denial.contains_key("retry_after_ms"));
+    }
+}
+
 // spec: bud-6
 #[test]
 fn any_member_takes_a_refund_and_a_new_member_learns_of_it() {
