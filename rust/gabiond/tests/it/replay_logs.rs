@@ -42,6 +42,8 @@ example.com:443 192.0.2.1 - - [01/Mar/2026:13:00:00 +0100] "GET /a HTTP/1.1" 200
 {"start_time":"2026-03-01T12:00:00.5Z","downstream_remote_address":"192.0.2.1:80","path":"\/\u0061"}
 {"ts":1772366400.25,"request":{"remote_ip":"192.0.2.1","uri":"/a","headers":{"A":["b"]}}}
 {"@timestamp":"2026-03-01 12:00:00","clientIp":"192.0.2.1","uri":null,"url":"http://a/a"}
+{"time":"2026-03-01 14:00:00 +0200","remote_addr":"192.0.2.1","path":"/a"}
+{"time":"2026-03-01 12:00:00.123 UTC","remote_addr":"192.0.2.1","path":"/a"}
 --bind=time=t;--bind=peer=who => {"t":1772366400000000,"who":"192.0.2.1","path":"/a"}
 --log-format=$time_iso8601|$remote_addr|$x|$uri => 2026-03-01T14:00:00+02:00|192.0.2.1||/a
 --log-format='$remote_addr [$msec] ' '"$uri"' => 192.0.2.1 [1772366400.001] "/a"
@@ -63,6 +65,15 @@ fn every_format_gives_the_same_request() {
         let client = &report["rules"][0]["top_clients"][0]["client"];
         assert_eq!(client, "192.0.2.1 /a", "{case}");
     }
+}
+
+#[test]
+fn a_surrogate_pair_is_the_character_that_it_stands_for() {
+    let line = |path| format!(r#"{{"ts":1772366400,"remote_addr":"192.0.2.1","path":"{path}"}}"#);
+    let log = ["/\\ud842\\udfb7", "/\u{20bb7}"].map(line).join("\n");
+    let report = printed(log.as_bytes(), &["--key", "path", "--json"]);
+    let report: Value = report.parse().unwrap();
+    report.assert_fields("requests=2 denied=1");
 }
 
 #[test]

@@ -345,7 +345,12 @@ fn unescape(field: &[u8]) -> Cow<'_, [u8]> {
 fn escape_at(text: &[u8]) -> Option<(Vec<u8>, usize)> {
     match text {
         [b'\\', b'x', ..] => Some((vec![hex(text.get(2..4)?)?.to_le_bytes()[0]], 4)),
-        [b'\\', b'u', ..] => Some((char::from_u32(hex(text.get(2..6)?)?)?.to_string().into(), 6)),
+        [b'\\', b'u', ..] => [6, 12].into_iter().find_map(|length| {
+            // A character beyond 16 bits takes two escapes.
+            let quoted = [b"\"", text.get(..length)?, b"\""].concat();
+            let own: char = serde_json::from_slice(&quoted).ok()?;
+            Some((own.to_string().into(), length))
+        }),
         [b'\\', byte @ (b'"' | b'\\' | b'/'), ..] => Some((vec![*byte], 2)),
         [b'\\', b't', ..] => Some((vec![b'\t'], 2)),
         _ => None,

@@ -28,7 +28,9 @@ fn parse(text: &str) -> Option<u64> {
             common_log_time(text).or_else(|| common_log_time(&format!("{text} +0000")))
         }
         [_, _, _, _, b'-', ..] => text.parse().ok().or_else(|| {
-            let without_zone: civil::DateTime = text.parse().ok()?;
+            let Ok(without_zone) = text.parse::<civil::DateTime>() else {
+                return with_spaced_zone(text);
+            };
             Offset::UTC.to_timestamp(without_zone).ok()
         }),
         [_, _, _, _, b'/', ..] => return parse(&text.replace('/', "-")),
@@ -39,6 +41,13 @@ fn parse(text: &str) -> Option<u64> {
     };
     let ns = i64::try_from(timestamp?.as_nanosecond()).ok()?;
     u64::try_from(ns).ok().filter(|ns| *ns > 0)
+}
+
+/// As Ruby and BigQuery write it: `2026-01-01 00:00:00 +0200`, or `UTC` in the offset's place.
+fn with_spaced_zone(text: &str) -> Option<Timestamp> {
+    let (time, zone) = text.rsplit_once(' ')?;
+    let zone = if zone == "UTC" { "Z" } else { zone };
+    format!("{time}{zone}").parse().ok()
 }
 
 fn common_log_time(text: &str) -> Option<Timestamp> {
