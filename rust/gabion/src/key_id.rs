@@ -29,6 +29,20 @@ pub(crate) fn id_text(key: Key) -> String {
     format!("{NO_TEXT}#{}", Id(key))
 }
 
+/// Whether a text was cut short, so that other keys may have it too, here or at a peer.
+pub(crate) fn is_cut(text: &str) -> bool {
+    text.ends_with("...")
+}
+
+/// Adds the id to a text that was cut short.
+pub(crate) fn unambiguous(text: &str, key: Key) -> String {
+    if is_cut(text) {
+        format!("{text}#{}", Id(key))
+    } else {
+        text.to_owned()
+    }
+}
+
 /// Whether a text ends in `#` and the id of this key.
 pub(crate) fn ends_in_id(text: &[u8], key: Key) -> bool {
     id_in(text).is_some_and(|(_, own)| own == key)

@@ -28,7 +28,7 @@ use crate::instance::Limit;
 use crate::internal::history::{Kind, Row, DAY_S, PAUSE_S};
 use crate::internal::masking::{masked_key, MASK};
 use crate::internal::survey::Survey;
-use crate::key_id::{id, id_in, id_text};
+use crate::key_id::{id, id_in, id_text, unambiguous};
 use recall::{hash_of, text, time_s, Fields, ITEMS_MAX};
 
 const SHOWN: usize = 100;
@@ -182,6 +182,14 @@ impl Search {
             gaps.push(gap(THIS_MEMBER, "hashed", None));
         }
         gaps
+    }
+
+    /// Whether this member has the rule and the domain that it asks for, if any.
+    fn names_a_rule(&self, admin: &impl Admin) -> bool {
+        let sought = &self.sought;
+        let mut rules = admin.rules().rules().iter();
+        (sought.rule.is_none() && sought.domain.is_none())
+            || rules.any(|rule| sought.has_rule(Some(&rule.domain), Some(&rule.name)))
     }
 
     /// How many ids the peers get.
@@ -352,7 +360,7 @@ fn shown_key(admin: &impl Admin, row: &Row, reader: Reader) -> String {
         Reader::Anonymous => masked_key(&text, key, rule, is_secret),
         Reader::Trusted => None,
     };
-    masked.unwrap_or(text)
+    masked.unwrap_or_else(|| unambiguous(&text, key))
 }
 
 fn spell(admin: &impl Admin, row: Row, events: &[Fields], reader: Reader) -> Spell {
@@ -464,6 +472,12 @@ pub(super) fn page(
     let is_cut = lacks_ids || rows.len().max(events.len()) > search.top;
     if is_cut && !gaps.iter().any(|g| g.reason == "cut_short") {
         gaps.push(gap(THIS_MEMBER, "cut_short", None));
+    }
+    if rows.is_empty() && events.is_empty() && !search.names_a_rule(admin) {
+        gaps.push(PastGap {
+            rule: search.sought.rule.clone(),
+            ..gap(THIS_MEMBER, "unknown_rule", None)
+        });
     }
     let mut causes = Vec::new();
     if rows.iter().any(|row| row.kind == Kind::Banned) {

@@ -18,7 +18,7 @@ use crate::denied::unseal;
 use crate::instance::{Instance, Limit};
 use crate::internal::masking::MASK;
 use crate::internal::survey::Survey;
-pub(crate) use crate::key_id::{ends_in_id, id, id_in, id_text, Id};
+pub(crate) use crate::key_id::{ends_in_id, id, id_in, id_text, is_cut, Id};
 use crate::sampling::KEYS_PER_RULE;
 
 /// One key of a rule.
@@ -305,7 +305,7 @@ fn sampled<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>) -> BTreeMap<Key, Know
     all
 }
 
-/// Appends its id to each text that is missing, that several keys share after truncation, or that
+/// Appends its id to each text that is missing or cut short, that several keys share, or that
 /// a client has made to end like another key's id.
 fn make_unique(all: &mut [Known]) {
     let mut uses = BTreeMap::<String, usize>::new();
@@ -314,7 +314,7 @@ fn make_unique(all: &mut [Known]) {
     }
     for known in all {
         let text = &known.text;
-        if text.is_empty() || uses[text] > 1 || id_in(text.as_bytes()).is_some() {
+        if text.is_empty() || is_cut(text) || uses[text] > 1 || id_in(text.as_bytes()).is_some() {
             known.text = known.text_with_id();
         }
     }

@@ -308,3 +308,22 @@ fn each_denial_has_the_reason_of_its_own_ban_and_a_search_says_what_a_reset_hide
     member.post("/reset?limiter=user");
     assert!(has_reset(&long) && !has_reset("ann"));
 }
+
+#[test]
+fn long_keys_that_start_alike_are_told_apart_and_a_mistyped_rule_is_named() {
+    let member = Member::start(
+        "limits: [{name: user, domain: d, rate: 1r/y, burst: 1, descriptors: [{key: user}]}]",
+    );
+    for end in ["a", "b"] {
+        member.hit(&format!("d*2 user={}{end}", "long".repeat(50)));
+    }
+    let found = past(&member, "rule=user");
+    let keys = Vec::from_iter(items(&found["keys"]).map(|row| &row["key"]));
+    assert!(keys.len() == 2 && keys[0] != keys[1], "{keys:?}");
+    let is_unknown =
+        |query| items(&past(&member, query)["gaps"]).any(|gap| gap["reason"] == "unknown_rule");
+    assert_eq!(
+        ["rule=user&key=x", "rule=usr"].map(is_unknown),
+        [false, true]
+    );
+}

@@ -10,6 +10,7 @@ use super::event::{digest, time_text};
 use super::memory::Stamp;
 use super::{Count, Event, Events, Kind, Shared};
 use crate::internal::masking::{masked_key, Disclosure};
+use crate::key_id::unambiguous;
 use crate::pipeline::{Check, Finding, Store};
 use crate::sampling::text::Text;
 
@@ -34,7 +35,7 @@ impl Name {
             Disclosure::Masked => masked_key(&self.text, key, Some(rule), self.is_secret),
             Disclosure::Shown | Disclosure::Hashed => None,
         };
-        masked.unwrap_or_else(|| self.text.to_string())
+        masked.unwrap_or_else(|| unambiguous(&self.text, key))
     }
 }
 

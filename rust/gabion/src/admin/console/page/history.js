@@ -99,6 +99,7 @@ function gapText(gaps) {
     events_overflowed: `There were too many events at ${members}: they are whole since ${since}.`,
     reset: `A search misses the waits and long keys of ${rule} from before its reset.`,
     hashed: 'Values are hashed, so a search finds only whole keys, and no events.',
+    unknown_rule: 'This member has no such rule or domain.',
     cut_short:
       `There is more at ${members} than is listed, so counts can be too low; search for one key.`,
   };
