@@ -5,7 +5,7 @@
 use std::net::IpAddr;
 
 /// Parts of an attribute's name.
-const NAMES: [&str; 14] = [
+const NAMES: [&str; 12] = [
     "_key",
     "-key",
     "apikey",
@@ -14,8 +14,6 @@ const NAMES: [&str; 14] = [
     "cookie",
     "credential",
     "jwt",
-    "passw",
-    "pwd",
     "secret",
     "sess",
     "signature",
@@ -103,7 +101,15 @@ fn is_base64(value: &[u8]) -> bool {
 /// Whether a person may have chosen it.
 pub(crate) fn is_password(name: &[u8], value: &[u8]) -> bool {
     let has_password = contains(value, "passw") || contains(value, "basic ") || has_login(value);
-    has_password || contains(name, "passw") || contains(name, "pwd")
+    has_password || is_password_name(name)
+}
+
+/// Short names count only as the last word, so that `arg_pass` does and `bypass` does not.
+fn is_password_name(name: &[u8]) -> bool {
+    let last = name.rsplit(|byte| b"_-".contains(byte)).next();
+    let is_short =
+        |word: &[u8]| word.eq_ignore_ascii_case(b"pass") || word.eq_ignore_ascii_case(b"pw");
+    contains(name, "passw") || contains(name, "pwd") || last.is_some_and(is_short)
 }
 
 pub(crate) fn is_credential_name(name: &[u8]) -> bool {
@@ -111,7 +117,8 @@ pub(crate) fn is_credential_name(name: &[u8]) -> bool {
     let has_harmless_end = HARMLESS_ENDS
         .iter()
         .any(|end| name.ends_with(end.as_bytes()));
-    !is_harmless && !has_harmless_end && NAMES.iter().any(|part| contains(name, part))
+    let is_named = is_password_name(name) || NAMES.iter().any(|part| contains(name, part));
+    !is_harmless && !has_harmless_end && is_named
 }
 
 /// The start of the first value that is named like a credential, in a URL's query string or in a
@@ -237,6 +244,8 @@ mod tests {
             "url=https://a.example/b?token=c",
             "url=redis://ann:b@localhost/",
             "path=/a?key=b",
+            "path=/a?pw=b",
+            "arg_pass=b",
             "args=page=2&password=b",
             "path=/reset?t=9f86d081884c7d659a2feaa0c55ad015",
         ] {
@@ -245,6 +254,7 @@ mod tests {
         for text in [
             "remote_address=2001:db8:85a3:8d3:1319:8a2e:370:7348",
             "key=203.0.113.200",
+            "bypass=1,path=/a?compass=n",
             "path=/shoes/running-2024...",
             "account=ann.smith@example.com,path=/api/v4/projects/12/merge_requests",
             "generic_key=slow-path-of-the-shop",
