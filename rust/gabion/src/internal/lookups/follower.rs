@@ -57,6 +57,8 @@ pub(super) struct Follower {
     saved: Option<u64>,
     started: Instant,
     started_ms: u64,
+    /// When the source last had the entries in use. The record lags, to spare the disk.
+    current_ms: u64,
     /// Whether any process has read the source for this lookup since this one started.
     has_read: bool,
     awaits: bool,
@@ -94,6 +96,7 @@ impl Follower {
             saved: None,
             started: Instant::now(),
             started_ms: unix_ms(),
+            current_ms: 0,
             has_read: false,
             awaits: occasion == Occasion::Start,
             retired: Vec::new(),
@@ -238,9 +241,10 @@ impl Follower {
         };
         let is_current = feed.version().is_some_and(|version| self.has(version));
         let confirmed_ms = if is_current {
-            feed.confirmed_ms()
+            self.current_ms = feed.confirmed_ms();
+            self.current_ms
         } else {
-            self.record.confirmed_ms
+            self.record.confirmed_ms.max(self.current_ms)
         };
         if confirmed_ms >= self.started_ms || !is_early {
             self.set_has_old_copy(false);
@@ -264,7 +268,7 @@ impl Follower {
         let before = self.saved;
         self.adopt();
         if self.saved != before {
-            self.publish(self.record.confirmed_ms, None);
+            self.publish(self.record.confirmed_ms.max(self.current_ms), None);
         }
     }
 
