@@ -128,7 +128,7 @@ impl Leases {
                 total,
                 total_cost = self.missed_cost.load(Relaxed),
                 "a release changed nothing: its slot is unknown, already released or expired, or \
-                 its member has crashed"
+                 its member has crashed. If that is only out of reach, the release may yet arrive"
             ),
             _ => {}
         }
