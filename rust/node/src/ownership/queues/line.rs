@@ -52,6 +52,11 @@ impl Lane {
             .min()
     }
 
+    /// Its entry in [`Line::unbalanced`], unless it is empty.
+    fn seniority(&self) -> Option<(Arrival, Tenant)> {
+        self.first().map(|first| (first.arrival(), first.tenant))
+    }
+
     /// Its entry in [`Line::lengths`], unless it is empty.
     fn entry(&self) -> Option<(usize, Arrival, Tenant)> {
         let newest = self.asking.last().max(self.behind.last())?;
@@ -87,8 +92,9 @@ pub(super) struct Line {
     /// order, so the last to join need not be the newest.
     lengths: BTreeSet<(usize, Arrival, Tenant)>,
     len: usize,
-    /// The lanes whose front may have changed.
-    unbalanced: BTreeSet<Tenant>,
+    /// The lanes whose front may have changed, by their oldest waiter. After a recall they thus ask
+    /// in their old order.
+    unbalanced: BTreeSet<(Arrival, Tenant)>,
     /// The waiters that came beyond the size, and do not count towards it yet.
     tentative: BTreeSet<Position>,
     /// How many may wait.
@@ -139,15 +145,17 @@ impl Line {
         if let Some(entry) = lane.entry() {
             self.lengths.remove(&entry);
         }
+        if let Some(entry) = lane.seniority() {
+            self.unbalanced.remove(&entry);
+        }
         self.len -= lane.len();
         change(lane);
         self.len += lane.len();
         if let Some(entry) = lane.entry() {
             self.lengths.insert(entry);
-            self.unbalanced.insert(tenant);
+            self.unbalanced.extend(lane.seniority());
         } else {
             self.lanes.remove(&tenant);
-            self.unbalanced.remove(&tenant);
         }
     }
 
@@ -208,12 +216,13 @@ impl Line {
 
     /// Has [`Line::next_move`] look at every lane, since the length of the front has changed.
     pub(super) fn unbalance(&mut self) {
-        self.unbalanced.extend(self.lanes.keys());
+        self.unbalanced
+            .extend(self.lanes.values().filter_map(Lane::seniority));
     }
 
     /// The next move of any lane, with the ticket of its waiter.
     pub(super) fn next_move(&mut self, front: usize) -> Option<(u64, Move)> {
-        while let Some(tenant) = self.unbalanced.first() {
+        while let Some((_, tenant)) = self.unbalanced.first() {
             let lane = self.lanes.get_mut(tenant);
             if let Some(next) = lane.and_then(|lane| lane.next_move(front)) {
                 return Some(next);
@@ -245,6 +254,16 @@ mod tests {
         assert_eq!(line.displaced_by(position(1, 10)), Some(40));
         assert_eq!(line.displaced_by(position(1, 50)), None);
         assert_eq!(line.displaced_by(position(2, 50)), Some(40));
+    }
+
+    #[test]
+    fn lanes_that_return_together_ask_in_order_of_arrival() {
+        let mut line = Line::default();
+        for (tenant, arrived_ns) in [(1, 30), (3, 40), (2, 20), (3, 10)] {
+            line.push(position(tenant, arrived_ns));
+        }
+        let asks = std::iter::from_fn(|| line.next_move(1)).map(|(ticket, _)| ticket);
+        assert_eq!(Vec::from_iter(asks), [10, 20, 30]);
     }
 
     #[test]
