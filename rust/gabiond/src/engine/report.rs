@@ -34,10 +34,25 @@ fn status_of(descriptor: &RateLimitDescriptor) -> Option<u16> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
-/// Whether they are items of a batch with a status each, and not one request with one.
-fn have_several_statuses(descriptors: &[&RateLimitDescriptor]) -> bool {
-    let mut all = descriptors.iter().copied().filter_map(status_of);
-    all.next().is_some_and(|first| all.any(|own| own != first))
+/// Whether it names an upstream. Envoy writes `-` for a value that it lacks.
+fn has_upstream(descriptor: &RateLimitDescriptor) -> Option<bool> {
+    value_of(descriptor, "upstream").map(|own| !matches!(own, b"" | b"-"))
+}
+
+fn is_unserved(descriptor: &RateLimitDescriptor) -> bool {
+    // Envoy writes status 0 if there was no response.
+    let is_refused = |code: u16| code == 0 || code >= UNSERVED_STATUS_MIN;
+    has_upstream(descriptor) == Some(false) && status_of(descriptor).is_none_or(is_refused)
+}
+
+/// Whether they are items of a batch that have ended differently, and not one request.
+fn are_mixed(descriptors: &[&RateLimitDescriptor]) -> bool {
+    let all = descriptors.iter().copied();
+    let mut statuses = all.clone().filter_map(status_of);
+    statuses
+        .next()
+        .is_some_and(|first| statuses.any(|own| own != first))
+        || (all.clone().any(is_unserved) && all.filter_map(has_upstream).any(|has| has))
 }
 
 /// The entries that describe the request, and not its release.
@@ -57,18 +72,11 @@ pub(super) fn of(
     call: &RateLimitRequest,
     descriptors: &[&RateLimitDescriptor],
 ) -> Report {
-    let mut report = Report::default();
-    for descriptor in descriptors {
-        let status = status_of(descriptor);
-        // Envoy writes `-` for a value that it lacks, and status 0 if there was no response.
-        let has_no_upstream = matches!(value_of(descriptor, "upstream"), Some(b"" | b"-"));
-        report.cost = hits_of(descriptor).max(report.cost);
-        report.status = status.or(report.status);
-        let is_refused = status.is_none_or(|code| code == 0 || code >= UNSERVED_STATUS_MIN);
-        report.is_unserved |= has_no_upstream && is_refused;
-    }
-    if have_several_statuses(descriptors) {
-        report.status = None;
+    let all = descriptors.iter().copied();
+    let mut report = Report::costing(all.clone().filter_map(hits_of).max());
+    if !are_mixed(descriptors) {
+        report.status = all.clone().find_map(status_of);
+        report.is_unserved = all.clone().any(is_unserved);
     }
     // Envoy's calls have a `hits_addend` of 1 by default.
     if report.cost.is_none() && call.hits_addend > 1 {
@@ -80,13 +88,11 @@ pub(super) fn of(
         add_prices(rules, &call.domain, descriptors, report.cost, &mut costs);
     }
     let of_keys = named.costs_of_keys(rules.table(), descriptors, report.is_unserved);
-    if costs.len() + of_keys.likeliest.len() + of_keys.others.len() > Transfer::PARTS_MAX {
+    costs.extend(of_keys.uniform);
+    let likeliest = [of_keys.totals, of_keys.singles].concat();
+    if costs.len() + likeliest.len() + of_keys.others.len() > Transfer::PARTS_MAX {
         // A key whose cost finds no room pays its estimate, and never another key's cost.
-        costs.extend(
-            named
-                .rules_with_several_keys()
-                .map(|rule| (rule, Amount::AtLeast(0))),
-        );
+        costs.extend(of_keys.rules.iter().map(|rule| (*rule, Amount::AtLeast(0))));
     }
     if costs.len() > Transfer::PARTS_MAX {
         share_commonest(rules, &call.domain, &mut report, &mut costs);
@@ -97,7 +103,7 @@ pub(super) fn of(
             .costs
             .extend(rules.table().counter_name(rule).map(|name| (name, amount)));
     }
-    report.costs.extend(of_keys.likeliest);
+    report.costs.extend(likeliest);
     if report.costs.len() > Transfer::PARTS_MAX {
         warn_of_too_many();
     }

@@ -214,3 +214,30 @@ fn each_item_of_a_batch_is_charged_by_its_own_status() {
         wait_used(&member, "a", &format!("x{round}"), 200);
     }
 }
+
+#[test]
+fn a_large_batch_keeps_its_sum_and_equal_costs_and_an_unserved_item_frees_no_other() {
+    let member = Member::start(
+        "limits:
+- {name: a, domain: e, match: request, descriptors: [{key: a}], rate: 9000r/y, reserve: true}
+- {name: b, domain: e, match: request, descriptors: [{key: b}], rate: 9000r/y, reserve: true}",
+    );
+    let run = |name: &str, items: &[String]| {
+        let keys = |at| format!("a={name}{at},b={name}");
+        let reserved = String::from_iter((0..items.len()).map(|at| format!(" {}*50", keys(at))));
+        let slot = &metadata(&member.hit(&format!("e{reserved}")))["slot"];
+        let ends = items.iter().enumerate();
+        let ends = ends.map(|(at, end)| format!(" gabion_slot={slot},{}{end}", keys(at)));
+        member.hit(&format!("e{}", String::from_iter(ends)));
+    };
+    run("equal", &vec!["*10".to_owned(); 30]);
+    for at in 0..30 {
+        wait_used(&member, "a", &format!("equal{at}"), 10);
+    }
+    run("many", &Vec::from_iter((1..=30).map(|at| format!("*{at}"))));
+    wait_used(&member, "b", "many", 30 * 31 / 2);
+    let ends = [",status=503,upstream=-", ",status=200,upstream=x"];
+    run("mixed", &ends.map(str::to_owned));
+    wait_used(&member, "a", "mixed1", 50);
+    wait_used(&member, "b", "mixed", 50);
+}

@@ -1,6 +1,6 @@
 //! Finds the counters that the descriptors of a release name by their keys.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use gabion::internal::http::CLIENT_CLOSED;
 use gabion::pipeline::{Batch, Descriptor, Rules};
@@ -8,13 +8,14 @@ use gabion::rule::internal::in_flight::Report;
 use gabion::rule::internal::price::{self, Amount, Kind};
 use gabion::rule::{Key, RuleIdx, RuleTable};
 
-use super::{attributes_of, have_several_statuses, hits_of, status_of};
+use super::{are_mixed, attributes_of, hits_of, is_unserved, status_of};
 use crate::protocol::RateLimitDescriptor;
 
 type Descriptors<'d> = Vec<&'d RateLimitDescriptor>;
+type Keys<'d> = BTreeMap<Key, Descriptors<'d>>;
 
 /// The descriptors that have a key of a rule that reserves.
-pub(super) struct Named<'d>(BTreeMap<RuleIdx, BTreeMap<Key, Descriptors<'d>>>);
+pub(super) struct Named<'d>(BTreeMap<RuleIdx, Keys<'d>>);
 
 fn highest(descriptors: &[&RateLimitDescriptor]) -> Option<u64> {
     descriptors.iter().copied().filter_map(hits_of).max()
@@ -58,12 +59,6 @@ impl<'d> Named<'d> {
         costs.collect()
     }
 
-    /// The rules of which it has several keys.
-    pub(super) fn rules_with_several_keys(&self) -> impl Iterator<Item = RuleIdx> + '_ {
-        let all = self.0.iter().filter(|(_, keys)| keys.len() > 1);
-        all.map(|(rule, _)| *rule)
-    }
-
     /// The costs of single counters. A descriptor without a key of a rule is about each of them.
     pub(super) fn costs_of_keys(
         &self,
@@ -87,25 +82,11 @@ impl<'d> Named<'d> {
                 shared,
                 is_unserved,
                 has_hits: highest(all).is_some(),
-                has_several_statuses: have_several_statuses(all),
+                is_mixed: are_mixed(all),
             };
-            for (&key, own) in keys {
-                // Only the member that has the slot knows how many items have reserved.
-                let mut readings = Vec::from_iter(pricing.total(name, key, own));
-                let narrowest = narrowest(own);
-                if narrowest.len() < own.len() {
-                    readings.extend(pricing.total(name, key, &narrowest));
-                }
-                if keys.len() > 1 || pricing.is_waived(own) {
-                    readings.extend(
-                        pricing
-                            .cost(own)
-                            .map(|cost| (Report::name_of(name, key), cost)),
-                    );
-                }
-                let mut readings = readings.into_iter();
-                costs.likeliest.extend(readings.next());
-                costs.others.extend(readings);
+            match pricing.uniform_cost(keys) {
+                Some(cost) => costs.uniform.push((rule, cost)),
+                None => costs.add(&pricing, name, keys),
             }
         }
         costs
@@ -115,10 +96,43 @@ impl<'d> Named<'d> {
 /// Entries of [`Report::costs`].
 #[derive(Default)]
 pub(super) struct KeyCosts {
-    /// One for each key, which takes each descriptor for an item.
-    pub(super) likeliest: Vec<(u64, Amount)>,
+    /// The rules whose keys all cost the same, and so take one entry.
+    pub(super) uniform: Vec<(RuleIdx, Amount)>,
+    /// The rules that have any of the following.
+    pub(super) rules: BTreeSet<RuleIdx>,
+    /// One for each key that items share, which takes each descriptor for an item.
+    pub(super) totals: Vec<(u64, Amount)>,
+    /// One for each other key.
+    pub(super) singles: Vec<(u64, Amount)>,
     /// Those that apply if fewer items have reserved.
     pub(super) others: Vec<(u64, Amount)>,
+}
+
+impl KeyCosts {
+    fn add(&mut self, pricing: &Pricing<'_>, name: u64, keys: &Keys<'_>) {
+        for (&key, own) in keys {
+            // Only the member that has the slot knows how many items have reserved.
+            let mut readings = Vec::from_iter(pricing.total(name, key, own));
+            let likeliest = if readings.is_empty() {
+                &mut self.singles
+            } else {
+                &mut self.totals
+            };
+            let narrowest = narrowest(own);
+            if narrowest.len() < own.len() {
+                readings.extend(pricing.total(name, key, &narrowest));
+            }
+            if keys.len() > 1 || pricing.is_mixed {
+                let cost = pricing.cost(own);
+                readings.extend(cost.map(|cost| (Report::name_of(name, key), cost)));
+            }
+            if let [first, rest @ ..] = &readings[..] {
+                self.rules.insert(pricing.rule);
+                likeliest.push(*first);
+                self.others.extend(rest);
+            }
+        }
+    }
 }
 
 /// The descriptors with the fewest entries. The others may be meant for rules with longer keys.
@@ -138,8 +152,8 @@ struct Pricing<'d> {
     is_unserved: bool,
     /// Whether any descriptor has hits, which replace those of the call.
     has_hits: bool,
-    /// Otherwise the member that has the slot judges the status.
-    has_several_statuses: bool,
+    /// Whether the items have ended differently. Otherwise the member that has the slot judges that.
+    is_mixed: bool,
 }
 
 impl Pricing<'_> {
@@ -155,13 +169,16 @@ impl Pricing<'_> {
         let is_free = |status: u16| {
             ![0, CLIENT_CLOSED].contains(&status) && !charge.fits(status.to_string().as_bytes())
         };
-        self.has_several_statuses && own.iter().all(|item| status_of(item).is_some_and(is_free))
+        self.is_mixed && own.iter().all(|item| status_of(item).is_some_and(is_free))
     }
 
     /// `None` if the call's own hits apply.
     fn cost(&self, own: &[&RateLimitDescriptor]) -> Option<Amount> {
         if self.is_waived(own) {
             return Some(Amount::Exactly(0));
+        }
+        if self.is_mixed && own.iter().copied().all(is_unserved) {
+            return Some(Amount::Exactly(highest(own).unwrap_or(0)));
         }
         let price = if self.is_unserved {
             None
@@ -178,6 +195,16 @@ impl Pricing<'_> {
             (None, None, None) if !self.has_hits => return None,
             (None, None, None) => Amount::AtLeast(0),
         })
+    }
+
+    /// The cost of each of several keys, if each has one item and they do not differ.
+    fn uniform_cost(&self, keys: &Keys<'_>) -> Option<Amount> {
+        if keys.len() < 2 || keys.values().any(|own| own.len() > 1) {
+            return None;
+        }
+        let mut costs = keys.values().map(|own| self.cost(own));
+        let first = costs.next()??;
+        costs.all(|own| own == Some(first)).then_some(first)
     }
 
     /// The sum of several items that share a key, unless none has a cost.
