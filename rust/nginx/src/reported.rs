@@ -7,7 +7,6 @@ use gabion::rule::RuleIdx;
 
 use crate::catalog::Catalog;
 use crate::cost::is_upstream_header;
-use crate::evaluate::Variable;
 use crate::lint::timing::{Inputs, UriUse};
 
 /// Identifies an upstream of one request.
@@ -24,8 +23,8 @@ pub(crate) struct PricedHeader {
 /// What a rule's cost reads that a redirect can change.
 #[derive(Default)]
 pub(crate) struct CostInputs {
-    /// The maps of the URI. Evaluating them at admission is enough.
-    pub(crate) cached: Vec<Variable>,
+    /// The attributes that are maps of the URI, by slot. Evaluating them at admission is enough.
+    pub(crate) cached: Vec<usize>,
     /// The attributes that read the URI itself, by slot.
     pub(crate) copied: Vec<usize>,
     /// Whether its `cost=` does.
@@ -43,12 +42,10 @@ impl CostInputs {
         own_cost: Option<&String>,
         inputs: &Inputs,
     ) -> Self {
-        let mut all = Self::default();
-        match own_cost.map(|cost| inputs.use_of_uri(cost)) {
-            Some(UriUse::Cached) => all.cached.push(Variable::Cost(rule)),
-            Some(UriUse::Direct) => all.is_cost_copied = true,
-            Some(UriUse::None) | None => {}
-        }
+        let mut all = Self {
+            is_cost_copied: own_cost.is_some_and(|cost| inputs.use_of_uri(cost) == UriUse::Direct),
+            ..Self::default()
+        };
         let Some(price) = Price::of(catalog.table.extensions(rule), Kind::Cost) else {
             return all;
         };
@@ -58,7 +55,7 @@ impl CostInputs {
         for (slot, source) in sources.filter(|(_, source)| names.contains(&source.name)) {
             let is_amount = price.names().any(|name| name == source.name);
             match inputs.use_of_uri(&source.template) {
-                UriUse::Cached => all.cached.push(Variable::Attribute(slot)),
+                UriUse::Cached => all.cached.push(slot),
                 UriUse::Direct => all.copied.push(slot),
                 UriUse::None if is_upstream_header(&source.template) => {
                     all.headers.push(PricedHeader { slot, is_amount });
@@ -114,7 +111,7 @@ impl Answer {
 pub(crate) struct Copies {
     /// The attributes that prices take from the URI.
     pub(crate) of_uri: Given,
-    /// Each `cost=` that does.
+    /// Each `cost=` that does. A redirect's own value comes first, since an upstream may report it.
     pub(crate) costs: Vec<(RuleIdx, u64)>,
     /// Those of [`CostInputs::assigned`], which each location with an upstream replaces.
     pub(crate) assigned: Given,
@@ -182,12 +179,13 @@ impl Reported {
         !self.answers.is_empty()
     }
 
-    /// Decides by the `last` upstream whether the earlier reports are the whole cost.
-    pub(crate) fn close(&mut self, last: Reception) {
+    /// Decides by the last `upstream` whether the earlier reports are the whole cost.
+    pub(crate) fn close(&mut self, upstream: Option<Upstream>, last: Reception) {
         if last == Reception::Answered {
             return;
         }
-        for answer in self.answers.iter_mut().rev() {
+        let all = self.answers.iter_mut().rev();
+        for answer in all.filter(|own| Some(own.upstream) != upstream) {
             answer.has_successor = last == Reception::Unanswered;
             if answer.reception != Reception::Unreached {
                 break;

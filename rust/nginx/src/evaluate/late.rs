@@ -46,7 +46,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
             return cost::parse(self.request.value(variable)?);
         }
         let is_priced = price::is_set(self.catalog.table.extensions(check.rule));
-        let copied = earlier.0.copied_cost(check.rule);
+        let is_lost = |_: &u64| self.request.value(variable).is_none_or(<[u8]>::is_empty);
+        let copied = earlier.0.copied_cost(check.rule).filter(is_lost);
         match copied.or_else(|| self.cost(check.rule, variable)) {
             None if is_priced => self.sum_of_prices(check.rule, earlier)?.over(check.hits),
             own => own,

@@ -344,8 +344,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             let Some(inputs) = self.compiled(check.rule).map(|own| &own.cost_inputs) else {
                 continue;
             };
-            for &variable in &inputs.cached {
-                self.value(variable);
+            for &slot in &inputs.cached {
+                self.value(Variable::Attribute(slot));
             }
             copies.of_uri.extend(inputs.copied.iter().filter_map(copy));
             copies

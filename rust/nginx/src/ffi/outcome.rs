@@ -74,7 +74,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
     fn close_answers(&self, flight: &Flight<'_>) {
         let mut reported = flight.reported.borrow_mut();
         if reported.has_answers() {
-            reported.close(self.reception());
+            reported.close(self.r.upstream(), self.reception());
         }
     }
 
@@ -113,16 +113,16 @@ impl Context<'_> {
         if !self.r.is_main() {
             return;
         }
-        let Some(status) = self.r.earlier_status() else {
-            return;
-        };
+        let status = self.r.earlier_status();
         let upstream = self.r.upstream();
         for (flight, evaluator) in self.r.pool().flights().zip(self.evaluators()) {
             let is_served = flight.reported.borrow().is_own(upstream) && self.has_sent_upstream();
             self.close_answers(flight);
             let earlier = (&*flight.reported.borrow(), upstream);
             flight.step(|life| {
-                evaluator.respond(life, text(status).as_bytes(), earlier);
+                if let Some(status) = status {
+                    evaluator.respond(life, text(status).as_bytes(), earlier);
+                }
                 if is_served {
                     evaluator.finish(life, false, earlier);
                 }

@@ -209,24 +209,33 @@ fn an_upstream_that_never_answers_costs_the_estimate_whatever_the_front_has_repo
     let http = format!(
         "gabion_rules_file {};
          gabion_limit_rule plain $arg_k rate=1r/h burst=1000 reserve=50
-             cost=$upstream_http_x_cost;",
+             cost=$upstream_http_x_cost;
+         gabion_limit_rule none all:\"all\" rate=1r/s mode=deny;",
         rules.file("rules.yaml", policy).display()
     );
     let locations = format!(
         "add_header x-left $gabion_remaining always;
+        location /page {{ empty_gif; }}
+        location /denied {{ gabion_limit none; empty_gif; }}
         location /run {{ gabion_domain edge; gabion_limit plain;
             proxy_pass http://127.0.0.1:PORT/front; }}
         location /front {{ add_header x-cost 1; add_header x-accel-redirect /model?k=a; return 200; }}
-        location /model {{ proxy_pass http://{}; proxy_read_timeout 50ms; }}
+        location /model {{ proxy_pass http://{}; proxy_read_timeout 50ms; ON_ERROR }}
         location /priced {{ gabion_domain edge; empty_gif; }}
         location /plain {{ gabion_limit plain; empty_gif; }}",
         silent.local_addr().unwrap()
     );
-    let nginx = Nginx::start("1", &site(&http, &locations));
-    assert_eq!(nginx.get("/run?k=a").status, 504);
-    let paid = |rule| 950 - nginx.get(&format!("/{rule}?k=a")).number("x-left");
-    assert_eq!(["priced", "plain"].map(paid), [50, 50]);
-    assert!(!nginx.errors().contains("charges 1 hit"));
+    for (on_error, status) in [
+        ("", 504),
+        ("error_page 504 /page;", 504),
+        ("error_page 504 = /denied;", 429),
+    ] {
+        let nginx = Nginx::start("1", &site(&http, &locations.replace("ON_ERROR", on_error)));
+        assert_eq!(nginx.get("/run?k=a").status, status);
+        let paid = |rule| 950 - nginx.get(&format!("/{rule}?k=a")).number("x-left");
+        assert_eq!(["priced", "plain"].map(paid), [50, 50], "{on_error}");
+        assert!(!nginx.errors().contains("charges 1 hit"));
+    }
 }
 
 // spec: slt-16
@@ -252,7 +261,7 @@ fn a_cost_has_the_uri_from_before_a_front_controller() {
         (
             "map $uri $units { volatile; /run/70 70; default 1; }",
             "",
-            [70, 70],
+            [70, 1],
         ),
         (by_method, "set $units 300;", [300, 300]),
         (
