@@ -71,21 +71,38 @@ impl LastGood {
         if !is_new {
             self.report_edit();
         }
-        let mut mixed = good.clone();
-        mixed.extend(selection.valid_files());
-        // Files that are valid by themselves can still conflict.
-        for mut files in [mixed, good.clone()] {
-            if files == *good && !is_new {
-                break;
-            }
-            if let Ok(mut config) = selection.read(&mut files) {
-                config.refuse_part(format!(
-                    "{fault}; that file keeps its last good rules, and the other changes apply"
-                ));
-                self.replace(&mut good, files);
-                return Ok(config);
-            }
+        let mut files = usable(selection, &good);
+        if files == *good && !is_new {
+            return Err(fault);
+        }
+        if let Ok(mut config) = selection.read(&mut files) {
+            config.refuse_part(format!(
+                "{fault}; that file keeps its last good rules, and the other changes apply"
+            ));
+            self.replace(&mut good, files);
+            return Ok(config);
         }
         Err(fault)
     }
+}
+
+/// The `good` files, with those of their changes that can run together.
+fn usable(selection: &Selection, good: &RuleFiles) -> RuleFiles {
+    let mut changes = selection.valid_files();
+    changes.retain(|path, text| good.get(path) != Some(text));
+    let mut all = good.clone();
+    all.extend(changes.clone());
+    if changes.is_empty() || selection.read(&mut all).is_ok() {
+        return all;
+    }
+    // Files that are valid by themselves can still conflict.
+    let mut files = good.clone();
+    for (path, text) in changes {
+        let mut tried = files.clone();
+        tried.insert(path, text);
+        if selection.read(&mut tried).is_ok() {
+            files = tried;
+        }
+    }
+    files
 }

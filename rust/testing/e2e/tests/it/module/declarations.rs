@@ -213,3 +213,25 @@ fn filters_with_one_file_can_have_limits_of_their_own() {
     let _proxy = following(&backend, &dir);
     assert_eq!([a, b].map(|at| limit(at, 0)), [100, 200]);
 }
+
+#[test]
+fn a_file_that_names_another_owner_s_domain_holds_back_no_other_file() {
+    let backend = Backend::start();
+    let dir = Scratch::new();
+    let [a, b] = [(); 2].map(|()| port::reserve().unwrap());
+    let listeners = [("a", a), ("b", b)].map(|(name, at)| {
+        let file = dir.file(name, &rules_of(&[(name, 100)]));
+        let yaml = format!(
+            "response_headers: always\nowner: {name}\ndomain: {name}\nrules_file: '{}'",
+            file.display()
+        );
+        named(name, plain_listener(at, &yaml))
+    });
+    publish(&dir, &listeners);
+    let _proxy = following(&backend, &dir);
+    let limits = || [a, b].map(|at| limit(at, 0));
+    assert_eq!(limits(), [100, 100]);
+    dir.replace("a", &rules_of(&[("a", 101), ("b", 1)]));
+    dir.replace("b", &rules_of(&[("b", 200)]));
+    wait_for("b's edit alone", || limits() == [100, 200]);
+}
