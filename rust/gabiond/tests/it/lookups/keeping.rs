@@ -87,6 +87,7 @@ fn a_member_without_a_copy_uses_the_good_rows() {
     wait_for("the newer rows", || limit_of(&member, "ann") == 9);
     files.replace("plans", "ann gold\n");
     member.wait_state("/lookups/0/partial", false);
+    member.wait_state("/lookups/0/error", serde_json::Value::Null);
     files.replace("plans", "ann pro\nbob trial\n");
     fails_with(&member, "trial");
     assert_eq!(limit_of(&member, "ann"), 9);
