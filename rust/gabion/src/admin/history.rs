@@ -424,17 +424,8 @@ fn departure(admin: &impl Admin, now_s: u64) -> Option<PastGap> {
     Some(gap(last["address"].as_str()?, "departed", Some(at_s)))
 }
 
-pub(super) fn page(
-    admin: &impl Admin,
-    request: &Request,
-    survey: &Survey,
-    reader: Reader,
-) -> Result<Response, Response> {
-    let search = Search::parse(admin, request)?;
-    let now_s = admin.now_ns() / 1_000_000_000;
-    let replies = Replies::<Recalled>::of(admin, survey);
-    let mut gaps = search.gaps(admin, now_s);
-    gaps.extend(departure(admin, now_s));
+fn silent_peers(replies: &Replies<Recalled>) -> Vec<PastGap> {
+    let mut gaps = Vec::new();
     for (why, reason) in [
         (Gap::NoAnswer, "no_answer"),
         (Gap::EarlierRelease, "earlier_release"),
@@ -447,6 +438,21 @@ pub(super) fn page(
                 .map(|peer| gap(peer, reason, None)),
         );
     }
+    gaps
+}
+
+pub(super) fn page(
+    admin: &impl Admin,
+    request: &Request,
+    survey: &Survey,
+    reader: Reader,
+) -> Result<Response, Response> {
+    let search = Search::parse(admin, request)?;
+    let now_s = admin.now_ns() / 1_000_000_000;
+    let replies = Replies::<Recalled>::of(admin, survey);
+    let mut gaps = search.gaps(admin, now_s);
+    gaps.extend(departure(admin, now_s));
+    gaps.extend(silent_peers(&replies));
     let own = recall(admin, &search.hasher, &search.sought);
     let peers = replies.all.into_iter();
     let peers = peers.map(|(peer, recalled)| (peer.to_string(), recalled));

@@ -283,7 +283,8 @@ fn a_ban_names_the_flag_or_the_rule_by_which_its_key_gets_past() {
         let member = Member::start(&format!(
             "flags: {{new: {{default: 'off'}}}}
 limits:
-- {{name: flagged, domain: d, match: {matching}, rate: 9r/h, if_flag: new, descriptors: [{{key: f}}]}}
+- {{name: flagged, domain: d, match: {matching}, rate: 9r/h, if_flag: new,
+   descriptors: [{{key: f}}]}}
 - {{name: user, domain: d, match: {matching}, rate: 9r/h, descriptors: [{{key: user}}]}}
 - {{name: partner, domain: d, match: {matching}, rate: 99r/h, replaces: [user],
    descriptors: [{{key: user, value: acme}}]}}"

@@ -261,7 +261,8 @@ fn a_search_follows_a_lookup_of_networks_and_unlisted_clients_are_no_fault() {
 fn a_long_key_is_found_under_any_number_of_rules_or_the_answer_is_cut_short() {
     for count in [25, 60] {
         let rule = |at| {
-            format!("- {{name: r{at}, domain: d, rate: 1r/y, burst: 1, descriptors: [{{key: k{at}}}]}}\n")
+            let key = format!("descriptors: [{{key: k{at}}}]");
+            format!("- {{name: r{at}, domain: d, rate: 1r/y, burst: 1, {key}}}\n")
         };
         let rules = format!("limits:\n{}", String::from_iter((0..count).map(rule)));
         let [asked, denier] = &cluster(&rules);
@@ -282,7 +283,8 @@ fn a_long_key_is_found_under_any_number_of_rules_or_the_answer_is_cut_short() {
 #[test]
 fn each_denial_has_the_reason_of_its_own_ban_and_a_search_says_what_a_reset_hides() {
     let member = Member::start(
-        "limits: [{name: user, domain: d, match: request, rate: 99r/d, descriptors: [{key: user}]}]",
+        "limits:
+- {name: user, domain: d, match: request, rate: 99r/d, descriptors: [{key: user}]}",
     );
     member.post("/ban?limiter=user&entry=ann&for=1h&reason=unpaid");
     member.hit("d user=ann,remote_address=198.51.100.7");

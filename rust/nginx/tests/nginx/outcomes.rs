@@ -219,7 +219,8 @@ fn an_upstream_that_never_answers_costs_the_estimate_whatever_the_front_has_repo
         location /denied {{ gabion_limit none; empty_gif; }}
         location /run {{ gabion_domain edge; gabion_limit plain;
             proxy_pass http://127.0.0.1:PORT/front; }}
-        location /front {{ add_header x-cost 1; add_header x-accel-redirect /model?k=a; return 200; }}
+        location /front {{ add_header x-cost 1; add_header x-accel-redirect /model?k=a;
+            return 200; }}
         location /model {{ proxy_pass http://{}; proxy_read_timeout 50ms; ON_ERROR }}
         location /priced {{ gabion_domain edge; empty_gif; }}
         location /plain {{ gabion_limit plain; empty_gif; }}",

@@ -351,7 +351,7 @@ impl Follower {
         }
     }
 
-    /// Reports a lapse if these entries correct a key that requests have had meanwhile. spec: use-14
+    /// Reports a lapse if these entries correct a key that was in use meanwhile. spec: use-14
     fn note_late_keys(&self, entries: &Snapshot) {
         let (Some(events), Some(old)) = (&self.events, self.list.snapshot()) else {
             return;

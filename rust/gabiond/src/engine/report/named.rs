@@ -152,7 +152,7 @@ struct Pricing<'d> {
     is_unserved: bool,
     /// Whether any descriptor has hits, which replace those of the call.
     has_hits: bool,
-    /// Whether the items have ended differently. Otherwise the member that has the slot judges that.
+    /// Whether the items have ended differently. Otherwise the slot's member judges that.
     is_mixed: bool,
 }
 

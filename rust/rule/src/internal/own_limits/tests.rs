@@ -1,3 +1,5 @@
+//! What a plain number means as a key's own limit.
+
 use super::*;
 use crate::policy::parse_limits;
 

@@ -9,6 +9,8 @@ use crate::drawn::policy::{Alternative, Charge, Entry, Mode, Policy, Price, Rule
 use crate::drawn::policy::{EDGE, FLAG, SITE};
 use crate::drawn::scenario::Release;
 
+const RATES: [&str; 4] = ["3r/d", "6r/d", "9r/w", "9r/10d"];
+
 /// Something that a rule can have, under its name in a policy file.
 pub(in crate::drawn) struct Feature {
     pub(in crate::drawn) name: &'static str,
@@ -37,7 +39,7 @@ pub(in crate::drawn) static FEATURES: &[Feature] = &[
     feature("match", &[], matching),
     feature("limiter", &[], |r, _| r.limiter = Some(format!("{}_set", r.name))),
     feature("concurrency", &[], |r, d| r.concurrency = Some(1 + d.dice.below(2))),
-    feature("rate", &[], |r, d| r.rate = Some(d.dice.pick(&["3r/d", "6r/d", "9r/w", "9r/10d"]).into())),
+    feature("rate", &[], |r, d| r.rate = Some(d.dice.pick(&RATES).into())),
     feature("window", &["rate"], window),
     feature("bucket", &["window"], bucket),
     feature("sliding", &["bucket"],
