@@ -15,6 +15,14 @@ fn config(home: &Scratch) -> String {
     format!("storage: {{state_file: {state:?}, state_interval: 1s}}\n{BY_ORGANISATION}")
 }
 
+/// One outage can be reported as several spans, since each is noted to the second.
+#[track_caller]
+fn assert_list_was_missing(member: &Member) {
+    let (mut reasons, _) = gaps(member, &["--previous"]);
+    reasons.dedup();
+    assert_eq!(reasons, ["lookup_missing"]);
+}
+
 fn noon(day: u64) -> Clock {
     clock_at(MARCH_S + day * DAY_S + DAY_S / 2)
 }
@@ -36,7 +44,7 @@ fn a_request_that_a_faulty_list_has_missed_is_a_gap_in_its_day_alone() {
         let mut member = launch(&home, &noon(1), &config(&home));
         complete(&member, "previous&rule=keys");
         if is_missed {
-            assert_eq!(gaps(&member, &["--previous"]).0, ["lookup_missing"]);
+            assert_list_was_missing(&member);
         } else {
             complete(&member, "previous");
         }
@@ -110,7 +118,7 @@ fn a_stale_list_is_a_gap_only_if_it_has_missed_a_new_key() {
 
         let member = launch(&home, &noon(1), &config(&home));
         if is_missed {
-            assert_eq!(gaps(&member, &["--previous"]).0, ["lookup_missing"]);
+            assert_list_was_missing(&member);
         } else {
             complete(&member, "previous");
         }
@@ -147,7 +155,7 @@ fn a_stale_list_is_a_gap_if_it_had_an_old_value_for_a_request_but_not_for_a_ques
 
         let member = launch(&home, &noon(1), &config(&home));
         if is_request {
-            assert_eq!(gaps(&member, &["--previous"]).0, ["lookup_missing"]);
+            assert_list_was_missing(&member);
         } else {
             complete(&member, "previous");
         }
@@ -198,7 +206,7 @@ fn the_keys_that_a_stale_list_has_missed_outlast_a_reload_and_a_restart() {
 
             let member = launch(&home, &noon(1), &config);
             if is_missed {
-                assert_eq!(gaps(&member, &["--previous"]).0, ["lookup_missing"]);
+                assert_list_was_missing(&member);
             } else {
                 complete(&member, "previous");
             }
