@@ -27,6 +27,17 @@ fn noon(day: u64) -> Clock {
     clock_at(MARCH_S + day * DAY_S + DAY_S / 2)
 }
 
+/// A member that has counted k1, and has then refused a version of its list that adds k3.
+fn launch_with_stale_list(home: &Scratch) -> Member {
+    let member = launch(home, &noon(0), &config(home));
+    member.hit("d key=k1");
+    home.replace("plans.csv", &format!("{LIST}k3,\"acme\n"));
+    wait_for("the refusal", || {
+        member.snapshot()["lookups"][0]["error"].is_string()
+    });
+    member
+}
+
 #[test]
 fn a_request_that_a_faulty_list_has_missed_is_a_gap_in_its_day_alone() {
     for is_missed in [false, true] {
@@ -105,12 +116,7 @@ fn hits_that_could_not_be_saved_are_a_gap_unless_a_peer_has_kept_them() {
 fn a_stale_list_is_a_gap_only_if_it_has_missed_a_new_key() {
     for (key, is_missed) in [("stranger", false), ("k3", true)] {
         let home = directory(&[("plans.csv", LIST)]);
-        let mut member = launch(&home, &noon(0), &config(&home));
-        member.hit("d key=k1");
-        home.replace("plans.csv", &format!("{LIST}k3,\"acme\n"));
-        wait_for("the refusal", || {
-            member.snapshot()["lookups"][0]["error"].is_string()
-        });
+        let mut member = launch_with_stale_list(&home);
         member.hit(&format!("d key={key}"));
         home.replace("plans.csv", &format!("{LIST}k3,acme\n"));
         member.wait_state("/lookups/0/keys", 3);
@@ -187,12 +193,7 @@ fn the_keys_that_a_stale_list_has_missed_outlast_a_reload_and_a_restart() {
         for (key, is_missed) in [("stranger", false), ("k3", true)] {
             let repaired = format!("{LIST}k3,acme\n");
             let home = directory(&[("plans.csv", LIST), ("other.csv", &repaired)]);
-            let mut member = launch(&home, &noon(0), &config(&home));
-            member.hit("d key=k1");
-            home.replace("plans.csv", &format!("{LIST}k3,\"acme\n"));
-            wait_for("the refusal", || {
-                member.snapshot()["lookups"][0]["error"].is_string()
-            });
+            let mut member = launch_with_stale_list(&home);
             member.hit(&format!("d key={key}"));
             let config = config(&home).replace("plans.csv", "other.csv");
             if is_restart {
