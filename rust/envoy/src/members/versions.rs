@@ -1,6 +1,7 @@
 //! Combines the configurations of a member's filters. Each domain has the rules of the first filter
 //! in order of precedence that brings it, and the first of all gives the member's settings.
 
+mod borrowers;
 mod conflicts;
 mod transition;
 
@@ -155,6 +156,8 @@ pub(super) struct Selection {
     shares: BTreeMap<u64, usize>,
     /// The other versions that have the same `rules_file` as one of those.
     sharers: Vec<Arc<Version>>,
+    /// Versions that contradict a declaration of those, and bring a domain that they lack.
+    borrowers: Vec<Arc<Version>>,
 }
 
 impl Selection {
@@ -200,6 +203,7 @@ impl Selection {
         self.shares == other.shares
             && self.settings() == other.settings()
             && self.frames_of_files() == other.frames_of_files()
+            && self.borrowing_texts() == other.borrowing_texts()
     }
 
     /// The texts that can refuse a change of a `rules_file`, and those that warn of one.
@@ -210,12 +214,17 @@ impl Selection {
         })
     }
 
+    fn borrowing_texts(&self) -> BTreeSet<(u64, u64)> {
+        self.borrowers.iter().map(|own| own.text_id()).collect()
+    }
+
     fn settings(&self) -> Option<u64> {
         Some(self.versions.first()?.of_settings)
     }
 
     pub(super) fn has_rules_of(&self, version: &Version) -> bool {
-        self.shares.contains_key(&version.fingerprint)
+        let is_same = |own: &Arc<Version>| own.fingerprint == version.fingerprint;
+        self.shares.contains_key(&version.fingerprint) || self.borrowers.iter().any(is_same)
     }
 
     /// Whether a version would change nothing.
@@ -228,7 +237,7 @@ impl Selection {
     }
 
     /// Its version with which the filter of `version` can go on.
-    pub(super) fn substitute_for(&self, version: &Version) -> Option<&Arc<Version>> {
+    fn substitute_for(&self, version: &Version) -> Option<&Arc<Version>> {
         self.versions
             .iter()
             .find(|own| own.is_interchangeable(version))
@@ -257,11 +266,15 @@ impl Selection {
     /// Reads the versions as one configuration. Only the rule files that `files` lacks are opened.
     pub(super) fn read(&self, files: &mut RuleFiles) -> Result<proxy::Config, String> {
         let all = self.versions.iter().map(|version| version.read(files));
-        let all = all.collect::<Result<Vec<_>, _>>()?;
+        let mut all = all.collect::<Result<Vec<_>, _>>()?;
         conflicts::check_added_domains(&self.versions, &all)?;
+        let faults = borrowers::add(&self.borrowers, &mut all, files);
         let mut all = all.into_iter();
         let first = all.next().ok_or("the member has no filter")?;
         let mut config = first.with_domains_of(all.collect())?;
+        for why in faults {
+            config.refuse_part(why);
+        }
         for why in self.sharers.iter().filter_map(|own| own.read(files).err()) {
             config.notices.push(format!(
                 "another filter with this rules_file cannot run it. Unless that one drains, Envoy \
@@ -274,7 +287,7 @@ impl Selection {
     /// The rule files of the versions that are valid by themselves.
     pub(super) fn valid_files(&self) -> RuleFiles {
         let mut all = RuleFiles::new();
-        for version in &self.versions {
+        for version in self.versions.iter().chain(&self.borrowers) {
             let mut own = RuleFiles::new();
             if version.read(&mut own).is_ok() {
                 all.extend(own);

@@ -108,7 +108,7 @@ pub(crate) fn join(all: &mut Policy, more: Policy) -> Vec<String> {
     for flag in more.flags {
         match all.flags.iter().find(|known| known.name == flag.name) {
             None => all.flags.push(flag),
-            Some(known) if is_same(known, &flag) => {}
+            Some(known) if is_same_flag(known, &flag) => {}
             Some(known) => {
                 let place = known.place.as_ref().map(|place| format!(" at {place}"));
                 conflicts.push(format!(
@@ -125,7 +125,7 @@ pub(crate) fn join(all: &mut Policy, more: Policy) -> Vec<String> {
 }
 
 /// Whether two declarations are equal apart from their location.
-fn is_same(one: &FlagSpec, other: &FlagSpec) -> bool {
+pub(crate) fn is_same_flag(one: &FlagSpec, other: &FlagSpec) -> bool {
     without_location(one) == without_location(other)
 }
 

@@ -2,6 +2,7 @@
 //!
 //! The proxy names a domain for each request, and supplies the attributes that its rules read.
 
+mod borrowing;
 pub(super) mod client;
 mod config;
 mod follows;

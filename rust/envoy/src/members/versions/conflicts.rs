@@ -19,8 +19,6 @@ pub(in crate::members) struct Arrival {
     /// Envoy can apply several updates before it runs any event. So only at a start is it certain
     /// that two filters with one domain are meant to run together.
     pub(in crate::members) is_starting: bool,
-    /// Whether it can go on with the rules that its domains have now.
-    pub(in crate::members) can_wait: bool,
 }
 
 /// Rejects a version that cannot share a member with the others.
@@ -28,7 +26,6 @@ pub(in crate::members) fn check(new: &Arc<Version>, arrival: &Arrival) -> Result
     let &Arrival {
         ref others,
         is_starting,
-        ..
     } = arrival;
     if others.is_empty() {
         return Ok(());
@@ -58,18 +55,17 @@ fn together<'v>(new: &'v Arc<Version>, others: impl Iterator<Item = &'v Entry>) 
 }
 
 /// Flags and derived attributes must agree within an update, and between owners. Other filters may
-/// yet follow, if this one can keep its old rules meanwhile.
+/// yet follow.
 fn check_declarations(new: &Arc<Version>, arrival: &Arrival) -> Result<(), String> {
     let &Arrival {
         ref others,
         is_starting,
-        can_wait,
     } = arrival;
     let mut recent = others.iter().filter(|other| !other.is_accepted);
     let is_one_update =
         is_starting || recent.all(|other| new.shared_domains(&other.version).is_empty());
     let binding = others.iter().filter(|other| {
-        !can_wait || (is_one_update && !other.is_accepted) || is_foreign(other, new, is_starting)
+        (is_one_update && !other.is_accepted) || is_foreign(other, new, is_starting)
     });
     let selection = together(new, binding);
     if selection.agrees() {
@@ -81,9 +77,10 @@ fn check_declarations(new: &Arc<Version>, arrival: &Arrival) -> Result<(), Strin
             // Reading them finds the reason, or that a rules_file has changed since.
             pair.read(&mut RuleFiles::new()).map_err(|why| {
                 format!(
-                    "{why} (domains {:?} and {:?}). To change a declaration in all of them, use an \
-                     update that changes only policies, or give it a new name",
-                    new.contents().domains, other.contents().domains
+                    "{why} (domains {:?} and {:?}). Make the declarations the same, or give one \
+                     a new name",
+                    new.contents().domains,
+                    other.contents().domains
                 )
             })?;
         }

@@ -1,7 +1,7 @@
 //! Chooses a member's versions while old and new filters run side by side.
 //!
-//! A member has one declaration of each flag and derived attribute, and a version runs only with
-//! its own. So the domains that share one move on together, or stay behind together.
+//! A member has one declaration of each flag and derived attribute. So the domains that share one
+//! move on together, or stay behind together. One that has no rules to stay with borrows it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -56,12 +56,14 @@ impl Transition {
                 version.refresh(&mut files);
             }
         }
-        let reconciled = self.reconcile(applied);
+        let mut reconciled = self.reconcile(applied);
+        reconciled.borrowers = self.left_out_of(&reconciled).into_iter().cloned().collect();
         if !self.newest.agrees() {
-            let text = "The changed filter keeps its old rules until the others agree or have \
-                        drained. If they stay, Envoy will reject a listener at its next start";
+            let text = "The earlier declaration applies until the others agree or have drained, \
+                        and a changed filter keeps its old rules if it can. If the difference \
+                        stays, Envoy will reject a listener at its next start";
             tracing::warn!(event = "filters_disagree", name, "{why}. {text}");
-        } else if !self.left_out_of(&reconciled).is_empty() {
+        } else if !reconciled.borrowers.is_empty() {
             return self.newest;
         }
         reconciled
@@ -88,6 +90,8 @@ impl Transition {
             if pinned.len() == known {
                 return selection;
             }
+            // A newcomer never takes a declaration from a domain that runs with it.
+            pinned.sort_by_key(|own| applied.substitute_for(own).is_none());
         }
     }
 

@@ -9,6 +9,7 @@ use gabion_rule::internal::price::Price;
 use gabion_rule::policy::{MapReader, Policy, Problems};
 use gabion_rule::{Rule, RuleTable};
 
+use super::borrowing;
 use super::footprint::{declarations_of, Footprint};
 use crate::cluster::{Cluster, STANDALONE};
 use crate::config::{self, Discovery, Gossip};
@@ -237,7 +238,10 @@ impl Config {
     /// Unstable.
     #[doc(hidden)]
     pub fn refuse_part(&mut self, why: String) {
-        self.refused_part = Some(why);
+        self.refused_part = Some(match self.refused_part.take() {
+            Some(earlier) => format!("{earlier}; {why}"),
+            None => why,
+        });
     }
 
     /// What it took of a member when it was read.
@@ -263,6 +267,21 @@ impl Config {
             }
         }
         warnings
+    }
+
+    /// Takes the flags and derived attributes of `others` in place of its own of the same names.
+    /// Returns the names that differed.
+    ///
+    /// # Errors
+    /// Its rules cannot run with them. It must then be dropped.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn borrow_from(&mut self, others: &[Self]) -> Result<Vec<String>, String> {
+        let names = borrowing::borrow(&mut self.policy, others.iter().map(|own| &own.policy))?;
+        self.needs = needs(&self.policy).into();
+        self.check().map_err(|why| why.to_string())?;
+        Ok(names)
     }
 
     /// Adds each domain that it lacks, from the first of `older` that has it.

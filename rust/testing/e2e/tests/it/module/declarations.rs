@@ -68,10 +68,6 @@ fn a_change_on_one_listener_waits_for_the_other_and_holds_back_nobody_else() {
     let limits = || [a, b, c].map(|at| limit(at, 0));
     assert_eq!(limits(), [10, 10, 5]);
 
-    // Its old rules would lack their attribute.
-    update([policy(20).replace("user", "org"), policy(10), unrelated(5)]);
-    proxy.wait_for_stat("lds.update_rejected", 1);
-
     update([policy(20), policy(10), unrelated(5)]);
     proxy.envoy.process.log_line("filters_disagree");
     assert_eq!(limits(), [10, 10, 5]);
@@ -97,6 +93,49 @@ fn a_change_on_one_listener_waits_for_the_other_and_holds_back_nobody_else() {
     proxy.wait_for_stat("lds.update_success", 6);
     update([policy(40), linked(40, 50), raised]);
     wait_for("c's change alone", || limits() == [30, 30, 7]);
+}
+
+#[test]
+fn a_filter_without_rules_to_keep_borrows_the_declaration_and_reports_that() {
+    let backend = Backend::start();
+    let dir = Scratch::new();
+    let [a, b] = [(); 2].map(|()| port::reserve().unwrap());
+    let update = |policies: &[String]| {
+        let teams = [("a", a), ("b", b)].into_iter().zip(policies);
+        let listeners = teams.map(|((name, at), policy)| {
+            named(name, plain_listener(at, &policy.replace("edge", name)))
+        });
+        publish(&dir, &Vec::from_iter(listeners));
+    };
+    update(&[policy(10)]);
+    let proxy = following(&backend, &dir);
+    let log = &proxy.envoy.process;
+    assert_eq!(limit(a, 0), 10);
+
+    update(&[policy(10), policy(20)]);
+    let refusal = log.log_line("reload_refused");
+    assert!(refusal.contains("the rules of b read another filter's declaration of f, quota"));
+    assert_eq!([limit(b, 0), limit(a, 0)], [10, 10]);
+
+    // Its rules go on changing.
+    update(&[policy(10), policy(20).replace("limit_from: quota, ", "")]);
+    wait_for("b's own rate", || limit(b, 0) == 1000);
+    assert_eq!(limit(a, 0), 10);
+
+    // Its user would derive from a's quota, and that from the user.
+    let from_org = policy(20).replace("from: user", "from: org").replace(
+        "attributes: {",
+        "attributes: {user: {lookup: {from: quota, values: {'20': ann}}}, ",
+    );
+    update(&[policy(10), from_org.replace("{user: {h", "{org: {h")]);
+    wait_for("the report", || {
+        wire::ask(b, "GET /", &[]).unwrap();
+        log.log().contains("the rules of b are off")
+    });
+
+    update(&[policy(20), policy(20)]);
+    wait_for("the agreement", || limit(a, 0) == 20);
+    assert_eq!(limit(b, 0), 20);
 }
 
 #[test]

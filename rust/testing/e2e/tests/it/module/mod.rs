@@ -14,4 +14,5 @@ mod queues;
 mod recipes;
 mod requests;
 mod restarts;
+mod updates;
 pub(crate) mod uploads;

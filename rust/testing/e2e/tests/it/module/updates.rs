@@ -1,0 +1,107 @@
+//! Drawn updates of a gateway whose teams share a flag and a lookup.
+//!
+//! Envoy could start with each of them. So it must accept each, and then limit as after a start.
+
+use std::net::SocketAddr;
+
+use gabion_envoy_e2e::doors::wire;
+use gabion_testkit::wait::wait_for;
+use gabion_testkit::{port, Scratch};
+use serde_json::Value;
+
+use crate::module::listeners::{draining_for, gateway_of, named, publish};
+use crate::module::proxy::Backend;
+use crate::operations::plan::Random;
+
+const UPDATES: usize = 12;
+const TEAMS_MAX: usize = 3;
+
+#[derive(Debug)]
+struct Gateway {
+    /// The attribute that every team binds, and that the lookup reads.
+    attribute: &'static str,
+    quota: u64,
+    is_flag_on: bool,
+    /// Each listener's teams, as their limits without the flag.
+    listeners: [Vec<u64>; 2],
+}
+
+impl Gateway {
+    fn policy(&self, own_limit: u64) -> String {
+        let (attribute, quota) = (self.attribute, self.quota);
+        let flag = if self.is_flag_on { "on" } else { "off" };
+        let rule = format!("domain: edge, match: request, descriptors: [{{key: {attribute}}}]");
+        format!(
+            "response_headers: always\nbind: {{{attribute}: {{header: x-user}}}}\n\
+             flags: {{f: {{default: '{flag}'}}}}\n\
+             attributes: {{quota: {{lookup: {{from: {attribute}, values: {{ann: {quota}}}}}}}}}\n\
+             limits:\n- {{name: shared, {rule}, rate: 1r/d, limit_from: quota, if_flag: f}}\n\
+             - {{name: own, {rule}, rate: {own_limit}r/d, unless_flag: f}}"
+        )
+    }
+
+    fn listener(&self, index: usize, at: SocketAddr) -> Value {
+        let domain = format!("domain: edge-of-{index}");
+        let teams = self.listeners[index].iter();
+        let policies = teams.map(|own| self.policy(*own).replace("domain: edge", &domain));
+        named(
+            &index.to_string(),
+            gateway_of(at, &Vec::from_iter(policies)),
+        )
+    }
+
+    fn change(&mut self, random: &mut Random) {
+        for _ in 0..3 {
+            let teams = &mut self.listeners[random.below(2)];
+            let number = 1_000 + random.word() % 9_000;
+            match random.below(6) {
+                0 => self.attribute = ["user", "account", "key"][random.below(3)],
+                1 => self.quota = number,
+                2 => self.is_flag_on = !self.is_flag_on,
+                3 if teams.len() < TEAMS_MAX => teams.push(number),
+                4 if teams.len() > 1 => teams.truncate(teams.len() - 1),
+                _ => teams[0] = number,
+            }
+        }
+    }
+
+    fn is_in_effect(&self, addresses: [SocketAddr; 2]) -> bool {
+        let mut is_right = true;
+        for (teams, at) in self.listeners.iter().zip(addresses) {
+            for (team, own) in teams.iter().enumerate() {
+                let ideal = if self.is_flag_on { self.quota } else { *own };
+                let response = wire::ask(at, &format!("GET /{team}/"), &[("x-user", "ann")]);
+                is_right &= response.is_ok_and(|response| {
+                    response.header("x-ratelimit-limit") == Some(&ideal.to_string())
+                });
+            }
+        }
+        is_right
+    }
+}
+
+#[test]
+fn every_update_that_could_be_started_with_is_accepted_and_applies() {
+    let backend = Backend::start();
+    let dir = Scratch::new();
+    let addresses = [(); 2].map(|()| port::reserve().unwrap());
+    let update = |gateway: &Gateway| {
+        publish(&dir, &[0, 1].map(|at| gateway.listener(at, addresses[at])));
+    };
+    let mut gateway = Gateway {
+        attribute: "user",
+        quota: 500,
+        is_flag_on: true,
+        listeners: [vec![600], vec![700, 800]],
+    };
+    update(&gateway);
+    let proxy = draining_for("1", &backend, &dir);
+    let mut random = Random(1);
+    for count in (2..).take(UPDATES) {
+        gateway.change(&mut random);
+        println!("{gateway:?}");
+        update(&gateway);
+        proxy.wait_for_stat("lds.update_success", count);
+        wait_for("the update", || gateway.is_in_effect(addresses));
+    }
+}
