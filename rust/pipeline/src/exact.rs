@@ -11,6 +11,7 @@ use gabion_rule::{Counted, Holds, Key, Mode};
 use gabion_table::Charge;
 
 use super::bans::BanState;
+use super::finding::hits_with;
 use super::metered::{narrow, Sight};
 use super::scaled::Plans;
 use super::stats::Said;
@@ -109,16 +110,22 @@ impl Finding<'_> {
             (None, _) => self.charge.verdict.reading.limit,
         }
     }
-
-    /// Whether its check has a queue, and time alone will end its denial.
-    pub(super) fn awaits_quota(self) -> bool {
-        let check = self.check;
-        let is_banned = check.is_refused() || check.ban == BanState::Banned;
-        check.is_queued && !is_banned && check.weight() <= self.claimed_limit()
-    }
 }
 
 impl Batch {
+    /// Whether a finding's check has a queue, and time alone will end its denial.
+    pub(super) fn awaits_quota(&self, found: Finding<'_>) -> bool {
+        let check = found.check;
+        if !check.is_queued || check.is_refused() || check.ban == BanState::Banned {
+            return false;
+        }
+        let together = Check {
+            hits: hits_with(&self.checks, check),
+            ..*check
+        };
+        together.weight() <= found.claimed_limit()
+    }
+
     /// The claims that must be ruled on, sorted: those of exact checks, and those of checks that
     /// unconfirmed slots would deny. There are none if the request is denied regardless at
     /// `now_ns`; it is then decided at once, at that time. Checks that are charged after the
@@ -172,14 +179,14 @@ impl Batch {
                 let hits = claims
                     .entry(((name, ask.row), ask.limit, hold))
                     .or_default();
-                *hits = hits.saturating_add(ask.hits.max(1));
+                *hits = hits.saturating_add(ask.hits);
             }
         }
         claims
             .into_iter()
             .map(|((counter, limit, hold), hits)| Claim {
                 counter,
-                hits,
+                hits: hits.max(1),
                 limit,
                 hold,
             })
@@ -192,7 +199,7 @@ impl Batch {
             return false;
         }
         let mut denials = self.findings().filter(|found| found.said() == Said::Denied);
-        denials.any(|found| !found.awaits_quota())
+        denials.any(|found| !self.awaits_quota(found))
     }
 
     /// Makes the next decision follow the owners' rulings, and ignore the shares of `paced`.

@@ -187,6 +187,13 @@ pub(super) fn count_outcome(counter: Counter, is_near: bool, add: &impl Fn(Count
     }
 }
 
+/// The hits of all `checks` on the counter of `check`, which must fit together.
+pub(super) fn hits_with(checks: &[Check], check: &Check) -> u64 {
+    let all = checks.iter();
+    let same = all.filter(|own| counter_of(own) == counter_of(check));
+    same.map(|own| own.hits).fold(0, u64::saturating_add)
+}
+
 /// The result of a request.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
@@ -221,9 +228,7 @@ impl<'b> Summary<'b> {
     /// Unstable.
     #[doc(hidden)]
     pub fn hits_with(&self, check: &Check) -> u64 {
-        let all = self.checks.iter();
-        let same = all.filter(|own| counter_of(own) == counter_of(check));
-        same.map(|own| own.hits).fold(0, u64::saturating_add)
+        hits_with(self.checks, check)
     }
 
     #[inline(always)]

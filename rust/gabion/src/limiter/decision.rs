@@ -107,9 +107,9 @@ impl<'l> Decision<'l> {
     pub(super) fn with_options(mut self, policy: &Policy, summary: &Summary<'_>) -> Self {
         self.full_limit = summary.enforced.map_or(0, Finding::limit);
         if summary.denied {
-            self.never_fits = summary
-                .findings()
-                .any(|found| found.check.mode == Mode::Enforce && found.check.hits > found.limit());
+            self.never_fits = summary.findings().any(|found| {
+                found.check.mode == Mode::Enforce && summary.hits_with(found.check) > found.limit()
+            });
             return self;
         }
         let rules = &policy.ruleset.rules;

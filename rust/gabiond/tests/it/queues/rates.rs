@@ -183,7 +183,11 @@ async fn a_call_waits_for_its_whole_cost_and_one_above_the_limit_does_not_wait()
         port.send(&member, "a", 2).await.assert_admitted().await;
         let large = port.waiter(&member, "a", 2, 1).await;
         let small = port.waiter(&member, "a", 1, 2).await;
-        assert_eq!(member.code("d api=v*3"), OVER);
+        for call in ["d api=v*3", "d api=v*2 api=v"] {
+            let denial = metadata(&member.hit(call));
+            let is_final = !denial.contains_key("queue") && !denial.contains_key("retry_after_ms");
+            assert!(denial["verdict"] == "denied" && is_final, "{denial:?}");
+        }
         refund(&member, 1);
         refund(&member, 1);
         large.assert_admitted().await;
@@ -339,4 +343,14 @@ async fn of_two_shared_rates_the_larger_one_gives_the_turns() {
     assert_eq!(member.code("d api=v*2"), OK);
     let _waiting = Port::Grpc.waiter(&member, "a", 2, 1).await;
     member.wait_state("/rules/1/queue/waiting", 0);
+}
+
+// spec: que-10
+#[test]
+fn the_descriptors_of_a_call_count_by_their_sum_in_a_queue_and_in_its_dry_run() {
+    let member = Member::start(&config("burst: 4, reserve: true"));
+    assert_eq!(member.code("d api=v*4 api=v*0"), OK);
+    let member = Member::start(&config("burst: 4, mode: dry_run"));
+    let answer = metadata(&member.hit("d api=v*3 api=v*3"));
+    assert_eq!(answer["verdict"], "would_deny");
 }

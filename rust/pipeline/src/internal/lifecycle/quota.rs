@@ -42,7 +42,7 @@ fn lacking(batch: &Batch) -> impl Iterator<Item = Finding<'_>> {
     let denials = batch
         .findings()
         .filter(|found| found.said() == Said::Denied);
-    denials.filter(|found| found.awaits_quota())
+    denials.filter(|found| batch.awaits_quota(*found))
 }
 
 /// Whether a request that has had its turns lacks quota all the same.

@@ -76,7 +76,7 @@ fn take_quota(batch: &mut Batch, at: usize, queue: Queue, host: &impl Host, now_
         .saturating_add(hits)
         .saturating_sub(found.limit());
     let would_wait = found.said() == Said::WouldDeny
-        && found.awaits_quota()
+        && batch.awaits_quota(found)
         && quota::least_wait_ns(found) <= queue.timeout_ns
         && excess.div_ceil(hits) <= queue.size.into();
     let is_empty = found.said() == Said::WouldDeny && reading.remaining == 0;

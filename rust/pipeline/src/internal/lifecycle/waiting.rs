@@ -9,6 +9,7 @@ use gabion_rule::Counted;
 use super::claims::Claims;
 use super::queue::{self, Queued, Rivals, Waited};
 use super::{quota, rehearse, Catalog as _, Host, Lifecycle, Terms};
+use crate::finding::hits_with;
 use crate::metered::Sight;
 use crate::{Batch, Check};
 
@@ -114,7 +115,7 @@ impl Lifecycle {
         }
         // The denial may end before the decision, which must not then admit it out of turn.
         for (at, (check, charge)) in batch.checks.iter().zip(&batch.charges).enumerate() {
-            let never_fits = check.hits
+            let never_fits = hits_with(&batch.checks, check)
                 > check
                     .full_limit()
                     .unwrap_or(charge.verdict.reading.limit.into());
