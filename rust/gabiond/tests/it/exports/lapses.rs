@@ -15,12 +15,9 @@ fn config(home: &Scratch) -> String {
     format!("storage: {{state_file: {state:?}, state_interval: 1s}}\n{BY_ORGANISATION}")
 }
 
-/// One outage can be reported as several spans, since each is noted to the second.
 #[track_caller]
 fn assert_list_was_missing(member: &Member) {
-    let (mut reasons, _) = gaps(member, &["--previous"]);
-    reasons.dedup();
-    assert_eq!(reasons, ["lookup_missing"]);
+    assert_eq!(gaps(member, &["--previous"]).0, ["lookup_missing"]);
 }
 
 fn noon(day: u64) -> Clock {

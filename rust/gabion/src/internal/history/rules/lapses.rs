@@ -44,12 +44,19 @@ impl RuleNotes {
         self.0.swap(at + HAS_MISSED, 0).checked_sub(1)
     }
 
-    /// The latest spans are joined if there are too many.
+    /// Joins the spans that overlap or adjoin, and then the latest if there are too many.
     pub(crate) fn set_lapses(&self, lapse: Lapse<'_>, mut spans: Vec<RangeInclusive<u64>>) {
         let Some(at) = self.claim(lapse.id()) else {
             return;
         };
         spans.sort_by_key(|span| *span.start());
+        spans.dedup_by(|later, earlier| {
+            let is_joined = *later.start() <= earlier.end() + 1;
+            if is_joined {
+                *earlier = *earlier.start()..=*earlier.end().max(later.end());
+            }
+            is_joined
+        });
         if let Some(rest @ [first, ..]) = spans.get(SPANS.len() - 1..) {
             let until_s = rest.iter().map(|span| *span.end()).fold(0, u64::max);
             spans[SPANS.len() - 1] = *first.start()..=until_s;
