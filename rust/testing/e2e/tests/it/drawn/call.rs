@@ -10,7 +10,7 @@ use serde_json::{json, Value};
 
 use super::fleet::Fleet;
 use super::policy::{EDGE, SITE};
-use super::scenario::{Location, Member, Port, Request};
+use super::scenario::{Location, Member, Port, Request, DENIED_LATER, UNANSWERED};
 
 pub(super) struct Call {
     id: u64,
@@ -98,7 +98,8 @@ fn text(id: u64, request: &Request) -> String {
                 let user = &mut descriptor["entries"][0]["value"];
                 *user = user.as_str().unwrap().parse::<u64>().unwrap().into();
             }
-            return json_call(domain(request), &[descriptor]);
+            let items = (0..request.items()).map(|_| descriptor.clone());
+            return json_call(domain(request), &Vec::from_iter(items));
         }
         Some(Port::ForwardAuth) => format!(
             "GET / HTTP/1.1\r\nx-forwarded-for: {address}, 127.0.0.1\r\n\
@@ -161,22 +162,45 @@ impl Call {
         Some(Seen::Admitted)
     }
 
+    /// The descriptors that release a slot.
+    fn release(&self, slot: &str, status: &(&str, String), cost: Option<u64>) -> Vec<Value> {
+        let request = &self.request;
+        let slot = ("gabion_slot", slot.to_owned());
+        let with_cost = |cost: Option<u64>| {
+            let mut own = vec![slot.clone(), status.clone()];
+            // A rule that matches whole descriptors is named only by its key alone.
+            if request.is_for_site && request.repeats.is_some() {
+                return own;
+            }
+            own.push(("method", method(request).into()));
+            own.push(("path", request.path()));
+            own.extend(cost.map(|cost| ("used", cost.to_string())));
+            own
+        };
+        if request.repeats.is_none() {
+            // Release 0.2.0 takes a slot only from a descriptor without other entries.
+            let alone = descriptor(std::slice::from_ref(&slot), cost);
+            return vec![descriptor(&with_cost(cost), None), alone];
+        }
+        let mut keys = entries(request);
+        keys.retain(|(name, _)| !["method", "path"].contains(name));
+        let costs = (0..request.items()).map(|item| cost.map(|cost| cost + item));
+        Vec::from_iter(
+            costs.map(|cost| descriptor(&[with_cost(cost), keys.clone()].concat(), cost)),
+        )
+    }
+
     /// The call with which a service releases its slot and reports its status.
     fn report(&self, to: SocketAddr, status: u16, cost: Option<u64>) -> Result<(), String> {
         let status = ("status", status.to_string());
         let mut descriptors = Vec::new();
         if let Some(slot) = &self.slot {
-            let mut entries = vec![("gabion_slot", slot.clone()), status.clone()];
-            entries.push(("method", method(&self.request).into()));
-            entries.push(("path", self.request.path()));
-            entries.extend(cost.map(|cost| ("used", cost.to_string())));
-            descriptors.push(descriptor(&entries, None));
-            // Release 0.2.0 takes a slot only from a descriptor without other entries.
-            descriptors.push(descriptor(&entries[..1], cost));
+            descriptors = self.release(slot, &status, cost);
         }
         if !self.request.is_for_site {
             let entries = [entries(&self.request), vec![status]].concat();
-            descriptors.push(descriptor(&entries, Some(self.request.hits)));
+            let item = |_| descriptor(&entries, Some(self.request.hits));
+            descriptors.extend((0..self.request.items()).map(item));
         }
         if descriptors.is_empty() {
             return Ok(());
@@ -200,6 +224,20 @@ impl Call {
         }
     }
 
+    /// What the backend sends for the client to get `status`.
+    fn answer(&self, status: u16, cost: Option<u64>) -> String {
+        let cost = String::from_iter(cost.map(|cost| format!("x-cost: {cost}\r\n")));
+        let (status, redirect) = match (self.request.location, status) {
+            (Location::Accel, 200) => (200, "x-accel-redirect: /stored\r\n"),
+            (Location::Accel, DENIED_LATER) => (200, "x-accel-redirect: /closed\r\n"),
+            _ => (status, ""),
+        };
+        format!(
+            "HTTP/1.1 {status} Status\r\n{cost}{redirect}connection: close\r\n\
+             content-length: 2\r\n\r\nok"
+        )
+    }
+
     /// Ends an admitted request. Without a status, its client hangs up.
     pub(super) fn end(
         mut self,
@@ -215,17 +253,16 @@ impl Call {
         let Some(status) = status else {
             return self.hang_up();
         };
-        let mut own = String::from_iter(cost.map(|cost| format!("x-cost: {cost}\r\n")));
-        if self.request.location == Location::Accel && status == 200 {
-            own += "x-accel-redirect: /stored\r\n";
+        let mut server = self.server.take().unwrap();
+        if status != UNANSWERED {
+            let written = server.write_all(self.answer(status, cost).as_bytes());
+            written.map_err(|error| format!("the backend cannot answer: {error}"))?;
         }
-        let response = format!(
-            "HTTP/1.1 {status} Status\r\n{own}connection: close\r\ncontent-length: 2\r\n\r\nok"
-        );
-        let written = self.server.take().unwrap().write_all(response.as_bytes());
-        written.map_err(|error| format!("the backend cannot answer: {error}"))?;
+        drop(server);
         match self.receive() {
             response if response.status == status => Ok(()),
+            // Envoy has a status of its own for that.
+            Response { status: 503, .. } if status == UNANSWERED => Ok(()),
             response => Err(format!("the backend's {status} arrives as {response:?}")),
         }
     }

@@ -79,7 +79,7 @@ impl Expected {
             }
             Step::Send { id, request } => {
                 self.requests.insert(*id, request.clone());
-                self.hits_max = self.hits_max.max(request.hits);
+                self.hits_max = self.hits_max.max(request.all_hits());
                 for check in &own {
                     let least = certain_level(ideal, request, check, outcome);
                     self.note(ideal, check, least, true);
@@ -173,7 +173,7 @@ fn certain_level(ideal: &Ideal, request: &Request, check: &Check, outcome: &Outc
     match &outcome.verdict {
         Some(Verdict::Admitted) => ideal.used(request.at, check).least,
         Some(Verdict::Denied { by }) if by[..] == [rule.clone()] => {
-            let limit = check.limit.filter(|limit| request.hits <= *limit);
+            let limit = check.limit.filter(|limit| request.all_hits() <= *limit);
             limit.unwrap_or(0)
         }
         _ => 0,

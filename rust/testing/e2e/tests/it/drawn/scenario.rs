@@ -11,6 +11,10 @@ use super::policy::{compact, Customer, Customers, Mode, Policy, Rule, Term};
 pub(super) const DAY_S: u64 = 86_400;
 /// How long before midnight a late run starts: longer than a run, and within a queue's timeout.
 pub(super) const LATE_S: u64 = 1_800;
+/// In place of this status, the backend closes its connection without an answer.
+pub(super) const UNANSWERED: u16 = 502;
+/// Under [`Location::Accel`], the backend redirects to a limit that denies with this status.
+pub(super) const DENIED_LATER: u16 = 429;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Scenario {
@@ -138,6 +142,8 @@ pub(super) struct Request {
     /// Whether a JSON call sends the user as a number.
     #[serde(default)]
     pub(super) has_numeric_user: bool,
+    /// The descriptors of a JSON call that repeat its first. Each counts as a request.
+    pub(super) repeats: Option<u64>,
 }
 
 impl Request {
@@ -151,7 +157,18 @@ impl Request {
             hits: 1,
             is_for_site: false,
             has_numeric_user: false,
+            repeats: None,
         }
+    }
+
+    /// The number of its descriptors.
+    pub(super) fn items(&self) -> u64 {
+        1 + self.repeats.unwrap_or(0)
+    }
+
+    /// The hits of all its descriptors.
+    pub(super) fn all_hits(&self) -> u64 {
+        self.hits * self.items()
     }
 
     pub(super) fn path(&self) -> String {
@@ -188,7 +205,8 @@ pub(super) enum Step {
         id: u64,
         request: Request,
     },
-    /// The backend answers, or without a status the client hangs up.
+    /// The backend answers, or without a status the client hangs up. Each further descriptor of a
+    /// JSON call costs one more than the one before.
     End {
         id: u64,
         status: Option<u16>,

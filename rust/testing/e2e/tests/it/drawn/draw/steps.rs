@@ -3,7 +3,9 @@
 use super::{customer, rules, Dice, CREDENTIAL, USERS};
 use crate::drawn::ideal::Ideal;
 use crate::drawn::policy::{Mode, Term};
-use crate::drawn::scenario::{Change, Client, Location, Member, Port, Request, Standing, Step};
+use crate::drawn::scenario::{
+    Change, Client, Location, Member, Port, Request, Standing, Step, DENIED_LATER, UNANSWERED,
+};
 
 const ROUNDS: usize = 14;
 /// The most requests that crowd into a queue in one round.
@@ -279,14 +281,26 @@ impl Draw<'_> {
             },
             is_for_site: (is_json || at == Member::Module) && self.dice.one_in(4),
             has_numeric_user: has_number && self.dice.one_in(2) && takes_numbers,
+            // Earlier releases settle a call's descriptors as one.
+            repeats: match is_json && self.ideal.earlier.is_none() {
+                true => self.dice.pick(&[None, None, Some(1), Some(2)]),
+                false => None,
+            },
             client,
         }
     }
 
     fn end(&mut self, id: u64) {
-        let statuses = [Some(200), Some(200), Some(401), Some(500), None];
-        let status = self.dice.pick(&statuses);
-        let cost = Some(self.dice.below(8)).filter(|cost| *cost < 7 && status.is_some());
+        let mut status = self.dice.any(&[200, 200, 401, 500, UNANSWERED]);
+        let mut redirected = self.ideal.holders();
+        redirected.retain(|(own, request)| *own == id && request.location == Location::Accel);
+        if !redirected.is_empty() && self.dice.one_in(2) {
+            status = Some(DENIED_LATER);
+        } else if self.dice.one_in(5) {
+            status = None;
+        }
+        let is_answered = status.is_some_and(|status| status != UNANSWERED);
+        let cost = Some(self.dice.below(8)).filter(|cost| *cost < 7 && is_answered);
         let elsewhere = Some(match self.ideal.cut {
             Some([_, far_end]) => far_end,
             None => self.member(),

@@ -101,6 +101,7 @@ fn server(node: &Node, ideal: &Ideal, backend: SocketAddr) -> String {
             }}
             location = /index.php {{ {target} {pass} }}
             location = /stored {{ gabion off; proxy_pass http://{web}/storage; }}
+            location = /closed {{ gabion_domain off; gabion_limit closed; empty_gif; }}
             location = /storage {{ gabion off; return 200; }}
             location @app {{ {target} {pass} }}
             location = /error.gif {{ {target} empty_gif; }}
@@ -130,6 +131,7 @@ pub(super) fn config(node: &Node, ideal: &Ideal, backend: SocketAddr) -> String 
             gabion_exact_timeout min={min}ms max={max}ms;
             gabion_gossip_bind {gossip}; {peers}
             gabion_auth_key_file {dir}/gossip.keys; gabion_state_file kept/state;
+            gabion_limit_rule closed $server_port rate=1r/d mode=deny;
             {bindings}
             {server}
         }}",

@@ -34,6 +34,10 @@ fn sum(price: &Price, request: &Request, used: Option<u64>, least: u64) -> u64 {
 
 /// The request's estimate under a rule that reserves, and otherwise its cost.
 pub(super) fn hits(rule: &Rule, request: &Request) -> u64 {
+    hits_of_item(rule, request) * request.items()
+}
+
+fn hits_of_item(rule: &Rule, request: &Request) -> u64 {
     let price = if rule.reserve {
         &rule.estimate
     } else {
@@ -49,9 +53,11 @@ pub(super) fn hits(rule: &Rule, request: &Request) -> u64 {
 
 /// What a reservation is charged if the backend reports `used`.
 pub(super) fn settled(rule: &Rule, request: &Request, used: Option<u64>) -> u64 {
-    let estimate = hits(rule, request);
-    match &rule.cost {
+    let estimate = hits_of_item(rule, request);
+    let each = (0..request.items()).map(|item| used.map(|used| used + item));
+    each.map(|used| match &rule.cost {
         Some(price) => sum(price, request, used, estimate),
         None => used.unwrap_or(estimate),
-    }
+    })
+    .sum()
 }

@@ -183,6 +183,8 @@ impl Ideal {
                 Ruling::Overflows if rule.concurrency.is_none() => {
                     !rule.has_queue() || !self.accrues(check, Span::exactly(check.need(request)))?
                 }
+                // No release can make room for more slots than the limit.
+                Ruling::Overflows if Some(check.need(request)) > check.limit => true,
                 _ if rule.has_queue() => false,
                 _ if self.is_full_at(request.at, check) => true,
                 _ => {

@@ -5,7 +5,7 @@ use super::prices;
 use super::select::{select, Check};
 use super::{require, Hold, Ideal, Lease, Open, Outcome, Pacing, Skip, Verdict};
 use crate::drawn::policy::{Entry, Mode, Rule, EDGE, SITE};
-use crate::drawn::scenario::{Location, Member, Port, Request, Standing, Step};
+use crate::drawn::scenario::{Location, Member, Port, Request, Standing, Step, DENIED_LATER};
 
 /// The statuses for which nginx's location `error_page` redirects.
 pub(in crate::drawn) const INTERCEPTED: [u16; 2] = [401, 500];
@@ -270,10 +270,10 @@ impl Ideal {
             if ruling == Ruling::Overflows && !rule.is_dry_run() {
                 // Slots are confirmed, and queues joined, only if nothing else denies.
                 let is_later = rule.concurrency.is_some() || rule.has_queue();
-                let strikes = match is_later && denying.len() > 1 {
-                    true => Span::up_to(1),
-                    false => Span::exactly(1),
-                };
+                let mut strikes = Span::up_to(request.items());
+                if !is_later || denying.len() == 1 {
+                    strikes.least = 1;
+                }
                 self.strike(&request, check, strikes)?;
             }
         }
@@ -462,7 +462,7 @@ impl Ideal {
                 price.least = 0;
             }
             if is_other_call && (matches!(ending, Ending::HungUp) || !is_selected) {
-                self.counter_mut(check, &request.client).lingering += request.hits;
+                self.counter_mut(check, &request.client).lingering += request.all_hits();
             }
             let estimate = prices::hits(rule, request);
             if rule.reserve && price.contains(estimate) {
@@ -518,6 +518,11 @@ impl Ideal {
         }
         let held = open.holds.iter().map(|hold| hold.check.clone());
         outcome.checks.extend(held);
+        // A limit that denies later does not hide the upstream's status. spec: slt-16
+        let status = match (open.request.location, status) {
+            (Location::Accel, Some(DENIED_LATER)) => Some(200),
+            _ => status,
+        };
         let ending = status.map_or(Ending::HungUp, |status| Ending::Answered { status, cost });
         self.settle(&open, ending);
         Ok(())

@@ -32,9 +32,9 @@ impl Check {
         let rule = &self.rule;
         let is_charged_later = rule.charge.is_some() && !rule.reserve;
         if rule.concurrency.is_some() || is_charged_later && request.at == Member::Nginx {
-            1
+            request.items()
         } else if is_charged_later {
-            request.hits
+            request.all_hits()
         } else {
             super::prices::hits(rule, request)
         }
