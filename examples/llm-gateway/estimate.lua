@@ -195,11 +195,11 @@ local function input_tokens(request, bytes)
   return math.min(highest, CONTEXT_TOKENS), math.min(math.ceil(likely), CONTEXT_TOKENS)
 end
 
-local function count(request, name)
+local function count(request, name, least)
   local value = request[name]
   if value == nil then return nil end
-  if type(value) ~= "number" or value < 1 or value > MAX_COUNT or value % 1 ~= 0 then
-    refuse(400, name .. " must be a whole number from 1 to " .. MAX_COUNT .. ".")
+  if type(value) ~= "number" or value < least or value > MAX_COUNT or value % 1 ~= 0 then
+    refuse(400, name .. " must be a whole number from " .. least .. " to " .. MAX_COUNT .. ".")
   end
   return value
 end
@@ -236,10 +236,16 @@ local function with_field(body, name, value)
 end
 
 -- Returns the output limit of one choice, and a body that states it.
-local function limit_output(request, body, names)
-  local limit = 0
-  for _, name in ipairs(names) do limit = math.max(limit, count(request, name) or 0) end
-  if limit > 0 or #names == 0 then return limit, body end
+local function limit_output(request, body, path)
+  local names = OUTPUT_LIMITS[path]
+  -- Anthropic takes 0, to fill its prompt cache. Others might read that as no limit.
+  local least = path:find("^/v1/messages") and 0 or 1
+  local limit
+  for _, name in ipairs(names) do
+    local own = count(request, name, least)
+    if own then limit = math.max(limit or 0, own) end
+  end
+  if limit or #names == 0 then return limit or 0, body end
   return DEFAULT_OUTPUT_TOKENS, with_field(body, names[1], DEFAULT_OUTPUT_TOKENS)
 end
 
@@ -252,9 +258,9 @@ local function estimate(method, path, user, body)
     refuse(404, "POST to /v1/chat/completions, /v1/responses, /v1/messages or /v1/embeddings.")
   end
   local request = parse(body)
-  local limit, limited_body = limit_output(request, body, OUTPUT_LIMITS[path])
+  local limit, limited_body = limit_output(request, body, path)
   local input, likely_input = input_tokens(request, #body)
-  local choices = count(request, "n") or 1
+  local choices = count(request, "n", 1) or 1
   local result = {
     estimates = {
       max_input = input,

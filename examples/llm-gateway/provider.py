@@ -6,6 +6,7 @@ output limit. GET /bill lists each request's `x-user`, input tokens and output t
 
 The header `x-fault` makes it fail. A status such as `503` is not billed. These are billed in full:
 `stall` never answers, and `stall N`, `error N`, `end N` and `drop N` stop a stream after N events.
+`cut N` then sends an error without a newline.
 Only `error 0` is free. `fail N` ends a responses stream with `response.failed` and its usage.
 A chat stream with the option `continuous_usage_stats` has a running count beside each choice.
 """
@@ -139,7 +140,7 @@ def responses(request: Json, prompt: int) -> Answer:
 
 
 def messages(request: Json, prompt: int) -> Answer:
-    output = output_limit(request, "max_tokens")
+    output = 0 if request.get("max_tokens") == 0 else output_limit(request, "max_tokens")
     cached = prompt // 3 if "cache_control" in request else 0
     usage = {
         "input_tokens": prompt - 2 * cached,
@@ -250,6 +251,8 @@ class Provider(BaseHTTPRequestHandler):
             # A network splits events anywhere.
             self.send_chunk(text[: len(text) // 2])
             self.send_chunk(text[len(text) // 2 :])
+        if fault == "cut":
+            self.send_chunk(json.dumps(ERROR))
         if fault == "stall":
             self.rfile.read()
         elif fault == "drop":

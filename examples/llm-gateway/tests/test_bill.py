@@ -161,6 +161,18 @@ class InEnvoy(unittest.TestCase):
                     self.assertEqual(stream.get_final_text(), answer.content[0].text)
                 self.assert_pays_the_bill()
 
+    def test_a_request_that_only_fills_the_prompt_cache_pays_the_bill(self) -> None:
+        self.anthropic().messages.create(**ASK, max_tokens=0, cache_control={"type": "ephemeral"})
+        self.assertEqual(self.gateway.billed(self.user).output, 0)
+        self.assert_pays_the_bill()
+
+    def test_a_stream_s_last_line_needs_no_newline(self) -> None:
+        for path, body in BODIES.items():
+            with self.case(path):
+                response = self.send(path, {**body, "stream": True}, x_fault="cut 2").getresponse()
+                self.assertIn("error", json.loads(response.read().splitlines()[-1]))
+                self.assert_covers_the_bill()
+
     def test_the_sdks_retries_in_an_outage_are_free(self) -> None:
         with self.assertRaises(openai.InternalServerError):
             self.openai().chat.completions.create(**ASK, extra_headers={"x-fault": "503"})
