@@ -297,3 +297,13 @@ fn an_exact_slot_has_one_holder_through_reloads_that_move_the_lease() {
         },
     );
 }
+
+#[test]
+fn a_fast_stop_logs_the_reservations_whose_costs_it_loses() {
+    let backend = Backend::new();
+    let nginx = start_budget(&backend, PLANS);
+    let _running = ["/?k=a", "/?k=b"].map(|path| backend.open(nginx.port, path).unwrap());
+    signal_to(nginx.master_pid(), "TERM");
+    nginx.log_line("with 2 slots and reservations");
+    nginx.log_line("event=slots_abandoned");
+}

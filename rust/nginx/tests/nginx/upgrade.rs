@@ -18,16 +18,21 @@ fn member(own: u16, peers: &str) -> String {
 /// Starts the new instance beside the old one, and waits until only the new one takes requests. The
 /// old master keeps running. Returns the new master's pid.
 pub(crate) fn upgrade(nginx: &Nginx, meanwhile: impl FnOnce(u32)) -> u32 {
-    let old = nginx.workers();
-    signal_to(nginx.master_pid(), "USR2");
-    wait_for("the new master", || nginx.workers().len() > old.len());
-    let new_master = nginx.workers().into_iter().find(|pid| !old.contains(pid));
-    let new_master = new_master.expect("seen just now");
-    wait_for("its worker", || !children(new_master).is_empty());
+    let new_master = start_new_instance(nginx);
     meanwhile(new_master);
     signal_to(nginx.master_pid(), "WINCH");
     wait_for("the old worker's end", || nginx.workers() == [new_master]);
     new_master
+}
+
+/// Returns the new master's pid, once that has a worker.
+fn start_new_instance(nginx: &Nginx) -> u32 {
+    let old = nginx.workers();
+    signal_to(nginx.master_pid(), "USR2");
+    let is_new = |pid: &u32| !old.contains(pid) && !children(*pid).is_empty();
+    until("the new master", || {
+        nginx.workers().into_iter().find(is_new)
+    })
 }
 
 pub(crate) fn end(nginx: &Nginx, new_master: u32) {
@@ -68,12 +73,7 @@ fn an_instance_that_drains_frees_the_gossip_port_and_still_shares_its_hits() {
     let nginx = Nginx::start("daemon", &member(own, ""));
     wait_for("the socket", || nginx.log().contains("socket is bound"));
     let mut slow = nginx.slow_client("/?k=x");
-    let old = nginx.workers();
-    signal_to(nginx.master_pid(), "USR2");
-    let is_new = |pid: &u32| !old.contains(pid) && !children(*pid).is_empty();
-    let new_master = until("the new master", || {
-        nginx.workers().into_iter().find(is_new)
-    });
+    let new_master = start_new_instance(&nginx);
     signal_to(nginx.master_pid(), "WINCH");
     nginx.log_line("gracefully shutting down");
     wait_for("the port, and the old instance as a peer", || {
@@ -94,12 +94,7 @@ fn an_instance_that_ends_right_after_it_has_freed_the_port_still_shares_its_hits
     let nginx = Nginx::start("daemon", &member(own, ""));
     wait_for("the socket", || nginx.log().contains("socket is bound"));
     let mut slow = nginx.slow_client("/?k=x");
-    let old = nginx.workers();
-    signal_to(nginx.master_pid(), "USR2");
-    let is_new = |pid: &u32| !old.contains(pid) && !children(*pid).is_empty();
-    let new_master = until("the new master", || {
-        nginx.workers().into_iter().find(is_new)
-    });
+    let new_master = start_new_instance(&nginx);
     wait_for("both to hear each other", || {
         nginx.log().matches("peer up").count() >= 2
     });
@@ -113,16 +108,37 @@ fn an_instance_that_ends_right_after_it_has_freed_the_port_still_shares_its_hits
     end(&nginx, new_master);
 }
 
-#[test]
-fn counts_come_back_from_a_peer() {
+/// Also returns nginx's configuration.
+fn beside_gabiond(workers: &'static str) -> (Nginx, Gabiond, String) {
     let (own, other) = (udp_port(), udp_port());
     let limits = "- {name: a, domain: edge, rate: 100r/w, descriptors: [{key: k}]}\n";
     let gabiond = Gabiond::start(limits, other, own);
     let peers = format!("gabion_peers 127.0.0.1:{other};");
-    let nginx = Nginx::start("daemon", &member(own, &peers));
+    let config = member(own, &peers);
+    let nginx = Nginx::start(workers, &config);
     wait_for("the peer", || {
         nginx.state()["gossip"]["peers"][0]["up"] == true
     });
+    (nginx, gabiond, config)
+}
+
+// spec: slt-14
+#[test]
+fn a_graceful_stop_right_after_a_reload_passes_the_last_hit_on() {
+    let (nginx, gabiond, config) = beside_gabiond("1");
+    let mut slow = nginx.slow_client("/?k=x");
+    nginx.reload_while_busy(&config);
+    signal_to(nginx.master_pid(), "QUIT");
+    wait_for("the new worker's end", || nginx.workers().len() == 1);
+    slow.send_raw("Connection: close\r\n\r\n").expect("sent");
+    assert_eq!(slow.receive().expect("a response").status, 200);
+    drop(slow);
+    wait_for_remaining(99, || gabiond.hit(&[("k", "x")]).1);
+}
+
+#[test]
+fn counts_come_back_from_a_peer() {
+    let (nginx, gabiond, _) = beside_gabiond("daemon");
     assert_eq!(nginx.statuses("/?k=x", 60), [200; 60]);
     let left = wait_for_remaining(40, || gabiond.hit(&[("k", "x")]).1);
     // The old instance is gone before the new one gets a request.
