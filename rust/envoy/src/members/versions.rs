@@ -8,6 +8,7 @@ mod transition;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
+use gabion::internal::http::Field;
 use gabion::internal::{Footprint, RuleFiles};
 use gabion::proxy;
 
@@ -31,6 +32,8 @@ pub(super) struct Version {
     of_frame: u64,
     /// Whether its rules can change without a new filter.
     has_file: bool,
+    /// The attributes in its `bind`.
+    bound: BTreeSet<String>,
     /// See [`Version::refresh`].
     contents: Mutex<Arc<Contents>>,
     pub(super) admin: Option<Admin>,
@@ -39,12 +42,17 @@ pub(super) struct Version {
 /// What a `rules_file` can change.
 struct Contents {
     domains: BTreeSet<String>,
+    /// The attributes that its rules need a binding for.
+    reads: BTreeSet<String>,
     footprint: Arc<Footprint>,
 }
 
 impl Contents {
     fn of(config: &proxy::Config) -> Arc<Self> {
+        let reads = config.domains().flat_map(|(_, names)| names);
+        let reads = reads.filter(|name| Field::named(name).is_none());
         Arc::new(Contents {
+            reads: reads.cloned().collect(),
             domains: config.domains().map(|(name, _)| name.to_owned()).collect(),
             footprint: config.footprint(),
         })
@@ -62,6 +70,7 @@ impl Version {
             of_frame: config.frame_fingerprint,
             contents: Mutex::new(Contents::of(&config.member)),
             has_file: config.has_file,
+            bound: config.route.bind.keys().cloned().collect(),
             admin: config.admin.clone(),
         }
     }
@@ -101,6 +110,13 @@ impl Version {
     /// Whether the filter of either has the bindings and costs for the other's rules.
     fn is_interchangeable(&self, other: &Version) -> bool {
         self.of_frame == other.of_frame && self.has_domains_of(other)
+    }
+
+    /// An attribute that `other` reads, and that this one neither binds nor leaves to its routes.
+    fn lacks(&self, other: &Contents) -> Option<String> {
+        let own = self.contents();
+        let mut added = other.reads.difference(&own.reads);
+        added.find(|name| !self.bound.contains(*name)).cloned()
     }
 
     fn owner(&self) -> String {
@@ -147,6 +163,14 @@ pub(super) fn by_precedence(accepted: &[Entry]) -> (Vec<Entry>, usize) {
     ([reached, others].concat(), count)
 }
 
+fn declarations_of(all: impl Iterator<Item = Arc<Footprint>>) -> Footprint {
+    let mut declared = Footprint::default();
+    for own in all {
+        declared.declare(&own);
+    }
+    declared
+}
+
 /// The versions that make up a member's configuration.
 #[derive(Clone, Default)]
 pub(super) struct Selection {
@@ -158,6 +182,8 @@ pub(super) struct Selection {
     sharers: Vec<Arc<Version>>,
     /// Versions that contradict a declaration of those, and bring a domain that they lack.
     borrowers: Vec<Arc<Version>>,
+    /// Why some filter's policy does not apply as it is written.
+    disagreement: Option<String>,
 }
 
 impl Selection {
@@ -204,6 +230,7 @@ impl Selection {
             && self.settings() == other.settings()
             && self.frames_of_files() == other.frames_of_files()
             && self.borrowing_texts() == other.borrowing_texts()
+            && self.disagreement == other.disagreement
     }
 
     /// The texts that can refuse a change of a `rules_file`, and those that warn of one.
@@ -237,7 +264,7 @@ impl Selection {
     }
 
     /// Its version with which the filter of `version` can go on.
-    fn substitute_for(&self, version: &Version) -> Option<&Arc<Version>> {
+    pub(super) fn substitute_for(&self, version: &Version) -> Option<&Arc<Version>> {
         self.versions
             .iter()
             .find(|own| own.is_interchangeable(version))
@@ -263,6 +290,11 @@ impl Selection {
         all.all(|own| declared.declare(&own.footprint()))
     }
 
+    /// Its flags and derived attributes. The first of two that differ counts.
+    fn declarations(&self) -> Footprint {
+        declarations_of(self.versions.iter().map(|own| own.footprint()))
+    }
+
     /// Reads the versions as one configuration. Only the rule files that `files` lacks are opened.
     pub(super) fn read(&self, files: &mut RuleFiles) -> Result<proxy::Config, String> {
         let all = self.versions.iter().map(|version| version.read(files));
@@ -272,7 +304,7 @@ impl Selection {
         let mut all = all.into_iter();
         let first = all.next().ok_or("the member has no filter")?;
         let mut config = first.with_domains_of(all.collect())?;
-        for why in faults {
+        for why in self.disagreement.iter().cloned().chain(faults) {
             config.refuse_part(why);
         }
         for why in self.sharers.iter().filter_map(|own| own.read(files).err()) {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use gabion::internal::RuleFiles;
 use gabion::proxy::Config;
 
-use super::{Selection, Version};
+use super::{borrowers, declarations_of, Selection, Version};
 use crate::members::Entry;
 
 /// What a new filter finds.
@@ -19,6 +19,8 @@ pub(in crate::members) struct Arrival {
     /// Envoy can apply several updates before it runs any event. So only at a start is it certain
     /// that two filters with one domain are meant to run together.
     pub(in crate::members) is_starting: bool,
+    /// Whether it can go on with the rules that its domains have now.
+    pub(in crate::members) can_wait: bool,
 }
 
 /// Rejects a version that cannot share a member with the others.
@@ -26,6 +28,7 @@ pub(in crate::members) fn check(new: &Arc<Version>, arrival: &Arrival) -> Result
     let &Arrival {
         ref others,
         is_starting,
+        ..
     } = arrival;
     if others.is_empty() {
         return Ok(());
@@ -55,11 +58,12 @@ fn together<'v>(new: &'v Arc<Version>, others: impl Iterator<Item = &'v Entry>) 
 }
 
 /// Flags and derived attributes must agree within an update, and between owners. Other filters may
-/// yet follow.
+/// yet follow, if this one can limit meanwhile: by its old rules, or with their declarations.
 fn check_declarations(new: &Arc<Version>, arrival: &Arrival) -> Result<(), String> {
     let &Arrival {
         ref others,
         is_starting,
+        can_wait,
     } = arrival;
     let mut recent = others.iter().filter(|other| !other.is_accepted);
     let is_one_update =
@@ -67,22 +71,50 @@ fn check_declarations(new: &Arc<Version>, arrival: &Arrival) -> Result<(), Strin
     let binding = others.iter().filter(|other| {
         (is_one_update && !other.is_accepted) || is_foreign(other, new, is_starting)
     });
-    let selection = together(new, binding);
-    if selection.agrees() {
+    let advice = "Make the declarations the same, or give one a new name";
+    check_against(new, &contradicted(new, binding)).map_err(|why| format!("{why}. {advice}"))?;
+    if can_wait {
         return Ok(());
     }
-    for other in &selection.versions[1..] {
-        let pair = Selection::of([new, other]);
-        if !pair.agrees() {
-            // Reading them finds the reason, or that a rules_file has changed since.
-            pair.read(&mut RuleFiles::new()).map_err(|why| {
-                format!(
-                    "{why} (domains {:?} and {:?}). Make the declarations the same, or give one \
-                     a new name",
-                    new.contents().domains,
-                    other.contents().domains
-                )
-            })?;
+    let earlier = contradicted(new, others.iter());
+    if earlier.is_empty() {
+        return Ok(());
+    }
+    let lender = declarations_of(earlier.iter().map(|own| own.footprint()));
+    let Err(obstacle) = borrowers::read(new, &lender, &mut RuleFiles::new()) else {
+        return Ok(());
+    };
+    check_against(new, &earlier).map_err(|why| {
+        format!(
+            "{why}. This filter could not limit until the others follow: {obstacle}. Give the \
+             changed declaration a new name"
+        )
+    })
+}
+
+/// The versions of `others` whose declarations differed from those of `new` when last read.
+fn contradicted<'v>(
+    new: &'v Arc<Version>,
+    others: impl Iterator<Item = &'v Entry>,
+) -> Vec<Arc<Version>> {
+    let selection = together(new, others);
+    if selection.agrees() {
+        return Vec::new();
+    }
+    let all = selection.versions.into_iter().skip(1);
+    all.filter(|other| !Selection::of([new, other]).agrees())
+        .collect()
+}
+
+/// Reading them finds the reason, or that a `rules_file` has changed since.
+fn check_against(new: &Arc<Version>, others: &[Arc<Version>]) -> Result<(), String> {
+    for other in others {
+        if let Err(why) = Selection::of([new, other]).read(&mut RuleFiles::new()) {
+            let (own, other) = (new.contents(), other.contents());
+            return Err(format!(
+                "{why} (domains {:?} and {:?})",
+                own.domains, other.domains
+            ));
         }
     }
     Ok(())

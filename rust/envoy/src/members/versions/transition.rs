@@ -3,7 +3,7 @@
 //! A member has one declaration of each flag and derived attribute. So the domains that share one
 //! move on together, or stay behind together. One that has no rules to stay with borrows it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use gabion::internal::RuleFiles;
@@ -63,10 +63,25 @@ impl Transition {
                         and a changed filter keeps its old rules if it can. If the difference \
                         stays, Envoy will reject a listener at its next start";
             tracing::warn!(event = "filters_disagree", name, "{why}. {text}");
-        } else if !reconciled.borrowers.is_empty() {
+            reconciled.disagreement = Some(format!("{why}. {text}"));
+        } else if !reconciled.borrowers.is_empty() && self.binds_for_newest() {
             return self.newest;
         }
         reconciled
+    }
+
+    /// Whether each filter that may still serve has the attributes for its domains' newest rules.
+    fn binds_for_newest(&self) -> bool {
+        let mut by_domain = BTreeMap::new();
+        for contents in self.newest.versions.iter().rev().map(|own| own.contents()) {
+            let domains = contents.domains.iter().cloned();
+            by_domain.extend(domains.map(|domain| (domain, Arc::clone(&contents))));
+        }
+        self.by_precedence.versions.iter().all(|own| {
+            let contents = own.contents();
+            let mut newest = contents.domains.iter().filter_map(|own| by_domain.get(own));
+            newest.all(|newest| own.lacks(newest).is_none())
+        })
     }
 
     /// Gives some domains a newer or an older version than their filters have, so that all agree.
@@ -76,22 +91,33 @@ impl Transition {
         for others in [&self.newest, applied] {
             candidates.extend(serving.iter().filter_map(|own| others.substitute_for(own)));
         }
+        let in_force = applied.declarations();
         // A domain that would lose its rules goes first, which can hold back others in turn.
-        let mut pinned: Vec<&Arc<Version>> = Vec::new();
+        // Those that can stay with the declarations in force come before those that cannot.
+        let mut staying: Vec<&Arc<Version>> = Vec::new();
+        let mut changing = Vec::new();
         loop {
-            let selection = Selection::of_agreeing(pinned.iter().chain(&candidates).copied());
-            let known = pinned.len();
+            let pinned = staying.iter().chain(&changing);
+            let selection = Selection::of_agreeing(pinned.chain(&candidates).copied());
+            let declared = selection.declarations();
+            let known = staying.len() + changing.len();
             for own in self.left_out_of(&selection) {
-                let kept = applied.substitute_for(own).unwrap_or(own);
+                let footprint = own.footprint();
+                let lost = footprint.differences(&declared);
+                let changed = footprint.differences(&in_force);
+                let is_incumbent = !lost.iter().any(|name| changed.contains(name));
+                let (pinned, kept) = match applied.substitute_for(own) {
+                    _ if is_incumbent => (&mut staying, own),
+                    Some(earlier) => (&mut staying, earlier),
+                    None => (&mut changing, own),
+                };
                 if !pinned.iter().any(|other| Arc::ptr_eq(other, kept)) {
                     pinned.push(kept);
                 }
             }
-            if pinned.len() == known {
+            if staying.len() + changing.len() == known {
                 return selection;
             }
-            // A newcomer never takes a declaration from a domain that runs with it.
-            pinned.sort_by_key(|own| applied.substitute_for(own).is_none());
         }
     }
 

@@ -269,19 +269,19 @@ impl Config {
         warnings
     }
 
-    /// Takes the flags and derived attributes of `others` in place of its own of the same names.
-    /// Returns the names that differed.
+    /// Takes the flags and derived attributes of `lender` in place of its own of the same names.
     ///
     /// # Errors
     /// Its rules cannot run with them. It must then be dropped.
     ///
     /// Unstable.
     #[doc(hidden)]
-    pub fn borrow_from(&mut self, others: &[Self]) -> Result<Vec<String>, String> {
-        let names = borrowing::borrow(&mut self.policy, others.iter().map(|own| &own.policy))?;
+    pub fn borrow_from(&mut self, lender: &Footprint) -> Result<(), String> {
+        borrowing::borrow(&mut self.policy, &lender.declarations)?;
         self.needs = needs(&self.policy).into();
-        self.check().map_err(|why| why.to_string())?;
-        Ok(names)
+        let (rules, setup) = self.check().map_err(|why| why.to_string())?;
+        self.footprint = Footprint::new(&self.policy, &rules.table, &setup);
+        Ok(())
     }
 
     /// Adds each domain that it lacks, from the first of `older` that has it.

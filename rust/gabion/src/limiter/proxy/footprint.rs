@@ -15,7 +15,7 @@ use crate::runtime::{Counters, Setup};
 #[derive(Default)]
 pub struct Footprint {
     /// Its flags and derived attributes.
-    declarations: Policy,
+    pub(super) declarations: Policy,
     /// The counters of each domain.
     counters: BTreeMap<String, Vec<SubSpec>>,
     /// The names of its raw attributes.
@@ -52,6 +52,22 @@ impl Footprint {
             self.declarations = all;
         }
         agrees
+    }
+
+    /// The names of the flags and derived attributes that `other` has in another form.
+    pub fn differences(&self, other: &Footprint) -> Vec<String> {
+        let (own, other) = (&self.declarations, &other.declarations);
+        let flags = own.flags.iter().filter(|flag| {
+            let mut namesakes = other.flags.iter().filter(|each| each.name == flag.name);
+            namesakes.any(|each| !config::is_same_flag(each, flag))
+        });
+        let attributes = own.attributes.iter().filter(|attribute| {
+            let mut all = other.attributes.iter();
+            all.any(|each| each.name == attribute.name && each.derivation != attribute.derivation)
+        });
+        let names = flags.map(|flag| &flag.name);
+        let names = names.chain(attributes.map(|attribute| &attribute.name));
+        names.cloned().collect()
     }
 
     /// Whether it leaves room for the domains of `older` that it lacks.

@@ -68,8 +68,13 @@ fn a_change_on_one_listener_waits_for_the_other_and_holds_back_nobody_else() {
     let limits = || [a, b, c].map(|at| limit(at, 0));
     assert_eq!(limits(), [10, 10, 5]);
 
+    // Its old rules and the earlier lookup would both lack their attribute.
+    update([policy(20).replace("user", "org"), policy(10), unrelated(5)]);
+    proxy.wait_for_stat("lds.update_rejected", 1);
+
     update([policy(20), policy(10), unrelated(5)]);
     proxy.envoy.process.log_line("filters_disagree");
+    proxy.envoy.process.log_line("reload_refused");
     assert_eq!(limits(), [10, 10, 5]);
 
     update([
@@ -121,17 +126,21 @@ fn a_filter_without_rules_to_keep_borrows_the_declaration_and_reports_that() {
     update(&[policy(10), policy(20).replace("limit_from: quota, ", "")]);
     wait_for("b's own rate", || limit(b, 0) == 1000);
     assert_eq!(limit(a, 0), 10);
+    update(&[policy(10), policy(20)]);
+    wait_for("b's lookup", || limit(b, 0) == 10);
 
-    // Its user would derive from a's quota, and that from the user.
-    let from_org = policy(20).replace("from: user", "from: org").replace(
-        "attributes: {",
-        "attributes: {user: {lookup: {from: quota, values: {'20': ann}}}, ",
-    );
-    update(&[policy(10), from_org.replace("{user: {h", "{org: {h")]);
-    wait_for("the report", || {
-        wire::ask(b, "GET /", &[]).unwrap();
-        log.log().contains("the rules of b are off")
-    });
+    // The declaration stays with a, whatever else that changes.
+    let own_rate = |rate| policy(10).replace("1000r/d, limit_from: quota", rate);
+    for (of_a, expected) in [
+        (own_rate("70r/d"), 70),
+        (own_rate("60r/d"), 60),
+        (format!("reject_status: 503\n{}", policy(10)), 10),
+    ] {
+        update(&[of_a, policy(20)]);
+        wait_for("a's change", || {
+            [limit(b, 0), limit(a, 0)] == [10, expected]
+        });
+    }
 
     update(&[policy(20), policy(20)]);
     wait_for("the agreement", || limit(a, 0) == 20);

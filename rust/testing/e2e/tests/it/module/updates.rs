@@ -1,6 +1,7 @@
 //! Drawn updates of a gateway whose teams share a flag and a lookup.
 //!
-//! Envoy could start with each of them. So it must accept each, and then limit as after a start.
+//! Envoy must accept each of them, and then limit as after a start. The lookup keeps its input,
+//! since a filter could not limit with an earlier one that it no longer binds.
 
 use std::net::SocketAddr;
 
@@ -18,7 +19,7 @@ const TEAMS_MAX: usize = 3;
 
 #[derive(Debug)]
 struct Gateway {
-    /// The attribute that every team binds, and that the lookup reads.
+    /// The attribute that every team counts by.
     attribute: &'static str,
     quota: u64,
     is_flag_on: bool,
@@ -32,9 +33,10 @@ impl Gateway {
         let flag = if self.is_flag_on { "on" } else { "off" };
         let rule = format!("domain: edge, match: request, descriptors: [{{key: {attribute}}}]");
         format!(
-            "response_headers: always\nbind: {{{attribute}: {{header: x-user}}}}\n\
+            "response_headers: always\n\
+             bind: {{user: {{header: x-user}}, {attribute}: {{header: x-user}}}}\n\
              flags: {{f: {{default: '{flag}'}}}}\n\
-             attributes: {{quota: {{lookup: {{from: {attribute}, values: {{ann: {quota}}}}}}}}}\n\
+             attributes: {{quota: {{lookup: {{from: user, values: {{ann: {quota}}}}}}}}}\n\
              limits:\n- {{name: shared, {rule}, rate: 1r/d, limit_from: quota, if_flag: f}}\n\
              - {{name: own, {rule}, rate: {own_limit}r/d, unless_flag: f}}"
         )
@@ -55,7 +57,7 @@ impl Gateway {
             let teams = &mut self.listeners[random.below(2)];
             let number = 1_000 + random.word() % 9_000;
             match random.below(6) {
-                0 => self.attribute = ["user", "account", "key"][random.below(3)],
+                0 => self.attribute = ["org", "account", "key"][random.below(3)],
                 1 => self.quota = number,
                 2 => self.is_flag_on = !self.is_flag_on,
                 3 if teams.len() < TEAMS_MAX => teams.push(number),
@@ -81,7 +83,7 @@ impl Gateway {
 }
 
 #[test]
-fn every_update_that_could_be_started_with_is_accepted_and_applies() {
+fn every_drawn_update_is_accepted_and_applies() {
     let backend = Backend::start();
     let dir = Scratch::new();
     let addresses = [(); 2].map(|()| port::reserve().unwrap());
@@ -89,7 +91,7 @@ fn every_update_that_could_be_started_with_is_accepted_and_applies() {
         publish(&dir, &[0, 1].map(|at| gateway.listener(at, addresses[at])));
     };
     let mut gateway = Gateway {
-        attribute: "user",
+        attribute: "org",
         quota: 500,
         is_flag_on: true,
         listeners: [vec![600], vec![700, 800]],
