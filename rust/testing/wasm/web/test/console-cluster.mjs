@@ -4,7 +4,7 @@ import { spawn } from 'node:child_process';
 import { createSocket } from 'node:dgram';
 import { once } from 'node:events';
 import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
-import { createServer } from 'node:net';
+import { connect, createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
@@ -17,11 +17,18 @@ export async function udpPort() {
   return port;
 }
 
-async function tcpPort() {
+/** A connection keeps the port until the test ends, so only a server that asks for it gets it. */
+async function tcpPort(t) {
   const server = createServer().listen(0, '127.0.0.1');
   await once(server, 'listening');
   const { port } = server.address();
-  await once(server.close(), 'close');
+  const client = connect(port, '127.0.0.1');
+  const [holder] = await once(server, 'connection');
+  server.close();
+  t.after(() => {
+    client.destroy();
+    holder.destroy();
+  });
   return port;
 }
 
@@ -37,7 +44,7 @@ export async function startNginx(t, http, limit, token) {
   const { GABION_MODULE, NGINX_BINARY = 'nginx' } = process.env;
   const folder = mkdtempSync(join(tmpdir(), 'gabion-console-nginx-'));
   chmodSync(folder, 0o755);
-  const port = await tcpPort();
+  const port = await tcpPort(t);
   const paths = ['client_body', 'proxy', 'fastcgi', 'uwsgi', 'scgi'];
   writeFileSync(join(folder, 'token'), token, { mode: 0o600 });
   writeFileSync(
