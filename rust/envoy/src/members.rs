@@ -75,10 +75,15 @@ impl Hosted {
 
     fn arrival(&self, version: &Version, is_change: bool) -> Arrival {
         let oldest = self.filters.values().next();
+        let can_wait = !is_change || self.applied.substitute_for(version).is_some();
         Arrival {
             others: self.rivals(is_change),
             is_starting: oldest.is_none_or(|entry| !entry.is_accepted),
-            can_wait: !is_change || self.applied.substitute_for(version).is_some(),
+            to_run_beside: if can_wait {
+                None
+            } else {
+                Some(self.applied.clone())
+            },
         }
     }
 }

@@ -300,12 +300,12 @@ impl Selection {
         let all = self.versions.iter().map(|version| version.read(files));
         let mut all = all.collect::<Result<Vec<_>, _>>()?;
         conflicts::check_added_domains(&self.versions, &all)?;
-        let faults = borrowers::add(&self.borrowers, &mut all, files);
+        borrowers::add(&self.borrowers, &mut all, files)?;
         let mut all = all.into_iter();
         let first = all.next().ok_or("the member has no filter")?;
         let mut config = first.with_domains_of(all.collect())?;
-        for why in self.disagreement.iter().cloned().chain(faults) {
-            config.refuse_part(why);
+        if let Some(why) = &self.disagreement {
+            config.refuse_part(why.clone());
         }
         for why in self.sharers.iter().filter_map(|own| own.read(files).err()) {
             config.notices.push(format!(

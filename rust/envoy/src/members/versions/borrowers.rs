@@ -23,35 +23,39 @@ pub(super) fn read(
     }
 }
 
-/// Adds each of `borrowers` to `configs`, with the declarations that are already there. Returns what
-/// does not apply as written.
+/// Adds each of `borrowers` to `configs`, with the declarations that are already there.
 pub(super) fn add(
     borrowers: &[Arc<Version>],
     configs: &mut Vec<Config>,
     files: &mut RuleFiles,
-) -> Vec<String> {
-    let mut faults = Vec::new();
-    if borrowers.is_empty() {
-        return faults;
-    }
-    let mut lender = declarations_of(configs.iter().map(Config::footprint));
+) -> Result<(), String> {
     for version in borrowers {
+        let lender = declarations_of(configs.iter().map(Config::footprint));
+        configs.push(read(version, &lender, files)?);
+    }
+    Ok(())
+}
+
+/// Keeps the `candidates` that can run with the declarations of `lender`. Returns what becomes of
+/// each.
+pub(super) fn sift(
+    candidates: &mut Vec<Arc<Version>>,
+    mut lender: Footprint,
+    files: &mut RuleFiles,
+) -> Vec<String> {
+    let mut fates = Vec::new();
+    candidates.retain(|version| {
         let domains = Vec::from_iter(version.contents().domains.iter().cloned()).join(", ");
         let names = version.footprint().differences(&lender).join(", ");
-        match read(version, &lender, files) {
+        let borrowed = read(version, &lender, files);
+        fates.push(match &borrowed {
             Ok(config) => {
                 lender.declare(&config.footprint());
-                configs.push(config);
-                faults.push(format!(
-                    "the rules of {domains} read another filter's declaration of {names}, until \
-                     all agree"
-                ));
+                format!("The rules of {domains} read another filter's declaration of {names}")
             }
-            Err(why) => faults.push(format!(
-                "the rules of {domains} are off, since they cannot run with the declarations of \
-                 the other filters: {why}"
-            )),
-        }
-    }
-    faults
+            Err(why) => format!("The rules of {domains} are off, since they cannot run: {why}"),
+        });
+        borrowed.is_ok()
+    });
+    fates
 }

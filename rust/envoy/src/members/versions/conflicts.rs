@@ -19,8 +19,8 @@ pub(in crate::members) struct Arrival {
     /// Envoy can apply several updates before it runs any event. So only at a start is it certain
     /// that two filters with one domain are meant to run together.
     pub(in crate::members) is_starting: bool,
-    /// Whether it can go on with the rules that its domains have now.
-    pub(in crate::members) can_wait: bool,
+    /// What the member runs, unless the filter can go on with its domains' rules there.
+    pub(in crate::members) to_run_beside: Option<Selection>,
 }
 
 /// Rejects a version that cannot share a member with the others.
@@ -63,7 +63,7 @@ fn check_declarations(new: &Arc<Version>, arrival: &Arrival) -> Result<(), Strin
     let &Arrival {
         ref others,
         is_starting,
-        can_wait,
+        ..
     } = arrival;
     let mut recent = others.iter().filter(|other| !other.is_accepted);
     let is_one_update =
@@ -73,10 +73,34 @@ fn check_declarations(new: &Arc<Version>, arrival: &Arrival) -> Result<(), Strin
     });
     let advice = "Make the declarations the same, or give one a new name";
     check_against(new, &contradicted(new, binding)).map_err(|why| format!("{why}. {advice}"))?;
-    if can_wait {
+    match &arrival.to_run_beside {
+        Some(applied) => check_borrowing(new, applied, others),
+        None => Ok(()),
+    }
+}
+
+/// A filter that departs from a declaration in force must be able to run with it, and with any that
+/// may take its place.
+fn check_borrowing(
+    new: &Arc<Version>,
+    applied: &Selection,
+    others: &[Entry],
+) -> Result<(), String> {
+    if applied
+        .declarations()
+        .differences(&new.footprint())
+        .is_empty()
+    {
         return Ok(());
     }
-    let earlier = contradicted(new, others.iter());
+    // A filter's successor may never serve. Only one that is interchangeable applies before then.
+    let newest = together(new, others.iter());
+    let staying = applied.versions.iter().filter(|own| {
+        let is_replaced = own.contents().domains.is_subset(&new.contents().domains);
+        !is_replaced && newest.substitute_for(own).is_none() && !agree(new, own)
+    });
+    let mut earlier = Vec::from_iter(staying.cloned());
+    earlier.extend(contradicted(new, others.iter()));
     if earlier.is_empty() {
         return Ok(());
     }
@@ -92,6 +116,10 @@ fn check_declarations(new: &Arc<Version>, arrival: &Arrival) -> Result<(), Strin
     })
 }
 
+fn agree(one: &Arc<Version>, other: &Arc<Version>) -> bool {
+    Selection::of([one, other]).agrees()
+}
+
 /// The versions of `others` whose declarations differed from those of `new` when last read.
 fn contradicted<'v>(
     new: &'v Arc<Version>,
@@ -102,8 +130,7 @@ fn contradicted<'v>(
         return Vec::new();
     }
     let all = selection.versions.into_iter().skip(1);
-    all.filter(|other| !Selection::of([new, other]).agrees())
-        .collect()
+    all.filter(|other| !agree(new, other)).collect()
 }
 
 /// Reading them finds the reason, or that a `rules_file` has changed since.

@@ -8,8 +8,12 @@ use std::sync::Arc;
 
 use gabion::internal::RuleFiles;
 
-use super::{Selection, Version};
+use super::{borrowers, Selection, Version};
 use crate::members::Entry;
+
+const WHILE_THEY_DIFFER: &str = "The earlier declaration applies until the others agree or have \
+    drained, and a changed filter keeps its old rules if it can. If the difference stays, Envoy \
+    will reject a listener at its next start";
 
 /// What a member's filters call for. The two are alike once every new filter has had a request.
 #[derive(Clone, Default)]
@@ -58,16 +62,30 @@ impl Transition {
         }
         let mut reconciled = self.reconcile(applied);
         reconciled.borrowers = self.left_out_of(&reconciled).into_iter().cloned().collect();
-        if !self.newest.agrees() {
-            let text = "The earlier declaration applies until the others agree or have drained, \
-                        and a changed filter keeps its old rules if it can. If the difference \
-                        stays, Envoy will reject a listener at its next start";
-            tracing::warn!(event = "filters_disagree", name, "{why}. {text}");
-            reconciled.disagreement = Some(format!("{why}. {text}"));
-        } else if !reconciled.borrowers.is_empty() && self.binds_for_newest() {
-            return self.newest;
+        let is_behind = !reconciled.borrowers.is_empty() || self.holds_back_any(&reconciled);
+        if self.newest.agrees() {
+            if !is_behind {
+                return reconciled;
+            }
+            if self.binds_for_newest() {
+                return self.newest;
+            }
         }
+        let lender = reconciled.declarations();
+        let fates = borrowers::sift(&mut reconciled.borrowers, lender, &mut files);
+        let text = [vec![why], fates, vec![WHILE_THEY_DIFFER.into()]]
+            .concat()
+            .join(". ");
+        tracing::warn!(event = "filters_disagree", name, "{text}");
+        reconciled.disagreement = Some(text);
         reconciled
+    }
+
+    /// Whether `selection` has rules that no filter calls for any more.
+    fn holds_back_any(&self, selection: &Selection) -> bool {
+        let is_wanted =
+            |own: &Version| self.by_precedence.has_rules_of(own) || self.newest.has_rules_of(own);
+        !selection.versions.iter().all(|own| is_wanted(own))
     }
 
     /// Whether each filter that may still serve has the attributes for its domains' newest rules.

@@ -7,7 +7,7 @@ use gabion_testkit::wait::{until, wait_for};
 use gabion_testkit::{port, Scratch};
 
 use crate::module::listeners::{draining_for, following, gateway_of, named, publish};
-use crate::module::proxy::{plain_listener, Backend};
+use crate::module::proxy::{plain_listener, Backend, Proxy};
 
 fn policy(quota: u64) -> String {
     format!(
@@ -119,7 +119,7 @@ fn a_filter_without_rules_to_keep_borrows_the_declaration_and_reports_that() {
 
     update(&[policy(10), policy(20)]);
     let refusal = log.log_line("reload_refused");
-    assert!(refusal.contains("the rules of b read another filter's declaration of f, quota"));
+    assert!(refusal.contains("The rules of b read another filter's declaration of f, quota"));
     assert_eq!([limit(b, 0), limit(a, 0)], [10, 10]);
 
     // Its rules go on changing.
@@ -145,6 +145,82 @@ fn a_filter_without_rules_to_keep_borrows_the_declaration_and_reports_that() {
     update(&[policy(20), policy(20)]);
     wait_for("the agreement", || limit(a, 0) == 20);
     assert_eq!(limit(b, 0), 20);
+}
+
+/// Starts Envoy with two teams that have a listener each, and returns their addresses.
+fn two_teams(dir: &Scratch, backend: &Backend, policies: [&str; 2]) -> (Proxy, [SocketAddr; 2]) {
+    let addresses = [(); 2].map(|()| port::reserve().unwrap());
+    update_teams(dir, addresses, policies);
+    (draining_for("3600", backend, dir), addresses)
+}
+
+fn update_teams(dir: &Scratch, addresses: [SocketAddr; 2], policies: [&str; 2]) {
+    let teams = ["a", "b"].into_iter().zip(addresses).zip(policies);
+    let listeners = teams
+        .map(|((name, at), policy)| named(name, plain_listener(at, &policy.replace("edge", name))));
+    publish(dir, &Vec::from_iter(listeners));
+}
+
+#[test]
+fn an_idle_team_holds_back_no_change_that_its_old_filter_can_run() {
+    let (backend, dir) = (Backend::start(), Scratch::new());
+    let (_proxy, [a, b]) = two_teams(&dir, &backend, [&policy(10), &policy(10)]);
+    assert_eq!([a, b].map(|at| limit(at, 0)), [10, 10]);
+    let of_b = format!("reject_status: 503\n{}", policy(20));
+    update_teams(&dir, [a, b], [&policy(20), &of_b]);
+    wait_for("a's change", || limit(a, 0) == 20);
+}
+
+#[test]
+fn a_filter_must_be_able_to_run_with_the_declaration_in_force_and_no_other() {
+    let (backend, dir) = (Backend::start(), Scratch::new());
+    let (proxy, [a, b]) = two_teams(&dir, &backend, [&policy(10), &policy(10)]);
+    let limits = || [b, a].map(|at| limit(at, 0));
+    assert_eq!(limits(), [10, 10]);
+
+    // a's new filter may never serve, and b's lacks the input of the lookup that a's old one has.
+    let by_org = policy(20).replace("user", "org").replace("x-org", "x-user");
+    let with_both = by_org.replace("bind: {", "bind: {user: {header: x-user}, ");
+    update_teams(&dir, [a, b], [&with_both, &by_org]);
+    proxy.wait_for_stat("lds.update_rejected", 1);
+    wait_for("a's filter", || {
+        limits() == [10, 10] && proxy.envoy.process.log().contains("rules of a read")
+    });
+
+    // b lacks the input of a's lookup, which is not in force.
+    let of_b = policy(10).replace("1000r/d, limit_from: quota", "70r/d");
+    update_teams(
+        &dir,
+        [a, b],
+        [&with_both, &format!("reject_status: 503\n{of_b}")],
+    );
+    wait_for("b's change", || limits() == [70, 10]);
+}
+
+#[test]
+fn an_edit_that_cannot_run_with_a_borrowed_lookup_is_refused() {
+    let rules = |value: &str, options: &str| {
+        format!(
+            "attributes: {{plan: {{lookup: {{from: method, values: {{GET: {value}}}}}}}}}\n\
+             limits: [{{name: r, domain: edge, match: request, descriptors: [{{key: method}}], \
+             {options}}}]"
+        )
+    };
+    let (backend, dir) = (Backend::start(), Scratch::new());
+    let with_headers = |yaml: &str| format!("response_headers: always\n{yaml}");
+    let of_a = with_headers(&rules("gold", "rate: 10r/d"));
+    let (proxy, [a, b]) = two_teams(&dir, &backend, [&of_a, &of_a]);
+    assert_eq!([a, b].map(|at| limit(at, 0)), [10, 10]);
+    let file = dir.file("b", &rules("50", "rate: 20r/d").replace("edge", "b"));
+    let of_b = with_headers(&format!("domain: b\nrules_file: '{}'", file.display()));
+    update_teams(&dir, [a, b], [&of_a, &of_b]);
+    wait_for("b's file", || limit(b, 0) == 20);
+    dir.replace(
+        "b",
+        &rules("50", "rate: 30r/d, limit_from: plan").replace("edge", "b"),
+    );
+    wait_for("the refusal", || proxy.envoy.process.log().contains("gold"));
+    assert_eq!([a, b].map(|at| limit(at, 0)), [10, 20]);
 }
 
 #[test]
