@@ -110,8 +110,8 @@ impl Filter {
         let name = if name.is_empty() { "gabion" } else { name };
         let mut files = RuleFiles::new();
         let config = Config::parse(name, text, &mut files)?;
+        let version = Arc::new(Version::new(name, text, &config, &files));
         let last_good = LastGood::new(files);
-        let version = Arc::new(Version::new(name, text, &config));
         let is_change = with_hosted(name, |hosted| !hosted.applied.has(&version));
         let (arrival, mut member) = with_hosted(name, |hosted| {
             hosted.changed_at = None;

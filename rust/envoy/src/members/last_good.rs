@@ -75,7 +75,7 @@ impl LastGood {
         if files == *good && !is_new {
             return Err(fault);
         }
-        if let Ok(mut config) = selection.read(&mut files) {
+        if let Ok(mut config) = selection.read_or_keep(&mut files) {
             config.refuse_part(format!(
                 "{fault}; that file keeps its last good rules, and the other changes apply"
             ));
@@ -92,7 +92,7 @@ fn usable(selection: &Selection, good: &RuleFiles) -> RuleFiles {
     changes.retain(|path, text| good.get(path) != Some(text));
     let mut all = good.clone();
     all.extend(changes.clone());
-    if changes.is_empty() || selection.read(&mut all).is_ok() {
+    if changes.is_empty() || selection.read_or_keep(&mut all).is_ok() {
         return all;
     }
     // Files that are valid by themselves can still conflict.
@@ -100,7 +100,7 @@ fn usable(selection: &Selection, good: &RuleFiles) -> RuleFiles {
     for (path, text) in changes {
         let mut tried = files.clone();
         tried.insert(path, text);
-        if selection.read(&mut tried).is_ok() {
+        if selection.read_or_keep(&mut tried).is_ok() {
             files = tried;
         }
     }

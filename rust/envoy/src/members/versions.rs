@@ -42,25 +42,33 @@ pub(super) struct Version {
 /// What a `rules_file` can change.
 struct Contents {
     domains: BTreeSet<String>,
-    /// The attributes that its rules need a binding for.
+    /// The raw attributes of its rules.
     reads: BTreeSet<String>,
     footprint: Arc<Footprint>,
+    /// The texts that it was read from.
+    files: RuleFiles,
 }
 
 impl Contents {
-    fn of(config: &proxy::Config) -> Arc<Self> {
+    fn of(config: &proxy::Config, files: &RuleFiles) -> Arc<Self> {
+        let own = config
+            .watched
+            .iter()
+            .filter_map(|path| files.get_key_value(path));
         let reads = config.domains().flat_map(|(_, names)| names);
-        let reads = reads.filter(|name| Field::named(name).is_none());
         Arc::new(Contents {
             reads: reads.cloned().collect(),
             domains: config.domains().map(|(name, _)| name.to_owned()).collect(),
             footprint: config.footprint(),
+            files: own
+                .map(|(path, text)| (path.clone(), text.clone()))
+                .collect(),
         })
     }
 }
 
 impl Version {
-    pub(super) fn new(name: &str, text: &[u8], config: &Config) -> Self {
+    pub(super) fn new(name: &str, text: &[u8], config: &Config, files: &RuleFiles) -> Self {
         Version {
             name: name.to_owned(),
             text: text.to_vec(),
@@ -68,7 +76,7 @@ impl Version {
             fingerprint: config.fingerprint,
             of_settings: config.settings_fingerprint,
             of_frame: config.frame_fingerprint,
-            contents: Mutex::new(Contents::of(&config.member)),
+            contents: Mutex::new(Contents::of(&config.member, files)),
             has_file: config.has_file,
             bound: config.route.bind.keys().cloned().collect(),
             admin: config.admin.clone(),
@@ -89,7 +97,7 @@ impl Version {
             return;
         }
         if let Ok(config) = self.read(files) {
-            *lock(&self.contents) = Contents::of(&config);
+            *lock(&self.contents) = Contents::of(&config, files);
         }
     }
 
@@ -112,11 +120,13 @@ impl Version {
         self.of_frame == other.of_frame && self.has_domains_of(other)
     }
 
-    /// An attribute that `other` reads, and that this one neither binds nor leaves to its routes.
-    fn lacks(&self, other: &Contents) -> Option<String> {
+    /// One of these raw attributes that it neither binds nor leaves to its routes.
+    fn lacks(&self, attributes: &BTreeSet<String>) -> Option<String> {
         let own = self.contents();
-        let mut added = other.reads.difference(&own.reads);
-        added.find(|name| !self.bound.contains(*name)).cloned()
+        let mut added = attributes.difference(&own.reads);
+        added
+            .find(|name| Field::named(name).is_none() && !self.bound.contains(*name))
+            .cloned()
     }
 
     fn owner(&self) -> String {
@@ -148,6 +158,13 @@ impl Version {
 
     fn read(&self, files: &mut RuleFiles) -> Result<proxy::Config, String> {
         Ok(Config::parse(&self.name, &self.text, files)?.member)
+    }
+
+    /// As [`Version::read`], but with its own last good texts if it cannot run those in `files`. An
+    /// old and a new filter can need different ones.
+    fn read_or_keep(&self, files: &mut RuleFiles) -> Result<proxy::Config, String> {
+        let kept = |_| self.read(&mut self.contents().files.clone());
+        self.read(files).or_else(kept)
     }
 }
 
@@ -260,6 +277,8 @@ impl Selection {
             own.fingerprint == version.fingerprint
                 && own.owners == version.owners
                 && own.has_domains_of(version)
+                && (own.of_frame == version.of_frame
+                    || own.contents().files == version.contents().files)
         })
     }
 
@@ -297,10 +316,26 @@ impl Selection {
 
     /// Reads the versions as one configuration. Only the rule files that `files` lacks are opened.
     pub(super) fn read(&self, files: &mut RuleFiles) -> Result<proxy::Config, String> {
-        let all = self.versions.iter().map(|version| version.read(files));
+        self.read_by(Version::read, files)
+    }
+
+    /// The same with [`Version::read_or_keep`].
+    pub(super) fn read_or_keep(&self, files: &mut RuleFiles) -> Result<proxy::Config, String> {
+        self.read_by(Version::read_or_keep, files)
+    }
+
+    fn read_by(
+        &self,
+        read: impl Fn(&Version, &mut RuleFiles) -> Result<proxy::Config, String>,
+        files: &mut RuleFiles,
+    ) -> Result<proxy::Config, String> {
+        let all = self.versions.iter().map(|version| read(version, files));
         let mut all = all.collect::<Result<Vec<_>, _>>()?;
         conflicts::check_added_domains(&self.versions, &all)?;
-        borrowers::add(&self.borrowers, &mut all, files)?;
+        for version in &self.borrowers {
+            let lender = declarations_of(all.iter().map(proxy::Config::footprint));
+            all.push(borrowers::lend(&lender, version, read(version, files)?)?);
+        }
         let mut all = all.into_iter();
         let first = all.next().ok_or("the member has no filter")?;
         let mut config = first.with_domains_of(all.collect())?;

@@ -7,33 +7,19 @@ use std::sync::Arc;
 use gabion::internal::{Footprint, RuleFiles};
 use gabion::proxy::Config;
 
-use super::{declarations_of, Contents, Version};
+use super::Version;
 
-/// Reads a version with the declarations of `lender`. Fails unless its filter can run the result.
-pub(super) fn read(
-    version: &Version,
+/// Gives a version's `config` the declarations of `lender`. Fails unless its filter can run that.
+pub(super) fn lend(
     lender: &Footprint,
-    files: &mut RuleFiles,
+    version: &Version,
+    mut config: Config,
 ) -> Result<Config, String> {
-    let mut config = version.read(files)?;
-    config.borrow_from(lender)?;
-    match version.lacks(&Contents::of(&config)) {
+    let sources = config.borrow_from(lender)?;
+    match version.lacks(&sources) {
         Some(name) => Err(format!("{name} is not bound")),
         None => Ok(config),
     }
-}
-
-/// Adds each of `borrowers` to `configs`, with the declarations that are already there.
-pub(super) fn add(
-    borrowers: &[Arc<Version>],
-    configs: &mut Vec<Config>,
-    files: &mut RuleFiles,
-) -> Result<(), String> {
-    for version in borrowers {
-        let lender = declarations_of(configs.iter().map(Config::footprint));
-        configs.push(read(version, &lender, files)?);
-    }
-    Ok(())
 }
 
 /// Keeps the `candidates` that can run with the declarations of `lender`. Returns what becomes of
@@ -47,7 +33,8 @@ pub(super) fn sift(
     candidates.retain(|version| {
         let domains = Vec::from_iter(version.contents().domains.iter().cloned()).join(", ");
         let names = version.footprint().differences(&lender).join(", ");
-        let borrowed = read(version, &lender, files);
+        let own = version.read_or_keep(files);
+        let borrowed = own.and_then(|config| lend(&lender, version, config));
         fates.push(match &borrowed {
             Ok(config) => {
                 lender.declare(&config.footprint());

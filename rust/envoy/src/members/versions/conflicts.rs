@@ -105,7 +105,8 @@ fn check_borrowing(
         return Ok(());
     }
     let lender = declarations_of(earlier.iter().map(|own| own.footprint()));
-    let Err(obstacle) = borrowers::read(new, &lender, &mut RuleFiles::new()) else {
+    let config = new.read(&mut RuleFiles::new())?;
+    let Err(obstacle) = borrowers::lend(&lender, new, config) else {
         return Ok(());
     };
     check_against(new, &earlier).map_err(|why| {

@@ -98,7 +98,7 @@ impl Transition {
         self.by_precedence.versions.iter().all(|own| {
             let contents = own.contents();
             let mut newest = contents.domains.iter().filter_map(|own| by_domain.get(own));
-            newest.all(|newest| own.lacks(newest).is_none())
+            newest.all(|newest| own.lacks(&newest.reads).is_none())
         })
     }
 

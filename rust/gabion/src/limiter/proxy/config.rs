@@ -270,18 +270,23 @@ impl Config {
     }
 
     /// Takes the flags and derived attributes of `lender` in place of its own of the same names.
+    /// Returns the raw attributes that its derived ones then come from.
     ///
     /// # Errors
     /// Its rules cannot run with them. It must then be dropped.
     ///
     /// Unstable.
     #[doc(hidden)]
-    pub fn borrow_from(&mut self, lender: &Footprint) -> Result<(), String> {
+    pub fn borrow_from(&mut self, lender: &Footprint) -> Result<BTreeSet<String>, String> {
+        let own = self.policy.attributes.clone();
         borrowing::borrow(&mut self.policy, &lender.declarations)?;
         self.needs = needs(&self.policy).into();
         let (rules, setup) = self.check().map_err(|why| why.to_string())?;
         self.footprint = Footprint::new(&self.policy, &rules.table, &setup);
-        Ok(())
+        let sources = own
+            .iter()
+            .flat_map(|own| self.policy.attributes.sources_of(&own.name));
+        Ok(sources.collect())
     }
 
     /// Adds each domain that it lacks, from the first of `older` that has it.

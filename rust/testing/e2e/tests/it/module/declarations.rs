@@ -224,6 +224,47 @@ fn an_edit_that_cannot_run_with_a_borrowed_lookup_is_refused() {
 }
 
 #[test]
+fn a_filter_and_its_rules_file_can_change_together() {
+    let rules = |domain: &str, key: &str, quota: u64, rate: u64| {
+        format!(
+            "attributes: {{quota: {{lookup: {{from: id, values: {{ann: {quota}}}}}}}}}\n\
+             limits: [{{name: r, domain: {domain}, match: request, rate: {rate}r/d, \
+             descriptors: [{{key: {key}}}]}}]"
+        )
+    };
+    let (backend, dir) = (Backend::start(), Scratch::new());
+    let file = dir.file("b", &rules("b", "user", 1, 10));
+    let of_b = |domain: &str, key: &str| {
+        format!(
+            "response_headers: always\ndomain: {domain}\nrules_file: '{}'\n\
+             bind: {{id: {{header: x-user}}, {key}: {{header: x-user}}}}",
+            file.display()
+        )
+    };
+    // b need not bind what only a's other attribute reads.
+    let own = "attributes: {team: {capture: {from: token, pattern: 't-{}'}}, ";
+    let of_a = format!(
+        "response_headers: always\n\
+         bind: {{id: {{header: x-user}}, token: {{header: x-token}}}}\n{}",
+        rules("a", "id", 1, 5).replace("attributes: {", own)
+    );
+    let (proxy, [a, b]) = two_teams(&dir, &backend, [&of_a, &of_b("b", "user")]);
+    assert_eq!([a, b].map(|at| limit(at, 0)), [5, 10]);
+    // In the last two, b borrows a's lookup.
+    for (count, (domain, key, quota, rate)) in (2..).zip([
+        ("c", "user", 1, 20),
+        ("c", "uid", 2, 30),
+        ("d", "uid", 2, 40),
+    ]) {
+        dir.replace("b", &rules(domain, key, quota, rate));
+        update_teams(&dir, [a, b], [&of_a, &of_b(domain, key)]);
+        proxy.wait_for_stat("lds.update_success", count);
+        wait_for("the change", || limit(b, 0) == rate);
+    }
+    assert_eq!(limit(a, 0), 5);
+}
+
+#[test]
 fn a_rules_file_and_inline_policies_change_a_flag_together_in_any_order() {
     let rules = |domain: &str, flag: &str| {
         let rule = |name, rate, condition| {
