@@ -135,6 +135,8 @@ pub(in crate::drawn) fn limit_of(rule: &Rule, attributes: &Attributes) -> Option
     Some(match rule.window.as_deref() {
         Some("2d") => 2 * number,
         _ if rule.delay.is_some() => rule.burst?,
+        // spec: pol-26
+        _ if rule.concurrency.is_some() => number.min((1 << 32) - 2),
         _ => number,
     })
 }
