@@ -178,7 +178,7 @@ impl Ideal {
             balances: Balances::new(),
             old_worker: None,
         };
-        ideal.require_countable_buckets()?;
+        ideal.require_countable_quotas()?;
         Ok(ideal)
     }
 
@@ -195,7 +195,7 @@ impl Ideal {
             }
         }
         next.resize_buckets();
-        next.require_countable_buckets()?;
+        next.require_countable_quotas()?;
         match step {
             Step::Reload { .. }
             | Step::Flag { .. }
@@ -339,10 +339,13 @@ impl Ideal {
     }
 
     /// A bucket holds a key only to the nearest limit that it can count. spec: pol-26
-    fn require_countable_buckets(&self) -> Result<(), Skip> {
+    ///
+    /// Release 0.3.0 refuses a whole list for one such quota.
+    fn require_countable_quotas(&self) -> Result<(), Skip> {
         let mut rules = self.members.iter().flat_map(|own| self.rules_at(*own));
         let has_bucket = rules.any(|rule| rule.burst.is_some() && rule.limit_from.is_some());
-        match has_bucket && self.customers.values().any(|row| row.quota >> 32 > 0) {
+        let is_narrow = has_bucket || !self.rolled_back.is_empty();
+        match is_narrow && self.customers.values().any(|row| row.quota >> 32 > 0) {
             true => Err(Skip::InDoubt),
             false => Ok(()),
         }
