@@ -138,7 +138,8 @@ fn contradicted<'v>(
 fn check_against(new: &Arc<Version>, others: &[Arc<Version>]) -> Result<(), String> {
     for other in others {
         if let Err(why) = Selection::of([new, other]).read(&mut RuleFiles::new()) {
-            let (own, other) = (new.contents(), other.contents());
+            let own = new.contents();
+            let other = other.contents();
             return Err(format!(
                 "{why} (domains {:?} and {:?})",
                 own.domains, other.domains

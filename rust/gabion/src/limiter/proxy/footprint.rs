@@ -56,7 +56,8 @@ impl Footprint {
 
     /// The names of the flags and derived attributes that `other` has in another form.
     pub fn differences(&self, other: &Footprint) -> Vec<String> {
-        let (own, other) = (&self.declarations, &other.declarations);
+        let own = &self.declarations;
+        let other = &other.declarations;
         let flags = own.flags.iter().filter(|flag| {
             let mut namesakes = other.flags.iter().filter(|each| each.name == flag.name);
             namesakes.any(|each| !config::is_same_flag(each, flag))

@@ -163,7 +163,8 @@ fn update_teams(dir: &Scratch, addresses: [SocketAddr; 2], policies: [&str; 2]) 
 
 #[test]
 fn an_idle_team_holds_back_no_change_that_its_old_filter_can_run() {
-    let (backend, dir) = (Backend::start(), Scratch::new());
+    let backend = Backend::start();
+    let dir = Scratch::new();
     let (_proxy, [a, b]) = two_teams(&dir, &backend, [&policy(10), &policy(10)]);
     assert_eq!([a, b].map(|at| limit(at, 0)), [10, 10]);
     let of_b = format!("reject_status: 503\n{}", policy(20));
@@ -173,7 +174,8 @@ fn an_idle_team_holds_back_no_change_that_its_old_filter_can_run() {
 
 #[test]
 fn a_filter_must_be_able_to_run_with_the_declaration_in_force_and_no_other() {
-    let (backend, dir) = (Backend::start(), Scratch::new());
+    let backend = Backend::start();
+    let dir = Scratch::new();
     let (proxy, [a, b]) = two_teams(&dir, &backend, [&policy(10), &policy(10)]);
     let limits = || [b, a].map(|at| limit(at, 0));
     assert_eq!(limits(), [10, 10]);
@@ -206,7 +208,8 @@ fn an_edit_that_cannot_run_with_a_borrowed_lookup_is_refused() {
              {options}}}]"
         )
     };
-    let (backend, dir) = (Backend::start(), Scratch::new());
+    let backend = Backend::start();
+    let dir = Scratch::new();
     let with_headers = |yaml: &str| format!("response_headers: always\n{yaml}");
     let of_a = with_headers(&rules("gold", "rate: 10r/d"));
     let (proxy, [a, b]) = two_teams(&dir, &backend, [&of_a, &of_a]);
@@ -232,7 +235,8 @@ fn a_filter_and_its_rules_file_can_change_together() {
              descriptors: [{{key: {key}}}]}}]"
         )
     };
-    let (backend, dir) = (Backend::start(), Scratch::new());
+    let backend = Backend::start();
+    let dir = Scratch::new();
     let file = dir.file("b", &rules("b", "user", 1, 10));
     let of_b = |domain: &str, key: &str| {
         format!(

@@ -29,7 +29,8 @@ struct Gateway {
 
 impl Gateway {
     fn policy(&self, own_limit: u64) -> String {
-        let (attribute, quota) = (self.attribute, self.quota);
+        let attribute = self.attribute;
+        let quota = self.quota;
         let flag = if self.is_flag_on { "on" } else { "off" };
         let rule = format!("domain: edge, match: request, descriptors: [{{key: {attribute}}}]");
         format!(
