@@ -84,7 +84,11 @@ fn why_skipped<A: Admin>(
     }
     let (hasher, _) = admin.locate(limit.index)?;
     let flags = admin.summary().flags;
-    let set = |flag: FlagIdx| flags.get(usize::from(flag))?.set;
+    // The summary has the declared flags, and the table only those in use, in another order.
+    let set = |index: FlagIdx| {
+        let used = rules.flags().get(usize::from(index))?;
+        flags.iter().find(|flag| flag.name == used.name)?.set
+    };
     let context = Context {
         hasher: &hasher,
         era: &|_| 0,

@@ -281,7 +281,7 @@ fn a_shared_counter_is_shown_by_its_pattern_and_a_fallback_takes_no_single_ban()
 fn a_ban_names_the_flag_or_the_rule_by_which_its_key_gets_past() {
     for matching in ["request", "all"] {
         let member = Member::start(&format!(
-            "flags: {{new: {{default: 'off'}}}}
+            "flags: {{another: {{default: 'on'}}, new: {{default: 'off'}}}}
 limits:
 - {{name: flagged, domain: d, match: {matching}, rate: 9r/h, if_flag: new,
    descriptors: [{{key: f}}]}}
