@@ -34,18 +34,29 @@ pub(crate) struct Comparison {
     quiet_until_ns: u64,
 }
 
-/// A lookup without a copy has the digest 0.
-fn digest_of(lookup: &Followed<'_>) -> LookupDigest {
-    LookupDigest {
-        name: u32::try_from(flag_name(lookup.name) >> 32).unwrap_or(0),
-        digest: lookup.list.snapshot().map_or(0, |copy| copy.digest()),
+/// One digest for each name. A lookup without a copy has the digest 0, and lookups of one name
+/// have the sum of their distinct digests.
+fn digests_of(attributes: &Attributes) -> Vec<(LookupDigest, Followed<'_>)> {
+    let mut all = Vec::<(LookupDigest, Followed<'_>)>::new();
+    let mut seen = BTreeSet::new();
+    for lookup in followed(attributes) {
+        let name = u32::try_from(flag_name(lookup.name) >> 32).unwrap_or(0);
+        let digest = lookup.list.snapshot().map_or(0, |copy| copy.digest());
+        if !seen.insert((lookup.name, digest)) {
+            continue;
+        }
+        match all.iter_mut().find(|(_, first)| first.name == lookup.name) {
+            Some((sum, _)) => sum.digest = sum.digest.wrapping_add(digest),
+            None => all.push((LookupDigest { name, digest }, lookup)),
+        }
     }
+    all
 }
 
 impl Comparison {
     /// Gives the node this member's digests, and returns the differences that have lasted.
     pub(crate) fn run(&mut self, attributes: &Attributes, node: &mut Node, now_ns: u64) -> Value {
-        let own = Vec::from_iter(followed(attributes).map(|lookup| (digest_of(&lookup), lookup)));
+        let own = digests_of(attributes);
         node.set_lookups(own.iter().map(|(digest, _)| *digest).collect());
         let before = std::mem::take(&mut self.differences);
         let mut lasting = Vec::new();

@@ -101,6 +101,12 @@ impl Route {
         })
     }
 
+    /// The attributes that it binds to anything but `off`.
+    pub(crate) fn supplied(&self) -> BTreeSet<String> {
+        let supplied = self.bind.iter().filter(|(_, source)| !source.is_off());
+        supplied.map(|(name, _)| name.clone()).collect()
+    }
+
     fn read(map: &mut MapReader<'_, '_>, problems: &Problems) -> Self {
         let mut bind = BTreeMap::new();
         let entries = map.map("bind").and(map.node("bind")).and_then(Node::as_map);
@@ -155,6 +161,7 @@ impl Config {
             frame_fingerprint: fingerprint(root, &POLICY_KEYS),
         };
         if problems.is_empty() {
+            config.member.set_supplied(config.route.supplied());
             config.check_domains(map);
             config.check_costs(map);
         }

@@ -73,17 +73,11 @@ impl Hosted {
         recent.filter(|entry| entry.is_change).cloned().collect()
     }
 
-    fn arrival(&self, version: &Version, is_change: bool) -> Arrival {
+    fn arrival(&self, is_change: bool) -> Arrival {
         let oldest = self.filters.values().next();
-        let can_wait = !is_change || self.applied.substitute_for(version).is_some();
         Arrival {
             others: self.rivals(is_change),
             is_starting: oldest.is_none_or(|entry| !entry.is_accepted),
-            to_run_beside: if can_wait {
-                None
-            } else {
-                Some(self.applied.clone())
-            },
         }
     }
 }
@@ -115,7 +109,7 @@ impl Filter {
         let is_change = with_hosted(name, |hosted| !hosted.applied.has(&version));
         let (arrival, mut member) = with_hosted(name, |hosted| {
             hosted.changed_at = None;
-            (hosted.arrival(&version, is_change), hosted.member.clone())
+            (hosted.arrival(is_change), hosted.member.clone())
         });
         let is_running = !ffi::is_validating();
         let is_new = is_running && member.is_none();

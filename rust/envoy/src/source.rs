@@ -38,6 +38,10 @@ pub(crate) enum Purpose {
 }
 
 impl Source {
+    pub(crate) fn is_off(&self) -> bool {
+        matches!(self, Source::Value(text) if text.is_empty())
+    }
+
     pub(crate) fn is_of_response(&self) -> bool {
         match self {
             Source::Metadata { space, .. } => space == token_usage::NAMESPACE,

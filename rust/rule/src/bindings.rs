@@ -1,7 +1,8 @@
 //! Resolves the attribute names in a rule to references when the table is built, so that
 //! `match: request` rules need no lookups by name. Other rules get the placeholder `UNBOUND`.
 
-use crate::attributes::{AttributeRef, BoundAttributes, SourceNames};
+use crate::attributes::scope::Scope;
+use crate::attributes::{AttributeRef, SourceNames};
 use crate::condition::{Alternative, ClauseRefs};
 use crate::control::Switch;
 use crate::error::RuleError;
@@ -46,12 +47,12 @@ impl Bindings {
     pub(crate) fn of(
         rule: &Rule,
         extensions: &Extensions,
-        bound: &mut BoundAttributes,
+        scope: Scope<'_>,
         names: &mut SourceNames,
     ) -> Result<Self, RuleError> {
         let mut binder = Binder {
             is_request: rule.matching == Matching::Request,
-            bound,
+            scope,
             names,
         };
         let charge_switch = rule
@@ -82,14 +83,14 @@ fn by(switch: Option<&Switch>) -> Option<&[u8]> {
 
 struct Binder<'b> {
     is_request: bool,
-    bound: &'b mut BoundAttributes,
+    scope: Scope<'b>,
     names: &'b mut SourceNames,
 }
 
 impl Binder<'_> {
     fn bind(&mut self, name: Option<&[u8]>) -> Result<AttributeRef, RuleError> {
         match name {
-            Some(name) if self.is_request => self.bound.reference(name, self.names),
+            Some(name) if self.is_request => self.scope.reference(name, self.names),
             _ => Ok(UNBOUND),
         }
     }

@@ -10,7 +10,7 @@ use crate::control::{Flag, Switch};
 use crate::error::RuleError;
 use crate::extensions::Extensions;
 use crate::internal::dependencies;
-use crate::internal::lists::{followed, List};
+use crate::internal::lists::{followed, list_of, List};
 use crate::internal::own_limits::is_scaled;
 use crate::internal::price;
 use crate::rule::{Matching, Mode, Rule};
@@ -78,8 +78,8 @@ impl CompiledRules {
             let is_request = rule.matching == Matching::Request && rule.mode != Mode::Disabled;
             let mut bindings = None;
             if is_request || !rule.is_plain() {
-                let attributes = &mut compiled.attributes;
-                let found = Bindings::of(rule, extensions, attributes, &mut compiled.sources);
+                let scope = compiled.attributes.attributes().scope(&rule.domain);
+                let found = Bindings::of(rule, extensions, scope, &mut compiled.sources);
                 bindings = Some(Box::new(found.map_err(|error| vec![error])?));
             }
             let defers_limit = defers_limit(rule);
@@ -126,8 +126,11 @@ fn lists_of(rule: &Rule, attributes: &Attributes) -> Box<[Arc<List>]> {
         return Box::default();
     }
     let derived = dependencies::derived(rule, attributes);
-    let read = followed(attributes).filter(|lookup| derived.contains_key(lookup.name));
-    read.map(|lookup| Arc::clone(lookup.list)).collect()
+    let lists = derived.into_values().filter_map(list_of);
+    lists
+        .filter(|list| list.source.is_some())
+        .cloned()
+        .collect()
 }
 
 /// See [`CompiledRule::shared`]. If only `user` is shared among `user` and `path`, it is `0b10`.

@@ -351,7 +351,7 @@ fn with_queue(digest: LimitDigest, extensions: &Extensions) -> LimitDigest {
 fn with_prices(
     digest: LimitDigest,
     extensions: &Extensions,
-    by_name: &BTreeMap<&str, u64>,
+    of_attribute: impl Fn(&str) -> Option<u64>,
 ) -> LimitDigest {
     if !price::is_set(extensions) {
         return digest;
@@ -360,8 +360,8 @@ fn with_prices(
     out.number(digest.0);
     for (kind, price) in price::all(extensions) {
         out.text(format!("{} {price}", kind.key()).as_bytes());
-        for derivation in price.names().filter_map(|name| by_name.get(name)) {
-            out.number(*derivation);
+        for derivation in price.names().filter_map(&of_attribute) {
+            out.number(derivation);
         }
     }
     LimitDigest(out.finish())
@@ -371,21 +371,24 @@ fn with_prices(
 /// derived attributes that it reads. A rule without those keeps its digest from earlier releases.
 // spec: rule-13
 pub(crate) fn digests_of(rules: &[Rule], attributes: &Attributes) -> Vec<LimitDigest> {
-    let by_name = attributes
-        .iter()
-        .map(|attribute| (&*attribute.name, derivation_digest(&attribute.derivation)))
-        .collect();
+    let derivations = Vec::from_iter(
+        attributes
+            .iter()
+            .map(|own| derivation_digest(&own.derivation)),
+    );
     rules
         .iter()
-        .map(|rule| full_digest(rule, attributes, &by_name))
+        .map(|rule| full_digest(rule, attributes, &derivations))
         .collect()
 }
 
-/// One of [`digests_of`]. `by_name` has the digest of each derived attribute.
-fn full_digest(rule: &Rule, attributes: &Attributes, by_name: &BTreeMap<&str, u64>) -> LimitDigest {
+/// One of [`digests_of`]. `derivations` has the digest of each derived attribute.
+fn full_digest(rule: &Rule, attributes: &Attributes, derivations: &[u64]) -> LimitDigest {
+    let scope = attributes.scope(&rule.domain);
+    let of_attribute = |name: &str| Some(derivations[scope.position(name.as_bytes())?]);
     let extensions = attributes.extensions(rule);
     let own = with_queue(extended_digest(rule, extensions), extensions);
-    let own = with_prices(own, extensions, by_name);
+    let own = with_prices(own, extensions, of_attribute);
     let derived = dependencies::derived(rule, attributes);
     let has_flags = dependencies::flags(rule).next().is_some();
     if derived.is_empty() && !has_flags && extensions.ban_seconds.is_none() {
@@ -409,7 +412,7 @@ fn full_digest(rule: &Rule, attributes: &Attributes, by_name: &BTreeMap<&str, u6
     }
     for name in derived.into_keys() {
         out.text(name.as_bytes());
-        out.number(by_name[name]);
+        out.number(of_attribute(name).unwrap_or_default());
     }
     LimitDigest(out.finish())
 }

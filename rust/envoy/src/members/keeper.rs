@@ -103,7 +103,7 @@ fn follow(name: &str, member: &Member, accepted: &[Entry], (filters, reached): (
     if !is_edited && earlier.is_like(&transition) {
         return;
     }
-    let wanted = transition.choose(name, &applied, last_good.files());
+    let wanted = transition.choose();
     with_hosted(name, |hosted| hosted.applied = wanted.clone());
     if applied.is_like(&wanted) {
         return;
@@ -119,6 +119,9 @@ fn follow(name: &str, member: &Member, accepted: &[Entry], (filters, reached): (
     if wanted.has_different_settings() {
         let text = "filters of this name have different member settings, and only one's apply. \
                     Make them the same, or Envoy will reject a listener at its next start";
+        tracing::warn!(event = "filters_disagree", name, "{text}");
+    }
+    if let Some(text) = wanted.disagreement_since(&applied) {
         tracing::warn!(event = "filters_disagree", name, "{text}");
     }
     // The member logs a refusal, and keeps its configuration.

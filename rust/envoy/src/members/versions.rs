@@ -1,14 +1,12 @@
 //! Combines the configurations of a member's filters. Each domain has the rules of the first filter
 //! in order of precedence that brings it, and the first of all gives the member's settings.
 
-mod borrowers;
 mod conflicts;
 mod transition;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use gabion::internal::http::Field;
 use gabion::internal::{Footprint, RuleFiles};
 use gabion::proxy;
 
@@ -32,8 +30,8 @@ pub(super) struct Version {
     of_frame: u64,
     /// Whether its rules can change without a new filter.
     has_file: bool,
-    /// The attributes in its `bind`.
-    bound: BTreeSet<String>,
+    /// The attributes that it binds to a source.
+    supplied: BTreeSet<String>,
     /// See [`Version::refresh`].
     contents: Mutex<Arc<Contents>>,
     pub(super) admin: Option<Admin>,
@@ -42,8 +40,6 @@ pub(super) struct Version {
 /// What a `rules_file` can change.
 struct Contents {
     domains: BTreeSet<String>,
-    /// The raw attributes of its rules.
-    reads: BTreeSet<String>,
     footprint: Arc<Footprint>,
     /// The texts that it was read from.
     files: RuleFiles,
@@ -55,9 +51,7 @@ impl Contents {
             .watched
             .iter()
             .filter_map(|path| files.get_key_value(path));
-        let reads = config.domains().flat_map(|(_, names)| names);
         Arc::new(Contents {
-            reads: reads.cloned().collect(),
             domains: config.domains().map(|(name, _)| name.to_owned()).collect(),
             footprint: config.footprint(),
             files: own
@@ -78,7 +72,7 @@ impl Version {
             of_frame: config.frame_fingerprint,
             contents: Mutex::new(Contents::of(&config.member, files)),
             has_file: config.has_file,
-            bound: config.route.bind.keys().cloned().collect(),
+            supplied: config.route.supplied(),
             admin: config.admin.clone(),
         }
     }
@@ -113,20 +107,6 @@ impl Version {
 
     fn has_domains_of(&self, other: &Version) -> bool {
         self.contents().domains == other.contents().domains
-    }
-
-    /// Whether the filter of either has the bindings and costs for the other's rules.
-    fn is_interchangeable(&self, other: &Version) -> bool {
-        self.of_frame == other.of_frame && self.has_domains_of(other)
-    }
-
-    /// One of these raw attributes that it neither binds nor leaves to its routes.
-    fn lacks(&self, attributes: &BTreeSet<String>) -> Option<String> {
-        let own = self.contents();
-        let mut added = attributes.difference(&own.reads);
-        added
-            .find(|name| Field::named(name).is_none() && !self.bound.contains(*name))
-            .cloned()
     }
 
     fn owner(&self) -> String {
@@ -180,14 +160,6 @@ pub(super) fn by_precedence(accepted: &[Entry]) -> (Vec<Entry>, usize) {
     ([reached, others].concat(), count)
 }
 
-fn declarations_of(all: impl Iterator<Item = Arc<Footprint>>) -> Footprint {
-    let mut declared = Footprint::default();
-    for own in all {
-        declared.declare(&own);
-    }
-    declared
-}
-
 /// The versions that make up a member's configuration.
 #[derive(Clone, Default)]
 pub(super) struct Selection {
@@ -197,28 +169,13 @@ pub(super) struct Selection {
     shares: BTreeMap<u64, usize>,
     /// The other versions that have the same `rules_file` as one of those.
     sharers: Vec<Arc<Version>>,
-    /// Versions that contradict a declaration of those, and bring a domain that they lack.
-    borrowers: Vec<Arc<Version>>,
-    /// Why some filter's policy does not apply as it is written.
+    /// A warning that the newest filters have different declarations of one name.
     disagreement: Option<String>,
 }
 
 impl Selection {
     /// The first of these versions, and the later ones that bring another domain, or may yet.
     pub(super) fn of<'v>(all: impl IntoIterator<Item = &'v Arc<Version>>) -> Self {
-        Selection::of_those(all, |_| true)
-    }
-
-    /// The same without those that contradict a flag or a derived attribute of an earlier one.
-    fn of_agreeing<'v>(all: impl IntoIterator<Item = &'v Arc<Version>>) -> Self {
-        let mut declared = Footprint::default();
-        Selection::of_those(all, |version| declared.declare(&version.footprint()))
-    }
-
-    fn of_those<'v>(
-        all: impl IntoIterator<Item = &'v Arc<Version>>,
-        mut admit: impl FnMut(&Version) -> bool,
-    ) -> Self {
         let all = Vec::from_iter(all.into_iter().map(|own| (own, own.contents())));
         let mut domains = BTreeSet::new();
         let mut selection = Selection::default();
@@ -227,7 +184,7 @@ impl Selection {
             let share = brought.iter().filter(|own| !domains.contains(own)).count();
             let awaits_rules =
                 version.has_file && brought.is_empty() && !selection.has_rules_of(version);
-            if (selection.versions.is_empty() || share > 0 || awaits_rules) && admit(version) {
+            if selection.versions.is_empty() || share > 0 || awaits_rules {
                 domains.extend(brought);
                 selection.versions.push(Arc::clone(version));
                 selection.shares.insert(version.fingerprint, share);
@@ -246,7 +203,7 @@ impl Selection {
         self.shares == other.shares
             && self.settings() == other.settings()
             && self.frames_of_files() == other.frames_of_files()
-            && self.borrowing_texts() == other.borrowing_texts()
+            && self.supplied() == other.supplied()
             && self.disagreement == other.disagreement
     }
 
@@ -258,8 +215,11 @@ impl Selection {
         })
     }
 
-    fn borrowing_texts(&self) -> BTreeSet<(u64, u64)> {
-        self.borrowers.iter().map(|own| own.text_id()).collect()
+    fn supplied(&self) -> BTreeMap<u64, &BTreeSet<String>> {
+        self.versions
+            .iter()
+            .map(|own| (own.fingerprint, &own.supplied))
+            .collect()
     }
 
     fn settings(&self) -> Option<u64> {
@@ -267,8 +227,7 @@ impl Selection {
     }
 
     pub(super) fn has_rules_of(&self, version: &Version) -> bool {
-        let is_same = |own: &Arc<Version>| own.fingerprint == version.fingerprint;
-        self.shares.contains_key(&version.fingerprint) || self.borrowers.iter().any(is_same)
+        self.shares.contains_key(&version.fingerprint)
     }
 
     /// Whether a version would change nothing.
@@ -282,13 +241,6 @@ impl Selection {
         })
     }
 
-    /// Its version with which the filter of `version` can go on.
-    pub(super) fn substitute_for(&self, version: &Version) -> Option<&Arc<Version>> {
-        self.versions
-            .iter()
-            .find(|own| own.is_interchangeable(version))
-    }
-
     /// Whether its versions could not be in one configuration, for their member settings.
     pub(super) fn has_different_settings(&self) -> bool {
         let mut pairs = self.versions.windows(2);
@@ -297,21 +249,26 @@ impl Selection {
 
     /// Whether the member has room for all of it.
     fn fits(&self) -> bool {
-        let all = Vec::from_iter(self.versions.iter().map(|own| own.footprint()));
+        let all = self.footprints();
         let mut all = all.iter().map(|own| &**own);
         all.next().is_none_or(|first| first.fits_with(all))
     }
 
-    /// Whether its versions declared their flags and derived attributes alike when last read.
-    fn agrees(&self) -> bool {
-        let mut declared = Footprint::default();
-        let mut all = self.versions.iter();
-        all.all(|own| declared.declare(&own.footprint()))
+    fn footprints(&self) -> Vec<Arc<Footprint>> {
+        self.versions.iter().map(|own| own.footprint()).collect()
     }
 
-    /// Its flags and derived attributes. The first of two that differ counts.
-    fn declarations(&self) -> Footprint {
-        declarations_of(self.versions.iter().map(|own| own.footprint()))
+    /// A flag or derived attribute that its versions declared differently when last read.
+    fn find_disagreement(&self) -> Option<String> {
+        Footprint::disagreement(&self.footprints())
+    }
+
+    /// Its warning of different declarations, unless `earlier` had that too.
+    pub(super) fn disagreement_since(&self, earlier: &Selection) -> Option<&str> {
+        if self.disagreement == earlier.disagreement {
+            return None;
+        }
+        self.disagreement.as_deref()
     }
 
     /// Reads the versions as one configuration. Only the rule files that `files` lacks are opened.
@@ -330,18 +287,12 @@ impl Selection {
         files: &mut RuleFiles,
     ) -> Result<proxy::Config, String> {
         let all = self.versions.iter().map(|version| read(version, files));
-        let mut all = all.collect::<Result<Vec<_>, _>>()?;
+        let all = all.collect::<Result<Vec<_>, _>>()?;
         conflicts::check_added_domains(&self.versions, &all)?;
-        for version in &self.borrowers {
-            let lender = declarations_of(all.iter().map(proxy::Config::footprint));
-            all.push(borrowers::lend(&lender, version, read(version, files)?)?);
-        }
         let mut all = all.into_iter();
         let first = all.next().ok_or("the member has no filter")?;
         let mut config = first.with_domains_of(all.collect())?;
-        if let Some(why) = &self.disagreement {
-            config.refuse_part(why.clone());
-        }
+        config.notices.extend(self.disagreement.clone());
         for why in self.sharers.iter().filter_map(|own| own.read(files).err()) {
             config.notices.push(format!(
                 "another filter with this rules_file cannot run it. Unless that one drains, Envoy \
@@ -354,7 +305,7 @@ impl Selection {
     /// The rule files of the versions that are valid by themselves.
     pub(super) fn valid_files(&self) -> RuleFiles {
         let mut all = RuleFiles::new();
-        for version in self.versions.iter().chain(&self.borrowers) {
+        for version in &self.versions {
             let mut own = RuleFiles::new();
             if version.read(&mut own).is_ok() {
                 all.extend(own);

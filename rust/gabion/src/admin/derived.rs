@@ -1,7 +1,6 @@
 //! Follows the policy's derived attributes from a value that an operator has typed.
 
 use gabion_rule::attributes::Derivation;
-use gabion_rule::internal::attributes::follows;
 use gabion_rule::internal::lists::list_of;
 use gabion_rule::internal::network::Network;
 use gabion_rule::{Matching, Rule, RuleIdx, RuleTable};
@@ -19,7 +18,7 @@ pub(super) fn keys_from(rules: &RuleTable, rule: usize, text: &[u8]) -> Vec<Targ
         return all;
     };
     let fallback = counted_by(rules, index, &Descriptor::new());
-    for attribute in rules.attributes().attributes().iter() {
+    for attribute in rules.scope(rule).iter() {
         let (Derivation::Lookup { from, .. } | Derivation::Capture { from, .. }) =
             &attribute.derivation
         else {
@@ -45,12 +44,12 @@ pub(super) fn keys_from(rules: &RuleTable, rule: usize, text: &[u8]) -> Vec<Targ
 fn key_follows(rules: &RuleTable, rule: &Rule, attribute: &str) -> bool {
     let mut parts = rule.descriptors.iter();
     rule.matching == Matching::Request
-        && parts.any(|part| follows(rules, &part.key, attribute.as_bytes()))
+        && parts.any(|part| rules.scope(rule).follows(&part.key, attribute.as_bytes()))
 }
 
 /// Whether a rule is only for the clients that a lookup of networks lists. spec: srv-7
 pub(super) fn is_for_listed_networks(rules: &RuleTable, rule: &Rule) -> bool {
-    rules.attributes().attributes().iter().any(|attribute| {
+    rules.scope(rule).iter().any(|attribute| {
         list_of(attribute).is_some_and(|list| list.has_networks)
             && key_follows(rules, rule, &attribute.name)
     })
@@ -66,6 +65,7 @@ pub(super) fn peer_of_client<'r>(
     rules
         .attributes()
         .attributes()
+        .scope(domain)
         .iter()
         .find_map(|attribute| {
             let Derivation::ClientAddress { peer, .. } = &attribute.derivation else {

@@ -319,7 +319,7 @@ fn mask_rules(descriptor: &mut ExplainedDescriptor, rules: &RuleTable, domain: &
 
 /// Whether a request needs other attributes than the key that is shown for it.
 fn needs_more(rule: &Rule, rules: &RuleTable) -> bool {
-    let has_derived_key = rules.attributes().attributes().iter().any(|attribute| {
+    let has_derived_key = rules.scope(rule).iter().any(|attribute| {
         let name = attribute.name.as_bytes();
         rule.descriptors.iter().any(|part| part.key == name)
     });

@@ -119,7 +119,7 @@ impl<M: Mem> Counter<'_, M> {
     fn dependence_on_list(&self, admin: &impl Admin<Mem = M>) -> Option<String> {
         let parts = &self.limit.rule?.descriptors;
         let is_part = |name: &str| parts.iter().any(|part| part.key == name.as_bytes());
-        let mut all = admin.rules().attributes().attributes().iter();
+        let mut all = admin.rules().scope(self.limit.rule?).iter();
         let lookup = all.find(|own| list_of(own).is_some() && is_part(&own.name))?;
         let is_beside_its_key = lookup.derivation.inputs().any(is_part);
         is_beside_its_key

@@ -118,15 +118,14 @@ pub trait Admin: Instance {
 
 /// Whether a rule's key has the attribute that names the client.
 fn has_client_in_key(rules: &RuleTable, rule: usize) -> bool {
-    let names = match rules.attributes().client_name() {
+    let Some(rule) = rules.rules().get(rule) else {
+        return false;
+    };
+    let names = match rules.scope(rule).client_name() {
         Some(name) => &[name][..],
         None => &ADDRESS_NAMES,
     };
-    let mut parts = rules
-        .rules()
-        .get(rule)
-        .into_iter()
-        .flat_map(|rule| &rule.descriptors);
+    let mut parts = rule.descriptors.iter();
     parts.any(|part| names.iter().any(|name| name.as_bytes() == part.key))
 }
 

@@ -35,8 +35,7 @@ impl KeyForm {
         let Some(rule) = limit.rule else {
             return KeyForm::Any;
         };
-        let mut derived = admin.rules().attributes().attributes().iter();
-        let derived = derived.find(|attribute| attribute.name.as_bytes() == name);
+        let derived = admin.rules().scope(rule).named(name);
         if let (Some(attribute), Matching::Request) = (derived, rule.matching) {
             return match Prefixes::of(&attribute.derivation) {
                 Some(prefixes) => KeyForm::Address {
@@ -147,8 +146,7 @@ fn not_in_lookup<A: Admin>(
     if limit.rule?.matching != Matching::Request {
         return None;
     }
-    let mut attributes = admin.rules().attributes().attributes().iter();
-    let lookup = attributes.find(|own| own.name.as_bytes() == name)?;
+    let lookup = admin.rules().scope(limit.rule?).named(name)?;
     let entries = entries_of(lookup)?;
     if entries.is_partial() || entries.values().any(|own| own == value.as_bytes()) {
         return None;

@@ -1,7 +1,7 @@
 //! Finds the counters that a command means by a limiter and a key's entries.
 
 use gabion_rule::attributes::Derivation;
-use gabion_rule::internal::attributes::with_given;
+use gabion_rule::internal::attributes::{with_given, Scope};
 use gabion_rule::internal::manual::Kind;
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{Key, KeyHasher, Matching, OverrideUnit, Rule, RuleIdx, RuleTable, ValuePattern};
@@ -463,7 +463,12 @@ pub(super) fn counted_by(
     }
     let given: Descriptor = given
         .iter()
-        .map(|(name, value)| (source_name(rules, name, value).to_vec(), value.clone()))
+        .map(|(name, value)| {
+            (
+                source_name(rules.scope(rule), name, value).to_vec(),
+                value.clone(),
+            )
+        })
         .collect();
     let named: Option<Descriptor> =
         rule.descriptors
@@ -490,9 +495,8 @@ pub(super) fn counted_by(
 
 /// The attribute that a value is given for. A client's IPv6 address is counted by its network, so
 /// it stands for the peer's address, from which that is derived.
-fn source_name<'a>(rules: &'a RuleTable, name: &'a [u8], value: &[u8]) -> &'a [u8] {
-    let mut derived = rules.attributes().attributes().iter();
-    let attribute = derived.find(|attribute| attribute.name.as_bytes() == name);
+fn source_name<'a>(scope: Scope<'a>, name: &'a [u8], value: &[u8]) -> &'a [u8] {
+    let attribute = scope.named(name);
     let is_ipv6_address = value.contains(&b':') && !value.contains(&b'/');
     match attribute.map(|attribute| &attribute.derivation) {
         Some(Derivation::ClientAddress { peer, .. }) if is_ipv6_address => peer.as_bytes(),

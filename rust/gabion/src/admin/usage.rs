@@ -6,7 +6,7 @@ mod period;
 
 use gabion_admit::Plan;
 use gabion_rule::attributes::Derivation;
-use gabion_rule::internal::attributes::{follows, with_given};
+use gabion_rule::internal::attributes::with_given;
 use gabion_rule::internal::lists::list_of;
 use gabion_rule::internal::manual::Kind;
 use gabion_rule::internal::own_limits::{self, rows, OwnLimit};
@@ -91,7 +91,10 @@ pub(super) fn quota_of_listed<A: Admin>(
         return None;
     }
     for needed in std::iter::once(tiers.by()).chain(own_limits::limit_from(rule)) {
-        if !entries.iter().any(|(name, _)| follows(rules, needed, name)) {
+        if !entries
+            .iter()
+            .any(|(name, _)| rules.scope(rule).follows(needed, name))
+        {
             return None;
         }
     }
@@ -105,13 +108,13 @@ fn lacks_plan(admin: &impl Admin, rule: &Rule, given: &[Entry<'_>]) -> bool {
         rule.tiers.as_ref().map(|tiers| tiers.by()),
         own_limits::limit_from(rule),
     ];
-    let derived = rules
-        .attributes()
-        .attributes()
-        .iter()
-        .map(|own| own.name.as_bytes());
+    let derived = rules.scope(rule).iter().map(|own| own.name.as_bytes());
     let mut plans = derived.filter(|name| needed.contains(&Some(name)));
-    plans.any(|plan| !given.iter().any(|(name, _)| follows(rules, plan, name)))
+    plans.any(|plan| {
+        !given
+            .iter()
+            .any(|(name, _)| rules.scope(rule).follows(plan, name))
+    })
 }
 
 /// The value of the lookup that sets a key's limit.
@@ -120,7 +123,7 @@ fn value_of(admin: &impl Admin, rule: &Rule, given: &[Entry<'_>]) -> Option<Stri
         own_limits::limit_from(rule),
         Some(rule.tiers.as_ref()?.by()),
     ];
-    let mut all = admin.rules().attributes().attributes().iter();
+    let mut all = admin.rules().scope(rule).iter();
     let attribute = all.find(|own| names.contains(&Some(own.name.as_bytes())))?;
     let Derivation::Lookup { from, values } = &attribute.derivation else {
         return None;

@@ -19,7 +19,7 @@ pub use gossip::{gossip, tuning, Gossip};
 pub use headers::{response_headers, unknown, When, FAMILIES};
 pub use rules_file::policy;
 #[cfg(feature = "exact")]
-pub(crate) use rules_file::{is_same_flag, join, policy_with};
+pub(crate) use rules_file::{is_same_flag, policy_with};
 
 use crate::exact::Timeout;
 use crate::settings::parse_address;

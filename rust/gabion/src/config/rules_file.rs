@@ -99,7 +99,7 @@ fn read(path: &Path, texts: &mut RuleFiles) -> Result<Policy, ReadError> {
 
 /// Merges `more` into `all` and returns any conflicts between flags or attributes. Conflicts
 /// between rules are found later, when the rule table is built.
-pub(crate) fn join(all: &mut Policy, more: Policy) -> Vec<String> {
+fn join(all: &mut Policy, more: Policy) -> Vec<String> {
     let mut conflicts = Vec::new();
     match all.attributes.merge(&more.attributes) {
         Ok(attributes) => all.attributes = attributes,

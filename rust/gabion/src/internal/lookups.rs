@@ -259,7 +259,7 @@ impl Group {
 pub fn inherit(rules: &RuleTable, before: &RuleTable) {
     former::inherit(rules, before);
     for lookup in followed(rules.attributes().attributes()) {
-        let Some(old) = predecessor(lookup, before) else {
+        let Some(old) = predecessor(lookup, rules, before) else {
             continue;
         };
         let Some(entries) = entries_of(old) else {
@@ -281,12 +281,43 @@ pub fn inherit(rules: &RuleTable, before: &RuleTable) {
     }
 }
 
+/// The attributes of `before` that this one continues under their name, the closest first. There
+/// are several when domains that have differed come to agree. spec: attr-15
+fn earlier_namesakes<'b>(
+    attribute: &Attribute,
+    rules: &RuleTable,
+    before: &'b RuleTable,
+) -> Vec<&'b Attribute> {
+    let earlier = before.attributes().attributes().iter();
+    let mut continued = Vec::new();
+    let mut still_in_use = None;
+    for old in earlier.filter(|old| old.name == attribute.name) {
+        let mut present = rules.attributes().attributes().iter();
+        if old.derivation == attribute.derivation {
+            continued.insert(0, old);
+        } else if present.any(|own| own.name == old.name && own.derivation == old.derivation) {
+            still_in_use = Some(old);
+        } else {
+            continued.push(old);
+        }
+    }
+    if continued.is_empty() {
+        continued.extend(still_in_use);
+    }
+    continued
+}
+
 /// The earlier attribute of the same name, or else one that has read the same entries.
-fn predecessor<'r>(lookup: Followed<'_>, before: &'r RuleTable) -> Option<&'r Attribute> {
+fn predecessor<'r>(
+    lookup: Followed<'_>,
+    rules: &RuleTable,
+    before: &'r RuleTable,
+) -> Option<&'r Attribute> {
     let attributes = before.attributes().attributes();
-    let named = attributes.iter().find(|old| {
+    let namesakes = earlier_namesakes(lookup.attribute, rules, before);
+    let named = namesakes.into_iter().find(|old| {
         let has_networks = list_of(old).is_some_and(|list| list.has_networks);
-        old.name == lookup.name && has_networks == lookup.list.has_networks
+        has_networks == lookup.list.has_networks
     });
     named.or_else(|| {
         let reading = copy::reading_of(lookup);

@@ -319,7 +319,8 @@ impl Lanes {
         let mut domains = open.domains.iter_mut();
         let (_, lane) = domains.find(|(name, _)| is_same(name, domain.as_bytes()))?;
         if let Some(keys) = lane.policy.keys_with_clients() {
-            let address = super::proxy::client::address(&lane.policy.ruleset.rules, &value)?;
+            let rules = &lane.policy.ruleset.rules;
+            let address = super::proxy::client::address(rules, domain, &value)?;
             if keys.client(address, now_ms(engine)).is_some() {
                 return None;
             }

@@ -2,7 +2,6 @@
 //!
 //! The proxy names a domain for each request, and supplies the attributes that its rules read.
 
-mod borrowing;
 pub(super) mod client;
 mod config;
 mod follows;
@@ -217,7 +216,7 @@ impl Member {
         headers: client::EachHeader<'_>,
     ) -> Attempt<'_> {
         let policy = self.0.runtime.engine().policy();
-        let Some((domain, needs)) = request.domain_in(&policy.needs) else {
+        let Some((name, needs)) = request.domain_in(&policy.needs) else {
             return Attempt::UnknownDomain;
         };
         // These are filled in place, since `collect` would copy their whole capacity.
@@ -232,7 +231,7 @@ impl Member {
                 whole.push(own);
             }
         }
-        let domain = Some(domain.as_bytes());
+        let domain = Some(name.as_bytes());
         let mut descriptors: SmallVec<[Attributes<'_>; 9]> = SmallVec::new();
         // Without descriptors, it is the request as a whole that matches nothing.
         if needs.has_request_rules || whole.is_empty() {
@@ -250,13 +249,13 @@ impl Member {
             });
         }
         let mut open = parked.map_or_else(Open::default, |parked| parked.0);
-        open.client = client::if_needed(&policy, is_sampled, &value);
+        open.client = client::if_needed(&policy, name, is_sampled, &value);
         open.estimate = request.estimate.map_or(Estimate::Hits, Estimate::All);
         let decision = self.0.run(
             &descriptors,
             request.hits,
             is_sampled,
-            Some(&|caller| client::compare_forwarded(caller, &policy, &value, headers)),
+            Some(&|caller| client::compare_forwarded(caller, &policy, name, &value, headers)),
             Some(&mut open),
             prices,
         );

@@ -14,7 +14,7 @@ const GAUGES: [Gauge; 5] = [
     (
         "gabion_lookup_loaded",
         "1 if the lookup has a copy of a whole list",
-        |lookup| Some((lookup["loaded"] == true && lookup["partial"] != true).into()),
+        |lookup| Some(is_loaded(lookup).into()),
     ),
     (
         "gabion_lookup_keys",
@@ -38,12 +38,38 @@ const GAUGES: [Gauge; 5] = [
     ),
 ];
 
+/// Lookups of one name would repeat a series. spec: attr-15
+fn worst_of_each_name(lookups: &[Value]) -> Vec<&Value> {
+    let mut kept = Vec::<&Value>::new();
+    for lookup in lookups {
+        match kept.iter_mut().find(|own| own["name"] == lookup["name"]) {
+            Some(other) if severity(lookup) > severity(other) => *other = lookup,
+            Some(_) => {}
+            None => kept.push(lookup),
+        }
+    }
+    kept
+}
+
+fn severity(lookup: &Value) -> impl Ord {
+    (
+        !is_loaded(lookup),
+        lookup["error"].is_string(),
+        lookup["age_s"].as_u64(),
+    )
+}
+
+fn is_loaded(lookup: &Value) -> bool {
+    lookup["loaded"] == true && lookup["partial"] != true
+}
+
 /// Writes the families of the lookups in a result of [`crate::internal::lookups::json`].
 pub(super) fn write(lookups: &Value, page: &mut Page<'_, '_>) -> fmt::Result {
     let lookups = lookups.as_array().map_or(&[][..], Vec::as_slice);
     if lookups.is_empty() {
         return Ok(());
     }
+    let lookups = worst_of_each_name(lookups);
     for (name, help, value) in &GAUGES {
         let series = lookups.iter().filter_map(|lookup| {
             Some((

@@ -9,6 +9,7 @@ use super::glob::Glob;
 use super::list::{Former, List};
 use super::networks::Networks;
 use super::notation::Subject;
+use super::scope::Hidden;
 use crate::duration::shorten;
 use crate::error::{Place, RuleError};
 use crate::extensions::Extensions;
@@ -196,9 +197,10 @@ pub struct Attribute {
 /// The derived attributes of a configuration, in its order, and its rules' [`Extensions`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Attributes {
-    derived: Arc<Vec<Attribute>>,
+    pub(super) derived: Arc<Vec<Attribute>>,
+    pub(super) hidden: Arc<Hidden>,
     /// By domain and rule name.
-    extensions: Arc<BTreeMap<(String, String), Extensions>>,
+    pub(super) extensions: Arc<BTreeMap<(String, String), Extensions>>,
     /// The section `events`, for which the released `Policy` cannot gain a field.
     pub(crate) receiver: Option<Arc<Receiver>>,
 }
@@ -236,18 +238,14 @@ impl Attributes {
             }
         }
         if list.len() > MAX_DERIVED_ATTRIBUTES {
-            let error = RuleError::OutOfRange {
-                setting: "attributes",
-                text: format!("{} attributes", list.len()),
-                why: format!("a configuration has at most {MAX_DERIVED_ATTRIBUTES}"),
-            };
-            errors.push((MAX_DERIVED_ATTRIBUTES, error));
+            errors.push((MAX_DERIVED_ATTRIBUTES, too_many(list.len())));
         } else {
             errors.extend(find_cycle(&list, &names));
         }
         if errors.is_empty() {
             Ok(Attributes {
                 derived: Arc::new(list),
+                hidden: Arc::default(),
                 extensions: Arc::default(),
                 receiver: None,
             })
@@ -321,32 +319,13 @@ impl Attributes {
 
     /// Whether a name is that of a derived attribute.
     pub fn is_derived(&self, name: &str) -> bool {
-        self.position(name).is_some()
+        self.unscoped().named(name).is_some()
     }
 
     /// The distinct raw attributes that `name` depends on, in no particular order. A raw attribute
     /// depends on itself.
     pub fn sources_of(&self, name: &str) -> Vec<String> {
-        let mut sources = Vec::new();
-        let mut open = vec![name.to_owned()];
-        let mut seen = Vec::new();
-        while let Some(name) = open.pop() {
-            if seen.contains(&name) {
-                continue;
-            }
-            match self.position(&name) {
-                Some(at) => open.extend(self.derived[at].derivation.inputs().map(str::to_owned)),
-                None => sources.push(name.clone()),
-            }
-            seen.push(name);
-        }
-        sources
-    }
-
-    fn position(&self, name: &str) -> Option<usize> {
-        self.derived
-            .iter()
-            .position(|attribute| attribute.name == name)
+        self.unscoped().sources_of(name)
     }
 }
 
@@ -410,7 +389,20 @@ fn find_cycle(list: &[Attribute], names: &BTreeMap<&str, usize>) -> Option<(usiz
         trail.push(next);
     };
     let path: Vec<&str> = trail[first..].iter().map(|at| &*list[*at].name).collect();
-    let why = format!("it derives from itself: {}", path.join(" from "));
+    Some((trail[first], derives_from_itself(&path)))
+}
+
+/// `cycle` starts and ends with the same name.
+pub(super) fn derives_from_itself(cycle: &[&str]) -> RuleError {
+    let why = format!("it derives from itself: {}", cycle.join(" from "));
     let hint = "a different name for it, or derive it from a raw attribute";
-    Some((trail[first], malformed(&list[trail[first]].name, why, hint)))
+    malformed(cycle[0], why, hint)
+}
+
+pub(super) fn too_many(count: usize) -> RuleError {
+    RuleError::OutOfRange {
+        setting: "attributes",
+        text: format!("{count} attributes"),
+        why: format!("a configuration has at most {MAX_DERIVED_ATTRIBUTES}"),
+    }
 }

@@ -10,11 +10,13 @@ pub(crate) mod address;
 mod client;
 mod derived;
 pub(crate) mod glob;
+pub(crate) mod join;
 pub(crate) mod list;
 pub(crate) mod networks;
 pub(crate) mod notation;
 mod presets;
 mod resolve;
+pub(crate) mod scope;
 pub(crate) mod value;
 
 pub use derived::{Attribute, Attributes, Derivation, LookupTable};

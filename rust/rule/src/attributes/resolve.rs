@@ -16,6 +16,7 @@ use super::derived::{networks_named, Attributes, Derivation, LookupTable};
 use super::glob::Glob;
 use super::list::{List, Listed, Snapshot};
 use super::networks::Networks;
+use super::scope::Scope;
 use super::value::{AttributeRef, Found, Values};
 use crate::error::RuleError;
 use crate::internal::network::{Network, Prefixes};
@@ -148,6 +149,7 @@ impl BoundAttributes {
             steps: Vec::with_capacity(attributes.iter().len()),
         };
         for attribute in attributes.iter() {
+            let scope = attributes.scope_of_inputs(attribute);
             let step = match &attribute.derivation {
                 Derivation::ClientAddress {
                     peer,
@@ -155,13 +157,13 @@ impl BoundAttributes {
                     trusted_proxies,
                     ipv6_prefix,
                 } => Step::Client {
-                    peer: bound.reference(peer.as_bytes(), names)?,
-                    forwarded: bound.reference(forwarded.as_bytes(), names)?,
+                    peer: scope.reference(peer.as_bytes(), names)?,
+                    forwarded: scope.reference(forwarded.as_bytes(), names)?,
                     trusted: Trusted {
                         networks: trusted_proxies.clone(),
                         lists: trusted_proxies
                             .lookups()
-                            .filter_map(|name| networks_named(attributes.iter(), name).cloned())
+                            .filter_map(|name| networks_named(scope.iter(), name).cloned())
                             .collect(),
                     },
                     prefixes: Prefixes {
@@ -170,10 +172,10 @@ impl BoundAttributes {
                     },
                 },
                 Derivation::Capture { from, pattern } => {
-                    Step::Capture(bound.reference(from.as_bytes(), names)?, pattern.clone())
+                    Step::Capture(scope.reference(from.as_bytes(), names)?, pattern.clone())
                 }
                 Derivation::Lookup { from, values } => {
-                    let from = bound.reference(from.as_bytes(), names)?;
+                    let from = scope.reference(from.as_bytes(), names)?;
                     match values.list() {
                         Some(list) => Step::of_list(from, Arc::clone(list)),
                         None => Step::Lookup(from, values.clone()),
@@ -194,15 +196,7 @@ impl BoundAttributes {
         name: &[u8],
         names: &mut SourceNames,
     ) -> Result<AttributeRef, RuleError> {
-        let derived = self
-            .attributes
-            .iter()
-            .position(|a| a.name.as_bytes() == name);
-        if let Some(index) = derived.and_then(|at| u8::try_from(at).ok()) {
-            return Ok(AttributeRef::Derived(index));
-        }
-        let slot = names.slot(name)?;
-        Ok(AttributeRef::Source(slot))
+        self.attributes.unscoped().reference(name, names)
     }
 
     /// The name of the first `client_address`, which says who a request's client is. spec: ban-18
@@ -211,9 +205,7 @@ impl BoundAttributes {
     #[doc(hidden)]
     #[inline]
     pub fn client_name(&self) -> Option<&str> {
-        let mut all = self.attributes.iter();
-        let first = all.find(|own| matches!(own.derivation, Derivation::ClientAddress { .. }))?;
-        Some(&first.name)
+        self.attributes.unscoped().client_name()
     }
 
     /// The attribute from which that one reads its forwarded addresses.
@@ -221,12 +213,7 @@ impl BoundAttributes {
     /// Unstable.
     #[doc(hidden)]
     pub fn forwarded_name(&self) -> Option<&str> {
-        self.attributes
-            .iter()
-            .find_map(|own| match &own.derivation {
-                Derivation::ClientAddress { forwarded, .. } => Some(forwarded.as_str()),
-                _ => None,
-            })
+        self.attributes.unscoped().forwarded_name()
     }
 
     /// Whether `network` has a trusted proxy of any `client_address`.
@@ -382,7 +369,16 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
     /// Unstable.
     #[doc(hidden)]
     pub fn client_address(&self) -> Option<IpAddr> {
-        for (step, _) in &self.bound.steps {
+        self.client_address_in(self.bound.attributes.unscoped())
+    }
+
+    /// The same for the first in a scope.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline]
+    pub fn client_address_in(&self, scope: Scope<'_>) -> Option<IpAddr> {
+        for (position, (step, _)) in self.bound.steps.iter().enumerate() {
             if let Step::Client {
                 peer,
                 forwarded,
@@ -390,7 +386,9 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
                 ..
             } = step
             {
-                return self.client(*peer, *forwarded, trusted).ok();
+                if scope.has_position(position) {
+                    return self.client(*peer, *forwarded, trusted).ok();
+                }
             }
         }
         None

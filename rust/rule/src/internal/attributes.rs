@@ -1,5 +1,7 @@
-//! Evaluates attributes for the admin API, which may be given derived ones too.
+//! The scopes of attributes, and their values for the admin API, which may be given derived ones.
 
+pub use crate::attributes::join::{join, Part};
+pub use crate::attributes::scope::Scope;
 use crate::attributes::{Derivation, Found, Resolver, Source};
 use crate::condition::{any_holds, Alternative, Forms};
 use crate::request::Values;
@@ -45,16 +47,6 @@ pub fn with_given<T>(
     f(&values)
 }
 
-/// Whether the attribute `name` is `known`, or is derived from it.
-pub fn follows(table: &RuleTable, name: &[u8], known: &[u8]) -> bool {
-    let attributes = table.attributes().attributes();
-    let mut chain = std::iter::successors(Some(name), |name| {
-        let derived = attributes.iter().find(|own| own.name.as_bytes() == *name)?;
-        derived.derivation.inputs().next().map(str::as_bytes)
-    });
-    chain.any(|name| name == known)
-}
-
 /// The name of the first `client_address`, and of one that can give a request another client.
 pub fn rival_client_addresses(table: &RuleTable) -> Option<(&str, &str)> {
     let mut all = table.attributes().attributes().iter().filter_map(|own| {
@@ -73,7 +65,7 @@ pub fn rival_client_addresses(table: &RuleTable) -> Option<(&str, &str)> {
         Some((&*own.name, (peer, forwarded, proxies)))
     });
     let (first, inputs) = all.next()?;
-    let (other, _) = all.find(|(_, own)| *own != inputs)?;
+    let (other, _) = all.find(|(name, own)| *name != first && *own != inputs)?;
     Some((first, other))
 }
 
@@ -85,19 +77,19 @@ pub fn excludes(table: &RuleTable, index: RuleIdx, known: &[u8], values: &impl V
     let Some(bindings) = &compiled.bindings else {
         return false;
     };
-    if depends_only_on(table, &rule.only_if, known)
+    if depends_only_on(table.scope(rule), &rule.only_if, known)
         && any_holds(&rule.only_if, &bindings.only_if, values, Forms::Any) == Some(false)
     {
         return true;
     }
-    depends_only_on(table, &rule.except_if, known)
+    depends_only_on(table.scope(rule), &rule.except_if, known)
         && any_holds(&rule.except_if, &bindings.except_if, values, Forms::Given) == Some(true)
 }
 
 /// Whether there are conditions, and the attribute `known` decides them all.
-fn depends_only_on(table: &RuleTable, list: &[Alternative], known: &[u8]) -> bool {
+fn depends_only_on(scope: Scope<'_>, list: &[Alternative], known: &[u8]) -> bool {
     let mut clauses = list.iter().flat_map(|alternative| &alternative.clauses);
-    !list.is_empty() && clauses.all(|clause| follows(table, &clause.key, known))
+    !list.is_empty() && clauses.all(|clause| scope.follows(&clause.key, known))
 }
 
 #[cfg(test)]

@@ -80,9 +80,10 @@ pub fn derived<'a>(rule: &Rule, attributes: &'a Attributes) -> BTreeMap<&'a str,
     if attributes.is_empty() || rule.matching != Matching::Request {
         return found;
     }
+    let scope = attributes.scope(&rule.domain);
     let mut open = Vec::from_iter(named(rule));
     while let Some(name) = open.pop() {
-        let Some(attribute) = attributes.iter().find(|own| own.name.as_bytes() == name) else {
+        let Some(attribute) = scope.named(name) else {
             continue;
         };
         if found.insert(&*attribute.name, attribute).is_none() {
@@ -102,8 +103,8 @@ pub(crate) fn entries(networks: &Networks) -> BTreeSet<&str> {
 pub struct Comparison<'a> {
     old: &'a Attributes,
     new: &'a Attributes,
-    /// The differences of each attribute that has been compared. A lookup can be long.
-    known: BTreeMap<&'a str, Vec<Difference>>,
+    /// The differences so far, by an attribute's old and new position. A lookup can be long.
+    known: BTreeMap<[Option<usize>; 2], Vec<Difference>>,
 }
 
 impl<'a> Comparison<'a> {
@@ -127,22 +128,17 @@ impl<'a> Comparison<'a> {
         }
         let mut names = derived(old, self.old);
         names.append(&mut derived(new, self.new));
+        let scopes = [self.old.scope(&old.domain), self.new.scope(&new.domain)];
         for name in names.into_keys() {
-            let was = derivation_of(self.old, name);
-            let is = derivation_of(self.new, name);
+            let [was, is] = scopes.map(|scope| Some(&scope.named(name)?.derivation));
             all.extend_from_slice(
                 self.known
-                    .entry(name)
+                    .entry(scopes.map(|scope| scope.position(name.as_bytes())))
                     .or_insert_with(|| compare(name, was, is)),
             );
         }
         all
     }
-}
-
-fn derivation_of<'a>(attributes: &'a Attributes, name: &str) -> Option<&'a Derivation> {
-    let attribute = attributes.iter().find(|own| own.name == name)?;
-    Some(&attribute.derivation)
 }
 
 fn flag_text(flag: &Flag) -> String {

@@ -72,9 +72,16 @@ pub fn entries_of(attribute: &Attribute) -> Option<Arc<Snapshot>> {
     Some(builder.finish().ok()?.into())
 }
 
-/// Whether a policy only asks if a key is in the lookup `name`, and never reads its value.
-pub fn is_only_tested(rules: &[Rule], attributes: &Attributes, name: &str) -> bool {
-    let mut inputs = attributes.iter().flat_map(|own| own.derivation.inputs());
+/// Whether a policy only asks if a key is in a lookup, and never reads its value.
+pub fn is_only_tested(rules: &[Rule], attributes: &Attributes, lookup: &Attribute) -> bool {
+    let name = &*lookup.name;
+    let mut rules = attributes.rules_seeing(lookup, rules);
+    let others = Vec::from_iter(
+        attributes
+            .iter()
+            .filter(|own| attributes.scope_of_inputs(own).has(lookup)),
+    );
+    let mut inputs = others.iter().flat_map(|own| own.derivation.inputs());
     let reads = |rule: &Rule| {
         let fair_by = queue::fair_by(attributes.extensions(rule));
         let mut priced = price::all(attributes.extensions(rule)).flat_map(|(_, own)| own.names());
@@ -82,15 +89,15 @@ pub fn is_only_tested(rules: &[Rule], attributes: &Attributes, name: &str) -> bo
             || fair_by.is_some_and(|by| by == name)
             || dependencies::reads_value(rule, name.as_bytes())
     };
-    let mut trusted = attributes
+    let mut trusted = others
         .iter()
         .flat_map(|own| own.derivation.trusted_lookups());
     // A lookup that nothing names is there for a variable of nginx, which has its value.
     let is_tested = trusted.any(|own| own == name)
         || rules
-            .iter()
+            .clone()
             .any(|rule| dependencies::derived(rule, attributes).contains_key(name));
-    is_tested && !inputs.any(|input| input == name) && !rules.iter().any(reads)
+    is_tested && !inputs.any(|input| input == name) && !rules.any(reads)
 }
 
 /// The lookups that follow a source, in the order of the policy.

@@ -17,7 +17,7 @@ pub use plan::Plan;
 use super::lists;
 use super::price::Weight;
 use crate::attributes::list::BARE_VALUE;
-use crate::attributes::{Attributes, Derivation, Found};
+use crate::attributes::{Attribute, Attributes, Derivation, Found};
 use crate::duration::shorten;
 use crate::error::RuleError;
 use crate::meter::limit_of;
@@ -425,9 +425,9 @@ impl Reader {
 
 impl Checker {
     /// For the derived attribute called `name`.
-    pub fn new(rules: &[Rule], name: &str) -> Checker {
+    pub fn new<'r>(rules: impl IntoIterator<Item = &'r Rule>, name: &str) -> Checker {
         let readers = rules
-            .iter()
+            .into_iter()
             .filter_map(|rule| Reader::new(rule, name.as_bytes()))
             .collect();
         Checker {
@@ -437,10 +437,13 @@ impl Checker {
     }
 
     /// The same for a whole policy, whose prices may take their weights from it.
-    pub fn of_table(table: &RuleTable, name: &str) -> Checker {
+    pub fn of_table(table: &RuleTable, lookup: &Attribute) -> Checker {
+        let attributes = table.attributes().attributes();
+        let rules = attributes.rules_seeing(lookup, table.rules());
+        let mut options = rules.clone().map(|rule| attributes.extensions(rule));
         Checker {
-            has_weights: super::price::has_weights(table, name),
-            ..Checker::new(table.rules(), name)
+            has_weights: options.any(|own| super::price::has_weights(own, &lookup.name)),
+            ..Checker::new(rules, &lookup.name)
         }
     }
 
@@ -504,7 +507,7 @@ pub(crate) fn check_lookups(rules: &[Rule], attributes: &Attributes) -> Vec<Rule
         let Derivation::Lookup { values, .. } = &attribute.derivation else {
             continue;
         };
-        let checker = Checker::new(rules, &attribute.name);
+        let checker = Checker::new(attributes.rules_seeing(attribute, rules), &attribute.name);
         if !checker.has_limits() {
             continue;
         }

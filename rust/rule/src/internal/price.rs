@@ -172,11 +172,9 @@ pub(crate) fn all(extensions: &Extensions) -> impl Iterator<Item = (Kind, &Price
     kinds.filter_map(|kind| Some((kind, Price::of(extensions, kind)?)))
 }
 
-/// Whether any rule takes a weight or a value from the lookup `name`.
-pub fn has_weights(table: &RuleTable, name: &str) -> bool {
-    let rules = (0..=RuleIdx::MAX).take(table.rules().len());
-    let prices = rules.flat_map(|rule| all(table.extensions(rule)));
-    let mut terms = prices.flat_map(|(_, price)| price.terms());
+/// Whether a rule takes a weight or a value from the lookup `name`.
+pub(crate) fn has_weights(extensions: &Extensions, name: &str) -> bool {
+    let mut terms = all(extensions).flat_map(|(_, price)| price.terms());
     terms.any(|term| term.attribute == name || term.lookup() == Some(name))
 }
 
@@ -198,23 +196,22 @@ pub(crate) fn check(rule: &Rule, extensions: &Extensions) -> Result<(), RuleErro
     Ok(())
 }
 
-fn lookup<'t>(table: &'t RuleTable, name: &str) -> Option<&'t LookupTable> {
-    let mut attributes = table.attributes().attributes().iter();
-    match &attributes.find(|own| own.name == name)?.derivation {
+fn lookup<'t>(table: &'t RuleTable, rule: RuleIdx, name: &str) -> Option<&'t LookupTable> {
+    match &table.scope(table.rule(rule)?).named(name)?.derivation {
         Derivation::Lookup { values, .. } => Some(values),
         _ => None,
     }
 }
 
 /// Whether a lookup has only the good rows of a faulty list, and so may lack its highest weight.
-fn is_partial(table: &RuleTable, name: &str) -> bool {
-    let entries = lookup(table, name).and_then(|values| values.list()?.snapshot());
+fn is_partial(table: &RuleTable, rule: RuleIdx, name: &str) -> bool {
+    let entries = lookup(table, rule, name).and_then(|values| values.list()?.snapshot());
     entries.is_some_and(|entries| entries.is_partial())
 }
 
 /// The highest weight in a lookup; `None` if it has no entries.
-fn highest(table: &RuleTable, name: &str) -> Option<Weight> {
-    let values = lookup(table, name)?;
+fn highest(table: &RuleTable, rule: RuleIdx, name: &str) -> Option<Weight> {
+    let values = lookup(table, rule, name)?;
     match values.list() {
         Some(list) => list.snapshot()?.highest_weight(),
         None => values
@@ -276,7 +273,7 @@ fn sum(
             Some(text) => cost::parse_scaled(text, weight::PLACES),
             None => {
                 unlisted = Some(&term.attribute);
-                highest(table, &term.attribute).map(|most| most.0.into())
+                highest(table, rule, &term.attribute).map(|most| most.0.into())
             }
         };
         let weight = match &term.factor {
@@ -287,7 +284,7 @@ fn sum(
                     unlisted = Some(name);
                 }
                 text.and_then(Weight::parse)
-                    .or_else(|| highest(table, name))
+                    .or_else(|| highest(table, rule, name))
             }
         };
         if !counts(&term.attribute) {
@@ -298,7 +295,7 @@ fn sum(
             (_, None) => term.lookup(),
             _ => unlisted
                 .map(String::as_str)
-                .filter(|name| is_partial(table, name)),
+                .filter(|name| is_partial(table, rule, name)),
         };
         if let Some(name) = unknown {
             invalid(name);

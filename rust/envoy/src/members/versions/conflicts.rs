@@ -9,7 +9,7 @@ use std::sync::Arc;
 use gabion::internal::RuleFiles;
 use gabion::proxy::Config;
 
-use super::{borrowers, declarations_of, Selection, Version};
+use super::{Selection, Version};
 use crate::members::Entry;
 
 /// What a new filter finds.
@@ -17,10 +17,8 @@ pub(in crate::members) struct Arrival {
     /// The filters to check it against, newest first.
     pub(in crate::members) others: Vec<Entry>,
     /// Envoy can apply several updates before it runs any event. So only at a start is it certain
-    /// that two filters with one domain are meant to run together.
+    /// that two filters are meant to run together.
     pub(in crate::members) is_starting: bool,
-    /// What the member runs, unless the filter can go on with its domains' rules there.
-    pub(in crate::members) to_run_beside: Option<Selection>,
 }
 
 /// Rejects a version that cannot share a member with the others.
@@ -28,7 +26,6 @@ pub(in crate::members) fn check(new: &Arc<Version>, arrival: &Arrival) -> Result
     let &Arrival {
         ref others,
         is_starting,
-        ..
     } = arrival;
     if others.is_empty() {
         return Ok(());
@@ -57,96 +54,17 @@ fn together<'v>(new: &'v Arc<Version>, others: impl Iterator<Item = &'v Entry>) 
     Selection::of(once(new).chain(others.map(|other| &other.version)))
 }
 
-/// Flags and derived attributes must agree within an update, and between owners. Other filters may
-/// yet follow, if this one can limit meanwhile: by its old rules, or with their declarations.
+/// Flags and derived attributes must agree at a start. In an update, the others may yet follow.
 fn check_declarations(new: &Arc<Version>, arrival: &Arrival) -> Result<(), String> {
-    let &Arrival {
-        ref others,
-        is_starting,
-        ..
-    } = arrival;
-    let mut recent = others.iter().filter(|other| !other.is_accepted);
-    let is_one_update =
-        is_starting || recent.all(|other| new.shared_domains(&other.version).is_empty());
-    let binding = others.iter().filter(|other| {
-        (is_one_update && !other.is_accepted) || is_foreign(other, new, is_starting)
-    });
-    let advice = "Make the declarations the same, or give one a new name";
-    check_against(new, &contradicted(new, binding)).map_err(|why| format!("{why}. {advice}"))?;
-    match &arrival.to_run_beside {
-        Some(applied) => check_borrowing(new, applied, others),
+    if !arrival.is_starting {
+        return Ok(());
+    }
+    match together(new, arrival.others.iter()).find_disagreement() {
+        Some(what) => Err(format!(
+            "{what}. Make the declarations the same, or give one a new name"
+        )),
         None => Ok(()),
     }
-}
-
-/// A filter that departs from a declaration in force must be able to run with it, and with any that
-/// may take its place.
-fn check_borrowing(
-    new: &Arc<Version>,
-    applied: &Selection,
-    others: &[Entry],
-) -> Result<(), String> {
-    if applied
-        .declarations()
-        .differences(&new.footprint())
-        .is_empty()
-    {
-        return Ok(());
-    }
-    // A filter's successor may never serve. Only one that is interchangeable applies before then.
-    let newest = together(new, others.iter());
-    let staying = applied.versions.iter().filter(|own| {
-        let is_replaced = own.contents().domains.is_subset(&new.contents().domains);
-        !is_replaced && newest.substitute_for(own).is_none() && !agree(new, own)
-    });
-    let mut earlier = Vec::from_iter(staying.cloned());
-    earlier.extend(contradicted(new, others.iter()));
-    if earlier.is_empty() {
-        return Ok(());
-    }
-    let lender = declarations_of(earlier.iter().map(|own| own.footprint()));
-    let config = new.read(&mut RuleFiles::new())?;
-    let Err(obstacle) = borrowers::lend(&lender, new, config) else {
-        return Ok(());
-    };
-    check_against(new, &earlier).map_err(|why| {
-        format!(
-            "{why}. This filter could not limit until the others follow: {obstacle}. Give the \
-             changed declaration a new name"
-        )
-    })
-}
-
-fn agree(one: &Arc<Version>, other: &Arc<Version>) -> bool {
-    Selection::of([one, other]).agrees()
-}
-
-/// The versions of `others` whose declarations differed from those of `new` when last read.
-fn contradicted<'v>(
-    new: &'v Arc<Version>,
-    others: impl Iterator<Item = &'v Entry>,
-) -> Vec<Arc<Version>> {
-    let selection = together(new, others);
-    if selection.agrees() {
-        return Vec::new();
-    }
-    let all = selection.versions.into_iter().skip(1);
-    all.filter(|other| !agree(new, other)).collect()
-}
-
-/// Reading them finds the reason, or that a `rules_file` has changed since.
-fn check_against(new: &Arc<Version>, others: &[Arc<Version>]) -> Result<(), String> {
-    for other in others {
-        if let Err(why) = Selection::of([new, other]).read(&mut RuleFiles::new()) {
-            let own = new.contents();
-            let other = other.contents();
-            return Err(format!(
-                "{why} (domains {:?} and {:?})",
-                own.domains, other.domains
-            ));
-        }
-    }
-    Ok(())
 }
 
 /// Filters with other member settings take no room, since the update must replace them too.

@@ -193,8 +193,10 @@ impl<'a, A: Admin> Meters<'a, A> {
     pub(super) fn of_lookup(&self, name: &str, query: &'a Query) -> Result<UsagePage, Response> {
         let offset: usize = query.number("offset")?.unwrap_or(0);
         let next = offset.saturating_add(PAGE_KEYS);
-        let limits = self.limits(query)?.into_iter();
-        let customers = Customers::of(self.admin, name)?;
+        let limits = self.limits(query)?;
+        let selected = Vec::from_iter(limits.iter().filter_map(|limit| limit.rule));
+        let customers = Customers::of_rules(self.admin.rules(), &selected, name)?;
+        let limits = limits.into_iter();
         let rules = Vec::from_iter(limits.filter_map(|limit| self.candidate(limit, &customers)));
         let since_s = rules.iter().map(|rule| rule.since_s).min();
         let since_s = since_s.unwrap_or(self.now_ns / SECOND_NS);

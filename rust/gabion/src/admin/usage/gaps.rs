@@ -3,7 +3,6 @@
 use std::ops::Range;
 
 use gabion_rule::attributes::Attribute;
-use gabion_rule::internal::attributes::follows;
 use gabion_rule::internal::dependencies;
 use gabion_rule::internal::lists::{list_of, Departure, Departures, Status};
 use gabion_rule::{RuleIdx, RuleTable};
@@ -35,10 +34,10 @@ fn coverage_of<I: Instance>(instance: &I, limit: &Limit<'_, I::Mem>) -> Option<C
 /// The derived attributes on which a rule's usage depends.
 fn inputs_of(rules: &RuleTable, rule: RuleIdx) -> impl Iterator<Item = &Attribute> {
     let read = Vec::from_iter(dependencies::of_usage(rules, rule));
-    let all = rules.attributes().attributes().iter();
-    all.filter(move |own| {
+    let scope = rules.scope(&rules.rules()[usize::from(rule)]);
+    scope.iter().filter(move |own| {
         read.iter()
-            .any(|name| follows(rules, name, own.name.as_bytes()))
+            .any(|name| scope.follows(name, own.name.as_bytes()))
     })
 }
 
@@ -370,7 +369,7 @@ impl Gaps {
     /// Adds those of the lists on which a rule's usage depends. The page's rules must have been
     /// added.
     pub(super) fn of_sources(&mut self, rules: &RuleTable, limit: &Limit<'_, impl Mem>) {
-        let Ok(rule) = RuleIdx::try_from(limit.index) else {
+        let (Some(_), Ok(rule)) = (limit.rule, RuleIdx::try_from(limit.index)) else {
             return;
         };
         for attribute in inputs_of(rules, rule) {

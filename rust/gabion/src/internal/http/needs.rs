@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use gabion_rule::{Matching, Rule, RuleTable};
 
 /// The attributes and descriptors of the rules in one table.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Needs {
     /// Their names, without `status`.
     pub attributes: Vec<String>,
@@ -36,6 +36,13 @@ impl Needs {
             attributes,
             descriptors,
             has_request_rules: table.any_requests(),
+        }
+    }
+
+    /// Adds an attribute, unless it has it.
+    pub fn add(&mut self, name: &str) {
+        if name != "status" {
+            intern(&mut self.attributes, name.as_bytes());
         }
     }
 }

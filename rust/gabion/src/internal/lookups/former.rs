@@ -8,7 +8,6 @@ use std::sync::Arc;
 use base64::prelude::{Engine as _, BASE64_STANDARD};
 use gabion_admit::internal::period::{Periods, DAY_NS};
 use gabion_rule::attributes::Attribute;
-use gabion_rule::internal::attributes::follows;
 use gabion_rule::internal::lists::{
     entries_of, followed, former_of, list_of, Dating, Departure, Departures, Followed, Former,
     Snapshot, ARRIVALS_MAX,
@@ -20,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::copy::{name_in_policy, name_of, Store};
 use super::directory::{Directory, Lock, Watched};
 use super::reader::Reader;
-use super::{returns, unix_ms};
+use super::{earlier_namesakes, returns, unix_ms};
 use crate::internal::history::{rule_id, SECOND_NS};
 
 const HOUR_NS: u64 = DAY_NS / 24;
@@ -86,7 +85,7 @@ fn has_periods(rule: &Rule) -> bool {
 /// Whether a rule's key depends on an attribute.
 pub(crate) fn counts_by(rules: &RuleTable, rule: &Rule, name: &str) -> bool {
     let mut parts = rule.descriptors.iter();
-    parts.any(|part| follows(rules, &part.key, name.as_bytes()))
+    parts.any(|part| rules.scope(rule).follows(&part.key, name.as_bytes()))
 }
 
 fn is_billed_by(rules: &RuleTable, rule: &Rule, from: &str) -> bool {
@@ -94,15 +93,16 @@ fn is_billed_by(rules: &RuleTable, rule: &Rule, from: &str) -> bool {
     !rule.descriptors.is_empty()
         && !rule.is_concurrency()
         && (has_periods(rule) || rule.tiers.is_some() || rule.algorithm.period_ns() >= HOUR_NS)
-        && keys.all(|key| follows(rules, key, from.as_bytes()))
+        && keys.all(|key| rules.scope(rule).follows(key, from.as_bytes()))
 }
 
 /// Whether a rule is billed by the keys of a lookup from whose values `name` follows.
 fn is_billed_above(rules: &RuleTable, rule: &Rule, name: &str) -> bool {
-    let attributes = rules.attributes().attributes().iter();
-    attributes
+    let scope = rules.scope(rule);
+    scope
+        .iter()
         .filter(|own| {
-            former_of(own).is_some() && follows(rules, name.as_bytes(), own.name.as_bytes())
+            former_of(own).is_some() && scope.follows(name.as_bytes(), own.name.as_bytes())
         })
         .flat_map(|own| own.derivation.inputs())
         .any(|from| is_billed_by(rules, rule, from))
@@ -277,47 +277,51 @@ pub(crate) fn set_clocks(rules: &RuleTable, now_ns: u64) {
     }
 }
 
-/// The lookup of `before` with the same name, or else one of the same keys whose name has gone.
-fn predecessor<'b>(
+/// The lookups of `before` with the same name, or else one of the same keys whose name has gone.
+fn predecessors<'b>(
     attribute: &Attribute,
     rules: &RuleTable,
     before: &'b RuleTable,
-) -> Option<&'b Attribute> {
+) -> Vec<&'b Attribute> {
     let earlier = before.attributes().attributes();
     let present = rules.attributes().attributes();
-    if let Some(same) = earlier.iter().find(|old| old.name == attribute.name) {
-        return Some(same);
+    let namesakes = earlier_namesakes(attribute, rules, before);
+    if !namesakes.is_empty() {
+        return namesakes;
     }
-    earlier.iter().find(|old| {
+    Vec::from_iter(earlier.iter().find(|old| {
         former_of(old).is_some()
             && old.derivation.inputs().eq(attribute.derivation.inputs())
             && present.iter().all(|own| own.name != old.name)
-    })
+    }))
 }
 
 /// Gives each lookup the former keys of its predecessor. Entries that are written in the
 /// policy change with it, so those that have gone are recorded here.
 pub(super) fn inherit(rules: &RuleTable, before: &RuleTable) {
     for attribute in rules.attributes().attributes().iter() {
-        let Some(old) = predecessor(attribute, rules, before) else {
-            continue;
-        };
-        let (Some(former), Some(old_former)) = (former_of(attribute), former_of(old)) else {
-            continue;
-        };
-        let offset_s = old_former.clock_offset_s.load(Ordering::Relaxed);
-        former.clock_offset_s.store(offset_s, Ordering::Relaxed);
-        former.merge(&old_former.all(), 0);
-        former.add_compared(&old_former.compared());
-        if list_of(attribute).is_some() {
-            continue;
+        for old in predecessors(attribute, rules, before) {
+            inherit_from(old, attribute, rules);
         }
-        let Some(tracked) = Tracked::of(rules, attribute) else {
-            continue;
-        };
-        if let (Some(old), Some(new)) = (entries_of(old), entries_of(attribute)) {
-            tracked.compare(&old, &new);
-        }
+    }
+}
+
+fn inherit_from(old: &Attribute, attribute: &Attribute, rules: &RuleTable) {
+    let (Some(former), Some(old_former)) = (former_of(attribute), former_of(old)) else {
+        return;
+    };
+    let offset_s = old_former.clock_offset_s.load(Ordering::Relaxed);
+    former.clock_offset_s.store(offset_s, Ordering::Relaxed);
+    former.merge(&old_former.all(), 0);
+    former.add_compared(&old_former.compared());
+    if list_of(attribute).is_some() {
+        return;
+    }
+    let Some(tracked) = Tracked::of(rules, attribute) else {
+        return;
+    };
+    if let (Some(old), Some(new)) = (entries_of(old), entries_of(attribute)) {
+        tracked.compare(&old, &new);
     }
 }
 
@@ -329,7 +333,7 @@ pub fn newly_written<'r>(
     let attributes = rules.attributes().attributes().iter();
     let written = attributes.filter(|own| former_of(own).is_some() && list_of(own).is_none());
     written.filter_map(|attribute| {
-        let name = &predecessor(attribute, rules, before)?.name;
+        let name = &predecessors(attribute, rules, before).pop()?.name;
         let old = followed(before.attributes().attributes()).find(|old| old.name == name)?;
         Some((attribute, old))
     })

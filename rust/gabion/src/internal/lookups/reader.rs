@@ -40,7 +40,9 @@ pub(super) struct Reader {
 impl Reader {
     pub(super) fn new(rules: &RuleTable, lookup: Followed<'_>) -> Reader {
         let attributes = rules.attributes().attributes();
-        let from = attributes.iter().find(|own| own.name == lookup.from());
+        let from = attributes
+            .scope_of_inputs(lookup.attribute)
+            .named(lookup.from());
         let prefixes = match from.and_then(|own| Prefixes::of(&own.derivation)) {
             None if ["peer", "remote_address"].contains(&lookup.from()) => Some(Prefixes::WHOLE),
             prefixes => prefixes,
@@ -53,9 +55,9 @@ impl Reader {
             key_column: source.key_column.clone(),
             entries: source.entries.clone(),
             has_networks: lookup.list.has_networks,
-            is_only_tested: is_only_tested(rules.rules(), attributes, lookup.name),
+            is_only_tested: is_only_tested(rules.rules(), attributes, lookup.attribute),
             prefixes,
-            checker: Checker::of_table(rules, lookup.name),
+            checker: Checker::of_table(rules, lookup.attribute),
         };
         Reader { source, format }
     }

@@ -31,7 +31,7 @@ impl OwnedRequest {
     fn cost(&self, policy: &Policy, check: &Check, late: Late<'_>) -> Option<u64> {
         let table = &*policy.ruleset.rules;
         let price = Price::of(table.extensions(check.rule), Kind::Cost)?;
-        let derived = table.attributes().attributes();
+        let derived = table.scope(table.rule(check.rule)?);
         let mut newer = OwnedDescriptor::new();
         for name in price.names().flat_map(|name| derived.sources_of(name)) {
             if let Some(value) = late(&name) {

@@ -22,24 +22,27 @@ const READS_MAX: usize = 4;
 #[inline(always)]
 pub(super) fn if_needed<'v>(
     policy: &Policy,
+    domain: &str,
     is_sampled: bool,
     value: &dyn Fn(&str) -> Option<Cow<'v, [u8]>>,
 ) -> Option<IpAddr> {
     if !is_sampled {
         policy.keys_with_clients()?;
     }
-    address(&policy.ruleset.rules, value)
+    address(&policy.ruleset.rules, domain, value)
 }
 
 /// Compares a sampled client with the addresses that proxies have forwarded. spec: ban-21
 pub(super) fn compare_forwarded<'v>(
     caller: &mut Caller,
     policy: &Policy,
+    domain: &str,
     value: &dyn Fn(&str) -> Option<Cow<'v, [u8]>>,
     headers: EachHeader<'_>,
 ) {
     // This one may be bound to a header of any name.
-    let name = policy.ruleset.rules.attributes().forwarded_name();
+    let attributes = policy.ruleset.rules.attributes().attributes();
+    let name = attributes.scope(domain).forwarded_name();
     if let Some(list) = value(name.unwrap_or("forwarded")) {
         caller.compare(&list);
     }
@@ -54,14 +57,20 @@ pub(super) fn compare_forwarded<'v>(
 #[inline(never)]
 pub(in crate::limiter) fn address<'v>(
     table: &RuleTable,
+    domain: &str,
     value: &dyn Fn(&str) -> Option<Cow<'v, [u8]>>,
 ) -> Option<IpAddr> {
     let mut names = ADDRESS_NAMES.into_iter();
-    derived(table, value).or_else(|| names.find_map(|name| address_in(&value(name)?)))
+    derived(table, domain, value).or_else(|| names.find_map(|name| address_in(&value(name)?)))
 }
 
-fn derived<'v>(table: &RuleTable, value: &dyn Fn(&str) -> Option<Cow<'v, [u8]>>) -> Option<IpAddr> {
-    table.attributes().client_name()?;
+fn derived<'v>(
+    table: &RuleTable,
+    domain: &str,
+    value: &dyn Fn(&str) -> Option<Cow<'v, [u8]>>,
+) -> Option<IpAddr> {
+    let scope = table.attributes().attributes().scope(domain);
+    scope.client_name()?;
     let kept: [OnceCell<Option<Cow<'v, [u8]>>>; READS_MAX] = Default::default();
     let source = |slot| {
         let free = kept.iter().find(|cell| cell.get().is_none());
@@ -71,5 +80,7 @@ fn derived<'v>(table: &RuleTable, value: &dyn Fn(&str) -> Option<Cow<'v, [u8]>>)
         let read = free.get_or_init(|| value(name));
         read.as_deref().map_or(Found::Absent, Found::of)
     };
-    Resolver::with(table.attributes(), &source, Resolver::client_address)
+    Resolver::with(table.attributes(), &source, |values| {
+        values.client_address_in(scope)
+    })
 }

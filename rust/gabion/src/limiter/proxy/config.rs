@@ -1,5 +1,7 @@
 //! A proxy's settings, in the keys of gabiond's configuration file.
 
+mod joining;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,8 +11,7 @@ use gabion_rule::internal::price::Price;
 use gabion_rule::policy::{MapReader, Policy, Problems};
 use gabion_rule::{Rule, RuleTable};
 
-use super::borrowing;
-use super::footprint::{declarations_of, Footprint};
+use super::footprint::Footprint;
 use crate::cluster::{Cluster, STANDALONE};
 use crate::config::{self, Discovery, Gossip};
 use crate::exact::Timeout;
@@ -238,10 +239,7 @@ impl Config {
     /// Unstable.
     #[doc(hidden)]
     pub fn refuse_part(&mut self, why: String) {
-        self.refused_part = Some(match self.refused_part.take() {
-            Some(earlier) => format!("{earlier}; {why}"),
-            None => why,
-        });
+        self.refused_part = Some(why);
     }
 
     /// What it took of a member when it was read.
@@ -252,86 +250,12 @@ impl Config {
         Arc::clone(&self.footprint)
     }
 
-    /// A warning for each raw attribute of its rules that `all` derives.
-    fn shadowed_by(&self, all: &Policy) -> Vec<String> {
-        let mut warnings = Vec::new();
-        for (domain, names) in self.domains() {
-            for name in names {
-                if all.attributes.is_derived(name) && !self.policy.attributes.is_derived(name) {
-                    warnings.push(format!(
-                        "another policy of this member derives the attribute {name}, so the rules \
-                         of {domain} with match: request get that, and not what is bound; unless \
-                         that is meant, rename one of the two"
-                    ));
-                }
-            }
-        }
-        warnings
-    }
-
-    /// Takes the flags and derived attributes of `lender` in place of its own of the same names.
-    /// Returns the raw attributes that its derived ones then come from.
-    ///
-    /// # Errors
-    /// Its rules cannot run with them. It must then be dropped.
+    /// Names the raw attributes that its proxy supplies. No other policy derives those for it.
     ///
     /// Unstable.
     #[doc(hidden)]
-    pub fn borrow_from(&mut self, lender: &Footprint) -> Result<BTreeSet<String>, String> {
-        let own = self.policy.attributes.clone();
-        borrowing::borrow(&mut self.policy, &lender.declarations)?;
-        self.needs = needs(&self.policy).into();
-        let (rules, setup) = self.check().map_err(|why| why.to_string())?;
-        self.footprint = Footprint::new(&self.policy, &rules.table, &setup);
-        let sources = own
-            .iter()
-            .flat_map(|own| self.policy.attributes.sources_of(&own.name));
-        Ok(sources.collect())
-    }
-
-    /// Adds each domain that it lacks, from the first of `older` that has it.
-    ///
-    /// # Errors
-    /// Two declare a flag or an attribute differently, or the rules do not fit in the table.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    pub fn with_domains_of(mut self, older: Vec<Self>) -> Result<Self, String> {
-        if older.is_empty() {
-            return Ok(self);
-        }
-        // The rules' options come last, since each join would copy them.
-        let mut all = declarations_of(&self.policy);
-        for config in &older {
-            let conflicts = config::join(&mut all, declarations_of(&config.policy));
-            if !conflicts.is_empty() {
-                return Err(conflicts.join("; "));
-            }
-        }
-        let parts = std::iter::once(&self).chain(&older);
-        let shadowed = Vec::from_iter(parts.flat_map(|own| own.shadowed_by(&all)));
-        self.notices.extend(shadowed);
-        let mut domains = BTreeSet::new();
-        add_new_domains(&mut all, &mut domains, self.policy);
-        let mut noticed = BTreeSet::from_iter(self.notices.clone());
-        for config in older {
-            add_new_domains(&mut all, &mut domains, config.policy);
-            self.watched.extend(config.watched);
-            for notice in config.notices {
-                if noticed.insert(notice.clone()) {
-                    self.notices.push(notice);
-                }
-            }
-        }
-        if !all.rules.is_empty() {
-            self.notices.retain(|notice| notice != NO_RULES);
-        }
-        self.watched.sort();
-        self.watched.dedup();
-        self.needs = needs(&all).into();
-        self.policy = all;
-        self.check().map_err(|why| why.to_string())?;
-        Ok(self)
+    pub fn set_supplied(&mut self, names: BTreeSet<String>) {
+        Arc::make_mut(&mut self.footprint).supplied = names;
     }
 }
 
@@ -342,18 +266,6 @@ fn disclosure(map: &mut MapReader<'_, '_>) -> Option<Disclosure> {
         .and_then(Disclosure::from_word);
     observe.finish();
     disclosure
-}
-
-/// Moves the rules of `more` to `all`, but not those of the `known` domains.
-fn add_new_domains(all: &mut Policy, known: &mut BTreeSet<String>, mut more: Policy) {
-    more.rules.retain(|rule| !known.contains(&rule.domain));
-    for rule in more.rules {
-        let options = more.attributes.extensions(&rule).clone();
-        all.attributes
-            .set_extensions(&rule.domain, &rule.name, options);
-        known.insert(rule.domain.clone());
-        all.rules.push(rule);
-    }
 }
 
 fn needs(policy: &Policy) -> BTreeMap<String, Needs> {

@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use gabion_rule::attributes::Attributes;
+use gabion_rule::internal::attributes::{join, Part};
 use gabion_rule::limits::MAX_SOURCE_ATTRIBUTES;
-use gabion_rule::policy::Policy;
+use gabion_rule::policy::{FlagSpec, Policy};
 use gabion_rule::RuleTable;
 use gabion_table::SubSpec;
 
@@ -12,10 +14,12 @@ use crate::config;
 use crate::runtime::{Counters, Setup};
 
 /// What a configuration takes of the things that all domains of a member share.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Footprint {
-    /// Its flags and derived attributes.
-    pub(super) declarations: Policy,
+    flags: Vec<FlagSpec>,
+    attributes: Attributes,
+    /// The raw attributes that its proxy supplies.
+    pub(super) supplied: BTreeSet<String>,
     /// The counters of each domain.
     counters: BTreeMap<String, Vec<SubSpec>>,
     /// The names of its raw attributes.
@@ -33,42 +37,51 @@ impl Footprint {
                 .push(spec.clone());
         }
         Arc::new(Footprint {
-            declarations: declarations_of(policy),
+            flags: policy.flags.clone(),
+            attributes: policy.attributes.without_extensions(),
+            supplied: BTreeSet::new(),
             counters,
             sources: table.sources().iter().map(<[u8]>::to_vec).collect(),
             table_bytes: setup.table_bytes,
         })
     }
 
-    /// Adds the flags and derived attributes of `other`, unless it has one of them in another form.
-    pub fn declare(&mut self, other: &Footprint) -> bool {
-        let more = &other.declarations;
-        if more.flags.is_empty() && more.attributes.is_empty() {
-            return true;
+    pub(super) fn part<'f>(&'f self, domains: Vec<&'f str>) -> Part<'f> {
+        Part {
+            attributes: &self.attributes,
+            supplied: &self.supplied,
+            domains,
         }
-        let mut all = self.declarations.clone();
-        let agrees = config::join(&mut all, more.clone()).is_empty();
-        if agrees {
-            self.declarations = all;
-        }
-        agrees
     }
 
-    /// The names of the flags and derived attributes that `other` has in another form.
-    pub fn differences(&self, other: &Footprint) -> Vec<String> {
-        let own = &self.declarations;
-        let other = &other.declarations;
-        let flags = own.flags.iter().filter(|flag| {
-            let mut namesakes = other.flags.iter().filter(|each| each.name == flag.name);
-            namesakes.any(|each| !config::is_same_flag(each, flag))
+    /// Describes the first flag or derived attribute that two of these declare differently.
+    pub fn disagreement(all: &[Arc<Footprint>]) -> Option<String> {
+        let mut flags = BTreeMap::new();
+        let mut attributes = BTreeMap::new();
+        for own in all {
+            for flag in &own.flags {
+                let (first, other) = flags.entry(&flag.name).or_insert((flag, own));
+                if !config::is_same_flag(first, flag) {
+                    return Some(own.difference_from(other, "flag", &flag.name));
+                }
+            }
+            for attribute in own.attributes.iter() {
+                let name = &attribute.name;
+                let (first, other) = attributes.entry(name).or_insert((attribute, own));
+                if first.derivation != attribute.derivation {
+                    return Some(own.difference_from(other, "attribute", name));
+                }
+            }
+        }
+        None
+    }
+
+    fn difference_from(&self, other: &Footprint, kind: &str, name: &str) -> String {
+        let [one, other] = [self, other].map(|own| match own.counters.keys().next() {
+            Some(domain) => format!("the domain {domain}"),
+            None => "a policy without rules".to_owned(),
         });
-        let attributes = own.attributes.iter().filter(|attribute| {
-            let mut all = other.attributes.iter();
-            all.any(|each| each.name == attribute.name && each.derivation != attribute.derivation)
-        });
-        let names = flags.map(|flag| &flag.name);
-        let names = names.chain(attributes.map(|attribute| &attribute.name));
-        names.cloned().collect()
+        format!("{kind} {name} is declared differently for {one} and for {other}")
     }
 
     /// Whether it leaves room for the domains of `older` that it lacks.
@@ -76,6 +89,7 @@ impl Footprint {
         let mut domains = BTreeSet::new();
         let mut counters = Vec::new();
         let mut sources = BTreeSet::new();
+        let mut declaring = Vec::new();
         for part in std::iter::once(self).chain(older) {
             for (domain, specs) in &part.counters {
                 if domains.insert(domain) {
@@ -83,17 +97,12 @@ impl Footprint {
                 }
             }
             sources.extend(&part.sources);
+            if !part.attributes.is_empty() {
+                declaring.push(part.part(Vec::new()));
+            }
         }
         sources.len() <= MAX_SOURCE_ATTRIBUTES
+            && join(&declaring).is_ok()
             && (counters.is_empty() || Counters::validate(self.table_bytes, &counters).is_ok())
-    }
-}
-
-/// A policy without its rules and their options.
-pub(super) fn declarations_of(policy: &Policy) -> Policy {
-    Policy {
-        attributes: policy.attributes.without_extensions(),
-        flags: policy.flags.clone(),
-        ..Policy::default()
     }
 }

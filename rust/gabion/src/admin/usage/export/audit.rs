@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use gabion_rule::internal::attributes::follows;
 use gabion_rule::internal::lists::{list_of, Location};
 use gabion_rule::internal::own_limits::limit_from;
 use gabion_rule::{Key, Mode, Overdraft};
@@ -128,21 +127,21 @@ impl<A: Admin> Meters<'_, A> {
     /// If a part of a rule's key needs an entry in some lookup of `from`, the counters that the
     /// keys of that lookup lead to.
     fn counters_of_source(&self, rule: &Candidate<'_, A>, from: &str) -> Option<Vec<Key>> {
-        let rules = self.admin.rules();
+        let scope = self.admin.rules().scope(rule.limit.rule?);
         let parts = &rule.limit.rule?.descriptors;
-        let source = rules.attributes().attributes().iter().find(|own| {
+        let source = scope.iter().find(|own| {
             own.derivation.inputs().next() == Some(from)
                 && parts.iter().any(|part| {
-                    part.fallback.is_none() && follows(rules, &part.key, own.name.as_bytes())
+                    part.fallback.is_none() && scope.follows(&part.key, own.name.as_bytes())
                 })
         })?;
         if !parts
             .iter()
-            .all(|part| follows(rules, &part.key, from.as_bytes()))
+            .all(|part| scope.follows(&part.key, from.as_bytes()))
         {
             return None;
         }
-        let customers = Customers::of(self.admin, &source.name).ok()?;
+        let customers = Customers::of(scope, &source.name).ok()?;
         Some(self.all_keys_of(rule, &customers))
     }
 
@@ -151,7 +150,8 @@ impl<A: Admin> Meters<'_, A> {
         let Some(rule) = limit.rule else {
             return false;
         };
-        let is_from_lookup = |name: &[u8]| follows(self.admin.rules(), name, lookup.as_bytes());
+        let scope = self.admin.rules().scope(rule);
+        let is_from_lookup = |name: &[u8]| scope.follows(name, lookup.as_bytes());
         if rule
             .descriptors
             .iter()

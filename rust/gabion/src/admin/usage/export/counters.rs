@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use gabion_rule::internal::attributes::{excludes, follows, with_given};
+use gabion_rule::internal::attributes::{excludes, with_given};
 use gabion_rule::{Key, KeyHasher, Matching, RuleIdx};
 
 use super::customers::{Column, Customer, Customers};
@@ -85,11 +85,10 @@ impl<A: Admin> Meters<'_, A> {
     ) -> Option<Candidate<'c, A>> {
         let (hasher, _) = self.admin.locate(limit.index)?;
         let rule = limit.rule?;
+        let scope = self.admin.rules().scope(rule);
         // With any other part, even one with a `fallback`, a key has unknown counters.
         let mut parts = rule.descriptors.iter();
-        if !parts.all(|part| {
-            part.shared || follows(self.admin.rules(), &part.key, customers.from.as_bytes())
-        }) {
+        if !parts.all(|part| part.shared || scope.follows(&part.key, customers.from.as_bytes())) {
             return None;
         }
         let columns = customers.columns();

@@ -6,14 +6,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use gabion_rule::attributes::{Attribute, Derivation};
+use gabion_rule::internal::attributes::Scope;
 use gabion_rule::internal::lists::{
     entries_of, former_of, list_of, Departure, Departures, Snapshot,
 };
 use gabion_rule::policy::yaml::nearest;
+use gabion_rule::{Rule, RuleTable};
 
 use crate::admin::commands::hint;
 use crate::admin::error::ErrorCode;
-use crate::admin::{Admin, Response};
+use crate::admin::Response;
 
 /// The present and former entries of a lookup at one moment.
 pub(super) struct Column<'a> {
@@ -105,8 +107,32 @@ pub(super) struct Customers<'a> {
 }
 
 impl<'a> Customers<'a> {
-    pub(super) fn of(admin: &'a impl Admin, name: &str) -> Result<Self, Response> {
-        let attribute = find_lookup(admin, name)?;
+    /// The lookup that `name` means to all these rules. spec: attr-15
+    pub(super) fn of_rules(
+        table: &'a RuleTable,
+        rules: &[&Rule],
+        name: &str,
+    ) -> Result<Self, Response> {
+        let mut scopes = rules.iter().map(|rule| table.scope(rule));
+        let first = scopes.find(|scope| scope.named(name).is_some());
+        let first = first.unwrap_or(table.attributes().attributes().unscoped());
+        let customers = Customers::of(first, name)?;
+        for scope in scopes {
+            let mut columns = customers.columns().filter_map(|own| scope.named(own.name));
+            if let Some(other) = columns.find(|own| !first.has(own)) {
+                let error = format!(
+                    "the domains have different declarations of {}, as during an update; try \
+                     again after it, or select one domain",
+                    other.name
+                );
+                return Err(Response::error(503, error));
+            }
+        }
+        Ok(customers)
+    }
+
+    pub(super) fn of(scope: Scope<'a>, name: &str) -> Result<Self, Response> {
+        let attribute = find_lookup(scope, name)?;
         if list_of(attribute).is_some_and(|list| list.has_networks) {
             let error = format!("the keys of lookup {name} are networks, which have no usage");
             return Err(Response::error(400, error));
@@ -120,14 +146,15 @@ impl<'a> Customers<'a> {
             let error = format!("lookup {name} has only the good rows of a faulty list");
             return Err(Response::error(503, error));
         }
-        let mut others = Vec::new();
+        let mut others = Vec::<Column<'_>>::new();
         let mut inputs = vec![own.from, own.name];
         while let Some(from) = inputs.pop() {
-            for other in admin.rules().attributes().attributes().iter() {
+            for other in scope.iter() {
                 let is_column = other.derivation.inputs().next() == Some(from)
                     && former_of(other).is_some()
                     && list_of(other).is_none_or(|list| !list.has_networks);
-                if is_column && other.name != name {
+                let is_known = others.iter().any(|own| own.name == other.name);
+                if is_column && other.name != name && !is_known {
                     inputs.push(&other.name);
                     others.push(Column::of(other));
                 }
@@ -186,8 +213,8 @@ impl<'a> Customers<'a> {
     }
 }
 
-fn find_lookup<'a>(admin: &'a impl Admin, name: &str) -> Result<&'a Attribute, Response> {
-    let all = admin.rules().attributes().attributes().iter();
+fn find_lookup<'a>(scope: Scope<'a>, name: &str) -> Result<&'a Attribute, Response> {
+    let all = scope.iter();
     let all = Vec::from_iter(all.filter(|a| matches!(a.derivation, Derivation::Lookup { .. })));
     if let Some(found) = all.iter().find(|attribute| attribute.name == name) {
         return Ok(found);

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use gabion_envoy_e2e::doors::wire;
 use gabion_testkit::wait::{until, wait_for};
 use gabion_testkit::{port, Scratch};
+use serde_json::Value;
 
 use crate::module::listeners::{draining_for, following, gateway_of, named, publish};
 use crate::module::proxy::{plain_listener, Backend, Proxy};
@@ -24,127 +25,51 @@ fn limit(at: SocketAddr, team: usize) -> u64 {
     until("the listener", ask).number("x-ratelimit-limit")
 }
 
+/// The same lookup of another input, without a binding for the earlier one.
+fn by_org(quota: u64) -> String {
+    policy(quota)
+        .replace("user", "org")
+        .replace("x-org", "x-user")
+}
+
 #[test]
-fn a_gateway_s_update_applies_exactly_if_its_teams_agree() {
+fn a_gateway_s_teams_get_their_own_declarations_and_a_warning_if_those_differ() {
     let backend = Backend::start();
     let dir = Scratch::new();
     let at = port::reserve().unwrap();
     let update = |quotas: [u64; 2]| publish(&dir, &[gateway_of(at, &quotas.map(policy))]);
     update([10, 10]);
     let proxy = draining_for("3600", &backend, &dir);
+    let log = &proxy.envoy.process;
     assert_eq!([limit(at, 0), limit(at, 1)], [10, 10]);
-    for (quotas, rejections) in [[20, 10], [10, 20], [20, 30]].into_iter().zip(1..) {
-        update(quotas);
-        proxy.wait_for_stat("lds.update_rejected", rejections);
-        assert_eq!([limit(at, 0), limit(at, 1)], [10, 10]);
-    }
     // The other team is idle meanwhile.
     for (team, quota) in [(0, 20), (1, 30), (0, 10)] {
         update([quota; 2]);
         wait_for("the change", || limit(at, team) == quota);
     }
-    let log = proxy.envoy.process.log();
-    assert!(
-        !log.contains("reload_refused") && !log.contains("filters_disagree"),
-        "{log}"
-    );
-}
-
-#[test]
-fn a_change_on_one_listener_waits_for_the_other_and_holds_back_nobody_else() {
-    let backend = Backend::start();
-    let dir = Scratch::new();
-    let [a, b, c] = [(); 3].map(|()| port::reserve().unwrap());
-    let update = |policies: [String; 3]| {
-        let teams = [("a", a), ("b", b), ("c", c)].into_iter().zip(policies);
-        let listeners = teams.map(|((name, at), policy)| {
-            named(name, plain_listener(at, &policy.replace("edge", name)))
-        });
-        publish(&dir, &Vec::from_iter(listeners));
-    };
-    let unrelated = |quota| policy(quota).replace("quota", "own").replace("{f:", "{g:");
-    update([policy(10), policy(10), unrelated(5)]);
-    let proxy = following(&backend, &dir);
-    let limits = || [a, b, c].map(|at| limit(at, 0));
-    assert_eq!(limits(), [10, 10, 5]);
-
-    // Its old rules and the earlier lookup would both lack their attribute.
-    update([policy(20).replace("user", "org"), policy(10), unrelated(5)]);
-    proxy.wait_for_stat("lds.update_rejected", 1);
-
-    update([policy(20), policy(10), unrelated(5)]);
-    proxy.envoy.process.log_line("filters_disagree");
-    proxy.envoy.process.log_line("reload_refused");
-    assert_eq!(limits(), [10, 10, 5]);
-
-    update([
-        policy(20),
-        policy(10).replace("1000r", "900r"),
-        unrelated(6),
-    ]);
-    wait_for("the unrelated change", || limit(c, 0) == 6);
-    assert_eq!(limits(), [10, 10, 6]);
-
-    update([policy(20), policy(20), unrelated(6)]);
-    wait_for("the shared change", || limits() == [20, 20, 6]);
-
-    // a and b change their lookup together, but b also changes a flag that it shares with c.
-    let linked =
-        |quota, share| policy(quota).replace("{f:", &format!("{{g: {{default: {share}%}}, f:"));
-    update([policy(30), linked(30, 6), unrelated(6)]);
-    wait_for("the link", || limits() == [30, 30, 6]);
-    let raised = unrelated(6).replace("ann: 6", "ann: 7");
-    update([policy(40), linked(40, 50), unrelated(6)]);
-    proxy.wait_for_stat("lds.update_success", 6);
-    update([policy(40), linked(40, 50), raised]);
-    wait_for("c's change alone", || limits() == [30, 30, 7]);
-}
-
-#[test]
-fn a_filter_without_rules_to_keep_borrows_the_declaration_and_reports_that() {
-    let backend = Backend::start();
-    let dir = Scratch::new();
-    let [a, b] = [(); 2].map(|()| port::reserve().unwrap());
-    let update = |policies: &[String]| {
-        let teams = [("a", a), ("b", b)].into_iter().zip(policies);
-        let listeners = teams.map(|((name, at), policy)| {
-            named(name, plain_listener(at, &policy.replace("edge", name)))
-        });
-        publish(&dir, &Vec::from_iter(listeners));
-    };
-    update(&[policy(10)]);
-    let proxy = following(&backend, &dir);
-    let log = &proxy.envoy.process;
-    assert_eq!(limit(a, 0), 10);
-
-    update(&[policy(10), policy(20)]);
-    let refusal = log.log_line("reload_refused");
-    assert!(refusal.contains("The rules of b read another filter's declaration of f, quota"));
-    assert_eq!([limit(b, 0), limit(a, 0)], [10, 10]);
-
-    // Its rules go on changing.
-    update(&[policy(10), policy(20).replace("limit_from: quota, ", "")]);
-    wait_for("b's own rate", || limit(b, 0) == 1000);
-    assert_eq!(limit(a, 0), 10);
-    update(&[policy(10), policy(20)]);
-    wait_for("b's lookup", || limit(b, 0) == 10);
-
-    // The declaration stays with a, whatever else that changes.
-    let own_rate = |rate| policy(10).replace("1000r/d, limit_from: quota", rate);
-    for (of_a, expected) in [
-        (own_rate("70r/d"), 70),
-        (own_rate("60r/d"), 60),
-        (format!("reject_status: 503\n{}", policy(10)), 10),
-    ] {
-        update(&[of_a, policy(20)]);
-        wait_for("a's change", || {
-            [limit(b, 0), limit(a, 0)] == [10, expected]
-        });
+    assert!(!log.log().contains("filters_disagree"), "{}", log.log());
+    for quotas in [[20, 10], [10, 20], [20, 30]] {
+        update(quotas);
+        wait_for("the change", || [limit(at, 0), limit(at, 1)] == quotas);
     }
+    let warning = log.log_line("filters_disagree");
+    assert!(
+        warning.contains("for the domain team0 and for the domain team1"),
+        "{warning}"
+    );
+    assert!(!log.log().contains("reload_refused"), "{}", log.log());
+}
 
-    update(&[policy(20), policy(20)]);
-    wait_for("the agreement", || limit(a, 0) == 20);
-    assert_eq!(limit(b, 0), 20);
+#[test]
+fn a_removed_team_that_drains_holds_back_no_change() {
+    let backend = Backend::start();
+    let dir = Scratch::new();
+    let at = port::reserve().unwrap();
+    publish(&dir, &[gateway_of(at, &[policy(10), policy(10)])]);
+    let _proxy = draining_for("3600", &backend, &dir);
+    assert_eq!([limit(at, 0), limit(at, 1)], [10, 10]);
+    publish(&dir, &[gateway_of(at, &[by_org(20)])]);
+    wait_for("the change", || limit(at, 0) == 20);
 }
 
 /// Starts Envoy with two teams that have a listener each, and returns their addresses.
@@ -162,68 +87,113 @@ fn update_teams(dir: &Scratch, addresses: [SocketAddr; 2], policies: [&str; 2]) 
 }
 
 #[test]
-fn an_idle_team_holds_back_no_change_that_its_old_filter_can_run() {
+fn owners_can_change_a_lookup_and_its_input_together_or_in_turn() {
     let backend = Backend::start();
     let dir = Scratch::new();
-    let (_proxy, [a, b]) = two_teams(&dir, &backend, [&policy(10), &policy(10)]);
-    assert_eq!([a, b].map(|at| limit(at, 0)), [10, 10]);
-    let of_b = format!("reject_status: 503\n{}", policy(20));
-    update_teams(&dir, [a, b], [&policy(20), &of_b]);
-    wait_for("a's change", || limit(a, 0) == 20);
-}
-
-#[test]
-fn a_filter_must_be_able_to_run_with_the_declaration_in_force_and_no_other() {
-    let backend = Backend::start();
-    let dir = Scratch::new();
-    let (proxy, [a, b]) = two_teams(&dir, &backend, [&policy(10), &policy(10)]);
-    let limits = || [b, a].map(|at| limit(at, 0));
+    let owned = |policy: String| format!("owner: edge\n{policy}");
+    let (_proxy, teams) = two_teams(&dir, &backend, [&owned(policy(10)); 2]);
+    let limits = || teams.map(|at| limit(at, 0));
     assert_eq!(limits(), [10, 10]);
-
-    // a's new filter may never serve, and b's lacks the input of the lookup that a's old one has.
-    let by_org = policy(20).replace("user", "org").replace("x-org", "x-user");
-    let with_both = by_org.replace("bind: {", "bind: {user: {header: x-user}, ");
-    update_teams(&dir, [a, b], [&with_both, &by_org]);
-    proxy.wait_for_stat("lds.update_rejected", 1);
-    wait_for("a's filter", || {
-        limits() == [10, 10] && proxy.envoy.process.log().contains("rules of a read")
-    });
-
-    // b lacks the input of a's lookup, which is not in force.
-    let of_b = policy(10).replace("1000r/d, limit_from: quota", "70r/d");
-    update_teams(
-        &dir,
-        [a, b],
-        [&with_both, &format!("reject_status: 503\n{of_b}")],
-    );
-    wait_for("b's change", || limits() == [70, 10]);
+    for (of_a, of_b, expected) in [
+        (by_org(20), by_org(20), [20, 20]),
+        (policy(30), by_org(20), [30, 20]),
+        (policy(30), policy(30), [30, 30]),
+    ] {
+        update_teams(&dir, teams, [&owned(of_a), &owned(of_b)]);
+        wait_for("the change", || limits() == expected);
+    }
 }
 
-#[test]
-fn an_edit_that_cannot_run_with_a_borrowed_lookup_is_refused() {
-    let rules = |value: &str, options: &str| {
+/// The key, the limit and the usage in each row of an export.
+fn rows(page: &Value) -> Vec<String> {
+    let rows = page["usage"].as_array().unwrap().iter();
+    let rows = rows.map(|row| {
         format!(
-            "attributes: {{plan: {{lookup: {{from: method, values: {{GET: {value}}}}}}}}}\n\
-             limits: [{{name: r, domain: edge, match: request, descriptors: [{{key: method}}], \
-             {options}}}]"
+            "{} {} {}",
+            row["key"].as_str().unwrap(),
+            row["limit"],
+            row["used"]
+        )
+    });
+    let mut rows = Vec::from_iter(rows);
+    rows.sort();
+    rows
+}
+
+// spec: attr-15
+#[test]
+fn lists_of_one_name_are_checked_and_reported_for_their_own_domains() {
+    let backend = Backend::start();
+    let dir = Scratch::new();
+    let with = |name: &str, list: &str, options: &str| {
+        format!(
+            "admin_bind: 127.0.0.1:0\nresponse_headers: always\n\
+             bind: {{user: {{header: x-user}}}}\n\
+             attributes: {{plan: {{lookup: {{from: user, file: '{}'}}}}}}\n\
+             limits: [{{name: r, domain: edge, match: request, rate: 1000r/d, {options}, \
+             descriptors: [{{key: user}}]}}]",
+            dir.file(name, list).display()
         )
     };
+    let numbers = with("numbers", "ann 10\nbob 11\n", "limit_from: plan");
+    let tiers = with(
+        "tiers",
+        "ann gold\n",
+        "tiers: {by: plan, rates: {gold: 20}}",
+    );
+    let (proxy, teams) = two_teams(&dir, &backend, [&numbers; 2]);
+    let await_limits = |expected: [u64; 2]| {
+        wait_for("the limits", || {
+            let of = |team| proxy.json(&format!("/usage?domain={team}&lookup=plan"));
+            let pages = ["a", "b"].map(of);
+            pages.map(|page| page["usage"][0]["limit"].as_u64()) == expected.map(Some)
+        });
+    };
+    await_limits([10, 10]);
+    assert_eq!(limit(teams[0], 0), 10);
+
+    update_teams(&dir, teams, [&numbers, &tiers]);
+    await_limits([10, 20]);
+    assert_eq!(teams.map(|at| limit(at, 0)), [10, 20]);
+    let export = |team: &str| rows(&proxy.json(&format!("/usage?domain={team}&lookup=plan")));
+    assert_eq!(export("a"), ["ann 10 2", "bob 11 0"]);
+    assert_eq!(export("b"), ["ann 20 1"]);
+    assert_eq!(proxy.admin("GET /usage?lookup=plan", &[]).status, 503);
+    let metrics = proxy.admin("GET /metrics", &[]).body;
+    let failing = metrics
+        .lines()
+        .filter(|line| line.starts_with("gabion_lookup_failing"));
+    assert_eq!(
+        Vec::from_iter(failing),
+        ["gabion_lookup_failing{lookup=\"plan\"} 0"]
+    );
+}
+
+// spec: ban-18
+#[test]
+fn a_ban_goes_by_the_client_address_of_the_request_s_domain() {
     let backend = Backend::start();
     let dir = Scratch::new();
-    let with_headers = |yaml: &str| format!("response_headers: always\n{yaml}");
-    let of_a = with_headers(&rules("gold", "rate: 10r/d"));
-    let (proxy, [a, b]) = two_teams(&dir, &backend, [&of_a, &of_a]);
-    assert_eq!([a, b].map(|at| limit(at, 0)), [10, 10]);
-    let file = dir.file("b", &rules("50", "rate: 20r/d").replace("edge", "b"));
-    let of_b = with_headers(&format!("domain: b\nrules_file: '{}'", file.display()));
-    update_teams(&dir, [a, b], [&of_a, &of_b]);
-    wait_for("b's file", || limit(b, 0) == 20);
-    dir.replace(
-        "b",
-        &rules("50", "rate: 30r/d, limit_from: plan").replace("edge", "b"),
-    );
-    wait_for("the refusal", || proxy.envoy.process.log().contains("gold"));
-    assert_eq!([a, b].map(|at| limit(at, 0)), [10, 20]);
+    let behind = |header: &str, quota| {
+        let client = format!(
+            "attributes: {{client: {{client_address: \
+             {{trusted_proxies: [127.0.0.1], forwarded: {header}}}}}, "
+        );
+        let bind = format!("admin_bind: 127.0.0.1:0\nbind: {{{header}: {{header: {header}}}, ");
+        policy(quota)
+            .replace("attributes: {", &client)
+            .replace("bind: {", &bind)
+    };
+    let (proxy, teams) = two_teams(&dir, &backend, [&behind("x-old", 90); 2]);
+    let ban = proxy.admin("POST /ban?client=203.0.113.0/24&for=1h", &[]);
+    assert_eq!(ban.status, 200);
+    update_teams(&dir, teams, [&behind("x-old", 90), &behind("x-new", 99)]);
+    proxy.wait_for_stat("lds.update_success", 2);
+    for (header, expected) in [("x-new", [200, 429]), ("x-old", [429, 200])] {
+        let headers = [("x-user", "bob"), (header, "203.0.113.1")];
+        let status = |at| wire::ask(at, "GET /", &headers).unwrap().status;
+        wait_for("the update", || teams.map(status) == expected);
+    }
 }
 
 #[test]
@@ -254,7 +224,7 @@ fn a_filter_and_its_rules_file_can_change_together() {
     );
     let (proxy, [a, b]) = two_teams(&dir, &backend, [&of_a, &of_b("b", "user")]);
     assert_eq!([a, b].map(|at| limit(at, 0)), [5, 10]);
-    // In the last two, b borrows a's lookup.
+    // In the last two, b's lookup differs from a's.
     for (count, (domain, key, quota, rate)) in (2..).zip([
         ("c", "user", 1, 20),
         ("c", "uid", 2, 30),
@@ -307,8 +277,8 @@ fn a_rules_file_and_inline_policies_change_a_flag_together_in_any_order() {
     assert_eq!(limits(), [500; 3]);
 
     update("off", "off");
-    wait_for("the inline change to be held back", || {
-        limits() == [500; 3] && disagreements() > 0
+    wait_for("the inline change", || {
+        limits() == [500, 700, 700] && disagreements() > 0
     });
     dir.replace("a", &rules("a", "off"));
     wait_for("the whole change", || limits() == [700; 3]);
@@ -316,10 +286,9 @@ fn a_rules_file_and_inline_policies_change_a_flag_together_in_any_order() {
     // The file had this value when its filter came.
     let before = disagreements();
     update("off", "on");
-    wait_for("c to be held back", || {
-        limits()[2] == 700 && disagreements() > before
+    wait_for("c to differ", || {
+        limits() == [700, 700, 500] && disagreements() > before
     });
-    assert_eq!(limits(), [700; 3]);
     assert!(!log.log().contains("removed"), "{}", log.log());
 }
 

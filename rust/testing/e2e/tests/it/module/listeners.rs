@@ -224,14 +224,29 @@ fn domains_whose_counters_do_not_fit_together_are_rejected() {
 }
 
 #[test]
-fn an_attribute_that_one_team_binds_and_another_derives_gets_a_warning() {
-    let derived = "attributes: {user: {lookup: {from: host, values: {a: b}}}}\n";
-    let other = derived.to_owned() + &allowing(5).replace("edge", "other");
-    let listeners = [("edge", allowing(5)), ("other", other)]
-        .map(|(name, yaml)| named(name, plain_listener(port::reserve().unwrap(), &yaml)));
-    let proxy = Proxy::start(&Backend::start().behind(&listeners));
+fn another_team_derives_an_attribute_only_for_those_that_have_no_source_for_it() {
+    let derived = "attributes: {user: {lookup: {from: method, values: {GET: all}}}}\n";
+    let teams = [
+        ("deriving", derived.to_owned() + &allowing(5)),
+        ("bound", allowing(5)),
+        ("unbound", allowing(5).replace("{header: x-user}", "off")),
+    ];
+    let addresses = [(); 3].map(|()| port::reserve().unwrap());
+    let listeners = teams
+        .iter()
+        .zip(addresses)
+        .map(|((name, yaml), at)| named(name, plain_listener(at, &yaml.replace("edge", name))));
+    let backend = Backend::start();
+    let proxy = Proxy::start(&backend.behind(&Vec::from_iter(listeners)));
+    for at in addresses {
+        assert_eq!(
+            wire::ask(at, "GET /", &[("x-user", "bob")]).unwrap().status,
+            200
+        );
+    }
+    assert_eq!(addresses.map(remaining), [3, 4, 3]);
     let warning = proxy.envoy.process.log_line("derives the attribute user");
-    assert!(warning.contains("the rules of edge"), "{warning}");
+    assert!(warning.contains("the rules of unbound"), "{warning}");
 }
 
 #[test]
@@ -242,8 +257,7 @@ fn a_bad_rules_file_holds_back_only_its_own_filter() {
              burst: {burst}, descriptors: [{{key: path}}]}}]"
         )
     };
-    let conflicting = rules("a", 70).replace("default: on", "default: off");
-    for fault in [Some("limits: [oops"), None, Some(&conflicting)] {
+    for fault in [Some("limits: [oops"), None] {
         let backend = Backend::start();
         let dir = Scratch::new();
         let [a, b, c] = [(); 3].map(|()| port::reserve().unwrap());
@@ -276,9 +290,7 @@ fn a_bad_rules_file_holds_back_only_its_own_filter() {
         assert!(log
             .log_line("keeps its last good rules")
             .contains("reload_refused"));
-        if fault != Some(&conflicting) {
-            change("b", 30);
-            assert_eq!([b, a].map(remaining), [28, 17]);
-        }
+        change("b", 30);
+        assert_eq!([b, a].map(remaining), [28, 17]);
     }
 }

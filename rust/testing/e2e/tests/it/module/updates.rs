@@ -1,7 +1,7 @@
 //! Drawn updates of a gateway whose teams share a flag and a lookup.
 //!
-//! Envoy must accept each of them, and then limit as after a start. The lookup keeps its input,
-//! since a filter could not limit with an earlier one that it no longer binds.
+//! Envoy must accept each of them, and then limit as after a start. It must not wait for old
+//! filters to drain.
 
 use std::net::SocketAddr;
 
@@ -14,13 +14,17 @@ use crate::module::listeners::{draining_for, gateway_of, named, publish};
 use crate::module::proxy::Backend;
 use crate::operations::plan::Random;
 
-const UPDATES: usize = 12;
+const UPDATES: usize = 30;
 const TEAMS_MAX: usize = 3;
 
 #[derive(Debug)]
 struct Gateway {
     /// The attribute that every team counts by.
     attribute: &'static str,
+    /// The input of the lookup. No other is bound.
+    input: &'static str,
+    /// Whether a binding gives the quota instead of the lookup.
+    is_bound: bool,
     quota: u64,
     is_flag_on: bool,
     /// Each listener's teams, as their limits without the flag.
@@ -32,12 +36,20 @@ impl Gateway {
         let attribute = self.attribute;
         let quota = self.quota;
         let flag = if self.is_flag_on { "on" } else { "off" };
+        let input = self.input;
+        let mut bind = format!("{input}: {{header: x-user}}, {attribute}: {{header: x-user}}");
+        let mut derived = String::new();
+        if self.is_bound {
+            bind += &format!(", quota: {{value: {quota}}}");
+        } else {
+            derived = format!("quota: {{lookup: {{from: {input}, values: {{ann: {quota}}}}}}}");
+        }
         let rule = format!("domain: edge, match: request, descriptors: [{{key: {attribute}}}]");
         format!(
             "response_headers: always\n\
-             bind: {{user: {{header: x-user}}, {attribute}: {{header: x-user}}}}\n\
+             owner: edge\nbind: {{{bind}}}\n\
              flags: {{f: {{default: '{flag}'}}}}\n\
-             attributes: {{quota: {{lookup: {{from: user, values: {{ann: {quota}}}}}}}}}\n\
+             attributes: {{{derived}}}\n\
              limits:\n- {{name: shared, {rule}, rate: 1r/d, limit_from: quota, if_flag: f}}\n\
              - {{name: own, {rule}, rate: {own_limit}r/d, unless_flag: f}}"
         )
@@ -57,12 +69,14 @@ impl Gateway {
         for _ in 0..3 {
             let teams = &mut self.listeners[random.below(2)];
             let number = 1_000 + random.word() % 9_000;
-            match random.below(6) {
+            match random.below(8) {
                 0 => self.attribute = ["org", "account", "key"][random.below(3)],
                 1 => self.quota = number,
                 2 => self.is_flag_on = !self.is_flag_on,
                 3 if teams.len() < TEAMS_MAX => teams.push(number),
                 4 if teams.len() > 1 => teams.truncate(teams.len() - 1),
+                5 => self.input = ["user", "login", "token"][random.below(3)],
+                6 => self.is_bound = !self.is_bound,
                 _ => teams[0] = number,
             }
         }
@@ -93,12 +107,14 @@ fn every_drawn_update_is_accepted_and_applies() {
     };
     let mut gateway = Gateway {
         attribute: "org",
+        input: "user",
+        is_bound: false,
         quota: 500,
         is_flag_on: true,
         listeners: [vec![600], vec![700, 800]],
     };
     update(&gateway);
-    let proxy = draining_for("1", &backend, &dir);
+    let proxy = draining_for("3600", &backend, &dir);
     let mut random = Random(1);
     for count in (2..).take(UPDATES) {
         gateway.change(&mut random);

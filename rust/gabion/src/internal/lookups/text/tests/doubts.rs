@@ -121,7 +121,10 @@ limits: [{name: r, domain: d, match: request, descriptors: [{key: u}], rate: 9r/
     let policy = gabion_rule::policy::parse_limits("test", policy).unwrap();
     let table = gabion_rule::RuleTable::with_attributes(policy.rules, &policy.attributes).unwrap();
     let format = Format {
-        checker: Checker::of_table(&table, "plan"),
+        checker: Checker::of_table(
+            &table,
+            table.scope(&table.rules()[0]).named("plan").unwrap(),
+        ),
         ..plans()
     };
     for (text, why) in [

@@ -1,0 +1,169 @@
+//! Joins the derived attributes of several policies, so that each policy keeps its own meanings.
+//! spec: attr-15
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::derived::{derives_from_itself, too_many, Attribute, Attributes};
+use super::scope::{Hidden, Positions};
+use crate::error::RuleError;
+use crate::limits::MAX_DERIVED_ATTRIBUTES;
+
+/// One of the policies that a member runs.
+pub struct Part<'p> {
+    /// What it declares.
+    pub attributes: &'p Attributes,
+    /// The raw attributes that its adapter supplies. No other policy derives those for it.
+    pub supplied: &'p BTreeSet<String>,
+    /// The domains that have its rules.
+    pub domains: Vec<&'p str>,
+}
+
+/// A declaration, with what its inputs mean. Policies that agree in both share it.
+struct Meaning<'p> {
+    attribute: &'p Attribute,
+    /// Indexes of other meanings; `None` for a raw attribute.
+    inputs: Vec<Option<usize>>,
+    /// A part that declares it.
+    part: usize,
+}
+
+struct Joiner<'p> {
+    parts: &'p [Part<'p>],
+    /// The first part that declares each name.
+    declarers: BTreeMap<&'p str, usize>,
+    meanings: Vec<Meaning<'p>>,
+    /// The meaning of each declaration so far, by part and name.
+    resolved: BTreeMap<(usize, &'p str), usize>,
+    /// The declarations whose inputs are being resolved.
+    trail: Vec<(usize, &'p str)>,
+}
+
+/// The attributes of all `parts`, without their rules' options.
+///
+/// # Errors
+/// There are too many, or some derive from each other.
+pub fn join(parts: &[Part<'_>]) -> Result<Attributes, RuleError> {
+    let mut joiner = Joiner::new(parts);
+    let mut order = Vec::new();
+    for (index, part) in parts.iter().enumerate() {
+        for attribute in part.attributes.iter() {
+            let meaning = joiner.declare(index, attribute)?;
+            if !order.contains(&meaning) {
+                order.push(meaning);
+            }
+        }
+    }
+    let mut hidden = Hidden::default();
+    for (index, part) in parts.iter().enumerate() {
+        for &domain in &part.domains {
+            let positions = joiner.hidden_from(index, &order)?;
+            if positions != 0 {
+                hidden.from_domain.insert(domain.to_owned(), positions);
+            }
+        }
+    }
+    let mut derived = Vec::new();
+    for &meaning in &order {
+        let part = joiner.meanings[meaning].part;
+        hidden.from_inputs.push(joiner.hidden_from(part, &order)?);
+        derived.push(joiner.meanings[meaning].attribute.clone());
+    }
+    Ok(Attributes {
+        derived: Arc::new(derived),
+        hidden: Arc::new(hidden),
+        extensions: Arc::default(),
+        receiver: parts.iter().find_map(|own| own.attributes.receiver.clone()),
+    })
+}
+
+impl<'p> Joiner<'p> {
+    fn new(parts: &'p [Part<'p>]) -> Self {
+        let mut declarers = BTreeMap::new();
+        for (index, part) in parts.iter().enumerate() {
+            for attribute in part.attributes.iter() {
+                declarers.entry(&*attribute.name).or_insert(index);
+            }
+        }
+        Joiner {
+            parts,
+            declarers,
+            meanings: Vec::new(),
+            resolved: BTreeMap::new(),
+            trail: Vec::new(),
+        }
+    }
+
+    /// What a name means in a part; `None` for a raw attribute.
+    fn resolve(&mut self, part: usize, name: &str) -> Result<Option<usize>, RuleError> {
+        let own = &self.parts[part];
+        if let Some(attribute) = own.attributes.unscoped().named(name) {
+            return self.declare(part, attribute).map(Some);
+        }
+        match self.declarers.get(name) {
+            Some(&other) if !own.supplied.contains(name) => self.resolve(other, name),
+            _ => Ok(None),
+        }
+    }
+
+    /// The meaning of one of a part's own attributes.
+    fn declare(&mut self, part: usize, attribute: &'p Attribute) -> Result<usize, RuleError> {
+        let declaration = (part, &*attribute.name);
+        if let Some(&meaning) = self.resolved.get(&declaration) {
+            return Ok(meaning);
+        }
+        let earlier = self.trail.iter().position(|own| *own == declaration);
+        self.trail.push(declaration);
+        if let Some(start) = earlier {
+            let cycle = Vec::from_iter(self.trail[start..].iter().map(|(_, name)| *name));
+            return Err(derives_from_itself(&cycle));
+        }
+        if self.trail.len() > MAX_DERIVED_ATTRIBUTES {
+            return Err(too_many(self.trail.len()));
+        }
+        let derivation = &attribute.derivation;
+        let mut inputs = Vec::new();
+        for name in derivation.inputs().chain(derivation.trusted_lookups()) {
+            inputs.push(self.resolve(part, name)?);
+        }
+        self.trail.pop();
+        let meaning = self.intern(Meaning {
+            attribute,
+            inputs,
+            part,
+        })?;
+        self.resolved.insert(declaration, meaning);
+        Ok(meaning)
+    }
+
+    fn intern(&mut self, new: Meaning<'p>) -> Result<usize, RuleError> {
+        let known = self.meanings.iter().position(|own| {
+            own.attribute.name == new.attribute.name
+                && own.inputs == new.inputs
+                && own.attribute.derivation == new.attribute.derivation
+        });
+        if let Some(index) = known {
+            return Ok(index);
+        }
+        self.meanings.push(new);
+        if self.meanings.len() > MAX_DERIVED_ATTRIBUTES {
+            return Err(too_many(self.meanings.len()));
+        }
+        Ok(self.meanings.len() - 1)
+    }
+
+    /// The positions in `order` whose names mean something else in a part.
+    fn hidden_from(&mut self, part: usize, order: &[usize]) -> Result<Positions, RuleError> {
+        let mut hidden = 0;
+        for (position, &meaning) in order.iter().enumerate() {
+            let attribute = self.meanings[meaning].attribute;
+            if self.resolve(part, &attribute.name)? != Some(meaning) {
+                hidden |= 1 << position;
+            }
+        }
+        Ok(hidden)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,183 @@
+//! Tells which derived attribute a name means in a domain.
+//!
+//! One policy has one attribute of each name. A member that runs several policies can have more,
+//! and each of its domains then sees at most one of them. spec: attr-15
+
+use std::collections::BTreeMap;
+
+use super::derived::{Attribute, Attributes, Derivation};
+use super::resolve::SourceNames;
+use super::value::AttributeRef;
+use crate::error::RuleError;
+use crate::limits::MAX_DERIVED_ATTRIBUTES;
+use crate::{Rule, RuleTable};
+
+/// A set of positions in [`Attributes`]: `0b101` has the first attribute and the third.
+pub(super) type Positions = u64;
+
+const _: () = assert!(MAX_DERIVED_ATTRIBUTES <= Positions::BITS as usize);
+
+/// The attributes that are out of each scope. It is empty for a single policy.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Hidden {
+    pub(super) from_domain: BTreeMap<String, Positions>,
+    /// From the inputs of the attribute at each position.
+    pub(super) from_inputs: Vec<Positions>,
+}
+
+/// The derived attributes that the rules of one domain can read.
+#[derive(Clone, Copy, Debug)]
+pub struct Scope<'a> {
+    all: &'a [Attribute],
+    hidden: Positions,
+}
+
+impl Attributes {
+    /// Those that the rules of `domain` can read.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline]
+    pub fn scope(&self, domain: &str) -> Scope<'_> {
+        self.without(self.hidden.from_domain.get(domain))
+    }
+
+    /// Those that one of them can have as its inputs.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn scope_of_inputs(&self, attribute: &Attribute) -> Scope<'_> {
+        let position = self.iter().position(|own| std::ptr::eq(own, attribute));
+        self.without(position.and_then(|at| self.hidden.from_inputs.get(at)))
+    }
+
+    /// All of them. A name means the first that has it.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline]
+    pub fn unscoped(&self) -> Scope<'_> {
+        self.without(None)
+    }
+
+    /// The `rules` to which the name of `attribute` means that one.
+    pub(crate) fn rules_seeing<'a>(
+        &'a self,
+        attribute: &'a Attribute,
+        rules: &'a [Rule],
+    ) -> impl Iterator<Item = &'a Rule> + Clone {
+        rules
+            .iter()
+            .filter(|rule| self.scope(&rule.domain).has(attribute))
+    }
+
+    #[inline]
+    fn without(&self, hidden: Option<&Positions>) -> Scope<'_> {
+        Scope {
+            all: &self.derived,
+            hidden: hidden.copied().unwrap_or(0),
+        }
+    }
+}
+
+impl RuleTable {
+    /// The derived attributes that one of its rules can read.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn scope(&self, rule: &Rule) -> Scope<'_> {
+        self.attributes().attributes().scope(&rule.domain)
+    }
+}
+
+impl<'a> Scope<'a> {
+    #[inline]
+    pub(super) fn has_position(self, position: usize) -> bool {
+        self.hidden & (1 << position) == 0
+    }
+
+    #[inline]
+    fn with_positions(self) -> impl Iterator<Item = (usize, &'a Attribute)> {
+        let all = self.all.iter().enumerate();
+        all.filter(move |(position, _)| self.has_position(*position))
+    }
+
+    /// The attributes in the order of the configuration.
+    #[inline]
+    pub fn iter(self) -> impl Iterator<Item = &'a Attribute> {
+        self.with_positions().map(|(_, attribute)| attribute)
+    }
+
+    /// Where the attribute called `name` is among all [`Attributes`].
+    pub(crate) fn position(self, name: &[u8]) -> Option<usize> {
+        let mut all = self.with_positions();
+        let (position, _) = all.find(|(_, own)| own.name.as_bytes() == name)?;
+        Some(position)
+    }
+
+    /// The attribute called `name`, unless that is a raw one.
+    pub fn named(self, name: impl AsRef<[u8]>) -> Option<&'a Attribute> {
+        Some(&self.all[self.position(name.as_ref())?])
+    }
+
+    /// Resolves a name. A raw attribute gets a slot in `names`.
+    pub(crate) fn reference(
+        self,
+        name: &[u8],
+        names: &mut SourceNames,
+    ) -> Result<AttributeRef, RuleError> {
+        match self.position(name).and_then(|at| u8::try_from(at).ok()) {
+            Some(index) => Ok(AttributeRef::Derived(index)),
+            None => Ok(AttributeRef::Source(names.slot(name)?)),
+        }
+    }
+
+    /// Whether it has this very attribute, and not just one of its name.
+    pub fn has(self, attribute: &Attribute) -> bool {
+        self.iter().any(|own| std::ptr::eq(own, attribute))
+    }
+
+    /// Whether the attribute `name` is `known`, or is derived from it.
+    pub fn follows(self, name: &[u8], known: &[u8]) -> bool {
+        let chain = std::iter::successors(Some(name), |name| {
+            let input = self.named(name)?.derivation.inputs().next()?;
+            Some(input.as_bytes())
+        });
+        // The names of several policies can form a cycle.
+        chain.take(self.all.len() + 1).any(|name| name == known)
+    }
+
+    /// See [`Attributes::sources_of`].
+    pub fn sources_of(self, name: &str) -> Vec<String> {
+        let mut sources = Vec::new();
+        let mut open = vec![name];
+        let mut seen = Vec::new();
+        while let Some(name) = open.pop() {
+            if seen.contains(&name) {
+                continue;
+            }
+            match self.named(name) {
+                Some(attribute) => open.extend(attribute.derivation.inputs()),
+                None => sources.push(name.to_owned()),
+            }
+            seen.push(name);
+        }
+        sources
+    }
+
+    /// The name of the first `client_address`, which says who a request's client is. spec: ban-18
+    #[inline]
+    pub fn client_name(self) -> Option<&'a str> {
+        let mut all = self.iter();
+        let first = all.find(|own| matches!(own.derivation, Derivation::ClientAddress { .. }))?;
+        Some(&first.name)
+    }
+
+    /// The attribute from which that one reads its forwarded addresses.
+    pub fn forwarded_name(self) -> Option<&'a str> {
+        self.iter().find_map(|own| match &own.derivation {
+            Derivation::ClientAddress { forwarded, .. } => Some(forwarded.as_str()),
+            _ => None,
+        })
+    }
+}
