@@ -52,6 +52,8 @@ struct Hosted {
     /// Oldest first.
     filters: BTreeMap<u64, Entry>,
     last_id: u64,
+    /// How many updates Envoy has accepted.
+    updates: u64,
     transition: Transition,
     applied: Selection,
     last_good: LastGood,
@@ -89,6 +91,8 @@ struct Entry {
     scheduler: Option<Arc<Scheduler>>,
     /// Whether the filter outlived the update that made it.
     is_accepted: bool,
+    /// Equal for the filters of one update, and higher for later ones.
+    update: u64,
     /// Whether the member lacked its version when it came.
     is_change: bool,
 }
@@ -131,6 +135,7 @@ impl Filter {
             gate: Arc::default(),
             scheduler: is_running.then(|| host.scheduler().into()),
             is_accepted: false,
+            update: with_hosted(name, |hosted| hosted.updates),
             is_change,
         };
         let id = with_hosted(name, |hosted| {
@@ -167,6 +172,7 @@ impl Filter {
                 for entry in hosted.filters.values_mut() {
                     entry.is_accepted = true;
                 }
+                hosted.updates += 1;
             }
             let reported = if is_newest {
                 Some(std::mem::take(&mut hosted.reported))

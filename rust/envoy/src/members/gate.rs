@@ -27,6 +27,11 @@ impl Gate {
         self.is_reached.load(Ordering::Acquire)
     }
 
+    /// Treats it as if a request had come.
+    pub(super) fn mark_reached(&self) {
+        self.is_reached.store(true, Ordering::Release);
+    }
+
     pub(super) fn open(&self) {
         self.is_open.store(true, Ordering::Release);
         self.opened.notify_waiters();

@@ -2,6 +2,7 @@
 //! in order of precedence that brings it, and the first of all gives the member's settings.
 
 mod conflicts;
+mod joint;
 mod transition;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +31,8 @@ pub(super) struct Version {
     of_frame: u64,
     /// Whether its rules can change without a new filter.
     has_file: bool,
+    /// The domain of its requests, unless a route names another.
+    domain: Option<String>,
     /// The attributes that it binds to a source.
     supplied: BTreeSet<String>,
     /// See [`Version::refresh`].
@@ -72,6 +75,7 @@ impl Version {
             of_frame: config.frame_fingerprint,
             contents: Mutex::new(Contents::of(&config.member, files)),
             has_file: config.has_file,
+            domain: config.route.domain.clone().flatten(),
             supplied: config.route.supplied(),
             admin: config.admin.clone(),
         }
@@ -152,10 +156,24 @@ impl Version {
 /// have had a request.
 ///
 /// A filter that has had no request may belong to a listener that is still warming, for example
-/// while it waits for its routes. So it displaces no filter that has.
+/// while it waits for its routes. So it displaces no filter that has, except in a [`joint`]
+/// change.
 pub(super) fn by_precedence(accepted: &[Entry]) -> (Vec<Entry>, usize) {
-    let all = accepted.iter().cloned();
-    let (reached, others): (Vec<_>, Vec<_>) = all.partition(|entry| entry.gate.is_reached());
+    // Each gate is read once, so that none opens before the rest of its change applies.
+    let mut are_reached = Vec::from_iter(accepted.iter().map(|entry| entry.gate.is_reached()));
+    for at in joint::followers(accepted, &are_reached) {
+        accepted[at].gate.mark_reached();
+        are_reached[at] = true;
+    }
+    let mut reached = Vec::new();
+    let mut others = Vec::new();
+    for (entry, is_reached) in accepted.iter().zip(are_reached) {
+        if is_reached {
+            reached.push(entry.clone());
+        } else {
+            others.push(entry.clone());
+        }
+    }
     let count = reached.len();
     ([reached, others].concat(), count)
 }

@@ -16,6 +16,7 @@ mod file;
 mod follower;
 mod former;
 mod handoff;
+mod inheritance;
 mod lapses;
 mod log;
 mod once;
@@ -35,8 +36,8 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
-use gabion_rule::attributes::{Attribute, Attributes};
-use gabion_rule::internal::lists::{entries_of, followed, list_of, Followed, Status};
+use gabion_rule::attributes::Attributes;
+use gabion_rule::internal::lists::{followed, Followed};
 use gabion_rule::internal::receiver::Receiver;
 use gabion_rule::policy::PolicyError;
 use gabion_rule::{Place, RuleTable};
@@ -50,6 +51,7 @@ use former::FormerFile;
 pub(crate) use former::{billed_rules, counts_by, set_clocks};
 pub use former::{compare_with_copies, newly_written};
 pub use handoff::{Handback, Handoff};
+pub use inheritance::inherit;
 pub(crate) use log::WITHOUT_COPY;
 pub use once::{load_once, Loaded, Sources};
 use reader::Reader;
@@ -252,78 +254,6 @@ impl Group {
             *settled = None;
         }
     }
-}
-
-/// Gives each lookup the entries that it had before a reload, whatever its source is now.
-/// spec: lkp-8
-pub fn inherit(rules: &RuleTable, before: &RuleTable) {
-    former::inherit(rules, before);
-    for lookup in followed(rules.attributes().attributes()) {
-        let Some(old) = predecessor(lookup, rules, before) else {
-            continue;
-        };
-        let Some(entries) = entries_of(old) else {
-            continue;
-        };
-        let status = match list_of(old) {
-            Some(list) if list.source.is_some() => Status {
-                error: None,
-                is_awaited: false,
-                ..(*list.status()).clone()
-            },
-            _ => Status {
-                confirmed_unix_s: Some(unix_ms() / 1_000),
-                ..Status::default()
-            },
-        };
-        lookup.list.replace(entries);
-        lookup.list.set_status(status);
-    }
-}
-
-/// The attributes of `before` that this one continues under their name, the closest first. There
-/// are several when domains that have differed come to agree. spec: attr-15
-fn earlier_namesakes<'b>(
-    attribute: &Attribute,
-    rules: &RuleTable,
-    before: &'b RuleTable,
-) -> Vec<&'b Attribute> {
-    let earlier = before.attributes().attributes().iter();
-    let mut continued = Vec::new();
-    let mut still_in_use = None;
-    for old in earlier.filter(|old| old.name == attribute.name) {
-        let mut present = rules.attributes().attributes().iter();
-        if old.derivation == attribute.derivation {
-            continued.insert(0, old);
-        } else if present.any(|own| own.name == old.name && own.derivation == old.derivation) {
-            still_in_use = Some(old);
-        } else {
-            continued.push(old);
-        }
-    }
-    if continued.is_empty() {
-        continued.extend(still_in_use);
-    }
-    continued
-}
-
-/// The earlier attribute of the same name, or else one that has read the same entries.
-fn predecessor<'r>(
-    lookup: Followed<'_>,
-    rules: &RuleTable,
-    before: &'r RuleTable,
-) -> Option<&'r Attribute> {
-    let attributes = before.attributes().attributes();
-    let namesakes = earlier_namesakes(lookup.attribute, rules, before);
-    let named = namesakes.into_iter().find(|old| {
-        let has_networks = list_of(old).is_some_and(|list| list.has_networks);
-        has_networks == lookup.list.has_networks
-    });
-    named.or_else(|| {
-        let reading = copy::reading_of(lookup);
-        let same = followed(attributes).find(|old| copy::reading_of(*old) == reading)?;
-        Some(same.attribute)
-    })
 }
 
 /// Whether the member is not ready because of a lookup.

@@ -61,6 +61,9 @@ pub fn join(parts: &[Part<'_>]) -> Result<Attributes, RuleError> {
             if positions != 0 {
                 hidden.from_domain.insert(domain.to_owned(), positions);
             }
+            hidden
+                .undeclared
+                .insert(domain.to_owned(), joiner.undeclared_in(index, &order));
         }
     }
     let mut derived = Vec::new();
@@ -101,9 +104,33 @@ impl<'p> Joiner<'p> {
             return self.declare(part, attribute).map(Some);
         }
         match self.declarers.get(name) {
-            Some(&other) if !own.supplied.contains(name) => self.resolve(other, name),
+            Some(&other) if !own.supplied.contains(name) && !self.is_circular(part, name) => {
+                self.resolve(other, name)
+            }
             _ => Ok(None),
         }
+    }
+
+    /// Whether a name would derive from itself if a part took it from the others, as it would while
+    /// a lookup is being reversed.
+    fn is_circular(&self, part: usize, name: &str) -> bool {
+        let mut open = vec![name];
+        let mut seen = BTreeSet::new();
+        while let Some(next) = open.pop() {
+            let declaration = self.declaration(part, next).into_iter();
+            for input in declaration.flat_map(|own| own.derivation.inputs()) {
+                if seen.insert(input) {
+                    open.push(input);
+                }
+            }
+        }
+        seen.contains(name)
+    }
+
+    /// A part's own declaration of a name, or else the first.
+    fn declaration(&self, part: usize, name: &str) -> Option<&'p Attribute> {
+        let mut candidates = [part, *self.declarers.get(name)?].into_iter();
+        candidates.find_map(|at| self.parts[at].attributes.unscoped().named(name))
     }
 
     /// The meaning of one of a part's own attributes.
@@ -150,6 +177,18 @@ impl<'p> Joiner<'p> {
             return Err(too_many(self.meanings.len()));
         }
         Ok(self.meanings.len() - 1)
+    }
+
+    /// The positions in `order` that a part does not declare.
+    fn undeclared_in(&self, part: usize, order: &[usize]) -> Positions {
+        let mut undeclared = 0;
+        for (position, meaning) in order.iter().enumerate() {
+            let name = &*self.meanings[*meaning].attribute.name;
+            if self.resolved.get(&(part, name)) != Some(meaning) {
+                undeclared |= 1 << position;
+            }
+        }
+        undeclared
     }
 
     /// The positions in `order` whose names mean something else in a part.

@@ -21,6 +21,8 @@ const _: () = assert!(MAX_DERIVED_ATTRIBUTES <= Positions::BITS as usize);
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Hidden {
     pub(super) from_domain: BTreeMap<String, Positions>,
+    /// Those that the policy of each domain does not declare.
+    pub(super) undeclared: BTreeMap<String, Positions>,
     /// From the inputs of the attribute at each position.
     pub(super) from_inputs: Vec<Positions>,
 }
@@ -40,6 +42,14 @@ impl Attributes {
     #[inline]
     pub fn scope(&self, domain: &str) -> Scope<'_> {
         self.without(self.hidden.from_domain.get(domain))
+    }
+
+    /// Those of them that its own policy declares.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn declared_for(&self, domain: &str) -> Scope<'_> {
+        self.without(self.hidden.undeclared.get(domain))
     }
 
     /// Those that one of them can have as its inputs.

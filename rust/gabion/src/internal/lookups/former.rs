@@ -18,8 +18,9 @@ use serde::{Deserialize, Serialize};
 
 use super::copy::{name_in_policy, name_of, Store};
 use super::directory::{Directory, Lock, Watched};
+use super::inheritance::earlier_namesakes;
 use super::reader::Reader;
-use super::{earlier_namesakes, returns, unix_ms};
+use super::{returns, unix_ms};
 use crate::internal::history::{rule_id, SECOND_NS};
 
 const HOUR_NS: u64 = DAY_NS / 24;
@@ -300,13 +301,18 @@ fn predecessors<'b>(
 /// policy change with it, so those that have gone are recorded here.
 pub(super) fn inherit(rules: &RuleTable, before: &RuleTable) {
     for attribute in rules.attributes().attributes().iter() {
-        for old in predecessors(attribute, rules, before) {
-            inherit_from(old, attribute, rules);
+        let all = predecessors(attribute, rules, before);
+        for old in &all {
+            copy_former(old, attribute);
+            // A list has the entries of one predecessor, and its follower compares only those.
+            if list_of(attribute).is_none() || all.len() > 1 {
+                record_departures(old, attribute, rules);
+            }
         }
     }
 }
 
-fn inherit_from(old: &Attribute, attribute: &Attribute, rules: &RuleTable) {
+fn copy_former(old: &Attribute, attribute: &Attribute) {
     let (Some(former), Some(old_former)) = (former_of(attribute), former_of(old)) else {
         return;
     };
@@ -314,9 +320,9 @@ fn inherit_from(old: &Attribute, attribute: &Attribute, rules: &RuleTable) {
     former.clock_offset_s.store(offset_s, Ordering::Relaxed);
     former.merge(&old_former.all(), 0);
     former.add_compared(&old_former.compared());
-    if list_of(attribute).is_some() {
-        return;
-    }
+}
+
+fn record_departures(old: &Attribute, attribute: &Attribute, rules: &RuleTable) {
     let Some(tracked) = Tracked::of(rules, attribute) else {
         return;
     };

@@ -54,6 +54,33 @@ impl Footprint {
         }
     }
 
+    /// Whether it derives an attribute.
+    pub fn derives(&self, name: &str) -> bool {
+        self.attributes.is_derived(name)
+    }
+
+    /// Whether it would read an attribute if another policy derived it.
+    pub fn takes_from_others(&self, name: &str) -> bool {
+        !self.supplied.contains(name) && self.sources.iter().any(|own| own == name.as_bytes())
+    }
+
+    /// The names that only one of the two derives, or that they derive differently.
+    pub fn attributes_unlike(&self, other: &Footprint) -> Vec<String> {
+        let mut names = Vec::new();
+        for own in self.attributes.iter() {
+            let namesake = other.attributes.unscoped().named(&own.name);
+            if namesake.is_none_or(|theirs| theirs.derivation != own.derivation) {
+                names.push(own.name.clone());
+            }
+        }
+        let lacking = other
+            .attributes
+            .iter()
+            .filter(|own| !self.derives(&own.name));
+        names.extend(lacking.map(|own| own.name.clone()));
+        names
+    }
+
     /// Describes the first flag or derived attribute that two of these declare differently.
     pub fn disagreement(all: &[Arc<Footprint>]) -> Option<String> {
         let mut flags = BTreeMap::new();

@@ -91,13 +91,13 @@ fn a_name_that_a_policy_neither_declares_nor_is_supplied_is_another_s() {
 }
 
 #[test]
-fn a_cycle_through_two_policies_is_rejected() {
+fn a_lookup_and_its_reverse_each_read_their_raw_input() {
     let policies = [
         policy(0, &[lookup("a", "b", 1)]),
-        policy(1, &[lookup("b", "a", 1)]),
+        policy(1, &[lookup("b", "a", 4)]),
     ];
-    let error = joined(&policies, &[]).unwrap_err().to_string();
-    assert!(error.contains("a from b from a"), "{error}");
+    let table = joined(&policies, &[]).unwrap();
+    assert_eq!([key(&table, 0), key(&table, 1)], ["2123", "0423"]);
 }
 
 #[test]

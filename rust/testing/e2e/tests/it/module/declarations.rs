@@ -104,6 +104,34 @@ fn owners_can_change_a_lookup_and_its_input_together_or_in_turn() {
     }
 }
 
+#[test]
+fn a_joint_change_applies_to_an_idle_team_too() {
+    let backend = Backend::start();
+    let dir = Scratch::new();
+    let deriving = |name, quota| {
+        format!(
+            "admin_bind: 127.0.0.1:0\n{}",
+            policy(quota).replace("quota", name)
+        )
+    };
+    let taking = |name| {
+        format!(
+            "admin_bind: 127.0.0.1:0\nresponse_headers: always\n\
+             bind: {{user: {{header: x-user}}, {name}: off}}\n\
+             limits: [{{name: r, domain: edge, match: request, rate: 1000r/d, \
+             limit_from: {name}, descriptors: [{{key: user}}]}}]"
+        )
+    };
+    let (proxy, [a, b]) = two_teams(&dir, &backend, [&taking("old"), &deriving("old", 10)]);
+    assert_eq!([a, b].map(|at| limit(at, 0)), [10, 10]);
+    for (of_a, quota) in [(taking("new"), 20), (deriving("new", 30), 30)] {
+        update_teams(&dir, [a, b], [&of_a, &deriving("new", quota)]);
+        wait_for("the change", || limit(a, 0) == quota);
+        let of_b = proxy.json("/usage?domain=b&lookup=new");
+        assert_eq!(of_b["usage"][0]["limit"], quota);
+    }
+}
+
 /// The key, the limit and the usage in each row of an export.
 fn rows(page: &Value) -> Vec<String> {
     let rows = page["usage"].as_array().unwrap().iter();
@@ -166,6 +194,20 @@ fn lists_of_one_name_are_checked_and_reported_for_their_own_domains() {
     assert_eq!(
         Vec::from_iter(failing),
         ["gabion_lookup_failing{lookup=\"plan\"} 0"]
+    );
+
+    // A customer of the old list alone is billed after its domain has followed.
+    dir.replace("numbers", "ann 10\ndee 12\n");
+    wait_for("the customer", || export("a").contains(&"dee 12 0".into()));
+    wire::ask(teams[0], "GET /", &[("x-user", "dee")]).unwrap();
+    update_teams(&dir, teams, [&tiers; 2]);
+    wait_for("a's change", || limit(teams[0], 0) == 20);
+    let billed = export("a");
+    assert!(
+        billed
+            .iter()
+            .any(|row| row.starts_with("dee ") && row.ends_with(" 1")),
+        "{billed:?}"
     );
 }
 
