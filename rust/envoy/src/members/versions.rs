@@ -31,8 +31,6 @@ pub(super) struct Version {
     of_frame: u64,
     /// Whether its rules can change without a new filter.
     has_file: bool,
-    /// The domain of its requests, unless a route names another.
-    domain: Option<String>,
     /// The attributes that it binds to a source.
     supplied: BTreeSet<String>,
     /// See [`Version::refresh`].
@@ -75,7 +73,7 @@ impl Version {
             of_frame: config.frame_fingerprint,
             contents: Mutex::new(Contents::of(&config.member, files)),
             has_file: config.has_file,
-            domain: config.route.domain.clone().flatten(),
+
             supplied: config.route.supplied(),
             admin: config.admin.clone(),
         }
@@ -187,6 +185,9 @@ pub(super) struct Selection {
     shares: BTreeMap<u64, usize>,
     /// The other versions that have the same `rules_file` as one of those.
     sharers: Vec<Arc<Version>>,
+    /// The attributes that only outgoing versions derive, by the fingerprint of each newest one
+    /// that reads them. It no longer takes those from others.
+    retired: BTreeMap<u64, BTreeSet<String>>,
     /// A warning that the newest filters have different declarations of one name.
     disagreement: Option<String>,
 }
@@ -221,6 +222,7 @@ impl Selection {
         self.shares == other.shares
             && self.settings() == other.settings()
             && self.frames_of_files() == other.frames_of_files()
+            && self.retired == other.retired
             && self.supplied() == other.supplied()
             && self.disagreement == other.disagreement
     }
@@ -305,7 +307,12 @@ impl Selection {
         files: &mut RuleFiles,
     ) -> Result<proxy::Config, String> {
         let all = self.versions.iter().map(|version| read(version, files));
-        let all = all.collect::<Result<Vec<_>, _>>()?;
+        let mut all = all.collect::<Result<Vec<_>, _>>()?;
+        for (version, config) in self.versions.iter().zip(&mut all) {
+            if let Some(retired) = self.retired.get(&version.fingerprint) {
+                config.set_supplied(&version.supplied | retired);
+            }
+        }
         conflicts::check_added_domains(&self.versions, &all)?;
         let mut all = all.into_iter();
         let first = all.next().ok_or("the member has no filter")?;

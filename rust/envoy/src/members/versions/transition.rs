@@ -1,6 +1,6 @@
 //! Chooses a member's versions while old and new filters run side by side.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Selection;
 use crate::members::Entry;
@@ -32,15 +32,42 @@ impl Transition {
         is_same(&self.by_precedence, &other.by_precedence) && is_same(&self.newest, &other.newest)
     }
 
+    /// See [`Selection::retired`].
+    fn retired(&self) -> BTreeMap<u64, BTreeSet<String>> {
+        let names = &derived_by(&self.by_precedence) - &derived_by(&self.newest);
+        let mut retired = BTreeMap::<_, BTreeSet<_>>::new();
+        for name in names {
+            for version in &self.newest.versions {
+                if version.footprint().takes_from_others(&name) {
+                    retired
+                        .entry(version.fingerprint)
+                        .or_default()
+                        .insert(name.clone());
+                }
+            }
+        }
+        retired
+    }
+
     /// The selection to run.
     pub(in crate::members) fn choose(self) -> Selection {
         let disagreement = self.newest.find_disagreement();
+        let retired = self.retired();
         let mut chosen = if self.by_precedence.fits() {
             self.by_precedence
         } else {
             self.newest
         };
+        chosen.retired = retired;
         chosen.disagreement = disagreement.map(|what| format!("{what}. {WHILE_THEY_DIFFER}"));
         chosen
     }
+}
+
+fn derived_by(selection: &Selection) -> BTreeSet<String> {
+    let all = selection.footprints();
+    all.iter()
+        .flat_map(|own| own.derived())
+        .map(str::to_owned)
+        .collect()
 }

@@ -54,6 +54,11 @@ impl Footprint {
         }
     }
 
+    /// The names of its derived attributes.
+    pub fn derived(&self) -> impl Iterator<Item = &str> {
+        self.attributes.iter().map(|own| &*own.name)
+    }
+
     /// Whether it derives an attribute.
     pub fn derives(&self, name: &str) -> bool {
         self.attributes.is_derived(name)

@@ -132,6 +132,41 @@ fn a_joint_change_applies_to_an_idle_team_too() {
     }
 }
 
+#[test]
+fn an_idle_filter_with_other_bindings_or_a_successor_does_not_follow_a_joint_change() {
+    let with_admin = |policy: String| format!("admin_bind: 127.0.0.1:0\n{policy}");
+    let [old, new] = [10, 20].map(policy).map(with_admin);
+    let rebound = new.replace("x-user", "x-key");
+    for updates_of_b in [vec![&rebound], vec![&new, &old]] {
+        let backend = Backend::start();
+        let dir = Scratch::new();
+        let (proxy, [a, b]) = two_teams(&dir, &backend, [&old; 2]);
+        assert_eq!([a, b].map(|at| limit(at, 0)), [10, 10]);
+        for (count, of_b) in (2..).zip(updates_of_b) {
+            update_teams(&dir, [a, b], [&new, of_b]);
+            proxy.wait_for_stat("lds.update_success", count);
+        }
+        wait_for("the change", || limit(a, 0) == 20);
+        assert_eq!(
+            rows(&proxy.json("/usage?domain=b&lookup=quota")),
+            ["ann 10 1"]
+        );
+    }
+}
+
+#[test]
+fn an_idle_team_s_old_attribute_hides_none_that_the_others_have_moved_to() {
+    let backend = Backend::start();
+    let dir = Scratch::new();
+    let old = policy(10).replace("quota", "host");
+    let new = "response_headers: always\nlimits: [{name: r, domain: edge, match: request, \
+               rate: 20r/d, descriptors: [{key: host}]}]";
+    let (_proxy, [a, b]) = two_teams(&dir, &backend, [&old; 2]);
+    assert_eq!([a, b].map(|at| limit(at, 0)), [10, 10]);
+    update_teams(&dir, [a, b], [new; 2]);
+    wait_for("the change", || limit(a, 0) == 20);
+}
+
 /// The key, the limit and the usage in each row of an export.
 fn rows(page: &Value) -> Vec<String> {
     let rows = page["usage"].as_array().unwrap().iter();
