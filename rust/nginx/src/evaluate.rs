@@ -301,17 +301,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
             self.read_costs(batch);
         }
         let now_ns = self.now_ns(batch);
-        if let Pass::BeforeDelays { has_queued_caps } = scope.pass {
-            if lifecycle::delay_first(batch, self, has_queued_caps, now_ns) == First::Rest {
-                return Err(Undecided::Postponed);
-            }
-        }
-        if scope.pass == Pass::Overdrafts {
-            batch.checks.retain(|check| check.overdraft.is_some());
-            if batch.checks.is_empty() {
-                return Err(Undecided::Postponed);
-            }
-        }
+        self.narrow_to(scope.pass, batch, outcomes, now_ns)?;
         if let Some(stage) = scope.flight {
             if !self.request.begin(stage, batch, self, now_ns) {
                 return Err(Undecided::Parked);
@@ -345,6 +335,32 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
             self.request.conclude(stage, batch, self, decided);
         }
         Ok(Decided { answer, in_headers })
+    }
+
+    /// Keeps the part of a selection that a pass decides.
+    #[inline(always)]
+    fn narrow_to(
+        &self,
+        pass: Pass,
+        batch: &mut Batch,
+        outcomes: &mut Vec<(RuleIdx, Counter)>,
+        now_ns: u64,
+    ) -> Result<(), Undecided> {
+        if let Pass::BeforeDelays { has_queued_caps } = pass {
+            match lifecycle::delay_first(batch, self, has_queued_caps, now_ns) {
+                First::Rest => return Err(Undecided::Postponed),
+                // A rule that is skipped now may apply after the wait. spec: que-8
+                First::Delay => outcomes.clear(),
+                First::Refusal => {}
+            }
+        }
+        if pass == Pass::Overdrafts {
+            batch.checks.retain(|check| check.overdraft.is_some());
+            if batch.checks.is_empty() {
+                return Err(Undecided::Postponed);
+            }
+        }
+        Ok(())
     }
 
     /// Gives each check its cost, or its estimate. A cost that is read later stays 1 meanwhile.

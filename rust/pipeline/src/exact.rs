@@ -31,8 +31,8 @@ impl Check {
         self.is_exact && !self.is_seated && self.is_enforced() && (self.hits > 0 || reserves)
     }
 
-    /// Whether slots that are not `sure` to be in use could deny it.
-    fn is_in_doubt(&self, store: &impl Store, sure: Sight, now_ns: u64) -> bool {
+    /// Whether slots that are not `sure` to be in use could deny it, among these `checks`.
+    fn is_in_doubt(&self, checks: &[Check], store: &impl Store, sure: Sight, now_ns: u64) -> bool {
         if !self.holds() || !self.is_enforced() || self.is_seated {
             return false;
         }
@@ -45,8 +45,11 @@ impl Check {
             Sight::None => in_use.remote + in_use.own,
             Sight::Own | Sight::All => in_use.remote,
         };
-        let is_over = in_use.own + in_use.remote + self.hits > self.full_limit;
-        unsure > 0 && (is_over || self.meter.holds == Holds::Reservation)
+        if unsure == 0 {
+            return false;
+        }
+        self.meter.holds == Holds::Reservation
+            || in_use.own + in_use.remote + hits_with(checks, self) > self.full_limit
     }
 
     /// The counter, if a claim can be made on it.
@@ -142,7 +145,7 @@ impl Batch {
         let has_doubt = self
             .checks
             .iter()
-            .any(|check| check.is_in_doubt(store, sure, now_ns));
+            .any(|check| check.is_in_doubt(&self.checks, store, sure, now_ns));
         let may_wait = has_doubt || self.checks.iter().any(Check::asks);
         if !may_wait {
             return Vec::new();

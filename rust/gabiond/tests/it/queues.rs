@@ -52,6 +52,29 @@ async fn members_take_turns_at_a_slot_that_any_of_them_releases() {
     assert!(one.metric("gabion_rule_queue_wait_seconds_total domain=d,rule=few") > 0.0);
 }
 
+// spec: que-5
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_waiter_s_slots_on_one_key_must_fit_together_beside_a_peer_s() {
+    let wide = "- {name: wide, domain: d, concurrency: 2, descriptors: [{key: w}]}";
+    let [one, other] = &cluster(&format!("{RULES}{wide}"));
+    for member in [one, other] {
+        wait_for("the owners", || member.metric("gabion_exact_owners") == 2.0);
+    }
+    let running = one.hit("d k=a");
+    let mut client = one.client().await;
+    let waiter = tokio::spawn(async move { client.should_rate_limit(call("d k=a w=a w=a")).await });
+    one.wait_state("/rules/0/queue/waiting", 1);
+    assert_eq!(other.code("d w=a"), OK);
+    wait_for("the peer's slot", || {
+        one.json("GET /usage?rule=wide&entry=w=a", 200)["usage"][0]["used"] == 1
+    });
+    release(one, &running);
+    assert_eq!(
+        waiter.await.unwrap().unwrap().get_ref().overall_code(),
+        OVER
+    );
+}
+
 // spec: exa-17
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_call_is_denied_just_before_its_deadline_and_a_cancelled_one_leaves_the_queue() {

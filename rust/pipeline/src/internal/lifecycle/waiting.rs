@@ -270,7 +270,7 @@ fn claims_of_moved<'b>(
 
 /// Peers' slots can fill another rule during the wait, so they are looked at afterwards.
 fn confirmations(batch: &Batch, claims: &[Claim], host: &impl Host, now_ns: u64) -> Vec<Claim> {
-    let mut all = Vec::new();
+    let mut all = Vec::<Claim>::new();
     for found in batch.findings() {
         let check = found.check;
         let holds = check.holds() && check.is_enforced() && check.hits > 0;
@@ -281,15 +281,20 @@ fn confirmations(batch: &Batch, claims: &[Claim], host: &impl Host, now_ns: u64)
         let mut counters = claims.iter().map(|claim| claim.counter);
         if !counters.any(|(other, row)| other == name && is_kin(row, check.key)) {
             let ask = found.ask(host, true, now_ns);
-            all.push(Claim {
-                counter: (name, ask.row),
-                hits: ask.hits,
-                limit: ask.limit,
-                hold: Hold::Confirm,
-            });
+            let counter = (name, ask.row);
+            match all
+                .iter_mut()
+                .find(|own| own.counter == counter && own.limit == ask.limit)
+            {
+                Some(claim) => claim.hits = claim.hits.saturating_add(ask.hits),
+                None => all.push(Claim {
+                    counter,
+                    hits: ask.hits,
+                    limit: ask.limit,
+                    hold: Hold::Confirm,
+                }),
+            }
         }
     }
-    all.sort_unstable();
-    all.dedup();
     all
 }

@@ -39,11 +39,13 @@ macro_rules! cases {
 cases! {
     admin_is_limited,
     banned_client_overdraws_dry_run,
+    batch_overlooks_peer_slots,
     boolean_flag_is_refused,
     bucket_rescales_usage,
     columns_are_mixed,
     credential_is_shown,
     delay_is_ignored,
+    delayed_waiter_keeps_replacement,
     error_page_counts_as_get,
     exact_bucket_keeps_hits_and_reservations,
     exempt_key_takes_slot_when_parked,
