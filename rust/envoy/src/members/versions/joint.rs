@@ -27,12 +27,16 @@ pub(super) fn followers(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize> 
     let mut followers = Vec::new();
     for (domains, old) in serving {
         let new = newest[domains];
+        let before = &contents[old].footprint;
+        let after = &contents[new].footprint;
         // The old filter may go on serving, so it must have the bindings for the new rules.
-        if new == old || accepted[new].version.of_frame != accepted[old].version.of_frame {
+        if new == old
+            || accepted[new].version.of_frame != accepted[old].version.of_frame
+            || after.needs_more_than(before)
+        {
             continue;
         }
-        let before = &contents[old].footprint;
-        let changed = contents[new].footprint.attributes_unlike(before);
+        let changed = after.attributes_unlike(before);
         let is_joint = changed.iter().any(|name| {
             let mut partners = reached
                 .iter()

@@ -69,6 +69,15 @@ impl Footprint {
         !self.supplied.contains(name) && self.sources.iter().any(|own| own == name.as_bytes())
     }
 
+    /// Whether it reads a raw attribute that `other` neither reads nor is supplied.
+    pub fn needs_more_than(&self, other: &Footprint) -> bool {
+        let mut added = self
+            .sources
+            .iter()
+            .filter(|own| !other.sources.contains(own));
+        added.any(|own| other.supplied.iter().all(|name| name.as_bytes() != own))
+    }
+
     /// The names that only one of the two derives, or that they derive differently.
     pub fn attributes_unlike(&self, other: &Footprint) -> Vec<String> {
         let mut names = Vec::new();

@@ -137,7 +137,8 @@ fn an_idle_filter_with_other_bindings_or_a_successor_does_not_follow_a_joint_cha
     let with_admin = |policy: String| format!("admin_bind: 127.0.0.1:0\n{policy}");
     let [old, new] = [10, 20].map(policy).map(with_admin);
     let rebound = new.replace("x-user", "x-key");
-    for updates_of_b in [vec![&rebound], vec![&new, &old]] {
+    let reading_more = new.replace("from: user", "from: host");
+    for updates_of_b in [vec![&rebound], vec![&reading_more], vec![&new, &old]] {
         let backend = Backend::start();
         let dir = Scratch::new();
         let (proxy, [a, b]) = two_teams(&dir, &backend, [&old; 2]);
