@@ -40,11 +40,13 @@ impl LastGood {
         keeper::wake();
     }
 
-    fn replace(&self, good: &mut RuleFiles, new: RuleFiles) {
+    fn replace(&self, selection: &Selection, good: &mut RuleFiles, new: RuleFiles) {
         if new
             .iter()
             .any(|(path, own)| good.get(path).is_some_and(|old| old != own))
         {
+            // Before the edit applies, since an update can come before the keeper has run.
+            selection.refresh(&mut new.clone());
             self.report_edit();
         }
         *good = new;
@@ -63,7 +65,7 @@ impl LastGood {
         let mut present = RuleFiles::new();
         let fault = match selection.read(&mut present) {
             Ok(config) => {
-                self.replace(&mut good, present);
+                self.replace(selection, &mut good, present);
                 return Ok(config);
             }
             Err(fault) => fault,
@@ -79,7 +81,7 @@ impl LastGood {
             config.refuse_part(format!(
                 "{fault}; that file keeps its last good rules, and the other changes apply"
             ));
-            self.replace(&mut good, files);
+            self.replace(selection, &mut good, files);
             return Ok(config);
         }
         Err(fault)

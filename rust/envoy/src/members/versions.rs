@@ -327,6 +327,13 @@ impl Selection {
         Ok(config)
     }
 
+    /// See [`Version::refresh`].
+    pub(super) fn refresh(&self, files: &mut RuleFiles) {
+        for version in &self.versions {
+            version.refresh(files);
+        }
+    }
+
     /// The rule files of the versions that are valid by themselves.
     pub(super) fn valid_files(&self) -> RuleFiles {
         let mut all = RuleFiles::new();
