@@ -10,17 +10,16 @@ mod last_good;
 mod versions;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use gabion::internal::watch::Watch;
-use gabion::internal::RuleFiles;
 use gabion::proxy::Member;
 use gabion::stats::Cause;
 
 use crate::admin::Admin;
 use crate::background::Task;
-use crate::config::{Config, Route};
+use crate::config::Route;
 use crate::ffi::{self, HostFilter, Scheduler};
 use crate::lock;
 use crate::stats::{Reported, Stats};
@@ -42,7 +41,7 @@ pub(crate) struct Filter {
     /// `None` while Envoy only validates its configuration.
     pub(crate) member: Option<Member>,
     pub(crate) gate: Arc<Gate>,
-    pub(crate) route: Route,
+    pub(crate) route: Arc<Route>,
     stats: Stats,
 }
 
@@ -51,6 +50,8 @@ struct Hosted {
     member: Option<Member>,
     /// Oldest first.
     filters: BTreeMap<u64, Entry>,
+    /// The versions without a `rules_file`, by their text, so that an update reads only new texts.
+    known: BTreeMap<Vec<u8>, Weak<Version>>,
     last_id: u64,
     /// How many updates Envoy has accepted.
     updates: u64,
@@ -106,10 +107,8 @@ impl Filter {
     /// finished the update, since that can still fail.
     pub(crate) fn new(host: &HostFilter<'_>, name: &str, text: &[u8]) -> Result<Self, String> {
         let name = if name.is_empty() { "gabion" } else { name };
-        let mut files = RuleFiles::new();
-        let config = Config::parse(name, text, &mut files)?;
-        let version = Arc::new(Version::new(name, text, &config, &files));
-        let last_good = LastGood::new(files);
+        let version = version_of(name, text)?;
+        let last_good = LastGood::new(version.files());
         let is_change = with_hosted(name, |hosted| !hosted.applied.has(&version));
         let (arrival, mut member) = with_hosted(name, |hosted| {
             hosted.changed_at = None;
@@ -119,14 +118,12 @@ impl Filter {
         let is_new = is_running && member.is_none();
         let mut started = versions::check(&version, &arrival);
         if started.is_ok() && is_new {
-            match start(config.member, &version, last_good.clone()) {
+            match start(&version, last_good.clone()) {
                 Ok(new) => member = Some(new),
                 Err(error) => started = Err(error),
             }
         } else if started.is_ok() && !is_running {
-            for notice in &config.member.notices {
-                tracing::warn!(event = "config_warning", "{notice}");
-            }
+            started = log_notices(&version);
         }
         with_hosted(name, |hosted| hosted.changed_at = Some(Instant::now()));
         started?;
@@ -156,7 +153,7 @@ impl Filter {
             id,
             member,
             gate: entry.gate,
-            route: config.route,
+            route: Arc::clone(&entry.version.route),
             stats: Stats::define(host, name),
         })
     }
@@ -173,6 +170,7 @@ impl Filter {
                     entry.is_accepted = true;
                 }
                 hosted.updates += 1;
+                hosted.known.retain(|_, version| version.strong_count() > 0);
             }
             let reported = if is_newest {
                 Some(std::mem::take(&mut hosted.reported))
@@ -209,11 +207,28 @@ impl Drop for Filter {
     }
 }
 
-fn start(
-    config: gabion::proxy::Config,
-    version: &Arc<Version>,
-    last_good: LastGood,
-) -> Result<Member, String> {
+fn version_of(name: &str, text: &[u8]) -> Result<Arc<Version>, String> {
+    if let Some(known) = with_hosted(name, |hosted| hosted.known.get(text)?.upgrade()) {
+        return Ok(known);
+    }
+    let version = Arc::new(Version::parse(name, text)?);
+    if !version.has_file() {
+        let known = Arc::downgrade(&version);
+        with_hosted(name, |hosted| hosted.known.insert(text.to_vec(), known));
+    }
+    Ok(version)
+}
+
+/// For Envoy's validation, in which no member starts and logs them.
+fn log_notices(version: &Version) -> Result<(), String> {
+    for notice in version.read(&mut version.files())?.notices {
+        tracing::warn!(event = "config_warning", "{notice}");
+    }
+    Ok(())
+}
+
+fn start(version: &Arc<Version>, last_good: LastGood) -> Result<Member, String> {
+    let config = version.read(&mut last_good.files())?;
     let watch = Watch::new(config.watched.clone());
     keeper::start().map_err(no_thread)?;
     let has_predecessor = is_hot_restart();

@@ -4,6 +4,7 @@
 mod conflicts;
 mod joint;
 mod transition;
+mod unchanged;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -13,12 +14,12 @@ use gabion::proxy;
 
 use super::Entry;
 use crate::admin::Admin;
-use crate::config::Config;
+use crate::config::{Config, Route};
 use crate::lock;
 pub(super) use conflicts::{check, Arrival};
 pub(super) use transition::Transition;
 
-/// The configuration of one filter.
+/// The configuration of a filter. Those with the same text share one, unless it has a `rules_file`.
 pub(super) struct Version {
     name: String,
     text: Vec<u8>,
@@ -29,13 +30,14 @@ pub(super) struct Version {
     of_settings: u64,
     /// Equal for texts that differ only in their policy.
     of_frame: u64,
-    /// Whether its rules can change without a new filter.
-    has_file: bool,
+    /// What the text says. `None` if a `rules_file` can change that without a new filter.
+    fixed: Option<Arc<proxy::Config>>,
     /// The attributes that it binds to a source.
     supplied: BTreeSet<String>,
     /// See [`Version::refresh`].
     contents: Mutex<Arc<Contents>>,
     pub(super) admin: Option<Admin>,
+    pub(super) route: Arc<Route>,
 }
 
 /// What a `rules_file` can change.
@@ -63,20 +65,31 @@ impl Contents {
 }
 
 impl Version {
-    pub(super) fn new(name: &str, text: &[u8], config: &Config, files: &RuleFiles) -> Self {
-        Version {
+    pub(super) fn parse(name: &str, text: &[u8]) -> Result<Self, String> {
+        let mut files = RuleFiles::new();
+        let config = Config::parse(name, text, &mut files)?;
+        Ok(Version {
             name: name.to_owned(),
             text: text.to_vec(),
-            owners: config.owners.clone(),
+            owners: config.owners,
             fingerprint: config.fingerprint,
             of_settings: config.settings_fingerprint,
             of_frame: config.frame_fingerprint,
-            contents: Mutex::new(Contents::of(&config.member, files)),
-            has_file: config.has_file,
-
+            contents: Mutex::new(Contents::of(&config.member, &files)),
+            fixed: (!config.has_file).then(|| Arc::new(config.member)),
             supplied: config.route.supplied(),
-            admin: config.admin.clone(),
-        }
+            admin: config.admin,
+            route: Arc::new(config.route),
+        })
+    }
+
+    pub(super) fn has_file(&self) -> bool {
+        self.fixed.is_none()
+    }
+
+    /// The texts of its rule files when it was last read.
+    pub(super) fn files(&self) -> RuleFiles {
+        self.contents().files.clone()
     }
 
     fn contents(&self) -> Arc<Contents> {
@@ -89,7 +102,7 @@ impl Version {
 
     /// Takes the domains and declarations that its `rules_file` has in `files`.
     pub(super) fn refresh(&self, files: &mut RuleFiles) {
-        if !self.has_file {
+        if !self.has_file() {
             return;
         }
         if let Ok(config) = self.read(files) {
@@ -127,7 +140,7 @@ impl Version {
             return None;
         }
         let mut shared = self.shared_domains(other);
-        if self.has_file && other.has_file && !shared.is_empty() {
+        if self.has_file() && other.has_file() && !shared.is_empty() {
             // They may have one file, and limits of their own beside it.
             let mut files = RuleFiles::new();
             if let (Ok(own), Ok(other)) = (self.read(&mut files), other.read(&mut files)) {
@@ -138,14 +151,14 @@ impl Version {
         Some(format!("policies for the domain {domain}"))
     }
 
-    fn read(&self, files: &mut RuleFiles) -> Result<proxy::Config, String> {
+    pub(super) fn read(&self, files: &mut RuleFiles) -> Result<proxy::Config, String> {
         Ok(Config::parse(&self.name, &self.text, files)?.member)
     }
 
     /// As [`Version::read`], but with its own last good texts if it cannot run those in `files`. An
     /// old and a new filter can need different ones.
     fn read_or_keep(&self, files: &mut RuleFiles) -> Result<proxy::Config, String> {
-        let kept = |_| self.read(&mut self.contents().files.clone());
+        let kept = |_| self.read(&mut self.files());
         self.read(files).or_else(kept)
     }
 }
@@ -155,11 +168,13 @@ impl Version {
 ///
 /// A filter that has had no request may belong to a listener that is still warming, for example
 /// while it waits for its routes. So it displaces no filter that has, except in a [`joint`]
-/// change.
+/// change. An [`unchanged`] one counts as having had its predecessor's requests.
 pub(super) fn by_precedence(accepted: &[Entry]) -> (Vec<Entry>, usize) {
     // Each gate is read once, so that none opens before the rest of its change applies.
     let mut are_reached = Vec::from_iter(accepted.iter().map(|entry| entry.gate.is_reached()));
-    for at in joint::followers(accepted, &are_reached) {
+    let successors = unchanged::successors(accepted, &are_reached);
+    let followers = joint::followers(accepted, &are_reached);
+    for at in successors.into_iter().chain(followers) {
         accepted[at].gate.mark_reached();
         are_reached[at] = true;
     }
@@ -202,12 +217,12 @@ impl Selection {
             let brought = &contents.domains;
             let share = brought.iter().filter(|own| !domains.contains(own)).count();
             let awaits_rules =
-                version.has_file && brought.is_empty() && !selection.has_rules_of(version);
+                version.has_file() && brought.is_empty() && !selection.has_rules_of(version);
             if selection.versions.is_empty() || share > 0 || awaits_rules {
                 domains.extend(brought);
                 selection.versions.push(Arc::clone(version));
                 selection.shares.insert(version.fingerprint, share);
-            } else if version.has_file && selection.has_rules_of(version) {
+            } else if version.has_file() && selection.has_rules_of(version) {
                 let mut known = selection.versions.iter().chain(&selection.sharers);
                 if !known.any(|own| own.text_id() == version.text_id()) {
                     selection.sharers.push(Arc::clone(version));
@@ -230,7 +245,7 @@ impl Selection {
     /// The texts that can refuse a change of a `rules_file`, and those that warn of one.
     fn frames_of_files(&self) -> [BTreeSet<(u64, u64)>; 2] {
         [&self.versions, &self.sharers].map(|all| {
-            let watching = all.iter().filter(|own| own.has_file);
+            let watching = all.iter().filter(|own| own.has_file());
             watching.map(|own| own.text_id()).collect()
         })
     }
@@ -306,17 +321,24 @@ impl Selection {
         read: impl Fn(&Version, &mut RuleFiles) -> Result<proxy::Config, String>,
         files: &mut RuleFiles,
     ) -> Result<proxy::Config, String> {
-        let all = self.versions.iter().map(|version| read(version, files));
-        let mut all = all.collect::<Result<Vec<_>, _>>()?;
-        for (version, config) in self.versions.iter().zip(&mut all) {
-            if let Some(retired) = self.retired.get(&version.fingerprint) {
-                config.set_supplied(&version.supplied | retired);
-            }
+        let (first, others) = self
+            .versions
+            .split_first()
+            .ok_or("the member has no filter")?;
+        // The member's settings name files too, such as its keys, so the first is always read.
+        let config = self.retire_in(read(first, files)?, first);
+        let mut rest = Vec::new();
+        for version in others {
+            rest.push(match &version.fixed {
+                Some(fixed) if !self.retired.contains_key(&version.fingerprint) => {
+                    Arc::clone(fixed)
+                }
+                _ => Arc::new(self.retire_in(read(version, files)?, version)),
+            });
         }
-        conflicts::check_added_domains(&self.versions, &all)?;
-        let mut all = all.into_iter();
-        let first = all.next().ok_or("the member has no filter")?;
-        let mut config = first.with_domains_of(all.collect())?;
+        let rest = Vec::from_iter(rest.iter().map(Arc::as_ref));
+        conflicts::check_added_domains(&self.versions, &[&[&config], &rest[..]].concat())?;
+        let mut config = config.with_domains_of(&rest)?;
         config.notices.extend(self.disagreement.clone());
         for why in self.sharers.iter().filter_map(|own| own.read(files).err()) {
             config.notices.push(format!(
@@ -325,6 +347,14 @@ impl Selection {
             ));
         }
         Ok(config)
+    }
+
+    /// Applies [`Selection::retired`] to the `config` of a version.
+    fn retire_in(&self, mut config: proxy::Config, version: &Version) -> proxy::Config {
+        if let Some(retired) = self.retired.get(&version.fingerprint) {
+            config.set_supplied(&version.supplied | retired);
+        }
+        config
     }
 
     /// See [`Version::refresh`].
@@ -337,7 +367,7 @@ impl Selection {
     /// The rule files of the versions that are valid by themselves.
     pub(super) fn valid_files(&self) -> RuleFiles {
         let mut all = RuleFiles::new();
-        for version in &self.versions {
+        for version in self.versions.iter().filter(|own| own.has_file()) {
             let mut own = RuleFiles::new();
             if version.read(&mut own).is_ok() {
                 all.extend(own);

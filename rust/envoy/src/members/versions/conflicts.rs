@@ -124,10 +124,10 @@ fn check_owner(new: &Version, others: &[Entry], is_starting: bool) -> Result<(),
 /// say now.
 pub(super) fn check_added_domains(
     versions: &[Arc<Version>],
-    configs: &[Config],
+    configs: &[&Config],
 ) -> Result<(), String> {
     let all = versions.iter().zip(configs);
-    for (version, config) in all.clone().filter(|(own, _)| own.has_file) {
+    for (version, config) in all.clone().filter(|(own, _)| own.has_file()) {
         let known = version.contents();
         let foreign = all.clone().filter(|(other, _)| {
             !other.owners.is_empty() && other.owners.is_disjoint(&version.owners)

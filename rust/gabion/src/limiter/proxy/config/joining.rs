@@ -25,25 +25,26 @@ impl Config {
     ///
     /// Unstable.
     #[doc(hidden)]
-    pub fn with_domains_of(mut self, older: Vec<Self>) -> Result<Self, String> {
+    pub fn with_domains_of(mut self, older: &[&Self]) -> Result<Self, String> {
         if older.is_empty() {
             return Ok(self);
         }
         let mut all = Joined {
             policy: Policy {
-                attributes: attributes_of(std::iter::once(&self).chain(&older))?,
+                attributes: attributes_of(std::iter::once(&self).chain(older.iter().copied()))?,
                 ..Policy::default()
             },
             needs: BTreeMap::new(),
             notices: Vec::new(),
         };
-        all.take_from(&mut self);
-        for mut config in older {
-            all.take_from(&mut config);
-            self.watched.extend(config.watched);
+        all.take_from(&self);
+        for config in older {
+            all.take_from(config);
+            self.watched.extend_from_slice(&config.watched);
         }
         self.watched.sort();
         self.watched.dedup();
+        self.notices.clear();
         let mut noticed = BTreeSet::new();
         for notice in all.notices {
             let is_outdated = notice == NO_RULES && !all.policy.rules.is_empty();
@@ -75,23 +76,23 @@ fn attributes_of<'c>(all: impl Iterator<Item = &'c Config>) -> Result<Attributes
 
 impl Joined {
     /// Takes the notices of `config`, and the domains and flags that are new.
-    fn take_from(&mut self, config: &mut Config) {
-        let own = std::mem::take(&mut config.policy);
+    fn take_from(&mut self, config: &Config) {
+        let own = &config.policy;
         let all = &mut self.policy;
-        for flag in own.flags {
+        for flag in &own.flags {
             if all.flags.iter().all(|known| known.name != flag.name) {
-                all.flags.push(flag);
+                all.flags.push(flag.clone());
             }
         }
-        for rule in own.rules {
+        for rule in &own.rules {
             if !self.needs.contains_key(&rule.domain) {
-                let options = own.attributes.extensions(&rule).clone();
+                let options = own.attributes.extensions(rule).clone();
                 all.attributes
                     .set_extensions(&rule.domain, &rule.name, options);
-                all.rules.push(rule);
+                all.rules.push(rule.clone());
             }
         }
-        self.notices.append(&mut config.notices);
+        self.notices.extend_from_slice(&config.notices);
         for (domain, needs) in &*config.needs {
             if !self.needs.contains_key(domain) {
                 self.add_needs(domain, needs, &own.attributes);

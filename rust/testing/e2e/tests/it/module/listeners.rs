@@ -172,7 +172,7 @@ pub(super) fn gateway_of(address: SocketAddr, policies: &[String]) -> Value {
     listener(address, &filters, &routes, json!({}))
 }
 
-fn gateway(address: SocketAddr, bursts: &[u32]) -> Value {
+pub(super) fn gateway(address: SocketAddr, bursts: &[u32]) -> Value {
     gateway_of(
         address,
         &Vec::from_iter(bursts.iter().copied().map(allowing)),

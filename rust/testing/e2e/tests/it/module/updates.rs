@@ -6,16 +6,18 @@
 use std::net::SocketAddr;
 
 use gabion_envoy_e2e::doors::wire;
+use gabion_testkit::envoy_config::route;
 use gabion_testkit::wait::wait_for;
 use gabion_testkit::{port, Scratch};
 use serde_json::Value;
 
-use crate::module::listeners::{draining_for, gateway_of, named, publish};
+use crate::module::listeners::{draining_for, gateway, gateway_of, named, publish};
 use crate::module::proxy::Backend;
 use crate::operations::plan::Random;
 
 const UPDATES: usize = 30;
 const TEAMS_MAX: usize = 3;
+const LIMITS: [u32; 2] = [50, 90];
 
 #[derive(Debug)]
 struct Gateway {
@@ -122,5 +124,48 @@ fn every_drawn_update_is_accepted_and_applies() {
         update(&gateway);
         proxy.wait_for_stat("lds.update_success", count);
         wait_for("the update", || gateway.is_in_effect(addresses));
+    }
+}
+
+/// The limit in a team's first response from the listener of this update.
+fn first_limit(at: SocketAddr, team: usize, update: u64) -> u64 {
+    let ask = |line: &str| wire::ask(at, line, &[("x-user", "ann")]);
+    wait_for("the new listener", || {
+        let response = ask(&format!("GET /update/{update}/"));
+        response.is_ok_and(|response| response.status == 200)
+    });
+    let response = ask(&format!("GET /{team}/")).unwrap();
+    response.number("x-ratelimit-limit")
+}
+
+/// With two limits to draw from, a team often returns to that of a filter which still drains.
+#[test]
+fn a_teams_first_request_gets_its_newest_rules() {
+    let backend = Backend::start();
+    let dir = Scratch::new();
+    let public = port::reserve().unwrap();
+    let publish_update = |update: u64, limits: &[u32]| {
+        let mut listener = gateway(public, limits);
+        let routes = "/filter_chains/0/filters/0/typed_config/route_config/virtual_hosts/0/routes";
+        let routes = listener.pointer_mut(routes).and_then(Value::as_array_mut);
+        routes
+            .unwrap()
+            .push(route(&format!("/update/{update}/"), ""));
+        publish(&dir, &[listener]);
+    };
+    let mut limits = [LIMITS[0]; 6];
+    publish_update(0, &limits);
+    let _proxy = draining_for("3600", &backend, &dir);
+    let mut random = Random(2);
+    for update in (1..).take(UPDATES) {
+        limits[random.below(limits.len())] = LIMITS[random.below(LIMITS.len())];
+        publish_update(update, &limits);
+        for (team, limit) in limits.iter().enumerate() {
+            let is_idle = random.below(3) == 0;
+            if !is_idle {
+                let found = first_limit(public, team, update);
+                assert_eq!(found, u64::from(*limit), "team {team}, update {update}");
+            }
+        }
     }
 }

@@ -1,0 +1,55 @@
+//! Lets the filters that an update leaves as they were serve at once.
+//!
+//! An update makes all filters of a listener again. If each waited for the keeper at its first
+//! request, the cost of an update would grow with the square of their number.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::members::Entry;
+
+/// The positions of the idle filters whose first request could change nothing: a filter with the
+/// same text has had one, and no other text brings their domains.
+pub(super) fn successors(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize> {
+    if !are_reached.contains(&false) {
+        return Vec::new();
+    }
+    let contents = Vec::from_iter(accepted.iter().map(|entry| entry.version.contents()));
+    let mut serving = BTreeSet::new();
+    let mut newest = BTreeMap::new();
+    let mut disputed = BTreeSet::new();
+    for (at, entry) in accepted.iter().enumerate() {
+        // Any filter's request can decide between member settings.
+        if entry.version.of_settings != accepted[0].version.of_settings {
+            return Vec::new();
+        }
+        if are_reached[at] {
+            serving.insert(entry.version.text_id());
+        }
+        for domain in &contents[at].domains {
+            let first = *newest.entry(domain).or_insert(at);
+            if accepted[first].version.text_id() == entry.version.text_id() {
+                continue;
+            }
+            // It can also start a joint change.
+            let footprint = &contents[first].footprint;
+            if !footprint
+                .attributes_unlike(&contents[at].footprint)
+                .is_empty()
+            {
+                return Vec::new();
+            }
+            disputed.insert(domain);
+        }
+    }
+    let mut successors = Vec::new();
+    for (at, entry) in accepted.iter().enumerate() {
+        let is_disputed = contents[at]
+            .domains
+            .iter()
+            .any(|own| disputed.contains(own));
+        if !are_reached[at] && !is_disputed && serving.contains(&entry.version.text_id()) {
+            successors.push(at);
+        }
+    }
+    successors
+}
