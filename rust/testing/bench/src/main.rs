@@ -65,7 +65,7 @@ enum Suite {
     },
     /// What each way of limiting adds to a request that Envoy proxies.
     Envoy {
-        /// Only groups with this in their name: cpu, instructions.
+        /// Only groups with this in their name: cpu, instructions, reloads, teams.
         #[arg(long, value_name = "GROUP")]
         only: Option<String>,
         /// Envoy's reference rate-limit service; Redis is taken from the path.

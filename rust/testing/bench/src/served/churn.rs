@@ -7,7 +7,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use gabion_sim::rng::mix;
-use gabion_testkit::envoy::{self, Envoy};
 use gabion_testkit::envoy_config::{self as config, module_filter, ANY_PORT};
 use gabion_testkit::member::{config_text, free_udp_ports, module_text, Member};
 use gabion_testkit::process::Process;
@@ -20,11 +19,12 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::load::{self, Client};
-use super::ServedOptions;
+use super::{lds, ServedOptions};
 use crate::report::{Bar, Figure};
 use crate::BenchError;
 
 const RELOADS: u64 = 100;
+const DRAIN_S: u64 = 5;
 const KEYS: u64 = 200_000;
 /// The keys that get further hits meanwhile.
 const BUSY_KEYS: u64 = 1_000;
@@ -85,42 +85,23 @@ struct Site {
 }
 
 impl Site {
-    fn put(&self, name: &str, text: &str) -> Result<(), BenchError> {
-        let part = self.dir.path().join("part");
-        std::fs::write(&part, text)?;
-        Ok(std::fs::rename(part, self.dir.path().join(name))?)
-    }
-
     fn write(&self, reload: u64) -> Result<(), BenchError> {
         let rules = rules(reload);
         for at in 0..2 {
             let text = config_text(&rules, "churn", at, &self.gossip);
-            self.put(&format!("{at}.yaml"), &text)?;
+            lds::put(&self.dir, &format!("{at}.yaml"), &text)?;
         }
         let yaml = module_text(&format!("{BIND}{rules}"), ANY_PORT, 2, &self.gossip);
         let filters = [module_filter(&yaml)];
         let routes = [config::route("/", "")];
         let listener = config::listener(self.listener, &filters, &routes, json!({}));
-        let resources = [config::typed("config.listener.v3.Listener", listener)];
-        self.put("lds.json", &json!({"resources": resources}).to_string())
+        lds::write(&self.dir, listener)
     }
 
     async fn start_gabiond(&self, program: &Path, at: usize) -> Result<Member, BenchError> {
         let mut command = Command::new(program);
         command.arg(self.dir.path().join(format!("{at}.yaml")));
         Ok(Member::launch(&format!("gabiond-{at}"), command, self.dir.path()).await?)
-    }
-
-    async fn start_envoy(&self, upstream: &Upstream) -> Result<Envoy, BenchError> {
-        let clusters = [config::cluster("upstream", upstream.address(), false)];
-        let mut bootstrap = config::bootstrap(&[], &clusters);
-        let source = json!({"path": self.dir.path().join("lds.json")});
-        bootstrap["dynamic_resources"] = json!({"lds_config": {"path_config_source": source}});
-        self.put("envoy.json", &bootstrap.to_string())?;
-        let mut command = envoy::command(&envoy::find()?, &self.dir.path().join("envoy.json"));
-        command.args(["--concurrency", "1", "--disable-hot-restart"]);
-        command.args(["--drain-time-s", "5"]);
-        Ok(envoy::launch(command, self.dir.path()).await?)
     }
 }
 
@@ -181,15 +162,6 @@ async fn longest_hold(
     Ok(longest)
 }
 
-async fn wait_for_line(admin: SocketAddr, path: &str, line: &str) -> Result<(), BenchError> {
-    retry(|| async {
-        let page = http::get(admin, path, &[]).await?.body;
-        let found = page.lines().any(|each| each.ends_with(line)).then_some(());
-        found.ok_or_else(|| BenchError::Void(format!("{path} has no `{line}`")))
-    })
-    .await
-}
-
 async fn wait_for_owners(members: &[Member]) -> Result<(), BenchError> {
     for member in members {
         retry(|| async {
@@ -231,7 +203,7 @@ pub(super) async fn measure(options: &ServedOptions) -> Result<Vec<Figure>, Benc
         targets.push(Target::Gabiond(load::connect(members[at].envoy).await?));
     }
     load::fill(members[0].envoy, KEYS).await?;
-    let envoy = site.start_envoy(&upstream).await?;
+    let envoy = lds::start(&site.dir, &upstream, DRAIN_S).await?;
     wait_for_owners(&members).await?;
 
     let (stop, stopped) = watch::channel(false);
@@ -242,8 +214,7 @@ pub(super) async fn measure(options: &ServedOptions) -> Result<Vec<Figure>, Benc
         for member in &members {
             http::post(member.admin, "/reload", "").await?;
         }
-        let updates = format!("lds.update_success: {}", reload + 1);
-        wait_for_line(envoy.admin, "/stats?filter=lds", &updates).await?;
+        lds::wait_for_updates(envoy.admin, reload).await?;
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     stop.send_replace(true);

@@ -21,7 +21,7 @@ use gabion_testkit::{http, RunDir, Scratch};
 use serde_json::json;
 
 use super::ratio::one_rule;
-use super::{churn, versus, ServedOptions};
+use super::{churn, teams, versus, ServedOptions};
 use crate::callgrind::{self, Work};
 use crate::report::{median, Bar, Figure, Report};
 use crate::system::{cpu_seconds, Core};
@@ -166,6 +166,9 @@ pub async fn run(options: ServedOptions, reference: Option<PathBuf>, report: &mu
     }
     if wanted("reloads") {
         report.take("reloads", churn::measure(&options).await);
+    }
+    if wanted("teams") {
+        report.take("teams", teams::measure().await);
     }
 }
 

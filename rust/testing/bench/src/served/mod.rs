@@ -9,6 +9,7 @@ pub mod exact;
 mod fairness;
 pub(crate) mod gossip_cost;
 mod idle;
+mod lds;
 mod load;
 mod lookups;
 pub mod owners;
@@ -17,6 +18,7 @@ pub mod ratio;
 pub mod reload;
 mod side;
 mod slots;
+mod teams;
 pub mod versus;
 
 use std::path::PathBuf;
