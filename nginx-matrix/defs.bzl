@@ -52,6 +52,14 @@ _CARGO = _TOOLS | {
     "srcs": attr.label_list(allow_files = True),
 }
 
+_MODE = "//command_line_option:compilation_mode"
+
+def _one_mode_impl(_settings, _attr):
+    return {_MODE: "fastbuild"}
+
+# Servers and modules are optimised in every mode, so `--config=release` reuses those of the tests.
+_one_mode = transition(implementation = _one_mode_impl, inputs = [], outputs = [_MODE])
+
 def _paths(files):
     return " ".join(["'%s'" % file.path for file in files])
 
@@ -107,6 +115,7 @@ matrix_server = rule(
         "row": attr.string(mandatory = True),
         "source": attr.label(allow_single_file = True, mandatory = True),
     },
+    cfg = _one_mode,
     doc = "A row's server: built from its source, or the distribution's own.",
     implementation = _server_impl,
 )
@@ -137,6 +146,7 @@ module_crates = rule(
         "row": attr.string(mandatory = True),
         "server": attr.label(mandatory = True),
     },
+    cfg = _one_mode,
     doc = "What cargo makes of the crates from elsewhere: the same for each row.",
     implementation = _crates_impl,
 )
@@ -176,6 +186,7 @@ matrix_module = rule(
         "row": attr.string(mandatory = True),
         "server": attr.label(mandatory = True),
     },
+    cfg = _one_mode,
     doc = "The module for a row's server, linked against its distribution's C library.",
     implementation = _module_impl,
 )
