@@ -47,6 +47,7 @@ use super::events::Events;
 use crate::sync::lock;
 use feed::Feed;
 use follower::Follower;
+pub(crate) use follower::GRACE;
 use former::FormerFile;
 pub(crate) use former::{billed_rules, counts_by, set_clocks};
 pub use former::{compare_with_copies, newly_written};

@@ -83,6 +83,8 @@ pub struct Runtime<P> {
     reloads: Mutex<ReloadRecord>,
     notices: ArcSwap<Vec<String>>,
     started: Instant,
+    /// Whether it has reported [`State::Ready`]. It publishes no other memory.
+    was_ready: AtomicBool,
     draining: AtomicBool,
 }
 
@@ -203,6 +205,7 @@ impl<P: Policy> Runtime<P> {
         if is_catching_up || lookups::is_awaited(&self.engine.policy().ruleset().rules) {
             return State::Starting;
         }
+        self.was_ready.store(true, Ordering::Relaxed);
         State::Ready
     }
 

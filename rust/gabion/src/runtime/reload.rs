@@ -5,6 +5,7 @@
 //! decision under the old policy, so no hit lands in a row that was already copied.
 
 use std::fmt;
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -173,7 +174,7 @@ impl<P: Policy> Runtime<P> {
         let patience = self.lookup_patience;
         installed.followers.hand_over();
         installed.followers =
-            Followers::start(rules, Occasion::Reload, patience, None, Some(events));
+            Followers::start(rules, self.occasion(), patience, None, Some(events));
         let mut notices = setup.notices.clone();
         notices.extend(lookups::failures(rules));
         let changes = changes(&before.ruleset().rules, rules);
@@ -194,6 +195,16 @@ impl<P: Policy> Runtime<P> {
             took,
             gossip_rested,
         })
+    }
+
+    /// A proxy's member gets the rest of its filters by a reload, which is then part of its start.
+    /// spec: lkp-6
+    fn occasion(&self) -> Occasion {
+        if self.was_ready.load(Ordering::Relaxed) || self.started.elapsed() >= lookups::GRACE {
+            Occasion::Reload
+        } else {
+            Occasion::Start
+        }
     }
 
     fn resources(&self, table: &NextTable) -> Resources {

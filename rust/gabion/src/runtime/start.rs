@@ -158,6 +158,7 @@ impl<P: Policy> Runtime<P> {
             reloads: Mutex::default(),
             notices: ArcSwap::from_pointee(setup.notices),
             started: Instant::now(),
+            was_ready: false.into(),
             draining: false.into(),
         };
         let mut installed = lock(&runtime.installed);

@@ -21,7 +21,7 @@ use crate::internal::events::Events;
 use crate::sync::lock;
 
 /// How long a member without a copy is not ready, once it has tried the source.
-const GRACE: Duration = Duration::from_secs(15);
+pub(crate) const GRACE: Duration = Duration::from_secs(15);
 /// The time until a source that could not be read is tried again, with entries and without.
 const RETRY_MS: u64 = 30_000;
 const RETRY_MISSING_MS: u64 = 2_000;
