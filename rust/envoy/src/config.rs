@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use gabion::config::{address, file_of, response_headers, unknown, When};
@@ -160,6 +161,9 @@ impl Config {
             settings_fingerprint: fingerprint(root, &[&OWN_KEYS[..], &POLICY_KEYS].concat()),
             frame_fingerprint: fingerprint(root, &POLICY_KEYS),
         };
+        // A reload is refused without the token, and must be tried again when that returns.
+        let token_file = map.text("admin_token_file").map(PathBuf::from);
+        config.member.watched.extend(token_file);
         if problems.is_empty() {
             config.member.set_supplied(config.route.supplied());
             config.check_domains(map);

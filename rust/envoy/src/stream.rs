@@ -208,7 +208,9 @@ impl Stream {
                     Next::Decide(Some(member.wait(parked).await.into()))
                 });
             }
-            Attempt::UnknownDomain if is_implied && domain.is_empty() => return Step::Pass,
+            Attempt::UnknownDomain if is_implied && domain.is_empty() && !member.has_rules() => {
+                return Step::Pass
+            }
             Attempt::UnknownDomain => return unknown_domain(member, domain),
         };
         let decision = *admission;

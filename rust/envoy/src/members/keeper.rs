@@ -116,11 +116,6 @@ fn follow(name: &str, member: &Member, accepted: &[Entry], (filters, reached): (
                     while they drain; give filters an owner to keep listeners apart";
         tracing::info!(event = "filters_superseded", name, "{text}");
     }
-    if wanted.has_different_settings() {
-        let text = "filters of this name have different member settings, and only one's apply. \
-                    Make them the same, or Envoy will reject a listener at its next start";
-        tracing::warn!(event = "filters_disagree", name, "{text}");
-    }
     if let Some(text) = wanted.disagreement_since(&applied) {
         tracing::warn!(event = "filters_disagree", name, "{text}");
     }

@@ -41,10 +41,7 @@ impl LastGood {
     }
 
     fn replace(&self, selection: &Selection, good: &mut RuleFiles, new: RuleFiles) {
-        if new
-            .iter()
-            .any(|(path, own)| good.get(path).is_some_and(|old| old != own))
-        {
+        if new.iter().any(|(path, own)| good.get(path) != Some(own)) {
             // Before the edit applies, since an update can come before the keeper has run.
             selection.refresh(&mut new.clone());
             self.report_edit();

@@ -198,12 +198,13 @@ pub(super) struct Selection {
     versions: Vec<Arc<Version>>,
     /// How many domains each gives its rules, by fingerprint.
     shares: BTreeMap<u64, usize>,
-    /// The other versions that have the same `rules_file` as one of those.
-    sharers: Vec<Arc<Version>>,
+    /// The other versions with a `rules_file`. They share it with one of those, or may yet get a
+    /// domain from it.
+    reserves: Vec<Arc<Version>>,
     /// The attributes that only outgoing versions derive, by the fingerprint of each newest one
     /// that reads them. It no longer takes those from others.
     retired: BTreeMap<u64, BTreeSet<String>>,
-    /// A warning that the newest filters have different declarations of one name.
+    /// A warning that the newest filters have different member settings or declarations.
     disagreement: Option<String>,
 }
 
@@ -222,10 +223,10 @@ impl Selection {
                 domains.extend(brought);
                 selection.versions.push(Arc::clone(version));
                 selection.shares.insert(version.fingerprint, share);
-            } else if version.has_file() && selection.has_rules_of(version) {
-                let mut known = selection.versions.iter().chain(&selection.sharers);
+            } else if version.has_file() {
+                let mut known = selection.versions.iter().chain(&selection.reserves);
                 if !known.any(|own| own.text_id() == version.text_id()) {
-                    selection.sharers.push(Arc::clone(version));
+                    selection.reserves.push(Arc::clone(version));
                 }
             }
         }
@@ -244,7 +245,7 @@ impl Selection {
 
     /// The texts that can refuse a change of a `rules_file`, and those that warn of one.
     fn frames_of_files(&self) -> [BTreeSet<(u64, u64)>; 2] {
-        [&self.versions, &self.sharers].map(|all| {
+        [&self.versions, &self.reserves].map(|all| {
             let watching = all.iter().filter(|own| own.has_file());
             watching.map(|own| own.text_id()).collect()
         })
@@ -277,7 +278,7 @@ impl Selection {
     }
 
     /// Whether its versions could not be in one configuration, for their member settings.
-    pub(super) fn has_different_settings(&self) -> bool {
+    fn has_different_settings(&self) -> bool {
         let mut pairs = self.versions.windows(2);
         pairs.any(|pair| pair[0].of_settings != pair[1].of_settings)
     }
@@ -298,7 +299,7 @@ impl Selection {
         Footprint::disagreement(&self.footprints())
     }
 
-    /// Its warning of different declarations, unless `earlier` had that too.
+    /// Its [`Selection::disagreement`], unless `earlier` had that too.
     pub(super) fn disagreement_since(&self, earlier: &Selection) -> Option<&str> {
         if self.disagreement == earlier.disagreement {
             return None;
@@ -340,12 +341,18 @@ impl Selection {
         conflicts::check_added_domains(&self.versions, &[&[&config], &rest[..]].concat())?;
         let mut config = config.with_domains_of(&rest)?;
         config.notices.extend(self.disagreement.clone());
-        for why in self.sharers.iter().filter_map(|own| own.read(files).err()) {
-            config.notices.push(format!(
-                "another filter with this rules_file cannot run it. Unless that one drains, Envoy \
-                 will reject it at its next start: {why}"
-            ));
+        for version in &self.reserves {
+            config.watched.extend(version.files().into_keys());
+            match version.read(files) {
+                Err(why) if self.has_rules_of(version) => config.notices.push(format!(
+                    "another filter with this rules_file cannot run it. Unless that one drains, \
+                     Envoy will reject it at its next start: {why}"
+                )),
+                _ => {}
+            }
         }
+        config.watched.sort();
+        config.watched.dedup();
         Ok(config)
     }
 

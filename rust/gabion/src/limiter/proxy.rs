@@ -194,6 +194,14 @@ impl Member {
         self.select_and_decide(request, parked, is_sampled, value, prices, headers)
     }
 
+    /// Whether any domain has a rule.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn has_rules(&self) -> bool {
+        !self.0.runtime.engine().policy().needs.is_empty()
+    }
+
     /// The request's domain, if its rules read an attribute.
     ///
     /// Unstable.

@@ -8,6 +8,9 @@ use crate::members::Entry;
 const WHILE_THEY_DIFFER: &str = "Each reads its own. Unless one of them only drains, make the \
     declarations the same or give one a new name, or Envoy will reject a listener at its \
     next start";
+const SETTINGS_DIFFER: &str = "filters of this name have different member settings, and only \
+    one's apply. Unless the other only drains, make them the same, or Envoy will reject a listener \
+    at its next start";
 
 /// What a member's filters call for. The two are alike once every new filter has had a request.
 #[derive(Clone, Default)]
@@ -49,9 +52,18 @@ impl Transition {
         retired
     }
 
+    /// What would keep Envoy from starting with the newest filters.
+    fn disagreement(&self) -> Option<String> {
+        if self.newest.has_different_settings() {
+            return Some(SETTINGS_DIFFER.to_owned());
+        }
+        let what = self.newest.find_disagreement()?;
+        Some(format!("{what}. {WHILE_THEY_DIFFER}"))
+    }
+
     /// The selection to run.
     pub(in crate::members) fn choose(self) -> Selection {
-        let disagreement = self.newest.find_disagreement();
+        let disagreement = self.disagreement();
         let retired = self.retired();
         let mut chosen = if self.by_precedence.fits() {
             self.by_precedence
@@ -59,7 +71,7 @@ impl Transition {
             self.newest
         };
         chosen.retired = retired;
-        chosen.disagreement = disagreement.map(|what| format!("{what}. {WHILE_THEY_DIFFER}"));
+        chosen.disagreement = disagreement;
         chosen
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::members::Entry;
 
 /// The positions of the idle filters whose first request could change nothing: a filter with the
-/// same text has had one, and no other text brings their domains.
+/// same text has had one, and no change of their domains is pending.
 pub(super) fn successors(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize> {
     if !are_reached.contains(&false) {
         return Vec::new();
@@ -16,7 +16,8 @@ pub(super) fn successors(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize>
     let contents = Vec::from_iter(accepted.iter().map(|entry| entry.version.contents()));
     let mut serving = BTreeSet::new();
     let mut newest = BTreeMap::new();
-    let mut disputed = BTreeSet::new();
+    let mut served = BTreeSet::new();
+    let mut pending = BTreeSet::new();
     for (at, entry) in accepted.iter().enumerate() {
         // Any filter's request can decide between member settings.
         if entry.version.of_settings != accepted[0].version.of_settings {
@@ -26,6 +27,13 @@ pub(super) fn successors(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize>
             serving.insert(entry.version.text_id());
         }
         for domain in &contents[at].domains {
+            // Filters older than the one that serves a domain cannot take it back.
+            if served.contains(domain) {
+                continue;
+            }
+            if are_reached[at] {
+                served.insert(domain);
+            }
             let first = *newest.entry(domain).or_insert(at);
             if accepted[first].version.text_id() == entry.version.text_id() {
                 continue;
@@ -38,16 +46,13 @@ pub(super) fn successors(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize>
             {
                 return Vec::new();
             }
-            disputed.insert(domain);
+            pending.insert(domain);
         }
     }
     let mut successors = Vec::new();
     for (at, entry) in accepted.iter().enumerate() {
-        let is_disputed = contents[at]
-            .domains
-            .iter()
-            .any(|own| disputed.contains(own));
-        if !are_reached[at] && !is_disputed && serving.contains(&entry.version.text_id()) {
+        let is_pending = contents[at].domains.iter().any(|own| pending.contains(own));
+        if !are_reached[at] && !is_pending && serving.contains(&entry.version.text_id()) {
             successors.push(at);
         }
     }

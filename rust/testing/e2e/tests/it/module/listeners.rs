@@ -12,7 +12,7 @@ use crate::module::configuration::validate;
 use crate::module::proxy::{allowing, plain_listener, Backend, Proxy};
 
 /// Charges a hit at a listener, and returns what remains.
-fn remaining(at: SocketAddr) -> u64 {
+pub(super) fn remaining(at: SocketAddr) -> u64 {
     let ask = || wire::ask(at, "GET /", &[("x-user", "ann")]).ok();
     until("the listener", ask).number("x-ratelimit-remaining")
 }

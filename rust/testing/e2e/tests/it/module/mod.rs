@@ -14,5 +14,6 @@ mod queues;
 mod recipes;
 mod requests;
 mod restarts;
+mod teams;
 mod updates;
 pub(crate) mod uploads;
