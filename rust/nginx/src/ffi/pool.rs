@@ -68,6 +68,16 @@ impl<'p> Pool<'p> {
         }
     }
 
+    /// Copies text as nginx stores a directive's argument: with a NUL after its end, which the
+    /// script compiler reads if the text ends in `$`.
+    pub(super) fn argument(self, text: &str) -> Option<ngx_str_t> {
+        let terminated = self.copy(&[text.as_bytes(), b"\0"].concat())?;
+        Some(ngx_str_t {
+            len: text.len(),
+            ..ngx_str(terminated)
+        })
+    }
+
     pub(super) fn collect<T: Copy>(self, items: impl Iterator<Item = T>) -> Option<&'p [T]> {
         let mut all = Vec::new_in(self.0);
         for item in items {

@@ -135,7 +135,7 @@ impl Conf<'_> {
     }
 
     pub(super) fn compile_script(&self, template: &str) -> Option<Script> {
-        let mut source = ngx_str(self.pool().copy(template.as_bytes())?);
+        let mut source = self.pool().argument(template)?;
         // SAFETY: the source lives in the configuration's pool. Both structures start zeroed.
         unsafe {
             let mut script = Script {

@@ -10,7 +10,6 @@ use ngx::ffi::{
 
 use super::code;
 use super::parser::Conf;
-use super::pool::ngx_str;
 use super::request::Request;
 use crate::words::template::is_in_name;
 
@@ -44,7 +43,7 @@ impl Conf<'_> {
                 .map(|script| Text(Form::Stream(script)));
         }
         let variable = sole_variable(template);
-        let mut source = ngx_str(self.pool().copy(variable.unwrap_or(template).as_bytes())?);
+        let mut source = self.pool().argument(variable.unwrap_or(template))?;
         // SAFETY: the source lives in the configuration's pool. Both structures start zeroed.
         unsafe {
             if variable.is_some() {
