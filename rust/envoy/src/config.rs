@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use gabion::config::{address, file_of, response_headers, unknown, When};
@@ -132,17 +131,24 @@ impl Route {
 }
 
 impl Config {
+    /// Reads a new filter's text.
     pub(crate) fn parse(name: &str, text: &[u8], files: &mut RuleFiles) -> Result<Self, String> {
         if text.trim_ascii().is_empty() {
             return Err(format!(
                 "filter_config of {name} is missing or empty; it needs limits or a rules_file"
             ));
         }
-        parse(
-            &format!("filter_config of {name}"),
-            text,
-            |root, map, problems| Self::read(root, map, problems, files),
-        )
+        parse(&origin(name), text, |root, map, problems| {
+            file_of(map, "admin_token_file", gabion::files::admin_token);
+            Self::read(root, map, problems, files)
+        })
+    }
+
+    /// Reads an accepted text again. The admin API reads its token itself, so no reload needs that.
+    pub(crate) fn reread(name: &str, text: &[u8], files: &mut RuleFiles) -> Result<Self, String> {
+        parse(&origin(name), text, |root, map, problems| {
+            Self::read(root, map, problems, files)
+        })
     }
 
     fn read(
@@ -161,9 +167,6 @@ impl Config {
             settings_fingerprint: fingerprint(root, &[&OWN_KEYS[..], &POLICY_KEYS].concat()),
             frame_fingerprint: fingerprint(root, &POLICY_KEYS),
         };
-        // A reload is refused without the token, and must be tried again when that returns.
-        let token_file = map.text("admin_token_file").map(PathBuf::from);
-        config.member.watched.extend(token_file);
         if problems.is_empty() {
             config.member.set_supplied(config.route.supplied());
             config.check_domains(map);
@@ -265,6 +268,11 @@ impl Config {
     }
 }
 
+/// What errors give as the place of a filter's text.
+fn origin(name: &str) -> String {
+    format!("filter_config of {name}")
+}
+
 fn unless_off(name: &str) -> Option<String> {
     if is_off(name) {
         return None;
@@ -279,8 +287,7 @@ fn owners(map: &mut MapReader<'_, '_>) -> BTreeSet<String> {
 }
 
 fn admin(map: &mut MapReader<'_, '_>) -> Option<Admin> {
-    let token = file_of(map, "admin_token_file", gabion::files::admin_token);
-    let token_file = token.and(map.text("admin_token_file")).map(str::to_owned);
+    let token_file = map.text("admin_token_file").map(str::to_owned);
     if is_off(map.text("admin_bind")?) {
         return None;
     }

@@ -152,7 +152,7 @@ impl Version {
     }
 
     pub(super) fn read(&self, files: &mut RuleFiles) -> Result<proxy::Config, String> {
-        Ok(Config::parse(&self.name, &self.text, files)?.member)
+        Ok(Config::reread(&self.name, &self.text, files)?.member)
     }
 
     /// As [`Version::read`], but with its own last good texts if it cannot run those in `files`. An

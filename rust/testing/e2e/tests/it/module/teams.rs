@@ -38,31 +38,23 @@ fn a_member_waits_for_the_list_of_any_team() {
 }
 
 #[test]
-fn an_update_that_lacked_the_admin_token_applies_once_that_is_back() {
+fn an_accepted_update_applies_without_the_admin_token() {
     let backend = Backend::start();
     let dir = Scratch::new();
     let public = port::reserve().unwrap();
-    let secret = "0123456789abcdef".repeat(4);
-    let token = dir.file("token", &secret);
+    let token = dir.file("token", &"0123456789abcdef".repeat(4));
     let update = |burst| {
         let policy = format!("{ADMIN}admin_token_file: {token:?}\n{}", allowing(burst));
         publish(&dir, &[gateway_of(public, &[policy])]);
     };
     update(10);
-    let proxy = draining_for("3600", &backend, &dir);
+    let _proxy = draining_for("3600", &backend, &dir);
     wait_for_limit(public, 0, 10);
     update(20);
     wait_for_limit(public, 0, 20);
 
     std::fs::remove_file(&token).unwrap();
-    let log = &proxy.envoy.process;
-    log.log_line("reload_refused");
     update(10);
-    wait_for("the rollback to be refused", || {
-        let _ = wire::ask(public, "GET /0/", &[("x-user", "ann")]);
-        log.log().matches("reload_refused").count() >= 2
-    });
-    dir.replace("token", &secret);
     wait_for_limit(public, 0, 10);
 }
 
