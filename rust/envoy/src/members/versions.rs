@@ -330,11 +330,9 @@ impl Selection {
         let config = self.retire_in(read(first, files)?, first);
         let mut rest = Vec::new();
         for version in others {
-            rest.push(match &version.fixed {
-                Some(fixed) if !self.retired.contains_key(&version.fingerprint) => {
-                    Arc::clone(fixed)
-                }
-                _ => Arc::new(self.retire_in(read(version, files)?, version)),
+            rest.push(match self.reusable(version) {
+                Some(fixed) => Arc::clone(fixed),
+                None => Arc::new(self.retire_in(read(version, files)?, version)),
             });
         }
         let rest = Vec::from_iter(rest.iter().map(Arc::as_ref));
@@ -354,6 +352,16 @@ impl Selection {
         config.watched.sort();
         config.watched.dedup();
         Ok(config)
+    }
+
+    /// A version's configuration, if a reload need not read it again. Derived attributes hold the
+    /// entries of their lookups, which two policies must not share.
+    fn reusable<'v>(&self, version: &'v Version) -> Option<&'v Arc<proxy::Config>> {
+        let derives = version.footprint().derived().next().is_some();
+        if derives || self.retired.contains_key(&version.fingerprint) {
+            return None;
+        }
+        version.fixed.as_ref()
     }
 
     /// Applies [`Selection::retired`] to the `config` of a version.
