@@ -3,6 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use gabion::driver::monotonic_ns;
+use gabion::runtime::Throttle;
 use gabion::{AdminService, Limiter};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -53,7 +55,10 @@ impl Admin {
             Some(path) => match service.clone().token_file(path) {
                 Ok(with_token) => with_token,
                 Err(error) => {
-                    tracing::warn!(event = "admin_token_unreadable", "{error}");
+                    static THROTTLE: Throttle = Throttle::new();
+                    if THROTTLE.pass(monotonic_ns()) {
+                        tracing::warn!(event = "admin_token_unreadable", "{error}");
+                    }
                     service
                 }
             },
