@@ -1,7 +1,9 @@
 //! Compares the full mesh with forwarding, for a given cluster size.
 //!
-//! Measures lag, frames, bytes, protocol CPU time and memory with [`gabion_sim::flock`]. CPU time
-//! and memory depend on the host; the other figures are deterministic.
+//! Measures lag, frames, bytes and protocol CPU time with [`gabion_sim::flock`]. CPU time depends
+//! on the host; the other figures are deterministic. Resident memory is left out, since each run
+//! reuses the heap that earlier ones freed. The simulator's `flock` example measures it in a new
+//! process.
 
 use gabion_node::Fanout;
 use gabion_sim::flock::{measure as cost_of, Cost, Work};
@@ -73,7 +75,6 @@ fn add(figures: &mut Vec<Figure>, name: &str, work: Work, cost: &Cost, most: Opt
             cost.meeting_frames,
             "frames",
         );
-        state("memory per member", cost.memory, "bytes");
     }
     let busiest = format!("{name}: frames of the busiest member");
     figures.push(Figure::new(
