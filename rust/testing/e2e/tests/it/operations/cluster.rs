@@ -42,6 +42,7 @@ pub(crate) enum Release {
     Second,
     Third,
     Fourth,
+    Fifth,
     Current,
 }
 

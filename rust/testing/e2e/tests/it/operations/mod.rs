@@ -98,6 +98,12 @@ mod full_run {
 
     #[test]
     #[ignore = "run by tools/operations-test"]
+    fn from_the_fifth_release() {
+        check(200, Release::Fifth, plan::upgrade);
+    }
+
+    #[test]
+    #[ignore = "run by tools/operations-test"]
     fn from_the_first_release_halfway_and_back() {
         check(200, Release::First, |random| plan::rollback(random, 1));
     }
@@ -122,6 +128,12 @@ mod full_run {
 
     #[test]
     #[ignore = "run by tools/operations-test"]
+    fn from_the_fifth_release_halfway_and_back() {
+        check(200, Release::Fifth, |random| plan::rollback(random, 1));
+    }
+
+    #[test]
+    #[ignore = "run by tools/operations-test"]
     fn from_the_first_release_and_back() {
         check(200, Release::First, |random| plan::rollback(random, 0));
     }
@@ -142,5 +154,11 @@ mod full_run {
     #[ignore = "run by tools/operations-test"]
     fn from_the_fourth_release_and_back() {
         check(200, Release::Fourth, |random| plan::rollback(random, 0));
+    }
+
+    #[test]
+    #[ignore = "run by tools/operations-test"]
+    fn from_the_fifth_release_and_back() {
+        check(200, Release::Fifth, |random| plan::rollback(random, 0));
     }
 }
