@@ -29,7 +29,7 @@ impl Run {
         let is_reliable = match self.cluster.release(member) {
             Release::First => false,
             Release::Second => !rule.is_bucket(),
-            Release::Third | Release::Fourth | Release::Current => true,
+            Release::Third | Release::Fourth | Release::Fifth | Release::Current => true,
         };
         is_reliable && rule.present && self.cluster.serves(member, rule)
     }
