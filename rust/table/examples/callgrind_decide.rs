@@ -8,7 +8,8 @@
 //! ```
 //!
 //! Second argument: `admit` (fixed window), `deny`, `sliding` (6 closed buckets), `bucket` (token
-//! bucket), `own` (a charge with its own limit). Hashing the key is not included.
+//! bucket), `returned` (the same, once the scrub has freed the key's row), `own` (a charge with its
+//! own limit). Hashing the key is not included.
 
 use gabion_admit::{Outcome, Plan};
 use gabion_rule::{Algorithm, CounterIdentity, Key, Mode, Sliding};
@@ -29,7 +30,7 @@ fn plan(kind: &str) -> Plan {
         _ => (60 * SECOND_NS, Sliding::Live),
     };
     Plan::new(&match kind {
-        "bucket" => Algorithm::TokenBucket {
+        "bucket" | "returned" => Algorithm::TokenBucket {
             hits: 1_000_000,
             per_ns: SECOND_NS,
             burst: 1_000_000,
@@ -65,6 +66,13 @@ fn main() {
         a: 0x1234_5678_9abc,
         b: 0xfedc_ba98_7654,
     };
+    if kind == "returned" {
+        let hour_ago_ns = START_NS - 3_600 * SECOND_NS;
+        table.decide(&mut [Charge::new(0, key, 1, Mode::Enforce, 0)], hour_ago_ns);
+        table.drain_dirty(usize::MAX, hour_ago_ns, &mut |_| {});
+        table.scrub(&mut 0, usize::MAX, START_NS, &mut |_| {});
+        assert_eq!(table.stats().scrubbed, 1);
+    }
     let own = kind == "own";
     let mut allowed = 0u64;
     for n in 0..count {

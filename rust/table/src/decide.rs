@@ -4,6 +4,9 @@
 //! if none denies. Overdrafts are charged regardless. A concurrent request can still make the
 //! second phase deny, and what was reserved by then is not rolled back.
 
+use std::hint::cold_path;
+use std::slice;
+
 use std::cmp::Reverse;
 
 use crate::charge::{Act, RowOp};
@@ -19,6 +22,16 @@ use crate::word::{HeadFormat, Spot, NARROW};
 use crate::Table;
 use gabion_admit::{Outcome, Reading, Verdict};
 use gabion_rule::{Key, Mode, RuleIdx};
+
+/// Takes a slow path on a copy, so that the fast path can keep the original in registers.
+#[inline(always)]
+fn on_copy(charge: &mut Charge, decide: impl FnOnce(&mut Charge) -> Decision) -> Decision {
+    cold_path();
+    let mut copy = charge.clone();
+    let decision = decide(&mut copy);
+    *charge = copy;
+    decision
+}
 
 impl<M: Mem> Table<M> {
     /// Decides a request. If any enforced charge would exceed its limit, the one with the longest
@@ -42,16 +55,17 @@ impl<M: Mem> Table<M> {
     /// is inlined into each path so that the compiler can omit the rest.
     #[inline(always)]
     fn dispatch<T>(&self, charges: &mut [Charge], now_ns: u64, keep: impl Fn(Decision) -> T) -> T {
+        if let [only] = charges {
+            return keep(self.decide_one(only, now_ns));
+        }
         if is_plausible(now_ns) {
-            if let [only] = charges {
-                return keep(self.decide_one(only, now_ns));
-            }
             match self.decide_few(charges, now_ns) {
                 Some(Ok(())) => return keep(allowed(charges)),
                 Some(Err(denial)) => return keep(denial),
                 None => {}
             }
         }
+        cold_path();
         keep(self.decide_many(charges, now_ns))
     }
 
@@ -83,20 +97,22 @@ impl<M: Mem> Table<M> {
     fn decide_one(&self, charge: &mut Charge, now_ns: u64) -> Decision {
         let enforced = charge.mode == Mode::Enforce && charge.overdraft.is_none();
         let sub = match self.sub(charge.rule) {
-            Some(sub) if enforced => sub,
-            _ => return self.decide_many(std::slice::from_mut(charge), now_ns),
+            Some(sub) if enforced && is_plausible(now_ns) => sub,
+            _ => {
+                return on_copy(charge, |copy| {
+                    self.decide_many(slice::from_mut(copy), now_ns)
+                })
+            }
         };
-        let outcome = if sub.fast.is_none() {
-            self.admit_bucket(sub, charge, now_ns)
-                .map(|()| Outcome::Allowed)
-        } else if charge.limit.is_none() {
+        let outcome = if sub.fast.is_some() && charge.limit.is_none() {
             self.decide_fast(sub, charge, now_ns)
         } else {
-            None
+            self.admit_one(sub, charge, now_ns)
+                .map(|()| Outcome::Allowed)
         };
         match outcome {
             Some(outcome) => sole_decision(charge, outcome),
-            None => self.decide_own(sub, charge, now_ns),
+            None => on_copy(charge, |copy| self.decide_own(sub, copy, now_ns)),
         }
     }
 
@@ -104,7 +120,7 @@ impl<M: Mem> Table<M> {
     #[inline(never)]
     fn decide_own(&self, sub: &Sub, charge: &mut Charge, now_ns: u64) -> Decision {
         if charge.peek > 0 || charge.hits > charge.limit_in(sub) {
-            return self.decide_many(std::slice::from_mut(charge), now_ns);
+            return self.decide_many(slice::from_mut(charge), now_ns);
         }
         let op = charge.op(charge.hits, Act::Enforce);
         let (verdict, fail_open) = self.charge(sub, charge.key, op, None, now_ns);

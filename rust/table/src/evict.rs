@@ -118,7 +118,7 @@ impl<M: Mem> Table<M> {
         }
         let fill_ways = if sub.pool.mixed || sub.cap.is_some() {
             FIRST_SET_FILL_WAYS_MIXED
-        } else if let Some(victim) = self.never_used(sub, lookup.sets[0]) {
+        } else if let Some(victim) = self.free_by_tags(sub, lookup) {
             return Ok(Choice::Row(victim));
         } else {
             FIRST_SET_FILL_WAYS
@@ -201,15 +201,27 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// A slot that was never used, in a set with spare capacity. Touches no other row.
-    fn never_used(&self, sub: &Sub, set: usize) -> Option<Victim<'_>> {
+    /// A free slot that the tags of the key's first set reveal, if that set has spare capacity.
+    /// Touches no other row.
+    ///
+    /// A freed row keeps its tag. If a key that returns took another slot, each of its lookups
+    /// would first read the freed row, and each return would make another page resident. So the
+    /// slot with the key's own tag comes first, and then a slot that was never used.
+    fn free_by_tags(&self, sub: &Sub, lookup: &Lookup) -> Option<Victim<'_>> {
         let pool = &sub.pool;
+        let [set, _] = lookup.sets;
         let mut unused = (0..pool.ways).filter(|&way| !self.was_used(pool, set, way));
         let way = unused.next()?;
         if (pool.ways - 1 - unused.count()) * WAYS >= FIRST_SET_FILL_WAYS * pool.ways {
             return None;
         }
-        let line = self.spot(pool, pool.slot(set, way));
+        let former = self.first_tagged(sub, set, lookup.fp_twice);
+        let former = former.and_then(|slot| self.if_empty(sub, slot));
+        former.or_else(|| self.if_empty(sub, pool.slot(set, way)))
+    }
+
+    fn if_empty(&self, sub: &Sub, slot: usize) -> Option<Victim<'_>> {
+        let line = self.spot(&sub.pool, slot);
         (sub.format.state(line.head) == State::Empty).then_some(Victim {
             line,
             evictee: Evictee::Nobody,

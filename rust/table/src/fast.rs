@@ -3,12 +3,14 @@
 //! `charge`, without the rare cases. Anything else falls back to the general path, with nothing
 //! charged.
 
+use std::hint::cold_path;
+
 use crate::charge::Act;
 use crate::decide::{is_plausible, position};
 use crate::layout::{Sub, HEAD, LINE, NARROW_LIMIT, RING, TAG_LINE};
 use crate::limits::LARGE_FROM_ROWS;
 use crate::mem::{Fault, Mem};
-use crate::probe::Mix;
+use crate::probe::{Lookup, Mix};
 use crate::stats::Stat;
 use crate::types::{Charge, Decision};
 use crate::word::{
@@ -24,7 +26,6 @@ pub(crate) const FEW: usize = 8;
 
 /// The row of a fixed window in the current epoch.
 struct Probe {
-    spot: Spot,
     epoch: u64,
     into_ns: u64,
     /// Local and remote hits before this charge.
@@ -44,6 +45,27 @@ struct Fit<'t> {
 #[inline(always)]
 fn carries(fmt: HeadFormat, head: u64, hits: u64) -> bool {
     fmt == WIDE && NARROW.count(head) + hits > NARROW.count_max()
+}
+
+/// Adds `rank` to the sorted ranks that take all but the last place, which holds `u64::MAX`.
+#[inline(always)]
+fn insert_sorted(ranks: &mut [u64], mut rank: u64) {
+    for place in ranks {
+        if rank < *place {
+            std::mem::swap(place, &mut rank);
+        }
+    }
+}
+
+/// The reading and the head of a replayed token bucket's row after a charge, if that fits.
+#[inline(always)]
+fn fit_bucket(plan: &GcraPlan, spot: Spot, charge: &Charge, now_ns: u64) -> Option<(Reading, u64)> {
+    let now = plan.ticks(now_ns);
+    let view = plan.with_burst(charge.limit.unwrap_or(u32::MAX));
+    let debt = tat_ahead(spot.head & TAT_MASK, now).max(0).unsigned_abs();
+    let after = view.admit(debt, charge.hits).ok()?;
+    let head = with_tat(spot.head, now.wrapping_add(after));
+    Some((view.reading(after), head))
 }
 
 impl<M: Mem> Table<M> {
@@ -73,12 +95,15 @@ impl<M: Mem> Table<M> {
         charge: &mut Charge,
         now_ns: u64,
     ) -> Option<Outcome> {
+        if charge.hits == 0 {
+            return None;
+        }
+        let spot = self.probe_live(sub, charge.key)?;
         let Probe {
-            spot,
             epoch,
             into_ns,
             before,
-        } = self.probe_fixed(sub, plan, fmt, charge, now_ns)?;
+        } = self.read_window(sub, plan, fmt, spot, now_ns)?;
         let Spot { slot, head } = spot;
         let hits = u64::from(charge.hits);
         let used = before + hits;
@@ -113,48 +138,41 @@ impl<M: Mem> Table<M> {
 
     /// Decides a few enforced charges of different rules if the hits fit in all. Otherwise it
     /// charges nothing and returns `None`. `Err` is a denial by a lost race. spec: adm-19
-    #[inline(never)]
+    // `inline(never)` would let the nginx module share a copy that is optimised for size.
     pub(crate) fn decide_few(
         &self,
         charges: &mut [Charge],
         now_ns: u64,
     ) -> Option<Result<(), Decision>> {
-        let mut ranks = [0u64; FEW];
-        let mut rows = [None; FEW];
+        if charges.len() > FEW {
+            return None;
+        }
+        let mut fits = [None; FEW];
+        let mut ranks = [u64::MAX; FEW];
         // A bit for each rule so far. Rules that share a bit only take the general path.
         let mut rules = 0u64;
-        let ranks = ranks.get_mut(..charges.len())?;
         for (i, charge) in charges.iter_mut().enumerate() {
-            let sub = self.sub(charge.rule)?;
             let bit = 1 << (charge.rule % 64);
-            let plain = charge.overdraft.is_none() && charge.peek == 0;
-            if !plain || charge.mode != Mode::Enforce || rules & bit != 0 {
+            if charge.overdraft.is_some() || charge.mode != Mode::Enforce || rules & bit != 0 {
                 return None;
             }
             rules |= bit;
-            rows[i] = Some(match &sub.fast {
-                Some(plan) => self.fit_window(sub, plan, charge, now_ns)?,
-                None => self.fit_bucket(sub, sub.gcra()?, charge, now_ns)?,
-            });
+            fits[i] = Some(self.fit(self.sub(charge.rule)?, charge, now_ns)?);
             charge.merged = Some(charge.hits);
             // Least remaining quota first: charge 2 with 5 remaining has the rank 0x0502.
             let remaining = u64::from(charge.verdict.reading.remaining) + u64::from(charge.hits);
-            ranks[i] = remaining << 8 | i as u64;
-        }
-        if !ranks.is_sorted() && !self.mem.planted(Fault::FixedOrderReserve) {
-            ranks.sort_unstable();
+            let is_ordered = !self.mem.planted(Fault::FixedOrderReserve);
+            let rank = if is_ordered { remaining << 8 } else { 0 } | i as u64;
+            insert_sorted(&mut ranks[..=i], rank);
         }
         let mut reserved = 0;
-        for rank in ranks {
+        for rank in &ranks[..charges.len()] {
             let at = position(*rank) % FEW;
-            let (Some(fit), Some(charge)) = (rows[at], charges.get_mut(at)) else {
+            let (Some(fit), Some(charge)) = (fits[at], charges.get_mut(at)) else {
                 continue;
             };
-            let charged = match fit.sub.gcra() {
-                Some(plan) => self.commit_bucket(fit, plan, charge.hits, now_ns),
-                None => self.commit_window(fit),
-            };
-            if charged.is_none() {
+            if self.commit(fit, charge.hits, now_ns).is_none() {
+                cold_path();
                 if self.retry(fit.sub, charge, now_ns) == Outcome::Denied {
                     return Some(Err(self.lost_race(charge.tag, reserved)));
                 }
@@ -167,45 +185,71 @@ impl<M: Mem> Table<M> {
         Some(Ok(()))
     }
 
-    /// Gives a charge on a fixed window its verdict if it fits, without charging it.
+    /// Admits one enforced charge, or charges nothing.
     #[inline(always)]
-    fn fit_window<'t>(
-        &self,
-        sub: &'t Sub,
-        plan: &WindowPlan,
-        charge: &mut Charge,
-        now_ns: u64,
-    ) -> Option<Fit<'t>> {
-        let hits = u64::from(charge.hits);
-        let probe = if plan.limit < NARROW_LIMIT {
-            self.probe_fixed(sub, plan, NARROW, charge, now_ns)?
-        } else {
-            self.probe_fixed(sub, plan, WIDE, charge, now_ns)
-                .filter(|probe| !carries(WIDE, probe.spot.head, hits))?
+    pub(crate) fn admit_one(&self, sub: &Sub, charge: &mut Charge, now_ns: u64) -> Option<()> {
+        let fit = self.fit(sub, charge, now_ns)?;
+        self.commit(fit, charge.hits, now_ns)
+    }
+
+    /// Gives a charge its verdict if it fits, without charging it.
+    #[inline(always)]
+    fn fit<'t>(&self, sub: &'t Sub, charge: &mut Charge, now_ns: u64) -> Option<Fit<'t>> {
+        let is_layout_2 = sub.pool.owner.is_none();
+        if !is_layout_2 || charge.hits == 0 || charge.peek > 0 {
+            return None;
+        }
+        let spot = self.probe_live(sub, charge.key)?;
+        let (reading, head) = match &sub.fast {
+            Some(plan) => self.fit_window(sub, plan, spot, charge, now_ns)?,
+            None if sub.is_replayed() => fit_bucket(sub.gcra()?, spot, charge, now_ns)?,
+            None => return None,
         };
+        charge.verdict = Verdict::allowed(reading);
+        charge.fail_open = None;
+        Some(Fit { sub, spot, head })
+    }
+
+    /// Charges what has fitted. `None` if another worker has changed the head.
+    #[inline(always)]
+    fn commit(&self, fit: Fit<'_>, hits: u32, now_ns: u64) -> Option<()> {
+        let Fit { sub, spot, head } = fit;
+        match sub.gcra() {
+            Some(plan) => self.commit_bucket(fit, plan, hits, now_ns)?,
+            None => {
+                let base = sub.pool.rows + spot.slot * LINE;
+                self.mem.cas(base + HEAD, spot.head, head).ok()?;
+            }
+        }
+        self.mark_reserved(sub, spot.slot);
+        Some(())
+    }
+
+    /// The reading and the head of a fixed window's row after a charge, if that fits.
+    #[inline(always)]
+    fn fit_window(
+        &self,
+        sub: &Sub,
+        plan: &WindowPlan,
+        spot: Spot,
+        charge: &Charge,
+        now_ns: u64,
+    ) -> Option<(Reading, u64)> {
+        let hits = u64::from(charge.hits);
+        let fmt = if plan.limit < NARROW_LIMIT {
+            NARROW
+        } else {
+            WIDE
+        };
+        let probe = self.read_window(sub, plan, fmt, spot, now_ns)?;
         let limit = charge.limit.unwrap_or(plan.limit);
         let used = probe.before + hits;
         // The head's format may not hold more than the plan's limit.
-        if used > u64::from(limit.min(plan.limit)) {
+        if used > u64::from(limit.min(plan.limit)) || carries(fmt, spot.head, hits) {
             return None;
         }
         let reading = plan.with_limit(limit).reading_within(used, probe.into_ns);
-        charge.verdict = Verdict::allowed(reading);
-        charge.fail_open = None;
-        Some(Fit {
-            sub,
-            spot: probe.spot,
-            head: probe.spot.head + hits,
-        })
-    }
-
-    /// `None` if another worker has changed the head.
-    #[inline(always)]
-    fn commit_window(&self, Fit { sub, spot, head }: Fit<'_>) -> Option<()> {
-        let base = sub.pool.rows + spot.slot * LINE;
-        self.mem.cas(base + HEAD, spot.head, head).ok()?;
-        self.mark_reserved(sub, spot.slot);
-        Some(())
+        Some((reading, spot.head + hits))
     }
 
     /// Charges by the general path, after another worker changed the head first.
@@ -223,7 +267,6 @@ impl<M: Mem> Table<M> {
     /// Otherwise, or if the rule has refunds or legacy keys, or the key a ban or an exemption by
     /// hand, it charges nothing.
     #[doc(hidden)]
-    #[inline(never)]
     pub fn admit_hit(
         &self,
         rule: RuleIdx,
@@ -232,7 +275,7 @@ impl<M: Mem> Table<M> {
         now_ns: u64,
     ) -> Option<Reading> {
         let has_time = is_plausible(now_ns);
-        let sub = self.sub(rule)?;
+        let sub = self.sub(rule).filter(|sub| sub.is_replayed())?;
         if !has_time || self.needs_legacy_key(rule) || self.has_refunds(rule) {
             return None;
         }
@@ -242,51 +285,11 @@ impl<M: Mem> Table<M> {
         }
         let mut charge = Charge::new(rule, key, 1, Mode::Enforce, 0);
         charge.limit = limit;
-        self.admit_in(sub, &mut charge, now_ns)?;
+        self.admit_one(sub, &mut charge, now_ns)?;
         Some(charge.verdict.reading)
     }
 
-    /// Admits an enforced charge on a replayed token bucket, or charges nothing.
-    #[inline(never)]
-    pub(crate) fn admit_bucket(&self, sub: &Sub, charge: &mut Charge, now_ns: u64) -> Option<()> {
-        self.admit_in(sub, charge, now_ns)
-    }
-
-    #[inline(always)]
-    fn admit_in(&self, sub: &Sub, charge: &mut Charge, now_ns: u64) -> Option<()> {
-        let plan = sub.gcra()?;
-        let fit = self.fit_bucket(sub, plan, charge, now_ns)?;
-        self.commit_bucket(fit, plan, charge.hits, now_ns)
-    }
-
-    /// As [`Table::fit_window`], for a replayed token bucket.
-    #[inline(always)]
-    fn fit_bucket<'t>(
-        &self,
-        sub: &'t Sub,
-        plan: &GcraPlan,
-        charge: &mut Charge,
-        now_ns: u64,
-    ) -> Option<Fit<'t>> {
-        let is_layout_2 = sub.pool.owner.is_none();
-        if !is_layout_2 || !sub.is_replayed() {
-            return None;
-        }
-        let spot = self.probe_first(sub, charge.key)?;
-        if !NARROW.is_live(spot.head) || charge.hits == 0 || charge.peek > 0 {
-            return None;
-        }
-        let now = plan.ticks(now_ns);
-        let view = plan.with_burst(charge.limit.unwrap_or(u32::MAX));
-        let debt = tat_ahead(spot.head & TAT_MASK, now).max(0).unsigned_abs();
-        let after = view.admit(debt, charge.hits).ok()?;
-        charge.verdict = Verdict::allowed(view.reading(after));
-        charge.fail_open = None;
-        let head = with_tat(spot.head, now.wrapping_add(after));
-        Some(Fit { sub, spot, head })
-    }
-
-    /// As [`Table::commit_window`]. It also adds the hits to the count that is replicated.
+    /// Charges a replayed token bucket, and adds the hits to the count that is replicated.
     #[inline(always)]
     fn commit_bucket(&self, fit: Fit<'_>, plan: &GcraPlan, hits: u32, now_ns: u64) -> Option<()> {
         let Fit { sub, spot, head } = fit;
@@ -311,50 +314,62 @@ impl<M: Mem> Table<M> {
         if !continues || self.mem.cas(base + RING + parity, own, added).is_err() {
             self.add_local(sub, plan, NARROW, spot, hits, now_ns);
         }
-        self.mark_reserved(sub, spot.slot);
         Some(())
     }
 
-    /// The row of `key` in layout 2, if it is the first with its fingerprint.
+    /// Whether its rows are too many for the CPU's caches, so that prefetching them pays.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
     #[inline(always)]
-    fn probe_first(&self, sub: &Sub, key: Key) -> Option<Spot> {
-        let [key_a, key_b] = sub.key_words(0, key);
+    pub fn has_many_rows(&self) -> bool {
+        self.stat(Stat::Live) >= LARGE_FROM_ROWS as u64
+    }
+
+    /// The live row of `key` in layout 2. It is nearly always the first with its fingerprint.
+    #[inline(always)]
+    fn probe_live(&self, sub: &Sub, key: Key) -> Option<Spot> {
         let mix = Mix::of(sub, key);
-        if sub.large && self.stat(Stat::Live) >= LARGE_FROM_ROWS as u64 {
+        if sub.large && self.has_many_rows() {
             // Prefetch the second set's tags, which are needed if the first set misses. With few
             // rows they would only push those out of the caches.
+            cold_path();
             self.mem
                 .prefetch(sub.pool.tags + mix.likely_second(sub) * TAG_LINE);
         }
-        let fp_twice = mix.fp_twice();
-        let slot = match self.first_tagged(sub, mix.first(sub), fp_twice) {
-            Some(slot) => slot,
-            None => self.first_tagged(sub, mix.second(sub), fp_twice)?,
-        };
-        let base = sub.pool.rows + slot * LINE;
-        let [a, b, head] = self.mem.load3(base);
-        // As in `row_of`: the key words differ from the key's only by the head's generation.
-        // In generation 0x0105, both differ by 0x05 << 48.
-        let generation = head & COMMON_GEN_MASK << 48;
-        if a ^ key_a != generation || b ^ key_b != generation {
-            return None;
+        if let Some(slot) = self.first_tagged(sub, mix.first(sub), mix.fp_twice()) {
+            let [key_a, key_b] = sub.key_words(0, key);
+            let [a, b, head] = self.mem.load3(sub.pool.rows + slot * LINE);
+            // As in `row_of`: the key words differ from the key's only by the head's generation.
+            // In generation 0x0105, both differ by 0x05 << 48.
+            let generation = head & COMMON_GEN_MASK << 48;
+            if a ^ key_a == generation && b ^ key_b == generation && NARROW.is_live(head) {
+                return Some(Spot { slot, head });
+            }
         }
-        Some(Spot { slot, head })
+        self.probe_further(sub, key)
     }
 
+    /// The same for a key in its second set, or behind the tag of a freed row or of another key.
+    #[cold]
+    fn probe_further(&self, sub: &Sub, key: Key) -> Option<Spot> {
+        let spot = self.find(sub, sub.format, &Lookup::of(sub, key), key)?;
+        sub.format.is_live(spot.head).then_some(spot)
+    }
+
+    /// Reads a fixed window's row, if its head is in the current epoch.
     #[inline(always)]
-    fn probe_fixed(
+    fn read_window(
         &self,
         sub: &Sub,
         plan: &WindowPlan,
         fmt: HeadFormat,
-        charge: &Charge,
+        Spot { slot, head }: Spot,
         now_ns: u64,
     ) -> Option<Probe> {
-        let Spot { slot, head } = self.probe_first(sub, charge.key)?;
         let base = sub.pool.rows + slot * LINE;
         let (epoch, into_ns) = plan.split_evenly(now_ns);
-        if !fmt.is_live_in(head, epoch) || charge.hits == 0 {
+        if !fmt.is_live_in(head, epoch) {
             return None;
         }
         // A fixed window has one ring word and four remote words.
@@ -369,7 +384,6 @@ impl<M: Mem> Table<M> {
             0
         };
         Some(Probe {
-            spot: Spot { slot, head },
             epoch,
             into_ns,
             before: fmt.count(head) + remote,

@@ -272,10 +272,14 @@ impl Sub {
 
     /// The word that counts the rule's live rows; layout 1 has none.
     pub(crate) fn held_at(&self) -> Option<usize> {
-        self.pool
-            .owner
-            .is_none()
-            .then_some(HEADER_WORDS + usize::from(self.rule))
+        self.held_at_of(self.rule)
+    }
+
+    /// The same for another rule of its table, such as its twin.
+    #[inline(always)]
+    pub(crate) fn held_at_of(&self, rule: RuleIdx) -> Option<usize> {
+        let is_layout_2 = self.pool.owner.is_none();
+        is_layout_2.then_some(HEADER_WORDS + usize::from(rule))
     }
 }
 

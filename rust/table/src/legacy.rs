@@ -8,7 +8,7 @@ mod layout;
 mod totals;
 
 use crate::charge::{Act, RowOp};
-use crate::layout::{Sub, AT_LEGACY};
+use crate::layout::{Sub, AT_LEGACY, AT_REFUNDS};
 use crate::mem::Mem;
 use crate::probe::Lookup;
 use crate::types::SubSpec;
@@ -36,10 +36,28 @@ impl<M: Mem> Table<M> {
     /// Whether a decision on `rule` needs [`Table::import_legacy`] and [`Table::export_legacy`].
     #[inline(always)]
     pub fn needs_legacy_key(&self, rule: RuleIdx) -> bool {
-        match self.sub(rule).and_then(|sub| self.twin(sub)) {
-            Some(twin) => self.has_legacy_peers() || self.held(twin) > 0,
-            None => false,
-        }
+        let has_twin = self.sub(rule).is_some_and(|sub| sub.twin.is_some());
+        has_twin && (self.has_legacy_peers() || self.has_legacy_rows(rule))
+    }
+
+    /// Whether the twin of `rule` has any rows.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn has_legacy_rows(&self, rule: RuleIdx) -> bool {
+        let at = self.sub(rule).and_then(|sub| sub.held_at_of(sub.twin?));
+        at.is_some_and(|at| self.mem.load(at).cast_signed() > 0)
+    }
+
+    /// Whether any rule has refunds, or members of release 0.1 are in the cluster. If not, no check
+    /// needs [`Table::has_refunds`], and [`Table::has_legacy_rows`] tells the rest.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn has_exceptions(&self) -> bool {
+        self.has_legacy_peers() || self.mem.load(AT_REFUNDS) != 0
     }
 
     /// Before a decision: raises the debt of `key` to what is owed under `legacy_key`, less its

@@ -191,8 +191,7 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// The first slot of `set` with this fingerprint. It may hold another key. Only for layout 2,
-    /// in which all rules share one pool.
+    /// The first slot of `set` with this fingerprint. It may be free, or hold another key.
     #[inline(always)]
     pub(crate) fn first_tagged(&self, sub: &Sub, set: usize, fp_twice: u64) -> Option<usize> {
         let line = sub.pool.tags + set * TAG_LINE;
@@ -200,7 +199,7 @@ impl<M: Mem> Table<M> {
             let hits = tag_hits(self.mem.load(line + i), fp_twice);
             if hits != 0 {
                 let way = i * 2 + (hits.trailing_zeros() >> 5) as usize;
-                return Some(set + way * sub.pool.sets);
+                return Some(sub.pool.slot(set, way));
             }
         }
         None

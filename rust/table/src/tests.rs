@@ -2,6 +2,7 @@
 #![allow(clippy::cast_possible_truncation)]
 
 mod peeks;
+mod returns;
 
 use crate::*;
 use gabion_admit::{Outcome, Plan};

@@ -52,6 +52,15 @@ pub fn manual_of(Entry { own, ban, .. }: &Entry) -> Option<Manual> {
 }
 
 impl DeniedKeys {
+    /// Whether any key or network may be banned or exempt by hand.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn has_exceptions(&self) -> bool {
+        self.has_clients() || self.0.load(AT_MANUAL) != 0
+    }
+
     #[cold]
     fn has_manual_row(&self, key: Key) -> bool {
         Kind::ALL

@@ -1,0 +1,42 @@
+//! Keys that return after the scrub has freed their rows.
+
+use std::collections::BTreeSet;
+
+use super::{admits, fixed, key, S, T0};
+use crate::probe::Lookup;
+use crate::{RawMem, Table};
+
+const KEYS: u64 = 500;
+
+/// The slot of each key, and the first slot of its first set that has its tag.
+fn slots(table: &Table<RawMem>) -> Vec<(usize, Option<usize>)> {
+    let sub = table.sub(0).unwrap();
+    let slots = (0..KEYS).map(|k| {
+        let lookup = Lookup::of(sub, key(k));
+        let row = table.find(sub, sub.format, &lookup, key(k)).unwrap();
+        let first = table.first_tagged(sub, lookup.sets[0], lookup.fp_twice);
+        (row.slot, first)
+    });
+    slots.collect()
+}
+
+// spec: adm-28
+#[test]
+fn a_key_that_returns_takes_its_former_row() {
+    let table = Table::private(4 << 20, &[fixed(1, 9, S)]).unwrap();
+    let mut used = BTreeSet::new();
+    for visit in 0..5 {
+        let now_ns = T0 + visit * 10 * S;
+        for k in 0..KEYS {
+            assert_eq!(admits(&table, 0, k, 10, now_ns), 9);
+        }
+        for (slot, first_tagged) in slots(&table) {
+            assert_eq!(first_tagged, Some(slot), "a stale tag hides a row");
+            used.insert(slot);
+        }
+        table.drain_dirty(usize::MAX, now_ns, &mut |_| {});
+        table.scrub(&mut 0, usize::MAX, now_ns + 5 * S, &mut |_| {});
+        assert_eq!(table.stats().live, 0);
+    }
+    assert_eq!(used.len() as u64, KEYS);
+}
