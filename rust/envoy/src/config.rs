@@ -40,7 +40,21 @@ const NO_RESERVE: &str = "cost and estimate apply only to rules with reserve: tr
 const POLICY_KEYS: [&str; 4] = ["limits", "flags", "attributes", "rules_file"];
 
 /// Where each attribute is found.
-pub(crate) type Bindings = BTreeMap<String, Source>;
+#[derive(Default)]
+pub(crate) struct Bindings(Vec<(String, Source)>);
+
+impl Bindings {
+    /// There are few, and most differ in length, so a scan is the fastest search.
+    #[inline]
+    pub(crate) fn get(&self, name: &str) -> Option<&Source> {
+        let (_, source) = self.0.iter().find(|(bound, _)| bound == name)?;
+        Some(source)
+    }
+
+    fn contains_key(&self, name: &str) -> bool {
+        self.get(name).is_some()
+    }
+}
 
 /// How requests are described and answered. A route's settings replace those of its filter.
 #[derive(Default)]
@@ -103,7 +117,7 @@ impl Route {
 
     /// The attributes that it binds to anything but `off`.
     pub(crate) fn supplied(&self) -> BTreeSet<String> {
-        let supplied = self.bind.iter().filter(|(_, source)| !source.is_off());
+        let supplied = self.bind.0.iter().filter(|(_, source)| !source.is_off());
         supplied.map(|(name, _)| name.clone()).collect()
     }
 
@@ -117,7 +131,7 @@ impl Route {
             }
         }
         Route {
-            bind: Arc::new(bind),
+            bind: Arc::new(Bindings(bind.into_iter().collect())),
             is_implied: false,
             prices: Prices::read(map, problems),
             costs: Costs::read(map, problems).map(Arc::new),

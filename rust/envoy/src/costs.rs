@@ -129,6 +129,7 @@ pub(crate) fn parse(text: &[u8]) -> Option<u64> {
 }
 
 /// Reads the setting called `key`, and warns if that gives no number.
+#[inline(never)]
 pub(crate) fn number(source: &Source, host: &HostStream<'_>, key: &str) -> Option<u64> {
     static THROTTLE: Throttle = Throttle::new();
     let text = source.read(host).unwrap_or(Cow::Borrowed(b""));

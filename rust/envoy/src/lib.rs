@@ -14,6 +14,7 @@ mod costs;
 mod ffi;
 mod log;
 mod members;
+mod response;
 mod source;
 mod stats;
 mod stream;

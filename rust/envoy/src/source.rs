@@ -120,10 +120,20 @@ impl Source {
         }
     }
 
+    #[inline]
     pub(crate) fn read<'s>(&'s self, host: &'s HostStream<'_>) -> Value<'s> {
+        // The usual source stays inline, so that a request does not load the code of the others.
+        match self {
+            Self::Header(name) => Some(host.request_header(name)?.into()),
+            _ => self.read_any(host),
+        }
+    }
+
+    #[inline(never)]
+    fn read_any<'s>(&'s self, host: &'s HostStream<'_>) -> Value<'s> {
         Some(match self {
             Self::Value(text) => text.as_bytes().into(),
-            Self::Header(name) => host.custom_header(name)?.into(),
+            Self::Header(name) => host.request_header(name)?.into(),
             Self::Metadata {
                 of,
                 space,
@@ -160,14 +170,22 @@ fn header(map: &mut MapReader<'_, '_>, key: &'static str) -> Option<String> {
 }
 
 /// An attribute that needs no binding.
+#[inline(always)]
 pub(crate) fn standard<'s>(field: Field, host: &'s HostStream<'_>) -> Value<'s> {
-    let text = match field {
-        Field::Path => host.header(Headers::Request, ":path")?,
-        Field::Method => host.header(Headers::Request, ":method")?,
-        Field::Forwarded => host.header(Headers::Request, "x-forwarded-for")?,
-        Field::Peer => without_port(host.peer()?),
-        Field::RemoteAddress => without_port(host.remote_address()?),
-        Field::Host => host.header(Headers::Request, ":authority")?,
+    let name = match field {
+        Field::Path => ":path",
+        Field::Method => ":method",
+        Field::Forwarded => "x-forwarded-for",
+        Field::Peer => return Some(without_port(host.peer()?).into()),
+        Field::RemoteAddress | Field::Host => return rewritten(field, host),
     };
-    Some(field.value(text, Router::Envoy))
+    Some(host.request_header(name)?.into())
+}
+
+#[inline(never)]
+fn rewritten<'s>(field: Field, host: &'s HostStream<'_>) -> Value<'s> {
+    match field {
+        Field::Host => Some(field.value(host.request_header(":authority")?, Router::Envoy)),
+        _ => Some(without_port(host.remote_address()?).into()),
+    }
 }

@@ -1,19 +1,17 @@
 //! One request's way through the filter: its decision, any wait, and its response.
 
-use std::borrow::Cow;
 use std::cell::Cell;
 use std::future::Future;
+use std::hint::cold_path;
 use std::sync::Arc;
 
 use gabion::config::{When, FAMILIES};
 use gabion::driver::monotonic_ns;
-use gabion::internal::http::{
-    is_grpc, outcome, outcome_in_trailers, Field, CLIENT_CLOSED, UNSERVED_STATUS_MIN,
-};
+use gabion::internal::http::{outcome, outcome_in_trailers, CLIENT_CLOSED, UNSERVED_STATUS_MIN};
 use gabion::proxy::{Attempt, Member, Parked, Request};
 use gabion::runtime::Throttle;
 use gabion::stats::Cause;
-use gabion::{Admission, Decision, Guard};
+use gabion::{Admission, Families, Guard};
 use tokio::sync::oneshot;
 
 use crate::background::{self, Task};
@@ -22,12 +20,11 @@ use crate::config::{Bindings, Route};
 use crate::costs::{self, number, Costs};
 use crate::ffi::{Headers, HostStream, Scheduler};
 use crate::members::{Filter, Gate};
+use crate::response::{rejection, LimitHeaders, Rejection};
 use crate::source::{standard, Source};
 
 /// The namespace of the dynamic metadata.
 const METADATA: &str = "gabion";
-/// The header that marks a denial.
-const RATE_LIMITED: &str = "x-envoy-ratelimited";
 
 /// What Envoy does with the request next.
 pub(crate) enum Step {
@@ -37,25 +34,19 @@ pub(crate) enum Step {
     Wait,
 }
 
-/// The response to a denied request. It borrows nothing from the stream or its filter.
-pub(crate) struct Rejection {
-    pub(crate) status: u16,
-    pub(crate) headers: Vec<(Cow<'static, str>, Vec<u8>)>,
-    pub(crate) body: String,
-}
-
 /// What follows a wait.
 enum Next {
     /// An attempt, which is not the first for a request that waited for other members.
-    Decide(Option<Box<Parked>>),
+    Decide(Option<Parked>),
     /// The end of a delay.
     Pass,
 }
 
 #[derive(Default)]
 pub(crate) struct Stream {
-    /// `None` for the common request, which holds nothing and gets no headers.
+    /// `None` for the common request, which holds nothing.
     admitted: Cell<Option<Box<Admitted>>>,
+    headers: Cell<Option<LimitHeaders>>,
     waiting: Cell<Option<Waiting>>,
 }
 
@@ -76,7 +67,6 @@ struct Admitted {
     costs: Option<Arc<Costs>>,
     /// Those of its route and its filter, if a rule has a `cost`.
     bindings: Vec<Arc<Bindings>>,
-    headers: Vec<(&'static str, Vec<u8>)>,
 }
 
 /// The settings of the request's route, and then of its filter.
@@ -90,6 +80,13 @@ impl<'s> Settings<'s> {
         self.route
             .and_then(&mut setting)
             .or_else(|| setting(self.filter))
+    }
+
+    /// The headers of a response, if it gets any.
+    #[inline(always)]
+    fn families(&self, is_denied: bool) -> Option<Families> {
+        let (when, families) = self.get(|s| s.headers).unwrap_or((When::Denied, FAMILIES));
+        when.holds(is_denied).then_some(families)
     }
 
     /// What the end of a request reads its attributes by.
@@ -108,9 +105,9 @@ impl<'s> Settings<'s> {
         member: &'m Member,
         domain: &str,
         is_implied: bool,
-        parked: Option<Parked>,
+        attempt: &mut Attempt<'m>,
         host: &HostStream<'_>,
-    ) -> Attempt<'m> {
+    ) {
         let hits = self.get(|s| s.prices.hits.as_ref());
         let estimate = self.get(|s| s.prices.estimate.as_ref());
         let request = Request {
@@ -121,21 +118,23 @@ impl<'s> Settings<'s> {
                 .unwrap_or(1),
             estimate: estimate.and_then(|source| number(source, host, "estimate")),
         };
-        let value = |name: &str| match self.get(|s| s.bind.get(name)) {
-            Some(source) => source.read(host),
-            None => match Field::named(name) {
-                Some(field) => standard(field, host),
-                None => {
-                    warn_if_unbound(member, request, name);
+        let costs = self.get(|s| s.costs.as_deref());
+        let prices = |rule: &str, reserves| costs?.on_arrival(rule, reserves, host);
+        let request = &request;
+        member.attempt_in(
+            attempt,
+            (request, costs.and(Some(&prices))),
+            #[inline(always)]
+            move |name: &str, field| match (self.get(|s| s.bind.get(name)), field) {
+                (Some(source), _) => source.read(host),
+                (None, Some(field)) => standard(field, host),
+                (None, None) => {
+                    warn_if_unbound(member, *request, name);
                     None
                 }
             },
-        };
-        let costs = self.get(|s| s.costs.as_deref());
-        let prices = |rule: &str, reserves| costs?.on_arrival(rule, reserves, host);
-        member.attempt_with(request, parked, value, costs.and(Some(&prices)), &|visit| {
-            host.each_header(visit);
-        })
+            &|visit| host.each_header(visit),
+        );
     }
 }
 
@@ -152,12 +151,14 @@ impl Stream {
     pub(crate) fn start(&self, filter: &Filter, host: &mut HostStream<'_>) -> Step {
         let step = self.decide(filter, host, None);
         if matches!(step, Step::Wait) {
+            cold_path();
             self.keep_room(BodyRoom::take(host), host);
         }
         step
     }
 
     /// Keeps the room while the request waits, and otherwise gives it back.
+    #[inline(never)]
     fn keep_room(&self, room: Option<Box<BodyRoom>>, host: &HostStream<'_>) {
         if let Some(waiting) = self.waiting.take() {
             self.waiting.set(Some(Waiting { room, ..waiting }));
@@ -172,7 +173,7 @@ impl Stream {
         };
         let room = waiting.room.take();
         let step = match waiting.finish() {
-            Ok(Next::Decide(parked)) => self.decide(filter, host, parked.map(|own| *own)),
+            Ok(Next::Decide(parked)) => self.decide(filter, host, parked),
             Ok(Next::Pass) => Step::Pass,
             Err(_) => {
                 filter.report_panic();
@@ -193,6 +194,7 @@ impl Stream {
             return Step::Pass;
         };
         if !filter.gate.is_open() {
+            cold_path();
             return self.wait(host, after_gate(Arc::clone(&filter.gate)));
         }
         #[cfg(debug_assertions)]
@@ -200,49 +202,64 @@ impl Stream {
             std::env::var("GABION_PLANT").as_deref() != Ok(domain),
             "planted by a test"
         );
-        let admission = match settings.attempt(member, domain, is_implied, parked, host) {
+        let mut attempt = parked.map_or(Attempt::UnknownDomain, Attempt::Parked);
+        settings.attempt(member, domain, is_implied, &mut attempt, host);
+        match &attempt {
+            Attempt::Decided(admission) if admission.is_plain() => {
+                if let Some(families) = settings.families(false) {
+                    self.headers.set(LimitHeaders::of(admission, families));
+                }
+                // It holds nothing, and dropping it would be a call.
+                std::mem::forget(attempt);
+                Step::Pass
+            }
+            Attempt::UnknownDomain => unknown_domain(member, domain, is_implied),
+            _ => self.follow(attempt, member, &settings, host),
+        }
+    }
+
+    /// Acts on anything but a plain admission.
+    #[cold]
+    #[inline(never)]
+    fn follow(
+        &self,
+        attempt: Attempt<'_>,
+        member: &Member,
+        settings: &Settings<'_>,
+        host: &mut HostStream<'_>,
+    ) -> Step {
+        let admission = match attempt {
             Attempt::Decided(admission) => admission,
             Attempt::Parked(parked) => {
                 let member = member.clone();
-                return self.wait(host, async move {
-                    Next::Decide(Some(member.wait(parked).await.into()))
-                });
+                let wait = async move { Next::Decide(Some(member.wait(parked).await)) };
+                return self.wait(host, wait);
             }
-            Attempt::UnknownDomain if is_implied && domain.is_empty() && !member.has_rules() => {
-                return Step::Pass
-            }
-            Attempt::UnknownDomain => return unknown_domain(member, domain),
+            Attempt::UnknownDomain => return Step::Pass,
         };
+        let families = settings.families(!admission.is_allowed());
         let decision = *admission;
-        let mut headers = Vec::new();
-        let (when, families) = settings
-            .get(|s| s.headers)
-            .unwrap_or((When::Denied, FAMILIES));
-        if when.holds(!decision.is_allowed()) {
-            decision.headers(families, |name, value| headers.push((name, value.to_vec())));
-        }
-        let status = settings.get(|s| s.reject_status).unwrap_or(429);
-        let cost = settings.get(|s| s.prices.cost.clone());
-        let costs = settings.get(|s| s.costs.clone());
-        let bindings = settings.bindings_for(&admission);
         annotate(host, &admission);
         if let Some((outcome, waited)) = admission.queued() {
             host.set_metadata(METADATA, "queue", outcome.name());
             host.set_metadata(METADATA, "queue_ms", &waited.as_millis().to_string());
         }
         if !decision.is_allowed() {
-            return Step::Reject(rejection(host, &decision, status, headers).into());
+            let status = settings.get(|s| s.reject_status).unwrap_or(429);
+            return Step::Reject(rejection(host, &decision, status, families).into());
         }
+        let headers = families.and_then(|families| LimitHeaders::of(&decision, families));
+        self.headers.set(headers);
+        let bindings = settings.bindings_for(&admission);
         let guard = admission.into_guard();
-        if guard.is_running() || !headers.is_empty() {
+        if guard.is_running() {
             self.admitted.set(Some(Box::new(Admitted {
                 awaits_status: guard.awaits_status(),
                 guard,
                 status: None,
-                cost,
-                costs,
+                cost: settings.get(|s| s.prices.cost.clone()),
+                costs: settings.get(|s| s.costs.clone()),
                 bindings,
-                headers,
             })));
         }
         let Some(delay) = decision.delay() else {
@@ -254,6 +271,7 @@ impl Stream {
         })
     }
 
+    #[inline(never)]
     fn wait(
         &self,
         host: &HostStream<'_>,
@@ -273,18 +291,20 @@ impl Stream {
         Step::Wait
     }
 
-    pub(crate) fn respond(&self, host: &mut HostStream<'_>) {
+    #[inline]
+    pub(crate) fn respond(&self, filter: &Filter, host: &mut HostStream<'_>) {
         self.waiting.take();
-        let Some(mut admitted) = self.admitted.take() else {
-            return;
-        };
-        // Another limiter's denial describes its own limit.
-        if !admitted.headers.is_empty() && is_denial(host, &admitted.headers) {
-            admitted.headers.clear();
+        if let (Some(headers), Some(member)) = (self.headers.get(), &filter.member) {
+            self.headers.set(None);
+            headers.add(member, host);
         }
-        for (name, value) in admitted.headers.drain(..) {
-            host.set_response_header(name, &value);
+        if let Some(admitted) = self.admitted.take() {
+            self.respond_to(admitted, host);
         }
+    }
+
+    #[inline(never)]
+    fn respond_to(&self, mut admitted: Box<Admitted>, host: &HostStream<'_>) {
         if admitted.awaits_status {
             let status = host
                 .header(Headers::Response, ":status")
@@ -306,11 +326,17 @@ impl Stream {
         self.admitted.set(admitted);
     }
 
+    #[inline]
     pub(crate) fn complete(&self, host: &HostStream<'_>) {
         self.waiting.take();
-        let Some(mut admitted) = self.admitted.take() else {
-            return;
-        };
+        if let Some(admitted) = self.admitted.take() {
+            Self::end(admitted, host);
+        }
+    }
+
+    #[inline(never)]
+    #[allow(clippy::boxed_local)] // unboxed, it would be copied and dropped in the hook
+    fn end(mut admitted: Box<Admitted>, host: &HostStream<'_>) {
         let status = admitted.status.unwrap_or(CLIENT_CLOSED);
         if !admitted.guard.respond(status) {
             return;
@@ -362,8 +388,11 @@ fn parse<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
 }
 
 #[cold]
-fn unknown_domain(member: &Member, domain: &str) -> Step {
+fn unknown_domain(member: &Member, domain: &str, is_implied: bool) -> Step {
     static THROTTLE: Throttle = Throttle::new();
+    if is_implied && domain.is_empty() && !member.has_rules() {
+        return Step::Pass;
+    }
     member.warnings().tally.cause(Cause::NoDomain, 1);
     if THROTTLE.pass(monotonic_ns()) {
         let text = "a request was admitted uncounted because no rule has its route's domain";
@@ -411,38 +440,5 @@ fn annotate(host: &mut HostStream<'_>, decision: &Admission<'_>) {
     }
     if let Some(rule) = decision.would_deny() {
         host.set_metadata(METADATA, "would_deny", rule);
-    }
-}
-
-/// Whether a response is marked as a denial, or is a 429 that has one of these headers already.
-fn is_denial(host: &HostStream<'_>, headers: &[(&'static str, Vec<u8>)]) -> bool {
-    let has = |name| host.header(Headers::Response, name).is_some();
-    let is_429 = host.header(Headers::Response, ":status") == Some(b"429");
-    has(RATE_LIMITED) || (is_429 && headers.iter().any(|(name, _)| has(name)))
-}
-
-fn rejection(
-    host: &HostStream<'_>,
-    decision: &Decision<'_>,
-    status: u16,
-    of_limit: Vec<(&'static str, Vec<u8>)>,
-) -> Rejection {
-    let denial = decision.denial();
-    let mut headers = Vec::from_iter(of_limit.into_iter().map(|(name, v)| (name.into(), v)));
-    let own = denial.iter().flat_map(|denial| &denial.headers);
-    headers.extend(own.map(|(name, value)| (name.clone().into(), value.clone().into_bytes())));
-    // An Envoy in front of this one does not retry a response that has this header.
-    headers.push((RATE_LIMITED.into(), "true".into()));
-    let content_type = host.header(Headers::Request, "content-type");
-    if content_type.is_some_and(is_grpc) {
-        headers.push(("grpc-status".into(), "8".into()));
-    } else if let Some(kind) = denial.and_then(|denial| denial.content_type.clone()) {
-        headers.push(("content-type".into(), kind.into_bytes()));
-    }
-    let body = denial.and_then(|denial| denial.body.clone());
-    Rejection {
-        status,
-        headers,
-        body: body.unwrap_or_default(),
     }
 }

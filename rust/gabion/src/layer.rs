@@ -3,6 +3,7 @@
 mod admin;
 mod attributes;
 mod body;
+mod headers;
 mod request;
 
 use std::fmt;
@@ -13,9 +14,10 @@ use std::sync::{Arc, Once};
 use std::task::{Context, Poll};
 
 use gabion_admit::headers::Families;
-use http::header::{HeaderMap, HeaderName, HeaderValue, CONTENT_TYPE};
+use http::header::{HeaderValue, CONTENT_TYPE};
 use http::request::Parts;
 use http::{Request, Response, StatusCode};
+use smallvec::SmallVec;
 use tower_layer::Layer;
 use tower_service::Service;
 
@@ -23,13 +25,14 @@ pub use admin::AdminService;
 pub use attributes::peer_ip;
 use body::FromString;
 pub use body::ResponseBody;
+use headers::insert;
 pub use request::QueueTime;
-use request::{Described, Passed, Settings};
+use request::{Passed, Settings};
 
 use crate::internal::http::is_grpc;
 use crate::limiter::{Decision, Limiter};
+use crate::pipeline::Entry;
 
-type Attributes = Vec<(&'static str, Vec<u8>)>;
 type BoxFuture<T, E> = Pin<Box<dyn Future<Output = Result<T, E>> + Send>>;
 type Handler = dyn Fn(&Decision<'_>, &Parts) -> Response<String> + Send + Sync;
 type PeerKey = fn(&Parts) -> Option<(&'static str, String)>;
@@ -169,13 +172,16 @@ where
     fn call(&mut self, request: Request<In>) -> Self::Future {
         let (parts, body) = request.into_parts();
         let layer = &self.layer;
-        let mut attributes: Attributes = (layer.attributes)(&parts)
-            .into_iter()
-            .map(|(key, value)| (key, value.as_ref().to_vec()))
-            .collect();
-        let own = attributes.len();
-        attributes.extend(attributes::standard(&parts));
-        let passed = match layer.settings.check(Described { attributes, own }, &parts) {
+        let passed = {
+            let mut attributes = SmallVec::<[(&str, V); 4]>::new();
+            attributes.extend((layer.attributes)(&parts));
+            let mut entries = SmallVec::<[Entry<'_>; 4]>::new();
+            for (name, value) in &attributes {
+                entries.push((name.as_bytes(), value.as_ref()));
+            }
+            layer.settings.check(&entries, &parts)
+        };
+        let passed = match passed {
             Ok(passed) => passed,
             Err(denial) => return Box::pin(ready(Ok(denial.map(Out::denied)))),
         };
@@ -217,11 +223,4 @@ fn rejection(decision: &Decision<'_>, request: &Parts) -> Response<String> {
     }
     *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
     response
-}
-
-/// Names and values were validated with the policy.
-fn insert(headers: &mut HeaderMap, name: &str, value: &[u8]) {
-    if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::from_bytes(value)) {
-        headers.insert(name, value);
-    }
 }

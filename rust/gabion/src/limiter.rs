@@ -19,27 +19,31 @@ pub(crate) mod admission;
 mod amounts;
 mod attributes;
 mod builder;
+mod clock;
 mod decision;
 mod delayed;
+mod domain;
 mod follower;
 mod inner;
-mod lanes;
 mod observe;
 mod policy;
 #[cfg(feature = "exact")]
 pub mod proxy;
 mod remembered;
 mod request;
+mod run;
 mod settings;
+mod sole;
+mod workers;
 
 #[cfg(feature = "exact")]
 pub use admission::{Admission, Guard};
 pub(crate) use attributes::{All, Attributes};
 pub use builder::Builder;
-pub use decision::Decision;
+pub use decision::{Decision, Figures};
 pub(crate) use inner::Inner;
-#[cfg(feature = "exact")]
-pub(crate) use request::Open;
+#[cfg(feature = "tower")]
+pub(crate) use run::{Open, Stay};
 use settings::Source;
 
 /// A rate limiter, alone or as a member of a cluster. Clones share their counters.
@@ -87,7 +91,7 @@ impl Limiter {
             ([(name, value)], 1) => self.0.decide_one((name.as_bytes(), value.as_ref())),
             _ => self
                 .0
-                .decide_in(&[Attributes::of(&entries(attributes))], hits, None),
+                .decide(&[Attributes::of(&entries(attributes))], hits, None),
         }
     }
 
@@ -110,7 +114,7 @@ impl Limiter {
     ) -> Decision<'_> {
         let all: SmallVec<[_; 4]> = descriptors.iter().map(|each| entries(each)).collect();
         let all: SmallVec<[_; 4]> = all.iter().map(|each| Attributes::of(each)).collect();
-        self.0.decide_in(&all, hits, None)
+        self.0.decide(&all, hits, None)
     }
 
     /// Charges the rules with `charge: {after: response}` for an allowed request.
@@ -126,7 +130,7 @@ impl Limiter {
             all: All::Listed(all),
             own: None,
         };
-        let _ = self.0.decide_in(&[attributes], 1, None);
+        let _ = self.0.decide(&[attributes], 1, None);
     }
 
     /// Replaces the policy with the YAML text `policy`. Rules that count the same thing keep their
@@ -150,7 +154,6 @@ impl Limiter {
     pub fn counts(&self, name: &str) -> Option<RuleCounts> {
         let policy = self.0.runtime.engine().policy();
         let rule = policy.ruleset.rules.by_name(&policy.domain, name)?;
-        self.0.flush();
         Some(policy.counts(rule.into()))
     }
 

@@ -10,8 +10,9 @@ use std::sync::Arc;
 use gabion::driver::{monotonic_ns, ClusterClock, HitWeight};
 use gabion::internal::unmatched::{note_absent, Sender};
 use gabion::pipeline::internal::lifecycle::Decided;
+use gabion::pipeline::internal::run::Progress;
 use gabion::pipeline::{Batch, Check, Descriptor, Finding, Rules as _};
-use gabion::rule::{Dropped, Mode, RuleIdx, Scan};
+use gabion::rule::{Dropped, Mode, RuleIdx};
 use gabion::runtime::{self, Throttle, Warnings};
 
 use crate::answer::too_large;
@@ -218,7 +219,7 @@ impl Engine {
     fn decide(
         &self,
         call: Call<'_>,
-        mut open: Option<&mut Open>,
+        open: Option<&mut Open>,
         watch: &mut Watch,
         weight: &mut HitWeight,
     ) -> RateLimitResponse {
@@ -239,11 +240,62 @@ impl Engine {
             return self.deny_too_large(policy, descriptors.len());
         }
         let mut batch = Batch::default();
-        self.select(call, warnings, is_first, watch, &mut batch);
+        let on_skipped = |at, rule, why| self.note_skipped(call, is_first, (at, rule), why);
+        let progress = batch.run(
+            &policy.ruleset,
+            &call,
+            on_skipped,
+            |selector| {
+                if !is_first || policy.reference.is_some() || policy.holds_grants {
+                    selector.mark_rare();
+                }
+                match self.port {
+                    Port::ForwardAuth => call.select_forwarded(warnings, selector),
+                    Port::Grpc | Port::Json => call.select(warnings, &self.core.clock, selector),
+                }
+            },
+            |_| self.now_ns(),
+            |finding, now_ns| self.record(call, watch, weight, (finding, false), now_ns),
+        );
+        let summary = match progress {
+            Progress::Admitted(summary) => summary,
+            Progress::Charged(charged) => batch.report(&call, charged, |finding, denied| {
+                self.record(call, watch, weight, (finding, denied), charged.now_ns());
+            }),
+            Progress::Selected => return self.finish_rare(call, &mut batch, open, watch, weight),
+        };
+        if watch.looks() {
+            self.sample_client(call, summary.checks());
+        }
+        self.tally().requests(summary.denied).add(1);
+        policy.respond(request, &summary)
+    }
+
+    /// Continues with a request that needs more than a charge of its counters.
+    #[inline(never)]
+    fn finish_rare(
+        &self,
+        call: Call<'_>,
+        batch: &mut Batch,
+        mut open: Option<&mut Open>,
+        watch: &mut Watch,
+        weight: &mut HitWeight,
+    ) -> RateLimitResponse {
+        let policy = call.policy;
+        let request = call.request;
+        if self.port == Port::ForwardAuth {
+            // Nobody would release a slot.
+            let checks = &mut batch.checks;
+            checks.retain(|check| !check.holds() || check.reserves());
+        }
+        overdraft::assign(policy, request, &mut batch.checks);
+        if watch.looks() && open.as_ref().is_none_or(|open| !open.flight.is_resumed()) {
+            self.sample_client(call, &batch.checks);
+        }
         let now_ns = self.now_ns();
         if policy.may_park {
             if let Some(open) = &mut open {
-                self.begin(call, &mut batch, open, watch, now_ns);
+                self.begin(call, batch, open, watch, now_ns);
                 if open.flight.is_parked() {
                     return RateLimitResponse::default();
                 }
@@ -251,17 +303,8 @@ impl Engine {
                 batch.apply(&|check| policy.exact_name(check.rule), &[]);
             }
         }
-        let shows_all = watch.looks() || decision_log_enabled();
         let summary = batch.decide_in(call.mode(), &call, now_ns, |finding, withheld| {
-            self.count(call, finding, withheld, now_ns);
-            let reading = &finding.charge.verdict.reading;
-            weight.include(finding.weight(withheld), reading);
-            if shows_all || finding.said() != Said::Allowed {
-                self.show(call, watch, finding, now_ns);
-            }
-            if finding.check.notifies {
-                self.notify(call, finding, now_ns);
-            }
+            self.record(call, watch, weight, (finding, withheld), now_ns);
         });
         let mut response = policy.respond(request, &summary);
         if let Some(reference) = &policy.reference {
@@ -276,56 +319,58 @@ impl Engine {
             );
         }
         self.tally().requests(summary.denied).add(1);
-        if !policy.may_park {
-            return response;
-        }
-        if let Some(open) = open {
+        if let (Some(open), true) = (open, policy.may_park) {
             let decided = Decided::of(&summary, now_ns);
-            self.conclude(call, &mut batch, open, decided, &mut response);
+            self.conclude(call, batch, open, decided, &mut response);
         }
         response
     }
 
-    /// Fills `batch` with the request's rules. A resumed request has counted its skipped rules.
+    /// Counts a finding, and shows it to logs, samples and events. The flag says that the request's
+    /// hits were withheld.
     #[inline]
-    fn select(
+    fn record(
         &self,
         call: Call<'_>,
-        warnings: &Warnings,
-        is_first: bool,
         watch: &Watch,
-        batch: &mut Batch,
+        weight: &mut HitWeight,
+        (finding, withheld): (Finding<'_>, bool),
+        now_ns: u64,
     ) {
-        let on_skipped = |at: usize, rule, why| {
-            if is_first {
-                self.count_skipped(call.policy, rule, why);
-            }
-            if why == Dropped::Status {
-                if let Some(descriptor) = call.request.descriptors.get(at) {
-                    warn_if_unexpanded(descriptor);
-                }
-            } else if why == Dropped::Phase {
-                if let Some(descriptor) = call.request.descriptors.get(at) {
-                    warn_if_stray_status(call, descriptor);
-                }
-            }
-        };
-        match self.port {
-            Port::ForwardAuth => call.gather_forwarded(warnings, batch, on_skipped),
-            Port::Grpc | Port::Json => {
-                call.gather(warnings, &self.core.clock, batch, Scan::Indexed, on_skipped)
-            }
+        self.count(call, finding, withheld, now_ns);
+        weight.include(finding.weight(withheld), &finding.charge.verdict.reading);
+        if watch.looks() || finding.said() != Said::Allowed || decision_log_enabled() {
+            self.show(call, watch, finding, now_ns);
         }
-        if watch.looks() && is_first {
-            self.sample_client(call, batch);
+        if finding.check.notifies {
+            self.notify(call, finding, now_ns);
+        }
+    }
+
+    /// Follows a rule that selection skipped for the descriptor at position `at`. A resumed request
+    /// has counted it already.
+    fn note_skipped(
+        &self,
+        call: Call<'_>,
+        is_first: bool,
+        (at, rule): (usize, RuleIdx),
+        why: Dropped,
+    ) {
+        if is_first {
+            self.count_skipped(call.policy, rule, why);
+        }
+        match (why, call.request.descriptors.get(at)) {
+            (Dropped::Status, Some(descriptor)) => warn_if_unexpanded(descriptor),
+            (Dropped::Phase, Some(descriptor)) => warn_if_stray_status(call, descriptor),
+            _ => {}
         }
     }
 
     #[cold]
-    fn sample_client(&self, call: Call<'_>, batch: &Batch) {
+    fn sample_client(&self, call: Call<'_>, checks: &[Check]) {
         let history = call.policy.ruleset.history();
-        history.note_client(self.observer.samples(), batch.checks.iter(), |caller| {
-            call.describe(batch, caller);
+        history.note_client(self.observer.samples(), checks.iter(), |caller| {
+            call.describe(checks, caller);
         });
     }
 

@@ -125,6 +125,17 @@ impl Answer {
         in_headers: false,
     };
 
+    /// That of a sole rule which has admitted the request.
+    #[cfg(feature = "ngx-module")]
+    #[inline(always)]
+    pub(crate) fn admitted(rule: u16, shown: Shown) -> Answer {
+        Answer {
+            status: Status::Passed,
+            shown: Some((rule, shown)),
+            in_headers: true,
+        }
+    }
+
     /// `admitted` is the status unless a rule is over its limit.
     #[inline(always)]
     pub(crate) fn new(admitted: Status, summary: &Summary<'_>) -> (Answer, InHeaders) {

@@ -1,21 +1,23 @@
 //! Runs a request through [`gabion::pipeline`], with values from variables and counters in zones.
 
 use std::cell::Cell;
+use std::hint::cold_path;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use gabion::internal::cost;
 use gabion::pipeline::bans::Ban;
 use gabion::pipeline::internal::clients::Client;
-use gabion::pipeline::internal::lifecycle::{self, First};
+use gabion::pipeline::internal::lifecycle;
 use gabion::pipeline::{Batch, Check, Finding, Rules, Store};
-use gabion::rule::{Counted, FlagIdx, Key, KeyHasher, RuleIdx, RuleTable, Share};
+use gabion::rule::internal::program::Program;
+use gabion::rule::{FlagIdx, Key, KeyHasher, RuleIdx, RuleTable, Share};
 use gabion::stats::{Cause, Counter};
 use gabion::table::denied::DeniedKeys;
 use gabion::table::in_flight::Slots;
 use gabion::table::{RawMem, Table};
 
-use crate::answer::{Answer, InHeaders, Status};
+use crate::answer::{Answer, InHeaders};
 use crate::catalog::{Bound, Catalog};
 use crate::settings::Settings;
 use crate::zone::Zone;
@@ -26,8 +28,8 @@ mod connections;
 mod host;
 mod late;
 mod origin;
-mod prepared;
 mod redirect;
+mod run;
 mod sample;
 mod select;
 mod state;
@@ -36,8 +38,8 @@ mod trial;
 pub(crate) use buckets::{Delay, Limited};
 pub(crate) use connections::Cap;
 pub(crate) use origin::{Block, Directive, Origins};
-pub(crate) use prepared::{Begun, Shortcut, Shortcuts};
 pub(crate) use redirect::{ChargedBy, Evaluation};
+pub(crate) use run::Unfinished;
 pub(crate) use state::{Sent, Stage, State};
 pub(crate) use trial::Trial;
 
@@ -123,7 +125,8 @@ pub(crate) trait RequestContext {
 #[derive(Clone, Copy)]
 pub(crate) struct Scope<'a> {
     pub(crate) rules: &'a [RuleIdx],
-    pub(crate) domain: Option<&'a str>,
+    /// That of its domain.
+    pub(crate) program: Option<&'a Program>,
     /// Whether no rule needs attributes.
     pub(crate) is_plain: bool,
     /// Whether any rule has `cost=` or `reserve=`.
@@ -160,7 +163,7 @@ pub(crate) enum Undecided {
 /// A worker's buffers for one decision. They have capacity for every rule, so they never grow.
 pub(crate) struct Scratch {
     pub(crate) batch: Batch,
-    /// The rules that were skipped. [`Scratch::retained`] adds the others.
+    /// The rules that were skipped, and after the decision also the others.
     outcomes: Vec<(RuleIdx, Counter)>,
     /// The checks whose limit exceeds 32 bits.
     wide: Vec<Check>,
@@ -170,6 +173,7 @@ impl Scratch {
     pub(crate) fn new(rules: usize) -> Self {
         let mut batch = Batch::with_capacity(rules);
         batch.takes_slots = true;
+        batch.cache_key_states();
         Scratch {
             batch,
             outcomes: Vec::with_capacity(rules),
@@ -178,7 +182,7 @@ impl Scratch {
     }
 }
 
-/// The result of [`Evaluator::evaluate`].
+/// The result of [`Evaluator::finish_rules`].
 pub(crate) struct Decided {
     pub(crate) answer: Answer,
     pub(crate) in_headers: InHeaders,
@@ -198,13 +202,17 @@ pub(crate) struct Evaluator<'a, R> {
     /// Whether a value exceeded `gabion_storage_max_key_bytes`.
     pub(crate) too_long: Cell<bool>,
     pub(crate) counted_in_retired_zone: Cell<bool>,
+    /// The client of a sampled request, if its rules have derived that.
+    pub(crate) client: Cell<Option<IpAddr>>,
 }
 
 impl<R: RequestContext> Rules for Evaluator<'_, R> {
+    #[inline(always)]
     fn table(&self) -> &RuleTable {
         &self.catalog.table
     }
 
+    #[inline(always)]
     fn hasher(&self) -> &KeyHasher {
         self.hasher
     }
@@ -213,6 +221,7 @@ impl<R: RequestContext> Rules for Evaluator<'_, R> {
         Some(&self.bound(rule).bindings.get(position)?.template)
     }
 
+    #[inline(always)]
     fn generation(&self, rule: RuleIdx) -> u32 {
         let (zone, index) = self.locate(rule);
         self.zone(zone).map_or(0, |zone| zone.era(index.into()))
@@ -225,6 +234,7 @@ impl<R: RequestContext> Rules for Evaluator<'_, R> {
             .share()
     }
 
+    #[inline(always)]
     fn locate(&self, rule: RuleIdx) -> (u16, RuleIdx) {
         self.catalog.locate(rule)
     }
@@ -241,6 +251,7 @@ impl<R: RequestContext> Rules for Evaluator<'_, R> {
 impl<R: RequestContext> Store for Evaluator<'_, R> {
     type Mem = RawMem;
 
+    #[inline(always)]
     fn counters(&self, zone: u16) -> Option<&Table<RawMem>> {
         Some(&self.zone(zone)?.table)
     }
@@ -276,108 +287,6 @@ impl<R: RequestContext> Store for Evaluator<'_, R> {
 }
 
 impl<'a, R: RequestContext> Evaluator<'a, R> {
-    /// Decides the request. `earlier` has the evaluations before a redirect or a delay.
-    #[inline(always)]
-    pub(crate) fn evaluate(
-        &self,
-        scope: Scope<'_>,
-        earlier: Option<&State<'_>>,
-        scratch: &mut Scratch,
-    ) -> Result<Decided, Undecided> {
-        let start = self.start_sample();
-        self.select(scope, scratch);
-        if self.bytes.get() > self.settings.descriptor_bytes_max {
-            return Err(Undecided::TooLarge);
-        }
-        if let Some(earlier) = earlier {
-            earlier.remove_settled(self.table(), scratch);
-        }
-        let Scratch {
-            batch,
-            outcomes,
-            wide,
-        } = scratch;
-        if scope.has_costs {
-            self.read_costs(batch);
-        }
-        let now_ns = self.now_ns(batch);
-        self.narrow_to(scope.pass, batch, outcomes, now_ns)?;
-        if let Some(stage) = scope.flight {
-            if !self.request.begin(stage, batch, self, now_ns) {
-                return Err(Undecided::Parked);
-            }
-        }
-        let mut status = Status::Exempted;
-        for &(rule, counter) in outcomes.iter() {
-            self.count_outcome(rule, counter);
-            if counter.cause().is_some() {
-                status = Status::Bypassed;
-            }
-        }
-        wide.clear();
-        let summary = batch.decide(self, now_ns, |finding, denied| {
-            self.record(finding, denied, Counter::Denied);
-            if finding.check.notifies {
-                self.notify(finding, now_ns, Some(&|| self.key_name(finding.check.rule)));
-            }
-            status = status.after(finding);
-            if finding.check.meter().unit > 1 || finding.limit() > u32::MAX.into() {
-                wide.push(*finding.check);
-            }
-        });
-        if self.request.is_first_evaluation() || summary.denied {
-            self.note_request(summary.denied, status != Status::Exempted);
-        }
-        self.finish_sample(start, &summary);
-        let (answer, in_headers) = Answer::new(status, &summary);
-        if let Some(stage) = scope.flight {
-            let decided = lifecycle::Decided::of(&summary, now_ns);
-            self.request.conclude(stage, batch, self, decided);
-        }
-        Ok(Decided { answer, in_headers })
-    }
-
-    /// Keeps the part of a selection that a pass decides.
-    #[inline(always)]
-    fn narrow_to(
-        &self,
-        pass: Pass,
-        batch: &mut Batch,
-        outcomes: &mut Vec<(RuleIdx, Counter)>,
-        now_ns: u64,
-    ) -> Result<(), Undecided> {
-        if let Pass::BeforeDelays { has_queued_caps } = pass {
-            match lifecycle::delay_first(batch, self, has_queued_caps, now_ns) {
-                First::Rest => return Err(Undecided::Postponed),
-                // A rule that is skipped now may apply after the wait. spec: que-8
-                First::Delay => outcomes.clear(),
-                First::Refusal => {}
-            }
-        }
-        if pass == Pass::Overdrafts {
-            batch.checks.retain(|check| check.overdraft.is_some());
-            if batch.checks.is_empty() {
-                return Err(Undecided::Postponed);
-            }
-        }
-        Ok(())
-    }
-
-    /// Gives each check its cost, or its estimate. A cost that is read later stays 1 meanwhile.
-    #[cold]
-    fn read_costs(&self, batch: &mut Batch) {
-        for check in &mut batch.checks {
-            let variable = if check.reserves() {
-                Variable::Estimate(check.rule)
-            } else if check.counted == Counted::Now {
-                Variable::Cost(check.rule)
-            } else {
-                continue;
-            };
-            check.hits = self.cost(check.rule, variable).unwrap_or(check.hits);
-        }
-    }
-
     fn cost(&self, rule: RuleIdx, variable: Variable) -> Option<u64> {
         let text = self.request.value(variable)?;
         let hits = cost::parse(text);
@@ -479,11 +388,13 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
     #[inline(always)]
     fn warn_if_lossy(&self, zone: &Zone<RawMem>, rule: RuleIdx) {
         if zone.has_unreported_evictions() {
+            cold_path();
             self.request
                 .warn(Warning::Evictions(self.bound(rule), zone));
         }
     }
 
+    #[inline(always)]
     fn count_outcome(&self, rule: RuleIdx, counter: Counter) {
         let (zone, index) = self.locate(rule);
         if let Some(zone) = self.zone(zone) {

@@ -62,6 +62,32 @@ struct Route {
     upgrading: bool,
 }
 
+/// The outcome of a batch that is charged, but not reported yet.
+#[derive(Clone, Copy, Debug)]
+pub struct Charged {
+    denied: bool,
+    /// See [`Route::upgrading`].
+    upgrading: bool,
+    now_ns: u64,
+}
+
+impl Charged {
+    #[inline(always)]
+    pub(crate) fn in_one_call(denied: bool, now_ns: u64) -> Charged {
+        Charged {
+            denied,
+            upgrading: false,
+            now_ns,
+        }
+    }
+
+    /// The time of the decision.
+    #[inline]
+    pub fn now_ns(self) -> u64 {
+        self.now_ns
+    }
+}
+
 impl Batch {
     /// Decides the request. A denied request charges only its overdrafts, unless a counter fills up
     /// while the others are charged. `record` gets each finding, and whether the request was
@@ -71,8 +97,18 @@ impl Batch {
         &mut self,
         store: &impl Store,
         now_ns: u64,
-        mut record: impl FnMut(Finding<'_>, bool),
+        record: impl FnMut(Finding<'_>, bool),
     ) -> Summary<'_> {
+        let charged = self.charge(store, now_ns);
+        self.report(store, charged, record)
+    }
+
+    /// The first half of [`Batch::decide`].
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn charge(&mut self, store: &impl Store, now_ns: u64) -> Charged {
         let Route {
             one_call,
             upgrading,
@@ -84,6 +120,29 @@ impl Batch {
             }
             Some(_) => self.decide_slowly(store, now_ns),
         };
+        Charged {
+            denied,
+            upgrading,
+            now_ns,
+        }
+    }
+
+    /// The second half of [`Batch::decide`].
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn report(
+        &self,
+        store: &impl Store,
+        charged: Charged,
+        mut record: impl FnMut(Finding<'_>, bool),
+    ) -> Summary<'_> {
+        let Charged {
+            denied,
+            upgrading,
+            now_ns,
+        } = charged;
         let mut summary = Summary::new(denied, &self.checks, &self.charges);
         for finding in summary.findings() {
             if upgrading {

@@ -13,15 +13,6 @@ pub type Entry<'e> = (&'e [u8], &'e [u8]);
 #[derive(Clone, Copy, Debug)]
 pub struct Descriptor<'e>(pub &'e [Entry<'e>]);
 
-/// Attributes that cost something to read, and so are read once, when they are first needed.
-pub trait OnDemand {
-    /// The value of one.
-    fn value(&self, name: &[u8]) -> Option<&[u8]>;
-
-    /// All that have a value.
-    fn entries(&self) -> &[Entry<'_>];
-}
-
 /// Looks attributes up in a descriptor.
 #[derive(Debug)]
 pub struct Lookup<'e> {
@@ -44,7 +35,7 @@ impl<'e> Source<'e> for Lookup<'e> {
 
 /// What rules see of an entry. spec: pol-1, pol-10
 #[inline(always)]
-pub(crate) fn found<'e>(name: &[u8], value: Option<&'e [u8]>) -> Found<'e> {
+fn found<'e>(name: &[u8], value: Option<&'e [u8]>) -> Found<'e> {
     match value {
         Some(value) if name == b"path" => Found::of(without_query(value)),
         Some(value) => Found::of(value),

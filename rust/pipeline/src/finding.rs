@@ -258,6 +258,15 @@ impl<'b> Summary<'b> {
             .map(|(check, charge)| Finding { check, charge })
     }
 
+    /// The checks of the findings.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline]
+    pub fn checks(&self) -> &'b [Check] {
+        self.checks
+    }
+
     /// The finding that logs, variables and metadata describe: in an allowed request a dry run that
     /// would have denied it, or else the tightest enforced rule, or else the tightest dry run.
     #[inline]

@@ -7,8 +7,7 @@ pub mod idle;
 pub mod leases;
 pub mod lifecycle;
 pub mod prices;
+pub mod run;
 pub mod thresholds;
 
 pub use crate::own_limit::standing_of;
-
-pub use crate::descriptor::OnDemand;

@@ -4,6 +4,7 @@
 //! 2. [`Batch::decide`] charges the checks if all have quota, and reports a [`Finding`] for each.
 //! 3. Its [`Summary`] names the findings that the response describes.
 //!
+//! Adapters call [`Batch::run`], which takes all three steps for an ordinary request.
 //! [`internal::lifecycle`] adds the steps of a request that waits, or outlasts its decision.
 //!
 //! An adapter supplies its configuration as [`Rules`] and its memory as a [`Store`]. Nothing here
@@ -14,9 +15,10 @@
 #![forbid(unsafe_code)]
 
 use gabion_admit::exact::Ruling;
+use gabion_rule::internal::program::{KeyStates, KnownFlags};
 use gabion_rule::{
-    Applies, Counted, FlagIdx, Holds, Key, KeyHasher, Meter, Mode, RuleError, RuleIdx, RuleTable,
-    Share,
+    Applies, Aside, Counted, FlagIdx, Holds, Key, KeyHasher, Meter, Mode, RuleError, RuleIdx,
+    RuleTable, Share,
 };
 use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::{Slot, Slots};
@@ -290,6 +292,10 @@ pub struct Batch {
     /// The slots that decisions have taken, until the adapter removes them.
     #[doc(hidden)]
     pub slots: SmallVec<[Slot; 8]>,
+    /// What a selection remembers is kept here, so that a reused batch need not set it up again.
+    flags: KnownFlags,
+    aside: Aside,
+    key_states: KeyStates,
 }
 
 impl Batch {
@@ -300,6 +306,25 @@ impl Batch {
             charges: SmallVec::with_capacity(checks),
             ..Batch::default()
         }
+    }
+
+    /// Has it cache the first part of each key's hash, and forget what it has cached so far. Until
+    /// the next call, it must be used with one table of rules and one secret.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn cache_key_states(&mut self) {
+        self.key_states = KeyStates::with_room();
+    }
+
+    /// Forgets what the life cycle of an earlier request has left.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn forget_life_cycle(&mut self) {
+        self.takes_slots = false;
+        self.rulings.clear();
+        self.slots.clear();
     }
 
     /// The checks that must be [settled](Check::settled) if the request is admitted.

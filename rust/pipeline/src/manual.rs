@@ -10,8 +10,8 @@ use super::internal::clients::Client;
 use super::own_limit::Standing;
 use super::{Batch, Check, Store};
 
-/// Whether any of the keys needs [`Check::follow_manual`], which no short path calls. The adapter
-/// looks at the client.
+/// Whether any of the keys needs [`Check::follow_manual`], which only a whole batch calls. The
+/// adapter looks at the client.
 #[inline(always)]
 pub(super) fn has_manual(table: &Table<impl Mem>, checks: &[Check]) -> bool {
     // Built for size, `is_some_and` is a call.

@@ -1,21 +1,24 @@
 //! Selects the rules that apply to a request. Selection charges and counts nothing.
 
+use std::cell::RefCell;
+use std::hint::cold_path;
 use std::net::IpAddr;
 
-use gabion_rule::attributes::Resolver;
 use gabion_rule::internal::lists::is_awaited_by;
 use gabion_rule::internal::normal_form::displaces;
 use gabion_rule::internal::own_limits::{self, is_deferred, OwnLimit};
+use gabion_rule::internal::program::{Environment, KeyStates, KnownFlags, Program};
 use gabion_rule::internal::{notify, price};
 use gabion_rule::limits::MAX_DESCRIPTOR_ENTRIES;
 use gabion_rule::{
-    Applies, Aside, Context, Dropped, Entries, FlagStates, Meter, RuleIdx, RuleTable, Scan, Values,
+    Applies, Aside, Dropped, Entries, FlagIdx, Key, KeyHasher, Meter, Mode, RuleIdx, RuleTable,
+    Scan, Share, Values,
 };
 use gabion_table::Overdraft;
+use smallvec::SmallVec;
 
 use super::bans::BanState;
-use super::descriptor::{found, OnDemand};
-use super::{Batch, Check, Descriptor, Rules};
+use super::{Batch, Check, Descriptor, Rules, INLINE_CHECKS};
 
 /// What one descriptor of a request costs.
 #[derive(Clone, Copy, Debug)]
@@ -55,11 +58,47 @@ pub struct Selector<'s, R, F> {
     pub cost: Cost,
     /// Whether to also evaluate the rules that the attribute index excludes, for explanations.
     pub scan: Scan,
-    rules: &'s R,
-    context: Context<'s>,
+    scene: Scene<'s, R>,
     aside: &'s mut Aside,
-    batch: &'s mut Batch,
+    selected: Selected<'s>,
     skipped: F,
+}
+
+/// The configuration, as one request sees it.
+struct Scene<'s, R> {
+    rules: &'s R,
+    flags: &'s mut KnownFlags,
+    key_states: &'s mut KeyStates,
+}
+
+impl<R: Rules> Environment for Scene<'_, R> {
+    #[inline(always)]
+    fn hasher(&self) -> &KeyHasher {
+        self.rules.hasher()
+    }
+
+    #[inline(always)]
+    fn generation(&self, rule: RuleIdx) -> u32 {
+        self.rules.generation(rule)
+    }
+
+    fn flag(&mut self, flag: FlagIdx) -> Option<Share> {
+        self.flags.get(flag, || self.rules.flag(flag))
+    }
+
+    #[inline(always)]
+    fn key_of_value(&mut self, table: &RuleTable, rule: RuleIdx, value: &[u8]) -> Option<Key> {
+        let counter = (rule, self.rules.generation(rule));
+        self.key_states
+            .key(table, self.rules.hasher(), counter, value)
+    }
+}
+
+/// The checks so far.
+struct Selected<'s> {
+    checks: &'s mut SmallVec<[Check; INLINE_CHECKS]>,
+    /// Whether the request needs more than a charge of its counters.
+    is_rare: bool,
 }
 
 impl Batch {
@@ -74,25 +113,30 @@ impl Batch {
         add: impl FnOnce(&mut Selector<'_, R, F>) -> T,
     ) -> T {
         self.checks.clear();
-        let flag = |flag| rules.flag(flag);
-        let generation = |rule| rules.generation(rule);
-        let flags = FlagStates::new(&flag);
-        let mut aside = Aside::default();
+        self.flags.clear();
+        let any_aside = rules.table().any_aside();
+        if any_aside {
+            cold_path();
+            self.aside.clear();
+        }
         let mut selector = Selector {
             cost: Cost::ONE,
             scan: Scan::Indexed,
-            rules,
-            context: Context {
-                hasher: rules.hasher(),
-                era: &generation,
-                flags: &flags,
+            scene: Scene {
+                rules,
+                flags: &mut self.flags,
+                key_states: &mut self.key_states,
             },
-            aside: &mut aside,
-            batch: self,
+            aside: &mut self.aside,
+            selected: Selected {
+                checks: &mut self.checks,
+                is_rare: false,
+            },
             skipped,
         };
         let result = add(&mut selector);
-        if rules.table().any_aside() {
+        if any_aside {
+            cold_path();
             selector.drop_superseded();
         }
         result
@@ -114,7 +158,7 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         descriptor: Option<Descriptor<'_>>,
         attributes: Descriptor<'_>,
     ) -> Matched {
-        let table = self.rules.table();
+        let table = self.scene.rules.table();
         let matched = match descriptor {
             Some(own) if !table.has_only_requests() || own.0.len() > MAX_DESCRIPTOR_ENTRIES => {
                 self.whole(domain, own)
@@ -137,39 +181,57 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         }
     }
 
-    /// As [`Selector::request`] with an empty descriptor, for attributes that are read on demand.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    #[inline(never)]
-    pub fn on_demand(&mut self, domain: &[u8], attributes: &dyn OnDemand) -> Matched {
-        let table = self.rules.table();
-        let mut matched = Matched::default();
-        if !table.has_only_requests() {
-            matched = self.whole(domain, Descriptor(&[]));
-        }
-        let source = |slot| {
-            let name = table.sources().name(slot);
-            found(name, attributes.value(name))
-        };
-        Resolver::with(table.attributes(), &source, |values| {
-            matched.any |= self.domain(domain, values, &[]);
-            matched.untrusted_peer = values.untrusted_peer();
-        });
-        matched
-    }
-
     /// Selects the rules of `domain` that match a whole descriptor.
     #[inline(always)]
     pub fn whole(&mut self, domain: &[u8], descriptor: Descriptor<'_>) -> Matched {
-        let table = self.rules.table();
-        let context = self.context;
+        let program = match descriptor.0 {
+            [_] => self.scene.rules.table().program(domain),
+            _ => None,
+        };
+        self.whole_in(program.map(|program| &**program), domain, descriptor)
+    }
+
+    /// The same for an adapter that has the domain's program.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn whole_in(
+        &mut self,
+        program: Option<&Program>,
+        domain: &[u8],
+        descriptor: Descriptor<'_>,
+    ) -> Matched {
+        let compiled = match (program, descriptor.0) {
+            (Some(program), [(key, _)]) => program.rules_of_key(key),
+            _ => None,
+        };
+        let Some(rules) = compiled else {
+            return self.whole_by_index(domain, descriptor);
+        };
+        for &rule in rules {
+            self.rule_by_entries(rule, descriptor.entries());
+        }
+        Matched {
+            any: true,
+            ..Matched::default()
+        }
+    }
+
+    #[inline(never)]
+    fn whole_by_index(&mut self, domain: &[u8], descriptor: Descriptor<'_>) -> Matched {
+        let table = self.scene.rules.table();
         let entries = descriptor.entries();
+        // The index calls one closure at a time.
+        let selector = RefCell::new(self);
         let report = table.for_each_match_if(
             domain,
             descriptor.0,
-            |rule| table.ask_entries(rule, entries, &context).is_ok(),
-            |rule| self.rule_by_entries(rule, entries),
+            |rule| {
+                let scene = &mut selector.borrow_mut().scene;
+                table.evaluate_entries(rule, entries, scene).is_ok()
+            },
+            |rule| selector.borrow_mut().rule_by_entries(rule, entries),
         );
         Matched {
             any: report.matched > 0,
@@ -182,28 +244,82 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     /// whether any rule, even one in `except`, applies now or in the request's other phase (before
     /// or after the response).
     pub fn domain(&mut self, domain: &[u8], values: &impl Values, except: &[RuleIdx]) -> bool {
+        match self.scene.rules.table().program(domain) {
+            Some(program) => self.program(program, values, except),
+            None => false,
+        }
+    }
+
+    /// The same for an adapter that has the domain's program.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn program(
+        &mut self,
+        program: &Program,
+        values: &(impl Values + ?Sized),
+        except: &[RuleIdx],
+    ) -> bool {
+        let rules = self.scene.rules;
+        if !except.is_empty() || !rules.table().is_flat(program, self.scan) {
+            cold_path();
+            return self.candidates(program, values, except);
+        }
         let mut any = false;
-        let visit = |rule, result: Result<Applies, Dropped>| {
-            any |= matches!(result, Ok(_) | Err(Dropped::Phase | Dropped::Status));
-            if !except.is_empty() && except.contains(&rule) {
-                return;
-            }
+        rules.table().evaluate_each(
+            program,
+            values,
+            &mut self.scene,
+            #[inline(always)]
+            |rule, result| {
+                any |= concerns_request(result);
+                match result {
+                    Ok(applies) => self.selected.push(rules, applies, self.cost, values),
+                    Err(why) => (self.skipped)(self.cost.descriptor, rule, why),
+                }
+            },
+        );
+        any
+    }
+
+    /// [`Selector::program`] where some of the steps are left out.
+    #[inline(never)]
+    fn candidates(
+        &mut self,
+        program: &Program,
+        values: &(impl Values + ?Sized),
+        except: &[RuleIdx],
+    ) -> bool {
+        let rules = self.scene.rules;
+        let mut any = false;
+        let visit = |rule, result| {
+            any |= concerns_request(result);
             match result {
-                Ok(applies) => self.batch.push_with(self.rules, applies, self.cost, values),
+                _ if except.contains(&rule) => {}
+                Ok(applies) => self.selected.push(rules, applies, self.cost, values),
                 Err(why) => (self.skipped)(self.cost.descriptor, rule, why),
             }
         };
-        let table = self.rules.table();
-        table.for_each_request_rule(domain, values, &self.context, self.aside, self.scan, visit);
+        let table = rules.table();
+        table.evaluate_all(
+            program,
+            self.scan,
+            values,
+            &mut self.scene,
+            self.aside,
+            visit,
+        );
         any
     }
 
     /// Selects one `match: request` rule if it applies.
     pub fn rule_by_attributes(&mut self, rule: RuleIdx, values: &impl Values) {
-        let table = self.rules.table();
-        match table.ask(rule, values, &self.context) {
-            Ok(applies) if !displaces(table, rule, values) => {
-                self.batch.push_with(self.rules, applies, self.cost, values);
+        let rules = self.scene.rules;
+        let table = rules.table();
+        match table.evaluate(rule, values, &mut self.scene) {
+            Ok(applies) if !table.any_aside() || !displaces(table, rule, values) => {
+                self.selected.push(rules, applies, self.cost, values);
             }
             result => self.add_with(rule, result, values),
         }
@@ -212,17 +328,19 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     /// Selects a rule whose descriptor matches `entries`, if its flag and conditions allow it.
     #[inline(always)]
     pub fn rule_by_entries(&mut self, rule: RuleIdx, entries: Entries<'_>) {
-        let result = self.rules.table().ask_entries(rule, entries, &self.context);
+        let table = self.scene.rules.table();
+        let result = table.evaluate_entries(rule, entries, &mut self.scene);
         self.add_with(rule, result, &entries);
     }
 
     #[inline(always)]
     fn add_with(&mut self, rule: RuleIdx, result: Result<Applies, Dropped>, values: &impl Values) {
-        let table = self.rules.table();
+        let rules = self.scene.rules;
+        let table = rules.table();
         match result {
             Ok(applies) => {
                 self.aside.note(table, rule);
-                self.batch.push_with(self.rules, applies, self.cost, values);
+                self.selected.push(rules, applies, self.cost, values);
             }
             Err(why) => {
                 // The rules that it replaces must not limit in its place. spec: lkp-6
@@ -238,20 +356,55 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     /// is an enforced limit override.
     #[inline(always)]
     pub fn add(&mut self, rule: RuleIdx, result: Result<Applies, Dropped>) {
+        let rules = self.scene.rules;
         match result {
             Ok(applies) => {
-                self.aside.note(self.rules.table(), rule);
-                let check = Check::recalled(self.rules, applies, self.cost);
-                self.batch.checks.push(check);
+                self.aside.note(rules.table(), rule);
+                self.add_check(Check::recalled(rules, applies, self.cost));
             }
             Err(why) => (self.skipped)(self.cost.descriptor, rule, why),
         }
     }
 
+    /// Adds a check that the adapter has made for one of its own directives.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn add_check(&mut self, check: Check) {
+        self.selected.is_rare |= self.scene.rules.table().is_rare(check.rule);
+        self.selected.checks.push(check);
+    }
+
+    /// The key of a value under a rule that counts each value of one entry.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn key_of_value(&mut self, rule: RuleIdx, value: &[u8]) -> Option<Key> {
+        let table = self.scene.rules.table();
+        table.key_of_sole_value(rule, value, &mut self.scene)
+    }
+
+    /// Keeps [`Batch::run`] from charging the request, because the adapter has more to do first.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn mark_rare(&mut self) {
+        self.selected.is_rare = true;
+    }
+
+    #[inline(always)]
+    pub(crate) fn is_rare(&self) -> bool {
+        self.selected.is_rare
+    }
+
     #[inline(never)]
     fn drop_superseded(&mut self) {
-        self.batch.checks.retain(|check| {
-            let Some(why) = self.rules.table().stands_aside(self.aside, check.rule) else {
+        let table = self.scene.rules.table();
+        self.selected.checks.retain(|check| {
+            let Some(why) = table.stands_aside(self.aside, check.rule) else {
                 return true;
             };
             (self.skipped)(check.descriptor, check.rule, why);
@@ -260,41 +413,56 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     }
 }
 
-impl Batch {
+/// Whether a rule applies now, or in the request's other phase.
+#[inline(always)]
+fn concerns_request(result: Result<Applies, Dropped>) -> bool {
+    matches!(result, Ok(_) | Err(Dropped::Phase | Dropped::Status))
+}
+
+impl Selected<'_> {
     #[inline(always)]
-    fn push_with(
+    fn push(
         &mut self,
         rules: &impl Rules,
         applies: Applies,
         cost: Cost,
-        values: &impl Values,
+        values: &(impl Values + ?Sized),
     ) {
-        self.checks.push(Check::under(rules, applies, cost));
-        if price::any(rules.table()) {
-            if let Some(check) = self.checks.last_mut() {
-                check.price(rules, values);
-            }
-        }
-        if is_deferred(rules.table(), applies.rule) {
-            self.limit_last(rules, values);
+        if rules.table().is_rare(applies.rule) {
+            cold_path();
+            self.is_rare = true;
+            push_with_options(self.checks, rules, applies, cost, values);
+        } else {
+            let location = rules.locate(applies.rule);
+            self.checks
+                .push(Check::new(applies, location, Mode::Enforce, cost));
         }
     }
+}
 
-    /// Gives the last check the limit of its request.
-    #[inline(never)]
-    fn limit_last(&mut self, rules: &impl Rules, values: &impl Values) {
-        let table = rules.table();
-        let Some(check) = self.checks.last_mut() else {
-            return;
-        };
-        let own = own_limits::of_request(table, check.rule, values, |error| {
-            rules.report_invalid_limit(check.rule, error);
-        });
-        if let Some(rule) = table.rule(check.rule) {
-            let default = own_limits::default_of(rule);
-            *check = check.limited(own.unwrap_or(OwnLimit::Unlimited), default);
-        }
+/// Adds a check with the options of its rule, and with the price and the limit of its request.
+#[inline(never)]
+fn push_with_options(
+    checks: &mut SmallVec<[Check; INLINE_CHECKS]>,
+    rules: &impl Rules,
+    applies: Applies,
+    cost: Cost,
+    values: &(impl Values + ?Sized),
+) {
+    let table = rules.table();
+    let index = applies.rule;
+    let mut check = Check::under(rules, applies, cost);
+    if price::any(table) {
+        check.price(rules, values);
     }
+    if let (true, Some(rule)) = (is_deferred(table, index), table.rule(index)) {
+        let limit = own_limits::of_request(table, index, values, |error| {
+            rules.report_invalid_limit(index, error);
+        });
+        let default = own_limits::default_of(rule);
+        check = check.limited(limit.unwrap_or(OwnLimit::Unlimited), default);
+    }
+    checks.push(check);
 }
 
 impl Check {
@@ -317,9 +485,7 @@ impl Check {
     fn under(rules: &impl Rules, applies: Applies, cost: Cost) -> Check {
         let table = rules.table();
         let rule = applies.rule;
-        let mode = table
-            .rule(rule)
-            .map_or(gabion_rule::Mode::Enforce, |rule| rule.mode);
+        let mode = table.rule(rule).map_or(Mode::Enforce, |rule| rule.mode);
         let mut check = Check::new(applies, rules.locate(rule), mode, cost);
         let extensions = table.extensions(rule);
         if extensions.overdraft == gabion_rule::Overdraft::On && !cost.refund {

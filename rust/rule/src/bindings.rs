@@ -2,8 +2,9 @@
 //! `match: request` rules need no lookups by name. Other rules get the placeholder `UNBOUND`.
 
 use crate::attributes::scope::Scope;
-use crate::attributes::{AttributeRef, SourceNames};
-use crate::condition::{Alternative, ClauseRefs};
+use crate::attributes::value::Values;
+use crate::attributes::{AttributeRef, Found, SourceNames};
+use crate::condition::{Alternative, Condition};
 use crate::control::Switch;
 use crate::error::RuleError;
 use crate::extensions::Extensions;
@@ -16,14 +17,39 @@ use crate::tier::Tiers;
 // spec: pol-16
 pub(crate) const STATUS: &str = "status";
 
-/// A reference for each attribute that a rule reads, laid out like the rule's own fields.
+/// An attribute that a rule reads.
+#[derive(Debug)]
+pub(crate) struct Operand {
+    pub(crate) at: AttributeRef,
+    /// A descriptor's entries are found by this name instead.
+    pub(crate) name: Box<[u8]>,
+}
+
+impl Operand {
+    pub(crate) fn new(name: &[u8], at: AttributeRef) -> Operand {
+        let name = name.into();
+        Operand { at, name }
+    }
+
+    #[inline(always)]
+    pub(crate) fn read<'v>(&self, values: &'v (impl Values + ?Sized)) -> Found<'v> {
+        values.value(&self.name, self.at)
+    }
+}
+
+/// All attributes that a rule reads.
+pub(crate) struct Bound {
+    pub(crate) status: AttributeRef,
+    pub(crate) only_if: Condition,
+    pub(crate) except_if: Condition,
+    pub(crate) rest: Bindings,
+}
+
+/// The references that an ordinary request does not need, laid out like the rule's own fields.
 #[derive(Debug)]
 pub(crate) struct Bindings {
-    pub(crate) status: AttributeRef,
     /// In the order of the descriptors.
     pub(crate) keys: Box<[AttributeRef]>,
-    pub(crate) only_if: ClauseRefs,
-    pub(crate) except_if: ClauseRefs,
     pub(crate) tier: AttributeRef,
     pub(crate) limit_from: AttributeRef,
     pub(crate) flag_by: AttributeRef,
@@ -39,7 +65,7 @@ pub(crate) struct Bindings {
 /// A placeholder for unused options, and for rules that read their descriptor's entries by name.
 pub(crate) const UNBOUND: AttributeRef = AttributeRef::Source(u16::MAX);
 
-impl Bindings {
+impl Bound {
     /// Binds the attributes of a rule.
     ///
     /// # Errors
@@ -60,11 +86,13 @@ impl Bindings {
             .as_ref()
             .and_then(|charge| charge.switch.as_ref());
         let log_fields = rule.log.iter().flat_map(|log| &log.fields);
-        Ok(Bindings {
-            status: binder.bind(Some(STATUS.as_bytes()))?,
-            keys: binder.bind_all(rule.descriptors.iter().map(|part| part.key.as_slice()))?,
-            only_if: binder.refs(&rule.only_if)?,
-            except_if: binder.refs(&rule.except_if)?,
+        let key_names = rule.descriptors.iter().map(|part| part.key.as_slice());
+        let status = binder.bind(Some(STATUS.as_bytes()))?;
+        let keys = binder.bind_all(key_names)?;
+        let only_if = binder.condition(&rule.only_if)?;
+        let except_if = binder.condition(&rule.except_if)?;
+        let rest = Bindings {
+            keys,
             tier: binder.bind(rule.tiers.as_ref().map(Tiers::by))?,
             limit_from: binder.bind(rule.limit_from())?,
             flag_by: binder.bind(by(rule.switch.as_ref()))?,
@@ -73,6 +101,12 @@ impl Bindings {
             fair_by: binder.bind(queue::fair_by(extensions).map(String::as_bytes))?,
             estimate: binder.price(Price::of(extensions, Kind::Estimate))?,
             cost: binder.price(Price::of(extensions, Kind::Cost))?,
+        };
+        Ok(Bound {
+            status,
+            only_if,
+            except_if,
+            rest,
         })
     }
 }
@@ -106,15 +140,7 @@ impl Binder<'_> {
         self.bind_all(price.into_iter().flat_map(Price::names).map(str::as_bytes))
     }
 
-    fn refs(&mut self, list: &[Alternative]) -> Result<ClauseRefs, RuleError> {
-        let mut all = Vec::with_capacity(list.len());
-        for alternative in list {
-            let names = alternative
-                .clauses
-                .iter()
-                .map(|clause| clause.key.as_slice());
-            all.push(self.bind_all(names)?);
-        }
-        Ok(all.into())
+    fn condition(&mut self, list: &[Alternative]) -> Result<Condition, RuleError> {
+        Condition::new(list, |name| self.bind(Some(name)))
     }
 }

@@ -5,10 +5,16 @@
 //! read, so the order of evaluation does not matter.
 
 use std::fmt;
+use std::hint::cold_path;
+
+use smallvec::SmallVec;
 
 use crate::attributes::glob::Glob;
 use crate::attributes::networks::Networks;
 use crate::attributes::value::{AttributeRef, Found, Values};
+use crate::bindings::Operand;
+use crate::error::RuleError;
+use crate::internal::normal_form::Kind;
 
 /// A set of clauses that must all hold.
 // spec: pol-7
@@ -37,7 +43,7 @@ pub enum Test {
 }
 
 impl Test {
-    #[inline]
+    #[inline(never)]
     fn passes(&self, value: &[u8]) -> bool {
         match self {
             Test::Like(patterns) => patterns.iter().any(|pattern| pattern.matches(value)),
@@ -45,9 +51,6 @@ impl Test {
         }
     }
 }
-
-/// One reference per clause, grouped by alternative.
-pub(crate) type ClauseRefs = Box<[Box<[AttributeRef]>]>;
 
 /// The result of a condition; `None` if it depends on an attribute that could not be read.
 type Answer = Option<bool>;
@@ -61,54 +64,129 @@ pub(crate) enum Forms {
     Any,
 }
 
-/// Whether any alternative holds; false for an empty list. `refs` has each clause's attribute.
-// spec: pol-7, pol-9
-pub(crate) fn any_holds(
-    alternatives: &[Alternative],
-    refs: &ClauseRefs,
-    values: &impl Values,
-    forms: Forms,
-) -> Answer {
-    let mut answer = Some(false);
-    for (alternative, refs) in alternatives.iter().zip(refs) {
-        match alternative.holds(refs, values, forms) {
-            Some(true) => return Some(true),
-            Some(false) => {}
-            None => answer = None,
-        }
-    }
-    answer
+/// A list of alternatives, compiled into one array of their clauses.
+#[derive(Debug, Default)]
+pub(crate) struct Condition(Box<[BoundClause]>);
+
+/// A clause whose attribute is resolved.
+#[derive(Debug)]
+pub(crate) struct BoundClause {
+    pub(crate) operand: Operand,
+    matcher: Matcher,
+    has_normal_form: bool,
+    /// Whether it is the last clause of its alternative.
+    is_last: bool,
 }
 
-impl Alternative {
-    fn holds(&self, refs: &[AttributeRef], values: &impl Values, forms: Forms) -> Answer {
-        let mut answer = Some(true);
-        for (clause, at) in self.clauses.iter().zip(refs) {
-            match clause.holds(*at, values, forms) {
-                Some(false) => return Some(false),
-                Some(true) => {}
-                None => answer = None,
+/// A [`Test`]. Most tests are one short text, which is stored inline to save a cache miss.
+#[derive(Debug)]
+enum Matcher {
+    Exact(SmallVec<[u8; 16]>),
+    Prefix(SmallVec<[u8; 16]>),
+    Other(Box<Test>),
+}
+
+impl Matcher {
+    fn of(test: &Test) -> Matcher {
+        if let Test::Like(patterns) = test {
+            if let [pattern] = &**patterns {
+                match pattern.leading_text() {
+                    Some(text) if pattern.is_literal() => return Matcher::Exact(text.into()),
+                    Some(text) if pattern.is_prefix() => return Matcher::Prefix(text.into()),
+                    _ => {}
+                }
             }
         }
-        answer
+        Matcher::Other(Box::new(test.clone()))
+    }
+
+    #[inline(always)]
+    fn passes(&self, value: &[u8]) -> bool {
+        match self {
+            Matcher::Exact(text) => *value == **text,
+            Matcher::Prefix(text) => value.starts_with(text),
+            Matcher::Other(test) => test.passes(value),
+        }
     }
 }
 
-impl Clause {
-    pub(crate) fn holds(&self, at: AttributeRef, values: &impl Values, forms: Forms) -> Answer {
-        let value = match values.value(&self.key, at) {
+impl Condition {
+    /// Compiles a list. `bind` resolves the name of an attribute.
+    pub(crate) fn new(
+        alternatives: &[Alternative],
+        mut bind: impl FnMut(&[u8]) -> Result<AttributeRef, RuleError>,
+    ) -> Result<Condition, RuleError> {
+        let mut all = Vec::new();
+        for Alternative { clauses } in alternatives {
+            for (position, clause) in clauses.iter().enumerate() {
+                all.push(BoundClause {
+                    operand: Operand::new(&clause.key, bind(&clause.key)?),
+                    matcher: Matcher::of(&clause.test),
+                    has_normal_form: Kind::of(&clause.key).is_some(),
+                    is_last: position + 1 == clauses.len(),
+                });
+            }
+        }
+        Ok(Condition(all.into()))
+    }
+
+    #[inline(always)]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The clauses of each alternative, in the order in which they were written.
+    pub(crate) fn alternatives(&self) -> impl Iterator<Item = &[BoundClause]> {
+        self.0.split_inclusive(|clause| clause.is_last)
+    }
+
+    /// Whether any alternative holds; false for an empty list.
+    // spec: pol-7, pol-9
+    #[inline(never)]
+    pub(crate) fn holds(&self, values: &(impl Values + ?Sized), forms: Forms) -> Answer {
+        let mut any = Some(false);
+        let mut all = Some(true);
+        for clause in &self.0 {
+            // Once an alternative has failed, its other attributes stay unread.
+            if all != Some(false) {
+                match clause.holds(values, forms) {
+                    Some(true) => {}
+                    other => all = other,
+                }
+            }
+            if clause.is_last {
+                match all {
+                    Some(true) => return Some(true),
+                    Some(false) => {}
+                    None => any = None,
+                }
+                all = Some(true);
+            }
+        }
+        any
+    }
+}
+
+impl BoundClause {
+    #[inline(always)]
+    pub(crate) fn holds(&self, values: &(impl Values + ?Sized), forms: Forms) -> Answer {
+        let Operand { at, name } = &self.operand;
+        let value = match values.value(name, *at) {
             Found::Value(value) => value,
             Found::Absent => b"",
-            Found::Failed => return None,
+            Found::Failed => {
+                cold_path();
+                return None;
+            }
         };
-        if self.test.passes(value) {
+        if self.matcher.passes(value) {
             return Some(true);
         }
-        let normal = match forms {
-            Forms::Given => None,
-            Forms::Any => values.normal_form(&self.key, at),
-        };
-        Some(normal.is_some_and(|normal| self.test.passes(normal)))
+        if forms == Forms::Given || !self.has_normal_form {
+            return Some(false);
+        }
+        let normal = values.normal_form(name, *at);
+        Some(normal.is_some_and(|normal| self.matcher.passes(normal)))
     }
 }
 

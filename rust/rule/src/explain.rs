@@ -6,9 +6,9 @@
 use std::fmt;
 
 use crate::attributes::{AttributeRef, Found};
-use crate::bindings::STATUS;
+use crate::bindings::{Operand, STATUS};
 use crate::canonical::Sorted;
-use crate::condition::{Alternative, Clause, ClauseRefs, Forms};
+use crate::condition::{Alternative, Condition, Forms};
 use crate::index::Index;
 use crate::precedence::covers;
 use crate::request::{Dropped, Values};
@@ -231,10 +231,10 @@ fn keys_of(rule: &Rule) -> impl Iterator<Item = &[u8]> {
 impl RuleTable {
     /// Describes why a rule does not apply to a request with these attributes.
     pub fn why_dropped(&self, index: RuleIdx, why: Dropped, values: &impl Values) -> String {
-        let Some(rule) = self.rule(index) else {
+        let (Some(rule), Some(step)) = (self.rule(index), self.step(index)) else {
             return "there is no such rule".to_owned();
         };
-        let bindings = self.compiled(index).and_then(|rule| rule.bindings.as_ref());
+        let bindings = step.bindings.as_ref();
         match why {
             Dropped::Flag => {
                 let Some(switch) = &rule.switch else {
@@ -246,13 +246,11 @@ impl RuleTable {
                 format!("{word}: the flag {flag} is {is} for this request")
             }
             Dropped::OnlyIf => {
-                let misses =
-                    bindings.map(|refs| failed_clauses(&rule.only_if, &refs.only_if, values));
-                format!("only_if does not hold: {}", misses.unwrap_or_default())
+                let misses = failed_clauses(&rule.only_if, &step.only_if, values);
+                format!("only_if does not hold: {misses}")
             }
             Dropped::ExceptIf => {
-                let first_holding = bindings
-                    .and_then(|refs| first_holding(&rule.except_if, &refs.except_if, values));
+                let first_holding = first_holding(&rule.except_if, &step.except_if, values);
                 format!("except_if holds: {}", first_holding.unwrap_or_default())
             }
             Dropped::Absent | Dropped::Value => bindings
@@ -266,7 +264,7 @@ impl RuleTable {
                 "the response is known, and the rule was charged before it".to_owned()
             }
             Dropped::Status => {
-                let status = bindings.map(|refs| values.value(STATUS.as_bytes(), refs.status));
+                let status = bindings.map(|_| values.value(STATUS.as_bytes(), step.status));
                 let status = status.and_then(Found::value).unwrap_or_default();
                 format!("it is not charged for the status {}", shown(status))
             }
@@ -304,12 +302,16 @@ fn failed_key(rule: &Rule, refs: &[AttributeRef], values: &impl Values) -> Optio
 }
 
 /// Describes the first failing clause of each alternative, with the attribute's value.
-fn failed_clauses(alternatives: &[Alternative], refs: &ClauseRefs, values: &impl Values) -> String {
+fn failed_clauses(
+    alternatives: &[Alternative],
+    condition: &Condition,
+    values: &impl Values,
+) -> String {
     let mut failed = Vec::new();
-    for (alternative, refs) in alternatives.iter().zip(refs) {
-        for (clause, at) in alternative.clauses.iter().zip(refs) {
-            if clause.holds(*at, values, Forms::Any) != Some(true) {
-                failed.push(format!("{clause} ({})", value_text(clause, *at, values)));
+    for (alternative, all) in alternatives.iter().zip(condition.alternatives()) {
+        for (clause, bound) in alternative.clauses.iter().zip(all) {
+            if bound.holds(values, Forms::Any) != Some(true) {
+                failed.push(format!("{clause} ({})", value_text(&bound.operand, values)));
                 break;
             }
         }
@@ -320,20 +322,20 @@ fn failed_clauses(alternatives: &[Alternative], refs: &ClauseRefs, values: &impl
 /// The first alternative that holds.
 fn first_holding(
     alternatives: &[Alternative],
-    refs: &ClauseRefs,
+    condition: &Condition,
     values: &impl Values,
 ) -> Option<String> {
-    let mut all = alternatives.iter().zip(refs);
-    let (alternative, _) = all.find(|(alternative, refs)| {
-        let mut clauses = alternative.clauses.iter().zip(refs.iter());
-        clauses.all(|(clause, at)| clause.holds(*at, values, Forms::Given) == Some(true))
+    let mut all = alternatives.iter().zip(condition.alternatives());
+    let (alternative, _) = all.find(|(_, clauses)| {
+        let mut clauses = clauses.iter();
+        clauses.all(|clause| clause.holds(values, Forms::Given) == Some(true))
     })?;
     Some(alternative.to_string())
 }
 
-fn value_text(clause: &Clause, at: AttributeRef, values: &impl Values) -> String {
-    let key = shown(&clause.key);
-    match values.value(&clause.key, at) {
+fn value_text(operand: &Operand, values: &impl Values) -> String {
+    let key = shown(&operand.name);
+    match operand.read(values) {
         Found::Value(value) => format!("{key} is \"{}\"", shown(value)),
         Found::Absent => format!("{key} is absent"),
         Found::Failed => format!("{key} could not be read"),

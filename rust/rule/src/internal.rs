@@ -14,6 +14,7 @@ pub mod on_off;
 pub mod overrides;
 pub mod own_limits;
 pub mod price;
+pub mod program;
 pub mod queue;
 pub mod receiver;
 pub mod secret;

@@ -171,7 +171,12 @@ impl KeyHasher {
 
     /// The state before the first of `count` values.
     #[inline(always)]
-    fn start(&self, identity: &CounterIdentity, generation: u32, count: usize) -> SipHasher24 {
+    pub(crate) fn start(
+        &self,
+        identity: &CounterIdentity,
+        generation: u32,
+        count: usize,
+    ) -> SipHasher24 {
         let [k0, k1] = halves(self.secret).map(u64::from_le_bytes);
         let mut hasher = SipHasher24::new_with_keys(k0, k1);
         // Whole words at known offsets compile to bare rounds, without the hasher's buffering.

@@ -1,11 +1,7 @@
-//! Evaluates rules against a request: which apply, with what key and limit, and why others do not.
+//! The inputs and results of evaluating rules against a request, and the released functions for it.
 //!
-//! Every adapter follows this order: phase (before or after the response), flag, conditions and
-//! key, then `replaces`, then `last`. Each flag is read once per request. A rule that needs an
-//! unreadable attribute is skipped as [`Dropped::Unreadable`]. Nothing here locks or counts hits,
-//! and only [`Aside`] can allocate.
-
-mod evaluation;
+//! `evaluate` has the evaluation itself. Nothing here locks or counts hits, and only [`Aside`] can
+//! allocate.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -14,16 +10,16 @@ use arrayvec::ArrayVec;
 use smallvec::SmallVec;
 
 use crate::attributes::{AttributeRef, Found};
-use crate::control::{Flag, Share};
-use crate::internal::{lists, normal_form};
+use crate::control::Share;
+use crate::evaluate::Environment;
+use crate::internal::lists;
 use crate::key::{Key, KeyHasher};
 use crate::limits::{MAX_DESCRIPTOR_ENTRIES, MAX_FLAGS, MAX_MATCHED_RULES, MAX_STANDING};
 use crate::request_index::Scan;
 use crate::table::{RuleIdx, RuleTable};
-use evaluation::{read_key, Evaluation, Terms};
 
 pub use crate::attributes::value::Values;
-pub use crate::compiled::FlagIdx;
+pub use crate::step::FlagIdx;
 
 /// A descriptor's entries, viewed as attributes. The first of any duplicate keys wins.
 #[derive(Clone, Copy, Debug)]
@@ -48,16 +44,40 @@ impl Values for Entries<'_> {
 
 /// Strips the query and fragment from a path, for adapters whose paths include them.
 // spec: pol-10
+#[inline]
 pub fn without_query(path: &[u8]) -> &[u8] {
     let end = path.iter().position(|byte| matches!(byte, b'?' | b'#'));
     end.map_or(path, |end| &path[..end])
 }
 
-/// A per-request cache of flag values, so that all rules see the same value of each flag.
+/// The flags that a request has read, so that all its rules see the same value of each.
 // spec: pol-12
+#[derive(Debug, Default)]
+pub struct KnownFlags(ArrayVec<(FlagIdx, Option<Share>), MAX_FLAGS>);
+
+impl KnownFlags {
+    /// What a flag is set to. Only the first call for each flag calls `ask`.
+    pub fn get(&mut self, index: FlagIdx, ask: impl FnOnce() -> Option<Share>) -> Option<Share> {
+        if let Some((_, set)) = self.0.iter().find(|(at, _)| *at == index) {
+            return *set;
+        }
+        let set = ask();
+        // Cannot fail: a configuration has at most `MAX_FLAGS` flags.
+        let _ = self.0.try_push((index, set));
+        set
+    }
+
+    /// Forgets the flags, for the next request.
+    #[inline]
+    pub fn clear(&mut self) {
+        self.0.clear();
+    }
+}
+
+/// A per-request cache of flag values, so that all rules see the same value of each flag.
 pub struct FlagStates<'f> {
     ask: &'f dyn Fn(FlagIdx) -> Option<Share>,
-    known: RefCell<ArrayVec<(FlagIdx, Option<Share>), MAX_FLAGS>>,
+    known: RefCell<KnownFlags>,
 }
 
 impl<'f> FlagStates<'f> {
@@ -67,22 +87,8 @@ impl<'f> FlagStates<'f> {
     pub fn new(ask: &'f dyn Fn(FlagIdx) -> Option<Share>) -> Self {
         FlagStates {
             ask,
-            known: RefCell::new(ArrayVec::new()),
+            known: RefCell::default(),
         }
-    }
-
-    fn share(&self, index: FlagIdx, flag: &Flag) -> Share {
-        let mut known = self.known.borrow_mut();
-        let set = match known.iter().find(|(at, _)| *at == index) {
-            Some((_, set)) => *set,
-            None => {
-                let set = (self.ask)(index);
-                // Cannot fail: a configuration has at most `MAX_FLAGS` flags.
-                let _ = known.try_push((index, set));
-                set
-            }
-        };
-        set.unwrap_or(flag.default)
     }
 }
 
@@ -101,6 +107,21 @@ pub struct Context<'c> {
     pub era: &'c dyn Fn(RuleIdx) -> u32,
     /// The request's flag values.
     pub flags: &'c FlagStates<'c>,
+}
+
+impl Environment for &Context<'_> {
+    fn hasher(&self) -> &KeyHasher {
+        self.hasher
+    }
+
+    fn generation(&self, rule: RuleIdx) -> u32 {
+        (self.era)(rule)
+    }
+
+    fn flag(&mut self, flag: FlagIdx) -> Option<Share> {
+        let FlagStates { ask, known } = self.flags;
+        known.borrow_mut().get(flag, || ask(flag))
+    }
 }
 
 impl fmt::Debug for Context<'_> {
@@ -200,6 +221,16 @@ impl Aside {
         }
     }
 
+    /// Forgets the rules, for the next request.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn clear(&mut self) {
+        self.replacing.clear();
+        self.lasts.clear();
+        self.awaited.clear();
+    }
+
     /// Whether one of its rules displaces `other`, given that it names or precedes that.
     fn holds_against(&self, table: &RuleTable, own: RuleIdx, other: RuleIdx) -> bool {
         if !self.awaited.contains(&own) {
@@ -230,7 +261,7 @@ impl RuleTable {
     #[doc(hidden)]
     #[inline]
     pub fn has_only_requests(&self) -> bool {
-        self.requests.has_all_rules
+        self.programs.has_only_requests
     }
 
     /// Overwrites `out` with the first [`MAX_MATCHED_RULES`] rules with `match: request` that apply
@@ -269,81 +300,13 @@ impl RuleTable {
         &self,
         domain: &[u8],
         values: &impl Values,
-        context: &Context<'_>,
+        mut context: &Context<'_>,
         aside: &mut Aside,
         scan: Scan,
-        mut visit: impl FnMut(RuleIdx, Result<Applies, Dropped>),
+        visit: impl FnMut(RuleIdx, Result<Applies, Dropped>),
     ) {
-        let Some(rules) = self.requests.domain(domain) else {
-            return;
-        };
-        // A rule can replace an earlier one, so these are found first.
-        if self.any_aside() {
-            rules.for_each(scan, values, |index| {
-                self.note_if_displacing(index, values, context, aside);
-            });
-        }
-        let aside = self.any_aside().then_some(&*aside);
-        let mut status = None;
-        rules.for_each(scan, values, |index| {
-            visit(
-                index,
-                self.evaluate(index, values, context, aside, &mut status),
-            );
-        });
-    }
-
-    /// Notes a rule whose `replaces` and `last` take effect for this request. They do if the rule
-    /// applies, and also if it might apply but for a lookup that has not loaded yet.
-    // spec: lkp-6
-    #[inline]
-    fn note_if_displacing(
-        &self,
-        index: RuleIdx,
-        values: &impl Values,
-        context: &Context<'_>,
-        aside: &mut Aside,
-    ) {
-        if normal_form::displaces(self, index, values) && self.check(index, values, context).is_ok()
-        {
-            aside.note(self, index);
-        } else if lists::is_awaited_by(self, index)
-            && matches!(self.check(index, values, context), Err(Dropped::Unreadable))
-        {
-            aside.note_awaited(self, index);
-        }
-    }
-
-    /// Checks a rule on its own, without computing its key.
-    #[inline(never)]
-    fn check(
-        &self,
-        index: RuleIdx,
-        values: &impl Values,
-        context: &Context<'_>,
-    ) -> Result<Terms, Dropped> {
-        let evaluation = Evaluation::new(self, index, values, context)?;
-        evaluation.check(evaluation.status(), &mut KeyEntries::new())
-    }
-
-    /// As [`RuleTable::ask`], but a rule in `aside` can displace this one. `status` keeps that
-    /// attribute for the request's next rule.
-    #[inline(always)]
-    fn evaluate<'a>(
-        &'a self,
-        index: RuleIdx,
-        values: &'a impl Values,
-        context: &'a Context<'_>,
-        aside: Option<&Aside>,
-        status: &mut Option<Found<'a>>,
-    ) -> Result<Applies, Dropped> {
-        let evaluation = Evaluation::new(self, index, values, context)?;
-        let status = *status.get_or_insert_with(|| evaluation.status());
-        let mut entries = KeyEntries::new();
-        let terms = evaluation.check(status, &mut entries)?;
-        match aside.and_then(|aside| self.stands_aside(aside, index)) {
-            Some(why) => Err(why),
-            None => evaluation.apply(terms, &entries),
+        if let Some(program) = self.program(domain) {
+            self.evaluate_all(program, scan, values, &mut context, aside, visit);
         }
     }
 
@@ -356,9 +319,9 @@ impl RuleTable {
         &self,
         index: RuleIdx,
         values: &impl Values,
-        context: &Context<'_>,
+        mut context: &Context<'_>,
     ) -> Result<Applies, Dropped> {
-        self.evaluate(index, values, context, None, &mut None)
+        self.evaluate(index, values, &mut context)
     }
 
     /// Evaluates the flag, conditions and key of a rule that matched this descriptor. Ignores other
@@ -372,37 +335,9 @@ impl RuleTable {
         &self,
         index: RuleIdx,
         entries: Entries<'_>,
-        context: &Context<'_>,
+        mut context: &Context<'_>,
     ) -> Result<Applies, Dropped> {
-        let limit = if self.is_plain(index) {
-            None
-        } else {
-            self.check_entries(index, entries, context)?
-        };
-        let era = (context.era)(index);
-        let key = self.key(context.hasher, index, entries.entries, era);
-        Ok(Applies {
-            rule: index,
-            key: key.ok_or(Dropped::Unreadable)?,
-            limit,
-            counted: Counted::Now,
-        })
-    }
-
-    #[cold]
-    fn check_entries(
-        &self,
-        index: RuleIdx,
-        values: Entries<'_>,
-        context: &Context<'_>,
-    ) -> Result<Option<u32>, Dropped> {
-        let evaluation = Evaluation::new(self, index, &values, context)?;
-        evaluation.check_flag(|| {
-            self.legacy_key(context.hasher, index, values.entries, 0)
-                .ok_or(Dropped::Unreadable)
-        })?;
-        evaluation.check_conditions()?;
-        evaluation.tier()
+        self.evaluate_entries(index, entries, &mut context)
     }
 
     /// The entries that form a `match: request` rule's key, or `None` if the request does not
@@ -412,9 +347,8 @@ impl RuleTable {
         index: RuleIdx,
         values: &'v impl Values,
     ) -> Option<KeyEntries<'v>> {
-        let bindings = self.compiled(index)?.bindings.as_ref()?;
         let mut entries = KeyEntries::new();
-        read_key(self.rule(index)?, bindings, values, &mut entries).ok()?;
+        self.read_key(index, values, &mut entries).ok()?;
         Some(entries)
     }
 

@@ -9,14 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::attributes::value::Values;
 use crate::attributes::{AttributeRef, Found, Glob};
-use crate::bindings::Bindings;
-use crate::compiled::CompiledRules;
 use crate::condition::Test;
 use crate::index::Shape;
 use crate::internal::normal_form;
 use crate::limits::MAX_REQUEST_RULES;
 use crate::matches::{merge, RuleIdx};
-use crate::rule::{Matching, Mode, Rule};
+use crate::rule::Rule;
+use crate::step::Step;
 
 /// Which rules [`crate::RuleTable::for_each_request_rule`] reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,58 +25,6 @@ pub enum Scan {
     Indexed,
     /// Reports every rule of the domain. For explanations.
     All,
-}
-
-/// The enabled `match: request` rules, by domain.
-#[derive(Debug)]
-pub(crate) struct RequestIndex {
-    domains: BTreeMap<Box<[u8]>, DomainIndex>,
-    /// Whether the configuration has no other kind of rule.
-    pub(crate) has_all_rules: bool,
-}
-
-impl RequestIndex {
-    // spec: pol-2
-    pub(crate) fn new(rules: &[Rule], compiled: &CompiledRules) -> Self {
-        let mut domains = BTreeMap::<&str, Vec<_>>::new();
-        for ((rule, compiled), index) in rules.iter().zip(&compiled.rules).zip(0..=RuleIdx::MAX) {
-            if rule.matching == Matching::Request && rule.mode != Mode::Disabled {
-                let required = match &compiled.bindings {
-                    Some(bindings) => requirements(rule, bindings),
-                    None => Vec::new(),
-                };
-                domains
-                    .entry(&rule.domain)
-                    .or_default()
-                    .push((index, required));
-            }
-        }
-        let domains = domains
-            .iter()
-            .map(|(name, rules)| (name.as_bytes().into(), DomainIndex::new(rules)))
-            .collect();
-        Self {
-            domains,
-            has_all_rules: rules.iter().all(|rule| rule.matching == Matching::Request),
-        }
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.domains.is_empty()
-    }
-
-    pub(crate) fn domain(&self, name: &[u8]) -> Option<&DomainIndex> {
-        self.domains.get(name)
-    }
-
-    /// An upper bound on the rules that apply to one set of attributes.
-    pub(crate) fn max_matches(&self) -> usize {
-        self.domains
-            .values()
-            .map(DomainIndex::max_matches)
-            .max()
-            .unwrap_or(0)
-    }
 }
 
 /// The rules of one domain. Each is in `unindexed` or in exactly one lookup.
@@ -90,7 +37,12 @@ pub(crate) struct DomainIndex {
 
 impl DomainIndex {
     /// Indexes each rule by the requirement that it shares with the fewest other rules.
-    fn new(rules: &[(RuleIdx, Vec<Requirement<'_>>)]) -> Self {
+    // spec: pol-2
+    pub(crate) fn new(indices: &[RuleIdx], all: &[Rule], steps: &[Step]) -> Self {
+        let rules = &Vec::from_iter(indices.iter().map(|&index| {
+            let at = usize::from(index);
+            (index, requirements(&all[at], &steps[at]))
+        }));
         let mut uses = BTreeMap::<&Requirement<'_>, usize>::new();
         for requirement in rules.iter().flat_map(|(_, required)| required) {
             *uses.entry(requirement).or_default() += 1;
@@ -116,24 +68,32 @@ impl DomainIndex {
             }
         }
         Self {
-            rules: rules.iter().map(|(rule, _)| *rule).collect(),
+            rules: indices.to_vec(),
             unindexed,
             lookups: lookups.into_values().collect(),
         }
     }
 
-    fn max_matches(&self) -> usize {
+    /// An upper bound on the rules that apply to one set of attributes.
+    pub(crate) fn max_matches(&self) -> usize {
         self.unindexed.len() + self.lookups.iter().map(Lookup::max_matches).sum::<usize>()
     }
 
+    /// Whether every rule is a candidate for every request.
+    #[inline(always)]
+    pub(crate) fn is_scanned(&self, scan: Scan) -> bool {
+        scan == Scan::All || self.rules.len() <= MAX_REQUEST_RULES
+    }
+
     /// Visits the candidates for a request in configuration order.
+    #[inline(never)]
     pub(crate) fn for_each(
         &self,
         scan: Scan,
-        values: &impl Values,
-        mut visit: impl FnMut(RuleIdx),
+        values: &(impl Values + ?Sized),
+        visit: &mut dyn FnMut(RuleIdx),
     ) {
-        if scan == Scan::All || self.rules.len() <= MAX_REQUEST_RULES {
+        if self.is_scanned(scan) {
             for &rule in &self.rules {
                 visit(rule);
             }
@@ -153,7 +113,10 @@ impl DomainIndex {
     }
 
     /// The sorted lists of the rules that can apply to a request.
-    fn candidates<'a>(&'a self, values: &'a impl Values) -> impl Iterator<Item = &'a [RuleIdx]> {
+    fn candidates<'a>(
+        &'a self,
+        values: &'a (impl Values + ?Sized),
+    ) -> impl Iterator<Item = &'a [RuleIdx]> {
         self.lookups
             .iter()
             .flat_map(|lookup| lookup.candidates(values))
@@ -173,7 +136,7 @@ struct Lookup {
 
 impl Lookup {
     /// The rules for the attribute's value, and for its normal form.
-    fn candidates(&self, values: &impl Values) -> [&[RuleIdx]; 2] {
+    fn candidates(&self, values: &(impl Values + ?Sized)) -> [&[RuleIdx]; 2] {
         match values.value(&self.name, self.attribute) {
             Found::Value(value) => {
                 let normal = values.normal_form(&self.name, self.attribute);
@@ -212,9 +175,10 @@ struct Requirement<'r> {
     name: &'r [u8],
 }
 
-fn requirements<'r>(rule: &'r Rule, bindings: &Bindings) -> Vec<Requirement<'r>> {
+fn requirements<'r>(rule: &'r Rule, step: &Step) -> Vec<Requirement<'r>> {
     let mut found = Vec::new();
-    for (entry, attribute) in rule.descriptors.iter().zip(&bindings.keys) {
+    let keys = step.bindings.iter().flat_map(|bindings| &bindings.keys);
+    for (entry, attribute) in rule.descriptors.iter().zip(keys) {
         let (shape, value) = Shape::of(&entry.value);
         if shape != Shape::Any && entry.fallback.is_none() {
             found.push(Requirement {
@@ -225,11 +189,12 @@ fn requirements<'r>(rule: &'r Rule, bindings: &Bindings) -> Vec<Requirement<'r>>
             });
         }
     }
-    if let ([alternative], [attributes]) = (&*rule.only_if, &*bindings.only_if) {
-        for (clause, attribute) in alternative.clauses.iter().zip(attributes) {
+    if let [alternative] = &*rule.only_if {
+        let all = step.only_if.alternatives().flatten();
+        for (clause, bound) in alternative.clauses.iter().zip(all) {
             if let Some((shape, values)) = literals(&clause.test) {
                 found.push(Requirement {
-                    attribute: *attribute,
+                    attribute: bound.operand.at,
                     shape,
                     values,
                     name: &clause.key,

@@ -2,13 +2,12 @@
 //!
 //! It is built when a configuration is loaded. Adapters use it to find the rules that match a
 //! descriptor and to compute their counter keys. Flags, conditions and `match: request` rules are
-//! evaluated in `request`.
+//! evaluated in `evaluate`.
 
 use crate::attributes::value::Values;
 use crate::attributes::{Attributes, BoundAttributes, SourceNames};
 use crate::bindings::UNBOUND;
 use crate::canonical::Sorted;
-use crate::compiled::{CompiledRule, CompiledRules};
 use crate::conflicts::check_conflicts;
 use crate::control::Flag;
 use crate::error::RuleError;
@@ -25,9 +24,10 @@ use crate::log_line::LogValues;
 use crate::matches::{merge, MatchReport, Matches};
 use crate::meter::{Holds, Meter};
 use crate::precedence::{covers, Replacing};
+use crate::program::Programs;
 use crate::reference::{self, Forest};
-use crate::request_index::RequestIndex;
 use crate::rule::{Matching, Mode, Rule, ValuePattern};
+use crate::step::{Step, Steps};
 
 pub use crate::matches::RuleIdx;
 
@@ -39,7 +39,7 @@ pub struct RuleTable {
     identities: Vec<CounterIdentity>,
     /// The identities hashed into keys. Equal to `identities`, except for token buckets after
     /// [`RuleTable::with_replayed_buckets`].
-    key_identities: Vec<CounterIdentity>,
+    pub(crate) key_identities: Vec<CounterIdentity>,
     digests: Vec<LimitDigest>,
     /// All rules, sorted by domain and name.
     names: Vec<RuleIdx>,
@@ -49,9 +49,8 @@ pub struct RuleTable {
     paths: Index,
     /// Rules that match as in the reference service, `envoyproxy/ratelimit`.
     forest: Option<Forest>,
-    /// Rules with `match: request`.
-    pub(crate) requests: RequestIndex,
-    compiled: CompiledRules,
+    pub(crate) programs: Programs,
+    steps: Steps,
     replacing: Replacing,
     any_unlimited: bool,
     any_exact: bool,
@@ -100,7 +99,7 @@ impl RuleTable {
             .iter()
             .map(|r| attributes.extensions(r).clone())
             .collect();
-        let compiled = CompiledRules::of(&rules, &extensions, bound, sources)?;
+        let steps = Steps::of(&rules, &extensions, bound, sources)?;
         let digests = digests_of(&rules, attributes);
         let mut names: Vec<RuleIdx> = (0..=RuleIdx::MAX).take(rules.len()).collect();
         names.sort_by_key(|index| full_name(&rules, *index));
@@ -115,8 +114,8 @@ impl RuleTable {
             digests,
             groups,
             paths,
-            requests: RequestIndex::new(&rules, &compiled),
-            compiled,
+            programs: Programs::new(&rules, &steps),
+            steps,
             any_exact: rules.iter().zip(&extensions).any(|(r, e)| e.asks_owner(r)),
             replacing: Replacing::of(&rules, &extensions),
             forest: Forest::new(&rules, &extensions),
@@ -278,10 +277,7 @@ impl RuleTable {
     pub fn value_hasher(&self, index: RuleIdx) -> Option<ValueHasher> {
         let rule = self.rule(index)?;
         let counts_each = matches!(&*rule.descriptors, [only] if only.value == ValuePattern::Any)
-            && self
-                .compiled(index)
-                .is_none_or(|compiled| compiled.shared == 0)
-            && self.extensions(index).reference.is_none();
+            && self.step(index)?.hashes_values;
         let alone = rule.matching != Matching::Request && rule.replaces.is_empty() && !rule.last;
         let identity = *self.key_identities.get(usize::from(index))?;
         if counts_each && alone && self.is_plain(index) {
@@ -301,7 +297,7 @@ impl RuleTable {
         era: u32,
     ) -> Option<Key> {
         let identity = identities.get(usize::from(rule))?;
-        let shared = self.compiled(rule).map_or(0, |compiled| compiled.shared);
+        let shared = self.step(rule).map_or(0, |step| step.shared);
         if self.forest.is_some() && self.extensions(rule).reference.is_some() {
             let key =
                 reference::counter_key(self.rule(rule)?, identity, entries, |identity, entries| {
@@ -341,59 +337,52 @@ impl RuleTable {
     /// Whether any enabled rule has `match: request`. If not, [`RuleTable::gather`] can be skipped.
     #[inline]
     pub fn any_requests(&self) -> bool {
-        !self.requests.is_empty()
+        self.programs.any_requests
     }
 
     /// A domain's enabled `match: request` rules, in configuration order.
     pub fn request_rules(&self, domain: &[u8]) -> &[RuleIdx] {
-        self.requests
-            .domain(domain)
-            .map_or(&[], |domain| &domain.rules)
+        self.program(domain)
+            .map_or(&[], |program| &program.requests.rules)
     }
 
     /// Whether any rule has `replaces` or `last`. If not, [`RuleTable::stands_aside`] can be
     /// skipped.
     #[inline]
     pub fn any_aside(&self) -> bool {
-        self.compiled.any_displaces
+        self.steps.any_displaces
     }
 
     #[inline]
     pub(crate) fn any_prices(&self) -> bool {
-        self.compiled.any_prices
-    }
-
-    #[inline]
-    pub(crate) fn any_deferred_limits(&self) -> bool {
-        self.compiled.any_deferred_limits
+        self.steps.any_prices
     }
 
     /// Whether a rule depends only on its descriptor: it has no flag, condition or tier, and is not
     /// an enabled `match: request` rule.
     #[inline]
     pub fn is_plain(&self, index: RuleIdx) -> bool {
-        self.compiled(index)
-            .is_none_or(|compiled| compiled.bindings.is_none())
+        self.step(index).is_none_or(|step| step.bindings.is_none())
     }
 
     /// The distinct flags that rules use.
     pub fn flags(&self) -> &[Flag] {
-        &self.compiled.flags
+        &self.steps.flags
     }
 
     /// The raw attributes that `match: request` rules need from the adapter, by slot.
     pub fn sources(&self) -> &SourceNames {
-        &self.compiled.sources
+        &self.steps.sources
     }
 
     /// The derived attributes.
     pub fn attributes(&self) -> &BoundAttributes {
-        &self.compiled.attributes
+        &self.steps.attributes
     }
 
     #[inline]
-    pub(crate) fn compiled(&self, index: RuleIdx) -> Option<&CompiledRule> {
-        self.compiled.rules.get(usize::from(index))
+    pub(crate) fn step(&self, index: RuleIdx) -> Option<&Step> {
+        self.steps.all.get(usize::from(index))
     }
 
     /// The attributes to log for a request that this rule denied, in the rule's order. Absent
@@ -402,9 +391,7 @@ impl RuleTable {
     pub fn log_values<'v>(&'v self, index: RuleIdx, values: &'v impl Values) -> LogValues<'v> {
         let mut shown = LogValues::new();
         let line = self.rule(index).and_then(|rule| rule.log.as_ref());
-        let bindings = self
-            .compiled(index)
-            .and_then(|compiled| compiled.bindings.as_ref());
+        let bindings = self.step(index).and_then(|step| step.bindings.as_ref());
         for (at, name) in line.iter().flat_map(|line| &line.fields).enumerate() {
             // Rules that match whole descriptors have no bindings, and look attributes up by name.
             let found = bindings.and_then(|bindings| bindings.log.get(at));
@@ -464,7 +451,7 @@ impl RuleTable {
     pub fn max_matches(&self) -> usize {
         // Only the first path rule applies.
         let has_paths = !self.paths.is_empty() || self.forest.is_some();
-        self.groups.max_matches() + usize::from(has_paths) + self.requests.max_matches()
+        self.groups.max_matches() + usize::from(has_paths) + self.programs.max_matches()
     }
 
     /// Overwrites `out` with the first [`MAX_MATCHED_RULES`] rules that match a descriptor and

@@ -3,7 +3,11 @@
 //!
 //! All tiers of a rule share its counters. Only the limit differs.
 
+use smallvec::SmallVec;
+
 use crate::attributes::glob::Glob;
+use crate::attributes::AttributeRef;
+use crate::bindings::Operand;
 use crate::control::Switch;
 use crate::rate::Rate;
 use crate::rule::Rule;
@@ -100,6 +104,49 @@ impl Tiers {
     /// Whether a value of `limit_from` names a tier, as it can if both read one attribute.
     pub(crate) fn is_tier_in_limit_from(&self, value: &[u8]) -> bool {
         self.limit_from() == Some(&self.by) && self.find(value).is_some()
+    }
+}
+
+/// The limits of a rule's tiers, in the form in which requests read them.
+#[derive(Debug)]
+pub(crate) struct BoundTiers {
+    pub(crate) by: Operand,
+    /// The limit of the rule itself.
+    pub(crate) default: u32,
+    limits: Box<[TierLimit]>,
+}
+
+#[derive(Debug)]
+struct TierLimit {
+    /// A short value is stored inline, which saves a cache miss.
+    value: SmallVec<[u8; 16]>,
+    limit: u32,
+}
+
+impl BoundTiers {
+    pub(crate) fn new(tiers: &Tiers, by: AttributeRef, default: u32) -> BoundTiers {
+        let limits = tiers.all().iter().map(|tier| TierLimit {
+            value: SmallVec::from_slice(&tier.value),
+            limit: tier.limit,
+        });
+        BoundTiers {
+            by: Operand::new(tiers.by(), by),
+            default,
+            limits: limits.collect(),
+        }
+    }
+
+    /// The limit of a value's tier, or else the rule's own.
+    #[inline(always)]
+    pub(crate) fn limit_for(&self, value: &[u8]) -> u32 {
+        // A rule has few tiers, and most differ in length, so a scan beats a binary search.
+        let tier = self.limits.iter().find(|tier| *tier.value == *value);
+        tier.map_or(self.default, |tier| tier.limit)
+    }
+
+    pub(crate) fn highest(&self) -> u32 {
+        let limits = self.limits.iter().map(|tier| tier.limit);
+        limits.fold(self.default, u32::max)
     }
 }
 

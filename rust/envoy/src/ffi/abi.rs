@@ -34,6 +34,10 @@ impl Buffer {
         }
     }
 
+    pub(super) fn len(self) -> usize {
+        self.length
+    }
+
     /// # Safety
     /// The bytes stay valid and unchanged for `'b`.
     pub(super) unsafe fn bytes<'b>(self) -> &'b [u8] {
@@ -82,6 +86,7 @@ callbacks! {
     optional {
         http_get_buffer_limit(Object) -> u64;
         http_set_buffer_limit(Object, u64);
+        http_add_header(Object, u32, Buffer, Buffer) -> bool;
         // Envoy 1.40 has added the last three, and deprecated the first.
         log(u32, Buffer);
         log_v2(u32, Buffer, Buffer, u32);

@@ -5,10 +5,12 @@
 //! Envoy 1.39 can destroy a stream while it answers or resumes it, so a hook does either last.
 
 use std::ffi::c_char;
+use std::hint::cold_path;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::ptr::{null, null_mut};
 
 use super::abi::{self, Buffer, Object};
+use super::headers::Room;
 use super::{HostFilter, HostStream};
 use crate::config::Route;
 use crate::members::Filter;
@@ -54,19 +56,22 @@ struct Bound {
     filter: *const Filter,
 }
 
+/// `room` is for a hook that reads the request's headers.
+#[inline(always)]
 unsafe fn on_stream<T>(
-    host: Object,
-    bound: *const Bound,
+    (host, bound): (Object, *const Bound),
+    room: Option<&mut Room>,
     hook: impl FnOnce(&Stream, &Filter, &mut HostStream<'_>) -> T,
 ) -> Option<T> {
     // SAFETY: it is an argument of the running hook.
     let bound = unsafe { bound.as_ref()? };
     // SAFETY: as above.
-    let mut host = unsafe { HostStream::new(host) };
+    let mut host = unsafe { HostStream::new(host, room) };
     // SAFETY: a filter outlives its streams.
     let filter = unsafe { &*bound.filter };
     let result = caught(|| hook(&bound.stream, filter, &mut host));
     if result.is_none() {
+        cold_path();
         caught(|| filter.report_panic());
     }
     result
@@ -153,13 +158,15 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_request_headers(
     host: Object,
     stream: *const Bound,
 ) -> u32 {
+    let mut room = Room::uninit();
     // SAFETY: as in the module's comment.
-    match unsafe { on_stream(host, stream, Stream::start) } {
+    match unsafe { on_stream((host, stream), Some(&mut room), Stream::start) } {
         Some(Step::Pass) | None => CONTINUE,
         Some(Step::Answered) => STOP,
         Some(Step::Reject(rejection)) => {
+            cold_path();
             // SAFETY: as in the module's comment.
-            unsafe { HostStream::new(host) }.reject(&rejection);
+            unsafe { HostStream::new(host, None) }.reject(&rejection);
             STOP
         }
         Some(Step::Wait) => STOP_ALL,
@@ -171,10 +178,11 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_scheduled(
     host: Object,
     stream: *const Bound,
 ) {
+    let mut room = Room::uninit();
     // SAFETY: as in the module's comment.
-    let step = unsafe { on_stream(host, stream, Stream::wake) };
+    let step = unsafe { on_stream((host, stream), Some(&mut room), Stream::wake) };
     // SAFETY: as above.
-    let host = unsafe { HostStream::new(host) };
+    let host = unsafe { HostStream::new(host, None) };
     match step {
         Some(Step::Pass) | None => host.resume(),
         Some(Step::Reject(rejection)) => host.reject(&rejection),
@@ -188,7 +196,7 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_response_headers(
     stream: *const Bound,
 ) -> u32 {
     // SAFETY: as in the module's comment.
-    unsafe { on_stream(host, stream, |stream, _, host| stream.respond(host)) };
+    unsafe { on_stream((host, stream), None, Stream::respond) };
     CONTINUE
 }
 
@@ -198,7 +206,11 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_response_trailers(
     stream: *const Bound,
 ) -> u32 {
     // SAFETY: as in the module's comment.
-    unsafe { on_stream(host, stream, |stream, _, host| stream.on_trailers(host)) };
+    unsafe {
+        on_stream((host, stream), None, |stream, _, host| {
+            stream.on_trailers(host)
+        })
+    };
     CONTINUE
 }
 
@@ -208,7 +220,11 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_stream_complete(
     stream: *const Bound,
 ) {
     // SAFETY: as in the module's comment.
-    unsafe { on_stream(host, stream, |stream, _, host| stream.complete(host)) };
+    unsafe {
+        on_stream((host, stream), None, |stream, _, host| {
+            stream.complete(host)
+        })
+    };
 }
 
 #[no_mangle]

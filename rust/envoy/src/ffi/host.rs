@@ -2,14 +2,14 @@
 
 use std::borrow::Cow;
 use std::marker::PhantomData;
-use std::mem::MaybeUninit;
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 
 use tracing::Level;
 
 use super::abi::{envoy, Buffer, Object};
-use crate::stream::Rejection;
+use super::headers::{Listing, Room};
+use crate::response::Rejection;
 
 macro_rules! call {
     ($name:ident($($argument:expr),* $(,)?)) => {{
@@ -19,21 +19,12 @@ macro_rules! call {
         unsafe { callback($($argument),*) }
     }};
 }
+pub(super) use call;
 
 const ATTRIBUTE_REQUEST_PROTOCOL: u32 = 10;
 const ATTRIBUTE_RESPONSE_SIZE: u32 = 21;
 const ATTRIBUTE_SOURCE_ADDRESS: u32 = 24;
 const ATTRIBUTE_UPSTREAM_LOCAL_ADDRESS: u32 = 51;
-
-/// As many as Envoy accepts by default, and those that it adds.
-const LISTED_HEADERS_MAX: usize = 112;
-
-#[derive(Clone, Copy)]
-pub(crate) enum Headers {
-    Request = 0,
-    Response = 2,
-    ResponseTrailers = 3,
-}
 
 #[derive(Clone, Copy)]
 pub(crate) enum Metadata {
@@ -83,70 +74,29 @@ pub(crate) fn on_exit(handler: extern "C" fn()) {
 }
 
 /// A request, for the duration of one hook. What it returns is valid until a setter is called.
-pub(crate) struct HostStream<'h>(Object, PhantomData<&'h ()>);
+pub(crate) struct HostStream<'h> {
+    pub(super) object: Object,
+    pub(super) request_headers: Listing<'h>,
+}
 
-impl HostStream<'_> {
+impl<'h> HostStream<'h> {
     /// # Safety
     /// `stream` is the argument of the running hook, and the result does not outlive that.
-    pub(super) unsafe fn new(stream: Object) -> Self {
-        HostStream(stream, PhantomData)
+    #[inline(always)]
+    pub(super) unsafe fn new(stream: Object, room: Option<&'h mut Room>) -> Self {
+        HostStream {
+            object: stream,
+            request_headers: Listing::new(room),
+        }
     }
 
-    fn get(&self, call: impl FnOnce(*mut Buffer) -> bool) -> Option<&[u8]> {
+    pub(super) fn get(&self, call: impl FnOnce(*mut Buffer) -> bool) -> Option<&[u8]> {
         let mut result = Buffer::of("");
         if !call(&mut result) {
             return None;
         }
         // SAFETY: the result borrows `self`, which every setter takes mutably.
         Some(unsafe { result.bytes() })
-    }
-
-    /// The first value of a header.
-    pub(crate) fn header(&self, of: Headers, name: &str) -> Option<&[u8]> {
-        let of = of as u32;
-        let name = Buffer::of(name);
-        self.get(|to| call!(http_get_header(self.0, of, name, to, 0, null_mut())))
-    }
-
-    /// The same for a request's header, with its name in lower case. It searches their list, since
-    /// Envoy would first build a hash table of them all for a name that it does not know.
-    #[inline(never)]
-    pub(crate) fn custom_header(&self, name: &str) -> Option<&[u8]> {
-        // Envoy lists `host` as `:authority`.
-        if name.starts_with(':') || name == "host" {
-            return self.header(Headers::Request, name);
-        }
-        let mut room = [MaybeUninit::uninit(); LISTED_HEADERS_MAX];
-        let Some(mut headers) = self.list_headers(&mut room) else {
-            return self.header(Headers::Request, name);
-        };
-        let [_, value] = headers.find(|[key, _]| *key == name.as_bytes())?;
-        Some(value)
-    }
-
-    /// Visits none if the request has more headers than Envoy accepts by default.
-    pub(crate) fn each_header(&self, visit: &mut dyn FnMut(&[u8], &[u8])) {
-        let mut room = [MaybeUninit::uninit(); LISTED_HEADERS_MAX];
-        for [name, value] in self.list_headers(&mut room).into_iter().flatten() {
-            visit(name, value);
-        }
-    }
-
-    /// The name and the value of each of the request's headers, if they fit into `room`.
-    #[inline]
-    fn list_headers<'s, 'r>(
-        &'s self,
-        room: &'r mut [MaybeUninit<[Buffer; 2]>],
-    ) -> Option<impl Iterator<Item = [&'s [u8]; 2]> + use<'s, 'r>> {
-        let of = Headers::Request as u32;
-        let listed = room.get_mut(..call!(http_get_headers_size(self.0, of)))?;
-        if !call!(http_get_headers(self.0, of, listed.as_mut_ptr().cast())) {
-            return None;
-        }
-        Some(listed.iter().map(|header| {
-            // SAFETY: Envoy has written as many as it counted. Their bytes last as in `get`.
-            unsafe { header.assume_init().map(|part| part.bytes()) }
-        }))
     }
 
     /// A string, number or boolean, as text.
@@ -186,13 +136,13 @@ impl HostStream<'_> {
         match value_type {
             TYPE_STRING => {
                 let text =
-                    self.get(|to| call!(http_get_metadata_string(self.0, of, space, key, to)));
+                    self.get(|to| call!(http_get_metadata_string(self.object, of, space, key, to)));
                 text.map(Cow::from)
             }
             TYPE_NUMBER => {
                 let mut number = 0.0;
                 let found = call!(http_get_metadata_number(
-                    self.0,
+                    self.object,
                     of,
                     space,
                     key,
@@ -202,7 +152,13 @@ impl HostStream<'_> {
             }
             _ => {
                 let mut flag = false;
-                let found = call!(http_get_metadata_bool(self.0, of, space, key, &mut flag));
+                let found = call!(http_get_metadata_bool(
+                    self.object,
+                    of,
+                    space,
+                    key,
+                    &mut flag
+                ));
                 found.then(|| flag.to_string().into_bytes().into())
             }
         }
@@ -214,8 +170,8 @@ impl HostStream<'_> {
         let mut message = None;
         let type_url = self.get(|type_url| {
             // SAFETY: as in `call`.
-            message =
-                self.get(|to| unsafe { read(self.0, of as u32, Buffer::of(space), type_url, to) });
+            message = self
+                .get(|to| unsafe { read(self.object, of as u32, Buffer::of(space), type_url, to) });
             message.is_some()
         });
         type_url.zip(message)
@@ -224,7 +180,7 @@ impl HostStream<'_> {
     /// A copy, because the next call reuses Envoy's buffer.
     pub(crate) fn filter_state(&self, key: &str) -> Option<Vec<u8>> {
         let key = Buffer::of(key);
-        let found = self.get(|to| call!(http_get_filter_state_typed(self.0, key, to)));
+        let found = self.get(|to| call!(http_get_filter_state_typed(self.object, key, to)));
         found.map(Vec::from)
     }
 
@@ -232,7 +188,7 @@ impl HostStream<'_> {
     pub(crate) fn peer(&self) -> Option<&[u8]> {
         match envoy().http_get_downstream_direct_remote_address {
             // SAFETY: as in `call`.
-            Some(read) => self.get(|to| unsafe { read(self.0, to) }),
+            Some(read) => self.get(|to| unsafe { read(self.object, to) }),
             None => self.remote_address(),
         }
     }
@@ -240,20 +196,20 @@ impl HostStream<'_> {
     /// The address and port that Envoy takes for the client's.
     pub(crate) fn remote_address(&self) -> Option<&[u8]> {
         let id = ATTRIBUTE_SOURCE_ADDRESS;
-        self.get(|to| call!(http_filter_get_attribute_string(self.0, id, to)))
+        self.get(|to| call!(http_filter_get_attribute_string(self.object, id, to)))
     }
 
     /// Whether the request was given a connection to an upstream.
     pub(crate) fn has_reached_upstream(&self) -> bool {
         let id = ATTRIBUTE_UPSTREAM_LOCAL_ADDRESS;
-        let address = self.get(|to| call!(http_filter_get_attribute_string(self.0, id, to)));
+        let address = self.get(|to| call!(http_filter_get_attribute_string(self.object, id, to)));
         address.is_some_and(|address| !address.is_empty())
     }
 
     /// Whether the request shares its connection's flow control with others.
     pub(crate) fn is_multiplexed(&self) -> bool {
         let id = ATTRIBUTE_REQUEST_PROTOCOL;
-        let protocol = self.get(|to| call!(http_filter_get_attribute_string(self.0, id, to)));
+        let protocol = self.get(|to| call!(http_filter_get_attribute_string(self.object, id, to)));
         matches!(protocol, Some(b"HTTP/2" | b"HTTP/3"))
     }
 
@@ -261,41 +217,39 @@ impl HostStream<'_> {
     pub(crate) fn buffer_limit(&self) -> Option<u64> {
         let get = envoy().http_get_buffer_limit?;
         // SAFETY: as in `call`.
-        Some(unsafe { get(self.0) })
+        Some(unsafe { get(self.object) })
     }
 
     pub(crate) fn set_buffer_limit(&self, bytes: u64) {
         if let Some(set) = envoy().http_set_buffer_limit {
             // SAFETY: as in `call`.
-            unsafe { set(self.0, bytes) };
+            unsafe { set(self.object, bytes) };
         }
     }
 
     pub(crate) fn response_bytes(&self) -> Option<u64> {
         let id = ATTRIBUTE_RESPONSE_SIZE;
         let mut bytes = 0;
-        let found = call!(http_filter_get_attribute_int(self.0, id, &mut bytes));
+        let found = call!(http_filter_get_attribute_int(self.object, id, &mut bytes));
         found.then_some(bytes)
     }
 
-    pub(crate) fn route(&self) -> Option<&crate::config::Route> {
-        let route = call!(get_most_specific_route_config(self.0));
+    pub(crate) fn route(&self) -> Option<&'h crate::config::Route> {
+        let route = call!(get_most_specific_route_config(self.object));
         // SAFETY: it is null or from the hook that reads routes, and the request keeps its route.
         unsafe { route.cast::<crate::config::Route>().as_ref() }
-    }
-
-    pub(crate) fn set_response_header(&mut self, name: &str, value: &[u8]) {
-        let of = Headers::Response as u32;
-        let name = Buffer::of(name);
-        let value = Buffer::of(value);
-        call!(http_set_header(self.0, of, name, value));
     }
 
     pub(crate) fn set_metadata(&mut self, space: &str, key: &str, value: &str) {
         let space = Buffer::of(space);
         let key = Buffer::of(key);
         let value = Buffer::of(value);
-        call!(http_set_dynamic_metadata_string(self.0, space, key, value))
+        call!(http_set_dynamic_metadata_string(
+            self.object,
+            space,
+            key,
+            value
+        ))
     }
 
     /// Answers the request. Envoy may destroy the stream before this returns.
@@ -306,7 +260,7 @@ impl HostStream<'_> {
             .map(|(name, value)| [Buffer::of(&**name), Buffer::of(value)])
             .collect();
         call!(http_send_response(
-            self.0,
+            self.object,
             rejection.status.into(),
             headers.as_ptr(),
             headers.len(),
@@ -317,12 +271,12 @@ impl HostStream<'_> {
 
     /// Passes a stopped request on. Envoy may destroy the stream before this returns.
     pub(super) fn resume(self) {
-        call!(http_filter_continue_decoding(self.0))
+        call!(http_filter_continue_decoding(self.object))
     }
 
     pub(crate) fn scheduler(&self) -> Scheduler {
         Scheduler {
-            object: call!(http_filter_scheduler_new(self.0)),
+            object: call!(http_filter_scheduler_new(self.object)),
             commit: envoy().http_filter_scheduler_commit,
             delete: envoy().http_filter_scheduler_delete,
         }

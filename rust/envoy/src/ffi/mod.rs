@@ -1,11 +1,13 @@
 //! The border with Envoy: the part of its dynamic module ABI that this module uses.
 
 mod abi;
+mod headers;
 mod hooks;
 mod host;
 
+pub(crate) use headers::Headers;
 pub(crate) use host::{is_validating, knows_peer, log, on_exit};
-pub(crate) use host::{Headers, HostFilter, HostStream, LastType, Metadata, Metric, Scheduler};
+pub(crate) use host::{HostFilter, HostStream, LastType, Metadata, Metric, Scheduler};
 
 // Envoy's distroless images have no libgcc_s, so the module brings its own unwinder.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]

@@ -7,6 +7,7 @@ use std::borrow::Cow;
 
 use gabion_rule::internal::normal_form;
 
+pub use crate::limiter::Figures;
 pub use gabion_rule::internal::normal_form::without_port;
 pub use needs::{descriptors, Needs};
 pub use path::normalized as normalized_path;
@@ -77,7 +78,7 @@ impl Field {
             }
             (Field::Host, _) => normal_form::host(text).into(),
             (Field::Method, Router::Unknown) => text.to_ascii_uppercase().into(),
-            (Field::Path, Router::Library) => path::decoded(text).into(),
+            (Field::Path, Router::Library) => path::decoded(text),
             (Field::Path, Router::Unknown) => path::normalized(text),
             _ => text.into(),
         }

@@ -1,12 +1,26 @@
-//! The attributes that the layer reads from every request.
+//! The attributes that every request has.
 
+use std::borrow::Cow;
 use std::net::{IpAddr, SocketAddr};
 
-use http::header::{HeaderValue, HOST};
+use gabion_rule::internal::network::AddressText;
+use http::header::{HeaderName, HOST};
 use http::request::Parts;
 use http::uri::{Authority, Uri};
 
 use crate::internal::http::{Field, Router};
+use crate::pipeline::Entry;
+
+/// The fields that the layer supplies, in the order of its attributes.
+pub(super) const FIELDS: [Field; 5] = [
+    Field::Method,
+    Field::Path,
+    Field::Host,
+    Field::Forwarded,
+    Field::Peer,
+];
+
+static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 /// The client's address, from axum's `ConnectInfo`, tonic's connection, or a `SocketAddr` in the
 /// request's extensions. Forwarded headers are not read.
@@ -24,31 +38,73 @@ pub fn peer_ip(parts: &Parts) -> Option<IpAddr> {
     peer.map(|peer| peer.ip().to_canonical())
 }
 
-pub(super) fn standard(parts: &Parts) -> impl Iterator<Item = (&'static str, Vec<u8>)> {
-    let authority = parts
-        .uri
-        .authority()
-        .cloned()
-        .or_else(|| host_header(parts));
+/// Some fields of a request. They borrow from it where its spelling is that of the attribute.
+#[derive(Default)]
+pub(super) struct Standard<'p> {
+    method: Option<&'p [u8]>,
+    path: Option<Cow<'p, [u8]>>,
+    host: Option<Cow<'p, [u8]>>,
+    forwarded: Option<Cow<'p, [u8]>>,
+    peer: Option<AddressText>,
+}
+
+impl<'p> Standard<'p> {
+    pub(super) fn read(&mut self, parts: &'p Parts, fields: &[Field]) {
+        for field in fields {
+            match field {
+                Field::Method => self.method = Some(parts.method.as_str().as_bytes()),
+                Field::Path => {
+                    let path = full_uri(parts).path().as_bytes();
+                    self.path = Some(Field::Path.value(path, Router::Library));
+                }
+                Field::Host => self.host = Some(host(parts)),
+                Field::Forwarded => self.forwarded = Some(forwarded(parts)),
+                Field::Peer => self.peer = peer_ip(parts).map(AddressText::of),
+                Field::RemoteAddress => {}
+            }
+        }
+    }
+
+    /// Calls `add` with each field that has been read.
+    #[inline]
+    pub(super) fn each<'s>(&'s self, mut add: impl FnMut(Entry<'s>)) {
+        for (name, value) in [
+            ("method", self.method),
+            ("path", self.path.as_deref()),
+            ("host", self.host.as_deref()),
+            ("forwarded", self.forwarded.as_deref()),
+            ("peer", self.peer.as_ref().map(AddressText::bytes)),
+        ] {
+            if let Some(value) = value {
+                add((name.as_bytes(), value));
+            }
+        }
+    }
+}
+
+fn host(parts: &Parts) -> Cow<'_, [u8]> {
+    if let Some(authority) = parts.uri.authority() {
+        return Field::Host.value(authority.host().as_bytes(), Router::Library);
+    }
+    let authority = host_header(parts);
     let host = authority.as_ref().map_or("", Authority::host);
-    let forwarded = parts.headers.get_all("x-forwarded-for").iter();
-    let forwarded = Vec::from_iter(forwarded.map(HeaderValue::as_bytes)).join(&b',');
-    let peer = peer_ip(parts).map(|ip| ("peer", ip.to_string().into()));
-    let always = [
-        ("method", value(Field::Method, parts.method.as_str())),
-        ("path", value(Field::Path, full_uri(parts).path())),
-        ("host", value(Field::Host, host)),
-        ("forwarded", forwarded),
-    ];
-    always.into_iter().chain(peer)
+    let value = Field::Host.value(host.as_bytes(), Router::Library);
+    value.into_owned().into()
+}
+
+/// All lines of the header, as one list.
+fn forwarded(parts: &Parts) -> Cow<'_, [u8]> {
+    let mut lines = parts.headers.get_all(&FORWARDED_FOR).iter();
+    let mut list = Cow::from(lines.next().map_or(&[][..], |line| line.as_bytes()));
+    for line in lines {
+        list.to_mut().push(b',');
+        list.to_mut().extend_from_slice(line.as_bytes());
+    }
+    list
 }
 
 fn host_header(parts: &Parts) -> Option<Authority> {
     Authority::try_from(parts.headers.get(HOST)?.as_bytes()).ok()
-}
-
-fn value(field: Field, text: &str) -> Vec<u8> {
-    field.value(text.as_bytes(), Router::Library).into()
 }
 
 /// The URI as the client sent it. A nested axum router removes its prefix from `parts.uri`.

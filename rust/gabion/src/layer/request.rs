@@ -6,11 +6,16 @@ use std::time::Duration;
 use gabion_admit::headers::Families;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response};
+use smallvec::SmallVec;
 
-use super::{insert, Attributes, Handler, ResponseBody};
+use super::attributes::{Standard, FIELDS};
+use super::headers::HeaderList;
+use super::{Handler, ResponseBody};
 use crate::internal::http::outcome;
-use crate::limiter::admission::OwnedRequest;
-use crate::limiter::{entries, All, Attributes as Descriptor, Decision, Guard, Limiter, Open};
+use crate::limiter::admission::{owned_descriptor, OwnedRequest};
+use crate::limiter::{Admission, All, Attributes, Guard, Limiter, Open, Stay};
+use crate::pipeline::internal::lifecycle::Estimate;
+use crate::pipeline::Entry;
 
 /// The settings of a layer that do not depend on its types.
 #[derive(Clone)]
@@ -18,12 +23,6 @@ pub(super) struct Settings {
     pub(super) limiter: Limiter,
     pub(super) families: Families,
     pub(super) on_denied: Arc<Handler>,
-}
-
-/// A request's attributes. Rules that match whole descriptors see only the first `own`.
-pub(super) struct Described {
-    pub(super) attributes: Attributes,
-    pub(super) own: usize,
 }
 
 /// A request that local counts do not deny.
@@ -36,14 +35,15 @@ pub(super) enum Passed {
 /// A request that needs grants from the owners of its keys.
 pub(super) struct Parked {
     settings: Settings,
-    request: Described,
+    /// The attributes that the program has given.
+    given: Vec<(Vec<u8>, Vec<u8>)>,
     parts: Parts,
-    open: Open,
+    open: Option<Open>,
 }
 
 /// What is left to do for an admitted request.
 pub(super) struct Admitted {
-    headers: HeaderMap,
+    headers: Option<Box<HeaderList>>,
     guard: Guard,
     pub(super) delay: Option<Duration>,
     remaining: Option<u32>,
@@ -68,68 +68,91 @@ struct Remaining(Option<u32>);
 struct Guards(Vec<Arc<Guard>>);
 
 impl Settings {
-    pub(super) fn check(&self, request: Described, parts: &Parts) -> Result<Passed, Denial> {
-        let mut open = Open::default();
-        let decision = self.decide(&request, &mut open);
-        if !open.flight.is_parked() {
-            let admitted = self.admit(&decision, request, parts, open);
-            return admitted.map(Passed::Admitted);
+    /// `given` are the attributes from the program. Only they make up the whole descriptor.
+    pub(super) fn check(&self, given: &[Entry<'_>], parts: &Parts) -> Result<Passed, Denial> {
+        let mut open = None;
+        if let Some(admission) = self.decide(given, parts, &mut open) {
+            return self.admit(admission, parts).map(Passed::Admitted);
         }
         Ok(Passed::Parked(Box::new(Parked {
             settings: self.clone(),
-            request,
+            given: owned_descriptor(given),
             parts: parts.clone(),
             open,
         })))
     }
 
-    fn decide(&self, request: &Described, open: &mut Open) -> Decision<'_> {
-        let all = &*entries(&request.attributes);
-        let descriptor = Descriptor {
-            domain: None,
-            all: All::Listed(all),
-            own: Some(&all[..request.own]),
-        };
-        self.limiter.0.decide_in(&[descriptor], 1, Some(open))
-    }
-
-    fn admit(
+    /// `None` if the request is parked in `open`.
+    fn decide(
         &self,
-        decision: &Decision<'_>,
-        request: Described,
+        given: &[Entry<'_>],
         parts: &Parts,
-        open: Open,
-    ) -> Result<Admitted, Denial> {
-        let mut headers = HeaderMap::new();
-        decision.headers(self.families, |name, value| {
-            insert(&mut headers, name, value)
-        });
-        let queued = open.flight.queued();
-        let queue_time = queued.map(|own| QueueTime(Duration::from_nanos(own.waited_ns)));
-        if !decision.is_allowed() {
-            let mut response = (self.on_denied)(decision, parts);
-            headers.extend(response.headers_mut().drain());
-            *response.headers_mut() = headers;
-            response.extensions_mut().insert(Remaining(None));
-            if let Some(time) = queue_time {
-                response.extensions_mut().insert(time);
+        open: &mut Option<Open>,
+    ) -> Option<Admission<'_>> {
+        let inner = &*self.limiter.0;
+        let sampled_at = inner.begin_sample();
+        let mut standard = Standard::default();
+        let decision = inner.with_worker(|turn| {
+            // Samples and bans go by the client's address, whether or not a rule reads that.
+            if sampled_at.is_some() || turn.policy.holds_clients() {
+                standard.read(parts, &FIELDS);
+            } else {
+                standard.read(parts, &turn.policy.fields);
             }
-            return Err(Box::new(response));
+            let mut all = SmallVec::<[Entry<'_>; 12]>::new();
+            all.extend_from_slice(given);
+            standard.each(|entry| all.push(entry));
+            let descriptor = Attributes {
+                domain: None,
+                all: All::Listed(&all),
+                own: Some(given),
+            };
+            let stay = Stay {
+                open,
+                estimate: Estimate::Hits,
+                prices: None,
+            };
+            inner.decide_listed(turn, &[descriptor], (1, sampled_at), Some(stay))
+        });
+        if Open::is_parked(open) {
+            return None;
         }
-        let guard = Guard::new(&self.limiter, open.flight, || {
-            let owned = request.attributes.into_iter();
+        Some(Admission::new(&self.limiter, decision, open, || {
+            // After a reload, the rules may read other fields.
+            standard.read(parts, &FIELDS);
+            let mut all = given.to_vec();
+            standard.each(|entry| all.push(entry));
             OwnedRequest {
                 domain: None,
-                descriptors: vec![owned.map(|(key, value)| (key.into(), value)).collect()],
+                descriptors: vec![owned_descriptor(&all)],
             }
-        });
-        Ok(Admitted {
-            headers,
-            guard,
-            delay: decision.delay(),
-            remaining: decision.remaining(),
-            queue_time,
-        })
+        }))
+    }
+
+    fn admit(&self, admission: Admission<'_>, parts: &Parts) -> Result<Admitted, Denial> {
+        let headers = HeaderList::of(&admission, self.families);
+        let queue_time = admission.queue_time().map(QueueTime);
+        if admission.is_allowed() {
+            return Ok(Admitted {
+                headers,
+                delay: admission.delay(),
+                remaining: admission.remaining(),
+                queue_time,
+                guard: admission.into_guard(),
+            });
+        }
+        let mut response = (self.on_denied)(&admission, parts);
+        let mut all = HeaderMap::new();
+        if let Some(list) = &headers {
+            list.insert_into(&mut all);
+        }
+        all.extend(response.headers_mut().drain());
+        *response.headers_mut() = all;
+        response.extensions_mut().insert(Remaining(None));
+        if let Some(time) = queue_time {
+            response.extensions_mut().insert(time);
+        }
+        Err(Box::new(response))
     }
 }
 
@@ -137,10 +160,13 @@ impl Parked {
     pub(super) async fn wait(mut self: Box<Self>) -> Result<Admitted, Denial> {
         let settings = &self.settings;
         loop {
-            settings.limiter.0.wait(&mut self.open).await;
-            let decision = settings.decide(&self.request, &mut self.open);
-            if !self.open.flight.is_parked() {
-                return settings.admit(&decision, self.request, &self.parts, self.open);
+            if let Some(open) = &mut self.open {
+                settings.limiter.0.wait(open).await;
+            }
+            let given = self.given.iter().map(|(name, value)| (&**name, &**value));
+            let given = Vec::from_iter(given);
+            if let Some(admission) = settings.decide(&given, &self.parts, &mut self.open) {
+                return settings.admit(admission, &self.parts);
             }
         }
     }
@@ -183,7 +209,9 @@ impl Admitted {
         }
         let inner = response.extensions().get::<Remaining>();
         if remaining.is_some() && inner.is_none_or(|inner| remaining < inner.0) {
-            response.headers_mut().extend(self.headers);
+            if let Some(list) = &self.headers {
+                list.insert_into(response.headers_mut());
+            }
             response.extensions_mut().insert(Remaining(remaining));
         }
         Ok(response)

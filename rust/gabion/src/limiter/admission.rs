@@ -2,6 +2,7 @@
 
 mod guard;
 
+use std::hint::cold_path;
 use std::ops::Deref;
 use std::time::Duration;
 
@@ -10,11 +11,10 @@ use smallvec::SmallVec;
 
 use super::amounts::{self, Amounts};
 use super::attributes::Attributes;
-use super::request::{Open, Prices};
+use super::run::{Open, Prices, Stay};
 use super::{entries, Decision, Limiter};
-pub(super) use guard::owned_descriptor;
 pub use guard::Guard;
-pub(crate) use guard::OwnedRequest;
+pub(crate) use guard::{owned_descriptor, OwnedRequest};
 
 /// The result of [`Limiter::check_async`]. It dereferences to its [`Decision`].
 ///
@@ -22,14 +22,49 @@ pub(crate) use guard::OwnedRequest;
 /// against exact rules that have `charge: {after: response}`.
 #[must_use = "a check limits nothing unless its result is used"]
 pub struct Admission<'l> {
-    pub(super) decision: Decision<'l>,
-    pub(super) guard: Guard,
-    pub(super) queued: Option<Queued>,
+    decision: Decision<'l>,
+    guard: Guard,
+    queued: Option<Queued>,
     /// The rule whose delay has passed already.
-    pub(super) delayed_by: Option<&'l str>,
+    delayed_by: Option<&'l str>,
 }
 
-impl Admission<'_> {
+impl<'l> Admission<'l> {
+    /// `copy_request` is called only if a rule needs the request at its end.
+    #[inline(always)]
+    pub(crate) fn new(
+        limiter: &Limiter,
+        decision: Decision<'l>,
+        open: &mut Option<Open>,
+        copy_request: impl FnOnce() -> OwnedRequest,
+    ) -> Self {
+        if let Some(open) = open {
+            cold_path();
+            return Admission::of_open(limiter, decision, open, copy_request);
+        }
+        Admission {
+            decision,
+            guard: Guard::EMPTY,
+            queued: None,
+            delayed_by: None,
+        }
+    }
+
+    #[inline(never)]
+    fn of_open(
+        limiter: &Limiter,
+        decision: Decision<'l>,
+        open: &mut Open,
+        copy_request: impl FnOnce() -> OwnedRequest,
+    ) -> Self {
+        Admission {
+            queued: open.flight.queued(),
+            delayed_by: open.delayed_by(&decision),
+            guard: Guard::new(limiter, std::mem::take(&mut open.flight), copy_request),
+            decision,
+        }
+    }
+
     /// See [`Guard::finish`].
     pub fn finish(self, status: u16) {
         self.guard.finish(status);
@@ -73,6 +108,16 @@ impl Admission<'_> {
     #[inline]
     pub fn delaying_rule(&self) -> Option<&str> {
         self.delayed_by.or(self.decision.delayed_by())
+    }
+
+    /// Whether the request is allowed at once, holds nothing, and gives a log nothing to tell.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_plain(&self) -> bool {
+        let has_waited = self.queued.is_some() || self.delayed_by.is_some();
+        self.decision.is_plain() && !has_waited && !self.guard.is_running()
     }
 
     /// Whether [`Guard::end`] will ask for attributes.
@@ -204,32 +249,22 @@ impl Limiter {
         estimate: Estimate,
         amounts: Amounts<'_>,
     ) -> Admission<'_> {
-        let mut open = Open {
-            estimate,
-            ..Open::default()
-        };
+        let mut open = None;
         let decision = loop {
-            let decision = self.attempt_admission(descriptors, hits, amounts, &mut open);
-            if !open.flight.is_parked() {
-                break decision;
+            let decision =
+                self.attempt_admission(descriptors, hits, (estimate, amounts), &mut open);
+            match &mut open {
+                Some(open) if open.flight.is_parked() => self.0.wait(open).await,
+                _ => break decision,
             }
-            self.0.wait(&mut open).await;
         };
-        let queued = open.flight.queued();
-        let delayed_by = open.delayed_by(&decision);
-        let guard = Guard::new(self, open.flight, || OwnedRequest {
+        Admission::new(self, decision, &mut open, || OwnedRequest {
             domain: None,
             descriptors: descriptors
                 .iter()
                 .map(|each| owned_descriptor(&entries(each)))
                 .collect(),
-        });
-        Admission {
-            decision,
-            guard,
-            queued,
-            delayed_by,
-        }
+        })
     }
 
     /// Decides a request, or parks it in `open`.
@@ -237,18 +272,17 @@ impl Limiter {
         &self,
         descriptors: &[&[(&str, impl AsRef<[u8]>)]],
         hits: u64,
-        amounts: Amounts<'_>,
-        open: &mut Open,
+        (estimate, amounts): (Estimate, Amounts<'_>),
+        open: &mut Option<Open>,
     ) -> Decision<'_> {
         let all: SmallVec<[_; 4]> = descriptors.iter().map(|each| entries(each)).collect();
         let all: SmallVec<[_; 4]> = all.iter().map(|each| Attributes::of(each)).collect();
         let prices: Prices<'_> = &|rule, _| amounts::of_rule(amounts, rule);
-        let prices = if amounts.is_empty() {
-            None
-        } else {
-            Some(prices)
+        let stay = Stay {
+            open,
+            estimate,
+            prices: (!amounts.is_empty()).then_some(prices),
         };
-        self.0
-            .run(&all, hits, self.0.is_sampled(), None, Some(open), prices)
+        self.0.decide(&all, hits, Some(stay))
     }
 }

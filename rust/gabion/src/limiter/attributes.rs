@@ -1,7 +1,11 @@
 //! One descriptor of a request, whose values are listed or read on demand.
 
+use std::net::IpAddr;
+
+use gabion_pipeline::internal::caller::Caller;
+use gabion_rule::{KeyEntries, RuleIdx};
+
 use crate::internal::unmatched::{Sender, Unmatched};
-use crate::pipeline::internal::OnDemand;
 use crate::pipeline::Entry;
 
 #[derive(Clone, Copy)]
@@ -18,21 +22,36 @@ pub(crate) struct Attributes<'r> {
 pub(crate) enum All<'r> {
     Listed(&'r [Entry<'r>]),
     #[cfg_attr(not(feature = "exact"), allow(dead_code))] // only a proxy has these
-    OnDemand(&'r dyn OnDemand),
+    Framed(&'r dyn Frame),
+}
+
+/// A proxy's request, with the values that its rules have read and derived so far.
+pub(crate) trait Frame {
+    /// All attributes that have a value, also those that no rule has asked for.
+    fn entries(&self) -> &[Entry<'_>];
+
+    /// The key of a rule with `match: request`. It is empty if the request lacks it.
+    fn key(&self, rule: RuleIdx) -> KeyEntries<'_>;
+
+    /// The client's address. spec: ban-18
+    fn client(&self) -> Option<IpAddr>;
+
+    /// Compares a sampled client with the addresses that proxies have forwarded. spec: ban-21
+    fn compare_forwarded(&self, caller: &mut Caller);
 }
 
 impl<'r> All<'r> {
-    /// Reads those that no rule has asked for, too.
     #[inline]
     pub(super) fn entries(self) -> &'r [Entry<'r>] {
         match self {
             All::Listed(entries) => entries,
-            All::OnDemand(source) => source.entries(),
+            All::Framed(frame) => frame.entries(),
         }
     }
 }
 
 impl<'r> Attributes<'r> {
+    #[inline]
     pub(super) fn of(all: &'r [Entry<'r>]) -> Self {
         Self {
             domain: None,

@@ -12,6 +12,7 @@ use super::Limiter;
 use crate::cluster::{Cluster, STANDALONE};
 use crate::exact::Timeout;
 use crate::internal::masking::Disclosure;
+use crate::internal::unmatched::Sender;
 use crate::internal::watch::Watch;
 use crate::runtime::{Error, Options};
 use crate::sampling::{Samples, EVERY_DEFAULT};
@@ -163,6 +164,7 @@ impl Builder {
             loaded,
             options,
             samples,
+            Sender::Program,
         )?);
         inner.runtime.respond_for(&inner);
         if self.follows_file {

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use gabion_admit::headers::{full_headers, Families, Shown};
-use gabion_rule::{Counted, Denial, Mode};
+use gabion_rule::{Counted, Denial, Mode, RuleIdx};
 
 use super::policy::{Labels, Policy};
 use crate::pipeline::{Finding, Summary};
@@ -83,6 +83,22 @@ impl<'l> Decision<'l> {
         Decision { delay, ..*self }.delayed_by()
     }
 
+    /// That of rules which only count. `enforced` is the tightest of them.
+    #[inline(always)]
+    pub(super) fn admitted(
+        policy: &Policy,
+        labels: &'l Labels,
+        enforced: Option<(RuleIdx, Shown)>,
+    ) -> Self {
+        Decision {
+            enforced: enforced.map(|(rule, shown)| Enforced {
+                label: policy.label(rule),
+                shown,
+            }),
+            ..Decision::new(policy, labels, &Summary::default())
+        }
+    }
+
     #[inline(always)]
     pub(super) fn new(policy: &Policy, labels: &'l Labels, summary: &Summary<'_>) -> Self {
         Decision {
@@ -102,7 +118,7 @@ impl<'l> Decision<'l> {
         }
     }
 
-    /// Adds what only the general path can find: a cost above a limit, `charge` and `delay`.
+    /// Adds what a plain admission does not have: a cost above a limit, `charge` and `delay`.
     #[inline]
     pub(super) fn with_options(mut self, policy: &Policy, summary: &Summary<'_>) -> Self {
         self.full_limit = summary.enforced.map_or(0, Finding::limit);
@@ -129,6 +145,12 @@ impl<'l> Decision<'l> {
     #[inline]
     pub(super) fn is_delayed(&self) -> bool {
         self.delay.ns > 0
+    }
+
+    #[cfg(feature = "exact")]
+    #[inline]
+    pub(super) fn is_plain(&self) -> bool {
+        !self.denied && !self.is_delayed() && self.would_deny.is_none()
     }
 
     /// Whether the request may proceed.
@@ -197,15 +219,48 @@ impl<'l> Decision<'l> {
     }
 
     /// Calls `add` with the name and value of each rate-limit header in `families`.
-    pub fn headers(&self, families: Families, mut add: impl FnMut(&'static str, &[u8])) {
-        if let Some(Enforced { label, shown }) = &self.enforced {
-            let text = &self.labels.get(*label).text;
-            let shown = (shown, self.full_limit.max(shown.reading.limit.into()));
-            let Ok(()) = full_headers::<Infallible>(families, text, shown, &mut |name, value| {
-                add(name, value);
-                Ok(())
-            });
+    pub fn headers(&self, families: Families, add: impl FnMut(&'static str, &[u8])) {
+        if let Some(figures) = self.figures() {
+            figures.headers(self.labels, families, add);
         }
+    }
+
+    /// What its headers show, as a value that borrows nothing.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline]
+    pub fn figures(&self) -> Option<Figures> {
+        let enforced = self.enforced?;
+        Some(Figures {
+            enforced,
+            limit: self.full_limit.max(enforced.shown.reading.limit.into()),
+        })
+    }
+}
+
+/// What the headers of a decision show. Only the limiter that has decided can name its rule.
+#[derive(Clone, Copy)]
+pub struct Figures {
+    enforced: Enforced,
+    /// Before it was saturated to 32 bits.
+    limit: u64,
+}
+
+impl Figures {
+    #[inline(always)]
+    pub(super) fn headers(
+        &self,
+        labels: &Labels,
+        families: Families,
+        mut add: impl FnMut(&'static str, &[u8]),
+    ) {
+        let text = &labels.get(self.enforced.label).text;
+        let shown = (&self.enforced.shown, self.limit);
+        let Ok(()) = full_headers::<Infallible>(families, text, shown, &mut |name, value| {
+            add(name, value);
+            Ok(())
+        });
     }
 }
 

@@ -5,7 +5,8 @@ use gabion_pipeline::internal::lifecycle::{delay_first, Estimate, First};
 use gabion_rule::Key;
 
 use super::decision::{Decision, Earlier};
-use super::request::{Open, Request};
+use super::request::Request;
+use super::run::Open;
 use crate::internal::Flight;
 use crate::pipeline::Batch;
 

@@ -1,5 +1,6 @@
 //! The state that the clones of a limiter share: its runtime, as an adapter of it.
 
+use std::hint::cold_path;
 use std::path::PathBuf;
 use std::sync::{mpsc, Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
@@ -8,12 +9,13 @@ use gabion_rule::Rule;
 use serde_json::Value;
 
 use super::attributes::Attributes;
+use super::clock::CpuCounter;
 use super::decision::Decision;
-use super::lanes::Lanes;
 use super::policy::{Labels, Policy};
-use super::remembered::Forwarded;
-use super::request::{Open, Prices, Reporter, Request};
+use super::request::{Listed, Reporter, Request};
+use super::run::{Open, Stay};
 use super::settings::{Loaded, Loader, Settings, Source};
+use super::workers::{Turn, Workers};
 use crate::admin::{Descriptor, Response};
 use crate::instance::Instance;
 use crate::internal::events::Event;
@@ -30,7 +32,7 @@ const SERIES_MAX: usize = 512;
 
 pub(crate) struct Inner {
     pub(super) runtime: Runtime<Policy>,
-    pub(super) lanes: Lanes,
+    workers: Workers,
     pub(super) reporter: Reporter,
     /// Locked for the whole of a reload.
     config: Mutex<Config>,
@@ -70,6 +72,7 @@ impl Inner {
         loaded: Loaded,
         mut options: Options,
         samples: Samples,
+        sender: Sender,
     ) -> Result<Self, Error> {
         let (rules, setup) = loaded;
         let labels = Labels::default();
@@ -79,11 +82,13 @@ impl Inner {
         })?;
         let inner = Inner {
             runtime,
-            lanes: Lanes::closed(),
+            workers: Workers::closed(),
             reporter: Reporter {
                 labels,
                 samples,
-                sender: Sender::Program,
+                sender,
+                // A proxy's thread decides too seldom to gain from the counter.
+                cpu_counter: (sender == Sender::Program).then(CpuCounter::new),
                 local_checks: Throttle::new(),
             },
             config: Mutex::new(Config { settings, loader }),
@@ -91,31 +96,57 @@ impl Inner {
             follower: OnceLock::new(),
         };
         inner.runtime.answer_from(&inner.reporter.samples);
-        inner.open_lanes();
+        inner.open_workers();
         Ok(inner)
     }
 
-    /// Charges one hit for a request with one attribute.
-    #[inline]
-    pub(super) fn decide_one(&self, entry: Entry<'_>) -> Decision<'_> {
-        let engine = self.runtime.engine();
-        let is_sampled = self.is_sampled();
-        if !is_sampled {
-            if let Some(decision) = self.lanes.decide(engine, &self.reporter, entry) {
-                return decision;
-            }
-        }
-        self.run(&[Attributes::of(&[entry])], 1, is_sampled, None, None, None)
+    /// Runs one decision on the thread's worker.
+    #[inline(always)]
+    pub(crate) fn with_worker<T>(&self, decide: impl FnOnce(&mut Turn<'_>) -> T) -> T {
+        self.workers.with(self.runtime.engine(), decide)
     }
 
     /// Without [`Attributes::own`], it charges for a response and counts no request.
-    pub(crate) fn decide_in(
+    pub(super) fn decide(
         &self,
         descriptors: &[Attributes<'_>],
         hits: u64,
-        open: Option<&mut Open>,
+        stay: Option<Stay<'_>>,
     ) -> Decision<'_> {
-        self.run(descriptors, hits, self.is_sampled(), None, open, None)
+        let sampled_at = self.begin_sample();
+        self.with_worker(|turn| self.decide_listed(turn, descriptors, (hits, sampled_at), stay))
+    }
+
+    #[inline(never)]
+    pub(crate) fn decide_listed(
+        &self,
+        turn: &mut Turn<'_>,
+        descriptors: &[Attributes<'_>],
+        (hits, sampled_at): (u64, Option<Instant>),
+        mut stay: Option<Stay<'_>>,
+    ) -> Decision<'_> {
+        let policy = turn.policy;
+        let request = Request {
+            policy,
+            descriptors,
+            hits,
+            sampled_at,
+            frame: None,
+        };
+        let select = Listed {
+            descriptors,
+            domain: policy.domain.as_bytes(),
+        };
+        let decision = request.decide(turn, &self.reporter, stay.as_mut(), &select);
+        match stay {
+            Some(stay) if Open::is_parked(stay.open) => {}
+            Some(stay) if Open::is_unfinished(stay.open) => {
+                return self.decide_listed(turn, descriptors, (hits, sampled_at), Some(stay));
+            }
+            _ if descriptors.iter().any(|each| each.own.is_none()) => {}
+            _ => turn.count_request(decision.is_allowed()),
+        }
+        decision
     }
 
     /// Waits for the rulings on a check's claims.
@@ -124,66 +155,24 @@ impl Inner {
         open.flight.wait(&self.runtime.engine().owners, None).await;
     }
 
-    #[inline]
-    pub(super) fn is_sampled(&self) -> bool {
+    /// The time at which this decision begins, if it is sampled.
+    #[inline(always)]
+    pub(crate) fn begin_sample(&self) -> Option<Instant> {
         let samples = &self.reporter.samples;
-        samples.keys.is_some() && is_due(samples.every)
+        if samples.keys.is_none() || !is_due(samples.every) {
+            return None;
+        }
+        cold_path();
+        Some(Instant::now())
     }
 
-    #[inline(never)]
-    pub(super) fn run(
-        &self,
-        descriptors: &[Attributes<'_>],
-        hits: u64,
-        is_sampled: bool,
-        forwarded: Option<Forwarded<'_>>,
-        mut open: Option<&mut Open>,
-        prices: Option<Prices<'_>>,
-    ) -> Decision<'_> {
-        let engine = self.runtime.engine();
-        let started = is_sampled.then(Instant::now);
-        let decision = engine.decide(|policy, weight| {
-            let request = Request {
-                policy,
-                descriptors,
-                hits,
-                is_sampled,
-                client: open.as_ref().and_then(|open| open.client),
-                forwarded,
-            };
-            request.decide(engine, &self.reporter, weight, open.as_deref_mut(), prices)
-        });
-        if let Some(open) = open {
-            if open.flight.is_parked() {
-                return decision;
-            }
-            if open.is_halfway() {
-                return self.run(descriptors, hits, is_sampled, forwarded, Some(open), prices);
-            }
-        }
-        if descriptors.iter().all(|each| each.own.is_some()) {
-            let tally = &engine.warnings.tally;
-            tally.requests(!decision.is_allowed()).add(1);
-        }
-        if let Some(started) = started {
-            self.reporter.samples.latency.record(started.elapsed());
-        }
-        decision
-    }
-
-    /// Makes the shared statistics current.
+    /// Makes the tally of requests current.
     pub(crate) fn flush(&self) {
-        self.lanes.flush(&self.runtime.engine().warnings.tally);
+        self.workers.flush(&self.runtime.engine().warnings.tally);
     }
 
-    fn open_lanes(&self) {
-        let engine = self.runtime.engine();
-        self.lanes
-            .set(Some(&engine.policy()), &engine.warnings.tally);
-    }
-
-    fn close_lanes(&self) {
-        self.lanes.set(None, &self.runtime.engine().warnings.tally);
+    fn open_workers(&self) {
+        self.workers.set(Some(&self.runtime.engine().policy()));
     }
 
     /// The files of the policy, and what reads it again.
@@ -236,11 +225,11 @@ impl Inner {
 
     fn activate(&self, loaded: Loaded) -> Result<Applied, Error> {
         let (rules, setup) = loaded;
-        self.close_lanes();
+        self.workers.set(None);
         let applied = self.runtime.reload(setup, |resources, before| {
             Policy::new(rules, &self.reporter.labels, resources, Some(before))
         });
-        self.open_lanes();
+        self.open_workers();
         applied
     }
 
@@ -295,9 +284,8 @@ impl Adapter for Inner {
             policy: &engine.policy(),
             descriptors: &Vec::from_iter(entries.iter().map(|each| Attributes::of(each))),
             hits: hits.into(),
-            is_sampled: false,
-            client: None,
-            forwarded: None,
+            sampled_at: None,
+            frame: None,
         };
         let now_ns = engine.clock.now_ns();
         request.explain(domain.as_bytes(), now_ns, &self.reporter.labels, bound)

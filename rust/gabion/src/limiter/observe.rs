@@ -33,7 +33,6 @@ impl Instance for Limiter {
     }
 
     fn rule_state(&self, index: usize) -> RuleState<'_, RawMem> {
-        self.0.flush();
         let gossip = self.0.runtime.gossip().map(|driver| driver.snapshot());
         rule_state(self.lent(), gossip.as_deref(), index)
     }

@@ -1,17 +1,22 @@
 //! One configuration of a limiter, and the rule labels that outlive it.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use gabion_admit::headers::RuleText;
 use gabion_admit::Plan;
+use gabion_pipeline::internal::run::Sole;
 use gabion_rule::policy::FlagSpec;
 use gabion_rule::{Denial, Rule, RuleIdx, RuleTable};
-use gabion_table::denied::DeniedKeys;
 
-use crate::internal::http::Needs;
+use super::domain::Domain;
+use super::workers::WORKERS;
+use crate::internal::http::{Field, Needs};
 use crate::runtime::{self, Gate, Resources, Ruleset};
-use crate::stats::RuleStats;
+use crate::stats::{RuleCounts, RuleStats};
+
+/// The most rules in a policy whose workers have statistics of their own. It bounds their memory.
+const OWN_STATS_RULES_MAX: usize = 64;
 
 /// A policy as it was read.
 pub(super) struct Rules {
@@ -26,7 +31,13 @@ pub(super) struct Rules {
 pub(crate) struct Policy {
     pub(super) ruleset: Ruleset,
     pub(super) domain: String,
-    pub(super) needs: Arc<BTreeMap<String, Needs>>,
+    /// Set if `domain` has one rule, with the key of its entry.
+    pub(super) sole: Option<(Box<[u8]>, Sole)>,
+    /// Those of a proxy, sorted by name.
+    pub(super) domains: Arc<[Domain]>,
+    /// The fields of a request that any rule or derived attribute reads.
+    #[cfg_attr(not(feature = "tower"), allow(dead_code))]
+    pub(crate) fields: Vec<Field>,
     pub(super) plans: Vec<Plan>,
     pub(super) states: Vec<Arc<RuleState>>,
     /// Indices into [`Labels`].
@@ -39,8 +50,28 @@ pub(crate) struct Policy {
 /// What a rule keeps over reloads.
 #[derive(Default)]
 pub(super) struct RuleState {
-    pub(super) stats: RuleStats,
+    stats: RuleStats,
+    /// The counts that each worker keeps apart from `stats`.
+    of_workers: OnceLock<Box<[OnceLock<Arc<RuleStats>>]>>,
     pub(super) denials: Gate,
+}
+
+impl RuleState {
+    fn of_worker(&self, seat: usize) -> Arc<RuleStats> {
+        let all = self
+            .of_workers
+            .get_or_init(|| (0..WORKERS).map(|_| OnceLock::new()).collect());
+        Arc::clone(all[seat].get_or_init(Arc::default))
+    }
+
+    fn counts(&self) -> RuleCounts {
+        let mut counts = self.stats.counts();
+        let seats = self.of_workers.get().into_iter().flatten();
+        for stats in seats.filter_map(OnceLock::get) {
+            counts.add(stats.counts());
+        }
+        counts
+    }
 }
 
 impl Policy {
@@ -51,10 +82,19 @@ impl Policy {
         before: Option<&Policy>,
     ) -> Self {
         let ruleset = Ruleset::new(rules.table, rules.flags, resources);
+        let table = &*ruleset.rules;
+        let needs = rules.needs.iter();
+        let sources = table.sources().iter();
         Self {
-            tests_status: tests_status(&ruleset.rules),
+            tests_status: tests_status(table),
+            sole: sole_rule(table, &rules.domain),
             domain: rules.domain,
-            needs: rules.needs,
+            domains: needs
+                .map(|(name, needs)| Domain::new(name, needs, table))
+                .collect(),
+            fields: sources
+                .filter_map(|name| Field::named(str::from_utf8(name).ok()?))
+                .collect(),
             plans: rules.plans,
             states: ruleset.inherit(before.map(|before| (&before.ruleset, &*before.states))),
             labels: labels.intern(ruleset.rules.rules()),
@@ -62,11 +102,26 @@ impl Policy {
         }
     }
 
-    /// The denied keys, while any network is banned or exempt.
-    #[inline(always)]
-    pub(super) fn keys_with_clients(&self) -> Option<&DeniedKeys> {
+    /// Whether any network is banned or exempt.
+    #[cfg(feature = "tower")]
+    #[inline]
+    pub(crate) fn holds_clients(&self) -> bool {
         let keys = self.ruleset.denied_keys.as_deref();
-        keys.filter(|keys| keys.has_clients())
+        keys.is_some_and(|keys| keys.has_clients())
+    }
+
+    #[inline(always)]
+    pub(super) fn shared_stats(&self, rule: RuleIdx) -> &RuleStats {
+        &self.states[usize::from(rule)].stats
+    }
+
+    /// The statistics that only the worker in this seat adds to; none for a large policy.
+    pub(super) fn stats_of_worker(&self, seat: usize) -> Box<[Arc<RuleStats>]> {
+        if self.states.len() > OWN_STATS_RULES_MAX {
+            return Box::default();
+        }
+        let states = self.states.iter();
+        states.map(|state| state.of_worker(seat)).collect()
     }
 
     /// The index of a rule's [`Label`].
@@ -74,6 +129,16 @@ impl Policy {
     pub(super) fn label(&self, rule: RuleIdx) -> usize {
         self.labels[usize::from(rule)]
     }
+}
+
+fn sole_rule(table: &RuleTable, domain: &str) -> Option<(Box<[u8]>, Sole)> {
+    let all = table.rules().iter().zip(0..=RuleIdx::MAX);
+    let mut rules = all.filter(|(rule, _)| rule.domain == domain);
+    let (Some((rule, index)), None) = (rules.next(), rules.next()) else {
+        return None;
+    };
+    let sole = Sole::of(table, index, (0, index), None)?;
+    Some((rule.descriptors.first()?.key.as_slice().into(), sole))
 }
 
 fn tests_status(table: &RuleTable) -> bool {
@@ -94,11 +159,18 @@ impl runtime::Policy for Policy {
         Some(&self.states.get(rule)?.stats)
     }
 
+    fn counts(&self, rule: usize) -> RuleCounts {
+        let state = self.states.get(rule);
+        state.map(|state| state.counts()).unwrap_or_default()
+    }
+
     fn moved_to(&self, resources: Resources) -> Self {
         Self {
             ruleset: self.ruleset.moved_to(resources),
             domain: self.domain.clone(),
-            needs: Arc::clone(&self.needs),
+            sole: self.sole.clone(),
+            domains: Arc::clone(&self.domains),
+            fields: self.fields.clone(),
             plans: self.plans.clone(),
             states: self.states.clone(),
             labels: self.labels.clone(),

@@ -2,37 +2,35 @@
 //!
 //! The proxy names a domain for each request, and supplies the attributes that its rules read.
 
-pub(super) mod client;
+mod attempt;
+mod client;
 mod config;
+mod descriptors;
 mod follows;
 pub(crate) mod footprint;
-mod reads;
+mod frame;
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::hint::cold_path;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex};
 
 pub use config::Config;
 use config::Started;
-use gabion_pipeline::internal::lifecycle::Estimate;
-use reads::{Kept, Reads};
-use smallvec::SmallVec;
 
-use super::admission::{owned_descriptor, OwnedRequest};
+use super::decision::Figures;
+use super::domain::Domain;
 use super::inner::Inner;
-use super::request::Prices;
+use super::run::Open;
 use super::settings::{Loader, Settings};
-use super::{Admission, All, Attributes, Guard, Limiter, Open};
-use crate::internal::http::Needs;
+use super::{Admission, Limiter};
 use crate::internal::lookups::PROXY_PATIENCE;
 use crate::internal::unmatched::Sender;
-use crate::pipeline::internal::OnDemand as _;
-use crate::pipeline::Entry;
 use crate::runtime::{Error, Options, Policy as _, Warnings};
 use crate::sampling::{Samples, EVERY_DEFAULT};
 use crate::stats::{Cause, RuleCounts};
 use crate::sync::lock;
+use crate::Families;
 
 /// Reads a member's configuration, again for each reload.
 pub type Source = Arc<dyn Fn() -> Result<Config, String> + Send + Sync>;
@@ -59,17 +57,20 @@ pub struct Request<'r> {
 
 impl Request<'_> {
     #[inline]
-    fn domain_in<'p>(&self, all: &'p BTreeMap<String, Needs>) -> Option<(&'p String, &'p Needs)> {
-        if self.is_implied && all.len() == 1 {
-            all.first_key_value()
-        } else {
-            all.get_key_value(self.domain)
+    fn domain_in<'p>(&self, all: &'p [Domain]) -> Option<&'p Domain> {
+        match all {
+            [only] if self.is_implied || *only.name == *self.domain => Some(only),
+            _ => {
+                cold_path();
+                let found = all.binary_search_by(|each| (*each.name).cmp(self.domain));
+                all.get(found.ok()?)
+            }
         }
     }
 }
 
 /// A request that needs an answer from other members.
-pub struct Parked(Open);
+pub struct Parked(Box<Open>);
 
 /// The result of [`Member::attempt`].
 #[allow(clippy::large_enum_variant)] // boxing would allocate for every request
@@ -130,8 +131,14 @@ impl Member {
         };
         let loaded = config.load(&mut lock(&started))?;
         let loader = Some(loader(source, &started));
-        let mut inner = Inner::start(settings, loader, loaded, options, samples)?;
-        inner.reporter.sender = Sender::Attributes;
+        let inner = Inner::start(
+            settings,
+            loader,
+            loaded,
+            options,
+            samples,
+            Sender::Attributes,
+        )?;
         let limiter = Limiter(Arc::new(inner));
         limiter.0.runtime.respond_for(&limiter.0);
         Ok(Member { limiter, started })
@@ -156,42 +163,34 @@ impl Member {
         parked: Option<Parked>,
         value: impl Fn(&str) -> Option<Cow<'v, [u8]>>,
     ) -> Attempt<'_> {
-        self.attempt_with(request, parked, value, None, &|_| {})
+        self.attempt_by_name(&request, parked, &value)
     }
 
-    /// As [`Member::attempt`]. `prices` gives the hits of the rule with a name, or its estimate if
-    /// it reserves. With `None` the rule has those of the request.
+    /// One copy of the request path serves the closures of all callers.
+    fn attempt_by_name<'v>(
+        &self,
+        request: &Request<'_>,
+        parked: Option<Parked>,
+        value: &dyn Fn(&str) -> Option<Cow<'v, [u8]>>,
+    ) -> Attempt<'_> {
+        let mut attempt = parked.map_or(Attempt::UnknownDomain, Attempt::Parked);
+        let read = |name: &str, _| value(name);
+        self.attempt_in(&mut attempt, (request, None), read, &|_| {});
+        attempt
+    }
+
+    /// Calls `add` with the name and value of each header of a decision's figures.
     ///
     /// Unstable.
     #[doc(hidden)]
-    #[inline]
-    pub fn attempt_with<'v>(
+    #[inline(always)]
+    pub fn headers_of(
         &self,
-        request: Request<'_>,
-        parked: Option<Parked>,
-        value: impl Fn(&str) -> Option<Cow<'v, [u8]>>,
-        prices: Option<Prices<'_>>,
-        headers: client::EachHeader<'_>,
-    ) -> Attempt<'_> {
-        let inner = &*self.0;
-        let is_sampled = inner.is_sampled();
-        if request.hits == 1 && parked.is_none() && prices.is_none() && !is_sampled {
-            let engine = inner.runtime.engine();
-            let decided = inner
-                .lanes
-                .decide_in(engine, &inner.reporter, request.domain, &value);
-            if let Some(decision) = decided {
-                let tally = &engine.warnings.tally;
-                tally.requests(!decision.is_allowed()).add(1);
-                return Attempt::Decided(Admission {
-                    decision,
-                    guard: Guard::EMPTY,
-                    queued: None,
-                    delayed_by: None,
-                });
-            }
-        }
-        self.select_and_decide(request, parked, is_sampled, value, prices, headers)
+        figures: &Figures,
+        families: Families,
+        add: impl FnMut(&'static str, &[u8]),
+    ) {
+        figures.headers(&self.0.reporter.labels, families, add);
     }
 
     /// Whether any domain has a rule.
@@ -199,7 +198,7 @@ impl Member {
     /// Unstable.
     #[doc(hidden)]
     pub fn has_rules(&self) -> bool {
-        !self.0.runtime.engine().policy().needs.is_empty()
+        !self.0.runtime.engine().policy().domains.is_empty()
     }
 
     /// The request's domain, if its rules read an attribute.
@@ -208,77 +207,10 @@ impl Member {
     #[doc(hidden)]
     pub fn domain_reading(&self, request: Request<'_>, attribute: &str) -> Option<String> {
         let policy = self.0.runtime.engine().policy();
-        let (domain, needs) = request.domain_in(&policy.needs)?;
-        let is_read = needs.attributes.iter().any(|own| own == attribute);
-        is_read.then(|| domain.to_owned())
-    }
-
-    #[inline(never)]
-    fn select_and_decide<'v>(
-        &self,
-        request: Request<'_>,
-        parked: Option<Parked>,
-        is_sampled: bool,
-        value: impl Fn(&str) -> Option<Cow<'v, [u8]>>,
-        prices: Option<Prices<'_>>,
-        headers: client::EachHeader<'_>,
-    ) -> Attempt<'_> {
-        let policy = self.0.runtime.engine().policy();
-        let Some((name, needs)) = request.domain_in(&policy.needs) else {
-            return Attempt::UnknownDomain;
-        };
-        // These are filled in place, since `collect` would copy their whole capacity.
-        let mut kept = SmallVec::<[Kept<'_>; 16]>::new();
-        kept.resize_with(needs.attributes.len(), Kept::new);
-        let reads = Reads::new(&needs.attributes, &kept, &value);
-        let value = |name: &str| reads.any(name);
-        // The descriptors whose keys all have a value.
-        let mut whole = SmallVec::<[SmallVec<[Entry<'_>; 4]>; 8]>::new();
-        for keys in &needs.descriptors {
-            if let Some(own) = keys.iter().map(|at| reads.entry(*at)).collect() {
-                whole.push(own);
-            }
-        }
-        let domain = Some(name.as_bytes());
-        let mut descriptors: SmallVec<[Attributes<'_>; 9]> = SmallVec::new();
-        // Without descriptors, it is the request as a whole that matches nothing.
-        if needs.has_request_rules || whole.is_empty() {
-            descriptors.push(Attributes {
-                domain,
-                all: All::OnDemand(&reads),
-                own: Some(&[]),
-            });
-        }
-        for own in &whole {
-            descriptors.push(Attributes {
-                domain,
-                all: All::Listed(&[]),
-                own: Some(own),
-            });
-        }
-        let mut open = parked.map_or_else(Open::default, |parked| parked.0);
-        open.client = client::if_needed(&policy, name, is_sampled, &value);
-        open.estimate = request.estimate.map_or(Estimate::Hits, Estimate::All);
-        let decision = self.0.run(
-            &descriptors,
-            request.hits,
-            is_sampled,
-            Some(&|caller| client::compare_forwarded(caller, &policy, name, &value, headers)),
-            Some(&mut open),
-            prices,
-        );
-        if open.flight.is_parked() {
-            return Attempt::Parked(Parked(open));
-        }
-        Attempt::Decided(Admission {
-            queued: open.flight.queued(),
-            delayed_by: open.delayed_by(&decision),
-            guard: Guard::new(self, open.flight, || OwnedRequest {
-                domain: domain.map(Vec::from),
-                descriptors: vec![owned_descriptor(reads.entries())],
-            }),
-            decision,
-        })
+        let domain = request.domain_in(&policy.domains)?;
+        let mut attributes = domain.attributes.iter();
+        let is_read = attributes.any(|each| *each.name == *attribute);
+        is_read.then(|| domain.name.to_string())
     }
 
     /// Waits for the other members. Needs a tokio runtime with timers.
@@ -294,7 +226,6 @@ impl Member {
 
     /// Calls `take` with the domain, name and counts of each of the first `most` rules.
     pub fn each_rule(&self, most: usize, mut take: impl FnMut(&str, &str, RuleCounts)) {
-        self.0.flush();
         let policy = self.0.runtime.engine().policy();
         for (at, rule) in policy.ruleset.rules.rules().iter().enumerate().take(most) {
             take(&rule.domain, &rule.name, policy.counts(at));

@@ -5,34 +5,33 @@ use gabion_rule::Mode;
 
 use super::request::Request;
 use crate::internal::history::Occasion;
-use crate::pipeline::{Batch, Summary};
+use crate::pipeline::{Check, Summary};
 use crate::sampling::Samples;
 
-/// Compares a client with a proxy's forwarded headers, which no rule may have asked for.
-pub(super) type Forwarded<'f> = &'f dyn Fn(&mut Caller);
-
 impl Request<'_> {
-    #[cold]
-    pub(super) fn sample_client(&self, batch: &Batch, samples: &Samples) {
+    #[inline(never)]
+    pub(super) fn sample_client(&self, checks: &[Check], samples: &Samples) {
         let history = self.policy.ruleset.history();
-        history.note_client(samples, batch.checks.iter(), |caller| {
-            self.describe(batch, caller)
+        history.note_client(samples, checks.iter(), |caller| {
+            self.describe(checks, caller)
         });
     }
 
-    fn describe(&self, batch: &Batch, caller: &mut Caller) {
+    fn describe(&self, checks: &[Check], caller: &mut Caller) {
         let rules = &self.policy.ruleset.rules;
-        for check in &batch.checks {
+        for check in checks {
             if let Some(descriptor) = self.descriptor(check) {
                 caller.follow_key(descriptor, rules, check.rule);
             }
         }
-        if let (Some(address), true) = (self.client, caller.is_unknown()) {
-            caller.follow(address.into());
+        if let (Some(frame), true) = (self.frame, caller.is_unknown()) {
+            if let Some(address) = frame.client() {
+                caller.follow(address.into());
+            }
         }
         caller.read(rules, self.client_descriptors());
-        if let Some(compare) = self.forwarded {
-            compare(caller);
+        if let Some(frame) = self.frame {
+            frame.compare_forwarded(caller);
         }
     }
 
@@ -59,8 +58,7 @@ impl Request<'_> {
             now_ns,
             name: &|| {
                 samples.keys.as_ref()?;
-                let descriptor = self.descriptor(check)?;
-                Some(descriptor.with_key(rules, check.rule, |key| samples.name(key)))
+                self.with_key(check, |key| samples.name(key))
             },
         };
         let history = self.policy.ruleset.history();

@@ -7,7 +7,7 @@ use std::sync::atomic::{fence, AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, Guard};
 use gabion_driver::{ClusterClock, HitWaker, HitWeight};
 
 use super::warnings::Warnings;
@@ -46,6 +46,16 @@ struct Active<P> {
     open: AtomicBool,
 }
 
+/// A running decision's hold on its policy. A reload that moves the counters waits for its end.
+pub(crate) struct Entered<P>(Guard<Arc<Active<P>>>);
+
+impl<P> Entered<P> {
+    #[inline(always)]
+    pub(crate) fn policy(&self) -> &P {
+        &self.0.policy
+    }
+}
+
 impl<P> Engine<P> {
     /// An engine that decides by `policy`.
     pub fn new(policy: Arc<P>, clock: Arc<ClusterClock>, warnings: Warnings) -> Self {
@@ -70,17 +80,24 @@ impl<P> Engine<P> {
     /// Runs one decision under one policy, then wakes gossip if its hits are urgent.
     #[inline(always)]
     pub fn decide<T>(&self, decide: impl FnOnce(&P, &mut HitWeight) -> T) -> T {
-        let active = self.active.load();
-        if !active.open.load(Ordering::Acquire) {
-            self.wait_until_open(&active);
-        }
+        let entered = self.enter();
         let mut weight = HitWeight::default();
-        let result = decide(&active.policy, &mut weight);
-        drop(active);
+        let result = decide(entered.policy(), &mut weight);
+        drop(entered);
         if let Some(waker) = self.waker() {
             waker.report(weight);
         }
         result
+    }
+
+    /// Begins a decision.
+    #[inline(always)]
+    pub(crate) fn enter(&self) -> Entered<P> {
+        let active = self.active.load();
+        if !active.open.load(Ordering::Acquire) {
+            self.wait_until_open(&active);
+        }
+        Entered(active)
     }
 
     #[inline]

@@ -37,6 +37,7 @@ pub use admin::{Adapter, View};
 pub use changes::{changes, Change, What};
 pub use denials::{OwnWords, Take, VerdictLine};
 pub use denials::{CUSTOM_FIELDS, DECISIONS_TARGET};
+pub(crate) use engine::Entered;
 pub use engine::{Engine, SWITCH_PATIENCE};
 pub use policy::{Counters, Policy, Resources, Ruleset};
 pub use reload::{Applied, Counts, GOSSIP_PAUSE};

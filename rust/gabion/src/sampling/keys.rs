@@ -219,7 +219,7 @@ impl KeySketches {
         let (inherited, at, tag) = set
             .filter(|(_, tag)| *tag != WRITING)
             .map(|(at, tag)| (self.hits_in(at, sample.generation), at, tag))
-            .min()?;
+            .min_by_key(|(hits, ..)| *hits)?;
         let text = text();
         let mut bytes = [0; TEXT_BYTES];
         bytes[..text.len()].copy_from_slice(text.as_bytes());

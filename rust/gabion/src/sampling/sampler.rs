@@ -2,6 +2,7 @@
 //! periodic traffic does not bias them.
 
 use std::cell::Cell;
+use std::hint::cold_path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 thread_local! {
@@ -21,6 +22,7 @@ pub fn is_due(every: u32) -> bool {
             state.set((left - 1, seed));
             return false;
         }
+        cold_path();
         let seed = next(seed);
         // Distances from 1 to 2 * every - 1 have `every` as their mean.
         let spread = u64::from(every.max(1)) * 2 - 1;

@@ -149,7 +149,14 @@ pub fn is_unprintable(c: char) -> bool {
 /// Appends text. Unprintable characters and invalid UTF-8 are written as `\x1f`.
 fn push_bytes(text: &mut Text, bytes: &[u8]) -> fmt::Result {
     for chunk in bytes.utf8_chunks() {
-        for c in chunk.valid().chars() {
+        // Most keys are printable ASCII, which is copied at once if it fits.
+        let is_plain = chunk
+            .valid()
+            .bytes()
+            .all(|byte| matches!(byte, b' '..=b'~'));
+        let is_copied = is_plain && text.try_push_str(chunk.valid()).is_ok();
+        let rest = if is_copied { "" } else { chunk.valid() };
+        for c in rest.chars() {
             if is_unprintable(c) {
                 push_escaped(text, c.encode_utf8(&mut [0; 4]).as_bytes())?;
             } else {

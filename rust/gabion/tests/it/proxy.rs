@@ -35,7 +35,8 @@ fn ask(member: &Member, domain: &str, user: &str, team: &str) -> (bool, String, 
     (decision.is_allowed(), rule, decision.remaining())
 }
 
-/// A rule with `log` takes the general path, which is the oracle for the fast one.
+/// A rule with `ban` continues in the code for rare features, which is the oracle here. No key is
+/// denied often enough to be banned.
 #[test]
 fn plain_rules_answer_and_count_as_rules_with_options_do() {
     let policy = |options: &str| {
@@ -53,7 +54,7 @@ fn plain_rules_answer_and_count_as_rules_with_options_do() {
         ];
         member(&format!("limits:\n{}", rules.map(rule).concat()))
     };
-    let members = [policy(""), policy(", log: {message: over}")];
+    let members = [policy(""), policy(", ban: 1h, ban_after: 1000")];
     let names = ["", "ann", "bob", "cy", "di", "ed", "flo"];
     for n in 0..300_usize {
         let domain = ["api", "api", "web"][n % 3];

@@ -106,7 +106,7 @@ fn a_cluster_member_keeps_sharing_after_a_reload() {
     wait_for("the peer's hit", || left(&second) == Some(3));
 }
 
-/// One attribute takes the fast path, and a list of descriptors never does.
+/// One attribute under one rule needs no selection, and a list of descriptors always does.
 #[test]
 fn the_fast_path_answers_and_counts_as_the_general_one() {
     for rules in [

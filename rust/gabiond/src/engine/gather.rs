@@ -112,9 +112,9 @@ impl<'c> Call<'c> {
     }
 
     /// What it says about its client.
-    pub(super) fn describe(self, batch: &Batch, caller: &mut Caller) {
+    pub(super) fn describe(self, checks: &[Check], caller: &mut Caller) {
         let rules = self.policy.rules();
-        let checks = batch.checks.iter();
+        let checks = checks.iter();
         for check in checks.filter(|check| counts_by_forwarded(rules, check.rule)) {
             if let Some(descriptor) = self.request.descriptors.get(check.descriptor) {
                 caller.follow_key(Descriptor(&keys_and_values(descriptor)), rules, check.rule);
@@ -136,8 +136,7 @@ impl<'c> Call<'c> {
         descriptors.take(count).map(keys_and_values)
     }
 
-    /// Selects the rules of every descriptor.
-    #[inline]
+    /// Fills a batch that is only looked at, and never charged.
     pub(super) fn gather(
         self,
         warnings: &Warnings,
@@ -146,27 +145,34 @@ impl<'c> Call<'c> {
         scan: Scan,
         skipped: impl FnMut(usize, RuleIdx, Dropped),
     ) {
-        let Call {
-            policy, request, ..
-        } = self;
-        let count_max = policy.settings.bounds.max_descriptor_count;
-        let excess = request.descriptors.len().saturating_sub(count_max);
+        batch.select(&self.policy.ruleset, skipped, |selector| {
+            selector.scan = scan;
+            self.select(warnings, clock, selector);
+        });
+        overdraft::assign(self.policy, self.request, &mut batch.checks);
+    }
+
+    /// Selects the rules of every descriptor.
+    #[inline]
+    pub(super) fn select(
+        self,
+        warnings: &Warnings,
+        clock: &ClusterClock,
+        selector: &mut Selector<'_, Ruleset, impl FnMut(usize, RuleIdx, Dropped)>,
+    ) {
+        let descriptors = &self.request.descriptors;
+        let count_max = self.policy.settings.bounds.max_descriptor_count;
+        let excess = descriptors.len().saturating_sub(count_max);
         if excess > 0 {
             warnings.fail_open(Cause::TooManyDescriptors, excess as u64);
         }
-        batch.select(&policy.ruleset, skipped, |selector| {
-            selector.scan = scan;
-            for (index, descriptor) in request.descriptors.iter().take(count_max).enumerate() {
-                selector.cost = Cost {
-                    descriptor: index,
-                    hits: self.hits_of(descriptor),
-                    refund: descriptor.is_negative_hits,
-                };
-                self.gather_one(warnings, clock, descriptor, selector);
-            }
-        });
-        if policy.any_overdraft {
-            overdraft::assign(policy, request, &mut batch.checks);
+        for (index, descriptor) in descriptors.iter().take(count_max).enumerate() {
+            selector.cost = Cost {
+                descriptor: index,
+                hits: self.hits_of(descriptor),
+                refund: descriptor.is_negative_hits,
+            };
+            self.gather_one(warnings, clock, descriptor, selector);
         }
     }
 

@@ -20,6 +20,9 @@ use crate::tally::{RuleTally, Said};
 /// Marks the charges of `request` that are recorded even if it is denied.
 // spec: rule-34
 pub(super) fn assign(policy: &Policy, request: &RateLimitRequest, checks: &mut [Check]) {
+    if !policy.any_overdraft {
+        return;
+    }
     let mut descriptors = request.descriptors.iter();
     let has_cost = request.hits_addend > 1 || descriptors.any(|d| d.hits_addend.is_some());
     for check in checks.iter_mut().filter(|check| !check.refund) {

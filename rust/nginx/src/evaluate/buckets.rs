@@ -1,14 +1,16 @@
 //! Token buckets that delay requests: `gabion_limit_req` zones, and rules with `delay`.
 
+use std::time::Instant;
+
 use gabion::admit::headers::Shown;
-use gabion::admit::{Reading, Verdict};
+use gabion::admit::Verdict;
 use gabion::pipeline::bans::BanState;
 use gabion::pipeline::internal::lifecycle::Decided;
-use gabion::pipeline::{Check, Cost, Finding, Rules, Summary};
-use gabion::rule::{Applies, Counted, Mode, RuleIdx};
+use gabion::pipeline::{Batch, Check, Cost, Finding, Rules, Selector, Summary};
+use gabion::rule::{Applies, Counted, Dropped, Mode, RuleIdx};
 use gabion::stats::{Counter, Said};
 
-use super::{Evaluator, RequestContext, Scratch, Stage, Trial, Variable};
+use super::{Evaluator, RequestContext, Scratch, Stage, Trial, Unfinished, Variable};
 use crate::answer::{Answer, Status};
 use crate::limit_req::Bucket;
 
@@ -46,19 +48,11 @@ pub(crate) struct Limited<'b> {
 impl<'b> Limited<'b> {
     /// The result of one enforced bucket that has admitted the request.
     #[inline(always)]
-    pub(crate) fn admitted(bucket: &'b Bucket, reading: Reading) -> Self {
-        let excess = bucket.excess(&Verdict::allowed(reading));
+    pub(crate) fn admitted(bucket: &'b Bucket, shown: Shown) -> Self {
+        let excess = bucket.excess(&Verdict::allowed(shown.reading));
         let ms = bucket.delay_ms(excess);
-        let shown = Shown {
-            reading,
-            denied_for_ns: None,
-        };
         Limited {
-            answer: Answer {
-                status: Status::Passed,
-                shown: Some((bucket.rule, shown)),
-                in_headers: true,
-            },
+            answer: Answer::admitted(bucket.rule, shown),
             delay: Delay::enforced(ms, bucket.rule),
             cause: (ms > 0).then_some((bucket, excess)),
         }
@@ -116,89 +110,139 @@ impl<R: RequestContext> Evaluator<'_, R> {
         let batch = &mut scratch.batch;
         let is_first = self.request.is_first_evaluation();
         let start = self.start_sample();
-        batch.checks.clear();
-        for bucket in buckets {
-            let is_in_trial = trial.is_some_and(|trial| trial.charge_of(bucket).is_some());
-            if is_in_trial || counted.contains(&bucket.rule) {
-                continue;
-            }
-            match self.request.value(Variable::Binding(bucket.rule, 0)) {
-                Some([]) | None if exact.is_some() && self.request.is_resumed() => {}
-                Some([]) if is_first => self.count_outcome(bucket.rule, Counter::Absent),
-                Some([]) => {}
-                Some(value) => batch
-                    .checks
-                    .extend(self.bucket_check(bucket, value, dry_run)),
-                None => self.count_outcome(bucket.rule, Counter::Unreadable),
-            }
+        let progress = self.run(
+            batch,
+            |_, _, _| {},
+            #[inline(always)]
+            |selector| {
+                if dry_run || exact.is_some() {
+                    selector.mark_rare();
+                }
+                for bucket in buckets {
+                    let is_in_trial = trial.is_some_and(|trial| trial.charge_of(bucket).is_some());
+                    if is_in_trial || counted.contains(&bucket.rule) {
+                        continue;
+                    }
+                    match self.request.value(Variable::Binding(bucket.rule, 0)) {
+                        Some(value @ [_, ..]) => self.add_bucket(bucket, value, dry_run, selector),
+                        _ if exact.is_some() && self.request.is_resumed() => {}
+                        Some(_) if is_first => self.count_outcome(bucket.rule, Counter::Absent),
+                        Some(_) => {}
+                        None => self.count_outcome(bucket.rule, Counter::Unreadable),
+                    }
+                }
+            },
+        );
+        match Unfinished::unless(progress, start) {
+            Ok(summary) => self.limited(buckets, false, start, &summary),
+            Err(unfinished) => self.finish_buckets(buckets, (dry_run, exact), unfinished, batch),
         }
+    }
+
+    /// Continues with buckets that have denied the request, or that are not charged yet.
+    #[inline(never)]
+    pub(crate) fn finish_buckets<'b>(
+        &self,
+        buckets: &'b [Bucket],
+        (dry_run, exact): (bool, Option<Stage>),
+        Unfinished { start, charged }: Unfinished,
+        batch: &mut Batch,
+    ) -> Option<Limited<'b>> {
+        let charged = match charged {
+            Some(charged) => charged,
+            None => {
+                let now_ns = self.now_ns(batch);
+                if exact.is_some_and(|stage| !self.request.begin(stage, batch, self, now_ns)) {
+                    return None;
+                }
+                self.charge(batch, now_ns)
+            }
+        };
         let denial = if dry_run {
             Counter::WouldDeny
         } else {
             Counter::Denied
         };
-        let matched = !batch.checks.is_empty();
-        let now_ns = self.now_ns(batch);
-        if let Some(stage) = exact {
-            if !self.request.begin(stage, batch, self, now_ns) {
-                return None;
-            }
-        }
-        let summary = batch.decide(self, now_ns, |finding, denied| {
+        let summary = batch.report(self, charged, |finding, denied| {
             self.record(finding, denied, denial)
         });
-        self.finish_sample(start, &summary);
-        let rejected = summary.denied && !dry_run;
-        if is_first || rejected {
-            self.note_request(rejected, matched);
-        }
-        let limited = if matched {
-            Limited::new(buckets, dry_run, &summary)
-        } else {
-            None
-        };
+        let limited = self.limited(buckets, dry_run, start, &summary);
         if let Some(stage) = exact {
-            let decided = Decided::of(&summary, now_ns);
+            let decided = Decided::of(&summary, charged.now_ns());
             self.request.conclude(stage, batch, self, decided);
         }
         limited
+    }
+
+    /// Counts and samples the request as a whole.
+    #[inline(always)]
+    fn limited<'b>(
+        &self,
+        buckets: &'b [Bucket],
+        dry_run: bool,
+        start: Option<Instant>,
+        summary: &Summary<'_>,
+    ) -> Option<Limited<'b>> {
+        self.finish_sample(start, summary);
+        let matched = !summary.checks().is_empty();
+        let rejected = summary.denied && !dry_run;
+        if self.request.is_first_evaluation() || rejected {
+            self.note_request(rejected, matched);
+        }
+        if !matched {
+            return None;
+        }
+        Limited::new(buckets, dry_run, summary)
     }
 
     /// Whether [`Evaluator::limit_req`] would reject the request.
     #[cold]
     pub(crate) fn buckets_refuse(&self, buckets: &[Bucket], scratch: &mut Scratch) -> bool {
         let batch = &mut scratch.batch;
-        batch.checks.clear();
-        for bucket in buckets {
-            let value = self.request.value(Variable::Binding(bucket.rule, 0));
-            if let Some(value @ [_, ..]) = value {
-                batch.checks.extend(self.bucket_check(bucket, value, false));
-            }
-        }
+        batch.select(
+            self,
+            |_, _, _| {},
+            |selector| {
+                for bucket in buckets {
+                    let value = self.request.value(Variable::Binding(bucket.rule, 0));
+                    if let Some(value @ [_, ..]) = value {
+                        self.add_bucket(bucket, value, false, selector);
+                    }
+                }
+            },
+        );
         let now_ns = self.now_ns(batch);
         batch.preview(self, now_ns).denied
     }
 
     #[inline(always)]
-    fn bucket_check(&self, bucket: &Bucket, value: &[u8], dry_run: bool) -> Option<Check> {
+    fn add_bucket(
+        &self,
+        bucket: &Bucket,
+        value: &[u8],
+        dry_run: bool,
+        selector: &mut Selector<'_, Self, impl FnMut(usize, RuleIdx, Dropped)>,
+    ) {
         let rule = bucket.rule;
+        let Some(key) = selector.key_of_value(rule, value) else {
+            return;
+        };
         let applies = Applies {
             rule,
-            key: self
-                .table()
-                .key(self.hasher, rule, &[(b"key", value)], self.generation(rule))?,
+            key,
             limit: bucket.depth,
             counted: Counted::Now,
         };
         let mut check = Check::new(applies, self.locate(rule), Mode::Enforce, Cost::ONE);
         check.is_trial = dry_run;
-        if self.table().extensions(rule).ban_seconds.is_some() {
+        let table = self.table();
+        if table.is_rare(rule) && table.extensions(rule).ban_seconds.is_some() {
             check.ban = BanState::Clear;
         }
-        Some(check)
+        selector.add_check(check);
     }
 
-    /// The longest delay among the rules that [`Evaluator::evaluate`] has just decided.
+    /// The longest delay among the rules that [`Evaluator::finish_rules`] has just decided.
     pub(crate) fn delay(&self, scratch: &Scratch) -> Option<Delay> {
         let findings = scratch.batch.findings();
         findings.filter_map(|finding| self.delay_of(finding)).max()

@@ -19,6 +19,9 @@ impl<R: RequestContext> Evaluator<'_, R> {
     /// behind a long header.
     #[inline(never)]
     fn derived_address(&self) -> Option<IpAddr> {
+        if let Some(address) = self.client.get() {
+            return Some(address);
+        }
         let attributes = self.catalog.table.attributes();
         attributes.client_name()?;
         let source = |slot: u16| {
@@ -95,7 +98,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
             .each_forwarded_header(&mut |name, list| caller.compare_header(name, list));
     }
 
-    /// Whether the client is banned or exempt under any of the rules, which no short path follows.
+    /// Whether the client is banned or exempt under any of the rules.
     #[inline(always)]
     pub(super) fn has_held_client(&self, zone: &Zone<RawMem>, checks: &[Check]) -> bool {
         match zone.table.denied_keys() {

@@ -1,12 +1,10 @@
 //! Decides as nginx's `limit_conn` does.
 
-use std::cell::RefCell;
-
 use gabion::pipeline::internal::clients::Client;
 use gabion::pipeline::internal::lifecycle::{self, Decided, First, Present};
-use gabion::pipeline::{Batch, Check, Cost, Store};
+use gabion::pipeline::{Batch, Check, Cost, Selector, Store};
 use gabion::rule::internal::queue::{Queue, Tenant};
-use gabion::rule::{Applies, Counted, Key, Mode, RuleIdx, ValueHasher};
+use gabion::rule::{Applies, Counted, Dropped, Key, Mode, RuleIdx};
 use gabion::stats::{Counter, Said};
 use gabion::table::denied::DeniedKeys;
 use gabion::table::in_flight::Slots;
@@ -29,7 +27,6 @@ pub(crate) struct Cap {
     level_id: LevelId,
     /// Complete but for its key.
     check: Check,
-    hasher: RefCell<ValueHasher>,
 }
 
 impl Cap {
@@ -56,8 +53,20 @@ impl Cap {
             queue: limit.queue,
             level_id,
             check: check.metered(*table.meter(rule)?, limit.size),
-            hasher: table.value_hasher(rule)?.into(),
         })
+    }
+
+    #[inline(always)]
+    fn add_check<R: RequestContext>(
+        &self,
+        value: &[u8],
+        selector: &mut Selector<'_, Evaluator<'_, R>, impl FnMut(usize, RuleIdx, Dropped)>,
+    ) {
+        if let Some(key) = selector.key_of_value(self.rule, value) {
+            let mut check = self.check;
+            check.key = key;
+            selector.add_check(check);
+        }
     }
 }
 
@@ -130,8 +139,8 @@ fn set_trial(batch: &mut Batch, is_trial: bool) {
 }
 
 impl<R: RequestContext> Evaluator<'_, R> {
-    /// `None` if every key is empty or the request is parked. The short path leaves its slots in
-    /// the batch. `may_wait` if any zone asks owners, or any cap has a queue.
+    /// `None` if every key is empty or the request is parked. Slots that were free stay in the
+    /// batch. `may_wait` if any zone asks owners, or any cap has a queue.
     #[inline(always)]
     pub(crate) fn limit_conn(
         &self,
@@ -142,15 +151,22 @@ impl<R: RequestContext> Evaluator<'_, R> {
     ) -> Option<Answer> {
         let batch = &mut scratch.batch;
         let is_first = self.request.is_first_evaluation();
-        batch.checks.clear();
-        for cap in caps {
-            match self.request.value(Variable::Binding(cap.rule, 0)) {
-                Some([]) if is_first => self.count_outcome(cap.rule, Counter::Absent),
-                Some([]) => {}
-                Some(value) => batch.checks.push(self.connection_check(cap, value)),
-                None => self.count_outcome(cap.rule, Counter::Unreadable),
-            }
-        }
+        // A slot is no charge of a counter, so `Batch::run` would end after this first step.
+        batch.select(
+            self,
+            |_, _, _| {},
+            #[inline(always)]
+            |selector| {
+                for cap in caps {
+                    match self.request.value(Variable::Binding(cap.rule, 0)) {
+                        Some([]) if is_first => self.count_outcome(cap.rule, Counter::Absent),
+                        Some([]) => {}
+                        Some(value) => cap.add_check(value, selector),
+                        None => self.count_outcome(cap.rule, Counter::Unreadable),
+                    }
+                }
+            },
+        );
         if batch.checks.is_empty() {
             if is_first {
                 self.note_request(false, false);
@@ -178,13 +194,18 @@ impl<R: RequestContext> Evaluator<'_, R> {
     #[cold]
     pub(crate) fn caps_refuse(&self, caps: &[Cap], scratch: &mut Scratch) -> bool {
         let batch = &mut scratch.batch;
-        batch.checks.clear();
-        for cap in caps {
-            let value = self.request.value(Variable::Binding(cap.rule, 0));
-            if let Some(value @ [_, ..]) = value {
-                batch.checks.push(self.connection_check(cap, value));
-            }
-        }
+        batch.select(
+            self,
+            |_, _, _| {},
+            |selector| {
+                for cap in caps {
+                    let value = self.request.value(Variable::Binding(cap.rule, 0));
+                    if let Some(value @ [_, ..]) = value {
+                        cap.add_check(value, selector);
+                    }
+                }
+            },
+        );
         let capped = Capped {
             evaluator: self,
             caps,
@@ -193,7 +214,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         lifecycle::delay_first(batch, &capped, false, now_ns) == First::Refusal
     }
 
-    /// The short path: takes all slots if each has room, and returns whether it has.
+    /// Takes all slots if each has room, and returns whether it has.
     #[inline(always)]
     fn take_if_free(&self, batch: &mut Batch) -> bool {
         let checks = &*batch.checks;
@@ -232,7 +253,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
         if dry_run && batch.preview(self, now_ns).denied {
             self.record_would_deny(batch);
         } else {
-            let summary = batch.decide(self, now_ns, |found, denied| {
+            let charged = self.charge(batch, now_ns);
+            let summary = batch.report(self, charged, |found, denied| {
                 self.record(found, denied, Counter::Denied)
             });
             let decided = Decided::of(&summary, now_ns);
@@ -274,15 +296,5 @@ impl<R: RequestContext> Evaluator<'_, R> {
             self.request.note_queued(queued);
         }
         set_trial(batch, false);
-    }
-
-    #[inline(always)]
-    fn connection_check(&self, cap: &Cap, value: &[u8]) -> Check {
-        let mut check = cap.check;
-        let generation = self
-            .zone(check.zone)
-            .map_or(0, |zone| zone.era(check.index.into()));
-        check.key = cap.hasher.borrow_mut().key(self.hasher, value, generation);
-        check
     }
 }

@@ -1,5 +1,6 @@
 //! What a request carries across internal redirects.
 
+use std::hint::cold_path;
 use std::iter;
 
 use arrayvec::ArrayVec;
@@ -12,6 +13,9 @@ use gabion::stats::Counter;
 use super::{Delay, Directive, Origins, Scratch, Stage, State};
 use crate::answer::{Answer, Status};
 use crate::limits::RULES_PER_REQUEST_MAX;
+
+/// Only a redirect reads a request's outcomes, so a few are not worth sorting.
+const UNSORTED_MAX: usize = 16;
 
 /// The directives under whose rules a decision has charged a request. A slot, a reservation, a
 /// dry run and a cost of 0 charge nothing.
@@ -29,16 +33,24 @@ pub(crate) struct Evaluation<'r> {
     pub(crate) is_final: bool,
     /// The checks whose limit exceeds 32 bits.
     pub(crate) wide: &'r [Check],
-    /// What happened to each rule, sorted by rule.
+    /// What happened to each rule. Sorted by rule if there are more than [`UNSORTED_MAX`].
     pub(crate) outcomes: &'r [(RuleIdx, Counter)],
-    /// The rules that the short path or `gabion_limit_req` has counted. Those keep no outcomes.
+    /// The rules of the zones that `gabion_limit_req` has counted. Those keep no outcomes.
     pub(crate) counted: &'r [RuleIdx],
     /// Where the location has its rules from. `None` for the prefixed directives.
     pub(crate) origins: Option<&'r Origins>,
-    /// Set only if the location replaces inherited rules, and not by the short path.
+    /// It matters only if the location replaces inherited rules.
     pub(crate) charged_by: ChargedBy,
     /// The evaluation in the location that redirected here.
     pub(crate) previous: Option<&'r Evaluation<'r>>,
+}
+
+impl ChargedBy {
+    /// That of a location's only rule.
+    pub(crate) const LIMIT: ChargedBy = ChargedBy {
+        limit: true,
+        domain: false,
+    };
 }
 
 impl Scratch {
@@ -64,14 +76,19 @@ impl Scratch {
         charged_by
     }
 
-    /// The `wide` and `outcomes` of an [`Evaluation`].
-    #[inline]
-    pub(crate) fn retained(&mut self) -> (&[Check], &[(RuleIdx, Counter)]) {
-        let findings = self.batch.findings();
-        self.outcomes
-            .extend(findings.map(|finding| (finding.check.rule, finding.counter())));
-        self.outcomes.sort_unstable_by_key(|(rule, _)| *rule);
-        (&self.wide, &self.outcomes)
+    /// The `outcomes` of an [`Evaluation`].
+    #[inline(always)]
+    pub(crate) fn outcomes(&mut self) -> &[(RuleIdx, Counter)] {
+        if self.outcomes.len() > UNSORTED_MAX {
+            cold_path();
+            self.outcomes.sort_unstable_by_key(|(rule, _)| *rule);
+        }
+        &self.outcomes
+    }
+
+    /// Its `wide`, after a decision that was not a plain admission.
+    pub(crate) fn wide(&self) -> &[Check] {
+        &self.wide
     }
 }
 
@@ -102,30 +119,28 @@ impl Evaluation<'_> {
         iter::once(self).chain(earlier.filter(|each| each.answer.status != Status::Exempted))
     }
 
-    /// What happened to a rule here, unless the short path decided it.
+    /// What happened to a rule here.
     fn outcome(&self, rule: RuleIdx) -> Option<Counter> {
-        let at = self
-            .outcomes
-            .binary_search_by_key(&rule, |(rule, _)| *rule)
-            .ok()?;
+        let all = self.outcomes;
+        let at = if all.len() > UNSORTED_MAX {
+            all.binary_search_by_key(&rule, |(rule, _)| *rule).ok()?
+        } else {
+            all.iter().position(|(other, _)| *other == rule)?
+        };
         let (_, outcome) = self.outcomes[at];
         Some(outcome)
     }
 
     /// Whether a rule had such an outcome here or in an earlier location.
     fn any(&self, rule: RuleIdx, test: impl Fn(Counter) -> bool) -> bool {
-        self.history().any(|each| {
-            each.outcome(rule).is_some_and(&test)
-                || (each.counted.contains(&rule) && test(Counter::Allowed))
-        })
+        self.history()
+            .any(|each| each.outcome(rule).is_some_and(&test))
     }
 
     /// Whether a rule has charged the request here that `target` would not get from the same
     /// directive.
-    fn has_charged_instead(&self, own: &Origins, target: &Origins, rules: &RuleTable) -> bool {
-        let mut counted = self.counted.iter().filter_map(|at| rules.rule(*at));
-        let by_limit = self.charged_by.limit || counted.any(|rule| rule.mode == Mode::Enforce);
-        (by_limit && !own.shares(target, Directive::Limit))
+    fn has_charged_instead(&self, own: &Origins, target: &Origins) -> bool {
+        (self.charged_by.limit && !own.shares(target, Directive::Limit))
             || (self.charged_by.domain && !own.shares(target, Directive::Domain))
     }
 
@@ -175,7 +190,6 @@ impl<'r> State<'r> {
         stage: Stage,
         target: &'s Origins,
         directive: Directive,
-        rules: &'s RuleTable,
     ) -> impl Iterator<Item = &'r Origins> + 's {
         let stages = [Stage::Rules, Stage::RulesAfterAccess].into_iter();
         let latest = stages
@@ -184,7 +198,7 @@ impl<'r> State<'r> {
         let earlier = latest.flat_map(Evaluation::history);
         earlier.filter_map(move |each| {
             let own = each.origins?;
-            if own.replaces(target, directive) && each.has_charged_instead(own, target, rules) {
+            if own.replaces(target, directive) && each.has_charged_instead(own, target) {
                 Some(own)
             } else {
                 None
@@ -199,10 +213,9 @@ impl<'r> State<'r> {
         stage: Stage,
         target: &Origins,
         named: &[RuleIdx],
-        rules: &RuleTable,
     ) -> ArrayVec<RuleIdx, RULES_PER_REQUEST_MAX> {
         let mut kept = ArrayVec::from_iter(named.iter().copied());
-        for earlier in self.replacing(stage, target, Directive::Limit, rules) {
+        for earlier in self.replacing(stage, target, Directive::Limit) {
             kept.retain(|rule| earlier.rules.contains(rule));
         }
         kept
@@ -210,13 +223,8 @@ impl<'r> State<'r> {
 
     /// Whether an earlier location has replaced the domain of `target` with another, or with none.
     #[cold]
-    pub(crate) fn has_replaced_domain(
-        &self,
-        stage: Stage,
-        target: &Origins,
-        rules: &RuleTable,
-    ) -> bool {
-        self.replacing(stage, target, Directive::Domain, rules)
+    pub(crate) fn has_replaced_domain(&self, stage: Stage, target: &Origins) -> bool {
+        self.replacing(stage, target, Directive::Domain)
             .any(|earlier| earlier.domain != target.domain)
     }
 

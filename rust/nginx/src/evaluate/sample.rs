@@ -1,6 +1,7 @@
 //! Samples decisions for the latency histogram and the admin API's `keys`, and records denials
 //! and thresholds.
 
+use std::hint::cold_path;
 use std::time::Instant;
 
 use gabion::denied::Denial;
@@ -27,6 +28,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
     #[inline(always)]
     pub(super) fn start_sample(&self) -> Option<Instant> {
         if is_due(self.samples?.every) {
+            cold_path();
             Some(Instant::now())
         } else {
             None
@@ -120,6 +122,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
     }
 
     /// Follows a request that lacked a rule's key.
+    #[cold]
     pub(super) fn note_absent(&self, rule: RuleIdx, zone: &Zone<RawMem>, index: usize) {
         let count = zone.absent_at(self.worker, index);
         if count == UNMATCHED_MIN && zone.last_match_s(index).is_none() {

@@ -1,15 +1,16 @@
 //! Reads the values that rules need from nginx's variables, and only when a rule needs them.
 
 use std::cell::Cell;
-use std::net::IpAddr;
+use std::hint::cold_path;
+use std::net::{IpAddr, Ipv4Addr};
 
 use arrayvec::ArrayVec;
 use gabion::pipeline::{Entry, Rules, Selector};
 use gabion::rule::attributes::{AttributeRef, Found, Resolver, Source};
-use gabion::rule::{Dropped, Entries, KeyEntries, LogValues, Matching, Mode, RuleIdx};
-use gabion::stats::{Cause, Counter};
+use gabion::rule::{Dropped, Entries, KeyEntries, LogValues, Matching, Mode, RuleIdx, Values};
+use gabion::stats::Cause;
 
-use super::{Evaluator, Pass, RequestContext, Scope, Scratch, Variable, Warning};
+use super::{Evaluator, Pass, RequestContext, Scope, Variable, Warning};
 use crate::limits::BINDS_MAX;
 use crate::truth::is_true;
 
@@ -19,25 +20,41 @@ pub(super) struct Attributes<'a, R> {
     known: ArrayVec<Cell<Option<Found<'a>>>, BINDS_MAX>,
 }
 
-impl<'x, 'a: 'x, R: RequestContext> Source<'x> for Attributes<'a, R> {
-    fn raw(&self, slot: u16) -> Found<'x> {
-        let slot = usize::from(slot);
-        let evaluator = self.evaluator;
-        let Some(known) = self.known.get(slot) else {
-            return Found::Failed;
-        };
-        if let Some(found) = known.get() {
-            return found;
-        }
-        if evaluator.catalog.sources[slot].is_status {
-            return Found::Absent; // until the response is known
-        }
-        let value = evaluator.read(Variable::Attribute(slot));
+impl<'a, R: RequestContext> Attributes<'a, R> {
+    /// Out of line, so that a value which is known costs no saved registers.
+    #[inline(never)]
+    fn read_first(&self, slot: u16, known: &Cell<Option<Found<'a>>>) -> Found<'a> {
+        let value = self.evaluator.read(Variable::Attribute(slot.into()));
         let found = value.map_or(Found::Failed, Found::of);
         known.set(Some(found));
         found
     }
+}
 
+impl<'x, 'a: 'x, R: RequestContext> Source<'x> for Attributes<'a, R> {
+    fn raw(&self, slot: u16) -> Found<'x> {
+        self.found(slot)
+    }
+
+    #[inline(always)]
+    fn found(&self, slot: u16) -> Found<'x> {
+        match self.known.get(usize::from(slot)) {
+            Some(known) => known.get().unwrap_or_else(|| self.read_first(slot, known)),
+            None => Found::Failed,
+        }
+    }
+
+    /// `$remote_addr` points to the text that nginx has made of the connection's address.
+    #[inline(always)]
+    fn ipv4_of(&self, value: &[u8]) -> Option<Ipv4Addr> {
+        let request = self.evaluator.request;
+        match std::ptr::eq(value, request.peer()).then(|| request.address())?? {
+            IpAddr::V4(address) => Some(address),
+            IpAddr::V6(_) => None,
+        }
+    }
+
+    #[inline(always)]
     fn as_sent(&self, slot: u16) -> Option<&'x [u8]> {
         let source = self.evaluator.catalog.sources.get(usize::from(slot))?;
         if source.template == "$uri" {
@@ -51,47 +68,66 @@ impl<'x, 'a: 'x, R: RequestContext> Source<'x> for Attributes<'a, R> {
 impl<'a, R: RequestContext> Evaluator<'a, R> {
     /// Selects the rules that the location names, then those of its domain.
     #[inline(always)]
-    pub(super) fn select(&self, scope: Scope<'_>, scratch: &mut Scratch) {
-        let Scratch {
-            batch, outcomes, ..
-        } = scratch;
-        outcomes.clear();
-        let skipped = |_, rule, why| {
-            let counter = match why {
-                Dropped::Unreadable if self.too_long.get() => Some(Counter::KeyTooLong),
-                why => Counter::of_skipped(why),
-            };
-            outcomes.extend(counter.map(|counter| (rule, counter)));
-        };
-        batch.select(self, skipped, |selector| {
-            if scope.is_plain {
-                for &rule in scope.rules {
-                    self.select_bound(rule, selector);
-                }
-                return;
+    pub(super) fn select(
+        &self,
+        scope: &Scope<'_>,
+        is_sampled: bool,
+        selector: &mut Selector<'_, Self, impl FnMut(usize, RuleIdx, Dropped)>,
+    ) {
+        if scope.is_plain {
+            return self.select_plain(scope.rules, selector);
+        }
+        self.with_attributes(|values| {
+            if !scope.rules.is_empty() {
+                cold_path();
+                self.select_named(scope.rules, values, selector);
             }
-            self.with_attributes(|values| {
-                for &at in scope.rules {
-                    let rule = &self.bound(at).rule;
-                    if rule.mode == Mode::Disabled {
-                        continue;
-                    }
-                    match rule.matching {
-                        Matching::Request => selector.rule_by_attributes(at, values),
-                        _ => self.select_bound(at, selector),
-                    }
-                }
-                if let Some(domain) = scope.domain {
-                    selector.domain(domain.as_bytes(), values, scope.rules);
-                }
-                if let (Some(peer), Pass::Whole) = (values.untrusted_peer(), scope.pass) {
-                    self.note_untrusted_peer(peer);
-                }
-            });
+            if let Some(program) = scope.program {
+                selector.program(program, values, scope.rules);
+            }
+            if let (Some(peer), Pass::Whole) = (values.untrusted_peer(), scope.pass) {
+                self.note_untrusted_peer(peer);
+            }
+            if is_sampled {
+                cold_path();
+                let scope = self.table().attributes().attributes().unscoped();
+                self.client.set(values.known_client_address(scope));
+            }
         });
     }
 
+    /// Selects rules that need no attributes.
+    #[inline(never)]
+    fn select_plain(
+        &self,
+        rules: &[RuleIdx],
+        selector: &mut Selector<'_, Self, impl FnMut(usize, RuleIdx, Dropped)>,
+    ) {
+        for &rule in rules {
+            self.select_bound(rule, selector);
+        }
+    }
+
+    /// Selects rules of both kinds by their names.
+    #[inline(never)]
+    fn select_named(
+        &self,
+        rules: &[RuleIdx],
+        values: &impl Values,
+        selector: &mut Selector<'_, Self, impl FnMut(usize, RuleIdx, Dropped)>,
+    ) {
+        for &at in rules {
+            let rule = &self.bound(at).rule;
+            match rule.matching {
+                _ if rule.mode == Mode::Disabled => {}
+                Matching::Request => selector.rule_by_attributes(at, values),
+                _ => self.select_bound(at, selector),
+            }
+        }
+    }
+
     /// A request that resumes was noted before it was parked.
+    #[cold]
     fn note_untrusted_peer(&self, peer: IpAddr) {
         if self.request.is_resumed() {
             return;
@@ -151,11 +187,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
     }
 
     #[inline(always)]
-    pub(super) fn read_values(
-        &self,
-        rule: RuleIdx,
-        entries: &mut KeyEntries<'a>,
-    ) -> Result<(), Dropped> {
+    fn read_values(&self, rule: RuleIdx, entries: &mut KeyEntries<'a>) -> Result<(), Dropped> {
         let bound = self.bound(rule);
         for (at, pattern) in bound.rule.descriptors.iter().enumerate() {
             let value = match self.read(Variable::Binding(rule, at)) {
@@ -179,6 +211,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         let value = self.request.value(variable)?;
         self.bytes.set(self.bytes.get() + value.len() as u64);
         if value.len() as u64 > self.settings.key_bytes_max {
+            cold_path();
             self.too_long.set(true);
             return None;
         }
@@ -205,7 +238,9 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
             known: ArrayVec::new(),
         };
         let slots = self.catalog.sources.iter().take(BINDS_MAX);
-        source.known.extend(slots.map(|_| Cell::new(None)));
+        // The status is absent until the response is known.
+        let at_start = slots.map(|slot| slot.is_status.then_some(Found::Absent));
+        source.known.extend(at_start.map(Cell::new));
         for (slot, value) in given {
             source.known[*slot].set(Some(Found::of(value)));
         }

@@ -38,11 +38,13 @@ impl Stage {
     /// one, since the target of a redirect may apply the same limits without deferring them.
     #[inline]
     fn completes(self) -> u8 {
-        let early = match self {
-            Stage::Rules | Stage::RulesAfterAccess | Stage::LimitConn => Stage::Rules,
-            Stage::LimitReq | Stage::LimitReqAfterAccess => Stage::LimitReq,
-        };
-        self.bit() | early.bit()
+        match self {
+            Stage::Rules => Stage::Rules.bit(),
+            Stage::LimitReq => Stage::LimitReq.bit(),
+            Stage::RulesAfterAccess => Stage::RulesAfterAccess.bit() | Stage::Rules.bit(),
+            Stage::LimitReqAfterAccess => Stage::LimitReqAfterAccess.bit() | Stage::LimitReq.bit(),
+            Stage::LimitConn => Stage::LimitConn.bit() | Stage::Rules.bit(),
+        }
     }
 
     pub(super) fn covers(self, other: Stage) -> bool {

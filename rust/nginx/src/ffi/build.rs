@@ -20,7 +20,7 @@ use crate::addresses::Addresses;
 use crate::catalog::{Bound, Catalog, REMOTE_ADDRESS};
 use crate::cost::is_upstream_header;
 use crate::error::ConfError;
-use crate::evaluate::{Scratch, Shortcuts};
+use crate::evaluate::Scratch;
 use crate::gossip::shared_hasher;
 use crate::limits::{SLOT_BYTES_MIN, SLOT_ZONE_FRACTION};
 use crate::lint::bypass::never_reached;
@@ -88,7 +88,6 @@ pub(super) fn finish(cf: &mut Conf<'_>) -> Result<(), ConfError> {
             .extend(draft.end.iter().map(|end| format!(" in {end}")));
         error
     })?;
-    let shortcuts = Shortcuts::default();
     let table = &plan.catalog.table;
     let has_waiters =
         table.any_queues() || previous.is_some_and(|old| old.catalog.table.any_queues());
@@ -96,7 +95,7 @@ pub(super) fn finish(cf: &mut Conf<'_>) -> Result<(), ConfError> {
     for level in &draft.levels {
         // SAFETY: the level is in the configuration's pool, and nginx has finished merging.
         let level = unsafe { &mut **level };
-        resolve::finish(level, (&draft, &plan), &shortcuts)?;
+        resolve::finish(level, (&draft, &plan))?;
         if has_waiters {
             order::note_enforced(level, table, &mut enforced);
         }

@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
+use gabion::pipeline::internal::run::Sole;
+use gabion::rule::internal::program::Program;
 use gabion::rule::{KeyHasher, Place};
+use gabion::stats::Counter;
 use gabion::table::RawMem;
 
 use super::body::Body;
@@ -16,7 +19,7 @@ use crate::admin::Site;
 use crate::after_access::{self, AfterAccess};
 use crate::catalog::Catalog;
 use crate::error::ConfError;
-use crate::evaluate::{self, Cap, Origins, Scratch, Shortcut};
+use crate::evaluate::{self, Cap, Origins, Scratch};
 use crate::level::{self, Level};
 use crate::limit_req::Bucket;
 use crate::lint::neighbours::Neighbours;
@@ -257,12 +260,12 @@ pub(super) struct Limits {
     /// Indices of the rules that `gabion_limit` names.
     pub(super) rules: Vec<u16>,
     pub(super) domain: Option<Box<str>>,
+    /// That of the domain, unless all its rules are disabled.
+    pub(super) program: Option<Arc<Program>>,
     pub(super) buckets: Vec<Bucket>,
     pub(super) caps: Vec<Cap>,
     /// Whether any of the rules has `cost=` or `reserve=`.
     pub(super) has_costs: bool,
-    /// Whether any of the rules has `except_if=` or `only_if=`.
-    pub(super) has_conditions: bool,
     /// Whether any of the rules may wait for other members, or outlasts the decision.
     pub(super) has_flight: bool,
     /// Whether any of the buckets asks owners.
@@ -281,8 +284,10 @@ pub(super) struct Limits {
     pub(super) previews_buckets: bool,
     /// Whether the target of a redirect may evaluate the same buckets after access checks.
     pub(super) buckets_may_recur: bool,
-    pub(super) prepared_rules: Shortcut,
-    pub(super) prepared_bucket: Shortcut,
+    /// Set if there is one rule, and it only counts. It comes with the outcome of an admission.
+    pub(super) sole_rule: Option<(Sole, [(u16, Counter); 1])>,
+    /// Set if there is one bucket, and it only counts.
+    pub(super) sole_bucket: Option<Sole>,
 }
 
 /// Applies one directive.

@@ -1,28 +1,19 @@
 //! Connects an nginx request to the [`Evaluator`].
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use gabion::pipeline::internal::lifecycle;
-use gabion::pipeline::{Batch, Prepared};
+use gabion::pipeline::Batch;
 use gabion::table::in_flight::Slots;
-use gabion::Families;
-use ngx::ffi::ngx_int_t;
 
-use super::conf::{Compiled, Limits, LocConf, Ready};
+use super::conf::{Compiled, LocConf, Ready};
 use super::request::{monotonic_ns, worker, Request};
 use super::subject::Subject;
-use super::{code, log, planted};
-use crate::answer::{Answer, Status};
+use crate::answer::Answer;
 use crate::catalog::Bound;
-use crate::evaluate::{
-    ChargedBy, Decided, Delay, Evaluation, Evaluator, Pass, RequestContext, Scope, Scratch, Stage,
-    State, Undecided, Variable, Warning,
-};
-
-/// Status of a request whose descriptors are too long.
-const TOO_LARGE: ngx_int_t = 400;
+use crate::evaluate::{Evaluation, Evaluator, RequestContext, Stage, Variable, Warning};
 
 /// Relaxed: only one thread uses it, for a log line.
 static COUNTED_LATE: AtomicU64 = AtomicU64::new(0);
@@ -77,6 +68,7 @@ impl<'r, R: Subject<'r>> RequestContext for Context<'r, R> {
         ngx::ffi::ngx_time().cast_unsigned()
     }
 
+    #[inline(always)]
     fn peer(&self) -> &[u8] {
         self.r.peer()
     }
@@ -176,6 +168,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             bytes: Cell::new(0),
             too_long: Cell::new(false),
             counted_in_retired_zone: Cell::new(false),
+            client: Cell::new(None),
         })
     }
 
@@ -195,95 +188,6 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         Some(&evaluation.answer)
     }
 
-    /// Keeps the answer, and what a redirect needs to know of each rule.
-    #[inline(always)]
-    fn remember_all(
-        &self,
-        stage: Stage,
-        decided: &Decided,
-        delay: Option<Delay>,
-        scratch: &mut Scratch,
-    ) -> Option<()> {
-        let r = self.r;
-        let state = r.pool().state_or_default()?;
-        let origins = &self.loc.origins;
-        let charged_by = if origins.replaces_any() {
-            scratch.charged_by(origins, &self.ready.catalog.table)
-        } else {
-            ChargedBy::default()
-        };
-        let (wide, outcomes) = scratch.retained();
-        let evaluation = Evaluation {
-            answer: decided.answer,
-            delay,
-            is_final: false,
-            wide: r.pool().copy(wide)?,
-            outcomes: r.pool().copy(outcomes)?,
-            counted: &[],
-            origins: Some(origins),
-            charged_by,
-            previous: state.latest(stage),
-        };
-        state.push(stage, r.pool().store(evaluation)?);
-        Some(())
-    }
-
-    /// Selects and decides the rules of a stage. The error is the handler's result.
-    #[inline(always)]
-    pub(super) fn decide(
-        &self,
-        stage: Stage,
-        pass: Pass,
-        limits: &Limits,
-        earlier: Option<&State<'_>>,
-    ) -> Result<(Decided, Option<Delay>), ngx_int_t> {
-        let evaluator = self.evaluator().ok_or(code::DECLINED)?;
-        let mut scope = Scope {
-            rules: &limits.rules,
-            domain: limits.domain.as_deref(),
-            is_plain: limits.is_plain,
-            has_costs: limits.has_costs,
-            flight: (limits.has_flight && pass != Pass::Overdrafts).then_some(stage),
-            pass,
-        };
-        let unreplaced;
-        if let Some(state) = earlier {
-            let origins = &self.loc.origins;
-            let rules = &self.ready.catalog.table;
-            unreplaced = state.unreplaced_rules(stage, origins, &limits.rules, rules);
-            scope.rules = &unreplaced;
-            if state.has_replaced_domain(stage, origins, rules) {
-                scope.domain = None;
-            }
-            if scope.domain.is_none() && state.has_met(scope.rules) {
-                return Err(code::DECLINED);
-            }
-        }
-        let mut scratch = self.ready.scratch.borrow_mut();
-        let decided = match evaluator.evaluate(scope, earlier, &mut scratch) {
-            Ok(decided) => decided,
-            Err(Undecided::Parked) => return Err(code::AGAIN),
-            Err(Undecided::Postponed) => return Err(code::DECLINED),
-            Err(Undecided::TooLarge) => {
-                self.report_too_large();
-                return Err(TOO_LARGE);
-            }
-        };
-        let may_delay = self.ready.has_delays && decided.answer.status != Status::Rejected;
-        let delay = if may_delay {
-            evaluator.delay(&scratch)
-        } else {
-            None
-        };
-        let remembered = self.remember_all(stage, &decided, delay, &mut scratch);
-        if remembered.is_none() {
-            self.report_internal_error();
-            // After a delay the request would be counted again.
-            return Ok((decided, None));
-        }
-        Ok((decided, delay))
-    }
-
     #[inline(always)]
     pub(super) fn compiled(&self, rule: u16) -> Option<&'r Compiled> {
         self.ready.compiled.get(usize::from(rule))
@@ -291,81 +195,5 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
 
     pub(super) fn bound(&self, rule: u16) -> &'r Bound {
         &self.ready.catalog.rules[usize::from(rule)]
-    }
-}
-
-impl<'r> Context<'r> {
-    /// Decides the request and responds. For `earlier`, see [`Evaluator::evaluate`].
-    #[inline(always)]
-    pub(super) fn apply_rules(
-        &self,
-        stage: Stage,
-        limits: &'r Limits,
-        earlier: Option<&State<'_>>,
-    ) -> ngx_int_t {
-        planted("decision");
-        let result = match &limits.prepared_rules {
-            Some(prepared) if self.is_first => match limits.rules.len() {
-                1 => self.decide_prepared::<true>(stage, limits, prepared),
-                _ => self.decide_prepared::<false>(stage, limits, prepared),
-            },
-            _ => None,
-        };
-        result.unwrap_or_else(|| self.select_and_decide(stage, Pass::Whole, limits, earlier))
-    }
-
-    #[inline(never)]
-    fn decide_prepared<const ONE: bool>(
-        &self,
-        stage: Stage,
-        limits: &'r Limits,
-        prepared: &RefCell<Prepared>,
-    ) -> Option<ngx_int_t> {
-        let mut prepared = prepared.borrow_mut();
-        let evaluator = self.evaluator()?;
-        if limits.has_conditions && !evaluator.all_apply(&limits.rules) {
-            return None;
-        }
-        let summary = evaluator.decide_prepared::<ONE>(&mut prepared, evaluator.begin())?;
-        // A counted rule is tighter than one that failed open.
-        let status = match summary.enforced {
-            Some(finding) => Status::Exempted.after(finding),
-            None => Status::Exempted,
-        };
-        let (answer, _) = Answer::new(status, &summary);
-        drop(prepared);
-        let evaluation = Evaluation {
-            is_final: false,
-            counted: &limits.rules,
-            origins: Some(&self.loc.origins),
-            ..Evaluation::new(answer, None)
-        };
-        let Some(answer) = self.remember(stage, evaluation) else {
-            return Some(code::DECLINED);
-        };
-        let is_silent = self.loc.level.families() == Families::NONE && !self.logs(log::DEBUG);
-        Some(match answer.status {
-            Status::Passed if is_silent => code::DECLINED,
-            _ => self.respond(answer, answer.shown),
-        })
-    }
-
-    #[inline(never)]
-    pub(super) fn select_and_decide(
-        &self,
-        stage: Stage,
-        pass: Pass,
-        limits: &Limits,
-        earlier: Option<&State<'_>>,
-    ) -> ngx_int_t {
-        let (decided, delay) = match self.decide(stage, pass, limits, earlier) {
-            Ok(decided) => decided,
-            Err(code) => return code,
-        };
-        let result = self.respond(&decided.answer, decided.in_headers);
-        match delay {
-            Some(delay) => self.delay(delay),
-            None => result,
-        }
     }
 }

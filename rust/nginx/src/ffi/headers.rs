@@ -1,6 +1,7 @@
 //! Response headers: adding and restoring the module's own, and hiding
 //! an upstream's of the same names.
 
+use std::hint::cold_path;
 use std::iter;
 use std::ptr::NonNull;
 
@@ -16,10 +17,13 @@ use super::pool::ngx_str;
 use super::request::{Handler, Request};
 use super::subject::Subject as _;
 use super::{code, outcome};
-use crate::evaluate::Stage;
+use crate::evaluate::{Sent, Stage};
 
 /// The `hash` that marks this module's headers. nginx sends every header whose hash is not 0.
 const OURS: ngx_uint_t = 0x6761_6269;
+
+/// Enough for the values of all rate-limit headers, unless the rule has a long name.
+const USUAL_VALUE_BYTES: usize = 128;
 
 const HAS_EARLY_HINTS: bool = ngx::ffi::nginx_version >= 1_029_000;
 
@@ -51,10 +55,34 @@ pub(super) fn find<'r>(list: &'r ngx_list_t, name: &str) -> Option<&'r [u8]> {
 impl<'r> Request<'r> {
     /// Adds a response header. Fails when nginx is out of memory.
     pub(super) fn add_header(self, name: &'r str, value: &[u8]) -> Result<(), ()> {
+        self.push_header(name, self.pool().copy(value).ok_or(())?)
+    }
+
+    /// Adds a decision's rate-limit headers, whose values mostly share one allocation.
+    #[inline(always)]
+    pub(super) fn add_limit_headers(self, sent: &Sent<'_>) -> Result<(), ()> {
+        let mut room = self.pool().reserve(USUAL_VALUE_BYTES).ok_or(())?;
+        let shown = (&sent.shown, sent.limit);
+        full_headers(
+            sent.families,
+            sent.rule,
+            shown,
+            &mut |name, value| match room.split_off_mut(..value.len()) {
+                Some(part) => self.push_header(name, part.write_copy_of_slice(value)),
+                None => {
+                    cold_path();
+                    self.add_header(name, value)
+                }
+            },
+        )
+    }
+
+    #[inline(always)]
+    fn push_header(self, name: &'r str, value: &'r [u8]) -> Result<(), ()> {
         // Newer versions of nginx have an extra field.
         let header = ngx_table_elt_t {
             key: ngx_str(name.as_bytes()),
-            value: ngx_str(self.pool().copy(value).ok_or(())?),
+            value: ngx_str(value),
             hash: OURS,
             ..ngx_table_elt_t::zeroed()
         };

@@ -1,8 +1,8 @@
 //! Applies `gabion_limit_req` to a request, with the log lines of nginx's `limit_req`.
 
+use std::hint::cold_path;
 use std::slice;
 
-use gabion::admit::Reading;
 use gabion::rule::RuleIdx;
 use ngx::ffi::ngx_int_t;
 
@@ -11,28 +11,33 @@ use super::context::Context;
 use super::subject::Subject as _;
 use super::{code, log};
 use crate::answer::{Answer, Status};
-use crate::evaluate::{Begun, Evaluation, Limited, Scratch, Stage, State, Trial};
+use crate::evaluate::{Delay, Evaluation, Limited, Scratch, Stage, State, Trial, Unfinished};
 use crate::limit_req::Bucket;
 
 impl<'r> Context<'r> {
     #[inline(never)]
     pub(super) fn limit_req(&self, stage: Stage, limits: &'r Limits) -> ngx_int_t {
-        if !self.is_first {
-            return self.select_buckets(stage, limits);
-        }
-        let (Some(prepared), [bucket]) = (&limits.prepared_bucket, &*limits.buckets) else {
-            return self.select_buckets(stage, limits);
-        };
-        let Some(evaluator) = self.evaluator() else {
+        let (Some(sole), [bucket], true) = (limits.sole_bucket, &*limits.buckets, self.is_first)
+        else {
+            cold_path();
             return self.select_buckets(stage, limits);
         };
-        let mut begun = evaluator.begin();
-        let Some(reading) = evaluator.admit_prepared(&mut prepared.borrow_mut(), &mut begun) else {
-            return self.decide_bucket(stage, limits, begun);
+        let mut scratch = self.ready.scratch.borrow_mut();
+        let evaluator = self.evaluator();
+        let result = evaluator.and_then(|each| each.run_sole(sole, u64::MAX, &mut scratch.batch));
+        drop(scratch);
+        let shown = match result {
+            Some(Ok(shown)) => shown,
+            Some(Err(unfinished)) => return self.finish_sole_bucket(stage, limits, unfinished),
+            None => {
+                cold_path();
+                return self.select_buckets(stage, limits);
+            }
         };
-        let limited = Limited::admitted(bucket, reading);
+        let limited = Limited::admitted(bucket, shown);
         if limited.delay.is_some() || self.loc.level.headers.is_some() {
-            return self.enforce_admitted(stage, limits, reading);
+            cold_path();
+            return self.act_on_sole_bucket(stage, limits, Limited::admitted(bucket, shown));
         }
         let evaluation = Evaluation {
             counted: slice::from_ref(&bucket.rule),
@@ -42,42 +47,34 @@ impl<'r> Context<'r> {
         code::DECLINED
     }
 
-    /// Delays an admitted request, or adds headers to its response.
+    /// Continues with a location's only bucket, which has not admitted the request at once.
+    #[cold]
     #[inline(never)]
-    fn enforce_admitted(&self, stage: Stage, limits: &'r Limits, reading: Reading) -> ngx_int_t {
-        let limited = Limited::admitted(&limits.buckets[0], reading);
-        self.enforce_prepared(stage, limits, limited)
+    fn finish_sole_bucket(
+        &self,
+        stage: Stage,
+        limits: &'r Limits,
+        unfinished: Unfinished,
+    ) -> ngx_int_t {
+        let limited = self.evaluator().and_then(|evaluator| {
+            let batch = &mut self.ready.scratch.borrow_mut().batch;
+            evaluator.finish_buckets(&limits.buckets, (false, None), unfinished, batch)
+        });
+        match limited {
+            Some(limited) => self.act_on_sole_bucket(stage, limits, limited),
+            None => code::DECLINED,
+        }
     }
 
-    /// Enforces the result of a location's only bucket.
-    #[inline(always)]
-    fn enforce_prepared(
+    #[inline(never)]
+    fn act_on_sole_bucket(
         &self,
         stage: Stage,
         limits: &'r Limits,
         limited: Limited<'_>,
     ) -> ngx_int_t {
         let counted = slice::from_ref(&limits.buckets[0].rule);
-        self.enforce(stage, &limits.buckets, counted, limited, None)
-    }
-
-    /// Decides a prepared bucket for a key that is new or over its limit, or for a sample.
-    #[inline(never)]
-    fn decide_bucket(&self, stage: Stage, limits: &'r Limits, begun: Begun) -> ngx_int_t {
-        match self.decide_prepared_bucket(limits, begun) {
-            Some(limited) => self.enforce_prepared(stage, limits, limited),
-            None => self.select_buckets(stage, limits),
-        }
-    }
-
-    /// `None` if the request needs the general path.
-    #[inline(always)]
-    fn decide_prepared_bucket(&self, limits: &'r Limits, begun: Begun) -> Option<Limited<'r>> {
-        let mut prepared = limits.prepared_bucket.as_ref()?.borrow_mut();
-        let summary = self
-            .evaluator()?
-            .decide_prepared::<true>(&mut prepared, begun)?;
-        Limited::new(&limits.buckets, false, &summary)
+        self.act_on(stage, &limits.buckets, counted, limited, None)
     }
 
     #[inline(never)]
@@ -125,13 +122,38 @@ impl<'r> Context<'r> {
         };
         // Sending a response calls back into the module.
         drop(scratch);
-        self.enforce(
-            stage,
-            buckets,
-            counted.unwrap_or_default(),
-            limited,
-            Some(state),
-        )
+        let counted = counted.unwrap_or_default();
+        self.act_on(stage, buckets, counted, limited, Some(state))
+    }
+
+    /// Only a request with a `state` can be in a dry run, or have been in one.
+    #[inline(always)]
+    fn act_on(
+        &self,
+        stage: Stage,
+        buckets: &'r [Bucket],
+        counted: &'r [RuleIdx],
+        limited: Limited<'_>,
+        state: Option<&State<'r>>,
+    ) -> ngx_int_t {
+        let dry_run = state.is_some() && self.loc.limit_req.is_dry_run();
+        let mut evaluation = Evaluation::new(limited.answer, limited.delay);
+        if dry_run {
+            evaluation.is_final = false;
+        } else if evaluation.is_final {
+            evaluation.counted = counted;
+        }
+        evaluation.previous = state.and_then(|state| state.latest(stage));
+        let Some(answer) = self.remember(stage, evaluation) else {
+            return code::DECLINED;
+        };
+        if !dry_run && self.loc.level.headers.is_some() {
+            self.add_bucket_headers(buckets, answer);
+        }
+        match limited.cause {
+            Some(cause) => self.enforce(answer, cause, limited.delay, dry_run),
+            None => code::DECLINED,
+        }
     }
 
     /// Keeps what a dry run has just charged; `None` if nginx is out of memory.
@@ -150,35 +172,16 @@ impl<'r> Context<'r> {
         })?)
     }
 
-    /// Only a request with a `state` can be in a dry run, or have been in one.
-    #[inline(always)]
+    /// Logs why a zone rejects or delays the request, and does that.
+    #[inline(never)]
     fn enforce(
         &self,
-        stage: Stage,
-        buckets: &'r [Bucket],
-        counted: &'r [RuleIdx],
-        limited: Limited<'_>,
-        state: Option<&State<'r>>,
+        answer: &Answer,
+        (Bucket { zone, .. }, excess): (&Bucket, u64),
+        delay: Option<Delay>,
+        dry_run: bool,
     ) -> ngx_int_t {
         let level = &self.loc.limit_req;
-        let dry_run = state.is_some() && level.is_dry_run();
-        let Limited { delay, cause, .. } = limited;
-        let mut evaluation = Evaluation::new(limited.answer, delay);
-        if dry_run {
-            evaluation.is_final = false;
-        } else if evaluation.is_final {
-            evaluation.counted = counted;
-        }
-        evaluation.previous = state.and_then(|state| state.latest(stage));
-        let Some(answer) = self.remember(stage, evaluation) else {
-            return code::DECLINED;
-        };
-        if !dry_run {
-            self.add_bucket_headers(buckets, answer);
-        }
-        let Some((Bucket { zone, .. }, excess)) = cause else {
-            return code::DECLINED;
-        };
         let (severity, action, comma) = match (log::of(level.severity()), delay) {
             (severity, None) => (severity, "limiting requests", ""),
             (severity, Some(_)) => (log::milder(severity), "delaying request", ","),
@@ -198,7 +201,7 @@ impl<'r> Context<'r> {
     }
 
     /// Zones have headers only under an explicit `gabion_headers`.
-    #[inline(always)]
+    #[inline(never)]
     fn add_bucket_headers(&self, buckets: &'r [Bucket], answer: &Answer) {
         let (Some(families), Some((rule, shown))) = (self.loc.level.headers, &answer.shown) else {
             return;

@@ -36,6 +36,7 @@ mod reloads;
 mod request;
 mod resolve;
 mod respond;
+mod rules;
 mod shm;
 mod status;
 #[cfg(ngx_stream)]

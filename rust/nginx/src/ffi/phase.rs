@@ -122,8 +122,10 @@ extern "C" fn second_precontent_handler(r: Request<'_>) -> ngx_int_t {
 fn apply<'r>(r: Request<'r>, limits: &'r Limits, rules: Stage, limit_req: Stage) -> ngx_int_t {
     let mut result = if limits.postpones_rules {
         preview_rules(r, limits, rules)
+    } else if limits.rules.is_empty() && limits.domain.is_none() {
+        code::DECLINED
     } else {
-        apply_rules(r, limits, rules)
+        apply_rules(r, limits, rules, Pass::Whole)
     };
     if result == code::DECLINED && !limits.buckets.is_empty() {
         let state = r.state();
@@ -147,16 +149,13 @@ fn apply_second<'r>(r: Request<'r>, limits: &'r Limits, rules: Stage) -> ngx_int
 }
 
 #[inline(always)]
-fn apply_rules<'r>(r: Request<'r>, limits: &'r Limits, stage: Stage) -> ngx_int_t {
-    if (limits.rules.is_empty() && limits.domain.is_none()) || !r.is_main() {
-        return code::DECLINED;
-    }
+fn apply_rules<'r>(r: Request<'r>, limits: &'r Limits, stage: Stage, pass: Pass) -> ngx_int_t {
     let state = r.state();
-    if state.is_some_and(|state| state.is_done(stage)) {
+    if !r.is_main() || state.is_some_and(|state| state.is_done(stage)) {
         return code::DECLINED;
     }
     guarded(r, state.is_none(), |context| {
-        context.apply_rules(stage, limits, state)
+        context.apply_rules(stage, pass, limits, state)
     })
 }
 
@@ -164,30 +163,19 @@ fn apply_rules<'r>(r: Request<'r>, limits: &'r Limits, stage: Stage) -> ngx_int_
 #[inline(never)]
 fn preview_rules<'r>(r: Request<'r>, limits: &'r Limits, stage: Stage) -> ngx_int_t {
     if order::buckets_refuse(r, limits) {
-        return select_rules(r, limits, stage, Pass::Overdrafts);
+        return apply_rules(r, limits, stage, Pass::Overdrafts);
     }
     let pass = Pass::BeforeDelays {
         has_queued_caps: limits.has_queued_caps,
     };
-    select_rules(r, limits, stage, pass)
+    apply_rules(r, limits, stage, pass)
 }
 
 #[cold]
 #[inline(never)]
 fn apply_postponed<'r>(r: Request<'r>, limits: &'r Limits, stage: Stage) -> ngx_int_t {
-    let apply_rules = |pass| select_rules(r, limits, stage, pass);
-    order::queue_and_take(r, limits, apply_rules, || apply_caps(r, limits))
-}
-
-/// As [`apply_rules`], without its short path.
-fn select_rules<'r>(r: Request<'r>, limits: &'r Limits, stage: Stage, pass: Pass) -> ngx_int_t {
-    let state = r.state();
-    if !r.is_main() || state.is_some_and(|state| state.is_done(stage)) {
-        return code::DECLINED;
-    }
-    guarded(r, state.is_none(), |context| {
-        context.select_and_decide(stage, pass, limits, state)
-    })
+    let apply = |pass| apply_rules(r, limits, stage, pass);
+    order::queue_and_take(r, limits, apply, || apply_caps(r, limits))
 }
 
 #[inline(always)]

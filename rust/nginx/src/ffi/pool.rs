@@ -68,6 +68,14 @@ impl<'p> Pool<'p> {
         }
     }
 
+    /// Bytes that are not written yet.
+    #[inline(always)]
+    pub(super) fn reserve(self, len: usize) -> Option<&'p mut [MaybeUninit<u8>]> {
+        let memory = Allocator::allocate(&self.0, Layout::array::<u8>(len).ok()?).ok()?;
+        // SAFETY: the allocation is new and has this length.
+        Some(unsafe { slice::from_raw_parts_mut(memory.cast().as_ptr(), len) })
+    }
+
     /// Copies text as nginx stores a directive's argument: with a NUL after its end, which the
     /// script compiler reads if the text ends in `$`.
     pub(super) fn argument(self, text: &str) -> Option<ngx_str_t> {

@@ -1,5 +1,6 @@
 //! A safe handle to an HTTP request.
 
+use std::hint::cold_path;
 use std::{mem, ptr};
 
 use gabion::internal::http::UNSERVED_STATUS_MIN;
@@ -160,11 +161,12 @@ impl<'r> Subject<'r> for Request<'r> {
     }
 
     /// nginx does not cache `$request_method`.
-    #[inline]
+    #[inline(always)]
     fn evaluate_as_sent(self, text: &'r Text) -> Option<&'r [u8]> {
         let Some(method) = self.replaced_method() else {
             return self.evaluate(text);
         };
+        cold_path();
         let present = self.edit(|r| mem::replace(&mut r.method_name, ngx_str(method)));
         let value = self.evaluate(text);
         self.edit(|r| r.method_name = present);
@@ -297,6 +299,7 @@ impl<'r> Request<'r> {
         if r.method_name.data != replacement || !self.is_main() {
             return None;
         }
+        cold_path();
         let mut words = r.request_line.as_bytes().split(|byte| *byte == b' ');
         words.next().filter(|method| *method != b"GET")
     }

@@ -1,8 +1,10 @@
 //! Gives each level what it inherits, and turns the names in it into rules.
 
+use gabion::pipeline::internal::run::Sole;
 use gabion::rule::internal::dependencies;
 use gabion::rule::internal::price::Price;
 use gabion::rule::internal::queue::Queue;
+use gabion::stats::Counter;
 
 use super::conf::{Draft, Limits, LocConf, Plan};
 use super::order;
@@ -10,7 +12,7 @@ use super::parser::Conf;
 use super::uninherited::Uninherited;
 use crate::catalog::{Bound, Catalog};
 use crate::error::ConfError;
-use crate::evaluate::{Block, Cap, Shortcuts};
+use crate::evaluate::{Block, Cap};
 use crate::level::{Domain, Names};
 use crate::limit_req::Bucket;
 use crate::lint::timing::Moment;
@@ -121,11 +123,7 @@ fn late_wait_warning(draft: &Draft, early: &Limits, deferred: &Limits) -> Option
 }
 
 /// Gives a level its limits under the final catalog.
-pub(super) fn finish(
-    loc: &mut LocConf,
-    (draft, plan): (&Draft, &Plan),
-    shortcuts: &Shortcuts,
-) -> Result<(), ConfError> {
+pub(super) fn finish(loc: &mut LocConf, (draft, plan): (&Draft, &Plan)) -> Result<(), ConfError> {
     let Phases {
         mut early,
         mut deferred,
@@ -134,7 +132,7 @@ pub(super) fn finish(
         describe_rules(limits, draft, plan);
         describe_zones(limits, loc, draft, &plan.catalog);
         order::arrange(limits, loc, draft, &plan.catalog.table);
-        prepare(limits, loc, &plan.catalog, shortcuts);
+        find_sole_rules(limits, loc, &plan.catalog);
     }
     if loc.level.is_on() {
         loc.origins.rules = [&*early.rules, &deferred.rules].concat();
@@ -167,6 +165,8 @@ fn describe_rules(limits: &mut Limits, draft: &Draft, plan: &Plan) {
             limits.has_flight |= is_exact(catalog, at) || has_queue || outlasts_decision;
         }
     }
+    let domain = limits.domain.as_ref();
+    limits.program = domain.and_then(|name| table.program(name.as_bytes()).cloned());
     limits.is_plain =
         limits.domain.is_none() && limits.rules.iter().all(|at| catalog.is_plain(*at));
 }
@@ -185,20 +185,14 @@ fn describe_zones(limits: &mut Limits, loc: &LocConf, draft: &Draft, catalog: &C
     limits.has_queued_caps = has_queue && !loc.limit_conn.is_dry_run();
 }
 
-/// Gives the limits a short path where they can take one.
-fn prepare(limits: &mut Limits, loc: &LocConf, catalog: &Catalog, shortcuts: &Shortcuts) {
-    if limits.is_plain && !limits.has_costs {
-        limits.has_conditions = limits.rules.iter().any(|at| {
-            let bound = &catalog.rules[usize::from(*at)];
-            bound.except_if.is_some() || bound.only_if.is_some()
-        });
-        let rules = limits.rules.iter().map(|rule| (*rule, None));
-        limits.prepared_rules = shortcuts.get(catalog, rules.collect());
+/// Notes the stages that need no selection, because they have one rule.
+fn find_sole_rules(limits: &mut Limits, loc: &LocConf, catalog: &Catalog) {
+    let sole = |rule, limit| Sole::of(&catalog.table, rule, catalog.locate(rule), limit);
+    if let (&[rule], true) = (&*limits.rules, limits.is_plain && !limits.has_costs) {
+        limits.sole_rule = sole(rule, None).map(|sole| (sole, [(rule, Counter::Allowed)]));
     }
-    if let [only] = &*limits.buckets {
-        if !loc.limit_req.is_dry_run() {
-            limits.prepared_bucket = shortcuts.get(catalog, vec![(only.rule, only.depth)]);
-        }
+    if let ([bucket], false) = (&*limits.buckets, loc.limit_req.is_dry_run()) {
+        limits.sole_bucket = sole(bucket.rule, bucket.depth);
     }
 }
 

@@ -1,6 +1,6 @@
 //! Acts on a decision: adds headers, logs it, and delays or rejects the request.
 
-use gabion::admit::headers::{full_headers, Families, RuleText, Shown};
+use gabion::admit::headers::{Families, RuleText, Shown};
 use ngx::ffi::{ngx_int_t, ngx_uint_t};
 
 use super::context::Context;
@@ -17,12 +17,12 @@ const ON_SHARE: &str = ", on this member's share";
 
 impl<'r> Context<'r> {
     /// Adds the headers, logs the decision, and rejects the request if it is denied.
-    pub(super) fn respond(&self, answer: &Answer, in_headers: InHeaders) -> ngx_int_t {
+    pub(super) fn respond(&self, answer: &Answer, in_headers: &InHeaders) -> ngx_int_t {
         let families = self.loc.level.families();
         let mut sent = Ok(());
         if families != Families::NONE {
             if let Some((rule, shown)) = in_headers {
-                sent = self.add_limit_headers(families, rule, &self.bound(rule).text, &shown);
+                sent = self.add_limit_headers(families, *rule, &self.bound(*rule).text, shown);
             }
         }
         let denial_headers = self.denial_headers(answer);
@@ -79,16 +79,14 @@ impl<'r> Context<'r> {
         if is_looser && shown.denied_for_ns.is_none() {
             return Ok(());
         }
-        let limit = state.full_limit(index, shown);
-        full_headers(families, rule, (shown, limit), &mut |name, value| {
-            self.r.add_header(name, value)
-        })?;
-        state.in_headers.set(Some(Sent {
+        let sent = Sent {
             families,
             rule,
             shown: *shown,
-            limit,
-        }));
+            limit: state.full_limit(index, shown),
+        };
+        self.r.add_limit_headers(&sent)?;
+        state.in_headers.set(Some(sent));
         if earlier.is_some() {
             self.r.deduplicate_headers();
         }

@@ -330,15 +330,18 @@ fn apply_rules<'s>(s: Session<'s>, limits: &'s Limits, pass: Pass) -> ngx_int_t 
     }
     let state = s.pool().state();
     guarded(s, state.is_none(), |context| {
-        let answer = match context.decide(Stage::Rules, pass, limits, state) {
-            Ok((decided, _)) => decided.answer,
-            Err(code) => return code,
-        };
-        context.log_decision(&answer);
-        match answer.status {
-            Status::Rejected => REJECTED,
-            _ => code::DECLINED,
-        }
+        context.decide(
+            (Stage::Rules, pass),
+            limits,
+            state,
+            |context, answer, _, _| {
+                context.log_decision(answer);
+                match answer.status {
+                    Status::Rejected => REJECTED,
+                    _ => code::DECLINED,
+                }
+            },
+        )
     })
 }
 

@@ -19,6 +19,29 @@ impl<M: Mem> Zone<M> {
         }
     }
 
+    /// Counts an admitted finding in a worker's slot, and notes its match.
+    #[cfg(feature = "ngx-module")]
+    #[inline(always)]
+    pub(crate) fn count_admitted(
+        &self,
+        slot: usize,
+        finding: gabion::pipeline::Finding<'_>,
+        now_s: u64,
+    ) {
+        let rule = usize::from(finding.check.index);
+        if rule >= self.layout.rules {
+            return;
+        }
+        let line = self.layout.stats(slot & (self.layout.slots - 1), rule);
+        if self.head.load(line + LAST_MATCH) != now_s {
+            std::hint::cold_path();
+            self.head.swap(line + LAST_MATCH, now_s);
+        }
+        finding.count_admitted(|counter, n| {
+            self.head.fetch_add(line + counter as usize, n);
+        });
+    }
+
     fn words(&self, rule: usize) -> impl Iterator<Item = u64> + '_ {
         let slots = if rule < self.layout.rules {
             self.layout.slots

@@ -265,7 +265,6 @@ fn a_ban_has_a_caveat_exactly_if_its_client_still_passes() {
               location /admin/ {{ gabion_admin token_file=token; }} }}"
         );
         let nginx = start(&http, "");
-        // A request without a key loses every other sample, when it leaves the short path.
         let mut client = Connection::open(nginx.port).unwrap();
         let head = format!("Host: localhost\r\n{headers}\r\n");
         for _ in 0..20 * EVERY_DEFAULT {

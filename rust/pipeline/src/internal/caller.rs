@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 
-use gabion_rule::internal::network::{hops_in, starts_with_address, Network};
+use gabion_rule::internal::network::{address_in, hops_in, starts_with_address, Network};
 use gabion_rule::{RuleIdx, RuleTable};
 use smallvec::SmallVec;
 
@@ -114,6 +114,11 @@ impl Caller {
         let Some(mut client) = self.client else {
             return;
         };
+        // Most lists are the client's address alone.
+        if address_in(list).is_some_and(|address| client == address.into()) {
+            self.is_named = true;
+            return;
+        }
         let mut is_after_ignored = !starts_with_address(list);
         for hop in hops_in(list) {
             if let Some(masked) = as_mask_of(client, hop) {

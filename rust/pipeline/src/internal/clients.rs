@@ -147,7 +147,17 @@ fn may_name_client(name: &[u8]) -> bool {
 /// Whether proxies name their client in a header or entry of this name.
 #[inline]
 pub fn is_forwarded(name: &[u8]) -> bool {
-    ends_in(name, &[b"forwarded", b"forwarded_for", b"real_ip"]) || is_from_edge(name)
+    // Nearly all other names differ in their last two letters.
+    let [.., before_last, last] = *name else {
+        return false;
+    };
+    match &[before_last.to_ascii_lowercase(), last.to_ascii_lowercase()] {
+        b"ed" => ends_in(name, &[b"forwarded"]),
+        b"or" => ends_in(name, &[b"forwarded_for"]),
+        b"ip" => ends_in(name, &[b"real_ip"]) || is_from_edge(name),
+        b"ss" => is_from_edge(name),
+        _ => false,
+    }
 }
 
 /// Whether that is a header which a CDN sets, and which later proxies leave alone.

@@ -16,21 +16,30 @@ pub(crate) enum PricedBy {
 }
 
 /// What a request comes to under a rule; `None` if the rule has no such price.
-fn amount(rules: &impl Rules, rule: RuleIdx, kind: Kind, values: &impl Values) -> Option<Amount> {
+fn amount(
+    rules: &impl Rules,
+    rule: RuleIdx,
+    kind: Kind,
+    values: &(impl Values + ?Sized),
+) -> Option<Amount> {
     price::of_request(rules.table(), rule, kind, values, |attribute| {
         rules.report_invalid_price(rule, attribute);
     })
 }
 
 /// The cost of a request that has ended; `None` if the check keeps its estimate.
-pub fn late_cost(rules: &impl Rules, check: &Check, values: &impl Values) -> Option<u64> {
+pub fn late_cost(
+    rules: &impl Rules,
+    check: &Check,
+    values: &(impl Values + ?Sized),
+) -> Option<u64> {
     amount(rules, check.rule, Kind::Cost, values)?.over(check.hits)
 }
 
 impl Check {
     /// Gives it the price that is due now. A request without hits only reads.
     #[inline(never)]
-    pub(crate) fn price(&mut self, rules: &impl Rules, values: &impl Values) {
+    pub(crate) fn price(&mut self, rules: &impl Rules, values: &(impl Values + ?Sized)) {
         let kind = match self.counted {
             _ if self.hits == 0 || !self.mode.counts() => return,
             _ if self.reserves() => Kind::Estimate,

@@ -26,34 +26,50 @@ pub(crate) fn parse_address(text: &[u8]) -> Option<IpAddr> {
     Some(address.to_canonical())
 }
 
-/// Accepts what the standard library does, which needs a pass for UTF-8 first.
+/// Accepts what the standard library does, which needs a pass for UTF-8 first. That is only the
+/// canonical text of each address.
 #[inline(never)]
-fn parse_ipv4(mut text: &[u8]) -> Option<Ipv4Addr> {
-    let mut bits = 0;
-    for at in 0..4 {
-        if at > 0 {
-            text = text.strip_prefix(b".")?;
-        }
-        let mut octet = take_digit(&mut text)?;
-        // No digit may follow a leading zero.
-        while (1..100).contains(&octet) {
-            match take_digit(&mut text) {
-                Some(digit) => octet = octet * 10 + digit,
-                None => break,
-            }
-        }
-        bits = bits * 256 + u32::from(u8::try_from(octet).ok()?);
+pub(super) fn parse_ipv4(mut text: &[u8]) -> Option<Ipv4Addr> {
+    // The 1 counts the octets: after three of them it has moved to bit 24.
+    let mut bits = 1_u32;
+    while bits >> 24 == 0 {
+        let (value, rest) = match *text {
+            [a, b'.', ref rest @ ..] => (digit(a)?, rest),
+            [a, b, b'.', ref rest @ ..] => (two_digits(a, b)?, rest),
+            [a, b, c, b'.', ref rest @ ..] => (three_digits(a, b, c)?, rest),
+            _ => return None,
+        };
+        bits = bits << 8 | value;
+        text = rest;
     }
-    text.is_empty().then_some(Ipv4Addr::from_bits(bits))
+    let last = match *text {
+        [a] => digit(a)?,
+        [a, b] => two_digits(a, b)?,
+        [a, b, c] => three_digits(a, b, c)?,
+        _ => return None,
+    };
+    Some(Ipv4Addr::from_bits(bits << 8 | last))
 }
 
 #[inline(always)]
-fn take_digit(text: &mut &[u8]) -> Option<u32> {
-    let [digit @ b'0'..=b'9', rest @ ..] = *text else {
-        return None;
-    };
-    *text = rest;
-    Some(u32::from(digit - b'0'))
+fn digit(byte: u8) -> Option<u32> {
+    let value = u32::from(byte).wrapping_sub(b'0'.into());
+    (value < 10).then_some(value)
+}
+
+/// The range leaves no room for a leading zero, or for a first byte that is no digit.
+#[inline(always)]
+fn two_digits(a: u8, b: u8) -> Option<u32> {
+    let value = (u32::from(a) * 10 + digit(b)?).wrapping_sub(10 * u32::from(b'0'));
+    (10..=99).contains(&value).then_some(value)
+}
+
+/// As [`two_digits`], up to the largest octet.
+#[inline(always)]
+fn three_digits(a: u8, b: u8, c: u8) -> Option<u32> {
+    let value = (u32::from(a) * 10 + digit(b)?) * 10 + digit(c)?;
+    let value = value.wrapping_sub(100 * u32::from(b'0'));
+    (100..=255).contains(&value).then_some(value)
 }
 
 /// Parses a peer or an element of a forwarded header: an address, `ADDRESS:PORT`, `[IPV6]` or
@@ -68,7 +84,7 @@ pub(crate) fn parse_hop(text: &[u8]) -> Option<IpAddr> {
 }
 
 #[inline(never)]
-fn parse_any_hop(text: &[u8]) -> Option<IpAddr> {
+pub(super) fn parse_any_hop(text: &[u8]) -> Option<IpAddr> {
     if let Some(rest) = text.strip_prefix(b"[") {
         let end = rest.iter().position(|b| *b == b']')?;
         let inner = &rest[..end];
@@ -98,6 +114,7 @@ fn is_port(text: &[u8]) -> bool {
 }
 
 /// Removes leading and trailing spaces and tabs.
+#[inline]
 pub(crate) fn trim(mut text: &[u8]) -> &[u8] {
     while let [b' ' | b'\t', rest @ ..] | [rest @ .., b' ' | b'\t'] = text {
         text = rest;
@@ -136,7 +153,7 @@ pub(crate) fn network_of(address: IpAddr, length: u8) -> (IpAddr, IpAddr) {
 
 /// The canonical text of an address or network, stored inline.
 #[derive(Clone, Copy)]
-pub(crate) struct AddressText {
+pub struct AddressText {
     bytes: [u8; MAX_TEXT_BYTES],
     len: u8,
     /// The whole address, even if the text is that of its network.
@@ -144,6 +161,11 @@ pub(crate) struct AddressText {
 }
 
 impl AddressText {
+    /// Formats a whole address.
+    pub fn of(address: IpAddr) -> Self {
+        Self::new(address, Prefixes::WHOLE)
+    }
+
     /// Formats an address. Under a shorter prefix than its family's, it becomes `PREFIX/len`.
     // spec: attr-8
     pub(crate) fn new(address: IpAddr, prefixes: Prefixes) -> Self {
@@ -198,7 +220,9 @@ impl AddressText {
         self.len = end - 1; // without the last dot
     }
 
-    pub(crate) fn bytes(&self) -> &[u8] {
+    /// The text.
+    #[inline]
+    pub fn bytes(&self) -> &[u8] {
         &self.bytes[..usize::from(self.len)]
     }
 }
@@ -349,6 +373,11 @@ mod tests {
             "0x1",
             "1/",
             "1:",
+            "/1",
+            ":1",
+            "/11",
+            "1/1",
+            "1:1",
             "4294967297",
         ];
         for octet in numbers.chain(others.map(String::from)) {

@@ -4,57 +4,93 @@
 //! outside the trusted networks cannot spoof its address. The scan takes linear time and does not
 //! allocate.
 
+use std::hint::cold_path;
 use std::net::IpAddr;
 
-use super::address::{is_private, parse_hop, trim};
+use super::address::{is_private, parse_any_hop, parse_ipv4, trim};
 
-/// The outcome of looking for the client's address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Client {
-    /// The client's address.
-    Address(IpAddr),
-    /// The peer's address. It is private, untrusted and sent a forwarded header, so it is probably
-    /// a proxy missing from `trusted_proxies`.
-    PrivatePeer(IpAddr),
-    /// The peer is not an IP address.
-    Unknown,
+/// A peer, or an element of a forwarded header.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Hop<'t> {
+    pub(crate) address: IpAddr,
+    /// The address's canonical text if the request has spelt it so, and otherwise empty.
+    pub(crate) text: &'t [u8],
 }
 
-/// Finds the client behind `peer`. Calls `forwarded` only if the peer is trusted or private.
+impl<'t> Hop<'t> {
+    #[inline(always)]
+    pub(crate) fn parse(text: &'t [u8]) -> Option<Hop<'t>> {
+        Some(match parse_ipv4(text) {
+            Some(address) => Hop {
+                address: address.into(),
+                text,
+            },
+            None => {
+                cold_path();
+                Hop {
+                    address: parse_any_hop(trim(text))?,
+                    text: &[],
+                }
+            }
+        })
+    }
+}
+
+/// The client of a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Client<'t> {
+    pub(crate) hop: Hop<'t>,
+    /// Whether the client is the peer, which is private, untrusted and has sent a forwarded header.
+    /// It is then probably a proxy that is missing from `trusted_proxies`.
+    pub(crate) is_private_peer: bool,
+}
+
+/// Finds the client behind the peer `hop`. Calls `forwarded` only if the peer is trusted or
+/// private.
 // spec: attr-6, attr-7
-pub(crate) fn client<'f, E>(
-    peer: &[u8],
+#[inline(always)]
+pub(crate) fn client<'t, E>(
+    mut hop: Hop<'t>,
     is_trusted: impl Fn(IpAddr) -> bool,
-    forwarded: impl FnOnce() -> Result<&'f [u8], E>,
-) -> Result<Client, E> {
-    let Some(peer) = parse_hop(peer) else {
-        return Ok(Client::Unknown);
-    };
-    if is_trusted(peer) {
-        return Ok(Client::Address(walk(peer, is_trusted, forwarded()?)));
+    forwarded: impl FnOnce() -> Result<&'t [u8], E>,
+) -> Result<Client<'t>, E> {
+    let mut is_private_peer = false;
+    if is_trusted(hop.address) {
+        hop = walk(hop, is_trusted, forwarded()?);
+    } else if is_private(hop.address) {
+        is_private_peer = forwarded().is_ok_and(|text| !trim(text).is_empty());
     }
-    let from_private = is_private(peer) && forwarded().is_ok_and(|text| !trim(text).is_empty());
-    if from_private {
-        Ok(Client::PrivatePeer(peer))
-    } else {
-        Ok(Client::Address(peer))
-    }
+    Ok(Client {
+        hop,
+        is_private_peer,
+    })
 }
 
 /// Returns the rightmost untrusted address. If the scan reaches an invalid element or the start of
 /// the header first, returns the last valid address seen.
-fn walk(peer: IpAddr, is_trusted: impl Fn(IpAddr) -> bool, forwarded: &[u8]) -> IpAddr {
+#[inline(always)]
+fn walk<'t>(peer: Hop<'t>, is_trusted: impl Fn(IpAddr) -> bool, forwarded: &'t [u8]) -> Hop<'t> {
+    // Most lists have one address, which is the client whether or not it is trusted.
+    if forwarded.len() <= "255.255.255.255".len() {
+        if let Some(address) = parse_ipv4(forwarded) {
+            return Hop {
+                address: address.into(),
+                text: forwarded,
+            };
+        }
+    }
+    cold_path();
     let mut client = peer;
     for element in forwarded.rsplit(|b| *b == b',').map(trim) {
         // Empty list elements are ignored (RFC 9110, 5.6.1).
         if element.is_empty() {
             continue;
         }
-        let Some(hop) = parse_hop(element) else {
+        let Some(hop) = Hop::parse(element) else {
             break;
         };
         client = hop;
-        if !is_trusted(hop) {
+        if !is_trusted(hop.address) {
             break;
         }
     }
@@ -64,8 +100,35 @@ fn walk(peer: IpAddr, is_trusted: impl Fn(IpAddr) -> bool, forwarded: &[u8]) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::attributes::address::parse_hop;
     use crate::attributes::Networks;
     use proptest::prelude::*;
+
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    enum Client {
+        Address(IpAddr),
+        PrivatePeer(IpAddr),
+        Unknown,
+    }
+
+    /// Also checks that a text which is kept is the canonical one.
+    fn client<'t, E>(
+        peer: &'t [u8],
+        is_trusted: fn(IpAddr) -> bool,
+        forwarded: impl FnOnce() -> Result<&'t [u8], E>,
+    ) -> Result<Client, E> {
+        let Some(peer) = Hop::parse(peer) else {
+            return Ok(Client::Unknown);
+        };
+        let found = super::client(peer, is_trusted, forwarded)?;
+        let Hop { address, text } = found.hop;
+        assert!(text.is_empty() || text == address.to_string().as_bytes());
+        Ok(if found.is_private_peer {
+            Client::PrivatePeer(address)
+        } else {
+            Client::Address(address)
+        })
+    }
 
     const TRUSTED: [&str; 4] = ["127.0.0.1", "::1", "10.0.0.0/8", "2001:db8:f::/48"];
 

@@ -181,6 +181,11 @@ impl Glob {
         matches!(*self.pieces, [Piece::Text(_)])
     }
 
+    /// Whether the pattern matches exactly the values that start with its leading text.
+    pub(crate) fn is_prefix(&self) -> bool {
+        matches!(*self.pieces, [Piece::Text(_), Piece::Rest])
+    }
+
     /// The non-empty text that `{}` matched, or `None` if the value does not match.
     pub(crate) fn capture<'v>(&self, value: &'v [u8]) -> Option<&'v [u8]> {
         value

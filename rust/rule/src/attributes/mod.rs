@@ -7,6 +7,7 @@
 //! The clauses cited as `spec: attr-N` are in `docs/spec/attributes.md`.
 
 pub(crate) mod address;
+mod bound;
 mod client;
 mod derived;
 pub(crate) mod glob;
@@ -19,10 +20,11 @@ mod resolve;
 pub(crate) mod scope;
 pub(crate) mod value;
 
+pub use bound::{BoundAttributes, SourceNames};
 pub use derived::{Attribute, Attributes, Derivation, LookupTable};
 pub use glob::Glob;
 pub use networks::Networks;
-pub use resolve::{BoundAttributes, Resolver, Source, SourceNames};
+pub use resolve::{Resolver, Source};
 pub use value::{AttributeRef, Found};
 
 #[cfg(test)]

@@ -103,8 +103,12 @@ impl Networks {
     }
 
     /// Whether the address is inside one of the networks. IPv4-mapped IPv6 counts as IPv4.
+    #[inline]
     pub fn contains(&self, address: IpAddr) -> bool {
-        self.contains_range(address.to_canonical(), address.to_canonical())
+        match address {
+            IpAddr::V4(address) => self.v4.contains(address.to_bits(), address.to_bits()),
+            IpAddr::V6(_) => self.contains_range(address.to_canonical(), address.to_canonical()),
+        }
     }
 
     /// Whether the text is an address or `ADDR/len` network that lies entirely within the set.
@@ -130,6 +134,7 @@ impl Networks {
         }
     }
 
+    #[inline(never)]
     fn contains_range(&self, first: IpAddr, last: IpAddr) -> bool {
         match (first, last) {
             (IpAddr::V4(a), IpAddr::V4(b)) => self.v4.contains(a.to_bits(), b.to_bits()),
@@ -164,6 +169,7 @@ impl<T: Copy + Ord + num::Next> Ranges<T> {
         self.0[..after].last().is_some_and(|(_, end)| first <= *end)
     }
 
+    #[inline]
     fn contains(&self, first: T, last: T) -> bool {
         let after = self.0.partition_point(|(start, _)| *start <= first);
         self.0[..after].last().is_some_and(|(_, end)| last <= *end)

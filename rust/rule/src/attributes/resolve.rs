@@ -1,32 +1,52 @@
-//! Resolves a request's attributes.
+//! Resolves a request's attributes by their slots.
 //!
-//! At load time, names are bound to numbered slots. During a request, each derived attribute is
-//! computed lazily, at most once and without allocating.
+//! Each derived attribute is computed lazily, at most once and without allocating.
 
 use std::cell::{Cell, OnceCell};
-use std::net::IpAddr;
+use std::hint::cold_path;
+use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Range;
-use std::sync::{Arc, OnceLock};
 
 use arrayvec::ArrayVec;
 
 use super::address::AddressText;
-use super::client::{client, Client};
-use super::derived::{networks_named, Attributes, Derivation, LookupTable};
+use super::bound::{BoundAttributes, Origin, Trusted};
+use super::client::{client, Hop};
+use super::derived::LookupTable;
 use super::glob::Glob;
-use super::list::{List, Listed, Snapshot};
-use super::networks::Networks;
+use super::list::{List, Listed};
 use super::scope::Scope;
 use super::value::{AttributeRef, Found, Values};
-use crate::error::RuleError;
-use crate::internal::network::{Network, Prefixes};
+use crate::internal::network::Prefixes;
 use crate::internal::normal_form::{Kind, Normal};
-use crate::limits::{MAX_DERIVED_ATTRIBUTES, MAX_SOURCE_ATTRIBUTES};
+use crate::limits::MAX_DERIVED_ATTRIBUTES;
 
 /// An adapter's raw attributes for a request whose data lives for `'r`.
 pub trait Source<'r> {
-    /// The raw attribute for a slot of [`SourceNames`]. May be called repeatedly for one slot.
+    /// The raw attribute for a slot of [`super::SourceNames`]. May be called repeatedly.
     fn raw(&self, slot: u16) -> Found<'r>;
+
+    /// The same, where an empty value is absent. A source that ensures that need not check again.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(always)]
+    fn found(&self, slot: u16) -> Found<'r> {
+        match self.raw(slot) {
+            Found::Value(value) => Found::of(value),
+            missing => missing,
+        }
+    }
+
+    /// The IPv4 address whose canonical text is this value of an attribute, if the adapter has the
+    /// number. That saves parsing the text.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(always)]
+    fn ipv4_of(&self, _value: &[u8]) -> Option<Ipv4Addr> {
+        None
+    }
 
     /// The attribute as the client sent it, if the adapter may have rewritten it.
     #[doc(hidden)]
@@ -49,219 +69,27 @@ impl<'r, F: Fn(u16) -> Found<'r>> Source<'r> for F {
     }
 }
 
-/// The names of the raw attributes that a configuration needs. A slot is an index into this list.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SourceNames(Vec<Box<[u8]>>);
-
-impl SourceNames {
-    /// Returns a name's slot, assigning one if needed.
-    ///
-    /// # Errors
-    /// There are more than [`MAX_SOURCE_ATTRIBUTES`] names.
-    pub fn slot(&mut self, name: &[u8]) -> Result<u16, RuleError> {
-        if let Some(slot) = self.find(name) {
-            return Ok(slot);
-        }
-        let slot = u16::try_from(self.0.len()).unwrap_or(u16::MAX);
-        if usize::from(slot) >= MAX_SOURCE_ATTRIBUTES {
-            return Err(RuleError::OutOfRange {
-                setting: "attributes",
-                text: String::from_utf8_lossy(name).into_owned(),
-                why: format!("rules name more than {MAX_SOURCE_ATTRIBUTES} attributes"),
-            });
-        }
-        self.0.push(name.into());
-        Ok(slot)
-    }
-
-    /// Returns a name's slot, if it has one.
-    pub fn find(&self, name: &[u8]) -> Option<u16> {
-        let at = self.0.iter().position(|known| &**known == name)?;
-        u16::try_from(at).ok()
-    }
-
-    /// The name in a slot; empty if the slot is out of range.
-    #[inline]
-    pub fn name(&self, slot: u16) -> &[u8] {
-        self.0.get(usize::from(slot)).map_or(&[], |name| name)
-    }
-
-    /// The names, by slot.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = &[u8]> {
-        self.0.iter().map(|name| &**name)
-    }
-}
-
-/// Derived attributes whose input names have been resolved.
-#[derive(Clone, Debug, Default)]
-pub struct BoundAttributes {
-    attributes: Attributes,
-    /// Each with what [`BoundAttributes::supersede`] has put in its place.
-    steps: Vec<(Step, OnceLock<Step>)>,
-}
-
-/// A [`Derivation`] with its input names resolved.
-#[derive(Clone, Debug)]
-enum Step {
-    Client {
-        peer: AttributeRef,
-        forwarded: AttributeRef,
-        trusted: Trusted,
-        prefixes: Prefixes,
-    },
-    Capture(AttributeRef, Glob),
-    Lookup(AttributeRef, LookupTable),
-    List(AttributeRef, Arc<List>),
-    /// A list of networks, and the derived attribute to look up in it.
-    Networks(u8, Arc<List>),
-}
-
-impl Step {
-    fn of_list(from: AttributeRef, list: Arc<List>) -> Step {
-        match from {
-            AttributeRef::Derived(index) if list.has_networks => Step::Networks(index, list),
-            _ => Step::List(from, list),
-        }
-    }
-}
-
-/// The trusted proxies: those that are written, and those of lookups.
-#[derive(Clone, Debug)]
-struct Trusted {
-    networks: Networks,
-    lists: Vec<Arc<List>>,
-}
-
-impl Trusted {
-    fn contains(&self, address: IpAddr) -> bool {
-        self.networks.contains(address) || self.lists.iter().any(|list| list.contains(address))
-    }
-}
-
-impl BoundAttributes {
-    /// Binds the inputs of all derivations; raw ones get a slot in `names`.
-    ///
-    /// # Errors
-    /// As [`SourceNames::slot`].
-    pub fn bind(attributes: &Attributes, names: &mut SourceNames) -> Result<Self, RuleError> {
-        let mut bound = BoundAttributes {
-            attributes: attributes.clone(),
-            steps: Vec::with_capacity(attributes.iter().len()),
-        };
-        for attribute in attributes.iter() {
-            let scope = attributes.scope_of_inputs(attribute);
-            let step = match &attribute.derivation {
-                Derivation::ClientAddress {
-                    peer,
-                    forwarded,
-                    trusted_proxies,
-                    ipv6_prefix,
-                } => Step::Client {
-                    peer: scope.reference(peer.as_bytes(), names)?,
-                    forwarded: scope.reference(forwarded.as_bytes(), names)?,
-                    trusted: Trusted {
-                        networks: trusted_proxies.clone(),
-                        lists: trusted_proxies
-                            .lookups()
-                            .filter_map(|name| networks_named(scope.iter(), name).cloned())
-                            .collect(),
-                    },
-                    prefixes: Prefixes {
-                        ipv4: trusted_proxies.ipv4_prefix,
-                        ipv6: *ipv6_prefix,
-                    },
-                },
-                Derivation::Capture { from, pattern } => {
-                    Step::Capture(scope.reference(from.as_bytes(), names)?, pattern.clone())
-                }
-                Derivation::Lookup { from, values } => {
-                    let from = scope.reference(from.as_bytes(), names)?;
-                    match values.list() {
-                        Some(list) => Step::of_list(from, Arc::clone(list)),
-                        None => Step::Lookup(from, values.clone()),
-                    }
-                }
-            };
-            bound.steps.push((step, OnceLock::new()));
-        }
-        Ok(bound)
-    }
-
-    /// Resolves a name. A raw attribute gets a slot in `names`.
-    ///
-    /// # Errors
-    /// As [`SourceNames::slot`].
-    pub fn reference(
-        &self,
-        name: &[u8],
-        names: &mut SourceNames,
-    ) -> Result<AttributeRef, RuleError> {
-        self.attributes.unscoped().reference(name, names)
-    }
-
-    /// The name of the first `client_address`, which says who a request's client is. spec: ban-18
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    #[inline]
-    pub fn client_name(&self) -> Option<&str> {
-        self.attributes.unscoped().client_name()
-    }
-
-    /// The attribute from which that one reads its forwarded addresses.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    pub fn forwarded_name(&self) -> Option<&str> {
-        self.attributes.unscoped().forwarded_name()
-    }
-
-    /// Whether `network` has a trusted proxy of any `client_address`.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    pub fn trusts_any_of(&self, network: Network) -> bool {
-        self.steps.iter().any(|(step, _)| match step {
-            Step::Client { trusted, .. } => {
-                let mut lists = trusted.lists.iter();
-                trusted.networks.overlaps(network) || lists.any(|list| list.overlaps(network))
-            }
-            _ => false,
-        })
-    }
-
-    /// Has requests read these entries in place of those of the lookup at `index`. spec: que-8
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    pub fn supersede(&self, index: usize, entries: Arc<Snapshot>) {
-        let (declared, newer) = &self.steps[index];
-        let (from, has_networks) = match declared {
-            Step::Lookup(from, _) => (*from, false),
-            Step::List(from, list) => (*from, list.has_networks),
-            Step::Networks(from, _) => (AttributeRef::Derived(*from), true),
-            Step::Client { .. } | Step::Capture(..) => return,
-        };
-        let newer = newer.get_or_init(|| Step::of_list(from, List::new(None, has_networks).into()));
-        if let Step::List(_, list) | Step::Networks(_, list) = newer {
-            list.replace(entries);
-        }
-    }
-
-    /// The attributes that were bound.
-    pub fn attributes(&self) -> &Attributes {
-        &self.attributes
-    }
-}
-
 /// A derived value.
 #[derive(Debug)]
 enum Derived<'r> {
     Bytes(Found<'r>),
+    /// An address whose canonical text is in the request already.
+    Hop(Hop<'r>),
     Address(AddressText),
     Listed(Listed),
     /// A part of another attribute's value.
     Part(AttributeRef, Range<usize>),
+}
+
+impl Derived<'_> {
+    /// The whole address, if this is a client's.
+    fn address(&self) -> Option<IpAddr> {
+        match self {
+            Derived::Hop(hop) => Some(hop.address),
+            Derived::Address(text) => Some(text.address),
+            _ => None,
+        }
+    }
 }
 
 /// Computes and caches the attributes of one request.
@@ -271,29 +99,37 @@ pub struct Resolver<'r, S> {
     source: &'r S,
     derived: ArrayVec<OnceCell<Derived<'r>>, MAX_DERIVED_ATTRIBUTES>,
     untrusted_peer: Cell<Option<IpAddr>>,
-    normal_path: NormalForm<'r>,
-    normal_host: NormalForm<'r>,
+    normal_forms: NormalForms<'r>,
 }
 
-/// The normal form of one attribute, once it is known.
+/// The normal forms of the path and the host, by [`Kind`], once they are known.
 #[derive(Debug, Default)]
-struct NormalForm<'r> {
+struct NormalForms<'r> {
     /// Set if the value is in that form already.
-    is_value: Cell<bool>,
-    other: OnceCell<Normal<'r>>,
+    is_value: [Cell<bool>; 2],
+    /// Most requests need neither, and then touch only the outer cell.
+    others: OnceCell<[OnceCell<Normal<'r>>; 2]>,
 }
 
-impl<'r> NormalForm<'r> {
+impl<'r> NormalForms<'r> {
+    #[inline(always)]
+    fn other(&self, kind: Kind) -> Option<&[u8]> {
+        Some(self.others.get()?[kind as usize].get()?)
+    }
+
     /// Out of line, since a [`Normal`] is large.
     #[cold]
     #[inline(never)]
-    fn compute(&self, kind: Kind, sent: &'r [u8], value: &[u8]) {
-        let normal = kind.normalize(sent);
-        if *normal == *value {
-            self.is_value.set(true);
-        } else {
-            let _ = self.other.set(normal);
+    fn compute(&self, kind: Kind, sent: &'r [u8], value: &[u8]) -> Option<&[u8]> {
+        if self.other(kind).is_none() {
+            let normal = kind.normalize(sent);
+            if *normal == *value {
+                self.is_value[kind as usize].set(true);
+            } else {
+                let _ = self.others.get_or_init(Default::default)[kind as usize].set(normal);
+            }
         }
+        self.other(kind)
     }
 }
 
@@ -324,14 +160,13 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
             source,
             derived: ArrayVec::new(),
             untrusted_peer: Cell::new(None),
-            normal_path: NormalForm::default(),
-            normal_host: NormalForm::default(),
+            normal_forms: NormalForms::default(),
         }
     }
 
     #[inline(always)]
     fn add_cells(&mut self) {
-        for _ in 0..self.bound.steps.len().min(MAX_DERIVED_ATTRIBUTES) {
+        for _ in 0..self.bound.origins.len().min(MAX_DERIVED_ATTRIBUTES) {
             self.derived.push(OnceCell::new());
         }
     }
@@ -350,6 +185,7 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
     fn derived_value(&self, index: u8) -> Found<'_> {
         match self.derived(index) {
             Some(Derived::Bytes(found)) => *found,
+            Some(Derived::Hop(hop)) => Found::Value(hop.text),
             Some(Derived::Address(text)) => Found::of(text.bytes()),
             Some(Derived::Listed(listed)) => Found::of(listed.bytes()),
             Some(Derived::Part(whole, range)) => self.part(*whole, range.clone()),
@@ -369,7 +205,7 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
     /// Unstable.
     #[doc(hidden)]
     pub fn client_address(&self) -> Option<IpAddr> {
-        self.client_address_in(self.bound.attributes.unscoped())
+        self.client_address_in(self.bound.attributes().unscoped())
     }
 
     /// The same for the first in a scope.
@@ -378,16 +214,37 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
     #[doc(hidden)]
     #[inline]
     pub fn client_address_in(&self, scope: Scope<'_>) -> Option<IpAddr> {
-        for (position, (step, _)) in self.bound.steps.iter().enumerate() {
-            if let Step::Client {
+        let (position, inputs, trusted) = self.first_client(scope)?;
+        if let Some(address) = self.derived.get(position)?.get().and_then(Derived::address) {
+            return Some(address);
+        }
+        let hop = self.client(inputs, trusted, |input| self.value(input));
+        Some(hop.ok()?.address)
+    }
+
+    /// The same if a rule has derived it already. It reads no attribute.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn known_client_address(&self, scope: Scope<'_>) -> Option<IpAddr> {
+        let (position, ..) = self.first_client(scope)?;
+        self.derived.get(position)?.get()?.address()
+    }
+
+    /// The position, the inputs and the proxies of the first `client_address` in a scope.
+    #[inline]
+    fn first_client(&self, scope: Scope<'_>) -> Option<(usize, [AttributeRef; 2], &'r Trusted)> {
+        for (position, (origin, _)) in self.bound.origins.iter().enumerate() {
+            if let Origin::Client {
                 peer,
                 forwarded,
                 trusted,
                 ..
-            } = step
+            } = origin
             {
                 if scope.has_position(position) {
-                    return self.client(*peer, *forwarded, trusted).ok();
+                    return Some((position, [*peer, *forwarded], trusted));
                 }
             }
         }
@@ -401,7 +258,7 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         }
     }
 
-    #[inline(never)]
+    #[cold]
     fn part(&self, whole: AttributeRef, range: Range<usize>) -> Found<'_> {
         let part = self.value(whole).value().and_then(|value| value.get(range));
         part.map_or(Found::Absent, Found::of)
@@ -409,10 +266,7 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
 
     #[inline(never)]
     fn raw(&self, slot: u16) -> Found<'r> {
-        match self.source.raw(slot) {
-            Found::Value(value) => Found::of(value),
-            missing => missing,
-        }
+        self.source.found(slot)
     }
 
     /// Returns a derived attribute, computing it on first use. `None` only if `index` belongs to
@@ -422,43 +276,90 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         let cell = self.derived.get(usize::from(index));
         debug_assert!(cell.is_some(), "the reference is of this configuration");
         let cell = cell?;
-        cell.get().or_else(|| self.fill(cell, index))
-    }
-
-    #[inline(never)]
-    fn fill<'c>(&self, cell: &'c OnceCell<Derived<'r>>, index: u8) -> Option<&'c Derived<'r>> {
-        // Cannot fail: there are no cycles, so `derive` does not set this cell.
-        let (declared, newer) = self.bound.steps.get(usize::from(index))?;
-        let _ = cell.set(self.derive(newer.get().unwrap_or(declared)));
+        if cell.get().is_none() {
+            self.fill(cell, index);
+        }
         cell.get()
     }
 
-    fn derive(&self, step: &'r Step) -> Derived<'r> {
-        match step {
-            Step::Client {
-                peer,
-                forwarded,
-                trusted,
-                prefixes,
-            } => match self.client(*peer, *forwarded, trusted) {
-                Ok(address) => Derived::Address(AddressText::new(address, *prefixes)),
-                Err(missing) => Derived::Bytes(missing.into()),
-            },
-            Step::Capture(from, pattern) => self.capture(*from, pattern),
-            Step::Lookup(from, values) => Derived::Bytes(match self.value(*from) {
-                Found::Value(value) => match values.get(value) {
-                    Some(found) => Found::of(found.as_bytes()),
-                    None => Found::Absent,
-                },
-                Found::Absent => Found::Absent,
-                Found::Failed => Found::Failed,
-            }),
-            Step::List(from, list) => self.listed(*from, list),
-            Step::Networks(from, list) => self.listed_address(*from, list),
+    #[inline(always)]
+    fn fill(&self, cell: &OnceCell<Derived<'r>>, index: u8) {
+        if let Some((declared, newer)) = self.bound.origins.get(usize::from(index)) {
+            // Cannot fail: there are no cycles, so `derive` does not set this cell.
+            let _ = cell.set(self.derive(newer.get().unwrap_or(declared)));
         }
     }
 
     #[inline(always)]
+    fn derive(&self, origin: &'r Origin) -> Derived<'r> {
+        match origin {
+            Origin::Client {
+                peer,
+                forwarded,
+                trusted,
+                prefixes,
+            } => self.derive_client([*peer, *forwarded], trusted, *prefixes),
+            Origin::Capture(from, pattern) => self.capture(*from, pattern),
+            Origin::Lookup(from, values) => self.looked_up(*from, values),
+            Origin::List(from, list) => self.listed(*from, list),
+            Origin::Networks(from, list) => self.listed_address(*from, list),
+        }
+    }
+
+    /// `inputs` are the peer and the forwarded header.
+    #[inline(never)]
+    fn derive_client(
+        &self,
+        inputs: [AttributeRef; 2],
+        trusted: &Trusted,
+        prefixes: Prefixes,
+    ) -> Derived<'r> {
+        let found = match inputs {
+            [AttributeRef::Source(peer), AttributeRef::Source(forwarded)] => {
+                self.client([peer, forwarded], trusted, |slot| self.raw(slot))
+            }
+            _ => self.client_of_derived(inputs, trusted),
+        };
+        match found {
+            Ok(hop) if !hop.text.is_empty() && prefixes.ipv4 >= 32 => Derived::Hop(hop),
+            Ok(hop) => {
+                cold_path();
+                Derived::Address(AddressText::new(hop.address, prefixes))
+            }
+            Err(missing) => {
+                cold_path();
+                Derived::Bytes(missing.into())
+            }
+        }
+    }
+
+    /// The text of a derived input does not live for `'r`, so the result has none.
+    #[cold]
+    fn client_of_derived(
+        &self,
+        inputs: [AttributeRef; 2],
+        trusted: &Trusted,
+    ) -> Result<Hop<'r>, Missing> {
+        let hop = self.client(inputs, trusted, |input| self.value(input))?;
+        Ok(Hop {
+            address: hop.address,
+            text: &[],
+        })
+    }
+
+    #[inline(never)]
+    fn looked_up(&self, from: AttributeRef, values: &'r LookupTable) -> Derived<'r> {
+        Derived::Bytes(match self.value(from) {
+            Found::Value(value) => match values.get(value) {
+                Some(found) => Found::of(found.as_bytes()),
+                None => Found::Absent,
+            },
+            Found::Absent => Found::Absent,
+            Found::Failed => Found::Failed,
+        })
+    }
+
+    #[inline(never)]
     fn listed(&self, from: AttributeRef, list: &List) -> Derived<'r> {
         match self.value(from) {
             Found::Value(key) => list
@@ -472,12 +373,12 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
     /// A client is looked up by its whole address, whatever prefix it is counted by. spec: lkp-4
     #[inline(never)]
     fn listed_address(&self, from: u8, list: &List) -> Derived<'r> {
-        match self.derived(from) {
-            Some(Derived::Address(text)) => {
-                let found = list.get_address(text.address);
+        match self.derived(from).and_then(Derived::address) {
+            Some(address) => {
+                let found = list.get_address(address);
                 found.map_or_else(Derived::Bytes, Derived::Listed)
             }
-            _ => self.listed(AttributeRef::Derived(from), list),
+            None => self.listed(AttributeRef::Derived(from), list),
         }
     }
 
@@ -505,38 +406,43 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         })
     }
 
-    fn client(
+    /// Finds the client behind a peer and a forwarded header, whose values `read` gives.
+    #[inline(always)]
+    fn client<'t, Input>(
         &self,
-        peer: AttributeRef,
-        forwarded: AttributeRef,
+        [peer, forwarded]: [Input; 2],
         trusted: &Trusted,
-    ) -> Result<IpAddr, Missing> {
+        read: impl Fn(Input) -> Found<'t>,
+    ) -> Result<Hop<'t>, Missing> {
         // Without the list, all clients behind a proxy would count as one.
         if trusted.lists.iter().any(|list| list.is_missing()) {
             return Err(Missing::Failed);
         }
-        let peer = match self.value(peer) {
+        let peer = match read(peer) {
             Found::Value(peer) => peer,
             Found::Absent => return Err(Missing::Absent),
             Found::Failed => return Err(Missing::Failed),
         };
+        let peer = match self.source.ipv4_of(peer) {
+            Some(address) => Hop {
+                address: address.into(),
+                text: peer,
+            },
+            None => Hop::parse(peer).ok_or(Missing::Absent)?,
+        };
         let found = client(
             peer,
             |address| trusted.contains(address),
-            || match self.value(forwarded) {
+            || match read(forwarded) {
                 Found::Value(text) => Ok(text),
                 Found::Absent => Ok(&[][..]),
                 Found::Failed => Err(Missing::Failed),
             },
         )?;
-        match found {
-            Client::Address(address) => Ok(address),
-            Client::PrivatePeer(peer) => {
-                self.untrusted_peer.set(Some(peer));
-                Ok(peer)
-            }
-            Client::Unknown => Err(Missing::Absent),
+        if found.is_private_peer {
+            self.untrusted_peer.set(Some(found.hop.address));
         }
+        Ok(found.hop)
     }
 }
 
@@ -546,25 +452,25 @@ impl<'r, S: Source<'r>> Values for Resolver<'r, S> {
         Resolver::value(self, at)
     }
 
+    #[inline(always)]
     fn normal_form(&self, name: &[u8], at: AttributeRef) -> Option<&[u8]> {
         let kind = Kind::of(name)?;
         let AttributeRef::Source(slot) = at else {
             return None;
         };
-        let form = match kind {
-            Kind::Path => &self.normal_path,
-            Kind::Host => &self.normal_host,
-        };
-        if !form.is_value.get() && form.other.get().is_none() {
-            let value = self.raw(slot).value()?;
-            let sent = self.source.as_sent(slot).unwrap_or(value);
-            if kind.normal_part(sent) == Some(value) {
-                form.is_value.set(true);
-            } else {
-                form.compute(kind, sent, value);
-            }
+        let is_value = &self.normal_forms.is_value[kind as usize];
+        if is_value.get() {
+            return None;
         }
-        Some(form.other.get()?)
+        let value = self.raw(slot).value()?;
+        let sent = self.source.as_sent(slot).unwrap_or(value);
+        // Most values are the very bytes that were sent, which saves comparing them.
+        let part = kind.normal_part(sent);
+        if part.is_some_and(|part| std::ptr::eq(part, value) || part == value) {
+            is_value.set(true);
+            return None;
+        }
+        self.normal_forms.compute(kind, sent, value)
     }
 }
 

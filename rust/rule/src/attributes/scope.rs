@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use super::bound::SourceNames;
 use super::derived::{Attribute, Attributes, Derivation};
-use super::resolve::SourceNames;
 use super::value::AttributeRef;
 use crate::error::RuleError;
 use crate::limits::MAX_DERIVED_ATTRIBUTES;

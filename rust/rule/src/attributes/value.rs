@@ -13,6 +13,7 @@ pub enum Found<'a> {
 
 impl<'a> Found<'a> {
     /// Wraps a value, treating an empty one as absent.
+    #[inline]
     pub fn of(value: &'a [u8]) -> Found<'a> {
         if value.is_empty() {
             Found::Absent
@@ -22,6 +23,7 @@ impl<'a> Found<'a> {
     }
 
     /// The value; `None` when it is absent or could not be evaluated.
+    #[inline]
     pub fn value(self) -> Option<&'a [u8]> {
         match self {
             Found::Value(value) => Some(value),

@@ -3,7 +3,7 @@
 pub use crate::attributes::join::{join, Part};
 pub use crate::attributes::scope::Scope;
 use crate::attributes::{Derivation, Found, Resolver, Source};
-use crate::condition::{any_holds, Alternative, Forms};
+use crate::condition::{Alternative, Forms};
 use crate::request::Values;
 use crate::table::{RuleIdx, RuleTable};
 
@@ -71,19 +71,16 @@ pub fn rival_client_addresses(table: &RuleTable) -> Option<(&str, &str)> {
 
 /// Whether a rule's conditions exclude every request whose attribute `known` has its value here.
 pub fn excludes(table: &RuleTable, index: RuleIdx, known: &[u8], values: &impl Values) -> bool {
-    let (Some(rule), Some(compiled)) = (table.rule(index), table.compiled(index)) else {
-        return false;
-    };
-    let Some(bindings) = &compiled.bindings else {
+    let (Some(rule), Some(step)) = (table.rule(index), table.step(index)) else {
         return false;
     };
     if depends_only_on(table.scope(rule), &rule.only_if, known)
-        && any_holds(&rule.only_if, &bindings.only_if, values, Forms::Any) == Some(false)
+        && step.only_if.holds(values, Forms::Any) == Some(false)
     {
         return true;
     }
     depends_only_on(table.scope(rule), &rule.except_if, known)
-        && any_holds(&rule.except_if, &bindings.except_if, values, Forms::Given) == Some(true)
+        && step.except_if.holds(values, Forms::Given) == Some(true)
 }
 
 /// Whether there are conditions, and the attribute `known` decides them all.

@@ -115,7 +115,7 @@ pub fn followed(attributes: &Attributes) -> impl Iterator<Item = Followed<'_>> {
 
 /// Whether a rule depends on a lookup that has never had entries.
 pub fn is_awaited_by(table: &RuleTable, rule: RuleIdx) -> bool {
-    let lists = table.compiled(rule).map_or(&[][..], |rule| &rule.lists);
+    let lists = table.step(rule).map_or(&[][..], |rule| &rule.lists);
     lists.iter().any(|list| list.is_missing())
 }
 

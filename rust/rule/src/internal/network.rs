@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
+pub use crate::attributes::address::AddressText;
 use crate::attributes::address::{is_private, network_of, parse_address, parse_hop};
 use crate::attributes::networks::parse_block;
 use crate::attributes::Derivation;

@@ -6,7 +6,7 @@ use std::ops::Deref;
 
 use smallvec::SmallVec;
 
-use crate::condition::{any_holds, Forms};
+use crate::condition::Forms;
 use crate::request::{without_query, Values};
 use crate::table::{RuleIdx, RuleTable};
 
@@ -65,13 +65,11 @@ impl Kind {
     }
 
     /// The normal form, if that is a part of `text`. It spares the caller a [`Normal`].
+    #[inline]
     pub(crate) fn normal_part(self, text: &[u8]) -> Option<&[u8]> {
         match self {
             Kind::Path => unchanged_path(text),
-            Kind::Host => match host(text) {
-                Normal::Borrowed(name) => Some(name),
-                Normal::Rewritten(_) => None,
-            },
+            Kind::Host => unchanged_host(text),
         }
     }
 
@@ -175,38 +173,37 @@ pub fn host(authority: &[u8]) -> Normal<'_> {
     }
 }
 
+/// An authority's host, if it is in lower case. Out of line, since a [`Normal`] is large.
+#[inline(never)]
+fn unchanged_host(authority: &[u8]) -> Option<&[u8]> {
+    match host(authority) {
+        Normal::Borrowed(name) => Some(name),
+        Normal::Rewritten(_) => None,
+    }
+}
+
 /// The host of `host:port` or `[host]:port`. A bare IPv6 address has no port.
 #[inline]
 pub fn without_port(address: &[u8]) -> &[u8] {
     if let Some(rest) = address.strip_prefix(b"[") {
         return rest.split(|byte| *byte == b']').next().unwrap_or(rest);
     }
-    let mut parts = address.split(|byte| *byte == b':');
-    let name = parts.next().unwrap_or(address);
-    let has_second_colon = parts.nth(1).is_some();
-    if has_second_colon {
-        address
-    } else {
-        name
+    match address.iter().position(|byte| *byte == b':') {
+        Some(colon) if address[colon + 1..].iter().all(|byte| *byte != b':') => &address[..colon],
+        _ => address,
     }
 }
 
 /// Whether a rule that applies may displace others. It needs the path that the request is routed
 /// by for that, or a client could spell a request so that it looks exempt.
-pub fn displaces(table: &RuleTable, index: RuleIdx, values: &impl Values) -> bool {
-    let (Some(rule), Some(compiled)) = (table.rule(index), table.compiled(index)) else {
+pub fn displaces(table: &RuleTable, index: RuleIdx, values: &(impl Values + ?Sized)) -> bool {
+    let (Some(rule), Some(step)) = (table.rule(index), table.step(index)) else {
         return false;
     };
     if !rule.last && rule.replaces.is_empty() {
         return false;
     }
-    if rule.only_if.is_empty() {
-        return true;
-    }
-    let Some(bindings) = &compiled.bindings else {
-        return false;
-    };
-    any_holds(&rule.only_if, &bindings.only_if, values, Forms::Given) == Some(true)
+    step.only_if.is_empty() || step.only_if.holds(values, Forms::Given) == Some(true)
 }
 
 #[cfg(test)]

@@ -283,7 +283,7 @@ pub fn kept_of(rule: &Rule, limit: u32) -> u32 {
 /// Whether [`crate::Applies::limit`] leaves a rule's limit to [`of_request`].
 #[inline]
 pub fn is_deferred(table: &RuleTable, rule: RuleIdx) -> bool {
-    table.any_deferred_limits() && table.compiled(rule).is_some_and(|rule| rule.defers_limit)
+    table.step(rule).is_some_and(|step| step.defers_limit)
 }
 
 /// The limit of a request: that in its `limit_from`, or else its tier's, or else the rule's.
@@ -292,14 +292,14 @@ pub fn is_deferred(table: &RuleTable, rule: RuleIdx) -> bool {
 pub fn of_request(
     table: &RuleTable,
     index: RuleIdx,
-    values: &impl Values,
+    values: &(impl Values + ?Sized),
     invalid: impl FnOnce(&RuleError),
 ) -> Option<OwnLimit> {
     let rule = table.rule(index)?;
     let Some(tiers) = &rule.tiers else {
         return Some(default_of(rule));
     };
-    let bindings = table.compiled(index)?.bindings.as_ref()?;
+    let bindings = table.step(index)?.bindings.as_ref()?;
     let basis = Basis::of(rule, table.meter(index).map_or(1, |meter| meter.unit));
     if let Some(name) = tiers.limit_from() {
         match values.value(name, bindings.limit_from) {

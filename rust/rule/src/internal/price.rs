@@ -227,7 +227,7 @@ pub fn of_request(
     table: &RuleTable,
     rule: RuleIdx,
     kind: Kind,
-    values: &impl Values,
+    values: &(impl Values + ?Sized),
     invalid: impl FnMut(&str),
 ) -> Option<Amount> {
     match Price::of(table.extensions(rule), kind)? {
@@ -240,7 +240,7 @@ pub fn of_request(
 pub fn of_some_terms(
     table: &RuleTable,
     rule: RuleIdx,
-    values: &impl Values,
+    values: &(impl Values + ?Sized),
     counts: impl Fn(&str) -> bool,
     invalid: impl FnMut(&str),
 ) -> Amount {
@@ -251,14 +251,14 @@ fn sum(
     table: &RuleTable,
     rule: RuleIdx,
     kind: Kind,
-    values: &impl Values,
+    values: &(impl Values + ?Sized),
     counts: impl Fn(&str) -> bool,
     mut invalid: impl FnMut(&str),
 ) -> Option<Amount> {
     let Price::Sum(terms) = Price::of(table.extensions(rule), kind)? else {
         return None;
     };
-    let bindings = table.compiled(rule)?.bindings.as_ref()?;
+    let bindings = table.step(rule)?.bindings.as_ref()?;
     let references: &[AttributeRef] = match kind {
         Kind::Estimate => &bindings.estimate,
         Kind::Cost => &bindings.cost,

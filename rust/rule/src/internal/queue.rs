@@ -146,7 +146,7 @@ impl Tenant {
         let Some(name) = fair_by(table.extensions(rule)) else {
             return Tenant::NONE;
         };
-        let bindings = table.compiled(rule).and_then(|own| own.bindings.as_ref());
+        let bindings = table.step(rule).and_then(|own| own.bindings.as_ref());
         let attribute = bindings.map_or(UNBOUND, |bindings| bindings.fair_by);
         let value = values.value(name.as_bytes(), attribute).value();
         Tenant::of(hasher, value.unwrap_or_default())

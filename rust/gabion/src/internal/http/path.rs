@@ -10,7 +10,10 @@ pub fn normalized(target: &[u8]) -> Cow<'_, [u8]> {
 }
 
 /// Decodes percent-escapes. Delimiters stay encoded, because routers do not split on them.
-pub(super) fn decoded(mut path: &[u8]) -> Vec<u8> {
+pub(super) fn decoded(mut path: &[u8]) -> Cow<'_, [u8]> {
+    if !path.contains(&b'%') {
+        return path.into();
+    }
     let mut out = Vec::with_capacity(path.len());
     let mut before = path;
     while let Some(byte) = normal_form::next_decoded(&mut path) {
@@ -21,5 +24,5 @@ pub(super) fn decoded(mut path: &[u8]) -> Vec<u8> {
         }
         before = path;
     }
-    out
+    out.into()
 }

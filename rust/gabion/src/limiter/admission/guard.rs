@@ -46,7 +46,7 @@ impl OwnedRequest {
     }
 }
 
-pub(in crate::limiter) fn owned_descriptor(entries: &[Entry<'_>]) -> OwnedDescriptor {
+pub(crate) fn owned_descriptor(entries: &[Entry<'_>]) -> OwnedDescriptor {
     entries
         .iter()
         .map(|(key, value)| (key.to_vec(), value.to_vec()))
@@ -56,13 +56,13 @@ pub(in crate::limiter) fn owned_descriptor(entries: &[Entry<'_>]) -> OwnedDescri
 /// What an admitted request holds. Dropping it frees the slots, charges each reservation its
 /// estimate, and charges `charge: {after: response}` rules for status 499, a client that hung up.
 #[must_use = "dropping a guard ends its request"]
-pub struct Guard(Option<Running>);
+pub struct Guard(Option<Box<Running>>);
 
 struct Running {
     limiter: Limiter,
     flight: Flight,
     /// `None` unless a rule needs it.
-    request: Option<Box<OwnedRequest>>,
+    request: Option<OwnedRequest>,
     is_unserved: bool,
     /// Whether a rule has a `cost`. The status then waits for the end, when that is known.
     has_costs: bool,
@@ -80,11 +80,10 @@ fn has_cost(policy: &Policy, rule: gabion_rule::RuleIdx) -> bool {
 
 impl Guard {
     /// That of a request which holds nothing.
-    pub(in crate::limiter) const EMPTY: Guard = Guard(None);
+    pub(super) const EMPTY: Guard = Guard(None);
 
     /// `copy_request` is called only if a rule needs the copy.
-    #[inline]
-    pub(crate) fn new(
+    pub(super) fn new(
         limiter: &Limiter,
         flight: Flight,
         copy_request: impl FnOnce() -> OwnedRequest,
@@ -102,14 +101,14 @@ impl Guard {
                 .any(|rule| has_cost(&policy, rule));
             needs_request = has_costs || policy.tests_status;
         }
-        Guard(Some(Running {
+        Guard(Some(Box::new(Running {
             limiter: limiter.clone(),
             flight,
-            request: needs_request.then(|| Box::new(copy_request())),
+            request: needs_request.then(copy_request),
             is_unserved: false,
             has_costs,
             status: None,
-        }))
+        })))
     }
 
     /// Ends the request, and charges the rules with `charge: {after: response}` for this status.
@@ -220,11 +219,17 @@ impl Guard {
 }
 
 impl Running {
+    /// Out of line, so that dropping an empty guard is one comparison.
+    #[inline(never)]
+    fn abandon(mut self: Box<Self>) {
+        self.end(CLIENT_CLOSED, self.is_unserved, &|_, _| None, &|_| None);
+    }
+
     fn respond(&mut self, status: u16, late: Late<'_>) {
         if !self.flight.life.awaits_status() {
             return;
         }
-        let request = self.request.as_deref().unwrap_or(NO_REQUEST);
+        let request = self.request.as_ref().unwrap_or(NO_REQUEST);
         let text = if request.descriptors.is_empty() {
             String::new()
         } else {
@@ -252,9 +257,8 @@ impl Running {
                     &[]
                 },
                 hits: 1,
-                is_sampled: false,
-                client: None,
-                forwarded: None,
+                sampled_at: None,
+                frame: None,
             };
             life.respond_with(&request, status, cost, charging);
         });
@@ -268,7 +272,7 @@ impl Running {
         let engine = self.limiter.0.runtime.engine();
         engine.step(&mut self.flight, |life, policy, charging| {
             let ruleset = &policy.ruleset;
-            let request = self.request.as_deref().unwrap_or(NO_REQUEST);
+            let request = self.request.as_ref().unwrap_or(NO_REQUEST);
             let cost = |check: &Check| {
                 let name = &ruleset.rules.rule(check.rule)?.name;
                 match costs(name, has_cost(policy, check.rule)) {
@@ -290,8 +294,8 @@ fn with_status<'e>(own: &'e OwnedDescriptor, status: &'e str) -> Vec<Entry<'e>> 
 impl Drop for Guard {
     #[inline]
     fn drop(&mut self) {
-        if let Some(running) = &mut self.0 {
-            running.end(CLIENT_CLOSED, running.is_unserved, &|_, _| None, &|_| None);
+        if let Some(running) = self.0.take() {
+            running.abandon();
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Prepared checks give the same responses and statistics as rules that need selection.
+//! Rules that only count give the same responses and statistics as rules that continue in the code
+//! for rare features.
 
 use crate::server::Nginx;
 
@@ -28,7 +29,7 @@ fn start(option: &str) -> Nginx {
 
 #[test]
 fn a_cost_of_one_changes_nothing() {
-    // Rules with a cost are not prepared.
+    // A cost is such a feature.
     let servers = ["", "cost=1"].map(start);
     let (mut seed, mut statuses) = (1_usize, std::collections::BTreeSet::new());
     let mut below = |n: usize| {
@@ -38,7 +39,7 @@ fn a_cost_of_one_changes_nothing() {
     for _ in 0..1_200 {
         let (a, b) = ("a".repeat(below(34)), "b".repeat(below(34)));
         let path = format!("/{}?a={a}&b={b}&c={}", below(8), below(2));
-        let [prepared, selected] = servers.each_ref().map(|nginx| {
+        let [plain, rare] = servers.each_ref().map(|nginx| {
             let response = nginx.get(&path);
             let names = ["Verdict", "RateLimit-Name", "X-RateLimit-Remaining"];
             (
@@ -46,8 +47,8 @@ fn a_cost_of_one_changes_nothing() {
                 names.map(|name| response.header(name).map(str::to_owned)),
             )
         });
-        assert_eq!(prepared, selected, "{path}");
-        statuses.insert(prepared.0);
+        assert_eq!(plain, rare, "{path}");
+        statuses.insert(plain.0);
     }
     assert_eq!(Vec::from_iter(statuses), [200, 400, 429]);
     for rule in ["fixed", "other", "bucket", "pair", "unless", "both"] {
@@ -58,8 +59,8 @@ fn a_cost_of_one_changes_nothing() {
             "empty_key",
             "key_too_long",
         ] {
-            let [prepared, selected] = servers.each_ref().map(|nginx| nginx.count(rule, what));
-            assert_eq!(prepared, selected, "{rule} {what}");
+            let [plain, rare] = servers.each_ref().map(|nginx| nginx.count(rule, what));
+            assert_eq!(plain, rare, "{rule} {what}");
         }
     }
 }

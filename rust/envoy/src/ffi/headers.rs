@@ -1,0 +1,169 @@
+//! Reads and writes a stream's headers.
+//!
+//! Envoy copies a name for each lookup, and builds a hash table of all headers for the first name
+//! that it does not know. Searching one list of the headers costs much less.
+
+use std::cell::Cell;
+use std::hint::cold_path;
+use std::marker::PhantomData;
+use std::mem::MaybeUninit;
+use std::ptr::null_mut;
+
+use super::abi::{envoy, Buffer, Object};
+use super::host::{call, HostStream};
+
+/// As many as Envoy accepts by default, and those that it adds.
+const LISTED_MAX: usize = 112;
+
+#[derive(Clone, Copy)]
+pub(crate) enum Headers {
+    Request = 0,
+    Response = 2,
+    ResponseTrailers = 3,
+}
+
+/// Room for the names and values of one kind of headers.
+pub(super) type Room = MaybeUninit<[[Buffer; 2]; LISTED_MAX]>;
+
+/// The headers in a room, which is filled when they are first read. It only borrows the room, since
+/// the compiler would clear one that is a field.
+pub(super) struct Listing<'r> {
+    state: Cell<State>,
+    room: *mut [Buffer; 2],
+    borrowed: PhantomData<&'r mut Room>,
+}
+
+#[derive(Clone, Copy)]
+enum State {
+    Unread,
+    Listed(usize),
+    /// There are too many headers, or Envoy has none of this kind.
+    Unavailable,
+}
+
+impl<'r> Listing<'r> {
+    /// Without a room, every header is looked up by Envoy.
+    #[inline(always)]
+    pub(super) fn new(room: Option<&'r mut Room>) -> Self {
+        let (state, room) = match room {
+            Some(room) => (State::Unread, room.as_mut_ptr().cast()),
+            None => (State::Unavailable, null_mut()),
+        };
+        Listing {
+            state: Cell::new(state),
+            room,
+            borrowed: PhantomData,
+        }
+    }
+
+    /// # Safety
+    /// `stream` is that of the running hook. These headers do not change while `self` is in use.
+    #[inline(always)]
+    unsafe fn read(&self, stream: Object, of: Headers) -> Option<Listed<'_>> {
+        let room = self.room;
+        if let State::Unread = self.state.get() {
+            let count = call!(http_get_headers_size(stream, of as u32));
+            let is_listed = count <= LISTED_MAX && call!(http_get_headers(stream, of as u32, room));
+            self.state.set(if is_listed {
+                State::Listed(count)
+            } else {
+                State::Unavailable
+            });
+        }
+        let State::Listed(count) = self.state.get() else {
+            return None;
+        };
+        // SAFETY: Envoy has written as many as it counted, and the room is not written again.
+        Some(Listed(unsafe { std::slice::from_raw_parts(room, count) }))
+    }
+}
+
+/// Headers in their order, with their names in lower case.
+#[derive(Clone, Copy)]
+struct Listed<'l>(&'l [[Buffer; 2]]);
+
+impl<'l> Listed<'l> {
+    #[inline(always)]
+    fn bytes(header: &'l [Buffer; 2]) -> [&'l [u8]; 2] {
+        // SAFETY: the headers do not change while their listing is in use.
+        header.map(|part| unsafe { part.bytes() })
+    }
+
+    #[inline(always)]
+    fn iter(self) -> impl Iterator<Item = [&'l [u8]; 2]> {
+        self.0.iter().map(Self::bytes)
+    }
+
+    #[inline(always)]
+    fn first(self, name: &str) -> Option<&'l [u8]> {
+        // Most names differ in length.
+        let alike = self.0.iter().filter(|[key, _]| key.len() == name.len());
+        for header in alike {
+            let [key, value] = Self::bytes(header);
+            if key == name.as_bytes() {
+                return Some(value);
+            }
+        }
+        None
+    }
+}
+
+impl HostStream<'_> {
+    /// The first value of a header.
+    #[inline(never)]
+    pub(crate) fn header(&self, of: Headers, name: &str) -> Option<&[u8]> {
+        let of = of as u32;
+        let name = Buffer::of(name);
+        self.get(|to| call!(http_get_header(self.object, of, name, to, 0, null_mut())))
+    }
+
+    #[inline(always)]
+    fn listed_request(&self) -> Option<Listed<'_>> {
+        // SAFETY: the module changes no request's headers, and nothing else runs during its hook.
+        unsafe { self.request_headers.read(self.object, Headers::Request) }
+    }
+
+    /// The first value of a request's header, whose name is in lower case.
+    #[inline(never)]
+    pub(crate) fn request_header(&self, name: &str) -> Option<&[u8]> {
+        let listed = self.listed_request();
+        if let Some(value) = listed.and_then(|listed| listed.first(name)) {
+            return Some(value);
+        }
+        // Envoy lists `host` as `:authority`.
+        if listed.is_some() && name != "host" {
+            return None;
+        }
+        cold_path();
+        self.header(Headers::Request, name)
+    }
+
+    /// Visits none if the request has more headers than Envoy accepts by default.
+    pub(crate) fn each_header(&self, visit: &mut dyn FnMut(&[u8], &[u8])) {
+        for [name, value] in self.listed_request().into_iter().flat_map(Listed::iter) {
+            visit(name, value);
+        }
+    }
+
+    /// Whether the response surely has no header whose name `is_wanted`.
+    #[inline]
+    pub(crate) fn response_lacks(&self, is_wanted: impl Fn(&[u8]) -> bool) -> bool {
+        let mut room = Room::uninit();
+        let listing = Listing::new(Some(&mut room));
+        // SAFETY: a setter would need `self` mutably.
+        let listed = unsafe { listing.read(self.object, Headers::Response) };
+        listed.is_some_and(|listed| !listed.iter().any(|[name, _]| is_wanted(name)))
+    }
+
+    /// Replaces any response header of the same name. `is_new` saves Envoy the search for one.
+    #[inline(always)]
+    pub(crate) fn set_response_header(&mut self, name: &str, value: &[u8], is_new: bool) {
+        let write = match envoy().http_add_header {
+            Some(add) if is_new => add,
+            _ => envoy().http_set_header,
+        };
+        let of = Headers::Response as u32;
+        // SAFETY: as in `call`.
+        unsafe { write(self.object, of, Buffer::of(name), Buffer::of(value)) };
+    }
+}

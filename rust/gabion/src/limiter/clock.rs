@@ -1,0 +1,73 @@
+//! Monotonic time from the CPU's counter, which is faster to read than the system clock.
+//!
+//! The counter only measures the time since a recent reading of the system clock. So its errors do
+//! not add up, and a counter that jumps, as after a suspend, causes a new reading at once.
+
+use std::hint::cold_path;
+
+use gabion_driver::monotonic_ns;
+
+/// How long a reading of the system clock is built on. This also bounds the error.
+const READING_LIFE_NS: u64 = 1_000_000;
+
+/// Reads the system clock instead on a CPU without a steady counter.
+pub(super) type CpuCounter = quanta::Clock;
+
+/// One thread's last reading of both clocks.
+pub(super) struct Stopwatch {
+    ticks: u64,
+    monotonic_ns: u64,
+}
+
+impl Default for Stopwatch {
+    /// Any counter is behind this one, so the first use reads the system clock.
+    fn default() -> Self {
+        Stopwatch {
+            ticks: u64::MAX,
+            monotonic_ns: 0,
+        }
+    }
+}
+
+impl Stopwatch {
+    #[inline(always)]
+    pub(super) fn monotonic_ns(&mut self, counter: Option<&CpuCounter>) -> u64 {
+        match counter {
+            Some(counter) => self.read(counter, monotonic_ns),
+            None => monotonic_ns(),
+        }
+    }
+
+    #[inline(always)]
+    fn read(&mut self, counter: &CpuCounter, system_ns: impl FnOnce() -> u64) -> u64 {
+        // The counter is read first. If the thread is then preempted, the reading is already old.
+        let ticks = counter.raw();
+        let elapsed_ns = counter.delta_as_nanos(self.ticks, ticks);
+        if ticks >= self.ticks && elapsed_ns < READING_LIFE_NS {
+            return self.monotonic_ns + elapsed_ns;
+        }
+        cold_path();
+        self.ticks = ticks;
+        self.monotonic_ns = system_ns();
+        self.monotonic_ns
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_system_clock_is_read_again_after_a_millisecond_or_a_step_back() {
+        let (counter, cpu) = CpuCounter::mock();
+        let mut stopwatch = Stopwatch::default();
+        cpu.increment(5_000);
+        assert_eq!(stopwatch.read(&counter, || 70), 70);
+        cpu.increment(999_999);
+        assert_eq!(stopwatch.read(&counter, || 1), 1_000_069);
+        cpu.increment(1);
+        assert_eq!(stopwatch.read(&counter, || 1_000_080), 1_000_080);
+        cpu.decrement(1);
+        assert_eq!(stopwatch.read(&counter, || 1_000_090), 1_000_090);
+    }
+}

@@ -1,0 +1,49 @@
+//! What a proxy's requests in one domain read and run. Names are resolved when the policy loads.
+
+use std::sync::Arc;
+
+use gabion_rule::internal::program::Program;
+use gabion_rule::RuleTable;
+
+use crate::internal::http::{Field, Needs};
+
+#[cfg_attr(not(feature = "exact"), allow(dead_code))]
+pub(super) struct Domain {
+    pub(super) name: Box<str>,
+    /// `None` if all its rules are disabled.
+    pub(super) program: Option<Arc<Program>>,
+    pub(super) attributes: Box<[Attribute]>,
+    /// For each of the table's source slots: the index of its attribute, if the domain has it.
+    pub(super) by_slot: Box<[Option<u16>]>,
+    /// The keys of each whole descriptor, as indices of `attributes`.
+    pub(super) descriptors: Vec<Vec<usize>>,
+    pub(super) has_request_rules: bool,
+}
+
+#[cfg_attr(not(feature = "exact"), allow(dead_code))]
+pub(super) struct Attribute {
+    pub(super) name: Box<str>,
+    pub(super) field: Option<Field>,
+}
+
+impl Domain {
+    pub(super) fn new(name: &str, needs: &Needs, table: &RuleTable) -> Domain {
+        let attribute = |name: &String| Attribute {
+            name: name.as_str().into(),
+            field: Field::named(name),
+        };
+        let index_of = |source: &[u8]| {
+            let mut names = needs.attributes.iter();
+            let index = names.position(|name| name.as_bytes() == source)?;
+            u16::try_from(index).ok()
+        };
+        Domain {
+            name: name.into(),
+            program: table.program(name.as_bytes()).cloned(),
+            attributes: needs.attributes.iter().map(attribute).collect(),
+            by_slot: table.sources().iter().map(index_of).collect(),
+            descriptors: needs.descriptors.clone(),
+            has_request_rules: needs.has_request_rules,
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! Decides a proxy's request.
+
+use std::cell::{Cell, OnceCell};
+use std::hint::cold_path;
+use std::time::Instant;
+
+use gabion_pipeline::internal::clients::Client;
+use gabion_pipeline::internal::lifecycle::Estimate;
+use gabion_pipeline::internal::run::Progress;
+use gabion_rule::attributes::Resolver;
+use gabion_rule::{Dropped, Key, RuleIdx};
+use gabion_table::denied::DeniedKeys;
+use gabion_table::RawMem;
+use smallvec::SmallVec;
+
+use super::descriptors::as_a_whole;
+use super::frame::{Copies, EachHeader, Inputs, Read, Values};
+use super::{Attempt, Member, Parked, Request};
+use crate::limiter::admission::{owned_descriptor, OwnedRequest};
+use crate::limiter::attributes::Frame as _;
+use crate::limiter::run::{needs_report, Open, Prices, Select, SelectOne, Stay};
+use crate::limiter::workers::Turn;
+use crate::limiter::{request, Admission, Decision};
+use crate::pipeline::{Check, Matched, Selector, Store};
+use crate::runtime::{Counters, Ruleset};
+
+/// The most attributes of a domain that are kept without an allocation.
+const INLINE_ATTRIBUTES: usize = 16;
+
+/// Selects a domain's rules with `match: request`.
+impl<'x, 'r: 'x, 'v: 'r, R: Read<'v>> SelectOne for Values<'_, 'x, '_, 'r, R> {
+    #[inline(always)]
+    fn add(
+        &self,
+        selector: &mut Selector<'_, Ruleset, impl FnMut(usize, RuleIdx, Dropped)>,
+        _at: usize,
+    ) -> Matched {
+        let mut matched = Matched::default();
+        if let Some(program) = &self.inputs.domain.program {
+            matched.any = selector.program(program, self.resolver, &[]);
+        }
+        matched.untrusted_peer = self.resolver.untrusted_peer();
+        matched
+    }
+}
+
+/// As much of a request as its plain admission needs.
+impl<'x, 'r: 'x, 'v: 'r, R: Read<'v>> Store for Values<'_, 'x, '_, 'r, R> {
+    type Mem = RawMem;
+
+    #[inline(always)]
+    fn counters(&self, zone: u16) -> Option<&Counters> {
+        self.policy.ruleset.counters(zone)
+    }
+
+    fn legacy_key(&self, _check: &Check) -> Option<Key> {
+        None
+    }
+
+    fn client(&self, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
+        self.as_request(1, None, |request| request.client(keys, now_ms))
+    }
+
+    fn client_in_key(&self, check: &Check, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
+        self.as_request(1, None, |request| {
+            request.client_in_key(check, keys, now_ms)
+        })
+    }
+}
+
+impl<'x, 'r: 'x, 'v: 'r, R: Read<'v>> Values<'_, 'x, '_, 'r, R> {
+    /// Calls `f` with the request in a domain that has no rules for whole descriptors.
+    fn as_request<T>(
+        &self,
+        hits: u64,
+        sampled_at: Option<Instant>,
+        f: impl FnOnce(&request::Request<'_>) -> T,
+    ) -> T {
+        f(&request::Request {
+            policy: self.policy,
+            descriptors: &[as_a_whole(self.inputs.domain, self)],
+            hits,
+            sampled_at,
+            frame: Some(self),
+        })
+    }
+}
+
+/// Selects for the first attempt of a request, in such a domain.
+struct FirstAttempt<'f, V> {
+    values: &'f V,
+    hits: u64,
+    is_priced: bool,
+    /// Set if it needs a report.
+    unusual: Cell<Option<Matched>>,
+}
+
+impl<V: SelectOne> Select for FirstAttempt<'_, V> {
+    #[inline(always)]
+    fn counts_skipped(&self, _descriptor: usize) -> bool {
+        true
+    }
+
+    #[inline(always)]
+    fn add(&self, selector: &mut Selector<'_, Ruleset, impl FnMut(usize, RuleIdx, Dropped)>) {
+        selector.cost.hits = self.hits;
+        let matched = self.values.add(selector, 0);
+        if needs_report(matched) {
+            cold_path();
+            self.unusual.set(Some(matched));
+        }
+        if self.is_priced {
+            selector.mark_rare();
+        }
+    }
+}
+
+/// What a proxy says about a request, apart from its attributes.
+#[derive(Clone, Copy)]
+struct Terms<'t> {
+    request: &'t Request<'t>,
+    prices: Option<Prices<'t>>,
+}
+
+impl Member {
+    /// As [`Member::attempt`], in place: `attempt` is replaced with the result, and continues the
+    /// request if it is [`Attempt::Parked`]. `prices` gives the hits of the rule with a name, or
+    /// its estimate if it reserves. With `None` the rule has those of the request.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn attempt_in<'m, 'v>(
+        &'m self,
+        attempt: &mut Attempt<'m>,
+        (request, prices): (&Request<'_>, Option<Prices<'_>>),
+        read: impl Read<'v>,
+        headers: EachHeader<'_>,
+    ) {
+        self.0.with_worker(
+            #[inline(always)]
+            |turn| {
+                let policy = turn.policy;
+                let Some(domain) = request.domain_in(&policy.domains) else {
+                    cold_path();
+                    *attempt = Attempt::UnknownDomain;
+                    return;
+                };
+                let copies = &Copies::new();
+                let mut known = SmallVec::<[Cell<_>; INLINE_ATTRIBUTES]>::new();
+                known.extend(domain.attributes.iter().map(|_| Cell::new(None)));
+                let inputs = &Inputs {
+                    domain,
+                    known: &known,
+                    copies,
+                    read,
+                };
+                Resolver::with(
+                    policy.ruleset.rules.attributes(),
+                    inputs,
+                    #[inline(always)]
+                    |resolver| {
+                        let values = Values {
+                            policy,
+                            inputs,
+                            resolver,
+                            headers,
+                            entries: OnceCell::new(),
+                        };
+                        self.decide(turn, &values, Terms { request, prices }, attempt);
+                    },
+                );
+            },
+        );
+    }
+
+    #[inline(always)]
+    fn decide<'m, 'x, 'r: 'x, 'v: 'r>(
+        &'m self,
+        turn: &mut Turn<'_>,
+        values: &Values<'_, 'x, '_, 'r, impl Read<'v>>,
+        terms: Terms<'_>,
+        attempt: &mut Attempt<'m>,
+    ) {
+        let sampled_at = self.0.begin_sample();
+        let has_descriptors = !values.inputs.domain.descriptors.is_empty();
+        if has_descriptors || !matches!(attempt, Attempt::UnknownDomain) {
+            return self.finish(turn, values, (terms, sampled_at), None, attempt);
+        }
+        let select = FirstAttempt {
+            values,
+            hits: terms.request.hits,
+            is_priced: terms.prices.is_some(),
+            unusual: Cell::new(None),
+        };
+        match (
+            turn.run(&self.0.reporter, values, &select),
+            select.unusual.get(),
+        ) {
+            (Progress::Admitted(decision), None) if sampled_at.is_none() => {
+                Self::count(turn, &decision);
+                let admission = Admission::new(self, decision, &mut None, OwnedRequest::default);
+                // The earlier value holds nothing, and dropping it would be a call.
+                std::mem::forget(std::mem::replace(attempt, Attempt::Decided(admission)));
+            }
+            so_far => self.finish(turn, values, (terms, sampled_at), Some(so_far), attempt),
+        }
+    }
+
+    /// [`Member::warnings`] lends the tally out, so this count cannot wait for a flush.
+    #[inline(always)]
+    fn count(turn: &Turn<'_>, decision: &Decision<'_>) {
+        let tally = &turn.engine.warnings.tally;
+        tally.requests(!decision.is_allowed()).add(1);
+    }
+
+    /// Continues with a request after what has happened `so_far`, or decides it from its start.
+    #[cold]
+    #[inline(never)]
+    fn finish<'m, 'x, 'r: 'x, 'v: 'r>(
+        &'m self,
+        turn: &mut Turn<'_>,
+        values: &Values<'_, 'x, '_, 'r, impl Read<'v>>,
+        (Terms { request, prices }, sampled_at): (Terms<'_>, Option<Instant>),
+        mut so_far: Option<(Progress<Decision<'m>>, Option<Matched>)>,
+        attempt: &mut Attempt<'m>,
+    ) {
+        let reporter = &self.0.reporter;
+        let mut open = match std::mem::replace(attempt, Attempt::UnknownDomain) {
+            Attempt::Parked(parked) => Some(*parked.0),
+            Attempt::Decided(_) | Attempt::UnknownDomain => None,
+        };
+        let stay = &mut Stay {
+            open: &mut open,
+            estimate: request.estimate.map_or(Estimate::Hits, Estimate::All),
+            prices,
+        };
+        let decision = loop {
+            let decision = match so_far.take() {
+                Some((progress, unusual)) => {
+                    values.as_request(request.hits, sampled_at, |request| {
+                        if let Some(matched) = unusual {
+                            request.report_match(turn.engine, reporter, 0, matched);
+                        }
+                        request.conclude_run(turn, reporter, progress, Some(stay))
+                    })
+                }
+                None => self.decide_descriptors(turn, values, (request.hits, sampled_at), stay),
+            };
+            if let Some(parked) = stay.open.take_if(|open| open.flight.is_parked()) {
+                *attempt = Attempt::Parked(Parked(parked.into()));
+                return;
+            }
+            if !Open::is_unfinished(stay.open) {
+                break decision;
+            }
+        };
+        Self::count(turn, &decision);
+        *attempt = Attempt::Decided(Admission::new(self, decision, &mut open, || OwnedRequest {
+            domain: Some(values.inputs.domain.name.as_bytes().into()),
+            descriptors: vec![owned_descriptor(values.entries())],
+        }));
+    }
+}

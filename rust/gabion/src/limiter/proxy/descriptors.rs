@@ -1,0 +1,104 @@
+//! Makes whole descriptors of a proxy's attributes, for the rules without `match: request`.
+
+use std::time::Instant;
+
+use gabion_rule::internal::program::Program;
+use gabion_rule::{Dropped, RuleIdx};
+use smallvec::SmallVec;
+
+use super::frame::{Read, Values};
+use super::Member;
+use crate::limiter::attributes::{All, Attributes, Frame};
+use crate::limiter::domain::Domain;
+use crate::limiter::request::Request;
+use crate::limiter::run::{SelectOne, Stay};
+use crate::limiter::workers::Turn;
+use crate::limiter::Decision;
+use crate::pipeline::{Descriptor, Entry, Matched, Selector};
+use crate::runtime::Ruleset;
+
+/// Selects for whole descriptors, and leaves the request as a whole to `of_request`.
+struct WithDescriptors<'d, S> {
+    of_request: &'d S,
+    program: Option<&'d Program>,
+    descriptors: &'d [Attributes<'d>],
+}
+
+impl<S: SelectOne> SelectOne for WithDescriptors<'_, S> {
+    #[inline(always)]
+    fn add(
+        &self,
+        selector: &mut Selector<'_, Ruleset, impl FnMut(usize, RuleIdx, Dropped)>,
+        at: usize,
+    ) -> Matched {
+        match self.descriptors[at] {
+            Attributes {
+                all: All::Listed(_),
+                own: Some(entries),
+                domain: Some(domain),
+            } => selector.whole_in(self.program, domain, Descriptor(entries)),
+            _ => self.of_request.add(selector, at),
+        }
+    }
+}
+
+impl Member {
+    /// Decides a request with each of its domain's descriptors whose keys all have a value.
+    #[inline(never)]
+    pub(super) fn decide_descriptors<'x, 'r: 'x, 'v: 'r>(
+        &self,
+        turn: &mut Turn<'_>,
+        values: &Values<'_, 'x, '_, 'r, impl Read<'v>>,
+        (hits, sampled_at): (u64, Option<Instant>),
+        stay: &mut Stay<'_>,
+    ) -> Decision<'_> {
+        let domain = values.inputs.domain;
+        let mut entries = SmallVec::<[Entry<'_>; 16]>::new();
+        let mut ends = SmallVec::<[usize; 8]>::new();
+        for keys in &domain.descriptors {
+            let start = entries.len();
+            entries.extend(keys.iter().map_while(|at| values.inputs.entry(*at)));
+            if entries.len() == start + keys.len() {
+                ends.push(entries.len());
+            } else {
+                entries.truncate(start);
+            }
+        }
+        let mut descriptors = SmallVec::<[Attributes<'_>; 9]>::new();
+        // Without descriptors, it is the request as a whole that matches nothing.
+        if domain.has_request_rules || ends.is_empty() {
+            descriptors.push(as_a_whole(domain, values));
+        }
+        let mut start = 0;
+        for &end in &ends {
+            descriptors.push(Attributes {
+                domain: Some(domain.name.as_bytes()),
+                all: All::Listed(&[]),
+                own: Some(&entries[start..end]),
+            });
+            start = end;
+        }
+        let select = WithDescriptors {
+            of_request: values,
+            program: domain.program.as_deref(),
+            descriptors: &descriptors,
+        };
+        let request = Request {
+            policy: turn.policy,
+            descriptors: &descriptors,
+            hits,
+            sampled_at,
+            frame: Some(values),
+        };
+        request.decide(turn, &self.0.reporter, Some(stay), &select)
+    }
+}
+
+/// The descriptor that rules with `match: request` see.
+pub(super) fn as_a_whole<'d>(domain: &'d Domain, frame: &'d dyn Frame) -> Attributes<'d> {
+    Attributes {
+        domain: Some(domain.name.as_bytes()),
+        all: All::Framed(frame),
+        own: Some(&[]),
+    }
+}

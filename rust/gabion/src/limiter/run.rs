@@ -1,0 +1,482 @@
+//! Decides a request with [`Batch::run`], and continues with those that need more.
+
+use std::hint::cold_path;
+
+use gabion_driver::HitWeight;
+use gabion_pipeline::internal::lifecycle::{Decided, End, Estimate};
+use gabion_pipeline::internal::run::{Charged, Progress};
+use gabion_rule::{Dropped, Pace, RuleIdx};
+
+use super::clock::Stopwatch;
+use super::decision::Decision;
+use super::delayed::Delayed;
+use super::policy::Policy;
+use super::request::{Reporter, Request};
+use super::workers::{OwnStats, Turn};
+use crate::internal::unmatched::note_absent;
+use crate::internal::zero_hits::warn_if_slot_is_skipped;
+use crate::internal::Flight;
+use crate::pipeline::{Batch, Check, Finding, Matched, Selector, Store, Summary};
+use crate::runtime::{Engine, Ruleset};
+use crate::stats::Counter;
+
+/// What a request keeps after its decision, or while it waits for one.
+#[derive(Default)]
+pub(crate) struct Open {
+    pub(crate) flight: Flight,
+    /// Set if its rules with `delay` are decided before the others.
+    pub(super) delayed: Option<Box<Delayed>>,
+}
+
+/// The terms of a request that can wait, and that its caller will end.
+pub(crate) struct Stay<'s> {
+    /// `None` until the request needs it, which most never do.
+    pub(crate) open: &'s mut Option<Open>,
+    pub(crate) estimate: Estimate,
+    pub(crate) prices: Option<Prices<'s>>,
+}
+
+/// Gives the hits of the rule with a name, or its estimate if it reserves. With `None` the rule
+/// has those of the request.
+pub(crate) type Prices<'p> = &'p dyn Fn(&str, bool) -> Option<u64>;
+
+/// Adds the checks of a request. A closure cannot name the type of its selector.
+pub(super) trait Select {
+    /// Whether the rules that a descriptor skips are counted.
+    fn counts_skipped(&self, descriptor: usize) -> bool;
+
+    fn add(&self, selector: &mut Selector<'_, Ruleset, impl FnMut(usize, RuleIdx, Dropped)>);
+}
+
+/// Adds the checks of one descriptor.
+pub(super) trait SelectOne {
+    fn add(
+        &self,
+        selector: &mut Selector<'_, Ruleset, impl FnMut(usize, RuleIdx, Dropped)>,
+        at: usize,
+    ) -> Matched;
+}
+
+/// Selects for each descriptor of a request, and reports those that match nothing.
+struct EachDescriptor<'e, S> {
+    request: &'e Request<'e>,
+    engine: &'e Engine<Policy>,
+    reporter: &'e Reporter,
+    one: &'e S,
+    /// A request that resumes after a wait has been reported already.
+    is_first: bool,
+    is_rare: bool,
+}
+
+impl<S: SelectOne> Select for EachDescriptor<'_, S> {
+    #[inline(always)]
+    fn counts_skipped(&self, descriptor: usize) -> bool {
+        // A charge for a response is no request.
+        self.is_first && self.request.descriptors[descriptor].own.is_some()
+    }
+
+    #[inline(always)]
+    fn add(&self, selector: &mut Selector<'_, Ruleset, impl FnMut(usize, RuleIdx, Dropped)>) {
+        let request = self.request;
+        selector.cost.hits = request.hits;
+        for at in 0..request.descriptors.len() {
+            selector.cost.descriptor = at;
+            let matched = self.one.add(selector, at);
+            if needs_report(matched) && self.is_first {
+                request.report_match(self.engine, self.reporter, at, matched);
+            }
+        }
+        if self.is_rare {
+            selector.mark_rare();
+        }
+    }
+}
+
+#[inline(always)]
+pub(super) fn needs_report(matched: Matched) -> bool {
+    !matched.any || matched.untrusted_peer.is_some()
+}
+
+impl Open {
+    #[inline(always)]
+    pub(crate) fn is_parked(open: &Option<Open>) -> bool {
+        open.as_ref().is_some_and(|open| open.flight.is_parked())
+    }
+
+    /// Whether the caller must decide the request again, at once or after a wait.
+    #[inline(always)]
+    pub(crate) fn is_unfinished(open: &Option<Open>) -> bool {
+        let Some(open) = open else {
+            return false;
+        };
+        cold_path();
+        open.flight.is_parked() || open.is_halfway()
+    }
+}
+
+impl Turn<'_> {
+    #[inline(always)]
+    pub(super) fn now_ns(
+        engine: &Engine<Policy>,
+        stopwatch: &mut Stopwatch,
+        reporter: &Reporter,
+    ) -> u64 {
+        let counter = reporter.cpu_counter.as_ref();
+        engine.clock.at(stopwatch.monotonic_ns(counter))
+    }
+
+    /// [`Batch::run`] on the worker's batch, clock and statistics. Any result but an admission goes
+    /// on with [`Request::finish`].
+    #[inline(always)]
+    pub(super) fn run<'l>(
+        &mut self,
+        reporter: &'l Reporter,
+        store: &impl Store,
+        select: &impl Select,
+    ) -> Progress<Decision<'l>> {
+        let (engine, policy) = (self.engine, self.policy);
+        let worker = &mut *self.worker;
+        let stats = &worker.stats;
+        let mut weight = HitWeight::default();
+        let progress = worker.batch.run(
+            &policy.ruleset,
+            store,
+            #[inline(always)]
+            move |descriptor, rule, why| {
+                if select.counts_skipped(descriptor) {
+                    count_skipped(engine, policy, stats, rule, why);
+                }
+            },
+            #[inline(always)]
+            |selector| select.add(selector),
+            #[inline(always)]
+            |_| Turn::now_ns(engine, &mut worker.stopwatch, reporter),
+            #[inline(always)]
+            |finding, now_ns| count(engine, policy, stats, &mut weight, finding, now_ns),
+        );
+        let enforced = match progress {
+            Progress::Admitted(summary) => summary.enforced,
+            Progress::Charged(charged) => return Progress::Charged(charged),
+            Progress::Selected => return Progress::Selected,
+        };
+        let enforced = enforced.map(|finding| (finding.check.rule, finding.shown_admitted()));
+        self.end(weight);
+        Progress::Admitted(Decision::admitted(policy, &reporter.labels, enforced))
+    }
+
+    /// Follows every decision.
+    #[inline(always)]
+    pub(super) fn end(&self, weight: HitWeight) {
+        if let Some(counters) = &self.policy.ruleset.counters {
+            self.engine.warnings.report_evictions(counters);
+        }
+        if let Some(waker) = self.engine.waker() {
+            waker.report(weight);
+        }
+    }
+}
+
+/// Counts that selection has skipped a rule.
+#[inline(always)]
+fn count_skipped(
+    engine: &Engine<Policy>,
+    policy: &Policy,
+    stats: &OwnStats,
+    rule: RuleIdx,
+    why: Dropped,
+) {
+    let Some(counter) = Counter::of_skipped(why) else {
+        return;
+    };
+    if let Some(cause) = counter.cause() {
+        engine.warnings.fail_open(cause, 1);
+    }
+    if counter == Counter::Absent {
+        cold_path();
+        return note_absent(policy, rule);
+    }
+    stats.add(policy, rule, counter, 1);
+}
+
+/// Counts a finding that [`Batch::run`] has admitted.
+#[inline(always)]
+pub(super) fn count(
+    engine: &Engine<Policy>,
+    policy: &Policy,
+    stats: &OwnStats,
+    weight: &mut HitWeight,
+    finding: Finding<'_>,
+    now_ns: u64,
+) {
+    stats.count_admitted(policy, finding, now_ns);
+    if engine.waker().is_some() {
+        weight.include(finding.charge.hits, &finding.charge.verdict.reading);
+    }
+}
+
+impl Request<'_> {
+    /// Decides the request, unless it is then [unfinished](Open::is_unfinished). `stay` is `None`
+    /// for a synchronous check.
+    #[inline(always)]
+    pub(super) fn decide<'l>(
+        &self,
+        turn: &mut Turn<'_>,
+        reporter: &'l Reporter,
+        stay: Option<&mut Stay<'_>>,
+        one: &impl SelectOne,
+    ) -> Decision<'l> {
+        let open = stay.as_ref().and_then(|stay| stay.open.as_ref());
+        let select = EachDescriptor {
+            request: self,
+            engine: turn.engine,
+            reporter,
+            one,
+            is_first: open.is_none_or(|open| !open.flight.is_resumed()),
+            is_rare: open.is_some() || stay.as_ref().is_some_and(|stay| stay.prices.is_some()),
+        };
+        let progress = turn.run(reporter, self, &select);
+        self.conclude_run(turn, reporter, progress, stay)
+    }
+
+    /// Samples an admission, or continues with any other result of [`Turn::run`].
+    #[inline(always)]
+    pub(super) fn conclude_run<'l>(
+        &self,
+        turn: &mut Turn<'_>,
+        reporter: &'l Reporter,
+        progress: Progress<Decision<'l>>,
+        stay: Option<&mut Stay<'_>>,
+    ) -> Decision<'l> {
+        match progress {
+            Progress::Admitted(decision) => {
+                if let Some(started) = self.sampled_at {
+                    self.sample(&turn.worker.batch, &reporter.samples, started);
+                }
+                decision
+            }
+            Progress::Charged(charged) => self.finish(turn, reporter, Some(charged), stay),
+            Progress::Selected => self.finish(turn, reporter, None, stay),
+        }
+    }
+
+    /// Continues with a request that is denied or uncounted, or that is not `charged` yet.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn finish<'l>(
+        &self,
+        turn: &mut Turn<'_>,
+        reporter: &'l Reporter,
+        charged: Option<Charged>,
+        mut stay: Option<&mut Stay<'_>>,
+    ) -> Decision<'l> {
+        let weight = &mut HitWeight::default();
+        let decision = match charged {
+            Some(charged) => {
+                if self.is_sampled() {
+                    self.sample_client(&turn.worker.batch.checks, &reporter.samples);
+                }
+                self.report(turn, reporter, charged, weight).0
+            }
+            None => self.finish_rare(turn, reporter, stay.as_deref_mut(), weight),
+        };
+        turn.end(*weight);
+        let is_unfinished = stay.is_some_and(|stay| Open::is_unfinished(stay.open));
+        if let (Some(started), false) = (self.sampled_at, is_unfinished) {
+            reporter.samples.latency.record(started.elapsed());
+        }
+        decision
+    }
+
+    #[cold]
+    #[inline(never)]
+    pub(super) fn report_match(
+        &self,
+        engine: &Engine<Policy>,
+        by: &Reporter,
+        at: usize,
+        matched: Matched,
+    ) {
+        let descriptor = &self.descriptors[at];
+        if descriptor.own.is_some() {
+            let domain = descriptor.domain.unwrap_or(self.policy.domain.as_bytes());
+            let unmatched = descriptor.unmatched(by.sender, domain);
+            unmatched.report(matched, self.policy, &engine.warnings);
+        }
+    }
+
+    /// Continues with a request that needs more than a charge of its counters.
+    #[inline(never)]
+    fn finish_rare<'l>(
+        &self,
+        turn: &mut Turn<'_>,
+        reporter: &'l Reporter,
+        stay: Option<&mut Stay<'_>>,
+        weight: &mut HitWeight,
+    ) -> Decision<'l> {
+        let engine = turn.engine;
+        let batch = &mut turn.worker.batch;
+        batch.forget_life_cycle();
+        let mut estimate = stay.as_ref().map_or(Estimate::Hits, |stay| stay.estimate);
+        if let Some(prices) = stay.as_ref().and_then(|stay| stay.prices) {
+            self.price(batch, estimate, prices);
+            estimate = Estimate::Each;
+        }
+        let mut open = stay.map(|stay| stay.open.get_or_insert_default());
+        let is_first = open.as_ref().is_none_or(|open| !open.flight.is_resumed());
+        if self.is_sampled() && is_first {
+            self.sample_client(&batch.checks, &reporter.samples);
+        }
+        let now_ns = Turn::now_ns(engine, &mut turn.worker.stopwatch, reporter);
+        let may_wait = self.policy.ruleset.rules.may_park();
+        match &mut open {
+            Some(open) if may_wait || !is_first => {
+                self.begin(engine, batch, open, estimate, now_ns);
+                if open.flight.is_parked() {
+                    return Decision::new(self.policy, &reporter.labels, &Summary::default());
+                }
+            }
+            None if may_wait => self.warn_if_inexact(engine, batch, reporter, now_ns),
+            _ => {}
+        }
+        let charged = batch.charge(self, now_ns);
+        let (mut decision, decided) = self.report(turn, reporter, charged, weight);
+        // A reload may have removed the rules that a resumed request has claims for.
+        if let Some(open) = open {
+            if may_wait || !is_first || decision.charges_response() {
+                self.conclude(&mut turn.worker.batch, open, decided, &mut decision);
+            }
+        }
+        decision
+    }
+
+    /// Counts, samples and logs the findings of a batch that is charged.
+    #[inline(never)]
+    fn report<'l>(
+        &self,
+        turn: &Turn<'_>,
+        reporter: &'l Reporter,
+        charged: Charged,
+        weight: &mut HitWeight,
+    ) -> (Decision<'l>, Decided) {
+        let policy = self.policy;
+        let stats = &turn.worker.stats;
+        let now_ns = charged.now_ns();
+        let summary = turn.worker.batch.report(self, charged, |finding, denied| {
+            let rule = finding.check.rule;
+            finding.count(denied, |counter, n| stats.add(policy, rule, counter, n));
+            stats.note_match(policy, rule, now_ns);
+            if let Some(why) = finding.charge.fail_open {
+                turn.engine.warnings.fail_open(why.into(), 1);
+            }
+            if turn.engine.waker().is_some() {
+                weight.include(finding.weight(denied), &finding.charge.verdict.reading);
+            }
+            self.observe(finding, &reporter.samples, now_ns);
+        });
+        let decision = Decision::new(policy, &reporter.labels, &summary);
+        let decision = decision.with_options(policy, &summary);
+        if decision.is_delayed() {
+            self.remember_delay(&summary, &reporter.samples, now_ns);
+        }
+        (decision, Decided::of(&summary, now_ns))
+    }
+
+    /// Gives each check the hits or the estimate of its own rule.
+    #[cold]
+    fn price(&self, batch: &mut Batch, estimate: Estimate, prices: Prices<'_>) {
+        let rules = self.policy.ruleset.rules.rules();
+        let of_all = match estimate {
+            Estimate::All(estimate) => Some(estimate),
+            Estimate::Hits | Estimate::Each => None,
+        };
+        for check in batch.checks.iter_mut().filter(|check| !takes_slot(check)) {
+            let own = prices(&rules[usize::from(check.rule)].name, check.reserves());
+            match (own, of_all) {
+                (Some(hits), _) => check.hits = hits,
+                (None, Some(estimate)) if check.reserves() => check.assume(estimate),
+                (None, _) => {}
+            }
+        }
+        // A request that any rule charges is more than a read, and so takes its slots.
+        if batch.checks.iter().any(|check| check.hits > 0) {
+            for check in batch.checks.iter_mut().filter(|check| takes_slot(check)) {
+                check.hits = 1;
+            }
+        }
+    }
+
+    #[cold]
+    fn begin(
+        &self,
+        engine: &Engine<Policy>,
+        batch: &mut Batch,
+        open: &mut Open,
+        estimate: Estimate,
+        now_ns: u64,
+    ) {
+        if self.policy.ruleset.rules.any_delays() || open.delayed.is_some() {
+            self.put_delay_first(batch, open, estimate, now_ns);
+        }
+        let terms = (End::Seen, estimate);
+        open.flight
+            .begin(&engine.owners, batch, self, terms, now_ns);
+    }
+
+    #[cold]
+    fn conclude(
+        &self,
+        batch: &mut Batch,
+        open: &mut Open,
+        decided: Decided,
+        decision: &mut Decision<'_>,
+    ) {
+        warn_if_slot_is_skipped(batch, &self.policy.ruleset.rules);
+        open.flight.conclude(batch, self, decided);
+        if let Some(delayed) = &mut open.delayed {
+            delayed.follow(decision, &mut open.flight);
+        }
+    }
+
+    /// Warns about a synchronous check under an exact, a concurrency or a small paced rule.
+    // spec: exa-1
+    #[cold]
+    fn warn_if_inexact(&self, engine: &Engine<Policy>, batch: &Batch, by: &Reporter, now_ns: u64) {
+        let rules = &self.policy.ruleset.rules;
+        let counters = &self.policy.ruleset.counters;
+        let members = u32::from(counters.as_ref().map_or(0, |table| table.crowd().members));
+        if let Some(check) = batch.checks.iter().find(|check| takes_slot(check)) {
+            if by.local_checks.pass(now_ns) {
+                tracing::warn!(
+                    event = "slot_not_taken",
+                    rule = rules.rules()[usize::from(check.rule)].name,
+                    "a synchronous check holds no slot; use check_async"
+                );
+            }
+        }
+        for check in &batch.checks {
+            if rules.exact_name(check.rule).is_none() || !engine.owners.is_asking() {
+                continue;
+            }
+            let index = usize::from(check.rule);
+            let rule = &rules.rules()[index].name;
+            let limit = check.limit.unwrap_or(self.policy.plans[index].limit());
+            if rules.rules()[index].pace != Pace::Paced {
+                if by.local_checks.pass(now_ns) {
+                    let text = "a synchronous check decided an exact rule locally; use check_async";
+                    tracing::warn!(event = "exact_checked_locally", rule, "{text}");
+                }
+            } else if members > 1 && limit < 2 * members && by.local_checks.pass(now_ns) {
+                tracing::warn!(
+                    event = "paced_limit_too_small",
+                    rule,
+                    "a limit of {limit} is too small to divide among {members} members, so \
+                     synchronous checks are denied below it; use check_async"
+                );
+            }
+        }
+    }
+}
+
+fn takes_slot(check: &Check) -> bool {
+    check.holds() && !check.reserves()
+}

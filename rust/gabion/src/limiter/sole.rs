@@ -1,0 +1,134 @@
+//! Decides a check with one attribute, which most often meets one rule.
+
+use std::time::Instant;
+
+use gabion_driver::HitWeight;
+use gabion_rule::Key;
+use gabion_table::denied::DeniedKeys;
+use gabion_table::RawMem;
+
+use super::attributes::Attributes;
+use super::decision::Decision;
+use super::inner::Inner;
+use super::request::Request;
+use super::run::count;
+use super::workers::Turn;
+use crate::pipeline::internal::clients::Client;
+use crate::pipeline::internal::run::{Charged, Progress, Sole};
+use crate::pipeline::{Check, Entry, Rules as _, Store};
+use crate::runtime::{Counters, Ruleset};
+
+/// As much of a [`Request`] as the admission under a sole rule needs.
+struct OneEntry<'e> {
+    ruleset: &'e Ruleset,
+    entry: Entry<'e>,
+}
+
+impl Store for OneEntry<'_> {
+    type Mem = RawMem;
+
+    fn counters(&self, zone: u16) -> Option<&Counters> {
+        self.ruleset.counters(zone)
+    }
+
+    fn legacy_key(&self, _check: &Check) -> Option<Key> {
+        None
+    }
+
+    fn client(&self, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
+        let descriptors = std::iter::once([self.entry]);
+        Client::among(&self.ruleset.rules, descriptors, keys, now_ms)
+    }
+}
+
+impl Inner {
+    /// Charges one hit for a request with one attribute.
+    #[inline]
+    pub(super) fn decide_one(&self, (name, value): Entry<'_>) -> Decision<'_> {
+        let sampled_at = self.begin_sample();
+        self.with_worker(
+            #[inline(always)]
+            |turn| {
+                let sole = turn.policy.sole.as_ref();
+                // Names are short, so a loop is faster than a call of `memcmp`.
+                let sole = sole.filter(|(key, _)| key.len() == name.len() && key.iter().eq(name));
+                let progress = sole.and_then(|&(_, sole)| {
+                    self.run_sole(turn, sole, (name, value), sampled_at.is_some())
+                });
+                let charged = match progress {
+                    Some(Progress::Admitted(decision)) => {
+                        turn.count_request(true);
+                        return decision;
+                    }
+                    Some(Progress::Charged(charged)) => Some(charged),
+                    Some(Progress::Selected) => None,
+                    None => {
+                        let entries = [(name, value)];
+                        let descriptors = [Attributes::of(&entries)];
+                        return self.decide_listed(turn, &descriptors, (1, sampled_at), None);
+                    }
+                };
+                self.finish_one(turn, (name, value), sampled_at, charged)
+            },
+        )
+    }
+
+    /// `None` if the policy has no table.
+    #[inline(always)]
+    fn run_sole(
+        &self,
+        turn: &mut Turn<'_>,
+        sole: Sole,
+        entry @ (_, value): Entry<'_>,
+        is_rare: bool,
+    ) -> Option<Progress<Decision<'_>>> {
+        let (engine, policy) = (turn.engine, turn.policy);
+        let worker = &mut *turn.worker;
+        let ruleset = &policy.ruleset;
+        let table = ruleset.counters.as_deref()?;
+        let generation = ruleset.generation(sole.rule);
+        let check = worker.batch.sole_check(ruleset, sole, generation, value)?;
+        table.prefetch_key(check.index, check.key); // while the clock is read
+        let mut weight = HitWeight::default();
+        let progress = worker.batch.run_sole(
+            (&OneEntry { ruleset, entry }, table),
+            (check, is_rare),
+            #[inline(always)]
+            || Turn::now_ns(engine, &mut worker.stopwatch, &self.reporter),
+            #[inline(always)]
+            |finding, now_ns| count(engine, policy, &worker.stats, &mut weight, finding, now_ns),
+        );
+        Some(match progress {
+            Progress::Admitted(shown) => {
+                turn.end(weight);
+                let enforced = Some((sole.rule, shown));
+                Progress::Admitted(Decision::admitted(policy, &self.reporter.labels, enforced))
+            }
+            Progress::Charged(charged) => Progress::Charged(charged),
+            Progress::Selected => Progress::Selected,
+        })
+    }
+
+    /// Continues with such a request, which its sole rule has not admitted at once.
+    #[cold]
+    #[inline(never)]
+    fn finish_one(
+        &self,
+        turn: &mut Turn<'_>,
+        entry: Entry<'_>,
+        sampled_at: Option<Instant>,
+        charged: Option<Charged>,
+    ) -> Decision<'_> {
+        let entries = [entry];
+        let request = Request {
+            policy: turn.policy,
+            descriptors: &[Attributes::of(&entries)],
+            hits: 1,
+            sampled_at,
+            frame: None,
+        };
+        let decision = request.finish(turn, &self.reporter, charged, None);
+        turn.count_request(decision.is_allowed());
+        decision
+    }
+}

@@ -1,0 +1,249 @@
+//! What a thread needs for a decision: the policy, a batch, and statistics of its own.
+//!
+//! A decision thus writes no memory that other threads use, apart from its counters. Each thread
+//! prefers one worker. If that is busy, or a reload has closed it, the thread sets up a spare one
+//! instead of waiting.
+
+use std::cell::Cell;
+use std::hint::cold_path;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::Arc;
+
+use gabion_rule::RuleIdx;
+use try_lock::{Locked, TryLock};
+
+use super::clock::Stopwatch;
+use super::policy::Policy;
+use crate::pipeline::{Batch, Finding};
+use crate::runtime::{Engine, Entered};
+use crate::stats::{Counter, RuleStats, Tally};
+
+/// A power of two.
+pub(super) const WORKERS: usize = 64;
+
+thread_local! {
+    /// 0 until the thread's first check. A constant start makes it a plain load.
+    static THREAD: Cell<usize> = const { Cell::new(0) };
+}
+
+#[cold]
+fn number_thread() -> usize {
+    static THREADS: AtomicUsize = AtomicUsize::new(1);
+    THREAD.set(THREADS.fetch_add(1, Relaxed));
+    THREAD.get()
+}
+
+pub(super) struct Workers(Box<[Seat; WORKERS]>);
+
+/// The place of one worker, on cache lines of its own.
+#[derive(Default)]
+#[repr(align(128))]
+struct Seat {
+    /// `None` while it is closed. Unlike a mutex, this lock is released by a plain store.
+    open: TryLock<Option<Open>>,
+    allowed: Requests,
+    denied: Requests,
+}
+
+struct Open {
+    policy: Arc<Policy>,
+    /// Allocated by the first decision, since most seats never have a thread.
+    worker: Option<Box<Worker>>,
+}
+
+/// A count that only the holder of a seat adds to, and that any thread can pass on.
+#[derive(Default)]
+struct Requests {
+    counted: AtomicU64,
+    passed_on: AtomicU64,
+}
+
+impl Requests {
+    #[inline(always)]
+    fn count(&self) {
+        self.counted.store(self.counted.load(Relaxed) + 1, Relaxed);
+    }
+
+    /// The requests since the last call.
+    fn take(&self) -> u64 {
+        let counted = self.counted.load(Relaxed);
+        counted.saturating_sub(self.passed_on.fetch_max(counted, Relaxed))
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Worker {
+    pub(super) batch: Batch,
+    pub(super) stats: OwnStats,
+    pub(super) stopwatch: Stopwatch,
+}
+
+impl Worker {
+    #[cold]
+    fn new(policy: &Policy, seat: usize) -> Box<Worker> {
+        let mut worker = Box::<Worker>::default();
+        worker.batch.cache_key_states();
+        worker.stats = OwnStats(policy.stats_of_worker(seat));
+        worker
+    }
+}
+
+/// A worker's part of each rule's statistics. Without it, the worker adds to the shared ones.
+#[derive(Default)]
+pub(super) struct OwnStats(Box<[Arc<RuleStats>]>);
+
+impl OwnStats {
+    #[inline(always)]
+    pub(super) fn add(&self, policy: &Policy, rule: RuleIdx, counter: Counter, n: u64) {
+        match self.0.get(usize::from(rule)) {
+            Some(stats) => stats.add_unshared(counter, n),
+            None => {
+                cold_path();
+                policy.shared_stats(rule).add(counter, n);
+            }
+        }
+    }
+
+    /// Counts a finding that [`Batch::run`] has admitted.
+    #[inline(always)]
+    pub(super) fn count_admitted(&self, policy: &Policy, finding: Finding<'_>, now_ns: u64) {
+        let rule = finding.check.rule;
+        let Some(stats) = self.0.get(usize::from(rule)) else {
+            cold_path();
+            let stats = policy.shared_stats(rule);
+            finding.count_admitted(|counter, n| stats.add(counter, n));
+            return stats.note_match(now_ns);
+        };
+        finding.count_admitted(|counter, n| stats.add_unshared(counter, n));
+        note_match(stats, policy, rule, now_ns);
+    }
+
+    pub(super) fn note_match(&self, policy: &Policy, rule: RuleIdx, now_ns: u64) {
+        match self.0.get(usize::from(rule)) {
+            Some(stats) => note_match(stats, policy, rule, now_ns),
+            None => policy.shared_stats(rule).note_match(now_ns),
+        }
+    }
+}
+
+/// The time is kept in whole seconds, so a worker writes the shared one once in a second.
+#[inline(always)]
+fn note_match(of_worker: &RuleStats, policy: &Policy, rule: RuleIdx, now_ns: u64) {
+    if of_worker.last_match_s() != Some(now_ns / 1_000_000_000) {
+        cold_path();
+        of_worker.note_match(now_ns);
+        policy.shared_stats(rule).note_match(now_ns);
+    }
+}
+
+/// A worker for one decision. The engine knows of it, so that a reload can wait for its end. It is
+/// boxed, since every decision would have to probe the pages that it takes on the stack.
+struct Spare {
+    entered: Entered<Policy>,
+    worker: Worker,
+}
+
+impl Spare {
+    #[cold]
+    #[inline(never)]
+    fn set_up<'s>(room: &'s mut Option<Box<Spare>>, engine: &'s Engine<Policy>) -> Turn<'s> {
+        let spare = room.insert(Box::new(Spare {
+            entered: engine.enter(),
+            worker: Worker::default(),
+        }));
+        Turn {
+            engine,
+            policy: spare.entered.policy(),
+            worker: &mut spare.worker,
+            seat: None,
+        }
+    }
+}
+
+/// A thread's use of a worker. The policy does not change during it.
+pub(crate) struct Turn<'t> {
+    pub(super) engine: &'t Engine<Policy>,
+    pub(crate) policy: &'t Policy,
+    pub(super) worker: &'t mut Worker,
+    seat: Option<&'t Seat>,
+}
+
+impl Turn<'_> {
+    /// The count reaches the tally with the next [`Workers::flush`].
+    #[inline(always)]
+    pub(super) fn count_request(&self, is_allowed: bool) {
+        match self.seat {
+            Some(seat) if is_allowed => seat.allowed.count(),
+            Some(seat) => seat.denied.count(),
+            None => {
+                cold_path();
+                self.engine.warnings.tally.requests(!is_allowed).add(1);
+            }
+        }
+    }
+}
+
+impl Workers {
+    pub(super) fn closed() -> Self {
+        Workers(Box::new(std::array::from_fn(|_| Seat::default())))
+    }
+
+    /// Runs one decision. It never waits for another.
+    #[inline(always)]
+    pub(super) fn with<T>(
+        &self,
+        engine: &Engine<Policy>,
+        decide: impl FnOnce(&mut Turn<'_>) -> T,
+    ) -> T {
+        let index = match THREAD.get() {
+            0 => number_thread() % WORKERS,
+            number => number % WORKERS,
+        };
+        let seat = &self.0[index];
+        let mut locked = seat.open.try_lock().filter(|open| open.is_some());
+        let mut spare = None;
+        let mut turn = match locked.as_deref_mut() {
+            Some(Some(Open { policy, worker })) => Turn {
+                engine,
+                worker: worker.get_or_insert_with(|| Worker::new(policy, index)),
+                policy,
+                seat: Some(seat),
+            },
+            _ => Spare::set_up(&mut spare, engine),
+        };
+        decide(&mut turn)
+    }
+
+    /// Adds the requests that the workers have counted to the tally.
+    pub(super) fn flush(&self, tally: &Tally) {
+        for seat in &*self.0 {
+            tally.allowed.add(seat.allowed.take());
+            tally.denied.add(seat.denied.take());
+        }
+    }
+
+    /// Opens the seats for `policy`, or closes them. When this returns, no worker in a seat decides
+    /// under the previous policy.
+    pub(super) fn set(&self, policy: Option<&Arc<Policy>>) {
+        for seat in &*self.0 {
+            let next = policy.map(|policy| Open {
+                policy: Arc::clone(policy),
+                worker: None,
+            });
+            let before = std::mem::replace(&mut *seat.lock(), next);
+            drop(before);
+        }
+    }
+}
+
+impl Seat {
+    /// Waits for the decision that is using it.
+    fn lock(&self) -> Locked<'_, Option<Open>> {
+        loop {
+            match self.open.try_lock() {
+                Some(open) => return open,
+                None => std::thread::yield_now(),
+            }
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! Applies a stage's `gabion_limit` and `gabion_domain` to a request or a session.
+
+use std::hint::cold_path;
+
+use gabion::pipeline::Check;
+use gabion::Families;
+use ngx::ffi::ngx_int_t;
+
+use super::conf::Limits;
+use super::context::Context;
+use super::subject::Subject;
+use super::{code, log, planted};
+use crate::answer::{Answer, InHeaders, Status};
+use crate::evaluate::{
+    ChargedBy, Delay, Evaluation, Evaluator, Pass, Scope, Scratch, Stage, State, Undecided,
+    Unfinished,
+};
+
+/// Status of a request whose descriptors are too long.
+const TOO_LARGE: ngx_int_t = 400;
+
+/// Acts on a decision, and gives the handler's result.
+type Act<'r, R> = fn(&Context<'r, R>, &Answer, &InHeaders, Option<Delay>) -> ngx_int_t;
+
+impl Limits {
+    #[inline(always)]
+    fn scope(&self, stage: Stage, pass: Pass) -> Scope<'_> {
+        Scope {
+            rules: &self.rules,
+            program: self.program.as_deref(),
+            is_plain: self.is_plain,
+            has_costs: self.has_costs,
+            flight: (self.has_flight && pass != Pass::Overdrafts).then_some(stage),
+            pass,
+        }
+    }
+}
+
+impl<'r, R: Subject<'r>> Context<'r, R> {
+    /// Selects and decides the rules of a stage. `earlier` has the evaluations before a redirect or
+    /// a delay.
+    #[inline(always)]
+    pub(super) fn decide(
+        &self,
+        (stage, pass): (Stage, Pass),
+        limits: &Limits,
+        earlier: Option<&State<'r>>,
+        act: Act<'r, R>,
+    ) -> ngx_int_t {
+        let mut scope = limits.scope(stage, pass);
+        let unreplaced;
+        if let Some(state) = earlier {
+            cold_path();
+            let origins = &self.loc.origins;
+            unreplaced = state.unreplaced_rules(stage, origins, &limits.rules);
+            scope.rules = &unreplaced;
+            let has_domain = limits.domain.is_some() && !state.has_replaced_domain(stage, origins);
+            if !has_domain {
+                scope.program = None;
+            }
+            if !has_domain && state.has_met(scope.rules) {
+                return code::DECLINED;
+            }
+        }
+        let Some(evaluator) = self.evaluator() else {
+            return code::DECLINED;
+        };
+        let mut scratch = self.ready.scratch.borrow_mut();
+        let result = evaluator.run_rules(&scope, earlier.is_some(), &mut scratch);
+        let answer = match result {
+            Ok(answer) => answer,
+            Err(unfinished) => {
+                drop(scratch);
+                return self.finish_rules(&evaluator, (stage, &scope), earlier, unfinished, act);
+            }
+        };
+        let kept = self.remember_all(stage, (answer, None), None, &[], &mut scratch);
+        // Sending a response calls back into the module.
+        drop(scratch);
+        kept.map_or(code::DECLINED, |kept| act(self, kept, &kept.shown, None))
+    }
+
+    /// Continues with a request that its rules have not admitted at once.
+    #[cold]
+    #[inline(never)]
+    fn finish_rules(
+        &self,
+        evaluator: &Evaluator<'_, Self>,
+        (stage, scope): (Stage, &Scope<'_>),
+        earlier: Option<&State<'r>>,
+        unfinished: Unfinished,
+        act: Act<'r, R>,
+    ) -> ngx_int_t {
+        let mut scratch = self.ready.scratch.borrow_mut();
+        let decided = match evaluator.finish_rules(scope, earlier, unfinished, &mut scratch) {
+            Ok(decided) => decided,
+            Err(Undecided::Parked) => return code::AGAIN,
+            Err(Undecided::Postponed) => return code::DECLINED,
+            Err(Undecided::TooLarge) => {
+                self.report_too_large();
+                return TOO_LARGE;
+            }
+        };
+        let mut delay = None;
+        if self.ready.has_delays && decided.answer.status != Status::Rejected {
+            delay = evaluator.delay(&scratch);
+        }
+        let previous = earlier.and_then(|state| state.latest(stage));
+        let wide = self.r.pool().copy(scratch.wide()).unwrap_or_default();
+        let kept = self.remember_all(stage, (decided.answer, delay), previous, wide, &mut scratch);
+        drop(scratch);
+        // Without its evaluation, a request would be counted again after a delay.
+        act(self, &decided.answer, &decided.in_headers, kept.and(delay))
+    }
+
+    /// Keeps the answer, and what a redirect needs to know of each rule.
+    #[inline(always)]
+    fn remember_all(
+        &self,
+        stage: Stage,
+        (answer, delay): (Answer, Option<Delay>),
+        previous: Option<&'r Evaluation<'r>>,
+        wide: &'r [Check],
+        scratch: &mut Scratch,
+    ) -> Option<&'r Answer> {
+        let origins = &self.loc.origins;
+        let charged_by = if origins.replaces_any() {
+            scratch.charged_by(origins, &self.ready.catalog.table)
+        } else {
+            ChargedBy::default()
+        };
+        let Some(outcomes) = self.r.pool().copy(scratch.outcomes()) else {
+            self.report_internal_error();
+            return None;
+        };
+        let evaluation = Evaluation {
+            answer,
+            delay,
+            is_final: false,
+            wide,
+            outcomes,
+            counted: &[],
+            origins: Some(origins),
+            charged_by,
+            previous,
+        };
+        self.remember(stage, evaluation)
+    }
+}
+
+impl<'r> Context<'r> {
+    /// Decides the request and responds. For `earlier`, see [`Context::decide`].
+    #[inline(always)]
+    pub(super) fn apply_rules(
+        &self,
+        stage: Stage,
+        pass: Pass,
+        limits: &'r Limits,
+        earlier: Option<&State<'r>>,
+    ) -> ngx_int_t {
+        planted("decision");
+        if limits.sole_rule.is_some() && self.is_first && pass == Pass::Whole {
+            return self.apply_sole_rule(stage, limits);
+        }
+        self.select_rules(stage, pass, limits, earlier)
+    }
+
+    #[inline(never)]
+    fn select_rules(
+        &self,
+        stage: Stage,
+        pass: Pass,
+        limits: &Limits,
+        earlier: Option<&State<'r>>,
+    ) -> ngx_int_t {
+        self.decide((stage, pass), limits, earlier, Self::act)
+    }
+
+    /// Decides a request that no location has seen yet, under a stage's only rule.
+    #[inline(never)]
+    fn apply_sole_rule(&self, stage: Stage, limits: &'r Limits) -> ngx_int_t {
+        let (Some((sole, outcomes)), Some(evaluator)) = (&limits.sole_rule, self.evaluator())
+        else {
+            return code::DECLINED;
+        };
+        let result = evaluator.run_sole_rule(*sole, &mut self.ready.scratch.borrow_mut());
+        let shown = match result {
+            Some(Ok(shown)) => shown,
+            Some(Err(unfinished)) => {
+                let scope = &limits.scope(stage, Pass::Whole);
+                return self.finish_rules(&evaluator, (stage, scope), None, unfinished, Self::act);
+            }
+            None => {
+                cold_path();
+                return self.select_rules(stage, Pass::Whole, limits, None);
+            }
+        };
+        let evaluation = Evaluation {
+            is_final: false,
+            outcomes,
+            origins: Some(&self.loc.origins),
+            charged_by: ChargedBy::LIMIT,
+            ..Evaluation::new(Answer::admitted(sole.rule, shown), None)
+        };
+        let kept = self.remember(stage, evaluation);
+        kept.map_or(code::DECLINED, |kept| self.act(kept, &kept.shown, None))
+    }
+
+    #[inline(always)]
+    fn act(&self, answer: &Answer, in_headers: &InHeaders, delay: Option<Delay>) -> ngx_int_t {
+        let is_silent = self.loc.level.families() == Families::NONE && !self.logs(log::DEBUG);
+        let result = match answer.status {
+            Status::Passed if is_silent => code::DECLINED,
+            _ => self.respond(answer, in_headers),
+        };
+        delay.map_or(result, |delay| self.delay(delay))
+    }
+}

@@ -1,0 +1,225 @@
+//! Binds the names of attributes to numbered slots when a policy loads.
+
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
+
+use super::derived::{networks_named, Attributes, Derivation, LookupTable};
+use super::glob::Glob;
+use super::list::{List, Snapshot};
+use super::networks::Networks;
+use super::value::AttributeRef;
+use crate::error::RuleError;
+use crate::internal::network::{Network, Prefixes};
+use crate::limits::MAX_SOURCE_ATTRIBUTES;
+
+/// The names of the raw attributes that a configuration needs. A slot is an index into this list.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SourceNames(Vec<Box<[u8]>>);
+
+impl SourceNames {
+    /// Returns a name's slot, assigning one if needed.
+    ///
+    /// # Errors
+    /// There are more than [`MAX_SOURCE_ATTRIBUTES`] names.
+    pub fn slot(&mut self, name: &[u8]) -> Result<u16, RuleError> {
+        if let Some(slot) = self.find(name) {
+            return Ok(slot);
+        }
+        let slot = u16::try_from(self.0.len()).unwrap_or(u16::MAX);
+        if usize::from(slot) >= MAX_SOURCE_ATTRIBUTES {
+            return Err(RuleError::OutOfRange {
+                setting: "attributes",
+                text: String::from_utf8_lossy(name).into_owned(),
+                why: format!("rules name more than {MAX_SOURCE_ATTRIBUTES} attributes"),
+            });
+        }
+        self.0.push(name.into());
+        Ok(slot)
+    }
+
+    /// Returns a name's slot, if it has one.
+    pub fn find(&self, name: &[u8]) -> Option<u16> {
+        let at = self.0.iter().position(|known| &**known == name)?;
+        u16::try_from(at).ok()
+    }
+
+    /// The name in a slot; empty if the slot is out of range.
+    #[inline]
+    pub fn name(&self, slot: u16) -> &[u8] {
+        self.0.get(usize::from(slot)).map_or(&[], |name| name)
+    }
+
+    /// The names, by slot.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &[u8]> {
+        self.0.iter().map(|name| &**name)
+    }
+}
+
+/// Derived attributes whose input names have been resolved.
+#[derive(Clone, Debug, Default)]
+pub struct BoundAttributes {
+    attributes: Attributes,
+    /// Each with what [`BoundAttributes::supersede`] has put in its place.
+    pub(super) origins: Vec<(Origin, OnceLock<Origin>)>,
+}
+
+/// A [`Derivation`] with its input names resolved.
+#[derive(Clone, Debug)]
+pub(super) enum Origin {
+    Client {
+        peer: AttributeRef,
+        forwarded: AttributeRef,
+        trusted: Trusted,
+        prefixes: Prefixes,
+    },
+    Capture(AttributeRef, Glob),
+    Lookup(AttributeRef, LookupTable),
+    List(AttributeRef, Arc<List>),
+    /// A list of networks, and the derived attribute to look up in it.
+    Networks(u8, Arc<List>),
+}
+
+impl Origin {
+    fn of_list(from: AttributeRef, list: Arc<List>) -> Origin {
+        match from {
+            AttributeRef::Derived(index) if list.has_networks => Origin::Networks(index, list),
+            _ => Origin::List(from, list),
+        }
+    }
+}
+
+/// The trusted proxies: those that are written, and those of lookups.
+#[derive(Clone, Debug)]
+pub(super) struct Trusted {
+    networks: Networks,
+    pub(super) lists: Vec<Arc<List>>,
+}
+
+impl Trusted {
+    #[inline(never)]
+    pub(super) fn contains(&self, address: IpAddr) -> bool {
+        self.networks.contains(address) || (!self.lists.is_empty() && self.is_listed(address))
+    }
+
+    #[inline(never)]
+    fn is_listed(&self, address: IpAddr) -> bool {
+        self.lists.iter().any(|list| list.contains(address))
+    }
+}
+
+impl BoundAttributes {
+    /// Binds the inputs of all derivations; raw ones get a slot in `names`.
+    ///
+    /// # Errors
+    /// As [`SourceNames::slot`].
+    pub fn bind(attributes: &Attributes, names: &mut SourceNames) -> Result<Self, RuleError> {
+        let mut bound = BoundAttributes {
+            attributes: attributes.clone(),
+            origins: Vec::with_capacity(attributes.iter().len()),
+        };
+        for attribute in attributes.iter() {
+            let scope = attributes.scope_of_inputs(attribute);
+            let origin = match &attribute.derivation {
+                Derivation::ClientAddress {
+                    peer,
+                    forwarded,
+                    trusted_proxies,
+                    ipv6_prefix,
+                } => Origin::Client {
+                    peer: scope.reference(peer.as_bytes(), names)?,
+                    forwarded: scope.reference(forwarded.as_bytes(), names)?,
+                    trusted: Trusted {
+                        networks: trusted_proxies.clone(),
+                        lists: trusted_proxies
+                            .lookups()
+                            .filter_map(|name| networks_named(scope.iter(), name).cloned())
+                            .collect(),
+                    },
+                    prefixes: Prefixes {
+                        ipv4: trusted_proxies.ipv4_prefix,
+                        ipv6: *ipv6_prefix,
+                    },
+                },
+                Derivation::Capture { from, pattern } => {
+                    Origin::Capture(scope.reference(from.as_bytes(), names)?, pattern.clone())
+                }
+                Derivation::Lookup { from, values } => {
+                    let from = scope.reference(from.as_bytes(), names)?;
+                    match values.list() {
+                        Some(list) => Origin::of_list(from, Arc::clone(list)),
+                        None => Origin::Lookup(from, values.clone()),
+                    }
+                }
+            };
+            bound.origins.push((origin, OnceLock::new()));
+        }
+        Ok(bound)
+    }
+
+    /// Resolves a name. A raw attribute gets a slot in `names`.
+    ///
+    /// # Errors
+    /// As [`SourceNames::slot`].
+    pub fn reference(
+        &self,
+        name: &[u8],
+        names: &mut SourceNames,
+    ) -> Result<AttributeRef, RuleError> {
+        self.attributes.unscoped().reference(name, names)
+    }
+
+    /// The name of the first `client_address`, which says who a request's client is. spec: ban-18
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline]
+    pub fn client_name(&self) -> Option<&str> {
+        self.attributes.unscoped().client_name()
+    }
+
+    /// The attribute from which that one reads its forwarded addresses.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn forwarded_name(&self) -> Option<&str> {
+        self.attributes.unscoped().forwarded_name()
+    }
+
+    /// Whether `network` has a trusted proxy of any `client_address`.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn trusts_any_of(&self, network: Network) -> bool {
+        self.origins.iter().any(|(origin, _)| match origin {
+            Origin::Client { trusted, .. } => {
+                let mut lists = trusted.lists.iter();
+                trusted.networks.overlaps(network) || lists.any(|list| list.overlaps(network))
+            }
+            _ => false,
+        })
+    }
+
+    /// Has requests read these entries in place of those of the lookup at `index`. spec: que-8
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn supersede(&self, index: usize, entries: Arc<Snapshot>) {
+        let (declared, newer) = &self.origins[index];
+        let (from, has_networks) = match declared {
+            Origin::Lookup(from, _) => (*from, false),
+            Origin::List(from, list) => (*from, list.has_networks),
+            Origin::Networks(from, _) => (AttributeRef::Derived(*from), true),
+            Origin::Client { .. } | Origin::Capture(..) => return,
+        };
+        let newer =
+            newer.get_or_init(|| Origin::of_list(from, List::new(None, has_networks).into()));
+        if let Origin::List(_, list) | Origin::Networks(_, list) = newer {
+            list.replace(entries);
+        }
+    }
+
+    /// The attributes that were bound.
+    pub fn attributes(&self) -> &Attributes {
+        &self.attributes
+    }
+}

@@ -1,0 +1,516 @@
+//! Evaluates the steps of a program against one request.
+//!
+//! Every adapter follows this order: phase (before or after the response), flag, conditions, key
+//! and tier, then `replaces`, then `last`. A rule that needs an unreadable attribute is skipped as
+//! [`Dropped::Unreadable`].
+//!
+//! An ordinary rule is evaluated from its [`Step`] alone. Phases, flags and keys of several values
+//! read the [`crate::Rule`], in functions that stay out of line.
+
+use std::hint::cold_path;
+
+use crate::attributes::{AttributeRef, Found};
+use crate::bindings::STATUS;
+use crate::condition::Forms;
+use crate::control::{Share, Switch};
+use crate::internal::{lists, normal_form};
+use crate::key::{flag_key, Key, KeyHasher};
+use crate::program::Program;
+use crate::request::{Applies, Aside, Counted, Dropped, Entries, KeyEntries, Values};
+use crate::request_index::Scan;
+use crate::rule::DescriptorPattern;
+use crate::step::{FlagIdx, Step};
+use crate::table::{RuleIdx, RuleTable};
+use crate::tier::BoundTiers;
+
+/// What evaluation needs besides the request's attributes.
+pub trait Environment {
+    /// Computes counter keys.
+    fn hasher(&self) -> &KeyHasher;
+
+    /// A rule's reset generation.
+    fn generation(&self, rule: RuleIdx) -> u32;
+
+    /// What a flag is set to, or `None` for its default. It must not change during a request.
+    fn flag(&mut self, flag: FlagIdx) -> Option<Share>;
+
+    /// The counter key of one value, for a rule that hashes its values as they are.
+    fn key_of_value(&mut self, table: &RuleTable, rule: RuleIdx, value: &[u8]) -> Option<Key> {
+        table.key(self.hasher(), rule, &[(b"", value)], self.generation(rule))
+    }
+}
+
+/// One of a rule's flags.
+struct FlagTest<'r> {
+    switch: &'r Switch,
+    index: FlagIdx,
+    by: AttributeRef,
+}
+
+impl RuleTable {
+    /// Evaluates a program's rules with `match: request`, and visits each outcome in configuration
+    /// order. See [`RuleTable::for_each_request_rule`].
+    ///
+    /// Unstable.
+    // spec: pol-4
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn evaluate_all(
+        &self,
+        program: &Program,
+        scan: Scan,
+        values: &(impl Values + ?Sized),
+        environment: &mut impl Environment,
+        aside: &mut Aside,
+        mut visit: impl FnMut(RuleIdx, Result<Applies, Dropped>),
+    ) {
+        if !self.is_flat(program, scan) {
+            return self.evaluate_candidates(program, scan, values, environment, aside, &mut visit);
+        }
+        self.evaluate_each(program, values, environment, visit);
+    }
+
+    /// Whether [`RuleTable::evaluate_each`] does all that [`RuleTable::evaluate_all`] would.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn is_flat(&self, program: &Program, scan: Scan) -> bool {
+        !self.any_aside() && program.requests.is_scanned(scan)
+    }
+
+    /// Runs each step of a program, and visits its outcome.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn evaluate_each(
+        &self,
+        program: &Program,
+        values: &(impl Values + ?Sized),
+        environment: &mut impl Environment,
+        mut visit: impl FnMut(RuleIdx, Result<Applies, Dropped>),
+    ) {
+        // All rules of a domain read the same status.
+        let mut lacks_status = false;
+        for &rule in &program.requests.rules {
+            visit(
+                rule,
+                self.run_step(rule, values, environment, &mut lacks_status),
+            );
+        }
+    }
+
+    /// [`RuleTable::evaluate_all`] for a large domain, or for rules that displace others.
+    #[inline(never)]
+    fn evaluate_candidates(
+        &self,
+        program: &Program,
+        scan: Scan,
+        values: &(impl Values + ?Sized),
+        environment: &mut impl Environment,
+        aside: &mut Aside,
+        visit: &mut dyn FnMut(RuleIdx, Result<Applies, Dropped>),
+    ) {
+        let rules = &program.requests;
+        // A rule can replace an earlier one, so the rules that displace others are found first.
+        if self.any_aside() {
+            rules.for_each(scan, values, &mut |rule| {
+                self.note_if_displacing(rule, values, environment, aside);
+            });
+        }
+        rules.for_each(scan, values, &mut |rule| {
+            let mut result = self.evaluate(rule, values, environment);
+            if result.is_ok() && self.any_aside() {
+                result = self.stands_aside(aside, rule).map_or(result, Err);
+            }
+            visit(rule, result);
+        });
+    }
+
+    /// Notes a rule whose `replaces` and `last` take effect for this request. They do if the rule
+    /// applies, and also if it might apply but for a lookup that has not loaded yet.
+    // spec: lkp-6
+    fn note_if_displacing(
+        &self,
+        rule: RuleIdx,
+        values: &(impl Values + ?Sized),
+        environment: &mut impl Environment,
+        aside: &mut Aside,
+    ) {
+        if normal_form::displaces(self, rule, values)
+            && self.evaluate(rule, values, environment).is_ok()
+        {
+            aside.note(self, rule);
+        } else if lists::is_awaited_by(self, rule)
+            && self.evaluate(rule, values, environment) == Err(Dropped::Unreadable)
+        {
+            aside.note_awaited(self, rule);
+        }
+    }
+
+    /// Evaluates one rule with `match: request` on its own. See [`RuleTable::ask`].
+    ///
+    /// # Errors
+    /// Why the rule does not apply.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn evaluate(
+        &self,
+        rule: RuleIdx,
+        values: &(impl Values + ?Sized),
+        environment: &mut impl Environment,
+    ) -> Result<Applies, Dropped> {
+        if self.is_plain(rule) {
+            return Err(Dropped::Unreadable);
+        }
+        self.run_step(rule, values, environment, &mut false)
+    }
+
+    /// `lacks_status` spares the request's next rule a look at that attribute.
+    #[inline(always)]
+    fn run_step(
+        &self,
+        rule: RuleIdx,
+        values: &(impl Values + ?Sized),
+        environment: &mut impl Environment,
+        lacks_status: &mut bool,
+    ) -> Result<Applies, Dropped> {
+        let step = self.step(rule).ok_or(Dropped::Unreadable)?;
+        let status = || values.value(STATUS.as_bytes(), step.status);
+        *lacks_status = *lacks_status || matches!(status(), Found::Absent);
+        let mut counted = Counted::Now;
+        if step.has_charge || step.has_flag || !*lacks_status {
+            counted = self.check_phase_and_flag(rule, status(), values, environment)?;
+        }
+        check_conditions(step, values)?;
+        let key = match &step.sole_key {
+            Some(operand) => match operand.read(values) {
+                Found::Value(value) => environment.key_of_value(self, rule, value),
+                Found::Absent => {
+                    cold_path();
+                    return Err(Dropped::Absent);
+                }
+                Found::Failed => {
+                    cold_path();
+                    None
+                }
+            },
+            None => {
+                cold_path();
+                self.key_of_parts(rule, values, environment)?
+            }
+        };
+        Ok(Applies {
+            rule,
+            key: key.ok_or(Dropped::Unreadable)?,
+            limit: self.limit(rule, step, values)?,
+            counted,
+        })
+    }
+
+    /// Evaluates a rule that matched a whole descriptor. See [`RuleTable::ask_entries`].
+    ///
+    /// # Errors
+    /// Why the rule does not apply.
+    ///
+    /// Unstable.
+    // spec: pol-8, ord-7
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn evaluate_entries(
+        &self,
+        rule: RuleIdx,
+        entries: Entries<'_>,
+        environment: &mut impl Environment,
+    ) -> Result<Applies, Dropped> {
+        let step = self.step(rule).ok_or(Dropped::Unreadable)?;
+        let mut limit = None;
+        if step.bindings.is_some() {
+            limit = self.check_entries(rule, step, entries, environment)?;
+        }
+        let key = self.key_of_entries(rule, step, entries.entries, environment);
+        Ok(Applies {
+            rule,
+            key: key.ok_or(Dropped::Unreadable)?,
+            limit,
+            counted: Counted::Now,
+        })
+    }
+
+    /// Tests the flag and the conditions of such a rule, and returns its limit.
+    #[inline(never)]
+    fn check_entries(
+        &self,
+        rule: RuleIdx,
+        step: &Step,
+        entries: Entries<'_>,
+        environment: &mut impl Environment,
+    ) -> Result<Option<u32>, Dropped> {
+        if let Some(test) = self.own_flag(rule) {
+            test.check(&entries, environment, |hasher| {
+                let key = self.legacy_key(hasher, rule, entries.entries, 0);
+                key.ok_or(Dropped::Unreadable)
+            })?;
+        }
+        check_conditions(step, &entries)?;
+        self.limit(rule, step, &entries)
+    }
+
+    /// The key of a value under a rule that has one entry. `None` if there is no such rule.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn key_of_sole_value(
+        &self,
+        rule: RuleIdx,
+        value: &[u8],
+        environment: &mut impl Environment,
+    ) -> Option<Key> {
+        self.key_of_entries(rule, self.step(rule)?, &[(b"key", value)], environment)
+    }
+
+    #[inline(always)]
+    fn key_of_entries(
+        &self,
+        rule: RuleIdx,
+        step: &Step,
+        entries: &[(&[u8], &[u8])],
+        environment: &mut impl Environment,
+    ) -> Option<Key> {
+        match entries {
+            [(_, value)] if step.hashes_values => environment.key_of_value(self, rule, value),
+            _ => {
+                cold_path();
+                let generation = environment.generation(rule);
+                self.key(environment.hasher(), rule, entries, generation)
+            }
+        }
+    }
+
+    /// The key of a rule with several values, a pattern or a fallback.
+    #[inline(never)]
+    fn key_of_parts(
+        &self,
+        rule: RuleIdx,
+        values: &(impl Values + ?Sized),
+        environment: &mut impl Environment,
+    ) -> Result<Option<Key>, Dropped> {
+        let step = self.step(rule).ok_or(Dropped::Unreadable)?;
+        let mut entries = KeyEntries::new();
+        self.read_key(rule, values, &mut entries)?;
+        Ok(self.key_of_entries(rule, step, &entries, environment))
+    }
+
+    /// Adds the entries of a rule's key. They are too large to be returned for free.
+    ///
+    /// # Errors
+    /// Why the request does not supply the key.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn read_key<'v>(
+        &'v self,
+        rule: RuleIdx,
+        values: &'v (impl Values + ?Sized),
+        entries: &mut KeyEntries<'v>,
+    ) -> Result<(), Dropped> {
+        let bindings = self.step(rule).and_then(|step| step.bindings.as_ref());
+        let (Some(rule), Some(bindings)) = (self.rule(rule), bindings) else {
+            return Err(Dropped::Unreadable);
+        };
+        for (part, at) in rule.descriptors.iter().zip(&bindings.keys) {
+            let entry = (part.key.as_slice(), key_value(part, *at, values)?);
+            // Cannot fail: a rule has at most `MAX_DESCRIPTOR_ENTRIES` entries.
+            let _ = entries.try_push(entry);
+        }
+        Ok(())
+    }
+
+    /// Finds when the rule charges, given whether the request has a response status. Then tests the
+    /// rule's `if_flag` or `unless_flag`.
+    // spec: pol-16, pol-17
+    #[cold]
+    fn check_phase_and_flag(
+        &self,
+        rule: RuleIdx,
+        status: Found<'_>,
+        values: &(impl Values + ?Sized),
+        environment: &mut impl Environment,
+    ) -> Result<Counted, Dropped> {
+        if status == Found::Failed {
+            return Err(Dropped::Unreadable);
+        }
+        let rollout_key = |hasher: &KeyHasher| {
+            let mut entries = KeyEntries::new();
+            self.read_key(rule, values, &mut entries)?;
+            let key = self.legacy_key(hasher, rule, &entries, 0);
+            key.ok_or(Dropped::Unreadable)
+        };
+        let mut charge = self.rule(rule).and_then(|rule| rule.charge.as_ref());
+        if self.holds(rule) {
+            // The end of the request settles a reservation, and no second evaluation.
+            charge = None;
+        } else if let Some(test) = self.charge_flag(rule) {
+            match test.check(values, environment, rollout_key) {
+                Ok(()) => {}
+                Err(Dropped::Flag) => charge = None,
+                Err(why) => return Err(why),
+            }
+        }
+        let counted = match (charge, status.value()) {
+            (None, None) => Counted::Now,
+            (Some(_), None) => Counted::Read,
+            (None, Some(_)) => return Err(Dropped::Phase),
+            (Some(charge), Some(status)) if charge.fits(status) => Counted::Late,
+            (Some(_), Some(_)) => return Err(Dropped::Status),
+        };
+        if let Some(test) = self.own_flag(rule) {
+            test.check(values, environment, rollout_key)?;
+        }
+        Ok(counted)
+    }
+
+    fn own_flag(&self, rule: RuleIdx) -> Option<FlagTest<'_>> {
+        let step = self.step(rule)?;
+        Some(FlagTest {
+            switch: self.rule(rule)?.switch.as_ref()?,
+            index: step.flag,
+            by: step.bindings.as_ref()?.flag_by,
+        })
+    }
+
+    /// The flag on which it depends whether a rule's charge waits for the response.
+    fn charge_flag(&self, rule: RuleIdx) -> Option<FlagTest<'_>> {
+        let step = self.step(rule)?;
+        Some(FlagTest {
+            switch: self.rule(rule)?.charge.as_ref()?.switch.as_ref()?,
+            index: step.charge_flag,
+            by: step.bindings.as_ref()?.charge_flag_by,
+        })
+    }
+
+    /// See [`Applies::limit`].
+    // spec: pol-14
+    #[inline(always)]
+    fn limit(
+        &self,
+        rule: RuleIdx,
+        step: &Step,
+        values: &(impl Values + ?Sized),
+    ) -> Result<Option<u32>, Dropped> {
+        let Some(tiers) = &step.tiers else {
+            return Ok(None);
+        };
+        match tiers.by.read(values) {
+            Found::Failed => self.highest_tier(rule, step, tiers),
+            _ if step.defers_limit => {
+                if self.is_limit_unreadable(rule, values) {
+                    return self.highest_tier(rule, step, tiers);
+                }
+                Ok(None)
+            }
+            Found::Value(value) => Ok(Some(tiers.limit_for(value))),
+            Found::Absent => Ok(Some(tiers.default)),
+        }
+    }
+
+    /// Whether a rule has `limit_from`, and the request's value cannot be read.
+    #[cold]
+    fn is_limit_unreadable(&self, rule: RuleIdx, values: &(impl Values + ?Sized)) -> bool {
+        let name = self.rule(rule).and_then(|rule| rule.limit_from());
+        let bindings = self.step(rule).and_then(|step| step.bindings.as_ref());
+        let (Some(name), Some(bindings)) = (name, bindings) else {
+            return false;
+        };
+        values.value(name, bindings.limit_from) == Found::Failed
+    }
+
+    /// The limit of a request whose tier cannot be read. If that is for want of a lookup's entries,
+    /// it gets the benefit of the doubt. spec: lkp-6
+    #[cold]
+    fn highest_tier(
+        &self,
+        rule: RuleIdx,
+        step: &Step,
+        tiers: &BoundTiers,
+    ) -> Result<Option<u32>, Dropped> {
+        if !lists::is_awaited_by(self, rule) {
+            return Err(Dropped::Unreadable);
+        }
+        if step.defers_limit {
+            return Ok(None);
+        }
+        Ok(Some(tiers.highest()))
+    }
+}
+
+impl FlagTest<'_> {
+    /// Fails with [`Dropped::Flag`] unless the flag is as the rule wants it. `key` computes the
+    /// rule's key in reset generation 0, and is called only for a partial rollout without `by`.
+    // spec: ord-7, ord-9, pol-12
+    fn check(
+        &self,
+        values: &(impl Values + ?Sized),
+        environment: &mut impl Environment,
+        key: impl FnOnce(&KeyHasher) -> Result<Key, Dropped>,
+    ) -> Result<(), Dropped> {
+        let flag = &self.switch.flag;
+        let share = environment.flag(self.index).unwrap_or(flag.default);
+        let hasher = environment.hasher();
+        let on = match &flag.by {
+            _ if !share.is_partial() => share == Share::ON,
+            None => share.admits(key(hasher)?),
+            Some(name) => match values.value(name, self.by) {
+                Found::Value(value) => share.admits(flag_key(hasher, &flag.name, value)),
+                Found::Absent => false,
+                Found::Failed => return Err(Dropped::Unreadable),
+            },
+        };
+        if on == self.switch.on {
+            Ok(())
+        } else {
+            Err(Dropped::Flag)
+        }
+    }
+}
+
+// spec: pol-7, pol-9
+#[inline(always)]
+fn check_conditions(step: &Step, values: &(impl Values + ?Sized)) -> Result<(), Dropped> {
+    if !step.only_if.is_empty() {
+        let holds = step.only_if.holds(values, Forms::Any);
+        if !holds.ok_or(Dropped::Unreadable)? {
+            return Err(Dropped::OnlyIf);
+        }
+    }
+    if !step.except_if.is_empty() {
+        let holds = step.except_if.holds(values, Forms::Given);
+        if holds.ok_or(Dropped::Unreadable)? {
+            return Err(Dropped::ExceptIf);
+        }
+    }
+    Ok(())
+}
+
+/// The value of one entry of a rule's key, after applying its fallback.
+// spec: pol-3, pol-6
+#[inline(always)]
+fn key_value<'v>(
+    part: &'v DescriptorPattern,
+    at: AttributeRef,
+    values: &'v (impl Values + ?Sized),
+) -> Result<&'v [u8], Dropped> {
+    match (values.value(&part.key, at), &part.fallback) {
+        (Found::Value(value), Some(fallback)) => Ok(fallback.known_or_own(value)),
+        (Found::Absent, Some(fallback)) => Ok(&fallback.value),
+        (Found::Value(value), None) if part.value.matches(value) => Ok(value),
+        (Found::Value(_), None) => Err(Dropped::Value),
+        (Found::Absent, None) => Err(Dropped::Absent),
+        (Found::Failed, _) => Err(Dropped::Unreadable),
+    }
+}

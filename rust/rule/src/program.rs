@@ -1,0 +1,143 @@
+//! Compiles each domain into a [`Program`] when the table is built.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::index::Shape;
+use crate::matches::RuleIdx;
+use crate::request_index::DomainIndex;
+use crate::rule::{Matching, Mode, Rule};
+use crate::step::Steps;
+use crate::table::RuleTable;
+
+/// The steps that the requests of one domain run, by the index of their rule.
+///
+/// An adapter that knows a domain in advance keeps its program, so that a request does not look the
+/// domain up by name.
+#[derive(Debug)]
+pub struct Program {
+    /// The enabled rules with `match: request`.
+    pub(crate) requests: DomainIndex,
+    /// Sorted by key.
+    by_key: Box<[KeyRules]>,
+}
+
+/// The rules that match every descriptor whose only entry has `key`, whatever its value.
+#[derive(Debug)]
+struct KeyRules {
+    key: Box<[u8]>,
+    rules: Box<[RuleIdx]>,
+}
+
+impl Program {
+    /// `indices` are the enabled rules of the domain.
+    fn new(indices: &[RuleIdx], rules: &[Rule], steps: &Steps) -> Program {
+        let mut requests = Vec::new();
+        let mut by_key = BTreeMap::<&[u8], Vec<RuleIdx>>::new();
+        let mut has_paths = false;
+        for &index in indices {
+            let rule = &rules[usize::from(index)];
+            match (rule.matching, &*rule.descriptors) {
+                (Matching::Request, _) => requests.push(index),
+                (Matching::Path, _) => has_paths = true,
+                (Matching::All, [part]) => by_key.entry(&part.key).or_default().push(index),
+                (Matching::All, _) => {}
+            }
+        }
+        // Paths, value patterns and unlimited rules make the matches depend on the value.
+        by_key.retain(|_, group| {
+            let mut group = group.iter().map(|index| &rules[usize::from(*index)]);
+            !has_paths && group.all(matches_every_value)
+        });
+        let by_key = by_key.into_iter().map(|(key, rules)| KeyRules {
+            key: key.into(),
+            rules: rules.into(),
+        });
+        Program {
+            requests: DomainIndex::new(&requests, rules, &steps.all),
+            by_key: by_key.collect(),
+        }
+    }
+
+    /// Whether any rule has `match: request`.
+    #[inline(always)]
+    pub fn has_request_rules(&self) -> bool {
+        !self.requests.rules.is_empty()
+    }
+
+    /// The rules that match a descriptor whose only entry has this key. `None` if that depends on
+    /// the value, so that [`RuleTable::for_each_match`] has to find them.
+    #[inline(always)]
+    pub fn rules_of_key(&self, key: &[u8]) -> Option<&[RuleIdx]> {
+        let found = match &*self.by_key {
+            // Keys are short, so a loop is faster than a call of `memcmp`.
+            [only] if only.key.len() == key.len() && only.key.iter().eq(key) => only,
+            all => &all[all.binary_search_by(|each| (*each.key).cmp(key)).ok()?],
+        };
+        Some(&found.rules)
+    }
+}
+
+fn matches_every_value(rule: &Rule) -> bool {
+    let mut shapes = rule.descriptors.iter().map(|part| Shape::of(&part.value));
+    rule.mode != Mode::Unlimited && shapes.all(|(shape, _)| shape == Shape::Any)
+}
+
+/// The programs of all domains that have an enabled rule.
+#[derive(Debug)]
+pub(crate) struct Programs {
+    by_domain: BTreeMap<Box<[u8]>, Arc<Program>>,
+    /// Whether any enabled rule has `match: request`.
+    pub(crate) any_requests: bool,
+    /// Whether the configuration has no other kind of rule.
+    pub(crate) has_only_requests: bool,
+}
+
+impl Programs {
+    pub(crate) fn new(rules: &[Rule], steps: &Steps) -> Programs {
+        let mut domains = BTreeMap::<&str, Vec<RuleIdx>>::new();
+        for (rule, index) in rules.iter().zip(0..=RuleIdx::MAX) {
+            if rule.mode != Mode::Disabled {
+                domains.entry(&rule.domain).or_default().push(index);
+            }
+        }
+        let mut by_domain = BTreeMap::new();
+        for (domain, indices) in domains {
+            let program = Program::new(&indices, rules, steps);
+            by_domain.insert(domain.as_bytes().into(), Arc::new(program));
+        }
+        Programs {
+            any_requests: by_domain.values().any(|each| each.has_request_rules()),
+            has_only_requests: rules.iter().all(|rule| rule.matching == Matching::Request),
+            by_domain,
+        }
+    }
+
+    /// An upper bound on the rules that apply to one set of attributes.
+    pub(crate) fn max_matches(&self) -> usize {
+        let programs = self.by_domain.values();
+        let bounds = programs.map(|program| program.requests.max_matches());
+        bounds.max().unwrap_or(0)
+    }
+}
+
+impl RuleTable {
+    /// The program of a domain; `None` if the domain has no enabled rule.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline]
+    pub fn program(&self, domain: &[u8]) -> Option<&Arc<Program>> {
+        self.programs.by_domain.get(domain)
+    }
+
+    /// Whether a request needs more than a charge of this rule's counter. That is also true of an
+    /// index beyond the rules, which is a limit override.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn is_rare(&self, rule: RuleIdx) -> bool {
+        self.step(rule).is_none_or(|step| step.is_rare)
+    }
+}

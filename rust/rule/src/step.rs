@@ -1,0 +1,219 @@
+//! Compiles each rule into a [`Step`] when the table is built.
+//!
+//! A [`Rule`] keeps what the operator wrote, spread over many allocations. A proxy empties the
+//! CPU's first-level caches between two requests, so each allocation that a request reads costs a
+//! cache miss. A step holds only what an ordinary request needs, with every name resolved.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::attributes::{AttributeRef, Attributes, BoundAttributes, SourceNames};
+use crate::bindings::{Bindings, Bound, Operand, UNBOUND};
+use crate::condition::Condition;
+use crate::control::{Flag, Switch};
+use crate::error::RuleError;
+use crate::extensions::Extensions;
+use crate::internal::lists::{followed, list_of, List};
+use crate::internal::own_limits::is_scaled;
+use crate::internal::queue::Queue;
+use crate::internal::{dependencies, notify, price};
+use crate::meter::Meter;
+use crate::overdraft::Overdraft;
+use crate::rule::{Matching, Mode, Rule, ValuePattern};
+use crate::tier::BoundTiers;
+
+/// An index into [`crate::RuleTable::flags`].
+pub type FlagIdx = u16;
+
+/// One rule, in the form in which requests evaluate it.
+#[derive(Debug)]
+pub(crate) struct Step {
+    /// Whether a request needs more than a charge of its counter if this rule applies, for example
+    /// a slot, a price or an owner's grant.
+    pub(crate) is_rare: bool,
+    /// Whether it has `if_flag` or `unless_flag`.
+    pub(crate) has_flag: bool,
+    /// Whether it has `charge`.
+    pub(crate) has_charge: bool,
+    /// Whether its key is a hash of its values as they are, with none shared or rewritten.
+    pub(crate) hashes_values: bool,
+    /// See [`crate::internal::own_limits::is_deferred`].
+    pub(crate) defers_limit: bool,
+    /// The attribute whose presence marks an evaluation after the response.
+    pub(crate) status: AttributeRef,
+    /// The attribute of its key, if there is only one and it has no pattern or fallback.
+    pub(crate) sole_key: Option<Operand>,
+    pub(crate) only_if: Condition,
+    pub(crate) except_if: Condition,
+    pub(crate) tiers: Option<Box<BoundTiers>>,
+    /// The other attributes that it reads; `None` if it depends only on its descriptor.
+    pub(crate) bindings: Option<Box<Bindings>>,
+    /// Bit `i` is set when the values at position `i` of the canonical order share a counter.
+    pub(crate) shared: u32,
+    /// The index of its flag; unused if it has none.
+    pub(crate) flag: FlagIdx,
+    /// The index of the flag in its `charge`; unused if it has none.
+    pub(crate) charge_flag: FlagIdx,
+    /// The lookups that it depends on, if they follow a source.
+    pub(crate) lists: Box<[Arc<List>]>,
+}
+
+impl Step {
+    /// The step of a rule that depends only on its descriptor.
+    fn new(rule: &Rule, extensions: &Extensions, attributes: &Attributes) -> Step {
+        let shared = shared_positions(rule);
+        Step {
+            is_rare: is_rare(rule, extensions),
+            has_flag: rule.switch.is_some(),
+            has_charge: rule.charge.is_some(),
+            hashes_values: shared == 0 && extensions.reference.is_none(),
+            defers_limit: defers_limit(rule),
+            status: UNBOUND,
+            sole_key: None,
+            only_if: Condition::default(),
+            except_if: Condition::default(),
+            tiers: None,
+            bindings: None,
+            shared,
+            flag: 0,
+            charge_flag: 0,
+            lists: lists_of(rule, attributes),
+        }
+    }
+
+    /// Adds the attributes that the rule reads.
+    fn bind(&mut self, rule: &Rule, bound: Bound) {
+        if let ([part], [attribute]) = (&*rule.descriptors, &*bound.rest.keys) {
+            if part.value == ValuePattern::Any && part.fallback.is_none() && self.hashes_values {
+                self.sole_key = Some(Operand::new(&part.key, *attribute));
+            }
+        }
+        if let Some(tiers) = &rule.tiers {
+            let tiers = BoundTiers::new(tiers, bound.rest.tier, rule.algorithm.limit());
+            self.tiers = Some(Box::new(tiers));
+        }
+        self.status = bound.status;
+        self.only_if = bound.only_if;
+        self.except_if = bound.except_if;
+        self.bindings = Some(Box::new(bound.rest));
+    }
+}
+
+/// The steps of all rules, with the flags and attributes that they refer to.
+#[derive(Debug, Default)]
+pub(crate) struct Steps {
+    /// In the order of the rules.
+    pub(crate) all: Vec<Step>,
+    /// The distinct flags that rules use, in order of first use.
+    pub(crate) flags: Vec<Flag>,
+    pub(crate) attributes: BoundAttributes,
+    pub(crate) sources: SourceNames,
+    /// Whether any rule has `replaces` or `last`.
+    pub(crate) any_displaces: bool,
+    pub(crate) any_prices: bool,
+}
+
+impl Steps {
+    /// # Errors
+    /// The rules refer to too many attributes.
+    pub(crate) fn of(
+        rules: &[Rule],
+        extensions: &[Extensions],
+        attributes: BoundAttributes,
+        sources: SourceNames,
+    ) -> Result<Self, Vec<RuleError>> {
+        let mut steps = Steps {
+            all: Vec::with_capacity(rules.len()),
+            flags: Vec::new(),
+            attributes,
+            sources,
+            any_displaces: rules
+                .iter()
+                .any(|rule| rule.last || !rule.replaces.is_empty()),
+            any_prices: extensions.iter().any(price::is_set),
+        };
+        let mut known = BTreeMap::new();
+        for (rule, extensions) in rules.iter().zip(extensions) {
+            let charge = rule
+                .charge
+                .as_ref()
+                .and_then(|charge| charge.switch.as_ref());
+            let mut step = Step::new(rule, extensions, steps.attributes.attributes());
+            step.flag = steps.flag_index(rule.switch.as_ref(), &mut known);
+            step.charge_flag = steps.flag_index(charge, &mut known);
+            let is_request = rule.matching == Matching::Request && rule.mode != Mode::Disabled;
+            if is_request || !rule.is_plain() {
+                let scope = steps.attributes.attributes().scope(&rule.domain);
+                let bound = Bound::of(rule, extensions, scope, &mut steps.sources);
+                step.bind(rule, bound.map_err(|error| vec![error])?);
+            }
+            steps.all.push(step);
+        }
+        Ok(steps)
+    }
+
+    /// The index of a switch's flag, which is added on first use; 0 without a switch. `known` has
+    /// the indexes so far, by name.
+    fn flag_index(
+        &mut self,
+        switch: Option<&Switch>,
+        known: &mut BTreeMap<String, FlagIdx>,
+    ) -> FlagIdx {
+        let Some(Switch { flag, .. }) = switch else {
+            return 0;
+        };
+        if let Some(&index) = known.get(&flag.name) {
+            return index;
+        }
+        let index = FlagIdx::try_from(self.flags.len()).unwrap_or(FlagIdx::MAX);
+        self.flags.push(flag.clone());
+        known.insert(flag.name.clone(), index);
+        index
+    }
+}
+
+/// See [`Step::is_rare`].
+fn is_rare(rule: &Rule, extensions: &Extensions) -> bool {
+    rule.mode != Mode::Enforce
+        || rule.charge.is_some()
+        || defers_limit(rule)
+        || extensions.overdraft != Overdraft::Off
+        || extensions.delay.is_some()
+        || extensions.ban_seconds.is_some()
+        || extensions.asks_owner(rule)
+        || Queue::of(extensions).is_some()
+        || notify::is_set(extensions)
+        || price::is_set(extensions)
+        || !Meter::of(rule, extensions, 0).is_plain()
+}
+
+fn defers_limit(rule: &Rule) -> bool {
+    let mut tiers = rule.tiers.iter().flat_map(|tiers| tiers.all());
+    is_scaled(rule) || rule.limit_from().is_some() || tiers.any(|tier| !tier.is_finite())
+}
+
+fn lists_of(rule: &Rule, attributes: &Attributes) -> Box<[Arc<List>]> {
+    if followed(attributes).next().is_none() {
+        return Box::default();
+    }
+    let derived = dependencies::derived(rule, attributes);
+    let lists = derived.into_values().filter_map(list_of);
+    lists
+        .filter(|list| list.source.is_some())
+        .cloned()
+        .collect()
+}
+
+/// See [`Step::shared`]. If only `user` is shared among `user` and `path`, it is `0b10`.
+// spec: rule-22
+fn shared_positions(rule: &Rule) -> u32 {
+    let mut sorted: Vec<_> = rule.descriptors.iter().collect();
+    sorted.sort_by(|a, b| a.key.cmp(&b.key));
+    let mut bits = 0;
+    for (at, descriptor) in (0u32..).zip(sorted) {
+        if descriptor.shared {
+            bits |= 1u32.checked_shl(at).unwrap_or(0);
+        }
+    }
+    bits
+}
