@@ -14,7 +14,7 @@ use crate::pipeline::{Finding, Summary};
 #[derive(Clone, Copy)]
 #[must_use = "a check limits nothing unless its result is used"]
 pub struct Decision<'l> {
-    denied: bool,
+    outcome: Outcome,
     /// Rules are indices into these, so that a caller who wants only the verdict looks up none.
     labels: &'l Labels,
     enforced: Option<Enforced>,
@@ -22,9 +22,19 @@ pub struct Decision<'l> {
     full_limit: u64,
     would_deny: Option<usize>,
     charges_response: bool,
-    never_fits: bool,
     /// The longest of its rules.
     delay: Delay,
+}
+
+/// A caller reads this just after it is written. The compiler would read a byte with a load of
+/// four, which stalls unless one store has written all of them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[repr(u32)]
+enum Outcome {
+    Allowed,
+    Denied,
+    /// Denied, with a cost above a limit.
+    NeverFits,
 }
 
 /// The rule that a decision describes.
@@ -62,7 +72,7 @@ impl<'l> Decision<'l> {
 
     /// Makes an admission describe the tightest rule of both decisions.
     pub(super) fn follow(&mut self, earlier: &Earlier) {
-        if self.denied {
+        if !self.is_allowed() {
             return;
         }
         self.charges_response |= earlier.charges_response;
@@ -102,7 +112,11 @@ impl<'l> Decision<'l> {
     #[inline(always)]
     pub(super) fn new(policy: &Policy, labels: &'l Labels, summary: &Summary<'_>) -> Self {
         Decision {
-            denied: summary.denied,
+            outcome: if summary.denied {
+                Outcome::Denied
+            } else {
+                Outcome::Allowed
+            },
             labels,
             enforced: summary.enforced.map(|found| Enforced {
                 label: policy.label(found.check.rule),
@@ -113,7 +127,6 @@ impl<'l> Decision<'l> {
                 .map(|found| policy.label(found.check.rule)),
             full_limit: 0,
             charges_response: false,
-            never_fits: false,
             delay: Delay::default(),
         }
     }
@@ -123,9 +136,12 @@ impl<'l> Decision<'l> {
     pub(super) fn with_options(mut self, policy: &Policy, summary: &Summary<'_>) -> Self {
         self.full_limit = summary.enforced.map_or(0, Finding::limit);
         if summary.denied {
-            self.never_fits = summary.findings().any(|found| {
+            let never_fits = summary.findings().any(|found| {
                 found.check.mode == Mode::Enforce && summary.hits_with(found.check) > found.limit()
             });
+            if never_fits {
+                self.outcome = Outcome::NeverFits;
+            }
             return self;
         }
         let rules = &policy.ruleset.rules;
@@ -150,13 +166,13 @@ impl<'l> Decision<'l> {
     #[cfg(feature = "exact")]
     #[inline]
     pub(super) fn is_plain(&self) -> bool {
-        !self.denied && !self.is_delayed() && self.would_deny.is_none()
+        self.is_allowed() && !self.is_delayed() && self.would_deny.is_none()
     }
 
     /// Whether the request may proceed.
     #[inline]
     pub fn is_allowed(&self) -> bool {
-        !self.denied
+        self.outcome == Outcome::Allowed
     }
 
     /// The rule's name.
@@ -176,7 +192,7 @@ impl<'l> Decision<'l> {
 
     /// Whether the request costs more than a rule's limit or burst, so that no retry can succeed.
     pub fn never_fits(&self) -> bool {
-        self.never_fits
+        self.outcome == Outcome::NeverFits
     }
 
     /// How long a denied request must wait, unless it [never fits](Decision::never_fits).
@@ -212,7 +228,7 @@ impl<'l> Decision<'l> {
 
     /// The response that the denying rule configures, if any.
     pub fn denial(&self) -> Option<&'l Denial> {
-        if !self.denied {
+        if self.is_allowed() {
             return None;
         }
         self.labels.get(self.enforced?.label).denial.as_ref()

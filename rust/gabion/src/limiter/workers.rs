@@ -211,7 +211,13 @@ impl Workers {
             },
             _ => Spare::set_up(&mut spare, engine),
         };
-        decide(&mut turn)
+        let decided = decide(&mut turn);
+        // Dropping `None` would be a call.
+        if let Some(spare) = spare {
+            cold_path();
+            drop(spare);
+        }
+        decided
     }
 
     /// Adds the requests that the workers have counted to the tally.

@@ -23,6 +23,7 @@ impl RuleStats {
     ///
     /// Unstable.
     #[doc(hidden)]
+    #[inline]
     pub fn last_match_s(&self) -> Option<u64> {
         let seconds = self.0[LAST_MATCH].load(Relaxed);
         (seconds > 0).then_some(seconds)
