@@ -7,12 +7,20 @@ use crate::report::{Bar, Figure};
 use crate::system::output;
 use crate::BenchError;
 
+/// More than a proxy with one worker has.
+const THREADS_MAX: usize = 64;
+
 /// valgrind's arguments for a run that counts nothing until [`instrument`] switches it on.
-pub(crate) fn arguments(profile: &Path) -> [String; 4] {
+/// The simulated caches are those of a common server, whatever this machine has.
+pub(crate) fn arguments(profile: &Path) -> [String; 8] {
     [
         "--tool=callgrind".to_owned(),
         "--instr-atstart=no".to_owned(),
         "--cache-sim=yes".to_owned(),
+        "--I1=32768,8,64".to_owned(),
+        "--D1=32768,8,64".to_owned(),
+        "--LL=524288,8,64".to_owned(),
+        "--separate-threads=yes".to_owned(),
         format!("--callgrind-out-file={}", profile.display()),
     ]
 }
@@ -32,8 +40,37 @@ pub(crate) struct Work {
 }
 
 impl Work {
-    /// Reads the profile of this many requests.
-    pub(crate) fn of(profile: &str, requests: u64) -> Result<Work, BenchError> {
+    /// That of the thread that served this many requests. The others follow the clock, so what they
+    /// do depends on how busy the machine is.
+    pub(crate) fn of_worker(profile: &Path, requests: u64) -> Result<Work, BenchError> {
+        Work::of_busiest(profile, THREADS_MAX, requests)
+    }
+
+    /// That of the first thread, which in nginx serves the requests.
+    pub(crate) fn of_main(profile: &Path, requests: u64) -> Result<Work, BenchError> {
+        Work::of_busiest(profile, 1, requests)
+    }
+
+    fn of_busiest(profile: &Path, threads: usize, requests: u64) -> Result<Work, BenchError> {
+        let mut most = Work::default();
+        for thread in 1..=threads {
+            let file = format!("{}-{thread:02}", profile.display());
+            let Ok(text) = std::fs::read(file) else {
+                continue;
+            };
+            let work = Work::of(&String::from_utf8_lossy(&text), requests);
+            if work.instructions > most.instructions {
+                most = work;
+            }
+        }
+        if most.instructions == 0.0 {
+            return Err(BenchError::Void("callgrind has counted nothing".to_owned()));
+        }
+        Ok(most)
+    }
+
+    /// Reads one thread's profile.
+    fn of(profile: &str, requests: u64) -> Work {
         let mut work = Work::default();
         for (event, total) in fields(profile, "events:").zip(fields(profile, "totals:")) {
             let each = total.parse().unwrap_or(f64::NAN) / requests as f64;
@@ -43,11 +80,7 @@ impl Work {
                 _ => {}
             }
         }
-        if work.instructions > 0.0 {
-            Ok(work)
-        } else {
-            Err(BenchError::Void("callgrind has counted nothing".to_owned()))
-        }
+        work
     }
 
     /// What it takes more than `base`. The target applies to the instructions.
@@ -56,9 +89,14 @@ impl Work {
         let misses = self.misses - base.misses;
         [
             Figure::new(name, instructions, "instructions", target),
-            Figure::stated(format!("{name}, in the L1 caches"), misses, "misses"),
+            Figure::stated(name_of_misses(name), misses, "misses"),
         ]
     }
+}
+
+/// The name of the figure that goes with one of instructions.
+pub(crate) fn name_of_misses(name: &str) -> String {
+    format!("{name}, in the L1 caches")
 }
 
 fn fields<'p>(profile: &'p str, label: &str) -> impl Iterator<Item = &'p str> {
@@ -77,7 +115,7 @@ mod tests {
             instructions: 90.0,
             misses: 6.0,
         };
-        assert_eq!(Work::of(profile, 10).unwrap(), expected);
-        assert!(Work::of("events: Ir\ntotals: 0\n", 10).is_err());
+        assert_eq!(Work::of(profile, 10), expected);
+        assert!(Work::of_worker(Path::new("missing"), 10).is_err());
     }
 }

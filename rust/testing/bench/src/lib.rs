@@ -9,6 +9,9 @@
 
 mod callgrind;
 pub mod core;
+/// Unstable.
+#[doc(hidden)]
+pub mod cost;
 mod error;
 pub mod gossip;
 pub mod limits;

@@ -10,7 +10,7 @@ use gabion_bench::gossip;
 use gabion_bench::nginx::{self, NginxOptions};
 use gabion_bench::report::Report;
 use gabion_bench::served::{self, envoy, owners, ratio, versus, ServedOptions};
-use gabion_bench::{limits, replay, BenchError};
+use gabion_bench::{cost, limits, replay, BenchError};
 
 /// Measures Gabion against its targets.
 #[derive(Parser)]
@@ -74,6 +74,8 @@ enum Suite {
     },
     /// The nginx module: its cost beside core `limit_req` and no limiter, exactness.
     Nginx(NginxArguments),
+    /// What both modules add to a request, against the counts on record.
+    Cost(NginxArguments),
     /// Replication: bursts, lag, loss, many keys, healing; scenarios as JSON.
     Gossip(GossipArguments),
     /// `gabiond replay` against GoAccess, and on a tenth of the log.
@@ -128,6 +130,18 @@ struct NginxArguments {
     turns: usize,
 }
 
+impl NginxArguments {
+    fn options(&self) -> Result<NginxOptions, BenchError> {
+        Ok(NginxOptions {
+            nginx: self.nginx.clone(),
+            // nginx looks for relative paths in its own folder.
+            module: std::path::absolute(&self.module)?,
+            only: self.only.clone(),
+            turns: self.turns,
+        })
+    }
+}
+
 #[derive(Args)]
 struct GossipArguments {
     /// A file of scenarios, as JSON; without it, those of the targets.
@@ -166,7 +180,7 @@ fn work(suite: Suite) -> Result<ExitCode, BenchError> {
         Suite::WorkLoop { n } => println!("{}", core::decision::loop_work(n)),
         Suite::WorkHash { n } => println!("{}", core::decision::hash_work(n)),
         Suite::WorkGarbage { kind, n } => println!("{}", core::garbage::work(&kind, n)?),
-        Suite::Core { .. } | Suite::Gabiond { .. } | Suite::Versus { .. } => {}
+        Suite::Core { .. } | Suite::Gabiond { .. } | Suite::Versus { .. } | Suite::Cost(_) => {}
         Suite::Envoy { .. } | Suite::Nginx(_) | Suite::Gossip(_) | Suite::Replay { .. } => {}
     }
     Ok(ExitCode::SUCCESS)
@@ -222,16 +236,11 @@ fn run(arguments: Arguments) -> Result<ExitCode, BenchError> {
             }
         }
         Suite::Nginx(arguments) => {
-            let options = NginxOptions {
-                nginx: arguments.nginx,
-                // nginx looks for relative paths in its own folder.
-                module: std::path::absolute(arguments.module)?,
-                only: arguments.only,
-                turns: arguments.turns,
-            };
+            let options = arguments.options()?;
             let baseline = arguments.baseline.map(std::path::absolute).transpose()?;
             runtime()?.block_on(nginx::run_against(&options, baseline.as_deref(), report));
         }
+        Suite::Cost(arguments) => runtime()?.block_on(cost::run(&arguments.options()?, report)),
         Suite::Gossip(arguments) => {
             let json = json.take(); // it has its own JSON format
             runtime()?.block_on(run_gossip(arguments, gabiond, json, report))?;

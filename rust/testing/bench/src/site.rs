@@ -3,14 +3,24 @@
 //! It has a token bucket per client address, a quota per user with plans from a list, and a login
 //! rule that the traffic does not match. No limit is reached.
 
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
 use gabion_sim::rng::mix;
-use gabion_testkit::Scratch;
+use gabion_testkit::raw::Connection;
+use gabion_testkit::{http, Scratch};
+use serde_json::Value;
+
+use crate::BenchError;
 
 pub(crate) const USERS: u64 = 10_000;
 pub(crate) const PATH: &str = "/api/items";
 /// Names the user, who is the attribute `key`.
 pub(crate) const USER_HEADER: &str = "x-user";
-const ADDRESSES: u64 = 250;
+pub(crate) const ADDRESSES: u64 = 250;
+/// A pass of the scrub takes a minute, and a row may have to wait for the second.
+const SCRUB_PATIENCE: Duration = Duration::from_secs(300);
 
 const POLICY: &str = "\
 attributes:
@@ -42,6 +52,60 @@ pub(crate) fn headers(n: u64) -> String {
     let user = if n < USERS { n } else { mix(n) % USERS };
     let host = 1 + mix(!n) % ADDRESSES;
     format!("{USER_HEADER}: {user}\r\nx-forwarded-for: 198.51.100.{host}\r\n")
+}
+
+/// Sends one request on each connection, and then reads all responses. So a server has the same
+/// batches of events in every run, however slow it is.
+pub(crate) fn send_in_lockstep(
+    (server, path): (SocketAddr, &str),
+    mut requests: Range<u64>,
+    connections: usize,
+) -> Result<(), BenchError> {
+    let connections = (0..connections).map(|_| Connection::to(server));
+    let mut connections = connections.collect::<Result<Vec<_>, _>>()?;
+    while !requests.is_empty() {
+        let mut sent = 0;
+        for (connection, n) in connections.iter_mut().zip(&mut requests) {
+            connection.send(&[path], &headers(n))?;
+            sent += 1;
+        }
+        for connection in &mut connections[..sent] {
+            let status = connection.receive()?.status;
+            if status != 200 {
+                return Err(BenchError::Void(format!("{path}: status {status}")));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Waits until the status page at `path` shows that the scrub has freed this many rows. Their keys
+/// then return, as after an idle minute.
+pub(crate) async fn wait_until_freed(
+    (admin, path): (SocketAddr, &str),
+    rows: u64,
+) -> Result<(), BenchError> {
+    let started = Instant::now();
+    while scrubbed_in(&http::get_json(admin, path).await?) < rows {
+        if started.elapsed() > SCRUB_PATIENCE {
+            let why = format!("the scrub has not freed {rows} rows");
+            return Err(BenchError::Void(why));
+        }
+        tokio::time::sleep(Duration::from_secs(2)).await;
+    }
+    Ok(())
+}
+
+/// nginx has a table for each zone, and so has the count at another depth than Envoy.
+fn scrubbed_in(status: &Value) -> u64 {
+    match status {
+        Value::Object(fields) => match fields.get("scrubbed") {
+            Some(count) => count.as_u64().unwrap_or(0),
+            None => fields.values().map(scrubbed_in).max().unwrap_or(0),
+        },
+        Value::Array(items) => items.iter().map(scrubbed_in).max().unwrap_or(0),
+        _ => 0,
+    }
 }
 
 /// The same traffic as a script for wrk.

@@ -103,6 +103,7 @@ pub fn measure(example: &Path) -> Result<Vec<Figure>, BenchError> {
         ("deny", "decision, fixed window, denied"),
         ("sliding", "decision, sliding window of 6 closed buckets"),
         ("bucket", "decision, token bucket"),
+        ("returned", "decision, token bucket, key returned"),
     ] {
         let cost = per_operation(&CALLGRIND, example, args(kind), instructions)? - own;
         let bar = Bar::AtMost(DECISION_INSTRUCTIONS_MAX);

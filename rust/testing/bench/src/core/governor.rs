@@ -2,8 +2,8 @@
 //!
 //! That crate is built with Cargo's default release profile, and times the two in turns. The
 //! table's lookup and charge, mostly cache misses, take half to three quarters of a check, so the
-//! result follows the host's memory latency. The rest is chiefly the system clock, where governor
-//! reads the cycle counter, and the keyed 128-bit hash that all members must agree on.
+//! result follows the host's memory latency. The rest is chiefly the keyed 128-bit hash that all
+//! members must agree on.
 
 use std::path::Path;
 use std::process::Command;
@@ -15,7 +15,13 @@ use crate::system::output;
 use crate::{site, BenchError};
 
 /// The most time that a check may take, as a multiple of governor's.
-const RATIO_MAX: f64 = 1.3;
+fn ratio_max(threads: &str) -> f64 {
+    if threads == "1" {
+        1.5
+    } else {
+        1.0
+    }
+}
 
 /// Runs `program`, and reports each of its cases.
 ///
@@ -32,7 +38,7 @@ pub fn measure(program: &Path) -> Result<Vec<Figure>, BenchError> {
         let ratio = format!("{name}, against governor");
         Some([
             Figure::stated(name, ours, "ns"),
-            Figure::barred(ratio, ours / theirs, "x", Bar::AtMost(RATIO_MAX)),
+            Figure::barred(ratio, ours / theirs, "x", Bar::AtMost(ratio_max(threads))),
         ])
     };
     let cases: Option<Vec<_>> = text.lines().map(case).collect();

@@ -17,6 +17,8 @@ mod server;
 
 use std::path::{Path, PathBuf};
 
+pub(crate) use policies::instructions as site_instructions;
+
 use crate::report::Report;
 
 /// What the measurements need.

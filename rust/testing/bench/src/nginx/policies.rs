@@ -1,8 +1,7 @@
 //! What whole policies add to a request: an ordinary site's, beside the same limits in nginx's own
 //! directives, and those of the two registry examples.
 
-use gabion_testkit::raw::Connection;
-use gabion_testkit::Scratch;
+use gabion_testkit::{port, Scratch};
 
 use super::server::{Launch, Server};
 use super::NginxOptions;
@@ -11,6 +10,7 @@ use crate::report::{median, Bar, Figure};
 use crate::{site, BenchError};
 
 const COUNTED_REQUESTS: u64 = 4_000;
+const CONNECTIONS: usize = 8;
 /// A difference of times is noisier than their ratio, so it takes this many times the turns.
 const TURNS_FACTOR: usize = 2;
 const PACKAGE: &str = "/api/v4/virtual_registries/packages/maven/42/com/example/a.pom";
@@ -21,6 +21,8 @@ struct Variant {
     path: &'static str,
     /// For its added CPU time, as a multiple of what nginx's own directives add.
     target: Option<Bar>,
+    /// The rows that the scrub frees, and whose keys return, before instructions are counted.
+    returning: u64,
 }
 
 impl Variant {
@@ -30,6 +32,7 @@ impl Variant {
             http,
             path: site::PATH,
             target: None,
+            returning: 0,
         }
     }
 
@@ -43,15 +46,7 @@ impl Variant {
     }
 
     fn send(&self, server: &Server, requests: std::ops::Range<u64>) -> Result<(), BenchError> {
-        let mut connection = Connection::to(server.addr)?;
-        let line = format!("GET {}", self.path);
-        for n in requests {
-            let status = connection.request(&line, &site::headers(n))?.status;
-            if status != 200 {
-                return Err(BenchError::Void(format!("{}: status {status}", self.name)));
-            }
-        }
-        Ok(())
+        site::send_in_lockstep((server.addr, self.path), requests, CONNECTIONS)
     }
 
     async fn work(&self, options: &NginxOptions) -> Result<Work, BenchError> {
@@ -61,10 +56,15 @@ impl Variant {
         let mut command = vec!["valgrind"];
         command.extend(arguments.iter().map(String::as_str));
         let server = self.start(options, Launch::Under(&command)).await?;
+        if self.returning > 0 {
+            site::wait_until_freed((server.addr, "/state"), self.returning).await?;
+            self.send(&server, 0..site::USERS)?;
+        }
         callgrind::instrument(server.master(), "on")?;
         self.send(&server, site::USERS..site::USERS + COUNTED_REQUESTS)?;
         callgrind::instrument(server.master(), "off")?;
-        Work::of(&server.stop_and_read(&profile).await?, COUNTED_REQUESTS)
+        server.stop_and_read(&profile).await?;
+        Work::of_main(&profile, COUNTED_REQUESTS)
     }
 }
 
@@ -115,10 +115,45 @@ fn examples(files: &Scratch) -> Result<[Variant; 2], BenchError> {
     ])
 }
 
+fn the_site(files: &Scratch) -> String {
+    let binds = "gabion_bind key $http_x_user; gabion_domain bench;";
+    with_policy(files, "site.yaml", &site::policy(files), binds)
+}
+
+/// One bucket per user, with nginx's own directives or with the `gabion_` prefix.
+fn one_bucket(prefix: &str, (rate, burst): (&str, u32)) -> String {
+    format!(
+        "{prefix}limit_req_zone $http_x_user zone=users:10m rate={rate};
+        {prefix}limit_req zone=users burst={burst} nodelay;"
+    )
+}
+
+/// The variants whose time is not measured here.
+fn counted_variants(files: &Scratch) -> Result<[Variant; 4], BenchError> {
+    // The gossip thread runs the scrub, even without peers.
+    let bind = port::reserve()?;
+    let gossip = format!("gabion_gossip_bind {bind}; gabion_peers {bind};");
+    let site = format!("{} gabion_headers off; {gossip}", the_site(files));
+    // A row lasts as long as its bucket takes to fill. These outlast the count, but not the wait.
+    let brief = one_bucket("gabion_", ("1r/s", 20)) + &gossip;
+    let lasting = ("100r/m", 100_000);
+    Ok([
+        Variant {
+            returning: site::ADDRESSES,
+            ..Variant::new("the site, no headers, keys returned", site)
+        },
+        Variant::new("limit_req", one_bucket("", lasting)),
+        Variant::new("gabion_limit_req", one_bucket("gabion_", lasting)),
+        Variant {
+            returning: site::USERS,
+            ..Variant::new("gabion_limit_req, keys returned", brief)
+        },
+    ])
+}
+
 /// nginx alone, then with its own directives, and then with the module.
 fn variants(files: &Scratch) -> Result<Vec<Variant>, BenchError> {
-    let binds = "gabion_bind key $http_x_user; gabion_domain bench;";
-    let site = with_policy(files, "site.yaml", &site::policy(files), binds);
+    let site = the_site(files);
     let mut all = vec![
         Variant::new("nginx alone", String::new()),
         Variant::new("limit_req, map and realip", stock()),
@@ -181,11 +216,12 @@ pub(super) async fn cpu(options: &NginxOptions) -> Result<Vec<Figure>, BenchErro
 }
 
 /// The same in instructions and cache misses.
-pub(super) async fn instructions(options: &NginxOptions) -> Result<Vec<Figure>, BenchError> {
+pub(crate) async fn instructions(options: &NginxOptions) -> Result<Vec<Figure>, BenchError> {
     let files = Scratch::new();
     let mut figures = Vec::new();
     let mut alone = None;
-    for variant in variants(&files)? {
+    let variants = variants(&files)?.into_iter();
+    for variant in variants.chain(counted_variants(&files)?) {
         let work = variant.work(options).await?;
         figures.extend(match alone {
             None => work.beyond(Work::default(), variant.name, None),

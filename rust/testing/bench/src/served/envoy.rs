@@ -7,17 +7,19 @@
 
 mod limiter;
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
 
 use gabion_testkit::envoy::{self, Envoy};
 use gabion_testkit::envoy_config::{self as config, ANY_PORT};
+use gabion_testkit::member::module_text;
 use gabion_testkit::process::Process;
 use gabion_testkit::procfs;
 use gabion_testkit::raw::Connection;
 use gabion_testkit::upstream::Upstream;
 use gabion_testkit::wait::retry;
-use gabion_testkit::{http, RunDir, Scratch};
+use gabion_testkit::{http, port, RunDir, Scratch};
 use serde_json::json;
 
 use super::ratio::one_rule;
@@ -37,6 +39,7 @@ const MODULE_MB_MAX: f64 = 15.0;
 
 const LOCAL: &str = "local_ratelimit";
 const MODULE: &str = "the module";
+const RETURNED: &str = "added by the module, keys returned";
 const WITH_ONE_RULE: &str = "added by the module with one rule";
 const REFERENCE: &str = "ratelimit + Redis";
 
@@ -113,6 +116,14 @@ impl Variant {
             .try_for_each(|each| Ok(each.join().map_err(panicked)??))
     }
 
+    fn send_in_lockstep(&mut self, requests: u64) -> Result<(), BenchError> {
+        let first = self.sent;
+        self.sent += requests;
+        let server = (self.envoy.listener, site::PATH);
+        let connections = usize::try_from(CONNECTIONS).unwrap_or(usize::MAX);
+        site::send_in_lockstep(server, first..self.sent, connections)
+    }
+
     fn cpu_seconds(&self) -> Result<[f64; 2], BenchError> {
         let others = Vec::from_iter(self.limiter.others.iter().map(Process::id));
         Ok([
@@ -183,7 +194,7 @@ async fn measure(
     let mut limiters = vec![
         ("Envoy alone", Limiter::default()),
         ("the module, turned off", Limiter::module_off()),
-        (LOCAL, Limiter::local()),
+        (LOCAL, Limiter::local("OFF")),
         ("the module, without peers", Limiter::module(&policy)),
         (
             MODULE,
@@ -276,36 +287,61 @@ fn figures(variants: &[Variant]) -> Vec<Figure> {
 
 /// Counts with callgrind, once every key exists. The module has no peers here, because gossip
 /// follows the clock and not the slowed requests.
-async fn instructions() -> Result<Vec<Figure>, BenchError> {
+pub(crate) async fn instructions() -> Result<Vec<Figure>, BenchError> {
     let upstream = Upstream::start().await?;
     let files = Scratch::new();
+    // The gossip thread runs the scrub, even without peers.
+    let (admin, gossip) = (port::reserve()?, [port::reserve()?]);
+    let module = |more: &str| Limiter::module(&format!("{more}\n{}", site::policy(&files)));
     let mut figures = Vec::new();
     let mut alone = None;
     for (name, limiter) in [
         ("Envoy alone", Limiter::default()),
         ("added by the module, turned off", Limiter::module_off()),
-        ("added by local_ratelimit", Limiter::local()),
+        ("added by local_ratelimit", Limiter::local("OFF")),
         (
-            "added by the module",
-            Limiter::module(&site::policy(&files)),
+            "added by local_ratelimit, with headers",
+            Limiter::local("DRAFT_VERSION_03"),
         ),
+        ("added by the module", module("")),
+        (
+            "added by the module, with headers",
+            module("response_headers: always"),
+        ),
+        (RETURNED, module(&module_text("", admin, 0, &gossip))),
         (WITH_ONE_RULE, Limiter::module(&one_rule())),
     ] {
-        let mut valgrind = Command::new("valgrind");
-        valgrind.args(callgrind::arguments(&files.file("profile", "")));
-        let mut variant = Variant::start((name, limiter), valgrind, &upstream).await?;
-        let pid = variant.envoy.process.id();
-        variant.send(site::USERS)?;
-        callgrind::instrument(pid, "on")?;
-        variant.send(COUNTED_REQUESTS)?;
-        callgrind::instrument(pid, "off")?;
-        variant.check_verdicts().await?;
-        let process = &mut variant.envoy.process;
-        process.stop(gabion_testkit::wait::PATIENCE).await?;
-        let work = Work::of(&files.read("profile"), COUNTED_REQUESTS)?;
+        let returning_at = (name == RETURNED).then_some(admin);
+        let work = count((name, limiter), &upstream, returning_at).await?;
         let target = (name == WITH_ONE_RULE).then_some(Bar::AtMost(ONE_RULE_INSTRUCTIONS_MAX));
         figures.extend(work.beyond(alone.unwrap_or_default(), name, target));
         alone.get_or_insert(work);
     }
     Ok(figures)
+}
+
+/// With the module's `admin` address, it first waits until the clients' addresses have returned.
+async fn count(
+    limiter: (&'static str, Limiter),
+    upstream: &Upstream,
+    admin: Option<SocketAddr>,
+) -> Result<Work, BenchError> {
+    let files = Scratch::new();
+    let profile = files.file("profile", "");
+    let mut valgrind = Command::new("valgrind");
+    valgrind.args(callgrind::arguments(&profile));
+    let mut variant = Variant::start(limiter, valgrind, upstream).await?;
+    let pid = variant.envoy.process.id();
+    variant.send_in_lockstep(site::USERS)?;
+    if let Some(admin) = admin {
+        site::wait_until_freed((admin, "/snapshot"), site::ADDRESSES).await?;
+        variant.send_in_lockstep(COUNTED_REQUESTS)?;
+    }
+    callgrind::instrument(pid, "on")?;
+    variant.send_in_lockstep(COUNTED_REQUESTS)?;
+    callgrind::instrument(pid, "off")?;
+    variant.check_verdicts().await?;
+    let process = &mut variant.envoy.process;
+    process.stop(gabion_testkit::wait::PATIENCE).await?;
+    Work::of_worker(&profile, COUNTED_REQUESTS)
 }

@@ -41,8 +41,8 @@ fn descriptors(address: &Value) -> Value {
 }
 
 impl Limiter {
-    /// Envoy's own filter, which has no plans.
-    pub(super) fn local() -> Limiter {
+    /// Envoy's own filter, which has no plans. `headers` is its `enable_x_ratelimit_headers`.
+    pub(super) fn local(headers: &str) -> Limiter {
         let always = json!({"default_value": {"numerator": 100}});
         let bucket = json!({"max_tokens": 4_000_000_000u32, "fill_interval": "3600s"});
         let address = json!({"key": "remote_address"});
@@ -57,6 +57,7 @@ impl Limiter {
             "stat_prefix": "local", "filter_enabled": always, "filter_enforced": always,
             "token_bucket": bucket, "always_consume_default_token_bucket": false,
             "descriptors": buckets, "max_dynamic_descriptors": USERS,
+            "enable_x_ratelimit_headers": headers,
             "rate_limits": descriptors(&json!({"remote_address": {}})),
         });
         Limiter {

@@ -1,0 +1,89 @@
+//! Holds the modules to what they add to a request today, in instructions and cache misses.
+
+use crate::nginx::{self, NginxOptions};
+use crate::report::{Bar, Figure, Report};
+use crate::served::envoy;
+use crate::BenchError;
+
+/// How far a count may rise above its record.
+const TOLERANCE: f64 = 1.05;
+
+/// A figure's name, its instructions and its misses. A change that lowers a count updates its
+/// record, and `docs/performance.md`. Keys return only with a gossip thread, which shares the
+/// simulated caches and follows the clock, so those figures have no record of misses.
+type Record = (&'static str, f64, Option<f64>);
+
+const OF_ENVOY: [Record; 3] = [
+    ("added by the module", 11_100.0, Some(1_020.0)),
+    ("added by the module, with headers", 16_300.0, Some(1_240.0)),
+    ("added by the module, keys returned", 11_200.0, None),
+];
+
+const OF_NGINX: [Record; 5] = [
+    ("added by the site, no headers", 4_970.0, Some(605.0)),
+    ("added by the site", 6_250.0, Some(680.0)),
+    (
+        "added by the site, no headers, keys returned",
+        4_900.0,
+        None,
+    ),
+    ("added by gabion_limit_req", 1_330.0, Some(225.0)),
+    ("added by gabion_limit_req, keys returned", 1e9, None),
+];
+
+/// Counts both modules under callgrind.
+pub async fn run(options: &NginxOptions, report: &mut Report) {
+    let figures = nginx::site_instructions(options).await;
+    report.take("nginx", figures.and_then(|all| held_to(&OF_NGINX, all)));
+    let figures = envoy::instructions().await;
+    report.take("Envoy", figures.and_then(|all| held_to(&OF_ENVOY, all)));
+}
+
+/// Gives the recorded figures their bars, and takes any other bar away.
+fn held_to(records: &[Record], figures: Vec<Figure>) -> Result<Vec<Figure>, BenchError> {
+    let mut figures = Vec::from_iter(figures.into_iter().map(|figure| Figure {
+        bar: None,
+        holds: None,
+        ..figure
+    }));
+    for &(name, instructions, misses) in records {
+        let of_misses = crate::callgrind::name_of_misses(name);
+        let misses = misses.map(|misses| (&*of_misses, misses));
+        for (name, record) in std::iter::once((name, instructions)).chain(misses) {
+            let found = figures.iter_mut().find(|figure| figure.name == name);
+            let Some((Some(value), figure)) = found.map(|figure| (figure.value, figure)) else {
+                return Err(BenchError::Void(format!("there is no figure \"{name}\"")));
+            };
+            let bar = Bar::AtMost((record * TOLERANCE).round());
+            *figure = Figure::barred(name, value, figure.unit, bar);
+        }
+    }
+    Ok(figures)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn holds(instructions: f64, misses: f64) -> Vec<Option<bool>> {
+        let figures = vec![
+            Figure::stated("a", instructions, "instructions"),
+            Figure::stated("a, in the L1 caches", misses, "misses"),
+            Figure::barred("b", 9.0, "instructions", Bar::AtMost(1.0)),
+        ];
+        let figures = held_to(&[("a", 1_000.0, Some(100.0))], figures).unwrap();
+        figures.iter().map(|figure| figure.holds).collect()
+    }
+
+    #[test]
+    fn a_count_may_rise_by_a_twentieth() {
+        assert_eq!(holds(1_050.0, 105.0), [Some(true), Some(true), None]);
+        assert_eq!(holds(1_051.0, 90.0), [Some(false), Some(true), None]);
+        assert_eq!(holds(900.0, 106.0), [Some(true), Some(false), None]);
+    }
+
+    #[test]
+    fn a_record_without_its_figure_is_an_error() {
+        assert!(held_to(&[("a", 1.0, None)], Vec::new()).is_err());
+    }
+}
