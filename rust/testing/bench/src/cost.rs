@@ -20,15 +20,15 @@ const OF_ENVOY: [Record; 3] = [
 ];
 
 const OF_NGINX: [Record; 5] = [
-    ("added by the site, no headers", 4_970.0, Some(605.0)),
-    ("added by the site", 6_250.0, Some(680.0)),
+    ("added by the site, no headers", 4_950.0, Some(605.0)),
+    ("added by the site", 6_250.0, Some(695.0)),
     (
         "added by the site, no headers, keys returned",
-        4_900.0,
+        4_980.0,
         None,
     ),
-    ("added by gabion_limit_req", 1_330.0, Some(225.0)),
-    ("added by gabion_limit_req, keys returned", 1e9, None),
+    ("added by gabion_limit_req", 1_320.0, Some(225.0)),
+    ("added by gabion_limit_req, keys returned", 1_420.0, None),
 ];
 
 /// Counts both modules under callgrind.
