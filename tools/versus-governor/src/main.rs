@@ -1,7 +1,6 @@
 //! Times `Limiter::check_key` beside governor's keyed `check_key`, over 10,000 string keys.
 //!
 //! Prints one line per case: its threads, its algorithm, and both medians in nanoseconds per check.
-//! A case is timed again once its keys have returned after an idle minute.
 //! Given a policy file, it times the tower layer instead.
 #![forbid(unsafe_code)]
 
@@ -9,7 +8,7 @@ mod layer;
 
 use std::hint::black_box;
 use std::num::NonZeroU32;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use gabion::Limiter;
 use governor::{Quota, RateLimiter};
@@ -35,50 +34,30 @@ fn median(mut times: Vec<f64>) -> f64 {
     times[times.len() / 2]
 }
 
-/// The median times of both limiters. They take turns, so that a change of load affects both.
-fn compare(ours: &Limiter, keys: &[String], threads: usize) -> (f64, f64) {
-    let rate = NonZeroU32::new(100_000).expect("not zero");
-    let theirs = RateLimiter::keyed(Quota::per_second(rate));
-    let round = |_| {
-        let ours = time(keys, threads, &|key| ours.check_key(key).is_allowed());
-        let theirs = time(keys, threads, &|key| theirs.check_key(key).is_ok());
-        (ours, theirs)
-    };
-    let (ours, theirs) = (0..ROUNDS).map(round).unzip();
-    (median(ours), median(theirs))
-}
-
-/// Waits until the scrub has freed the rows of all keys, which takes a minute or two.
-fn wait_until_freed(limiter: &Limiter) {
-    let started = Instant::now();
-    while !limiter.metrics().contains("\ngabion_table_live_rows 0\n") {
-        assert!(started.elapsed().as_secs() < 300, "the rows are not freed");
-        std::thread::sleep(Duration::from_secs(1));
-    }
-}
-
 fn main() -> Result<(), gabion::Error> {
     if let Some(policy) = std::env::args().nth(1) {
         return layer::run(&policy);
     }
     let keys = Vec::from_iter((0..KEYS).map(|key| format!("user-{key}")));
     let rule = "name: a, domain: d, descriptors: [{key: key}], rate: 100000r/s, burst: 100000";
-    let limiters = [
-        ("window", Limiter::per_key("100000r/s")?),
-        (
-            "bucket",
-            Limiter::builder(format!("limits: [{{{rule}}}]")).build()?,
-        ),
-    ];
-    for state in ["", "-returned"] {
-        for (name, ours) in &limiters {
-            if !state.is_empty() {
-                wait_until_freed(ours);
-            }
-            for threads in [1, 2] {
-                let (ours, theirs) = compare(ours, &keys, threads);
-                println!("{threads} {name}{state} {ours:.1} {theirs:.1}");
-            }
+    for threads in [1, 2] {
+        let bucket = Limiter::builder(format!("limits: [{{{rule}}}]")).build()?;
+        for (name, ours) in [
+            ("window", Limiter::per_key("100000r/s")?),
+            ("bucket", bucket),
+        ] {
+            let rate = NonZeroU32::new(100_000).expect("not zero");
+            let theirs = RateLimiter::keyed(Quota::per_second(rate));
+            // The two take turns, so that a change of load affects both.
+            let round = |_| {
+                let ours = time(&keys, threads, &|key| ours.check_key(key).is_allowed());
+                (
+                    ours,
+                    time(&keys, threads, &|key| theirs.check_key(key).is_ok()),
+                )
+            };
+            let (ours, theirs) = (0..ROUNDS).map(round).unzip();
+            println!("{threads} {name} {:.1} {:.1}", median(ours), median(theirs));
         }
     }
     Ok(())
