@@ -4,10 +4,9 @@
 //! if none denies. Overdrafts are charged regardless. A concurrent request can still make the
 //! second phase deny, and what was reserved by then is not rolled back.
 
+use std::cmp::Reverse;
 use std::hint::cold_path;
 use std::slice;
-
-use std::cmp::Reverse;
 
 use crate::charge::{Act, RowOp};
 use crate::evict::Claimant;

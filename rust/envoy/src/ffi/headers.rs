@@ -12,7 +12,7 @@ use std::ptr::null_mut;
 use super::abi::{envoy, Buffer, Object};
 use super::host::{call, HostStream};
 
-/// As many as Envoy accepts by default, and those that it adds.
+/// Room for the headers that Envoy accepts by default, and for the headers that Envoy adds.
 const LISTED_MAX: usize = 112;
 
 #[derive(Clone, Copy)]
@@ -25,8 +25,8 @@ pub(crate) enum Headers {
 /// Room for the names and values of one kind of headers.
 pub(super) type Room = MaybeUninit<[[Buffer; 2]; LISTED_MAX]>;
 
-/// The headers in a room, which is filled when they are first read. It only borrows the room, since
-/// the compiler would clear one that is a field.
+/// The headers in a room, which is filled at the first read. The listing only borrows the room,
+/// since the compiler would clear a room that is a field.
 pub(super) struct Listing<'r> {
     state: Cell<State>,
     room: *mut [Buffer; 2],

@@ -27,7 +27,7 @@ pub(crate) enum All<'r> {
 
 /// A proxy's request, with the values that its rules have read and derived so far.
 pub(crate) trait Frame {
-    /// All attributes that have a value, also those that no rule has asked for.
+    /// All attributes that have a value, whether or not a rule has asked for them.
     fn entries(&self) -> &[Entry<'_>];
 
     /// The key of a rule with `match: request`. It is empty if the request lacks it.

@@ -33,7 +33,7 @@ pub(crate) struct Policy {
     pub(super) domain: String,
     /// Set if `domain` has one rule, with the key of its entry.
     pub(super) sole: Option<(Box<[u8]>, Sole)>,
-    /// Those of a proxy, sorted by name.
+    /// The domains of a proxy, sorted by name.
     pub(super) domains: Arc<[Domain]>,
     /// The fields of a request that any rule or derived attribute reads.
     #[cfg_attr(not(feature = "tower"), allow(dead_code))]

@@ -1,4 +1,4 @@
-//! Decides a request with [`Batch::run`], and continues with those that need more.
+//! Decides a request with [`Batch::run`], and continues with a request that needs more.
 
 use std::hint::cold_path;
 
@@ -37,7 +37,7 @@ pub(crate) struct Stay<'s> {
 }
 
 /// Gives the hits of the rule with a name, or its estimate if it reserves. With `None` the rule
-/// has those of the request.
+/// has the request's hits or estimate.
 pub(crate) type Prices<'p> = &'p dyn Fn(&str, bool) -> Option<u64>;
 
 /// Adds the checks of a request. A closure cannot name the type of its selector.

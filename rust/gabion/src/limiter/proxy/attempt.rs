@@ -125,7 +125,7 @@ struct Terms<'t> {
 impl Member {
     /// As [`Member::attempt`], in place: `attempt` is replaced with the result, and continues the
     /// request if it is [`Attempt::Parked`]. `prices` gives the hits of the rule with a name, or
-    /// its estimate if it reserves. With `None` the rule has those of the request.
+    /// its estimate if it reserves. With `None` the rule has the request's hits or estimate.
     ///
     /// Unstable.
     #[doc(hidden)]
