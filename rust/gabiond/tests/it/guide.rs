@@ -363,6 +363,12 @@ impl World {
                 );
                 source("deploy/helm/gabion/templates/_helpers.tpl").assert_contains("-admin-token");
             }
+            "./tools/suite" => {
+                for name in command.split(' ').skip(1) {
+                    let script = root().join("tools/suites").join(name);
+                    assert!(script.is_file(), "{command}");
+                }
+            }
             tool if tool.starts_with("./tools/") => {
                 let script = std::fs::read_to_string(root().join(tool)).unwrap();
                 let words = command.split(' ').skip(1);
