@@ -7,7 +7,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use arrayvec::ArrayVec;
 use gabion::pipeline::{Entry, Rules, Selector};
 use gabion::rule::attributes::{AttributeRef, Found, Resolver, Source};
-use gabion::rule::{Dropped, Entries, KeyEntries, LogValues, Matching, Mode, RuleIdx, Values};
+use gabion::rule::{
+    DescriptorPattern, Dropped, Entries, KeyEntries, LogValues, Matching, Mode, RuleIdx, Values,
+};
 use gabion::stats::Cause;
 
 use super::{Evaluator, Pass, RequestContext, Scope, Variable, Warning};
@@ -62,6 +64,15 @@ impl<'x, 'a: 'x, R: RequestContext> Source<'x> for Attributes<'a, R> {
         } else {
             None
         }
+    }
+}
+
+/// The values of variables, of which none is a path with a query.
+#[inline(always)]
+fn as_entries<'e>(entries: &'e [Entry<'e>]) -> Entries<'e> {
+    Entries {
+        entries,
+        has_query: false,
     }
 }
 
@@ -145,18 +156,32 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         rule: RuleIdx,
         selector: &mut Selector<'_, Self, impl FnMut(usize, RuleIdx, Dropped)>,
     ) {
-        if self.bound(rule).rule.mode == Mode::Disabled {
+        let bound = &self.bound(rule).rule;
+        if bound.mode == Mode::Disabled {
             return;
         }
+        let [only] = &*bound.descriptors else {
+            return self.select_by_several(rule, selector);
+        };
+        // With a length that is known here, the entry stays in registers.
+        match self
+            .check_conditions(rule)
+            .and_then(|()| self.read_entry(rule, 0, only))
+        {
+            Ok(entry) => selector.rule_by_entries(rule, as_entries(&[entry])),
+            Err(why) => selector.add(rule, Err(why)),
+        }
+    }
+
+    #[inline(never)]
+    fn select_by_several(
+        &self,
+        rule: RuleIdx,
+        selector: &mut Selector<'_, Self, impl FnMut(usize, RuleIdx, Dropped)>,
+    ) {
         let mut entries = KeyEntries::new();
         match self.read_bindings(rule, &mut entries) {
-            Ok(()) => selector.rule_by_entries(
-                rule,
-                Entries {
-                    entries: &entries,
-                    has_query: false,
-                },
-            ),
+            Ok(()) => selector.rule_by_entries(rule, as_entries(&entries)),
             Err(why) => selector.add(rule, Err(why)),
         }
     }
@@ -164,7 +189,11 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
     #[inline(always)]
     fn read_bindings(&self, rule: RuleIdx, entries: &mut KeyEntries<'a>) -> Result<(), Dropped> {
         self.check_conditions(rule)?;
-        self.read_values(rule, entries)
+        for (at, pattern) in self.bound(rule).rule.descriptors.iter().enumerate() {
+            let entry = self.read_entry(rule, at, pattern)?;
+            entries.try_push(entry).map_err(|_| Dropped::Unreadable)?;
+        }
+        Ok(())
     }
 
     #[inline(always)]
@@ -187,22 +216,22 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
     }
 
     #[inline(always)]
-    fn read_values(&self, rule: RuleIdx, entries: &mut KeyEntries<'a>) -> Result<(), Dropped> {
-        let bound = self.bound(rule);
-        for (at, pattern) in bound.rule.descriptors.iter().enumerate() {
-            let value = match self.read(Variable::Binding(rule, at)) {
-                None => return Err(Dropped::Unreadable),
-                Some([]) => bound.fallback.as_ref().ok_or(Dropped::Absent)?.as_bytes(),
-                Some(value) => value,
-            };
-            if !pattern.value.matches(value) {
-                return Err(Dropped::Value);
-            }
-            entries
-                .try_push((&pattern.key, value))
-                .map_err(|_| Dropped::Unreadable)?;
+    fn read_entry(
+        &self,
+        rule: RuleIdx,
+        at: usize,
+        pattern: &'a DescriptorPattern,
+    ) -> Result<Entry<'a>, Dropped> {
+        let fallback = || self.bound(rule).fallback.as_ref().ok_or(Dropped::Absent);
+        let value = match self.read(Variable::Binding(rule, at)) {
+            None => return Err(Dropped::Unreadable),
+            Some([]) => fallback()?.as_bytes(),
+            Some(value) => value,
+        };
+        if !pattern.value.matches(value) {
+            return Err(Dropped::Value);
         }
-        Ok(())
+        Ok((&pattern.key, value))
     }
 
     /// `None` if the value cannot be evaluated or is too long.
