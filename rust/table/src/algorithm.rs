@@ -8,6 +8,7 @@ use std::ops::RangeInclusive;
 use crate::carry::OldRow;
 use crate::charge::{Open, RowOp};
 use crate::dirty::Counts;
+use crate::front::Front;
 use crate::layout::{rows_for, Pool, Sub, LINE, NARROW_LIMIT, RING};
 use crate::limits::{
     HEAD_AHEAD_EPOCHS_MIN, HEAD_AHEAD_NS, REMOTE_AHEAD_EPOCHS_GCRA_MAX, REMOTE_AHEAD_EPOCHS_MAX,
@@ -98,6 +99,7 @@ impl Sub {
             large: false,
             sets: 1,
             first_set: 0,
+            front: Front::default(),
             lines: (words - 1).div_ceil(LINE - 1),
             words,
             from_top: false,

@@ -2,7 +2,7 @@
 //!
 //! A claim sets the row's head to *pending* with the next generation, clears words that could be
 //! mistaken for that generation's, and writes the key and the tag. After a SeqCst fence it searches
-//! both candidate sets again. Two claimers of one key cannot both miss each other, because each
+//! all candidate sets again. Two claimers of one key cannot both miss each other, because each
 //! publishes before its fence and searches after it. A live row wins, or else the lowest slot, and
 //! the others withdraw. Any worker that finds a complete pending row of its key finishes the claim,
 //! and an incomplete one can be taken over after 2 s, so a claimer may die at any step.
@@ -212,7 +212,7 @@ impl<M: Mem> Table<M> {
     /// Searches for other rows of the same key. False when one is live, or pending in a lower slot.
     /// Pending rows in higher slots are cancelled.
     fn wins(&self, sub: &Sub, fmt: HeadFormat, lookup: &Lookup, key: Key, spot: Spot) -> bool {
-        for &set in lookup.distinct() {
+        for set in lookup.all() {
             // The set is searched again after each cancellation, whether or not it succeeded.
             while let Some(rival) = self.find_in(sub, fmt, set, lookup.fp_twice, key, spot.slot) {
                 if fmt.is_live(rival.head) || rival.slot < spot.slot {

@@ -73,7 +73,7 @@ impl<M: Mem> Table<M> {
     #[inline(always)]
     pub fn prefetch_key(&self, rule: RuleIdx, key: Key) {
         if let Some(sub) = self.sub(rule) {
-            let set = Mix::of(sub, key).first(sub);
+            let set = Mix::of(sub, key).likeliest(sub, self.has_many_rows());
             self.mem.prefetch(sub.pool.tags + set * TAG_LINE);
             // A set fills from its first row.
             self.mem.prefetch(sub.pool.rows + set * LINE);
@@ -176,8 +176,8 @@ impl<M: Mem> Table<M> {
     fn prefetch(&self, charges: &[Charge]) {
         for charge in charges {
             if let Some(sub) = self.sub(charge.rule) {
-                let lookup = Lookup::of(sub, charge.key);
-                self.mem.prefetch(sub.pool.tags + lookup.sets[0] * TAG_LINE);
+                let set = Mix::of(sub, charge.key).likeliest(sub, self.has_many_rows());
+                self.mem.prefetch(sub.pool.tags + set * TAG_LINE);
             }
         }
     }

@@ -20,7 +20,7 @@ use crate::pool::{Occupant, Row};
 use crate::probe::Lookup;
 use crate::stats::Stat;
 use crate::types::FailOpen;
-use crate::word::{index, Spot, State};
+use crate::word::{index, Spot};
 use crate::worth::{Worth, RANK_EXHAUSTED};
 use crate::Table;
 use gabion_admit::internal::period::DAY_NS;
@@ -87,6 +87,12 @@ struct Survey<'t> {
 }
 
 impl Survey<'_> {
+    /// Whether the set has fewer than this many rows per 16 ways.
+    #[inline]
+    fn has_fewer_than(&self, rows: usize, sub: &Sub) -> bool {
+        self.occupied * WAYS < rows * sub.pool.ways
+    }
+
     /// Whether this set is the emptier one, or if `other` is full, the one with the cheaper row.
     #[inline]
     fn is_better_than(&self, other: &Survey<'_>, ways: usize) -> bool {
@@ -99,7 +105,7 @@ impl Survey<'_> {
 }
 
 impl<M: Mem> Table<M> {
-    /// Chooses a slot in the two candidate sets of a key whose lookup missed.
+    /// Chooses a slot in the candidate sets of a key whose lookup missed.
     pub(crate) fn choose(
         &self,
         sub: &Sub,
@@ -116,10 +122,17 @@ impl<M: Mem> Table<M> {
                 }
             }
         }
+        if self.fills_front(sub) {
+            match self.survey(sub, lookup.front, lookup, key, now_ns) {
+                Ok(front) if front.has_fewer_than(FIRST_SET_FILL_WAYS, sub) => {
+                    return Ok(Choice::Row(front.cheapest));
+                }
+                Ok(_) => {}
+                Err(ours) => return Ok(Choice::Ours(ours)),
+            }
+        }
         let fill_ways = if sub.pool.mixed || sub.cap.is_some() {
             FIRST_SET_FILL_WAYS_MIXED
-        } else if let Some(victim) = self.free_by_tags(sub, lookup) {
-            return Ok(Choice::Row(victim));
         } else {
             FIRST_SET_FILL_WAYS
         };
@@ -127,12 +140,13 @@ impl<M: Mem> Table<M> {
             return Err(FailOpen::TableFull);
         }
         let mut best: Option<Survey<'_>> = None;
-        for &set in lookup.distinct() {
-            let found = match self.survey(sub, set, key, now_ns) {
+        let sets = lookup.distinct().iter().copied();
+        for set in sets.chain(lookup.front_as_last_choice(sub)) {
+            let found = match self.survey(sub, set, lookup, key, now_ns) {
                 Ok(found) => found,
                 Err(ours) => return Ok(Choice::Ours(ours)),
             };
-            if found.occupied * WAYS < fill_ways * sub.pool.ways {
+            if found.has_fewer_than(fill_ways, sub) {
                 return Ok(Choice::Row(found.cheapest));
             }
             match &best {
@@ -141,7 +155,7 @@ impl<M: Mem> Table<M> {
             }
         }
         let best = best.ok_or(FailOpen::TableFull)?;
-        let is_crowded = best.occupied * WAYS >= FIRST_SET_FILL_WAYS * sub.pool.ways;
+        let is_crowded = !best.has_fewer_than(FIRST_SET_FILL_WAYS, sub);
         if matches!(who, Claimant::Spare) && is_crowded {
             return Err(FailOpen::TableFull);
         }
@@ -201,41 +215,25 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// A free slot that the tags of the key's first set reveal, if that set has spare capacity.
-    /// Touches no other row.
-    ///
-    /// A freed row keeps its tag. If a key that returns took another slot, each of its lookups
-    /// would first read the freed row, and each return would make another page resident. So the
-    /// slot with the key's own tag comes first, and then a slot that was never used.
-    fn free_by_tags(&self, sub: &Sub, lookup: &Lookup) -> Option<Victim<'_>> {
-        let pool = &sub.pool;
-        let [set, _] = lookup.sets;
-        let mut unused = (0..pool.ways).filter(|&way| !self.was_used(pool, set, way));
-        let way = unused.next()?;
-        if (pool.ways - 1 - unused.count()) * WAYS >= FIRST_SET_FILL_WAYS * pool.ways {
-            return None;
-        }
-        let former = self.first_tagged(sub, set, lookup.fp_twice);
-        let former = former.and_then(|slot| self.if_empty(sub, slot));
-        former.or_else(|| self.if_empty(sub, pool.slot(set, way)))
-    }
-
-    fn if_empty(&self, sub: &Sub, slot: usize) -> Option<Victim<'_>> {
-        let line = self.spot(&sub.pool, slot);
-        (sub.format.state(line.head) == State::Empty).then_some(Victim {
-            line,
-            evictee: Evictee::Nobody,
-            cost: Cost::Nothing,
-        })
-    }
-
     /// Counts a set's occupied slots and finds its cheapest. Returns `Err` with the row of `key` if
     /// it has one by now, so that it is not evicted.
-    fn survey(&self, sub: &Sub, set: usize, key: Key, now_ns: u64) -> Result<Survey<'_>, Spot> {
+    ///
+    /// Of the free slots the first is taken, so that no page becomes resident while a freed row
+    /// could be reused. But a freed row keeps its tag, and each lookup of a key that returned to a
+    /// later slot would first read its former row. So that row comes before the other free slots.
+    fn survey(
+        &self,
+        sub: &Sub,
+        set: usize,
+        lookup: &Lookup,
+        key: Key,
+        now_ns: u64,
+    ) -> Result<Survey<'_>, Spot> {
         let pool = &sub.pool;
-        for way in 0..pool.ways {
+        for way in (0..pool.ways).filter(|&way| self.was_used(pool, set, way)) {
             self.mem.prefetch(sub.row(pool.slot(set, way)));
         }
+        let former = self.first_tagged(sub, set, lookup.fp_twice);
         let mut cheapest = self.appraise_for(sub, pool.slot(set, sub.nth_way(0)), key, now_ns)?;
         let mut occupied = usize::from(cheapest.cost > Cost::Expired);
         for n in 1..pool.ways {
@@ -243,10 +241,12 @@ impl<M: Mem> Table<M> {
             if cheapest.cost == Cost::Nothing && !self.was_used(pool, set, way) {
                 continue;
             }
-            let victim = self.appraise_for(sub, pool.slot(set, way), key, now_ns)?;
+            let slot = pool.slot(set, way);
+            let victim = self.appraise_for(sub, slot, key, now_ns)?;
             let taken = victim.cost > Cost::Expired;
             occupied += usize::from(taken);
-            if victim.cost < cheapest.cost || taken && victim.cost == cheapest.cost {
+            let wins_tie = taken || former == Some(slot);
+            if victim.cost < cheapest.cost || wins_tie && victim.cost == cheapest.cost {
                 cheapest = victim;
             }
         }

@@ -330,14 +330,21 @@ impl<M: Mem> Table<M> {
     #[inline(always)]
     fn probe_live(&self, sub: &Sub, key: Key) -> Option<Spot> {
         let mix = Mix::of(sub, key);
-        if sub.large && self.has_many_rows() {
+        let has_many_rows = sub.large && self.has_many_rows();
+        if has_many_rows {
             // Prefetch the second set's tags, which are needed if the first set misses. With few
             // rows they would only push those out of the caches.
             cold_path();
             self.mem
                 .prefetch(sub.pool.tags + mix.likely_second(sub) * TAG_LINE);
         }
-        if let Some(slot) = self.first_tagged(sub, mix.first(sub), mix.fp_twice()) {
+        let set = mix.likeliest(sub, has_many_rows);
+        let mut tagged = self.first_tagged(sub, set, mix.fp_twice());
+        if tagged.is_none() && !has_many_rows && sub.has_front() {
+            cold_path();
+            tagged = self.first_tagged(sub, mix.first(sub), mix.fp_twice());
+        }
+        if let Some(slot) = tagged {
             let [key_a, key_b] = sub.key_words(0, key);
             let [a, b, head] = self.mem.load3(sub.pool.rows + slot * LINE);
             // As in `row_of`: the key words differ from the key's only by the head's generation.
@@ -350,7 +357,7 @@ impl<M: Mem> Table<M> {
         self.probe_further(sub, key)
     }
 
-    /// The same for a key in its second set, or behind the tag of a freed row or of another key.
+    /// The same for a key in another set, or behind the tag of a freed row or of another key.
     #[cold]
     fn probe_further(&self, sub: &Sub, key: Key) -> Option<Spot> {
         let spot = self.find(sub, sub.format, &Lookup::of(sub, key), key)?;

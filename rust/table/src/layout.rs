@@ -13,8 +13,10 @@
 //!
 //! A *line* is 64 bytes, and a *slot* is the position of one in the pool. Slots are grouped into
 //! *sets* of 16 *ways*, as in a CPU cache, and a key may use two sets. A row of `n` lines takes the
-//! same way of `n` neighbouring sets, which is contiguous memory. spec: adm-34
+//! same way of `n` neighbouring sets, which is contiguous memory. A private table gives a key a
+//! third set, in its [front](crate::front). spec: adm-34
 
+use crate::front::Front;
 use crate::limits::{
     CAPPED_ROWS_PER_SET, LARGE_FROM_ROWS, RULES_MAX, SETS_MAX, SLOTS_PERCENT, WAYS,
 };
@@ -30,6 +32,8 @@ pub(crate) const MAGIC: u64 = u64::from_le_bytes(*b"gabiontb");
 pub(crate) const VERSION: u64 = 2;
 /// The layout of release 0.1, which can still be opened.
 pub(crate) const VERSION_1: u64 = 1;
+/// [`VERSION`] with a front. Only private tables have it, so no other release ever opens it.
+pub(crate) const VERSION_WITH_FRONT: u64 = 3;
 
 pub(crate) const HEADER_WORDS: usize = 64;
 pub(crate) const AT_MAGIC: usize = 0;
@@ -176,6 +180,8 @@ pub(crate) struct Sub {
     /// Its keys hash to this many sets, `lines` apart, from `first_set` on.
     pub(crate) sets: u64,
     pub(crate) first_set: usize,
+    /// The sets that its keys fill first. Without a front, these are all its sets.
+    pub(crate) front: Front,
     /// Slots of a row.
     pub(crate) lines: usize,
     /// Words of a row, without the heads of its tail lines.
@@ -217,6 +223,7 @@ pub(crate) struct Layout {
     pub(crate) dirty0_words: usize,
     pub(crate) dirty1: usize,
     pub(crate) dirty1_words: usize,
+    pub(crate) version: u64,
     pub(crate) digest: u64,
     pub(crate) words: usize,
 }
@@ -336,6 +343,7 @@ impl Layout {
         }
         let layout = match mem.load(AT_VERSION) {
             VERSION => Layout::plan(mem.len(), rules, geometry)?,
+            VERSION_WITH_FRONT => Layout::plan(mem.len(), rules, geometry)?.with_front(),
             VERSION_1 => Layout::plan_v1(mem.len(), rules)?,
             found => {
                 return Err(TableError::OtherVersion {
@@ -367,10 +375,14 @@ impl Layout {
         if end > words {
             return Err(too_small(words, end, rules.len()));
         }
+        for sub in &mut subs {
+            sub.front = Front::all_of(sub);
+        }
         let shortest = subs.iter().map(|sub| sub.lines).min().unwrap_or(1);
         let capacities: u64 = subs[..rules.len()].iter().map(Sub::capacity).sum();
         Ok(Layout {
             rows: capacities.min((slots / shortest) as u64),
+            version,
             digest: digest(version, &subs, rules, words),
             twins: subs.split_off(rules.len()).into(),
             subs: subs.into(),
@@ -534,7 +546,7 @@ impl Fnv {
 
 /// Writes the header, after wiping memory that was in use. The magic comes last, so that a
 /// half-written table is not recognised.
-pub(crate) fn write_header<M: Mem>(mem: &M, layout: &Layout, rules: usize) {
+pub(crate) fn write_header<M: Mem>(mem: &M, layout: &Layout) {
     if (0..HEADER_WORDS).any(|i| mem.load(i) != 0) {
         // Not fresh: everything has to be wiped.
         for i in 0..mem.len() {
@@ -543,8 +555,8 @@ pub(crate) fn write_header<M: Mem>(mem: &M, layout: &Layout, rules: usize) {
             }
         }
     }
-    mem.swap(AT_VERSION, VERSION);
+    mem.swap(AT_VERSION, layout.version);
     mem.swap(AT_DIGEST, layout.digest);
-    mem.swap(AT_RULES, rules as u64);
+    mem.swap(AT_RULES, layout.subs.len() as u64);
     mem.swap(AT_MAGIC, MAGIC);
 }

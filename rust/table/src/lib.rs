@@ -33,6 +33,7 @@ mod division;
 mod evict;
 mod fast;
 mod forget;
+mod front;
 #[doc(hidden)]
 pub mod in_flight;
 mod inspect;
@@ -107,8 +108,8 @@ impl Table<RawMem> {
     /// # Errors
     /// When `bytes` is too small for the rules, or cannot be allocated.
     pub fn private(bytes: usize, rules: &[SubSpec]) -> Result<Table<RawMem>, TableError> {
-        Table::validate(bytes, rules)?;
-        Table::format(RawMem::private(bytes)?, rules)
+        let layout = Layout::plan(bytes / 8, rules, None)?.with_front();
+        Ok(Table::create(RawMem::private(bytes)?, layout))
     }
 
     /// Checks that a table of `bytes` can hold `rules`, without allocating it.
@@ -126,7 +127,8 @@ impl<M: Mem> Table<M> {
     /// # Errors
     /// When the memory is too small, or there are no rules or too many. It is left untouched.
     pub fn format(mem: M, rules: &[SubSpec]) -> Result<Table<M>, TableError> {
-        Table::make(mem, rules, None)
+        let layout = Layout::plan(mem.len(), rules, None)?;
+        Ok(Table::create(mem, layout))
     }
 
     /// Opens the table that another process or configuration created in `mem`, with its counts.
@@ -160,7 +162,22 @@ impl<M: Mem> Table<M> {
         rules: &[SubSpec],
         geometry: Geometry,
     ) -> Result<Table<M>, TableError> {
-        Table::make(mem, rules, Some(geometry))
+        let layout = Layout::plan(mem.len(), rules, Some(geometry))?;
+        Ok(Table::create(mem, layout))
+    }
+
+    /// [`Table::format_with`] in the layout of [`Table::private`].
+    ///
+    /// # Errors
+    /// As [`Table::format`].
+    #[doc(hidden)]
+    pub fn format_with_front(
+        mem: M,
+        rules: &[SubSpec],
+        geometry: Geometry,
+    ) -> Result<Table<M>, TableError> {
+        let layout = Layout::plan(mem.len(), rules, Some(geometry))?;
+        Ok(Table::create(mem, layout.with_front()))
     }
 
     /// [`Table::attach`] with sizes chosen by a test.
@@ -176,25 +193,23 @@ impl<M: Mem> Table<M> {
         Table::join(mem, rules, Some(geometry))
     }
 
-    fn make(mem: M, rules: &[SubSpec], g: Option<Geometry>) -> Result<Table<M>, TableError> {
-        let layout = Layout::plan(mem.len(), rules, g)?;
-        layout::write_header(&mem, &layout, rules.len());
-        Ok(Table {
-            mem,
-            layout,
-            predecessor: None,
-            denied: OnceLock::new(),
-        })
+    fn create(mem: M, layout: Layout) -> Table<M> {
+        layout::write_header(&mem, &layout);
+        Table::over(mem, layout)
     }
 
     fn join(mem: M, rules: &[SubSpec], g: Option<Geometry>) -> Result<Table<M>, TableError> {
         let layout = Layout::of(&mem, rules, g)?;
-        Ok(Table {
+        Ok(Table::over(mem, layout))
+    }
+
+    fn over(mem: M, layout: Layout) -> Table<M> {
+        Table {
             mem,
             layout,
             predecessor: None,
             denied: OnceLock::new(),
-        })
+        }
     }
 
     /// Words that a table of this geometry needs.

@@ -1,16 +1,19 @@
-//! Looks up a key's row. A key hashes to two candidate sets, and each set has a cache line of
-//! fingerprints (*tags*) that is searched before any row is read.
+//! Looks up a key's row. A key hashes to two candidate sets, and to a third in a private table's
+//! [front](crate::front). Each set has a cache line of fingerprints (*tags*) that is searched
+//! before any row is read.
 
 use crate::layout::{Sub, HEAD, KEY_A, KEY_B, REFS_A_WORD, TAG_LINE};
 use crate::mem::Mem;
-use crate::word::{tag_hits, HeadFormat, Spot, FP_MASK};
+use crate::word::{index, tag_hits, HeadFormat, Spot, FP_MASK};
 use crate::Table;
 use gabion_rule::{Key, RuleIdx};
 
-/// A key's two candidate sets and its fingerprint.
+/// A key's candidate sets and its fingerprint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Lookup {
     pub(crate) sets: [usize; 2],
+    /// Its set in the front, or without a front, its first set.
+    pub(crate) front: usize,
     /// The fingerprint in both halves of a word; never 0 in either, so that a tag that was never
     /// set does not match.
     pub(crate) fp_twice: u64,
@@ -35,7 +38,22 @@ impl Mix {
 
     #[inline(always)]
     pub(crate) fn first(self, sub: &Sub) -> usize {
-        sub.set(scale(self.once, sub.sets))
+        sub.set(scale(self.once, sub.front.other_sets))
+    }
+
+    #[inline(always)]
+    pub(crate) fn front(self, sub: &Sub) -> usize {
+        sub.front.first_set + index(scale(self.once, sub.front.sets)) * sub.lines
+    }
+
+    /// The set that most likely has the key. Of many rows, the front holds only a small part.
+    #[inline(always)]
+    pub(crate) fn likeliest(self, sub: &Sub, has_many_rows: bool) -> usize {
+        if has_many_rows {
+            self.first(sub)
+        } else {
+            self.front(sub)
+        }
     }
 
     #[inline(always)]
@@ -46,17 +64,17 @@ impl Mix {
     /// Nearly always [`Mix::second`], and cheaper. For prefetching.
     #[inline(always)]
     pub(crate) fn likely_second(self, sub: &Sub) -> usize {
-        sub.set(scale(self.twice(), sub.sets))
+        sub.set(scale(self.twice(), sub.front.other_sets))
     }
 
     /// A set other than the first, unless there is only one.
     #[inline(always)]
     pub(crate) fn second(self, sub: &Sub) -> usize {
-        let first = scale(self.once, sub.sets);
-        let second = scale(self.twice(), sub.sets);
+        let first = scale(self.once, sub.front.other_sets);
+        let second = scale(self.twice(), sub.front.other_sets);
         sub.set(if second != first {
             second
-        } else if first + 1 < sub.sets {
+        } else if first + 1 < sub.front.other_sets {
             first + 1
         } else {
             0
@@ -86,6 +104,7 @@ impl Lookup {
         let fp_twice = mix.fp_twice();
         Lookup {
             sets: [mix.first(sub), mix.second(sub)],
+            front: mix.front(sub),
             fp_twice,
         }
     }
@@ -95,7 +114,14 @@ impl Lookup {
         self.fp_twice & FP_MASK
     }
 
-    /// The candidate sets without duplicates.
+    /// All candidate sets without duplicates, the front first.
+    #[inline(always)]
+    pub(crate) fn all(&self) -> impl Iterator<Item = usize> + '_ {
+        let front = (self.front != self.sets[0]).then_some(self.front);
+        front.into_iter().chain(self.distinct().iter().copied())
+    }
+
+    /// The first and the second set without duplicates.
     #[inline(always)]
     pub(crate) fn distinct(&self) -> &[usize] {
         if self.sets[0] == self.sets[1] {
@@ -116,10 +142,8 @@ impl<M: Mem> Table<M> {
         lookup: &Lookup,
         key: Key,
     ) -> Option<Spot> {
-        match self.find_in(sub, fmt, lookup.sets[0], lookup.fp_twice, key, usize::MAX) {
-            Some(spot) => Some(spot),
-            None => self.find_in(sub, fmt, lookup.sets[1], lookup.fp_twice, key, usize::MAX),
-        }
+        let mut sets = lookup.all();
+        sets.find_map(|set| self.find_in(sub, fmt, set, lookup.fp_twice, key, usize::MAX))
     }
 
     /// The row of `key`, copied from the predecessor table if this one has none yet.
@@ -165,13 +189,15 @@ impl<M: Mem> Table<M> {
         };
         let pool = &sub.pool;
         let mixes = keys.iter().take(64).map(|key| Mix::of(sub, *key));
+        let has_many_rows = self.has_many_rows();
         for mix in mixes.clone() {
-            self.mem.prefetch(pool.tags + mix.first(sub) * TAG_LINE);
+            self.mem
+                .prefetch(pool.tags + mix.likeliest(sub, has_many_rows) * TAG_LINE);
         }
-        // A bit for each key that is not in its first set.
+        // A bit for each key that is not in its likeliest set.
         let mut missed = 0u64;
         for (at, mix) in mixes.enumerate() {
-            match self.first_tagged(sub, mix.first(sub), mix.fp_twice()) {
+            match self.first_tagged(sub, mix.likeliest(sub, has_many_rows), mix.fp_twice()) {
                 Some(slot) => self.mem.prefetch(pool.row(slot)),
                 None => {
                     self.mem.prefetch(pool.tags + mix.second(sub) * TAG_LINE);
@@ -184,7 +210,8 @@ impl<M: Mem> Table<M> {
             missed &= missed - 1;
             let tagged = self.first_tagged(sub, mix.second(sub), mix.fp_twice());
             // The tag of a slot that was never used is 0.
-            if let Some(slot) = tagged.or_else(|| self.first_tagged(sub, mix.first(sub), 0)) {
+            let unused = || self.first_tagged(sub, mix.likeliest(sub, has_many_rows), 0);
+            if let Some(slot) = tagged.or_else(unused) {
                 self.mem.prefetch(pool.row(slot));
                 self.mem.prefetch(pool.refs + slot / REFS_A_WORD);
             }

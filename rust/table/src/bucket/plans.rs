@@ -42,7 +42,7 @@ impl<M: Mem> Table<M> {
     fn each_marker(&self, sub: &Sub, key: Key, now_ns: u64, visit: &mut dyn FnMut(KeyPlan, u64)) {
         let Some(bucket) = sub.gcra() else { return };
         let lookup = Lookup::of(sub, family(key));
-        for &set in lookup.distinct() {
+        for set in lookup.all() {
             for word in 0..sub.pool.tag_words {
                 let tags = self.mem.load(sub.pool.tags + set * TAG_LINE + word);
                 let mut hits = tag_hits(tags, lookup.fp_twice);

@@ -8,13 +8,13 @@ use crate::{RawMem, Table};
 
 const KEYS: u64 = 500;
 
-/// The slot of each key, and the first slot of its first set that has its tag.
+/// The slot of each key, and the first slot of its front set that has its tag.
 fn slots(table: &Table<RawMem>) -> Vec<(usize, Option<usize>)> {
     let sub = table.sub(0).unwrap();
     let slots = (0..KEYS).map(|k| {
         let lookup = Lookup::of(sub, key(k));
         let row = table.find(sub, sub.format, &lookup, key(k)).unwrap();
-        let first = table.first_tagged(sub, lookup.sets[0], lookup.fp_twice);
+        let first = table.first_tagged(sub, lookup.front, lookup.fp_twice);
         (row.slot, first)
     });
     slots.collect()

@@ -25,5 +25,6 @@ mod own_limits;
 mod pool;
 mod rejection_writes_nothing;
 mod replayed_buckets;
+mod resident_memory;
 mod unused_memory;
 mod weak_memory;

@@ -9,11 +9,11 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use crate::common::{fixed, key, sub, SECOND_NS, START_NS};
+use crate::common::{fixed, key, sub, window, SECOND_NS, START_NS};
 use crate::explore::mem::on_memory;
 use crate::explore::ExploreMem;
 use gabion_admit::Outcome;
-use gabion_rule::{Key, Mode};
+use gabion_rule::{Key, Mode, Sliding};
 use gabion_table::{Charge, Fault, Geometry, Mem, SubSpec, Table};
 use loom::sync::atomic::{fence, AtomicU64, Ordering};
 
@@ -135,6 +135,44 @@ fn two_claimers_share_a_row_with_more_preemptions() {
 #[should_panic(expected = "of 1")]
 fn planted_skip_claim_fence_is_found() {
     two_claimers(Some(Fault::SkipClaimFence), 2);
+}
+
+/// Two workers claim one key of limit 1, and only one of them finds room in the front. That is
+/// held by another rule's row, which has expired by the later worker's clock.
+fn claimers_in_and_outside_the_front(fault: Option<Fault>) {
+    let hour_ns = 3_600 * SECOND_NS;
+    let hourly = window(1, hour_ns, hour_ns, Sliding::Live);
+    let rules = [sub(1, hourly), sub(2, fixed(1))];
+    let words = Table::<ExploreMem>::words_needed(&rules, GEOMETRY);
+    let mut memory = vec![0; words];
+    on_memory(&mut memory, || {
+        let table = Table::format_with_front(ExploreMem { words }, &rules, GEOMETRY);
+        let mut charges = [Charge::new(1, key(9), 1, Mode::Enforce, 0)];
+        table.expect("it fits").decide(&mut charges, NOW_NS);
+    })
+    .expect("the preparation ends");
+    model(2, move || {
+        let table = attach(&memory, &rules, fault);
+        let other = Arc::clone(&table);
+        let later_ns = NOW_NS + 10 * SECOND_NS;
+        let rival = loom::thread::spawn(move || hit(&*other, key(1), later_ns));
+        let mine = hit(&*table, key(1), NOW_NS);
+        let theirs = rival.join().expect("the rival ends");
+        assert!(mine != theirs, "admitted: {mine} and {theirs}, of 1");
+        assert!(!hit(&*table, key(1), later_ns), "used up");
+    });
+}
+
+// spec: adm-25
+#[test]
+fn claimers_in_and_outside_the_front_share_a_row() {
+    claimers_in_and_outside_the_front(None);
+}
+
+#[test]
+#[should_panic(expected = "of 1")]
+fn planted_skip_claim_fence_is_found_across_the_front() {
+    claimers_in_and_outside_the_front(Some(Fault::SkipClaimFence));
 }
 
 /// A worker reserves while the driver drains: the hit is shown now or is still marked.
