@@ -33,7 +33,7 @@ impl Bell {
         })
     }
 
-    /// Notes a request, or the end of one. Only the first after an idle period makes a system call.
+    /// Notes a request, or the end of one. Only a call that ends a rest makes a system call.
     #[inline(always)]
     pub fn note_request(&self) {
         if self.idle.note_request(monotonic_ns) {
@@ -74,15 +74,14 @@ mod tests {
         tokio::spawn(bell.relay(Arc::clone(&waker)));
         tokio::task::yield_now().await;
         let mut rest = Rest::default();
-        for now_ns in [0, 1_000_000_000] {
-            let plan = Plan {
-                now_ns,
-                longest_ns: u64::MAX,
-                deadline_ns: None,
-            };
-            let sleep = PollSchedule::default().sleep(now_ns, 0, 0, None);
-            rest.begin(waker.idle().unwrap(), sleep, plan);
-        }
+        let plan = Plan {
+            now_ns: 0,
+            longest_ns: u64::MAX,
+            deadline_ns: None,
+        };
+        let sleep = PollSchedule::default().sleep(0, 0, 0, None);
+        rest.start_poll(waker.idle().unwrap(), 0);
+        rest.begin(waker.idle().unwrap(), sleep, plan);
         assert!(rest.is_resting() && waker.roused().now_or_never().is_none());
         bell.note_request();
         waker.roused().await;

@@ -54,9 +54,28 @@ pub struct DriverHandle {
 }
 
 impl DriverHandle {
-    /// The driver's latest status, normally at most 200 ms old.
+    /// The driver's status, normally at most 200 ms old. If the latest is older, this waits for
+    /// one turn of the driver, and at most 100 ms.
     pub fn snapshot(&self) -> Arc<DriverSnapshot> {
-        self.shared.snapshot.load_full()
+        const PATIENCE_NS: u64 = 100_000_000;
+        self.shared.snapshots.fresh(PATIENCE_NS, || self.rouse())
+    }
+
+    /// For a thread that polls and must not wait. The next call gets the snapshot that this one
+    /// has asked for.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn poll_snapshot(&self) -> Arc<DriverSnapshot> {
+        self.shared.snapshots.fresh(0, || self.rouse())
+    }
+
+    /// The latest snapshot, without waking the driver. It can be about two seconds old.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn latest_snapshot(&self) -> Arc<DriverSnapshot> {
+        self.shared.snapshots.latest()
     }
 
     /// Whether the table holds the counts that the peers had when this driver started, or the wait
@@ -127,7 +146,7 @@ impl DriverHandle {
 
     /// The socket's address, or `None` while unbound.
     pub fn local_addr(&self) -> Option<SocketAddr> {
-        self.shared.snapshot.load().local_addr
+        self.latest_snapshot().local_addr
     }
 
     /// The cluster clock.
@@ -492,11 +511,11 @@ impl<T: Counters + Send + Sync + 'static, B: Binder> Supervisor<T, B> {
             }
             pause_ns = pause_ns.saturating_mul(2).min(RESTART_MAX_NS);
         }
-        let mut last = DriverSnapshot::clone(&self.shared.snapshot.load());
+        let mut last = DriverSnapshot::clone(&self.shared.snapshots.latest());
         last.running = false;
         last.local_addr = None;
         last.stats = self.kept.stats;
-        self.shared.snapshot.store(Arc::new(last));
+        self.shared.snapshots.publish(last, u64::MAX);
     }
 
     /// Builds a loop and runs it until a shutdown. Returns false if it panicked.

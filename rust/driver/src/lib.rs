@@ -30,6 +30,7 @@ mod port;
 mod replace;
 mod resets;
 mod shared;
+mod snapshots;
 mod socket;
 mod state;
 mod stats;

@@ -33,9 +33,9 @@ pub const STAND_IN_AFTER_NS: u64 = 2_000_000_000;
 pub const STAND_IN_LOOK_NS: u64 = 50_000_000;
 /// Consecutive send errors after which the socket is replaced.
 pub const SEND_ERRORS_BEFORE_REBIND: u32 = 64;
-/// The interval between status snapshots.
+/// The age from which a reader of the status gets a new snapshot.
 pub const SNAPSHOT_EVERY_NS: u64 = 200_000_000;
-/// A snapshot has an entry per rule, so beyond 10,000 rules the interval is this much per rule.
+/// A snapshot has an entry per rule, so beyond 10,000 rules that age is this much per rule.
 pub const SNAPSHOT_PER_RULE_NS: u64 = 20_000;
 /// The lowest rate at which the cluster clock is slewed: 500 parts per million.
 pub const SLEW_PPM: u64 = 500;

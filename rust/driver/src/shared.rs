@@ -12,12 +12,13 @@ use crate::exports::FormerKeys;
 use crate::monitor::Hosting;
 use crate::orders::Registers;
 use crate::resets::ResetListener;
+use crate::snapshots::Snapshots;
 use crate::stats::DriverSnapshot;
 use crate::survey::{Reporter, Responder};
 use crate::wake::HitWaker;
 
 pub(crate) struct Shared {
-    pub(crate) snapshot: ArcSwap<DriverSnapshot>,
+    pub(crate) snapshots: Snapshots,
     pub(crate) registers: ArcSwap<Registers>,
     pub(crate) hosting: ArcSwap<Hosting>,
     pub(crate) attributes: ArcSwap<Attributes>,
@@ -43,7 +44,7 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn new(snapshot: DriverSnapshot, registers: Registers) -> Self {
         Shared {
-            snapshot: ArcSwap::from_pointee(snapshot),
+            snapshots: Snapshots::new(snapshot),
             registers: ArcSwap::from_pointee(registers),
             hosting: ArcSwap::default(),
             attributes: ArcSwap::default(),

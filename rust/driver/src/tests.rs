@@ -23,6 +23,7 @@ use crate::{random_incarnation, random_node_id, ClusterClock, OrderError, Standi
 
 mod reset;
 mod saves;
+mod snapshots;
 
 const KEY: Key = Key { a: 7, b: 9 };
 const LIMIT: u32 = 1_000;

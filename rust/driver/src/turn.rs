@@ -78,6 +78,7 @@ pub(crate) struct Loop<'a, T: Counters, B> {
     discovered: Option<usize>,
     schedule: PollSchedule,
     rest: Rest,
+    review_due_ns: u64,
     snapshot_due_ns: u64,
     /// Cluster time minus the host's clock at the last reading.
     clock_offset_ns: i64,
@@ -119,6 +120,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             discovered: None,
             schedule: PollSchedule::default(),
             rest: Rest::default(),
+            review_due_ns: 0,
             snapshot_due_ns: 0,
             clock_offset_ns: 0,
             warnings: Warnings::default(),
@@ -243,7 +245,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         }
         let sent = self.transmit();
         self.steer(now.mono_ns);
-        self.publish_if_due(now.mono_ns);
+        self.review_if_due(now.mono_ns);
         self.check_readiness(now.mono_ns);
         received >= RECEIVES_PER_TURN || sent >= SENDS_PER_TURN || pump_busy
     }
@@ -356,6 +358,9 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         let allowance = &self.shared.waker.allowance;
         let peers = self.node.peer_count();
         self.schedule.start_poll(allowance, peers, now.mono_ns);
+        if let Some(idle) = self.shared.waker.idle() {
+            self.rest.start_poll(idle, now.mono_ns);
+        }
         let was_retired = self.node.is_retired();
         let turn = self.pump.turn(&**self.table, &mut self.node, now);
         if was_retired && !self.node.is_retired() {

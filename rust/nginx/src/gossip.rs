@@ -189,7 +189,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             }
             if let Some(running) = &mut running {
                 publish_status(lead, running);
-                let snapshot = running.driver.snapshot();
+                let snapshot = running.driver.poll_snapshot();
                 if snapshot.stands_in_for.is_some() {
                     running.driver.set_hosting(hosting(settings));
                 }
@@ -338,7 +338,7 @@ fn next_session<M: Mem>(zones: &[Arc<Zone<M>>]) -> u32 {
 
 /// Publishes the driver's latest snapshot, at most every [`POST_EVERY_MS`].
 fn publish_status<M: Mem>(lead: &Zone<M>, running: &mut Running<M>) {
-    let snapshot = running.driver.snapshot();
+    let snapshot = running.driver.poll_snapshot();
     let due_ns = running.posted_mono_ns + POST_EVERY_MS * 1_000_000;
     if running.inherited_peers && snapshot.stats.peer_sets == 0 {
         return;

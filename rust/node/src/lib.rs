@@ -36,6 +36,7 @@
 mod api;
 mod bound;
 mod channel;
+mod chore;
 mod clock;
 mod compaction;
 mod context;

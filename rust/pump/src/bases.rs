@@ -178,11 +178,11 @@ pub(crate) struct RowHistory {
 struct RuleRows {
     /// The first rule of its pool, which holds the tags.
     pool: RuleIdx,
-    /// The number of tags that it holds itself.
-    rows: usize,
-    /// Allocated on the first visit.
-    tags: Vec<u32>,
+    /// Each page is allocated on its first visit, so memory follows the rows that are in use.
+    pages: Vec<Option<Box<[u32; PAGE_TAGS]>>>,
 }
+
+const PAGE_TAGS: usize = 1_024;
 
 /// Includes 15 bits of the key, to detect a generation that wrapped while the driver was stalled.
 /// Never 0, which means "never seen". Generation 5 of a key whose halves end in 0xab and 0xcc has
@@ -194,13 +194,10 @@ fn tag_of(generation: u16, key: Key) -> u32 {
 }
 
 impl RowHistory {
-    /// Adds the next rule, with capacity for `rows` rows.
-    pub(crate) fn push_rule(&mut self, pool: RuleIdx, rows: usize) {
-        self.rules.push(RuleRows {
-            pool,
-            rows,
-            tags: Vec::new(),
-        });
+    /// Adds the next rule.
+    pub(crate) fn push_rule(&mut self, pool: RuleIdx) {
+        let pages = Vec::new();
+        self.rules.push(RuleRows { pool, pages });
     }
 
     pub(crate) fn ready(&self) -> bool {
@@ -211,8 +208,9 @@ impl RowHistory {
     pub(crate) fn has_visited(&self, row: &DirtyRow) -> bool {
         let rule = self.rules.get(usize::from(row.rule));
         let pool = rule.and_then(|rule| self.rules.get(usize::from(rule.pool)));
-        let tag = pool.and_then(|pool| pool.tags.get(row.row as usize));
-        tag == Some(&tag_of(row.generation, row.key))
+        let at = row.row as usize;
+        let page = pool.and_then(|pool| pool.pages.get(at / PAGE_TAGS)?.as_ref());
+        page.is_some_and(|page| page[at % PAGE_TAGS] == tag_of(row.generation, row.key))
     }
 
     /// Records what `row` holds now, and returns how that changed.
@@ -228,15 +226,12 @@ impl RowHistory {
         let Some(pool) = pool.and_then(|pool| self.rules.get_mut(usize::from(pool))) else {
             return RowChange::Same;
         };
-        if pool.tags.is_empty() {
-            pool.tags = vec![0; pool.rows];
+        let (page, at) = (row as usize / PAGE_TAGS, row as usize % PAGE_TAGS);
+        if page >= pool.pages.len() {
+            pool.pages.resize(page + 1, None);
         }
-        // Counters that do not describe their pools may name rows beyond a rule's capacity.
-        let row = row as usize;
-        if row >= pool.tags.len() {
-            pool.tags.resize(row + 1, 0);
-        }
-        match std::mem::replace(&mut pool.tags[row], tag) {
+        let page = pool.pages[page].get_or_insert_with(|| Box::new([0; PAGE_TAGS]));
+        match std::mem::replace(&mut page[at], tag) {
             0 => RowChange::First,
             held if held == tag => RowChange::Same,
             _ => RowChange::Changed,
@@ -298,7 +293,7 @@ mod tests {
     fn a_row_is_new_once_per_generation_or_key() {
         let mut seen = RowHistory::default();
         assert!(!seen.ready());
-        seen.push_rule(0, 4);
+        seen.push_rule(0);
         assert_eq!(
             seen.visit(0, 3, 0, key(0)),
             RowChange::First,

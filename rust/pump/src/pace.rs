@@ -16,6 +16,8 @@ pub(crate) struct Scrub {
     last_ns: Option<u64>,
     visited: u64,
     pub(crate) first_pass_done: bool,
+    /// Whether more rows were due than one turn may visit, as after a rest.
+    pub(crate) is_behind: bool,
 }
 
 impl Scrub {
@@ -44,6 +46,7 @@ impl Scrub {
         let rows =
             u128::from(self.owed_ns) * u128::from(self.rows_total) / u128::from(self.period_ns);
         let rows = usize::try_from(rows).unwrap_or(usize::MAX);
+        self.is_behind = rows > most;
         if rows < (most / 2).min(usize::try_from(self.rows_total / SLICES_MAX).unwrap_or(most)) {
             return 0;
         }
@@ -59,13 +62,6 @@ impl Scrub {
             .owed_ns
             .saturating_sub(u64::try_from(paid).unwrap_or(u64::MAX));
         rows
-    }
-
-    /// The time in which this many rows become due.
-    pub(crate) fn time_for_ns(&self, rows: usize) -> u64 {
-        let time_ns =
-            rows as u128 * u128::from(self.period_ns) / u128::from(self.rows_total.max(1));
-        u64::try_from(time_ns).unwrap_or(u64::MAX)
     }
 
     /// Records `rows` visited rows, and returns how many passes that completed.

@@ -196,8 +196,8 @@ pub struct Pump {
     /// The buffer for drained and scrubbed rows, reused between turns.
     rows: Vec<DirtyRow>,
     pause_ns: u64,
-    /// Whether the last turn proposed the longest pause.
-    has_slowed_down: bool,
+    /// Whether the last turn has left nothing for the next.
+    has_finished: bool,
     members: Option<u64>,
     scrub: Scrub,
     shares: Shares,
@@ -228,7 +228,7 @@ impl Pump {
             forwarded: VecDeque::with_capacity(limits::HANDED_ON_MAX),
             rows: Vec::with_capacity(tunables.dirty_rows_per_turn),
             pause_ns: tunables.pause_busy_ns,
-            has_slowed_down: false,
+            has_finished: false,
             members: None,
             scrub: Scrub::new(scrub_period_ns(rules, &tunables)),
             stats: PumpStats::default(),
@@ -303,11 +303,12 @@ impl Pump {
         let has_advanced = self.advance_phase(node, full, now);
         self.choose_pause(node, idle);
         let next_turn_ns = match node.hurries_ns() {
-            _ if full || has_advanced => 0,
+            _ if full || has_advanced || self.scrub.is_behind => 0,
             Some(soon) => self.pause_ns.min(soon.max(limits::PAUSE_BURST_NS)),
             None => self.pause_ns,
         };
-        self.has_slowed_down = next_turn_ns >= self.tunables.pause_idle_max_ns;
+        // The driver acts on these effects, and the next turn must see a step of the clock.
+        self.has_finished = next_turn_ns > 0 && self.forwarded.is_empty();
         Turn {
             dirty_rows,
             remote_totals,
@@ -399,8 +400,7 @@ impl Pump {
             let (pool, slots) = table.pool(rule);
             let rows = if pool == rule { slots } else { 0 };
             self.scrub.rows_total = self.scrub.rows_total.saturating_add(rows);
-            self.seen
-                .push_rule(pool, usize::try_from(rows).unwrap_or(usize::MAX));
+            self.seen.push_rule(pool);
         }
     }
 

@@ -368,7 +368,9 @@ fn a_new_leader_announces_what_the_old_one_counted_once() {
     );
     // The first scrub pass also announces counts that get no further hits.
     pair.members[0].new_leader(3);
-    pair.members[0].turn();
+    while !pair.members[0].pump.has_read_table() {
+        pair.members[0].turn();
+    }
     assert_eq!(pair.members[0].own(1), 45);
 }
 

@@ -24,28 +24,31 @@ impl<M: Mem> Table<M> {
             *cursor = (*cursor % total as u64 + rows.min(total) as u64) % total as u64;
             return;
         }
-        for _ in 0..rows.min(total) {
-            let bit = usize::try_from(*cursor % total as u64).unwrap_or(0);
-            *cursor = (bit as u64 + 1) % total as u64;
-            let (pool, slot) = self.layout.locate(bit);
-            if bit % 64 == 0 {
-                self.repair_mark(bit / 64);
+        let mut position = usize::try_from(*cursor % total as u64).unwrap_or(0);
+        let mut left = rows.min(total);
+        // The cursor runs set by set, so that one line of tags rules out a whole unused set.
+        while left > 0 {
+            let (pool, offset) = self.layout.locate(position);
+            let (set, first_way) = (offset / pool.ways, offset % pool.ways);
+            let count = left.min(pool.ways - first_way);
+            if position.next_multiple_of(64) < position + count {
+                self.repair_mark(position.div_ceil(64));
             }
-            if self.slot_was_used(pool, slot) {
-                self.scrub_row(pool, slot, now_ns, f);
+            for way in first_way..first_way + count {
+                if self.was_used(pool, set, way) {
+                    self.scrub_row(pool, pool.slot(set, way), now_ns, f);
+                }
             }
+            position = (position + count) % total;
+            left -= count;
         }
+        *cursor = position as u64;
     }
 
     /// Whether no row was ever claimed. Reading shared memory makes it resident, so a scan skips
     /// such a table, and in any other the slots without a tag.
     fn is_unused(&self) -> bool {
         self.stat(Stat::Claims) == 0 && self.stat(Stat::Live) == 0
-    }
-
-    fn slot_was_used(&self, pool: &Pool, slot: usize) -> bool {
-        let (set, way) = pool.set_and_way(slot);
-        self.was_used(pool, set, way)
     }
 
     /// Adjusts the rows in `slots` to a clock that stepped back `by_ns` to `now_ns`: a replayed
@@ -64,7 +67,8 @@ impl<M: Mem> Table<M> {
         }
         for bit in slots.start..slots.end.min(self.layout.slots) {
             let (pool, slot) = self.layout.locate(bit);
-            if !self.slot_was_used(pool, slot) {
+            let (set, way) = pool.set_and_way(slot);
+            if !self.was_used(pool, set, way) {
                 continue;
             }
             // Repeats when a worker changes the head before it is freed.

@@ -5,6 +5,7 @@
 use std::fs::File;
 use std::io::{self, ErrorKind::Interrupted, Seek as _};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
 
 use rustix::fs::{fcntl_lock, FlockOperation};
 
@@ -32,8 +33,10 @@ impl Handoff {
     pub(super) fn serve(&self, header: &Header, node: &mut Access) {
         let _ = self.locked(|file| take(file, header, node));
         let _ = node.call(|node, _| node.set_restoring(false));
-        while !node.ends_within(POLL) {
-            // In nginx the previous leader may still be writing when this one starts.
+        // In nginx the previous leader may still be writing when this one starts. That becomes
+        // less likely with time, so the pause grows.
+        let started = Instant::now();
+        while !node.ends_within((started.elapsed() / 10).clamp(POLL, POLL * 10)) {
             let _ = self.locked(|file| take(file, header, node));
         }
         let left = self.locked(|mut file| {

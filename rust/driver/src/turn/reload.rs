@@ -82,6 +82,6 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         self.schedule.wake();
         // The adapter reads the status by the new indexes from now on.
         self.snapshot_due_ns = 0;
-        self.publish_if_due(now.mono_ns);
+        self.review_if_due(now.mono_ns);
     }
 }

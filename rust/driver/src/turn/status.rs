@@ -16,6 +16,9 @@ use crate::socket::Binder;
 use crate::stats::DriverSnapshot;
 use crate::view::hex;
 
+/// The interval between snapshots that nobody reads. The monitor looks at each.
+const UNREAD_EVERY_NS: u64 = 1_000_000_000;
+
 impl<T: Counters, B: Binder> Loop<'_, T, B> {
     pub(super) fn check_readiness(&mut self, mono_ns: u64) {
         if self.pump.is_warm() {
@@ -28,7 +31,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             log_readiness(readiness, mono_ns.saturating_sub(self.started_ns));
             // Publish the snapshot first, so that a ready member's status lists its peers.
             self.snapshot_due_ns = 0;
-            self.publish_if_due(mono_ns);
+            self.review_if_due(mono_ns);
             self.shared.ready.store(true, Ordering::Release);
         }
     }
@@ -74,10 +77,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         }
     }
 
-    fn review_exports(&mut self) {
-        self.exchange_former_keys();
-        let now = self.now();
-        self.exports.observe(self.node.sources(now), now);
+    fn publish_exports(&self) {
         let is_loading = !self.pump.is_warm()
             || self.connection() != Connection::Open
             || self.node.is_restoring()
@@ -87,17 +87,31 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         self.shared.exports.store(Arc::new(status));
     }
 
-    pub(super) fn publish_if_due(&mut self, mono_ns: u64) {
-        if mono_ns < self.snapshot_due_ns {
+    /// Does the periodic checks, and publishes a snapshot if a reader waits or the monitor needs
+    /// one. A driver that rests does not wake for either.
+    pub(super) fn review_if_due(&mut self, mono_ns: u64) {
+        let is_wanted = self.shared.snapshots.is_wanted() || mono_ns >= self.snapshot_due_ns;
+        if !is_wanted && mono_ns < self.review_due_ns {
             return;
         }
-        let interval_ns = SNAPSHOT_PER_RULE_NS * self.blueprint.names.len() as u64;
-        self.snapshot_due_ns = mono_ns.saturating_add(interval_ns.max(SNAPSHOT_EVERY_NS));
+        let rules = self.blueprint.names.len() as u64;
+        let interval_ns = SNAPSHOT_EVERY_NS.max(SNAPSHOT_PER_RULE_NS * rules);
+        self.review_due_ns = mono_ns.saturating_add(interval_ns);
         self.check_health(mono_ns);
         self.compare_with_peers(mono_ns);
-        self.review_exports();
+        self.exchange_former_keys();
+        let now = self.now();
+        self.exports.observe(self.node.sources(now), now);
         self.node.set_deferrable(&self.shared.deferrable.load());
-        self.kept.exact.publish(&self.node, self.now());
+        self.kept.exact.publish(&self.node, now);
+        if is_wanted {
+            self.snapshot_due_ns = mono_ns.saturating_add(interval_ns.max(UNREAD_EVERY_NS));
+            self.publish_snapshot(mono_ns);
+        }
+    }
+
+    fn publish_snapshot(&mut self, mono_ns: u64) {
+        self.publish_exports();
         let Origin { node, incarnation } = self.node.origin();
         let bounds = self.node.bounds(self.now());
         let largest = self.node.largest_limits();
@@ -137,6 +151,6 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
                 self.shared.problem.store(problem.map(Arc::new));
             }
         }
-        self.shared.snapshot.store(Arc::new(snapshot));
+        self.shared.snapshots.publish(snapshot, self.review_due_ns);
     }
 }

@@ -59,7 +59,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
 
     /// The length of the timer for a sleep until `until_ns`.
     fn pause(&self, until_ns: u64, mono_ns: u64) -> Duration {
-        let mut due_ns = until_ns.min(self.snapshot_due_ns);
+        let mut due_ns = until_ns;
         if let Some(retry_ns) = self.port.retry_at_ns() {
             if !self.holds_gossip() {
                 due_ns = due_ns.min(retry_ns);

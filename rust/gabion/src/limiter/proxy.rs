@@ -234,7 +234,11 @@ impl Member {
 
     /// How many members the cluster has, and how many of its peers are unreachable.
     pub fn members(&self) -> (u64, u64) {
-        let snapshot = self.0.runtime.gossip().map(|driver| driver.snapshot());
+        let snapshot = self
+            .0
+            .runtime
+            .gossip()
+            .map(|driver| driver.latest_snapshot());
         snapshot.map_or((1, 0), |s| (s.bounds.members, s.bounds.unreachable))
     }
 }

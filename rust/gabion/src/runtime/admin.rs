@@ -94,11 +94,12 @@ pub(crate) async fn blocking<T: Send + 'static>(
     }
 }
 
-/// An adapter with the configuration and gossip state of one moment.
+/// An adapter with one configuration and one snapshot of its gossip.
 pub struct View<R: Deref<Target: Adapter>> {
     adapter: R,
     policy: Arc<<R::Target as Adapter>::Policy>,
-    gossip: Option<Arc<DriverSnapshot>>,
+    /// Taken when it is first needed. That may wait for the driver, which a probe must not.
+    gossip: OnceLock<Option<Arc<DriverSnapshot>>>,
     exact: OnceLock<Value>,
 }
 
@@ -107,10 +108,15 @@ impl<R: Deref<Target: Adapter>> View<R> {
     pub fn of(adapter: R) -> Self {
         Self {
             policy: adapter.runtime().engine().policy(),
-            gossip: adapter.runtime().gossip().map(|driver| driver.snapshot()),
+            gossip: OnceLock::new(),
             exact: OnceLock::new(),
             adapter,
         }
+    }
+
+    fn gossip(&self) -> Option<&DriverSnapshot> {
+        let snapshot = || Some(self.adapter.runtime().gossip()?.snapshot());
+        self.gossip.get_or_init(snapshot).as_deref()
     }
 }
 
@@ -139,7 +145,7 @@ impl<R: Deref<Target: Adapter>> Instance for View<R> {
     }
 
     fn rule_state(&self, index: usize) -> RuleState<'_, RawMem> {
-        rule_state(&*self.policy, self.gossip.as_deref(), index)
+        rule_state(&*self.policy, self.gossip(), index)
     }
 
     fn events(&self) -> Option<&Events> {
@@ -162,7 +168,7 @@ impl<R: Deref<Target: Adapter>> Instance for View<R> {
         let runtime = self.adapter.runtime();
         let table = &self.policy.ruleset().counters;
         let state_file = runtime.persistence.as_ref().map(|p| p.status.clone());
-        let gossip = self.gossip.as_ref().zip(runtime.gossip());
+        let gossip = self.gossip().zip(runtime.gossip());
         let gossip = gossip.map(|(snapshot, driver)| {
             let mut json = snapshot.json(usize::MAX);
             driver.complete_status(&mut json);

@@ -6,6 +6,7 @@
 //! nor runs late.
 
 use crate::api::{Effect, Note};
+use crate::chore::Chore;
 use crate::context::is_future;
 use crate::limits::{MS, SECOND};
 use crate::membership::link::Link;
@@ -25,8 +26,8 @@ const EXPIRE_MAX_NS: u64 = SECOND;
 /// When the node's periodic work is next due; initially at once.
 #[derive(Debug, Default)]
 pub(crate) struct Timers {
-    expire_next_ns: u64,
-    upkeep_next_ns: u64,
+    expire: Chore,
+    upkeep: Chore,
     /// Cluster time minus monotonic time at the last expiry check.
     clock_base: u64,
     /// Whether dropped shelves may still hold memory.
@@ -35,11 +36,11 @@ pub(crate) struct Timers {
 
 impl Timers {
     pub(crate) fn run_upkeep_at(&mut self, due_ns: u64) {
-        self.upkeep_next_ns = due_ns;
+        self.upkeep = Chore::at(due_ns);
     }
 
     pub(crate) fn expire_now(&mut self) {
-        self.expire_next_ns = 0;
+        self.expire = Chore::at(0);
     }
 }
 
@@ -70,7 +71,7 @@ impl Node {
         let set = base
             .wrapping_sub(self.timers.clock_base)
             .min(self.timers.clock_base.wrapping_sub(base));
-        if now >= self.timers.expire_next_ns || set > CLOCK_SET_NS {
+        if self.timers.expire.is_due(now) || set > CLOCK_SET_NS {
             self.timers.clock_base = base;
             self.expire(set > CLOCK_SET_NS);
         }
@@ -85,7 +86,7 @@ impl Node {
         if self.timers.reclaiming {
             self.timers.reclaiming = self.cx.cells.reclaim(CELLS_PER_CALL);
         }
-        if now >= self.timers.upkeep_next_ns {
+        if self.timers.upkeep.is_due(now) {
             self.upkeep();
         }
         self.update_gauges();
@@ -126,7 +127,7 @@ impl Node {
             .limiters
             .shortest_epoch_ns()
             .clamp(EXPIRE_MIN_NS, EXPIRE_MAX_NS);
-        self.timers.expire_next_ns = self.cx.now.mono_ns + period_ns;
+        self.timers.expire = Chore::after(self.cx.now.mono_ns, period_ns);
         if clock_stepped {
             self.cx.stats.void_cells += self.cx.cells.drop_future(|limiter, epoch| {
                 let spec = &self.cx.limiters[usize::from(limiter)];
@@ -153,9 +154,10 @@ impl Node {
         );
         let links = links.filter(|d| *d < u64::MAX);
         let cells = (self.cx.cells.len() > 0 || self.cx.stats.shelves > 0)
-            .then_some(self.timers.expire_next_ns);
+            .then_some(self.timers.expire.deadline_ns());
         let reclaim = self.timers.reclaiming.then_some(self.cx.now.mono_ns + MS);
-        let upkeep = (self.membership.links().len() > 0).then_some(self.timers.upkeep_next_ns);
+        let upkeep =
+            (self.membership.links().len() > 0).then_some(self.timers.upkeep.deadline_ns());
         links
             .into_iter()
             .chain(cells)
@@ -284,7 +286,7 @@ impl Node {
 
     fn upkeep(&mut self) {
         let now = self.cx.now.mono_ns;
-        self.timers.upkeep_next_ns = now + UPKEEP_EVERY_NS;
+        self.timers.upkeep = Chore::after(now, UPKEEP_EVERY_NS);
         self.membership.find_duplicates(&mut self.cx);
         self.membership.find_duplicate_ordinals(&mut self.cx);
         self.membership.find_one_way(&mut self.cx);

@@ -1,18 +1,27 @@
 //! Lets a driver rest while its member has no requests. spec: pmp-18
 //!
-//! The adapter notes each request in an [`Idle`], after its decision. Once there has been none for
-//! a while, the driver stops polling the table, and the next request wakes it.
+//! The adapter notes each request in an [`Idle`], after its decision. A driver that rests does not
+//! poll the table, and the next request wakes it. That is cheaper than polling while requests are
+//! rarer than polls, and their hits are sent sooner. But a wake-up costs the request a system call,
+//! so the driver polls instead while requests are frequent.
 
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{fence, AtomicU64, Ordering::SeqCst};
 
-use crate::wake::{Allowance, Sleep, POLL_MIN_NS};
+use crate::wake::{Allowance, Sleep, POLL_MAX_NS, POLL_MIN_NS};
 
-/// How long a driver keeps polling after the last request.
-const QUIET_NS: u64 = 100_000_000;
+/// On average, requests wake a driver at most this often. It exceeds the interval between polls,
+/// so a driver whose polls all find requests does not rest.
+const WAKE_EVERY_NS: u64 = POLL_MAX_NS * 3 / 2;
+/// Random arrivals come in small clusters, so a driver saves up three wake-ups.
+const WAKE_CREDIT_NS: u64 = 3 * WAKE_EVERY_NS;
+/// The driver polls once more this long after the last request, for work that the pump spaces out,
+/// such as a round of denied keys. tokio wakes up to 64 ms before any timer, so a shorter time
+/// would add wake-ups between the requests of light traffic.
+const LAST_POLL_AFTER_NS: u64 = 250_000_000;
 /// The longest rest. A wake-up that is lost delays hits by no more than this.
-pub const REST_MAX_NS: u64 = 100_000_000;
+pub const REST_MAX_NS: u64 = 1_000_000_000;
 
-/// There has been a request since the driver last looked.
+/// There has been a request since the start of the last poll.
 const ACTIVE: u64 = 0;
 const QUIET: u64 = 1;
 const RESTING: u64 = 2;
@@ -55,17 +64,15 @@ impl Idle {
         }
         self.state.swap(ACTIVE, SeqCst) == RESTING
     }
-
-    /// Changes the state if it is `from`. `Err` has the state that was found.
-    fn change(&self, from: u64, to: u64) -> Result<u64, u64> {
-        self.state.compare_exchange(from, to, SeqCst, SeqCst)
-    }
 }
 
 /// The driver's side.
 #[derive(Debug, Default)]
 pub struct Rest {
-    quiet_since_ns: u64,
+    /// The last poll that followed a request.
+    request_ns: u64,
+    /// When the wake-ups so far are paid for, at one per [`WAKE_EVERY_NS`].
+    paid_ns: u64,
     /// The planned end of the current rest.
     until_ns: Option<u64>,
 }
@@ -82,18 +89,30 @@ pub struct Plan {
 }
 
 impl Rest {
-    /// Lengthens a sleep if the member is idle.
+    /// Call it before the table is read.
+    pub fn start_poll(&mut self, idle: &Idle, now_ns: u64) {
+        if idle.state.swap(QUIET, SeqCst) == ACTIVE {
+            self.request_ns = now_ns;
+            self.paid_ns = self.paid_ns.clamp(now_ns, now_ns + WAKE_CREDIT_NS) + WAKE_EVERY_NS;
+        }
+        // A request writes its row and then reads the state. Either that request sees the swap
+        // above, and prevents or ends the next rest, or this poll sees its row.
+        fence(SeqCst);
+    }
+
+    /// Lengthens a sleep, unless requests are frequent or one has come since the last poll.
     pub fn begin(&mut self, idle: &Idle, sleep: Sleep, plan: Plan) -> Sleep {
         let now_ns = plan.now_ns;
-        if idle.change(ACTIVE, QUIET).is_ok() {
-            self.quiet_since_ns = now_ns;
+        let mut poll_ns = now_ns.saturating_add(plan.longest_ns.min(REST_MAX_NS));
+        let last_poll_ns = self.request_ns + LAST_POLL_AFTER_NS;
+        if now_ns < last_poll_ns {
+            poll_ns = poll_ns.min(last_poll_ns);
         }
-        let poll_ns = now_ns.saturating_add(plan.longest_ns.min(REST_MAX_NS));
-        let is_quiet = now_ns.saturating_sub(self.quiet_since_ns) >= QUIET_NS;
-        if !is_quiet || poll_ns <= sleep.poll_ns {
+        let is_busy = self.paid_ns > now_ns + WAKE_CREDIT_NS;
+        if is_busy || poll_ns <= sleep.poll_ns {
             return sleep;
         }
-        if idle.change(QUIET, RESTING) == Err(ACTIVE) {
+        if idle.state.compare_exchange(QUIET, RESTING, SeqCst, SeqCst) == Err(ACTIVE) {
             return sleep;
         }
         let timer_ns = plan.deadline_ns.unwrap_or(u64::MAX);
@@ -127,7 +146,13 @@ mod tests {
 
     const MS: u64 = 1_000_000;
 
-    /// The length of the sleep that begins at `now_ms`, in a driver that polls every 10 ms.
+    /// Polls at `now_ms`, in a driver that polls every 10 ms. Returns the length of the next sleep.
+    fn poll(rest: &mut Rest, idle: &Idle, now_ms: u64) -> u64 {
+        rest.end(idle, now_ms * MS);
+        rest.start_poll(idle, now_ms * MS);
+        sleep_ms(rest, idle, now_ms)
+    }
+
     fn sleep_ms(rest: &mut Rest, idle: &Idle, now_ms: u64) -> u64 {
         let now_ns = now_ms * MS;
         let sleep = Sleep {
@@ -147,25 +172,51 @@ mod tests {
     fn only_the_first_request_of_a_rest_wakes_the_driver() {
         let idle = Idle::default();
         let mut rest = Rest::default();
+        assert_eq!(poll(&mut rest, &idle, 0), 250);
+        assert_eq!(poll(&mut rest, &idle, 250), 1_000);
+        assert!(idle.note_request(|| 330 * MS));
+        assert!(!idle.note_request(|| 331 * MS));
+        assert_eq!(rest.end(&idle, 335 * MS), Some(5 * MS));
+        assert_eq!(poll(&mut rest, &idle, 335), 250);
+    }
+
+    #[test]
+    fn a_request_during_a_poll_prevents_a_rest() {
+        let idle = Idle::default();
+        let mut rest = Rest::default();
+        rest.start_poll(&idle, 0);
+        assert!(!idle.note_request(|| 0));
         assert_eq!(sleep_ms(&mut rest, &idle, 0), 10);
-        assert!(!idle.note_request(|| 50 * MS));
-        assert_eq!(sleep_ms(&mut rest, &idle, 100), 10);
-        assert_eq!(rest.end(&idle, 110 * MS), None);
-        assert_eq!(sleep_ms(&mut rest, &idle, 200), 100);
-        assert!(idle.note_request(|| 230 * MS));
-        assert!(!idle.note_request(|| 231 * MS));
-        assert_eq!(rest.end(&idle, 235 * MS), Some(5 * MS));
-        assert_eq!(sleep_ms(&mut rest, &idle, 235), 10);
+        assert_eq!(rest.end(&idle, 10 * MS), None);
+    }
+
+    #[test]
+    fn rare_requests_each_wake_the_driver_and_frequent_ones_do_not() {
+        for (every_ms, woken) in [(50, 200..=200), (15, 667..=667), (12, 0..=667), (1, 0..=4)] {
+            let idle = Idle::default();
+            let mut rest = Rest::default();
+            let mut due_ms = poll(&mut rest, &idle, 0);
+            let mut wakes = 0;
+            for now_ms in 1_000..11_000 {
+                if now_ms >= due_ms {
+                    due_ms = now_ms + poll(&mut rest, &idle, now_ms);
+                }
+                if (now_ms - 1_000) % every_ms == 0 && idle.note_request(|| now_ms * MS) {
+                    wakes += 1;
+                    due_ms = now_ms + poll(&mut rest, &idle, now_ms);
+                }
+            }
+            assert!(woken.contains(&wakes), "{wakes} at {every_ms} ms");
+        }
     }
 
     #[test]
     fn only_the_time_beyond_a_rest_is_a_stall() {
         let idle = Idle::default();
         let mut rest = Rest::default();
-        sleep_ms(&mut rest, &idle, 0);
-        sleep_ms(&mut rest, &idle, 100);
-        assert_eq!(rest.end(&idle, 150 * MS), Some(0));
-        sleep_ms(&mut rest, &idle, 150);
-        assert_eq!(rest.end(&idle, 400 * MS), Some(150 * MS));
+        poll(&mut rest, &idle, 0);
+        assert_eq!(rest.end(&idle, 50 * MS), Some(0));
+        poll(&mut rest, &idle, 250);
+        assert_eq!(rest.end(&idle, 1_400 * MS), Some(150 * MS));
     }
 }

@@ -170,6 +170,8 @@ mod tests {
 
             let mut broken = world(limit, hits, keys);
             broken.members[1].has_waker = false;
+            // These requests are so rare that each would also end a rest.
+            broken.members[1].may_rest = false;
             broken.run_until(7 * SECOND);
             let found = broken
                 .violation()
@@ -191,7 +193,7 @@ mod tests {
                 world.member(0).pump_due_ns
             });
             let polls = due.collect::<std::collections::BTreeSet<_>>().len();
-            assert!(polls <= 20, "{polls} polls in a second");
+            assert!(polls <= 6, "{polls} polls in a second");
             for key in 0..10 {
                 assert!(world.request(0, 0, key, 1).is_some_and(|a| a.allowed()));
                 world.run_for(MS);
@@ -199,6 +201,65 @@ mod tests {
                 world.run_for(333 * MS);
             }
             assert_eq!(world.violation(), None);
+        }
+    }
+
+    /// The worst of each figure, under 20 requests a second that are each urgent.
+    #[derive(Debug, Default)]
+    struct LightTraffic {
+        /// Until the peer has a hit.
+        delay_ns: u64,
+        bound_hits: u64,
+        staleness_ns: u64,
+        polls: usize,
+    }
+
+    const STEP_NS: u64 = MS / 10;
+
+    fn under_light_traffic(seed: u64, rests: bool) -> LightTraffic {
+        let config = WorldConfig::calm(seed, 2, vec![fixed(1, 3_600 * SECOND)]);
+        let mut world = World::seeded(config);
+        for member in &mut world.members {
+            member.may_rest = rests;
+        }
+        world.run_until(5 * SECOND);
+        let mut worst = LightTraffic::default();
+        let mut polls = std::collections::BTreeSet::new();
+        for n in 0..100 {
+            assert!(world.request(0, 0, n, 1).is_some_and(|a| a.allowed()));
+            let sent_ns = world.now_ns;
+            let key = crate::member::key(0, n);
+            // The pauses differ, so that requests meet every phase of the polls.
+            for _ in 0..400 + n * 7 % 200 {
+                world.run_for(STEP_NS);
+                let peer = world.member(1);
+                let now = peer.now(world.now_ns);
+                if peer.table.read(0, key, now.cluster_ns).used == 0 {
+                    worst.delay_ns = worst.delay_ns.max(world.now_ns - sent_ns);
+                }
+                let sender = world.member(0);
+                let reported = sender.node.bounds(sender.now(world.now_ns)).rules[0];
+                worst.bound_hits = worst.bound_hits.max(reported.bound_hits);
+                worst.staleness_ns = worst.staleness_ns.max(reported.staleness_ns);
+                polls.insert(sender.pump_due_ns);
+            }
+        }
+        assert_eq!(world.violation(), None);
+        worst.polls = polls.len();
+        worst
+    }
+
+    // spec: pmp-18
+    #[test]
+    fn resting_between_rare_requests_neither_delays_urgent_hits_nor_widens_the_bound() {
+        for seed in [1, 2] {
+            let [polling, resting] = [false, true].map(|rests| under_light_traffic(seed, rests));
+            println!("polling: {polling:?}\nresting: {resting:?}");
+            assert!(resting.delay_ns <= polling.delay_ns);
+            assert!(resting.bound_hits <= polling.bound_hits);
+            // It rises steadily until an ack arrives, so its peak is known to within a step.
+            assert!(resting.staleness_ns <= polling.staleness_ns + STEP_NS);
+            assert!(resting.polls * 2 < polling.polls);
         }
     }
 

@@ -115,6 +115,8 @@ pub struct Member {
     schedule: PollSchedule,
     idle: Idle,
     rest: Rest,
+    /// Cleared by tests that compare resting with polling.
+    pub(crate) may_rest: bool,
     /// Whether a spent allowance ends the driver's current sleep.
     wakeable: bool,
     pub(crate) unpolled: Unpolled,
@@ -333,6 +335,7 @@ impl Member {
             schedule: PollSchedule::default(),
             idle: Idle::default(),
             rest: Rest::default(),
+            may_rest: true,
             wakeable: false,
             unpolled: Unpolled::default(),
             grants: Grants::default(),
@@ -564,6 +567,7 @@ impl Member {
         let peers = self.node.peer_count();
         self.unpolled = Unpolled::new(peers);
         self.schedule.start_poll(&self.allowance, peers, now_ns);
+        self.rest.start_poll(&self.idle, now_ns);
         self.pump.set_connection(Connection::Open);
         let turn = self.pump.turn(&self.table, &mut self.node, now);
         self.schedule.end_poll(turn.next_turn_ns.max(FULL_TURN_NS));

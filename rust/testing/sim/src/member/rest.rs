@@ -12,6 +12,9 @@ impl Member {
         deadline_ns: Option<u64>,
         now_ns: u64,
     ) -> Sleep {
+        if !self.may_rest {
+            return sleep;
+        }
         let now = self.now(now_ns);
         let plan = Plan {
             now_ns,
