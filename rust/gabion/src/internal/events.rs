@@ -1,6 +1,6 @@
 //! The events of one member, for every adapter. See `docs/spec/events.md`.
 //!
-//! Requests put thresholds and bans into rings, and a thread logs those. Every other event is
+//! Requests put thresholds and bans into queues, and a thread logs those. Every other event is
 //! logged by the thread that causes it. Each then waits in the outbox, from which another thread
 //! posts it. Neither thread exists until a policy needs it.
 
@@ -10,20 +10,21 @@ mod memory;
 mod outbox;
 #[cfg(feature = "lookup-url")]
 mod post;
+mod queue;
 mod requests;
+mod stages;
 #[cfg(test)]
 mod tests;
 mod watches;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::os::unix::net::UnixDatagram;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
-use std::thread::{self, JoinHandle};
+use std::thread::{self, JoinHandle, Thread};
 use std::time::{Duration, Instant};
 
-use crossbeam_queue::ArrayQueue;
 use gabion_driver::internal::ResetListener;
 use gabion_rule::internal::notify;
 use gabion_rule::internal::receiver::Receiver;
@@ -37,27 +38,31 @@ use memory::Memory;
 pub use memory::MEMORY_BYTES;
 pub(crate) use memory::{Count, Failure};
 use outbox::Outbox;
+use queue::Queue;
 use requests::Crossing;
 pub use requests::{Decided, Name};
 use watches::Watches;
 pub use watches::{Look, Reader};
 
-use super::history::History;
+use super::history::{History, HISTORY_BYTES};
 use super::lookups::coverage;
 use crate::sync::lock;
 
 /// The longest that a member which stops waits for its receiver.
 pub const FLUSH_MAX: Duration = Duration::from_secs(2);
-/// How often the rings are looked at, since a request makes no system call to wake a thread.
+/// How often the queues are looked at while events come, so that few requests wake the thread.
 const POLL: Duration = Duration::from_millis(50);
-/// The crossings in the ring of a member with many threads.
-const RING_OF_MEMBER: usize = 1 << 16;
+/// How often the sockets of other processes are looked at otherwise.
+const SOCKET_POLL: Duration = Duration::from_millis(250);
+/// The most keys that are queued for a second look, in a member with many threads.
+const WATCHES_OF_MEMBER: usize = 1 << 16;
 /// The same for one of several processes, each of which decides on one thread.
-const RING_OF_WORKER: usize = 1 << 14;
+const WATCHES_OF_WORKER: usize = 1 << 14;
+/// The most crossings that wait for the log.
+const CROSSINGS_MAX: usize = 3 << 16;
 const BANS_MAX: usize = 1 << 14;
-/// The crossings that have left the ring and wait for the log.
-const UNLOGGED_MAX: usize = 1 << 17;
-/// The ring is emptied again after this many have been logged.
+/// The texts of a ban's event, on the heap.
+const BAN_TEXT_BYTES: usize = 400;
 const LOGGED_PER_STEP: usize = 256;
 const RELAYED_BYTES_MAX: usize = 4096;
 const MINUTE_NS: u64 = 60_000_000_000;
@@ -65,7 +70,7 @@ const MINUTE_NS: u64 = 60_000_000_000;
 /// Takes the events of a member. Dropping it ends its threads.
 pub struct Events {
     shared: Arc<Shared>,
-    ring_len: usize,
+    watches_max: usize,
     logger: Mutex<Option<JoinHandle<()>>>,
     occurrences: Mutex<Occurrences>,
 }
@@ -74,11 +79,14 @@ pub struct Events {
 struct Shared {
     memory: Memory,
     history: History,
-    crossings: OnceLock<ArrayQueue<Crossing>>,
-    /// A ring of their own, so that a flood of bans takes no space from thresholds.
-    bans: OnceLock<ArrayQueue<Box<Event>>>,
-    /// Locked while anything is on its way from a ring to the outbox.
-    unlogged: Mutex<VecDeque<Crossing>>,
+    crossings: OnceLock<Queue<Crossing>>,
+    /// A queue of their own, so that a flood of bans takes no space from thresholds.
+    bans: OnceLock<Queue<Event>>,
+    /// Locked while anything is on its way from a queue to the outbox.
+    logging: Mutex<()>,
+    logger: OnceLock<Thread>,
+    /// Set while the thread that logs waits to be woken.
+    is_resting: AtomicBool,
     /// Events that another process has logged.
     relayed: Mutex<Option<UnixDatagram>>,
     handover: OnceLock<Handover>,
@@ -96,7 +104,7 @@ struct Occurrences {
 
 impl Default for Events {
     fn default() -> Self {
-        Self::new(Memory::private(), History::default(), RING_OF_MEMBER)
+        Self::new(Memory::private(), History::default(), WATCHES_OF_MEMBER)
     }
 }
 
@@ -107,21 +115,23 @@ impl fmt::Debug for Events {
 }
 
 impl Events {
-    fn new(memory: Memory, history: History, ring_len: usize) -> Self {
+    fn new(memory: Memory, history: History, watches_max: usize) -> Self {
         Events {
             shared: Arc::new(Shared {
                 memory,
                 history,
                 crossings: OnceLock::new(),
                 bans: OnceLock::new(),
-                unlogged: Mutex::default(),
+                logging: Mutex::default(),
+                logger: OnceLock::new(),
+                is_resting: AtomicBool::new(false),
                 relayed: Mutex::default(),
                 handover: OnceLock::new(),
                 outbox: Outbox::default(),
                 watches: Watches::default(),
                 is_closed: AtomicBool::new(false),
             }),
-            ring_len,
+            watches_max,
             logger: Mutex::default(),
             occurrences: Mutex::default(),
         }
@@ -134,7 +144,7 @@ impl Events {
     /// The system has no sockets left.
     pub fn of_processes(blocks: [RawMem; 2], history: History) -> std::io::Result<Self> {
         let handover = Handover::new()?;
-        let events = Self::new(Memory::shared(blocks), history, RING_OF_WORKER);
+        let events = Self::new(Memory::shared(blocks), history, WATCHES_OF_WORKER);
         events.shared.handover.get_or_init(|| handover);
         Ok(events)
     }
@@ -149,17 +159,14 @@ impl Events {
     pub fn configure(&self, rules: &RuleTable) {
         let shared = &self.shared;
         coverage::begin(rules, &shared.history.rules);
-        let mut all = (0..=RuleIdx::MAX).take(rules.rules().len());
-        if all.any(|rule| notify::is_set(rules.extensions(rule))) {
+        if any_notifies(rules) {
             shared.memory.allocate();
-            shared
-                .crossings
-                .get_or_init(|| ArrayQueue::new(self.ring_len));
-            shared.watches.allocate(self.ring_len);
+            shared.crossings.get_or_init(|| Queue::new(CROSSINGS_MAX));
+            shared.watches.allocate(self.watches_max);
             self.start_logger();
         }
         if rules.any_bans() {
-            shared.bans.get_or_init(|| ArrayQueue::new(BANS_MAX));
+            shared.bans.get_or_init(|| Queue::new(BANS_MAX));
             self.start_logger();
         }
         let receiver = Receiver::of(rules.attributes().attributes());
@@ -174,7 +181,7 @@ impl Events {
         let watches = &self.shared.watches;
         watches.set_reader(reader, Duration::from_nanos(heartbeat_ns));
         if self.shared.crossings.get().is_some() {
-            watches.allocate(self.ring_len);
+            watches.allocate(self.watches_max);
         }
     }
 
@@ -189,6 +196,8 @@ impl Events {
         if logger.is_none() {
             *logger = self.spawn("gabion-events", Shared::run);
         }
+        // It may have a socket to look at from now on.
+        self.shared.wake();
     }
 
     fn start_poster(&self) {
@@ -335,18 +344,59 @@ impl Drop for Events {
 
 impl Shared {
     fn run(&self) {
+        self.logger.get_or_init(thread::current);
         loop {
             let is_closed = self.is_closed.load(Ordering::Relaxed);
-            while self.work(false) {}
+            let mut has_worked = false;
+            while self.work(false) {
+                has_worked = true;
+            }
             if is_closed {
                 return;
             }
             self.take_relayed();
             if let Some(handover) = self.handover.get() {
-                handover.accept(&self.outbox, &self.memory);
+                has_worked |= handover.accept(&self.outbox, &self.memory);
             }
-            thread::park_timeout(POLL);
+            if has_worked || !self.rest() {
+                thread::park_timeout(POLL);
+            }
         }
+    }
+
+    /// Sleeps until a request queues something. Returns false if anything waits already.
+    fn rest(&self) -> bool {
+        // SeqCst, like the queues: a request either sees the flag, or has its entry seen below.
+        self.is_resting.store(true, Ordering::SeqCst);
+        let is_idle = self.crossings.get().is_none_or(Queue::is_empty)
+            && self.bans.get().is_none_or(Queue::is_empty)
+            && self.watches.is_empty();
+        let has_sockets = self.handover.get().is_some() || lock(&self.relayed).is_some();
+        match (is_idle, has_sockets) {
+            (false, _) => {}
+            (true, true) => thread::park_timeout(SOCKET_POLL),
+            (true, false) => thread::park(),
+        }
+        self.is_resting.store(false, Ordering::SeqCst);
+        is_idle
+    }
+
+    /// Only the first call after a pause in events makes a system call.
+    fn wake(&self) {
+        if self.is_resting.swap(false, Ordering::SeqCst) {
+            self.logger.get().inspect(|logger| logger.unpark());
+        }
+    }
+
+    /// Leaves an entry to the thread that logs. Returns false if its queue is full.
+    fn push<T>(&self, queue: &Queue<T>, entry: T) -> bool {
+        let is_queued = queue.push(entry);
+        if is_queued {
+            self.wake();
+        } else {
+            self.memory.add(Count::RingFull, 1);
+        }
+        is_queued
     }
 
     /// Returns whether there may be more to do. `is_last` if nothing can wait until it is due.
@@ -355,23 +405,19 @@ impl Shared {
         self.step() || has_looked
     }
 
-    /// Empties the ring, and logs some events. Returns whether there were any.
+    /// Logs some events. Returns whether there were any.
     fn step(&self) -> bool {
-        let mut unlogged = lock(&self.unlogged);
-        if let Some(ring) = self.crossings.get() {
-            let space = UNLOGGED_MAX - unlogged.len();
-            unlogged.extend(std::iter::from_fn(|| ring.pop()).take(space));
-        }
+        let _logging = lock(&self.logging);
         let mut events = Vec::new();
-        let count = unlogged.len().min(LOGGED_PER_STEP);
-        for crossing in unlogged.drain(..count) {
-            events.extend(crossing.events());
+        if let Some(queue) = self.crossings.get() {
+            for crossing in queue.drain().take(LOGGED_PER_STEP) {
+                events.extend(crossing.events());
+            }
         }
-        if let Some(ring) = self.bans.get() {
-            events.extend(std::iter::from_fn(|| Some(*ring.pop()?)).take(LOGGED_PER_STEP));
+        if let Some(queue) = self.bans.get() {
+            events.extend(queue.drain().take(LOGGED_PER_STEP));
         }
         if events.is_empty() {
-            unlogged.shrink_to_fit();
             return false;
         }
         self.publish(&events);
@@ -408,6 +454,30 @@ impl Shared {
             self.outbox.push(vec![text], &self.memory);
         }
     }
+}
+
+fn any_notifies(rules: &RuleTable) -> bool {
+    let mut all = (0..=RuleIdx::MAX).take(rules.rules().len());
+    all.any(|rule| notify::is_set(rules.extensions(rule)))
+}
+
+/// The most memory that the events and the history of a member with one process take.
+pub fn memory_bound(rules: &RuleTable, has_peers: bool) -> u64 {
+    let [always, of_notify] = MEMORY_BYTES;
+    let mut bytes = always + HISTORY_BYTES.iter().sum::<usize>();
+    if any_notifies(rules) {
+        bytes += of_notify + CROSSINGS_MAX * size_of::<Crossing>();
+        if has_peers {
+            bytes += Watches::bytes_max(WATCHES_OF_MEMBER);
+        }
+    }
+    if rules.any_bans() {
+        bytes += BANS_MAX * (size_of::<Event>() + BAN_TEXT_BYTES);
+    }
+    if Receiver::of(rules.attributes().attributes()).is_some() {
+        bytes += outbox::BYTES_MAX;
+    }
+    bytes as u64
 }
 
 /// Why no event could be posted to the policy's receiver, if its files show that.

@@ -39,16 +39,16 @@ impl Handover {
         self.is_leaving.store(true, Ordering::Relaxed);
     }
 
-    /// Takes what others have handed over.
-    pub(super) fn accept(&self, outbox: &Outbox, memory: &Memory) {
-        if !self.is_leaving.load(Ordering::Relaxed) && outbox.has_receiver() {
-            self.receive(outbox, memory);
-        }
+    /// Takes what others have handed over. Returns whether there was anything.
+    pub(super) fn accept(&self, outbox: &Outbox, memory: &Memory) -> bool {
+        !self.is_leaving.load(Ordering::Relaxed)
+            && outbox.has_receiver()
+            && self.receive(outbox, memory)
     }
 
-    fn receive(&self, outbox: &Outbox, memory: &Memory) {
+    fn receive(&self, outbox: &Outbox, memory: &Memory) -> bool {
         if memory.count(Count::HandedOver) == 0 {
-            return;
+            return false;
         }
         let mut parcel = vec![0; PARCEL_BYTES_MAX];
         while let Ok(length) = self.receiver.recv(&mut parcel) {
@@ -56,6 +56,7 @@ impl Handover {
             let text = String::from_utf8_lossy(&parcel[..length]);
             outbox.push(text.lines().map(str::to_owned).collect(), memory);
         }
+        true
     }
 
     /// Hands over the whole outbox. What nobody takes is put back.

@@ -10,6 +10,7 @@ use gabion_table::{Mem as _, RawMem};
 
 use super::event::digest;
 use super::requests::Name;
+use super::stages::buckets_of;
 use crate::internal::masking::Disclosure;
 use crate::sampling::text::{Text, TEXT_BYTES};
 
@@ -76,6 +77,15 @@ pub(super) struct Mark {
 }
 
 impl Mark {
+    fn time_of(ns: u64) -> u64 {
+        ns >> 38 & 0xff_ffff
+    }
+
+    /// When the period of the word that was found ends; 0 for an unused word.
+    fn found_end(self) -> u64 {
+        self.found >> 8 & 0xff_ffff
+    }
+
     /// The threshold; 0 if none was reported.
     pub(super) fn reported(self) -> u8 {
         let [.., percent] = self.found.to_be_bytes();
@@ -217,21 +227,24 @@ impl Memory {
         self.always.fetch_add(SALT, 1);
     }
 
-    /// The mark of a key's period, by a hash of both. Without one, it is the place of the mark
-    /// whose period ends first.
-    pub(super) fn mark(&self, hash: u128, end_ns: u64) -> Option<Mark> {
+    /// The mark of a key's period, by a hash of both. Without one, it is the first place whose
+    /// period is over, or else the place whose period ends first.
+    pub(super) fn mark(&self, hash: u128, end_ns: u64, now_ns: u64) -> Option<Mark> {
         let memory = self.of_notify.get()?;
         let [high, low] = halves(hash);
         let tag = (high >> 32).wrapping_add(self.always.load(SALT));
-        let own = tag << 32 | (end_ns >> 38 & 0xff_ffff) << 8;
-        let first = bucket_of(low, MARK_BUCKETS) * WAYS;
-        let marks = (0..WAYS).map(|step| {
-            // Keys start at different ways, so that two do not take turns in one of a full bucket.
-            let at = first + (bucket_of(high, WAYS) + step) % WAYS;
-            let found = memory.load(at);
-            Mark { at, found, own }
+        let own = tag << 32 | Mark::time_of(end_ns) << 8;
+        let is_full = |bucket| (0..WAYS).all(|way| memory.load(bucket * WAYS + way) != 0);
+        let marks = buckets_of(low, MARK_BUCKETS, is_full).flat_map(|bucket| {
+            (0..WAYS).map(move |step| {
+                // Keys start at different ways, so that two do not take turns in a full bucket.
+                let at = bucket * WAYS + (bucket_of(high, WAYS) + step) % WAYS;
+                let found = memory.load(at);
+                Mark { at, found, own }
+            })
         });
-        marks.min_by_key(|mark| (mark.reported() == 0, mark.found >> 8 & 0xff_ffff))
+        let over = Mark::time_of(now_ns).saturating_sub(1);
+        marks.min_by_key(|mark| (mark.reported() == 0, mark.found_end().max(over)))
     }
 
     /// Raises a mark. Returns false if another request has changed it since it was read.
@@ -241,10 +254,10 @@ impl Memory {
         memory.is_some_and(|memory| memory.cas(mark.at, mark.found, word).is_ok())
     }
 
-    /// Undoes [`Memory::raise`].
+    /// Undoes [`Memory::raise`]. The word must not become unused, or a search would end there.
     pub(super) fn restore(&self, mark: Mark) {
         if let Some(memory) = self.of_notify.get() {
-            memory.swap(mark.at, mark.found);
+            memory.swap(mark.at, mark.found.max(1));
         }
     }
 
@@ -255,55 +268,68 @@ impl Memory {
         stamp: Stamp,
         name: &dyn Fn() -> Option<Name>,
     ) -> Option<Name> {
-        let bucket = NameBucket::of(self.of_notify.get()?, key);
-        let found = bucket.find();
-        if found.is_some_and(|way| bucket.stamp(way) == stamp) {
+        let names = self.names_of(key)?;
+        let found = names.clone().find(NamePlace::is_own);
+        if found.is_some_and(|place| place.stamp() == stamp) {
             return None;
         }
         let name = name()?;
-        bucket.write(found.unwrap_or_else(|| bucket.least_used()), &name, stamp);
+        let place = found.or_else(|| names.min_by_key(NamePlace::stamp))?;
+        place.write(&name, stamp);
         Some(name)
     }
 
     /// The stamp with which a key's name is kept.
     pub(super) fn stamp(&self, key: Key) -> Option<Stamp> {
-        let bucket = NameBucket::of(self.of_notify.get()?, key);
-        Some(bucket.stamp(bucket.find()?))
+        Some(self.names_of(key)?.find(NamePlace::is_own)?.stamp())
     }
 
     pub(super) fn name(&self, key: Key) -> Option<Name> {
-        let bucket = NameBucket::of(self.of_notify.get()?, key);
-        bucket.read(bucket.find()?)
+        self.names_of(key)?.find(NamePlace::is_own)?.read()
+    }
+
+    /// The places where a key's name can be.
+    fn names_of(&self, key: Key) -> Option<impl Iterator<Item = NamePlace<'_>> + Clone> {
+        let memory = self.of_notify.get()?;
+        let places = move |bucket| {
+            let first = NAMES + bucket * NAME_BUCKET_WORDS;
+            (0..WAYS).map(move |way| NamePlace {
+                memory,
+                first,
+                way,
+                key,
+            })
+        };
+        let is_full = move |bucket| places(bucket).all(|place| place.tag() != 0);
+        Some(buckets_of(key.slot_id(), NAME_BUCKETS, is_full).flat_map(places))
     }
 }
 
-/// The names among which one key's can be. A checksum exposes a text that two writers have mixed.
-struct NameBucket<'m> {
+/// A place for one key's name. A checksum exposes a text that two writers have mixed.
+#[derive(Clone, Copy)]
+struct NamePlace<'m> {
     memory: &'m RawMem,
+    /// The first word of its bucket.
     first: usize,
+    way: usize,
     key: Key,
 }
 
-impl<'m> NameBucket<'m> {
-    fn of(memory: &'m RawMem, key: Key) -> Self {
-        let first = NAMES + bucket_of(key.slot_id(), NAME_BUCKETS) * NAME_BUCKET_WORDS;
-        NameBucket { memory, first, key }
+impl NamePlace<'_> {
+    fn tag(&self) -> u64 {
+        self.memory.load(self.first + self.way)
     }
 
-    fn find(&self) -> Option<usize> {
-        (0..WAYS).find(|way| self.memory.load(self.first + way) == self.key.slot_id())
+    fn is_own(&self) -> bool {
+        self.tag() == self.key.slot_id()
     }
 
-    fn stamp(&self, way: usize) -> Stamp {
-        Stamp(self.memory.load(self.first + WAYS + way))
+    fn stamp(&self) -> Stamp {
+        Stamp(self.memory.load(self.first + WAYS + self.way))
     }
 
-    fn least_used(&self) -> usize {
-        (0..WAYS).min_by_key(|way| self.stamp(*way)).unwrap_or(0)
-    }
-
-    fn header_at(&self, way: usize) -> usize {
-        self.first + 2 * WAYS + way * (1 + TEXT_WORDS)
+    fn header_at(&self) -> usize {
+        self.first + 2 * WAYS + self.way * (1 + TEXT_WORDS)
     }
 
     /// The checksum, with the lowest bit for `is_secret`, and the next for whether it is masked.
@@ -313,23 +339,23 @@ impl<'m> NameBucket<'m> {
     }
 
     /// The text is padded with zeros, which it cannot contain.
-    fn write(&self, way: usize, name: &Name, stamp: Stamp) {
+    fn write(&self, name: &Name, stamp: Stamp) {
         let mut bytes = [[0; 8]; TEXT_WORDS];
         bytes.as_flattened_mut()[..name.text.len()].copy_from_slice(name.text.as_bytes());
         let words = bytes.map(u64::from_le_bytes);
         let is_masked = name.disclosure == Disclosure::Masked;
         let flags = u64::from(is_masked) << 1 | u64::from(name.is_secret);
-        let at = self.header_at(way);
-        self.memory.swap(self.first + way, self.key.slot_id());
-        self.memory.swap(self.first + WAYS + way, stamp.0);
+        let at = self.header_at();
+        self.memory.swap(self.first + self.way, self.key.slot_id());
+        self.memory.swap(self.first + WAYS + self.way, stamp.0);
         self.memory.swap(at, self.header(&words, flags));
         for (step, word) in words.into_iter().enumerate() {
             self.memory.swap(at + 1 + step, word);
         }
     }
 
-    fn read(&self, way: usize) -> Option<Name> {
-        let at = self.header_at(way);
+    fn read(&self) -> Option<Name> {
+        let at = self.header_at();
         let header = self.memory.load(at);
         let words: [u64; TEXT_WORDS] = std::array::from_fn(|step| self.memory.load(at + 1 + step));
         if header != self.header(&words, header & 0b11) {

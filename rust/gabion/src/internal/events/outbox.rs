@@ -12,6 +12,8 @@ use crate::sync::lock;
 
 /// About 200,000 events. Beyond it the oldest are dropped.
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
+/// The backlog's memory. The allocator and the queue add about an eighth to each text.
+pub(super) const BYTES_MAX: usize = BACKLOG_BYTES_MAX + BACKLOG_BYTES_MAX / 8;
 /// Below the 100 kB that common web frameworks accept by default.
 const BODY_BYTES_MAX: usize = 96_000;
 const RETRY_FIRST: Duration = Duration::from_millis(250);

@@ -1,4 +1,4 @@
-//! The events of requests. Reporting a threshold neither locks nor allocates. spec: evt-2 to evt-4
+//! The events of requests. Reporting a threshold takes no lock. spec: evt-2 to evt-4
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use gabion_rule::{Counted, Key, Rule, RuleIdx, RuleTable};
 
 use super::event::{digest, time_text};
 use super::memory::Stamp;
-use super::{Count, Event, Events, Kind, Shared};
+use super::{Event, Events, Kind, Shared};
 use crate::internal::masking::{masked_key, Disclosure};
 use crate::key_id::unambiguous;
 use crate::pipeline::{Check, Finding, Store};
@@ -134,11 +134,9 @@ impl Events {
 
     /// Leaves the start of a ban to the thread that logs.
     pub(crate) fn report_ban(&self, event: Event) {
-        let Some(ring) = self.shared.bans.get() else {
-            return self.emit(event);
-        };
-        if ring.push(Box::new(event)).is_err() {
-            self.shared.memory.add(Count::RingFull, 1);
+        match self.shared.bans.get() {
+            Some(queue) => _ = self.shared.push(queue, event),
+            None => self.emit(event),
         }
     }
 }
@@ -173,13 +171,13 @@ impl Shared {
         let is_dry_run = check.is_dry_run();
         let numbers = [period.start_ns, at_most.limit, reset_ms, is_dry_run.into()];
         let hash = digest(&check.key.to_bytes(), &numbers);
-        let mark = memory.mark(hash, period.end_ns)?;
+        let mark = memory.mark(hash, period.end_ns, now_ns)?;
         let candidates = candidates.above(mark.reported());
         candidates.highest()?;
         let level = at_most.confirmed(check, store, was_reset, now_ns)?;
         let highest = candidates.up_to(level.percent()).highest()?;
         let name = name()?;
-        let ring = self.crossings.get()?;
+        let queue = self.crossings.get()?;
         if !memory.raise(mark, highest) {
             return Some(Attempt::Raced);
         }
@@ -195,9 +193,8 @@ impl Shared {
             is_dry_run,
             now_ns,
         };
-        if ring.push(crossing).is_err() {
+        if !self.push(queue, crossing) {
             memory.restore(mark);
-            memory.add(Count::RingFull, 1);
         }
         Some(Attempt::Done)
     }

@@ -1,4 +1,4 @@
-//! Tests of the marks, the ring and the ids, without the threads.
+//! Tests of the marks, the queue and the ids, without the threads.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +29,7 @@ fn named(text: &str) -> Option<Name> {
 
 impl Member {
     /// A limit of 10 a day.
-    fn new(ring_len: usize) -> Member {
+    fn new(queued_max: usize) -> Member {
         let text = "limits: [{name: r, domain: d, descriptors: [{key: k}], rate: 10r/d, \
                     notify: [50%, 80%, 100%]}]";
         let policy = parse_limits("test", text).unwrap();
@@ -43,10 +43,10 @@ impl Member {
             slot_memory: crate::in_flight::SlotMemory::new(1 << 20).into(),
             denied_keys: None,
         };
-        let events = Events::new(Memory::private(), History::default(), ring_len);
+        let events = Events::new(Memory::private(), History::default(), queued_max);
         events.shared.memory.allocate();
-        let ring = &events.shared.crossings;
-        ring.get_or_init(|| ArrayQueue::new(ring_len));
+        let queue = &events.shared.crossings;
+        queue.get_or_init(|| Queue::new(queued_max));
         Member {
             ruleset: Ruleset::new(rules.into(), Vec::new(), resources),
             events,
@@ -76,7 +76,7 @@ impl Member {
 
     fn take(&self) -> Vec<Event> {
         let mut events = Vec::new();
-        while let Some(crossing) = self.events.shared.crossings.get().unwrap().pop() {
+        for crossing in self.events.shared.crossings.get().unwrap().drain() {
             events.extend(crossing.events());
         }
         events

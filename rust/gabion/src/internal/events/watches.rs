@@ -5,14 +5,14 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use crossbeam_queue::ArrayQueue;
 use gabion_pipeline::internal::thresholds::{Level, Period};
 use gabion_rule::internal::lists::revision;
 use gabion_rule::RuleTable;
 
 use super::memory::Stamp;
+use super::queue::Queue;
 use super::requests::{Decided, Name, Sighting};
-use super::{Count, Shared};
+use super::Shared;
 use crate::pipeline::{Check, Store};
 use crate::sync::lock;
 
@@ -39,7 +39,7 @@ struct Watch {
 #[derive(Default)]
 pub(super) struct Watches {
     /// Set once the member has both `notify` and peers.
-    ring: OnceLock<ArrayQueue<Watch>>,
+    queue: OnceLock<Queue<Watch>>,
     state: Mutex<State>,
 }
 
@@ -98,22 +98,31 @@ impl Watches {
         state.delay = STAMP_LASTS + 2 * heartbeat;
     }
 
-    /// Adds the ring, unless the member has no peers.
-    pub(super) fn allocate(&self, ring_len: usize) {
+    /// Adds the queue, unless the member has no peers.
+    pub(super) fn allocate(&self, queued_max: usize) {
         if lock(&self.state).reader.is_some() {
-            self.ring.get_or_init(|| ArrayQueue::new(ring_len));
+            self.queue.get_or_init(|| Queue::new(queued_max));
         }
     }
 
     pub(super) fn is_on(&self) -> bool {
-        self.ring.get().is_some()
+        self.queue.get().is_some()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.get().is_none_or(Queue::is_empty) && lock(&self.state).waiting.is_empty()
+    }
+
+    /// The most memory that watches take, if `queued_max` can be in the queue.
+    pub(super) fn bytes_max(queued_max: usize) -> usize {
+        (queued_max + WAITING_MAX) * size_of::<(Instant, Watch)>()
     }
 }
 
 impl Shared {
-    /// Has a key looked at later. Neither locks nor allocates.
+    /// Has a key looked at later. Takes no lock.
     pub(super) fn watch(&self, decided: Decided<'_>, name: Name, limit: u64) {
-        let Some(ring) = self.watches.ring.get() else {
+        let Some(queue) = self.watches.queue.get() else {
             return;
         };
         let watch = Watch {
@@ -124,20 +133,18 @@ impl Shared {
             revision: revision_of(decided.rules),
             now_ns: decided.now_ns,
         };
-        if ring.push(watch).is_err() {
-            self.memory.add(Count::RingFull, 1);
-        }
+        self.push(queue, watch);
     }
 
     /// Looks at some keys that are due, or at any if `is_last`. Returns whether there were any.
     pub(super) fn look(&self, is_last: bool) -> bool {
-        let Some(ring) = self.watches.ring.get() else {
+        let Some(queue) = self.watches.queue.get() else {
             return false;
         };
         let state = &mut *lock(&self.watches.state);
         let now = Instant::now();
         let space = WAITING_MAX - state.waiting.len();
-        let new = std::iter::from_fn(|| Some((now + state.delay, ring.pop()?)));
+        let new = queue.drain().map(|watch| (now + state.delay, watch));
         state.waiting.extend(new.take(space));
         let is_hurried = is_last || state.waiting.len() == WAITING_MAX;
         let first = state.waiting.iter().take(LOOKS_PER_STEP);
