@@ -5,6 +5,7 @@ pub mod cost;
 pub mod deferrable;
 pub mod events;
 pub mod explain;
+pub mod heap;
 pub mod history;
 pub mod http;
 pub mod lookups;

@@ -3,4 +3,5 @@
 pub use crate::denied::clients::{Hold, BYTES_WITH_CLIENTS};
 pub use crate::denied::manual::manual_of;
 pub use crate::losses::Loss;
+pub use crate::raw::heap;
 pub use crate::raw::mapped::map_file;

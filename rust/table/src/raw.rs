@@ -1,6 +1,7 @@
 //! The only unsafe code of the table: real memory as [`Mem`].
 
 mod allocation;
+pub mod heap;
 pub(crate) mod mapped;
 
 use self::allocation::Allocation;

@@ -43,6 +43,7 @@ pub use routes::INDEX;
 pub use writes::write;
 
 use crate::instance::{Instance, State};
+use crate::internal::heap;
 use crate::internal::survey::{Asked, Survey};
 use crate::metrics::{Format, Scrape};
 use crate::pipeline::internal::clients::ADDRESS_NAMES;
@@ -328,6 +329,10 @@ pub(crate) fn read_surveyed(
     survey: &Survey,
     reader: Reader,
 ) -> Response {
+    heap::trim_after(|| page(admin, request, survey, reader))
+}
+
+fn page(admin: &impl Admin, request: &Request, survey: &Survey, reader: Reader) -> Response {
     let reader = reader.at(admin);
     let Some(route) = request.read_route() else {
         return request.unrouted();

@@ -128,9 +128,9 @@ pub struct UsagePage {
 }
 
 impl UsagePage {
-    pub(super) fn new(usage: Vec<KeyUsage>, missing: Vec<UsageGap>) -> UsagePage {
+    pub(super) fn new(missing: Vec<UsageGap>) -> UsagePage {
         UsagePage {
-            usage,
+            usage: Vec::new(),
             complete: missing.is_empty(),
             missing,
             counted_since: None,

@@ -1,5 +1,6 @@
 //! The `usage` page: what one key, or every key of a lookup, has used. It charges nothing.
 
+mod body;
 mod export;
 mod gaps;
 mod period;
@@ -21,8 +22,8 @@ use super::target::{borrowed, counted_by, is_banned, Counter, Target};
 use super::{Admin, Request, Response};
 use crate::in_flight::Usage;
 use crate::instance::Limit;
-use crate::internal::usage_csv;
 use crate::pipeline::Entry;
+use body::Body;
 use export::PAGE_KEYS;
 use gaps::Gaps;
 use period::{Period, SECOND_NS};
@@ -253,7 +254,7 @@ impl<'a, A: Admin> Meters<'a, A> {
         is_filled_in.then(|| self.key_text(limit, counter.key, &borrowed(&counted)))
     }
 
-    fn of_key(&self, query: &Query) -> Result<UsagePage, Response> {
+    fn of_key(&self, query: &Query, usage: &mut Body) -> Result<UsagePage, Response> {
         let target = Target::parse(query, self.admin.overrides())?;
         // Only an id is worth a scan of the denied keys.
         let listed = if target.has_id() {
@@ -261,7 +262,6 @@ impl<'a, A: Admin> Meters<'a, A> {
         } else {
             Listed::empty(self.admin)
         };
-        let mut usage = Vec::new();
         let mut gaps = self.gaps();
         for counter in target.counters(self.admin, &listed)? {
             if !self.period.applies_to(&counter.limit, self.now_ns) {
@@ -280,13 +280,13 @@ impl<'a, A: Admin> Meters<'a, A> {
                     gaps.of_versions(&String::from_utf8_lossy(&part.key));
                 }
             }
-            usage.push(row);
+            usage.extend([row]);
             gaps.of_rule(self.admin, &counter.limit);
         }
         if usage.is_empty() && self.period == Period::Previous {
             return Err(period::none_before(target.limiter));
         }
-        Ok(gaps.finish(usage))
+        Ok(gaps.finish())
     }
 
     fn gaps(&self) -> Gaps {
@@ -321,13 +321,14 @@ pub(super) fn page(
         period: Period::parse(&query)?,
         ..Meters::of(admin, reader)
     };
+    let mut body = Body::new(is_csv, meters.period);
     let page = match (query.one("lookup")?, query.all("entry").next()) {
-        (Some(name), None) => meters.of_lookup(name, &query)?,
-        (None, Some(_)) => meters.of_key(&query)?,
+        (Some(name), None) => meters.of_lookup(name, &query, &mut body)?,
+        (None, Some(_)) => meters.of_key(&query, &mut body)?,
         _ => return Err(query.error("either a key or a lookup is needed")),
     };
     if !is_csv {
-        return Ok(Response::reply(page));
+        return Ok(body.into_response(&page));
     }
     if page.next_offset.flatten().is_some() && query.one("offset")?.is_none() {
         let error = format!(
@@ -337,16 +338,11 @@ pub(super) fn page(
         );
         return Err(Response::error(400, error));
     }
-    let is_previous = meters.period == Period::Previous;
-    let is_export = page.lookup.is_some() || is_previous;
+    let is_export = page.lookup.is_some() || meters.period == Period::Previous;
     if is_export && !page.complete {
         let gaps = Vec::from_iter(page.missing.iter().map(|gap| &*gap.message)).join("; ");
         let error = format!("the usage is incomplete, which CSV cannot say: {gaps}");
         return Err(Response::error(503, error));
     }
-    Ok(Response {
-        status: 200,
-        content_type: "text/csv; charset=utf-8",
-        body: usage_csv::header(is_previous) + &usage_csv::rows(&page.usage, is_previous),
-    })
+    Ok(body.into_response(&page))
 }

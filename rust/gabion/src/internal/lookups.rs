@@ -44,6 +44,7 @@ use gabion_rule::{Place, RuleTable};
 use serde_json_path::JsonPath;
 
 use super::events::Events;
+use super::heap;
 use crate::sync::lock;
 use feed::Feed;
 use follower::Follower;
@@ -247,10 +248,12 @@ impl Group {
     }
 
     fn read(&mut self, settled: &mut Option<mpsc::Sender<()>>) {
-        for follower in &mut self.followers {
-            follower.step(&mut self.feed, Instant::now());
-        }
-        self.feed.release();
+        heap::trim_after(|| {
+            for follower in &mut self.followers {
+                follower.step(&mut self.feed, Instant::now());
+            }
+            self.feed.release();
+        });
         if self.followers.iter().all(|own| own.is_settled(&self.feed)) {
             *settled = None;
         }

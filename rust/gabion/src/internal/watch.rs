@@ -15,6 +15,9 @@ use gabion_rule::limits::MAX_DOCUMENT_BYTES;
 
 /// How often files are polled for changes.
 pub const EVERY: Duration = Duration::from_millis(250);
+/// The same for files that have not changed for [`QUIET_POLLS`], so that an idle member sleeps.
+const QUIET_EVERY: Duration = Duration::from_secs(1);
+const QUIET_POLLS: u32 = 40;
 /// Extra polls to wait for a file that was emptied or removed, in case it is being rewritten.
 pub const EMPTY_POLLS: u32 = 8;
 
@@ -30,6 +33,8 @@ pub struct Watch {
     loaded: Vec<Fingerprint>,
     last: Vec<Fingerprint>,
     empty_polls: u32,
+    /// The polls since the files last differed from the last load.
+    quiet_polls: u32,
     /// The hash of the content at the last load.
     content: Option<u64>,
 }
@@ -43,6 +48,7 @@ impl Watch {
             paths,
             loaded,
             empty_polls: 0,
+            quiet_polls: 0,
             content: None,
         }
     }
@@ -69,14 +75,25 @@ impl Watch {
         self.last = now;
         if self.last == self.loaded {
             self.empty_polls = 0;
+            self.quiet_polls = self.quiet_polls.saturating_add(1);
             return false;
         }
+        self.quiet_polls = 0;
         // A file that was emptied or removed may be about to be rewritten, so wait a few polls.
         if self.has_emptied_file() && self.empty_polls < EMPTY_POLLS {
             self.empty_polls += 1;
             return false;
         }
         quiet
+    }
+
+    /// The time until the next poll.
+    pub fn pause(&self) -> Duration {
+        if self.quiet_polls < QUIET_POLLS {
+            EVERY
+        } else {
+            QUIET_EVERY
+        }
     }
 
     /// Whether a file that had content at the last load is now empty or gone.

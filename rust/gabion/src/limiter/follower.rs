@@ -5,7 +5,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Weak};
 
 use super::inner::{Inner, ReloadRequest};
-use crate::internal::watch::{Watch, EVERY};
+use crate::internal::watch::Watch;
 
 impl Inner {
     /// Starts to reload whenever the files of the policy differ from what `watch` has seen. The
@@ -24,7 +24,7 @@ fn run(inner: &Weak<Inner>, mut watch: Watch, requests: &mpsc::Receiver<ReloadRe
     // It applies even if it was refused, since its files may yet be mended.
     let mut requested = None;
     loop {
-        let request = match requests.recv_timeout(EVERY) {
+        let request = match requests.recv_timeout(watch.pause()) {
             // Only the newest matters.
             Ok(request) => Some(requests.try_iter().last().unwrap_or(request)),
             Err(RecvTimeoutError::Timeout) => None,

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::{mpsc, Arc, Weak};
 use std::time::Instant;
 
+use gabion::internal::heap;
 use gabion::internal::watch::Watch;
 pub use gabion::runtime::{changes, Change, What};
 pub use gabion::runtime::{Applied, Counts};
@@ -114,7 +115,8 @@ impl Reloader {
                 Err(mpsc::RecvTimeoutError::Timeout) => {
                     let before = cpu_time();
                     let is_due = self.origin.watch.is_due();
-                    pause = WATCH_EVERY.max(cpu_time().saturating_sub(before) * WATCH_TIME_PART);
+                    let spent = cpu_time().saturating_sub(before);
+                    pause = self.origin.watch.pause().max(spent * WATCH_TIME_PART);
                     if is_due {
                         self.reload("a watched file changed", false);
                     }
@@ -139,7 +141,7 @@ impl Reloader {
             systemd::reloading();
         }
         let since = Instant::now();
-        let applied = self.load_and_apply(&member, since);
+        let applied = heap::trim_after(|| self.load_and_apply(&member, since));
         if notify {
             systemd::ready();
         }

@@ -120,6 +120,21 @@ impl Sought {
     }
 }
 
+/// The first [`ITEMS_MAX`] items by `rank`, and whether there are more. It never holds more than
+/// twice as many, since a full history would take megabytes.
+fn first_items<T, R: Ord>(all: impl Iterator<Item = T>, rank: impl Fn(&T) -> R) -> (Vec<T>, bool) {
+    let mut all = all.peekable();
+    let mut first = Vec::new();
+    let mut has_more = false;
+    while all.peek().is_some() {
+        first.extend(all.by_ref().take(ITEMS_MAX));
+        first.sort_by_key(&rank);
+        has_more |= first.len() > ITEMS_MAX;
+        first.truncate(ITEMS_MAX);
+    }
+    (first, has_more)
+}
+
 pub(in crate::admin) fn recall(
     admin: &impl Admin,
     hasher: &KeyHasher,
@@ -129,14 +144,14 @@ pub(in crate::admin) fn recall(
         return Recalled::default();
     };
     let now_s = admin.now_ns() / 1_000_000_000;
-    let mut rows = Vec::from_iter(history.ledger.rows(now_s).filter(|row| {
+    let rows = history.ledger.rows(now_s).filter(|row| {
         sought.has_rule(Some(&row.domain), Some(&row.rule))
             && sought.has_key(hasher, &row.text, Some(&row.id))
-    }));
-    rows.sort_by_key(|row| sought.rank(row));
+    });
+    let (rows, has_more_rows) = first_items(rows, |row| sought.rank(row));
     let events = history.journal.events(now_s);
-    let mut events = Vec::from_iter(events.filter(|event| sought.has_event(hasher, event)));
-    events.sort_by_key(|event| Reverse(time_s(event)));
+    let events = events.filter(|event| sought.has_event(hasher, event));
+    let (events, has_more_events) = first_items(events, |event| Reverse(time_s(event)));
     let mut lost = BTreeMap::new();
     for (rule, index) in admin.rules().rules().iter().zip(0..=RuleIdx::MAX) {
         let lost_s = history.rules.lost_s(rule_id(admin.rules(), index));
@@ -145,15 +160,12 @@ pub(in crate::admin) fn recall(
             lost.insert(rule.name.clone(), lost_s);
         }
     }
-    let is_cut = rows.len().max(events.len()) > ITEMS_MAX;
-    rows.truncate(ITEMS_MAX);
-    events.truncate(ITEMS_MAX);
     Recalled {
         started_s: history.started_ns() / 1_000_000_000,
         records_denials: admin.records_denials(),
         lost,
         events_lost_s: history.journal.lost_s(),
-        is_cut,
+        is_cut: has_more_rows || has_more_events,
         rows,
         events,
     }

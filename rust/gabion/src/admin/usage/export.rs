@@ -10,6 +10,7 @@ use gabion_rule::internal::attributes::with_given;
 use gabion_rule::internal::lists::list_of;
 use gabion_rule::{Key, RuleIdx};
 
+use super::body::Body;
 use super::gaps::Gaps;
 use super::period::{none_before, Period, SECOND_NS};
 use super::Meters;
@@ -100,13 +101,13 @@ impl<'a, A: Admin> Meters<'a, A> {
         Some(row)
     }
 
-    fn rows_of<'c>(
+    fn write_rows<'c>(
         &self,
         listings: &mut [Listing<'c, A>],
         customers: &Customers<'c>,
         page: impl Iterator<Item = Customer<'c>>,
-    ) -> Vec<KeyUsage> {
-        let mut rows = Vec::new();
+        rows: &mut Body,
+    ) {
         for customer in page {
             for listing in &mut *listings {
                 let (earlier, present) = self.counters_of(&listing.rule, customers, customer);
@@ -118,7 +119,6 @@ impl<'a, A: Admin> Meters<'a, A> {
                 }
             }
         }
-        rows
     }
 
     /// A customer may have used a shared `fallback` before it had an entry.
@@ -190,7 +190,12 @@ impl<'a, A: Admin> Meters<'a, A> {
         digest.wrapping_add(spans.map(|span| span.end).max().unwrap_or(0))
     }
 
-    pub(super) fn of_lookup(&self, name: &str, query: &'a Query) -> Result<UsagePage, Response> {
+    pub(super) fn of_lookup(
+        &self,
+        name: &str,
+        query: &'a Query,
+        usage: &mut Body,
+    ) -> Result<UsagePage, Response> {
         let offset: usize = query.number("offset")?.unwrap_or(0);
         let next = offset.saturating_add(PAGE_KEYS);
         let limits = self.limits(query)?;
@@ -217,7 +222,7 @@ impl<'a, A: Admin> Meters<'a, A> {
             });
         }
         let page = all().skip(offset).take(PAGE_KEYS);
-        let mut usage = self.rows_of(&mut listings, &customers, page);
+        self.write_rows(&mut listings, &customers, page, usage);
         let count = present + changed.len();
         if self.period == Period::Previous && next >= count {
             for listing in &mut listings {
@@ -250,7 +255,7 @@ impl<'a, A: Admin> Meters<'a, A> {
             keys: Some(count as u64),
             digest: Some(has_source.then(|| format!("{digest:016x}"))),
             next_offset: Some((next < count).then_some(next as u64)),
-            ..gaps.finish(usage)
+            ..gaps.finish()
         })
     }
 

@@ -11,7 +11,7 @@ use gabion_table::Mem;
 use serde_json::Value;
 
 use super::period::{text_of, Period, SECOND_NS};
-use crate::admin::reply::{GapReason, KeyUsage, UsageGap, UsagePage};
+use crate::admin::reply::{GapReason, UsageGap, UsagePage};
 use crate::instance::{Instance, Limit, State, Summary};
 use crate::internal::history::{rule_id, Coverage, Lapse, Origin};
 
@@ -447,15 +447,15 @@ impl Gaps {
         }
     }
 
-    /// The page of these rows, also with the gaps of the member and its peers.
-    pub(super) fn finish(mut self, usage: Vec<KeyUsage>) -> UsagePage {
+    /// The page without its rows, also with the gaps of the member and its peers.
+    pub(super) fn finish(mut self) -> UsagePage {
         self.of_member();
         if !self.summary.gossip.is_null() {
             self.of_peers();
         }
         UsagePage {
             counted_since: self.counted_since_ns.and_then(text_of),
-            ..UsagePage::new(usage, self.found)
+            ..UsagePage::new(self.found)
         }
     }
 }
