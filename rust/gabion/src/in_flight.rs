@@ -43,9 +43,27 @@ impl SlotMemory {
         Self { table_bytes, table }
     }
 
-    pub(crate) fn allocate(&self) {
+    /// The most memory that it takes under these rules.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn bound(table_bytes: u64, rules: &RuleTable) -> u64 {
+        let memory = Self::new(usize::try_from(table_bytes).unwrap_or(usize::MAX));
+        memory.bytes_for(rules).unwrap_or(0) as u64
+    }
+
+    /// `None` if no rule needs slots.
+    fn bytes_for(&self, rules: &RuleTable) -> Option<usize> {
+        let is_needed = rules.any_holds() || crate::exact::holds_grants(rules);
+        is_needed.then(|| BYTES_MIN.max(self.table_bytes / TABLE_FRACTION))
+    }
+
+    pub(crate) fn allocate_for(&self, rules: &RuleTable) {
+        let Some(bytes) = self.bytes_for(rules) else {
+            return;
+        };
         self.table.get_or_init(|| {
-            let mem = RawMem::private(BYTES_MIN.max(self.table_bytes / TABLE_FRACTION));
+            let mem = RawMem::private(bytes);
             SlotTable::open(mem.ok()?).map(Arc::new)
         });
     }

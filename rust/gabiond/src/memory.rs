@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use gabion::in_flight::SlotMemory;
+use gabion::internal::events;
 use gabion::node::Tunables;
 use gabion::rule::RuleTable;
 use gabion::table::SubSpec;
@@ -14,7 +16,8 @@ use crate::limits::{PROCESS_BYTES, RULE_BYTES};
 pub(crate) struct Memory {
     table_bytes: u64,
     gossip_bytes: u64,
-    /// An allowance for the program, its connections, its rules and their denied keys.
+    /// An allowance for the program, its connections and its rules, and the bounds of denied keys,
+    /// slots, events and the history.
     process_bytes: u64,
     /// A reload briefly holds a second table and a second set of rules.
     reload_bytes: u64,
@@ -33,7 +36,11 @@ impl Memory {
             gabion::driver::memory_bound(table_bytes, rules, tunables) + shared_bytes
         });
         let rules_bytes = rules.len() as u64 * RULE_BYTES;
-        let process_bytes = PROCESS_BYTES + rules_bytes + denied_bytes;
+        let process_bytes = PROCESS_BYTES
+            + rules_bytes
+            + denied_bytes
+            + SlotMemory::bound(table_bytes, table)
+            + events::memory_bound(table, gossip.is_some());
         let reload_bytes = table_bytes + rules_bytes;
         Self {
             table_bytes,

@@ -89,9 +89,7 @@ pub struct Ruleset {
 impl Ruleset {
     /// Binds rules to a runtime.
     pub fn new(rules: Arc<RuleTable>, flags: Vec<FlagSpec>, resources: Resources) -> Self {
-        if rules.any_holds() || crate::exact::holds_grants(&rules) {
-            resources.slot_memory.allocate();
-        }
+        resources.slot_memory.allocate_for(&rules);
         if let (Some(counters), Some(keys)) = (&resources.counters, &resources.denied_keys) {
             counters.set_denied_keys(Arc::clone(keys));
         }

@@ -39,7 +39,7 @@ fn check_and_snapshot_state_one_total_that_follows_the_table_size() {
         total.next_multiple_of(1 << 20),
         stated(&config("table_bytes: 1m"))
     );
-    assert!(total < 80 << 20, "{small}");
+    assert!(total < 90 << 20, "{small}");
     assert!(stated(&config("table_bytes: 1m, max_cells: 4000000")) > total + (200 << 20));
 
     member.reload(&(config("table_bytes: 8Mi") + PORTS));
@@ -183,4 +183,24 @@ fn fifty_thousand_tenants_keep_their_limit_overrides() {
     let member = in_process(PER_ADDRESS);
     let codes = (0..100_000).map(|n| member.code(&format!("d tenant={}@1/HOUR", n % 50_000)));
     assert_eq!(codes.filter(|code| *code == OK).count(), 50_000);
+}
+
+#[test]
+fn the_sizing_page_gives_the_totals_that_check_states() {
+    let page = source("docs/operations/sizing.md").replace(',', "");
+    let totals = |table: &str, option: &str| {
+        let rule = PER_ADDRESS.replace("]}", &format!("]{option}}}"));
+        let config = format!("{rule}storage: {{table_bytes: {table}}}\n");
+        ["", GOSSIP].map(|gossip| stated(&format!("{config}{gossip}")) >> 20)
+    };
+    for table in ["16m", "96m", "1g"] {
+        let [alone, gossiping] = totals(table, "");
+        page.assert_contains(&format!(" | {alone} | {gossiping} |"));
+    }
+    let plain = totals("16m", "");
+    for (name, value) in [("ban", "1h"), ("notify", "[80%]")] {
+        let all = totals("16m", &format!(", {name}: {value}"));
+        let [alone, gossiping] = [0, 1].map(|at| all[at] - plain[at]);
+        page.assert_contains(&format!("| `{name}` | {alone} | {gossiping} |"));
+    }
 }

@@ -37,6 +37,7 @@ mod listeners;
 mod load;
 mod log_lines;
 mod lookups;
+mod memory;
 mod metrics;
 mod notify;
 mod oracle;
