@@ -16,7 +16,8 @@ from contextlib import ExitStack
 from http.client import HTTPConnection
 from pathlib import Path
 
-HOST = "127.0.0.1"
+# Envoy starts slowly under callgrind. On 127.0.0.1, another program could take its port meanwhile.
+HOST = "127.77.0.1"
 TYPES = "type.googleapis.com/envoy.extensions.filters."
 POLICY = """
 response_headers: always
@@ -35,13 +36,9 @@ limits:
 """
 # Long enough for the scrub to free rows, which it visits once a minute.
 SECONDS = 80
-HEAD = """/* Written by tools/order-functions. */
-SECTIONS {
-  .text.usual : {
-    /* The standard library, whose names depend on its version. */
-    *(.text*._R*)
-"""
-TAIL = "  }\n} INSERT BEFORE .text;\n"
+# All code stays in .text, since valgrind reads the symbols of no other section.
+HEAD = "/* Written by tools/order-functions. */\nSECTIONS {\n  .text : {\n"
+TAIL = "    *(.text .text.*)\n  }\n} INSERT AFTER .init;\n"
 
 
 def free_port(kind: socket.SocketKind) -> int:
@@ -123,13 +120,24 @@ def record(envoy: str, modules: str, folder: Path) -> str:
     return profile.read_text(errors="replace")
 
 
+def functions(profile: str) -> set[str]:
+    """The module's functions that ran. A symbol's hash is cut off, since each build changes it."""
+    names = set()
+    is_module = False
+    for line in profile.splitlines():
+        if line.startswith("ob="):
+            is_module = line.endswith("libgabion_envoy.so")
+        elif is_module and (found := re.match(r"fn=([A-Za-z_][\w$.]*)", line)):
+            names.add(re.sub(r"(?<=17h)[0-9a-f]{16}E.*", "", found[1]))
+    return names
+
+
 def main() -> None:
     envoy, modules, script = sys.argv[1:]
     with tempfile.TemporaryDirectory() as folder:
         profile = record(envoy, modules, Path(folder))
-    # A Rust symbol ends in a hash, which changes with every build.
-    names = sorted(set(re.findall(r"^fn=(_ZN\S+17h)[0-9a-f]{16}E", profile, re.MULTILINE)))
-    if not any("gabion_envoy" in name for name in names):
+    names = sorted(functions(profile))
+    if not names:
         sys.exit("the profile has no function of the module")
     Path(script).write_text(HEAD + "".join(f"    *(.text*.{name}*)\n" for name in names) + TAIL)
 
