@@ -168,6 +168,8 @@ impl<M: Mem> Table<M> {
 
     /// [`Table::format_with`] in the layout of [`Table::private`].
     ///
+    /// Unstable.
+    ///
     /// # Errors
     /// As [`Table::format`].
     #[doc(hidden)]
