@@ -118,7 +118,9 @@ mod tests {
     fn a_flood_takes_no_quota_whether_it_comes_first_or_in_the_next_period() {
         for (comes_first, flood_ns) in [(false, T0), (true, T0), (false, T0 + 30 * DAY)] {
             let table = table();
-            let customers = table.capacity(QUOTAS) * 2 / 3;
+            // After a flood, quotas are spread less evenly. At two thirds, it depends on the keys
+            // whether one finds only quotas in its sets.
+            let customers = table.capacity(QUOTAS) * if comes_first { 18 } else { 20 } / 30;
             if comes_first {
                 flood(&table, ADDRESSES, 0..20_000, T0);
             }

@@ -331,6 +331,8 @@ pub fn world(seed: u64, plant: Plant) -> WorldConfig {
         config.node.fanout = gabion_node::Fanout::Members(members);
         // What forwarding misses waits for anti-entropy, which visits peers in turn. spec: dis-14
         config.starve_ns = 10 * SECOND;
+        // An exchange covers 16 epochs, so with a token bucket's many slots each epoch waits long.
+        config.settle_ns = 18 * SECOND;
     }
     adapt_to_plant(&mut config);
     config

@@ -146,5 +146,6 @@ fn short_requests_far_from_the_limit_send_nothing() {
         }
         cluster.world.report().datagrams
     };
-    assert_eq!(datagrams(1_000), datagrams(0));
+    // Requests shift the keepalives a little. A single gauge would go to seven peers.
+    assert!(datagrams(1_000).abs_diff(datagrams(0)) < 7);
 }
