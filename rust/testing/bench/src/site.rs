@@ -79,16 +79,16 @@ pub(crate) fn send_in_lockstep(
     Ok(())
 }
 
-/// Waits until the status page at `path` shows that the scrub has freed this many rows. Their keys
-/// then return, as after an idle minute.
+/// Waits until the status page at `path` shows that this many rows were freed. Their keys then
+/// return, as after an idle minute.
 pub(crate) async fn wait_until_freed(
     (admin, path): (SocketAddr, &str),
     rows: u64,
 ) -> Result<(), BenchError> {
     let started = Instant::now();
-    while scrubbed_in(&http::get_json(admin, path).await?) < rows {
+    while freed_in(&http::get_json(admin, path).await?) < rows {
         if started.elapsed() > SCRUB_PATIENCE {
-            let why = format!("the scrub has not freed {rows} rows");
+            let why = format!("fewer than {rows} rows were freed");
             return Err(BenchError::Void(why));
         }
         tokio::time::sleep(Duration::from_secs(2)).await;
@@ -96,14 +96,16 @@ pub(crate) async fn wait_until_freed(
     Ok(())
 }
 
+/// The rows that the scrub has freed, or that other keys have taken once they had expired.
 /// nginx has a table for each zone, and so has the count at another depth than Envoy.
-fn scrubbed_in(status: &Value) -> u64 {
+fn freed_in(status: &Value) -> u64 {
+    let number = |count: &Value| count.as_u64().unwrap_or(0);
     match status {
-        Value::Object(fields) => match fields.get("scrubbed") {
-            Some(count) => count.as_u64().unwrap_or(0),
-            None => fields.values().map(scrubbed_in).max().unwrap_or(0),
+        Value::Object(fields) => match fields.get("claims").zip(fields.get("live")) {
+            Some((claims, live)) => number(claims).saturating_sub(number(live)),
+            None => fields.values().map(freed_in).max().unwrap_or(0),
         },
-        Value::Array(items) => items.iter().map(scrubbed_in).max().unwrap_or(0),
+        Value::Array(items) => items.iter().map(freed_in).max().unwrap_or(0),
         _ => 0,
     }
 }
