@@ -384,7 +384,9 @@ impl Shared {
     /// Only the first call after a pause in events makes a system call.
     fn wake(&self) {
         if self.is_resting.swap(false, Ordering::SeqCst) {
-            self.logger.get().inspect(|logger| logger.unpark());
+            if let Some(logger) = self.logger.get() {
+                logger.unpark();
+            }
         }
     }
 

@@ -11,7 +11,7 @@ use crate::BenchError;
 const THREADS_MAX: usize = 64;
 
 /// valgrind's arguments for a run that counts nothing until [`instrument`] switches it on.
-/// The simulated caches are those of a common server, whatever this machine has.
+/// The simulated caches have a common server's sizes, so the counts do not depend on the host.
 pub(crate) fn arguments(profile: &Path) -> [String; 8] {
     [
         "--tool=callgrind".to_owned(),
