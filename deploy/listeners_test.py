@@ -4,12 +4,13 @@
     listeners_test.py FOLDER     FOLDER as deploy/check renders it; HELM names the program
 """
 
+import re
 import sys
 import unittest
 from pathlib import Path
 
 import yaml
-from strict_clusters import Object, allows, of, parse, pod, render, selects
+from strict_clusters import Object, allows, notes, of, parse, pod, render, selects
 
 ENABLED = ("forwardAuth.enabled=true", "forwardAuth.trustedProxies={10.42.0.0/16}")
 PROXIES = "192.0.2.0/24"
@@ -93,6 +94,27 @@ class OwnListeners(unittest.TestCase):
             objects = render(f"settings.forward_auth_bind={bind}")
             self.assertEqual(set(container_ports(objects)), {8081, 9090, 7946}, bind)
             self.assertFalse(is_open(objects, 8099), bind)
+
+
+class Notes(unittest.TestCase):
+    def test_they_warn_of_each_closed_port_and_no_other(self) -> None:
+        json = "settings.json_bind=*:8099"
+        closed = [("json_bind", "8099")]
+        for values, expected in (
+            ((), []),
+            ((json,), closed),
+            (("extraEnv[0].name=GABION_JSON_BIND", "extraEnv[0].value=*:8099"), closed),
+            ((json, *ENABLED), closed),
+            ((json, "settings.forward_auth_bind=*:8098"), [("forward_auth_bind", "8098"), *closed]),
+            ((json, f"networkPolicy.clients[0].ipBlock.cidr={PROXIES}"), []),
+            ((json, "networkPolicy.enabled=false"), []),
+            (("settings.json_bind=127.0.0.1:8099",), []),
+            (("settings.json_bind=off",), []),
+        ):
+            text = notes(*values)
+            warnings = re.findall(r"WARNING: (\w+) is set, but its port (\d+) is closed", text)
+            self.assertEqual(warnings, expected, values)
+            self.assertEqual("networkPolicy.clients" in text, bool(expected), values)
 
 
 class PlainManifests(unittest.TestCase):

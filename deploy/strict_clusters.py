@@ -80,27 +80,39 @@ def parse(text: str) -> list[Object]:
     return [o for o in yaml.safe_load_all(text) if o]
 
 
-def render(*values: str, parent: bool = False, upgrade: bool = False,
-           secrets: tuple[str, ...] = ()) -> list[Object]:
-    """The release's objects in a namespace that holds `secrets`."""
+def dry_run(arguments: list[str], values: tuple[str, ...], parent: bool = False,
+            secrets: tuple[str, ...] = ()) -> str:
+    """What a Helm command prints for the release in a namespace that holds `secrets`."""
     Api.secrets = secrets
     with tempfile.TemporaryDirectory() as home, ThreadingHTTPServer(("127.0.0.1", 0), Api) as api:
         chart = Path(home, "parent") if parent else CHART
         if parent:
             shutil.copytree(CHART, chart / "charts/gabion")
             (chart / "Chart.yaml").write_text("{apiVersion: v2, name: parent, version: 1.0.0}")
-        command = [os.environ["HELM"], "template", "gabion", str(chart), "--namespace=gabion",
-                   "--kube-version=1.30.0", "--dry-run=server", "--disable-openapi-validation",
+        command = [os.environ["HELM"], *arguments, "gabion", str(chart), "--namespace=gabion",
+                   "--dry-run=server", "--disable-openapi-validation",
                    f"--kube-apiserver=http://127.0.0.1:{api.server_port}"]
         command += [f"--set={'gabion.' * parent}{value}" for value in values]
-        command += ["--is-upgrade"] * upgrade
         threading.Thread(target=api.serve_forever, args=(0.01,)).start()
         try:
             done = subprocess.run(command, env={"HOME": home}, capture_output=True, text=True)
         finally:
             api.shutdown()
     assert done.returncode == 0, done.stderr
-    return parse(done.stdout)
+    return done.stdout
+
+
+def render(*values: str, parent: bool = False, upgrade: bool = False,
+           secrets: tuple[str, ...] = ()) -> list[Object]:
+    """The release's objects in a namespace that holds `secrets`."""
+    arguments = ["template", "--kube-version=1.30.0"] + ["--is-upgrade"] * upgrade
+    return parse(dry_run(arguments, values, parent, secrets))
+
+
+def notes(*values: str) -> str:
+    """What Helm tells the user who installs the release."""
+    text: str = json.loads(dry_run(["install", "--output=json"], values))["info"]["notes"]
+    return text
 
 
 def of(objects: list[Object], kind: str, word: str = "") -> list[Object]:

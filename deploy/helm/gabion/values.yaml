@@ -166,6 +166,8 @@ tolerations: []
 affinity: {}
 priorityClassName: ""
 
+# -- If you set `cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes`, it replaces the
+# chart's, so list the volume `gabion-copies` too.
 podAnnotations: {}
 podLabels: {}
 

@@ -243,6 +243,8 @@ spec:
         kubectl.kubernetes.io/default-container: gabiond
         # Rules are taken up while members run. What gabiond.yaml says is for the start.
         checksum/settings: "6dec782f9cbc6b5dd5cfe9bb7c0735fa62be634d5e97dcfe5ae3beabf8ee223c"
+        # Without this, the emptyDir keeps the Cluster Autoscaler from removing the pod's node.
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: gabion-copies
     spec:
       serviceAccountName: gabion
       automountServiceAccountToken: true

@@ -18,6 +18,9 @@ spec:
         app.kubernetes.io/part-of: gabion
         # With this label and the port named `gossip` the pod is a member of the cluster.
         gabion/cluster: gabion
+      annotations:
+        # Without this, the emptyDir keeps the Cluster Autoscaler from removing the pod's node.
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
     spec:
       # It may read EndpointSlices of this namespace.
       serviceAccountName: gabion

@@ -4,6 +4,7 @@
 {{- $settings := include "gabion.settings" . }}
 {{- $scheme := hasKey .Values.settings "admin_tls" | ternary "HTTPS" "HTTP" }}
 {{- $copies := include "gabion.copyDirectory" . }}
+{{- $evictable := "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -35,6 +36,10 @@ spec:
         kubectl.kubernetes.io/default-container: gabiond
         # Rules are taken up while members run. What gabiond.yaml says is for the start.
         checksum/settings: {{ $settings | sha256sum | quote }}
+        {{- if and $copies (not (.Values.persistence).enabled) (not (hasKey (default dict .Values.podAnnotations) $evictable)) }}
+        # Without this, the emptyDir keeps the Cluster Autoscaler from removing the pod's node.
+        {{ $evictable }}: gabion-copies
+        {{- end }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}

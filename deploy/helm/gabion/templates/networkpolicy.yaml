@@ -8,11 +8,8 @@
 {{- $ambient := ne (toString .Values.networkPolicy.istioAmbient) "false" }}
 {{- $tunnel := $ambient | ternary ", {port: 15008, protocol: TCP}" "" }}
 {{- $http := "" }}
-{{- range $name, $port := include "gabion.httpPorts" . | fromYaml }}
-{{- /* Policies add up, so a rule for everyone would undo one that the operator has for this port. */}}
-{{- if or $.Values.networkPolicy.clients (and (eq $name "forward-auth") ($.Values.forwardAuth).enabled) }}
+{{- range $name, $port := include "gabion.openHttpPorts" . | fromYaml }}
 {{- $http = printf "%s, {port: %s, protocol: TCP}" $http $name }}
-{{- end }}
 {{- end }}
 {{- $test := printf "%s-test" (include "gabion.fullname" .) }}
 {{- $tested := not (hasKey .Values.settings "admin_tls") }}

@@ -16,6 +16,9 @@ spec:
         app.kubernetes.io/name: app
         # With this label and the port named `gossip` the pod is a member of the cluster.
         gabion/cluster: gabion
+      annotations:
+        # Without this, the emptyDir keeps the Cluster Autoscaler from removing the pod's node.
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
     spec:
       serviceAccountName: gabion
       # The sidecar reads EndpointSlices of this namespace.
