@@ -18,7 +18,7 @@ jobs:
   advisories:
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - uses: ./.github/setup
       - run: cargo install --locked cargo-deny
       - run: cargo deny check --hide-inclusion-graph advisories
@@ -32,11 +32,10 @@ jobs:
           build-essential python3 qemu-user-static xz-utils
       - uses: dtolnay/rust-toolchain@stable
         with: {targets: "x86_64-unknown-linux-musl,aarch64-unknown-linux-gnu"}
-      - uses: mlugg/setup-zig@v2
-        with: {version: 0.15.2}
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       # The checkout belongs to the runner's user, so git would not tell the build its commit.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: ./.github/zig
       - run: ./tools/verify-sources
       - run: ./tools/matrix nginx-1.28.3 --target x86_64-unknown-linux-musl
       - run: ./tools/matrix nginx-1.28.3 --target aarch64-unknown-linux-gnu

@@ -20,7 +20,7 @@ jobs:
     outputs:
       suites: ${{ steps.select.outputs.suites }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
       - id: select
@@ -49,7 +49,7 @@ jobs:
     env:
       FUZZ_SECONDS: ${{ inputs.fuzz-seconds }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # for the earlier releases, and for Cargo's git dependency
       - if: job.container.id == ''
@@ -61,20 +61,20 @@ jobs:
       - if: job.container.id != ''
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE" && apt-get update
       - if: startsWith(matrix.suite, 'bazel')
-        uses: bazel-contrib/setup-bazel@0.14.0
+        uses: bazel-contrib/setup-bazel@0.19.0
         with:
           bazelisk-version: 1.x # the runner's own is not in the container
           bazelisk-cache: true
           disk-cache: ${{ matrix.suite }}
           repository-cache: true
       - if: matrix.suite == 'nix'
-        uses: DeterminateSystems/nix-installer-action@v16
+        uses: DeterminateSystems/nix-installer-action@v22
       - if: matrix.suite == 'proxies' || matrix.suite == 'kubernetes'
-        uses: mamba-org/setup-micromamba@v2
+        uses: mamba-org/setup-micromamba@v3
       - if: matrix.suite != 'netlab'
         run: ./tools/suite ${{ matrix.suite }}
       - if: matrix.suite == 'netlab'
         run: sudo -E env "PATH=$PATH" "HOME=$HOME" ./tools/suite netlab
       - if: failure() && matrix.suite == 'fuzz'
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with: {name: fuzz-findings, path: fuzz/artifacts}
