@@ -15,11 +15,14 @@ filter:
     "@type": type.googleapis.com/envoy.extensions.filters.http.ratelimit.v3.RateLimit
     domain: llm
     timeout: 0.25s
+    # Otherwise the SDKs of LLM providers sleep until the Retry-After of a denial, which is midnight.
+    response_headers_to_add: [{ header: { key: x-should-retry, value: "false" } }]
     rate_limit_service:
       transport_api_version: V3
       grpc_service: { envoy_grpc: { cluster_name: gabion } }
 
-# Part of a route or virtual host.
+# Part of a route or virtual host. Also raise the route's `timeout`: its default of 15 seconds cuts
+# off a long answer, which is then not charged.
 route:
   typed_per_filter_config:
     envoy.filters.http.ratelimit:

@@ -103,6 +103,10 @@ func runRecipe(t *testing.T, name string, users string, want ...int) error {
 		response := must(http.DefaultClient.Do(request))
 		response.Body.Close()
 		got = append(got, response.StatusCode)
+		endsRetries := response.Header.Get("x-should-retry") == "false"
+		if name == "token-budget" && endsRetries != (got[i] == 429) {
+			return fmt.Errorf("status %d with the headers %v", got[i], response.Header)
+		}
 		// The cost is reported after the response.
 		charged := fmt.Sprintf("total_hits: %d\n", (i+1)*30000)
 		eventually(t, func() error {

@@ -25,6 +25,8 @@ limits:
   cost: input
   charge: {after: response, status: [2xx, 524]}
   pace: exact
+  # Otherwise the providers' SDKs sleep until the Retry-After, which is midnight.
+  raw_headers: {x-should-retry: "false"}
   raw_body_type: application/json
   raw_body: '{"type": "error", "error": {"type": "rate_limit_error", "message":
     "This request could exceed your daily input tokens. Shorten it: it needs room for a token per
@@ -39,6 +41,7 @@ limits:
   cost: output
   charge: {after: response, status: [2xx, 524]}
   pace: exact
+  raw_headers: {x-should-retry: "false"}
   raw_body_type: application/json
   raw_body: '{"type": "error", "error": {"type": "rate_limit_error", "message":
     "This request could exceed your daily output tokens. Set a lower limit, such as max_tokens."}}'

@@ -31,6 +31,9 @@ static_resources:
               typed_config:
                 "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
                 stat_prefix: edge
+                # A model can think for minutes. With the routes' timeouts, this stays below the
+                # `expiry` of the slots.
+                stream_idle_timeout: 540s
                 http_filters:
                   - name: envoy.filters.http.ratelimit
                     typed_config:
@@ -38,6 +41,8 @@ static_resources:
                       domain: edge
                       timeout: 0.25s
                       failure_mode_deny: false
+                      # Otherwise the SDKs of LLM providers sleep until the budget resets at midnight.
+                      response_headers_to_add: [{ header: { key: x-should-retry, value: "false" } }]
                       rate_limit_service:
                         transport_api_version: V3
                         grpc_service:
@@ -52,7 +57,7 @@ static_resources:
                       domains: ["*"]
                       routes:
                         - match: { prefix: /v1/ }
-                          route: { cluster: upstream }
+                          route: { cluster: upstream, timeout: 540s }
                           # Envoy honours hits_addend here, but not in route.rate_limits.
                           typed_per_filter_config:
                             envoy.filters.http.ratelimit:
@@ -77,7 +82,7 @@ static_resources:
                                   hits_addend: { format: "%RESP(x-tokens-used)%" }
                                   apply_on_stream_done: true
                         - match: { prefix: / }
-                          route: { cluster: upstream }
+                          route: { cluster: upstream, timeout: 540s }
                           typed_per_filter_config:
                             envoy.filters.http.ratelimit:
                               "@type": type.googleapis.com/envoy.extensions.filters.http.ratelimit.v3.RateLimitPerRoute

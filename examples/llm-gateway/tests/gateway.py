@@ -51,8 +51,16 @@ def get(port: int, path: str) -> bytes:
 class Gateway:
     """The provider and one proxy, which run until `stack` closes. Users `pro-N` have that plan."""
 
-    def __init__(self, stack: contextlib.ExitStack, proxy: str, edits: Mapping[str, str]) -> None:
+    def __init__(
+        self,
+        stack: contextlib.ExitStack,
+        proxy: str,
+        edits: Mapping[str, str],
+        seconds_per_answer: int = 0,
+    ) -> None:
         self.stack = stack
+        self.proxy = proxy
+        self.seconds_per_answer = seconds_per_answer
         self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         self.folder.chmod(0o755)
         self.processes: list[subprocess.Popen[bytes]] = []
@@ -61,7 +69,8 @@ class Gateway:
         self.provider_port = ports["3000"]
         self.url = f"http://{HOST}:{self.port}"
         self.copy_example(ports, {"listen 8000": f"listen {HOST}:8000", **edits})
-        self.start([sys.executable, "provider.py", str(self.provider_port), "0"], {})
+        arguments = [str(self.provider_port), str(seconds_per_answer)]
+        self.start([sys.executable, "provider.py", *arguments], {})
         if proxy == "envoy":
             self.admin_port = ports["9090"]
             self.admin_path = ""

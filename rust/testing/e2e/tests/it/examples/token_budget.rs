@@ -66,6 +66,8 @@ async fn assert_admits(config: &str, cases: &[(u64, usize)]) {
         let statuses = [(); 30].map(|()| spend(envoy.listener, envoy.admin, &user, cost));
         let expected = std::array::from_fn(|n| if n < admitted { 200 } else { 429 });
         assert_eq!(statuses, expected, "{cost} tokens per request");
+        let denial = wire::ask(envoy.listener, "GET /chat", &[("x-user", &user)]).unwrap();
+        assert_eq!(denial.header("x-should-retry"), Some("false"));
     }
 }
 
@@ -138,7 +140,12 @@ fn verdicts(members: &[Member]) -> impl Iterator<Item = String> + '_ {
 }
 
 fn answer((client, mut upstream): (TcpStream, TcpStream), cost: &str) {
-    assert!(upstream.read(&mut [0; 4096]).unwrap() > 0);
+    let mut request = [0; 4096];
+    let length = upstream.read(&mut request).unwrap();
+    let request = String::from_utf8_lossy(&request[..length]);
+    // An answer may take nine minutes, rather than Envoy's default of 15 seconds.
+    let timeout = "x-envoy-expected-rq-timeout-ms: 540000";
+    assert!(request.contains(timeout), "{request}");
     let head = "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0";
     write!(upstream, "{head}\r\n{cost}\r\n").unwrap();
     assert_eq!(status(client), 200);
