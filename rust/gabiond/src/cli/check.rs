@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use gabion::internal::events::receiver_problem;
 use gabion::internal::lookups::{load_once, Loaded, Sources};
-use gabion::internal::masking::{masked_rule, Disclosure};
+use gabion::internal::masking::{masked_rule, masked_value, Disclosure};
 use gabion::rule::policy::{policy_to_yaml, Policy};
-use gabion::rule::{RuleIdx, RuleTable};
+use gabion::rule::{Mode, RuleIdx, RuleTable};
 
 use super::{load, reference_process, ReferenceArgs};
 use crate::config::{startup_settings, Bind, Config, ForwardAuth, FullConfig, WARNING};
@@ -72,6 +72,7 @@ impl Check {
             return Ok(expanded);
         }
         let mut lines = notes(&config);
+        lines.extend(masked_labels(&config.rules, state.disclosure));
         lines.extend(lookups(&config));
         lines.extend(receiver_problem(&config.rules).map(|why| format!("warning: {why}")));
         lines.extend(missing_directories(&config, state.forward_auth.as_deref()));
@@ -105,6 +106,39 @@ fn notes(config: &Config) -> Vec<String> {
             "warning: {place}{}: never applies: {why}",
             rule.name
         ));
+    }
+    lines
+}
+
+/// A warning for each key of `metric_values` whose name masks every value, and else a note, since
+/// only a request shows whether its value looks like a credential.
+fn masked_labels(rules: &RuleTable, disclosure: Disclosure) -> Vec<String> {
+    const REMEDY: &str =
+        "if they are no secrets, set observe.values (GABION_OBSERVE_VALUES) to shown";
+    let mut lines = Vec::new();
+    if disclosure != Disclosure::Masked {
+        return lines;
+    }
+    let formatter = disclosure.formatter();
+    for rule in rules
+        .rules()
+        .iter()
+        .filter(|own| own.mode != Mode::Disabled)
+    {
+        let place = rule.place.as_ref().map(|place| format!("{place}: "));
+        let subject = format!("{}{}: metric_values", place.unwrap_or_default(), rule.name);
+        for key in &rule.metric_values {
+            lines.push(match masked_value(&formatter, (key.as_bytes(), b"a")) {
+                Some(_) => format!(
+                    "{WARNING}{subject}: {key} is named like a credential, so its values are \
+                     masked, and short ones are merged into one series; {REMEDY}"
+                ),
+                None => format!(
+                    "note: {subject}: values of {key} that look like credentials, such as UUIDs, \
+                     are masked, and can be merged into one series; {REMEDY}"
+                ),
+            });
+        }
     }
     lines
 }

@@ -116,6 +116,29 @@ fn values_beyond_the_bound_share_a_series_and_a_reload_frees_what_is_gone() {
     assert_eq!(series(&member, name).len(), 2, "slots are free again");
 }
 
+#[test]
+fn check_says_which_values_can_be_masked_or_merged() {
+    let rule = "limits:\n- {name: r, domain: d, rate: 1r/d, metric_values: [project_key, tenant], \
+                descriptors: [{key: project_key}, {key: tenant}]}\n";
+    let printed = check(rule).unwrap();
+    let line = |part| {
+        printed
+            .lines()
+            .find(|line| line.contains(part))
+            .expect(part)
+    };
+    let merged = line("project_key is named like a credential");
+    let masked = line("values of tenant that look like credentials, such as UUIDs");
+    assert!(merged.starts_with("warning: ") && masked.starts_with("note: "));
+    for line in [merged, masked] {
+        line.assert_contains_all(&["g.yaml:2", "observe.values", "to shown"]);
+    }
+    for values in ["shown", "hashed"] {
+        let printed = check(&format!("{rule}observe: {{values: {values}}}")).unwrap();
+        assert!(!printed.contains("masked"), "{printed}");
+    }
+}
+
 const QUOTA: &str = "
 domain: shop
 descriptors:
