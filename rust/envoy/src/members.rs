@@ -221,7 +221,8 @@ fn version_of(name: &str, text: &[u8]) -> Result<Arc<Version>, String> {
 
 /// For Envoy's validation, in which no member starts and logs them.
 fn log_notices(version: &Version) -> Result<(), String> {
-    for notice in version.read(&mut version.files())?.notices {
+    let config = version.read(&mut version.files())?;
+    for notice in config.notices.iter().chain(&config.check_lookups()) {
         tracing::warn!(event = "config_warning", "{notice}");
     }
     Ok(())

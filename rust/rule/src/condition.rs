@@ -44,7 +44,7 @@ pub enum Test {
 
 impl Test {
     #[inline(never)]
-    fn passes(&self, value: &[u8]) -> bool {
+    pub(crate) fn passes(&self, value: &[u8]) -> bool {
         match self {
             Test::Like(patterns) => patterns.iter().any(|pattern| pattern.matches(value)),
             Test::Within(networks) => networks.contains_text(value),

@@ -37,7 +37,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
 use gabion_rule::attributes::Attributes;
-use gabion_rule::internal::lists::{followed, Followed};
+use gabion_rule::internal::blocked_proxies::BlockList;
+use gabion_rule::internal::lists::{followed, list_of, Followed};
 use gabion_rule::internal::receiver::Receiver;
 use gabion_rule::policy::PolicyError;
 use gabion_rule::{Place, RuleTable};
@@ -55,7 +56,7 @@ pub use former::{compare_with_copies, newly_written};
 pub use handoff::{Handback, Handoff};
 pub use inheritance::inherit;
 pub(crate) use log::WITHOUT_COPY;
-pub use once::{load_once, Loaded, Sources};
+pub use once::{load_once, problems, Loaded, Sources};
 use reader::Reader;
 pub use report::{failures, json, report_invalid_limit};
 pub use sharing::former_keys;
@@ -118,7 +119,9 @@ impl Followers {
             let reader = Reader::new(rules, lookup);
             let spare = handoff.and_then(|handoff| handoff.spare_of(lookup.name));
             let former = FormerFile::new(rules, lookup);
-            let follower = Follower::open(lookup, reader, spare, former, occasion, events.cloned());
+            let mut follower =
+                Follower::open(lookup, reader, spare, former, occasion, events.cloned());
+            follower.block_list = BlockList::of(rules, lookup.attribute);
             staleness.push(Arc::clone(&follower.staleness));
             groups[at].followers.push(follower);
         }
@@ -140,6 +143,7 @@ impl Followers {
         let sharing = handoff.and_then(|_| share_former_values(rules));
         drop(settled);
         let _ = all_settled.recv_timeout(patience);
+        check_written_lists(rules);
         Followers {
             wakers,
             staleness,
@@ -158,6 +162,17 @@ impl Followers {
     pub fn take_copies(&self) {
         for waker in &self.wakers {
             let _ = waker.try_send(()); // one message is enough
+        }
+    }
+}
+
+/// Warns about the block lists that are written in the policy, and so have no follower.
+fn check_written_lists(rules: &RuleTable) {
+    for lookup in rules.attributes().attributes().iter() {
+        if list_of(lookup).is_some_and(|list| list.source.is_none()) {
+            if let Some(warning) = BlockList::of(rules, lookup).and_then(|list| list.warning()) {
+                log::blocks_proxy(&lookup.name, &warning);
+            }
         }
     }
 }

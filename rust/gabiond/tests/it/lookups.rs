@@ -2,6 +2,7 @@
 
 mod fetching;
 mod keeping;
+mod proxies;
 pub(crate) mod server;
 
 use crate::common::*;

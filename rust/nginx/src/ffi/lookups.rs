@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use gabion::internal::lookups::{
-    compare_with_copies, inherit, load_once, newly_written, Followers, Handback, Handoff, Occasion,
-    Sources, PATIENCE, PROXY_PATIENCE,
+    compare_with_copies, inherit, newly_written, problems, Followers, Handback, Handoff, Occasion,
+    PATIENCE, PROXY_PATIENCE,
 };
 use gabion::rule::RuleTable;
 
@@ -133,12 +133,5 @@ pub(super) fn test(rules: &RuleTable) -> Vec<String> {
     if !Process::now().is_testing {
         return Vec::new();
     }
-    let mut warnings = Vec::new();
-    for result in load_once(rules, Sources::Files) {
-        match result {
-            Ok(loaded) => warnings.extend(loaded.warnings),
-            Err(why) => warnings.push(why),
-        }
-    }
-    warnings
+    problems(rules)
 }

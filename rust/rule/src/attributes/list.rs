@@ -10,7 +10,7 @@ mod source;
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwap, ArcSwapOption, Guard};
 
@@ -20,6 +20,7 @@ pub use snapshot::{Bytes, Snapshot};
 use sought::SoughtKeys;
 pub use source::{Location, Remote, Source};
 
+use super::networks::Networks;
 use super::value::Found;
 use crate::internal::network::Network;
 
@@ -32,6 +33,8 @@ pub struct List {
     pub has_networks: bool,
     /// Its follower opens this while the source fails or is polled.
     pub sought_keys: SoughtKeys,
+    /// The proxies that the adapter trusts outside the policy. Only a warning reads them.
+    pub(crate) adapter_proxies: OnceLock<Networks>,
     snapshot: ArcSwapOption<Snapshot>,
     status: ArcSwap<Status>,
     /// See [`List::take_miss`]. It publishes no other memory.
@@ -88,6 +91,7 @@ impl List {
             source,
             has_networks,
             sought_keys: SoughtKeys::default(),
+            adapter_proxies: OnceLock::new(),
             snapshot: ArcSwapOption::empty(),
             status: ArcSwap::default(),
             has_missed: AtomicBool::new(false),

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use gabion_rule::internal::blocked_proxies::BlockList;
 use gabion_rule::internal::lists::{Followed, List, Snapshot, Status};
 
 use super::copy::{Found, Record, Store};
@@ -12,7 +13,7 @@ use super::directory::Lock;
 use super::feed::Feed;
 use super::former::FormerFile;
 use super::handoff::Spare;
-use super::log::Log;
+use super::log::{self, Log};
 use super::poller::Need;
 use super::reader::{Reader, Reading, Refusal};
 use super::staleness::Staleness;
@@ -66,6 +67,12 @@ pub(super) struct Follower {
     retired: Vec<Arc<Snapshot>>,
     log: Log,
     events: Option<Arc<Events>>,
+    /// Set if a rule denies the addresses in the list.
+    pub(super) block_list: Option<BlockList>,
+    /// Its revision at the last look.
+    block_list_revision: u64,
+    /// Its warning at that time.
+    blocked_proxy: Option<String>,
     /// Whether a later version was awaited at the last look.
     could_compare: bool,
     /// Shared with whoever ends the following, since this thread may be held up by a poll.
@@ -85,6 +92,9 @@ impl Follower {
         let mut follower = Follower {
             log: Log::new(lookup, events.clone()),
             events,
+            block_list: None,
+            block_list_revision: 0,
+            blocked_proxy: None,
             could_compare: false,
             staleness: Arc::new(Mutex::new(Staleness::new(lookup))),
             store: Store::new(lookup, reader.fingerprint()),
@@ -254,9 +264,24 @@ impl Follower {
         } else if is_current && !feed.is_poll_due(self.need()) {
             lock(&self.staleness).end();
         }
+        self.check_proxies();
         self.publish(confirmed_ms, failure);
         if self.list.is_missing() && is_settled && !self.awaits {
             self.log.missing(self.list.status().error.as_deref());
+        }
+    }
+
+    /// Warns at each change of the lists after which this one covers a trusted proxy.
+    fn check_proxies(&mut self) {
+        let Some(block_list) = &self.block_list else {
+            return;
+        };
+        let revision = block_list.revision();
+        if std::mem::replace(&mut self.block_list_revision, revision) != revision {
+            self.blocked_proxy = block_list.warning();
+            if let Some(warning) = &self.blocked_proxy {
+                log::blocks_proxy(self.name(), warning);
+            }
         }
     }
 
@@ -493,6 +518,7 @@ impl Follower {
     fn publish(&self, confirmed_ms: u64, failure: Option<String>) {
         let record = &self.record;
         let mut warnings = record.warnings.clone();
+        warnings.extend(self.blocked_proxy.clone());
         if let Some((text, at_ms)) = &record.change {
             if unix_ms().abs_diff(*at_ms) < CHANGE_SHOWN_MS {
                 warnings.push(text.clone());

@@ -16,6 +16,10 @@ const REPEAT: Duration = Duration::from_secs(60);
 /// What happens to the rules of a lookup without entries.
 pub(crate) const WITHOUT_COPY: &str = "its rules apply their highest tier, or limit nobody";
 
+pub(super) fn blocks_proxy(name: &str, warning: &str) {
+    tracing::warn!(event = "lookup_blocks_proxy", "lookup {name}: {warning}");
+}
+
 pub(super) struct Log {
     name: String,
     source: String,

@@ -1,5 +1,6 @@
 //! Loads lookups for a command that ends, and keeps no copy.
 
+use gabion_rule::internal::blocked_proxies::BlockList;
 use gabion_rule::internal::lists::{followed, Followed, Location, Status};
 use gabion_rule::RuleTable;
 
@@ -34,7 +35,28 @@ pub fn load_once(rules: &RuleTable, sources: Sources) -> Vec<Result<Loaded, Stri
         let result = load(&Reader::new(rules, lookup), lookup, sources);
         results.push(result.map_err(|why| format!("lookup {}: {why}", lookup.name)));
     }
+    // This can depend on any of the lists, so it comes last.
+    for lookup in rules.attributes().attributes().iter() {
+        if let Some(warning) = BlockList::of(rules, lookup).and_then(|list| list.warning()) {
+            results.push(Ok(Loaded {
+                notes: Vec::new(),
+                warnings: vec![format!("lookup {}: {warning}", lookup.name)],
+            }));
+        }
+    }
     results
+}
+
+/// The warnings and errors of [`load_once`], for a check that downloads nothing.
+pub fn problems(rules: &RuleTable) -> Vec<String> {
+    let mut problems = Vec::new();
+    for result in load_once(rules, Sources::Files) {
+        match result {
+            Ok(loaded) => problems.extend(loaded.warnings),
+            Err(why) => problems.push(why),
+        }
+    }
+    problems
 }
 
 /// `None` for a URL that is not to be fetched.

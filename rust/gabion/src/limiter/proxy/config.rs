@@ -18,7 +18,7 @@ use crate::exact::Timeout;
 use crate::internal::http::Needs;
 use crate::internal::masking::Disclosure;
 use crate::internal::member::{is_of_gossip, StartupSettings, Storage};
-use crate::internal::RuleFiles;
+use crate::internal::{lookups, RuleFiles};
 use crate::limiter::settings::{Loaded, Settings};
 use crate::runtime::{Counters, Error};
 use crate::settings::Tuning;
@@ -155,6 +155,17 @@ impl Config {
             Counters::validate(setup.table_bytes, &setup.specs.table)?;
         }
         Ok((rules, setup))
+    }
+
+    /// Reads the files of its lookups, and returns what is wrong or doubtful in them.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn check_lookups(&self) -> Vec<String> {
+        match self.check() {
+            Ok((rules, _)) => lookups::problems(&rules.table),
+            Err(why) => vec![why.to_string()],
+        }
     }
 
     pub(super) fn started(&self) -> Started {

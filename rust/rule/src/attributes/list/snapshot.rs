@@ -255,29 +255,25 @@ impl Snapshot {
 
     /// Whether any address of `network` has a value.
     pub(super) fn overlaps(&self, network: Network) -> bool {
-        let has_range_inside = match network.first() {
-            IpAddr::V4(_) => self.any_range::<IPV4_RECORD_BYTES>(&self.ipv4, |record| {
-                let first = record.first_chunk().map(|own| u32::from_le_bytes(*own));
-                first.is_some_and(|first| network.contains(IpAddr::V4(first.into())))
-            }),
-            IpAddr::V6(_) => self.any_range::<IPV6_RECORD_BYTES>(&self.ipv6, |record| {
-                let first = record.first_chunk().map(|own| u128::from_le_bytes(*own));
-                first.is_some_and(|first| network.contains(IpAddr::V6(first.into())))
-            }),
-        };
-        has_range_inside || self.find_address(network.first()).is_some()
+        self.range_starts().any(|first| network.contains(first))
+            || self.find_address(network.first()).is_some()
     }
 
-    /// Whether a range that has a value `is_wanted`.
-    fn any_range<const N: usize>(
-        &self,
-        section: &Range<usize>,
-        is_wanted: impl Fn(&[u8; N]) -> bool,
-    ) -> bool {
+    /// The first address of each range that has a value.
+    pub(crate) fn range_starts(&self) -> impl Iterator<Item = IpAddr> + '_ {
+        let ipv4 = self.ranges::<IPV4_RECORD_BYTES>(&self.ipv4);
+        let ipv4 = ipv4.filter_map(|record| Some(u32::from_le_bytes(*record.first_chunk()?)));
+        let ipv6 = self.ranges::<IPV6_RECORD_BYTES>(&self.ipv6);
+        let ipv6 = ipv6.filter_map(|record| Some(u128::from_le_bytes(*record.first_chunk()?)));
+        let ipv4 = ipv4.map(|first| IpAddr::V4(first.into()));
+        ipv4.chain(ipv6.map(|first| IpAddr::V6(first.into())))
+    }
+
+    /// The ranges of a section that have a value.
+    fn ranges<const N: usize>(&self, section: &Range<usize>) -> impl Iterator<Item = &[u8; N]> {
         let bytes = self.bytes().get(section.clone()).unwrap_or_default();
         let (ranges, _) = bytes.as_chunks::<N>();
-        let mut ranges = ranges.iter();
-        ranges.any(|record| offset_of(record).is_some() && is_wanted(record))
+        ranges.iter().filter(|record| offset_of(*record).is_some())
     }
 
     /// The value of the last range that `has_begun` at the address.

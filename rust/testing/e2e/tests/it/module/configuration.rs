@@ -143,6 +143,29 @@ pub(crate) fn validate(backend: &Backend, listeners: &[Value]) -> (bool, String)
 }
 
 #[test]
+fn a_check_and_a_start_warn_about_a_block_list_that_covers_a_trusted_proxy() {
+    let files = Scratch::new();
+    let yaml = format!(
+        "attributes:
+  client: {{client_address: {{trusted_proxies: [10.1.2.3]}}}}
+  blocked: {{lookup: {{from: client, file: {:?}, copy_dir: {:?}, networks: true}}}}
+limits:
+- {{name: b, domain: d, match: request, descriptors: [], only_if: [{{blocked: '*'}}], mode: deny}}",
+        files.file("blocked.txt", "10.0.0.0/8\n"),
+        files.0
+    );
+    let warning = "lookup blocked: it covers the trusted proxy 10.1.2.3";
+    let backend = Backend::start();
+    let listeners = [plain_listener(ANY_PORT, &yaml)];
+    let (accepted, log) = validate(&backend, &listeners);
+    assert!(accepted && log.contains(warning), "{log}");
+    Proxy::start(&backend.behind(&listeners))
+        .envoy
+        .process
+        .log_line(warning);
+}
+
+#[test]
 fn a_check_starts_nothing() {
     let yaml = format!("storage: {{state_file: state}}\n{}", allowing(5));
     let (accepted, log) = validate(&Backend::start(), &[plain_listener(ANY_PORT, &yaml)]);
