@@ -7,7 +7,7 @@ use gabion::rule::Matching;
 
 use crate::catalog::{Bound, Catalog};
 use crate::settings::Settings;
-use crate::stock::Family;
+use crate::stock::{Family, Zones};
 use crate::words::variables;
 
 mod addresses;
@@ -15,12 +15,19 @@ pub(crate) mod bypass;
 pub(crate) mod dry_run;
 pub(crate) mod http3;
 pub(crate) mod idle;
+mod levels;
+pub(crate) mod locations;
 pub(crate) mod mistakes;
 pub(crate) mod neighbours;
 pub(crate) mod outline;
 pub(crate) mod passwords;
+mod quotas;
+mod redirects;
 pub(crate) mod timing;
+mod unapplied;
 
+use levels::{described, Level, Rules};
+use locations::{Compile, Locations};
 use outline::Directive;
 
 /// Variables whose values coincide by chance on different instances.
@@ -293,6 +300,33 @@ pub(crate) fn unused_rules_file(settings: &Settings) -> Option<String> {
         _ => format!("gabion_limit {}", first.name),
     };
     Some(format!(
-        "the rules of \"gabion_rules_file\" limit nobody; add {remedy} to a server"
+        "the rules of \"gabion_rules_file\" limit nobody; add {remedy} to a server (the first is \
+         {})",
+        described(first)
     ))
+}
+
+/// Warnings about the limits that apply nowhere, are lost in a redirect, or come in a costly order.
+pub(crate) fn misplaced_limits(
+    outline: &[Directive],
+    catalog: &Catalog,
+    settings: &Settings,
+    zones: &[Zones],
+    compile: Compile,
+) -> Vec<String> {
+    let blocks = outline
+        .iter()
+        .filter(|own| matches!(&*own.words[0], "http" | "stream"));
+    let tops = Vec::from_iter(blocks.map(Level::of));
+    let rules = Rules::new(catalog, settings);
+    let mut warnings = unapplied::unapplied_rules(&tops, catalog, settings, zones);
+    for top in &tops {
+        let is_stream = top.block.words[0] == "stream";
+        for server in &top.children {
+            let server = Locations::of(server, compile);
+            warnings.extend(redirects::dropped_limits(&server, &rules));
+            warnings.extend(quotas::charged_rejections(&server, &rules, is_stream));
+        }
+    }
+    warnings
 }

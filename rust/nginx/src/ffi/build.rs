@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use gabion::driver::monotonic_ns;
 use gabion::internal::events::receiver_problem;
+use gabion::rule::internal::blocked_proxies;
 use gabion::rule::internal::price::{Kind, Price};
 use gabion::rule::internal::queue;
 
@@ -26,7 +27,9 @@ use crate::limits::{SLOT_BYTES_MIN, SLOT_ZONE_FRACTION};
 use crate::lint::bypass::never_reached;
 use crate::lint::neighbours::Neighbours;
 use crate::lint::timing::Inputs;
-use crate::lint::{http3, missed_prefixes, shared_bans, unshareable_keys, unused_rules_file};
+use crate::lint::{
+    http3, misplaced_limits, missed_prefixes, shared_bans, unshareable_keys, unused_rules_file,
+};
 use crate::newer_limits::Enforced;
 use crate::reported::CostInputs;
 use crate::retention::Retention;
@@ -250,8 +253,16 @@ impl Draft {
         if self.settings.bind.is_some() {
             warnings.extend(unshareable_keys(outline, catalog, &self.settings));
         }
+        warnings.extend(misplaced_limits(
+            outline,
+            catalog,
+            &self.settings,
+            &self.stock,
+            lint::compile,
+        ));
         self.warn(warnings);
         self.warn(shared_bans(catalog));
+        blocked_proxies::trust(&catalog.table, &self.settings.addresses.trusted);
         self.warn(lookups::test(&catalog.table));
         self.warn(unused_rules_file(&self.settings));
         let settings = &mut self.settings;

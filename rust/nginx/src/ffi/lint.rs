@@ -7,6 +7,7 @@ use super::log;
 use super::parser::Conf;
 use crate::lint::dry_run::misplaced_dry_runs;
 use crate::lint::idle::limits_around_endpoints;
+use crate::lint::locations::Pattern;
 use crate::lint::mistakes::misread_templates;
 use crate::lint::outline::{self, Directive};
 use crate::lint::passwords::unlimited_guesses;
@@ -32,6 +33,43 @@ fn expand(pattern: String) -> Vec<String> {
         libc::globfree(&mut found);
         paths
     }
+}
+
+/// A regular expression that `regcomp` has compiled. POSIX does not promise that it can move.
+struct Regex(Box<libc::regex_t>);
+
+impl Regex {
+    fn matches(&self, path: &str) -> bool {
+        let Ok(path) = CString::new(path) else {
+            return false;
+        };
+        // SAFETY: the expression is compiled, the path ends in NUL, and no match is asked for.
+        unsafe { libc::regexec(&*self.0, path.as_ptr(), 0, std::ptr::null_mut(), 0) == 0 }
+    }
+}
+
+impl Drop for Regex {
+    fn drop(&mut self) {
+        // SAFETY: the expression is compiled, and is not used again.
+        unsafe { libc::regfree(&mut *self.0) }
+    }
+}
+
+/// Compiles the pattern of a location. Not every nginx has PCRE, and libc reads the usual patterns
+/// alike. It refuses the others, such as a lookahead.
+pub(super) fn compile(pattern: &str, ignores_case: bool) -> Option<Pattern> {
+    let pattern = CString::new(pattern.replace("(?:", "(").replace("\\d", "[0-9]")).ok()?;
+    let case = if ignores_case { libc::REG_ICASE } else { 0 };
+    let flags = libc::REG_EXTENDED | libc::REG_NOSUB | case;
+    // SAFETY: the pattern ends in NUL, and `regcomp` fills the zeroed structure.
+    let regex = unsafe {
+        let mut regex = Box::new(std::mem::zeroed());
+        if libc::regcomp(&mut *regex, pattern.as_ptr(), flags) != 0 {
+            return None;
+        }
+        Regex(regex)
+    };
+    Some(Box::new(move |path| regex.matches(path)))
 }
 
 /// Reads the configuration again, and logs the mistakes that its text alone shows.

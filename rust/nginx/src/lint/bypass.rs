@@ -49,7 +49,7 @@ fn rewrites_all(directive: &Directive, block: &Directive) -> bool {
 }
 
 /// The directive by which the requests of a server or location leave it in the rewrite phase.
-fn exit(block: &Directive) -> Option<&Directive> {
+pub(super) fn exit(block: &Directive) -> Option<&Directive> {
     let mut own = block.block.iter();
     if let Some(exit) = own.find(|own| is(own, "return") || rewrites_all(own, block)) {
         return Some(exit);
@@ -67,7 +67,7 @@ fn may_stay(directive: &Directive, block: &Directive) -> bool {
 }
 
 /// Whether a `rewrite` with this replacement and flag answers the client.
-fn is_redirect(rest: &[String]) -> bool {
+pub(super) fn is_redirect(rest: &[String]) -> bool {
     rest.iter()
         .any(|word| word == "permanent" || word == "redirect" || word.contains("://"))
 }

@@ -15,7 +15,7 @@ const UNFIT: [[&str; 3]; 2] = [
     ["http_host", "empty", "$host"],
 ];
 
-pub(super) fn is_quic_listener(directive: &Directive) -> bool {
+fn is_quic_listener(directive: &Directive) -> bool {
     directive.words[0] == "listen" && directive.words.iter().any(|word| word == "quic")
 }
 

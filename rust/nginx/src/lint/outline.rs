@@ -7,7 +7,6 @@ use std::iter::Peekable;
 
 use gabion::rule::Place;
 
-use super::http3::is_quic_listener;
 use crate::cost::is_among;
 use crate::truth::is_true;
 
@@ -26,6 +25,17 @@ const MARKS: [&str; 10] = [
     "auth_basic",
     "auth_request",
     "satisfy",
+];
+
+/// So are the directives with these names. With the handlers, they say where a request goes.
+const NAMES: [&str; 7] = [
+    "error_page",
+    "index",
+    "listen",
+    "location",
+    "server",
+    "set_real_ip_from",
+    "try_files",
 ];
 
 /// The directives that give a block no content. A name that ends in `_` is a prefix.
@@ -72,7 +82,7 @@ pub(crate) struct Directive {
     pub(crate) serves: Serves,
 }
 
-/// What a block may serve, besides the module's own pages and the locations that the outline keeps.
+/// What a block may serve, besides the module's own pages and its locations.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Serves {
     /// It has `root` or `alias`.
@@ -82,10 +92,10 @@ pub(crate) struct Serves {
 }
 
 impl Serves {
-    fn note(&mut self, directive: &Directive, is_kept: bool) {
+    fn note(&mut self, directive: &Directive) {
         match directive.words.first().map_or("", String::as_str) {
             "root" | "alias" => self.files = true,
-            "location" => self.other |= !is_kept,
+            "location" => {}
             "limit_except" => self.other |= directive.serves.other,
             name => self.other |= !is_among(name, &WITHOUT_CONTENT),
         }
@@ -102,7 +112,7 @@ struct Block {
 /// Gives the name and content of each file that matches the argument of an `include`.
 pub(crate) type Files<'f> = &'f dyn Fn(&str) -> Vec<(String, Vec<u8>)>;
 
-/// The directives that concern rate limits, rewrites or variables, and the blocks around them.
+/// The directives that concern rate limits, redirects or variables, and the blocks around them.
 pub(crate) fn read(main: &str, files: Files<'_>) -> Vec<Directive> {
     let mut all = Block::default();
     include(main, Content::Directives, files, 0, &mut all);
@@ -135,11 +145,20 @@ fn is_kept(directive: &Directive, content: Content, constants: &mut BTreeSet<Str
             // A list of denied addresses can be huge.
             !directive.block.is_empty()
                 || *words == ["deny", "all"]
-                || words[0] == "set_real_ip_from"
-                || is_quic_listener(directive)
+                || NAMES.contains(&&*words[0])
+                || is_handler(&words[0])
                 || words.iter().any(|word| is_marked(word))
         }
     }
+}
+
+/// Whether a directive gives its location other content than files.
+pub(super) fn is_handler(name: &str) -> bool {
+    name.ends_with("_pass")
+        || is_among(
+            name,
+            &["content_by_", "empty_gif", "js_content", "stub_status"],
+        )
 }
 
 fn is_marked(word: &str) -> bool {
@@ -191,9 +210,8 @@ impl Scanner {
                 block: inner.directives,
                 serves: inner.serves,
             };
-            let is_kept = is_kept(&directive, content, &mut constants);
-            all.serves.note(&directive, is_kept);
-            if is_kept {
+            all.serves.note(&directive);
+            if is_kept(&directive, content, &mut constants) {
                 all.directives.push(directive);
             }
         }

@@ -1,5 +1,7 @@
 //! The warnings of `nginx -t` about keys that cannot be shared, and about missing prefixes.
 
+mod misplaced;
+
 use crate::server::{check_in, Folder};
 
 const GOSSIP: &str = "gabion_gossip_bind 127.0.0.1:0;";

@@ -29,7 +29,7 @@ fn modules() -> String {
 }
 
 /// A configuration with these blocks.
-fn file(blocks: &str) -> String {
+pub(crate) fn file(blocks: &str) -> String {
     file_with(&modules(), blocks)
 }
 

@@ -1,4 +1,5 @@
-//! The guide to plans, with its billing server and clients, and the block list in the bans guide.
+//! The guide to plans, with its billing server and clients, the quota in the guide to migrating
+//! from `limit_req`, and the block list in the bans guide.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -26,6 +27,8 @@ blocks! {
     GABIOND: "plans", "9090\nrules_file";
     MODULE: "plans", "bind: {customer";
     NGINX: "plans", "gabion_attr_plan";
+    BEHIND_A_ZONE: "plans", "gabion_after_access";
+    MIGRATED_QUOTA: "migrate-limit-req", "gabion_after_access";
     BLOCK_LIST: "bans", "blocked.txt";
 }
 
@@ -181,6 +184,30 @@ fn the_module_enforces_two_plans() {
         let headers = [("x-customer", customer)];
         let denied = exhaust(proxy.envoy.listener, "GET /", &headers, limit);
         assert_eq!(denied.status, 429);
+    }
+}
+
+#[test]
+fn a_quota_counts_only_the_calls_that_a_zone_lets_through() {
+    let backend = Backend::start();
+    let zone = "gabion_limit_req_zone $binary_remote_addr zone=per_ip:10m rate=10r/s;";
+    let migrated = replaced(MIGRATED_QUOTA.as_written(), &[("delay=8", "nodelay")]);
+    for http in [BEHIND_A_ZONE.as_written(), format!("{zone}\n{migrated}")] {
+        let dir = Scratch::new();
+        dir.file("plans.csv", &LIST.text());
+        dir.file("policy.yaml", &TWO_PLANS.text());
+        let http = replaced(http, &[("rate=10r/s", "rate=1r/m")]);
+        let nginx = Nginx::start_in(dir, &http, backend.0.address());
+        let ask = |from: u8| {
+            let from = Ipv4Addr::new(127, 0, 0, from);
+            wire::ask_from(from, nginx.address, "GET /", &[("x-customer", "acme")]).unwrap()
+        };
+        let statuses = Vec::from_iter((0..30).map(|_| ask(1).status));
+        let served = statuses.iter().filter(|status| **status == 200).count();
+        assert!(served >= 21 && statuses.contains(&503), "{statuses:?}");
+        let remaining = ask(2).number("x-ratelimit-remaining");
+        assert_eq!(remaining, 1_000 - served as u64 - 1);
+        assert!(!nginx.process.log().contains("config_warning"));
     }
 }
 

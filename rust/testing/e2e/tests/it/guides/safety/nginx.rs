@@ -76,7 +76,8 @@ fn check(source: &Source, upstream: SocketAddr) -> bool {
         text = format!("gabion_limit_zone zone=gabion:1m;\n{text}");
     }
     // Without a rule, nginx would not bind its gossip port.
-    if !text.contains("rate=") && !text.contains("load_module") && text.contains("gossip_bind") {
+    let has_rules = text.contains("rate=") || text.contains("gabion_rules_file");
+    if !has_rules && !text.contains("load_module") && text.contains("gossip_bind") {
         text += "\ngabion_limit_rule any $remote_addr rate=1r/d;";
     }
     if !text.contains("server {") {
@@ -101,6 +102,11 @@ fn check(source: &Source, upstream: SocketAddr) -> bool {
         });
     }
     assert_hidden("the error log", &nginx.dir.read("error.log"));
+    // A fragment leaves it to the reader to apply its rules.
+    if source.text.contains("server {") {
+        let log = nginx.process.log() + &nginx.dir.read("error.log");
+        assert!(!log.contains("config_warning"), "{log}");
+    }
     was_denied
 }
 

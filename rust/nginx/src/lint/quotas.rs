@@ -1,0 +1,191 @@
+//! Warnings about a quota that is charged for requests which `limit_req` or `limit_conn` then
+//! rejects. They follow the order in `ffi::order`.
+
+use gabion::rule::internal::{price, queue::Queue};
+use gabion::rule::Mode;
+
+use super::levels::{described, Applied, Level, Rules, SELECTORS};
+use super::locations::Locations;
+use super::outline::Directive;
+use super::redirects::{is_limited, targets};
+use super::zone_of;
+use crate::cost::is_among;
+use crate::words::variables;
+
+/// A shorter limit recovers soon, and is not sold.
+const QUOTA_PERIOD_MIN_NS: u64 = 3_600 * 1_000_000_000;
+const LIMITERS: [&str; 4] = [
+    "gabion_limit_req",
+    "limit_req",
+    "gabion_limit_conn",
+    "limit_conn",
+];
+
+/// The variables of a cost that a rejected request has too.
+const OF_REQUEST: [&str; 4] = ["arg_", "content_length", "http_", "request_length"];
+
+/// Whether a rule is charged for a request that this limiter rejects after it.
+fn pays(applied: Applied<'_>, limiter: &str, rules: &Rules<'_>) -> bool {
+    if rules.charges_on_admission(applied) {
+        return true;
+    }
+    // The others pay after the response, unless the module itself has rejected the request.
+    let rule = applied.rule;
+    let extensions = rules.catalog.table.extensions(applied.at);
+    let costs = rules.settings.costs.get(&rule.name);
+    let has_cost = match costs.and_then(|costs| costs.cost.as_ref()) {
+        Some(cost) => variables(cost)
+            .iter()
+            .all(|name| is_among(name, &OF_REQUEST)),
+        None => rule.charge.is_some() && !extensions.reserve,
+    };
+    has_cost
+        && !price::is_set(extensions)
+        && !limiter.starts_with("gabion_")
+        && rule
+            .charge
+            .as_ref()
+            .is_none_or(|charge| charge.fits(b"503"))
+}
+
+/// The directives of one of the [`LIMITERS`], if they reject requests at this level.
+fn rejecting<'l, 'd>(level: &'l Level<'d>, name: &str) -> &'l [&'d Directive] {
+    let dry_run = format!("{name}_dry_run");
+    let is_dry_run = level
+        .arguments(&dry_run)
+        .any(|word| word.eq_ignore_ascii_case("on"));
+    if is_dry_run || name.starts_with("gabion_") && !level.has_limits() {
+        return &[];
+    }
+    level.directives(name)
+}
+
+/// The first limiter of a level that runs after `quota` has charged a request. `applied` has all of
+/// the level's rules.
+fn later_limiter<'d>(
+    level: &Level<'d>,
+    quota: Applied<'_>,
+    applied: &[Applied<'_>],
+    rules: &Rules<'_>,
+) -> Option<&'d Directive> {
+    let beside = applied
+        .iter()
+        .filter(|own| own.is_deferred == quota.is_deferred);
+    let mut extensions = beside.map(|own| rules.catalog.table.extensions(own.at));
+    let has_delay = extensions.clone().any(|own| own.delay.is_some());
+    let has_queue = extensions.any(|own| Queue::of(own).is_some())
+        || level
+            .arguments("gabion_limit_conn")
+            .any(|word| word.starts_with("queue="));
+    for name in LIMITERS {
+        for &limiter in rejecting(level, name) {
+            let is_deferred = name.starts_with("gabion_")
+                && zone_of(limiter).is_some_and(|zone| level.defers(zone));
+            // Rules that can wait ask those limiters first.
+            let is_asked_first = match name {
+                "gabion_limit_req" => has_queue || has_delay,
+                "limit_conn" => false,
+                _ => has_queue,
+            };
+            let is_later = if is_deferred == quota.is_deferred {
+                !is_asked_first
+            } else {
+                is_deferred
+            };
+            if is_later && pays(quota, name, rules) {
+                return Some(limiter);
+            }
+        }
+    }
+    None
+}
+
+fn warning(quota: Applied<'_>, limiter: &Directive, remedy: &str) -> String {
+    format!(
+        "{} is charged for the requests that the {} at {} then rejects; {remedy}",
+        described(quota.rule),
+        limiter.words[0],
+        limiter.place
+    )
+}
+
+/// The warnings for one server of `http` or `stream`.
+pub(super) fn charged_rejections(
+    server: &Locations<'_, '_>,
+    rules: &Rules<'_>,
+    is_stream: bool,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let levels = server.level.all();
+    let has_limiter =
+        |level: &&Level<'_>| LIMITERS.iter().any(|name| level.setting(name).is_some());
+    if !levels.iter().any(has_limiter) {
+        return warnings;
+    }
+    for level in levels {
+        // In `stream`, `return` comes after the limits.
+        let has_limits = if is_stream {
+            level.is_on()
+        } else {
+            is_limited(level)
+        };
+        if !has_limits || level.is_replaced_by_root() {
+            continue;
+        }
+        let applied = SELECTORS
+            .map(|selector| rules.enforced(level, selector))
+            .concat();
+        let mut quotas = applied.clone();
+        quotas.retain(|own| {
+            let period_ns = own
+                .rule
+                .algorithm
+                .window_ns()
+                .unwrap_or(own.rule.rate.per_ns);
+            let can_pay = own.rule.mode == Mode::Enforce && pays(*own, "limit_req", rules);
+            period_ns >= QUOTA_PERIOD_MIN_NS && can_pay
+        });
+        // The rules of a domain move together, so the first that pays most often stands for them.
+        quotas.sort_by_key(|own| (own.name, !rules.charges_on_admission(*own)));
+        quotas.dedup_by_key(|own| own.name);
+        for quota in quotas {
+            if let Some(limiter) = later_limiter(level, quota, &applied, rules) {
+                let remedy = if is_stream {
+                    "replace that zone with a rule that has concurrency=".to_owned()
+                } else {
+                    format!(
+                        "name {} in gabion_after_access, but not that zone",
+                        quota.name
+                    )
+                };
+                warnings.push(warning(quota, limiter, &remedy));
+            } else if let Some(limiter) =
+                limiter_of_target(server, level).filter(|own| pays(quota, &own.words[0], rules))
+            {
+                let remedy = format!(
+                    "apply that zone in the {} at {} too, and name {} in gabion_after_access",
+                    level.block.words[0], level.block.place, quota.name
+                );
+                warnings.push(warning(quota, limiter, &remedy));
+            }
+        }
+    }
+    warnings
+}
+
+/// A limiter that a request first meets after a redirect. Each kind counts a request only once.
+fn limiter_of_target<'l, 'd>(
+    server: &Locations<'l, 'd>,
+    source: &'l Level<'d>,
+) -> Option<&'d Directive> {
+    let targets = targets(server, source);
+    let mut unmet = LIMITERS
+        .into_iter()
+        .filter(|name| source.directives(name).is_empty());
+    unmet.find_map(|name| {
+        let mut levels = targets
+            .iter()
+            .filter(|(redirect, _)| redirect.words[0] != "error_page");
+        levels.find_map(|(_, target)| rejecting(target, name).first().copied())
+    })
+}

@@ -1,0 +1,210 @@
+//! Warnings about an inherited limit that a request loses on its way to the target of an internal
+//! redirect. They follow [`crate::evaluate::Origins`].
+
+use std::collections::BTreeSet;
+
+use super::bypass::{exit, is_redirect};
+use super::levels::{Level, Rules, SELECTORS};
+use super::locations::{selector, Locations};
+use super::outline::{is_handler, Directive};
+
+/// nginx's own bound on the redirects of a request.
+const HOPS_MAX: usize = 10;
+
+/// Whether an `error_page` can lead a request that was admitted to more than a static page, which
+/// most servers have for all of their locations.
+fn leads_to_content(page: &Directive, level: &Level<'_>) -> bool {
+    let [_, codes @ .., uri] = &page.words[..] else {
+        return false;
+    };
+    let changes_status = codes.iter().any(|code| code.starts_with('='));
+    let is_static = uri.rsplit('.').next() == Some("html") && !changes_status;
+    let is_for_denials = codes
+        .iter()
+        .all(|code| code == "429" || code.starts_with('='));
+    !is_for_denials && (!is_static || level.own("error_page").is_some())
+}
+
+/// The redirects of a level after its limits, each with a URI that it can lead to.
+fn redirects<'d>(level: &Level<'d>) -> Vec<(&'d Directive, String)> {
+    let (modifier, path) = selector(level.block);
+    let path = if path.starts_with('/') && !modifier.starts_with('~') {
+        path
+    } else {
+        "/"
+    };
+    let mut all = Vec::new();
+    let try_files = level.own("try_files");
+    let pages = level.directives("error_page").iter().copied();
+    for directive in try_files
+        .into_iter()
+        .chain(pages.filter(|own| leads_to_content(own, level)))
+    {
+        all.extend(
+            directive
+                .words
+                .last()
+                .map(|uri| (directive, uri.replace("$uri", path))),
+        );
+    }
+    let has_handler = level
+        .block
+        .block
+        .iter()
+        .any(|own| is_handler(&own.words[0]));
+    let takes_directories = (modifier != "=" || path.ends_with('/'))
+        && !modifier.starts_with('~')
+        && try_files.is_none_or(|own| own.words.iter().any(|word| word.ends_with('/')));
+    if takes_directories && !has_handler {
+        for &index in level.directives("index") {
+            for file in &index.words[1..] {
+                let directory = if file.starts_with('/') { "" } else { path };
+                let slash = if directory.is_empty() || path.ends_with('/') {
+                    ""
+                } else {
+                    "/"
+                };
+                all.push((index, format!("{directory}{slash}{file}")));
+            }
+        }
+    }
+    all
+}
+
+/// The level whose limits a redirect to `uri` meets, after any `rewrite` there. `None` if a
+/// `return` answers first, or if the URI is external or starts with a variable.
+fn arrival<'l, 'd>(server: &Locations<'l, 'd>, uri: &str) -> Option<&'l Level<'d>> {
+    let mut uri = uri;
+    for _ in 0..HOPS_MAX {
+        let path = uri.split('?').next()?;
+        let path = path.split("$is_args").next()?;
+        let path = path.trim_end_matches("$request_uri");
+        if !path.starts_with(['/', '@']) {
+            return None;
+        }
+        let target = server.find(path);
+        match exit(target.block).map(|own| &own.words[..]) {
+            None => return Some(target),
+            Some([.., flag]) if flag == "break" => return Some(target),
+            Some([name, _, rest @ ..]) if name == "rewrite" && !is_redirect(rest) => {
+                uri = rest.first()?;
+            }
+            Some(_) => return None,
+        }
+    }
+    None
+}
+
+/// The other levels that redirects can take a request of `source` to, each with the first redirect.
+pub(super) fn targets<'l, 'd>(
+    server: &Locations<'l, 'd>,
+    source: &'l Level<'d>,
+) -> Vec<(&'d Directive, &'l Level<'d>)> {
+    let mut found: Vec<(&Directive, &Level<'d>)> = Vec::new();
+    let mut open = vec![(None, source)];
+    while let Some((first, level)) = open.pop() {
+        for (redirect, uri) in redirects(level) {
+            let Some(target) = arrival(server, &uri) else {
+                continue;
+            };
+            let mut known = found.iter().map(|(_, own)| *own).chain([source]);
+            if !known.any(|own| std::ptr::eq(own, target)) {
+                let first = first.unwrap_or(redirect);
+                found.push((first, target));
+                open.push((Some(first), target));
+            }
+        }
+    }
+    found
+}
+
+/// Whether a location's limits run, and are not skipped by a `return` or a `rewrite`.
+pub(super) fn is_limited(location: &Level<'_>) -> bool {
+    let stays = exit(location.block).is_none_or(|own| own.words.iter().any(|word| word == "break"));
+    location.has_limits() && stays
+}
+
+/// The names that `target` inherits through `selector`, and skips for a request from `source`.
+fn dropped<'c, 'd>(
+    source: &Level<'d>,
+    target: &Level<'d>,
+    selector: &str,
+    rules: &Rules<'c>,
+) -> Vec<&'c str> {
+    let (Some(own), Some(inherited)) = (source.setting(selector), target.setting(selector)) else {
+        return Vec::new();
+    };
+    let is_written_there = target.block.words[0] == "location" && target.own(selector).is_some();
+    if !own.replaces(inherited) || is_written_there || !target.has_limits() {
+        return Vec::new();
+    }
+    let mut charging = Vec::new();
+    let mut met = BTreeSet::new();
+    for each in SELECTORS {
+        for applied in rules.enforced(source, each) {
+            met.insert(applied.at);
+            if !source.shares(target, each) && rules.charges_on_admission(applied) {
+                charging.push(applied);
+            }
+        }
+    }
+    let mut names = Vec::new();
+    for lost in rules.enforced(target, selector) {
+        // A charge before access checks replaces no rule that waits for them.
+        let is_replaced = charging
+            .iter()
+            .any(|own| own.is_deferred || !lost.is_deferred);
+        if is_replaced && !met.contains(&lost.at) {
+            names.push(lost.name);
+        }
+    }
+    names.dedup();
+    names
+}
+
+fn warning<'l, 'd>(
+    server: &Locations<'l, 'd>,
+    source: &'l Level<'d>,
+    selector: &str,
+    rules: &Rules<'_>,
+) -> Option<String> {
+    let own = source.directives(selector).first()?;
+    for (redirect, target) in targets(server, source) {
+        let names = dropped(source, target, selector, rules).join(" ");
+        if names.is_empty() {
+            continue;
+        }
+        let remedy = if selector == "gabion_limit" {
+            format!("add {names} to it")
+        } else {
+            format!("write gabion_domain {names} in the target's own location")
+        };
+        return Some(format!(
+            "\"{selector}\" at {} replaces {names} of {}, also after the {} at {} has redirected \
+             to the {} at {}; to keep that limit, {remedy}",
+            own.place,
+            target.directives(selector).first()?.place,
+            redirect.words[0],
+            redirect.place,
+            target.block.words[0],
+            target.block.place
+        ));
+    }
+    None
+}
+
+/// The warnings for one server.
+pub(super) fn dropped_limits(server: &Locations<'_, '_>, rules: &Rules<'_>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for source in server.level.all() {
+        if source.block.words[0] != "location" || !is_limited(source) {
+            continue;
+        }
+        for selector in SELECTORS {
+            if !source.shares(server.level, selector) {
+                warnings.extend(warning(server, source, selector, rules));
+            }
+        }
+    }
+    warnings
+}

@@ -1,0 +1,135 @@
+//! Warnings about the rules and zones that no server or location applies.
+
+use std::collections::BTreeSet;
+
+use gabion::rule::{Matching, Mode, Rule};
+
+use super::bypass::LIMITS;
+use super::levels::{described, Level};
+use super::zone_of;
+use crate::catalog::Catalog;
+use crate::settings::Settings;
+use crate::stock::{Family, Zones};
+
+/// The pairs of a directive and a name that it has.
+#[derive(Default)]
+struct Uses<'d> {
+    written: BTreeSet<(&'static str, &'d str)>,
+    applied: BTreeSet<(&'static str, &'d str)>,
+}
+
+impl<'d> Uses<'d> {
+    fn add(&mut self, level: &Level<'d>, is_served: bool) {
+        for limit in LIMITS {
+            let names = match Family::of(limit) {
+                Some(_) => Vec::from_iter(
+                    level
+                        .directives(limit)
+                        .iter()
+                        .filter_map(|own| zone_of(own)),
+                ),
+                None => Vec::from_iter(level.arguments(limit)),
+            };
+            let uses = names.into_iter().map(|name| (limit, name));
+            self.written.extend(uses.clone());
+            // Whoever writes `off` knows that a location replaces its server's limits.
+            let is_default = level
+                .locations()
+                .any(|own| own.arguments(limit).eq(["off"]));
+            if is_served && level.is_on() && (!level.is_replaced_by_root() || is_default) {
+                self.applied.extend(uses);
+            }
+        }
+    }
+
+    /// `is_named` is what nginx has parsed, which counts if the outline has missed the directive.
+    fn applies(&self, limit: &'static str, name: &str, is_named: bool) -> bool {
+        is_named
+            && (self.applied.contains(&(limit, name)) || !self.written.contains(&(limit, name)))
+    }
+}
+
+/// The directive that would apply a rule, and its argument.
+fn selector_of<'r>(rule: &'r Rule, zones: &[Zones]) -> (&'static str, &'r str) {
+    for (family, zones) in Family::ALL.into_iter().zip(zones) {
+        let zone = zones.declared.get(&rule.limiter);
+        if zone.is_some_and(|zone| zone.rule.as_ref() == Some(&rule.name)) {
+            return (family.limit_directive(), &rule.limiter);
+        }
+    }
+    ("gabion_limit", &rule.name)
+}
+
+/// The warnings about the rules of `catalog`, for the blocks `http` and `stream` in `tops`.
+pub(super) fn unapplied_rules(
+    tops: &[Level<'_>],
+    catalog: &Catalog,
+    settings: &Settings,
+    zones: &[Zones],
+) -> Vec<String> {
+    // A configuration without a listener is a fragment, or only keeps counts for its peers.
+    let mut servers = tops.iter().flat_map(|top| &top.children);
+    if !servers.any(|server| server.own("listen").is_some()) {
+        return Vec::new();
+    }
+    let mut uses = Uses::default();
+    for top in tops {
+        for level in top.all() {
+            uses.add(level, !std::ptr::eq(level, top));
+        }
+    }
+    let named = &settings.named;
+    let mut unapplied = Vec::new();
+    let mut applied_domains = BTreeSet::new();
+    for rule in catalog.rules.iter().map(|bound| &bound.rule) {
+        let (limit, name) = selector_of(rule, zones);
+        let is_named = match Family::of(limit) {
+            Some(family) => zones[family as usize].used.contains_key(name),
+            None => named.rules.contains(name),
+        };
+        let has_domain = rule.matching == Matching::Request && named.domains.contains(&rule.domain);
+        if uses.applies(limit, name, is_named)
+            || uses.applied.contains(&("gabion_limit", &rule.name))
+            || uses.applies("gabion_domain", &rule.domain, has_domain)
+        {
+            applied_domains.insert(&rule.domain);
+        } else if rule.mode != Mode::Disabled {
+            unapplied.push((rule, is_named || has_domain));
+        }
+    }
+    let of_file = BTreeSet::from_iter(settings.file_rules.iter().map(|rule| &rule.name));
+    // A shared policy can have domains for other members. An unused file has its own warning.
+    let spares_domains = settings.bind.is_some() || super::unused_rules_file(settings).is_some();
+    let mut warnings = Vec::new();
+    for (rule, is_named) in unapplied {
+        let is_foreign = of_file.contains(&rule.name) && !applied_domains.contains(&rule.domain);
+        if is_named || !(is_foreign && spares_domains) {
+            warnings.push(warning(rule, selector_of(rule, zones), is_named, settings));
+        }
+    }
+    warnings
+}
+
+fn warning(
+    rule: &Rule,
+    (limit, name): (&str, &str),
+    is_named: bool,
+    settings: &Settings,
+) -> String {
+    let directive = match limit {
+        "gabion_limit_req" => format!("{limit} zone={name}"),
+        "gabion_limit_conn" => format!("{limit} {name} NUMBER"),
+        _ => format!("{limit} {name}"),
+    };
+    let why = if is_named {
+        "each location replaces the directive that names it, or has gabion off"
+    } else if settings.named.domains.contains(&rule.domain) {
+        "gabion_domain applies only rules with match: request"
+    } else {
+        "no server or location applies it"
+    };
+    format!(
+        "{} limits nobody, because {why}; write {directive} where it should apply, or remove it",
+        described(rule)
+    )
+}
