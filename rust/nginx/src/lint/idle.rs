@@ -16,7 +16,7 @@ fn is_only_endpoint(location: &Directive) -> bool {
         && locations(location).all(is_only_endpoint)
 }
 
-fn is_catch_all(location: &Directive) -> bool {
+pub(super) fn is_catch_all(location: &Directive) -> bool {
     location.words[1..] == ["/"] || location.words[1..] == ["^~", "/"]
 }
 
