@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use gabion::driver::monotonic_ns;
 use gabion::internal::cost;
+use gabion::internal::masking::masked_message;
 use gabion::rule::internal::amounts;
 use gabion::rule::policy::yaml::Node;
 use gabion::rule::policy::{MapReader, Problems};
@@ -135,7 +136,9 @@ pub(crate) fn number(source: &Source, host: &HostStream<'_>, key: &str) -> Optio
     let text = source.read(host).unwrap_or(Cow::Borrowed(b""));
     let number = parse(&text);
     if number.is_none() && THROTTLE.pass(monotonic_ns()) {
-        let value = &*String::from_utf8_lossy(&text[..text.len().min(64)]);
+        // Masked before it is cut, since the start of a credential may not look like one.
+        let masked = masked_message(&String::from_utf8_lossy(&text));
+        let value = &*String::from_iter(masked.chars().take(64));
         let text = "a cost is missing or not a number, so the estimate or 1 was used";
         tracing::warn!(event = "cost_invalid", key, value, "{text}");
     }

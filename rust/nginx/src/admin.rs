@@ -259,6 +259,13 @@ impl<M: Mem> Admin for Member<'_, M> {
             .is_some_and(has_secret_key)
     }
 
+    fn is_limit_of_location(&self, rule: usize, limit: u32) -> bool {
+        let by_rule = &self.view.settings.sharing.location_limits;
+        let bound = self.view.catalog.rules.get(rule);
+        let limits = bound.and_then(|bound| by_rule.get(&bound.rule.name));
+        limits.is_some_and(|limits| limits.contains(&limit))
+    }
+
     fn records_denials(&self) -> bool {
         true
     }

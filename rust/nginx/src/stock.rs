@@ -3,7 +3,7 @@
 //! Each zone becomes one rule in a zone of its own. The rule has the largest burst or number of
 //! connections that any level uses, and each level passes its own with every request.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use gabion::rule::internal::queue::{self, Queue};
 use gabion::rule::policy::yaml::nearest;
@@ -162,7 +162,7 @@ impl Zone {
 
 /// How levels use a zone.
 pub(crate) struct Use {
-    smallest: u64,
+    sizes: BTreeSet<u64>,
     pub(crate) largest: u64,
     /// The largest queue.
     queue: Option<Queue>,
@@ -203,13 +203,13 @@ impl Zones {
 
     pub(crate) fn note_use(&mut self, limit: Limit, place: Place) {
         let used = self.used.entry(limit.zone).or_insert(Use {
-            smallest: u64::MAX,
+            sizes: BTreeSet::new(),
             largest: 0,
             queue: None,
             fair_by: None,
             first: place,
         });
-        used.smallest = limit.size.min(used.smallest);
+        used.sizes.insert(limit.size);
         used.largest = limit.size.max(used.largest);
         used.fair_by = used.fair_by.take().or(limit.fair_by);
         let queues = used.queue.into_iter().chain(limit.queue);
@@ -271,17 +271,22 @@ impl Zones {
                 name.clone()
             };
             let used = self.used.get(name);
-            let smallest = used.map_or(0, |used| used.smallest);
+            let sizes = used.into_iter().flat_map(|used| &used.sizes);
+            let limits = BTreeSet::from_iter(sizes.map(|size| match zone.rate {
+                Some(rate) => rate.cap(*size) + 1,
+                None => u32::try_from(*size).unwrap_or(u32::MAX),
+            }));
             let largest = used.map_or(0, |used| used.largest);
             let mut words = vec!["name".to_owned(), "$key".to_owned()];
             match zone.rate {
                 Some(rate) => {
-                    let depth = rate.cap(smallest) + 1;
+                    let depth = limits.first().copied().unwrap_or(1);
                     settings.sharing.least_bursts.insert(own.clone(), depth);
                     words.extend(rate.options(largest));
                 }
                 None => words.push(format!("concurrency={}", largest.max(1))),
             }
+            settings.sharing.location_limits.insert(own.clone(), limits);
             if zone.is_local {
                 settings.sharing.local_zones.insert(own.clone());
             }

@@ -12,6 +12,7 @@ use gabion_table::denied::DeniedKeys;
 use super::commands::Controller;
 use super::concerns::Concerns;
 use super::decree::{reason_of, too_many, Decree, Noun};
+use super::effect::counts_while_exempt;
 use super::error::ErrorCode;
 use super::known::{id_text, Listed};
 use super::query::Query;
@@ -278,6 +279,10 @@ pub(super) async fn give(
     }
     if kind == Kind::Exemption {
         change.message.extend(banned_keys(admin, network));
+        if admin.rules().rules().iter().any(counts_while_exempt) {
+            change.message += "; a rule with a window goes on counting, so the client may be over \
+                               its quota when the exemption ends";
+        }
     } else if network.length() == 128 {
         let whole = Network::of(network.first(), 64);
         change.message += &format!("; an IPv6 client can usually move within {whole}");

@@ -14,6 +14,7 @@ use super::reply::ManualChange;
 use super::{Admin, Response};
 use crate::denied::{decrypt, encrypt};
 use crate::internal::events::{self, Event};
+use crate::internal::masking::masked_message;
 use crate::sampling::text::is_unprintable;
 
 const SECOND_NS: u64 = 1_000_000_000;
@@ -153,7 +154,7 @@ impl<'q> Decree<'q> {
             (Kind::Exemption, _) => (Exempted, " was exempted by hand"),
         };
         let mut event = Event::now(kind, format!("a {}{deed}", noun.word()), &key.to_bytes());
-        event.reason = self.reason.map(str::to_owned);
+        event.reason = self.reason.map(masked_message);
         event.lasting(self.seconds, is_dry_run)
     }
 

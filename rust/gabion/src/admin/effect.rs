@@ -1,4 +1,4 @@
-//! Says whether a ban of a key under a rule would stop that key's requests. spec: ban-20
+//! Says what a ban or an exemption of a key under a rule does to its requests. spec: ban-12, ban-20
 
 use gabion_rule::internal::attributes::{excludes, with_given};
 use gabion_rule::{
@@ -12,7 +12,12 @@ use super::{Admin, Descriptor};
 use crate::instance::Limit;
 use crate::pipeline;
 
-/// Why it would not; `None` if it would. Without `entries`, only the rule is judged.
+/// Whether a rule goes on counting an exempt key, and can deny it for those hits afterwards.
+pub(super) fn counts_while_exempt(rule: &Rule) -> bool {
+    rule.mode == Mode::Enforce && rule.algorithm.window_ns().is_some() && !rule.is_concurrency()
+}
+
+/// Why a ban would stop no request; `None` if it would. Without `entries`, only the rule is judged.
 pub(super) fn why_ban_is_idle<A: Admin>(
     admin: &A,
     limit: &Limit<'_, A::Mem>,

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 
 use gabion_admit::Outcome;
-use gabion_rule::internal::own_limits;
+use gabion_rule::internal::own_limits::{self, OwnLimit};
 use gabion_rule::{
     Applies, Counted, FlagIdx, Key, KeyHasher, Matching, Rule, RuleIdx, RuleTable, Share,
 };
@@ -16,6 +16,7 @@ use serde::Deserialize as _;
 use super::derived::peer_of_client;
 use super::known::{ends_in_id, find, id, id_in, Known, Listed};
 use super::query::{parse_descriptor, parse_entry, Query};
+use super::quota::limit_of_listed;
 use super::reader::Reader;
 use super::reply::{AppliedRule, Explained, ExplainedDescriptor, ExplainedRule, SkippedRule};
 use super::target::borrowed;
@@ -405,17 +406,15 @@ fn preview_override<A: Admin>(
     Some(Preview { applied, is_denied })
 }
 
-/// The limit of a key's tier, or the burst of its nginx location.
-fn own_limit(rule: &Rule, known: &Known) -> Option<u32> {
-    let has_tiers = rule.tiers.is_some();
-    let may_differ = has_tiers || rule.algorithm.burst().is_some();
-    let recorded = own_limits::kept_of(rule, known.limit);
-    if may_differ && recorded > 0 && rule.unit() == 1 {
-        Some(recorded)
-    } else if has_tiers {
-        Some(own_limits::kept_of(rule, rule.algorithm.limit()))
-    } else {
-        None
+/// The limit of a key's tier, or of its nginx location, as a check keeps it.
+fn own_limit<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, known: &Known) -> Option<u32> {
+    let rule = limit.rule?;
+    match limit_of_listed(admin, limit, known) {
+        own if rule.tiers.is_none() && own == own_limits::default_of(rule) => None,
+        OwnLimit::Window { units, .. } => Some(units),
+        OwnLimit::Bucket { scale, .. } => Some(scale),
+        OwnLimit::Unlimited => Some(u32::MAX),
+        OwnLimit::Zero => None,
     }
 }
 
@@ -439,7 +438,7 @@ fn preview<A: Admin>(
     let applies = Applies {
         rule: limit.index.try_into().ok()?,
         key: known.key,
-        limit: own_limit(rule, known),
+        limit: own_limit(admin, limit, known),
         counted: match rule.charge {
             Some(_) => Counted::Read,
             None => Counted::Now,

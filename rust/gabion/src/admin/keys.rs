@@ -16,10 +16,10 @@ use super::inquiry::Replies;
 use super::known::{Known, Listed};
 use super::networks;
 use super::query::Query;
+use super::quota::{limit_of_listed, Quota};
 use super::reader::Reader;
 use super::reply::{Coverage, KeyList, ListedKey, RuleKeys};
 use super::target::reference;
-use super::usage::{quota_of_listed, Quota};
 use super::{clients, Admin, Request, Response};
 use crate::in_flight::Usage;
 use crate::instance::{Instance, Limit};
@@ -184,29 +184,13 @@ impl Listing {
     }
 }
 
-/// The quota that a key's sample or denial has recorded, or else its rule's.
-fn recorded_quota(rule: Option<&Rule>, known: &Known) -> Quota {
-    let most = match (rule, known.limit) {
-        (Some(rule), 0 | u32::MAX) => rule.full_limit(),
-        (_, own) => own.into(),
-    };
-    let scale = match rule {
-        Some(rule) if own_limits::is_scaled(rule) && known.limit > 0 => {
-            Some(own_limits::kept_of(rule, known.limit))
-        }
-        _ => None,
-    };
-    Quota { most, scale }
-}
-
 pub(super) fn item<A: Admin>(
     admin: &A,
     limit: &Limit<'_, A::Mem>,
     known: &Known,
     now_ms: u64,
 ) -> ListedKey {
-    let quota =
-        quota_of_listed(admin, limit, known).unwrap_or_else(|| recorded_quota(limit.rule, known));
+    let quota = Quota::of(limit_of_listed(admin, limit, known)).unwrap_or(Quota::UNLIMITED);
     let age_s = now_ms.saturating_sub(known.denied_ms) / 1_000;
     let slots = admin.slots();
     ListedKey {

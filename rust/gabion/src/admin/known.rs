@@ -273,11 +273,12 @@ impl Listed {
                 is_only_surveyed: true,
                 ..Known::unsealed(hasher, busy.key, &busy.sealed, busy.limit)
             });
-            known.hits = known.hits.saturating_add(busy.hits);
-            known.hits_error = known.hits_error.saturating_add(busy.hits_error);
-            if known.limit == 0 {
+            // Samples go on after a change of plan has ended the denials.
+            if known.limit == 0 || (known.hits == 0 && busy.limit > 0) {
                 known.limit = busy.limit;
             }
+            known.hits = known.hits.saturating_add(busy.hits);
+            known.hits_error = known.hits_error.saturating_add(busy.hits_error);
         }
         all
     }

@@ -4,20 +4,23 @@ use gabion_node::Reach;
 use gabion_rule::internal::lists::list_of;
 use gabion_rule::internal::manual::{Kind, Manual, Topic, ACTIVE_MAX};
 use gabion_rule::internal::network::network_in;
+use gabion_rule::internal::own_limits::OwnLimit;
 use gabion_table::Mem;
 
 use super::commands::{reach_name, Controller};
 use super::concerns::Concerns;
 use super::counterparts::{may_differ, Subject};
 use super::decree::{too_many, Decree, Noun};
+use super::effect::counts_while_exempt;
 use super::error::ErrorCode;
 use super::inquiry::Inquiry;
 use super::known::Listed;
 use super::query::Query;
+use super::quota::limit_of;
 use super::reader::Reader;
 use super::reply::{ChangedCounter, ManualChange};
 use super::shared_key::{is_shared, pattern_of};
-use super::target::{counted_by, has_manual, is_banned, is_counted, Counter, Target};
+use super::target::{borrowed, counted_by, has_manual, is_banned, is_counted, Counter, Target};
 use super::{clients, spelling, Admin, Request, Response};
 use crate::denied::seal;
 
@@ -133,6 +136,13 @@ impl<M: Mem> Counter<'_, M> {
         Some(format!(
             "; that covers every {pattern}, since they share one counter"
         ))
+    }
+
+    /// Whether the hits during an exemption can use up its key's quota.
+    fn is_used_up_while_exempt(&self, admin: &impl Admin<Mem = M>) -> bool {
+        let own = limit_of(admin, &self.limit, &borrowed(&self.entries));
+        self.limit.rule.is_some_and(counts_while_exempt)
+            && !matches!(own, Some(OwnLimit::Unlimited | OwnLimit::Zero))
     }
 
     /// Its key, for the log and the response.
@@ -282,6 +292,15 @@ fn carry_out(
         .message
         .extend(counters.iter().find_map(Counter::sharers));
     change.message.extend(caveat(admin, decree, &counters));
+    let is_exempted = kind == Kind::Exemption && !decree.is_lift();
+    if is_exempted
+        && counters
+            .iter()
+            .any(|own| own.is_used_up_while_exempt(admin))
+    {
+        change.message += "; its window goes on counting, so the key may be over its quota when \
+                           the exemption ends";
+    }
     let is_replicated = change.reach == reach_name(Reach::Cluster);
     let subject = match counters.first() {
         Some(first) if is_replicated && !decree.is_lift() => Subject::of(&first.limit, kind),

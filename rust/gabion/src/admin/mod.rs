@@ -19,7 +19,8 @@ mod keys;
 pub(crate) mod known;
 mod manual;
 pub(crate) mod networks;
-mod query;
+pub(crate) mod query;
+mod quota;
 pub(crate) mod reader;
 pub(crate) mod reply;
 mod reset;
@@ -90,6 +91,12 @@ pub trait Admin: Instance {
         None
     }
 
+    /// Unstable. Whether a location has `limit` in place of its rule's, as with an nginx zone.
+    #[doc(hidden)]
+    fn is_limit_of_location(&self, _rule: usize, _limit: u32) -> bool {
+        false
+    }
+
     /// Unstable. The proxies that the adapter itself trusts to name their clients.
     #[doc(hidden)]
     fn trusted_proxies(&self) -> &[Network] {
@@ -137,7 +144,7 @@ pub struct Request {
     pub method: String,
     /// The decoded path below the API's prefix.
     pub path: String,
-    /// The query string as it was sent.
+    /// The query string as it was sent, in the URL and in the `Gabion-Query` header.
     pub query: String,
     /// The `Accept` header.
     pub accept: Option<String>,
@@ -165,7 +172,7 @@ impl Request {
         let mut request = Self {
             method: text(method),
             path: text(path),
-            query: text(query),
+            query: query::joined(&text(query), header(query::QUERY_HEADER).map(text)),
             accept: header("accept").map(text),
             authorization: token.or_else(|| header("authorization").map(text)),
             host: header("host").map(text),
@@ -364,7 +371,10 @@ fn page(admin: &impl Admin, request: &Request, survey: &Survey, reader: Reader) 
             Err(request.unrouted())
         }
     };
-    page.unwrap_or_else(|error| error)
+    match page {
+        Ok(page) => reader.annotated(page),
+        Err(error) => error,
+    }
 }
 
 fn metrics(admin: &impl Admin, request: &Request) -> Response {

@@ -4,6 +4,21 @@ use percent_encoding::percent_decode_str;
 
 use super::{Request, Response};
 
+/// Carries a query that has a key, because proxies log URLs and a key can be a credential.
+pub const QUERY_HEADER: &str = "gabion-query";
+/// Stands in the URL for that query. A member that does not get or know the header refuses this
+/// parameter, where it would otherwise answer about all keys.
+pub const QUERY_IN_HEADER: &str = "query=header";
+
+/// The parameters of a URL and those of its [`QUERY_HEADER`]. spec: ban-23
+pub(super) fn joined(of_url: &str, of_header: Option<String>) -> String {
+    let Some(of_header) = of_header else {
+        return of_url.to_owned();
+    };
+    let pairs = of_url.split('&').filter(|pair| *pair != QUERY_IN_HEADER);
+    Vec::from_iter(pairs.chain([&*of_header])).join("&")
+}
+
 /// The keys and values of a descriptor.
 pub type Descriptor = Vec<(Vec<u8>, Vec<u8>)>;
 

@@ -1,10 +1,11 @@
 //! What a reader of the admin API sees of keys and of the values in rules. spec: ban-15, ban-16
 
 use gabion_rule::{Extensions, Key, Rule};
+use serde_json::{Map, Value};
 
 use super::access::is_local;
 use super::known::id_text;
-use super::{Access, Admin, Request};
+use super::{Access, Admin, Request, Response};
 use crate::instance::{Instance, Limit};
 use crate::internal::masking::{masked_key, masked_limiter, masked_rule, Disclosure};
 
@@ -14,6 +15,10 @@ pub const OWN_HOST_HEADER: &str = "sec-gabion-own-host";
 
 /// Domains under which nobody can register a public name.
 const PRIVATE_DOMAINS: [&str; 4] = [".internal", ".local", ".home.arpa", ".svc"];
+
+const IDS_NOTE: &str = "keys are given by id because this member does not know the request's host \
+    name as its own. To get the keys, send the admin token or the header `Sec-Gabion-Own-Host: 1`, \
+    or use an IP address or, in nginx, the server_name";
 
 /// Who reads a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +68,18 @@ impl Reader {
             }
             Self::Foreign => Some(id_text(key)),
         }
+    }
+
+    /// Adds a `note` on how to get the keys to a JSON object that has ids in their place.
+    pub(super) fn annotated(self, page: Response) -> Response {
+        if self != Self::Foreign || !page.body.contains("id=#") {
+            return page;
+        }
+        let Ok(mut fields) = serde_json::from_str::<Map<String, Value>>(&page.body) else {
+            return page;
+        };
+        fields.insert("note".to_owned(), IDS_NOTE.into());
+        Response::json(page.status, &fields)
     }
 
     /// A rule's description as it sees it.

@@ -415,7 +415,11 @@ fn key_hint(rule: &Rule) -> String {
 }
 
 /// The entries with the bytes that the rule counts for values as `keys` shows them.
-fn decoded<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, entries: &Descriptor) -> Descriptor {
+pub(super) fn decoded<A: Admin>(
+    admin: &A,
+    limit: &Limit<'_, A::Mem>,
+    entries: &Descriptor,
+) -> Descriptor {
     entries
         .iter()
         .map(|(name, value)| (name.clone(), admin.decode(limit.index, name, value)))

@@ -7,15 +7,15 @@ mod period;
 
 use gabion_admit::Plan;
 use gabion_rule::attributes::Derivation;
-use gabion_rule::internal::attributes::with_given;
 use gabion_rule::internal::lists::list_of;
 use gabion_rule::internal::manual::Kind;
 use gabion_rule::internal::own_limits::{self, rows, OwnLimit};
-use gabion_rule::{Entries, Key, Matching, Mode, Rule, RuleIdx};
+use gabion_rule::{Key, Rule};
 
 use super::keys::{plans_of, used};
-use super::known::{Known, Listed};
-use super::query::{parse_descriptor, Query};
+use super::known::Listed;
+use super::query::Query;
+use super::quota::{limit_of, Quota};
 use super::reader::Reader;
 use super::reply::{KeyUsage, UsagePage};
 use super::target::{borrowed, counted_by, is_banned, Counter, Target};
@@ -31,76 +31,6 @@ use period::{Period, SECOND_NS};
 const USAGE: &str = "GET /usage?rule=NAME&entry=KEY=VALUE for one key, or ?lookup=NAME for all of \
                      its keys, with &rule=NAME, &domain=D, &period=previous, &offset=N, \
                      &format=csv";
-
-/// The limit of a request with these attributes; `None` if that is not known.
-fn limit_of<A: Admin>(
-    admin: &A,
-    limit: &Limit<'_, A::Mem>,
-    given: &[Entry<'_>],
-) -> Option<OwnLimit> {
-    let rules = admin.rules();
-    let index = RuleIdx::try_from(limit.index).ok()?;
-    let entries = Entries {
-        entries: given,
-        has_query: false,
-    };
-    match (limit.rule?.mode, limit.rule?.matching) {
-        (Mode::DenyAll, _) => Some(OwnLimit::Zero),
-        (Mode::Unlimited | Mode::Disabled, _) => Some(OwnLimit::Unlimited),
-        (_, Matching::Request) => with_given(rules, given, |values| {
-            own_limits::of_request(rules, index, values, |_| {})
-        }),
-        _ => own_limits::of_request(rules, index, &entries, |_| {}),
-    }
-}
-
-/// What a key may use.
-#[derive(Clone, Copy)]
-pub(super) struct Quota {
-    pub(super) most: u64,
-    /// The parts that a hit takes, if its bucket counts those.
-    pub(super) scale: Option<u32>,
-}
-
-impl Quota {
-    /// `None` for an unlimited key.
-    fn of(own: OwnLimit) -> Option<Self> {
-        let (most, scale) = match own {
-            OwnLimit::Zero => (0, None),
-            OwnLimit::Window { hits, .. } => (hits, None),
-            OwnLimit::Bucket { burst, scale } => (burst.into(), Some(scale)),
-            OwnLimit::Unlimited => return None,
-        };
-        Some(Self { most, scale })
-    }
-}
-
-/// The quota of a listed key, if its text tells its limit. A sample may predate a change.
-pub(super) fn quota_of_listed<A: Admin>(
-    admin: &A,
-    limit: &Limit<'_, A::Mem>,
-    known: &Known,
-) -> Option<Quota> {
-    let rule = limit.rule?;
-    let rules = admin.rules();
-    let tiers = rule.tiers.as_ref()?;
-    let entries = parse_descriptor(known.stored_text().as_bytes()).ok()?;
-    let entries = borrowed(&entries);
-    let (hasher, _) = admin.locate(limit.index)?;
-    let index = RuleIdx::try_from(limit.index).ok()?;
-    if rules.key(&hasher, index, &entries, limit.state.generation) != Some(known.key) {
-        return None;
-    }
-    for needed in std::iter::once(tiers.by()).chain(own_limits::limit_from(rule)) {
-        if !entries
-            .iter()
-            .any(|(name, _)| rules.scope(rule).follows(needed, name))
-        {
-            return None;
-        }
-    }
-    Quota::of(limit_of(admin, limit, &entries)?)
-}
 
 /// Whether a rule's limit comes from a lookup of something that is not `given`.
 fn lacks_plan(admin: &impl Admin, rule: &Rule, given: &[Entry<'_>]) -> bool {

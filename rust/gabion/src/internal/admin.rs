@@ -12,6 +12,7 @@ use crate::instance::Instance;
 
 pub use crate::admin::clients::CONFIRM_HINT;
 pub use crate::admin::error::ErrorCode;
+pub use crate::admin::query::{QUERY_HEADER, QUERY_IN_HEADER};
 pub use crate::admin::reader::{is_private_host, Reader, OWN_HOST_HEADER};
 pub use crate::admin::routes::{Method, Route, RouteSpec, ROUTES};
 pub use crate::admin::spelling::KeyForm;

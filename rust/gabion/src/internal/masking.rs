@@ -135,6 +135,15 @@ pub(crate) fn masked_text(text: &str, is_name: impl Fn(&str) -> bool) -> Option<
     has_credential.then(|| parts.join(","))
 }
 
+/// Whether a key or a value that an operator has typed has a credential that is not masked.
+pub fn has_unmasked_credential(text: &str) -> bool {
+    let without_id = id_in(text.as_bytes());
+    let text = without_id.as_ref().map_or(text, |(rest, _)| rest);
+    // The padding of Base64 would make the value pass for a name.
+    let is_padded = text.ends_with('=') && credential_start(b"", text.as_bytes()).is_some();
+    is_padded || masked_text(text, |_| true).is_some_and(|masked| masked != text)
+}
+
 /// Masks a key's stored text, and appends its id; `None` if it has no credential. `is_secret` if
 /// its only entry is to be judged as if it were named like one.
 pub(crate) fn masked_key(
@@ -219,6 +228,22 @@ mod tests {
             assert_eq!(masked(text).as_deref(), Some(expected));
         }
         assert_eq!(masked("user=ann,b,cookie=#0123456789abcdef"), None);
+    }
+
+    #[test]
+    fn a_typed_key_has_a_credential_unless_that_is_masked() {
+        let id = Id(Key::new(3, 4));
+        for text in [SECRET, "user=ann,token=a", "dXNlcjpwYXNzd29yZDEyMw=="] {
+            assert!(has_unmasked_credential(text), "{text}");
+        }
+        for text in [
+            "ann",
+            "key=2001:db8::1",
+            &format!("token=***#{id}"),
+            &format!("id=#{id}"),
+        ] {
+            assert!(!has_unmasked_credential(text), "{text}");
+        }
     }
 
     #[test]

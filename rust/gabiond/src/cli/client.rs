@@ -1,16 +1,20 @@
 //! A client for the admin API of gabiond or nginx, bounded in time and size.
 
+mod query;
+
 use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
 use gabion::internal::admin::reply::Failure;
-use gabion::internal::admin::{basic_authorization, Route, OWN_HOST_HEADER, TOKEN_HEADER};
+use gabion::internal::admin::{
+    basic_authorization, OWN_HOST_HEADER, QUERY_HEADER, QUERY_IN_HEADER, TOKEN_HEADER,
+};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::body::Bytes;
 use hyper::header::HeaderValue;
-use hyper::Request;
+use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{percent_decode_str, utf8_percent_encode, AsciiSet, NON_ALPHANUMERIC};
 use serde::de::{Deserialize as _, DeserializeOwned};
@@ -18,11 +22,16 @@ use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::tls::TlsOptions;
+pub(super) use query::Query;
 
 /// The timeout of one request.
 const TIMEOUT: Duration = Duration::from_secs(40);
 /// The largest response body that is read.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
+
+const URL_WOULD_BE_LOGGED: &str = "nothing was done: this member takes a key only in the URL, \
+    where a credential would be logged. Upgrade it, have its proxy pass the Gabion-Query header, \
+    or give the key as a list shows it without the token, as in api_key=***#ID";
 
 /// The address of a member's admin server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -195,28 +204,6 @@ pub enum ClientError {
     },
 }
 
-/// The path and query of a request.
-pub(super) struct Query(String);
-
-impl Query {
-    pub(super) fn new(route: Route) -> Self {
-        Self(route.spec().path.to_owned())
-    }
-
-    /// Adds a parameter once for each of `values`, which may be an `Option`.
-    pub(super) fn with(
-        mut self,
-        name: &str,
-        values: impl IntoIterator<Item = impl ToString>,
-    ) -> Self {
-        for value in values {
-            let separator = if self.0.contains('?') { '&' } else { '?' };
-            self.0 += &format!("{separator}{name}={}", escaped(&value.to_string()));
-        }
-        self
-    }
-}
-
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
@@ -226,7 +213,7 @@ impl Member {
     /// # Errors
     /// [`ClientError`].
     pub fn get(&self, path: &str) -> Result<String, ClientError> {
-        self.request(hyper::Method::GET, path)
+        self.body_of(self.request(Method::GET, path, None)?)
     }
 
     /// Sends `POST path` and returns the response body.
@@ -234,7 +221,7 @@ impl Member {
     /// # Errors
     /// [`ClientError`].
     pub fn post(&self, path: &str) -> Result<String, ClientError> {
-        self.request(hyper::Method::POST, path)
+        self.body_of(self.request(Method::POST, path, None)?)
     }
 
     /// Sends `GET path` and parses the response as JSON.
@@ -242,8 +229,43 @@ impl Member {
     /// # Errors
     /// [`ClientError`], also when the body is not JSON.
     pub fn json(&self, path: &str) -> Result<Value, ClientError> {
-        let text = self.get(path)?;
-        serde_json::from_str(&text).map_err(|_| self.refused(200, &text))
+        self.parsed(&self.get(path)?)
+    }
+
+    fn parsed(&self, body: &str) -> Result<Value, ClientError> {
+        serde_json::from_str(body).map_err(|_| self.refused(200, body))
+    }
+
+    fn body_of(&self, response: Response<String>) -> Result<String, ClientError> {
+        if response.status().is_success() {
+            return Ok(response.into_body());
+        }
+        Err(self.refused(response.status().as_u16(), response.body()))
+    }
+
+    /// Sends a query, and keeps its keys out of the URL if the member allows that. spec: ban-23
+    fn ask(&self, method: Method, query: &Query) -> Result<Value, ClientError> {
+        if query.is_private() {
+            let path = format!("{}?{QUERY_IN_HEADER}", query.path);
+            let response = self.request(method.clone(), &path, Some(&query.parameters))?;
+            let is_earlier_release =
+                response.status() == 400 && response.body().contains("`query` is not known");
+            if !is_earlier_release {
+                return self.parsed(&self.body_of(response)?);
+            }
+            if query.has_credential && !self.is_unlogged(&response) {
+                return Err(self.refused(400, URL_WOULD_BE_LOGGED));
+            }
+        }
+        self.parsed(&self.body_of(self.request(method, &query.url(), None)?)?)
+    }
+
+    /// Whether a response comes straight from gabiond's or the Envoy module's own listener, which
+    /// has no access log. Unlike nginx and most proxies, that does not name itself.
+    fn is_unlogged(&self, response: &Response<String>) -> bool {
+        let headers = response.headers();
+        let is_plain = !self.url.https && self.url.prefix.is_empty() && self.url.login.is_none();
+        is_plain && !headers.contains_key("server") && !headers.contains_key("via")
     }
 
     /// Reads a page. Returns it as `T` and as it was sent, with fields that this release lacks.
@@ -251,7 +273,8 @@ impl Member {
         &self,
         query: Query,
     ) -> Result<(T, Value), String> {
-        let json = self.json(&query.0).map_err(|error| error.to_string())?;
+        let json = self.ask(Method::GET, &query);
+        let json = json.map_err(|error| error.to_string())?;
         let reply = T::deserialize(&json).map_err(|error| self.malformed(&error))?;
         Ok((reply, json))
     }
@@ -268,15 +291,13 @@ impl Member {
         query: Query,
         usage: &str,
     ) -> Result<T, String> {
-        let text = self.post(&query.0).map_err(|error| {
+        let json = self.ask(Method::POST, &query).map_err(|error| {
             let message = error.to_string();
             match message.split_once("; write POST ") {
                 Some((problem, _)) => format!("{problem}\n{usage}"),
                 None => message,
             }
         })?;
-        let json: Value =
-            serde_json::from_str(&text).map_err(|_| self.refused(200, &text).to_string())?;
         T::deserialize(&json).map_err(|error| self.malformed(&error))
     }
 
@@ -332,11 +353,19 @@ impl Member {
             .map(|line| line.trim().to_owned()))
     }
 
-    fn request(&self, method: hyper::Method, path: &str) -> Result<String, ClientError> {
+    fn request(
+        &self,
+        method: Method,
+        path: &str,
+        query_in_header: Option<&str>,
+    ) -> Result<Response<String>, ClientError> {
         let uri = format!("{}{path}", self.url.prefix);
         let mut request = Request::builder().method(method).uri(uri);
         // The operator has chosen this host name.
         request = request.header(OWN_HOST_HEADER, "1");
+        if let Some(query) = query_in_header {
+            request = request.header(QUERY_HEADER, query);
+        }
         if let Some(login) = &self.url.login {
             request = request.header("authorization", login);
         }
@@ -384,7 +413,7 @@ impl Member {
         Ok(Box::new(stream.map_err(tls_error)?))
     }
 
-    async fn send(&self, request: Request<Empty<Bytes>>) -> Result<String, ClientError> {
+    async fn send(&self, request: Request<Empty<Bytes>>) -> Result<Response<String>, ClientError> {
         let stream = self.connect().await.map_err(|error| ClientError::Connect {
             target: self.url.target.clone(),
             error,
@@ -395,14 +424,11 @@ impl Member {
         tokio::spawn(connection);
         let answer = sender.send_request(request).await;
         let answer = answer.map_err(|error| self.no_answer(&error))?;
-        let status = answer.status();
-        let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect();
+        let (head, body) = answer.into_parts();
+        let body = Limited::new(body, ANSWER_BYTES_MAX).collect();
         let body = body.await.map_err(|error| self.no_answer(&error))?;
         let text = String::from_utf8_lossy(&body.to_bytes()).into_owned();
-        if status.is_success() {
-            return Ok(text);
-        }
-        Err(self.refused(status.as_u16(), &text))
+        Ok(Response::from_parts(head, text))
     }
 }
 

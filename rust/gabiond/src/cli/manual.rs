@@ -37,6 +37,10 @@ pub(super) struct Manual {
     /// List those that are active.
     #[arg(long, conflicts_with_all = ["key", "entries", "term", "lift"])]
     list: bool,
+    /// With --list: print JSON.
+    #[arg(long, requires = "list")]
+    #[arg(conflicts_with_all = ["key", "entries", "term", "lift", "reason", "yes"])]
+    json: bool,
     /// Only in this domain, where several domains have a rule of this name.
     #[arg(long)]
     domain: Option<String>,
@@ -122,7 +126,12 @@ impl Manual {
             let query = self
                 .of_rule(Query::new(kind.listing))
                 .with("top", [u32::MAX]);
-            return Ok(listing(&self.member.read(query)?, kind));
+            let (page, json) = self.member.read_with_json(query)?;
+            return Ok(if self.json {
+                format!("{json:#}\n")
+            } else {
+                listing(&page, kind)
+            });
         }
         let command = kind.command;
         let usage = format!(

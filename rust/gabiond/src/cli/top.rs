@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use gabion::internal::admin::reply::{field, KeyList, NetworkList, Peer, RuleStatus, Status};
 use gabion::internal::admin::Route;
+use gabion::table::limits::OPEN_LIMIT;
 use serde::Deserialize as _;
 use serde_json::Value;
 
@@ -285,7 +286,12 @@ fn keys_part(page: &KeyList) -> String {
         "RULE", "RECENT HITS", "USED"
     );
     for (rule, key) in keys.into_iter().take(KEYS_MAX) {
-        let used = format!("{} of {}", key.used.unwrap_or(0), key.limit);
+        let used = key.used.unwrap_or(0);
+        let used = if key.limit == u64::from(OPEN_LIMIT) {
+            format!("{used} of unlimited")
+        } else {
+            format!("{used} of {}", key.limit)
+        };
         let _ = writeln!(
             part,
             "{:<NAME_MAX$} {:>11} {used:>19}  {}",

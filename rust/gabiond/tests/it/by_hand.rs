@@ -328,3 +328,48 @@ fn a_ban_names_the_peers_at_which_its_rule_differs() {
     }
     assert!(!cli(member, "ban exact a --for 1h").contains("; but"));
 }
+
+#[test]
+fn an_exemption_says_so_if_a_window_goes_on_counting() {
+    const WARNING: &str = "over its quota when the exemption ends";
+    let member = Member::start(RULES);
+    for (subject, is_warned) in [
+        ("window a", true),
+        ("exact a", true),
+        ("tier b", true),
+        ("203.0.113.7 --yes", true),
+        ("tier a", false),
+        ("bucket a", false),
+        ("slots a", false),
+        ("free a", false),
+    ] {
+        let given = cli(&member, &format!("exempt {subject} --for 1h"));
+        assert_eq!(given.contains(WARNING), is_warned, "{given}");
+        let lifted = cli(&member, &format!("exempt {subject} --lift"));
+        assert!(!lifted.contains(WARNING), "{lifted}");
+    }
+    assert!(!cli(&member, "ban window a --for 1h").contains(WARNING));
+    let rule = "{name: b, domain: d, rate: 2r/d, burst: 2, descriptors: [{key: b}]}";
+    let buckets = Member::start(&format!("limits: [{rule}]"));
+    assert!(!cli(&buckets, "exempt 203.0.113.7 --yes --for 1h").contains(WARNING));
+}
+
+#[test]
+fn the_lists_are_printed_as_json() {
+    let member = Member::start(RULES);
+    for (command, field) in [("ban", "banned_s"), ("exempt", "exempt_s")] {
+        let list = || -> Value {
+            serde_json::from_str(&cli(&member, &format!("{command} --list --json"))).unwrap()
+        };
+        assert_eq!(list()["rules"], serde_json::json!([]));
+        cli(&member, &format!("{command} window {command} --for 1h"));
+        cli(&member, &format!("{command} 203.0.113.0/24 --for 1h --yes"));
+        let page = list();
+        let key = &page["rules"][0]["keys"][0];
+        assert_eq!(key["key"], format!("window={command}"));
+        assert!((3_000..=3_600).contains(&key[field].as_u64().unwrap()));
+        assert_eq!(page["clients"][0]["client"], "203.0.113.0/24");
+        let misused = run(&[command, "window", "a", "--for", "1h", "--json"]);
+        ended_with(&misused, 2).assert_contains("--json");
+    }
+}

@@ -1,5 +1,9 @@
 //! Keys that look like credentials: masked in the log, in metrics and for a reader without a token.
 
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
+use std::sync::mpsc::channel;
+
 use gabion_server::cli::client::escaped;
 
 use crate::common::*;
@@ -238,4 +242,71 @@ fn the_setting_shows_credentials_only_at_its_own_member() {
     wait_for("the peer's key", || {
         banned_key(&masking).starts_with("plan=pro,api_key=***#")
     });
+}
+
+// spec: ban-23
+#[test]
+fn a_query_can_come_in_a_header_and_is_refused_if_that_is_lost() {
+    let member = Member::start(RULES);
+    let other = "d plan=pro,api_key=other";
+    for call in [&call_with_secret(), other] {
+        assert_eq!(member.admits(call), 1);
+    }
+    let header = format!("Gabion-Query: entry=plan=pro&entry=api_key={SECRET}\r\n");
+    let path = "/reset?limiter=api&query=header";
+    assert_eq!(member.send("POST", path, "").0, 400);
+    assert_eq!(member.code(&call_with_secret()), OVER);
+    assert_eq!(member.send("POST", path, &header).0, 200);
+    assert_eq!(member.code(&call_with_secret()), OK);
+    assert_eq!(member.code(other), OVER);
+}
+
+/// Runs a command against a server that, like release 0.4, refuses `query=header`. Returns the
+/// command's errors, and the URLs that it has requested.
+fn at_earlier_release(key: &str, response_headers: &'static str) -> (String, Vec<String>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let at = listener.local_addr().unwrap().to_string();
+    let (sender, urls) = channel();
+    std::thread::spawn(move || {
+        for stream in listener.incoming() {
+            let mut stream = stream.unwrap();
+            let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+            let head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
+            let url = head[0].split(' ').nth(1).unwrap();
+            let (status, body) = if url.contains("query=") {
+                (
+                    400,
+                    r#"{"error":"`query` is not known; write POST /reset"}"#,
+                )
+            } else {
+                let done = r#"{"limiter":"","reach":"","counters":[],"found":true,"message":""}"#;
+                (200, done)
+            };
+            sender.send(url.to_owned()).unwrap();
+            let head = format!("{response_headers}Content-Length: {}\r\n", body.len());
+            write!(stream, "HTTP/1.1 {status} X\r\n{head}\r\n{body}").unwrap();
+        }
+    });
+    let output = run(&["reset", "api", key, "--member", &at]);
+    let errors = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.success(), errors.is_empty());
+    (errors, urls.try_iter().collect())
+}
+
+// spec: ban-23
+#[test]
+fn an_earlier_release_gets_a_key_in_the_url_unless_a_credential_would_be_logged() {
+    let nginx = "Server: nginx\r\n";
+    let masked = "api_key=***#0123456789abcdef01234567";
+    for (key, headers) in [("ann", nginx), (masked, nginx), (SECRET, "")] {
+        let (errors, urls) = at_earlier_release(key, headers);
+        let whole = format!("/reset?limiter=api&entry={}", escaped(key));
+        assert_eq!(errors, "");
+        assert_eq!(urls, ["/reset?query=header", &whole]);
+    }
+    for (key, headers) in [(SECRET, nginx), ("api_key=a", "Via: 1.1 proxy\r\n")] {
+        let (errors, urls) = at_earlier_release(key, headers);
+        errors.assert_contains("a credential would be logged");
+        assert_eq!(urls, ["/reset?query=header"]);
+    }
 }

@@ -289,3 +289,61 @@ fn a_long_lookup_is_read_in_pages() {
         .map(|row| row.split(',').next().unwrap());
     assert!(keys.eq((0..10_001).map(|n| format!("\"u{n}\""))));
 }
+
+/// The limit that every list gives for the only key of a rule. The console's is null for none.
+fn listed_limit(member: &Member, rule: &str) -> u64 {
+    let page = |route: &str| member.json(&format!("GET {route}?rule={rule}"), 200);
+    let limit = page("/keys")["rules"][0]["keys"][0]["limit"].take();
+    assert_eq!(page("/denied")["rules"][0]["keys"][0]["limit"], limit);
+    let limit = limit.as_u64().unwrap();
+    let in_console = page("/ui/state")[0]["keys"]["denied"][0]["limit"].as_u64();
+    assert_eq!(in_console.unwrap_or(u32::MAX.into()), limit);
+    limit
+}
+
+// spec: srv-8
+#[test]
+fn lists_show_the_limit_that_a_reload_has_set() {
+    let config = |limit: u32, tier: &str| {
+        format!(
+            "limits:
+- {{name: window, domain: d, rate: {limit}r/y, descriptors: [{{key: window}}]}}
+- {{name: bucket, domain: d, rate: 1r/d, burst: {limit}, descriptors: [{{key: bucket}}]}}
+- {{name: tier, domain: d, match: request, rate: 1r/y, descriptors: [{{key: tier}}],
+   tiers: {{by: tier, rates: {{a: {tier}}}}}}}
+"
+        )
+    };
+    let member = Member::start(&config(5, "5"));
+    let limits = || ["window", "bucket", "tier"].map(|rule| listed_limit(&member, rule));
+    for rule in ["window", "bucket", "tier"] {
+        assert_eq!(member.admits(&format!("d {rule}=a")), 5);
+    }
+    member.reload(&config(20, "20"));
+    assert_eq!(limits(), [20, 20, 20]);
+    member.reload(&config(3, "unlimited"));
+    assert_eq!(limits(), [3, 3, u32::MAX.into()]);
+    let at = member.admin.to_string();
+    let top = stdout(&["top", "-n", "1", "-d", "0.1", "--member", &at]);
+    top.assert_contains("5 of 3  window=a");
+    top.assert_contains("5 of unlimited  tier=a");
+}
+
+// spec: srv-8
+#[test]
+fn lists_show_the_plan_of_a_key_s_latest_request() {
+    // Hardly any request is sampled, so the denial has the only record of a limit.
+    let config = format!("observe: {{sample: 65536}}\n{}", rules(""));
+    let member = Member::start(&config.replace("3r/h", "3r/y"));
+    for rule in ["window", "bucket"] {
+        assert_eq!(member.admits(&format!("d {rule}=a")), 3);
+        assert_eq!(listed_limit(&member, rule), 3);
+        for (plan, limit) in [("plan=pro", 6), ("limit=50", 50), ("limit=10", 10)] {
+            assert_eq!(member.code(&format!("d {rule}=a,{plan}")), OK);
+            assert_eq!(listed_limit(&member, rule), limit, "{rule} {plan}");
+        }
+        assert_eq!(member.code(&format!("d {rule}=b,plan=pro")), OK);
+        let found = member.json(&format!("GET /ui/search?key={rule}=b"), 200);
+        assert_eq!(found["keys"][0]["limit"], 6, "{rule}");
+    }
+}

@@ -18,6 +18,8 @@ pub(crate) struct Sharing {
     local_rules: BTreeSet<String>,
     /// The smallest depth that a location gives a token bucket.
     pub(crate) least_bursts: BTreeMap<String, u32>,
+    /// The depths, or the numbers of connections, that locations give the rule of a zone.
+    pub(crate) location_limits: BTreeMap<String, BTreeSet<u32>>,
     /// How many of the zones come from `gabion_limit_req_zone` or `gabion_limit_conn_zone`. They
     /// follow the others, and have one rule each.
     pub(crate) derived: usize,

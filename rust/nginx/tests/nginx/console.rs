@@ -172,3 +172,22 @@ fn a_key_that_is_lost_with_a_zone_is_missed_unless_it_was_optional() {
     });
     assert!(!state().contains("rule optional has stopped"));
 }
+
+// spec: srv-8
+#[test]
+fn a_zone_s_key_is_listed_with_its_location_s_burst_until_a_reload_changes_that() {
+    let config = |small: u32, large: u32| {
+        let locations = format!(
+            "{ADMIN} location /a {{ gabion_limit_req zone=users burst={small} nodelay; empty_gif; }}
+            location /b {{ gabion_limit_req zone=users burst={large} nodelay; empty_gif; }}"
+        );
+        let zone = "gabion_limit_req_zone $arg_user zone=users:1m rate=1r/m;";
+        site(zone, &locations)
+    };
+    let nginx = Nginx::start("1", &config(1, 4));
+    assert!(nginx.statuses("/a?user=ann", 5).contains(&503));
+    let limit = || history(nginx.port, "/ops/gabion/keys")["rules"][0]["keys"][0]["limit"].take();
+    assert_eq!(limit(), 2);
+    nginx.reload(&config(9, 9));
+    assert_eq!(limit(), 10);
+}

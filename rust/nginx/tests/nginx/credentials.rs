@@ -130,6 +130,9 @@ fn a_foreign_host_name_gets_no_key_text() {
                 is_shown,
                 "{headers} {page}"
             );
+            // The console has its own sentence.
+            let has_note = answer.body.contains("\"note\":\"keys are given by id");
+            assert_eq!(has_note, !is_shown && !page.contains("/ui/"), "{page}");
         }
     }
     let probe = nginx.get_with("/open/metrics", "Host: other.example\r\n");
@@ -152,4 +155,40 @@ fn commands_work_behind_a_password() {
     let done = reset("oncall:p%40ss@");
     assert!(done.status.success(), "{done:?}");
     assert_eq!(nginx.get("/?user=ann").status, 200);
+}
+
+// spec: ban-23
+#[test]
+fn no_command_puts_a_credential_into_a_log() {
+    let nginx = denying(
+        SECRET,
+        "access_log DIR/urls.log combined if=$uri_is_admin;
+        map $uri $uri_is_admin { ~^/open/ 1; }",
+    );
+    let member = format!("http://127.0.0.1:{}/open", nginx.port);
+    let commands = [
+        ("denied --key KEY", "user=KEY"),
+        ("explain app user=KEY", "OVER_LIMIT"),
+        ("usage api KEY", "KEY"),
+        ("reset api --entry user=KEY", "the key was reset"),
+        ("exempt api KEY --for 1h", "is exempt"),
+        ("ban api KEY --for 1h --reason leaked:KEY", "is banned"),
+        ("ban 203.0.113.7 --yes --for 1h --reason KEY", "is banned"),
+    ];
+    for (line, expected) in commands {
+        let mut command = Command::new(program("gabiond"));
+        command.args(line.replace("KEY", SECRET).split(' '));
+        command.args(["--member", &member, "--token-file"]);
+        let output = command.arg(nginx.folder.0.join("token")).output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+        let printed = String::from_utf8(output.stdout).unwrap();
+        printed.assert_contains(&expected.replace("KEY", SECRET));
+    }
+    let urls = || std::fs::read_to_string(nginx.folder.0.join("urls.log")).unwrap();
+    wait_for("every URL", || urls().lines().count() == commands.len());
+    nginx.log_line("leaked:***");
+    nginx.log_line("203.0.113.7");
+    for log in [urls(), nginx.log()] {
+        assert!(!log.contains(SECRET), "{log}");
+    }
 }

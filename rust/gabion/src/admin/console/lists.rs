@@ -4,13 +4,13 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion_rule::{Key, Rule};
-use gabion_table::limits::OPEN_LIMIT;
+use gabion_rule::Key;
 use serde_json::{json, Value};
 
-use crate::admin::effect::why_ban_is_idle;
+use crate::admin::effect::{counts_while_exempt, why_ban_is_idle};
 use crate::admin::keys::item;
 use crate::admin::known::{Known, Listed};
+use crate::admin::quota::Quota;
 use crate::admin::reader::Reader;
 
 use crate::admin::target::{command_name, reference};
@@ -26,11 +26,6 @@ const BANNED_SHOWN: usize = 50;
 /// Fewer samples say little about a key's hits.
 const SAMPLES_MIN: u64 = 5;
 
-/// Whether the limit in a sample or a denial is that of an unlimited tier.
-fn is_unlimited(rule: &Rule, limit: u32) -> bool {
-    rule.tiers.is_some() && rule.unit() == 1 && limit == OPEN_LIMIT
-}
-
 /// A key as the page shows it, with what a command needs to name it.
 pub(super) fn row<A: Admin>(
     admin: &A,
@@ -41,21 +36,18 @@ pub(super) fn row<A: Admin>(
     let mut item = item(admin, limit, known, listed.now_ms);
     item.hits = known.hits;
     item.dry_run |= limit.is_dry_run();
-    // A sample's limit saturates, so that of a very large plan looks like none.
-    let is_large = item.limit > OPEN_LIMIT.into();
+    let is_unlimited = item.limit == Quota::UNLIMITED.most;
     let mut row = json!(item);
     row["limiter"] = command_name(admin.rules(), limit).into();
     row["is_masked"] = known.hidden_text.is_some().into();
     let every = admin.samples().map_or(1, |samples| samples.every);
     row["has_few_samples"] = (every > 1 && known.hits < SAMPLES_MIN * u64::from(every)).into();
-    if limit
-        .rule
-        .is_some_and(|rule| is_unlimited(rule, known.limit) && !is_large)
-    {
+    if is_unlimited {
         row["limit"] = Value::Null;
     }
     row["why_no_ban"] = why_ban_is_idle(admin, limit, &Vec::new()).into();
     row["is_charged_late"] = limit.rule.is_some_and(|rule| rule.charge.is_some()).into();
+    row["counts_while_exempt"] = limit.rule.is_some_and(counts_while_exempt).into();
     row["rule"] = (*limit.name).into();
     row["domain"] = limit.rule.map(|rule| &*rule.domain).into();
     row["entry"] = match limit.rule {

@@ -91,8 +91,11 @@ impl<'a, A: Admin> Search<'a, A> {
         let usage = self
             .meters
             .row(limit, *key, &borrowed(&found.counter.entries));
-        // A sample or a denial tells a key's tier, which its text may not.
-        if known.limit == 0 && limit.rule.is_some() {
+        // What was typed can tell the plan of a key that the member knows no plan of.
+        let has_default = limit
+            .rule
+            .is_some_and(|own| row["limit"] == own.full_limit());
+        if known.limit == 0 && has_default {
             row["used"] = usage.used.into();
             row["limit"] = usage.limit.into();
         }

@@ -308,6 +308,47 @@ test('behind a password, it bans a masked key and shows it with the token', asyn
   assert.deepEqual(page.problems, []);
 });
 
+test('no URL has a credential, and an earlier release gets only other keys', async (t) => {
+  const secret = 'example_live_9f8e7d6c5b4a39281706';
+  const quota = '- {name: quota, domain: d, rate: 9r/y, descriptors: [{key: org}]}\n';
+  const member = await startMember(RULES + quota);
+  const urls = [];
+  let isEarlier = false;
+  const proxy = await serve((from, to) => {
+    urls.push(from.url);
+    // An earlier release ignores the header.
+    if (isEarlier) delete from.headers['gabion-query'];
+    const options = { method: from.method, headers: from.headers };
+    const relay = (answer) => answer.pipe(to.writeHead(answer.statusCode, answer.headers));
+    from.pipe(request(`http://${member.admin}${from.url}`, options, relay));
+  });
+  await member.hit(secret, 3, 'org');
+  await member.hit('ann', 2);
+  const page = await open(t, `${proxy}/ui/`);
+  const search = async (key) => {
+    await page.fill('#search-key', key);
+    await page.press('#search-key', 'Enter');
+  };
+  await search(secret);
+  await shown(page, '#found li', '3 of 9');
+  await buttonOf(page, '#found', 'Exempt').click();
+  await shown(page, '#confirm-effect', 'over its quota');
+  await page.fill('#reason', `leaked ${secret}`);
+  await page.click('#proceed');
+  await shown(page, '#done', 'over its quota');
+
+  isEarlier = true;
+  await search('ann');
+  await shown(page, '#found li', '2 of 10');
+  await buttonOf(page, '#found', 'Exempt').click();
+  assert.equal(await page.textContent('#confirm-effect'), 'Rule user will not deny it.');
+  await page.click('#proceed');
+  await shown(page, '#found li', 'exempt for');
+  await search(secret);
+  await shown(page, '#search-result', 'a credential would be logged');
+  assert.ok(!urls.join().includes(secret), urls.join());
+});
+
 test('another site can neither frame it nor write', async (t) => {
   const member = await startMember(RULES);
   const ban = `http://${member.admin}/ban?rule=user&entry=ann&for=1h`;

@@ -8,7 +8,7 @@
  *   exempt_s: number | null, by_hand: boolean, dry_run: boolean, reset_s?: number | null,
  *   has_few_samples: boolean, is_masked: boolean, is_known?: boolean, slowed?: string,
  *   reason?: string | null, since_unix_s?: number, why_no_ban: string | null,
- *   is_charged_late: boolean}} KeyRow
+ *   is_charged_late: boolean, counts_while_exempt?: boolean}} KeyRow
  * @typedef {{network: string, state: string, left_s: number, reason: string | null,
  *   since_unix_s?: number}} Held
  * @typedef {{client: string, held?: Held | null, requests?: number, share?: number,
@@ -78,20 +78,58 @@ export function asFailure(error) {
 }
 
 /**
+ * Whether a typed text has a long word, or a value that is named like a credential and not masked.
+ * @param {string | null | undefined} text
+ */
+function mayHaveCredential(text) {
+  const named = /(?:[_-]key|apikey|auth|cookie|jwt|pass|secret|sess|token)[^,=]*=(?!\*{3})/i;
+  const withoutId = text?.replace(/#[0-9a-f]{24}$/, '') ?? '';
+  const values = withoutId.replace(/(^|,)[\w-]+=(?=[^=])/g, '$1');
+  return /[^\s,=.:@]{16}/.test(values) || named.test(withoutId);
+}
+
+/**
+ * Sends what an operator has typed or chosen in a header, because proxies log URLs.
  * @param {string} route
  * @param {Parameters} parameters
  * @param {RequestInit} options
- * @returns {Promise<unknown>}
  */
 async function call(route, parameters, options) {
-  const url = new URL(BASE + route);
+  const query = new URLSearchParams();
   for (const [name, value] of Object.entries(parameters)) {
-    if (typeof value === 'string') url.searchParams.append(name, value);
+    if (typeof value === 'string') query.append(name, value);
   }
+  const texts = [parameters.key, parameters.entry, parameters.reason];
+  if (texts.some(Boolean)) {
+    try {
+      return await exchange(`${route}?query=header`, { 'Gabion-Query': String(query) }, options);
+    } catch (error) {
+      // Behind a balancer, a member of an earlier release can answer.
+      if (!asFailure(error).message.startsWith('`query` is not known')) throw error;
+    }
+    if (texts.some(mayHaveCredential)) {
+      throw new Failure(
+        400,
+        'this member takes a key only in the URL, where a credential would be logged; upgrade ' +
+          'it, or have its proxy pass the Gabion-Query header',
+      );
+    }
+  }
+  return exchange(String(query) ? `${route}?${query}` : route, {}, options);
+}
+
+/**
+ * @param {string} path
+ * @param {Record<string, string>} ownHeaders
+ * @param {RequestInit} options
+ * @returns {Promise<unknown>}
+ */
+async function exchange(path, ownHeaders, options) {
   // `Authorization` is left to the browser, for a proxy's password. Even without a token, this
   // header avoids a 401, on which the browser would forget that password.
-  const headers = { 'Gabion-Token': adminToken && isTokenSendable() ? adminToken : '-' };
-  const response = await fetch(url, { ...options, headers }).catch(() => {
+  const token = adminToken && isTokenSendable() ? adminToken : '-';
+  const headers = { ...ownHeaders, 'Gabion-Token': token };
+  const response = await fetch(BASE + path, { ...options, headers }).catch(() => {
     throw new Failure(0, 'the member does not answer');
   });
   const body = await response.json().catch(() => null);

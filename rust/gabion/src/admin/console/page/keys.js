@@ -42,6 +42,10 @@ function actionsOf(row) {
           `${rule} will deny the requests that it counts under this key, at every member that ` +
           'has the rule. Other requests of the same client still pass.',
       };
+  const afterExemption =
+    row.counts_while_exempt && row.limit !== null
+      ? ' Its window goes on counting, so the key may be over its quota when the exemption ends.'
+      : '';
   const exempt = row.exempt_s
     ? {
         ...lift,
@@ -53,7 +57,7 @@ function actionsOf(row) {
         ...give,
         verb: 'Exempt',
         title: 'Exempt this key?',
-        effect: `${rule} will not deny it. A window still counts its requests.`,
+        effect: `${rule} will not deny it.${afterExemption}`,
       };
   const effect = `${rule} will forget its hits at every member, and lift its ban.`;
   // A dry run denies nothing, so there is nothing to gain from a ban or an exemption.
@@ -221,7 +225,8 @@ function offerReveal({ keys, networks, clients, is_foreign_host }) {
     ? 'Under this host name, keys are listed by id'
     : 'Keys that look like credentials are masked';
   const refusal = hasToken() ? 'That token is wrong, or this member has none. ' : '';
-  setText(byId('reveal-reason'), `${refusal}${reason} without the right token.`);
+  const other = is_foreign_host ? ' You can also open this page by an IP address.' : '';
+  setText(byId('reveal-reason'), `${refusal}${reason} without the right token.${other}`);
 }
 
 /** @param {import('./api.js').State} state */

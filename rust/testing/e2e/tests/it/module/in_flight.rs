@@ -83,7 +83,12 @@ fn a_reservation_holds_its_estimate_and_is_charged_the_real_cost() {
         400
     );
     let (mut client, mut server) = held.open();
-    write!(server, "{HEAD}x-tokens: many\r\ncontent-length: 0\r\n\r\n").unwrap();
+    let cost = "many example_live_9f8e7d6c5b4a39281706";
+    write!(
+        server,
+        "{HEAD}x-tokens: {cost}\r\ncontent-length: 0\r\n\r\n"
+    )
+    .unwrap();
     assert_eq!(
         client.receive().unwrap().number("x-ratelimit-remaining"),
         250
@@ -93,7 +98,7 @@ fn a_reservation_holds_its_estimate_and_is_charged_the_real_cost() {
         .envoy
         .process
         .log_line("cost_invalid")
-        .contains("many"));
+        .contains("many ***"));
     let denied = held.0.as_user("ann");
     assert_eq!(denied.status, 429, "the estimate was charged");
 }
