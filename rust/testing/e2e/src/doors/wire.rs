@@ -31,6 +31,20 @@ impl Connection {
         lines.extend(headers.iter().map(|(k, v)| format!("{k}: {v}\r\n")));
         Ok(self.raw.request(line, &lines)?)
     }
+
+    /// Sends a POST with these headers and this body, and returns the response.
+    pub fn post(
+        &mut self,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &str,
+    ) -> Result<Answer, AnyError> {
+        let mut head = format!("POST {path} HTTP/1.1\r\nHost: {}\r\n", self.to);
+        head.extend(headers.iter().map(|(k, v)| format!("{k}: {v}\r\n")));
+        let request = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
+        self.raw.send_raw(&request)?;
+        Ok(self.raw.receive()?)
+    }
 }
 
 /// One request on a connection of its own, from 127.0.0.1.

@@ -3,11 +3,13 @@
 //! The tests read each block from its page. They change its addresses and paths, and lengthen its
 //! periods to a day so that nothing refills during a test.
 
+mod concepts;
 mod envoy;
 mod envoy_site;
 mod invoices;
 mod llm_gateway;
 mod login;
+mod login_form;
 mod nginx;
 mod nginx_site;
 mod outbound;
@@ -43,6 +45,7 @@ fn every_configuration_in_the_guides_has_a_test() {
         envoy::BLOCKS,
         invoices::BLOCKS,
         login::BLOCKS,
+        login_form::BLOCKS,
         nginx::BLOCKS,
         outbound::BLOCKS,
         plans::BLOCKS,

@@ -39,7 +39,7 @@ blocks! {
     SUGGESTED: "replay", "mode=dry_run";
     COSTS: "reference/in-flight", "$body_bytes_sent";
     STREAM: "reference/nginx", "stream {";
-    LOGIN: "login", "gabion_rules_file";
+    LOGIN: "login", "$remote_user";
     LOGIN_POLICY: "login", "login_account";
     LOGIN_STATUS: "reference/nginx", "$login_status";
     BASIC_POLICY: "login", "basic_account";

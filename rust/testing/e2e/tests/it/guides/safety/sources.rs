@@ -94,6 +94,7 @@ impl Source {
             ("plans.txt", "ann 5r/m\n".to_owned()),
             ("plans.csv", "customer,plan\nacme,pro\n".to_owned()),
             ("login.yaml", example("login/login.yaml")),
+            ("form.yaml", example("login/form.yaml")),
             ("policy.yaml", self.policy()),
         ] {
             dir.file(name, &text);
