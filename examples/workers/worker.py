@@ -21,14 +21,19 @@ log = logging.getLogger(__name__)
 opener = build_opener(ProxyHandler({}))
 
 
+def ask_gabiond(**values: str) -> None:
+    """Raises an HTTPError unless gabiond answers 200."""
+    entries = [{"key": key, "value": value} for key, value in values.items()]
+    call = json.dumps({"domain": "outbound", "descriptors": [{"entries": entries}]})
+    opener.open(f"{GABIOND}/json", call.encode(), TIMEOUT_S).close()
+
+
 def wait_for_turn(tenant: str) -> None:
     """Returns when one call may go. While gabiond is down, none may."""
-    entries = [{"key": "api", "value": "vendor"}, {"key": "tenant", "value": tenant}]
-    call = json.dumps({"domain": "outbound", "descriptors": [{"entries": entries}]})
     while True:
         try:
-            with opener.open(f"{GABIOND}/json", call.encode(), TIMEOUT_S):
-                return
+            ask_gabiond(api="vendor", tenant=tenant)
+            return
         except HTTPError as denial:
             if denial.code != 429:
                 raise
@@ -39,11 +44,19 @@ def wait_for_turn(tenant: str) -> None:
             time.sleep(RETRY_S)
 
 
+def report(tenant: str, status: int) -> None:
+    """Tells gabiond how the other API answered, so that its 429 can pause every worker."""
+    try:
+        ask_gabiond(api="vendor", tenant=tenant, status=str(status))
+    except (OSError, HTTPException) as error:
+        log.error("gabiond did not learn of the status %d: %s", status, error)
+
+
 if __name__ == "__main__":
     tenant = sys.argv[1]
     calls = int(sys.argv[2])
     start = time.monotonic()
     for _ in range(calls):
         wait_for_turn(tenant)
-        # Call the other API here.
+        # Call the other API here. To pause after a 429, then call report(tenant, status).
     print(f"{tenant}: {calls} calls in {time.monotonic() - start:.1f} s")
