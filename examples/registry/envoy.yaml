@@ -37,6 +37,10 @@ static_resources:
                 # it is believed. The peer is added to it afterwards, for the registry.
                 use_remote_address: true
                 skip_xff_append: true
+                # Keeps a load balancer's X-Forwarded-Proto, from which the registry builds its URLs.
+                xff_num_trusted_hops: 1
+                # A registry can be silent for minutes while it is storing a large layer.
+                stream_idle_timeout: 900s
                 http_filters:
                   - name: envoy.filters.http.ratelimit
                     typed_config:
@@ -81,7 +85,8 @@ static_resources:
                                 skip_if_absent: true
                       routes:
                         - match: { prefix: / }
-                          route: { cluster: upstream }
+                          # By default, Envoy cuts off a download after 15 seconds.
+                          route: { cluster: upstream, timeout: 0s }
 
   clusters:
     - name: upstream

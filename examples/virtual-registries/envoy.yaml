@@ -32,11 +32,16 @@ static_resources:
                 # `/%61pi/x` are all /api/x, as in nginx.
                 normalize_path: true
                 merge_slashes: true
-                path_with_escaped_slashes_action: UNESCAPE_AND_FORWARD
+                # npm asks for a scoped package as `@scope%2fname`, which the upstream must get as it is.
+                path_with_escaped_slashes_action: KEEP_UNCHANGED
                 # X-Forwarded-For goes to gabiond as the peer sent it; the policy says which part of
                 # it is believed. The peer is added to it afterwards, for the upstream.
                 use_remote_address: true
                 skip_xff_append: true
+                # Keeps a load balancer's X-Forwarded-Proto, from which the registry builds its URLs.
+                xff_num_trusted_hops: 1
+                # A registry can be silent for minutes while it is fetching a large package.
+                stream_idle_timeout: 900s
                 http_filters:
                   - name: envoy.filters.http.ratelimit
                     typed_config:
@@ -115,8 +120,13 @@ static_resources:
                                 descriptor_key: status
                                 descriptor_value: "%RESPONSE_CODE%"
                       routes:
+                        # `packages/..%2f..%2fprojects` would skip the general throttles as a package path.
+                        - match:
+                            safe_regex: { regex: '(?i).*(\.\.%(2f|5c)|%(2f|5c)\.\.).*' }
+                          direct_response: { status: 400 }
                         - match: { prefix: / }
-                          route: { cluster: upstream }
+                          # By default, Envoy cuts off a download after 15 seconds.
+                          route: { cluster: upstream, timeout: 0s }
 
   clusters:
     - name: upstream
