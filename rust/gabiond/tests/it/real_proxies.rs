@@ -1,7 +1,7 @@
 //! The recipes in `examples/forward-auth`, through real proxies. `tools/proxy-test` runs these.
 
-use std::io::Write as _;
-use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 
 use gabion_testkit::port::reserve;
@@ -497,6 +497,48 @@ fn haproxy_asks_each_healthy_member_and_no_other() {
     let admitted = (0..100).filter(|_| site.login(2) == 200).count();
     assert_eq!(admitted, 6, "{}", site.proxy.log());
     assert!(member.counts("per_ip")["denied"].as_u64().unwrap() > 0);
+}
+
+#[test]
+#[ignore = "needs the proxy; run tools/proxy-test"]
+fn haproxy_waits_for_a_slow_response_and_keeps_an_idle_websocket() {
+    let application = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = application.local_addr().unwrap();
+    let site = Site::edited(&HAPROXY, &|name, text| match name {
+        "haproxy.cfg" => {
+            let routes = "use_backend slow if { path /slow }\ndefault_backend";
+            let text = text.replace("default_backend", routes);
+            format!("{text}backend slow\nserver slow {address}\n")
+        }
+        _ => text,
+    });
+    let open = |headers: &[u8]| {
+        let mut client = site.connect(2);
+        client.write_all(&head("GET /slow", headers)).unwrap();
+        let (mut server, _) = application.accept().unwrap();
+        assert!(server.read(&mut [0; 4096]).unwrap() > 0);
+        (client, server)
+    };
+    let upgrade = "Connection: upgrade\r\nUpgrade: websocket\r\n";
+    let accept = "Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n";
+    let key = "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
+    let (mut browser, mut chat) = open(format!("{upgrade}{key}").as_bytes());
+    let switch = format!("HTTP/1.1 101 Switching Protocols\r\n{upgrade}{accept}\r\n");
+    chat.write_all(switch.as_bytes()).unwrap();
+    assert!(browser.read(&mut [0; 4096]).unwrap() > 0);
+    let (client, mut report) = open(b"");
+
+    // Longer than the recipe's `timeout client`.
+    std::thread::sleep(std::time::Duration::from_secs(35));
+    report
+        .write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+        .unwrap();
+    let response = Connection::over_tcp(client).unwrap().receive().unwrap();
+    assert_eq!(response.status, 200);
+    let mut message = [0; 4];
+    browser.write_all(b"ping").unwrap();
+    chat.read_exact(&mut message).unwrap();
+    assert_eq!(&message, b"ping");
 }
 
 macro_rules! for_each_proxy {
