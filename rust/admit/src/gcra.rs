@@ -15,8 +15,8 @@ use crate::Reading;
 /// *Debt* is max(0, TAT - now) in ticks: the capacity that is used and not yet refilled. *Depth* is
 /// the burst in ticks.
 ///
-/// nginx hashes the `Debug` output into the names of its zones, so changing a field loses their
-/// counters on an upgrade.
+/// nginx hashes the `Debug` output into the names of its zones, so a reload that changes a field
+/// gets new memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GcraPlan {
     burst: u32,
@@ -33,6 +33,7 @@ pub struct GcraPlan {
     to_ns_shift: u32,
     epochs: Divisor,
     lineage: Option<u64>,
+    rows_per_key: u8,
 }
 
 /// A token bucket's denial: the debt that must drain before the hits fit.
@@ -69,6 +70,7 @@ impl GcraPlan {
             to_ns_shift,
             epochs: Divisor::new(epoch_ns),
             lineage: None,
+            rows_per_key: 1,
         };
         plan.slack_ticks = plan.ticks(FOLD_SLACK_NS).clamp(1, 1 << 43);
         plan
@@ -105,6 +107,26 @@ impl GcraPlan {
     #[inline]
     pub fn lineage(&self) -> Option<u64> {
         self.lineage
+    }
+
+    /// The same bucket for keys that have plans. Each takes a second row, its plan's marker.
+    /// spec: bkt-15
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn with_markers(self) -> GcraPlan {
+        GcraPlan {
+            rows_per_key: 2,
+            ..self
+        }
+    }
+
+    /// The rows of the table that a key takes while its plan stays the same.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn rows_per_key(&self) -> u64 {
+        self.rows_per_key.into()
     }
 
     /// The same bucket, replicated in epochs of `epoch_ns`. Its slots follow them. spec: bkt-11

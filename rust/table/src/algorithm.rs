@@ -62,6 +62,11 @@ fn row_shape(plan: &Plan) -> RowShape {
     }
 }
 
+/// The rows that each key of a rule's `cardinality` takes.
+pub(crate) fn rows_per_key(plan: &Plan) -> u64 {
+    plan.as_bucket().map_or(1, GcraPlan::rows_per_key)
+}
+
 /// How far ahead of now a head still counts. spec: adm-23
 fn ahead_max(plan: &Plan) -> i64 {
     let max = match plan {
@@ -103,7 +108,9 @@ impl Sub {
             lines: (words - 1).div_ceil(LINE - 1),
             words,
             from_top: false,
-            cap: spec.cardinality.map(rows_for),
+            cap: spec
+                .cardinality
+                .map(|keys| rows_for(keys) * rows_per_key(&spec.plan)),
             key_marks: rule.to_le_bytes().map(|byte| u64::from(byte) << 56),
             key_gen_mask: COMMON_GEN_MASK,
             ahead_max: ahead_max(&spec.plan),

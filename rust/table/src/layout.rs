@@ -16,6 +16,7 @@
 //! same way of `n` neighbouring sets, which is contiguous memory. A private table gives a key a
 //! third set, in its [front](crate::front). spec: adm-34
 
+use crate::algorithm::rows_per_key;
 use crate::front::Front;
 use crate::limits::{
     CAPPED_ROWS_PER_SET, LARGE_FROM_ROWS, RULES_MAX, SETS_MAX, SLOTS_PERCENT, WAYS,
@@ -476,10 +477,12 @@ fn sets_in(words: usize, subs: &[Sub], rules: usize) -> Result<usize, TableError
     if need > words {
         return Err(too_small(words, need, rules));
     }
-    // Caps may add up to more than the pool, but one that is out of reach alone is a mistake.
-    let needs = subs
-        .iter()
-        .filter_map(|sub| Some(words_for(fixed, sub.cap? / WAYS as u64, sub.words)));
+    // Caps may add up to more than the pool, but one that is out of reach alone is a mistake. Only
+    // one row of each key is required, since tables have been sized for that.
+    let needs = subs.iter().filter_map(|sub| {
+        let rows = sub.cap? / rows_per_key(&sub.plan);
+        Some(words_for(fixed, rows / WAYS as u64, sub.words))
+    });
     if let Some(need) = needs.max().filter(|need| *need > words) {
         return Err(TableError::CardinalityTooLarge {
             have_bytes: words as u64 * 8,

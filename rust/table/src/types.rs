@@ -33,6 +33,7 @@ impl SubSpec {
         let mut plan = Plan::new(&counted_algorithm(rule)).map_window(|w| w.with_unit(rule.unit()));
         if rule.tiers.is_some() {
             plan = plan.map_window(|w| w.with_limit(rule.limit_min()));
+            plan = plan.map_bucket(GcraPlan::with_markers);
         }
         SubSpec {
             identity: rule.identity(),

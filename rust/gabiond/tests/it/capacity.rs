@@ -204,3 +204,39 @@ fn the_sizing_page_gives_the_totals_that_check_states() {
         page.assert_contains(&format!("| `{name}` | {alone} | {gossiping} |"));
     }
 }
+
+fn bucket_of_1000_keys(options: &str) -> String {
+    format!(
+        "limits:
+- {{name: r, domain: d, match: request, descriptors: [{{key: user}}], rate: 2r/d, burst: 2,
+   cardinality: 1000, {options}}}\n"
+    )
+}
+
+// spec: adm-36
+#[test]
+fn a_bucket_with_plans_holds_as_many_keys_as_its_cardinality() {
+    for plans in ["tiers: {by: plan, rates: {pro: 4r/d}}", "limit_from: plan"] {
+        let member = in_process(&bucket_of_1000_keys(plans));
+        let admitted = |users: u32| {
+            let codes = (0..4 * users).map(|n| member.code(&format!("d user={}", n % users)));
+            codes.filter(|code| *code == OK).count()
+        };
+        assert_eq!(admitted(1_000), 2_000, "{plans}");
+        // It is still a cap: these keys evict each other.
+        assert!(admitted(3_000) > 4_000, "{plans}");
+    }
+}
+
+#[test]
+fn plans_do_not_raise_the_table_size_that_a_cardinality_requires() {
+    let sized = |options, bytes: &str| {
+        let storage = format!("storage: {{table_bytes: {bytes}, override_cardinality: 0}}");
+        check(&(bucket_of_1000_keys(options) + &storage))
+    };
+    let refusal = sized("mode: enforce", "64k").unwrap_err();
+    let need = after(&refusal, "cardinalities need ");
+    sized("limit_from: plan", need).unwrap();
+    let refusal = sized("limit_from: plan", "64k").unwrap_err();
+    assert_eq!(after(&refusal, "cardinalities need "), need);
+}
