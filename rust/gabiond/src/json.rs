@@ -19,7 +19,7 @@ use axum::{Extension, Router};
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 
-use crate::engine::{lease_of, Port};
+use crate::engine::{lease_of, Engine, Port};
 use crate::http_port::Refusals;
 use crate::member::{Member, State};
 use crate::net::OpenCalls;
@@ -116,7 +116,7 @@ struct Unreadable {
     response: Response,
 }
 
-async fn read(call: Request) -> Result<RateLimitRequest, Unreadable> {
+async fn read(call: Request, engine: &Engine) -> Result<RateLimitRequest, Unreadable> {
     let body = Bytes::from_request(call, &()).await.map_err(|unread| {
         let (cause, why) = if unread.status() == StatusCode::PAYLOAD_TOO_LARGE {
             let why = "its body is too large; raise server.max_request_bytes";
@@ -130,7 +130,10 @@ async fn read(call: Request) -> Result<RateLimitRequest, Unreadable> {
             response: unread.into_response(),
         }
     })?;
-    request::read(&body).map_err(|error| Unreadable {
+    let request = request::read(&body, |domain, descriptor| {
+        engine.fits_rule(domain, descriptor)
+    });
+    request.map_err(|error| Unreadable {
         cause: Cause::NoDescriptors,
         why: if error.is_data() {
             "its body has an unknown field or a value of the wrong type; the response names it"
@@ -144,7 +147,7 @@ async fn read(call: Request) -> Result<RateLimitRequest, Unreadable> {
 async fn decide(Shared(endpoint): Shared<Arc<Endpoint>>, peer: Peer, call: Request) -> Response {
     let service = &endpoint.service;
     let span = service.trace("POST /json", call.headers());
-    let request = match read(call).await {
+    let request = match read(call, endpoint.member.engine()).await {
         Ok(request) => request,
         Err(unreadable) => {
             if let Some(span) = span {

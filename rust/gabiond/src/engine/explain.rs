@@ -1,11 +1,13 @@
 //! Explains a protobuf request. Nothing is charged or counted.
 
 use gabion::internal::explain::{self, Answer, Previewed, Skip};
-use gabion::pipeline::{Batch, Summary};
+use gabion::pipeline::{Batch, Descriptor, Summary};
 use gabion::rule::{Rule, RuleIdx, RuleTable, Scan};
 use serde_json::Value;
 
 use super::gather::{keys_and_values, Call};
+use super::report::attributes_of;
+use super::returns::released_by;
 use super::Engine;
 use crate::protocol::{Entry, RateLimitDescriptor, RateLimitRequest};
 
@@ -37,6 +39,30 @@ pub fn explain(engine: &Engine, request: &RateLimitRequest, bound: &BoundOf<'_>)
         descriptors,
         bound,
     )
+}
+
+impl Engine {
+    /// Whether a descriptor matches any rule, or has a limit override.
+    pub(crate) fn fits_rule(&self, domain: &[u8], descriptor: &RateLimitDescriptor) -> bool {
+        let policy = self.policy();
+        if descriptor.limit.is_some() && policy.settings.overrides {
+            return true;
+        }
+        // A release must name the same keys as the call that took its slot.
+        let entries = match released_by(descriptor) {
+            Some(_) => attributes_of(descriptor),
+            None => keys_and_values(descriptor).into_vec(),
+        };
+        let matched = Batch::default().select(
+            &policy.ruleset,
+            |_, _, _| {},
+            |selector| {
+                selector.scan = Scan::All;
+                selector.descriptor(domain, Descriptor(&entries))
+            },
+        );
+        matched.any
+    }
 }
 
 struct Preview<'a> {

@@ -56,7 +56,7 @@ fn are_mixed(descriptors: &[&RateLimitDescriptor]) -> bool {
 }
 
 /// The entries that describe the request, and not its release.
-fn attributes_of(descriptor: &RateLimitDescriptor) -> Vec<Entry<'_>> {
+pub(super) fn attributes_of(descriptor: &RateLimitDescriptor) -> Vec<Entry<'_>> {
     let entries = descriptor
         .entries
         .iter()

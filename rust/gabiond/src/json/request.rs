@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 use serde_json::Error;
 
-use crate::protocol::RateLimitRequest;
+use crate::protocol::{RateLimitDescriptor, RateLimitRequest};
 
 const REQUEST: &str = "envoy.service.ratelimit.v3.RateLimitRequest";
 
@@ -35,22 +35,40 @@ struct WrittenEntry<'b> {
     value: Option<&'b RawValue>,
 }
 
+impl WrittenEntry<'_> {
+    fn is_null(&self) -> bool {
+        self.value.is_some_and(|value| value.get() == "null")
+    }
+}
+
 fn even_null<'b, D: Deserializer<'b>>(from: D) -> Result<Option<&'b RawValue>, D::Error> {
     Deserialize::deserialize(from).map(Some)
 }
 
-// spec: conf-4
-pub(super) fn read(body: &[u8]) -> Result<RateLimitRequest, Error> {
+/// Leaves out the entries that are null, unless only an empty value in their place lets their
+/// descriptor fit a rule. `fits_rule` gets the domain and a descriptor. spec: conf-4
+pub(super) fn read(
+    body: &[u8],
+    fits_rule: impl Fn(&[u8], &RateLimitDescriptor) -> bool,
+) -> Result<RateLimitRequest, Error> {
     let Ok(written) = serde_json::from_slice::<Written<'_>>(body) else {
         return read_protobuf_json(body); // its error is the more exact one
     };
     let mut request = read_protobuf_json(&with_texts(body, &written))?;
     for (descriptor, written) in request.descriptors.iter_mut().zip(&written.descriptors) {
         let mut written = written.entries.iter().flatten();
-        descriptor.entries.retain(|_| {
-            let value = written.next().and_then(|entry| entry.value);
-            value.is_none_or(|value| value.get() != "null")
-        });
+        if !written.clone().any(WrittenEntry::is_null) {
+            continue;
+        }
+        let with_empty_values = descriptor.clone();
+        let entries = &mut descriptor.entries;
+        entries.retain(|_| !written.next().is_some_and(WrittenEntry::is_null));
+        let needs_empty_values = !entries.is_empty()
+            && !fits_rule(&request.domain, descriptor)
+            && fits_rule(&request.domain, &with_empty_values);
+        if needs_empty_values {
+            *descriptor = with_empty_values;
+        }
     }
     Ok(request)
 }
@@ -119,6 +137,10 @@ fn read_protobuf_json(body: &[u8]) -> Result<RateLimitRequest, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn read(body: &[u8]) -> Result<RateLimitRequest, Error> {
+        super::read(body, |_, _| true)
+    }
 
     #[test]
     fn both_spellings_and_every_form_of_numbers_are_read() {

@@ -38,6 +38,26 @@ fn an_entry_that_is_null_is_missing() {
     assert_eq!([(); 2].map(|()| post(&member, entries)), [200, 429]);
 }
 
+// spec: conf-4
+#[test]
+fn a_null_is_an_empty_value_if_the_other_entries_fit_no_rule() {
+    let member = Member::start(&format!(
+        "{CONFIG}- {{name: pair, domain: d, descriptors: [{{key: ip}}, {{key: org}}], rate: 2r/d}}
+- {{name: both, domain: d, descriptors: [{{key: address}}, {{key: org}}], mode: deny}}
+- {{name: org, domain: d, descriptors: [{{key: org}}], mode: deny}}"
+    ));
+    let org = |value: &str| format!(r#"{{"key": "org", "value": {value}}}"#);
+    let status = |key: &str, value: &str| {
+        let entries = format!(r#"{{"key": "{key}", "value": "a"}}, {}"#, org(value));
+        post(&member, &entries)
+    };
+    let statuses = ["null", "\"\"", "null"].map(|value| status("ip", value));
+    assert_eq!(statuses, [200, 200, 429]);
+    // The address fits a rule by itself, and a null alone leaves nothing to limit.
+    assert_eq!(status("address", "null"), 200);
+    assert_eq!(post(&member, &org("null")), 200);
+}
+
 #[test]
 fn a_call_that_matches_no_rule_is_logged_although_others_have_matched() {
     let member = Member::start(CONFIG);
