@@ -41,6 +41,13 @@ pub(super) fn is_mask_of(key: &[u8], mask: &[u8]) -> bool {
     address(key).is_some() && (is_length || netmask_length(mask).is_some())
 }
 
+/// Whether a field is a netmask or a network, or a number that the key has enough bits for.
+pub(super) fn can_be_mask(key: &[u8], field: &[u8]) -> bool {
+    let bits = if key.contains(&b':') { 128 } else { 32 };
+    let length = std::str::from_utf8(field).map(|text| text.trim_start_matches('/').parse::<u8>());
+    is_network(field) || matches!(length, Ok(Ok(length)) if length <= bits)
+}
+
 /// The addresses from `first` to `last`, as numbers of `bits` bits.
 #[derive(Clone, Copy)]
 struct Span {

@@ -1,7 +1,7 @@
 //! Finds the header row of a table, and in it the columns of the keys and the values.
 
 use super::rows::{Csv, Line, Lines, Row, Separator};
-use super::Format;
+use super::{addresses, Format};
 
 /// A header may follow this many lines of titles.
 const TITLE_LINES_MAX: usize = 12;
@@ -22,6 +22,8 @@ const VALUE_WORDS: [&str; 12] = [
     "comment",
     "name",
 ];
+/// Those that can also name a column of keys.
+const LABEL_WORDS: [&str; 2] = ["name", "group"];
 /// The names of columns that only remark on a key.
 const REMARK_WORDS: [&str; 5] = ["reason", "comment", "note", "notes", "description"];
 /// Words of which the name of a column of networks has one.
@@ -32,7 +34,9 @@ const NETWORK_WORDS: [&str; 12] = [
 /// The same for the two ends of a range, and for a netmask or a prefix length.
 const FIRST_WORDS: [&str; 4] = ["first", "start", "begin", "from"];
 const LAST_WORDS: [&str; 4] = ["last", "end", "stop", "to"];
-const MASK_WORDS: [&str; 7] = ["mask", "netmask", "length", "len", "bits", "cidr", "prefix"];
+const MASK_WORDS: [&str; 5] = ["mask", "netmask", "bits", "cidr", "prefix"];
+/// These can also be of a ban.
+const LENGTH_WORDS: [&str; 2] = ["length", "len"];
 
 /// What the column after the keys adds to an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,9 +95,18 @@ pub(super) fn is_any(name: &[u8], words: &[&str]) -> bool {
         .any(|word| name.eq_ignore_ascii_case(word.as_bytes()))
 }
 
+fn words_of(name: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let parts = name.split(|byte| !byte.is_ascii_alphanumeric());
+    parts.filter(|part| !part.is_empty())
+}
+
 fn has_any(name: &[u8], words: &[&str]) -> bool {
-    let mut parts = name.split(|byte| !byte.is_ascii_alphanumeric());
-    parts.any(|part| is_any(part, words))
+    words_of(name).any(|part| is_any(part, words))
+}
+
+/// Whether a column with this name cannot have the keys.
+fn is_of_values(name: &[u8]) -> bool {
+    is_any(name, &VALUE_WORDS) && !is_any(name, &LABEL_WORDS)
 }
 
 /// Whether two columns are named like the first and the last address of a range.
@@ -122,11 +135,13 @@ pub(super) fn is_comment(line: &[u8], format: &Format) -> bool {
         [b'#' | b';', ..] | [b's', b'e', b'p', b'=', _] | b"sep=" => true,
         [b'/', b'/', rest @ ..] => {
             let is_base64 = |byte: &&u8| byte.is_ascii_alphanumeric() || b"+/=".contains(byte);
-            let word = Vec::from_iter(rest.iter().take_while(is_base64));
+            let word = Vec::from_iter(rest.iter().take_while(is_base64).copied());
+            // Unlike `Customers`, `CUSTOMERS` or `========`, a random key mixes its characters.
             let is_key = word.len() >= 8
-                && word
+                && word.iter().any(u8::is_ascii_lowercase)
+                && word[1..]
                     .iter()
-                    .any(|byte| !byte.is_ascii_lowercase() && **byte != b'/');
+                    .any(|byte| !byte.is_ascii_lowercase() && *byte != b'/');
             format.has_networks || !is_key
         }
         _ => false,
@@ -175,13 +190,20 @@ impl Format {
             [b'#', next, ..] => DELIMITERS.contains(next),
             _ => false,
         };
-        let candidates = lines.filter(|line| !is_comment(line.text, self) || starts_table(line));
+        let candidates = lines
+            .clone()
+            .filter(|line| !is_comment(line.text, self) || starts_table(line));
         let mut first = None;
         for line in candidates.take(TITLE_LINES_MAX) {
             for separator in separators(line) {
                 let row = split(line, separator);
-                if self.names_its_columns(&row) {
-                    return self.header(line, separator, &row).map(Some);
+                if !self.names_its_columns(&row) {
+                    continue;
+                }
+                let sample = self.row_after(line, separator, lines.clone());
+                // Over narrower rows, `;user;plan` is a header that is commented out.
+                if !is_comment(line.text, self) || !(1..row.filled()).contains(&sample.len()) {
+                    return self.header(line, separator, &row, &sample).map(Some);
                 }
             }
             if first.is_none() && !is_comment(line.text, self) {
@@ -194,9 +216,16 @@ impl Format {
         let separator = separators(line)[0];
         let row = split(line, separator);
         if self.column.is_some() || self.key_column.is_some() || self.looks_like_header(&row) {
-            return self.header(line, separator, &row).map(Some);
+            let sample = self.row_after(line, separator, lines);
+            return self.header(line, separator, &row, &sample).map(Some);
         }
         Ok(None)
+    }
+
+    /// The first row below a header; empty if there is none.
+    fn row_after(&self, header: Line<'_>, separator: Separator, mut lines: Lines<'_>) -> Row {
+        let next = lines.find(|line| line.number > header.number && !is_comment(line.text, self));
+        next.map_or_else(Row::default, |line| split(line, separator))
     }
 
     /// Whether a row has the names that the settings ask for, or that stand in for those.
@@ -241,11 +270,13 @@ impl Format {
         is_word(key) && is_any(value, &VALUE_WORDS) || is_key_name && is_no_limit
     }
 
+    /// `sample` is the first row below it, which can only rule out a guess.
     fn header(
         &self,
         line: Line<'_>,
         separator: Separator,
         row: &Row,
+        sample: &Row,
     ) -> Result<Header, (u32, String)> {
         let find = |name: &str| {
             let missing = || (line.number, format!("the header row has no column {name}"));
@@ -257,6 +288,7 @@ impl Format {
         };
         let (key, rival) = match &self.key_column {
             Some(column) => (find(column)?, None),
+            None if self.has_networks_only_first(row, sample) => (0, None),
             None => self
                 .key_of(row, named_value)
                 .map_err(|why| (line.number, why))?,
@@ -266,7 +298,7 @@ impl Format {
         let extent = if named_value == Some(key + 1) {
             None
         } else {
-            self.extent_after(row, key)
+            self.extent_after(row, key, sample)
         };
         let after_key = key + 1 + usize::from(extent.is_some());
         let is_other = |at: &usize| *at != key && is_any(row.get(*at), &VALUE_WORDS);
@@ -292,6 +324,18 @@ impl Format {
         })
     }
 
+    /// Whether the first field is an address, and no later column with such a name has one, as
+    /// under `host,plan,ip_count`.
+    fn has_networks_only_first(&self, row: &Row, sample: &Row) -> bool {
+        let from = position(row.iter(), &self.from);
+        let is_named = |at: &usize| Some(*at) == from || has_any(row.get(*at), &NETWORK_WORDS);
+        let mut rivals = (1..row.len()).filter(is_named).map(|at| sample.get(at));
+        // A mistyped address must not move the keys to another column.
+        self.has_networks
+            && addresses::is_network(sample.get(0))
+            && rivals.all(|field| !field.is_empty() && memchr::memchr2(b'.', b':', field).is_none())
+    }
+
     /// The column of the keys if no setting names it, and another that may be meant.
     fn key_of(&self, row: &Row, value: Option<usize>) -> Result<(usize, Option<usize>), String> {
         let first = row.iter().position(|name| !name.is_empty()).unwrap_or(0);
@@ -299,19 +343,34 @@ impl Format {
         if is_of_networks(row.get(first)) {
             return Ok((first, None));
         }
+        let second = row.get(first + 1);
         let named = position(row.iter(), &self.from)
             .or_else(|| position(row.iter(), &format!("{}_id", self.from)))
             .filter(|at| Some(*at) != value);
         if let Some(named) = named.or_else(|| row.iter().position(is_of_networks)) {
             let has_values_first = match value {
                 Some(at) => at == first,
-                None => is_any(row.get(first), &VALUE_WORDS),
+                None => is_any(row.get(first), &VALUE_WORDS) && !self.has_names_first(row),
             };
             if named == first || first > 0 || has_values_first || self.has_networks {
                 return Ok((named, None));
             }
             // Release 0.3 took the first, and rightly so if `customer` has a company's name.
             return Ok((first, Some(named)));
+        }
+        // pandas and R leave the name of an index empty, as in `,plan`.
+        let has_values_next = match value {
+            Some(at) => at == first && !self.is_only_tested,
+            None => is_of_values(row.get(first)),
+        };
+        if first == 1 && has_values_next && (second.is_empty() || is_of_values(second)) {
+            return Ok((0, None));
+        }
+        // The lookup can be named after its keys, as with `partner,tier`.
+        let is_named_after_keys =
+            self.column.is_none() && is_of_values(second) && !is_of_values(row.get(first));
+        if is_named_after_keys {
+            return Ok((first, None));
         }
         if Some(first) != value || self.is_only_tested || row.filled() == first + 1 {
             return Ok((first, None));
@@ -325,14 +384,33 @@ impl Format {
         ))
     }
 
-    fn extent_after(&self, row: &Row, key: usize) -> Option<Extent> {
-        let next = row.get(key + 1);
+    /// Whether a header such as `name,tier,customer_id` starts with keys and their values.
+    fn has_names_first(&self, row: &Row) -> bool {
+        let second = row.get(1);
+        let is_value = self.is_only_tested || !is_any(second, &REMARK_WORDS);
+        is_any(row.get(0), &["name"]) && is_any(second, &VALUE_WORDS) && is_value
+    }
+
+    fn extent_after(&self, row: &Row, key: usize, sample: &Row) -> Option<Extent> {
         if !self.has_networks {
-            None
-        } else if are_ends(row.get(key), next) {
-            Some(Extent::LastAddress)
-        } else {
-            has_any(next, &MASK_WORDS).then_some(Extent::Mask)
+            return None;
         }
+        let name = row.get(key + 1);
+        let field = sample.get(key + 1);
+        let is_length =
+            words_of(name).all(|word| is_any(word, &LENGTH_WORDS)) || has_any(name, &NETWORK_WORDS);
+        let (extent, is_possible) = if are_ends(row.get(key), name) {
+            (Extent::LastAddress, addresses::is_network(field))
+        } else if has_any(name, &MASK_WORDS) || has_any(name, &LENGTH_WORDS) && is_length {
+            (Extent::Mask, addresses::can_be_mask(sample.get(key), field))
+        } else {
+            return None;
+        };
+        // Under `end_ip` or `prefix_length`, a field that fits neither is a mistake. Under
+        // `end_date`, `path_prefix` or `length`, it is a value.
+        let known: [&[&str]; 4] = [&NETWORK_WORDS, &LAST_WORDS, &MASK_WORDS, &LENGTH_WORDS];
+        let is_certain = words_of(name).all(|word| known.iter().any(|words| is_any(word, words)))
+            && !is_any(name, &LENGTH_WORDS);
+        (is_certain || is_possible || field.is_empty()).then_some(extent)
     }
 }

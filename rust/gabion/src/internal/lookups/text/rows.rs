@@ -269,9 +269,10 @@ impl Csv {
         let whole = &lines.text[line.start..];
         let length = self.split(whole, row);
         let record = whole[..length].trim_ascii_end();
-        let is_cut_short = length == whole.len() && row.len() > 0 && !self.is_closed(record);
+        let is_cut_short =
+            length == whole.len() && memchr::memchr_iter(b'"', record).count() % 2 == 1;
         let has_more_lines = record.len() > line.text.len();
-        if is_cut_short || has_more_lines && !self.is_closed(record) {
+        if (is_cut_short || has_more_lines) && !self.is_closed(record) {
             return Err("a quote is not closed");
         }
         while has_more_lines && lines.at < line.start + record.len() {

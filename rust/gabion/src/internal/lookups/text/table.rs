@@ -161,9 +161,10 @@ impl Table<'_> {
         {
             collector.remark(Remark::TrailingComment, line.number);
         }
-        // Under a header with tabs, people also align columns with more of them, or with spaces.
+        // Under a header with tabs, people also align columns with more of them, or with spaces,
+        // and end lines as in a list with spaces.
         let names = self.header.as_ref().map_or(0, |header| header.names.len());
-        if is_tabbed && row.len() != names {
+        if is_tabbed && (row.len() != names || line.text.contains(&b';')) {
             let mut aligned = Row::default();
             aligned.split_at_blanks(line.text);
             if aligned.len() == names {

@@ -116,6 +116,16 @@ fn ordinary_spellings_give_the_same_entries() {
         "user\tname\tplan\nann\t\tpro\nbob\tStore #2\tfree\ncy\tCy\t\n",
         "user\tplan\nann\t\tpro\t# paid\nbob free\n",
         "user\t\tplan\nann\t\t\tpro\nbob\tfree\n",
+        "user\tplan\nann\tpro ; paid\nbob\tfree;\n",
+        ",plan\nann,pro\nbob,free\n",
+        "\"\",\"tier\",\"seats\"\nann,pro,5\nbob,free,1\n",
+        ";user;plan\nann;pro\nbob;free\n",
+        "#\tuser\tplan\nann\tpro\nbob\tfree\n",
+        "//Customers and plans\n//==========\nann,pro\n//INTERNAL\nbob,free\n",
+        "ann,pro,Ann Ltd\nbob,free,\"Big\" Bob\n",
+        "name,user\npro,ann\nfree,bob\n",
+        "name,comment,user,tier\nAnn,,ann,pro\nBob,,bob,free\n",
+        "tier,name,user\npro,Ann,ann\nfree,Bob,bob\n",
         r#"[{"user": "ann", "plan": "pro"}, {"User": "bob", "plan": "free"}, {"user": "cy"}]"#,
         "{\"user\": \"ann\", \"plan\": \"pro\"}\r\n{\"user\": \"bob\", \"plan\": \"free\"}\r\n",
     ] {
@@ -169,6 +179,20 @@ fn settings_select_the_columns() {
         &with_column(),
         ":1: the header row has no column user",
     );
+}
+
+#[test]
+fn a_lookup_can_be_named_after_its_keys() {
+    let partners = Format {
+        name: "partner".into(),
+        ..plans()
+    };
+    for text in [
+        "partner,tier\nann,pro\n",
+        "partner,tier,since\nann,pro,2020\n",
+    ] {
+        assert_eq!(read(text, &partners), "ann=pro", "{text:?}");
+    }
 }
 
 #[test]

@@ -22,6 +22,11 @@ fn columns_that_could_be_meant() {
             "a=pro",
             "column Account, not User ID",
         ),
+        (
+            "name,tier,user_id\nacme,pro,1001\n",
+            "acme=pro",
+            "column name, not user_id",
+        ),
         ("plan,seats\npro,5\n", "5=pro", "column seats, not plan"),
         (
             "user,plan,plan\nann,pro,x\n",

@@ -24,6 +24,10 @@ fn address_lists_have_ranges_netmasks_comments_and_repeats() {
         "192.0.2.0\t192.0.2.255\t24\t90\n198.51.100.7\t198.51.100.7\t32\t1\n",
         "start_ip,end_ip,country\n192.0.2.0,192.0.2.255,AA\n198.51.100.7,,BB\n",
         "address;netmask\n192.0.2.0;255.255.255.0\n198.51.100.7;32\n",
+        "ip,length\n192.0.2.0,24\n198.51.100.7,32\n",
+        "ip,Prefix Length\n192.0.2.0,24\n198.51.100.7,\n",
+        "ip,subnet_len\n192.0.2.0,24\n198.51.100.7,32\n",
+        "first_host,last_host\n192.0.2.0,192.0.2.255\n198.51.100.7,198.51.100.7\n",
         "seen,ip,port\n2026-01-01,192.0.2.0/24,22\n2026-01-02,198.51.100.7,22\n",
         r#"["192.0.2.0/24", "198.51.100.7"]"#,
     ] {
@@ -51,6 +55,10 @@ fn address_lists_have_ranges_netmasks_comments_and_repeats() {
         "::/0=1"
     );
     assert_eq!(read("0.0.0.0-255.255.255.255", &blocked()), "0.0.0.0/0=1");
+}
+
+#[test]
+fn a_bad_address_or_range_is_refused() {
     for (text, expected) in [
         ("10.0.0.0/8\n10.0.0.300\n", ":2: it is not an address"),
         ("10.0.0.9,192.0.2.1\n", ":1: it has two addresses"),
@@ -59,6 +67,12 @@ fn address_lists_have_ranges_netmasks_comments_and_repeats() {
             "9.0.0.1 to 203.0.113.5 port 22\n",
             ":1: its range is so large",
         ),
+        (
+            "start_ip,end_ip\n10.0.0.1,9\n",
+            ":2: its range does not end",
+        ),
+        ("ip,prefix_length\n10.0.0.0,244\n", ":2: "),
+        ("reporter,ip,port\n9.0.0.1,9.0.0.300,22\n", ":2: "),
         ("10.0.0.1-9\n", ":1: its range does not end"),
         ("Unauthorized", ":1: "),
         ("error code: 1015", ":1: "),
@@ -67,6 +81,29 @@ fn address_lists_have_ranges_netmasks_comments_and_repeats() {
     ] {
         assert_fault(text, &blocked(), expected);
     }
+}
+
+#[test]
+fn a_column_that_only_sounds_like_part_of_an_address_has_values() {
+    let by_column = Format {
+        column: Some("tier".into()),
+        ..blocked()
+    };
+    for (header, value) in [
+        ("ip,ban_length", "24"),
+        ("ip,ban_length", "3600"),
+        ("ip,Ban Length (days)", "30"),
+        ("ip,length", "3600"),
+        ("ip,length", "7d"),
+        ("ip,path_prefix", "/api"),
+        ("from_ip,to_port", "22"),
+        ("start_ip,end_date", "2027-01-01"),
+    ] {
+        let text = format!("{header}\n192.0.2.0,{value}\n");
+        assert_eq!(read(&text, &blocked()), format!("192.0.2.0={value}"));
+    }
+    let text = "host,tier,ip_count\n192.0.2.7,pro,4\n";
+    assert_eq!(read(text, &by_column), "192.0.2.7=pro");
 }
 
 #[test]
