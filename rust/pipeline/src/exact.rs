@@ -12,7 +12,7 @@ use gabion_table::Charge;
 
 use super::bans::BanState;
 use super::finding::hits_with;
-use super::metered::{narrow, Sight};
+use super::metered::{narrow, Sight, HELD_WAIT_NS};
 use super::scaled::Plans;
 use super::stats::Said;
 use super::{Batch, Check, Finding, Store, Summary};
@@ -232,9 +232,12 @@ pub(super) fn overrule(
         // An owner's reading is in units or parts, and leaves out slots.
         let is_plain = checks[*at].meter.is_plain() && checks[*at].full_limit == 0;
         match *ruling {
-            // The queue knows the wait better than the counter does.
+            // The queue knows who else waits, and the counter what has been charged since.
             Ruling::Denied(verdict) if checks[*at].is_queued => {
-                let reset_ns = verdict.retry_after_ns;
+                let reset_ns = match charge.verdict.retry_after_ns {
+                    HELD_WAIT_NS => verdict.retry_after_ns,
+                    local_ns => verdict.retry_after_ns.max(local_ns),
+                };
                 let reading = Reading {
                     remaining: 0,
                     reset_ns,

@@ -210,6 +210,38 @@ async fn a_waiter_gets_what_a_reservation_did_not_use() {
     }
 }
 
+// spec: que-11
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn waiters_are_denied_as_soon_as_a_reservation_has_spent_their_quota() {
+    for port in PORTS {
+        println!("{port:?}");
+        let member = Member::start(&config("burst: 3, reserve: true"));
+        let running = member.hit("d api=v*3");
+        let first = port.waiter(&member, "a", 1, 1).await;
+        let second = port.waiter(&member, "b", 1, 2).await;
+        member.hit(&format!("d gabion_slot={}*10", metadata(&running)["slot"]));
+        // The bucket owes 7 hits beyond its burst, so the next fits in 8 times 15 minutes.
+        for waiter in [first, second] {
+            let wait_ms = waiter.denied_for_ms().await.unwrap();
+            assert!((115 * MINUTE_MS..=120 * MINUTE_MS).contains(&wait_ms));
+        }
+    }
+}
+
+// spec: que-11
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_waiter_stays_if_its_quota_is_later_but_still_in_time() {
+    let member = Member::start(&config("burst: 3, reserve: true"));
+    let running = member.hit("d api=v*3");
+    let small = Port::Json.waiter(&member, "a", 1, 1).await;
+    let large = Port::Json.waiter(&member, "a", 3, 2).await;
+    member.hit(&format!("d gabion_slot={}*4", metadata(&running)["slot"]));
+    let wait_ms = large.denied_for_ms().await.unwrap();
+    assert!((55 * MINUTE_MS..=60 * MINUTE_MS).contains(&wait_ms));
+    refund(&member, 2);
+    small.assert_admitted().await;
+}
+
 // spec: prc-1
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_call_whose_estimate_is_0_waits_for_its_turn() {

@@ -15,6 +15,8 @@ use crate::ownership::{send, Books, Step};
 
 /// An ask does not wait for room for its tenant's debt if that would take longer.
 const DEBT_WAIT_MAX_NS: u64 = 60 * SECOND;
+/// Asks get new estimates once their quota is this much later than expected. That bounds how often.
+const SETBACK_MIN_NS: u64 = SECOND;
 
 /// An ask or a grant.
 #[derive(Clone, Copy, Debug, Hash)]
@@ -122,6 +124,17 @@ fn peek(claim: &Claim, books: &mut dyn Books) -> Option<Verdict> {
         None if claim.hold == Hold::Confirm => Some(Verdict::allowed(Reading::unused(claim.limit))),
         verdict => verdict,
     }
+}
+
+/// The least time until a claim is served, if `cost` is served up to its end.
+fn least_wait_ns(claim: &Claim, cost: u64, step: &mut Step<'_>) -> u64 {
+    // Requests that are charged when they end may cost less than they ask for, or nothing.
+    let hits = if claim.hold.outlasts_decision() {
+        claim.hits.into()
+    } else {
+        cost
+    };
+    step.books.accrual_ns(claim, hits)
 }
 
 impl Account {
@@ -407,6 +420,7 @@ impl Account {
                     return Next::of(&claim, Some(verdict));
                 }
                 Fit::Denied | Fit::Full => {
+                    self.follow_setback(&claim, &verdict, step);
                     self.send_estimates(limit, step);
                     let wanted = self.granted_hits + u64::from(claim.hits);
                     let wait_ns = step.books.accrual_ns(&claim, wanted);
@@ -449,22 +463,51 @@ impl Account {
     /// Tells the new asks for quota how long they wait at least. spec: que-11
     fn send_estimates(&mut self, limit: u32, step: &mut Step<'_>) {
         let asks = self.take_untold(limit);
+        self.estimate(asks, limit, self.granted_hits, step);
+    }
+
+    /// Estimates all asks of a schedule again if hits that no estimate has counted hold up the
+    /// `first`, as when a reservation costs more than it held. spec: que-11
+    fn follow_setback(&mut self, first: &Claim, verdict: &Verdict, step: &mut Step<'_>) {
+        let limit = first.limit;
+        let now_ns = step.times.mono_ns;
+        let wait_ns = least_wait_ns(first, self.granted_hits + u64::from(first.hits), step);
+        let Some(schedule) = self.schedules.get_mut(&limit) else {
+            return;
+        };
+        let due_ns = now_ns.saturating_add(wait_ns);
+        let expected_ns = schedule.due_ns.unwrap_or(due_ns);
+        // A grant counts twice between its charge and its end, so only charged hits tell.
+        let setback_ns = verdict
+            .retry_after_ns
+            .saturating_sub(expected_ns.saturating_sub(now_ns));
+        if setback_ns < SETBACK_MIN_NS {
+            schedule.due_ns = Some(expected_ns.min(due_ns));
+            return;
+        }
+        schedule.due_ns = Some(due_ns);
+        let mut asks = Vec::new();
+        for (ask, record) in &self.asks {
+            if let (Some(entry), true) = (record.entry, record.claim.limit == limit) {
+                asks.push((entry.position, *ask));
+            }
+        }
+        asks.sort_unstable();
+        let asks = asks.into_iter().map(|(_, ask)| ask).collect();
+        self.estimate(asks, limit, 0, step);
+    }
+
+    /// Sends these asks of a schedule their estimates, as if `granted_hits` came before them all.
+    fn estimate(&self, asks: Vec<AskId>, limit: u32, granted_hits: u64, step: &mut Step<'_>) {
         let records = asks.iter().map(|ask| self.asks[ask]);
         let entries = records.filter_map(|record| Some((record.entry?, record.claim.hits)));
         let costs = self.schedules[&limit].costs_until(&Vec::from_iter(entries));
         for (ask @ (member, id), cost) in asks.into_iter().zip(costs) {
-            let claim = self.asks[&ask].claim;
-            // Requests that are charged when they end may cost less than they ask for, or nothing.
-            let hits = if claim.hold.outlasts_decision() {
-                claim.hits.into()
-            } else {
-                self.granted_hits + cost
-            };
             let estimate = Message::Answer {
                 id: ask_id::of_estimate(id),
                 used: 0,
                 reset_ns: 0,
-                wait_ns: step.books.accrual_ns(&claim, hits),
+                wait_ns: least_wait_ns(&self.asks[&ask].claim, granted_hits + cost, step),
             };
             send(step.out, member, estimate);
         }

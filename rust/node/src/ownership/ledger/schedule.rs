@@ -33,13 +33,15 @@ struct Backlog {
 pub(super) struct Entry {
     pub(super) tenant: Tenant,
     member: u64,
-    position: i64,
+    pub(super) position: i64,
 }
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Schedule {
     backlogs: BTreeMap<Tenant, Backlog>,
     tenants: Rotation<Tenant>,
+    /// When the first ask was expected to have its quota. A grant clears it.
+    pub(super) due_ns: Option<u64>,
 }
 
 impl Schedule {
@@ -89,6 +91,7 @@ impl Schedule {
 
     /// Ends the turn of an ask's tenant and member. Call [`Schedule::remove`] next.
     pub(super) fn serve(&mut self, entry: Entry) {
+        self.due_ns = None;
         self.tenants.serve(entry.tenant);
         if let Some(backlog) = self.backlogs.get_mut(&entry.tenant) {
             backlog.members.serve(entry.member);
@@ -134,8 +137,8 @@ impl Schedule {
         self.tenants.set(tenant, of_tenant);
     }
 
-    /// For each of these new asks, the least cost that is served up to its end, if no ask leaves.
-    /// They are in order of arrival, each with its cost, and none has come since.
+    /// For each of these asks, the least cost that is served up to its end, if no ask leaves. They
+    /// are the last of their lanes, in order, each with its cost.
     pub(super) fn costs_until(&self, newest: &[(Entry, u32)]) -> VecDeque<u64> {
         let mut behind = BTreeMap::<(Tenant, u64), u64>::new();
         let mut all = VecDeque::new();
