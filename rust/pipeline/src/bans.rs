@@ -14,11 +14,10 @@ use smallvec::SmallVec;
 
 use super::metered::HELD_WAIT_NS;
 use super::own_limit::Standing;
+use super::waits::CLOSED_WAIT_NS;
 use super::{Batch, Check, Rules, Store};
 
 pub(super) const MS_NS: u64 = 1_000_000;
-/// The wait under a limit of 0, since nothing tells when that changes.
-const CLOSED_WAIT_NS: u64 = 60_000 * MS_NS;
 
 /// What `ban` has meant for one check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

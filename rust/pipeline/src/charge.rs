@@ -18,7 +18,7 @@ use super::exact::overrule;
 use super::manual::LazyClient;
 use super::metered::{Action, Sight};
 use super::own_limit::Standing;
-use super::{scaled, Batch, Check, Finding, Store, Summary};
+use super::{scaled, waits, Batch, Check, Finding, Store, Summary};
 
 impl Check {
     /// Whether it is denied because no counter can hold its hits.
@@ -120,6 +120,9 @@ impl Batch {
             }
             Some(_) => self.decide_slowly(store, now_ns),
         };
+        if denied {
+            waits::extend_hopeless(&self.checks, &mut self.charges);
+        }
         Charged {
             denied,
             upgrading,
@@ -196,6 +199,9 @@ impl Batch {
             scaled::run(store, checks, charges, Action::Preview(sight), now_ns)
         });
         banned.apply(&mut self.charges, now_ns);
+        if denied || is_banned {
+            waits::extend_hopeless(&self.checks, &mut self.charges);
+        }
         let mut summary = Summary::new(denied || is_banned, &self.checks, &self.charges);
         for finding in self.findings() {
             summary.add(finding);

@@ -41,6 +41,7 @@ mod reference;
 mod scaled;
 mod select;
 pub mod stats;
+mod waits;
 pub mod wake;
 
 use bans::{Ban, BanState};

@@ -73,6 +73,48 @@ fn modes_deny_observe_or_switch_off() {
         .assert_fields("allowed=5 denied=1");
 }
 
+// spec: adm-8
+#[test]
+fn a_request_that_no_wait_helps_is_told_a_minute() {
+    for (options, call) in [
+        ("mode: deny", "d k=v"),
+        ("mode: deny, rate: 9r/d", "d k=v"),
+        ("rate: 5r/s", "d k=v*6"),
+        ("rate: 5r/s", "d k=v*3 k=v*3"),
+        ("rate: 5r/s", "d k=v*5000000000"),
+        ("rate: 5r/s", "d k=v@0/SECOND"),
+        ("rate: 5r/s, bucket: 100ms", "d k=v*6"),
+        ("rate: 5r/s, burst: 2", "d k=v*3"),
+        ("rate: 5r/s, burst: 2, limit_from: k", "d k=10*5"),
+        ("rate: 5r/s, reserve: true", "d k=v*6"),
+        ("rate: 5r/s, queue: {size: 9, timeout: 1h}", "d k=v*6"),
+        ("concurrency: 2", "d k=v k=v k=v"),
+        (
+            "concurrency: 2, queue: {size: 9, timeout: 1h}",
+            "d k=v k=v k=v",
+        ),
+    ] {
+        let member = Member::start(&format!(
+            "limits: [{{name: r, domain: d, descriptors: [{{key: k}}], {options}}}]"
+        ));
+        let answer = member.hit(call);
+        assert_eq!(headers(&answer)["retry-after"], "60", "{options}: {call}");
+        assert_eq!(reset(&answer), 60, "{options}: {call}");
+    }
+}
+
+#[test]
+fn a_busy_slot_is_told_a_second_unless_another_rule_never_admits_the_request() {
+    let member = Member::start(
+        "limits:
+- {name: slots, domain: d, descriptors: [{key: k}], concurrency: 1}
+- {name: closed, domain: d, descriptors: [{key: blocked}], mode: deny}",
+    );
+    assert_eq!(member.code("d k=v"), OK);
+    assert_eq!(headers(&member.hit("d k=v"))["retry-after"], "1");
+    assert_eq!(headers(&member.hit("d k=v blocked=v"))["retry-after"], "60");
+}
+
 #[test]
 fn of_two_rules_the_one_that_denies_is_described() {
     let member = Member::start(RULES);

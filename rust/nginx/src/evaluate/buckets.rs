@@ -195,9 +195,9 @@ impl<R: RequestContext> Evaluator<'_, R> {
         Limited::new(buckets, dry_run, summary)
     }
 
-    /// Whether [`Evaluator::limit_req`] would reject the request.
+    /// For how long [`Evaluator::limit_req`] would reject the request, if at all.
     #[cold]
-    pub(crate) fn buckets_refuse(&self, buckets: &[Bucket], scratch: &mut Scratch) -> bool {
+    pub(crate) fn buckets_wait_ns(&self, buckets: &[Bucket], scratch: &mut Scratch) -> Option<u64> {
         let batch = &mut scratch.batch;
         batch.select(
             self,
@@ -212,7 +212,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
             },
         );
         let now_ns = self.now_ns(batch);
-        batch.preview(self, now_ns).denied
+        batch.preview(self, now_ns).enforced?.shown().denied_for_ns
     }
 
     #[inline(always)]

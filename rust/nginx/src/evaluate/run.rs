@@ -252,6 +252,22 @@ impl<R: RequestContext> Evaluator<'_, R> {
         Ok(decided)
     }
 
+    /// For how long the rules would deny the request, if at all.
+    #[cold]
+    pub(crate) fn rules_wait_ns(&self, scope: &Scope<'_>, scratch: &mut Scratch) -> Option<u64> {
+        let batch = &mut scratch.batch;
+        batch.select(
+            self,
+            |_, _, _| {},
+            |selector| self.select(scope, false, selector),
+        );
+        if scope.has_costs {
+            self.read_costs(batch);
+        }
+        let now_ns = self.now_ns(batch);
+        batch.preview(self, now_ns).enforced?.shown().denied_for_ns
+    }
+
     /// Out of line, so that all directives share one copy.
     #[inline(never)]
     pub(super) fn charge(&self, batch: &mut Batch, now_ns: u64) -> Charged {

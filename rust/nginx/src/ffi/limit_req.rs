@@ -11,7 +11,7 @@ use super::context::Context;
 use super::subject::Subject as _;
 use super::{code, log};
 use crate::answer::{Answer, Status};
-use crate::evaluate::{Delay, Evaluation, Limited, Scratch, Stage, State, Trial, Unfinished};
+use crate::evaluate::{Delay, Evaluation, Limited, Pass, Scratch, Stage, State, Trial, Unfinished};
 use crate::limit_req::Bucket;
 
 impl<'r> Context<'r> {
@@ -148,7 +148,7 @@ impl<'r> Context<'r> {
             return code::DECLINED;
         };
         if !dry_run && self.loc.level.headers.is_some() {
-            self.add_bucket_headers(buckets, answer);
+            self.add_bucket_headers(stage, buckets, answer);
         }
         match limited.cause {
             Some(cause) => self.enforce(answer, cause, limited.delay, dry_run),
@@ -202,13 +202,30 @@ impl<'r> Context<'r> {
 
     /// Zones have headers only under an explicit `gabion_headers`.
     #[inline(never)]
-    fn add_bucket_headers(&self, buckets: &'r [Bucket], answer: &Answer) {
-        let (Some(families), Some((rule, shown))) = (self.loc.level.headers, &answer.shown) else {
+    fn add_bucket_headers(&self, stage: Stage, buckets: &'r [Bucket], answer: &Answer) {
+        let (Some(families), Some((rule, mut shown))) = (self.loc.level.headers, answer.shown)
+        else {
             return;
         };
-        if let Some(bucket) = buckets.iter().find(|bucket| bucket.rule == *rule) {
-            // Without memory for headers the decision still stands.
-            let _ = self.add_limit_headers(families, *rule, &bucket.text, shown);
+        if answer.status == Status::Rejected {
+            // A retry must pass the rules too.
+            shown.denied_for_ns = shown.denied_for_ns.max(self.rules_wait_ns(stage));
         }
+        if let Some(bucket) = buckets.iter().find(|bucket| bucket.rule == rule) {
+            // Without memory for headers the decision still stands.
+            let _ = self.add_limit_headers(families, rule, &bucket.text, &shown);
+        }
+    }
+
+    #[cold]
+    fn rules_wait_ns(&self, stage: Stage) -> Option<u64> {
+        let limits = self.loc.limits_of(stage);
+        if limits.rules.is_empty() && limits.domain.is_none() {
+            return None;
+        }
+        // Unlike `Pass::Whole`, this selection reports no untrusted peer.
+        let scope = limits.scope(stage, Pass::Overdrafts);
+        let mut scratch = self.ready.scratch.borrow_mut();
+        self.evaluator()?.rules_wait_ns(&scope, &mut scratch)
     }
 }

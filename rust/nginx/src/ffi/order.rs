@@ -31,6 +31,16 @@ pub(super) fn rules<'l>(
     limits.rules.iter().chain(of_domain).copied()
 }
 
+impl LocConf {
+    /// The rules and the buckets that are decided together with a stage.
+    pub(super) fn limits_of(&self, stage: Stage) -> &Limits {
+        match stage {
+            Stage::RulesAfterAccess | Stage::LimitReqAfterAccess => &self.deferred,
+            Stage::Rules | Stage::LimitReq | Stage::LimitConn => &self.early,
+        }
+    }
+}
+
 /// Whether any level can need the second handler.
 pub(super) fn needs_second_handler(draft: &Draft, table: &RuleTable) -> bool {
     let has_buckets = draft.stock[Family::Req as usize].is_mentioned();
@@ -126,9 +136,10 @@ pub(super) fn buckets_refuse<'r, R: Subject<'r>>(r: R, limits: &'r Limits) -> bo
     }
     let result = guarded(r, false, |context| {
         let mut scratch = context.ready.scratch.borrow_mut();
-        match context.evaluator() {
-            Some(evaluator) if evaluator.buckets_refuse(&limits.buckets, &mut scratch) => code::OK,
-            _ => code::DECLINED,
+        let evaluator = context.evaluator();
+        match evaluator.and_then(|each| each.buckets_wait_ns(&limits.buckets, &mut scratch)) {
+            Some(_) => code::OK,
+            None => code::DECLINED,
         }
     });
     result == code::OK

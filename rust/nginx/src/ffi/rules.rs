@@ -24,7 +24,7 @@ type Act<'r, R> = fn(&Context<'r, R>, &Answer, &InHeaders, Option<Delay>) -> ngx
 
 impl Limits {
     #[inline(always)]
-    fn scope(&self, stage: Stage, pass: Pass) -> Scope<'_> {
+    pub(super) fn scope(&self, stage: Stage, pass: Pass) -> Scope<'_> {
         Scope {
             rules: &self.rules,
             program: self.program.as_deref(),
@@ -92,7 +92,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         act: Act<'r, R>,
     ) -> ngx_int_t {
         let mut scratch = self.ready.scratch.borrow_mut();
-        let decided = match evaluator.finish_rules(scope, earlier, unfinished, &mut scratch) {
+        let mut decided = match evaluator.finish_rules(scope, earlier, unfinished, &mut scratch) {
             Ok(decided) => decided,
             Err(Undecided::Parked) => return code::AGAIN,
             Err(Undecided::Postponed) => return code::DECLINED,
@@ -108,6 +108,16 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         let previous = earlier.and_then(|state| state.latest(stage));
         let wide = self.r.pool().copy(scratch.wide()).unwrap_or_default();
         let kept = self.remember_all(stage, (decided.answer, delay), previous, wide, &mut scratch);
+        if let (Status::Rejected, Some((_, shown))) =
+            (decided.answer.status, &mut decided.in_headers)
+        {
+            // A retry must pass `gabion_limit_req` too.
+            let buckets = &self.loc.limits_of(stage).buckets;
+            if !buckets.is_empty() && !self.loc.limit_req.is_dry_run() {
+                let wait_ns = evaluator.buckets_wait_ns(buckets, &mut scratch);
+                shown.denied_for_ns = shown.denied_for_ns.max(wait_ns);
+            }
+        }
         drop(scratch);
         // Without its evaluation, a request would be counted again after a delay.
         act(self, &decided.answer, &decided.in_headers, kept.and(delay))

@@ -84,6 +84,28 @@ fn the_smallest_zone_holds_as_many_keys_as_nginxs() {
 }
 
 #[test]
+fn a_rejection_waits_for_the_rules_and_the_zones_whichever_denies_first() {
+    // The zone's wait is 63 s, since nginx rounds its rate down.
+    for (rule, status, wait_s) in [
+        ("rate=1r/s burst=1", 429, 63),
+        ("rate=1r/h burst=1 delay=0", 420, 3_600),
+    ] {
+        let location = "limit_req zone=z; limit_req_status 420; gabion_limit r; gabion_headers on;";
+        let config = format!(
+            "gabion_limit_zone zone=g:1m; gabion_limit_rule r $uri {rule}; {}",
+            site(location)
+        );
+        let nginx = Frozen::start("1", &config).nginx;
+        assert_eq!(nginx.get("/").status, 200);
+        let rejected = nginx.get("/");
+        assert_eq!(
+            (rejected.status, rejected.number("Retry-After")),
+            (status, wait_s)
+        );
+    }
+}
+
+#[test]
 fn headers_and_bodies_are_available_on_request() {
     let location = "limit_req zone=z burst=1 nodelay; gabion_headers on;
         gabion_reject_body $gabion_rule:$gabion_limit;";

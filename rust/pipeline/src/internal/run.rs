@@ -20,7 +20,7 @@ use crate::bans::MS_NS;
 pub use crate::charge::Charged;
 use crate::finding::count_outcome;
 use crate::stats::{is_near, Counter};
-use crate::{Batch, Check, Cost, Finding, Rules, Selector, Store, Summary};
+use crate::{waits, Batch, Check, Cost, Finding, Rules, Selector, Store, Summary};
 
 /// How far [`Batch::run`] has taken a request.
 #[derive(Debug)]
@@ -204,6 +204,7 @@ fn admit<'b>(
     let denied = table.denies(charges, now_ns);
     if denied || charges.iter().any(|charge| charge.fail_open.is_some()) {
         cold_path();
+        waits::extend_hopeless(checks, charges);
         return Progress::Charged(Charged::in_one_call(denied, now_ns));
     }
     let mut summary = Summary::new(false, checks, charges);

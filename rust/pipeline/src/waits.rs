@@ -1,0 +1,46 @@
+//! Corrects the waits of denials that no time ends. spec: adm-8
+//!
+//! A counter only knows when its own window ends. Under a rate per second, it would ask a client
+//! that is blocked for good to return every second.
+
+use gabion_admit::limits::SECOND_NS;
+use gabion_admit::Outcome;
+use gabion_rule::Mode;
+use gabion_table::Charge;
+
+use super::finding::hits_with;
+use super::own_limit::Standing;
+use super::{Check, Finding};
+
+/// The wait of a request that only another configuration can admit, since nothing tells when that
+/// comes.
+pub(super) const CLOSED_WAIT_NS: u64 = 60 * SECOND_NS;
+
+/// Call it once a request is denied, and before its findings are compared.
+#[cold]
+#[inline(never)]
+pub(super) fn extend_hopeless(checks: &[Check], charges: &mut [Charge]) {
+    for (check, charge) in checks.iter().zip(charges) {
+        if charge.verdict.outcome == Outcome::Allowed || check.is_passive() {
+            continue;
+        }
+        if check.mode == Mode::DenyAll {
+            charge.verdict.retry_after_ns = CLOSED_WAIT_NS;
+            charge.verdict.reading.reset_ns = CLOSED_WAIT_NS;
+        } else if never_fits(checks, Finding { check, charge }) {
+            charge.verdict.retry_after_ns = charge.verdict.retry_after_ns.max(CLOSED_WAIT_NS);
+        }
+    }
+}
+
+/// Whether even an unused counter would deny it.
+fn never_fits(checks: &[Check], found: Finding<'_>) -> bool {
+    let check = found.check;
+    // An overdraft is already charged, so its cost is not retried.
+    let hits = if check.overdraft.is_some() {
+        1
+    } else {
+        hits_with(checks, check).max(1)
+    };
+    check.standing == Standing::Counted && hits > found.limit()
+}
