@@ -2,7 +2,12 @@
 //!
 //! A driver can outlive its lease: its worker stalled, or a reload moved the lease to another
 //! zone. If it announced a new row, the successor would take those hits for an evicted row's, and
-//! count them twice. spec: pmp-17
+//! count them twice.
+//!
+//! The hits in a zone that a reload has replaced belong to the successor too, because workers
+//! [relay](crate::relay) them to the new zone. If both drivers announced such a hit, it would count
+//! twice whenever the two put it into different epochs or slots, as after a change of rate.
+//! spec: pmp-17
 
 use std::sync::Arc;
 
@@ -39,7 +44,7 @@ impl<M: Mem + Send + Sync + 'static> Fence<M> {
         let zones = Vec::from_iter(parts.iter().map(|part| Arc::clone(&part.zone)));
         let fence = Arc::clone(self);
         Joined::new(tables).fenced(move |at| {
-            fence.has_ended() || (fence.lead.has_lease_moved() && !zones[at].is_retired())
+            fence.has_ended() || fence.lead.has_lease_moved() || zones[at].is_retired()
         })
     }
 }
@@ -133,8 +138,20 @@ mod tests {
         parts[0].zone.retire();
         let mut new = Driver::start(&next, 1);
         assert_eq!(two_hits(&parts[1], &mut old, &mut new), (2, 2));
-        hit(&parts[0]);
-        assert_eq!(old.announce(0), 1, "nobody else reads the replaced zone");
+    }
+
+    #[test]
+    fn hits_that_workers_relay_from_a_replaced_zone_are_left_to_the_next_driver() {
+        for replaced in [0, 1] {
+            let parts = [part(3), part(8)];
+            let mut old = Driver::start(&parts, 1);
+            let part = &parts[usize::from(replaced)];
+            hit(part);
+            assert_eq!(old.announce(replaced), 1);
+            part.zone.retire();
+            hit(part);
+            assert_eq!(old.announce(replaced), 1, "zone {replaced}");
+        }
     }
 
     #[test]
