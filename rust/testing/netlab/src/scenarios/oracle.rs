@@ -177,7 +177,7 @@ pub(super) async fn policy(programs: &Programs, checks: &mut Checks) -> Result<(
         traffic.changed(start_ns..unix_ns(), &limits(1));
         // Old workers count in the zone that the reload replaced, and log that. spec: adm-31
         if lab.log(0).contains("counted_in_replaced_zone") {
-            traffic.may_have_lost(0, start_ns);
+            traffic.relayed(0, start_ns);
         }
         Ok(())
     };

@@ -22,6 +22,8 @@ const PHASE: Duration = Duration::from_secs(6);
 const PHASE_REQUESTS: usize = 600;
 const PAUSE: Duration = Duration::from_millis(5);
 const SCRAPE: Duration = Duration::from_millis(250);
+/// New nginx workers read relayed hits every 250 ms. The rest allows for a busy host.
+const RELAY: Duration = Duration::from_millis(500);
 const KEYS: u64 = 200;
 /// Arrivals after which each client moves to the next member.
 const MOVE_EVERY: u64 = 300;
@@ -88,11 +90,16 @@ impl Traffic {
         }
     }
 
-    /// Records that the hits which `member` has admitted since `from_ns` may never be replicated.
-    pub(super) fn may_have_lost(&self, member: usize, from_ns: u64) {
+    /// Records that an nginx may have admitted its hits since `from_ns` in a replaced zone. Such a
+    /// hit counts from the time when a new worker reads it, and is lost if it came during the copy.
+    /// spec: slt-14
+    pub(super) fn relayed(&self, member: usize, from_ns: u64) {
         let requests = &mut self.history.borrow_mut().requests;
         let affected = |r: &&mut Request| r.member == member && r.answered_ns >= from_ns;
         for request in requests.iter_mut().filter(affected) {
+            if request.admitted {
+                request.answered_ns += nanos(RELAY);
+            }
             for charge in &mut request.charges {
                 charge.replicated_ns = u64::MAX;
             }
