@@ -72,12 +72,21 @@ impl<M: Mem> Table<M> {
     /// overlaps with the caller's other work.
     #[inline(always)]
     pub fn prefetch_key(&self, rule: RuleIdx, key: Key) {
-        if let Some(sub) = self.sub(rule) {
-            let set = Mix::of(sub, key).likeliest(sub, self.has_many_rows());
-            self.mem.prefetch(sub.pool.tags + set * TAG_LINE);
-            // A set fills from its first row.
-            self.mem.prefetch(sub.pool.rows + set * LINE);
+        let Some(sub) = self.sub(rule) else {
+            return;
+        };
+        let mix = Mix::of(sub, key);
+        if sub.has_front() && !self.is_beyond_caches(sub) {
+            // The front's few tags stay in the caches, and the key can be in any of its ways.
+            if let Some(slot) = self.first_tagged(sub, mix.front(sub), mix.fp_twice()) {
+                self.mem.prefetch(sub.pool.rows + slot * LINE);
+            }
+            return;
         }
+        let set = mix.first(sub);
+        self.mem.prefetch(sub.pool.tags + set * TAG_LINE);
+        // A set fills from its first row.
+        self.mem.prefetch(sub.pool.rows + set * LINE);
     }
 
     /// Reads a counter without charging it. During a migration, this may copy its row from the
@@ -176,7 +185,7 @@ impl<M: Mem> Table<M> {
     fn prefetch(&self, charges: &[Charge]) {
         for charge in charges {
             if let Some(sub) = self.sub(charge.rule) {
-                let set = Mix::of(sub, charge.key).likeliest(sub, self.has_many_rows());
+                let set = Mix::of(sub, charge.key).likeliest(sub, self.is_beyond_caches(sub));
                 self.mem.prefetch(sub.pool.tags + set * TAG_LINE);
             }
         }

@@ -326,11 +326,17 @@ impl<M: Mem> Table<M> {
         self.stat(Stat::Live) >= LARGE_FROM_ROWS as u64
     }
 
+    /// [`Table::has_many_rows`], which a small pool answers without a load of the statistics.
+    #[inline(always)]
+    pub(crate) fn is_beyond_caches(&self, sub: &Sub) -> bool {
+        sub.large && self.has_many_rows()
+    }
+
     /// The live row of `key` in layout 2. It is nearly always the first with its fingerprint.
     #[inline(always)]
     fn probe_live(&self, sub: &Sub, key: Key) -> Option<Spot> {
         let mix = Mix::of(sub, key);
-        let has_many_rows = sub.large && self.has_many_rows();
+        let has_many_rows = self.is_beyond_caches(sub);
         if has_many_rows {
             // Prefetch the second set's tags, which are needed if the first set misses. With few
             // rows they would only push those out of the caches.

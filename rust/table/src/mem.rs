@@ -1,5 +1,7 @@
 //! The table's memory as a trait, so that model checkers can run the production code.
 
+use crate::word::tag_hits;
+
 /// 64-bit words shared by threads or processes. Word `i` of a table is a 64-bit atomic.
 ///
 /// Every implementation gives at least the orderings named on each method; the comments in the code
@@ -59,6 +61,14 @@ pub trait Mem: Sync {
         })
     }
 
+    /// The first way with a fingerprint, in the line of tags at `i`. Only its first `words` words
+    /// are in use, and the others are 0.
+    #[doc(hidden)]
+    #[inline(always)]
+    fn first_tag(&self, i: usize, words: usize, fp_twice: u64) -> Option<usize> {
+        first_tag_by_word(self, i, words, fp_twice)
+    }
+
     /// Whether a bug is injected. Always false in production, so the branch is compiled away. The
     /// model checker injects one at a time, and must then find a counter-example.
     #[doc(hidden)]
@@ -66,6 +76,23 @@ pub trait Mem: Sync {
     fn planted(&self, _fault: Fault) -> bool {
         false
     }
+}
+
+/// [`Mem::first_tag`] by Acquire loads.
+#[inline(always)]
+pub(crate) fn first_tag_by_word<M: Mem + ?Sized>(
+    mem: &M,
+    line: usize,
+    words: usize,
+    fp_twice: u64,
+) -> Option<usize> {
+    for i in 0..words {
+        let hits = tag_hits(mem.load(line + i), fp_twice);
+        if hits != 0 {
+            return Some(i * 2 + (hits.trailing_zeros() >> 5) as usize);
+        }
+    }
+    None
 }
 
 impl<M: Mem + Send> Mem for std::sync::Arc<M> {
@@ -108,6 +135,10 @@ impl<M: Mem + Send> Mem for std::sync::Arc<M> {
     #[inline(always)]
     fn load3(&self, i: usize) -> [u64; 3] {
         (**self).load3(i)
+    }
+    #[inline(always)]
+    fn first_tag(&self, i: usize, words: usize, fp_twice: u64) -> Option<usize> {
+        (**self).first_tag(i, words, fp_twice)
     }
     #[inline(always)]
     fn planted(&self, fault: Fault) -> bool {

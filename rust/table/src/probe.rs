@@ -189,7 +189,7 @@ impl<M: Mem> Table<M> {
         };
         let pool = &sub.pool;
         let mixes = keys.iter().take(64).map(|key| Mix::of(sub, *key));
-        let has_many_rows = self.has_many_rows();
+        let has_many_rows = self.is_beyond_caches(sub);
         for mix in mixes.clone() {
             self.mem
                 .prefetch(pool.tags + mix.likeliest(sub, has_many_rows) * TAG_LINE);
@@ -222,14 +222,8 @@ impl<M: Mem> Table<M> {
     #[inline(always)]
     pub(crate) fn first_tagged(&self, sub: &Sub, set: usize, fp_twice: u64) -> Option<usize> {
         let line = sub.pool.tags + set * TAG_LINE;
-        for i in 0..sub.pool.tag_words {
-            let hits = tag_hits(self.mem.load(line + i), fp_twice);
-            if hits != 0 {
-                let way = i * 2 + (hits.trailing_zeros() >> 5) as usize;
-                return Some(sub.pool.slot(set, way));
-            }
-        }
-        None
+        let way = self.mem.first_tag(line, sub.pool.tag_words, fp_twice)?;
+        Some(sub.pool.slot(set, way))
     }
 
     /// The first row of `key` in one set, other than `except`.

@@ -3,6 +3,8 @@
 mod allocation;
 pub mod heap;
 pub(crate) mod mapped;
+#[cfg(all(target_arch = "x86_64", not(miri)))]
+mod tags;
 
 use self::allocation::Allocation;
 use crate::mem::Mem;
@@ -18,7 +20,7 @@ pub struct RawMem {
     words: NonNull<AtomicU64>,
     len: usize,
     /// The allocation to free; `None` when the memory is borrowed.
-    _owned: Option<Arc<Allocation>>,
+    owned: Option<Arc<Allocation>>,
 }
 
 // SAFETY: `words` points to `len` atomics that outlive the value (they are owned, or the caller of
@@ -40,7 +42,7 @@ impl RawMem {
         Ok(RawMem {
             words: allocation.words(),
             len,
-            _owned: Some(Arc::new(allocation)),
+            owned: Some(Arc::new(allocation)),
         })
     }
 
@@ -54,7 +56,7 @@ impl RawMem {
         RawMem {
             words: start.cast(),
             len: words,
-            _owned: None,
+            owned: None,
         }
     }
 
@@ -79,6 +81,15 @@ impl Mem for RawMem {
         words.fold(0, |bits, word| {
             bits * 2 + u32::from(word.load(Ordering::Acquire) == value)
         })
+    }
+    #[cfg(all(target_arch = "x86_64", not(miri)))]
+    #[inline(always)]
+    fn first_tag(&self, i: usize, words: usize, fp_twice: u64) -> Option<usize> {
+        // A shared table has no front, so most of its keys are in the first word of their set.
+        if self.owned.is_none() {
+            return crate::mem::first_tag_by_word(self, i, words, fp_twice);
+        }
+        tags::first(self.words()[i..].first_chunk()?, fp_twice)
     }
     #[inline(always)]
     fn load_seq(&self, i: usize) -> u64 {
