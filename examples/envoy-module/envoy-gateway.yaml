@@ -21,6 +21,9 @@ spec:
             - {name: gabion-keys, mountPath: /etc/gabion-keys, readOnly: true}
         pod:
           labels: {gabion/cluster: edge}
+          annotations:
+            # Without this, the emptyDir keeps the Cluster Autoscaler from removing the node.
+            cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: modules
           volumes:
             - {name: modules, emptyDir: {}}
             - {name: gabion-keys, secret: {secretName: gabion-keys}}

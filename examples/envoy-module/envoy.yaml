@@ -67,6 +67,9 @@ spec:
   template:
     metadata:
       labels: {app.kubernetes.io/name: envoy-module, gabion/cluster: gabion}
+      annotations:
+        # Without this, the emptyDir keeps the Cluster Autoscaler from removing the node.
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: modules
     spec:
       serviceAccountName: gabion
       automountServiceAccountToken: true

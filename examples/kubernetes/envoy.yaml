@@ -108,6 +108,9 @@ spec:
   template:
     metadata:
       labels: {app.kubernetes.io/name: envoy}
+      annotations:
+        # Without this, the emptyDir keeps the Cluster Autoscaler from removing the node.
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
