@@ -334,6 +334,13 @@ impl World {
         match first {
             "gabiond" => forms(command).iter().for_each(|form| self.gabiond(form)),
             "GET" | "POST" => self.request(command),
+            "curl" => {
+                let line = command
+                    .replace("rule=calls&entry=api_key=", "rule=ip&entry=ip=")
+                    .replace("127.0.0.1:9090", &self.member.admin.to_string());
+                let reply = self.shell(&format!("KEY=1.2.3.4; {line} --fail --noproxy '*'"));
+                assert!(reply.contains("ip=1.2.3.4"), "{command}: {reply}");
+            }
             "source" => {
                 let known = self.shell(&format!("{command} && complete -p gabiond"));
                 assert!(known.contains("gabiond"), "{known}");
