@@ -339,7 +339,7 @@ impl World {
                     .replace("rule=calls&entry=api_key=", "rule=ip&entry=ip=")
                     .replace("127.0.0.1:9090", &self.member.admin.to_string());
                 let reply = self.shell(&format!("KEY=1.2.3.4; {line} --fail --noproxy '*'"));
-                assert!(reply.contains("ip=1.2.3.4"), "{command}: {reply}");
+                assert!(reply.contains(r#""key":"1.2.3.4""#), "{command}: {reply}");
             }
             "source" => {
                 let known = self.shell(&format!("{command} && complete -p gabiond"));
