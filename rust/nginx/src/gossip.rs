@@ -1,8 +1,8 @@
 //! The gossip thread of a worker. One worker at a time, the leader, runs the driver.
 //!
-//! Each worker's thread polls a lease in the first zone. The holder starts the driver and publishes
-//! its status there. It stops the driver if it loses the lease, and releases the lease once a
-//! worker that shuts down has a successor. Requests never wait for this thread, and are decided
+//! Each worker's thread polls the instance's lease. The holder starts the driver and publishes its
+//! status in the first zone. It stops the driver if it loses the lease, and releases the lease once
+//! a worker that shuts down has a successor. Requests never wait for this thread, and are decided
 //! on local counts if gossip fails. This module does not call nginx.
 
 mod ending;
@@ -81,7 +81,7 @@ pub enum Say<'t> {
 /// A worker's candidacy for the lease, and the zones that it replicates while it holds it.
 pub struct Leader<M: Mem> {
     /// The zones that hold rules, in configuration order; at least one. All are replicated, and the
-    /// first holds the lease.
+    /// lease is reached through the first.
     pub parts: Vec<Part<M>>,
     /// Process id, shown in the status.
     pub pid: u32,
@@ -103,14 +103,10 @@ struct Running<M: Mem> {
     driver: Arc<DriverHandle>,
     fence: Arc<Fence<M>>,
     server: Option<Server>,
-    #[cfg(feature = "ngx-module")]
-    _leading: crate::presence::Leading,
     duty: Duty,
     /// Whether it started with the previous driver's peers. Their published list is not overwritten
     /// until this driver has a peer set.
     inherited_peers: bool,
-    /// Whether this driver or an earlier one has caught up, so that a reload keeps readiness.
-    ready: bool,
     posted_mono_ns: u64,
 }
 
@@ -194,9 +190,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
                     running.driver.set_hosting(hosting(settings));
                 }
                 // A running driver can raise its session, and the next driver's must be higher.
-                for part in &self.parts {
-                    part.zone.raise_session(snapshot.session);
-                }
+                lead.raise_session(snapshot.session);
             }
             let busy = execute(running.as_ref().map(|running| &running.driver));
             if stop.wait(Duration::from_millis(if busy { 2 } else { LEASE_LOOK_MS })) {
@@ -217,6 +211,10 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         settings: &Settings,
         say: &Logger<'_>,
     ) {
+        // A driver in this worker would not see the hits of the workers that have replaced it.
+        if running.is_none() && self.parts.iter().any(|part| part.zone.is_retired()) {
+            return;
+        }
         let now = tick_of(monotonic_ns());
         let (is_holder, acquired) = lead.look_at_lease(self.me, self.pid, now);
         if acquired && settings.bind.is_some() {
@@ -258,13 +256,17 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         // Without an address the driver binds no socket.
         let bind = settings.bind.unwrap_or(cluster::STANDALONE);
         let lead = &self.parts.first().ok_or("no zone")?.zone;
-        #[cfg(feature = "ngx-module")]
-        let _leading = crate::presence::Leading::new();
         let fence = Fence::new(lead);
         let kept = lead.kept();
+        let session = kept.session.saturating_add(1);
+        lead.raise_session(session);
         let remembered = previous_peers(lead);
         let inherited_peers = !remembered.is_empty();
         let zones: Vec<Arc<Zone<M>>> = self.parts.iter().map(|p| Arc::clone(&p.zone)).collect();
+        let is_superseded = {
+            let zones = zones.clone();
+            move || zones.iter().any(|zone| zone.is_retired())
+        };
         let parts = self.parts.iter();
         let named = parts.map(|part| (Arc::clone(&part.zone), part.order_names.clone()));
         let mut cluster = Cluster {
@@ -284,7 +286,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         let host = Host {
             node: kept.node,
             incarnation: kept.incarnation,
-            session: next_session(&zones),
+            session,
             persistence: state::persistence(settings, lead).map_err(|error| error.to_string())?,
             clock: Arc::new(ClusterClock::with_offset(kept.offset_ns)),
             on_offset: Some(Box::new(move |offset_ns| {
@@ -309,31 +311,16 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         if let Some(bell) = BELL.get() {
             driver.listen_to(bell);
         }
-        let zone = Arc::clone(lead);
-        let server = server::start(&driver, &settings.exact, move || zone.has_lease_moved());
+        let server = server::start(&driver, &settings.exact, is_superseded);
         Ok(Running {
             server: server.map_err(|error| error.to_string())?,
-            #[cfg(feature = "ngx-module")]
-            _leading,
             driver: Arc::new(driver),
             fence,
             duty,
             inherited_peers,
-            ready: lead.posted(false).is_ok_and(|state| state["ready"] == true),
             posted_mono_ns: 0,
         })
     }
-}
-
-/// Allocates a session higher than any recorded in the zones, so that each driver gets its own even
-/// if a reload changes which zone is first.
-fn next_session<M: Mem>(zones: &[Arc<Zone<M>>]) -> u32 {
-    let before = zones.iter().map(|zone| zone.kept().session).max();
-    let session = before.unwrap_or(0).saturating_add(1);
-    for zone in zones {
-        zone.raise_session(session);
-    }
-    session
 }
 
 /// Publishes the driver's latest snapshot, at most every [`POST_EVERY_MS`].
@@ -347,7 +334,7 @@ fn publish_status<M: Mem>(lead: &Zone<M>, running: &mut Running<M>) {
         return;
     }
     running.posted_mono_ns = snapshot.taken_mono_ns;
-    running.ready |= running.driver.is_caught_up();
+    let is_ready = lead.is_caught_up() || running.driver.is_caught_up();
     lead.post(|max| {
         let mut state = snapshot.json(max);
         state["bounds"] = snapshot.packed_bounds(max);
@@ -358,10 +345,13 @@ fn publish_status<M: Mem>(lead: &Zone<M>, running: &mut Running<M>) {
             running.driver.complete_status(&mut state);
             state["problem"] = running.driver.problem().into();
         }
-        state["ready"] = running.ready.into();
+        state["ready"] = is_ready.into();
         state["taken_mono_ns"] = snapshot.taken_mono_ns.into();
         state
     });
+    if is_ready {
+        lead.set_caught_up();
+    }
 }
 
 /// Stops the driver. Call it before releasing the lease, so that the next holder can bind the port.
@@ -390,7 +380,7 @@ mod tests {
     use std::net::SocketAddr;
     use std::time::Instant;
 
-    pub(super) fn part(name: u8) -> Part<RawMem> {
+    pub(super) fn part(name: u8) -> Part<Arc<RawMem>> {
         let sub = SubSpec {
             identity: CounterIdentity([name; 16]),
             plan: Plan::new(&Algorithm::Window {
@@ -408,8 +398,9 @@ mod tests {
             secret: [0; 16],
             session: u32::from(name),
         };
-        let head = RawMem::private(words_before_table(1, 0) * 8).unwrap();
-        let table = Table::private(1 << 16, std::slice::from_ref(&sub)).unwrap();
+        let memory = |bytes| Arc::new(RawMem::private(bytes).unwrap());
+        let head = memory(words_before_table(1, 0) * 8);
+        let table = Table::format(memory(1 << 16), std::slice::from_ref(&sub)).unwrap();
         let limiter = LimiterSpec {
             short: sub.identity.short(),
             digest: 1,
@@ -448,7 +439,7 @@ mod tests {
                 panic!("planted by this test");
             }
             let posted = zone.board().read(zone.head());
-            let again = matches!(posted, Posted::Text(text) if text.contains("\"session\":10"));
+            let again = matches!(posted, Posted::Text(text) if text.contains("\"session\":5"));
             if again || began.elapsed() > Duration::from_secs(90) {
                 stop.ask();
             }
@@ -465,8 +456,7 @@ mod tests {
         assert_eq!(failed.count(), 1, "{logged:?}");
         let took = logged.iter().filter(|line| line.contains("runs gossip"));
         assert_eq!(took.count(), 2, "{logged:?}");
-        // The second driver's session, above the highest of both zones.
-        assert_eq!(leader.parts[1].zone.kept().session, 10);
+        assert_eq!(zone.kept().session, 5, "each driver has raised it from 3");
         assert_eq!(zone.leader().0, 0, "at the end the lease is given up");
     }
     #[test]

@@ -1,6 +1,6 @@
 //! The lease that elects one worker to run gossip. Pure arithmetic: callers pass the time in.
 //!
-//! One word in the zone holds the holder's id and the expiry tick. The id is 32 random bits,
+//! One shared word holds the holder's id and the expiry tick. The id is 32 random bits,
 //! because process ids are reused. A dead or stalled holder can be replaced after one term, so two
 //! workers never both keep renewing. Ticks are compared as serial numbers and may wrap.
 

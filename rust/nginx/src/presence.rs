@@ -1,5 +1,4 @@
-//! Which other workers of this instance exist, whether any still takes new requests, and whether
-//! any runs a driver.
+//! Which other workers of this instance exist, and whether any still takes new requests.
 //!
 //! Each worker holds a shared lock on anonymous files of the master. The kernel drops its locks
 //! when it ends, so a crash leaves nothing behind.
@@ -11,7 +10,7 @@ use std::sync::OnceLock;
 use rustix::fs::{fcntl_lock, memfd_create, FlockOperation, MemfdFlags};
 use rustix::process::{fcntl_getlk, FlockType};
 
-static FILES: OnceLock<[OwnedFd; 3]> = OnceLock::new();
+static FILES: OnceLock<[OwnedFd; 2]> = OnceLock::new();
 
 /// What a worker can be doing.
 #[derive(Clone, Copy)]
@@ -20,8 +19,6 @@ pub(crate) enum Role {
     Running,
     /// It has not begun to drain either.
     Serving,
-    /// Its driver runs.
-    Leading,
 }
 
 /// Makes the files, once. For the master.
@@ -30,7 +27,6 @@ pub(crate) fn open() -> io::Result<()> {
         let files = [
             memfd_create("gabion-running", MemfdFlags::CLOEXEC)?,
             memfd_create("gabion-serving", MemfdFlags::CLOEXEC)?,
-            memfd_create("gabion-leading", MemfdFlags::CLOEXEC)?,
         ];
         FILES.get_or_init(|| files);
     }
@@ -57,21 +53,5 @@ impl Role {
     pub(crate) fn has_other(self) -> Option<bool> {
         let holder = fcntl_getlk(&FILES.get()?[self as usize], &FlockType::WriteLock.into());
         Some(holder.ok()?.is_some())
-    }
-}
-
-/// Holds [`Role::Leading`] until it is dropped.
-pub(crate) struct Leading(());
-
-impl Leading {
-    pub(crate) fn new() -> Self {
-        Role::Leading.take();
-        Leading(())
-    }
-}
-
-impl Drop for Leading {
-    fn drop(&mut self) {
-        Role::Leading.give_up();
     }
 }

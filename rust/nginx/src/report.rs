@@ -78,13 +78,8 @@ impl<M: Mem> View<'_, M> {
     /// Whether this instance has its lookups and its peers' counts, or has stopped waiting.
     pub fn is_ready(&self) -> bool {
         let idle = self.catalog.zones.iter().all(|zone| zone.rules.is_empty());
-        (self.settings.bind.is_none() || idle || self.is_caught_up())
+        (self.settings.bind.is_none() || idle || self.lead().is_some_and(Zone::is_caught_up))
             && !lookups::is_awaited(&self.catalog.table)
-    }
-
-    fn is_caught_up(&self) -> bool {
-        let posted = self.lead().and_then(|zone| zone.posted(false).ok());
-        posted.is_some_and(|state| state["ready"] == true)
     }
 
     /// The first zone with memory, where the gossip worker posts its status.

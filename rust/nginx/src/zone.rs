@@ -1,9 +1,11 @@
 //! A shared memory zone: a header and statistics, followed by the counter table.
 //!
 //! The words before the table outlive workers and reloads. They hold the member's identity, clock
-//! offset, session and secret, the gossip lease, per-rule statistics, reset generations and flags,
-//! and the published gossip status. Each word is an atomic, so a worker killed at any point blocks
-//! no other. Memory with an unknown layout is rejected and left untouched.
+//! offset and secret, per-rule statistics, reset generations and flags, and the published gossip
+//! status. Each word is an atomic, so a worker killed at any point blocks no other. Memory with an
+//! unknown layout is rejected and left untouched.
+//!
+//! A reload replaces a zone whose rules change, so the gossip lease is in a zone of its own.
 
 use std::sync::{Arc, OnceLock};
 
@@ -13,13 +15,12 @@ use gabion::stats::{Cause, Counter, RuleCounts, Tally};
 use gabion::table::{Mem, Table, TableStats};
 
 use crate::board::Board;
-use crate::lease::{release, step, Lease, Step};
 use crate::limits::LOG_EVERY_S;
 
 mod activity;
+mod instance;
 mod layout;
 mod state;
-mod waits;
 
 pub use layout::Layout;
 use layout::{DRY_RUN_DELAYS, ORDER_WORDS};
@@ -28,8 +29,8 @@ pub use state::annex_bytes;
 const MAGIC: u64 = u64::from_le_bytes(*b"gabionzn");
 /// Raise it when the meaning of any word changes.
 const VERSION: u64 = 6;
-/// Earlier versions are this one with zeros in the header: version 5 in [`AT_HAS_DELAYS`] and
-/// [`AT_NOT_FIRST`], and version 4 from [`AT_EVICTIONS`] on.
+/// Earlier versions are this one with zeros in the header: version 5 in [`AT_HAS_DELAYS`], and
+/// version 4 from [`AT_EVICTIONS`] on.
 const OLDEST_VERSION: u64 = 4;
 /// Words before the statistics.
 pub const HEADER_WORDS: usize = 64;
@@ -53,8 +54,8 @@ const AT_EVICTIONS: usize = 15; // to 17
 const AT_NEXT_REPORT: usize = 18;
 const AT_SLOTS: usize = 19;
 const AT_HAS_DELAYS: usize = 20;
-/// Set while another zone is the first of the configuration, and so holds the lease.
-const AT_NOT_FIRST: usize = 21;
+/// The incarnation that has caught up with its peers.
+const AT_READY: usize = 21;
 /// Set from before a reload copies the rows, unless that reload fails.
 #[cfg(feature = "ngx-module")]
 const AT_COPIED: usize = 22;
@@ -163,7 +164,7 @@ pub struct Zone<M: Mem> {
     head: M,
     layout: Layout,
     annex: OnceLock<M>,
-    waits: OnceLock<M>,
+    instance: OnceLock<M>,
     /// The counters.
     pub table: Arc<Table<M>>,
 }
@@ -189,7 +190,7 @@ impl<M: Mem> Zone<M> {
         }
         let zone = Zone {
             annex: OnceLock::new(),
-            waits: OnceLock::new(),
+            instance: OnceLock::new(),
             head,
             layout,
             table,
@@ -237,7 +238,7 @@ impl<M: Mem> Zone<M> {
         let layout = Layout::read(&head, rules);
         Zone {
             annex: OnceLock::new(),
-            waits: OnceLock::new(),
+            instance: OnceLock::new(),
             head,
             layout,
             table,
@@ -257,7 +258,7 @@ impl<M: Mem> Zone<M> {
             node: self.head.load(AT_NODE),
             offset_ns: self.offset_ns(),
             secret: (high << 64 | low).to_be_bytes(),
-            session: u32::try_from(self.head.load(AT_SESSION)).unwrap_or(u32::MAX),
+            session: self.session(),
         }
     }
 
@@ -269,79 +270,6 @@ impl<M: Mem> Zone<M> {
     /// Stores the clock offset. Called by the driver.
     pub fn set_offset(&self, offset_ns: i64) {
         self.store(AT_OFFSET, u64::from_ne_bytes(offset_ns.to_ne_bytes()));
-    }
-
-    /// Tries to acquire or renew the lease. Returns whether `me` holds it, and whether it was
-    /// acquired by this call.
-    pub fn look_at_lease(&self, me: u32, pid: u32, now_tick: u32) -> (bool, bool) {
-        let word = self.head.load(AT_LEASE);
-        match step(word, me, now_tick) {
-            Step::Wait => (false, false),
-            Step::Renew(next) => (self.head.cas(AT_LEASE, word, next).is_ok(), false),
-            Step::Take(next) => {
-                let taken = self.head.cas(AT_LEASE, word, next).is_ok();
-                if taken {
-                    self.store(AT_LEADER_PID, u64::from(pid));
-                    self.head.fetch_add(AT_TAKEOVERS, 1);
-                }
-                (taken, taken)
-            }
-        }
-    }
-
-    /// Releases the lease, if `me` holds it.
-    pub fn give_lease_up(&self, me: u32) {
-        let word = self.head.load(AT_LEASE);
-        if let Some(next) = release(word, me) {
-            // A failure means that another worker has taken it over, which is fine.
-            let _ = self.head.cas(AT_LEASE, word, next);
-        }
-    }
-
-    /// The lease holder's process id (0 if none), and how many times the lease was acquired.
-    pub fn leader(&self) -> (u64, u64) {
-        let held = Lease::from_word(self.head.load(AT_LEASE)).holder != 0;
-        let pid = if held {
-            self.head.load(AT_LEADER_PID)
-        } else {
-            0
-        };
-        (pid, self.takeovers())
-    }
-
-    pub(crate) fn takeovers(&self) -> u64 {
-        self.head.load(AT_TAKEOVERS)
-    }
-
-    /// Extends the lease if `me` still holds it. Never acquires it.
-    pub(crate) fn renew_lease(&self, me: u32, now_tick: u32) {
-        let word = self.head.load(AT_LEASE);
-        if let Step::Renew(next) = step(word, me, now_tick) {
-            // A failure means that another worker has taken it over.
-            let _ = self.head.cas(AT_LEASE, word, next);
-        }
-    }
-
-    /// Records whether this zone is the first of the configuration that has just been loaded.
-    #[cfg(any(test, feature = "ngx-module"))]
-    pub(crate) fn set_first(&self, is_first: bool) {
-        self.store(AT_NOT_FIRST, (!is_first).into());
-    }
-
-    /// Whether new workers elect their leader in another zone, since a reload.
-    pub(crate) fn has_lease_moved(&self) -> bool {
-        self.is_retired() || self.head.load(AT_NOT_FIRST) != 0
-    }
-
-    /// Raises the stored session to at least `session`.
-    pub fn raise_session(&self, session: u32) {
-        let mut seen = self.head.load(AT_SESSION);
-        while seen < u64::from(session) {
-            match self.head.cas(AT_SESSION, seen, u64::from(session)) {
-                Ok(_) => return,
-                Err(found) => seen = found,
-            }
-        }
     }
 
     /// Marks that a reload has replaced this zone with other memory.

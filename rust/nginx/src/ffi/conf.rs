@@ -133,7 +133,7 @@ impl Ready {
         self.zones.iter().filter_map(OnceLock::get)
     }
 
-    /// The zone that holds the lease and instance-wide statistics.
+    /// The zone that holds the gossip status and instance-wide statistics.
     pub(super) fn first_zone(&self) -> Option<&Arc<SharedZone>> {
         self.mapped_zones().next()
     }

@@ -53,9 +53,6 @@ pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
         }
         upkeep::publish_limits(old, ready);
         if let Some(ready) = ready {
-            for (position, zone) in ready.mapped_zones().enumerate() {
-                zone.set_first(position == 0);
-            }
             for (plan, zone) in ready.catalog.zones.iter().zip(&ready.zones) {
                 if let Some(zone) = zone.get() {
                     crate::orders::adopt_flags(zone, &plan.order_names);
@@ -186,7 +183,7 @@ fn start(ready: &Ready) {
     }
     let has_state_file = ready.settings.state_file().is_some();
     let state = has_state_file.then(|| crate::state::status(&parts[0].zone));
-    let drain = Arc::new(Drain::new(Arc::clone(&parts[0].zone)));
+    let drain = Arc::new(Drain::new(ready.mapped_zones().cloned().collect()));
     let draining = Arc::clone(&drain);
     let random = gabion::driver::random_node_id();
     let leader = Leader {
@@ -203,7 +200,6 @@ fn start(ready: &Ready) {
         std::thread::Builder::new()
             .name("gabion-lease".to_owned())
             .spawn(move || {
-                draining.wait_for_predecessor();
                 leader.run_with_events(
                     &site.settings,
                     &stopping,

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use gabion::driver::{
     monotonic_ns, new_incarnation, random_incarnation, random_node_id, ClusterClock,
 };
-use gabion::exact::Waited;
 use gabion::internal::masking::Disclosure;
 use gabion::rule::{CounterIdentity, Key, KeyHasher};
 use gabion::specs::counter_name;
@@ -49,14 +48,14 @@ enum Content {
     Shared,
     /// See [`Zone::set_annex`].
     Annex,
-    /// See [`Zone::set_waits`].
-    Waits,
+    /// See [`Zone::set_instance`].
+    Instance,
     Slots,
     DeniedKeys,
 }
 
 const ANNEX_ZONE: &str = "gabion-annex-1";
-const WAITS_ZONE: &str = "gabion-waits-1";
+const INSTANCE_ZONE: &str = "gabion-lease-1";
 const DENIED_ZONE: &str = "gabion-denied-1";
 /// For the slab pool's own pages, which can have 64 KiB each.
 const SLAB_BYTES: u64 = 512 << 10;
@@ -186,10 +185,10 @@ fn declarations(ready: &Ready) -> Vec<Declaration<'_>> {
             bytes,
         ));
     }
-    if settings.exact.is_asking() {
+    if has_counters {
         zones.push(Declaration::internal(
-            Content::Waits,
-            WAITS_ZONE,
+            Content::Instance,
+            INSTANCE_ZONE,
             SLAB_BYTES,
         ));
     }
@@ -298,7 +297,7 @@ unsafe extern "C" fn init(zone: *mut ngx_shm_zone_t, old: *mut c_void) -> ngx_in
                 .map_err(|error| error.to_string()),
             Content::Shared => open_shared(&region, ready),
             Content::Annex => open_annex(&region, ready),
-            Content::Waits => open_waits(&region, ready),
+            Content::Instance => open_instance(&region, ready),
             Content::Slots => open_slots(&region, ready),
             Content::DeniedKeys => open_denied_keys(&region, ready),
         };
@@ -364,9 +363,9 @@ fn open_annex(region: &Region, ready: &Ready) -> Result<(), String> {
     Ok(())
 }
 
-fn open_waits(region: &Region, ready: &Ready) -> Result<(), String> {
-    if let Some(zone) = ready.first_zone() {
-        zone.set_waits(region.slice(0, Waited::ALL.len())?);
+fn open_instance(region: &Region, ready: &Ready) -> Result<(), String> {
+    for zone in ready.mapped_zones() {
+        zone.set_instance(region.slice(0, region.words)?);
     }
     Ok(())
 }
@@ -497,14 +496,12 @@ fn sample_key(ready: &Ready) -> Option<Key> {
 /// The member and the secret that all zones of a configuration share. They pass from one
 /// configuration to the next, unless the keys change, which loses all counts.
 fn identity(ready: &Ready, previous: Option<&Ready>) -> Kept {
-    let zones = previous.iter().flat_map(|old| &old.zones);
-    let zones: Vec<Kept> = zones.filter_map(|zone| Some(zone.get()?.kept())).collect();
-    let (Some(old), Some(first)) = (previous, zones.first()) else {
+    let (Some(old), Some(first)) = (previous, previous.and_then(Ready::first_zone)) else {
         return fresh(ready);
     };
-    let session = zones.iter().map(|kept| kept.session).max().unwrap_or(0);
+    let first = first.kept();
     if same_keys(old, ready) {
-        return Kept { session, ..*first };
+        return first;
     }
     let text = "the counter secret has changed, so all counts start from zero";
     log::say(log::ERROR, text, "counter_secret_changed");

@@ -90,10 +90,10 @@ fn mark_saved<M: Mem>(parts: &[Part<M>]) {
     }
 }
 
-/// Whether requests arrived after [`mark_saved`]. Not so once a reload has moved the lease:
-/// the old one no longer excludes the current leader.
+/// Whether requests arrived after [`mark_saved`]. Not so once a reload has replaced a zone, since
+/// only newer workers may run a driver then.
 fn has_unsaved<M: Mem>(parts: &[Part<M>]) -> bool {
-    if parts.first().is_none_or(|lead| lead.zone.has_lease_moved()) {
+    if parts.iter().any(|part| part.zone.is_retired()) {
         return false;
     }
     parts

@@ -1,8 +1,7 @@
 //! Keeps a replaced driver from reading rows that its successor owns.
 //!
-//! A driver can outlive its lease: its worker stalled, or a reload moved the lease to another
-//! zone. If it announced a new row, the successor would take those hits for an evicted row's, and
-//! count them twice.
+//! A driver outlives its lease if its worker stalls. If it announced a new row, the successor would
+//! take those hits for an evicted row's, and count them twice.
 //!
 //! The hits in a zone that a reload has replaced belong to the successor too, because workers
 //! [relay](crate::relay) them to the new zone. If both drivers announced such a hit, it would count
@@ -43,9 +42,7 @@ impl<M: Mem + Send + Sync + 'static> Fence<M> {
         let tables = tables.map(|part| (Arc::clone(&part.zone.table), part.subs.len()));
         let zones = Vec::from_iter(parts.iter().map(|part| Arc::clone(&part.zone)));
         let fence = Arc::clone(self);
-        Joined::new(tables).fenced(move |at| {
-            fence.has_ended() || fence.lead.has_lease_moved() || zones[at].is_retired()
-        })
+        Joined::new(tables).fenced(move |at| fence.has_ended() || zones[at].is_retired())
     }
 }
 
@@ -67,11 +64,11 @@ mod tests {
     };
     const KEY: Key = Key { a: 7, b: 7 };
 
-    struct Driver(Joined<RawMem>, Pump, Node);
+    struct Driver(Joined<Arc<RawMem>>, Pump, Node);
 
     impl Driver {
         /// Acquires the lease in term `term`, and completes the first pass over the tables.
-        fn start(parts: &[Part<RawMem>], term: u32) -> Driver {
+        fn start(parts: &[Part<Arc<RawMem>>], term: u32) -> Driver {
             let lead = &parts[0].zone;
             assert!(lead.look_at_lease(term, term, term * LEASE_TERM_TICKS).1);
             let config = Config {
@@ -98,14 +95,14 @@ mod tests {
         }
     }
 
-    fn hit(part: &Part<RawMem>) {
+    fn hit(part: &Part<Arc<RawMem>>) {
         let mut charges = [Charge::new(0, KEY, 1, Mode::Enforce, 0)];
         part.zone.table.decide(&mut charges, NOW.cluster_ns);
     }
 
     /// Two hits on the second zone, the first of which `old` may read and pass on to `new`, as a
     /// peer or the state file would. Returns the count in the table and in the new node.
-    fn two_hits(shared: &Part<RawMem>, old: &mut Driver, new: &mut Driver) -> (u64, u32) {
+    fn two_hits(shared: &Part<Arc<RawMem>>, old: &mut Driver, new: &mut Driver) -> (u64, u32) {
         hit(shared);
         let count = old.announce(1);
         let (limiter, key, epoch) = (1, KEY, EPOCH);
@@ -130,13 +127,16 @@ mod tests {
     }
 
     #[test]
-    fn a_reload_that_replaces_the_first_zone_counts_no_hit_twice_in_another() {
+    fn a_reload_that_puts_another_zone_first_counts_no_hit_twice() {
+        let instance = Arc::new(RawMem::private(4 << 10).unwrap());
         let parts = [part(3), part(8)];
-        let mut old = Driver::start(&parts, 1);
-        let mut next = [part(3), part(8)];
+        let mut next = [part(5), part(8)];
         next[1].zone = Arc::clone(&parts[1].zone);
-        parts[0].zone.retire();
-        let mut new = Driver::start(&next, 1);
+        for first in [&parts[0], &next[0]] {
+            first.zone.set_instance(Arc::clone(&instance));
+        }
+        let mut old = Driver::start(&parts, 1);
+        let mut new = Driver::start(&next, 2);
         assert_eq!(two_hits(&parts[1], &mut old, &mut new), (2, 2));
     }
 
@@ -152,17 +152,5 @@ mod tests {
             hit(part);
             assert_eq!(old.announce(replaced), 1, "zone {replaced}");
         }
-    }
-
-    #[test]
-    fn a_reload_that_puts_another_zone_first_counts_no_hit_twice() {
-        let parts = [part(3), part(8)];
-        let mut old = Driver::start(&parts, 1);
-        let mut next = [part(5), part(8), part(3)];
-        next[1].zone = Arc::clone(&parts[1].zone);
-        next[2].zone = Arc::clone(&parts[0].zone);
-        parts[0].zone.set_first(false);
-        let mut new = Driver::start(&next, 1);
-        assert_eq!(two_hits(&parts[1], &mut old, &mut new), (2, 2));
     }
 }

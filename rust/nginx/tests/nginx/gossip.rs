@@ -181,6 +181,32 @@ fn an_instance_is_ready_once_it_has_its_peers_counts_and_stays_so_through_a_relo
 }
 
 #[test]
+fn a_reload_that_replaces_zones_keeps_readiness_unless_it_loses_the_counts() {
+    // The peer never answers, so each driver takes seconds to catch up.
+    let (own, absent) = (udp_port(), udp_port());
+    let nginx = Nginx::start("2", &member(own, &[absent], ""));
+    wait_until_ready(&nginx);
+    let gossip = |field: &str| nginx.state()["gossip"][field].as_u64();
+    let added = member(own, &[absent], "gabion_limit_rule other $uri rate=1r/s;");
+    let zone = "gabion_limit_zone zone=first:1m; gabion_limit_rule f $uri zone=first rate=1r/s;";
+    let moved = zone.to_owned() + &added.replace("rate=", "zone=z rate=");
+    for http in [&added, &moved] {
+        let (session, takeovers) = (gossip("session"), gossip("takeovers"));
+        nginx.reload(http);
+        wait_for("the next driver", || {
+            assert_eq!(nginx.get("/readyz").status, 200);
+            gossip("session") > session
+        });
+        assert_eq!(nginx.state()["gossip"]["ready"], true);
+        assert!(gossip("takeovers") > takeovers, "it is the same lease");
+    }
+    nginx.folder.write("secret", &"5a".repeat(16));
+    nginx.reload(&(moved + "gabion_key_secret_file DIR/secret;"));
+    assert_eq!(nginx.get("/readyz").status, 503);
+    wait_until_ready(&nginx);
+}
+
+#[test]
 fn instances_with_different_key_secrets_warn() {
     let (a, b) = (udp_port(), udp_port());
     let folder = crate::server::Folder::new();

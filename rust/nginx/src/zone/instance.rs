@@ -1,0 +1,118 @@
+//! What belongs to the whole instance: the gossip lease, the session, readiness, and the counts of
+//! waits for owners. These have one zone of a fixed name and size, which every reload keeps.
+//!
+//! Its words have the positions that they have in a zone's header, so that a zone which stands
+//! alone can keep them there. The counts of waits follow.
+
+#![cfg_attr(not(feature = "ngx-module"), allow(dead_code))] // only nginx maps that zone
+
+use gabion::exact::Waited;
+use gabion::table::Mem;
+
+use super::{
+    Zone, AT_INCARNATION, AT_LEADER_PID, AT_LEASE, AT_READY, AT_SESSION, AT_TAKEOVERS, HEADER_WORDS,
+};
+use crate::lease::{release, step, Lease, Step};
+
+const AT_WAITS: usize = HEADER_WORDS;
+
+impl<M: Mem> Zone<M> {
+    /// Attaches the instance's zone: zeroed or previously used memory.
+    pub(crate) fn set_instance(&self, instance: M) {
+        self.instance.get_or_init(|| instance);
+    }
+
+    fn instance(&self) -> &M {
+        self.instance.get().unwrap_or(&self.head)
+    }
+
+    /// Tries to acquire or renew the lease. Returns whether `me` holds it, and whether it was
+    /// acquired by this call.
+    pub fn look_at_lease(&self, me: u32, pid: u32, now_tick: u32) -> (bool, bool) {
+        let word = self.instance().load(AT_LEASE);
+        match step(word, me, now_tick) {
+            Step::Wait => (false, false),
+            Step::Renew(next) => (self.instance().cas(AT_LEASE, word, next).is_ok(), false),
+            Step::Take(next) => {
+                let taken = self.instance().cas(AT_LEASE, word, next).is_ok();
+                if taken {
+                    self.instance().swap(AT_LEADER_PID, u64::from(pid));
+                    self.instance().fetch_add(AT_TAKEOVERS, 1);
+                }
+                (taken, taken)
+            }
+        }
+    }
+
+    /// Releases the lease, if `me` holds it.
+    pub fn give_lease_up(&self, me: u32) {
+        let word = self.instance().load(AT_LEASE);
+        if let Some(next) = release(word, me) {
+            // A failure means that another worker has taken it over, which is fine.
+            let _ = self.instance().cas(AT_LEASE, word, next);
+        }
+    }
+
+    /// The lease holder's process id (0 if none), and how many times the lease was acquired.
+    pub fn leader(&self) -> (u64, u64) {
+        let held = Lease::from_word(self.instance().load(AT_LEASE)).holder != 0;
+        let pid = if held {
+            self.instance().load(AT_LEADER_PID)
+        } else {
+            0
+        };
+        (pid, self.takeovers())
+    }
+
+    pub(crate) fn takeovers(&self) -> u64 {
+        self.instance().load(AT_TAKEOVERS)
+    }
+
+    /// Extends the lease if `me` still holds it. Never acquires it.
+    pub(crate) fn renew_lease(&self, me: u32, now_tick: u32) {
+        let word = self.instance().load(AT_LEASE);
+        if let Step::Renew(next) = step(word, me, now_tick) {
+            // A failure means that another worker has taken it over.
+            let _ = self.instance().cas(AT_LEASE, word, next);
+        }
+    }
+
+    /// Raises the stored session to at least `session`.
+    pub fn raise_session(&self, session: u32) {
+        let mut seen = self.instance().load(AT_SESSION);
+        while seen < u64::from(session) {
+            match self.instance().cas(AT_SESSION, seen, u64::from(session)) {
+                Ok(_) => return,
+                Err(found) => seen = found,
+            }
+        }
+    }
+
+    pub(super) fn session(&self) -> u32 {
+        u32::try_from(self.instance().load(AT_SESSION)).unwrap_or(u32::MAX)
+    }
+
+    /// Records that this zone's counts have caught up with those of the peers.
+    pub(crate) fn set_caught_up(&self) {
+        self.instance()
+            .swap(AT_READY, self.head.load(AT_INCARNATION));
+    }
+
+    /// Whether any driver has caught up. A new counter secret loses the counts, and so starts an
+    /// incarnation that has not.
+    pub(crate) fn is_caught_up(&self) -> bool {
+        self.instance().load(AT_READY) == self.head.load(AT_INCARNATION)
+    }
+
+    pub(crate) fn note_wait(&self, waited: Waited) {
+        if let Some(instance) = self.instance.get() {
+            instance.fetch_add(AT_WAITS + waited.index(), 1);
+        }
+    }
+
+    /// The counts, by [`Waited::index`].
+    pub(crate) fn waits(&self) -> [u64; Waited::ALL.len()] {
+        let instance = self.instance.get();
+        std::array::from_fn(|at| instance.map_or(0, |words| words.load(AT_WAITS + at)))
+    }
+}
