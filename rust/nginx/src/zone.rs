@@ -56,7 +56,7 @@ const AT_SLOTS: usize = 19;
 const AT_HAS_DELAYS: usize = 20;
 /// The incarnation that has caught up with its peers.
 const AT_READY: usize = 21;
-/// Set from before a reload copies the rows, unless that reload fails.
+/// Set from before a reload copies the rows.
 #[cfg(feature = "ngx-module")]
 const AT_COPIED: usize = 22;
 /// One counter for each [`Cause`].
@@ -283,16 +283,16 @@ impl<M: Mem> Zone<M> {
         self.head.load(AT_RETIRED) != 0
     }
 
-    /// Records whether a reload that would replace this zone has begun to copy it.
+    /// Marks that a reload is about to copy this zone, and will then retire it.
     #[cfg(feature = "ngx-module")]
-    pub(crate) fn set_copied(&self, is_copied: bool) {
-        self.store(AT_COPIED, is_copied.into());
+    pub(crate) fn set_outdated(&self) {
+        self.store(AT_COPIED, 1);
     }
 
     /// Whether new workers may miss what is counted here from now on.
     #[cfg(feature = "ngx-module")]
     pub(crate) fn is_outdated(&self) -> bool {
-        self.is_retired() || self.head.load(AT_COPIED) != 0
+        self.head.load(AT_COPIED) != 0
     }
 
     /// The buffer in which the gossip status is published.

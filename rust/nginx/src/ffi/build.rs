@@ -309,7 +309,7 @@ impl Draft {
             slot_bytes: self.slot_bytes(&catalog, previous.map_or(&[], |old| &old.slot_bytes)),
             slot_parts: RefCell::default(),
             slots: OnceLock::new(),
-            inherited: OnceLock::new(),
+            empty_tables: RefCell::default(),
             hasher: shared_hasher(&self.settings).map_or_else(OnceLock::new, OnceLock::from),
             identity: OnceLock::new(),
             scratch: RefCell::new(Scratch::new(catalog.rules.len())),

@@ -9,12 +9,12 @@ use gabion::pipeline::internal::run::Sole;
 use gabion::rule::internal::program::Program;
 use gabion::rule::{KeyHasher, Place};
 use gabion::stats::Counter;
-use gabion::table::RawMem;
+use gabion::table::{RawMem, Table};
 
 use super::body::Body;
 use super::parser::Conf;
+use super::status;
 use super::text::Text;
-use super::{shm, status};
 use crate::admin::Site;
 use crate::after_access::{self, AfterAccess};
 use crate::catalog::Catalog;
@@ -105,8 +105,8 @@ pub(super) struct Ready {
     pub(super) enforced: Enforced,
     /// Its [`crate::newer_limits::generation`], once it is active.
     pub(super) generation: Cell<u64>,
-    /// What new zones take over from the previous configuration; set with the first of them.
-    pub(super) inherited: OnceLock<shm::Inherited>,
+    /// A second handle of each new zone's table, with the zone's index, until it has been filled.
+    pub(super) empty_tables: RefCell<Vec<(usize, Table<RawMem>)>>,
     /// Set with the first zone's memory when nobody else shares it.
     pub(super) hasher: OnceLock<KeyHasher>,
     pub(super) compiled: Vec<Compiled>,

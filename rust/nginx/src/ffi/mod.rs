@@ -26,6 +26,7 @@ mod lint;
 mod list_lag;
 mod log;
 mod lookups;
+mod migration;
 mod order;
 mod outcome;
 mod parser;

@@ -11,7 +11,9 @@ use ngx::ffi::ngx_int_t;
 
 use super::conf::Ready;
 use super::cycle::{Cycle, Process};
-use super::{bell, caught, code, context, events, log, lookups, planted, reloads, upkeep};
+use super::{
+    bell, caught, code, context, events, log, lookups, migration, planted, reloads, upkeep,
+};
 use crate::drain::Drain;
 use crate::gossip::{Duty, Leader, Part, Say, Stop};
 use crate::limits::RELAY_BYTES;
@@ -46,11 +48,7 @@ pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
         }
         lookups::prepare(old, ready);
         reloads::activated(ready.and_then(|ready| ready.shared.get()));
-        if let Some(old) = old {
-            for zone in reloads::replaced_zones(old, ready) {
-                zone.retire();
-            }
-        }
+        migration::migrate(old, ready);
         upkeep::publish_limits(old, ready);
         if let Some(ready) = ready {
             for (plan, zone) in ready.catalog.zones.iter().zip(&ready.zones) {

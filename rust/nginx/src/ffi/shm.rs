@@ -1,21 +1,17 @@
 //! Declares the zones in shared memory, and creates or reopens each when nginx has mapped it.
+//! A reload can still fail then, so new zones stay empty until [`super::migration`] fills them.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::c_void;
 use std::ptr::{self, NonNull};
 use std::sync::Arc;
 
-use gabion::driver::{
-    monotonic_ns, new_incarnation, random_incarnation, random_node_id, ClusterClock,
-};
+use gabion::driver::{new_incarnation, random_incarnation, random_node_id, ClusterClock};
 use gabion::internal::masking::Disclosure;
 use gabion::rule::{CounterIdentity, Key, KeyHasher};
-use gabion::specs::counter_name;
-use gabion::stats::RuleCounts;
 use gabion::table::denied::DeniedKeys;
 use gabion::table::internal::BYTES_WITH_CLIENTS;
-use gabion::table::{carry, RawMem, SubSpec, Table};
+use gabion::table::{RawMem, Table};
 use ngx::ffi::{
     ngx_int_t, ngx_pagesize, ngx_shared_memory_add, ngx_shm_zone_t, ngx_slab_alloc, ngx_slab_pool_t,
 };
@@ -27,10 +23,9 @@ use super::log::{self, Log};
 use super::parser::{out_of_memory, Conf};
 use super::pool::ngx_str;
 use super::tables::ngx_http_gabion_module;
-use super::{caught, code, reloads};
+use super::{caught, code};
 use crate::catalog::ZonePlan;
 use crate::error::ConfError;
-use crate::orders;
 use crate::shared::Shared;
 use crate::slots::{self, SlotZone};
 use crate::zone::{annex_bytes, Kept, Layout, Zone, HEADER_WORDS};
@@ -59,76 +54,6 @@ const INSTANCE_ZONE: &str = "gabion-lease-1";
 const DENIED_ZONE: &str = "gabion-denied-1";
 /// For the slab pool's own pages, which can have 64 KiB each.
 const SLAB_BYTES: u64 = 512 << 10;
-
-/// An index of the previous configuration, so that a reload takes time linear in the rules.
-pub(super) struct Inherited {
-    /// The old zones that hold each rule's counters.
-    zones: BTreeMap<u64, Vec<usize>>,
-    orders: orders::Saved,
-    /// When each rule last matched, and its statistics, by the names of its counters.
-    last_matches: BTreeMap<u64, (u64, RuleCounts)>,
-}
-
-impl Inherited {
-    fn of(old: &Ready) -> Inherited {
-        let mut zones: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        let mut last_matches = BTreeMap::new();
-        for (zone, plan) in old.catalog.zones.iter().enumerate() {
-            for (rule, sub) in plan.subs.iter().enumerate() {
-                let mapped = old.zones[zone].get();
-                let last =
-                    mapped.and_then(|own| Some((own.last_match_s(rule)?, own.rule_counts(rule))));
-                for name in counter_names(sub) {
-                    zones.entry(name).or_default().push(zone);
-                    last_matches.extend(last.map(|last| (name, last)));
-                }
-            }
-        }
-        let mapped = old.catalog.zones.iter().zip(&old.zones);
-        let mapped = mapped.filter_map(|(plan, zone)| Some((&**zone.get()?, &*plan.order_names)));
-        let orders = orders::Saved::read(&mapped.collect::<Vec<_>>());
-        Inherited {
-            zones,
-            orders,
-            last_matches,
-        }
-    }
-
-    /// Gives a new zone what its rules had besides counts.
-    fn write(&self, zone: &Zone<RawMem>, plan: &ZonePlan) {
-        self.orders.write(zone, &plan.order_names);
-        for (rule, sub) in plan.subs.iter().enumerate() {
-            let last = counter_names(sub).find_map(|name| self.last_matches.get(&name));
-            let Some((last_s, counts)) = last else {
-                continue;
-            };
-            zone.note_match(0, rule, *last_s);
-            if let Some(events) = crate::events::get() {
-                events.history().carry_over(counter_name(sub), counts);
-            }
-        }
-    }
-
-    /// The old zones to carry counts from. A zone of new rules takes any one, since a table also
-    /// passes on how long this member has been counting.
-    fn sources(&self, plan: &ZonePlan) -> BTreeSet<usize> {
-        let of_rules = plan
-            .subs
-            .iter()
-            .flat_map(counter_names)
-            .filter_map(|name| self.zones.get(&name));
-        let mut sources: BTreeSet<usize> = of_rules.flatten().copied().collect();
-        if sources.is_empty() {
-            sources.extend(self.zones.values().flatten().next());
-        }
-        sources
-    }
-}
-
-/// A rule's identity and, for a token bucket, the name that survives a new rate or burst.
-fn counter_names(sub: &SubSpec) -> impl Iterator<Item = u64> {
-    sub.plan.lineage().into_iter().chain([sub.identity.short()])
-}
 
 /// A zone that a configuration needs.
 struct Declaration<'c> {
@@ -293,7 +218,7 @@ unsafe extern "C" fn init(zone: *mut ngx_shm_zone_t, old: *mut c_void) -> ngx_in
     let log = Log::of(unsafe { Handle::new(zone.shm.log) });
     caught(code::ERROR, || {
         let opened = match content {
-            Content::Counters(index) => open_counters(&region, ready, index, old.is_null(), log)
+            Content::Counters(index) => open_counters(&region, ready, index, old.is_null())
                 .map_err(|error| error.to_string()),
             Content::Shared => open_shared(&region, ready),
             Content::Annex => open_annex(&region, ready),
@@ -317,7 +242,6 @@ fn open_counters(
     ready: &Ready,
     index: usize,
     is_new: bool,
-    log: Log<'_>,
 ) -> Result<(), ConfError> {
     let plan = &ready.catalog.zones[index];
     let active = Cycle::active().and_then(Cycle::ready);
@@ -328,11 +252,10 @@ fn open_counters(
             for (new, old) in ready.stock.iter().zip(&previous.stock) {
                 new.check_reload(old)?;
             }
-            reloads::begin_copy(previous, ready);
         }
     }
     let opened = if is_new {
-        create(region, plan, ready, previous, log)
+        create(region, ready, index, previous)
     } else {
         reopen(region, plan)
     };
@@ -414,14 +337,14 @@ fn reopen(region: &Region, plan: &ZonePlan) -> Result<SharedZone, String> {
     ))
 }
 
-/// A zone in new memory, with the counts of the previous configuration.
+/// An empty zone in new memory.
 fn create(
     region: &Region,
-    plan: &ZonePlan,
     ready: &Ready,
+    index: usize,
     previous: Option<&Ready>,
-    log: Log<'_>,
 ) -> Result<SharedZone, String> {
+    let plan = &ready.catalog.zones[index];
     let rules = plan.subs.len();
     let layout = Layout::fitted(rules, plan.bytes);
     let before = layout.words_before_table(plan.bytes);
@@ -434,53 +357,16 @@ fn create(
     let kept = *ready.identity.get_or_init(|| identity(ready, previous));
     let head = region.slice(0, before)?;
     let memory = region.slice(before, rest)?;
-    let mut table = Table::format(memory, &plan.subs).map_err(|error| error.to_string())?;
-    let previous = previous.filter(|old| same_keys(old, ready));
-    let inherited = previous.map(|old| ready.inherited.get_or_init(|| Inherited::of(old)));
-    let now_ns = monotonic_ns().saturating_add_signed(kept.offset_ns);
-    if let (Some(old), Some(inherited)) = (previous, inherited) {
-        let mut rows = 0;
-        let mut lost = 0;
-        for at in inherited.sources(plan) {
-            let Some(zone) = old.zones[at].get() else {
-                continue;
-            };
-            let from = &old.catalog.zones[at];
-            let carried = carry((&zone.table, &from.subs), (&mut table, &plan.subs), now_ns);
-            rows += carried.rows;
-            lost += carried.left_rows;
-        }
-        report_migration(plan, rows, lost + table.evicted_rows(), log);
-    }
-    table.mark_started(now_ns);
-    let made = Zone::format_with(head, table, layout, &kept);
-    if let Some(inherited) = inherited {
-        inherited.write(&made, plan);
-    }
-    Ok(made)
-}
-
-fn report_migration(plan: &ZonePlan, rows: u64, lost: u64, log: Log<'_>) {
-    let name = &plan.name;
-    if plan.is_hidden() {
-        let text = format!("rules removed from zone \"{name}\" retain the counts of {rows} keys");
-        log.line(log::NOTICE, &text, "rules_retained");
-    } else {
-        let text = format!(
-            "zone \"{name}\" is new, since its size or rules changed; the counts of {rows} keys \
-             were carried over"
-        );
-        log.line(log::NOTICE, &text, "zone_migrated");
-    }
-    if lost > 0 {
-        let text = format!("the reload lost the counts of {lost} keys; enlarge zone \"{name}\"");
-        log.line(log::ERROR, &text, "reload_lost_counts");
-    }
+    let table = Table::format(memory, &plan.subs).map_err(|error| error.to_string())?;
+    let writer = Table::attach(region.slice(before, rest)?, &plan.subs);
+    let writer = writer.map_err(|error| error.to_string())?;
+    ready.empty_tables.borrow_mut().push((index, writer));
+    Ok(Zone::format_with(head, table, layout, &kept))
 }
 
 /// Whether keys name the same counters in both: keys of another secret name other ones, whose
 /// counts cannot be carried.
-fn same_keys(old: &Ready, ready: &Ready) -> bool {
+pub(super) fn same_keys(old: &Ready, ready: &Ready) -> bool {
     (!has_shared_secret(old) && !has_shared_secret(ready)) || sample_key(old) == sample_key(ready)
 }
 

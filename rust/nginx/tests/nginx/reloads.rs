@@ -3,7 +3,7 @@
 use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::server::{udp_port, wait_for, Load, Nginx};
+use crate::server::{limited, udp_port, wait_for, Load, Nginx};
 
 fn http(gossip: &str) -> String {
     format!(
@@ -189,4 +189,30 @@ fn every_zone_keeps_its_spent_tokens_when_the_rate_changes() {
     assert_eq!(statuses(), [200; 3]);
     nginx.reload(&http(1));
     assert_eq!(statuses(), [429; 3]);
+}
+
+// spec: slt-14
+#[test]
+fn hits_count_while_a_reload_that_replaces_their_zone_retries_a_busy_port() {
+    let rule = "gabion_limit_rule r $arg_k rate=100r/w;";
+    let added = limited(
+        &format!("{rule} gabion_limit_rule other $uri rate=1r/s;"),
+        "r",
+    );
+    let nginx = Nginx::start("1", &limited(rule, "r"));
+    assert_eq!(nginx.statuses("/?k=x", 10), [200; 10]);
+    let (master, old_worker) = (nginx.master_pid(), nginx.workers()[0]);
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = taken.local_addr().unwrap();
+    nginx.change(&format!("{added} server {{ listen {address}; }}"));
+    nginx.signal(master, "HUP");
+    nginx.log_line("try again to bind()");
+    // Otherwise the master would give up after 2.5 s.
+    nginx.signal(master, "STOP");
+    let statuses = nginx.statuses("/?k=x", 60);
+    drop(taken);
+    nginx.signal(master, "CONT");
+    assert_eq!(statuses, [200; 60]);
+    wait_for("the reload", || !nginx.workers().contains(&old_worker));
+    assert_eq!(nginx.left("/?k=x"), 29);
 }

@@ -1,0 +1,171 @@
+//! Copies the counts of the zones that a reload replaces, once nginx has committed to the reload.
+//! An earlier copy would lack the hits that come while nginx retries a busy port, and would have to
+//! be undone if the reload failed. spec: slt-14
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gabion::driver::monotonic_ns;
+use gabion::specs::counter_name;
+use gabion::stats::RuleCounts;
+use gabion::table::{carry, RawMem, SubSpec, Table};
+
+use super::conf::{Ready, SharedZone};
+use super::log;
+use super::shm::same_keys;
+use crate::catalog::ZonePlan;
+use crate::orders;
+use crate::zone::Zone;
+
+/// Fills the new zones of the configuration that becomes active, and retires those that it drops.
+pub(super) fn migrate(old: Option<&Ready>, new: Option<&Ready>) {
+    let replaced = old.map_or_else(Vec::new, |old| replaced_zones(old, new));
+    // A late charge goes to the relay in place of the zone, so the copy cannot have it too.
+    for zone in &replaced {
+        zone.set_outdated();
+    }
+    if let Some(new) = new {
+        fill_zones(old.filter(|old| same_keys(old, new)), new);
+    }
+    // Other hits go to both, so relaying them any sooner could count them twice.
+    for zone in &replaced {
+        zone.retire();
+    }
+}
+
+/// The zones of `old` that `new` does not go on with.
+fn replaced_zones<'c>(old: &'c Ready, new: Option<&Ready>) -> Vec<&'c SharedZone> {
+    let mut replaced = Vec::new();
+    for (plan, zone) in old.catalog.zones.iter().zip(&old.zones) {
+        let mut plans = new.iter().flat_map(|new| &new.catalog.zones);
+        if !plans.any(|new| new.memory_name == plan.memory_name && new.bytes == plan.bytes) {
+            replaced.extend(zone.get().map(|zone| &**zone));
+        }
+    }
+    replaced
+}
+
+fn fill_zones(old: Option<&Ready>, new: &Ready) {
+    let mut inherited = None;
+    for (index, mut table) in new.empty_tables.take() {
+        let Some(zone) = new.zones[index].get() else {
+            continue;
+        };
+        let now_ns = monotonic_ns().saturating_add_signed(zone.offset_ns());
+        if let Some(old) = old {
+            let plan = &new.catalog.zones[index];
+            let inherited = inherited.get_or_insert_with(|| Inherited::of(old));
+            copy_counts(old, inherited.sources(plan), plan, &mut table, now_ns);
+            inherited.write(zone, plan);
+        }
+        table.mark_started(now_ns);
+    }
+}
+
+fn copy_counts(
+    old: &Ready,
+    sources: BTreeSet<usize>,
+    plan: &ZonePlan,
+    table: &mut Table<RawMem>,
+    now_ns: u64,
+) {
+    let mut rows = 0;
+    let mut lost = 0;
+    for at in sources {
+        let Some(zone) = old.zones[at].get() else {
+            continue;
+        };
+        let from = &old.catalog.zones[at];
+        let carried = carry((&zone.table, &from.subs), (table, &plan.subs), now_ns);
+        rows += carried.rows;
+        lost += carried.left_rows;
+    }
+    report_migration(plan, rows, lost + table.evicted_rows());
+}
+
+fn report_migration(plan: &ZonePlan, rows: u64, lost: u64) {
+    let name = &plan.name;
+    if plan.is_hidden() {
+        let text = format!("rules removed from zone \"{name}\" retain the counts of {rows} keys");
+        log::say(log::NOTICE, &text, "rules_retained");
+    } else {
+        let text = format!(
+            "zone \"{name}\" is new, since its size or rules changed; the counts of {rows} keys \
+             were carried over"
+        );
+        log::say(log::NOTICE, &text, "zone_migrated");
+    }
+    if lost > 0 {
+        let text = format!("the reload lost the counts of {lost} keys; enlarge zone \"{name}\"");
+        log::say(log::ERROR, &text, "reload_lost_counts");
+    }
+}
+
+/// An index of the previous configuration, so that a reload takes time linear in the rules.
+struct Inherited {
+    /// The old zones that hold each rule's counters.
+    zones: BTreeMap<u64, Vec<usize>>,
+    orders: orders::Saved,
+    /// When each rule last matched, and its statistics, by the names of its counters.
+    last_matches: BTreeMap<u64, (u64, RuleCounts)>,
+}
+
+impl Inherited {
+    fn of(old: &Ready) -> Inherited {
+        let mut zones: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut last_matches = BTreeMap::new();
+        for (zone, plan) in old.catalog.zones.iter().enumerate() {
+            for (rule, sub) in plan.subs.iter().enumerate() {
+                let mapped = old.zones[zone].get();
+                let last =
+                    mapped.and_then(|own| Some((own.last_match_s(rule)?, own.rule_counts(rule))));
+                for name in counter_names(sub) {
+                    zones.entry(name).or_default().push(zone);
+                    last_matches.extend(last.map(|last| (name, last)));
+                }
+            }
+        }
+        let mapped = old.catalog.zones.iter().zip(&old.zones);
+        let mapped = mapped.filter_map(|(plan, zone)| Some((&**zone.get()?, &*plan.order_names)));
+        let orders = orders::Saved::read(&mapped.collect::<Vec<_>>());
+        Inherited {
+            zones,
+            orders,
+            last_matches,
+        }
+    }
+
+    /// Gives a new zone what its rules had besides counts.
+    fn write(&self, zone: &Zone<RawMem>, plan: &ZonePlan) {
+        self.orders.write(zone, &plan.order_names);
+        for (rule, sub) in plan.subs.iter().enumerate() {
+            let last = counter_names(sub).find_map(|name| self.last_matches.get(&name));
+            let Some((last_s, counts)) = last else {
+                continue;
+            };
+            zone.note_match(0, rule, *last_s);
+            if let Some(events) = crate::events::get() {
+                events.history().carry_over(counter_name(sub), counts);
+            }
+        }
+    }
+
+    /// The old zones to carry counts from. A zone of new rules takes any one, since a table also
+    /// passes on how long this member has been counting.
+    fn sources(&self, plan: &ZonePlan) -> BTreeSet<usize> {
+        let of_rules = plan
+            .subs
+            .iter()
+            .flat_map(counter_names)
+            .filter_map(|name| self.zones.get(&name));
+        let mut sources: BTreeSet<usize> = of_rules.flatten().copied().collect();
+        if sources.is_empty() {
+            sources.extend(self.zones.values().flatten().next());
+        }
+        sources
+    }
+}
+
+/// A rule's identity and, for a token bucket, the name that survives a new rate or burst.
+fn counter_names(sub: &SubSpec) -> impl Iterator<Item = u64> {
+    sub.plan.lineage().into_iter().chain([sub.identity.short()])
+}
