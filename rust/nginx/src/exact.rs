@@ -10,7 +10,6 @@ mod closing;
 mod record;
 pub(crate) mod server;
 pub(crate) mod tickets;
-mod unsettled;
 
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener};

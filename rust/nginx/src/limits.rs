@@ -59,8 +59,6 @@ pub const PEER_SERIES_MAX: usize = 256;
 pub const LOG_EVERY_S: u64 = 10;
 /// Pause before a worker reconnects to the leader or looks for a list, or a new leader asks again.
 pub(crate) const EXACT_RETRY_MS: u64 = 5;
-/// How long queues wait for a reload to end. nginx tries a port that is in use for 2.5 s.
-pub(crate) const EXACT_UNSETTLED_MS: u64 = 5_000;
 /// How long a new leader waits for workers to register their grants. The previous leader may take
 /// [`LEASE_LOOK_MS`] to notice a reload, and keeps their connections until then.
 pub(crate) const EXACT_HOLDS_MS: u64 = 2 * LEASE_LOOK_MS;

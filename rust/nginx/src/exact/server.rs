@@ -19,7 +19,6 @@ use tokio::time::Instant;
 
 use super::closing::{Gate, Undecided};
 use super::record::{self, Step};
-use super::unsettled::Unsettled;
 use super::Collect;
 use crate::limits::{EXACT_CLOSE_MS, EXACT_HOLDS_MS, EXACT_READ_BYTES, EXACT_RETRY_MS};
 use crate::settings::Exact;
@@ -150,7 +149,9 @@ struct Worker {
     undecided: HashMap<u64, Undecided>,
     /// The requests that wait, or have waited, in a queue.
     queued: HashSet<u64>,
-    unsettled: Unsettled,
+    /// The permits of waiters whose relayed hits only the next leader can count. If they ended,
+    /// their quota would seem unused, and their queue would empty. spec: que-8
+    uncounted: Vec<(Permit, usize)>,
 }
 
 impl Worker {
@@ -163,13 +164,6 @@ impl Worker {
                 Ok(read) => self.receive(&buffer[..read]),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 Err(error) => return Poll::Ready(Err(error)),
-            }
-        }
-        if let Some(collect) = &self.collect {
-            for (ticket, endings) in self.unsettled.poll(collect, cx) {
-                for (claim, how) in endings {
-                    self.end(ticket, claim, how);
-                }
             }
         }
         while let Poll::Ready(Some(done)) = self.tasks.poll_join_next(cx) {
@@ -220,11 +214,11 @@ impl Worker {
                     }
                 }
                 Step::Collect => {
-                    let Some(collect) = &self.collect else {
+                    let Some(Collect(collect)) = &self.collect else {
                         continue;
                     };
-                    if !self.unsettled.collect(collect) && self.queued.contains(&ticket) {
-                        self.unsettled.add(ticket);
+                    if !collect() && self.queued.contains(&ticket) {
+                        self.uncounted.extend(self.held.remove(&ticket));
                     }
                 }
                 Step::Recall => {
@@ -251,9 +245,7 @@ impl Worker {
                 }
                 Step::End(how) => {
                     self.undecided.remove(&ticket);
-                    if !self.unsettled.holds_back(ticket, claim, how) {
-                        self.end(ticket, claim, how);
-                    }
+                    self.end(ticket, claim, how);
                 }
             }
         }

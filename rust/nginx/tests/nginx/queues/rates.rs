@@ -94,3 +94,32 @@ fn waiters_of_old_workers_keep_their_pace_through_a_reload_that_fails_late() {
     assert!(served.len() as u64 <= most, "{} of {most}", served.len());
     wait_for("the queue to go on", || backend.accept().is_some());
 }
+
+// spec: que-8
+#[test]
+fn waiters_of_old_workers_keep_their_pace_while_the_leaders_zone_is_replaced() {
+    let backend = Backend::new();
+    // Each further rule gives the zone new memory.
+    let with = |rate: u64, others: u64| {
+        let other = |number| format!("gabion_limit_rule other{number} $uri rate=1r/s;");
+        let options = format!("rate={rate}r/s burst=1 queue=99 queue_timeout=1h");
+        String::from_iter((0..others).map(other)) + &limits(&backend, &options)
+    };
+    let nginx = Nginx::start("2", &with(1, 0));
+    let start = std::time::Instant::now();
+    let _clients = [(); 90].map(|()| connect(nginx.port, "GET /api?k=a HTTP/1.0\r\n\r\n"));
+    wait_for("the waiters", || {
+        nginx.rule("api")["queue"]["waiting"].as_u64() > Some(60)
+    });
+    let mut served = Vec::new();
+    for others in 1..=3 {
+        nginx.reload_while_busy(&with(10, others));
+        wait_for("the next leader", || {
+            served.extend(std::iter::from_fn(|| backend.accept()));
+            let queue = &nginx.rule("api")["queue"];
+            served.len() == 90 || queue["waiting"].as_u64() > Some(0)
+        });
+    }
+    let most = 10 * start.elapsed().as_secs() + 15;
+    assert!(served.len() as u64 <= most, "{} of {most}", served.len());
+}
