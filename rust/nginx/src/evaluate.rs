@@ -19,6 +19,7 @@ use gabion::table::{RawMem, Table};
 
 use crate::answer::{Answer, InHeaders};
 use crate::catalog::{Bound, Catalog};
+use crate::newer_limits::Source;
 use crate::settings::Settings;
 use crate::zone::Zone;
 
@@ -94,8 +95,8 @@ pub(crate) trait RequestContext {
     fn slots(&self) -> Option<&dyn Slots>;
     /// Whether peers learn of a rule's slots.
     fn is_shared(&self, rule: RuleIdx) -> bool;
-    /// Whether a newer configuration has the last word. If so, this takes its lookups' entries.
-    fn follow_newer(&self) -> bool;
+    /// As [`lifecycle::Host::present`]. `source` says where the waiter has its limit from.
+    fn present(&self, counter_name: u64, source: &Source<'_>) -> Option<lifecycle::Present>;
     /// Whether no location or stage has seen the request yet.
     fn is_first_evaluation(&self) -> bool;
     /// Begins a life cycle, and returns whether the batch can be decided. Otherwise the request is

@@ -127,8 +127,10 @@ impl<R: RequestContext> lifecycle::Host for Capped<'_, '_, R> {
 
     fn present(&self, check: &Check) -> Option<Present> {
         let cap = self.caps.iter().find(|cap| cap.rule == check.rule)?;
-        let source = Source::Cap(cap.level_id);
-        self.evaluator.present_by(check, &source)
+        let name = self.evaluator.catalog.table.counter_name(check.rule)?;
+        self.evaluator
+            .request
+            .present(name, &Source::Cap(cap.level_id))
     }
 }
 

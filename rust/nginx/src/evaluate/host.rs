@@ -7,7 +7,7 @@ use gabion::rule::internal::queue::{self, Tenant};
 use gabion::rule::{Matching, RuleIdx};
 
 use super::{Evaluator, RequestContext, Variable};
-use crate::newer_limits::{self, Source, Waiter};
+use crate::newer_limits::{Source, Waiter};
 use crate::relay;
 
 impl<R: RequestContext> lifecycle::Host for Evaluator<'_, R> {
@@ -41,7 +41,8 @@ impl<R: RequestContext> lifecycle::Host for Evaluator<'_, R> {
             rule: &self.bound(check.rule).rule,
             value: &|name| self.attribute_of(check.rule, name),
         };
-        self.present_by(check, &Source::Rule(waiter))
+        self.request
+            .present(self.counter_name(check.rule)?, &Source::Rule(waiter))
     }
 
     fn has_moved(&self, check: &Check) -> bool {
@@ -55,16 +56,6 @@ impl<R: RequestContext> lifecycle::Host for Evaluator<'_, R> {
 }
 
 impl<R: RequestContext> Evaluator<'_, R> {
-    /// As [`lifecycle::Host::present`]. `source` says where the check has its limit from.
-    pub(super) fn present_by(&self, check: &Check, source: &Source<'_>) -> Option<Present> {
-        let keys = self.zone(check.zone)?.table.denied_keys()?;
-        if !self.request.follow_newer() {
-            return None;
-        }
-        let name = self.counter_name(check.rule)?;
-        newer_limits::present(keys, name, source)
-    }
-
     /// The value of an attribute or of a descriptor, as a rule sees it. Empty if it has none.
     fn attribute_of(&self, rule: RuleIdx, name: &[u8]) -> Vec<u8> {
         let value = if self.bound(rule).rule.matching == Matching::Request {

@@ -103,7 +103,7 @@ pub(super) struct Ready {
     pub(super) has_half_close: bool,
     /// Empty unless it or the configuration before it has a queue.
     pub(super) enforced: Enforced,
-    /// Its [`crate::newer_limits::generation`], once it is active.
+    /// Its [`Zone::generation`], once it is active.
     pub(super) generation: Cell<u64>,
     /// A second handle of each new zone's table, with the zone's index, until it has been filled.
     pub(super) empty_tables: RefCell<Vec<(usize, Table<RawMem>)>>,

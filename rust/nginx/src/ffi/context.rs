@@ -14,6 +14,7 @@ use super::subject::Subject;
 use crate::answer::Answer;
 use crate::catalog::Bound;
 use crate::evaluate::{Evaluation, Evaluator, RequestContext, Stage, Variable, Warning};
+use crate::newer_limits::Source;
 
 /// Relaxed: only one thread uses it, for a log line.
 static COUNTED_LATE: AtomicU64 = AtomicU64::new(0);
@@ -94,8 +95,8 @@ impl<'r, R: Subject<'r>> RequestContext for Context<'r, R> {
         !self.ready.compiled[usize::from(rule)].is_local
     }
 
-    fn follow_newer(&self) -> bool {
-        super::upkeep::follow_newer(self.ready)
+    fn present(&self, counter_name: u64, source: &Source<'_>) -> Option<lifecycle::Present> {
+        super::upkeep::present(self.ready, counter_name, source)
     }
 
     fn is_first_evaluation(&self) -> bool {

@@ -18,7 +18,7 @@ use super::phase::guarded;
 use super::subject::Subject;
 use crate::evaluate::{Pass, Stage};
 use crate::limit_req::Bucket;
-use crate::newer_limits::{Enforced, LevelCap};
+use crate::newer_limits::{Enforced, LevelCap, StoredQueue};
 use crate::stock::Family;
 
 /// The rules that the limits name, and those of their domain.
@@ -83,11 +83,17 @@ pub(super) fn arrange(limits: &mut Limits, loc: &LocConf, draft: &Draft, table: 
 pub(super) fn note_enforced(loc: &LocConf, table: &RuleTable, enforced: &mut Enforced) {
     let mut caps = BTreeMap::new();
     for limits in [&loc.early, &loc.deferred] {
-        enforced.rules.extend(rules(limits, table));
+        for rule in rules(limits, table) {
+            enforced.add_rule(table, rule);
+        }
         if !loc.limit_conn.is_dry_run() {
             for cap in &limits.caps {
-                let (number, queue) = (cap.number, cap.queue);
-                caps.insert(cap.rule, LevelCap { number, queue });
+                enforced.add_rule(table, cap.rule);
+                let number = cap.number;
+                let queue = cap.queue.map(StoredQueue);
+                if let Some(name) = table.counter_name(cap.rule) {
+                    caps.insert(name, LevelCap { number, queue });
+                }
             }
         }
     }

@@ -2,9 +2,10 @@
 //! and counts the late charges of those whose zones a reload has replaced. It also has its own
 //! waiters follow reloads, commands and lookups. spec: slt-10, slt-14, que-8
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
+use gabion::pipeline::internal::lifecycle::Present;
 use gabion::rule::internal::lists;
 use gabion::rule::RuleIdx;
 use gabion::table::denied::DeniedKeys;
@@ -21,13 +22,16 @@ use super::request::worker;
 use super::{caught, list_lag, log, lookups};
 use crate::exact::Collect;
 use crate::limits::SLOT_REAP_MS;
+use crate::newer_limits::{self, Enforced, Newer, Source};
+use crate::orders;
 use crate::relay::Sink;
-use crate::{newer_limits, orders};
 
 thread_local! {
     static TIMER: Event<'static> = Owned::<ngx_event_t>::leak();
     /// What [`recall_waiters`] has last seen.
     static FOLLOWED: Cell<[u64; 3]> = const { Cell::new([0; 3]) };
+    /// What [`present`] has last read, and its generation.
+    static NEWER: RefCell<(u64, Option<Newer>)> = const { RefCell::new((0, None)) };
     /// What [`follow_changes`] has last seen.
     static COMMANDS: Cell<u64> = const { Cell::new(0) };
 }
@@ -92,30 +96,45 @@ pub(super) fn prepare_collection(ready: &Ready) {
     ready.settings.exact.collect.get_or_init(|| collect);
 }
 
-/// The memory in which configurations leave their limits for earlier ones.
+/// The memory in which workers leave commands and the revisions of lists for each other.
 fn totals(ready: &Ready) -> Option<&DeniedKeys> {
     Some(ready.first_zone()?.table.denied_keys()?)
 }
 
-/// Tells the workers of `old` the limits of the configuration that becomes active.
+/// Tells the workers of `old` the rules of the configuration that becomes active.
 pub(super) fn publish_limits(old: Option<&Ready>, new: Option<&Ready>) {
-    if let Some(old) = old.filter(|old| old.catalog.table.any_queues()) {
-        if let Some(keys) = totals(old) {
-            let new = new.map(|new| (&*new.catalog.table, &new.enforced));
-            newer_limits::publish((&old.catalog.table, &old.enforced), new, keys);
+    let has_queues = |ready: &Ready| ready.catalog.table.any_queues();
+    let mut result = Ok(());
+    if new.is_some_and(has_queues) {
+        result = newer_limits::open();
+    }
+    if let Some(zone) = old
+        .filter(|old| has_queues(old))
+        .and_then(Ready::first_zone)
+    {
+        result = newer_limits::publish(new.map_or(&Enforced::default(), |new| &new.enforced));
+        zone.raise_generation();
+        if !new.is_some_and(has_queues) {
+            zone.note_started(zone.generation());
         }
+    }
+    if let Err(error) = result {
+        let text = format!("waiters will not follow the rules of a reload: {error}");
+        log::say(log::ERROR, &text, "handoff_unavailable");
     }
     if let Some(new) = new {
         new.generation
-            .set(totals(new).map_or(0, newer_limits::begin));
+            .set(new.first_zone().map_or(0, |zone| zone.generation()));
     }
 }
 
 /// Has this worker's waiters selected again after a reload, or a change of its own copy of a list.
 pub(super) fn recall_waiters(ready: &Ready) {
-    let generation = totals(ready).map_or(0, newer_limits::generation);
-    if totals(ready).is_some_and(newer_limits::is_starting) && generation != ready.generation.get()
-    {
+    let Some(zone) = ready.first_zone() else {
+        return;
+    };
+    let generation = zone.generation();
+    if zone.is_starting() && generation != ready.generation.get() {
         return;
     }
     let lists = lists::revision(ready.catalog.table.attributes().attributes());
@@ -128,33 +147,41 @@ pub(super) fn recall_waiters(ready: &Ready) {
 
 /// Exchanges lists with the other workers. Returns as [`list_lag::catch_up`].
 pub(super) fn catch_up_lists(ready: &Ready) -> bool {
-    let Some(totals) = totals(ready) else {
+    let (Some(zone), Some(totals)) = (ready.first_zone(), totals(ready)) else {
         return false;
     };
-    let is_replaced = newer_limits::generation(totals) != ready.generation.get();
+    let is_replaced = zone.generation() != ready.generation.get();
     lookups::hand_back(&ready.catalog.table, is_replaced);
-    newer_limits::note_started(totals, ready.generation.get());
+    zone.note_started(ready.generation.get());
     let attributes = ready.catalog.table.attributes().attributes();
     // The leader keeps the places of recalled waiters for twice as long.
     let patience_ns = ready.settings.exact.timeout.max_ns / 2;
     list_lag::catch_up(attributes, totals, patience_ns)
 }
 
-/// See [`crate::evaluate::RequestContext::follow_newer`]. The next configuration's limits apply
-/// only once its workers have offered the entries that belong with them.
-pub(super) fn follow_newer(ready: &Ready) -> bool {
-    let Some(totals) = totals(ready) else {
-        return false;
-    };
-    let follows = match newer_limits::generation(totals).wrapping_sub(ready.generation.get()) {
-        0 => false,
-        1 => !newer_limits::is_starting(totals),
-        _ => true,
-    };
-    if follows {
-        lookups::hand_back(&ready.catalog.table, true);
+/// See [`crate::evaluate::RequestContext::present`]. The next configuration's limits apply only
+/// once its workers have offered the entries that belong with them.
+pub(super) fn present(ready: &Ready, counter_name: u64, source: &Source<'_>) -> Option<Present> {
+    let zone = ready.first_zone()?;
+    let generation = zone.generation();
+    if generation == ready.generation.get() {
+        return None;
     }
-    follows
+    NEWER.with_borrow_mut(|(read, newer)| {
+        let is_next = generation == ready.generation.get() + 1;
+        if !(is_next && zone.is_starting()) {
+            lookups::hand_back(&ready.catalog.table, true);
+            if *read != generation {
+                if let Some(latest) = Newer::read(&ready.catalog.table) {
+                    *newer = Some(latest);
+                    *read = generation;
+                }
+            }
+        }
+        newer
+            .as_ref()?
+            .present(&ready.enforced, counter_name, source)
+    })
 }
 
 /// Whether this worker is about to get a list that another has.

@@ -1,8 +1,9 @@
-//! What belongs to the whole instance: the gossip lease, the session, readiness, and the counts of
-//! waits for owners. These have one zone of a fixed name and size, which every reload keeps.
+//! What belongs to the whole instance: the gossip lease, the session, readiness, the generation of
+//! the rules, and the counts of waits for owners. These have one zone of a fixed name and size,
+//! which every reload keeps.
 //!
 //! Its words have the positions that they have in a zone's header, so that a zone which stands
-//! alone can keep them there. The counts of waits follow.
+//! alone can keep them there. The rest follow.
 
 #![cfg_attr(not(feature = "ngx-module"), allow(dead_code))] // only nginx maps that zone
 
@@ -14,7 +15,12 @@ use super::{
 };
 use crate::lease::{release, step, Lease, Step};
 
-const AT_WAITS: usize = HEADER_WORDS;
+/// The number of times that the master has published [newer rules](crate::newer_limits).
+const AT_GENERATION: usize = HEADER_WORDS;
+/// The latest generation of which a worker has loaded its lookups, or that has none to wait for.
+const AT_STARTED: usize = HEADER_WORDS + 1;
+/// On a cache line of their own.
+const AT_WAITS: usize = HEADER_WORDS + 8;
 
 impl<M: Mem> Zone<M> {
     /// Attaches the instance's zone: zeroed or previously used memory.
@@ -102,6 +108,40 @@ impl<M: Mem> Zone<M> {
     /// incarnation that has not.
     pub(crate) fn is_caught_up(&self) -> bool {
         self.instance().load(AT_READY) == self.head.load(AT_INCARNATION)
+    }
+
+    /// The generation of the newest rules.
+    pub(crate) fn generation(&self) -> u64 {
+        self.instance
+            .get()
+            .map_or(0, |words| words.load(AT_GENERATION))
+    }
+
+    /// Whether the newest rules may belong with entries of lookups that no worker has yet.
+    pub(crate) fn is_starting(&self) -> bool {
+        let started = self
+            .instance
+            .get()
+            .map_or(0, |words| words.load(AT_STARTED));
+        started < self.generation()
+    }
+
+    /// Starts the next generation. For the master.
+    pub(crate) fn raise_generation(&self) {
+        if let Some(instance) = self.instance.get() {
+            instance.fetch_add(AT_GENERATION, 1);
+        }
+    }
+
+    /// Records that a generation has loaded its lookups, or has stopped waiting for them.
+    pub(crate) fn note_started(&self, generation: u64) {
+        if let Some(instance) = self.instance.get() {
+            let started = instance.load(AT_STARTED);
+            if started < generation {
+                // After a failure, the worker tries again with its timer.
+                let _ = instance.cas(AT_STARTED, started, generation);
+            }
+        }
     }
 
     pub(crate) fn note_wait(&self, waited: Waited) {

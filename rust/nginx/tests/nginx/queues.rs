@@ -279,3 +279,38 @@ fn a_user_who_waits_for_their_own_tokens_holds_up_no_other() {
         assert_eq!(nginx.get("/own?k=b").status, 200, "{shared}");
     }
 }
+
+// spec: que-8
+#[test]
+fn the_waiters_of_every_rule_follow_a_reload_however_many_limits_there_are() {
+    let backend = Backend::new();
+    let files = crate::lookups::files();
+    let rule = |name: &str, slots: u32| {
+        let tiers = String::from_iter((0..60).map(|tier| format!("t{tier}: {slots}, ")));
+        format!(
+            "- {{name: {name}, domain: {name}, match: request, descriptors: [{{key: arg_k}}],
+   concurrency: 9, tiers: {{by: arg_plan, rates: {{{tiers}}}}}, queue: {{size: 5, timeout: 1h}}}}\n"
+        )
+    };
+    let names = Vec::from_iter((0..50).map(|at| format!("r{at:02}")));
+    let write = |slots| {
+        let rules = String::from_iter(names.iter().map(|name| rule(name, slots)));
+        files.file("policy.yaml", &format!("limits:\n{rules}"))
+    };
+    let pass = format!("proxy_pass http://{};", backend.address());
+    let location = |name| format!("location /{name} {{ gabion_domain {name}; {pass} }}");
+    let http = site(
+        &format!("gabion_rules_file {};", write(1).display()),
+        &String::from_iter(names.iter().map(location)),
+    );
+    let nginx = Nginx::start("1", &http);
+    let _running = backend.open(nginx.port, "/r49?k=a&plan=t59").unwrap();
+    let first = waiter(&nginx, "r49", "plan=t59&first", 1);
+    let _second = waiter(&nginx, "r49", "plan=t59&second", 2);
+    write(2);
+    nginx.reload_while_busy(&http);
+    let served = backend.serve(first);
+    served.line.assert_contains("first");
+    wait_until_queued(&nginx, "r49", 1);
+    assert!(backend.accept().is_none());
+}
