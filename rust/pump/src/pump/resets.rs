@@ -4,9 +4,9 @@
 
 use gabion_node::{Base, Node, Now, Slot};
 use gabion_rule::{Key, RuleIdx};
-use gabion_table::DirtyRow;
+use gabion_table::{DirtyRow, Publish};
 
-use super::inward::net_total;
+use super::inward::{net_total, Rise};
 use super::{Pump, RulePlan};
 use crate::buckets::{Buckets, Member};
 use crate::counters::Counters;
@@ -207,7 +207,11 @@ impl Pump {
             } else if count > self.bases.get(limiter, epoch, key) {
                 self.bases.set(limiter, epoch, key, count);
                 let remote = node.remote_total(limiter, key, epoch);
-                self.publish(table, node, now, limiter, key, epoch, remote);
+                let total = remote.saturating_add(count.into());
+                let member = Member { table, node, now };
+                if self.raise(member, (limiter, key), epoch, total, Rise::Base) == Publish::Absent {
+                    self.claim(table, node, now, limiter, key);
+                }
             }
             let member = &mut Member { table, node, now };
             let (_, rows) = export(member, limiter, key);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use gabion_admit::{GcraPlan, Pacing, Plan};
+use gabion_pump::Counters as _;
 use gabion_rule::Pace;
 use gabion_table::{carry, SubSpec, Table};
 use gabion_wire::{Retirement, Tombstone};
@@ -156,6 +157,51 @@ fn a_members_own_old_hits_are_not_folded_as_new_when_they_return() {
         assert!(pair.members[0].used(1) <= 1);
     }
     assert_eq!(pair.members[0].own(1), 10);
+}
+
+// spec: bkt-9, pmp-16
+#[test]
+fn a_restored_base_is_not_charged_to_a_bucket_again() {
+    let mut rules = rules(64, HOUR, HOUR, 100);
+    rules[0].plan = Plan::Gcra(GcraPlan::new(2, SECOND, 64, HOUR));
+    for hits_in_new_row in [0, 1] {
+        let mut pair = Pair::new(&rules);
+        // The second member's reset forgives only its own hits, and the first rebuilds its row.
+        assert!(pair.members[1].hit(1, 2));
+        pair.run(SECOND);
+        let resetter = &mut pair.members[1];
+        let now = resetter.now();
+        resetter.node.reset_keys(&[(0, key(1))], now).unwrap();
+        assert!(pair.members[0].hit(1, 10));
+        pair.run(SECOND);
+        assert!(pair.members[1].hit(1, 3));
+        pair.run(10 * SECOND);
+        let member = &mut pair.members[0];
+        assert_eq!(member.used(1), 0);
+        let saved = member.node.file_tombstones();
+        let resets = member.node.tombstones_since(0);
+        let (mut counts, _) = member.node.export(0, 100);
+        // The refilled row is evicted while leaders change, and a request may claim a new one.
+        assert!(member.table.clear_key(0, key(1)));
+        assert!(hits_in_new_row == 0 || member.hit(1, hits_in_new_row));
+        member.new_leader(2);
+        let now = member.now();
+        member.node.set_restoring(true);
+        member.node.load_file_tombstones(&saved, now);
+        member.node.merge_tombstones(&resets);
+        // The pump runs during the load, and gives the row the peer's count first.
+        counts.sort_by_key(|count| count.origin.node == 1);
+        for count in counts {
+            member.node.restore(&[count], now);
+            member.turn();
+        }
+        member.node.set_restoring(false);
+        for _ in 0..100 {
+            member.turn();
+            assert_eq!(member.used(1), u64::from(hits_in_new_row));
+        }
+        assert_eq!(member.own(1), 10 + hits_in_new_row);
+    }
 }
 
 /// Resets key 1 after 30 hits, and then gives it 14.
