@@ -76,7 +76,9 @@ pub(crate) struct Config {
     pub(crate) admin: Option<Admin>,
     /// Whose rules these are. Envoy does not name the filter's listener.
     pub(crate) owners: BTreeSet<String>,
-    pub(crate) route: Route,
+    pub(crate) route: Arc<Route>,
+    /// The texts of the rule files that it was parsed with.
+    pub(crate) files: RuleFiles,
     /// Whether it has a `rules_file`.
     pub(crate) has_file: bool,
     /// Equal for texts that configure the member alike.
@@ -90,13 +92,12 @@ pub(crate) struct Config {
 fn parse<T>(
     name: &str,
     text: &[u8],
-    read: impl FnOnce(&Node, &mut MapReader<'_, '_>, &Problems) -> T,
+    read: impl FnOnce(&Node, MapReader<'_, '_>, &Problems) -> T,
 ) -> Result<T, String> {
     let root = yaml::parse_bytes(name, text).map_err(lines)?;
     let problems = Problems::new(name);
-    if let Some(mut map) = MapReader::new(&root, "", &problems) {
-        let config = read(&root, &mut map, &problems);
-        map.finish();
+    if let Some(map) = MapReader::new(&root, "", &problems) {
+        let config = read(&root, map, &problems);
         if problems.is_empty() {
             return Ok(config);
         }
@@ -110,13 +111,15 @@ fn lines(errors: Vec<PolicyError>) -> String {
 
 impl Route {
     pub(crate) fn parse(text: &[u8]) -> Result<Self, String> {
-        parse("filter_config of a route", text, |_, map, problems| {
-            Self::read(map, problems)
+        parse("filter_config of a route", text, |_, mut map, problems| {
+            let route = Self::read(&mut map, problems);
+            map.finish();
+            route
         })
     }
 
     /// The attributes that it binds to anything but `off`.
-    pub(crate) fn supplied(&self) -> BTreeSet<String> {
+    fn supplied(&self) -> BTreeSet<String> {
         let supplied = self.bind.0.iter().filter(|(_, source)| !source.is_off());
         supplied.map(|(name, _)| name.clone()).collect()
     }
@@ -146,36 +149,55 @@ impl Route {
 
 impl Config {
     /// Reads a new filter's text.
-    pub(crate) fn parse(name: &str, text: &[u8], files: &mut RuleFiles) -> Result<Self, String> {
+    pub(crate) fn parse(name: &str, text: &[u8]) -> Result<Self, String> {
         if text.trim_ascii().is_empty() {
             return Err(format!(
                 "filter_config of {name} is missing or empty; it needs limits or a rules_file"
             ));
         }
+        parse(&origin(name), text, |root, mut map, problems| {
+            file_of(&mut map, "admin_token_file", gabion::files::admin_token);
+            Self::read(root, map, problems, RuleFiles::new())
+        })
+    }
+
+    /// Reads an accepted text with other rule files. That needs no admin token, since the admin API
+    /// reads the token itself.
+    pub(crate) fn reread(name: &str, text: &[u8], files: RuleFiles) -> Result<Self, String> {
         parse(&origin(name), text, |root, map, problems| {
-            file_of(map, "admin_token_file", gabion::files::admin_token);
             Self::read(root, map, problems, files)
         })
     }
 
-    /// Reads an accepted text again. The admin API reads its token itself, so no reload needs that.
-    pub(crate) fn reread(name: &str, text: &[u8], files: &mut RuleFiles) -> Result<Self, String> {
-        parse(&origin(name), text, |root, map, problems| {
-            Self::read(root, map, problems, files)
+    /// Reads the member's settings from an accepted text, with the key files as they are now.
+    pub(crate) fn settings(name: &str, text: &[u8]) -> Result<proxy::Config, String> {
+        parse(&origin(name), text, |_, mut map, _| {
+            proxy::Config::read_settings(&mut map)
         })
     }
 
     fn read(
         root: &Node,
-        map: &mut MapReader<'_, '_>,
+        mut map: MapReader<'_, '_>,
         problems: &Problems,
-        files: &mut RuleFiles,
+        mut files: RuleFiles,
     ) -> Self {
+        let mut member = proxy::Config::read_settings(&mut map);
+        // Each reload takes these from `Config::settings`, since a key file's mode can change.
+        member.notices.clear();
+        member.read_policy(&mut map, problems, &mut files);
+        let mut route = Route::read(&mut map, problems);
+        let domains = Vec::from_iter(member.domains().map(|(name, _)| name));
+        if route.domain.is_none() && domains.len() <= 1 {
+            route.domain = Some(Some(domains.concat()));
+            route.is_implied = true;
+        }
         let mut config = Config {
-            member: proxy::Config::read_with(map, problems, files),
-            admin: admin(map),
-            owners: owners(map),
-            route: Route::read(map, problems),
+            member,
+            admin: admin(&mut map),
+            owners: owners(&mut map),
+            route: Arc::new(route),
+            files,
             has_file: map.has("rules_file"),
             fingerprint: fingerprint(root, &OWN_KEYS),
             settings_fingerprint: fingerprint(root, &[&OWN_KEYS[..], &POLICY_KEYS].concat()),
@@ -183,9 +205,10 @@ impl Config {
         };
         if problems.is_empty() {
             config.member.set_supplied(config.route.supplied());
-            config.check_domains(map);
-            config.check_costs(map);
+            config.check_domains(&map);
+            config.check_costs(&map);
         }
+        map.finish();
         config
     }
 
@@ -227,15 +250,11 @@ impl Config {
         self.member.notices.extend(warnings);
     }
 
-    /// Chooses the default domain. An attribute without a value would switch its rules off, so each
+    /// Checks the default domain. An attribute without a value would switch its rules off, so each
     /// needs a binding. Those of other domains may be on routes, which Envoy configures separately.
     fn check_domains(&mut self, map: &MapReader<'_, '_>) {
         let names = Vec::from_iter(self.member.domains().map(|(name, _)| name));
         match (&self.route.domain, &names[..]) {
-            (None, [] | [_]) => {
-                self.route.domain = Some(Some(names.concat()));
-                self.route.is_implied = true;
-            }
             (None, _) => map.problem(
                 "domain",
                 format!(

@@ -6,7 +6,6 @@
 
 mod gate;
 mod keeper;
-mod last_good;
 mod versions;
 
 use std::collections::BTreeMap;
@@ -19,12 +18,11 @@ use gabion::stats::Cause;
 
 use crate::admin::Admin;
 use crate::background::Task;
-use crate::config::Route;
+use crate::config::{Config, Route};
 use crate::ffi::{self, HostFilter, Scheduler};
 use crate::lock;
 use crate::stats::{Reported, Stats};
 pub(crate) use gate::Gate;
-use last_good::LastGood;
 use versions::{Arrival, Selection, Transition, Version};
 
 /// How long a hot restart is held back for the counts. The old process serves meanwhile, and must
@@ -50,14 +48,13 @@ struct Hosted {
     member: Option<Member>,
     /// Oldest first.
     filters: BTreeMap<u64, Entry>,
-    /// The versions without a `rules_file`, by their text, so that an update reads only new texts.
-    known: BTreeMap<Vec<u8>, Weak<Version>>,
+    /// The latest version of each text, so that an update parses only what has changed.
+    known: BTreeMap<Arc<[u8]>, Weak<Version>>,
     last_id: u64,
     /// How many updates Envoy has accepted.
     updates: u64,
     transition: Transition,
     applied: Selection,
-    last_good: LastGood,
     admin: Option<(Admin, Task)>,
     reported: Reported,
     /// When a filter last came or went. The keeper leaves the member alone while this is `None`.
@@ -74,6 +71,11 @@ impl Hosted {
         }
         let recent = all.take_while(|entry| !entry.is_accepted);
         recent.filter(|entry| entry.is_change).cloned().collect()
+    }
+
+    fn remember(&mut self, version: &Arc<Version>) {
+        self.known
+            .insert(Arc::clone(&version.text), Arc::downgrade(version));
     }
 
     fn arrival(&self, is_change: bool) -> Arrival {
@@ -108,7 +110,6 @@ impl Filter {
     pub(crate) fn new(host: &HostFilter<'_>, name: &str, text: &[u8]) -> Result<Self, String> {
         let name = if name.is_empty() { "gabion" } else { name };
         let version = version_of(name, text)?;
-        let last_good = LastGood::new(version.files());
         let is_change = with_hosted(name, |hosted| !hosted.applied.has(&version));
         let (arrival, mut member) = with_hosted(name, |hosted| {
             hosted.changed_at = None;
@@ -118,7 +119,7 @@ impl Filter {
         let is_new = is_running && member.is_none();
         let mut started = versions::check(&version, &arrival);
         if started.is_ok() && is_new {
-            match start(&version, last_good.clone()) {
+            match start(name, &version) {
                 Ok(new) => member = Some(new),
                 Err(error) => started = Err(error),
             }
@@ -138,7 +139,6 @@ impl Filter {
         let id = with_hosted(name, |hosted| {
             if is_new {
                 hosted.applied = Selection::of([&entry.version]);
-                hosted.last_good = last_good;
                 hosted.member.clone_from(&member);
             }
             hosted.last_id += 1;
@@ -153,7 +153,7 @@ impl Filter {
             id,
             member,
             gate: entry.gate,
-            route: Arc::clone(&entry.version.route),
+            route: Arc::clone(&entry.version.config.route),
             stats: Stats::define(host, name),
         })
     }
@@ -208,28 +208,26 @@ impl Drop for Filter {
 }
 
 fn version_of(name: &str, text: &[u8]) -> Result<Arc<Version>, String> {
-    if let Some(known) = with_hosted(name, |hosted| hosted.known.get(text)?.upgrade()) {
-        return Ok(known);
-    }
-    let version = Arc::new(Version::parse(name, text)?);
-    if !version.has_file() {
-        let known = Arc::downgrade(&version);
-        with_hosted(name, |hosted| hosted.known.insert(text.to_vec(), known));
-    }
+    let version = match with_hosted(name, |hosted| hosted.known.get(text)?.upgrade()) {
+        Some(known) => known.with_present_files()?,
+        None => Version::new(name, text.into(), Config::parse(name, text)?),
+    };
+    with_hosted(name, |hosted| hosted.remember(&version));
     Ok(version)
 }
 
 /// For Envoy's validation, in which no member starts and logs them.
-fn log_notices(version: &Version) -> Result<(), String> {
-    let config = version.read(&mut version.files())?;
+fn log_notices(version: &Arc<Version>) -> Result<(), String> {
+    let config = Selection::of([version]).join()?;
     for notice in config.notices.iter().chain(&config.check_lookups()) {
         tracing::warn!(event = "config_warning", "{notice}");
     }
     Ok(())
 }
 
-fn start(version: &Arc<Version>, last_good: LastGood) -> Result<Member, String> {
-    let config = version.read(&mut last_good.files())?;
+fn start(name: &str, version: &Arc<Version>) -> Result<Member, String> {
+    let selection = Selection::of([version]);
+    let config = selection.join()?;
     let watch = Watch::new(config.watched.clone());
     keeper::start().map_err(no_thread)?;
     let has_predecessor = is_hot_restart();
@@ -238,7 +236,7 @@ fn start(version: &Arc<Version>, last_good: LastGood) -> Result<Member, String> 
                     storage.state_file";
         tracing::warn!(event = "counts_not_handed_over", "{text}");
     }
-    let source = last_good.source(Selection::of([version]), false);
+    let source = versions::source(name, selection, false);
     let member = Member::start(config, source, has_predecessor).map_err(|why| why.to_string())?;
     member.follow(watch).map_err(no_thread)?;
     let since = Instant::now();

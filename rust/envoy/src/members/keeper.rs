@@ -67,7 +67,7 @@ fn run() {
                 continue;
             };
             follow(&name, &member, &accepted, (&filters, reached));
-            serve_admin(&name, &member, first.version.admin.as_ref());
+            serve_admin(&name, &member, first.version.config.admin.as_ref());
             if member.is_warm() {
                 for entry in &filters[..reached] {
                     entry.gate.open();
@@ -87,20 +87,12 @@ fn run() {
 
 /// Reloads the member if its filters call for another configuration.
 fn follow(name: &str, member: &Member, accepted: &[Entry], (filters, reached): (&[Entry], usize)) {
-    let last_good = with_hosted(name, |hosted| hosted.last_good.clone());
-    let is_edited = last_good.take_edit();
-    if is_edited {
-        let mut files = last_good.files();
-        for entry in accepted {
-            entry.version.refresh(&mut files);
-        }
-    }
     let transition = Transition::new(filters, accepted);
     let (earlier, applied) = with_hosted(name, |hosted| {
         let earlier = std::mem::replace(&mut hosted.transition, transition.clone());
         (earlier, hosted.applied.clone())
     });
-    if !is_edited && earlier.is_like(&transition) {
+    if earlier.is_like(&transition) {
         return;
     }
     let wanted = transition.choose();
@@ -120,7 +112,7 @@ fn follow(name: &str, member: &Member, accepted: &[Entry], (filters, reached): (
         tracing::warn!(event = "filters_disagree", name, "{text}");
     }
     // The member logs a refusal, and keeps its configuration.
-    member.switch_to(last_good.source(wanted, true));
+    member.switch_to(versions::source(name, wanted, true));
 }
 
 fn serve_admin(name: &str, member: &Member, wanted: Option<&Admin>) {

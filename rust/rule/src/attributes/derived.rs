@@ -194,6 +194,18 @@ pub struct Attribute {
     pub place: Option<Place>,
 }
 
+impl Attribute {
+    /// A copy of the declaration, without what a running policy has recorded in its lookup.
+    pub(super) fn with_new_state(&self) -> Attribute {
+        let mut copy = self.clone();
+        if let Derivation::Lookup { values, .. } = &mut copy.derivation {
+            values.list = values.list().map(|list| Arc::new(list.as_declared()));
+            values.former = Arc::default();
+        }
+        copy
+    }
+}
+
 /// The derived attributes of a configuration, in its order, and its rules' [`Extensions`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Attributes {
@@ -274,18 +286,6 @@ impl Attributes {
     /// Adds the rule options that `other` holds.
     pub fn add_extensions(&mut self, other: &Attributes) {
         Arc::make_mut(&mut self.extensions).extend(BTreeMap::clone(&other.extensions));
-    }
-
-    /// A copy that holds no rule options.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn without_extensions(&self) -> Attributes {
-        Attributes {
-            extensions: Arc::default(),
-            ..self.clone()
-        }
     }
 
     /// Combines the attributes of two files. Identical declarations are merged.

@@ -39,7 +39,8 @@ struct Joiner<'p> {
     trail: Vec<(usize, &'p str)>,
 }
 
-/// The attributes of all `parts`, without their rules' options.
+/// The attributes of all `parts`, without their rules' options. Their lookups share no state with
+/// those of the parts, so a part can be joined again while an earlier result runs.
 ///
 /// # Errors
 /// There are too many, or some derive from each other.
@@ -70,7 +71,7 @@ pub fn join(parts: &[Part<'_>]) -> Result<Attributes, RuleError> {
     for &meaning in &order {
         let part = joiner.meanings[meaning].part;
         hidden.from_inputs.push(joiner.hidden_from(part, &order)?);
-        derived.push(joiner.meanings[meaning].attribute.clone());
+        derived.push(joiner.meanings[meaning].attribute.with_new_state());
     }
     Ok(Attributes {
         derived: Arc::new(derived),

@@ -98,6 +98,15 @@ impl List {
         }
     }
 
+    /// A new list of the same source, or with the same entries if the policy has those.
+    pub(super) fn as_declared(&self) -> List {
+        let list = List::new(self.source.clone(), self.has_networks);
+        if self.source.is_none() {
+            list.snapshot.store(self.snapshot());
+        }
+        list
+    }
+
     /// The active entries; `None` until there have been any.
     pub fn snapshot(&self) -> Option<Arc<Snapshot>> {
         self.snapshot.load_full()

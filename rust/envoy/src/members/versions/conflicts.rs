@@ -1,13 +1,10 @@
-//! Decides whether a new filter can share a member with the others.
+//! Decides whether a new filter, or an edit of a rules file, can share a member with the others.
 //!
 //! Envoy makes the filters of an update one by one, and does not say which it replaces. So a
 //! difference is a conflict only between filters that are certain to run together.
 
 use std::iter::once;
 use std::sync::Arc;
-
-use gabion::internal::RuleFiles;
-use gabion::proxy::Config;
 
 use super::{Selection, Version};
 use crate::members::Entry;
@@ -71,13 +68,16 @@ fn check_declarations(new: &Arc<Version>, arrival: &Arrival) -> Result<(), Strin
 fn check_room(new: &Arc<Version>, others: &[Entry]) -> Result<(), String> {
     let staying = others
         .iter()
-        .filter(|other| other.version.of_settings == new.of_settings);
-    let selection = together(new, staying);
+        .filter(|other| other.version.has_settings_of(new));
+    let mut selection = together(new, staying);
     if selection.fits() {
         return Ok(());
     }
-    // Reading them all finds the reason, or that a rules_file has changed since.
-    selection.read(&mut RuleFiles::new()).map(drop)
+    // An edit that no reload has seen yet may have made room. If not, the join gives the reason.
+    for version in &mut selection.versions {
+        *version = version.with_present_files()?;
+    }
+    selection.join().map(drop)
 }
 
 fn conflict(name: &str, what: &str) -> String {
@@ -87,70 +87,51 @@ fn conflict(name: &str, what: &str) -> String {
     )
 }
 
-/// Whether the filter of `entry` has another owner than `new`.
-fn is_foreign(entry: &Entry, new: &Version, is_starting: bool) -> bool {
-    if entry.version.owners.is_empty() {
+/// Whether `other` has another owner than `new`.
+fn is_foreign(other: &Version, new: &Version, is_starting: bool) -> bool {
+    if other.config.owners.is_empty() {
         // An update may give a listener its first owner.
-        is_starting && !new.owners.is_empty()
+        is_starting && !new.config.owners.is_empty()
     } else {
-        entry.version.owners.is_disjoint(&new.owners)
+        other.config.owners.is_disjoint(&new.config.owners)
     }
 }
 
 /// Filters of different owners never replace each other, so they conflict whenever they come.
 fn check_owner(new: &Version, others: &[Entry], is_starting: bool) -> Result<(), String> {
-    for other in others
-        .iter()
-        .filter(|other| is_foreign(other, new, is_starting))
-    {
-        if let Some(domain) = new.shared_domains(&other.version).first() {
-            return Err(trespass(new, domain, &other.version));
-        }
+    for other in others {
+        check_domains(new, &other.version, is_starting)?;
     }
-    let is_newcomer = !new.owners.is_empty()
+    let is_newcomer = !new.config.owners.is_empty()
         && others
             .iter()
-            .all(|other| is_foreign(other, new, is_starting));
+            .all(|other| is_foreign(&other.version, new, is_starting));
     let differs = others
         .first()
-        .is_some_and(|newest| newest.version.of_settings != new.of_settings);
+        .is_some_and(|newest| !newest.version.has_settings_of(new));
     if is_newcomer && differs {
         return Err(conflict(&new.name, "member settings"));
     }
     Ok(())
 }
 
-/// Refuses a `rules_file` that has gained another owner's domain. `configs` are what the versions
-/// say now.
-pub(super) fn check_added_domains(
-    versions: &[Arc<Version>],
-    configs: &[&Config],
+/// Rejects a version that has a domain of another owner.
+pub(super) fn check_domains(
+    new: &Version,
+    other: &Version,
+    is_starting: bool,
 ) -> Result<(), String> {
-    let all = versions.iter().zip(configs);
-    for (version, config) in all.clone().filter(|(own, _)| own.has_file()) {
-        let known = version.contents();
-        let foreign = all.clone().filter(|(other, _)| {
-            !other.owners.is_empty() && other.owners.is_disjoint(&version.owners)
-        });
-        for (domain, _) in config
-            .domains()
-            .filter(|(name, _)| !known.domains.contains(*name))
-        {
-            let has_it = |theirs: &Config| theirs.domains().any(|(name, _)| name == domain);
-            if let Some((other, _)) = foreign.clone().find(|(_, theirs)| has_it(theirs)) {
-                return Err(trespass(version, domain, other));
-            }
-        }
+    if !is_foreign(other, new, is_starting) {
+        return Ok(());
     }
-    Ok(())
-}
-
-fn trespass(new: &Version, domain: &str, other: &Version) -> String {
-    format!(
+    let Some(domain) = new.domains.intersection(&other.domains).next() else {
+        return Ok(());
+    };
+    Err(format!(
         "{} brings rules for the domain {domain} of the member {}, which {} has; one of them must \
          use another domain. To rename an owner, write owner: [NEW, OLD]",
         new.owner(),
         new.name,
         other.owner()
-    )
+    ))
 }

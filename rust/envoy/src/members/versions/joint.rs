@@ -12,12 +12,11 @@ use crate::members::Entry;
 /// The positions of the idle filters that share a change with one that has had a request.
 /// `accepted` has the newest filter first.
 pub(super) fn followers(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize> {
-    let contents = Vec::from_iter(accepted.iter().map(|entry| entry.version.contents()));
     let mut newest = BTreeMap::new();
     let mut serving = BTreeMap::new();
     let mut reached = Vec::new();
     for (at, entry) in accepted.iter().enumerate() {
-        let domains = &contents[at].domains;
+        let domains = &entry.version.domains;
         newest.entry(domains).or_insert(at);
         if are_reached[at] {
             serving.entry(domains).or_insert(at);
@@ -27,11 +26,12 @@ pub(super) fn followers(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize> 
     let mut followers = Vec::new();
     for (domains, old) in serving {
         let new = newest[domains];
-        let before = &contents[old].footprint;
-        let after = &contents[new].footprint;
+        let before = accepted[old].version.footprint();
+        let after = accepted[new].version.footprint();
         // The old filter may go on serving, so it must have the bindings for the new rules.
         if new == old
-            || accepted[new].version.of_frame != accepted[old].version.of_frame
+            || accepted[new].version.config.frame_fingerprint
+                != accepted[old].version.config.frame_fingerprint
             || after.needs_more_than(before)
         {
             continue;
@@ -41,7 +41,7 @@ pub(super) fn followers(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize> 
             let mut partners = reached
                 .iter()
                 .take_while(|own| own.update >= accepted[new].update);
-            partners.any(|own| shares_change(&own.version.footprint(), name, before))
+            partners.any(|own| shares_change(own.version.footprint(), name, before))
         });
         if is_joint {
             followers.push(new);

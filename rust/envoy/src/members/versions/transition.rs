@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use gabion::internal::RuleFiles;
+
 use super::Selection;
 use crate::members::Entry;
 
@@ -29,8 +31,6 @@ impl Transition {
     }
 
     pub(in crate::members) fn is_like(&self, other: &Transition) -> bool {
-        let texts =
-            |own: &Selection| BTreeSet::from_iter(own.versions.iter().map(|each| each.text_id()));
         let is_same = |a: &Selection, b: &Selection| a.is_like(b) && texts(a) == texts(b);
         is_same(&self.by_precedence, &other.by_precedence) && is_same(&self.newest, &other.newest)
     }
@@ -43,7 +43,7 @@ impl Transition {
             for version in &self.newest.versions {
                 if version.footprint().takes_from_others(&name) {
                     retired
-                        .entry(version.fingerprint)
+                        .entry(version.config.fingerprint)
                         .or_default()
                         .insert(name.clone());
                 }
@@ -74,6 +74,13 @@ impl Transition {
         chosen.disagreement = disagreement;
         chosen
     }
+}
+
+/// What the versions were parsed from.
+fn texts(selection: &Selection) -> BTreeSet<((u64, u64), &RuleFiles)> {
+    let all = selection.versions.iter();
+    all.map(|version| (version.text_id(), &version.config.files))
+        .collect()
 }
 
 fn derived_by(selection: &Selection) -> BTreeSet<String> {

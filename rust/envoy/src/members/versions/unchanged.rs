@@ -13,20 +13,19 @@ pub(super) fn successors(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize>
     if !are_reached.contains(&false) {
         return Vec::new();
     }
-    let contents = Vec::from_iter(accepted.iter().map(|entry| entry.version.contents()));
     let mut serving = BTreeSet::new();
     let mut newest = BTreeMap::new();
     let mut served = BTreeSet::new();
     let mut pending = BTreeSet::new();
     for (at, entry) in accepted.iter().enumerate() {
         // Any filter's request can decide between member settings.
-        if entry.version.of_settings != accepted[0].version.of_settings {
+        if !entry.version.has_settings_of(&accepted[0].version) {
             return Vec::new();
         }
         if are_reached[at] {
             serving.insert(entry.version.text_id());
         }
-        for domain in &contents[at].domains {
+        for domain in &entry.version.domains {
             // Filters older than the one that serves a domain cannot take it back.
             if served.contains(domain) {
                 continue;
@@ -39,9 +38,9 @@ pub(super) fn successors(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize>
                 continue;
             }
             // It can also start a joint change.
-            let footprint = &contents[first].footprint;
+            let footprint = accepted[first].version.footprint();
             if !footprint
-                .attributes_unlike(&contents[at].footprint)
+                .attributes_unlike(entry.version.footprint())
                 .is_empty()
             {
                 return Vec::new();
@@ -51,7 +50,11 @@ pub(super) fn successors(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize>
     }
     let mut successors = Vec::new();
     for (at, entry) in accepted.iter().enumerate() {
-        let is_pending = contents[at].domains.iter().any(|own| pending.contains(own));
+        let is_pending = entry
+            .version
+            .domains
+            .iter()
+            .any(|own| pending.contains(own));
         if !are_reached[at] && !is_pending && serving.contains(&entry.version.text_id()) {
             successors.push(at);
         }

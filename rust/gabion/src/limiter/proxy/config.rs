@@ -29,7 +29,7 @@ const NO_RULES: &str = "there are no rules, so every request is admitted";
 pub struct Config {
     policy: Policy,
     needs: Arc<BTreeMap<String, Needs>>,
-    footprint: Arc<Footprint>,
+    footprint: Footprint,
     pub(super) gossip: Option<Gossip>,
     pub(super) state_file: Option<StateFile>,
     pub(super) disclosure: Disclosure,
@@ -53,29 +53,18 @@ pub(crate) struct Started {
 impl Config {
     /// Reads its keys from a larger document. The result means nothing if there are `problems`.
     pub fn read(map: &mut MapReader<'_, '_>, problems: &Problems) -> Self {
-        Self::read_with(map, problems, &mut RuleFiles::new())
+        let mut config = Self::read_settings(map);
+        config.read_policy(map, problems, &mut RuleFiles::new());
+        config
     }
 
-    /// As [`Config::read`], but reads only the rule files that `texts` lacks, and adds them to it.
+    /// Reads the member's settings and the key files that they name, but no policy.
     ///
     /// Unstable.
     #[doc(hidden)]
-    pub fn read_with(
-        map: &mut MapReader<'_, '_>,
-        problems: &Problems,
-        texts: &mut RuleFiles,
-    ) -> Self {
-        if map.node("limits").or(map.node("rules_file")).is_none() {
-            map.problem(
-                "limits",
-                "this key is required, unless there is a rules_file",
-            );
-        }
-        let (mut policy, mut watched) = config::policy_with(map, Path::new(""), problems, texts);
-        let mut notices = Vec::from_iter(policy.notices.drain(..).map(|each| each.to_string()));
-        if policy.rules.is_empty() {
-            notices.push(NO_RULES.into());
-        }
+    pub fn read_settings(map: &mut MapReader<'_, '_>) -> Self {
+        let mut notices = Vec::new();
+        let mut watched = Vec::new();
         let Storage {
             table_bytes,
             state_file,
@@ -86,11 +75,54 @@ impl Config {
             ordinal = config::ordinal(&mut runtime);
             runtime.finish();
         }
-        let disclosure = disclosure(map);
-        config::check_ordinal(&policy.rules, ordinal, map);
         let discovery = config::discovery(map, tuning.peers_max);
-        let gossip = config::gossip(map, discovery, &mut notices, &mut watched);
-        if let Some(ppm) = gossip.as_ref().and_then(|gossip| gossip.error_budget_ppm) {
+        let timeout = Timeout::default();
+        Config {
+            policy: Policy::default(),
+            needs: Arc::default(),
+            footprint: Footprint::default(),
+            gossip: config::gossip(map, discovery, &mut notices, &mut watched),
+            state_file,
+            disclosure: disclosure(map).unwrap_or_default(),
+            refused_part: None,
+            table_bytes,
+            tuning,
+            exact_timeout: config::exact_timeout(map, timeout.min_ns).unwrap_or(timeout),
+            ordinal,
+            notices,
+            watched,
+        }
+    }
+
+    /// Reads the policy. It opens only the rule files that `texts` lacks, and adds them to `texts`.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn read_policy(
+        &mut self,
+        map: &mut MapReader<'_, '_>,
+        problems: &Problems,
+        texts: &mut RuleFiles,
+    ) {
+        if map.node("limits").or(map.node("rules_file")).is_none() {
+            map.problem(
+                "limits",
+                "this key is required, unless there is a rules_file",
+            );
+        }
+        let (mut policy, watched) = config::policy_with(map, Path::new(""), problems, texts);
+        let mut notices = Vec::from_iter(policy.notices.drain(..).map(|each| each.to_string()));
+        if policy.rules.is_empty() {
+            notices.push(NO_RULES.into());
+        }
+        self.notices.splice(..0, notices);
+        self.watched.splice(..0, watched);
+        config::check_ordinal(&policy.rules, self.ordinal, map);
+        if let Some(ppm) = self
+            .gossip
+            .as_ref()
+            .and_then(|gossip| gossip.error_budget_ppm)
+        {
             for rule in &mut policy.rules {
                 policy
                     .attributes
@@ -98,32 +130,17 @@ impl Config {
                     .inherit_error_budget(rule, ppm);
             }
         }
-        let timeout = Timeout::default();
-        let mut config = Config {
-            footprint: Arc::default(),
-            refused_part: None,
-            needs: needs(&policy).into(),
-            policy,
-            gossip,
-            state_file,
-            disclosure: disclosure.unwrap_or_default(),
-            table_bytes,
-            tuning,
-            exact_timeout: config::exact_timeout(map, timeout.min_ns).unwrap_or(timeout),
-            ordinal,
-            notices,
-            watched,
-        };
+        self.needs = needs(&policy).into();
+        self.policy = policy;
         if problems.is_empty() {
-            match config.check() {
+            match self.check() {
                 Ok((rules, setup)) => {
-                    config.footprint = Footprint::new(&config.policy, &rules.table, &setup);
+                    self.footprint = Footprint::new(&self.policy, &rules.table, &setup);
                 }
                 Err(Error::Table(why)) => map.problem("storage", format!("table_bytes: {why}")),
                 Err(why) => map.problem("limits", why.to_string()),
             }
         }
-        config
     }
 
     /// Each domain, with the names of the attributes that its rules read.
@@ -257,8 +274,8 @@ impl Config {
     ///
     /// Unstable.
     #[doc(hidden)]
-    pub fn footprint(&self) -> Arc<Footprint> {
-        Arc::clone(&self.footprint)
+    pub fn footprint(&self) -> &Footprint {
+        &self.footprint
     }
 
     /// Names the raw attributes that its proxy supplies. No other policy derives those for it.
@@ -266,7 +283,7 @@ impl Config {
     /// Unstable.
     #[doc(hidden)]
     pub fn set_supplied(&mut self, names: BTreeSet<String>) {
-        Arc::make_mut(&mut self.footprint).supplied = names;
+        self.footprint.supplied = names;
     }
 }
 

@@ -1,7 +1,6 @@
 //! Tells whether many configurations can share a member, without reading them again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use gabion_rule::attributes::Attributes;
 use gabion_rule::internal::attributes::{join, Part};
@@ -14,12 +13,12 @@ use crate::config;
 use crate::runtime::{Counters, Setup};
 
 /// What a configuration takes of the things that all domains of a member share.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Footprint {
     flags: Vec<FlagSpec>,
     attributes: Attributes,
     /// The raw attributes that its proxy supplies.
-    pub(super) supplied: BTreeSet<String>,
+    pub supplied: BTreeSet<String>,
     /// The counters of each domain.
     counters: BTreeMap<String, Vec<SubSpec>>,
     /// The names of its raw attributes.
@@ -28,7 +27,7 @@ pub struct Footprint {
 }
 
 impl Footprint {
-    pub(super) fn new(policy: &Policy, table: &RuleTable, setup: &Setup) -> Arc<Self> {
+    pub(super) fn new(policy: &Policy, table: &RuleTable, setup: &Setup) -> Self {
         let mut counters = BTreeMap::<_, Vec<_>>::new();
         for (rule, spec) in table.rules().iter().zip(&setup.specs.table) {
             counters
@@ -36,21 +35,13 @@ impl Footprint {
                 .or_default()
                 .push(spec.clone());
         }
-        Arc::new(Footprint {
+        Footprint {
             flags: policy.flags.clone(),
-            attributes: policy.attributes.without_extensions(),
+            attributes: policy.attributes.clone(),
             supplied: BTreeSet::new(),
             counters,
             sources: table.sources().iter().map(<[u8]>::to_vec).collect(),
             table_bytes: setup.table_bytes,
-        })
-    }
-
-    pub(super) fn part<'f>(&'f self, domains: Vec<&'f str>) -> Part<'f> {
-        Part {
-            attributes: &self.attributes,
-            supplied: &self.supplied,
-            domains,
         }
     }
 
@@ -96,7 +87,7 @@ impl Footprint {
     }
 
     /// Describes the first flag or derived attribute that two of these declare differently.
-    pub fn disagreement(all: &[Arc<Footprint>]) -> Option<String> {
+    pub fn disagreement(all: &[&Footprint]) -> Option<String> {
         let mut flags = BTreeMap::new();
         let mut attributes = BTreeMap::new();
         for own in all {
@@ -139,7 +130,11 @@ impl Footprint {
             }
             sources.extend(&part.sources);
             if !part.attributes.is_empty() {
-                declaring.push(part.part(Vec::new()));
+                declaring.push(Part {
+                    attributes: &part.attributes,
+                    supplied: &part.supplied,
+                    domains: Vec::new(),
+                });
             }
         }
         sources.len() <= MAX_SOURCE_ATTRIBUTES

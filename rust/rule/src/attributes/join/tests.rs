@@ -116,3 +116,26 @@ fn only_different_declarations_count_towards_the_maximum() {
     let error = joined(&different, &[]).unwrap_err().to_string();
     assert!(error.contains("at most 64"), "{error}");
 }
+
+#[test]
+fn joined_lookups_are_declared_alike_and_share_no_list() {
+    let declarations = [
+        "a: {lookup: {from: d, file: /plans}}".to_owned(),
+        "b: {lookup: {from: d, networks: true, values: {10.0.0.0/8: own}}}".to_owned(),
+        lookup("c", "d", 1),
+    ];
+    let policies = [policy(0, &declarations)];
+    let table = joined(&policies, &[]).unwrap();
+    let parsed = &policies[0].attributes;
+    let running = table.attributes().attributes();
+    assert!(running.iter().eq(parsed.iter()));
+
+    let list = |attributes: &Attributes, name| {
+        let attribute = attributes.unscoped().named(name).unwrap();
+        Arc::clone(crate::internal::lists::list_of(attribute).unwrap())
+    };
+    assert!(list(running, "b").contains([10, 1, 2, 3].into()));
+    assert!(!Arc::ptr_eq(&list(running, "b"), &list(parsed, "b")));
+    list(running, "a").replace(list(running, "b").snapshot().unwrap());
+    assert!(list(parsed, "a").is_missing());
+}

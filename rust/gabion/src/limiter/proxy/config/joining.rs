@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_rule::attributes::Attributes;
-use gabion_rule::internal::attributes::join;
+use gabion_rule::internal::attributes::{join, Part};
 use gabion_rule::policy::Policy;
 
 use super::{Config, NO_RULES};
@@ -17,59 +17,60 @@ struct Joined {
 }
 
 impl Config {
-    /// Adds each domain that it lacks, from the first of `older` that has it. A domain keeps the
-    /// flags and derived attributes of its own policy.
+    /// Adds policies to the result of [`Config::read_settings`]. Each domain has the rules, flags
+    /// and derived attributes of the first policy that has it. Each policy comes with the names of
+    /// the attributes that no other derives for it.
     ///
     /// # Errors
     /// The rules or the attributes do not fit in one member.
     ///
     /// Unstable.
     #[doc(hidden)]
-    pub fn with_domains_of(mut self, older: &[&Self]) -> Result<Self, String> {
-        if older.is_empty() {
-            return Ok(self);
-        }
-        let mut all = Joined {
+    pub fn with_policies(mut self, all: &[(&Self, BTreeSet<String>)]) -> Result<Self, String> {
+        let mut joined = Joined {
             policy: Policy {
-                attributes: attributes_of(std::iter::once(&self).chain(older.iter().copied()))?,
+                attributes: attributes_of(all)?,
                 ..Policy::default()
             },
             needs: BTreeMap::new(),
             notices: Vec::new(),
         };
-        all.take_from(&self);
-        for config in older {
-            all.take_from(config);
+        for (config, _) in all {
+            joined.take_from(config);
             self.watched.extend_from_slice(&config.watched);
         }
         self.watched.sort();
         self.watched.dedup();
-        self.notices.clear();
+        joined.notices.append(&mut self.notices);
         let mut noticed = BTreeSet::new();
-        for notice in all.notices {
-            let is_outdated = notice == NO_RULES && !all.policy.rules.is_empty();
+        for notice in joined.notices {
+            let is_outdated = notice == NO_RULES && !joined.policy.rules.is_empty();
             if !is_outdated && noticed.insert(notice.clone()) {
                 self.notices.push(notice);
             }
         }
-        self.needs = all.needs.into();
-        self.policy = all.policy;
+        self.needs = joined.needs.into();
+        self.policy = joined.policy;
         self.check().map_err(|why| why.to_string())?;
         Ok(self)
     }
 }
 
-fn attributes_of<'c>(all: impl Iterator<Item = &'c Config>) -> Result<Attributes, String> {
+fn attributes_of(all: &[(&Config, BTreeSet<String>)]) -> Result<Attributes, String> {
     let mut taken = BTreeSet::new();
     let mut parts = Vec::new();
-    for config in all {
+    for (config, supplied) in all {
         let mut domains = Vec::new();
         for (domain, _) in config.domains() {
             if taken.insert(domain) {
                 domains.push(domain);
             }
         }
-        parts.push(config.footprint.part(domains));
+        parts.push(Part {
+            attributes: &config.policy.attributes,
+            supplied,
+            domains,
+        });
     }
     join(&parts).map_err(|why| why.to_string())
 }

@@ -6,6 +6,7 @@ mod cluster;
 mod configuration;
 mod costs;
 mod declarations;
+mod edits;
 mod events;
 mod in_flight;
 mod listeners;

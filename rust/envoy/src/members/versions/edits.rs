@@ -1,0 +1,165 @@
+//! Turns the edits of rule files into new versions at each reload. A filter whose edit is refused
+//! keeps its old version, so a bad file holds back no other. spec: rel-6
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use gabion::internal::RuleFiles;
+use gabion::proxy::{Config, Source};
+
+use super::{conflicts, Selection};
+use crate::lock;
+use crate::members::{keeper, with_hosted};
+
+/// Makes a member's configuration at each reload. `is_new` means that it runs another selection.
+pub(in crate::members) fn source(name: &str, selection: Selection, is_new: bool) -> Source {
+    let name = name.to_owned();
+    let reloader = Mutex::new(Reloader { selection, is_new });
+    Arc::new(move || lock(&reloader).reload(&name))
+}
+
+struct Reloader {
+    /// The keeper's selection, in which each accepted edit has taken its old version's position.
+    selection: Selection,
+    is_new: bool,
+}
+
+impl Reloader {
+    /// A fault refuses the reload, unless something else has changed too.
+    fn reload(&mut self, name: &str) -> Result<Config, String> {
+        let old = &self.selection;
+        let mut new = old.clone();
+        let mut faults = Vec::new();
+        let mut warnings = Vec::new();
+        for version in &mut new.versions {
+            match version.with_present_files() {
+                Ok(edited) => *version = edited,
+                Err(why) => faults.push(why),
+            }
+        }
+        for version in &mut new.reserves {
+            match version.with_present_files() {
+                Ok(edited) => *version = edited,
+                Err(why) if old.has_rules_of(version) => warnings.push(format!(
+                    "another filter with this rules_file cannot run it. Unless that one drains, \
+                     Envoy will reject it at its next start: {why}"
+                )),
+                Err(_) => {}
+            }
+        }
+        // A filter with a bad file of its own still gets the edits of the files that it shares.
+        let edits = edited_files(old, &new);
+        new = with_edits(new, &edits);
+        // The edits are checked together first, since two may be valid only together.
+        let mut config = match check(old, &new) {
+            Ok(config) => config,
+            Err(why) => {
+                faults.push(why);
+                new = with_each_valid_edit(old, edits);
+                check(old, &new)?
+            }
+        };
+        let mut pairs = old.versions.iter().zip(&new.versions);
+        let is_edited = pairs.any(|(old, new)| !Arc::ptr_eq(old, new));
+        let is_new = std::mem::take(&mut self.is_new);
+        give_to_filters(name, &new);
+        self.selection = new;
+        if let Some(fault) = faults.into_iter().next() {
+            if !is_edited && !is_new {
+                return Err(fault);
+            }
+            config.refuse_part(format!(
+                "{fault}; that file keeps its last good rules, and the other changes apply"
+            ));
+        }
+        config.notices.extend(warnings);
+        Ok(config)
+    }
+}
+
+/// The texts that the versions of `new` have in place of those in `old`.
+fn edited_files(old: &Selection, new: &Selection) -> RuleFiles {
+    let mut edits = RuleFiles::new();
+    for (old, new) in old.all().zip(new.all()) {
+        for (path, text) in &new.config.files {
+            if old.config.files.get(path) != Some(text) {
+                edits.insert(path.clone(), text.clone());
+            }
+        }
+    }
+    edits
+}
+
+/// Replaces each version that can be parsed with these texts.
+fn with_edits(mut selection: Selection, edits: &RuleFiles) -> Selection {
+    for version in selection.versions.iter_mut().chain(&mut selection.reserves) {
+        let mut files = RuleFiles::new();
+        for (path, text) in &version.config.files {
+            files.insert(path.clone(), edits.get(path).unwrap_or(text).clone());
+        }
+        if let Ok(edited) = version.with_files(files) {
+            *version = edited;
+        }
+    }
+    selection
+}
+
+/// Takes the edits one by one, and leaves out each that fails the check.
+fn with_each_valid_edit(old: &Selection, edits: RuleFiles) -> Selection {
+    let mut new = old.clone();
+    let mut taken = RuleFiles::new();
+    for (path, text) in edits {
+        taken.insert(path.clone(), text);
+        let tried = with_edits(new.clone(), &taken);
+        if check(&new, &tried).is_ok() {
+            new = tried;
+        } else {
+            taken.remove(&path);
+        }
+    }
+    new
+}
+
+/// Joins the versions of `new`. Like a new filter, an edit must leave other owners their domains,
+/// and must fit in the member.
+fn check(old: &Selection, new: &Selection) -> Result<Config, String> {
+    for (before, edited) in old.all().zip(new.all()) {
+        if Arc::ptr_eq(before, edited) {
+            continue;
+        }
+        for (other_before, other) in old.all().zip(new.all()) {
+            // Filters that already overlap were accepted because one replaces the other.
+            let is_rival = before.config.fingerprint != other.config.fingerprint
+                && before.domains.is_disjoint(&other_before.domains);
+            if is_rival {
+                conflicts::check_domains(edited, other, false)?;
+            }
+        }
+    }
+    // An edit can give a reserve a domain of its own.
+    let mut running = Selection::of(new.all());
+    running.retired.clone_from(&new.retired);
+    running.disagreement.clone_from(&new.disagreement);
+    running.join()
+}
+
+/// Gives each filter the latest version of its text, which can call for another selection. That is
+/// done before the edit applies, since the next update must be checked against the edit.
+fn give_to_filters(name: &str, selection: &Selection) {
+    let with_file = selection.all().filter(|version| version.config.has_file);
+    let latest = BTreeMap::from_iter(with_file.map(|version| (version.text_id(), version)));
+    if latest.is_empty() {
+        return;
+    }
+    with_hosted(name, |hosted| {
+        for version in latest.values() {
+            hosted.remember(version);
+        }
+        for entry in hosted.filters.values_mut() {
+            if let Some(version) = latest.get(&entry.version.text_id()) {
+                entry.version = Arc::clone(version);
+            }
+        }
+    });
+    keeper::wake();
+}
