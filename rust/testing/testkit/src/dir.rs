@@ -1,10 +1,20 @@
 //! Temporary directories that are removed on drop.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::path::{Path, PathBuf};
 
-use tempfile::TempDir;
+use tempfile::{Builder, TempDir};
 
 use crate::LocalError;
+
+/// Random letters that spell nothing. A path becomes part of configurations, in which tests replace
+/// words such as `DIR`; a name like `gabion-xDIRab` would move a state file at each start.
+fn random_name() -> String {
+    const LETTERS: &[u8; 16] = b"bcdfghjkmnpqvwxz";
+    let random = RandomState::new().hash_one(std::process::id());
+    let letters = (0..12).map(|digit| LETTERS[(random >> (4 * digit)) as usize % 16]);
+    letters.map(char::from).collect()
+}
 
 /// The directory of a benchmark, lab or demo run.
 #[derive(Debug)]
@@ -13,7 +23,8 @@ pub struct RunDir(TempDir);
 impl RunDir {
     /// Creates a directory whose name starts with `prefix`.
     pub fn new(prefix: &str) -> Result<RunDir, LocalError> {
-        let dir = TempDir::with_prefix(format!("{prefix}-"));
+        let name = format!("{prefix}-{}", random_name());
+        let dir = Builder::new().prefix(&name).rand_bytes(0).tempdir();
         dir.map(RunDir)
             .map_err(LocalError::file(&std::env::temp_dir()))
     }
@@ -57,5 +68,19 @@ impl Scratch {
     /// The content of a file; empty if it does not exist.
     pub fn read(&self, name: &str) -> String {
         String::from_utf8_lossy(&std::fs::read(self.0.join(name)).unwrap_or_default()).into_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_name_contains_a_placeholder() {
+        let dirs = Vec::from_iter((0..50).map(|_| Scratch::new()));
+        for dir in &dirs {
+            let name = dir.0.file_name().expect("a name").to_string_lossy();
+            assert!(!name.contains(char::is_uppercase), "{name}");
+        }
     }
 }
