@@ -105,6 +105,7 @@ pub(crate) struct Warnings {
     retired_ns: u64,
     peer_timeouts: LoggedTotal,
     capacities: [LoggedTotal; 4],
+    former_keys: LoggedTotal,
 }
 
 /// A total as it was last logged, and when it may be logged again.
@@ -158,6 +159,14 @@ impl Warnings {
                     "gossip: a capacity is used up and counts are not shared; {remedy}"
                 );
             }
+        }
+        let refusals = node.former_key_refusals();
+        if self.former_keys.take_increase(refusals, now_ns).is_some() {
+            tracing::warn!(
+                event = "registers_full",
+                "gossip: too many keys have left lookups to remember them all, so exports of this \
+                 period may be incomplete; limits are not affected (RegistersFull)"
+            );
         }
     }
 

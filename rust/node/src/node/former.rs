@@ -7,6 +7,7 @@ use gabion_wire::internal::FormerKey;
 
 use crate::limits::SECOND;
 use crate::node::Node;
+use crate::registers::Merged;
 
 /// No honest member keeps a key for longer.
 const KEPT_MAX_S: u64 = 3 * (MAX_WINDOW_NS / SECOND);
@@ -20,8 +21,11 @@ impl Node {
         let now_s = self.cx.now.cluster_ns / SECOND;
         for entry in entries {
             if entry.left_s <= entry.until_s {
-                let merged = self.registers.merge_former(entry, now_s);
-                self.merged(merged);
+                match self.registers.merge_former(entry, now_s) {
+                    // The driver logs these, since `Note::RegistersFull` names another cause.
+                    Merged::Refused => self.cx.stats.refused_registers += 1,
+                    merged => self.merged(merged),
+                }
             }
         }
     }
@@ -56,6 +60,14 @@ impl Node {
     #[doc(hidden)]
     pub fn former_key_refused_s(&self) -> u64 {
         self.registers.former().refused_s
+    }
+
+    /// How often there was no room for one.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn former_key_refusals(&self) -> u64 {
+        self.registers.former().refusals
     }
 
     pub(super) fn on_former(&mut self, at: usize, mut entries: Vec<FormerKey>) {

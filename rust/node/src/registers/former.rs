@@ -7,15 +7,20 @@ use gabion_rule::Key;
 use gabion_wire::internal::FormerKey;
 
 use super::{Merged, Name, Registers};
+use crate::limits::MAX_EXPORT_NOTES;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FormerKeys {
     /// Each with its position in the log.
     entries: BTreeMap<Key, (FormerKey, u64)>,
+    /// How many of the entries are [notes](is_note).
+    notes: usize,
     /// Rises with every change.
     pub(crate) revision: u64,
     /// When the latest key left for which there was no room.
     pub(crate) refused_s: u64,
+    /// How often there was no room for an entry.
+    pub(crate) refusals: u64,
     /// Nothing expires before this.
     first_expiry_s: u64,
 }
@@ -28,6 +33,20 @@ impl FormerKeys {
     pub(crate) fn all(&self) -> impl Iterator<Item = &FormerKey> {
         self.entries.values().map(|(entry, _)| entry)
     }
+
+    /// Notes have room of their own. Otherwise a purge of many keys would hide a gap.
+    fn has_room_for(&self, entry: &FormerKey) -> bool {
+        if is_note(entry) {
+            self.notes < MAX_EXPORT_NOTES
+        } else {
+            self.entries.len() - self.notes < FORMER_KEYS_MAX
+        }
+    }
+}
+
+/// Whether an entry is no key, but says what an export may lack, as a lapse does.
+fn is_note(entry: &FormerKey) -> bool {
+    entry.left_s == 0
 }
 
 /// The later departure wins, and then the one with a text.
@@ -46,7 +65,8 @@ impl Registers {
             _ if new.until_s <= now_s => return Merged::Older,
             Some((old, _)) if rank(old) >= rank(&new) => return Merged::Older,
             Some((_, pos)) => Some(*pos),
-            None if former.entries.len() >= FORMER_KEYS_MAX => {
+            None if !former.has_room_for(&new) => {
+                former.refusals += 1;
                 former.refused_s = former.refused_s.max(new.left_s);
                 return Merged::Refused;
             }
@@ -55,7 +75,10 @@ impl Registers {
         former.revision += 1;
         former.first_expiry_s = former.first_expiry_s.min(new.until_s);
         let pos = self.move_to_head(pos, Name::Former(new.id));
-        self.former.entries.insert(new.id, (new, pos));
+        self.former.notes += usize::from(is_note(&new));
+        if let Some((old, _)) = self.former.entries.insert(new.id, (new, pos)) {
+            self.former.notes -= usize::from(is_note(&old));
+        }
         Merged::Newer
     }
 
@@ -67,7 +90,8 @@ impl Registers {
         let expired = former
             .entries
             .extract_if(.., |_, (entry, _)| entry.until_s <= now_s);
-        for (_, (_, pos)) in expired {
+        for (_, (entry, pos)) in expired {
+            former.notes -= usize::from(is_note(&entry));
             self.log.remove(&pos);
         }
         let expiries = former.all().map(|entry| entry.until_s);

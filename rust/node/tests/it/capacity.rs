@@ -2,6 +2,8 @@
 
 use crate::net::{config, hour, key, load, minute, Net, MS, SECOND};
 use gabion_node::{Count, Fanout, LimiterSpec, Note, OrderError, Tunables};
+use gabion_rule::internal::lists::FORMER_KEYS_MAX;
+use gabion_wire::internal::FormerKey;
 use gabion_wire::Origin;
 
 fn rules(count: u64) -> Vec<LimiterSpec> {
@@ -210,4 +212,30 @@ fn origins_and_resets_follow_the_cell_budget() {
     assert!((0..10_000).all(|n| node.remote_total(0, key(n), epoch) == 1));
     assert!((0..5_000).all(|limiter| node.raise_era(limiter, now).is_ok()));
     assert_eq!(node.raise_era(5_000, now), Err(OrderError::Full));
+}
+
+// spec: use-8
+#[test]
+fn a_purge_of_many_keys_leaves_room_for_a_lapse() {
+    let mut net = Net::mesh(1, 1, &[hour()]);
+    net.run(SECOND);
+    let now_s = net.clock(0).cluster_ns / SECOND;
+    let register = |n, left_s| FormerKey {
+        lookup: 1,
+        id: key(n),
+        left_s,
+        until_s: now_s + 60,
+        sealed: vec![1; 16],
+    };
+    let max = FORMER_KEYS_MAX as u64;
+    let node = &mut net.members[0].node;
+    node.merge_former_keys(vec![register(max + 1, 0)]);
+    node.merge_former_keys((0..=max).map(|n| register(n, now_s)).collect());
+    node.merge_former_keys(vec![register(max + 2, 0)]);
+    assert_eq!(node.former_keys().count(), FORMER_KEYS_MAX + 2);
+    assert!(node.former_key(key(max + 2)).is_some());
+    assert_eq!(node.former_key_refusals(), 1);
+    assert_eq!(node.former_key_refused_s(), now_s);
+    net.drain(0);
+    assert_eq!(net.members[0].notes, []);
 }
