@@ -184,6 +184,16 @@ impl DriverHandle {
         thread.as_ref().is_some_and(|thread| !thread.is_finished())
     }
 
+    /// Declares that the member counts no more hits, and that no other driver follows this one.
+    /// Call it before [`DriverHandle::shutdown`], so that exports do not miss the member.
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn stop_counting(&self) {
+        // Relaxed: the loop reads it after the signal to stop, which has its own lock.
+        self.shared.is_last.store(true, Ordering::Relaxed);
+    }
+
     /// Hands any leases over to the peers, then counts for up to half of `patience` (5 seconds at
     /// most), sends a leave message and ends the thread. Waits at most `patience`; returns whether
     /// the thread has ended. May be called again.

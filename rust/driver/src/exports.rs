@@ -70,7 +70,7 @@ impl Peer {
     fn of(source: Source, before: Option<Peer>, now: Now) -> Peer {
         let was_up = before.is_some_and(|before| before.source.is_up);
         let has_vanished = match before {
-            _ if source.is_up => false,
+            _ if source.is_up || source.standing == Standing::Stopped => false,
             _ if was_up => source.silent_ns >= LEAVE_SILENCE_NS,
             Some(before) => before.has_vanished,
             None => false,
@@ -80,6 +80,7 @@ impl Peer {
                 let behind_ns = source.silent_ns.min(DELIVERY_NS);
                 now.cluster_ns.saturating_sub(behind_ns)
             }
+            Standing::Stopped => now.cluster_ns,
             _ => before.map_or(0, |before| before.through_ns),
         };
         Peer {
@@ -105,7 +106,7 @@ impl Peer {
             Standing::Current => None,
             Standing::EarlierRelease => Some("earlier_release"),
             Standing::CatchingUp => Some("catching_up"),
-            Standing::Unreachable => Some("unreachable"),
+            Standing::Unreachable | Standing::Stopped => Some("unreachable"),
             Standing::OtherSecret => Some("other_secret"),
         }
     }
@@ -171,6 +172,7 @@ impl Exports {
             json!({
                 "address": addr,
                 "reason": peer.reason(),
+                "has_stopped": peer.source.standing == Standing::Stopped,
                 "release": peer.source.release,
                 "through_unix_ms": peer.through_ns / MS_NS,
             })

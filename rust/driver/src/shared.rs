@@ -38,6 +38,8 @@ pub(crate) struct Shared {
     pub(crate) key_fingerprint: AtomicU32,
     /// How long the loop may take to end, once it is told to.
     pub(crate) patience_ns: AtomicU64,
+    /// Whether the member counts no more hits once the loop has ended.
+    pub(crate) is_last: AtomicBool,
     pub(crate) waker: Arc<HitWaker>,
 }
 
@@ -63,6 +65,7 @@ impl Shared {
             ready: AtomicBool::new(false),
             key_fingerprint: AtomicU32::new(0),
             patience_ns: AtomicU64::new(0),
+            is_last: AtomicBool::new(false),
             waker: Arc::default(),
         }
     }

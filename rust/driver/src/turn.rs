@@ -170,6 +170,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             while self.pump_if_due(true) && monotonic_ns() < until_ns {}
         }
         self.exchange_former_keys();
+        self.node.share_stops();
         let now = self.now();
         if let Some(jobs) = self.state {
             jobs.finish(

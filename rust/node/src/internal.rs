@@ -3,6 +3,7 @@
 pub use crate::node::exports::{Source, Standing, LOSS_MARK};
 pub use crate::node::parcels::{Arrival, Peer};
 pub use crate::node::reload::Settings;
+pub use crate::node::stops::STOPS;
 pub use crate::node::surveys::{CarriesSurveys, Respondent, SurveyArrival};
 pub use crate::ownership::waiting::{has_unfair_peer, waiters, Waiter};
 pub use crate::renumbering::Renumbering;

@@ -23,6 +23,7 @@ pub(crate) mod rests;
 mod retention;
 mod retirement;
 mod status;
+pub(crate) mod stops;
 pub(crate) mod surveys;
 mod timers;
 mod transmit;
@@ -39,6 +40,7 @@ use crate::forwarding::Forwarding;
 use crate::membership::{LinkEvent, Membership};
 use crate::node::bases::Bases;
 use crate::node::channels::Channels;
+use crate::node::stops::Stop;
 use crate::node::timers::Timers;
 use crate::registers::Registers;
 use crate::repair::Repairer;
@@ -69,6 +71,7 @@ pub struct Node {
     received: counts::Batch,
     restoring: bool,
     handing_over: bool,
+    stop: Stop,
     /// Monotonic time at which this node was created.
     started_ns: u64,
     /// Monotonic time at which it got its limiters.
@@ -114,6 +117,7 @@ impl Node {
             received: counts::Batch::default(),
             restoring: false,
             handing_over: false,
+            stop: Stop::No,
             started_ns: now_ns,
             configured_ns: now_ns,
             lookups: Vec::new(),
@@ -132,6 +136,7 @@ impl Node {
         self.repair.restart_full_lists();
         self.cx.leaving = false;
         self.handing_over = false;
+        self.stop = Stop::No;
     }
 
     /// Processes one input.
@@ -146,6 +151,7 @@ impl Node {
                 count,
             } => self.on_own(limiter, key, epoch, count),
             Input::Peers(set) => {
+                self.forget_unlisted_stops(set);
                 self.membership.on_peers(set, &mut self.cx);
                 self.dispatch_events();
                 self.pace_acks();

@@ -15,7 +15,7 @@ mod snapshot;
 mod stream;
 mod superseded;
 mod timestamps;
-mod transfer;
+pub(crate) mod transfer;
 
 use crate::limits::Tunables;
 use crate::membership::{set_for_link, LinkEvent, Membership};

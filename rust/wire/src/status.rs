@@ -38,6 +38,7 @@ pub struct Status {
     /// Changes when a reload changes the sender's limiters; 0 until the first.
     revision: u8,
     release: u8,
+    has_stopped: bool,
 }
 
 /// What this release sends as [`Status::release`].
@@ -65,7 +66,7 @@ pub enum LeaseRole {
 
 impl Status {
     /// The longest encoding, section header included.
-    pub const MAX_BYTES: usize = 3 + 4 + 3 * 10 + 3 * 5 + 5;
+    pub const MAX_BYTES: usize = 3 + 4 + 3 * 10 + 3 * 5 + 6;
 
     /// The sender's release: 0 for 0.2, and 1 for 0.3. spec: rule-37
     ///
@@ -81,6 +82,23 @@ impl Status {
     #[doc(hidden)]
     pub fn set_release(&mut self, release: u8) {
         self.release = release;
+    }
+
+    /// Whether the sender counts no more hits, and its peers have all that it has counted.
+    /// spec: use-15
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn has_stopped(&self) -> bool {
+        self.has_stopped
+    }
+
+    /// Sets [`Self::has_stopped`].
+    ///
+    /// Unstable.
+    #[doc(hidden)]
+    pub fn set_stopped(&mut self, has_stopped: bool) {
+        self.has_stopped = has_stopped;
     }
 
     /// The sender's role.
@@ -136,6 +154,7 @@ impl Status {
             },
             revision: body.u8(WireError::BadSection).unwrap_or(0),
             release: body.u8(WireError::BadSection).unwrap_or(0),
+            has_stopped: body.u8(WireError::BadSection) == Ok(1),
         })
     }
 }
@@ -175,6 +194,7 @@ impl FrameWriter<'_> {
                 role as u8,
                 status.revision,
                 status.release,
+                status.has_stopped.into(),
             ];
             // Zeros at the end are left out.
             let last = optional.iter().rposition(|byte| *byte != 0);
@@ -209,6 +229,7 @@ mod tests {
                 },
                 revision: u8::from(host_offset_ms.unsigned_abs() > 1),
                 release: u8::from(host_offset_ms > 0),
+                has_stopped: host_offset_ms == i64::MIN,
             };
             let mut buf = [0; MAX_FRAME_BYTES];
             let mut writer = FrameWriter::new(&mut buf, &Header::new(1, 2, 3, 4), None).unwrap();

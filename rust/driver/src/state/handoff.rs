@@ -67,7 +67,7 @@ fn take(mut file: &File, header: &Header, node: &mut Access) -> io::Result<()> {
     if file.metadata()?.len() > 0 {
         file.rewind()?;
         node.call(|node, _| node.set_restoring(true))?;
-        let read = transfer::read(file, header, node);
+        let read = transfer::read(file, header, false, node);
         node.call(|node, _| node.set_restoring(false))?;
         if let Err(Rejection::Unreadable(error)) = read {
             return Err(error);

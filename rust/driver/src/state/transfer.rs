@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, BufReader, Seek as _, SeekFrom};
 use std::time::Duration;
 
+use gabion_node::internal::STOPS;
 use gabion_wire::Tombstone;
 
 use super::access::Access;
@@ -16,9 +17,11 @@ const BATCH: usize = 2_048;
 pub(super) const POLL: Duration = Duration::from_millis(100);
 
 /// Verifies and merges a file. Returns its header, its number of counts, and how many are live.
+/// `is_start` is false for a reload.
 pub(super) fn read(
     file: &File,
     ours: &Header,
+    is_start: bool,
     node: &mut Access,
 ) -> Result<(Header, usize, usize), Rejection> {
     let length = file.metadata()?.len();
@@ -42,7 +45,11 @@ pub(super) fn read(
             live
         })?;
     }
-    let trailer = Trailer::read(&mut input)?;
+    let mut trailer = Trailer::read(&mut input)?;
+    if is_start {
+        // A peer that had stopped may have served again while this member was down. spec: use-15
+        trailer.former.retain(|register| register.lookup != STOPS);
+    }
     node.call(move |node, _| {
         node.merge_manual(trailer.manual);
         node.merge_former_keys(trailer.former);

@@ -219,7 +219,8 @@ impl Worker {
     fn merge(&mut self, path: &Path) -> Result<(), Rejection> {
         let started = Instant::now();
         let file = store::open(path)?;
-        let (header, counts, live) = transfer::read(&file, &self.header, &mut self.node)?;
+        let is_start = self.status.is_loading();
+        let (header, counts, live) = transfer::read(&file, &self.header, is_start, &mut self.node)?;
         let now_ns = self.node.call(|_, moment| moment.now.cluster_ns)?;
         let ahead_s = header.written_ns.saturating_sub(now_ns) / SECOND_NS;
         if live < counts && ahead_s > FUTURE_MAX_S {

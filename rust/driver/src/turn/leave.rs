@@ -42,7 +42,12 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             return;
         }
         while self.pump_if_due(true) && monotonic_ns() < until_ns {}
-        self.node.hand_over(self.now());
+        let has_read_all = monotonic_ns() < until_ns && self.pump.has_read_table();
+        if has_read_all && self.shared.is_last.load(Ordering::Relaxed) {
+            self.node.hand_over_for_good(self.now());
+        } else {
+            self.node.hand_over(self.now());
+        }
         self.kept.exact.grants.leave();
         while !self.node.has_handed_over() || !self.kept.exact.grants.has_left() {
             if monotonic_ns() >= until_ns {
@@ -52,6 +57,10 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
                 );
                 return;
             }
+            self.turn_or_pause().await;
+        }
+        self.node.announce_stop();
+        while !self.node.has_handed_over() && monotonic_ns() < until_ns {
             self.turn_or_pause().await;
         }
     }

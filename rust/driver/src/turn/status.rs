@@ -100,6 +100,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         self.check_health(mono_ns);
         self.compare_with_peers(mono_ns);
         self.exchange_former_keys();
+        self.node.share_stops();
         let now = self.now();
         self.exports.observe(self.node.sources(now), now);
         self.node.set_deferrable(&self.shared.deferrable.load());

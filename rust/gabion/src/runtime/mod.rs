@@ -232,6 +232,7 @@ impl<P: Policy> Runtime<P> {
         };
         #[cfg(feature = "exact")]
         self.engine.owners.close_queues(Duration::ZERO);
+        driver.stop_counting();
         let left = driver.shutdown(timeout);
         self.engine.owners.end_waits();
         if !left && !self.is_alone {

@@ -10,6 +10,7 @@ use crate::common::*;
 mod changes;
 mod lapses;
 mod parts;
+mod stops;
 mod versions;
 
 /// 2040-03-01T00:00:00Z, after a February of 29 days.

@@ -83,6 +83,10 @@ impl Tx {
         self.in_flight.iter().any(|s| s.carried.relist)
     }
 
+    pub(crate) fn has_status_in_flight(&self) -> bool {
+        self.in_flight.iter().any(|s| s.carried.status)
+    }
+
     pub(crate) fn has_registers_in_flight(&self, up_to: u64) -> bool {
         let mut cursors = self.in_flight.iter().map(|s| s.carried.register_cursor);
         cursors.any(|cursor| cursor.is_some_and(|cursor| cursor < up_to))

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 /// Converts an IPv4-mapped IPv6 address to IPv4.
-pub(super) fn canonical(addr: SocketAddr) -> SocketAddr {
+pub(crate) fn canonical(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(addr.ip().to_canonical(), addr.port())
 }
 

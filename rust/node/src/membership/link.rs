@@ -124,6 +124,24 @@ pub(crate) struct Peer {
     pub(super) since_ns: u64,
 }
 
+/// The latest sign of whether a member runs at an address. The later sign wins. spec: use-15
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Presence {
+    /// In cluster time.
+    pub(crate) at_ns: u64,
+    /// True for the announcement of a stop, and false for a hello.
+    pub(crate) has_stopped: bool,
+}
+
+impl Presence {
+    pub(crate) fn running(cx: &Context) -> Presence {
+        Presence {
+            at_ns: cx.now.cluster_ns,
+            has_stopped: false,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Link {
     /// Its index, under which the other components keep their state for it.
@@ -164,6 +182,7 @@ pub(crate) struct Link {
     pub(super) enforces: Vec<bool>,
     /// The peer's ordinal for strict pacing.
     pub(super) ordinal: Option<u32>,
+    pub(super) presence: Presence,
 }
 
 impl Link {
@@ -198,6 +217,7 @@ impl Link {
             differences: Differences::default(),
             enforces: Vec::new(),
             ordinal: None,
+            presence: Presence::default(),
             status: Exchange::default(),
         }
     }
@@ -241,6 +261,10 @@ impl Link {
 
     pub(crate) fn last_in_ns(&self) -> u64 {
         self.last_in_ns
+    }
+
+    pub(crate) fn presence(&self) -> Presence {
+        self.presence
     }
 
     pub(crate) fn reached_ns(&self) -> u64 {

@@ -14,7 +14,7 @@ use crate::api::{Effect, Note};
 use crate::context::Context;
 use crate::limits::{MAX_PEERS, SECOND, UNPROVEN_REPLY_FACTOR};
 use crate::membership::address::canonical;
-use crate::membership::link::{Link, Peer, PROVISIONAL_LIFE_NS, REPLY_GAP_NS};
+use crate::membership::link::{Link, Peer, Presence, PROVISIONAL_LIFE_NS, REPLY_GAP_NS};
 use crate::membership::{LinkEvent, Membership};
 
 /// Bytes of the largest hello frame, signed.
@@ -124,6 +124,9 @@ impl Membership {
         if let Some(link) = self.links.get_mut(at) {
             link.handshake.unproven_in += bytes as u64;
             let known = link.handshake.peer_nonce == Some(hello.nonce);
+            if !known || !link.up {
+                link.presence = Presence::running(cx);
+            }
             link.handshake.peer_nonce = Some(hello.nonce);
             let first = !known || link.handshake.echoed != Some(hello.nonce);
             let again = !link.confirmed && now >= link.handshake.replied_ns + cx.t.hello_min_ns / 2;
@@ -136,6 +139,26 @@ impl Membership {
         }
         if hello.wants_digests && self.links.get(at).is_some_and(Link::is_up) {
             self.events.push_back((at, LinkEvent::WantsDigests));
+        }
+    }
+
+    /// Notes that some member runs at an address, although its hello cannot be accepted.
+    pub(crate) fn on_refused_hello(&mut self, from: SocketAddr, cx: &Context) {
+        let at = self.links.at_address(canonical(from));
+        if let Some(link) = at.and_then(|at| self.links.get_mut(at)) {
+            link.presence = Presence::running(cx);
+        }
+    }
+
+    /// Notes that a peer has announced its stop, under each of its addresses.
+    pub(super) fn on_stop(&mut self, at: usize, cx: &Context) {
+        for link in self.links.iter_mut() {
+            if link.id == at || link.alias_of == Some(at) {
+                link.presence = Presence {
+                    at_ns: cx.now.cluster_ns,
+                    has_stopped: true,
+                };
+            }
         }
     }
 
@@ -190,6 +213,7 @@ impl Membership {
         link.differences = Default::default();
         link.enforces = Vec::new();
         link.ordinal = None;
+        link.presence = Presence::running(cx);
         self.links.set_peer(at, Some(peer));
         self.heard(at, cx);
     }

@@ -183,6 +183,9 @@ impl Membership {
         }
         let until_ns = cx.now.mono_ns + u64::from(status.legacy_for_s) * SECOND;
         self.legacy.reported_until_ns = self.legacy.reported_until_ns.max(until_ns);
+        if status.has_stopped() {
+            self.on_stop(at, cx);
+        }
         Some(change)
     }
 }

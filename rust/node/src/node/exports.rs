@@ -27,6 +27,8 @@ pub enum Standing {
     EarlierRelease,
     /// The link is up, and counts are still arriving.
     CatchingUp,
+    /// All of them: the peer has handed them over and stopped. spec: use-15
+    Stopped,
     /// The link is down or silent.
     Unreachable,
     /// The peer counts under another secret.
@@ -124,7 +126,10 @@ impl Node {
     }
 
     fn standing_of(&self, link: &Link, now: Now) -> Standing {
-        if !link.is_up() || link.is_silent(now.mono_ns, &self.cx.t) {
+        let is_away = !link.is_up() || link.is_silent(now.mono_ns, &self.cx.t);
+        if is_away && self.presence_at(link).has_stopped {
+            Standing::Stopped
+        } else if is_away {
             Standing::Unreachable
         } else if self.membership.has_other_secret(link) {
             Standing::OtherSecret

@@ -29,11 +29,16 @@ impl Node {
         self.cx.stats.bytes_in += bytes.len() as u64;
         if let Err(cause) = self.take_frame(from, bytes, Path::Direct) {
             self.cx.stats.drop_frame(cause);
+            let is_hello = peek_header(bytes).is_ok_and(|h| h.is_introduction());
+            if is_hello {
+                // A member that returns with a wrong key serves requests all the same.
+                self.membership.on_refused_hello(from, &self.cx);
+            }
             match cause {
                 WireError::WrongCluster => self.cx.note(Note::ForeignCluster { addr: from }),
                 // After a reload, peers still sign for the earlier session. A peer with the wrong
                 // key never gets beyond introductions.
-                WireError::BadMac if !peek_header(bytes).is_ok_and(|h| h.is_introduction()) => {}
+                WireError::BadMac if !is_hello => {}
                 WireError::BadMac | WireError::UnknownKey | WireError::NotSigned => {
                     self.cx.note(Note::BadSignature { addr: from });
                 }

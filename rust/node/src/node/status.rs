@@ -69,8 +69,10 @@ impl Node {
 
     /// Whether every responsive peer has acknowledged what [`Node::hand_over`] sent.
     pub fn has_handed_over(&self) -> bool {
-        self.replication
-            .has_handed_over(&self.registers, &self.membership, &self.cx)
+        let has_sent_counts =
+            self.replication
+                .has_handed_over(&self.registers, &self.membership, &self.cx);
+        has_sent_counts && !self.is_stop_in_flight()
     }
 
     /// The number of peers that are verified and were heard within the timeout.

@@ -197,6 +197,7 @@ impl Node {
             status.clock_age_ms = clock_age_ms;
             self.replication.fill_status(at, &mut status, &self.cx);
             status.leaving = self.handing_over;
+            status.set_stopped(self.has_announced_stop());
             status.exact = self.channels.is_enabled;
             status.set_lease_role(self.parcels.role.unwrap_or(LeaseRole::Without));
             status.set_revision(self.revision);

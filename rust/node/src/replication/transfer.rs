@@ -12,10 +12,22 @@ use crate::membership::link::Link;
 use crate::membership::Membership;
 use crate::registers::Registers;
 use crate::replication::Replication;
-use crate::store::origins::NO_ORIGIN;
+use crate::store::origins::{OriginIdx, NO_ORIGIN};
 
 /// Consecutive retransmission timeouts after which a leaving member stops waiting for a peer.
 const HAND_OVER_TIME_OUTS: u32 = 3;
+
+/// Whether a leaving member still waits for this peer's acks.
+pub(crate) fn is_responsive(link: &Link, cx: &Context) -> bool {
+    Membership::is_two_way(link, cx) && link.tx().time_outs() < HAND_OVER_TIME_OUTS
+}
+
+/// The origins of the peers that are up, which send their counts themselves.
+fn live_origins(membership: &Membership, cx: &Context) -> Vec<OriginIdx> {
+    let up = membership.links().iter().filter(|link| link.is_up());
+    up.filter_map(|link| cx.cells.origins().find(link.origin()?))
+        .collect()
+}
 
 impl Replication {
     pub(crate) fn has_handed_over(
@@ -24,10 +36,7 @@ impl Replication {
         membership: &Membership,
         cx: &Context,
     ) -> bool {
-        let mut responsive = membership
-            .links()
-            .iter()
-            .filter(|l| Membership::is_two_way(l, cx) && l.tx().time_outs() < HAND_OVER_TIME_OUTS);
+        let mut responsive = membership.links().iter().filter(|l| is_responsive(l, cx));
         responsive.all(|link| {
             let stream = &self.streams[link.id()];
             let lacks_tombstones =
@@ -127,12 +136,7 @@ impl Replication {
     ) {
         self.publish_all(forwarding, cx);
         self.catch_up.hand_over_head = self.log.head();
-        let live = membership
-            .links()
-            .iter()
-            .filter(|l| l.is_up())
-            .filter_map(Link::origin);
-        let mut skipped: Vec<_> = live.filter_map(|o| cx.cells.origins().find(o)).collect();
+        let mut skipped = live_origins(membership, cx);
         let candidates = (0..membership.links().len()).filter_map(|at| {
             let link = membership
                 .links()
@@ -153,5 +157,24 @@ impl Replication {
         }
         self.streams[heir.id()].snapshot.hand_over(skipped);
         cx.due.invalidate();
+    }
+
+    /// Sends this member's counts, and those of departed origins, to each peer that is not caught
+    /// up. Returns their links.
+    pub(crate) fn hand_over_to_lagging(
+        &mut self,
+        membership: &Membership,
+        cx: &mut Context,
+    ) -> Vec<usize> {
+        let mut lagging = Vec::new();
+        for link in membership.links().iter() {
+            if membership.can_share(link, cx) && !link.is_caught_up() {
+                let snapshot = &mut self.streams[link.id()].snapshot;
+                snapshot.hand_over(live_origins(membership, cx));
+                lagging.push(link.id());
+            }
+        }
+        cx.due.invalidate();
+        lagging
     }
 }

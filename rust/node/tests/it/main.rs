@@ -21,6 +21,7 @@ mod retention;
 mod rollout;
 mod scenarios;
 mod spread;
+mod stops;
 mod time;
 mod tombstones;
 mod trust;

@@ -130,7 +130,8 @@ impl Gaps {
                     GapReason::MemoryFull,
                     format!(
                         "rule {rule} has lost counts because memory was full; give every member a \
-                         larger table or zone"
+                         larger table or zone. Restart only one at a time, unless they have state \
+                         files"
                     ),
                 ),
                 Loss::Reset => (
@@ -263,7 +264,8 @@ impl Gaps {
         let message = format!(
             "rule {rule} has {hits} more hits, in {counters} of its counters that no key of \
              lookup {lookup} leads to; they are of keys that are missing from the list, or whose \
-             entry has changed. Put those back, and export again"
+             entry has changed. Put those back by a reload, without removing others, and export \
+             again"
         );
         self.add(GapReason::UnlistedKeys, None, message);
     }
@@ -342,7 +344,8 @@ impl Gaps {
         if unnamed_s.is_some_and(|left_s| left_s > 0 && left_s >= since_ns / SECOND_NS) {
             let message = format!(
                 "keys have left lookup {name} that this member cannot name; ask one that was \
-                 running then, and give all members a counter secret"
+                 running then. Members with a counter secret share more keys, but setting one \
+                 resets all counts, so export both periods first"
             );
             self.add(GapReason::FormerKeys, None, message);
         } else if is_behind {
@@ -433,6 +436,7 @@ impl Gaps {
                     GapReason::EarlierRelease,
                     "runs an earlier release, which keeps back the last hits of a period",
                 ),
+                _ if peer["has_stopped"] == true => continue,
                 _ if peer["through_unix_ms"].as_u64() >= Some(needed_ms) => continue,
                 "catching_up" => (GapReason::CatchingUp, "is still sending its counts"),
                 "other_secret" => (GapReason::OtherSecret, "has another counter secret"),
